@@ -226,6 +226,6 @@ mod tests {
         let taken = late.clone().take().unwrap();
         late.leave();
         drop((taken, others, reader));
-        assert!(crowd.lock().each.is_empty(), "who has shown a key needs no place again");
+        assert!(crowd.lock().each.is_empty(), "an authenticated connection must not take a slot again");
     }
 }

@@ -332,7 +332,7 @@ impl<M: Machine<Request: Send, Response: Send> + 'static> Node<M> {
                 }
             }
             Effect::Note { level, text } => self.note(level, &text),
-            Effect::Halt { .. } => unreachable!("the driver keeps halts for itself"),
+            Effect::Halt { .. } => unreachable!("the driver handles halts itself"),
         }
     }
 }
@@ -447,6 +447,6 @@ mod tests {
                 done.send(answered).unwrap();
             });
         });
-        assert_eq!(is_done.recv_timeout(Duration::from_secs(30)), Ok(true), "nobody else had a turn");
+        assert_eq!(is_done.recv_timeout(Duration::from_secs(30)), Ok(true), "the state machine starved the other tasks");
     }
 }

@@ -95,7 +95,7 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn a_failure_is_news_once_a_minute_and_a_return_once_after_it() {
         let trouble = Trouble::default();
-        assert_eq!(trouble.over(), None, "it was never away");
+        assert_eq!(trouble.over(), None, "there was no failure");
         assert!(trouble.is_news());
         tokio::time::advance(TOLD_EVERY - Duration::from_secs(1)).await;
         assert!(!trouble.is_news());

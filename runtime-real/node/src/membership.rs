@@ -62,7 +62,7 @@ impl Membership {
     pub async fn dial_server(&self, address: &str, server: Option<ServerId>) -> io::Result<Stream> {
         let Some(server) = server else { return socket::dial(address).await.map(Stream::Plain) };
         let Some(credentials) = self.credentials() else {
-            return Err(io::Error::other("chunkservers of this cluster speak with members alone"));
+            return Err(io::Error::other("the chunkservers of this cluster require authentication"));
         };
         let stream = socket::dial(address).await?;
         in_time(address, credentials.to_server(server, stream)).await
@@ -71,7 +71,7 @@ impl Membership {
 
 async fn in_time(address: &str, proving: impl Future<Output = io::Result<Stream>>) -> io::Result<Stream> {
     timeout(PROVEN_WITHIN, proving).await.unwrap_or_else(|_| {
-        let text = format!("{address} did not prove who it is within {} s", PROVEN_WITHIN.as_secs());
+        let text = format!("{address} did not complete the TLS handshake within {} s", PROVEN_WITHIN.as_secs());
         Err(io::Error::new(io::ErrorKind::TimedOut, text))
     })
 }

@@ -109,7 +109,7 @@ impl<I: Inbox> Outgoing<I> {
             }
             Message::FromServer(message) => self.tell(address, message),
             Message::Masters(letter) => self.post.write(address, letter),
-            message => tracing::error!("a message that nobody is dialled for: {message}"),
+            message => tracing::error!("cannot send this kind of message on an outgoing connection: {message}"),
         }
     }
 
@@ -146,7 +146,7 @@ impl<I: Inbox> Outgoing<I> {
         }
         let queue = &self.sessions[&address].queue;
         if queue.try_send(control::from_server_to_proto(&message).encode_to_vec().into()).is_err() {
-            tracing::warn!("master at {address} does not keep up: ending the session");
+            tracing::warn!("the master at {address} is not keeping up: ending the session");
             self.sessions.remove(&address);
         }
     }
@@ -254,7 +254,8 @@ fn failure(status: &Status) -> MasterError {
         Code::Unimplemented => {
             let why = if text.is_empty() { text } else { format!(" ({text})") };
             MasterError::Protocol(format!(
-                "the master does not know this request{why}: it is of an earlier release; upgrade the masters first"
+                "the master does not know this request{why}: it runs an earlier release; \
+            upgrade the masters first"
             ))
         }
         Code::InvalidArgument | Code::OutOfRange => MasterError::Protocol(text),
@@ -316,7 +317,7 @@ async fn converse(
         if reach.over().is_some() {
             tracing::info!("the master at {address} is back");
         }
-        let refused = |why: String| Status::invalid_argument(format!("master's message is refused: {why}"));
+        let refused = |why: String| Status::invalid_argument(format!("invalid message from the master: {why}"));
         let message = proto::ToServer::decode(message).map_err(|error| refused(error.to_string()))?;
         let message = control::to_server_from_proto(message).map_err(|error| refused(error.to_string()))?;
         inbox.message(Peer::Dial(address.clone()), Message::ToServer(message));

@@ -77,7 +77,7 @@ fn begin(address: Address, membership: &Membership) -> Line {
             () = over.cancelled() => {}
             ended = carry(channel, letters) => {
                 if let Err(status) = ended {
-                    tracing::debug!("no letters reach the master at {address}: {}", status.message());
+                    tracing::debug!("cannot send peer messages to the master at {address}: {}", status.message());
                 }
             }
         }

@@ -35,7 +35,7 @@ pub fn tune(stream: &TcpStream) -> io::Result<()> {
 
 /// Connects to `host:port`, trying each address of the name. Name resolution has a separate timeout.
 pub async fn dial(address: &str) -> io::Result<TcpStream> {
-    let late = || io::Error::new(io::ErrorKind::TimedOut, format!("no name server answered for {address:?}"));
+    let late = || io::Error::new(io::ErrorKind::TimedOut, format!("timed out resolving {address:?}"));
     let found = timeout(NAMED_WITHIN, tokio::net::lookup_host(address)).await.map_err(|_| late())?;
     let found: Vec<SocketAddr> = found.map_err(|error| explained(&error))?.collect();
     dial_first(&found).await
@@ -113,12 +113,12 @@ pub fn lack(error: &io::Error) -> Option<&'static str> {
     let errno = Errno::from_io_error(error)?;
     Some(match errno {
         Errno::MFILE => {
-            "this process has as many files and connections open as it may; permit more (ulimit -n, LimitNOFILE=)"
+            "this process has reached its limit of open files; raise it (ulimit -n, LimitNOFILE=)"
         }
-        Errno::NFILE => "this machine has as many files open as it may; permit more (sysctl fs.file-max)",
+        Errno::NFILE => "this machine has reached its limit of open files; raise it (sysctl fs.file-max)",
         Errno::NOBUFS | Errno::NOMEM => "the kernel has no memory for another connection",
         Errno::ADDRNOTAVAIL => {
-            "this machine has no free port for another connection to there, or no such address"
+            "this machine has no free port for that destination, or the address is not available"
         }
         _ => return None,
     })

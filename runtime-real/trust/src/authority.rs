@@ -15,8 +15,8 @@ use crate::identity::{Credentials, Identity, Key};
 use crate::{digest, name};
 
 /// The remedy for an unreadable authority file.
-const CURE: &str = "take the file from another master or a backup; without any, `cairn-master secure --new-authority` \
-                    makes a new one, and everybody joins again";
+const CURE: &str = "copy the file from another master or a backup; failing that, run \
+            `cairn-master secure --new-authority`, after which all users and servers must join again";
 /// Length of an uncompressed P-256 point, the only kind of public key that is certified.
 const POINT_BYTES: usize = 65;
 
@@ -36,7 +36,7 @@ pub enum AuthorityError {
     #[error(transparent)]
     File(#[from] FileError),
     /// The key to certify is not a valid public key.
-    #[error("what is to be certified is not a key on the curve P-256")]
+    #[error("the key to certify is not a P-256 public key")]
     Key,
     /// An error from `rcgen`.
     #[error("can't sign: {0}")]

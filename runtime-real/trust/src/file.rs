@@ -33,7 +33,7 @@ pub enum FileError {
         cure: &'static str,
     },
     /// Other users have access to the key.
-    #[error("{}: others may read this key (mode {mode:o}); `chmod 600` it, and join again if somebody did", path.display())]
+    #[error("{}: others may read this key (mode {mode:o}); `chmod 600` it, and join again if it was exposed", path.display())]
     Open {
         path: PathBuf,
         mode: u32,

@@ -106,7 +106,7 @@ pub struct Credentials {
 impl Credentials {
     /// Prepares an identity for use. Fails if its certificate or key is invalid.
     pub fn new(identity: Identity) -> Result<Credentials, String> {
-        let proof = identity.proof().ok_or("its certificate does not say whose it is")?;
+        let proof = identity.proof().ok_or("its certificate names no principal")?;
         let dials = tls::dialling(&identity).map_err(|error| error.to_string())?;
         Ok(Credentials { identity: Arc::new(identity), proof: Arc::new(proof), dials: Arc::new(dials) })
     }

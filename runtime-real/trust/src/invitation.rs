@@ -26,7 +26,7 @@ pub struct Invitation {
 
 /// Why a string is not a valid invitation.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("this is no invitation: {0}; paste the whole of what `cairn invite` printed, from cairn1- on")]
+#[error("invalid invitation: {0}; paste the whole token that `cairn invite` printed, from cairn1- on")]
 pub struct NotAnInvitation(&'static str);
 
 impl fmt::Debug for Invitation {

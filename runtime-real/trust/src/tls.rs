@@ -29,7 +29,7 @@ const HANDSHAKE: u8 = 0x16;
 /// Returns the `ring` provider explicitly, independent of the process-wide default.
 #[expect(
     deprecated,
-    reason = "ring has no keys against quantum computers; what has them needs another C library"
+    reason = "ring has no post-quantum key exchange; the provider that has it needs another C library"
 )]
 pub(crate) fn provider() -> Arc<CryptoProvider> {
     // All data is encrypted, so speed matters: AES-128 is a third faster than AES-256, and equally
@@ -99,21 +99,22 @@ fn explained(error: &io::Error) -> io::Error {
         Some(rustls::Error::InvalidCertificate(
             CertificateError::UnknownIssuer | CertificateError::BadSignature,
         )) => {
-            "it belongs to another cluster, or its authority was made anew; ask for an invitation and join again"
+            "it belongs to another cluster, or its certificate authority was replaced; \
+            ask for an invitation and join again"
         }
         Some(rustls::Error::InvalidCertificate(CertificateError::NotValidForNameContext { .. })) => {
-            "somebody else answers at this address"
+            "a different node answers at this address"
         }
         Some(rustls::Error::InvalidCertificate(CertificateError::ApplicationVerificationFailure)) => {
-            "it is not the master that invited you; nothing was told to it"
+            "it is not the master that invited you; the invitation was not sent to it"
         }
         Some(rustls::Error::InvalidMessage(_)) => {
-            "it does not speak TLS; is it a member of the closed cluster?"
+            "it does not speak TLS; has it joined the secure cluster?"
         }
         None if error.kind() == io::ErrorKind::UnexpectedEof => {
-            "it hung up on TLS; is it a member of the closed cluster?"
+            "it hung up on TLS; has it joined the secure cluster?"
         }
-        _ => return io::Error::new(error.kind(), format!("no private connection: {error}")),
+        _ => return io::Error::new(error.kind(), format!("TLS handshake failed: {error}")),
     };
     io::Error::new(error.kind(), format!("{cure} ({error})"))
 }
@@ -145,7 +146,7 @@ impl ServerCertVerifier for Pinned {
         _: &CertificateDer<'_>,
         _: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, rustls::Error> {
-        Err(rustls::Error::General("only TLS 1.3 is spoken here".into()))
+        Err(rustls::Error::General("only TLS 1.3 is supported".into()))
     }
 
     fn verify_tls13_signature(
@@ -294,9 +295,9 @@ mod tests {
         // The wrong peer at an address is detected before any data is sent.
         let said = |met: (io::Result<Visitor>, io::Result<u8>)| met.1.unwrap_err().to_string();
         let another = meet(data.clone(), |tcp| ann.to_server(ServerId(6), tcp)).await;
-        assert!(said(another).contains("somebody else answers"));
+        assert!(said(another).contains("a different node answers"));
         let no_master = meet(data.clone(), |tcp| ann.to_master(tcp)).await;
-        assert!(said(no_master).contains("somebody else answers"));
+        assert!(said(no_master).contains("a different node answers"));
         let false_master = meet(control.clone(), |tcp| dial_to_join(other.digest(), tcp)).await;
         assert!(said(false_master).contains("not the master that invited you"));
         assert!(said(meet(control.clone(), |tcp| stranger.to_master(tcp)).await).contains("another cluster"));

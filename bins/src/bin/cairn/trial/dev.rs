@@ -150,7 +150,7 @@ async fn bring_up(cluster: &mut Running, dir: &Path, args: &DevArgs) -> Result<(
     unless_failed(cluster, unite(&client, &masters)).await?;
     if masters.len() > 1 {
         std::fs::write(dir.join(MASTERS), masters.join("\n"))
-            .context("writing down where the masters are")?;
+            .context("cannot save the master addresses")?;
     }
     for daemon in cluster.all() {
         wait_ready(daemon).await?;
@@ -218,7 +218,7 @@ fn default_dir() -> Result<PathBuf> {
     set("XDG_DATA_HOME")
         .or_else(|| set("HOME").map(|home| home.join(".local/share")))
         .map(|data| data.join("cairn/dev"))
-        .ok_or_else(|| usage("neither XDG_DATA_HOME nor HOME is set; give --dir or --ephemeral"))
+        .ok_or_else(|| usage("neither XDG_DATA_HOME nor HOME is set; use --dir or --ephemeral"))
 }
 
 /// Rejects a directory that contains anything that `cairn dev` did not create.
@@ -236,7 +236,7 @@ fn check_dir(dir: &Path) -> Result<()> {
             || name.starts_with("master-")
             || name.starts_with("chunkserver-");
         if name != "master" && name != "lost+found" && !is_own {
-            let what = format!("has {name:?} in it, which is not of `cairn dev`; name an empty directory");
+            let what = format!("contains {name:?}, which `cairn dev` did not create; use an empty directory");
             return Err(fault(what));
         }
     }
@@ -304,9 +304,9 @@ async fn start_master(
     patiently(|| bins::start_master(options.clone())).await.map_err(|error| {
         let hint = match error {
             StartError::Listen { .. } => {
-                " (if another cluster runs there, give --listen 127.0.0.1:0 for a free port)"
+                " (if another cluster uses that address, use --listen 127.0.0.1:0 for a free port)"
             }
-            StartError::Locked { .. } => " (if another `cairn dev` runs there, give --dir or --ephemeral)",
+            StartError::Locked { .. } => " (if another `cairn dev` is running there, use --dir or --ephemeral)",
             _ => "",
         };
         usage(format!("master: {error}{hint}"))
@@ -386,7 +386,7 @@ fn greet(out: Output, dir: &Path, args: &DevArgs, cluster: &Running) -> Result<(
             http(server)
         ));
     }
-    let program = std::env::current_exe().context("own path")?;
+    let program = std::env::current_exe().context("cannot find the path of this executable")?;
     let program =
         if std::env::var_os("CARGO").is_some() { program.display().to_string() } else { "cairn".into() };
     // If this account has an identity file, commands would go to that identity's cluster by default.
@@ -400,7 +400,7 @@ fn greet(out: Output, dir: &Path, args: &DevArgs, cluster: &Running) -> Result<(
     } else if is_elsewhere {
         export.push_str("  export CAIRN_IDENTITY=none\n");
     }
-    let after = if args.ephemeral { "what was stored goes with it" } else { "what was stored stays" };
+    let after = if args.ephemeral { "the data is then deleted" } else { "the data is kept" };
     if let Some((gateway, key)) = s3 {
         let (endpoint, id, secret) = (format!("http://{}", gateway.address()), &key.id, &key.secret);
         text.push_str(&format!(
@@ -415,13 +415,15 @@ fn greet(out: Output, dir: &Path, args: &DevArgs, cluster: &Running) -> Result<(
     }
     if let Some((at, _)) = mount {
         text.push_str(&format!(
-            "\nAny program works with it at {}, for example `ls -l {0}`.\n",
+            "\nThe file system is mounted at {}; try `ls -l {0}`.\n",
             at.display()
         ));
     }
     let page = http(master);
     text.push_str(&format!(
-        "\nHow it does is shown at http://{page}/ in a browser.\nIn another terminal:\n{export}  {program} put README.md /hello\n  {program} ls -l /\n  {program} cat /hello\n  {program} status\n\nCtrl-C ends it; {after}."
+        "\nStatus page: http://{page}/\nIn another terminal:\n{export}  {program} put README.md /hello\n  \
+            {program} ls -l /\n  {program} cat /hello\n  {program} status\n\n\
+            Ctrl-C stops the cluster; {after}."
     ));
     let of_servers: Vec<String> = servers.iter().map(|server| server.address().to_string()).collect();
     let value = json!({

@@ -103,7 +103,7 @@ impl Daemon {
     pub(crate) fn address(&self) -> Result<SocketAddr> {
         let text = std::fs::read_to_string(&self.ports)?;
         let address = text.lines().find_map(|line| line.strip_prefix("listen=")).unwrap_or_default();
-        address.parse().with_context(|| format!("{}: {text:?} names no address", self.ports.display()))
+        address.parse().with_context(|| format!("{}: no address in {text:?}", self.ports.display()))
     }
 
     /// Returns whether the running process listens on this address.
@@ -156,7 +156,7 @@ impl Daemon {
         let deadline = Instant::now() + Duration::from_secs(60);
         while !self.ports.exists() {
             if !self.is_running() {
-                bail!("{} ended at its start; its log is {}", self.name, self.log.display());
+                bail!("{} exited during startup; its log is {}", self.name, self.log.display());
             }
             if Instant::now() > deadline {
                 bail!("{} did not start within 60 s; its log is {}", self.name, self.log.display());
@@ -213,7 +213,7 @@ impl Daemon {
         match ended {
             Ok(status) => Ok(status?.code()),
             Err(_) => {
-                bail!("{} did not end within 20 s of SIGTERM; its log is {}", self.name, self.log.display())
+                bail!("{} did not exit within 20 s of SIGTERM; its log is {}", self.name, self.log.display())
             }
         }
     }

@@ -28,7 +28,7 @@ pub(super) fn relay(dir: &Path, bytes: u64, sync: bool) -> Result<f64> {
         hops.push(thread::spawn(move || hop(&listener, file, onward, sync)));
     }
     let started = Instant::now();
-    let port = next.context("three hops")?;
+    let port = next.context("the relay has no hops")?;
     let mut first = connect(port)?;
     write_pattern(&mut first, bytes)?;
     first.shutdown(std::net::Shutdown::Write)?;

@@ -38,7 +38,7 @@ type Terms<'a> = [(u8, &'a [u8])];
 
 pub(super) async fn measure(out: Output, dir: &Path, size: u64) -> Result<()> {
     if !(1 << 20..=4 << 30).contains(&size) {
-        return Err(usage("--size takes 1MiB to 4GiB"));
+        return Err(usage("--size must be between 1MiB and 4GiB"));
     }
     let chunk = size / CHUNKS / UNIT * UNIT;
     let size = chunk * CHUNKS;
@@ -58,22 +58,22 @@ pub(super) async fn measure(out: Output, dir: &Path, size: u64) -> Result<()> {
     let coded =
         until(&cluster, "coding", |status| status.cold.as_ref().is_some_and(|cold| cold.coded_bytes == size))
             .await?;
-    row("coding 4+2, beside the upload", size as f64 / (coded - begun).as_secs_f64(), Some(upload));
+    row("erasure coding 4+2 (baseline: upload)", size as f64 / (coded - begun).as_secs_f64(), Some(upload));
     while cluster.class_progress(PATH, None).await?.pending > 0 {
-        anyhow::ensure!(coded.elapsed() < WITHIN, "surplus replicas stay");
+        anyhow::ensure!(coded.elapsed() < WITHIN, "timed out waiting for surplus replicas to be dropped");
         tokio::time::sleep(Duration::from_millis(50)).await;
     }
     let whole = hot_read(&cluster, size).await?;
-    row("hot read, beside that of replicas", whole, Some(replicated));
+    row("hot read (baseline: replicated file)", whole, Some(replicated));
 
     let all = extents(&cluster, PATH, size).await?;
     let on = |at: &Address| -> Vec<&ExtentPlan> {
         all.iter().filter(|extent| extent.replicas.iter().any(|r| r.address == *at)).collect()
     };
     let servers = cluster.status().await?.servers;
-    let busiest = servers.iter().max_by_key(|server| on(&server.address).len()).context("a chunkserver")?;
+    let busiest = servers.iter().max_by_key(|server| on(&server.address).len()).context("the cluster has no chunkserver")?;
     let victim = daemons.iter_mut().find(|daemon| daemon.is_at(&busiest.address));
-    let victim = victim.context("the process of a chunkserver")?;
+    let victim = victim.context("cannot find the chunkserver's process")?;
     // Asking the master for an unavailable chunk triggers its repair, so this reader fetches all locations
     // before the failure.
     let reader = cluster.open(PATH).await?;
@@ -91,7 +91,7 @@ pub(super) async fn measure(out: Output, dir: &Path, size: u64) -> Result<()> {
     };
     let there = read_its().await?;
     victim.kill().await?;
-    row("read of a server's chunks while it is away, beside before", read_its().await?, Some(there));
+    row("degraded read, one server down (baseline: server up)", read_its().await?, Some(there));
 
     // Let the cluster recover from that failure, then time the repair after a second one, with no reads in
     // progress.
@@ -102,19 +102,19 @@ pub(super) async fn measure(out: Output, dir: &Path, size: u64) -> Result<()> {
         members == status.chunks
             && status.under_replicated + status.missing + status.over_replicated + status.repairs == 0
     };
-    until(&cluster, "its return", |status| usable(status) == usize::from(SERVERS) && is_whole(status))
+    until(&cluster, "the chunkserver to return", |status| usable(status) == usize::from(SERVERS) && is_whole(status))
         .await?;
     let servers = cluster.status().await?.servers;
-    let fullest = servers.iter().max_by_key(|server| server.replicas).context("a chunkserver")?;
+    let fullest = servers.iter().max_by_key(|server| server.replicas).context("the cluster has no chunkserver")?;
     let is_it = |daemon: &Daemon| daemon.is_at(&fullest.address);
-    daemons.remove(daemons.iter().position(is_it).context("the process of a chunkserver")?).kill().await?;
+    daemons.remove(daemons.iter().position(is_it).context("cannot find the chunkserver's process")?).kill().await?;
     let is_dead = |status: &ClusterStatus| {
         !status.servers.iter().any(|server| server.server == fullest.server && server.live)
     };
-    let dead = until(&cluster, "its death", is_dead).await?;
+    let dead = until(&cluster, "the chunkserver to be declared dead", is_dead).await?;
     let repaired = until(&cluster, "the repair", is_whole).await?;
     row(
-        "repair of a lost server, beside the upload",
+        "repair of a lost server (baseline: upload)",
         (fullest.replicas * chunk) as f64 / (repaired - dead).as_secs_f64(),
         Some(upload),
     );
@@ -140,7 +140,7 @@ fn sums(chunk: usize) -> Vec<Figure> {
     let row = |(how, adder): (&str, Option<Adder>)| {
         let adder = adder?;
         let value = rate(&|terms| drop(black_box(adder.sum(terms, terms[0].1.len()))));
-        let name = format!("sum of {TERMS} chunks, {how}, beside a copy in memory");
+        let name = format!("encode {TERMS} chunks, {how} (baseline: memory copy)");
         Some(Figure::new(name, value, "B/s").beside(copy))
     };
     [("vector instructions", cairn_node::sum::vector()), ("plain", Some(Adder::PLAIN))]
@@ -189,7 +189,7 @@ pub(super) async fn until(
 ) -> Result<Instant> {
     let start = Instant::now();
     while !has_come(&cluster.status().await?) {
-        anyhow::ensure!(start.elapsed() < WITHIN, "{what}: not within {} s", WITHIN.as_secs());
+        anyhow::ensure!(start.elapsed() < WITHIN, "timed out waiting for {what} after {} s", WITHIN.as_secs());
         tokio::time::sleep(Duration::from_millis(10)).await;
     }
     Ok(Instant::now())

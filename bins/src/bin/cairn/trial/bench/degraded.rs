@@ -28,7 +28,7 @@ const PATH: &str = "/cold";
 
 pub(super) async fn measure(out: Output, dir: &Path, size: u64) -> Result<()> {
     if !(1 << 20..=2 << 30).contains(&size) {
-        return Err(usage("--size takes 1MiB to 2GiB"));
+        return Err(usage("--size must be between 1MiB and 2GiB"));
     }
     let chunk = size / CHUNKS / UNIT * UNIT;
     let size = chunk * CHUNKS;
@@ -49,9 +49,9 @@ pub(super) async fn measure(out: Output, dir: &Path, size: u64) -> Result<()> {
     // The master reconstructs a shard when a client asks for its location, so both readers get the locations before the failure.
     let mut readers = [user.open(PATH).await?, root.open(PATH).await?];
     let all = extents(&root, PATH, size).await?;
-    let holder = &all.first().and_then(|extent| extent.replicas.first()).context("a replica")?.address;
+    let holder = &all.first().and_then(|extent| extent.replicas.first()).context("the file has no replica")?.address;
     let victim =
-        daemons.iter().position(|daemon| daemon.is_at(holder)).context("the process of a chunkserver")?;
+        daemons.iter().position(|daemon| daemon.is_at(holder)).context("cannot find the chunkserver's process")?;
     daemons.remove(victim).kill().await?;
 
     // The readers take turns, so that both see the same noise.

@@ -62,7 +62,7 @@ pub(super) async fn measure(
         whole.push(read_all(cluster, WHOLE, length).await?);
         changed.push(read_all(cluster, CHANGED, length).await?);
     }
-    let name = "hot read of that file (beside: one of the same length that was never changed)";
+    let name = "hot read of that file (baseline: unmodified file of the same length)";
     figures.push(Figure::new(name, median(changed), "B/s").beside(median(whole)));
     cluster.delete(CHANGED, false).await?;
     cluster.delete(WHOLE, false).await?;

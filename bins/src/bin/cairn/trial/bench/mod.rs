@@ -89,7 +89,7 @@ pub(crate) async fn run(out: Output, args: BenchArgs) -> Result<()> {
     if args.tls {
         let (figures, daemons) = tls::measure(out, dir, &args).await?;
         let memory = finish(daemons).await?;
-        return report(out, "OPEN CLUSTER", &figures, &memory);
+        return report(out, "INSECURE CLUSTER", &figures, &memory);
     }
     let (mut daemons, entry) = start(dir, false).await?;
     let cluster = connect(&entry).await?;
@@ -119,7 +119,7 @@ pub(crate) async fn run(out: Output, args: BenchArgs) -> Result<()> {
     let is_synced = args.storage.durability.is_none_or(|only| Durability::from(only) == Durability::Sync);
     if args.writes > 0 && is_synced {
         let edits = edits::measure(&cluster, dir, (args.size.0, args.writes), args.storage).await;
-        figures.extend(edits.context("changes in place")?);
+        figures.extend(edits.context("overwrites")?);
     }
     if args.records > 0 && is_synced {
         let appends = appends::measure(&cluster, dir, args.records, args.storage).await;
@@ -128,11 +128,11 @@ pub(crate) async fn run(out: Output, args: BenchArgs) -> Result<()> {
         if args.records >= slow::LEAST_RECORDS {
             let beside_slow =
                 slow::measure(&cluster, &daemons, args.records.div_ceil(20), args.storage).await;
-            figures.extend(beside_slow.context("beside a slow chunkserver")?);
+            figures.extend(beside_slow.context("slow chunkserver")?);
         }
     }
     let memory = finish(daemons).await?;
-    report(out, "THIS MACHINE'S CEILING", &figures, &memory)
+    report(out, "BASELINE", &figures, &memory)
 }
 
 /// Stops the cluster, and returns the peak memory of each process.
@@ -141,7 +141,7 @@ async fn finish(mut daemons: Vec<Daemon>) -> Result<Vec<(String, u64)>> {
         vec![("client".into(), peak_memory(std::process::id()).unwrap_or(0))];
     for daemon in &mut daemons {
         // The results are invalid if a daemon died during the run.
-        anyhow::ensure!(daemon.is_running(), "{} ended by itself: {}", daemon.name, daemon.last_words()?);
+        anyhow::ensure!(daemon.is_running(), "{} exited unexpectedly: {}", daemon.name, daemon.last_words()?);
         memory.push((daemon.name.clone(), daemon.pid().and_then(peak_memory).unwrap_or(0)));
         daemon.kill().await?;
     }

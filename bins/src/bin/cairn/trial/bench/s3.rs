@@ -65,7 +65,7 @@ impl Client {
         while let Some(frame) = body.frame().await {
             read += frame?.data_ref().map_or(0, Bytes::len) as u64;
         }
-        anyhow::ensure!(status == StatusCode::OK, "the gateway answers with {status}");
+        anyhow::ensure!(status == StatusCode::OK, "the gateway returned {status}");
         Ok(read)
     }
 }
@@ -81,7 +81,7 @@ pub(super) async fn measure(
     gateway.start().await?;
     let root = cluster.with_identity(bins::root());
     let key = Keys::new(root, "/").create("bench", &["bench".into()]).await?;
-    let mut client = Client::connect(&gateway.address()?.to_string(), &key).await.context("the gateway")?;
+    let mut client = Client::connect(&gateway.address()?.to_string(), &key).await.context("cannot connect to the gateway")?;
     cluster.mkdir("/bench", true, 0o755).await?;
 
     let put = |path: &str, length| store(storage.apply(cluster.create(path)), length);

@@ -71,7 +71,7 @@ pub(super) async fn measure(
                 Work::Put => "create a 4 KiB file".to_owned(),
                 Work::Get => "read a 4 KiB file".to_owned(),
             };
-            let name = format!("{what}, 99th percentile, {member} slow (beside: none slow)");
+            let name = format!("{what}, 99th percentile, {member} slow (baseline: none slow)");
             figures.push(Figure::new(name, slow, "µs").beside(*healthy));
         }
         user.until_rested().await?;
@@ -133,7 +133,7 @@ impl User<'_> {
             if replicas.len() >= members {
                 let Some(replica) = replicas.get(place) else { return Ok(None) };
                 let daemon = daemons.iter().find(|daemon| daemon.is_at(&replica.address));
-                return daemon.context("a replica on no chunkserver").map(Some);
+                return daemon.context("a replica is on an unknown chunkserver").map(Some);
             }
             anyhow::ensure!(
                 Instant::now() < deadline,
@@ -147,7 +147,7 @@ impl User<'_> {
     async fn until_rested(&self) -> Result<()> {
         let deadline = Instant::now() + RESTED;
         while self.cluster.status().await?.servers.iter().any(|server| server.slow) {
-            anyhow::ensure!(Instant::now() < deadline, "a chunkserver stays slow for {RESTED:?}");
+            anyhow::ensure!(Instant::now() < deadline, "a chunkserver is still marked slow after {RESTED:?}");
             tokio::time::sleep(Duration::from_millis(500)).await;
         }
         Ok(())

@@ -59,7 +59,7 @@ pub(super) async fn measure(out: Output, dir: &Path, args: &BenchArgs) -> Result
     if files > 0 {
         match mount_both([&open, &closed]).await {
             Ok(mounts) => figures.extend(mounted(mounts, &Tree::make(dir, files).await?).await?),
-            Err(error) => out.note(&format!("a mounted tree is left out: {error:#}"))?,
+            Err(error) => out.note(&format!("skipping the mount benchmarks: {error:#}"))?,
         }
     }
     Ok((figures, daemons))

@@ -88,7 +88,7 @@ impl Arena {
 
     fn mount(&mut self, name: &str, size: &CStr) -> IoResult<PathBuf> {
         if !self.mounts {
-            return Err(Error::new(ErrorKind::PermissionDenied, "namespaces of mounts are not permitted"));
+            return Err(Error::new(ErrorKind::PermissionDenied, "mount namespaces are not permitted"));
         }
         let place = self.dir.join(name);
         std::fs::create_dir(&place)?;

@@ -195,7 +195,7 @@ fn compare(
         let Ok(bytes) = std::fs::read(volume.join(&name)) else { continue };
         let (start, end) = (extent.chunk_offset as usize, (extent.chunk_offset + extent.length) as usize);
         if bytes.len() as u64 != extent.chunk.length || bytes.get(start..end) != Some(&wanted[..]) {
-            return Err(format!("the replica in {} is not what was written", volume.display()));
+            return Err(format!("the replica in {} differs from the written data", volume.display()));
         }
         holders.push(address.as_str());
     }
@@ -203,7 +203,7 @@ fn compare(
     named.sort_unstable();
     holders.sort_unstable();
     if holders != named || holders.len() != goal {
-        return Err(format!("the master names {named:?}, disks of {holders:?} have it, the goal is {goal}"));
+        return Err(format!("the master lists {named:?}, replicas are on {holders:?}, and the target is {goal}"));
     }
     Ok(holders.len())
 }
@@ -213,7 +213,7 @@ pub(super) async fn delete_home(client: &Cluster, user: &mut User, violations: &
     let operation = Operation::Delete { path: home(user.number), recursive: true };
     let outcome = perform(client, &operation).await;
     if let Outcome::Failed(error) | Outcome::Unknown(error) = &outcome {
-        violations.add("progress", format!("{operation:?} in peace: {error}"));
+        violations.add("progress", format!("{operation:?} failed with no fault active: {error}"));
     }
     if let Err(text) = user.model.learn(&operation, &outcome) {
         violations.add("namespace", text);
@@ -224,7 +224,7 @@ pub(super) async fn delete_home(client: &Cluster, user: &mut User, violations: &
 pub(super) async fn delete_parts(client: &Cluster, violations: &Violations) {
     let operation = Operation::Delete { path: PARTS.to_owned(), recursive: true };
     if let Outcome::Failed(error) | Outcome::Unknown(error) = perform(client, &operation).await {
-        violations.add("progress", format!("{operation:?} in peace: {error}"));
+        violations.add("progress", format!("{operation:?} failed with no fault active: {error}"));
     }
 }
 
@@ -250,16 +250,16 @@ async fn nothing_left(
     keepers: &BTreeSet<usize>,
 ) -> Result<(), String> {
     let status = health::status(client).await?;
-    let left = [("files", status.files), ("entries of the trash", status.trash), ("chunks", status.chunks)];
+    let left = [("files", status.files), ("trash entries", status.trash), ("chunks", status.chunks)];
     if let Some((what, count)) = left.iter().find(|(_, count)| *count > 0) {
-        return Err(format!("the catalog keeps {count} {what}"));
+        return Err(format!("the catalog still has {count} {what}"));
     }
     for (server, (_, volume)) in volumes.iter().enumerate() {
         for place in ["chunks", "staging", "quarantine"] {
             let mut files = files_below(&volume.join(place));
             files.retain(|file| !(keepers.contains(&server) && file.extension() == Some("keep".as_ref())));
             if let Some(file) = files.first() {
-                return Err(format!("{} is left over", file.display()));
+                return Err(format!("{} was not deleted", file.display()));
             }
         }
     }

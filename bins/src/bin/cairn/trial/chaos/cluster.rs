@@ -257,7 +257,7 @@ impl Processes {
         if !daemon.is_running() {
             daemon.start().await?;
             let place = daemon.address()?;
-            let pid = daemon.pid().context("a process that has just been started")?;
+            let pid = daemon.pid().context("the started process has no pid")?;
             self.network.locate(party, Some((place, pid)));
         }
         Ok(())
@@ -266,7 +266,7 @@ impl Processes {
     /// Starts a copy of a master's disk on the spare machine. With `hangs`, the original is stopped with
     /// SIGSTOP.
     pub(super) async fn start_double(&mut self, master: usize, hangs: bool) -> Result<()> {
-        let disk = &self.double.as_ref().context("a machine for the copy")?.log;
+        let disk = &self.double.as_ref().context("there is no spare machine for the cloned master")?.log;
         clear(disk)?;
         self.standing_still(master, || copy(self.log_of(master), disk)).await??;
         if hangs {
@@ -279,7 +279,7 @@ impl Processes {
     /// moved to the original's machine. Returns whether that happened.
     pub(super) async fn end_double(&mut self, master: usize) -> Result<bool> {
         let (party, double) = (Party::Master(master), Party::Master(self.masters.len()));
-        let at = self.double.as_ref().context("a machine for the copy")?;
+        let at = self.double.as_ref().context("there is no spare machine for the cloned master")?;
         let (there, disk) = (at.address.clone(), at.log.clone());
         let here = self.masters[master].address.clone();
         // Only one of the two is a voter. The other exits or was never admitted.
@@ -304,7 +304,7 @@ impl Processes {
             if let Some(address) = heard.find(|address| addresses.contains(address)) {
                 return Ok(address.to_owned());
             }
-            anyhow::ensure!(Instant::now() < deadline, "no master votes at {}", addresses.join(" or "));
+            anyhow::ensure!(Instant::now() < deadline, "no live voter at {}", addresses.join(" or "));
             tokio::time::sleep(Duration::from_millis(100)).await;
         }
     }
@@ -340,7 +340,7 @@ impl Processes {
         for party in self.parties().into_iter().rev() {
             match self.daemon(party).shut_down().await {
                 Ok(Some(0)) => {}
-                Ok(code) => return Err(format!("{party} ended with {code:?} after SIGTERM")),
+                Ok(code) => return Err(format!("{party} exited with {code:?} after SIGTERM")),
                 Err(error) => return Err(format!("{error:#}")),
             }
         }

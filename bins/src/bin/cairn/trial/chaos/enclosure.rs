@@ -84,8 +84,8 @@ pub(super) async fn enter(wanted: NetworkArg, told: &Reentry) -> Result<Option<E
 
 fn refusal(why: &str) -> anyhow::Error {
     usage(format!(
-        "network namespaces are not permitted here ({why}): run this as root, or permit unprivileged user namespaces, and \
-         have iproute2 and util-linux installed; or take --network proxies, which needs none of it"
+        "network namespaces are not permitted here ({why}): install iproute2 and util-linux, and \
+            run as root or permit unprivileged user namespaces; or use --network proxies"
     ))
 }
 
@@ -160,7 +160,7 @@ fn outside() -> Result<String> {
 /// Returns a command that runs this executable in new namespaces.
 fn again(flags: &[&str]) -> Result<Command> {
     let mut command = tool("unshare");
-    command.args(flags).arg("--").arg(std::env::current_exe().context("own path")?);
+    command.args(flags).arg("--").arg(std::env::current_exe().context("cannot find the path of this executable")?);
     Ok(command)
 }
 
@@ -225,7 +225,7 @@ pub(super) mod tests {
         false
     }
 
-    #[expect(clippy::print_stderr, reason = "whoever runs the tests is to know what they did not prove")]
+    #[expect(clippy::print_stderr, reason = "a skipped test must be visible to the developer")]
     fn skip() {
         eprintln!("skipped: network namespaces are not permitted here");
     }

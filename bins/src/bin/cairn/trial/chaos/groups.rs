@@ -17,10 +17,10 @@ pub(super) fn compare(
 ) -> Result<(), String> {
     let GroupPlan { code, members, .. } = group;
     if members.len() != code.width() {
-        return Err(format!("the master names {} members of a group of {code}", members.len()));
+        return Err(format!("the master lists {} shards for a {code} stripe", members.len()));
     }
     if !can_spread(members, code.parity.into(), &mut Vec::new()) {
-        return Err(format!("members share a server, or too many of them a rack: {members:?}"));
+        return Err(format!("shards share a server, or too many share a rack: {members:?}"));
     }
     let bytes = members.iter().map(|member| read(cluster, volumes, member)).collect::<Result<Vec<_>, _>>()?;
     let (data, parity) = bytes.split_at(code.data.into());
@@ -28,7 +28,7 @@ pub(super) fn compare(
     let (sealed, names) = sealed.split_at(data.len());
     for (number, bytes) in parity.iter().enumerate() {
         if *bytes != [parity_of(data, number), code.trailer(names[0].chunk, number as u8, sealed)].concat() {
-            return Err(format!("{} is not parity number {number} of its group", names[number].chunk));
+            return Err(format!("{} is not the correct parity shard {number} of its stripe", names[number].chunk));
         }
     }
     Ok(())
@@ -41,7 +41,7 @@ fn read(cluster: ClusterId, volumes: &[(String, PathBuf)], member: &GroupMember)
     for (address, volume) in volumes {
         let Ok(bytes) = std::fs::read(volume.join(chunk_path(cluster, chunk))) else { continue };
         if (bytes.len() as u64, crc32fast::hash(&bytes)) != (length, crc) {
-            return Err(format!("the member {chunk} in {} is not what was sealed", volume.display()));
+            return Err(format!("shard {chunk} in {} differs from the sealed chunk", volume.display()));
         }
         holders.insert(address.as_str());
         found = bytes;
@@ -50,7 +50,7 @@ fn read(cluster: ClusterId, volumes: &[(String, PathBuf)], member: &GroupMember)
     match holders == named {
         true => Ok(found),
         false => {
-            Err(format!("the master names {named:?} for the member {chunk}, disks of {holders:?} have it"))
+            Err(format!("the master lists {named:?} for shard {chunk}, but it is on {holders:?}"))
         }
     }
 }

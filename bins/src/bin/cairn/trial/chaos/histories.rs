@@ -110,7 +110,7 @@ impl History {
         let mut catalog = self.catalog.clone();
         if catalog.applied() > index {
             return Err(format!(
-                "a master has a checkpoint after record {index}, which is another one's last"
+                "a master has a checkpoint beyond record {index}, where another master's log ends"
             ));
         }
         for number in catalog.applied() + 1..=index {

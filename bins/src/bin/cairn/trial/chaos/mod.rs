@@ -73,11 +73,11 @@ const UNDELETE: [Duration; 2] = [Duration::from_secs(2), Duration::from_secs(60)
 
 pub(crate) async fn run(out: Output, args: ChaosArgs) -> Result<()> {
     if !(args.minutes > 0.0 && args.minutes <= 24.0 * 60.0) {
-        return Err(usage("--minutes takes a number above 0, up to 1440"));
+        return Err(usage("--minutes must be greater than 0 and at most 1440"));
     }
     let Some(enclosure) = enclosure::enter(args.network, &args.told).await? else { return Ok(()) };
     if args.mount && !enclosure.mounts {
-        return Err(usage("--mount takes a namespace of mounts: run this as root"));
+        return Err(usage("--mount needs a mount namespace: run this as root"));
     }
     let mut interrupt = signal(SignalKind::interrupt())?;
     let mut terminate = signal(SignalKind::terminate())?;
@@ -106,7 +106,7 @@ pub(crate) async fn run(out: Output, args: ChaosArgs) -> Result<()> {
     if report.is_clean() {
         return Ok(());
     }
-    let again = format!("{kept}; the same storm again: {}", command(&args, report.network));
+    let again = format!("{kept}; to repeat the run: {}", command(&args, report.network));
     Err(Exit::Failed.because(again))
 }
 
@@ -286,7 +286,7 @@ impl Storm<'_> {
         if self.violations.any() {
             return Ok(());
         }
-        self.log.say("kill -9 of everybody at once")?;
+        self.log.say("kill -9 all daemons at once")?;
         cluster.kill_all().await?;
         for party in cluster.parties() {
             cluster.up(party).await?;
@@ -382,17 +382,17 @@ impl Storm<'_> {
         }
         for party in self.striker.trusting(cluster) {
             self.violations
-                .add("journals", format!("{party} has read a rotten journal, and takes it for sound"));
+                .add("journals", format!("{party} read a corrupt journal and did not detect it"));
         }
         if cluster.masters() > 1 && !self.violations.any() {
             let last = histories::check(cluster, &self.violations).await?;
-            self.log.note(&format!("all masters have the same, up to record {last}"))?;
+            self.log.note(&format!("all masters agree up to record {last}"))?;
         }
         if self.violations.any() {
             return Ok(());
         }
         self.log.say(&format!(
-            "whole after {:.1} s: {} files, {} replicas of chunks, every byte as acknowledged",
+            "converged after {:.1} s: {} files, {} replicas of chunks, every byte as acknowledged",
             checked.after, checked.files, checked.replicas
         ))
     }
@@ -414,7 +414,7 @@ impl Storm<'_> {
     /// Deletes everything, then checks that no data remains and that every daemon shuts down cleanly.
     async fn end(&mut self, cluster: &mut Processes, undelete: Duration) -> Result<()> {
         if !self.violations.any() {
-            self.log.say("everything is deleted; nothing may be left")?;
+            self.log.say("deleting everything and checking for leaks")?;
             self.delete(cluster, self.users.len()).await;
             if let Some(hoard) = self.hoard.take() {
                 hoard.delete(&self.violations).await;

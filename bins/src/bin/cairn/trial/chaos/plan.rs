@@ -92,14 +92,14 @@ pub(super) fn kinds(named: &[Kind], masters: u16, fill_up: bool) -> (Vec<Kind>, 
         let gone: Vec<String> =
             kinds.extract_if(.., |kind| goes(*kind)).map(|kind| kind.to_string()).collect();
         if !named.is_empty() && !gone.is_empty() {
-            lines.push(format!("--faults {} left out: {why}", gone.join(",")));
+            lines.push(format!("skipping --faults {}: {why}", gone.join(",")));
         }
     };
     if masters < 3 {
-        leave_out("that takes --masters 3 or more", Kind::needs_masters);
+        leave_out("needs --masters 3 or more", Kind::needs_masters);
     }
     if fill_up {
-        let why = "with --fill-up one user fills all disks, in place of all others";
+        let why = "--fill-up replaces the other workloads and fills all disks";
         leave_out(why, |kind| matches!(kind, Kind::FullDisk | Kind::Client));
     }
     (kinds, lines)
@@ -327,14 +327,14 @@ impl fmt::Display for Strike {
         let lasts = format!("for {:.1} s", self.lasts.as_secs_f64());
         match &self.fault {
             Fault::Kill(party) => write!(f, "kill -9 {party} {lasts}"),
-            Fault::KillLeader => write!(f, "kill -9 the master that leads {lasts}"),
+            Fault::KillLeader => write!(f, "kill -9 the leader {lasts}"),
             Fault::WipeMaster(master) => {
                 write!(f, "replace the disk of {} {lasts}", Party::Master(*master))
             }
             Fault::OldDisk { master, age, freezes } => {
                 let frozen = if *freezes { ", with the leader frozen" } else { "" };
                 let (master, age) = (Party::Master(*master), age.as_secs());
-                write!(f, "set the disk of {master} back by {age} s {lasts}{frozen}")
+                write!(f, "roll the disk of {master} back by {age} s {lasts}{frozen}")
             }
             Fault::CopiedDisk { master, hangs } => {
                 let does = if *hangs { format!("hangs {lasts}") } else { "runs".into() };
@@ -343,9 +343,9 @@ impl fmt::Display for Strike {
             Fault::SlowCopy(master) => {
                 write!(f, "kill -9 {0} {lasts}, and slow {0} down for as long", Party::Master(*master))
             }
-            Fault::Vanish => write!(f, "the machine of the master that leads vanishes {lasts}"),
-            Fault::FullLog => write!(f, "fill the disk of the master that leads {lasts}"),
-            Fault::Unreached(by) => write!(f, "cut the master that leads <-> {} {lasts}", names(by)),
+            Fault::Vanish => write!(f, "the leader's machine vanishes {lasts}"),
+            Fault::FullLog => write!(f, "fill the leader's disk {lasts}"),
+            Fault::Unreached(by) => write!(f, "cut the leader <-> {} {lasts}", names(by)),
             Fault::Pause(party) => write!(f, "pause {party} {lasts}"),
             Fault::FullDisk(server) => write!(f, "fill the disk of {} {lasts}", Party::Server(*server)),
             Fault::Cut { some, others, one_way } => {
@@ -354,7 +354,7 @@ impl fmt::Display for Strike {
             }
             Fault::Slow(party, delay) => write!(f, "slow {party} by {} ms {lasts}", delay.as_millis()),
             Fault::Reset(one, other) => write!(f, "reset {one} <-> {other}"),
-            Fault::Garble(party, of) => write!(f, "garble 1 of {of} pieces of {party} {lasts}"),
+            Fault::Garble(party, of) => write!(f, "corrupt 1 in {of} buffers of {party} {lasts}"),
             Fault::Flip { server, bits } => {
                 write!(f, "flip {bits} bits on the disk of {}", Party::Server(*server))
             }
@@ -389,8 +389,8 @@ mod tests {
     fn named_faults_that_are_left_out_are_told_with_the_reason() {
         use Kind::{Client, FullDisk, Kill, KillLeader, Vanish};
         let named = [Client, Vanish, Kill, KillLeader, FullDisk, Kill];
-        let few = "--faults kill-leader,vanish left out: that takes --masters 3 or more";
-        let full = "--faults full-disk,client left out: with --fill-up one user fills all disks, in place of all others";
+        let few = "skipping --faults kill-leader,vanish: needs --masters 3 or more";
+        let full = "skipping --faults full-disk,client: --fill-up replaces the other workloads and fills all disks";
         assert_eq!(kinds(&named, 3, false), (vec![Kill, KillLeader, Vanish, FullDisk, Client], vec![]));
         assert_eq!(kinds(&named, 2, false), (vec![Kill, FullDisk, Client], vec![few.to_owned()]));
         assert_eq!(kinds(&named, 1, true), (vec![Kill], vec![few.to_owned(), full.to_owned()]));

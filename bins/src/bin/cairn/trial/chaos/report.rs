@@ -51,11 +51,11 @@ impl Report {
             log.strikes().iter().map(|(kind, count)| format!("{count} {kind}")).collect();
         let mut text = format!(
             "chaos: {:.0} s, {} rounds, network: {}; faults: {}\n  \
-             operations: {done} done, {refused} rightly refused, {failed} failed, {unknown} of unknown fate; {} stored, {} read\n  \
-             checked afterwards: {} files ({}), {} replicas of chunks on disks; whole again at most {:.1} s after a storm\n  \
-             {} calls on shared names put in order\n  \
-             records appended to shared files: {acknowledged} acknowledged, {doubtful} of unknown fate; {} followed; {found} found afterwards\n  \
-             changes of files in place: {synced} synced, {} of unknown fate; {} files compared afterwards",
+             operations: {done} done, {refused} correctly rejected, {failed} failed, {unknown} with unknown outcome; {} stored, {} read\n  \
+             checked afterwards: {} files ({}), {} replicas of chunks on disks; converged at most {:.1} s after healing\n  \
+             {} calls on shared names checked for linearizability\n  \
+             records appended to shared files: {acknowledged} acknowledged, {doubtful} with unknown outcome; {} followed; {found} found afterwards\n  \
+             overwrites: {synced} synced, {} with unknown outcome; {} files compared afterwards",
             log.seconds(),
             self.rounds,
             self.network,
@@ -74,19 +74,19 @@ impl Report {
         if self.checked.groups > 0 {
             let (coded, groups) = (output::size(self.checked.coded_bytes), self.checked.groups);
             text.push_str(&format!(
-                "\n  cold files: {coded} found coded afterwards, and the parity of {groups} groups compared"
+                "\n  cold files: {coded} erasure-coded, parity of {groups} stripes verified"
             ));
         }
         if let Some(Cold { read_around, derived }) = self.cold {
-            text.push_str(&format!("\n  {read_around} cold files read with a member away; at least {derived} lost members computed again"));
+            text.push_str(&format!("\n  {read_around} degraded reads of cold files; at least {derived} shards reconstructed"));
         }
         for (gaps, what) in [
-            (&self.failovers, "deaths of the master that led"),
-            (&self.vanished, "times its machine vanished"),
+            (&self.failovers, "leader kills"),
+            (&self.vanished, "times the leader's machine vanished"),
         ] {
             let Some(longest) = gaps.last() else { continue };
             text.push_str(&format!(
-                "\n  {} {what}: nothing could be changed for {} ms (median), {} ms at most",
+                "\n  {} {what}: writes unavailable for {} ms (median), {} ms at most",
                 gaps.len(),
                 gaps[gaps.len() / 2].as_millis(),
                 longest.as_millis()
@@ -96,13 +96,13 @@ impl Report {
             let mut line = violation.to_string();
             if line.len() > SHOWN {
                 line.truncate(line.floor_char_boundary(SHOWN));
-                line.push_str("… (whole in events.log)");
+                line.push_str("… (see events.log for the rest)");
             }
             text.push_str(&format!("\n  VIOLATION {line}"));
         }
         text.push_str(match (self.is_clean(), self.violations.is_empty()) {
             (true, _) => "\nclean",
-            (false, true) => "\nFAILED: nothing was stored, so nothing was proven",
+            (false, true) => "\nFAILED: nothing was stored, so nothing was tested",
             (false, false) => "\nFAILED",
         });
         text

@@ -39,7 +39,7 @@ impl Sockets {
                 }
             }
         })?;
-        has_moved.recv().context("the thread that makes sockets ended")?.context("entering a namespace")?;
+        has_moved.recv().context("the socket thread exited")?.context("entering a namespace")?;
         Ok(Sockets { orders })
     }
 

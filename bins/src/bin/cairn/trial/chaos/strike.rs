@@ -134,7 +134,7 @@ impl Striker {
                 for party in cluster.fallen(&expected) {
                     // A chunkserver may exit if its disk was unmounted while it was starting.
                     if !self.lacks_disk(party) || !cluster.found_no_disk(party)? {
-                        bail!("{party} ended by itself");
+                        bail!("{party} exited unexpectedly");
                     }
                 }
                 let ends = self.standing.iter().map(|(end, _)| *end);
@@ -162,8 +162,8 @@ impl Striker {
         }
         cluster.network.heal().await?;
         let Some(master) = self.doubled.take() else { return Ok(()) };
-        let counts = if cluster.end_double(master).await? { "the copy" } else { "the original" };
-        log.note(&format!("    of the two of {}, {counts} counted", Party::Master(master)))
+        let counts = if cluster.end_double(master).await? { "the clone" } else { "the original" };
+        log.note(&format!("    {} was cloned; {counts} is the voter", Party::Master(master)))
     }
 
     /// Returns the chunkservers that have read a corrupt journal since the last call but kept their volume
@@ -206,7 +206,7 @@ impl Striker {
     async fn leader(&self, cluster: &Processes, log: &mut Log) -> Result<Option<Party>> {
         let leader = if self.held_masters().is_empty() { cluster.leader().await } else { None };
         if leader.is_none() {
-            log.note("    nobody leads, or a master is away already")?;
+            log.note("    skipped: there is no leader, or a master is already unavailable")?;
         }
         Ok(leader)
     }
@@ -275,7 +275,7 @@ impl Striker {
         let disk = match (back, leader) {
             (Some(back), _) => format!("a copy that is {:.1} s old", back.as_secs_f64()),
             (None, Some(_)) => "its own disk: there is no copy of it yet".to_owned(),
-            (None, None) => "its own disk: another master is away or behind".to_owned(),
+            (None, None) => "its own disk: another master is unavailable or lagging".to_owned(),
         };
         log.note(&format!("    {name} is back on {disk}"))?;
         cluster.up(name).await
@@ -340,7 +340,7 @@ impl Striker {
                     && cluster.masters() == 3
                     && let Some((leader, behind)) = self.leave_behind(cluster, master).await?
                 {
-                    log.note(&format!("    {leader} leads, and {behind} stands still"))?;
+                    log.note(&format!("    {leader} is the leader, and {behind} is stopped"))?;
                     return Ok(Undo::SwapOld { master, age, leader, behind });
                 }
                 cluster.down(Party::Master(master)).await?;
@@ -361,7 +361,7 @@ impl Striker {
                 let is_full = self.standing.iter().any(|(_, undo)| matches!(undo, Undo::FreeLog(_)));
                 let leader = if is_full { None } else { self.leader(cluster, log).await? };
                 let Some(Party::Master(leader)) = leader else { return Ok(Undo::Nothing) };
-                let disk = self.disks.get(leader).context("a master's disk")?;
+                let disk = self.disks.get(leader).context("the master has no small disk")?;
                 tokio::task::block_in_place(|| damage::fill(disk))?;
                 return Ok(Undo::FreeLog(leader));
             }
@@ -435,7 +435,7 @@ impl Striker {
                 };
                 let back = back.unwrap_or_default().as_secs_f64();
                 log.note(&format!(
-                    "    {name} is back on a copy that is {back:.1} s old, {leader} stands still"
+                    "    {name} is back on a copy that is {back:.1} s old, {leader} is stopped"
                 ))?;
                 cluster.signal(behind, Signal::CONT)?;
                 cluster.up(name).await?;
@@ -459,13 +459,13 @@ impl Striker {
                 cluster.signal(party, Signal::CONT)?;
                 cluster.network.end(cut).await?;
             }
-            Undo::FreeLog(master) => damage::free(self.disks.get(master).context("a master's disk")?)?,
+            Undo::FreeLog(master) => damage::free(self.disks.get(master).context("the master has no small disk")?)?,
             Undo::EndTrouble(number) => cluster.network.end(number).await?,
             Undo::Mount(server) => {
                 let strange = cluster.volume(server).put_back()?;
                 let party = Party::Server(server);
                 if let Some(path) = strange.first() {
-                    bail!("{party} wrote {} while its disk was not there", path.display());
+                    bail!("{party} wrote {} while its disk was unmounted", path.display());
                 }
                 // A volume that went out of service stays so until its server is restarted.
                 cluster.down(party).await?;
@@ -487,7 +487,7 @@ impl Striker {
 /// Records the flipped bits in `events.log`.
 fn tell(flipped: &[String], log: &mut Log) -> Result<()> {
     if flipped.is_empty() {
-        return log.note("    nothing is there that could flip");
+        return log.note("    no data to corrupt");
     }
     flipped.iter().try_for_each(|what| log.note(&format!("    flipped {what}")))
 }

@@ -273,7 +273,7 @@ mod tests {
         assert_eq!(switch.party_at(leg.local_addr().unwrap().ip()), Some(USERS));
         assert!(talks(&mut leg).await && talks(&mut other_leg).await);
 
-        assert!(is_silent(TcpStream::connect(behind)).await, "there is a way around the proxy");
+        assert!(is_silent(TcpStream::connect(behind)).await, "the proxy can be bypassed");
 
         // A partition in either direction stalls both legs, for existing and new connections.
         for cut in [(USERS, MASTER), (MASTER, USERS)] {

@@ -112,7 +112,7 @@ mod tests {
         away_and_back(&mut volume);
         volume.take_away().unwrap();
         drop(volume);
-        assert!(disk.join("kept").exists(), "back when it is dropped");
+        assert!(disk.join("kept").exists(), "dropping the volume must restore it");
     }
 
     #[test]

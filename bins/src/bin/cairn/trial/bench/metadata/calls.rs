@@ -83,7 +83,7 @@ impl Calls {
         let started = Instant::now();
         while let Err(error) = self.ask(body.clone()).await {
             if started.elapsed() > patience {
-                bail!("the master does not serve after {} s: {error:#}", patience.as_secs());
+                bail!("the master is not serving after {} s: {error:#}", patience.as_secs());
             }
             tokio::time::sleep(Duration::from_millis(10)).await;
         }

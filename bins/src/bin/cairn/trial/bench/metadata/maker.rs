@@ -101,7 +101,7 @@ impl Maker {
     fn apply(&mut self, change: Change) -> Result<MasterReply> {
         self.at += 7;
         let applied = self.catalog.apply(&Command { origin: None, at: UnixMs(self.at), change });
-        applied.reply.context("a change of the catalog")
+        applied.reply.context("cannot apply a change to the catalog")
     }
 
     pub(super) fn new(identity: &Identity, stock: Stock) -> Result<Maker> {
@@ -184,7 +184,7 @@ impl Maker {
     /// Returns the path of file `number`, creating its directory if necessary.
     fn place(&mut self, number: u64) -> Result<String> {
         let path = self.stock.path(number);
-        let (directory, name) = path.rsplit_once('/').context("an absolute path")?;
+        let (directory, name) = path.rsplit_once('/').context("expected an absolute path")?;
         self.names += name.len() as u64;
         if self.directory != directory {
             self.directory = directory.to_owned();
@@ -225,7 +225,7 @@ impl Maker {
         let identity = self.identity.clone();
         let begin = Change::BeginPack { identity: identity.clone(), options: OPTIONS };
         let MasterReply::Pack(Pack { file: pack, .. }) = self.apply(begin)? else {
-            bail!("no pack has begun")
+            bail!("the catalog did not create a pack")
         };
         let (term, members) = (ExclusiveWriter::NONE, members());
         self.apply(Change::GrantTail { identity: identity.clone(), file: pack, term, members })?;
@@ -242,10 +242,10 @@ impl Maker {
                 next += 1;
             }
             let edit = Change::Edit { identity: identity.clone(), pack, edits, undelete_ms: 0 };
-            let MasterReply::Edited { edits } = self.apply(edit)? else { bail!("no files were made") };
+            let MasterReply::Edited { edits } = self.apply(edit)? else { bail!("the catalog did not create the files") };
             ensure!(
                 edits.iter().all(|edit| matches!(edit, Edited::Made(_))),
-                "a file was refused: {edits:?}"
+                "a file was rejected: {edits:?}"
             );
         }
         let (version, marks, modified) = (ChunkVersion(1), Vec::new(), UnixMs(self.at));

@@ -55,17 +55,17 @@ impl Report {
 
     fn wait(&mut self, key: &str, waited: Duration, while_what: &str) -> Result<()> {
         let ms = waited.as_secs_f64() * 1e3;
-        self.say(key, ms, 1, &format!("ms    the longest that a `stat` waited while {while_what}"))
+        self.say(key, ms, 1, &format!("ms    maximum `stat` latency while {while_what}"))
     }
 }
 
 fn memory(master: &Daemon) -> Result<u64> {
-    master.pid().and_then(resident_memory).context("the memory of the master is not told")
+    master.pid().and_then(resident_memory).context("cannot read the master's memory usage")
 }
 
 pub(crate) async fn measure(out: Output, dir: &Path, stock: Stock) -> Result<()> {
     let Stock { files, packed, snapshots, copies } = stock;
-    ensure!(files >= 10, "there is nothing to measure with fewer than 10 files");
+    ensure!(files >= 10, "the benchmark needs at least 10 files");
     let identity = Identity { user: "ann".into(), groups: vec!["staff".into()] };
     let mut report = Report { out, figures: Map::new() };
     report.figures.insert("files".into(), json!(files));
@@ -91,14 +91,14 @@ pub(crate) async fn measure(out: Output, dir: &Path, stock: Stock) -> Result<()>
     let into = dir.join("master");
     let maker = identity.clone();
     let (rate, names) = tokio::task::spawn_blocking(move || make(&into, &maker, stock)).await??;
-    let changes = if packed { "a thousand with each change" } else { "four changes each" };
-    report.say("files_per_second", rate, 0, &format!("files/s made: {changes}, without log and network"))?;
+    let changes = if packed { "a thousand per change" } else { "four changes per file" };
+    report.say("files_per_second", rate, 0, &format!("files/s created ({changes}, without log or network)"))?;
 
     let started = Instant::now();
     master.start().await?;
     calls.wait(&MasterRequest::ClusterStatus, PATIENCE).await?;
     let seconds = started.elapsed().as_secs_f64();
-    report.say("start_seconds", seconds, 1, "s     until a master that starts with them serves")?;
+    report.say("start_seconds", seconds, 1, "s     for a master to start with this catalog")?;
     let each = |bytes: u64| bytes.saturating_sub(empty) as f64 / files as f64;
     let alone = each(memory(&master)?);
 
@@ -110,12 +110,12 @@ pub(crate) async fn measure(out: Output, dir: &Path, stock: Stock) -> Result<()>
     }
     let replicas = (stock.chunks() * servers.len() as u64) as f64;
     let rate = replicas / started.elapsed().as_secs_f64();
-    report.say("replicas_per_second", rate, 0, "replicas/s reported for the first time")?;
+    report.say("replicas_per_second", rate, 0, "replicas/s in the first block report")?;
     // Packed files have too few chunks to measure this.
     if !packed {
         // Measure a repeated report of unchanged replicas, which is the steady state.
         let busy =
-            || master.pid().and_then(processor_time).context("the master's processor time is not told");
+            || master.pid().and_then(processor_time).context("cannot read the master's CPU time");
         let before = busy()?;
         servers[0].report(stock).await?;
         let share = (busy()? - before).as_secs_f64() / files as f64 * 100_000.0 / 30.0 * 100.0;
@@ -127,9 +127,10 @@ pub(crate) async fn measure(out: Output, dir: &Path, stock: Stock) -> Result<()>
         )?;
     }
     let bytes = each(memory(&master)?);
-    let chunk = if packed { "its part of a chunk" } else { "its chunk" };
+    let chunk = if packed { "its extent" } else { "its chunk" };
     let text = format!(
-        "bytes of memory a file: with its name of {names:.0} bytes, {chunk}, and the places of three replicas; {alone:.0} without these"
+        "bytes of memory per file, with a name of {names:.0} bytes, {chunk} and three replica \
+            locations; {alone:.0} without the locations"
     );
     report.say("bytes_each", bytes, 0, &text)?;
 
@@ -137,7 +138,7 @@ pub(crate) async fn measure(out: Output, dir: &Path, stock: Stock) -> Result<()>
     rates(&calls, &mut report, files).await?;
     look_at_all(&calls, &mut report, snapshots).await?;
     waits(&calls, &mut report, &dir.join("master"), stock.chunks(), servers).await?;
-    ensure!(master.is_running(), "the master ended by itself: {}", master.last_words()?);
+    ensure!(master.is_running(), "the master exited unexpectedly: {}", master.last_words()?);
     master.kill().await?;
     out.done(&Value::Object(report.figures))
 }
@@ -157,7 +158,7 @@ fn make(dir: &Path, identity: &Identity, stock: Stock) -> Result<(f64, f64)> {
 
 async fn rates(calls: &Calls, report: &mut Report, files: u64) -> Result<()> {
     let empty = calls.empty_rate().await?;
-    report.say("empty_calls", empty, 0, "calls/s that do nothing")?;
+    report.say("empty_calls", empty, 0, "no-op calls/s")?;
     let mkdir =
         |number| MasterRequest::Mkdir { path: format!("/made-{number}"), parents: false, mode: 0o755 };
     let create = |number| MasterRequest::CreateFile {
@@ -170,7 +171,7 @@ async fn rates(calls: &Calls, report: &mut Report, files: u64) -> Result<()> {
     for (name, request) in kinds {
         let rate = calls.rate_of(request).await.with_context(|| name.to_owned())?;
         let share = rate / empty * 100.0;
-        report.say(name, rate, 0, &format!("{name}/s, {share:.0} % of that"))?;
+        report.say(name, rate, 0, &format!("{name}/s, {share:.0} % of the no-op rate"))?;
     }
     let (mut entries, mut after, started) = (0, None, Instant::now());
     loop {
@@ -182,9 +183,9 @@ async fn rates(calls: &Calls, report: &mut Report, files: u64) -> Result<()> {
             break;
         }
     }
-    ensure!(entries as u64 == files / 10, "{entries} entries were listed");
+    ensure!(entries as u64 == files / 10, "the listing returned an unexpected number of entries: {entries}");
     let rate = entries as f64 / started.elapsed().as_secs_f64();
-    report.say("listed", rate, 0, &format!("entries/s listed, of a directory with {entries}"))
+    report.say("listed", rate, 0, &format!("entries/s listed, in a directory of {entries}"))
 }
 
 /// Returns the name of the newest checkpoint in a master's directory.
@@ -201,19 +202,19 @@ async fn look_at_all(calls: &Calls, report: &mut Report, snapshots: u64) -> Resu
         (
             "parts",
             MasterRequest::ListParts { after: None, limit: 1_000, dead_percent: 1 },
-            "what can be moved out of chunks",
+            "extents to compact",
         ),
-        ("users", MasterRequest::FindUsers { chunk: ChunkId(1) }, "who needs a chunk"),
+        ("users", MasterRequest::FindUsers { chunk: ChunkId(1) }, "the files that use a chunk"),
     ];
     if snapshots > 0 {
         let request = MasterRequest::WeighSnapshots { path: TREE.into(), names: vec!["0".into()] };
-        looks.push(("weight", request, "what a snapshot keeps"));
+        looks.push(("weight", request, "the reclaimable space of a snapshot"));
     }
     for (key, request, what) in looks {
         let started = Instant::now();
         let (_, waited) = calls.longest_wait(root.ask(request)).await?;
         report.took(key, started, &format!("to find {what}"))?;
-        report.wait(&format!("wait_{key}"), waited, "that was looked for")?;
+        report.wait(&format!("wait_{key}"), waited, "that scan ran")?;
     }
     if snapshots == 0 {
         return Ok(());
@@ -227,8 +228,8 @@ async fn look_at_all(calls: &Calls, report: &mut Report, snapshots: u64) -> Resu
         until(calls, |status| status.snapshot_bytes == 0).await
     };
     let ((), waited) = calls.longest_wait(forget).await?;
-    report.took("forget", started, "until all snapshots are deleted, and what they kept")?;
-    report.wait("wait_forget", waited, "that was done")
+    report.took("forget", started, "to delete all snapshots and free their chunks")?;
+    report.wait("wait_forget", waited, "they were deleted")
 }
 
 /// The snapshots that [`go_back`] creates.
@@ -251,9 +252,9 @@ async fn go_back(calls: &Calls, report: &mut Report) -> Result<()> {
         Ok(())
     };
     let ((), waited) = calls.longest_wait(diff).await?;
-    report.took("diff", started, &format!("to tell {lines} differences from the first snapshot"))?;
-    report.wait("wait_diff", waited, "they were looked for")?;
-    for (keep_as, what) in BEFORE.into_iter().zip(["these are", "a tenth of all files is"]) {
+    report.took("diff", started, &format!("to list {lines} differences from the first snapshot"))?;
+    report.wait("wait_diff", waited, "the diff ran")?;
+    for (keep_as, what) in BEFORE.into_iter().zip(["those files are", "a tenth of all files is"]) {
         if keep_as == BEFORE[1] {
             calls.ask(MasterRequest::Delete { path: LARGE.into(), recursive: true }).await?;
         }
@@ -262,7 +263,7 @@ async fn go_back(calls: &Calls, report: &mut Report) -> Result<()> {
         let started = Instant::now();
         let (_, waited) = calls.longest_wait(calls.ask(request)).await?;
         report.took(&format!("restore_{keep_as}"), started, &format!("until {what} restored"))?;
-        report.wait(&format!("wait_restore_{keep_as}"), waited, "that was done")?;
+        report.wait(&format!("wait_restore_{keep_as}"), waited, "the restore ran")?;
     }
     Ok(())
 }
@@ -292,7 +293,7 @@ async fn waits(
         Ok(())
     };
     let ((), waited) = calls.longest_wait(nothing).await?;
-    report.wait("wait_idle", waited, "nothing else happened")?;
+    report.wait("wait_idle", waited, "the master was idle")?;
     let checkpoint = async {
         let before = newest_checkpoint(dir)?;
         let mkdir = |number| MasterRequest::Mkdir {
@@ -306,7 +307,7 @@ async fn waits(
         anyhow::Ok(())
     };
     let ((), waited) = calls.longest_wait(checkpoint).await?;
-    report.wait("wait_checkpoint", waited, "64 others made directories and a checkpoint was written")?;
+    report.wait("wait_checkpoint", waited, "64 clients created directories and a checkpoint was written")?;
     let delete = MasterRequest::Delete { path: tree(), recursive: true };
     let (reply, waited) = calls.longest_wait(calls.ask(delete)).await?;
     report.wait("wait_delete", waited, "all files were deleted as one tree")?;
@@ -323,7 +324,7 @@ async fn waits(
         until(calls, |status| status.servers.iter().any(|server| server.needed_for == Some(chunks))).await
     };
     let ((), waited) = calls.longest_wait(drain).await?;
-    report.wait("wait_drain", waited, "a chunkserver with all chunks was to be emptied")?;
+    report.wait("wait_drain", waited, "a chunkserver with all chunks began to drain")?;
     drop(servers.pop());
     let is_dead = |status: &ClusterStatus| {
         status.under_replicated >= chunks && status.servers.iter().any(|server| !server.live)

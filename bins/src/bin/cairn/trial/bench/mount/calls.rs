@@ -35,7 +35,7 @@ impl Call {
     pub(super) fn figure(self, value: f64) -> Figure {
         let (name, unit) = match self {
             Call::Write => ("write a large file, and fsync".into(), "B/s"),
-            Call::Read => ("hot read of it, past the kernel's pages".into(), "B/s"),
+            Call::Read => ("hot read of it, bypassing the mount's page cache".into(), "B/s"),
             Call::Create => (format!("create 4 KiB files, {PARALLEL} at once"), "files/s"),
             Call::CreateSynced => ("the same, with fsync".into(), "files/s"),
             Call::Stat => (format!("stat, {PARALLEL} at once"), "files/s"),

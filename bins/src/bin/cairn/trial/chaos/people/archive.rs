@@ -116,7 +116,7 @@ impl Archive {
     ) -> Checked {
         let client = cluster.client();
         if let Err(error) = self.own.throw_away(&client).await {
-            violations.add("progress", format!("cold files can't be deleted in peace: {error}"));
+            violations.add("progress", format!("cannot delete cold files with no fault active: {error}"));
         }
         if let Err(text) = check::until(start, || self.is_as_its_class_says(&client)).await {
             violations.add(NAME, text);
@@ -158,7 +158,7 @@ impl Archive {
             let code = client.status().await?.cold.and_then(|cold| cold.code);
             anyhow::ensure!(
                 code.is_some_and(|code| left.len() < code.data.into()),
-                "{left:?} are not coded, with the code {code:?}"
+                "{left:?} are not erasure-coded; the cluster's code is {code:?}"
             );
             Ok(())
         };
@@ -203,7 +203,7 @@ impl Archive {
         if client.read(path).await? == content.bytes(0, u64::MAX) {
             self.figures.read_around += u64::from(lacks);
         } else {
-            violations.add(NAME, format!("{path} was read with other bytes than were written"));
+            violations.add(NAME, format!("reading {path} returned different bytes than were written"));
         }
         Ok(())
     }

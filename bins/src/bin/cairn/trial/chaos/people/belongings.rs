@@ -89,7 +89,7 @@ impl Belongings {
     pub(super) async fn delete(&mut self, client: &Cluster, violations: &Violations) {
         self.give_up_snapshots();
         if let Err(error) = self.throw_away(client).await.and(client.delete(self.home, true).await) {
-            violations.add("progress", format!("{} can't be deleted in peace: {error}", self.home));
+            violations.add("progress", format!("cannot delete {} with no fault active: {error}", self.home));
         }
     }
 }

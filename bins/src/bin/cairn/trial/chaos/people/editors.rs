@@ -231,7 +231,7 @@ impl Life {
         if let ClientError::Master(refusal) = error
             && is_definite(refusal)
         {
-            self.violation(&format!("a change was refused: {refusal}"));
+            self.violation(&format!("a valid change was rejected: {refusal}"));
         }
     }
 
@@ -362,7 +362,7 @@ impl Desk {
                     files.push((owned.path.clone(), bytes));
                 }
                 Err(ClientError::Master(MasterError::NotFound(_))) if !owned.is_made => {}
-                Err(error) => violations.add(NAME, format!("{} can't be read: {error}", owned.path)),
+                Err(error) => violations.add(NAME, format!("cannot read {}: {error}", owned.path)),
             }
         }
         let count = files.len() as u64;
@@ -373,7 +373,7 @@ impl Desk {
     pub(in crate::trial::chaos) async fn delete(self, client: &Cluster, violations: &Violations) {
         let outcome = perform(client, &Operation::Delete { path: self.dir, recursive: true }).await;
         if let Outcome::Failed(error) | Outcome::Unknown(error) = outcome {
-            violations.add("progress", format!("changed files can't be deleted in peace: {error}"));
+            violations.add("progress", format!("cannot delete overwritten files with no fault active: {error}"));
         }
     }
 }

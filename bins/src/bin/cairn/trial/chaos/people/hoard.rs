@@ -68,25 +68,25 @@ impl Hoard {
         let mut full = 0;
         for _ in 0..2 {
             if let Err(error) = self.until(ROOM_WITHIN, Hoard::thin_out).await {
-                violations.add(NAME, format!("nothing can be deleted: {error}"));
+                violations.add(NAME, format!("cannot delete files: {error}"));
             }
             let deleted = Instant::now();
             if let Err(error) = self.until(ROOM_WITHIN, Hoard::store_both).await {
-                violations.add(NAME, format!("a minute after nine of ten files were deleted: {error}"));
+                violations.add(NAME, format!("still cannot write a minute after deleting 90 % of the files: {error}"));
             }
             if full > 0 || violations.any() {
                 let seconds = deleted.elapsed().as_secs_f64();
-                return format!("full with {full} files; room {seconds:.1} s after nine of ten were deleted");
+                return format!("full with {full} files; space available {seconds:.1} s after deleting 90 % of them");
             }
             while !self.is_refused().await {
                 if deleted.elapsed() > FULL_WITHIN {
-                    violations.add(NAME, "the cluster does not get full".to_owned());
+                    violations.add(NAME, "the cluster did not fill up".to_owned());
                     break;
                 }
             }
             full = self.own.files.len();
         }
-        violations.add(NAME, "the cluster is full of nothing".to_owned());
+        violations.add(NAME, "the cluster is full but holds no files".to_owned());
         String::new()
     }
 

@@ -57,7 +57,7 @@ impl Record {
         let all = Operation::Delete { path: ROOT.to_owned(), recursive: true };
         let outcome = perform(client, &all).await;
         if let Outcome::Refused(_) | Outcome::Failed(_) | Outcome::Unknown(_) = outcome {
-            violations.add("progress", format!("{ROOT} can't be deleted in peace: {}", outcome.brief()));
+            violations.add("progress", format!("cannot delete {ROOT} with no fault active: {}", outcome.brief()));
         }
         judgement.calls
     }

@@ -65,22 +65,22 @@ impl Acknowledged {
         for line in String::from_utf8_lossy(bytes).split_inclusive('\n') {
             let number = number_of(line).ok_or_else(|| {
                 let zeros = line.matches('\0').count();
-                format!("nobody wrote a line of {} bytes, {zeros} of them NUL: {line:?}", line.len())
+                format!("found a line of {} bytes ({zeros} NUL) that was never written: {line:?}", line.len())
             })?;
             if !found.insert(number) {
                 return Err(format!("line {number} is in the log twice"));
             }
         }
         let lost = self.lines.difference(&found).next();
-        lost.map_or(Ok(()), |number| Err(format!("line {number} was synced, and is not in the log")))
+        lost.map_or(Ok(()), |number| Err(format!("line {number} was synced but is not in the log")))
     }
 
     /// Checks a document that was opened after these acknowledgements.
     fn judge_document(&self, bytes: &[u8]) -> Result<(), String> {
         match number_of(&String::from_utf8_lossy(bytes)) {
-            None => Err(format!("the document has {} bytes that nobody saved", bytes.len())),
+            None => Err(format!("the document has {} bytes that match no saved version", bytes.len())),
             Some(number) if number >= self.saved || self.doubtful.contains(&number) => Ok(()),
-            Some(number) => Err(format!("the document is version {number}, and {} was saved", self.saved)),
+            Some(number) => Err(format!("the document is at version {number}, but version {} was saved", self.saved)),
         }
     }
 }
@@ -220,7 +220,7 @@ impl Work {
             client.read(format!("{}/{name}", self.dir)).await.map_err(|error| format!("{name}: {error}"))
         };
         self.note(match told.lines.is_empty() {
-            true => Err("no line was synced, so nothing was proven".into()),
+            true => Err("no line was synced, so nothing was tested".into()),
             false => read("log").await.and_then(|bytes| told.judge_log(&bytes)),
         });
         if told.saved > 0 {

@@ -37,7 +37,7 @@ impl Round<'_> {
         let mkdir = Operation::Mkdir { path: dir.to_owned(), parents: false };
         let outcome = perform(&client(&self.entry), &mkdir).await;
         if outcome != Outcome::Done {
-            self.violations.add("progress", format!("{dir} can't be made in peace: {}", outcome.brief()));
+            self.violations.add("progress", format!("cannot create {dir} with no fault active: {}", outcome.brief()));
         }
     }
 }
@@ -83,14 +83,14 @@ impl<T: Send + 'static> Team<T> {
             while let Some(ended) = self.tasks.join_next().await {
                 match ended {
                     Ok(result) => results.push(result),
-                    Err(error) => violations.add("user", format!("a user's task ended: {error}")),
+                    Err(error) => violations.add("user", format!("a user task failed: {error}")),
                 }
             }
         };
         if tokio::time::timeout(END_WITHIN, all).await.is_err() {
             let seconds = END_WITHIN.as_secs();
             violations
-                .add("progress", format!("an operation did not end within {seconds} s of the storm's end"));
+                .add("progress", format!("an operation did not finish within {seconds} s after the faults ended"));
         }
         results
     }

@@ -168,7 +168,7 @@ impl Logs {
                 }
                 // The file may never have been created.
                 Err(_) if self.ledger.is_blank(&path) => Ok(0),
-                Err(error) => Err(format!("{path} can't be read: {error}")),
+                Err(error) => Err(format!("cannot read {path}: {error}")),
             };
             match judged {
                 Ok(found) => records += found,
@@ -183,7 +183,7 @@ impl Logs {
         for path in self.ledger.paths() {
             let outcome = perform(client, &Operation::Delete { path, recursive: false }).await;
             if let Outcome::Failed(error) | Outcome::Unknown(error) = outcome {
-                violations.add("progress", format!("a log can't be deleted in peace: {error}"));
+                violations.add("progress", format!("cannot delete a log with no fault active: {error}"));
             }
         }
     }
