@@ -1,4 +1,5 @@
-//! What the leader tells of storage classes: whether one can be, and how far files are from theirs.
+//! Storage class queries on the leader: whether the cluster can provide a class, and how far files are from
+//! being stored in theirs.
 
 use alloc::collections::BTreeSet;
 use alloc::format;
@@ -13,10 +14,10 @@ use crate::id::{ChunkId, FileId};
 use crate::message::{ClassProgress, Identity, MasterReply, MasterRequest, Medium, StorageClass};
 use crate::time::Time;
 
-/// Replicas of what is in memory alone: it need not last.
+/// The default number of replicas for class `scratch`, which need not be durable.
 pub(super) const SCRATCH_REPLICAS: u8 = 2;
 
-/// Names and chunks that are looked at for one page.
+/// The number of names and chunks that are examined for one page of results.
 const LOOKS: usize = 2_000;
 
 /// Open chunks with cold data that a client waits for. A writer that has ended leaves its last chunk open until a timeout, and only sealed chunks are encoded.
@@ -34,7 +35,8 @@ impl AwaitedTails {
 }
 
 impl Master {
-    /// Refuses a class with more replicas than there are chunkservers. The cluster's own default is its operator's affair.
+    /// Rejects a class with more replicas than there are chunkservers. The cluster's default is left to the
+    /// operator.
     pub(super) fn check_replicas(&self, now: Time, body: &MasterRequest) -> Result<(), MasterError> {
         let replicas = match body {
             MasterRequest::SetClass { class: Some(StorageClass::Scratch), replicas: 0, .. } => {
@@ -54,7 +56,7 @@ impl Master {
         )))
     }
 
-    /// [`MasterRequest::CheckClass`].
+    /// Handles [`MasterRequest::CheckClass`].
     pub(super) fn class_progress(
         &mut self,
         now: Time,
@@ -66,7 +68,7 @@ impl Master {
         if self.awaits_reports(now) {
             return Err(self.awaiting_reports());
         }
-        // If the last one has gone meanwhile, nobody knows what came after it.
+        // If the cursor's entry has been removed, its successor is unknown, so start over.
         let mut next = match after.filter(|after| self.catalog.is_below(*after, top)) {
             Some(after) => self.catalog.next_below(top, after),
             None => Some(top),
@@ -83,7 +85,7 @@ impl Master {
         Ok(MasterReply::ClassProgress(progress))
     }
 
-    /// Returns how many chunks it has.
+    /// Adds a file to `progress`, and returns its number of chunks.
     fn count_file(&mut self, now: Time, file: FileId, progress: &mut ClassProgress) -> usize {
         if self.catalog.tail(file).is_some_and(|(chunk, ..)| self.must_leave_memory(file, chunk)) {
             progress.pending += 1;
@@ -102,7 +104,7 @@ impl Master {
                 continue;
             }
             let is_held = asked != goal && self.chunks.walk.is_held(*id);
-            // Of one that is used in parts nobody knows yet what other files need.
+            // For a shared chunk, it is not yet known what the other files require.
             let changes = *goal != chunk.keeping() || asked != goal && !is_held && !chunk.in_parts;
             let (good, replicas) = (locations.good(*id, expected), locations.replicas(*id, expected));
             let mut media = replicas.iter().map(|(_, replica)| locations.medium(replica));
@@ -115,7 +117,7 @@ impl Master {
             let cools = asked.class == StorageClass::Cold
                 && !chunk.is_coded()
                 && match chunk.class {
-                    // One that leaves a group gets its chance when that has ended.
+                    // A chunk that is leaving a stripe becomes a candidate again when that stripe has ended.
                     StorageClass::Cold => !self.chunks.coder.round.is_at_rest() || chunk.group.is_some(),
                     _ if !chunk.in_parts || is_held => false,
                     _ => match self.chunks.walk.conflict(*id) {

@@ -26,33 +26,33 @@ const MAX_STRIPES_IN_PROGRESS: usize = 4;
 /// A chunk that is still mixed after this many compactions is left alone for [`SEPARATION_RETRY_INTERVAL`].
 const MAX_SEPARATION_ATTEMPTS: u8 = 3;
 const SEPARATION_RETRY_INTERVAL: Span = Span::from_ms(600_000);
-/// Another compactor waits this long for one that is in the middle of a step and does not ask for more.
+/// How long other compactors wait for one that is in the middle of a step but has stopped requesting extents.
 const WRITER_TIMEOUT: Span = Span::from_ms(20_000);
 /// Freed space shows in the reports of chunkservers after this many heartbeats.
 const SETTLING_HEARTBEATS: u64 = 4;
 
-/// Volatile state.
+/// The leader's volatile state for compaction.
 #[derive(Clone, Debug, Default, Hash)]
 pub(super) struct Compaction {
     targets: Targets,
     /// The chunks whose extents are being searched for: those with enough dead bytes, and those that are mixed.
     sparse: BTreeSet<ChunkId>,
     mixed: BTreeSet<ChunkId>,
-    /// How often each mixed chunk was compacted in vain, and when last.
+    /// The number of unsuccessful compactions of each mixed chunk, and the time of the last one.
     attempts: BTreeMap<ChunkId, (u8, Time)>,
     /// The compactor that is writing a step, and when it last got extents.
     writer: Option<(ClientId, Time)>,
     next_stripe: u64,
     /// Whether the cluster was nearly full when the current plan was made.
     was_nearly_full: bool,
-    /// Until then the space of the last shards may still be freed.
+    /// Until this time, the space of the last shards may still be freed.
     settled_at: Time,
     next_purge: Time,
     /// Shards are in progress in a nearly full cluster, so erasure coding may use the space that writers leave free.
     pub(super) needs_reserve: bool,
 }
 
-/// What a compactor is told at the end of a step.
+/// The response to a compactor at the end of a step.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Pace {
     Continue,
@@ -62,7 +62,7 @@ pub(super) enum Pace {
     Stop,
 }
 
-/// Bytes on the chunkservers that can be reached.
+/// Space on the reachable chunkservers, in bytes.
 struct Capacity {
     free: u64,
     /// The part of `free` that writers may use.
@@ -87,7 +87,7 @@ impl Compaction {
         self.attempts.get(&chunk).is_none_or(|(attempts, _)| *attempts < MAX_SEPARATION_ATTEMPTS)
     }
 
-    /// A class was set, so what could not be separated may be separable now.
+    /// Resets the attempts after a class was set, since mixed chunks may be separable now.
     pub(super) fn on_class_set(&mut self) {
         self.attempts.clear();
     }
@@ -97,7 +97,7 @@ impl Compaction {
         self.writer.is_some_and(|(writer, heard)| writer != client && now < heard + WRITER_TIMEOUT)
     }
 
-    /// A compactor gets these extents.
+    /// Records that these extents were sent to a compactor.
     pub(super) fn on_listed(&mut self, now: Time, parts: &[LivePart]) {
         if let Some((_, heard)) = &mut self.writer {
             *heard = now;
@@ -127,14 +127,15 @@ impl Master {
         Capacity { free, spare: free.saturating_sub(reserve), total }
     }
 
-    /// The code that compacted data would get now. There is none while a chunkserver is away, or after a stripe's worth of shards was left unencoded.
+    /// Returns the code that compacted data would get now. There is none while a chunkserver is unreachable,
+    /// or after a stripe's worth of shards was left unencoded.
     fn compaction_code(&self) -> Option<Code> {
         let is_any_away = self.servers.iter().any(|(_, server)| server.live && !server.is_usable());
         let targets = &self.surveyor.compaction.targets;
         self.code().ok().filter(|code| !is_any_away && !targets.has_failed_stripe(code.data.into()))
     }
 
-    /// Mixed chunks that wait for a compactor.
+    /// Returns the number of mixed chunks that are waiting for a compactor.
     pub(super) fn mixed_chunks(&self, now: Time) -> u64 {
         let Compaction { writer, targets, .. } = &self.surveyor.compaction;
         let is_writing = writer.is_some_and(|(_, heard)| now < heard + WRITER_TIMEOUT);
@@ -144,7 +145,8 @@ impl Master {
         self.chunks.walk.mixed().filter(|chunk| self.surveyor.compaction.will_separate(*chunk)).count() as u64
     }
 
-    /// The chunks to compact, each with its turn: those first that free most for each byte that moves.
+    /// Returns the chunks to compact, each with its priority. Lower values come first, and free more space
+    /// per byte moved.
     pub(super) fn select_for_compaction(&mut self, dead_percent: u8) -> BTreeMap<ChunkId, u8> {
         let uses = self.surveyor.uses();
         let mut dead = self.catalog.mostly_dead(uses, dead_percent);
@@ -165,7 +167,8 @@ impl Master {
         mixed.chain(dead).map(|(chunk, dead)| (chunk, 100 - dead)).collect()
     }
 
-    /// The erasure-coded data shards of a stripe that files share, and how many percent of the stripe's data are dead.
+    /// Returns the erasure-coded data shards of a stripe that files share, and the percentage of the stripe's
+    /// data that is dead.
     fn packed_shards(&self, name: ChunkId, uses: &Uses) -> (Vec<ChunkId>, u8) {
         let data = self.catalog.group(name).map_or_else(Vec::new, |group| group.data);
         let percent = |id: &ChunkId| match self.catalog.chunk(*id).is_some_and(|chunk| chunk.is_living()) {
@@ -231,7 +234,8 @@ impl Master {
         Some(stripe)
     }
 
-    /// A compactor has moved all extents that it was given, and asks for the `next` step, or for the end.
+    /// Handles a compactor that has moved all its extents and requests the `next` step, or the end of the
+    /// plan.
     pub(super) fn pace_compaction(
         &mut self,
         now: Time,
@@ -260,7 +264,7 @@ impl Master {
         if self.surveyor.has_list_request() {
             return Pace::Wait;
         }
-        // Replicas, and parity that takes at most as much as the data.
+        // Space for the replicas, and for parity, which is at most as large as the data.
         let needed = step.bytes.saturating_mul(u64::from(self.config.replication) + 1);
         if stripes > 0 {
             let fits = needed.saturating_mul(stripes as u64 + 1) <= capacity.spare / 2;
@@ -278,7 +282,7 @@ impl Master {
         }
     }
 
-    /// One background step.
+    /// Runs one background step.
     pub(super) fn step_compaction(&mut self, now: Time, fx: &mut Fx) {
         if !self.catalog.has_classes() {
             return;

@@ -1,5 +1,5 @@
-//! Many files deleted by one request: see [`Change::DeleteFiles`]. While a master of an earlier release is among the others, which could not read
-//! that record, each file gets one of its own.
+//! Bulk deletion of files: see [`Change::DeleteFiles`]. While the log's feature level is too low for that
+//! record, each file gets a record of its own.
 
 use alloc::boxed::Box;
 use alloc::collections::BTreeSet;
@@ -17,11 +17,11 @@ use crate::id::{ClientId, Peer, RequestId};
 use crate::message::{Deletion, FileToDelete, Identity, MasterReply};
 use crate::time::Time;
 
-/// Files that get a record each, and who deletes them.
+/// The caller and the files of a bulk deletion that is logged as one record per file.
 pub(super) type OneByOne = Box<(Identity, Vec<FileToDelete>)>;
 
 impl Master {
-    /// See [`crate::message::MasterRequest::DeleteFiles`].
+    /// Handles [`crate::message::MasterRequest::DeleteFiles`].
     pub(super) fn on_delete_files(
         &mut self,
         now: Time,
@@ -47,7 +47,7 @@ impl Master {
             && self.catalog.lent_against(Some(asked.0), &change).is_empty()
             && let Some(stay) = self.all_stay(identity, files)
         {
-            // As with any change that is refused, the log need not hear of it.
+            // Like any rejected change, this need not be logged.
             self.clients.refused.remember(asked.0, asked.1, Ok(stay.clone()), self.clients.requests);
             return self.reply(from, asked.1, Ok(stay), fx);
         }
@@ -58,13 +58,14 @@ impl Master {
         self.delete_one_by_one(now, asked, Box::new((identity.clone(), files.clone())));
     }
 
-    /// The answer if none of these files would go.
+    /// Returns the response if none of these files would be deleted.
     fn all_stay(&self, identity: &Identity, files: &[FileToDelete]) -> Option<MasterReply> {
         let stay: Option<Vec<Deletion>> = self.catalog.judge_deletes(identity, files).into_iter().collect();
         stay.map(|files| MasterReply::Deleted { files })
     }
 
-    /// Whether a change on its way into the log may put something else in the place of one of these files, or change who may delete it.
+    /// Returns whether a proposed change may replace one of these files or change the permission to delete
+    /// it.
     fn is_about_to_change(&self, files: &[FileToDelete]) -> bool {
         let paths: BTreeSet<&str> = files.iter().map(|file| &*file.path).collect();
         let concerns = |path: &str| {
@@ -85,14 +86,14 @@ impl Master {
             Change::CompleteUpload { upload, .. } => {
                 self.catalog.upload(*upload).is_some_and(|upload| concerns(&upload.path))
             }
-            // Where something is restored to is known when it is there.
+            // The destination of a restore is not known until it is applied.
             Change::Restore { .. } => true,
             _ => false,
         })
     }
 
-    /// A record for each, of a kind that every release can read. They are proposed together, so none comes between them, and what they rest on
-    /// can't change before.
+    /// Proposes one `Delete` record per file, which every release can read. They are proposed together, so no
+    /// other record comes between them and their preconditions cannot change.
     fn delete_one_by_one(&mut self, now: Time, asked: (ClientId, RequestId), all: OneByOne) {
         let judged = self.catalog.judge_deletes(&all.0, &all.1);
         let go = all.1.iter().zip(judged).filter(|(_, stays)| stays.is_none());
@@ -101,7 +102,7 @@ impl Master {
         for (n, path) in paths.into_iter().enumerate() {
             let (identity, undelete_ms) = (all.0.clone(), self.config.undelete_ms);
             let change = Change::Delete { identity, path, recursive: false, undelete_ms };
-            // What a retry finds is the outcome of the first, from which those of the others can be told.
+            // A retry finds the outcome of the first record, from which the other outcomes can be derived.
             self.propose_for(now, change, (n == last).then_some(asked), (n == 0).then_some(asked));
         }
         if let Some((.., proposal)) =
@@ -111,14 +112,14 @@ impl Master {
         }
     }
 
-    /// The answer to a request whose last record was applied.
+    /// Returns the response to a bulk deletion whose last record was applied.
     pub(super) fn all_deleted(&self, asked: Option<(ClientId, RequestId)>, all: &OneByOne) -> Outcome {
         let first = asked.and_then(|(client, request)| self.catalog.outcome_of(client, request));
         let lost = || MasterError::Unavailable("the request is too old to tell what became of it".into());
         self.of_all_deleted(&all.0, &all.1, first.unwrap_or_else(|| Err(lost())))
     }
 
-    /// The answer to a request whose first record had this outcome, or that has this one itself.
+    /// Returns the response to a bulk deletion, given the outcome of its first or only record.
     pub(super) fn of_all_deleted(
         &self,
         identity: &Identity,

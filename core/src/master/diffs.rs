@@ -1,4 +1,5 @@
-//! Comparisons of snapshots that clients read page by page. Each request has one go on for a step, so nothing is done for who has left.
+//! Snapshot diffs, which clients read page by page. Each request advances the comparison by one step, so no
+//! work is done for a client that has left.
 
 use alloc::collections::BTreeMap;
 use alloc::format;
@@ -12,32 +13,33 @@ use crate::error::MasterError;
 use crate::message::{DiffPlace, Difference, Identity, MasterReply};
 use crate::time::{Span, Time};
 
-/// A step goes through so many entries for each that a background step looks at.
+/// The number of entries that one step compares, as a multiple of `step_budget`.
 const ENTRIES: usize = 16;
 const LEAST_ENTRIES: usize = 1_000;
-/// Comparisons that are remembered, and the differences of all of them.
+/// The maximum number of cached diffs. `MOST_LINES` limits their total number of differences.
 const MOST: usize = 32;
 const MOST_LINES: usize = 4_000_000;
-/// Bytes of paths in one page.
+/// The maximum bytes of paths in one page.
 const PAGE_BYTES: usize = 512 * 1024;
-/// One of which nobody has asked for more is forgotten after so long: a person may be reading the first lines.
+/// How long an unfinished diff is cached after its last request. A person may still be reading the first
+/// lines.
 const FORGOTTEN: Span = Span::from_ms(600_000);
-/// And after so long if its place is needed, or all of it was told.
+/// The shorter lifetime that applies if the cache is full or the diff was sent completely.
 const IDLE: Span = Span::from_ms(20_000);
 
 #[derive(Clone, Debug, Hash)]
 struct Reading {
-    /// What may be told depends on who asks.
+    /// The caller, whose permissions determine the result.
     identity: Identity,
     asked: Time,
-    /// Until it is over.
+    /// The running comparison. `None` once it has finished.
     diff: Option<Diff>,
     lines: Vec<Difference>,
-    /// The last page was sent, and may have been lost.
+    /// Whether the last page was sent. It may have been lost, so the diff stays cached.
     is_told: bool,
 }
 
-/// All that are remembered.
+/// The cache of diffs that clients are reading.
 #[derive(Clone, Debug, Default, Hash)]
 pub(super) struct Diffs {
     all: BTreeMap<u64, Reading>,
@@ -53,7 +55,8 @@ impl Diffs {
         self.all.values().map(|reading| reading.diff.as_ref().map_or(reading.lines.len(), Diff::len)).sum()
     }
 
-    /// Forgets those that nobody seems to need, if there is too much. Whether there is room then.
+    /// Evicts finished and idle diffs if the cache is over its limits. Returns whether it is within them
+    /// afterwards.
     fn make_room(&mut self, now: Time, most: usize) -> bool {
         let fits = |diffs: &Diffs| diffs.all.len() <= most && diffs.lines() <= MOST_LINES;
         if !fits(self) {
@@ -64,7 +67,7 @@ impl Diffs {
 }
 
 impl Master {
-    /// [`crate::message::MasterRequest::DiffSnapshots`].
+    /// Handles [`crate::message::MasterRequest::DiffSnapshots`].
     pub(super) fn diff_page(
         &mut self,
         now: Time,
@@ -81,7 +84,7 @@ impl Master {
                 if !diffs.make_room(now, MOST - 1) {
                     return Err(MasterError::Busy("too many compare snapshots at once".into()));
                 }
-                // No other leader gives out the same number.
+                // The epoch makes the number unique across leaders.
                 diffs.last = diffs.last.wrapping_add(1);
                 let number = u64::from(self.catalog.epoch()) << 32 | u64::from(diffs.last);
                 let reading = Reading {
@@ -119,7 +122,7 @@ impl Master {
         (reading.asked, reading.is_told) = (now, reading.diff.is_none() && differences.len() == rest.len());
         let next =
             (!reading.is_told).then(|| DiffPlace { diff: number, line: line + differences.len() as u64 });
-        // Who has missed the only page asks from the beginning again.
+        // A single page need not be cached: a client that misses it starts over.
         if after.is_some() || next.is_some() {
             diffs.all.insert(number, reading);
         }

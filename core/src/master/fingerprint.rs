@@ -1,4 +1,5 @@
-//! What of a master decides how it goes on: states with the same hash behave alike, but for random choices of servers.
+//! Hashes the state that determines a master's behaviour. States with equal hashes behave alike, except for
+//! random choices of servers.
 
 use core::hash::{Hash, Hasher};
 

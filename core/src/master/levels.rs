@@ -1,33 +1,38 @@
-//! The levels of the operation log: which records it may have, and by which rules they are applied.
+//! Feature levels of the operation log: which records it may contain, and the rules by which they are
+//! applied.
 //!
-//! A log says of which level it is ([`Change::Raise`](super::command::Change::Raise)). An older release refuses a level that it does not know. A
-//! newer one goes on as the log says, and raises the level once all masters know how: what a record meant when it was written, it means for good.
+//! A log records its level ([`Change::Raise`](super::command::Change::Raise)). An older release rejects a
+//! level that it does not know. A newer release follows the log's level, and raises it once all masters
+//! support the new one. A record always keeps the meaning that it had when it was written.
 //!
-//! A new record or rule belongs to [`LATEST`], as long as no release has that level. Then it needs a new one: masters of that release would halt
-//! at what they don't know. Commit 4d27eeb counts as a release, and has level 5.
+//! A new record or rule belongs to [`LATEST`] as long as no release has that level. Otherwise it needs a new
+//! level, because masters of that release would halt on it. Commit 4d27eeb counts as a release with level 5.
 
-/// What every log begins with. The outcomes of 4,096 clients are remembered.
+/// The initial level of every log. Request outcomes are remembered for 4,096 clients.
 pub const FIRST: u32 = 1;
 
-/// The outcomes of as many clients are remembered as [`Change::Raise`](super::command::Change::Raise) says.
+/// [`Change::Raise`](super::command::Change::Raise) sets the number of clients whose request outcomes are
+/// remembered.
 pub const CLIENTS: u32 = 2;
 
-/// The log's segments say which records were decided, and masters tell each other where they stand. Many files are deleted by one record. Who
-/// names a file by its number needs an open way to it, a member who is invited again has its new groups at once, and accepted backups that
-/// draw nothing go on by the time.
+/// Log segments record the commit index, and masters exchange their status. One record can delete many files.
+/// Access to a file by id requires an accessible path to it. A principal that is invited again gets its new
+/// groups at once. Accepted backups without a random draw derive their next ids from the time.
 pub const GROUPS: u32 = 3;
 
-/// Files are changed, and have parts of chunks.
+/// Files can be overwritten, and their extents can cover parts of chunks.
 pub const PACKS: u32 = 4;
 
-/// Names change as mounts have them change: there are links, special files, files with several names, extended attributes and locks. There are
-/// storage classes and snapshots, too. An accepted backup draws the numbers with which it goes on. An owner may change a file whatever its mode.
+/// Adds the namespace operations of mounts: symbolic links, special files, hard links, extended attributes
+/// and locks. Also adds storage classes and snapshots. An accepted backup draws its next ids at random. An
+/// owner may change a file regardless of its mode.
 pub const MOUNTS: u32 = 5;
 
-/// Parts of a file that follow each other there and in their chunk are one, and a changed file can have more of them. Who changes names or attributes
-/// of a file to which somebody appends is told that its length has to be asked for. Snapshots are restored and renamed, know their period, and keep
-/// the class that their chunks had; files remember how they were stored. Paths may begin with a directory's number, writes bring their time, tokens have
-/// windows, cold data is coded, and mounts have directories on loan.
+/// Extents that are adjacent in both the file and the chunk are merged, and an overwritten file can have more
+/// extents. A response to a name or attribute change of a file with an open tail says that its length must be
+/// queried. Snapshots can be restored and renamed, know their period, and retain the class of their chunks.
+/// Files remember how they were stored. Paths may start with a directory id, writes carry their time, and
+/// tokens have byte ranges. Adds erasure coding and directory delegations.
 pub const JOINED: u32 = 6;
 
 /// The holder of a revoked delegation may replay its queued changes.
@@ -40,7 +45,7 @@ pub const SAFETY: u32 = 7;
 /// The level of this release.
 pub const LATEST: u32 = SAFETY;
 
-/// The level that brought the record with this op code, if there is one.
+/// Returns the level that introduced the record with this op code, or `None` for an unknown code.
 pub const fn of(op: u8) -> Option<u32> {
     match op {
         1..=38 => Some(FIRST),

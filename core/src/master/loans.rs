@@ -23,13 +23,14 @@ use crate::message::{
 use crate::reached;
 use crate::time::{Span, Time};
 
-/// A holder that lives has so long to give back, while there are chunkservers for its bytes.
+/// How long a responsive holder has to return a recalled delegation, counted while chunkservers can take its
+/// writes.
 const PATIENCE: Span = Span::from_ms(25_000);
 
-/// Loans that nobody wants end when their holder has been silent for so long.
+/// Delegations that no client has recalled end after their holder has been silent for this long.
 const ABANDONED: Span = Span::from_ms(24 * 3_600_000);
 
-/// Who waits asks again within this time.
+/// A waiting client retries within this time.
 const ASKS_AGAIN: Span = Span::from_ms(5_000);
 
 /// In a full cluster a holder cannot flush until a client deletes something, which its delegations may block.
@@ -42,17 +43,17 @@ const MAX_GAP: Span = Span::from_ms(5_000);
 /// Delegations need free space for this many chunks, in addition to what the holders may queue.
 const ROOM_FOR: u64 = 4;
 
-/// So many recalls are told of.
+/// The maximum number of recalls that `status` lists.
 const TOLD: usize = 100;
 
-/// Holders whose loans somebody has wanted. None of them is renewed any more.
+/// The holders whose delegations have been recalled. These are no longer renewed.
 pub(super) type Recalls = BTreeMap<FileId, Wanted>;
 
 #[derive(Clone, Debug, Hash)]
 pub(super) struct Wanted {
     since: Time,
     last: Time,
-    /// Since when its holder could have stored what it has.
+    /// Since when the holder has been able to flush its changes.
     could_since: Time,
     by: String,
     is_ending: bool,
@@ -64,7 +65,7 @@ pub(super) struct Availability {
     last_message: Time,
     /// Messages have arrived without a gap since then.
     reachable_since: Time,
-    /// When a holder was last allowed to answer from memory.
+    /// When a holder was last allowed to serve requests from memory.
     last_lease: Time,
     /// The applied index at the last background step, if records were waiting for the log then.
     waiting_at: Option<u64>,
@@ -78,7 +79,7 @@ impl Availability {
 }
 
 impl Master {
-    /// A message from a chunkserver or a user has arrived.
+    /// Records that a message from a chunkserver or a client has arrived.
     pub(super) fn note_contact(&mut self, now: Time) {
         if self.is_in_gap(now) {
             self.clients.availability.reachable_since = now;
@@ -90,7 +91,7 @@ impl Master {
         now > self.clients.availability.last_message + MAX_GAP.min(ms(self.config.heartbeat_ms) + GAP_MARGIN)
     }
 
-    /// [`MasterRequest::Changes`].
+    /// Handles [`MasterRequest::Changes`].
     pub(super) fn on_steps(
         &mut self,
         now: Time,
@@ -159,7 +160,8 @@ impl Master {
             && !self.could_place(self.config.chunk_bytes, self.default_quorum())
     }
 
-    /// [`MasterRequest::Renew`]. [`MasterError::NotEnoughServers`] tells the holder that the cluster is full.
+    /// Handles [`MasterRequest::Renew`]. [`MasterError::NotEnoughServers`] tells the holder that the cluster
+    /// is full.
     pub(super) fn renew(
         &mut self,
         now: Time,
@@ -179,7 +181,7 @@ impl Master {
         Ok(MasterReply::Renewed { back, clock: self.wall.at(now) })
     }
 
-    /// Wants the loans of these holders back. Returns what to tell who waits, if there are any.
+    /// Recalls the delegations of these holders. If there are any, returns the error for the waiting client.
     pub(super) fn recall_loans(
         &mut self,
         now: Time,
@@ -198,7 +200,8 @@ impl Master {
         if holders.is_empty() { Ok(()) } else { Err(on_loan()) }
     }
 
-    /// Why a recalled holder's time is up, if it is. Each rule waits until the holder has stopped answering from memory.
+    /// Returns the reason to revoke a recalled holder's delegations, if its time is up. Each rule waits until
+    /// the holder has stopped serving from memory.
     fn reason_to_revoke(&self, now: Time, holder: FileId) -> Option<&'static str> {
         let wanted =
             self.clients.recalls.get(&holder).filter(|wanted| !wanted.is_ending && !self.is_in_gap(now))?;
@@ -261,7 +264,7 @@ impl Master {
         }
     }
 
-    /// Who holds whom up.
+    /// Returns the recalls for which a client is currently waiting, for `status`.
     pub(super) fn recalls(&self, now: Time) -> Vec<Recall> {
         let waits = self.clients.recalls.iter().filter(|(_, wanted)| now < wanted.last + ASKS_AGAIN);
         let told = waits.filter_map(|(holder, wanted)| {

@@ -1,4 +1,5 @@
-//! The root: inputs to handlers, log steps to effects, and when to be woken.
+//! The master's top-level state machine: routes inputs to handlers, turns log outcomes into effects, and
+//! schedules wake-ups.
 
 use alloc::format;
 use alloc::string::{String, ToString};
@@ -23,29 +24,29 @@ use crate::time::{Span, Time};
 
 pub(super) type Fx = Effects<MasterCallReply>;
 
-/// Where a master is in its life.
+/// The lifecycle phase of a master.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub(super) enum Phase {
-    /// Reading the log, then logging the start.
+    /// Recovering the log, and then logging the start.
     Starting,
-    /// Serving.
+    /// Serving requests.
     Ready {
-        /// Since when.
+        /// When serving began.
         since: Time,
     },
-    /// Making the log durable before the end.
+    /// Making the log durable before halting.
     Closing,
-    /// Ended; every input is ignored.
+    /// Halted: every input is ignored.
     Halted,
 }
 
-/// A command on its way through the log.
+/// A command that is proposed but not yet applied.
 #[derive(Clone, Debug, Hash)]
 pub(super) struct Proposal {
     pub(super) command: Command,
-    /// The request that waits for it, if one does.
+    /// The request that is waiting for it, if any.
     pub(super) asked: Option<(ClientId, RequestId)>,
-    /// All that this request deletes, if this is the last of its records.
+    /// If this is the last record of a bulk deletion, all files of that request.
     pub(super) one_by_one: Option<OneByOne>,
 }
 
@@ -109,7 +110,7 @@ impl Machine for Master {
         let ready = self.is_ready();
         let dead_after = ms(self.config.dead_after_ms);
         [
-            // A log whose place another one is about to take goes no further.
+            // A log that is about to be replaced does not advance.
             self.log.next_wake().filter(|_| !self.group.transfer.takes_over()).map(|at| (at, "the log")),
             self.group.next_raft_tick().map(|at| (at, "masters")),
             self.chunks.seals.values().map(|task| task.wake).min().map(|at| (at, "seal")),
@@ -128,7 +129,7 @@ impl Machine for Master {
     }
 }
 
-/// Writes into the audit trail what there is to write.
+/// Writes `lines` to the audit log.
 pub(super) fn audit(lines: impl IntoIterator<Item = String>, fx: &mut Fx) {
     lines.into_iter().for_each(|line| fx.note(Level::Audit, line));
 }
@@ -194,7 +195,7 @@ impl Master {
             }
             self.group.leaders_key = self.access.key();
             self.suspend_recalls(now);
-            // Only what has to be logged waits for a full disk: copies do not.
+            // A full log disk blocks only work that must be logged. Copies continue.
             let is_trusted = self.is_trusted(now);
             if !self.log.is_full() && is_trusted {
                 self.expire_uploads(now);
@@ -216,7 +217,7 @@ impl Master {
                 self.note_media(now);
                 self.step_walk(now);
                 self.step_snapshots(now, fx);
-                // Giving up the trash frees no space while replicas are held.
+                // Purging the trash frees no space while replicas are held.
                 if !self.holds_older_replicas(now) {
                     self.make_room(now, fx);
                 }
@@ -227,17 +228,19 @@ impl Master {
         }
     }
 
-    /// The pause between background steps.
+    /// Returns the interval between background steps.
     pub(super) fn tick(&self) -> Span {
         ms((self.config.heartbeat_ms / 4).clamp(20, 1_000))
     }
 
-    /// Whether this master may order what can't be taken back: as far as it knows, its log is the right one.
+    /// Returns whether this master may order irreversible actions: as far as it knows, its log is the
+    /// authoritative one.
     pub(super) fn is_trusted(&self, now: Time) -> bool {
         self.witnesses.outdated().is_none() && self.may_lead_alone(now).is_ok()
     }
 
-    /// Whether servers had the time to report since the start: before, absence means nothing.
+    /// Returns whether the startup grace period is over. Until then, a server that has not reported may just
+    /// be late.
     pub(super) fn grace_is_over(&self, now: Time) -> bool {
         matches!(self.phase, Phase::Ready { since } if now >= since + ms(self.config.startup_grace_ms))
     }
@@ -251,7 +254,7 @@ impl Master {
         }
     }
 
-    /// What was taken becomes durable, then this master ends.
+    /// Makes all accepted records durable, and then halts.
     pub(super) fn close_log(&mut self) {
         self.phase = Phase::Closing;
         self.log.close();
@@ -262,12 +265,13 @@ impl Master {
         fx.push(Effect::Halt { reason, failed });
     }
 
-    /// Puts a command into the log.
+    /// Proposes a command to the log.
     pub(super) fn propose(&mut self, now: Time, change: Change) {
         self.propose_for(now, change, None, None);
     }
 
-    /// Puts a command into the log for a request. `origin` makes its outcome remembered for retries.
+    /// Proposes a command on behalf of the request `asked`. With `origin`, its outcome is remembered for
+    /// retries.
     pub(super) fn propose_for(
         &mut self,
         now: Time,
@@ -278,7 +282,7 @@ impl Master {
         self.group.propose_for(self.wall.at(now), change, asked, origin);
     }
 
-    /// Another master is about to lead: whoever asked for a change asks again.
+    /// Fails the changes that were not accepted because leadership is moving, so that their clients retry.
     pub(super) fn answer_not_taken(&mut self, fx: &mut Fx) {
         for asked in core::mem::take(&mut self.group.not_taken) {
             let error = MasterError::Unavailable("the masters are choosing who leads".to_string());
@@ -352,13 +356,14 @@ impl Master {
         Ok(())
     }
 
-    /// From here on this master decides what the log has.
+    /// Takes over as the leader.
     pub(super) fn begin_to_lead(&mut self, now: Time) {
         self.group.leads_in = Some(self.group.consensus.standing().term);
         self.with_group(now, Group::begin_run);
         self.compare_clock(now);
         if self.group.adopts {
-            // What the longer log gave out is told by rules that a backup may not have yet.
+            // Determining which ids the longer log may have issued needs rules that the backup may not have
+            // yet.
             self.with_group(now, Group::propose_rules);
             let drawn = self.rng.u64();
             return self.propose(now, Change::Accept { drawn });
@@ -366,7 +371,7 @@ impl Master {
         self.propose(now, Change::Start {});
     }
 
-    /// Applies a durable command, tells the volatile side, and answers.
+    /// Applies a committed command, updates the volatile state, and responds to the client.
     pub(super) fn apply(&mut self, now: Time, proposal: Proposal, fx: &mut Fx) {
         let Proposal { command, asked, one_by_one } = proposal;
         if let Change::Edit { identity, pack, edits, .. } = &command.change {
@@ -446,7 +451,8 @@ impl Master {
                     let expected = self.expected(chunk);
                     self.chunks.locations.refresh(chunk, expected);
                     if self.is_ready() && self.catalog.open_chunk(chunk).is_some() {
-                        // As many as have it now are those that it was granted to.
+                        // An open chunk has only the replicas in its grant, so it must be sealed before its
+                        // new target can apply.
                         self.want_seal(now, chunk, fx);
                     }
                 }
@@ -456,7 +462,7 @@ impl Master {
         }
     }
 
-    /// Why a chunkserver is not let in, if it is not.
+    /// Returns the reason to reject a chunkserver's registration, if there is one.
     pub(super) fn turns_away(&mut self, now: Time, asked: &Registration, fx: &mut Fx) -> Option<String> {
         let catalog = (self.phase != Phase::Starting).then_some(&self.catalog);
         let who = (&asked.peer, asked.server, &asked.address);
@@ -465,9 +471,9 @@ impl Master {
         Some(reason)
     }
 
-    /// A member is one no more: a chunkserver's session ends, and it is not let in again.
+    /// Handles a revoked principal. If it is a chunkserver, its session ends and it cannot register again.
     fn on_revoked(&mut self, now: Time, name: &str, fx: &mut Fx) {
-        // Tokens are good for a day or two, and must not be for writing.
+        // Tokens stay valid for a day or two, and must not allow further writes.
         self.seal_all_tails();
         let revoked = self.servers.iter().find(|(id, _)| id.to_string() == name);
         if let Some(peer) = revoked.and_then(|(_, server)| server.peer.clone()) {
@@ -476,7 +482,7 @@ impl Master {
         }
     }
 
-    /// Closes a connection. Nobody hears of its end afterwards.
+    /// Closes a connection. No `PeerLost` input follows.
     pub(super) fn hang_up(&mut self, peer: Peer, fx: &mut Fx) {
         self.access.lost(&peer);
         fx.push(Effect::Close { peer });
@@ -507,7 +513,7 @@ impl Master {
         }
     }
 
-    /// Answers everyone who waits for the outcome of a request: it is in the log, or nothing came of it.
+    /// Responds to all peers that are waiting for a request, once it is applied or has failed.
     pub(super) fn answer(
         &mut self,
         asked: (ClientId, RequestId),
@@ -524,7 +530,7 @@ impl Master {
         }
     }
 
-    /// Answers a request with what this master knows.
+    /// Responds to a request from this master's current state, and audits the response.
     pub(super) fn reply(
         &mut self,
         to: Peer,
@@ -549,7 +555,7 @@ impl Master {
         }
     }
 
-    /// Only the volatile side knows where replicas are.
+    /// Completes a response with replica addresses, tokens and pack keys, which the log does not record.
     fn with_addresses(
         &self,
         mut result: Result<MasterReply, MasterError>,

@@ -1,7 +1,8 @@
-//! The master: the catalog, and the volatile state of who has what.
+//! The master: the logged catalog, and volatile state such as replica locations.
 //!
-//! Changes go one way: check → propose → durable → apply → reply. What is volatile is rebuilt from registrations and
-//! reports after a start. Read `machine.rs` first.
+//! Every change takes the same path: check → propose → commit → apply → reply. Volatile state is rebuilt from
+//! registrations and block reports after a start. The entry point is the `Machine` implementation of
+//! [`Master`].
 
 mod access;
 pub mod catalog;
@@ -60,61 +61,63 @@ use crate::rng::Rng;
 use crate::stats::Metrics;
 use crate::time::{Time, UnixMs, WallClock};
 
-/// What a master is built from. The rest it reads from data directory 0.
+/// The parameters of a master. It reads everything else from data directory 0.
 #[derive(Clone, Debug)]
 pub struct MasterSetup {
-    /// Settings.
     pub config: MasterConfig,
-    /// For everything random: the cluster id of a blank directory, placement.
+    /// Seeds all randomness, such as a new cluster's id and replica placement.
     pub seed: u64,
-    /// For times that users see.
+    /// The clock for user-visible timestamps.
     pub wall: WallClock,
-    /// Have the log go on though chunkservers obeyed a longer one, then halt: see [`Change::Accept`].
+    /// Whether to accept this log although chunkservers have followed a longer one, and then halt: see
+    /// [`Change::Accept`].
     pub adopt: bool,
-    /// Who decides what the log has.
+    /// The consensus implementation that commits log records.
     pub group: Box<dyn Consensus>,
-    /// Where other masters dial this one.
+    /// The address at which other masters reach this one.
     pub address: Address,
-    /// Whether a directory without a usable log waits to be filled by the masters of a cluster that exists. Else a blank one becomes a
-    /// new cluster.
+    /// Whether a directory without a usable log waits to be filled by an existing cluster's masters.
+    /// Otherwise a blank directory starts a new cluster.
     pub joins: bool,
-    /// Where the cluster's masters are, as the settings name them: this one may be among them.
+    /// The configured addresses of the cluster's masters, possibly including this one.
     pub masters: Vec<Address>,
-    /// What the cluster's authority says; without one everybody may do everything.
+    /// The access settings from the cluster's certificate authority. Without them, every caller has full
+    /// access.
     pub access: Option<crate::access::Access>,
 }
 
-/// What the hosting process asks of a master.
+/// A call from the hosting process to the master.
 #[derive(Clone, Debug, PartialEq, Hash, serde::Serialize, serde::Deserialize)]
 pub enum MasterCall {
-    /// → [`MasterCallReply::Metrics`]
+    /// Requests [`MasterCallReply::Metrics`].
     Metrics,
-    /// Make the log durable, then halt without failure. → none
+    /// Makes the log durable, then halts without failure. No reply.
     Shutdown,
-    /// The wall clock was set: this is what turns the node's time into it from now on. → none
+    /// The wall clock was set: from now on, this converts node time to wall time. No reply.
     Clock(WallClock),
-    /// Whoever shows this secret joins as root, once. It lies in the master's directory: who can write there is root anyway. → none
+    /// Lets the holder of a secret join as root, once. The secret is stored in the master's directory, and
+    /// write access there already amounts to root. No reply.
     InviteRoot {
         /// SHA-256 of the secret.
         hash: [u8; 32],
-        /// When it ends, the same at each start: the log remembers for so long that it was used.
+        /// The expiry time, which is the same at each start. Until then, the log remembers that the secret
+        /// was used.
         until: UnixMs,
     },
 }
 
-/// Its answers.
+/// The reply to a [`MasterCall`].
 #[derive(Clone, Debug, PartialEq, serde::Serialize, serde::Deserialize)]
 pub enum MasterCallReply {
-    /// Figures.
+    /// The master's metrics and readiness.
     Metrics {
-        /// Figures.
         metrics: Metrics,
-        /// Whether requests are served; else why not.
+        /// `Ok` if requests are being served, otherwise the reason why not.
         ready: Result<(), String>,
     },
 }
 
-/// The machine.
+/// The master's state machine.
 #[derive(Clone, Debug)]
 pub struct Master {
     config: MasterConfig,
@@ -129,7 +132,7 @@ pub struct Master {
     access: Access,
     clients: Clients,
     servers: Servers,
-    /// Registrations that came before the log was read.
+    /// Registrations that arrived before the log was recovered.
     early: Vec<Registration>,
     witnesses: Witnesses,
     chunks: Chunks,
@@ -140,7 +143,7 @@ pub struct Master {
 }
 
 impl Master {
-    /// A master that will recover from its directory, starting at its first wake.
+    /// Creates a master that starts recovering from its directory at its first wake-up.
     pub fn new(setup: MasterSetup) -> Master {
         let MasterSetup { config, seed, wall, adopt, group, address, joins, masters, access } = setup;
         let cluster = ClusterId(Rng::stream(seed, "cluster id").u64() >> 6);
@@ -167,27 +170,27 @@ impl Master {
         }
     }
 
-    /// The catalog as applied so far.
+    /// Returns the catalog as applied so far.
     pub fn catalog(&self) -> &Catalog {
         &self.catalog
     }
 
-    /// Whether the log was read and requests are served.
+    /// Returns whether the master has recovered its log and is serving requests.
     pub fn is_ready(&self) -> bool {
         matches!(self.phase, Phase::Ready { .. })
     }
 
-    /// How many log records were applied.
+    /// Returns the index of the last applied log record.
     pub fn applied_index(&self) -> u64 {
         self.catalog.applied()
     }
 
-    /// Servers that have a replica of a sealed chunk as it was logged.
+    /// Returns the number of servers with a replica that matches a sealed chunk's log entry.
     pub fn good_replicas(&self, chunk: ChunkId) -> u8 {
         self.chunks.locations.good(chunk, self.expected(chunk))
     }
 
-    /// Chunks whose length is decided and on its way into the log.
+    /// Returns the chunks whose seal is proposed but not yet applied.
     pub fn decided_seals(&self) -> impl Iterator<Item = (ChunkId, ChunkVersion)> {
         self.chunks
             .seals
@@ -196,7 +199,7 @@ impl Master {
             .map(|(chunk, task)| (*chunk, task.version()))
     }
 
-    /// Entries of its volatile tables: what must be bounded by what there is.
+    /// Returns the sizes of the volatile tables, so that tests can check that they stay bounded.
     pub fn table_sizes(&self) -> Vec<(&'static str, usize)> {
         let mut sizes = Vec::from([
             ("servers", self.servers.iter().count()),
@@ -224,7 +227,7 @@ impl Master {
         sizes
     }
 
-    /// Changes that were proposed and don't count yet.
+    /// Returns the number of changes that are proposed but not yet applied.
     fn backlog(&self) -> usize {
         self.group.proposals.len() + self.group.put_off.len()
     }
@@ -234,7 +237,7 @@ impl Master {
     }
 }
 
-/// What the catalog says of a sealed chunk.
+/// Returns the catalog's identity and replication target of a sealed chunk.
 fn expected(catalog: &Catalog, chunk: ChunkId) -> Expected {
     let entry = catalog.chunk(chunk)?;
     Some((entry.sealed(chunk)?, Goal::of(&entry)))

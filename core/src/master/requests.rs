@@ -1,4 +1,5 @@
-//! Clients' requests: reads are answered from the applied state, changes go recall → check → propose.
+//! Handles client requests. Reads are served from the applied state. Changes go through recall → check →
+//! propose.
 
 mod changes;
 mod degraded;
@@ -26,30 +27,30 @@ use crate::reached;
 use crate::requests::{Rules, Source};
 use crate::time::Time;
 
-/// Changes that may wait for the log at once.
+/// The maximum number of changes that are waiting for the log.
 const MAX_BACKLOG: usize = 10_000;
-/// The most entries of one page.
+/// The maximum number of entries in one page.
 pub(super) const MAX_PAGE: u32 = 1_000;
-/// The most extents of one answer.
+/// The maximum number of extents in one response.
 pub(super) const MAX_EXTENTS: usize = 1_000;
 
-/// Why nothing changes, and what to do.
+/// The error text for a full log disk.
 pub(super) const NO_SPACE: &str = "no space for the operation log; free some on the master's disk";
 
-/// Who waits for what, and who was heard of.
+/// Volatile state about clients: waiting requests and liveness.
 #[derive(Clone, Debug)]
 pub(super) struct Clients {
-    /// When each upload was last named by its client.
+    /// When a client last referred to each upload.
     pub(super) uploads: BTreeMap<UploadId, Time>,
-    /// The same of packs.
+    /// When a client last referred to each pack.
     pub(super) packs: BTreeMap<FileId, Time>,
     pub(super) recalls: Recalls,
     pub(super) availability: Availability,
-    /// Who waits for the outcome of a proposed change.
+    /// The peers that are waiting for the outcome of each proposed change.
     pub(super) waiters: BTreeMap<(ClientId, RequestId), Vec<Peer>>,
-    /// Refusals that did not go through the log.
+    /// Rejections that were not logged, remembered for retries.
     pub(super) refused: Dedup,
-    /// How many requests there were.
+    /// The number of requests received.
     pub(super) requests: u64,
 }
 
@@ -81,7 +82,8 @@ impl Master {
         self.clients.requests += 1;
         let is_stale = self.answers_stale(now, stale_ms, &body);
         if !is_stale {
-            // Daemons ask these of the leader all the time, from its own machine too: that does not show that users reach it.
+            // Daemons send these to the leader all the time, also from its own machine, so they do not show
+            // that users can reach it.
             let is_upkeep = matches!(
                 body,
                 MasterRequest::ClusterStatus
@@ -120,7 +122,8 @@ impl Master {
         self.carry_out(now, from, asked, &identity, body, ChunkId(u64::MAX), fx);
     }
 
-    /// What a request is told that comes while the masters settle who leads; `None` at other times.
+    /// Returns the error for a request that arrives during a leader election or takeover, and `None` at other
+    /// times.
     fn who_leads(&self, now: Time) -> Option<MasterError> {
         let may_lead = self.catalog.has_masters()
             && self.group.membership.trouble().is_none()
@@ -138,7 +141,8 @@ impl Master {
         is_choosing.then(|| MasterError::Unavailable(self.group.why_nobody_leads(self.view(now))))
     }
 
-    /// Does what a request asks for. Files' tails from `before` on were opened after it came.
+    /// Executes a request. Tails from chunk `before` on were opened after it arrived, and it does not wait
+    /// for them.
     pub(super) fn carry_out(
         &mut self,
         now: Time,
@@ -154,7 +158,7 @@ impl Master {
             return self.reply(from, asked.1, Err(error), fx);
         }
         if let Some(chunk) = self.growing_source(identity, &body, before) {
-            // What is appended and not sealed yet could not be shared.
+            // Appended data cannot be shared until it is sealed.
             reached!("requests.copy_after_seal");
             return self.after_seal(now, (from, asked, identity.clone(), body), chunk, fx);
         }
@@ -260,7 +264,7 @@ impl Master {
         }
     }
 
-    /// Answers a request, or has whoever asks wait for what was begun.
+    /// Sends `answer`, or if there is none, registers the caller as waiting for the proposed change.
     fn reply_or_wait(
         &mut self,
         from: Peer,
@@ -274,7 +278,7 @@ impl Master {
         }
     }
 
-    /// The chunk that has to be sealed before an upload can become a file.
+    /// Returns the chunk that must be sealed before an upload can complete.
     fn last_open(
         &self,
         identity: &Identity,
@@ -288,7 +292,8 @@ impl Master {
         })
     }
 
-    /// How long the last chunk of an upload is, if the others are sealed and the writer is right.
+    /// Returns the length of an upload's last chunk according to the writer's total, if all other chunks are
+    /// sealed.
     fn rest_of_upload(&self, body: &MasterRequest, last: ChunkId) -> Option<u64> {
         let MasterRequest::CompleteUpload { upload, length } = body else { return None };
         let others = self.catalog.upload(*upload)?.chunks.iter().filter(|chunk| **chunk != last);
@@ -297,11 +302,11 @@ impl Master {
         length.checked_sub(lengths?.iter().sum())
     }
 
-    /// The open tail of a file that is to be copied.
+    /// Returns an open tail that must be sealed before the request can copy or edit its file.
     fn growing_source(&self, identity: &Identity, body: &MasterRequest, before: ChunkId) -> Option<ChunkId> {
         let tail = |file| self.catalog.tail(file).map(|(chunk, ..)| chunk).filter(|chunk| *chunk < before);
         match body.rules().source {
-            // The end of a file to which somebody appends is not known.
+            // The length of a file is unknown while a client is appending to it.
             Source::Edits(edits) => {
                 let files = edits.iter().filter_map(Edit::file);
                 let mut may_write = files.filter(|file| {
@@ -310,7 +315,7 @@ impl Master {
                 may_write.find_map(tail)
             }
             Source::Files(sources) => {
-                // Who may not read a file is about to be refused, and has no seal of it.
+                // A caller that may not read a file is about to be rejected, and must not cause a seal.
                 let may_read = |path: &&String| {
                     !self.access.is_closed() || self.catalog.plan(identity, path, 0, 0, 1).is_ok()
                 };
@@ -320,7 +325,8 @@ impl Master {
         }
     }
 
-    /// Whether a change may go on: not one that was done already, is under way, or finds the queue full.
+    /// Returns whether a change may proceed. It may not if it was already executed, is in flight, or finds
+    /// the log or its queue full.
     fn admit_change(
         &mut self,
         from: &Peer,
@@ -329,7 +335,8 @@ impl Master {
         body: &MasterRequest,
         fx: &mut Fx,
     ) -> bool {
-        // The chunk table has the answer to these (chunk protocol, rules 8 and 17): no retry is too old.
+        // Repeatable requests are answered from the chunk table (chunk protocol, rules 8 and 17), so no retry
+        // is too old.
         if !body.rules().repeatable
             && let Some(outcome) = self.outcome_of(asked)
         {
@@ -359,7 +366,7 @@ impl Master {
         false
     }
 
-    /// What became of a request that was carried out or refused before.
+    /// Returns the outcome of a request that was executed or rejected earlier.
     fn outcome_of(&self, asked: (ClientId, RequestId)) -> Option<Outcome> {
         let logged = self.catalog.outcome_of(asked.0, asked.1);
         let refused = self.clients.refused.outcome_of(asked.0, asked.1);
@@ -367,7 +374,7 @@ impl Master {
             reached!("requests.refusal_recalled");
         }
         match (&logged, &refused) {
-            // Each table may have forgotten what the other one knows.
+            // Each table may have evicted an entry that the other still has.
             (Some(Err(MasterError::Unavailable(_))), Some(_)) | (None, _) => refused,
             _ => logged,
         }
@@ -383,7 +390,7 @@ impl Master {
     ) {
         let holders = self.catalog.lent_against(Some(asked.0), &change);
         if !holders.is_empty() {
-            // With changes under way it may be about to get the right.
+            // While changes are in flight, the caller may be about to gain the permission.
             if let Some(error) = self.catalog.denied_anyway(&change).filter(|_| self.backlog() == 0) {
                 return self.refuse(from, asked, error, fx);
             }
@@ -391,7 +398,8 @@ impl Master {
                 return self.reply(from, asked.1, Err(error), fx);
             }
         }
-        // With changes under way the refusal could rest on a state that is about to change: the log decides then.
+        // While changes are in flight, a rejection could be based on state that is about to change. The check
+        // is then left to apply time.
         let settled = self.backlog() == 0;
         let checked = if settled { self.catalog.check(&change) } else { Catalog::check_bounds(&change) };
         let checked = checked
@@ -404,19 +412,19 @@ impl Master {
         let waiting = self.clients.waiters.entry(asked).or_default();
         waiting.push(from);
         if waiting.len() > 1 {
-            // It had waited for a seal, and was sent again over another connection.
+            // The request waited for a seal and was retried over another connection.
             return;
         }
         self.propose_for(now, change, Some(asked), Some(asked));
     }
 
-    /// Refuses a change for good, also if it comes again late.
+    /// Rejects a change and remembers that, so that a late duplicate is rejected too.
     fn refuse(&mut self, from: Peer, asked: (ClientId, RequestId), error: MasterError, fx: &mut Fx) {
         self.clients.refused.remember(asked.0, asked.1, Err(error.clone()), self.clients.requests);
         self.reply(from, asked.1, Err(error), fx);
     }
 
-    /// An upload or pack that is named lives on.
+    /// Renews the upload or pack that a request refers to.
     fn touch_upload(&mut self, now: Time, identity: &Identity, body: &MasterRequest) {
         let Rules { pack, upload, .. } = body.rules();
         if let Some(seen) = pack.and_then(|pack| self.clients.packs.get_mut(&pack)) {
@@ -430,7 +438,7 @@ impl Master {
         }
     }
 
-    /// Gives up uploads whose clients fell silent.
+    /// Expires the uploads and packs of clients that have gone silent.
     pub(super) fn expire_uploads(&mut self, now: Time) {
         let expiry = ms(self.config.upload_expiry_ms);
         let silent: Vec<UploadId> = self
@@ -446,7 +454,7 @@ impl Master {
             self.clients.uploads.insert(upload, now);
             self.propose(now, Change::ExpireUpload { upload });
         }
-        // Clients end packs that they don't use long before.
+        // Clients end their idle packs long before this timeout.
         let silence = expiry.min(PACK_SILENCE);
         let packs = self
             .clients
@@ -462,7 +470,7 @@ impl Master {
     }
 }
 
-/// How a new file is stored.
+/// Returns the storage options of a new file at `path`.
 fn options_at(catalog: &Catalog, config: &MasterConfig, path: &str, asked: StorageOptions) -> StorageOptions {
     catalog.options_at(path, resolve_options(asked, config))
 }

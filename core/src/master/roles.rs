@@ -1,5 +1,5 @@
-//! What a master is among others, from the reading of its log on: it waits, follows, or leads, and may serve or not. `raft/` says what is to be
-//! done for that, and here all parts of the master do it.
+//! A master's role in the Raft group (waiting, following or leading), and whether it may serve requests. The
+//! Raft component returns actions, which this module executes on the rest of the master.
 
 use alloc::format;
 use alloc::string::{String, ToString};
@@ -22,25 +22,25 @@ use crate::reached;
 use crate::time::{Time, UnixMs};
 
 impl Master {
-    /// Who decides on records, as far as this master knows.
+    /// Returns the Raft term and leader as far as this master knows.
     pub fn standing(&self) -> Standing {
         self.group.consensus.standing()
     }
 
-    /// What the group sees of the other parts.
+    /// Returns the Raft group's read-only view of the rest of the master.
     pub(super) fn view(&self, now: Time) -> View<'_> {
         let (at, may_serve) = (self.wall.at(now), self.may_serve(now));
         View { now, at, may_serve, config: &self.config, catalog: &self.catalog, log: &self.log }
     }
 
-    /// Has the group change something that concerns nobody else yet.
+    /// Runs a step of the Raft group that produces no actions.
     pub(super) fn with_group<R>(&mut self, now: Time, step: impl FnOnce(&mut Group, View<'_>) -> R) -> R {
         let (at, may_serve) = (self.wall.at(now), self.may_serve(now));
         let Master { group, config, catalog, log, .. } = self;
         step(group, View { now, at, may_serve, config, catalog, log })
     }
 
-    /// Has the group take a step, and does what it wants done.
+    /// Runs a step of the Raft group and executes its actions.
     pub(super) fn drive<R>(
         &mut self,
         now: Time,
@@ -78,7 +78,7 @@ impl Master {
         }
     }
 
-    /// Whether requests are served, else the error for those that come.
+    /// Returns `Ok` if requests are being served, otherwise the error to respond with.
     pub(super) fn readiness(&self, now: Time) -> Result<(), MasterError> {
         match self.phase {
             Phase::Ready { since } => match self.witnesses.outdated() {
@@ -105,14 +105,15 @@ impl Master {
         }
     }
 
-    /// Whether nothing but the other masters can keep this one from serving.
+    /// Returns whether this master is ready to serve, apart from what depends on the other masters.
     fn may_serve(&self, now: Time) -> bool {
         let Phase::Ready { since } = self.phase else { return false };
         let is_trusted = self.witnesses.outdated().is_none() && !self.awaits_witness(now, since);
         is_trusted && !self.awaits_first_server()
     }
 
-    /// Whether this master, which leads, may serve as far as the other masters and the first chunkserver have a say.
+    /// Checks the conditions for a leader to serve that depend on the other masters and on the first
+    /// chunkserver.
     pub(super) fn may_lead_alone(&self, now: Time) -> Result<(), MasterError> {
         self.group.may_lead(self.view(now))?;
         if self.awaits_first_server() {
@@ -126,12 +127,13 @@ impl Master {
         Ok(())
     }
 
-    /// Whether no chunkserver has ever belonged to this cluster.
+    /// Returns whether no chunkserver has ever belonged to this cluster.
     pub(super) fn awaits_first_server(&self) -> bool {
         !self.witnesses.was_obeyed() && self.catalog.places().next().is_none()
     }
 
-    /// Why what this master has may not be what the cluster had, if that is so.
+    /// Returns the reason to suspect that this master's metadata is not the cluster's latest, if there is
+    /// one.
     pub(super) fn why_outdated(&self, now: Time) -> Option<String> {
         match self.readiness(now) {
             Err(MasterError::Outdated(reason)) => Some(reason),
@@ -140,12 +142,12 @@ impl Master {
         }
     }
 
-    /// Whether all is well with this master: it serves requests, or follows one that does.
+    /// Returns `Ok` if this master serves requests or follows a leader that does.
     pub(super) fn health(&self, now: Time) -> Result<(), MasterError> {
         if self.group.follows(now) { Ok(()) } else { self.readiness(now) }
     }
 
-    /// Takes a record that was read back where others have a say.
+    /// Recovers a record from a log that is replicated with Raft.
     pub(super) fn restore(&mut self, index: u64, op: u8, payload: Vec<u8>) -> Result<(), String> {
         match self.group.restore(&self.catalog, index, op, payload)? {
             true => self.apply_restored(),
@@ -168,7 +170,7 @@ impl Master {
         self.begin_to_lead(now);
     }
 
-    /// Counts the moments of the masters, and goes on with whatever is under way among them.
+    /// Runs a Raft tick if one is due, and advances the pending work of the Raft group.
     pub(super) fn count_raft_ticks(&mut self, now: Time, fx: &mut Fx) {
         if self.group.next_raft_tick().is_none_or(|at| now < at) {
             return;
@@ -190,9 +192,9 @@ impl Master {
         }
     }
 
-    /// Does what the group wants, applies what counts now, and starts to write what is left.
+    /// Executes the Raft group's actions, applies committed records, and starts writing new ones.
     pub(super) fn advance_group(&mut self, now: Time, fx: &mut Fx) {
-        // A question to the others is to leave at once.
+        // Loop, so that a new request to the other masters is sent at once.
         while self.phase != Phase::Halted && self.advance_once(now, fx) {}
     }
 
@@ -216,7 +218,8 @@ impl Master {
         self.drive(now, fx, Group::release_held)
     }
 
-    /// Tells the group what is durable, and applies what counts thereby. Returns whether there was anything.
+    /// Reports durable records to the Raft group and applies those that are committed. Returns whether there
+    /// was any progress.
     fn finish_work(&mut self, now: Time, fx: &mut Fx) -> bool {
         let any = self.drive(now, fx, Group::finish_work);
         let was_member = self.group.is_seated(&self.catalog);
@@ -233,7 +236,8 @@ impl Master {
                 }
             }
             if self.catalog.has_masters() && !self.group.takes_part() && !self.group.adopts {
-                // With this record the master is one of a group, which decides anew on what came after it: nobody was told of that.
+                // This record makes the master part of a Raft group, which must commit the later records
+                // anew. No client has seen their outcome.
                 reached!("group.founded");
                 self.drive(now, fx, Group::take_part);
                 return true;
@@ -246,7 +250,7 @@ impl Master {
         any || count > 0
     }
 
-    /// Applies what another master has decided, or this one as a leader before.
+    /// Applies a committed record that was proposed by another leader, or by this master in an earlier term.
     fn follow(&mut self, now: Time, entry: &Entry) -> Result<(), String> {
         if entry.op != 0 {
             self.catalog.apply(&read_record(entry.index, entry.op, &entry.payload)?);
@@ -256,14 +260,15 @@ impl Master {
         self.catalog.apply(&Command { origin: None, at: UnixMs(0), change });
         let standing = self.group.consensus.standing();
         if standing.leads && standing.term == entry.term {
-            // Everything that earlier leaders decided on was applied.
+            // All records of earlier leaders have been applied.
             reached!("group.leads");
             self.begin_to_lead(now);
         }
         Ok(())
     }
 
-    /// What only a leader knows is forgotten. Whoever waits for this one, `askers` among them, asks another.
+    /// Discards all leader-only state. Disconnects every waiting peer, including `askers`, so that it retries
+    /// at the new leader.
     fn forget_all_but_log(&mut self, askers: Vec<Peer>, fx: &mut Fx) {
         let sessions = self.servers.iter().filter_map(|(_, server)| server.peer.clone());
         let waiting = self.clients.waiters.values().flatten().cloned();

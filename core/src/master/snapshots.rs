@@ -1,4 +1,5 @@
-//! What the leader does for snapshots: tails are sealed before one is made, and those of schedules are made and removed.
+//! The leader's work for snapshots: seals open tails before a snapshot is taken, and creates and deletes
+//! scheduled snapshots.
 
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::format;
@@ -16,53 +17,53 @@ use crate::machine::Level;
 use crate::reached;
 use crate::time::{Span, Time, UnixMs};
 
-/// Schedules are looked at so often.
+/// The interval between checks of the schedules.
 const PAUSE: Span = Span::from_ms(10_000);
-/// Snapshots of schedules that are made or removed at once.
+/// The maximum number of scheduled snapshots that are created or deleted at once.
 const MAX_DUE: usize = 100;
-/// Appenders are held up until no tail was sealed for so long,
+/// Appenders are blocked until no tail has been sealed for this long.
 const HOLD: Span = Span::from_ms(1_000);
-/// and no longer than this, however many tails there are.
+/// The longest time for which appenders are blocked, however many tails there are.
 const LONGEST_HOLD: Span = Span::from_ms(4_000);
-/// After a hold that came to nothing they are left alone for so long.
+/// After a hold that timed out, appenders are not blocked again for this long.
 const TURN: Span = Span::from_ms(4_000);
-/// Operators are told of a snapshot that waits for a log for longer.
+/// A scheduled snapshot that waits longer than this for a tail is reported to operators.
 const LATE: Span = Span::from_ms(2_000);
 
-/// No tail is opened below a directory of which a snapshot is about to be made.
+/// Blocks new tails below a directory that is about to be snapshotted.
 #[derive(Clone, Debug, Hash)]
 struct Hold {
-    /// Those that are being sealed.
+    /// The tails that are being sealed.
     open: BTreeSet<ChunkId>,
     began: Time,
     until: Time,
 }
 
-/// What has to happen before a snapshot is made.
+/// What a snapshot is waiting for.
 enum Wait {
-    /// This tail is sealed.
+    /// The seal of this tail.
     Seal(ChunkId),
-    /// Appenders have their turn: this one was not sealed in time, or was opened since.
+    /// The end of the appenders' turn. This tail was not sealed in time, or was opened since.
     Turn(ChunkId),
 }
 
-/// What is being done for them.
+/// The leader's volatile state for snapshots.
 #[derive(Clone, Debug, Default, Hash)]
 pub(super) struct SnapshotJobs {
     holds: BTreeMap<FileId, Hold>,
     next_due: Time,
-    /// Since when one that a schedule asks for is not made.
+    /// Since when a scheduled snapshot has been overdue.
     late: Option<Time>,
-    /// Why, and since when by the wall clock.
+    /// The reason why it is overdue, and the wall-clock time since when.
     pub(super) trouble: Option<(String, UnixMs)>,
     pub(super) diffs: Diffs,
 }
 
 impl Master {
-    /// A request whose `change` makes a snapshot.
+    /// Handles a request whose `change` creates a snapshot.
     pub(super) fn on_snapshot(&mut self, now: Time, held: Parked, change: Change, fx: &mut Fx) {
         let directory = self.directory_of(&change);
-        // Who may not make one has nothing sealed for it.
+        // A request that would be rejected must not cause seals.
         let closes =
             |id: &FileId| self.catalog.tails_below(*id).is_empty() || self.catalog.check(&change).is_ok();
         let why = match directory.filter(closes).and_then(|directory| self.close_tails(now, directory, fx)) {
@@ -70,7 +71,7 @@ impl Master {
             Some(Wait::Turn(_)) => {
                 "logs below the directory take too long to be sealed, and their writers go on first"
             }
-            // What is appended there before the restore counts would be in neither state.
+            // Data appended to that tail before the restore is applied would be in neither state.
             None if matches!(change, Change::RestoreSnapshot { .. })
                 && directory.is_some_and(|id| self.opens_tail_below(id)) =>
             {
@@ -81,7 +82,7 @@ impl Master {
         self.reply(held.0, held.1.1, Err(MasterError::Busy(why.into())), fx);
     }
 
-    /// Of which directory a change makes a snapshot.
+    /// Returns the directory of which `change` creates a snapshot.
     fn directory_of(&self, change: &Change) -> Option<FileId> {
         match change {
             Change::ScheduledSnapshot { directory, .. } => Some(*directory),
@@ -96,8 +97,9 @@ impl Master {
         self.group.proposes(|change| matches!(change, Change::GrantTail { file, .. } if self.catalog.is_below(*file, directory)))
     }
 
-    /// Has the tails of logs below a directory sealed, and opens none there until a snapshot is in the log: whoever sees in it what was
-    /// appended last to one log sees in it what was appended before to others.
+    /// Seals the tails below a directory, and blocks new ones until the snapshot is logged. The snapshot is
+    /// then consistent across files: if it contains an append to one file, it also contains all earlier
+    /// appends to the others.
     fn close_tails(&mut self, now: Time, directory: FileId, fx: &mut Fx) -> Option<Wait> {
         let mut open = self.catalog.tails_below(directory);
         if open.is_empty() {
@@ -107,7 +109,7 @@ impl Master {
         reached!("snapshots.tails_sealed");
         let until = self.snapshot_jobs.holds.get(&directory).map(|hold| hold.until);
         if until.is_none_or(|until| now >= until) {
-            // Nobody else waits for those that may take long: they go first.
+            // Seal slow tails first and without a hold, so that they do not block other appenders.
             let slow: Vec<ChunkId> =
                 open.iter().copied().filter(|chunk| self.is_slow_to_seal(now, *chunk, HOLD)).collect();
             if !slow.is_empty() {
@@ -123,7 +125,8 @@ impl Master {
         Some(Wait::Seal(open[0]))
     }
 
-    /// A tail is sealed: others may follow, or it was the last one that a schedule waited for.
+    /// Handles a sealed tail: extends its hold, and runs the schedules if it was the last tail that they
+    /// waited for.
     pub(super) fn on_tail_closed(&mut self, now: Time, chunk: ChunkId, fx: &mut Fx) {
         let mut was_last = false;
         for hold in self.snapshot_jobs.holds.values_mut().filter(|hold| now < hold.until) {
@@ -137,13 +140,13 @@ impl Master {
         }
     }
 
-    /// Whether a snapshot is about to be made of what is above a file.
+    /// Returns whether a directory that contains `file` is about to be snapshotted.
     pub(super) fn is_closing(&self, now: Time, file: FileId) -> bool {
         let mut holds = self.snapshot_jobs.holds.iter().filter(|(_, hold)| now < hold.until);
         holds.any(|(directory, _)| self.catalog.is_below(file, *directory))
     }
 
-    /// One bounded step.
+    /// Runs one bounded step of snapshot schedules and garbage collection.
     pub(super) fn step_snapshots(&mut self, now: Time, fx: &mut Fx) {
         self.snapshot_jobs.holds.retain(|_, hold| now < hold.until + TURN);
         self.snapshot_jobs.diffs.forget(now);
@@ -197,10 +200,11 @@ impl Master {
         self.snapshot_jobs.trouble = trouble.map(|why| (why, since));
     }
 
-    /// In a full cluster, gives up the oldest snapshot that a schedule made. Whether there was one.
+    /// Deletes the oldest scheduled snapshot to free space in a full cluster. Returns whether one was
+    /// deleted.
     pub(super) fn give_up_snapshot(&mut self, now: Time, fx: &mut Fx) -> bool {
         if !self.config.snapshots_yield || self.surveyor.is_under_way() {
-            // What the last one has freed shows after that.
+            // The space of the previously deleted snapshot is freed only when garbage collection finishes.
             return false;
         }
         let Some(change) = self.catalog.oldest_scheduled() else { return false };

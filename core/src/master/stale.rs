@@ -1,7 +1,8 @@
-//! Reads that a master answers which does not lead, for clients that take an answer of some age.
+//! Stale reads: requests that a follower serves for clients that accept bounded staleness.
 //!
-//! It has the log, and knows neither where replicas are nor how long logs have grown. While a master leads, who needs that is sent there. While
-//! none does, readers get what there is.
+//! A follower has the catalog, but knows neither replica locations nor the lengths of open tails. While there
+//! is a leader, requests that need those are redirected to it. Without a leader, the follower responds with
+//! what it has.
 
 use alloc::vec::Vec;
 
@@ -14,12 +15,12 @@ use crate::message::{ANY_AGE, FilePlan, Identity, MasterReply, MasterRequest, Re
 use crate::requests::Stale;
 use crate::time::Time;
 
-/// Chunkservers that are named for one extent, and for all of an answer.
+/// The maximum number of chunkservers listed for one extent. `MOST_PLACES` is the limit for a whole response.
 const MOST_SERVERS: usize = 1_024;
 const MOST_PLACES: usize = 10_000;
 
 impl Master {
-    /// Whether this master, which does not lead, has a word of its own for a request.
+    /// Returns whether this master handles a request as a stale read.
     pub(super) fn answers_stale(&self, now: Time, stale_ms: u64, body: &MasterRequest) -> bool {
         let stale = body.rules().stale;
         if stale_ms == 0 || stale == Stale::No || self.phase != Phase::Starting {
@@ -29,12 +30,12 @@ impl Master {
         if !self.group.has_a_past(view) {
             return false;
         }
-        // Whoever takes any age has not found the leader, and is told of it.
+        // A client that accepts any age has failed to find the leader, and is redirected if there is one.
         let is_young = stale_ms != ANY_AGE && self.group.age(now).is_some_and(|age| age.as_ms() <= stale_ms);
         !self.group.is_served(view) || is_young && stale == Stale::Yes
     }
 
-    /// That word.
+    /// Serves a stale read, or fails if this master's metadata is older than `stale_ms`.
     pub(super) fn read_stale(
         &mut self,
         now: Time,
@@ -43,7 +44,7 @@ impl Master {
         body: MasterRequest,
     ) -> Result<MasterReply, MasterError> {
         let age_ms = self.group.age(now).map(|age| age.as_ms());
-        // Since its start it has heard of no leader: the last change that it knows of was the cluster's last at that time.
+        // If this master has not heard from a leader since it started, report the age of its last record.
         let by_the_wall = self.wall.at(now).0.saturating_sub(self.catalog.latest().0);
         let behind = MasterError::Behind(age_ms.unwrap_or(by_the_wall));
         if age_ms.unwrap_or(ANY_AGE) > stale_ms {
@@ -82,7 +83,8 @@ impl Master {
         result
     }
 
-    /// A plan by which readers ask all chunkservers, until one has the chunk at its version.
+    /// Completes a read plan by listing every chunkserver, so that the reader tries them until one has the
+    /// right version of the chunk.
     fn anywhere(&self, mut plan: FilePlan) -> Result<MasterReply, MasterError> {
         let servers = self.catalog.places().take(MOST_SERVERS).map(|(server, place)| {
             let (address, rack) = (place.address.clone(), place.rack.clone());

@@ -1,4 +1,4 @@
-//! What operators see: the cluster's state, chunks that are not as they should be, figures.
+//! Reports for operators: cluster status, `fsck` findings and metrics.
 
 use alloc::format;
 use alloc::vec::Vec;
@@ -19,16 +19,18 @@ use crate::message::{
 use crate::stats::{MetricKind, Metrics, put};
 use crate::time::{Span, Time};
 
-/// Chunks looked at in one page of findings, each of which may need the path of its file: others wait meanwhile.
+/// The maximum number of chunks examined for one page of findings. Each may need a path lookup, and other
+/// requests wait meanwhile.
 const MAX_FSCK: u32 = 500;
 
-/// Once all chunks were looked at, files are. A page of them is asked for with their number and this: no chunk has such a one.
+/// `fsck` checks files after all chunks. Its cursor is then a file id plus this value, which no chunk id
+/// reaches.
 const OF_FILES: u64 = 1 << 63;
 
-/// Chunkservers find a master that begins to lead, or starts again, within this time.
+/// Chunkservers reconnect to a new or restarted leader within this time.
 pub(super) const ARRIVED_WITHIN: Span = Span::from_ms(2_000);
 
-/// How many of the figures a master knows that follows another one: they come first.
+/// The number of metrics at the start of the list that a follower can also report.
 const KNOWN_TO_ALL: usize = 17;
 
 impl Master {
@@ -36,7 +38,8 @@ impl Master {
         self.started.map_or(Span::ZERO, |started| now.since(started))
     }
 
-    /// Sealed chunks below their goal, the missing ones included; missing; above their goal; lost with the memory that they were in.
+    /// Returns the numbers of sealed chunks that are under-replicated (including missing), missing,
+    /// over-replicated, and lost from memory.
     pub(super) fn class_counts(&self) -> (u64, u64, u64, u64) {
         let counts = self.catalog.counts();
         let (under, missing, over, lost) =
@@ -45,17 +48,18 @@ impl Master {
         (under + harm.shared, missing.saturating_sub(harm.spared), over, lost)
     }
 
-    /// Where all masters are; nowhere if there never were several.
+    /// Returns the addresses of all masters. The list is empty if the cluster has only ever had one.
     pub(super) fn master_addresses(&self) -> Vec<Address> {
         self.catalog.masters().values().map(|seat| seat.address.clone()).collect()
     }
 
-    /// Whether all chunkservers that the log knows have told everything that they have: there is nothing more to wait for.
+    /// Returns whether every chunkserver in the catalog has sent a complete block report.
     pub(super) fn has_heard_all(&self) -> bool {
         self.is_ready() && self.catalog.places().all(|(server, _)| self.chunks.locations.has_told_all(server))
     }
 
-    /// Whether chunkservers are on their way to this master, or about to tell it what they have: what is missing may be there in a moment.
+    /// Returns whether chunkservers are still registering or reporting, so that a missing chunk may appear in
+    /// a moment.
     pub(super) fn awaits_reports(&self, now: Time) -> bool {
         let Phase::Ready { since } = self.phase else { return false };
         let may_come = now < since + ARRIVED_WITHIN;
@@ -65,7 +69,7 @@ impl Master {
         })
     }
 
-    /// What whoever waits for that reads.
+    /// Returns the error for requests that must wait for those reports.
     pub(super) fn awaiting_reports(&self) -> MasterError {
         let master = if self.catalog.voters() > 1 { "new leader" } else { "master" };
         MasterError::Unavailable(format!("waiting for chunkservers to report to the {master}"))
@@ -149,7 +153,8 @@ impl Master {
         }
     }
 
-    /// Those heard of since the start, and those that belong to the cluster and have not come back yet.
+    /// Returns the status of every registered server, and of the cluster's servers that have not registered
+    /// yet.
     pub(super) fn server_statuses(&self, now: Time) -> Vec<ServerStatus> {
         let met = self.servers.iter().map(|(id, server)| self.server_status(now, id, server));
         let silence = self.uptime(now).as_ms();
@@ -195,7 +200,8 @@ impl Master {
         }
     }
 
-    /// A disk as users find it: full if it gets no new chunk, though others may still write to it.
+    /// Returns a volume's status as users experience it: full if it gets no new chunks, even if it still
+    /// accepts other writes.
     fn as_granted(&self, server: &Server, volume: &VolumeStatus) -> VolumeStatus {
         let floor = self.config.min_free_bytes.saturating_add(self.config.chunk_bytes);
         let is_full = volume.writable
@@ -242,7 +248,7 @@ impl Master {
         MasterReply::Findings { findings, next: next.map(|file| ChunkId(OF_FILES + file.0)) }
     }
 
-    /// Replicas of chunks whose ids this log did not give out.
+    /// Returns a page of replicas whose chunk ids this log did not issue.
     pub(super) fn strays(&self, after: Option<ChunkId>, limit: u32) -> MasterReply {
         let limit = limit.clamp(1, MAX_FSCK) as usize;
         let chunks: Vec<ChunkId> = self.chunks.locations.chunks_after(after).take(limit).collect();
@@ -258,8 +264,9 @@ impl Master {
         MasterReply::Strays { strays: strays.collect(), next }
     }
 
-    /// Whether so many members of an open chunk have lost what they promised that nobody can tell what was committed: under `async` after a
-    /// power cut of all of them, or when their disks are gone.
+    /// Returns whether a quorum of an open chunk's replicas has lost acknowledged data, so that the committed
+    /// length cannot be determined. This happens after a power failure in `async` mode, or when their disks
+    /// are gone.
     fn is_lost(&self, open: &OpenChunk) -> bool {
         let has_lost = |member: &&Member| {
             let server = self.servers.by_id(member.server).filter(|server| server.is_usable());
@@ -268,7 +275,7 @@ impl Master {
         open.members.iter().filter(has_lost).count() >= usize::from(open.quorum)
     }
 
-    /// Whether anybody who is there has a chunk.
+    /// Returns whether a chunk's data is available from the live servers.
     fn is_there(&self, now: Time, chunk: ChunkId, entry: &Chunk) -> bool {
         match entry.open() {
             Some(open) => !self.is_lost(open) && !self.awaits_replica_of_backup(now, chunk),
@@ -304,7 +311,7 @@ impl Master {
                     good = 0;
                     Problem::Missing
                 }
-                // Whoever is lost is replaced with the next seal.
+                // Lost replicas are replaced after the next seal.
                 Owner::File(_) => {
                     let live = |m: &&Member| self.servers.by_id(m.server).is_some_and(|server| server.live);
                     good = open.members.iter().filter(live).count() as u8;
@@ -319,7 +326,7 @@ impl Master {
                 (lacks_racks > 0).then_some(Problem::UnderReplicated)?
             }
         };
-        // Earlier releases know no class `cold`.
+        // Earlier releases do not know the class `cold`.
         let (path, class) = (self.catalog.chunk_path(chunk), Some(entry.class.while_young()));
         let corrupt = self.corrupt_replicas(chunk) > 0;
         let tolerance = entry.group.and_then(|(stripe, _)| self.stripe_tolerance(stripe));
@@ -491,7 +498,7 @@ impl Master {
             (Gauge, "cairn_master_silent_masters", "Masters that this one does not hear of.", silent),
         ];
         let mut metrics = Metrics::new();
-        // Only who leads knows of chunkservers, of replicas, and of all masters.
+        // Only the leader knows the state of chunkservers, replicas and the other masters.
         let (figures, of_group) = match self.group.follows(now) {
             true => (&figures[..KNOWN_TO_ALL], &of_group[..3]),
             false => (&figures[..], &of_group[..]),

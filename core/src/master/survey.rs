@@ -1,4 +1,8 @@
-//! What of chunks is still needed: the leader goes through all files when that may have changed, frees what no snapshot needs any more, and answers who asks.
+//! Garbage collection, and queries that need a scan of all files.
+//!
+//! Whenever references may have changed, the leader scans all files and snapshots in bounded steps, and frees
+//! the chunks that nothing refers to any more. The same job runner finds the extents to compact and the users
+//! of a chunk, and estimates the space that deleting snapshots would free.
 
 use alloc::collections::{BTreeMap, VecDeque};
 use alloc::vec::Vec;
@@ -17,37 +21,39 @@ use crate::message::{ChunkUsers, Identity, LivePart, MasterReply, PartPlace};
 use crate::reached;
 use crate::time::{Span, Time};
 
-/// A survey goes through so many entries for each that a background step looks at: they take much less time.
+/// The number of entries that one step scans, as a multiple of `step_budget`. Entries are much cheaper than
+/// other background work.
 const ENTRIES: usize = 16;
 const LEAST_ENTRIES: usize = 200;
-/// The pause between its steps.
+/// The interval between steps.
 const BREATH: Span = Span::from_ms(10);
-/// After one there is none for so many times as long as it took, if there may be chunks to free.
+/// If there may be chunks to free, the pause after a pass is this multiple of its duration.
 const REST: u64 = 4;
-/// The same if only the figures may be others.
+/// The multiple that applies if only the space statistics may have changed.
 const LONG_REST: u64 = 20;
 const LEAST_REST: Span = Span::from_ms(500);
-/// Parts of files that are listed for one cleaning.
+/// The maximum number of extents listed for one compaction.
 const MOST_PARTS: usize = 200_000;
-/// The same if storage classes are in use: planning looks up the class of each extent's file in one step.
+/// The limit if storage classes are in use. It is lower because planning looks up the class of each extent's
+/// file in one step.
 const MAX_PLANNED_PARTS: usize = 50_000;
-/// A compactor that waits for its next step gets an empty page after this time, and asks again.
+/// A compactor that waits for its next step gets an empty page after this time, and requests again.
 const POLL_TIMEOUT: Span = Span::from_ms(1_000);
-/// A list of which nobody has asked for more for so long is forgotten.
+/// The list of extents is discarded if no page was requested for this long.
 const FORGOTTEN: Span = Span::from_ms(60_000);
-/// Questions that wait.
+/// The maximum number of queued queries.
 const MOST_QUESTIONS: usize = 100;
-/// Behind the last part, if there are more than were listed.
+/// The cursor offset that follows the last page of a truncated list. It requests a new list.
 const MORE: u64 = u64::MAX;
 
-/// When a survey is due.
+/// The catalog's change counters. A pass is due when they differ from those of the last one.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
 struct State {
     kept: (u64, u64),
     parts: u64,
 }
 
-/// Whoever waits for an answer that takes a look at all files.
+/// A client request that needs a scan of all files.
 #[derive(Clone, Debug, Hash)]
 struct Question {
     from: Peer,
@@ -56,14 +62,14 @@ struct Question {
     about: About,
 }
 
-/// What is asked.
+/// The subject of such a request.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub(super) enum About {
-    /// What lives in chunks of which so much is dead.
+    /// The live extents of chunks that are at least `dead_percent` dead.
     Parts { dead_percent: u8, limit: usize },
-    /// Who has parts of a chunk.
+    /// The files and snapshots that have extents in a chunk.
     Users(ChunkId),
-    /// What goes with these snapshots.
+    /// The space that deleting these snapshots would free.
     Snapshots(Vec<u16>),
 }
 
@@ -75,17 +81,18 @@ enum Job {
     Hold(Holders),
 }
 
-/// Parts to move, in order, as of the record after which they were searched for.
+/// The extents to move, in order, as of log record `since`.
 #[derive(Clone, Debug, Default, Hash)]
 struct List {
     since: u64,
     parts: Vec<LivePart>,
     is_cut: bool,
-    /// Bytes of those that nobody was told of yet.
+    /// The bytes of the extents that were not sent to a compactor yet.
     left: u64,
-    /// The number of leading parts that a compactor may have now.
+    /// The number of leading extents that a compactor may have now.
     released: usize,
-    /// The steps behind those; `None` if there is nothing to wait for, not even the encoding of the last step.
+    /// The steps that follow those. `None` if there is nothing to wait for, not even the encoding of the last
+    /// step.
     steps: Option<VecDeque<Step>>,
 }
 
@@ -99,23 +106,23 @@ struct PageRequest {
     limit: usize,
 }
 
-/// All that is known.
+/// The state of garbage collection and compaction.
 #[derive(Clone, Debug, Default, Hash)]
 pub(super) struct Surveyor {
     job: Option<Job>,
     questions: VecDeque<Question>,
     next_step: Time,
-    /// The last survey: as of what, since when, until when.
+    /// The catalog state that the last pass saw. `began` and `ended` are its start and end times.
     surveyed: Option<State>,
     began: Time,
     ended: Time,
     uses: Uses,
-    /// What each snapshot would give back alone.
+    /// The bytes that deleting each snapshot alone would free.
     pub(super) frees: BTreeMap<u16, u64>,
     list: List,
-    /// When a part was asked for last.
+    /// When a compactor last requested extents.
     listed: Time,
-    /// Bytes of all parts that were.
+    /// The total bytes of all extents sent to compactors.
     handed_out: u64,
     /// See [`crate::message::ClusterStatus::cleanings_asked`].
     pub(super) asked: u64,
@@ -135,7 +142,7 @@ impl Surveyor {
         self.questions.iter().any(|question| matches!(question.about, About::Parts { .. }))
     }
 
-    /// A storage class was set when `next_chunk` was the next chunk to be allocated.
+    /// Records that a storage class was set when `next_chunk` was the next chunk id.
     pub(super) fn on_class_set(&mut self, next_chunk: ChunkId) {
         self.compaction.on_class_set();
         self.tails.on_class_set(next_chunk);
@@ -151,12 +158,12 @@ impl Surveyor {
         [("parts of chunks that are looked for", job + self.list.parts.len() + self.questions.len())]
     }
 
-    /// Bytes that the cleaner has yet to ask for, and that it has.
+    /// Returns the bytes that compactors have yet to fetch, and the bytes that they have fetched so far.
     pub(super) fn cleaning(&self) -> (u64, u64) {
         (self.list.left, self.handed_out)
     }
 
-    /// Whether what only snapshots kept may be about to go.
+    /// Returns whether a garbage collection pass is running, which may free snapshot-only chunks.
     pub(super) fn is_under_way(&self) -> bool {
         matches!(self.job, Some(Job::Survey(_)))
     }
@@ -167,13 +174,13 @@ fn bytes_of(parts: &[LivePart]) -> u64 {
 }
 
 impl Master {
-    /// When the look at all files goes on.
+    /// Returns the time of the next step, if a job is running or a query is waiting.
     pub(super) fn next_survey_step(&self) -> Option<Time> {
         let Surveyor { job, questions, next_step, .. } = &self.surveyor;
         (job.is_some() || !questions.is_empty()).then_some(*next_step)
     }
 
-    /// What there is on disks, each byte once.
+    /// Returns the space in use by category, counting each byte once.
     pub(super) fn space(&self) -> Space {
         let (space, uses) = (self.catalog.space(), &self.surveyor.uses);
         let with = |bytes: u64, more: i64| bytes.saturating_add_signed(more);
@@ -185,7 +192,7 @@ impl Master {
         }
     }
 
-    /// Answers once all files were gone through.
+    /// Queues a query, which is answered after a scan of all files.
     pub(super) fn on_question(
         &mut self,
         now: Time,
@@ -195,7 +202,7 @@ impl Master {
         fx: &mut Fx,
     ) {
         let questions = &mut self.surveyor.questions;
-        // Who got no answer in time asks anew: the search that is under way is for them.
+        // A client that timed out sends a new request, which takes over the scan in progress.
         let same = |question: &&mut Question| question.asked.0 == asked.0 && question.about == about;
         if let Some(question) = questions.iter_mut().find(same) {
             (question.from, question.asked) = (from, asked);
@@ -207,7 +214,7 @@ impl Master {
         }
     }
 
-    /// [`crate::message::MasterRequest::ListParts`].
+    /// Handles [`crate::message::MasterRequest::ListParts`].
     pub(super) fn on_list_parts(
         &mut self,
         now: Time,
@@ -231,7 +238,7 @@ impl Master {
         }
     }
 
-    /// Answers with the next page. At the end of a step that waits until the new stripes allow another one.
+    /// Responds with the next page. At the end of a step, this waits until the new stripes allow another one.
     fn serve_page(&mut self, now: Time, request: PageRequest, fx: &mut Fx) {
         let (list, after) = (&self.surveyor.list, request.after);
         let is_at_step = after.file.0 == list.since && after.offset >= list.released as u64;
@@ -268,7 +275,7 @@ impl Master {
         }
     }
 
-    /// A page of [`About::Parts`].
+    /// Returns a page of the result of [`About::Parts`].
     fn next_parts(&mut self, now: Time, after: PartPlace, limit: usize) -> MasterReply {
         let list = &mut self.surveyor.list;
         if after.file.0 != list.since {
@@ -289,7 +296,8 @@ impl Master {
         MasterReply::Parts { parts, next }
     }
 
-    /// Goes on. A step takes some milliseconds, and there is a pause after each.
+    /// Runs one step of the current job, or starts the next job. A step takes a few milliseconds and is
+    /// followed by a pause.
     pub(super) fn survey(&mut self, now: Time, fx: &mut Fx) {
         if now < self.surveyor.next_step {
             return;
@@ -333,7 +341,7 @@ impl Master {
             {
                 return None;
             }
-            // What was there when somebody asked is known.
+            // The last pass is current, or began after the request arrived.
             Some(Question { about: About::Parts { dead_percent, .. }, at, .. })
                 if is_known || began >= at =>
             {
@@ -384,9 +392,9 @@ impl Master {
         }
     }
 
-    /// What no snapshot has is kept no better than its files need.
+    /// Downgrades the chunks that no snapshot references to what their files require.
     fn end_holders(&mut self, now: Time, holders: Holders) {
-        // Classes may have changed while it was searched.
+        // Classes may have changed during the search.
         let doubtful = self.chunks.walk.doubtful();
         let is_wanted = |goal: &ChunkGoal| doubtful.get(&goal.chunk) == Some(goal);
         let free: Vec<ChunkGoal> = holders.free.values().copied().filter(is_wanted).collect();
@@ -396,7 +404,7 @@ impl Master {
         self.chunks.walk.on_searched(holders);
     }
 
-    /// What comes of a search for parts.
+    /// Builds the response from a finished search for extents.
     fn found(&mut self, now: Time, finder: Finder, about: &About) -> MasterReply {
         let (since, is_cut) = (finder.since, finder.is_cut);
         match about {

@@ -1,4 +1,4 @@
-//! How much is left of each kind of work in the background, and how fast it has gone lately.
+//! Tracks the backlog of each kind of background work and the rate at which it has recently been processed.
 
 use alloc::vec::Vec;
 
@@ -6,11 +6,11 @@ use crate::master::Master;
 use crate::message::{Backlog, Chore};
 use crate::time::{Span, Time};
 
-/// A rate is of at least so long, once there has been work for that time, and of at most twice as long.
+/// A rate is measured over one to two such windows, or over less if the work started more recently.
 const WINDOW: Span = Span::from_ms(30_000);
 const MINUTE_MS: u64 = 60_000;
 
-/// How much of one kind was done by two moments, since there has been something to do.
+/// Two samples of the completed count of one kind of work, both taken since its backlog was last empty.
 #[derive(Clone, Copy, Debug, Default, Hash)]
 pub(super) struct Meter(Option<[(Time, u64); 2]>);
 
@@ -33,7 +33,7 @@ impl Meter {
 }
 
 impl Master {
-    /// Each kind with what is left of it, and what was done so far.
+    /// Returns each kind of work with the amount remaining and the amount completed so far.
     fn chores(&self) -> [(Chore, u64, u64); 4] {
         let chunks = &self.chunks;
         let (to_clean, cleaned) = self.surveyor.cleaning();
@@ -45,7 +45,7 @@ impl Master {
         ]
     }
 
-    /// Notes how far everything is.
+    /// Samples the progress of all background work.
     pub(in crate::master) fn measure_backlog(&mut self, now: Time) {
         let chores = self.chores();
         for (meter, (_, left, done)) in self.chunks.meters.iter_mut().zip(chores) {
@@ -53,7 +53,7 @@ impl Master {
         }
     }
 
-    /// What operators are told.
+    /// Returns the non-empty backlogs and their rates, for `status`.
     pub(in crate::master) fn left_to_do(&self, now: Time) -> Vec<Backlog> {
         let all = self.chunks.meters.iter().zip(self.chores()).filter(|(_, (_, left, _))| *left > 0);
         all.map(|(meter, (chore, left, done))| Backlog {

@@ -1,7 +1,8 @@
-//! Moving what is well kept to where it is kept better: to a rack that has nothing of it, to the medium of its class, and from full disks to emptier ones of the same medium.
+//! Rebalancing: moves replicas of healthy chunks to a rack that has none, to the medium of their storage
+//! class, and from full disks to emptier disks of the same medium.
 //!
-//! First the new place, then the old one goes: a move is a copy beyond the goal, and the collection of surplus replicas ends it. Nothing of
-//! this begins while a chunk below its goal could be copied.
+//! A move first creates a copy beyond the replication target. The old replica is then dropped as surplus. No
+//! move starts while an under-replicated chunk could be repaired.
 
 use alloc::collections::BTreeMap;
 use alloc::vec::Vec;
@@ -19,18 +20,20 @@ use crate::message::{Medium, SealedChunk, StorageClass, VolumeCondition, VolumeS
 use crate::reached;
 use crate::time::{Span, Time};
 
-/// Disks of one medium may differ in use by so much, in thousandths.
+/// The tolerated difference in utilization between disks of one medium, in thousandths.
 const UNEVEN: u64 = 100;
-/// After so many looks in vain the rest is taken to stay where it is: each of its chunks is on all emptier servers, too.
+/// After this many fruitless passes, the remaining imbalance is assumed to be permanent: every chunk that
+/// could move is already on all emptier servers.
 const IDLE: u32 = 50;
-/// The most moves under way. What counts is their bytes: small chunks go many at a time.
+/// The maximum number of moves in flight. The main limit is on their bytes, which lets many small chunks move
+/// at once.
 const MOST: usize = 256;
-/// Heartbeats after which disks say that a chunk has left them.
+/// The number of heartbeats after which a disk's reported usage reflects a dropped replica.
 const TOLD: u64 = 2;
-/// So many of the fullest disks are compared with as many of the emptiest ones.
+/// The number of fullest disks, and of emptiest disks, that are considered in one pass.
 const TRIES: usize = 8;
 
-/// A replica that goes once another one is there.
+/// A replica to be dropped once its replacement exists.
 #[derive(Clone, Debug, Hash)]
 struct Move {
     from: ServerId,
@@ -39,24 +42,25 @@ struct Move {
     until: Time,
 }
 
-/// Moves under way, and where the next ones are looked for.
+/// The moves in flight, and the cursors of the scans for further ones.
 #[derive(Clone, Debug, Default, Hash)]
 pub(in crate::master) struct Mover {
     moves: BTreeMap<ChunkId, Move>,
-    /// Until when servers have enough to do with the bytes of their last moves.
+    /// Until when each server's background bandwidth is used up.
     busy: BTreeMap<ServerId, Time>,
-    /// What has left a disk that may not have said so yet.
+    /// Bytes that have left a volume but may not be reflected in its reported usage yet, with the time at
+    /// which the entry expires.
     left: Vec<(Time, VolumeId, u64)>,
-    /// Where the next look at chunks on the wrong medium begins.
+    /// The cursor of the scan for chunks on the wrong medium.
     cursor: ChunkId,
-    /// The same for chunks of full disks.
+    /// Per volume, the cursor of the scan for chunks to move off it.
     cursors: BTreeMap<VolumeId, ChunkId>,
-    /// In the last whole round of those looks nothing was found that could be kept on a better medium.
+    /// Whether the last full scan found no chunk that could move to a better medium.
     pub(in crate::master) is_settled: bool,
     found: bool,
-    /// Bytes that were ordered to move.
+    /// Total bytes for which moves were ordered.
     pub(in crate::master) moved: u64,
-    /// In so many looks in a row nothing was found that could leave a full disk.
+    /// The number of consecutive passes that found nothing to move off a full disk.
     idle: u32,
 }
 
@@ -65,47 +69,49 @@ impl Mover {
         [("moves", self.moves.len())]
     }
 
-    /// The chunk lacks a replica: nothing of it goes because of a move.
+    /// Cancels the move of a chunk that has become under-replicated, so that the source replica is not
+    /// dropped.
     pub(super) fn forget(&mut self, chunk: ChunkId) {
         self.moves.remove(&chunk);
     }
 
-    /// A class was set.
+    /// Restarts the search for chunks on the wrong medium, after a storage class was set.
     pub(in crate::master) fn begin(&mut self) {
         (self.is_settled, self.found) = (false, true);
     }
 
-    /// Which replica of a chunk goes since another one took its place.
+    /// Returns the replica that a move of `chunk` replaces.
     pub(super) fn source(&self, chunk: ChunkId) -> Option<(ServerId, VolumeId)> {
         self.moves.get(&chunk).map(|planned| (planned.from, planned.volume))
     }
 }
 
-/// A disk, and how full it is.
+/// A volume and its utilization.
 struct Disk {
     server: ServerId,
     volume: VolumeId,
     used: u64,
-    /// How much of that moves, or has left and may not have been told of. Nothing new comes in its place before the disk says that it is gone.
+    /// The part of `used` that is being moved away, or is gone but may not be reported yet. This space is not
+    /// reused until the disk reports it as free.
     leaving: u64,
     total: u64,
     writable: bool,
 }
 
 impl Disk {
-    /// The same without what leaves it.
+    /// Returns the utilization without the bytes that are leaving, in thousandths.
     fn rest(&self) -> u64 {
         self.used.saturating_sub(self.leaving).saturating_mul(1_000) / self.total.max(1)
     }
 
-    /// In thousandths; with so many bytes more.
+    /// Returns the utilization after adding `bytes`, in thousandths.
     fn use_with(&self, bytes: u64) -> u64 {
         (self.used.saturating_add(bytes)).saturating_mul(1_000) / self.total.max(1)
     }
 }
 
 impl Master {
-    /// Begins moves, as many as may be.
+    /// Starts moves, up to the concurrency limit.
     pub(in crate::master) fn step_moves(&mut self, now: Time, fx: &mut Fx) {
         let locations = &self.chunks.locations;
         let is_there = |chunk: ChunkId, planned: &Move| {
@@ -144,7 +150,8 @@ impl Master {
         mover.idle = if is_resting || goes { 0 } else { mover.idle.saturating_add(1) };
     }
 
-    /// Whether more moves may begin: a few of any size, or as many as have the bytes of a second.
+    /// Returns whether another move may start. A few moves of any size are allowed, and more while their
+    /// total is below one second of background bandwidth.
     fn has_room_for_moves(&self) -> bool {
         let moves = &self.chunks.mover.moves;
         let bytes = moves.values().map(|planned| planned.bytes).fold(0, u64::saturating_add);
@@ -152,7 +159,7 @@ impl Master {
         moves.len() < few || moves.len() < MOST && bytes < self.config.background_bytes_per_second
     }
 
-    /// Whether a chunk below its goal is being copied, or could be.
+    /// Returns whether an under-replicated chunk is being copied or could be.
     pub(super) fn could_repair(&self) -> bool {
         let budget = self.config.step_budget as usize;
         let endangered: Vec<ChunkId> = self.chunks.locations.index().endangered().take(budget).collect();
@@ -161,7 +168,7 @@ impl Master {
             || endangered.into_iter().any(|chunk| !self.copy_places(chunk).free.is_empty())
     }
 
-    /// Has a replica go from the rack that has most to one that has none.
+    /// Moves one replica from the rack that has the most to a rack that has none.
     fn move_to_rack(&mut self, now: Time, chunk: ChunkId, fx: &mut Fx) {
         let Some((sealed, goal, holders)) = self.movable(chunk) else { return };
         let racks = self.racks_of(holders.iter().map(|r| r.server));
@@ -179,14 +186,14 @@ impl Master {
         }
     }
 
-    /// Whether replicas may still go to the media of their classes.
+    /// Returns whether replicas may still have to move to the medium of their storage class.
     pub(in crate::master) fn moves_to_media(&self) -> bool {
         self.catalog.has_classes()
             && !self.chunks.mover.is_settled
             && self.config.background_bytes_per_second > 0
     }
 
-    /// Looks at some chunks whose class wants a certain medium.
+    /// Scans one page of chunks, and moves those that are not on the medium that their class prefers.
     fn move_to_medium(&mut self, now: Time, fx: &mut Fx) {
         if !self.catalog.has_classes() {
             return;
@@ -215,7 +222,7 @@ impl Master {
         let rank = |medium| tier(medium, goal.class, false).unwrap_or(u8::MAX);
         let mut misplaced = holders.clone();
         misplaced.retain(|r| rank(self.chunks.locations.medium(r)) > 0);
-        // One may have nowhere to go, and the next one an SSD beside it.
+        // Try each replica: one may have no target while the next has an SSD on its own server.
         let found =
             misplaced.iter().find_map(|from| Some((from, self.better_place(sealed, goal, &holders, from)?)));
         if let Some((from, to)) = found {
@@ -225,7 +232,7 @@ impl Master {
         }
     }
 
-    /// Where a replica can go that is not on the medium of its class.
+    /// Returns a target on the preferred medium for a replica that is on another medium.
     fn better_place(
         &mut self,
         sealed: SealedChunk,
@@ -242,7 +249,8 @@ impl Master {
         Some((to.server, to.volume))
     }
 
-    /// A sealed chunk that is exactly at its goal, and its replicas.
+    /// Returns a chunk and its replicas if it is sealed, exactly at its replication target, and not being
+    /// copied or encoded.
     fn movable(&self, chunk: ChunkId) -> Option<(SealedChunk, Goal, Vec<Replica>)> {
         let expected = self.expected(chunk);
         let (sealed, goal) = expected?;
@@ -257,7 +265,7 @@ impl Master {
             .then_some((sealed, goal, holders))
     }
 
-    /// Whether a replica can go when its chunk has another one elsewhere, without leaving a rack bare.
+    /// Returns whether moving a replica from `from` to `to` preserves the chunk's spread over racks.
     fn racks_allow(&self, holders: &[Replica], from: ServerId, to: ServerId) -> bool {
         from == to || self.may_leave(from, holders.iter().map(|r| r.server).chain([to]))
     }
@@ -276,7 +284,7 @@ impl Master {
         {
             return false;
         }
-        // Both ends pay for the bytes.
+        // Charge the bandwidth of both servers.
         [from.server, to].into_iter().for_each(|end| self.pay(now, end, sealed.length));
         let mover = &mut self.chunks.mover;
         mover.moved = mover.moved.saturating_add(sealed.length);
@@ -286,7 +294,7 @@ impl Master {
         true
     }
 
-    /// A server reads or writes so much in the background, which takes its time.
+    /// Charges `bytes` of background I/O to a server, which throttles it for the corresponding time.
     pub(super) fn pay(&mut self, now: Time, server: ServerId, bytes: u64) {
         let rate = self.config.background_bytes_per_second;
         let cost = Span(bytes.saturating_mul(1_000_000).checked_div(rate).unwrap_or(0).saturating_mul(1_000));
@@ -294,18 +302,20 @@ impl Master {
         *until = now.max(*until) + cost;
     }
 
-    /// Whether a server has enough to do with its last moves until the next ones are looked for.
+    /// Returns whether a server's background bandwidth is used up beyond the next background step.
     pub(super) fn is_resting(&self, now: Time, server: ServerId) -> bool {
         self.chunks.mover.busy.get(&server).is_some_and(|until| *until > now + self.tick())
     }
 
-    /// Takes chunks from the fullest disks of each medium to the emptiest ones, where they differ by too much. Whether any goes.
+    /// Moves chunks from the fullest to the emptiest disks of each medium, if they differ by more than
+    /// `UNEVEN`. Returns whether any move started.
     fn balance(&mut self, now: Time, fx: &mut Fx) -> bool {
         let mut goes = false;
         for is_ssd in [false, true] {
             let mut disks = self.disks(is_ssd);
             disks.sort_by_key(|disk| disk.use_with(0));
-            // What is on the fullest one may be on all others already, or not at rest.
+            // Try several disks: the chunks of the fullest one may already be on all other servers, or be
+            // busy.
             let mut fullest: Vec<usize> =
                 (0..disks.len()).filter(|disk| !self.is_resting(now, disks[*disk].server)).collect();
             fullest.sort_by_key(|disk| Reverse(disks[*disk].rest()));
@@ -322,7 +332,8 @@ impl Master {
         goes
     }
 
-    /// Has a chunk of a full disk moved to one of the emptiest. Returns the place of that one, and how many bytes it gets.
+    /// Starts moving one chunk from `full` to one of the emptiest disks. Returns the target's index in
+    /// `disks` and the chunk's length.
     fn take_from(&mut self, now: Time, full: &Disk, disks: &[Disk], fx: &mut Fx) -> Option<(usize, u64)> {
         let goes_there = |disk: &&Disk| {
             disk.writable && disk.use_with(0) + UNEVEN < full.rest() && !self.is_resting(now, disk.server)
@@ -337,7 +348,7 @@ impl Master {
         self.begin_move(now, sealed, &from, to, fx).then_some((place, sealed.length))
     }
 
-    /// Disks that count, but for memory.
+    /// Returns the SSDs or the spinning disks that take part in balancing. RAM volumes never do.
     fn disks(&self, is_ssd: bool) -> Vec<Disk> {
         use VolumeCondition::{Full, Good, NoInodes};
         let of = |volume: &VolumeStatus| {
@@ -362,7 +373,7 @@ impl Master {
                 known.volumes.iter().filter(|volume| of(volume)).map(move |volume| Disk {
                     server,
                     volume: volume.volume,
-                    // What waits in the quarantine goes by itself.
+                    // Quarantined replicas are deleted automatically, so they do not count as used.
                     used: volume
                         .total_bytes
                         .saturating_sub(volume.free_bytes)
@@ -375,7 +386,7 @@ impl Master {
             .collect()
     }
 
-    /// A chunk of a full disk that one of the others may take, and does not become fuller by.
+    /// Finds a chunk on `full` that one of the `empty` disks may take without becoming as full as the source.
     fn find_to_move(
         &mut self,
         full: &Disk,
@@ -411,7 +422,7 @@ impl Master {
         found
     }
 
-    /// Moves under way, and how many bytes are still to go from disks that are fuller than others.
+    /// Returns the number of moves in flight, and the bytes that still have to leave overfull disks.
     pub(in crate::master) fn to_move(&self) -> (u64, u64) {
         if self.chunks.mover.idle > IDLE {
             return (self.chunks.mover.moves.len() as u64, 0);

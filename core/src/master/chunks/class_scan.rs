@@ -1,5 +1,7 @@
-//! A slow walk through all files finds those that are not kept as their storage class says. It begins with the tree of which something was said
-//! last, and goes on for good: files move between directories, too. So there is no list of work that a new leader would need.
+//! A background scan that finds files that are not stored as their storage class requires.
+//!
+//! The scan starts with the subtree whose class was set last. It then cycles through all files indefinitely,
+//! because files also move between directories. A new leader therefore needs no persistent work list.
 
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::format;
@@ -17,31 +19,36 @@ use crate::reached;
 use crate::requests::Source;
 use crate::time::{Span, Time, UnixMs};
 
-/// Trees that are gone through before all the others.
+/// The maximum number of subtrees that are queued for priority scanning.
 const MAX_DUE: usize = 1_000;
 
-/// The pause between steps, as long as there is anything to find. Later it goes on with the other background steps.
+/// The interval between steps while the scan is finding work. Afterwards it runs with the other background
+/// steps.
 const BREATH: Span = Span::from_ms(20);
 
-/// Chunks that are looked for in snapshots at once.
+/// The maximum number of chunks in one search through the snapshots.
 const MAX_DOUBTFUL: usize = 100_000;
 
-/// A file that was lost with the memory that it was in keeps its name for so long, so that its owner can find out.
+/// How long a `scratch` file whose in-memory data was lost keeps its name, so that its owner can notice the
+/// loss.
 const LOST_FOR: Span = Span::from_ms(24 * 60 * 60 * 1000);
 
-/// Chunks that are kept better than their files need, and are older than a snapshot.
+/// Chunks that are stored better than their files require, but predate a snapshot that may still need them
+/// that way.
 #[derive(Clone, Debug, Default, Hash)]
 struct Older {
-    /// Nobody has looked yet whether a snapshot has these.
+    /// Chunks that have not been searched for in the snapshots yet.
     doubtful: BTreeMap<ChunkId, ChunkGoal>,
-    /// One has these,
+    /// Chunks that a snapshot is known to reference.
     held: BTreeSet<ChunkId>,
-    /// as long as no more snapshots than so many were given up.
+    /// The number of deleted snapshots when `held` was computed. `held` is valid only while this number is
+    /// unchanged.
     dropped: u64,
 }
 
 impl Older {
-    /// Whether something may come of it.
+    /// Queues a chunk for the snapshot search. Returns `false` if a snapshot is known to reference it, so
+    /// that it cannot be downgraded.
     fn note(&mut self, goal: ChunkGoal) -> bool {
         let is_open = !self.held.contains(&goal.chunk);
         if is_open && self.doubtful.len() < MAX_DOUBTFUL {
@@ -60,30 +67,31 @@ pub(in crate::master) enum Conflict {
     Replicated,
 }
 
-/// Where it is, and what it has seen.
+/// The position and findings of the scan.
 #[derive(Clone, Debug, Default, Hash)]
 pub(in crate::master) struct Walk {
-    /// Directories to go through first, each from a name on.
+    /// Directories to scan first, each with the name at which to resume.
     due: Vec<(FileId, String)>,
-    /// Where the walk through all files goes on.
+    /// The cursor of the scan over all files.
     next: FileId,
-    /// What files demand of chunks that they share, in this round.
+    /// What files require of the chunks that they share, collected in this round.
     demands: BTreeMap<ChunkId, SharedDemand>,
-    /// As of the last whole round.
+    /// The conflicts found in the last complete round.
     conflicts: BTreeMap<ChunkId, Conflict>,
-    /// Shared chunks that were kept better than anybody demanded in the last round, and how many bytes of them files had.
+    /// Shared chunks that were stored better than any file required in the last round, each with the lower
+    /// requirement and its referenced bytes.
     spare: BTreeMap<ChunkId, (Keeping, u64)>,
     older: Older,
-    /// Files that were lost with their memory, and since when that is known.
+    /// Files whose in-memory data is lost, with the time at which that was detected.
     lost: BTreeMap<FileId, Time>,
     next_step: Time,
-    /// What was found is on its way into the log.
+    /// Whether a `SetGoals` record is proposed but not yet applied.
     ordering: bool,
-    /// Nothing was found in the last whole round.
+    /// Whether the last complete round found nothing.
     pub(in crate::master) is_over: bool,
-    /// Something was, in this one.
+    /// Whether the current round has found anything.
     found: bool,
-    /// Classes changed since this round began: who demanded less of a chunk may demand more by now.
+    /// Whether a class changed during this round. If so, `demands` may understate what files require.
     is_spoilt: bool,
 }
 
@@ -97,7 +105,7 @@ impl Walk {
         ]
     }
 
-    /// Something was said of a file or directory.
+    /// Scans a file or directory first, because its storage class was set.
     pub(in crate::master) fn begin_at(&mut self, id: FileId) {
         self.hurry(id);
         self.is_spoilt = true;
@@ -105,7 +113,7 @@ impl Walk {
         self.conflicts.clear();
     }
 
-    /// Compaction moved an extent out of a chunk, so what is known of the chunk's files is out of date.
+    /// Marks the demands on a chunk as out of date, because compaction moved an extent out of it.
     pub(in crate::master) fn on_moved_from(&mut self, chunk: ChunkId) {
         self.demands.entry(chunk).and_modify(|demand| demand.is_stale = true);
         if self.conflicts.remove(&chunk).is_some() {
@@ -127,21 +135,21 @@ impl Walk {
         self.conflicts.iter().filter(|(_, it)| **it == Conflict::Mixed).map(|(chunk, _)| *chunk)
     }
 
-    /// Somebody waits for a file or directory.
+    /// Scans a file or directory first, because a client is waiting for it.
     pub(in crate::master) fn hurry(&mut self, id: FileId) {
-        // The rest is found in the next round.
+        // If the queue is full, the next round covers it.
         if self.due.len() < MAX_DUE && !self.due.iter().any(|(due, from)| *due == id && from.is_empty()) {
             self.due.push((id, String::new()));
         }
         self.wake();
     }
 
-    /// Chunks that would be kept less well, if no snapshot has them.
+    /// Returns the chunks that can be downgraded if no snapshot references them.
     pub(in crate::master) fn doubtful(&self) -> &BTreeMap<ChunkId, ChunkGoal> {
         &self.older.doubtful
     }
 
-    /// Those were looked for.
+    /// Records the result of searching the snapshots for those chunks.
     pub(in crate::master) fn on_searched(&mut self, Holders { free, held, dropped, .. }: Holders) {
         self.older.doubtful.retain(|chunk, _| !free.contains_key(chunk) && !held.contains(chunk));
         if dropped == self.older.dropped {
@@ -149,12 +157,12 @@ impl Walk {
         }
     }
 
-    /// Whether a snapshot is known to keep a chunk better than its files need.
+    /// Returns whether a snapshot is known to prevent downgrading a chunk.
     pub(in crate::master) fn is_held(&self, chunk: ChunkId) -> bool {
         self.older.held.contains(&chunk)
     }
 
-    /// A step is made now.
+    /// Schedules the next step, one interval after `now`.
     pub(in crate::master) fn rest(&mut self, now: Time) {
         self.next_step = now + BREATH;
     }
@@ -163,7 +171,8 @@ impl Walk {
         self.ordering = false;
     }
 
-    /// Files that are due, as long as it takes no more than `budget` looks.
+    /// Examines up to `budget` entries. Returns the files whose storage must change and, at the end of a
+    /// round, the shared chunks to downgrade.
     fn step(
         &mut self,
         catalog: &Catalog,
@@ -178,7 +187,7 @@ impl Walk {
         while looks < budget && files.len() < MAX_GOALS {
             let id = match self.next_due(catalog) {
                 Some(Some(id)) => id,
-                // A directory, or a name that is gone.
+                // A directory, or a name that no longer exists.
                 Some(None) => {
                     looks += 1;
                     continue;
@@ -194,7 +203,7 @@ impl Walk {
             let (is_right, parts) =
                 catalog.is_kept_right(id, at, &mut self.demands, |goal| self.found |= self.older.note(goal));
             looks += parts;
-            // What is lost stays known as what it was: nobody can bring it back.
+            // A lost file cannot be recovered, so it keeps its class and stays recognizable as lost.
             if is_lost.as_ref().is_some_and(|is_lost| catalog.has_chunk(id, is_lost)) {
                 self.lost.entry(id).or_insert(now);
             } else if !is_right {
@@ -204,7 +213,8 @@ impl Walk {
         (files, Vec::new())
     }
 
-    /// The next file of the directories that come first.
+    /// Advances the priority queue. Returns `None` if it is empty, and `Some(None)` if this step yielded no
+    /// file.
     fn next_due(&mut self, catalog: &Catalog) -> Option<Option<FileId>> {
         let (directory, from) = self.due.pop()?;
         if !catalog.is_directory(directory) {
@@ -219,7 +229,8 @@ impl Walk {
         Some(None)
     }
 
-    /// All files were looked at: nobody needs what nobody demanded twice.
+    /// Ends a round. Returns the shared chunks to downgrade: those for which two consecutive rounds found the
+    /// same lower requirement.
     fn end_round(&mut self, catalog: &Catalog) -> Vec<ChunkGoal> {
         (self.next, self.is_over) = (FileId(0), !take(&mut self.found));
         let (before, is_spoilt) = (take(&mut self.spare), take(&mut self.is_spoilt));
@@ -264,7 +275,7 @@ impl Walk {
     }
 }
 
-/// What is said of a file that was in memory alone.
+/// Returns the error for data that was stored only in memory and is lost.
 pub(in crate::master) fn lost(what: &str) -> MasterError {
     MasterError::InvalidArgument(format!(
         "{what} {GONE_WITH_MEMORY}: the machines that had it were restarted"
@@ -272,7 +283,8 @@ pub(in crate::master) fn lost(what: &str) -> MasterError {
 }
 
 impl Master {
-    /// Whether a chunk was in memory alone, and is gone with it: who is away may still have it.
+    /// Returns whether a `scratch` chunk is known to be lost. This requires all servers to be connected,
+    /// since an absent one may still have it.
     pub(in crate::master) fn is_lost_scratch(&self, chunk: ChunkId) -> bool {
         let is_scratch = |entry: &Chunk| entry.class == StorageClass::Scratch && entry.open().is_none();
         self.catalog.chunk(chunk).as_ref().is_some_and(is_scratch)
@@ -282,7 +294,7 @@ impl Master {
             && self.chunks.locations.good(chunk, self.expected(chunk)) == 0
     }
 
-    /// Refuses what needs bytes that were in memory alone, and are gone with it.
+    /// Rejects a request that needs `scratch` data that is lost.
     pub(in crate::master) fn check_in_memory(&self, body: &MasterRequest) -> Result<(), MasterError> {
         if !self.catalog.has_classes() {
             return Ok(());
@@ -305,13 +317,13 @@ impl Master {
         Ok(())
     }
 
-    /// When the walk goes on that has something to find.
+    /// Returns the time of the next step, if the scan is still finding work.
     pub(in crate::master) fn next_walk_step(&self) -> Option<Time> {
         let Walk { is_over, ordering, next_step, .. } = self.chunks.walk;
         (self.catalog.has_classes() && !is_over && !ordering && !self.log.is_full()).then_some(next_step)
     }
 
-    /// One step of the walk, if any class was ever set.
+    /// Runs one step of the scan, if a storage class was ever set.
     pub(in crate::master) fn step_walk(&mut self, now: Time) {
         if !self.catalog.has_classes() || self.chunks.walk.ordering || self.log.is_full() {
             return;
@@ -331,7 +343,8 @@ impl Master {
         self.propose(now, Change::SetGoals { files, chunks });
     }
 
-    /// Has `scratch` files deleted that were lost a day ago. They are looked for only while the walk is at rest: there may be many.
+    /// Deletes `scratch` files that have been lost for a day. There may be many, so this runs only while the
+    /// scan is idle.
     fn delete_lost(&mut self, now: Time) {
         let walk = &mut self.chunks.walk;
         if !walk.is_over || walk.lost.is_empty() {

@@ -1,5 +1,7 @@
-//! Removing what is not needed: orphans, stale and excess replicas, expired trash. Every order is logged with its reason
-//! before it is sent (chunk protocol, rule 14), is checked once more when the log has it, and ends in the server's quarantine.
+//! Drops orphaned, stale and surplus replicas, and frees expired trash.
+//!
+//! Every drop is logged with its reason before it is sent (chunk protocol, rule 14), and is validated again
+//! once the record is applied. The chunkserver moves the replica to its quarantine.
 
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::vec::Vec;
@@ -17,26 +19,26 @@ use crate::message::{DropReason, ReplicaReport, ReplicaState, ToServer};
 use crate::reached;
 use crate::time::Time;
 
-/// Replicas named in one logged order.
+/// The maximum number of replicas in one `DropReplicas` record.
 const BATCH: usize = 256;
-/// Entries of the trash that are freed with one sync of the log.
+/// The maximum number of trash entries that are freed with one log sync.
 const RECLAIMED: usize = 64;
 
-/// What is to go.
+/// The replicas that are waiting to be dropped.
 #[derive(Clone, Debug, Default, Hash)]
 pub(in crate::master) struct Drops {
     queue: BTreeMap<(ChunkId, ServerId, VolumeId), ReplicaDrop>,
-    /// Since when a chunk has had more good replicas than its goal.
+    /// Since when each chunk has been over-replicated.
     crowded: BTreeMap<ChunkId, Time>,
-    /// Where the next look at them begins.
+    /// The cursor of the scan over over-replicated chunks.
     crowded_cursor: ChunkId,
-    /// Where the next look at untidy chunks begins.
+    /// The cursor of the scan over chunks with stale or duplicate replicas.
     cursor: ChunkId,
-    /// An order is on its way into the log.
+    /// Whether a `DropReplicas` record is proposed and its orders are not yet sent.
     ordering: bool,
-    /// It is there, and nothing was sent yet.
+    /// Drops that are logged but not yet sent.
     ordered: Option<Vec<ReplicaDrop>>,
-    /// Steps of freeing trash that are on their way into the log.
+    /// The number of `ReclaimTrash` records that are proposed but not yet applied.
     reclaiming: usize,
     pub(in crate::master) dropped: u64,
 }
@@ -46,22 +48,22 @@ impl Drops {
         [("queued drops", self.queue.len()), ("crowded chunks", self.crowded.len())]
     }
 
-    /// Whether something is on its way out that will make room.
+    /// Returns whether pending drops or trash reclamation will free space.
     pub(in crate::master) fn is_freeing(&self) -> bool {
         self.reclaiming > 0 || self.ordering || !self.queue.is_empty()
     }
 
-    /// Replicas that wait for their turn.
+    /// Returns the number of queued drops.
     pub(super) fn queued(&self) -> u64 {
         self.queue.len() as u64
     }
 
-    /// These drops are in the log.
+    /// Records that these drops are logged.
     pub(in crate::master) fn on_ordered(&mut self, drops: Vec<ReplicaDrop>) {
         self.ordered.get_or_insert_default().extend(drops);
     }
 
-    /// Notes a reported replica for dropping.
+    /// Queues a reported replica to be dropped.
     pub(in crate::master) fn queue(&mut self, server: ServerId, replica: &ReplicaReport, reason: DropReason) {
         let drop = ReplicaDrop {
             chunk: replica.chunk,
@@ -75,7 +77,8 @@ impl Drops {
 }
 
 impl Master {
-    /// One bounded step. With a full log, what has to be logged waits, and orders to seal go on.
+    /// Runs one bounded step. If the log is full, work that must be logged waits, but seal orders are still
+    /// sent.
     pub(in crate::master) fn step_drops(&mut self, now: Time, fx: &mut Fx) {
         self.queue_stale(fx);
         if self.log.is_full() {
@@ -86,7 +89,8 @@ impl Master {
         self.order_drops(now);
     }
 
-    /// Has the next drops logged. When they are, others follow at once: there may be a million.
+    /// Proposes the next batch of drops. There may be millions, so the following batch is proposed as soon as
+    /// this one is applied.
     fn order_drops(&mut self, now: Time) {
         if self.chunks.drops.ordering || self.chunks.drops.queue.is_empty() || self.log.is_full() {
             return;
@@ -104,7 +108,8 @@ impl Master {
         }
     }
 
-    /// A step of freeing trash is in the log. The next ones follow at once: users delete faster than background steps come.
+    /// Handles an applied `ReclaimTrash` record. The next ones are proposed at once, because users can delete
+    /// faster than background steps run.
     pub(in crate::master) fn on_trash_reclaimed(&mut self, now: Time) {
         self.chunks.drops.reclaiming -= 1;
         if self.is_ready() {
@@ -122,14 +127,14 @@ impl Master {
         }
     }
 
-    /// Has a step of freeing an entry of the trash logged.
+    /// Proposes one step of freeing a trash entry.
     pub(in crate::master) fn reclaim(&mut self, now: Time, entry: TrashId) {
         self.chunks.drops.reclaiming += 1;
         self.propose(now, Change::ReclaimTrash { entry, budget: self.config.step_budget });
     }
 
-    /// Chunks that kept more good replicas than wanted for a while lose one: of the most crowded rack, then of the fullest
-    /// server. A server that comes and goes does not cause this.
+    /// Queues one replica of each chunk that has been over-replicated for a while: from the rack with the
+    /// most replicas, then from the fullest server. The delay keeps a flapping server from causing drops.
     fn queue_excess(&mut self, now: Time) {
         let patience = ms(self.config.dead_after_ms);
         let budget = self.config.step_budget as usize;
@@ -159,7 +164,7 @@ impl Master {
                 .collect();
             let good: Vec<_> = good.into_iter().filter(|(r, _)| Some(r.server) != home).collect();
             if goal.only_group().is_some() {
-                // All go at once, if the group is whole.
+                // If the stripe is complete, drop all surplus copies of the shard at once.
                 for (replica, _) in good.iter().filter(|_| home.is_some()) {
                     self.chunks.drops.queue(replica.server, &replica.report, DropReason::Excess);
                 }
@@ -181,8 +186,9 @@ impl Master {
         }
     }
 
-    /// Replicas that are not as logged go once their chunk is at its goal without them; unsealed ones are asked again to
-    /// become what was logged.
+    /// Queues the replicas that do not match the log. They are dropped only once the chunk meets its
+    /// replication target without them. Unsealed replicas of the right version are sent the seal order again
+    /// instead.
     fn queue_stale(&mut self, fx: &mut Fx) {
         let budget = self.config.step_budget as usize;
         let untidy: Vec<ChunkId> =
@@ -196,7 +202,7 @@ impl Master {
                 let report = replica.report;
                 let unsealed = matches!(report.state, ReplicaState::Open | ReplicaState::Fenced);
                 if quality == Quality::Good {
-                    // Nobody needs it in memory any more.
+                    // The chunk has enough durable replicas, so the one in memory is surplus.
                     if is_whole && !self.chunks.locations.lasts(&replica, goal) {
                         self.chunks.drops.queue(replica.server, &report, DropReason::Excess);
                     }
@@ -213,7 +219,7 @@ impl Master {
         }
     }
 
-    /// Whether an order may be given, as things stand now.
+    /// Returns whether `drop` is safe in the current state.
     pub(in crate::master) fn may_drop(&self, drop: &ReplicaDrop) -> bool {
         let chunk = drop.chunk;
         match drop.reason {
@@ -241,7 +247,7 @@ impl Master {
                     .map(|(_, r)| r.server)
                     .collect();
                 let enough = others.len() >= usize::from(goal.replicas);
-                // What was stale may have become good since.
+                // A stale replica may have become good since it was queued.
                 let lasts = |replica| self.chunks.locations.lasts(replica, goal);
                 let is_good = good.iter().any(|(_, r)| r.server == drop.server && lasts(r));
                 enough && !(is_good && self.would_bare_a_rack(chunk, drop.server))
@@ -249,14 +255,15 @@ impl Master {
         }
     }
 
-    /// Whether a replica is alone in its rack while another rack has several. It was not when it was chosen, or not known to
-    /// be: the order may have been long on its way into the log.
+    /// Returns whether a replica is the only one in its rack while another rack has several. This is checked
+    /// again before a drop is sent, because placement, or the master's knowledge of it, may have changed
+    /// while the record was being committed.
     pub(in crate::master) fn would_bare_a_rack(&self, chunk: ChunkId, server: ServerId) -> bool {
         !self.may_leave(server, self.good_places(chunk).into_iter().map(|(id, _)| id))
     }
 
-    /// The orders are in the log, and all that was decided with them is applied: those that still hold are sent. What they name counts no more from
-    /// here on.
+    /// Sends the logged drops that are still safe. Call this after all records committed with them are
+    /// applied. From here on, the dropped replicas no longer count.
     pub(in crate::master) fn send_drops(&mut self, now: Time, fx: &mut Fx) {
         let Some(drops) = self.chunks.drops.ordered.take() else { return };
         self.chunks.drops.ordering = false;
@@ -285,7 +292,7 @@ impl Master {
         }
     }
 
-    /// Chunks left the catalog: whatever replicas are known are orphans.
+    /// Handles chunks that were removed from the catalog: all their known replicas are orphans.
     pub(in crate::master) fn on_chunks_removed(&mut self, chunks: &[ChunkId], at_once: bool, fx: &mut Fx) {
         let reason = if at_once { DropReason::SpaceNeeded } else { DropReason::Reclaimed };
         for &chunk in chunks {

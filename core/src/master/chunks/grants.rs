@@ -1,4 +1,5 @@
-//! Opening an upload's next chunk, or the tail of a file: which servers get it, and the logged grant (chunk protocol, rule 1).
+//! Opens the next chunk of an upload or the tail of a file: chooses the servers and logs the grant (chunk
+//! protocol, rule 1).
 
 use alloc::collections::BTreeMap;
 use alloc::vec::Vec;
@@ -43,7 +44,8 @@ impl Master {
             return self.reply(from, asked.1, Err(error), fx);
         }
         self.clients.waiters.entry(asked).or_default().push(from);
-        // Asking again for the same ordinal answers with the same chunk (rule 17): no need to remember the outcome.
+        // A retry for the same ordinal returns the same chunk (rule 17), so the outcome need not be
+        // remembered.
         self.propose_for(now, change, Some(asked), None);
     }
 
@@ -85,7 +87,7 @@ impl Master {
         }))
     }
 
-    /// Opens a file's tail, or tells who has it.
+    /// Returns the grant of a file's tail, opening a new tail if there is none.
     #[expect(clippy::too_many_arguments, reason = "the request's fields")]
     pub(in crate::master) fn on_open_tail(
         &mut self,
@@ -106,7 +108,7 @@ impl Master {
             let open = self.catalog.open_chunk(chunk);
             let is_anothers = term != ExclusiveWriter::NONE && open.is_some_and(|open| open.term != term);
             if self.chunks.seals.contains_key(&chunk) || is_anothers {
-                // It takes nothing more; the next one can be opened when its length is known.
+                // This tail accepts no more data. The next one can be opened once its length is known.
                 reached!("grants.tail_after_seal");
                 let body = MasterRequest::OpenTail { file, term, avoid };
                 return self.after_seal(now, (from, asked, identity.clone(), body), chunk, fx);
@@ -133,19 +135,21 @@ impl Master {
         }
     }
 
-    /// The grant of an open chunk, if its members can be reached.
+    /// Returns the grant of an open chunk. Fails while a new leader is still waiting for one of its servers
+    /// to register.
     fn known_grant(&self, now: Time, chunk: ChunkId) -> Result<Grant, MasterError> {
         let grant = self.catalog.grant(chunk).ok_or(MasterError::ChunkNotOpen(chunk))?;
         let unknown = |m: &Member| self.servers.by_id(m.server).is_none();
         if self.is_new(now, ARRIVED_WITHIN) && grant.members.iter().any(unknown) {
-            // Without its address the writer could only give the chunk up.
+            // Without that server's address, the writer could only abandon the chunk.
             reached!("grants.members_unknown_yet");
             return Err(self.awaiting_reports());
         }
         Ok(grant)
     }
 
-    /// Servers for a new chunk, the primary first. Beside it `floor` bytes stay free.
+    /// Chooses the servers for a new chunk, primary first. Each volume must have room for the chunk plus
+    /// `floor` bytes.
     fn choose_members(
         &mut self,
         now: Time,
@@ -157,12 +161,13 @@ impl Master {
         self.servers.note_demand(now, options.quorum);
         let floor = floor.saturating_add(options.chunk_bytes);
         let mut candidates = self.candidates_with(floor, class, avoid, |_| true);
-        // What was reserved for other chunks spreads them, but nobody is refused for it: most take less.
+        // Reservations spread chunks over servers, but must not cause a rejection: most chunks use less than
+        // was reserved.
         if candidates.len() < usize::from(options.replication) && self.servers.release_reserved(floor) {
             candidates = self.candidates_with(floor, class, avoid, |_| true);
         }
-        // Nothing new should have fewer replicas since some chunkservers still try the master before this one. Too few for any are waited
-        // for until the others are dead.
+        // Do not create an under-replicated chunk just because some chunkservers are still contacting the
+        // previous leader. If not even a quorum is available, wait until the absent servers count as dead.
         let patience = match candidates.len() < usize::from(options.quorum) {
             true => ms(self.config.dead_after_ms),
             false => ARRIVED_WITHIN,
@@ -177,7 +182,8 @@ impl Master {
             self.want_room(now, options.chunk_bytes, options.replication, true);
             return Err(MasterError::NotEnoughServers { needed: options.quorum, live: chosen.len() as u8 });
         }
-        // The first ones are the quorum, if all goes well. Behind who can't be reached nobody is.
+        // The first replicas normally form the quorum, and an unreachable one cuts off all that follow it in
+        // the pipeline. So put suspect and slow servers last.
         sort_few(&mut chosen, |candidate| (candidate.avoid, candidate.slow));
         if chosen.len() < usize::from(options.replication) {
             reached!("grants.fewer_than_wanted");
@@ -190,7 +196,7 @@ impl Master {
         Ok(members)
     }
 
-    /// Whether this master has led for less than `time`.
+    /// Returns whether this master has been the leader for less than `time`.
     fn is_new(&self, now: Time, time: Span) -> bool {
         matches!(self.phase, Phase::Ready { since } if now < since + time)
     }
@@ -206,7 +212,8 @@ impl Master {
         })
     }
 
-    /// Servers that stay and could take `bytes` more of a class, each with one of the volumes that suit it best, drawn by free space.
+    /// Returns the non-draining servers that have room for `bytes` of `class`. For each, one of the
+    /// best-suited volumes is drawn at random, weighted by free space.
     pub(in crate::master) fn candidates(
         &mut self,
         bytes: u64,
@@ -217,7 +224,7 @@ impl Master {
         self.candidates_with(self.config.min_free_bytes.saturating_add(bytes), class, avoid, wanted)
     }
 
-    /// The same, on volumes with `floor` bytes free.
+    /// Like `candidates`, but requires `floor` free bytes on the volume.
     pub(super) fn candidates_with(
         &mut self,
         floor: u64,
@@ -248,7 +255,7 @@ impl Master {
         self.servers.usable().filter(could).filter_map(candidate).collect()
     }
 
-    /// Whether a server that can be reached would take a chunk if it had more space.
+    /// Returns whether a reachable server could take a chunk if only it had more space.
     pub(in crate::master) fn is_any_full(&self, bytes: u64) -> bool {
         use VolumeCondition::{Full, Good, NoInodes};
         let memory_must_do = self.chunks.locations.memory_must_do();
@@ -262,7 +269,7 @@ impl Master {
         })
     }
 
-    /// Volumes of a server that could take `bytes` more of a class.
+    /// Returns the volumes of a server that have room for `bytes` of `class`.
     pub(in crate::master) fn fitting_volumes<'a>(
         &self,
         server: &'a Server,
@@ -274,7 +281,8 @@ impl Master {
             .filter(move |volume| tier(volume.medium, class, memory_must_do).is_some())
     }
 
-    /// Puts in where each member can be dialled now; one that is not known since the master's start has no address.
+    /// Fills in the current address of each replica. A server that has not registered since this master
+    /// started gets a placeholder.
     pub(in crate::master) fn fill_addresses(&self, grant: &mut Grant) {
         let known: BTreeMap<ServerId, Address> =
             self.servers.iter().map(|(id, server)| (id, server.address.clone())).collect();
@@ -284,7 +292,7 @@ impl Master {
     }
 }
 
-/// How well a medium suits a class, the best with 0; `None`: not at all.
+/// Ranks a medium for a storage class. 0 is best, and `None` means unsuitable.
 pub(in crate::master) fn tier(
     medium: Option<Medium>,
     class: StorageClass,

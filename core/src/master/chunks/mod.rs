@@ -1,4 +1,4 @@
-//! The life of chunks: granted to chunkservers, growing, sealed, repaired, and collected when nothing refers to them.
+//! The chunk lifecycle: granting, appending, sealing, repair, and deletion once nothing refers to a chunk.
 
 mod backlog;
 pub(super) mod balance;
@@ -32,14 +32,14 @@ use self::space::Room;
 use crate::id::ChunkId;
 use crate::time::Time;
 
-/// What the master knows of chunks beside the log: rebuilt from reports after each start.
+/// The master's volatile state about chunks. It is not logged, and is rebuilt from block reports after each
+/// start.
 #[derive(Clone, Debug, Default, Hash)]
 pub(super) struct Chunks {
-    /// Who has what.
     pub(super) locations: Locations,
-    /// When more of what happened to whole servers is looked at.
+    /// When to reindex the next batch of chunks after an event that affected a whole server.
     pub(super) next_judging: Time,
-    /// The same for groups, if any are left.
+    /// When to assess the next batch of stripes, if any are queued.
     pub(super) next_groups: Option<Time>,
     /// Chunks being sealed.
     pub(super) seals: BTreeMap<ChunkId, SealTask>,

@@ -1,4 +1,5 @@
-//! Which servers get a replica: a pure choice, weighted by free space and load, over distinct addresses and spread racks.
+//! Replica placement: a pure random choice, weighted by free space and load, that uses distinct addresses and
+//! spreads over racks.
 
 use alloc::string::String;
 use alloc::vec::Vec;
@@ -7,7 +8,7 @@ use super::racks::Spread;
 use crate::id::{Address, ServerId, VolumeId};
 use crate::rng::Rng;
 
-/// A server that could take a replica, with the volume that would.
+/// A server that could take a replica, and the volume that would hold it.
 #[derive(Clone, Debug, PartialEq, Hash)]
 pub(in crate::master) struct Candidate {
     pub(in crate::master) server: ServerId,
@@ -16,13 +17,13 @@ pub(in crate::master) struct Candidate {
     pub(in crate::master) rack: String,
     /// Free bytes on that volume.
     pub(in crate::master) free: u64,
-    /// Streams that it serves.
+    /// The number of streams that the server is serving.
     pub(in crate::master) load: u32,
-    /// The asker had trouble with it: used only when the others do not suffice.
+    /// Whether the requester had trouble with this server. It is then used only if the others do not suffice.
     pub(in crate::master) avoid: bool,
-    /// It is slow: others of its rack go first.
+    /// Whether the server is slow. Others in its rack are then preferred.
     pub(in crate::master) slow: bool,
-    /// How well the volume suits what is to be placed; the best has 0.
+    /// How well the volume's medium suits the chunk. 0 is best.
     pub(in crate::master) tier: u8,
 }
 
@@ -39,25 +40,27 @@ pub(in crate::master) fn choose(
     let any_slow = left.iter().any(|candidate| candidate.slow);
     let mut chosen: Vec<Candidate> = Vec::new();
     while chosen.len() < want && !left.is_empty() {
-        // Who writes through a slow server has trouble with its neighbours, too.
+        // A writer whose pipeline has a slow server also blames that server's neighbours, so `avoid` ranks
+        // last if any server is slow.
         let rank = |c: &Candidate| (c.avoid && !any_slow, spread.crowd(&c.rack), c.tier, c.slow, c.avoid);
         let best = left.iter().map(|c| rank(c)).min().unwrap_or_default();
         let pool: Vec<usize> = (0..left.len()).filter(|&i| rank(left[i]) == best).collect();
         let picked = left.remove(pool[weighted(&pool, |&i| weight(left[i]), rng)]);
         spread.add(&picked.rack);
-        // A machine that comes back on a blank disk is a new server, and the old one may not count as dead yet.
+        // A machine that returns with a blank disk is a new server, and the old one at that address may not
+        // be declared dead yet.
         left.retain(|c| c.address != picked.address);
         chosen.push(picked.clone());
     }
     chosen
 }
 
-/// MiB free for each stream, at least 1 so that every candidate can be chosen.
+/// Returns the free MiB per stream, plus 1 so that every candidate can be chosen.
 fn weight(candidate: &Candidate) -> u64 {
     (candidate.free >> 20) / (u64::from(candidate.load) + 1) + 1
 }
 
-/// The place in `items` of one drawn at random with the given weights.
+/// Returns the index of an item drawn at random with the given weights.
 pub(in crate::master) fn weighted<T>(items: &[T], weight: impl Fn(&T) -> u64, rng: &mut Rng) -> usize {
     let total: u64 = items.iter().map(&weight).sum();
     let mut draw = rng.below(total);
@@ -99,7 +102,7 @@ mod tests {
         table.lines().map(str::trim).filter(|l| !l.is_empty()).map(line).collect()
     }
 
-    /// How often each server was chosen in 1,000 draws, and the distinct sets of racks.
+    /// Returns how often each server was chosen in 1,000 draws, and the distinct sets of racks.
     fn draw(table: &str, want: usize, taken: &[&str]) -> String {
         let (candidates, taken) = (parse(table), taken.iter().copied().map(String::from).collect::<Vec<_>>());
         let (mut counts, mut racks) = (BTreeMap::new(), BTreeSet::new());

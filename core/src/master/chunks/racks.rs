@@ -1,6 +1,8 @@
-//! The rule of racks: a chunk is in as many as there are, up to one for each replica. Placement, repairs, moves, drops, `fsck` and `status` ask it here.
+//! The rack rule: a chunk's replicas are spread over as many racks as possible. Placement, repair, moves,
+//! drops, `fsck` and `status` all use this definition.
 //!
-//! Racks are added, and servers move into others. So a slow look at all chunks finds those that break the rule, and the mover mends them.
+//! Racks can be added and servers can change racks. A background scan therefore finds chunks that violate the
+//! rule, and rebalancing moves their replicas.
 
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::string::String;
@@ -23,22 +25,25 @@ impl<'a> FromIterator<&'a str> for Spread<'a> {
 }
 
 impl<'a> Spread<'a> {
-    /// One more replica is there.
+    /// Counts one more replica in `rack`.
     pub(super) fn add(&mut self, rack: &'a str) {
         *self.0.entry(rack).or_default() += 1;
     }
 
-    /// How many a rack has: a new replica goes where this is least, and one too many leaves where it is most.
+    /// Returns the number of replicas in `rack`. New replicas go where this is lowest, and surplus ones are
+    /// dropped where it is highest.
     pub(super) fn crowd(&self, rack: &str) -> usize {
         self.0.get(rack).copied().unwrap_or(0)
     }
 
-    /// Whether a replica in this rack may go: not if it is alone there while another rack has several.
+    /// Returns whether a replica in `rack` may be dropped. It may not if it is alone there while another rack
+    /// has several.
     pub(super) fn may_lose(&self, rack: &str) -> bool {
         self.crowd(rack) > 1 || self.0.values().all(|crowd| *crowd <= 1)
     }
 
-    /// In how many more racks `replicas` could be, if there is room in these.
+    /// Returns how many more racks a chunk with this number of replicas could span, given the racks that have
+    /// room.
     pub(super) fn lacks<'b>(&self, replicas: usize, with_room: impl Iterator<Item = &'b str>) -> usize {
         let most = replicas.saturating_sub(self.0.len());
         if most == 0 {
@@ -52,7 +57,7 @@ impl<'a> Spread<'a> {
 #[derive(Clone, Debug, Default, Hash)]
 pub(in crate::master) struct FewRacks {
     chunks: BTreeSet<ChunkId>,
-    /// Where the look at all chunks goes on, and the one at those that were found.
+    /// The cursor of the scan over all chunks. `turn` is that of the scan over `chunks`.
     cursor: ChunkId,
     turn: ChunkId,
 }
@@ -64,19 +69,19 @@ impl FewRacks {
 }
 
 impl Master {
-    /// The racks of these servers, one for each.
+    /// Returns the rack of each of these servers.
     pub(super) fn racks_of(&self, servers: impl Iterator<Item = ServerId>) -> Vec<String> {
         servers.filter_map(|id| self.rack_of(id)).map(String::from).collect()
     }
 
-    /// Whether one of a chunk's servers may lose it, if `others` have it.
+    /// Returns whether the rack rule allows dropping the replica on `server`, if `others` also have one.
     pub(super) fn may_leave(&self, server: ServerId, others: impl Iterator<Item = ServerId>) -> bool {
         let all = others.filter(|id| *id != server).chain([server]);
         let spread: Spread<'_> = all.filter_map(|id| self.rack_of(id)).collect();
         spread.may_lose(self.rack_of(server).unwrap_or_default())
     }
 
-    /// In how many more racks a sealed chunk could be that has all its replicas.
+    /// Returns how many more racks a fully replicated sealed chunk could span.
     pub(in crate::master) fn lacks_racks(&self, chunk: ChunkId) -> u8 {
         let Some((sealed, goal)) = self.expected(chunk) else { return 0 };
         let good = self.good_places(chunk);
@@ -90,7 +95,8 @@ impl Master {
         spread.lacks(goal.replicas.into(), with_room.map(|(_, server)| server.rack.as_str())) as u8
     }
 
-    /// Looks at some chunks, and again at some that were found before. Returns those of them that are still in too few racks.
+    /// Scans one page of all chunks and rechecks one page of known violations. Returns those of the latter
+    /// that are still in too few racks.
     pub(super) fn find_few_racks(&mut self) -> Vec<ChunkId> {
         let budget = self.config.step_budget as usize;
         if self.servers.usable().map(|(_, server)| &server.rack).collect::<BTreeSet<_>>().len() < 2 {

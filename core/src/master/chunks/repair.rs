@@ -1,8 +1,8 @@
-//! Bringing sealed chunks back to their replication factor by copies, the most endangered first, throttled. Replicas on
-//! servers that are to go are copied from, and don't count.
+//! Re-replicates sealed chunks, most endangered first and throttled. Replicas on draining servers serve as
+//! sources but do not count.
 //!
-//! A copy counts only when its target reported that it was synced and read back (chunk protocol, rule 16); a copy that fails or
-//! stays without an answer is tried again with other partners.
+//! A copy counts only after its target reports that it was synced and read back (chunk protocol, rule 16). A
+//! copy that fails or times out is retried with other servers.
 
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::format;
@@ -23,49 +23,48 @@ use crate::message::{SealedChunk, ToServer};
 use crate::reached;
 use crate::time::{Span, Time};
 
-/// The pause before a chunk is tried again after a failed copy.
+/// The delay before a chunk is retried after a failed copy.
 const RETRY: Span = Span::from_ms(1_000);
 /// How long a server that failed to make a copy is avoided for that chunk.
 const AVOID: Span = Span::from_ms(30_000);
 
 #[derive(Clone, Debug, Hash)]
 struct Copy {
-    /// The replica that is read first; of a member of a group that is derived, k others.
+    /// The preferred source of a copy, or the k sources of a reconstruction.
     sources: Servers,
     deadline: Time,
-    /// Nothing is lacking: another replica is to go.
+    /// Whether this is a move rather than a repair: the copy replaces another replica.
     moves: bool,
 }
 
-/// A few servers.
 type Servers = SmallVec<[ServerId; 8]>;
 
-/// Copies under way, and chunks that must wait.
+/// The copies in flight, and the chunks and servers that are backing off after a failure.
 #[derive(Clone, Debug, Default, Hash)]
 pub(in crate::master) struct Repair {
     copies: BTreeMap<(ChunkId, ServerId), Copy>,
     delayed: BTreeMap<ChunkId, Time>,
     failed: BTreeMap<(ChunkId, ServerId), Time>,
-    /// Where the next look at the less endangered chunks begins.
+    /// The cursor of the rotation through the less endangered chunks.
     cursor: (u8, ChunkId),
     pub(in crate::master) done: u64,
     pub(in crate::master) errors: u64,
 }
 
-/// Servers and their racks, for checkers.
+/// The placement options of a chunk, as servers with their racks. Used by the simulator's checkers.
 #[derive(Debug)]
 pub struct CopyPlaces<'a> {
-    /// Those with a replica that counts, or with one on its way.
+    /// Servers that have a replica that counts, or are receiving one.
     pub taken: Vec<(ServerId, &'a str)>,
-    /// Others that could take one.
+    /// Other servers that could take a replica.
     pub free: Vec<(ServerId, &'a str)>,
-    /// Which one goes when the one on its way is there, if nothing is lacking.
+    /// If the chunk is being moved, the server whose replica is dropped afterwards.
     pub leaves: Option<ServerId>,
 }
 
 impl Repair {
-    /// Chunks to look at in this round: the most endangered ones, and as many others in turn, so that those that can't
-    /// be repaired now don't keep the rest waiting.
+    /// Returns the chunks for this step: the most endangered ones, and as many others in rotation, so that
+    /// chunks that cannot be repaired now do not starve the rest.
     fn round(&mut self, locations: &Locations, budget: usize) -> Vec<ChunkId> {
         let mut due: Vec<ChunkId> = locations.index().endangered().take(budget).collect();
         let turn: Vec<(u8, ChunkId)> = locations.index().endangered_after(self.cursor).take(budget).collect();
@@ -75,7 +74,7 @@ impl Repair {
         due
     }
 
-    /// The chunk is not looked at before `until`.
+    /// Postpones the repair of a chunk until `until`.
     pub(in crate::master) fn delay(&mut self, chunk: ChunkId, until: Time) {
         self.delayed.insert(chunk, until);
     }
@@ -88,17 +87,17 @@ impl Repair {
         ]
     }
 
-    /// Copies under way of what is below its goal.
+    /// Returns the number of repairs in flight, excluding moves.
     pub(in crate::master) fn under_way(&self) -> usize {
         self.copies.values().filter(|copy| !copy.moves).count()
     }
 
-    /// Targets of copies of a chunk.
+    /// Returns the targets of a chunk's copies in flight.
     pub(in crate::master) fn targets(&self, chunk: ChunkId) -> impl Iterator<Item = ServerId> {
         self.copies.range((chunk, ServerId(0))..=(chunk, ServerId(u64::MAX))).map(|((_, target), _)| *target)
     }
 
-    /// A chunk is gone.
+    /// Forgets a chunk that was deleted.
     pub(in crate::master) fn forget(&mut self, chunk: ChunkId) {
         self.delayed.remove(&chunk);
         let targets: Vec<ServerId> = self.targets(chunk).collect();
@@ -107,7 +106,7 @@ impl Repair {
         }
     }
 
-    /// Servers that failed to make a copy of a chunk a short while ago.
+    /// Returns the servers that recently failed to copy a chunk.
     pub(super) fn failed_for(&self, chunk: ChunkId) -> impl Iterator<Item = ServerId> {
         self.failed.range((chunk, ServerId(0))..=(chunk, ServerId(u64::MAX))).map(|((_, server), _)| *server)
     }
@@ -116,7 +115,7 @@ impl Repair {
         self.delayed.contains_key(&chunk)
     }
 
-    /// A server derives a member of a group.
+    /// Records that a server has started to reconstruct a shard.
     pub(super) fn begin_sum(&mut self, of: (ChunkId, ServerId), sources: Vec<ServerId>, deadline: Time) {
         self.copies.insert(of, Copy { sources: sources.into(), deadline, moves: false });
     }
@@ -144,7 +143,7 @@ impl Repair {
 }
 
 impl Master {
-    /// Starts as many copies as may be under way.
+    /// Starts repairs, up to the concurrency limit.
     pub(in crate::master) fn step_repairs(&mut self, now: Time, fx: &mut Fx) {
         for (chunk, target) in self.chunks.repair.prune(now) {
             reached!("repair.timeout");
@@ -156,7 +155,8 @@ impl Master {
         self.derive_asked(now, fx);
         let mut groups = self.chunks.health.round();
         for chunk in self.chunks.repair.round(&self.chunks.locations, budget.max(limit)) {
-            // Whatever survives fewer losses goes first, be it by replicas or by parity.
+            // Interleave stripes and replicated chunks, so that the data that survives the fewest failures is
+            // repaired first.
             while let Some((_, group)) = groups.pop_if(|(survives, _)| *survives < self.good_replicas(chunk))
             {
                 self.mend_group(now, group, fx);
@@ -173,7 +173,7 @@ impl Master {
         let expected = self.expected(chunk);
         let Some((sealed, goal)) = expected else { return };
         if goal.only_group().is_some_and(|group| self.is_needed_group(group)) {
-            // Where it may go depends on the other members.
+            // The placement of a shard depends on the other shards, so stripe repair handles it.
             return;
         }
         let replicas = self.chunks.locations.replicas(chunk, expected);
@@ -183,14 +183,15 @@ impl Master {
                 holders.push(replica.server);
             }
         }
-        // Who takes its replica to another volume has one already.
+        // A server that is moving its replica to another volume is already counted as a holder.
         let counts = |id: &ServerId| self.stays(*id) && !holders.contains(id);
         let targets: Servers = self.chunks.repair.targets(chunk).filter(counts).collect();
         let wanted = usize::from(goal.replicas).saturating_sub(holders.len() + targets.len());
         if wanted == 0 {
             return;
         }
-        // Whose disk takes no writes has the chunk, and would say so. What is in memory can go to one of its server's disks once it is sealed there.
+        // A server with the chunk on a read-only disk is no target: it would report that it already has it. A
+        // replica in memory can be copied to a disk of the same server once it is sealed.
         let locations = &self.chunks.locations;
         let has = |id: &ServerId| {
             let here = |(quality, r): &(Quality, Replica)| *quality != Quality::Bad && r.server == *id;
@@ -203,7 +204,7 @@ impl Master {
         let is_target = |id: &ServerId| self.chunks.repair.targets(chunk).any(|target| target == *id);
         let could = |id: &ServerId| self.stays(*id) && !has(id) && !is_target(id) && !self.is_busy(*id);
         let takers: Servers = self.servers.usable().map(|(id, _)| id).filter(could).collect();
-        // While servers are away there may be many such chunks, and nobody to take a copy of any.
+        // Return early: while servers are down, there may be many such chunks and no target for any of them.
         if takers.is_empty() {
             return;
         }
@@ -243,7 +244,8 @@ impl Master {
         }
     }
 
-    /// Has a server make a replica of a chunk that lacks none, or take its own to another volume. Whether it was asked to.
+    /// Orders a server to copy a chunk that is not under-replicated, or to move its own replica to another
+    /// volume. Returns whether the order was sent.
     pub(super) fn order_move(
         &mut self,
         now: Time,
@@ -256,10 +258,11 @@ impl Master {
         let replicas = self.chunks.locations.replicas(chunk, self.expected(chunk));
         let good = replicas.iter().filter(|(quality, _)| *quality == Quality::Good).map(|(_, r)| r.server);
         let mut holders: Vec<ServerId> = good.filter(|id| self.servers.peer(*id).is_some()).collect();
-        // The others have the time: this one has to write.
+        // Prefer other sources, because the target also has to write.
         sort_few(&mut holders, |id| (*id == target, self.chunks.repair.streams(*id)));
         let (Some(&source), Some(peer)) = (holders.first(), self.servers.peer(target)) else { return false };
-        // A new group needs all of its copies at once, and they may have one source. It has paid for them.
+        // A new stripe needs all its copies at once, and they may share a source. Their bandwidth is already
+        // charged.
         if (self.is_busy(target) || self.is_busy(source)) && !is_for_new_group {
             return false;
         }
@@ -277,12 +280,12 @@ impl Master {
         true
     }
 
-    /// Whether a server has as many copies under way as it may.
+    /// Returns whether a server has reached its limit of concurrent copies.
     pub(super) fn is_busy(&self, id: ServerId) -> bool {
         self.chunks.repair.streams(id) >= self.config.repair_streams_per_server as usize
     }
 
-    /// Where a sealed chunk is or is on its way to, and who else could take a copy of it now, each with its rack.
+    /// Returns the servers that have or are receiving a sealed chunk, and those that could take a copy now.
     pub fn copy_places(&self, chunk: ChunkId) -> CopyPlaces<'_> {
         let expected = self.expected(chunk);
         let Some((SealedChunk { length: bytes, .. }, goal)) = expected else {
@@ -308,7 +311,8 @@ impl Master {
         CopyPlaces { taken: taken.iter().filter_map(rack).collect(), free, leaves }
     }
 
-    /// Where a sealed chunk has good replicas that stay, each with its rack.
+    /// Returns the servers and racks of a sealed chunk's good replicas, excluding those that are due to be
+    /// removed.
     pub fn good_places(&self, chunk: ChunkId) -> Vec<(ServerId, &str)> {
         let expected = self.expected(chunk);
         let Some((_, goal)) = expected else { return Vec::new() };
@@ -318,7 +322,7 @@ impl Master {
         good.filter_map(|(_, r)| Some((r.server, self.rack_of(r.server)?))).collect()
     }
 
-    /// The rack of a server that is registered.
+    /// Returns the rack of a registered server.
     pub fn rack_of(&self, server: ServerId) -> Option<&str> {
         self.servers.by_id(server).map(|server| server.rack.as_str())
     }
@@ -345,13 +349,14 @@ impl Master {
         }
         self.chunks.repair.done += 1;
         self.chunks.coder.derived += u64::from(was_derived);
-        // It counts by what the server says it is, and where: one that was there already may be on another volume.
+        // The replica counts through the server's own report of it, because one that already existed may be
+        // on another volume.
         if self.grace_is_over(now) {
             self.step_repairs(now, fx);
         }
     }
 
-    /// A server's connection, session or life ended: copies to it will not be answered.
+    /// Fails all copies to a server that has disconnected, started a new session or died.
     pub(in crate::master) fn copies_lost_with(&mut self, now: Time, server: ServerId) {
         let lost: Vec<(ChunkId, ServerId)> =
             self.chunks.repair.copies.keys().filter(|(_, target)| *target == server).copied().collect();

@@ -1,6 +1,8 @@
-//! Room for new chunks in a full cluster: when a write would be refused for lack of space, what was deleted gives way. First
-//! goes what waits in quarantines, then what nobody can restore, then the trash, the oldest first, no more of it than is needed, and
-//! in the end the oldest snapshot that a schedule made.
+//! Makes room for new chunks in a full cluster.
+//!
+//! When a write would fail for lack of space, deleted data is purged early, and no more of it than needed.
+//! The order is: quarantined replicas, data that cannot be restored, the trash (oldest first), and finally
+//! the oldest scheduled snapshot.
 
 use alloc::collections::BTreeMap;
 use alloc::format;
@@ -16,63 +18,65 @@ use crate::master::servers::Server;
 use crate::message::{StorageClass, ToServer};
 use crate::time::{Span, Time, UnixMs};
 
-/// A writer that was refused asks again within this time.
+/// How long a demand for space stays active. A rejected writer retries within this time.
 const WANTED: Span = Span::from_ms(10_000);
 
-/// In a full cluster a deleted file that somebody may have open elsewhere is kept for so long.
+/// How long a full cluster retains a deleted file that another client may have open.
 const ELSEWHERE: Span = Span::from_ms(15_000);
 
-/// Who has asked for parts to move them counts as a cleaner for so long.
+/// How long a client counts as a compactor after it has requested extents to move.
 const CLEANS: Span = Span::from_ms(60_000);
 
-/// Somebody waits for room.
+/// A writer's unmet demand for space.
 #[derive(Clone, Copy, Debug, Hash)]
 struct Wanted {
     until: Time,
-    /// What a chunk of theirs takes, and on how many servers.
+    /// The size of the writer's chunk, needed on each of `replicas` servers.
     bytes: u64,
     replicas: u8,
-    /// Their write was refused; else it only has fewer replicas than it should, for which nothing is given up that can be restored: the
-    /// trash may take no space where it is lacking.
+    /// Whether the write was rejected. Otherwise it is only under-replicated, and nothing restorable is
+    /// purged for it: the trash may not be on the servers that lack space.
     refused: bool,
 }
 
-/// What is being done to make room.
+/// The state of emergency space reclamation.
 #[derive(Clone, Debug, Default, Hash)]
 pub(in crate::master) struct Room {
     wanted: Option<Wanted>,
-    /// What was done last shows in heartbeats from this time on.
+    /// The time from which heartbeats reflect the last action.
     next: Time,
-    /// Who empties chunks that are mostly dead, and until when that counts.
+    /// The clients that count as compactors, and until when.
     cleaners: BTreeMap<ClientId, Time>,
 }
 
 impl Master {
-    /// A client moves parts of files, so that chunks can go.
+    /// Records that a client is compacting.
     pub(in crate::master) fn note_cleaner(&mut self, now: Time, client: ClientId) {
         self.chunks.room.cleaners.retain(|_, until| now < *until);
         self.chunks.room.cleaners.insert(client, now + CLEANS);
     }
 
-    /// How much has to stay free on a volume that gets a chunk of a client's. What frees space may use what others must leave.
+    /// Returns the bytes that must stay free on a volume that gets a chunk of this client. A compactor frees
+    /// space, so it may use the reserve.
     pub(in crate::master) fn floor_for(&self, now: Time, client: ClientId) -> u64 {
         let cleans = self.chunks.room.cleaners.get(&client).is_some_and(|until| now < *until);
         if cleans { 0 } else { self.config.min_free_bytes }
     }
 
-    /// A chunk of `bytes` could not be placed on `replicas` servers: room is wanted if volumes are full. `refused`: not even on a quorum.
+    /// Records a demand for space if a chunk of `bytes` could not be placed on `replicas` servers and some
+    /// volumes are full. `refused` means that not even a quorum had room.
     pub(in crate::master) fn want_room(&mut self, now: Time, bytes: u64, replicas: u8, refused: bool) {
         if self.config.trash_yields && self.is_any_full(bytes) {
             self.chunks.room.wanted = Some(Wanted { until: now + WANTED, bytes, replicas, refused });
         }
     }
 
-    /// Whether somebody waits for room.
+    /// Returns whether a writer or compaction is waiting for space.
     pub(super) fn is_room_wanted(&self) -> bool {
         self.chunks.room.wanted.is_some() || self.surveyor.compaction.needs_reserve
     }
 
-    /// One step, if room is wanted.
+    /// Runs one step of reclaiming space, if a writer is waiting for it.
     pub(in crate::master) fn make_room(&mut self, now: Time, fx: &mut Fx) {
         let Some(Wanted { until, bytes, replicas, refused }) = self.chunks.room.wanted else { return };
         if now > until || self.could_place(bytes, replicas) {
@@ -108,7 +112,7 @@ impl Master {
         self.propose(now, Change::PurgeTrash { identity, entries });
     }
 
-    /// Whether so many servers would take a chunk of `bytes` now.
+    /// Returns whether `replicas` servers could take a chunk of `bytes` now.
     pub(in crate::master) fn could_place(&self, bytes: u64, replicas: u8) -> bool {
         let takes = |(id, server): &(ServerId, &Server)| {
             self.stays(*id) && self.fitting_volumes(server, StorageClass::Standard, bytes).next().is_some()
@@ -116,7 +120,7 @@ impl Master {
         self.servers.usable().filter(takes).count() >= usize::from(replicas)
     }
 
-    /// Has quarantines emptied. Whether there was anything in them.
+    /// Orders the chunkservers to empty their quarantines. Returns whether any was not empty.
     pub(in crate::master) fn empty_quarantines(&mut self, fx: &mut Fx) -> bool {
         let holds = |id: ServerId| {
             let volumes = self.servers.by_id(id).into_iter().flat_map(|server| &server.volumes);

@@ -26,7 +26,7 @@ pub(super) struct Source {
     pub(super) keeping: Keeping,
     /// It is to be emptied because of its dead bytes. Otherwise it was chosen only because it is mixed.
     pub(super) is_sparse: bool,
-    /// If it is erasure-coded.
+    /// Its stripe, if it is erasure-coded.
     pub(super) stripe: Option<Stripe>,
     /// In the order of their offsets in the chunk, the longest first. Deleted files and snapshots have no requirement.
     pub(super) extents: Vec<(LivePart, Option<Requirement>)>,
@@ -36,7 +36,7 @@ pub(super) struct Source {
 pub(super) struct Stripe {
     pub(super) name: ChunkId,
     pub(super) living_shards: usize,
-    /// What goes with the last living shard: parity and dead shards.
+    /// The bytes that are freed with the last live shard: parity and dead shards.
     pub(super) other_bytes: u64,
 }
 
@@ -56,7 +56,7 @@ pub(super) struct Limits {
 /// The extents of one new stripe, and those of other classes from the same source chunks.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub(in crate::master) struct Step {
-    /// The index behind its last extent.
+    /// The index after its last extent.
     pub(in crate::master) end: usize,
     pub(in crate::master) bytes: u64,
 }
@@ -75,7 +75,7 @@ struct Run {
     to: u32,
     parts: Vec<LivePart>,
     requirement: Requirement,
-    /// Only deleted files and snapshots have it.
+    /// Whether only deleted files and snapshots refer to it.
     is_held_only: bool,
 }
 
@@ -183,7 +183,7 @@ fn retain_profitable(moves: &mut Vec<Moves<'_>>, code: Code) {
 /// The number of stripes of `code` that `bytes` of cold data are to fill; `None` if their shards would be too short to be encoded.
 fn stripe_count(bytes: u64, code: Code, limits: &Limits) -> Option<u64> {
     let width = u64::from(code.data);
-    // Each end of a shard may be off by the tolerance.
+    // Each end of a shard may deviate by the tolerance.
     let shortest = limits.cold_least_bytes.div_ceil(TOLERANCE_ONE_IN - 2).max(1) * TOLERANCE_ONE_IN;
     let longest = limits.chunk_bytes / TOLERANCE_ONE_IN * (TOLERANCE_ONE_IN - 2);
     (shortest <= longest && bytes >= shortest * width).then(|| {
@@ -200,7 +200,8 @@ pub(super) fn plan(sources: &[Source], limits: &Limits) -> Plan {
     let cold: u64 = moves.iter().map(cold_bytes).sum();
     let layout = limits.code.and_then(|code| Some((code, stripe_count(cold, code, limits)?)));
     if layout.is_none() {
-        // What moves now keeps its replicas. Erasure-coded data gives up its parity only where that takes no more space.
+        // Data that moves now stays replicated. Erasure-coded data gives up its parity only where that takes
+        // no more space.
         moves.retain(|one @ (source, _)| {
             source.stripe.is_none() || cold_bytes(one) * u64::from(source.keeping.replicas) <= source.length
         });

@@ -32,7 +32,7 @@ enum Stage {
     Cooling { proposals: u8, next: Time },
     /// It is cold, and has no parity yet, or still has surplus replicas.
     Encoding,
-    /// It has this length, and should have been encoded by now.
+    /// It has this length, and was not encoded in time.
     Failed(u64),
 }
 
@@ -61,7 +61,7 @@ impl Targets {
         self.0.get(&chunk).is_some_and(Target::is_in_progress)
     }
 
-    /// Shards that are on their way into stripes.
+    /// Returns the shards that are waiting to be encoded.
     pub(super) fn shards_in_progress(&self) -> impl Iterator<Item = ChunkId> {
         self.0.iter().filter(|(_, it)| it.is_shard && it.is_in_progress()).map(|(chunk, _)| *chunk)
     }
@@ -166,7 +166,7 @@ impl Master {
         }
     }
 
-    /// `None`: the target can be forgotten.
+    /// Returns the target's next stage, or `None` if it can be forgotten.
     fn next_stage(
         &self,
         now: Time,

@@ -1,4 +1,4 @@
-//! The change that a request becomes.
+//! Converts client requests into log changes.
 
 use super::options_at;
 use crate::access::Sum;
@@ -9,22 +9,23 @@ use crate::master::command::Change;
 use crate::master::levels;
 use crate::message::{Identity, Keeping, MasterRequest, StorageClass, StorageOptions};
 
-/// How a pack is stored.
+/// Returns the storage options of a new pack.
 fn pack_options(catalog: &Catalog, config: &MasterConfig, asked: StorageOptions) -> StorageOptions {
     let mut options = resolve_options(asked, config);
     if catalog.has_classes() {
-        // What is packed may belong to a class that wants more of it than its writer.
+        // Packed data may belong to a class that requires more replicas than its writer requested.
         let replication = config.replication;
         if options.replication < replication {
             (options.replication, options.quorum) = (replication, replication / 2 + 1);
         }
-        // And the file may have fewer replicas by now than its writer knows of.
+        // The file may also have fewer replicas by now than its writer knows.
         options.quorum = options.quorum.min(options.replication);
     }
     options
 }
 
-/// The change that a request asks for, with what is stored kept as the class of its place says; the request itself if it asks for none.
+/// Converts a request into a change, with storage options that follow the storage class of its path. Returns
+/// the request itself if it does not map directly to a change.
 pub(in crate::master) fn to_change(
     catalog: &Catalog,
     config: &MasterConfig,
@@ -115,7 +116,8 @@ pub(in crate::master) fn to_change(
         {
             Change::BorrowSnapshot { identity, path, name, pack, copy }
         }
-        // Beside masters of an earlier release whoever borrows one has to give it back.
+        // While masters of an older release are present, the snapshot is an ordinary one that the client must
+        // delete.
         MasterRequest::CreateSnapshot { path, name } | MasterRequest::BorrowSnapshot { path, name, .. } => {
             Change::Snapshot { identity, path, name, by_schedule: false }
         }
@@ -132,7 +134,7 @@ pub(in crate::master) fn to_change(
         }
         MasterRequest::Link { file, to } => Change::Link { identity, file, to },
         MasterRequest::SetLock { holder, file, lock } => Change::SetLock { identity, holder, file, lock },
-        // These are answered by `on_read`.
+        // `on_read` handles these.
         read @ (MasterRequest::List { .. }
         | MasterRequest::Stat { .. }
         | MasterRequest::StatFile { .. }
@@ -154,7 +156,7 @@ pub(in crate::master) fn to_change(
         | MasterRequest::Fsck { .. }
         | MasterRequest::ClusterStatus
         | MasterRequest::Masters) => return Err(read),
-        // And these by `carry_out`, which knows of more than the catalog.
+        // `carry_out` handles these, because they need more than the catalog.
         other @ (MasterRequest::OpenChunk { .. }
         | MasterRequest::SealChunk { .. }
         | MasterRequest::OpenTail { .. }

@@ -1,4 +1,4 @@
-//! Requests that change nothing, and their answers.
+//! Handles read-only requests.
 
 use super::{MAX_EXTENTS, MAX_PAGE};
 use crate::error::MasterError;
@@ -64,7 +64,8 @@ impl Master {
             }
             MasterRequest::CheckCreate { path, replace, mode } => {
                 self.catalog.check_create(identity, &path, replace, mode)?;
-                // What shares chunks with others is on disks, and has as many replicas as others.
+                // Packs are on disks and have the default number of replicas, so files of other classes must
+                // be stored apart.
                 let apart = self.catalog.keeping_at(&path).filter(|keeping| {
                     keeping.class == StorageClass::Scratch || keeping.replicas > self.config.replication
                 });
@@ -118,7 +119,7 @@ impl Master {
         }
     }
 
-    /// A plan with who can serve each extent, of a file that is wanted from `offset` on.
+    /// Completes a file's read plan, for a read from `offset`, with the servers that can serve each extent.
     pub(super) fn located(
         &mut self,
         now: Time,
@@ -127,7 +128,7 @@ impl Master {
         offset: u64,
     ) -> Result<MasterReply, MasterError> {
         for extent in &mut plan.extents {
-            // Who still takes more of it may not have told of it.
+            // The servers of an open chunk may not have reported it yet.
             extent.replicas = match self.catalog.open_chunk(extent.chunk.chunk) {
                 Some(_) => self.members_of(extent.chunk.chunk),
                 None => self.places(extent.chunk.chunk),
@@ -136,7 +137,7 @@ impl Master {
                 extent.corrupt = self.corrupt_replicas(extent.chunk.chunk);
             }
             if self.catalog.has_cold() {
-                // The other members are other people's files.
+                // The other shards contain other users' files.
                 let reads_all = !self.access.has_members() || self.catalog.require_root(identity).is_ok();
                 extent.group = self.group_plan(extent.chunk.chunk, reads_all);
                 if !reads_all {
@@ -167,7 +168,8 @@ impl Master {
         Ok(MasterReply::Located(plan))
     }
 
-    /// Who can serve a chunk: good replicas in a random order, so that readers spread, then those not yet sealed.
+    /// Returns the servers that can serve a chunk: good replicas in random order, to spread readers, and then
+    /// those not yet sealed.
     pub(in crate::master) fn places(&mut self, chunk: ChunkId) -> Vec<ReplicaPlace> {
         let mut replicas = self.chunks.locations.replicas(chunk, self.expected(chunk));
         self.rng.shuffle(&mut replicas);
@@ -192,7 +194,7 @@ impl Master {
         places
     }
 
-    /// Somebody calls a replica bad.
+    /// Orders a server to verify a replica that a client has reported as bad.
     pub(super) fn verify_replica(
         &self,
         chunk: ChunkId,

@@ -1,5 +1,6 @@
-//! Emptying a server so that it can be taken away: nothing new goes to it, what it has is copied elsewhere, and an operator is
-//! told when nothing needs it any more. Its own replicas stay until then, and if it is to stay after all.
+//! Drains a chunkserver so that it can be removed. It gets no new chunks, its replicas are copied elsewhere,
+//! and `status` reports when it is no longer needed. Its own replicas are not dropped meanwhile, so the drain
+//! can be cancelled.
 
 use alloc::format;
 
@@ -15,18 +16,19 @@ use crate::reached;
 use crate::time::Time;
 
 impl Master {
-    /// Whether a server is there to stay: what it has counts.
+    /// Returns whether a server is not draining, so that its replicas count.
     pub(in crate::master) fn stays(&self, server: ServerId) -> bool {
         !self.chunks.locations.index().is_draining(server)
     }
 
-    /// Whether a replica is there to stay: its server does, its disk takes writes, and no power cut may take what is to be durable.
+    /// Returns whether a replica counts towards its chunk's target: its server is not draining, its disk is
+    /// writable, and its medium is as durable as the class requires.
     pub(in crate::master) fn stays_with(&self, replica: &Replica, goal: Goal) -> bool {
         let locations = &self.chunks.locations;
         self.stays(replica.server) && !locations.ails(replica) && locations.lasts(replica, goal)
     }
 
-    /// Only a server that the master has met can be emptied: a mistyped one would never be.
+    /// Rejects the drain of an unknown server. A drain of a mistyped id would never finish.
     pub(in crate::master) fn check_leaver(&self, change: &Change) -> Result<(), MasterError> {
         match change {
             Change::Drain { server, draining: true, .. }
@@ -47,27 +49,29 @@ impl Master {
         fx.note(Level::Info, format!("{server} {what}"));
     }
 
-    /// For how many chunks a server that is to go is still needed. `None` if it stays or is dead, or as long as that can't be known:
-    /// one that is just being started again may have a disk back that it could not read before.
+    /// Returns the number of chunks that still need a draining server. Returns `None` if it is not draining
+    /// or is dead, or while the number is unknown: a restarting server may regain a disk that it could not
+    /// read before.
     pub(in crate::master) fn needed_for(&self, now: Time, server: ServerId) -> Option<u64> {
         self.servers.by_id(server).filter(|server| server.live)?;
         self.servers.peer(server)?;
         self.last_needed_for(now, server)
     }
 
-    /// Whether a server that just died was to go, and nothing needed it.
+    /// Returns whether a server that has just died was completely drained.
     pub(in crate::master) fn is_emptied(&self, now: Time, server: ServerId) -> bool {
         self.last_needed_for(now, server) == Some(0)
     }
 
-    /// A server that has not told of all that it has may lack what it is counted for, or have what nobody knows of.
+    /// Like `needed_for`, but also for a server that has just died. Requires complete block reports: without
+    /// one, a server may lack replicas that are counted, or hold unknown ones.
     fn last_needed_for(&self, now: Time, server: ServerId) -> Option<u64> {
         if self.stays(server) || !self.grace_is_over(now) {
             return None;
         }
         let is_known = |id| self.servers.vouches(id) && self.chunks.locations.has_told_all(id);
         let mut others = self.servers.iter().filter(|(id, other)| *id != server && other.live);
-        // While chunks are looked at again, the index may not know yet what a dead server had.
+        // While chunks are being reindexed, the index may not reflect a dead server's losses yet.
         let all_told = !self.has_stripes_to_assess()
             && self.chunks.locations.is_judged()
             && self.chunks.locations.has_told_all(server)
@@ -77,11 +81,12 @@ impl Master {
             return None;
         }
         let standing = self.chunks.locations.index();
-        // What is missing may be on a disk of this server that it can't read now; so may a replica be of what has too few.
+        // Missing chunks may be on a disk that this server cannot read now. If it has such a disk, so may
+        // replicas of under-replicated chunks.
         let (below, missing, ..) = self.class_counts();
         let unseen =
             if self.servers.by_id(server).is_some_and(Server::has_disk_out) { below } else { missing };
-        // A member may have a replica that stays, and be of no use to its group there.
+        // A shard may have a copy on a remaining server where it adds no fault tolerance to its stripe.
         let harm = self.chunks.health.harm;
         let unseen =
             unseen + harm.homeless.max(harm.needs_leaver).saturating_sub(standing.needed_for(server));

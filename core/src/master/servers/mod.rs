@@ -1,7 +1,8 @@
-//! Chunkservers as the master sees them: registration, sessions, heartbeats, death, space and load.
+//! The master's registry of chunkservers: registration, sessions, heartbeats, liveness, space and load.
 //!
-//! Invariant: at most one process of a server id has a session. A second process is kept waiting while the first still
-//! speaks: if it speaks again, the newcomer is a duplicate (a copied directory) and is refused; if not, it was restarted.
+//! Invariant: at most one process per server id has a session. A second process, the *contender*, waits while
+//! the first may be alive. If the first proves that it is, the contender is a duplicate (a copied directory)
+//! and is rejected. Otherwise the server was restarted, and the contender is admitted.
 
 pub(super) mod drain;
 mod pace;
@@ -27,7 +28,7 @@ use crate::message::{
 use crate::reached;
 use crate::time::{Span, Time};
 
-/// A request for registration.
+/// A chunkserver's registration request.
 #[derive(Clone, Debug, Hash)]
 pub(super) struct Registration {
     pub(super) peer: Peer,
@@ -38,18 +39,18 @@ pub(super) struct Registration {
     pub(super) address: Address,
     pub(super) rack: String,
     pub(super) volumes: Vec<VolumeStatus>,
-    /// How far the log was of the master that it obeyed last.
+    /// The log position of the leader that it last followed.
     pub(super) obeyed: Option<LogPosition>,
     /// The history that `obeyed` belongs to.
     pub(super) lineage: Option<Lineage>,
-    /// Whether it says when it has written down whom it obeys.
+    /// Whether it reports when it has persisted its last known leader.
     pub(super) confirms: bool,
     pub(super) checks_windows: bool,
-    /// Whether it can add chunks up.
+    /// Whether it can encode and reconstruct shards.
     pub(super) derives: bool,
     /// Whether it decodes for readers.
     pub(super) decodes: bool,
-    /// Where its volumes are.
+    /// The paths of its volumes.
     pub(super) paths: Vec<String>,
 }
 
@@ -61,43 +62,45 @@ pub(super) struct Server {
     pub(super) boot: BootId,
     pub(super) process: ProcessId,
     pub(super) session: SessionId,
-    /// The session's connection while it stands.
+    /// The session's connection, while it is open.
     pub(super) peer: Option<Peer>,
     pub(super) volumes: Vec<VolumeStatus>,
-    /// Whether it says when it has written down whom it obeys.
+    /// Whether it reports when it has persisted its last known leader.
     pub(super) confirms: bool,
     pub(super) checks_windows: bool,
-    /// Whether it can add chunks up.
+    /// Whether it can encode and reconstruct shards.
     pub(super) derives: bool,
     /// Whether it decodes for readers.
     pub(super) decodes: bool,
-    /// Where they are.
+    /// The paths of its volumes.
     pub(super) paths: Vec<String>,
-    /// What was taken off their free bytes since they were told.
+    /// The bytes reserved on each volume since the last heartbeat. They are already subtracted from its free
+    /// bytes.
     reserved: BTreeMap<VolumeId, u64>,
-    /// What they were told to have free takes chunks below this one into account.
+    /// The reported free space accounts for the chunks below this id.
     told_before: ChunkId,
     pub(super) load: u32,
-    /// What it told last of what went through it.
+    /// Its most recently reported traffic.
     pub(super) traffic: Option<Traffic>,
     pub(super) tempo: Tempo,
     pub(super) last_heard: Time,
-    /// Heard of within the time after which a server is dead.
+    /// Whether it was heard from within `dead_after_ms`.
     pub(super) live: bool,
-    /// Nothing needed it when it died, and it was to go.
+    /// Whether it was completely drained when it died.
     is_emptied: bool,
-    /// Another process has asked to take its place: unless this one proves that it lives, it is over, and what it said of
-    /// its replicas with it.
+    /// Set if another process claims its id or address. Until this process proves that it is alive, its
+    /// replica reports are not trusted.
     doubted: Option<Doubt>,
 }
 
-/// Whether a process outlived the arrival of its successor. Its last words prove nothing: they may come late. What it
-/// says after an answer that was given since then does.
+/// A check of whether a process is still alive after its successor arrived. A message alone proves nothing,
+/// because it may be delayed. The proof is a heartbeat that acknowledges a response sent after the check
+/// began.
 #[derive(Clone, Debug, Hash)]
 struct Doubt {
-    /// When it was last heard, or the doubt began.
+    /// When the process was last heard from, or when the check began.
     heard: Time,
-    /// The first heartbeat that was answered since then.
+    /// The sequence number of the first heartbeat that was answered since the check began.
     witness: Option<u64>,
 }
 
@@ -108,48 +111,49 @@ impl Doubt {
 }
 
 impl Server {
-    /// What a volume had free when it was last heard of.
+    /// Returns a volume's free bytes without the deduction for reservations.
     pub(super) fn free_of(&self, volume: &VolumeStatus) -> u64 {
         volume.free_bytes.saturating_add(self.reserved.get(&volume.volume).copied().unwrap_or(0))
     }
 
-    /// Whether messages reach it now.
+    /// Returns whether it is live and connected.
     pub(super) fn is_usable(&self) -> bool {
         self.live && self.peer.is_some()
     }
 
-    /// Whether it can't read what is on one of its disks.
+    /// Returns whether one of its disks is unreadable.
     pub(super) fn has_disk_out(&self) -> bool {
         use VolumeCondition::{Failed, Missing, Starting};
         self.volumes.iter().any(|volume| matches!(volume.condition, Some(Failed | Missing | Starting)))
     }
 
-    /// Whether it is much slower than others.
+    /// Returns whether it is much slower than the other servers.
     pub(super) fn is_slow(&self) -> bool {
         self.tempo.is_slow()
     }
 
-    /// What one of its volumes is made of, if it tells.
+    /// Returns the medium of one of its volumes, if reported.
     pub(super) fn medium_of(&self, volume: VolumeId) -> Option<Medium> {
         self.volumes.iter().find(|known| known.volume == volume)?.medium
     }
 
-    /// Whether it has anything but memory. What it can't read may be a disk.
+    /// Returns whether it has a volume that is not RAM. An unreadable volume may be a disk, so it counts.
     pub(super) fn has_disk(&self) -> bool {
         self.volumes.iter().any(|volume| volume.medium != Some(Medium::Ram))
     }
 
-    /// Free bytes on its volumes, as reported.
+    /// Returns the reported free bytes on its volumes.
     pub(super) fn free_bytes(&self) -> u64 {
         self.volumes.iter().fold(0, |sum, v| sum.saturating_add(v.free_bytes))
     }
 
-    /// Capacity of its volumes, as reported.
+    /// Returns the reported capacity of its volumes.
     pub(super) fn total_bytes(&self) -> u64 {
         self.volumes.iter().fold(0, |sum, v| sum.saturating_add(v.total_bytes))
     }
 
-    /// Whether what `member` promised still stands on this server.
+    /// Returns whether the data that `member` acknowledged can still be on this server: the volume exists
+    /// and, in async mode, the machine has not rebooted.
     pub(super) fn stands(&self, member: &Member, durability: Durability) -> bool {
         self.volumes.iter().any(|v| v.volume == member.volume)
             && match durability {
@@ -159,24 +163,25 @@ impl Server {
     }
 }
 
-/// What a registration leads to.
+/// The outcome of a registration.
 #[derive(Clone, Debug, Hash)]
 pub(super) enum Admission {
     /// Registered under this session; `replaced` is the connection of an older session.
     Admitted { session: SessionId, replaced: Option<Peer> },
-    /// Another process of this server was heard of lately: wait until it speaks again or not.
+    /// Another process of this server was heard from recently. The registration waits until it is known
+    /// whether that one is alive.
     Parked,
-    /// Refused for good, and why.
+    /// Rejected permanently, for this reason.
     Refused(String),
 }
 
-/// All chunkservers heard of since the master's start.
+/// All chunkservers that have registered since the master started.
 #[derive(Clone, Debug, Default, Hash)]
 pub(super) struct Servers {
     map: BTreeMap<ServerId, Server>,
-    /// Whose session a connection carries. On any other nothing but a registration is heard.
+    /// The server whose session each connection carries. Other connections may only register.
     by_peer: BTreeMap<Peer, ServerId>,
-    /// Registrations held back.
+    /// Registrations that wait because another process has the session.
     contenders: BTreeMap<ServerId, Registration>,
     epoch: u32,
     sessions: u32,
@@ -184,12 +189,12 @@ pub(super) struct Servers {
 }
 
 impl Servers {
-    /// Begins the sessions of the master's start number `epoch`.
+    /// Sets the master's epoch, which prefixes new session ids.
     pub(super) fn begin(&mut self, epoch: u32) {
         self.epoch = epoch;
     }
 
-    /// Whether a server is taken for dead, or was never there.
+    /// Returns whether a server is declared dead or unknown.
     pub(super) fn is_dead(&self, server: ServerId) -> bool {
         self.by_id(server).is_none_or(|server| !server.live)
     }
@@ -204,17 +209,18 @@ impl Servers {
         }
     }
 
-    /// Whether a server can be reached, and nobody says that its process is over.
+    /// Returns whether a server's reports can be trusted: it is reachable, and no other process claims its
+    /// place.
     pub(super) fn vouches(&self, server: ServerId) -> bool {
         self.map.get(&server).is_some_and(|s| s.is_usable() && s.doubted.is_none())
     }
 
-    /// The connection to a server, if it can be used now.
+    /// Returns the connection to a server, if it is usable.
     pub(super) fn peer(&self, server: ServerId) -> Option<Peer> {
         self.map.get(&server).filter(|s| s.is_usable()).and_then(|s| s.peer.clone())
     }
 
-    /// Sends to a server, if it can be reached.
+    /// Sends a message to a server, if it is reachable.
     pub(super) fn send(&self, server: ServerId, message: ToServer, fx: &mut Fx) {
         if let Some(peer) = self.peer(server) {
             fx.send(peer, message);
@@ -229,12 +235,12 @@ impl Servers {
         self.map.iter().map(|(id, server)| (*id, server))
     }
 
-    /// Servers that can be reached now.
+    /// Returns the servers that are live and connected.
     pub(super) fn usable(&self) -> impl Iterator<Item = (ServerId, &Server)> {
         self.iter().filter(|(_, server)| server.is_usable())
     }
 
-    /// Takes a registration.
+    /// Handles a registration.
     pub(super) fn register(&mut self, now: Time, cluster: ClusterId, asked: Registration) -> Admission {
         if let Some(foreign) = asked.cluster.filter(|c| *c != cluster) {
             return Admission::Refused(format!(
@@ -246,7 +252,7 @@ impl Servers {
             let speaks = old.is_usable() && old.peer.as_ref() != Some(&asked.peer);
             if speaks && old.process != asked.process {
                 reached!("servers.contender");
-                // Asked again by the same process, nothing that was found out meanwhile is forgotten.
+                // A retry by the same process does not restart the liveness check.
                 if self.contenders.get(&asked.server).is_none_or(|known| known.process != asked.process) {
                     self.doubt(now, asked.server);
                 }
@@ -262,7 +268,7 @@ impl Servers {
         self.doubt_replaced(now, &asked);
         self.sessions += 1;
         let session = SessionId(u64::from(self.epoch) << 32 | u64::from(self.sessions));
-        // A restart makes no disk quicker.
+        // Retain the speed history: a restart does not make a disk faster.
         let tempo = self.map.get(&asked.server).map(|old| old.tempo.clone()).unwrap_or_default();
         let server = Server {
             address: asked.address,
@@ -296,7 +302,8 @@ impl Servers {
         Admission::Admitted { session, replaced }
     }
 
-    /// Two servers can't live at one address: unless the other one speaks again, its disks were replaced.
+    /// Starts a liveness check of other servers at the same address. Two servers cannot share one, so unless
+    /// they respond, their disks were replaced.
     fn doubt_replaced(&mut self, now: Time, asked: &Registration) {
         for (id, other) in &mut self.map {
             if *id != asked.server && other.live && other.address == asked.address {
@@ -306,7 +313,8 @@ impl Servers {
         }
     }
 
-    /// A server said something. Returns whether it was dead before: from now on it has to be buried again.
+    /// Records a message from a server. Returns `true` if it was declared dead, in which case it is live
+    /// again.
     pub(super) fn hear(&mut self, now: Time, server: ServerId) -> bool {
         let Some(entry) = self.map.get_mut(&server).filter(|entry| !entry.live) else { return false };
         entry.live = true;
@@ -314,8 +322,9 @@ impl Servers {
         true
     }
 
-    /// Takes a heartbeat, with its number and that of the latest one whose answer the server has; no chunk has been opened yet from `next_chunk` on. Returns a contender that is
-    /// thereby a duplicate.
+    /// Records a heartbeat. `sequence` is its number, and `acked` that of the latest heartbeat whose response
+    /// the server has received. No chunk from `next_chunk` on has been opened yet. Returns the connection of
+    /// a contender that this proves to be a duplicate.
     pub(super) fn heartbeat(
         &mut self,
         now: Time,
@@ -341,7 +350,7 @@ impl Servers {
         None
     }
 
-    /// Takes what went through a server, and how quick it finds itself.
+    /// Records a server's reported traffic and latency.
     pub(super) fn count(&mut self, server: ServerId, traffic: Option<Traffic>, pace: Option<Pace>) {
         if let Some(entry) = self.map.get_mut(&server) {
             entry.traffic = traffic;
@@ -349,7 +358,7 @@ impl Servers {
         }
     }
 
-    /// A connection ended. Returns the server whose session it carried.
+    /// Handles a closed connection. Returns the server whose session it carried.
     pub(super) fn lose(&mut self, peer: &Peer) -> Option<ServerId> {
         self.contenders.retain(|_, asked| asked.peer != *peer);
         let server = self.by_peer.remove(peer)?;
@@ -359,7 +368,8 @@ impl Servers {
         Some(server)
     }
 
-    /// Contenders whose rival has been silent or gone for long enough; each is now admitted by [`Servers::readmit`].
+    /// Removes and returns the contenders whose predecessor is disconnected or has been silent for long
+    /// enough. The caller admits them with [`Servers::readmit`].
     pub(super) fn ripe_contenders(&mut self, now: Time, patience: Span) -> Vec<Registration> {
         let map = &self.map;
         let ripe = |id: &ServerId| {
@@ -371,13 +381,13 @@ impl Servers {
         ids.iter().filter_map(|id| self.contenders.remove(id)).collect()
     }
 
-    /// Admits a contender whose rival fell silent.
+    /// Admits a contender whose predecessor has gone silent.
     pub(super) fn readmit(&mut self, now: Time, asked: Registration) -> Admission {
         reached!("servers.contender_admitted");
         self.admit(now, asked)
     }
 
-    /// Whether registrations are held back.
+    /// Returns whether any contender is waiting.
     pub(super) fn has_contenders(&self) -> bool {
         !self.contenders.is_empty()
     }
@@ -394,15 +404,16 @@ impl Servers {
         dead
     }
 
-    /// A server that just died was emptied to be taken away.
+    /// Marks a server that has just died as completely drained.
     pub(super) fn mark_emptied(&mut self, server: ServerId) {
         if let Some(entry) = self.map.get_mut(&server) {
             entry.is_emptied = true;
         }
     }
 
-    /// A dead server at whose address another one lives had its disks replaced: it will not come back as it was, and
-    /// nobody needs to look for it, nor for one that was taken away. Returns connections that still stand: who lives after all must register.
+    /// Forgets dead servers that will not return: those that were drained, and those whose address a live
+    /// server now has because their disks were replaced. Returns their open connections for the caller to
+    /// close, so that a server that is alive after all registers again.
     pub(super) fn forget_gone(&mut self) -> Vec<Peer> {
         let live: BTreeSet<Address> =
             self.map.values().filter(|s| s.live).map(|s| s.address.clone()).collect();
@@ -425,12 +436,13 @@ impl Servers {
         closed
     }
 
-    /// When the next server will be dead if it stays silent.
+    /// Returns when the next server will be declared dead if it stays silent.
     pub(super) fn next_death(&self, dead_after: Span) -> Option<Time> {
         self.map.values().filter(|s| s.live).map(|s| s.last_heard + dead_after).min()
     }
 
-    /// Gives back what was reserved on volumes that would have `floor` bytes free without it. Whether there are any.
+    /// Releases the reservations on volumes that would have `floor` bytes free without them. Returns whether
+    /// there were any.
     pub(super) fn release_reserved(&mut self, floor: u64) -> bool {
         let mut any = false;
         for server in self.map.values_mut() {
@@ -446,7 +458,8 @@ impl Servers {
         any
     }
 
-    /// A chunk is sealed. What it takes is not given back like what was reserved for it: who writes much soon fills every chunk.
+    /// Subtracts a sealed chunk from a volume's free space until the next heartbeat. Unlike a reservation,
+    /// this cannot be released, because a heavy writer quickly fills every chunk.
     pub(super) fn spend(&mut self, server: ServerId, volume: VolumeId, chunk: ChunkId, bytes: u64) {
         let Some(server) = self.map.get_mut(&server).filter(|server| chunk >= server.told_before) else {
             return;
@@ -456,7 +469,7 @@ impl Servers {
         }
     }
 
-    /// Takes space off a volume until the next heartbeat tells the real figure.
+    /// Reserves space on a volume until the next heartbeat reports the real usage.
     pub(super) fn reserve(&mut self, server: ServerId, volume: VolumeId, bytes: u64) {
         let Some(server) = self.map.get_mut(&server) else { return };
         server.load = server.load.saturating_add(1);
@@ -537,7 +550,7 @@ pub(super) mod tests {
         register(&mut servers, 5, 3, "a");
         let vouch = |servers: &Servers| [1, 2, 3].map(|id| servers.vouches(ServerId(id)));
         assert_eq!(vouch(&servers), [false, true, true], "its disks may be gone");
-        // Both were told to be reached at the same address.
+        // Both were configured with the same address.
         servers.heartbeat(Time(20), ServerId(1), Vec::new(), 0, (4, 3), ChunkId(0));
         servers.heartbeat(Time(30), ServerId(1), Vec::new(), 0, (5, 4), ChunkId(0));
         assert_eq!(vouch(&servers), [true, true, true]);
@@ -545,7 +558,7 @@ pub(super) mod tests {
 
     #[test]
     fn a_dead_server_is_forgotten_when_another_lives_at_its_address() {
-        // The disks were replaced before the old server was taken for dead, or after.
+        // The disks were replaced either before or after the old server was declared dead.
         for replaced_first in [true, false] {
             let mut servers = Servers::default();
             register(&mut servers, 0, 1, "a");

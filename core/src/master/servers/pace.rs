@@ -1,7 +1,7 @@
-//! Which chunkservers are much slower than the others: a disk that is dying, a machine that swaps. New chunks and readers go to others first, and
-//! nobody waits for their votes.
+//! Detects chunkservers that are much slower than the others, for example because of a failing disk or
+//! swapping. New chunks and readers prefer other servers, and seals do not wait for their optional votes.
 //!
-//! What counts is the comparison: where all are slow, as on a busy machine, none is.
+//! Slowness is relative: if all servers are slow, as on a busy machine, none counts as slow.
 
 use alloc::format;
 use alloc::string::String;
@@ -18,22 +18,24 @@ use crate::message::{BEAT, LEAST_SYNC, Pace};
 use crate::reached;
 use crate::time::{Span, Time};
 
-/// Who takes so many times as long as is usual is slow,
+/// A server is slow if its latency is at least this multiple of the median.
 const TIMES: u64 = 10;
-/// if he takes so many thousandths of a heartbeat's time to answer (20 ms), or [`LEAST_SYNC`] for a sync (40 ms).
+/// The minimum response latency of a slow server, in thousandths of the heartbeat interval (20 ms by
+/// default). [`LEAST_SYNC`] is the same for syncs (40 ms).
 const LEAST_ANSWER: u64 = 7;
-/// So many heartbeats in a row are missed by who hardly gets on.
+/// After this many missed heartbeats, a server's silence counts as its response latency.
 const MISSED: u64 = 3;
-/// For so many heartbeats he then counts as slow, and each time for twice as long if he was slow shortly before,
+/// The number of heartbeat intervals for which a server counts as slow. The period doubles each time it
+/// relapses soon afterwards.
 const HEARTBEATS: u64 = 10;
-/// up to so many.
+/// The upper limit of that period.
 const MOST_HEARTBEATS: u64 = 1_000;
 
-/// What is known of a chunkserver's speed.
+/// A chunkserver's reported latency, and whether it counts as slow.
 #[derive(Clone, Debug, Default)]
 pub(in crate::master) struct Tempo {
     pub(in crate::master) told: Option<Pace>,
-    /// Until when it counts as slow, and for how long that was said.
+    /// Until when it counts as slow. `lasts` is the length of that period.
     until: Time,
     lasts: Span,
     is_slow: bool,
@@ -46,22 +48,23 @@ impl Tempo {
 }
 
 impl Hash for Tempo {
-    /// Whoever explores all orders of events knows no speeds.
+    /// Hashes nothing: model checking does not model latency.
     fn hash<H: Hasher>(&self, _: &mut H) {}
 }
 
 impl Servers {
-    /// Whether a chunkserver is much slower than others.
+    /// Returns whether a chunkserver is much slower than the others.
     pub(in crate::master) fn is_slow(&self, server: ServerId) -> bool {
         self.by_id(server).is_some_and(Server::is_slow)
     }
 
-    /// Compares all that can be reached. Returns those that became slow or quick, with what to say of it.
+    /// Compares all reachable servers. Returns those that became slow or recovered, each with a description
+    /// for the log.
     fn compare(&mut self, now: Time, heartbeat: Span) -> Vec<(ServerId, bool, String)> {
         let beat = heartbeat.min(BEAT);
         let pace = |server: &Server| {
             let told = server.tempo.told.filter(|_| server.is_usable())?;
-            // Who hardly gets on may not even get to say so.
+            // A nearly stalled server may not even manage to report its latency.
             let silent = Some(now.since(server.last_heard)).filter(|silence| silence.0 > beat.0 * MISSED);
             let answer_us = told.answer_us.max(silent.map_or(0, |silence| silence.0 / 1_000));
             Some(Pace { answer_us, ..told })
@@ -70,7 +73,7 @@ impl Servers {
             let told = self.iter().filter_map(|(_, server)| pace(server));
             let mut all: Vec<u64> = told.map(|pace| of(&pace)).filter(|us| *us > 0).collect();
             all.sort_unstable();
-            // Of two, the quicker one.
+            // The lower median: of two servers, the faster one.
             all.get(all.len().saturating_sub(1) / 2).copied().unwrap_or(0)
         };
         let (answer, sync) = (usual(|pace| pace.answer_us), usual(|pace| pace.sync_us));
@@ -104,13 +107,13 @@ impl Servers {
     }
 }
 
-/// A time as people say it.
+/// Formats microseconds as milliseconds.
 fn shown(us: u64) -> String {
     if us < 10_000 { format!("{}.{} ms", us / 1_000, us % 1_000 / 100) } else { format!("{} ms", us / 1_000) }
 }
 
 impl Master {
-    /// Finds out who is slow.
+    /// Updates which servers are slow, and logs the changes.
     pub(in crate::master) fn compare_servers(&mut self, now: Time, fx: &mut Fx) {
         for (server, is_slow, what) in self.servers.compare(now, ms(self.config.heartbeat_ms)) {
             let Some(known) = self.servers.by_id(server) else { continue };
@@ -118,7 +121,7 @@ impl Master {
             if is_slow {
                 reached!("servers.slow");
                 fx.note(Level::Warn, format!("{name} is slow: it takes {what}. Others go first"));
-                // Whoever appends through it goes on without it.
+                // Move appenders off this server.
                 self.chunks.growing.leave_slow(self.catalog.next_chunk());
             } else {
                 fx.note(Level::Info, format!("{name} is as quick as others again"));
@@ -149,12 +152,12 @@ mod tests {
             (&[(1, 2), (1, 2), (1, 2)], &[]),
             (&[(1, 2), (100, 2), (1, 2)], &[2]),
             (&[(1, 2), (1, 2), (1, 200)], &[3]),
-            // A slow disk with nothing to do shows by its answers alone, or not at all.
+            // An idle server with a slow disk shows only in its response latency, if at all.
             (&[(1, 0), (100, 0), (1, 0)], &[2]),
             (&[(100, 200), (120, 300), (100, 200)], &[]),
             (&[(1, 2), (100, 200)], &[2]),
             (&[(100, 200)], &[]),
-            // Ten times as slow as next to nothing is still quick.
+            // Ten times a negligible latency is still fast.
             (&[(0, 0), (0, 0), (15, 30)], &[]),
         ];
         for (paces, slow) in cases {

@@ -1,4 +1,5 @@
-//! Whether the leader reaches enough chunkservers for the writes that clients ask for. `raft/fitness.rs` transfers leadership if it does not.
+//! Checks whether the leader reaches enough chunkservers for the writes that clients request. If it does not,
+//! the Raft component transfers leadership.
 
 use alloc::collections::BTreeMap;
 
@@ -13,7 +14,7 @@ use crate::time::{Span, Time};
 
 /// A chunkserver whose heartbeat is this late does not count as one that reaches this master.
 const LATE_MS: u64 = 500;
-/// A quorum that a client asked for counts as needed for this long.
+/// How long a quorum that a client requested counts as needed.
 const DEMAND_TTL: Span = Span::from_ms(60_000);
 
 /// When a chunk with each quorum was last requested. Directories and clients can ask for another quorum than the default.
@@ -21,14 +22,15 @@ const DEMAND_TTL: Span = Span::from_ms(60_000);
 pub(super) struct Demand(BTreeMap<u8, Time>);
 
 impl Servers {
-    /// A client asks for a chunk with this quorum.
+    /// Records that a client requested a chunk with this quorum.
     pub(in crate::master) fn note_demand(&mut self, now: Time, quorum: u8) {
         self.demand.0.insert(quorum, now);
     }
 }
 
 impl Master {
-    /// Tells the group how many chunkservers are connected, and how many a leader must reach if these are too few for some write.
+    /// Reports to the Raft group how many chunkservers are connected and, if they are too few for some write,
+    /// how many a leader must reach.
     pub(in crate::master) fn count_reach(&mut self, now: Time) {
         let heartbeat = self.config.heartbeat_ms;
         let lately = ms(heartbeat + (heartbeat * 2).min(LATE_MS));
@@ -52,7 +54,8 @@ impl Master {
         self.group.callers.set_needed(now, needed);
     }
 
-    /// A chunkserver that has a session with the leader shows that it also reaches this master.
+    /// Handles a probe, by which a chunkserver that has a session with the leader shows that it also reaches
+    /// this master.
     pub(super) fn on_probe(
         &mut self,
         now: Time,

@@ -1,11 +1,14 @@
-//! Chunkservers between two histories: one master was started with `--accept-backup` while the others were only unreachable.
+//! Handles chunkservers during a split brain: one master was started with `--accept-backup` while the others
+//! were only unreachable.
 //!
-//! `raft/contest.rs` settles which history continues when the masters meet. Chunkservers can meet either side first, so each carries the
-//! [`Lineage`](crate::message::Lineage) of the log that it followed last:
+//! The masters settle which history continues when they reconnect. Chunkservers can reach either side first,
+//! so each carries the [`Lineage`](crate::message::Lineage) of the log that it followed last:
 //!
-//! - The accepted master declines a chunkserver whose group served clients after the acceptance, and keeps the replicas of older chunks for a
-//!   while: it cannot tell a lost group from one that is cut off.
-//! - The group that kept serving takes back the chunkservers of the accepted master. What they hold is no evidence that its log is an old copy.
+//! - The accepted master declines a chunkserver whose Raft group served clients after the acceptance. It also
+//!   retains the replicas of older chunks for a while, because it cannot distinguish a lost group from a
+//!   partitioned one.
+//! - The Raft group that kept serving takes back the chunkservers of the accepted master. Their replicas are
+//!   no evidence that its log is an old copy.
 
 use alloc::collections::BTreeSet;
 use alloc::format;
@@ -49,7 +52,8 @@ impl Master {
             .or_else(|| self.hear_witness(now, (asked.server, &asked.address), asked.obeyed, fx))
     }
 
-    /// The reason to decline a chunkserver whose masters served clients after an operator gave them up.
+    /// Returns the reason to decline a chunkserver whose masters served clients after an operator declared
+    /// them lost.
     fn belongs_to_surviving_group(&self, now: Time, asked: &Registration) -> Option<String> {
         let (accepted, theirs) = (self.catalog.left_group_at()?, asked.lineage?);
         // A change that lies in the future, or that this log has too, only shows that the old leader's clock was ahead.
@@ -63,8 +67,8 @@ impl Master {
         })
     }
 
-    /// A chunkserver has a replica that this log cannot explain. Returns whether the server came back from a mistaken history, whose ids
-    /// the log then skips.
+    /// Handles a replica that this log cannot explain. Returns whether its server came back from a mistaken
+    /// history, whose ids the log then skips.
     pub(super) fn skip_if_of_mistaken_history(
         &mut self,
         now: Time,
@@ -91,7 +95,8 @@ impl Master {
         }
     }
 
-    /// The log has skipped ids. Once it is past all of them, the returned chunkservers report again, so that their seals are taken over.
+    /// Handles an applied `SkipChunkIds` record. Once the log is past all foreign ids, the returned
+    /// chunkservers report again, so that their seals are adopted.
     pub(in crate::master) fn on_ids_skipped(&mut self, now: Time, fx: &mut Fx) {
         let next = self.catalog.next_chunk();
         if self
@@ -126,7 +131,8 @@ impl Master {
         self.hold_ends(now).is_some()
     }
 
-    /// Whether no replica of a chunk may be deleted, because the masters that were given up may still need it.
+    /// Returns whether all replicas of a chunk must be retained, because the masters that were declared lost
+    /// may still need them.
     pub(in crate::master) fn is_held(&self, now: Time, chunk: ChunkId) -> bool {
         self.holds_older_replicas(now) && self.catalog.is_of_backup(chunk)
     }

@@ -1,4 +1,4 @@
-//! Talking with chunkservers: registration, heartbeats, reports.
+//! Handles messages from chunkservers: registrations, heartbeats and block reports.
 
 use alloc::format;
 
@@ -20,10 +20,11 @@ use crate::message::{
 use crate::reached;
 use crate::time::{Span, Time};
 
-/// Between two looks at chunks of a server to which something happened: others are answered meanwhile.
+/// The interval between reindexing steps after an event that affected a whole server. Other requests are
+/// served in between.
 const JUDGING_PAUSE: Span = Span::from_ms(2);
 
-/// More volumes than a chunkserver can have need no paths.
+/// The maximum number of volume paths stored per server, which is more than a chunkserver can have.
 const MAX_PATHS: usize = 1_000;
 
 impl Master {
@@ -145,7 +146,7 @@ impl Master {
             && self.group.leads_in.is_none()
             && (self.catalog.has_masters() || self.group.membership.awaits().is_some())
         {
-            // It tries the next master.
+            // This master is not the leader, so the chunkserver tries the next one.
             if asked.cluster == Some(self.catalog.cluster()) && self.catalog.has_masters() {
                 let is_returning = self.comes_from_mistaken_history(now, &asked);
                 let obeyed = if is_returning { self.catalog.position() } else { asked.obeyed };
@@ -172,7 +173,8 @@ impl Master {
         if let Some(cluster) =
             asked.cluster.filter(|cluster| *cluster != self.log.cluster() && self.awaits_first_server())
         {
-            // Its disk may not be mounted: who belongs to another cluster must outlast that.
+            // This master's disk may not be mounted. Decline only temporarily, so that the other cluster's
+            // chunkservers keep running.
             self.witnesses.on_foreign(cluster);
             let reason = format!(
                 "it has no chunkserver yet, and this one belongs to {cluster}: is its disk not mounted?"
@@ -235,7 +237,8 @@ impl Master {
         }
     }
 
-    /// In a cluster with members, files share chunks as soon as all chunkservers can keep their readers apart.
+    /// In a secure cluster, enables chunk sharing between files once all chunkservers enforce the byte ranges
+    /// of tokens.
     pub(in crate::master) fn open_windows(&mut self, now: Time) {
         let is_due = self.access.has_members()
             && !self.catalog.has_windows()
@@ -250,7 +253,8 @@ impl Master {
         }
     }
 
-    /// Why a chunkserver that can't keep readers apart is of no use here, if it is such a one.
+    /// Returns the reason to decline a chunkserver that does not enforce byte ranges, if this cluster
+    /// requires that.
     fn lacks_windows(&self, asked: &Registration) -> Option<alloc::string::String> {
         let has_windows =
             self.catalog.has_windows() || self.group.proposes(|change| *change == Change::Windows {});
@@ -258,7 +262,7 @@ impl Master {
         (has_windows && !asked.checks_windows).then(|| reason.into())
     }
 
-    /// Admits servers that were restarted: their old process was not heard of again.
+    /// Admits restarted servers whose old process has not been heard from again.
     pub(in crate::master) fn admit_contenders(&mut self, now: Time, fx: &mut Fx) {
         if !self.servers.has_contenders() {
             return;
@@ -295,7 +299,8 @@ impl Master {
             fx.note(Level::Alarm, reason.clone());
             fx.send(peer, ToServer::Refused { reason });
         }
-        // Who has what this log does not know must not take it for the right one.
+        // Send this log's position only once it is verified, so that a server with data unknown to this log
+        // does not adopt it as authoritative.
         let is_trusted = self.chunks.locations.has_told_all(server)
             && self.witnesses.outdated().is_none()
             && !self.awaits_skipped_ids(server)
@@ -310,7 +315,7 @@ impl Master {
         fx.send(from, ToServer::HeartbeatAck { sequence, lease_ms, position, masters, lineage, probe });
     }
 
-    /// A server that was taken for dead speaks on its old connection.
+    /// Handles a message on the old connection of a server that was declared dead.
     fn on_revived(&mut self, now: Time, server: ServerId, fx: &mut Fx) {
         reached!("servers.revived");
         fx.note(Level::Info, format!("{server} is heard of again"));
@@ -326,7 +331,8 @@ impl Master {
             return;
         }
         if replica.state == ReplicaState::Damaged {
-            // Of a chunk that was sealed without it, a replica may just have fallen behind: nothing is wrong with its disk.
+            // If the chunk was sealed without this replica, it may simply have fallen behind, and its disk is
+            // fine.
             let left_behind = expected.is_some_and(|(sealed, _)| replica.version < sealed.version);
             let (level, what) = match left_behind {
                 true => (Level::Info, "of no use any more, as its own log says"),
@@ -338,7 +344,8 @@ impl Master {
         self.judge_replica(now, server, replica, fx);
     }
 
-    /// Orders what a reported replica needs: to be sealed, or to go because its chunk is gone.
+    /// Acts on a reported replica: orders it sealed, queues it for dropping if its chunk is gone, or treats
+    /// it as evidence of another log.
     fn judge_replica(&mut self, now: Time, server: ServerId, replica: &ReplicaReport, fx: &mut Fx) {
         let chunk = replica.chunk;
         if replica.state == ReplicaState::Damaged {
@@ -396,7 +403,8 @@ impl Master {
 
     pub(in crate::master) fn bury_silent_servers(&mut self, now: Time, fx: &mut Fx) {
         let mut dead = self.servers.bury(now, ms(self.config.dead_after_ms));
-        // What others had that are dead, too, must not count when one that was to go is judged.
+        // Process draining servers last, so that replicas on the other dead servers no longer count when
+        // their drain is evaluated.
         dead.sort_by_key(|server| !self.stays(*server));
         for &server in &dead {
             reached!("servers.dead");
@@ -412,7 +420,8 @@ impl Master {
             if is_emptied {
                 self.chunks.locations.set_draining(server, false);
             }
-            // Where servers have few replicas, the next one that died is judged at once.
+            // With few replicas per server, this finishes reindexing before the next dead server is
+            // evaluated.
             self.chunks.next_judging = now;
             self.judge_replicas(now);
             self.copies_lost_with(now, server);
@@ -424,14 +433,15 @@ impl Master {
         }
     }
 
-    /// Looks again at some of the chunks to whose servers something happened. Others are answered between these steps.
+    /// Reindexes a batch of chunks after an event that affected a whole server, and assesses the affected
+    /// stripes. Other requests are served between batches.
     pub(in crate::master) fn judge_replicas(&mut self, now: Time) {
         if self.chunks.next_groups.is_some_and(|at| now < at) {
             self.chunks.next_judging = self.chunks.next_judging.max(self.chunks.next_groups.unwrap_or(now));
             return;
         }
         if !self.chunks.locations.is_judged() && now >= self.chunks.next_judging {
-            // A lost member counts as missing until its group was looked at, so that has to keep up.
+            // A lost shard counts as missing until its stripe is assessed, so assessment must keep up.
             let has_groups = !self.catalog.group_codes().is_empty();
             let budget = if has_groups { self.groups_a_step() } else { self.config.step_budget as usize };
             let catalog = &self.catalog;
@@ -442,8 +452,8 @@ impl Master {
         self.chunks.next_groups = self.has_groups_to_judge(now).then(|| now + JUDGING_PAUSE);
     }
 
-    /// If the cluster has nothing but memory, that has to do for durable files. Who is away may have disks, unless the log
-    /// says that nobody has.
+    /// Lets replicas in memory count as durable if the cluster has no disks. An absent server may have disks,
+    /// unless the log records that the cluster has none.
     pub(in crate::master) fn compare_media(&mut self) {
         let has_disk = self.servers.iter().any(|(_, server)| server.has_disk());
         let is_replaced =
@@ -454,7 +464,8 @@ impl Master {
         self.chunks.locations.set_memory_must_do(must_do);
     }
 
-    /// Has that logged when it changes: the next leader may not meet all chunkservers.
+    /// Logs whether the cluster is memory-only when that changes, because the next leader may not see all
+    /// chunkservers.
     pub(in crate::master) fn note_media(&mut self, now: Time) {
         let is_so = self.chunks.locations.memory_must_do();
         let has_disk = self.servers.iter().any(|(_, server)| server.has_disk());
@@ -468,12 +479,13 @@ impl Master {
         }
     }
 
-    /// Chunkservers of the cluster that have not been heard of since the master's start.
+    /// Returns the cluster's chunkservers that have not registered since the master started.
     pub(in crate::master) fn absent(&self) -> impl Iterator<Item = (ServerId, &Place)> {
         self.catalog.places().filter(|(server, _)| self.servers.by_id(*server).is_none())
     }
 
-    /// Who is to go and is away is forgotten once nothing can be on its disks that is nowhere else.
+    /// Removes an absent draining server once no chunk is under-replicated, so that its disks cannot hold
+    /// anything that is still needed.
     pub(in crate::master) fn forget_absent(&mut self, now: Time, fx: &mut Fx) {
         let (below, ..) = self.class_counts();
         if below > 0 || !self.chunks.locations.is_judged() || self.backlog() > 0 {
@@ -492,14 +504,14 @@ impl Master {
         }
     }
 
-    /// Nothing needs a server that was to go.
+    /// Removes a completely drained server from the cluster.
     fn let_leave(&mut self, now: Time, server: ServerId, fx: &mut Fx) {
         self.servers.mark_emptied(server);
         self.propose(now, Change::ForgetServer { server });
         fx.note(Level::Info, format!("{server} was emptied, and is gone"));
     }
 
-    /// Whose directory was replaced under its address has another server's identity now, and nobody misses one that was emptied.
+    /// Forgets all state about servers that were drained, or replaced by another server at the same address.
     fn forget_gone_servers(&mut self, fx: &mut Fx) {
         for peer in self.servers.forget_gone() {
             self.hang_up(peer, fx);

@@ -1,9 +1,11 @@
-//! Whether this log is the one that the cluster obeyed last. A master that was started on an older copy of its directory (a
-//! snapshot that was rolled back, a wrong path) knows nothing of what was stored since, and must not judge it.
+//! Verifies that this master's log is the one that the cluster followed last. A master that starts from an
+//! older copy of its directory (a rolled-back disk snapshot, a wrong path) knows nothing of the data stored
+//! since, and must not act on it.
 //!
-//! Each chunkserver remembers how far the log was that it obeyed. One that obeyed a log with which this one has nothing in common
-//! from some point on speaks against it, one that obeyed this log speaks for it; with more voices against it than for it, this
-//! master gives no orders and serves nobody. A single chunkserver that comes from a copied cluster stops no master.
+//! Each chunkserver remembers the log position of its last known leader. A server that followed this log
+//! votes for it, and one that followed a diverging log votes against it. With more votes against than for,
+//! this master sends no orders and serves no requests. A single chunkserver from a cloned cluster therefore
+//! cannot stop a master.
 
 use alloc::collections::BTreeMap;
 use alloc::format;
@@ -22,49 +24,50 @@ use crate::reached;
 use crate::requests::Early;
 use crate::time::Time;
 
-/// Clocks that differ by more are wrong.
+/// A clock that is further ahead than this is certainly wrong.
 const AHEAD_MS: u64 = 10 * 60 * 1000;
 
-/// What chunkservers say of this log.
+/// The chunkservers' votes on whether this log is authoritative.
 #[derive(Clone, Debug, Default, Hash)]
 pub(in crate::master) struct Witnesses {
-    /// Whether each of them speaks for it. Who never obeyed anybody says nothing.
+    /// Whether each server votes for this log. A server that never followed a leader abstains until its block
+    /// report is complete.
     voices: BTreeMap<ServerId, bool>,
-    /// Why this master serves nobody, if it does not.
+    /// If this log is considered outdated, the reason. The master then serves no requests.
     outdated: Option<String>,
-    /// When this master started, the cluster had chunkservers, and none of them has registered yet.
+    /// Whether the cluster had chunkservers when this master started, and none has registered yet.
     awaited: bool,
-    /// Whether a chunkserver obeyed this log since the process began.
+    /// Whether a chunkserver has followed this log since the process started.
     was_obeyed: bool,
-    /// Another cluster, whose chunkservers have asked for this master.
+    /// Another cluster whose chunkservers have tried to register here.
     foreign: Option<ClusterId>,
-    /// The newest chunk that another log gave out in whose place this one was accepted.
+    /// The highest chunk id issued by a log that this accepted one replaced.
     outranked: ChunkId,
     pub(super) returned: Returned,
 }
 
 impl Witnesses {
-    /// Why this master serves nobody, if it does not.
+    /// Returns the reason why this log is considered outdated, if it is.
     pub(in crate::master) fn outdated(&self) -> Option<&str> {
         self.outdated.as_deref()
     }
 
-    /// Whether a chunkserver speaks against this log.
+    /// Returns whether a chunkserver votes against this log.
     pub(in crate::master) fn is_against(&self, server: ServerId) -> bool {
         self.voices.get(&server) == Some(&false)
     }
 
-    /// Whether a chunkserver obeyed this log since the process began.
+    /// Returns whether a chunkserver has followed this log since the process started.
     pub(in crate::master) fn was_obeyed(&self) -> bool {
         self.was_obeyed
     }
 
-    /// Another cluster, whose chunkservers have asked for this master.
+    /// Returns another cluster whose chunkservers have tried to register here.
     pub(in crate::master) fn foreign(&self) -> Option<ClusterId> {
         self.foreign
     }
 
-    /// A chunkserver of another cluster asked for this master.
+    /// Records that a chunkserver of another cluster tried to register.
     pub(in crate::master) fn on_foreign(&mut self, cluster: ClusterId) {
         self.foreign = Some(cluster);
     }
@@ -73,22 +76,24 @@ impl Witnesses {
         self.voices.len()
     }
 
-    /// A master begins to lead. `has_witnesses`: its log knows of chunkservers. `is_agreed`: other masters have the same log.
+    /// Starts a leadership term. `has_witnesses` means that the log lists chunkservers, and `is_agreed` that
+    /// other masters have the same log.
     pub(in crate::master) fn begin(&mut self, has_witnesses: bool, is_agreed: bool) {
         self.awaited = has_witnesses && !is_agreed && !self.was_obeyed;
     }
 
-    /// Another master leads.
+    /// Resets the votes when this master steps down.
     pub(in crate::master) fn end(&mut self) {
         *self = Witnesses { was_obeyed: self.was_obeyed, ..Witnesses::default() };
     }
 
-    /// Who is gone has no say any more; who is not obeyed by this master never was here.
+    /// Discards the supporting votes of removed servers. Opposing votes stay, because their servers may never
+    /// have been admitted.
     pub(in crate::master) fn forget_gone(&mut self, is_here: impl Fn(ServerId) -> bool) {
         self.voices.retain(|server, speaks_for| !*speaks_for || is_here(*server));
     }
 
-    /// A chunkserver was admitted, whatever it remembers.
+    /// Records that a chunkserver was admitted, whichever log it followed.
     pub(in crate::master) fn on_admitted(&mut self) {
         (self.awaited, self.was_obeyed) = (false, true);
     }
@@ -100,7 +105,7 @@ impl Witnesses {
 }
 
 impl Master {
-    /// Takes a chunkserver's word when it registers. Returns why its registration is declined, if it is.
+    /// Counts the vote of a registering chunkserver. Returns the reason to decline it, if there is one.
     pub(in crate::master) fn hear_witness(
         &mut self,
         now: Time,
@@ -130,15 +135,17 @@ impl Master {
         self.witnesses.outdated.clone()
     }
 
-    /// Whether a position is of a longer log in whose place an operator has this one go on, though it seems to have begun since: its master's
-    /// clock was ahead. Once users are served, only if that is plain, and the clock of this one is not behind its own log.
+    /// Returns whether a position belongs to a longer log that this accepted one replaced, although it seems
+    /// to have started later because its master's clock was ahead. Once clients are being served, this is
+    /// assumed only if the skew is obvious and this master's clock is not behind its own log.
     fn was_ahead(&self, now: Time, obeyed: LogPosition) -> bool {
         let wall = self.wall.at(now);
         let is_accepted = self.catalog.adopted().is_some_and(|at| at <= wall);
         self.catalog.is_newly_accepted() || is_accepted && obeyed.began.0 > wall.0.saturating_add(AHEAD_MS)
     }
 
-    /// A chunkserver has a chunk that only another log can have given out. One in whose place this one was accepted: it goes on behind that.
+    /// Handles a reported chunk whose id only another log can have issued. If this log was just accepted in
+    /// place of that one, it skips past the id.
     pub(in crate::master) fn hear_of_later(
         &mut self,
         now: Time,
@@ -153,7 +160,7 @@ impl Master {
         self.leap_behind_outranked(now);
     }
 
-    /// No id may be given out that another log has.
+    /// Skips past the chunk ids that the replaced log issued, so that none is reused.
     pub(in crate::master) fn leap_behind_outranked(&mut self, now: Time) {
         let next = self.catalog.next_chunk();
         if self.witnesses.outranked >= next
@@ -165,7 +172,8 @@ impl Master {
         }
     }
 
-    /// Once most chunkservers have told what they have, no other log is one that was there before this one was accepted: it speaks against it.
+    /// Finalizes `--accept-backup` once a majority of the chunkservers has reported. From then on, evidence
+    /// of another log counts as a vote against this one.
     pub(in crate::master) fn settle_acceptance(&mut self, now: Time) {
         let Phase::Ready { since } = self.phase else { return };
         if !self.catalog.is_newly_accepted() || self.may_lead_alone(now).is_err() {
@@ -184,7 +192,8 @@ impl Master {
         }
     }
 
-    /// A chunkserver has what only a longer log can have given out.
+    /// Counts a vote against this log, because a chunkserver has a replica that only a longer log can
+    /// explain.
     pub(in crate::master) fn hear_of_unknown(&mut self, server: ServerId, what: &str, fx: &mut Fx) {
         if self.witnesses.voices.get(&server) != Some(&false) {
             fx.note(
@@ -195,7 +204,8 @@ impl Master {
         }
     }
 
-    /// A chunkserver has told all that it has. Who has nothing unknown speaks for this log, unless it obeyed another one.
+    /// Handles a complete block report. A server without unknown replicas votes for this log, unless it
+    /// followed another one.
     pub(in crate::master) fn hear_of_all(&mut self, server: ServerId, fx: &mut Fx) {
         if !self.witnesses.voices.contains_key(&server) {
             self.weigh(server, true, "", fx);
@@ -218,13 +228,13 @@ impl Master {
         }
     }
 
-    /// Whether this log may still turn out to be an older copy: what it would be asked to change, or tell, could be wrong. Chunkservers
-    /// that belong to the cluster are waited for no longer than until they would count as dead.
+    /// Returns whether this log may still turn out to be an older copy, in which case responses and changes
+    /// could be wrong. The master waits for a chunkserver for at most `dead_after_ms`.
     pub(in crate::master) fn awaits_witness(&self, now: Time, since: Time) -> bool {
         self.witnesses.awaited && now < since + ms(self.config.dead_after_ms)
     }
 
-    /// Whether a request is answered before a chunkserver has confirmed that the log is the right one.
+    /// Returns whether a request may be served before a chunkserver has confirmed this log.
     pub(in crate::master) fn is_served_early(&self, body: &MasterRequest) -> bool {
         match body.rules().early {
             Early::No => false,

@@ -1,5 +1,8 @@
-//! Which chunks become a group. The leader goes through the chunk table in rounds, so neighbours come together, which are deleted together. What it
-//! meets waits in a pool until there are k of similar length: cold chunks, and the living members of groups that are to be replaced.
+//! Selects the chunks for new stripes.
+//!
+//! The leader scans the chunk table in rounds, so that neighbouring chunks, which tend to be deleted
+//! together, share a stripe. Candidates wait in a pool until there are k of similar length. They are cold
+//! chunks, and the live shards of stripes that are to be replaced.
 
 use alloc::collections::VecDeque;
 use alloc::format;
@@ -23,32 +26,34 @@ use crate::message::StorageClass;
 use crate::reached;
 use crate::time::{Span, Time};
 
-/// Parity is a little longer than the longest member, and a chunk too.
+/// The maximum length of a data shard. A parity shard is slightly longer than the longest data shard and must
+/// also fit in a chunk.
 const LONGEST: u64 = MAX_CHUNK_BYTES / 2;
-/// The code of a cluster that has none: nothing fits it.
+/// The placeholder code of a cluster that cannot use erasure coding. No chunk fits it.
 const NONE: Code = Code { data: 0, parity: 0 };
-/// Enough for all lengths that don't fit each other.
+/// The pool's capacity: enough for all mutually incompatible lengths.
 const POOL: usize = 256;
-/// So many of them are tried as partners of one.
+/// The maximum number of pool entries that are tried as partners for one unit.
 const TRIES: usize = 24;
-/// Looking for partners takes as long as looking at so many rows.
+/// The cost of a search for partners, in chunk table rows of the step budget.
 const LOOKS_FOR_PARTNERS: usize = 16;
-/// The pause between steps, as long as there may be something to find.
+/// The interval between steps while the scan may find work.
 const BREATH: Span = Span::from_ms(20);
 
-/// Chunks that go into a group together or not at all.
+/// Chunks that join a new stripe together or not at all.
 #[derive(Clone, Debug)]
 struct Unit {
-    /// The chunk, or the group that they are in now.
+    /// The id of the chunk, or of the stripe that the chunks are in now.
     name: ChunkId,
     parts: Vec<Part>,
-    /// That group keeps too much that nobody needs: a narrow one is better.
+    /// Whether that stripe holds so much dead data that even a narrow replacement is better.
     is_due: bool,
-    /// So are replicas: they take no more space, or what was deleted has been there for too long.
+    /// Whether even plain replicas are better: they take no more space, or deleted data has been retained for
+    /// too long.
     may_dissolve: bool,
 }
 
-/// What was met, as far as it tells who fits whom.
+/// The summary of a unit in the pool, sufficient to decide which units are compatible.
 #[derive(Clone, Copy, Debug, Hash)]
 struct Met {
     name: ChunkId,
@@ -66,7 +71,8 @@ impl Met {
         Met { name: unit.name, is_stripe, count: unit.parts.len(), shortest, longest }
     }
 
-    /// Both together, if a group can have them: the shortest has three quarters of the longest one's length.
+    /// Combines two entries if they fit in one stripe. The shortest chunk must be at least three quarters as
+    /// long as the longest.
     fn with(self, other: Met, code: Code) -> Option<Met> {
         let (shortest, longest) = (self.shortest.min(other.shortest), self.longest.max(other.longest));
         let both = Met { count: self.count + other.count, shortest, longest, ..self };
@@ -74,21 +80,23 @@ impl Met {
     }
 }
 
-/// Where a round is.
+/// The state of one scan of the chunk table.
 #[derive(Clone, Debug, Default, Hash)]
 pub(in crate::master) struct Round {
-    /// The last row that was looked at.
+    /// The last chunk that was examined.
     cursor: ChunkId,
     pool: VecDeque<Met>,
-    /// The table is at its end, and the pool is being emptied.
+    /// Whether the scan has reached the end of the table and is draining the pool.
     is_ending: bool,
-    /// The last round began no group, and nothing has changed since it began.
+    /// Whether the last round started no stripe and nothing has changed since it began.
     is_at_rest: bool,
-    /// In this one something did.
+    /// Whether this round has started a stripe or seen a change.
     found: bool,
-    /// This round began while room was wanted, and no chunk has died or changed its goal since.
+    /// Whether this round began while space was short, and no chunk has died or changed its replication
+    /// target since.
     is_last_hope: bool,
-    /// The last one ended so: no room comes of groups.
+    /// Whether the last round ended with `is_last_hope` set, so that rewriting stripes cannot free more
+    /// space.
     was_in_vain: bool,
     /// No chunks were on their way between stripes when this round began, so none are about to fill the gaps that it finds.
     may_merge: bool,
@@ -96,12 +104,12 @@ pub(in crate::master) struct Round {
 }
 
 impl Round {
-    /// There may be something to do.
+    /// Notes that there may be new work.
     pub(super) fn stir(&mut self) {
         (self.is_at_rest, self.found) = (false, true);
     }
 
-    /// Chunks have died, or have other goals.
+    /// Notes that chunks have died or changed their replication target.
     pub(in crate::master) fn on_change(&mut self) {
         self.stir();
         (self.is_last_hope, self.was_in_vain) = (false, false);
@@ -113,22 +121,22 @@ impl Round {
         }
     }
 
-    /// Whether all is coded that can be.
+    /// Returns whether everything that can be encoded has been.
     pub(in crate::master) fn is_at_rest(&self) -> bool {
         self.is_at_rest
     }
 }
 
-/// A group that could be made.
+/// The plan for a new stripe.
 pub(super) struct Choice {
     pub(super) code: Code,
     pub(super) data: Vec<Part>,
-    /// Where each member is to be, and on which volume if it is not there yet.
+    /// The server of each shard, and the target volume if the shard is not there yet.
     pub(super) homes: Vec<(ServerId, Option<VolumeId>)>,
 }
 
 impl Master {
-    /// The code that new groups get, or why there are none.
+    /// Returns the code for new stripes, or the reason why erasure coding is unavailable.
     pub(in crate::master) fn code(&self) -> Result<Code, String> {
         let (racks, old) = (self.hosts_by_rack(), self.hosts().filter(|server| !server.derives).count());
         let servers: usize = racks.iter().sum();
@@ -151,19 +159,20 @@ impl Master {
         }
     }
 
-    /// When the round goes on that may have something to find.
+    /// Returns the time of the next step, if the scan may find work.
     pub(in crate::master) fn next_coding_step(&self) -> Option<Time> {
         let round = &self.chunks.coder.round;
         (self.catalog.has_cold() && !round.is_at_rest).then_some(round.next_step)
     }
 
-    /// Whether so many bytes may soon be free without anything being given up for them.
+    /// Returns whether rewriting stripes with dead shards may soon free `bytes`, so that nothing else has to
+    /// be deleted.
     pub(in crate::master) fn may_free_dead_members(&self, bytes: u64) -> bool {
         let coder = &self.chunks.coder;
         coder.replaces_any() || self.catalog.group_bytes().dead >= bytes && !coder.round.was_in_vain
     }
 
-    /// Begins as many groups as may be under way.
+    /// Starts encoding stripes, up to the concurrency limit.
     pub(in crate::master) fn step_coding(&mut self, now: Time, fx: &mut Fx) {
         if !self.catalog.has_cold() || now < self.chunks.coder.round.next_step {
             return;
@@ -177,12 +186,12 @@ impl Master {
             self.chunks.coder.to_encode.clear();
             return;
         }
-        // Without one, groups can still be dissolved.
+        // Even without a code, stripes can still be dissolved.
         let code = self.code().unwrap_or(NONE);
         if self.is_room_wanted() && self.catalog.group_bytes().dead > 0 {
             self.chunks.coder.round.is_at_rest = false;
         }
-        // Without a server that is just away, groups would be narrower for good.
+        // Wait for a server that is only briefly unreachable: stripes encoded without it would stay narrow.
         if self.hosts().any(|server| !server.is_usable()) || !self.chunks.locations.is_judged() {
             return;
         }
@@ -219,7 +228,7 @@ impl Master {
         }
     }
 
-    /// Whether chunks of dissolved stripes are on their way to new ones.
+    /// Returns whether chunks of dissolved stripes are still waiting to join new ones.
     fn has_chunks_in_transit(&self) -> bool {
         let (coder, health) = (&self.chunks.coder, &self.chunks.health);
         health.harm.dissolving > 0
@@ -256,7 +265,8 @@ impl Master {
         true
     }
 
-    /// Looks at the next row, or gives the oldest of the pool its last chance. How long that took; `None`: this is enough for now.
+    /// Examines the next chunk, or gives the oldest pool entry its last chance. Returns the budget used, or
+    /// `None` to end this step.
     fn look_on(&mut self, now: Time, code: Code, fx: &mut Fx) -> Option<usize> {
         let round = &mut self.chunks.coder.round;
         if round.is_ending || round.pool.len() > POOL {
@@ -333,7 +343,8 @@ impl Master {
         self.unit(now, code, name, &self.catalog.chunk(name)?)
     }
 
-    /// What a row brings for a new group: a cold chunk itself, the first parity chunk what is coded in its group.
+    /// Returns what a row of the chunk table offers to a new stripe. A cold chunk offers itself. The first
+    /// parity chunk of a stripe offers that stripe's encoded data shards.
     fn unit(&self, now: Time, code: Code, id: ChunkId, chunk: &Chunk) -> Option<Unit> {
         let unit = match chunk.group {
             None if chunk.class == StorageClass::Cold && chunk.goal > 1 && code != NONE => {
@@ -351,15 +362,17 @@ impl Master {
         unit.parts.iter().all(is_free).then_some(unit)
     }
 
-    /// What is coded in a group that had better be replaced: a third of it is not needed any more, or some of it for long or in a full cluster. Or it is
+    /// Returns the encoded data shards of a stripe that should be replaced. That is the case if a third of
+    /// its data shards are dead, if any has been dead for long or space is short, or if the stripe is
     /// narrower than the cluster allows.
     fn replaceable(&self, now: Time, code: Code, name: ChunkId) -> Option<Unit> {
         let (dead_since, (old, parts)) = (self.catalog.group(name)?.dead_since, self.parts(name)?);
         let (coded, others): (Vec<Part>, Vec<Part>) =
             parts[..old.data.into()].iter().copied().partition(|part| part.is_coded);
-        // A clock that was ahead must not keep it for ever.
+        // Use the absolute difference, so that a timestamp from a clock that ran ahead does not pin the
+        // stripe forever.
         let dead_for = dead_since.map(|since| self.wall.at(now).0.abs_diff(since.0));
-        // Who deletes a directory is not done yet.
+        // Wait briefly: a client that is deleting a directory may not have finished.
         let has_settled = dead_for.is_none_or(|time| ms(time) >= ms(self.config.heartbeat_ms));
         let is_overdue = dead_for.is_some_and(|time| time >= self.config.cold_dead_ms);
         let is_due = is_overdue
@@ -383,8 +396,8 @@ impl Master {
         })
     }
 
-    /// A group with a unit, and partners from the pool. At its last chance chunks may be copied to other servers for it, and one that is due gets a
-    /// narrower code.
+    /// Plans a stripe from `unit` and partners from the pool. On the unit's last chance (`is_last`), chunks
+    /// may be copied to other servers, and a unit that is due may get a narrower code.
     fn choose(&mut self, now: Time, code: Code, unit: &Unit, is_last: bool) -> Option<Choice> {
         let least = if is_last && unit.is_due { 2 } else { code.data.into() };
         let mut all = Met::of(unit);
@@ -407,7 +420,7 @@ impl Master {
         }
         // Single chunks fill any gap, so whole stripes go first.
         fitting.sort_by_key(|met| Reverse(met.count));
-        // What frees space may use what others must leave.
+        // Encoding frees space, so it may use the reserve when space is short.
         let floor = if self.is_room_wanted() { 0 } else { self.config.min_free_bytes };
         let longest = fitting.iter().map(|met| met.longest).fold(all.longest, u64::max);
         let candidates =
@@ -444,7 +457,8 @@ impl Master {
         Some(Choice { code, data, homes })
     }
 
-    /// A server for each of some data chunks, then for each parity chunk. Data stays where it is, unless it `may_move` and has to.
+    /// Chooses a server for each data shard and then for each parity shard. Data shards stay where they are,
+    /// unless they must move and `may_move` is set.
     fn place_group(
         &self,
         code: Code,

@@ -1,4 +1,5 @@
-//! Which groups need something: an index, brought up to date whenever anything is heard of a member. A lost member that can be derived is not missing.
+//! The index of stripes that need attention. A stripe is assessed again whenever the state of one of its
+//! shards changes. A lost shard that can be reconstructed does not count as missing.
 
 use alloc::boxed::Box;
 use alloc::collections::{BTreeMap, BTreeSet};
@@ -15,31 +16,31 @@ use crate::master::Master;
 use crate::message::{ColdStatus, FaultTolerance, GroupProblem};
 use crate::time::Time;
 
-/// The turn of groups for which nothing can be derived, and that share no server.
+/// The repair priority of stripes that are not urgent, or that have already lost data. It sorts last.
 const LATER: FaultTolerance = FaultTolerance { servers: u8::MAX, racks: u8::MAX };
-/// Groups that are seen to in one step: so many of the most endangered, and as many others in turn.
+/// One repair step handles this many of the most endangered stripes, and as many others in rotation.
 const ROUND: usize = 32;
-/// Somebody waits for so many chunks at the most.
+/// The maximum number of shards that are queued for reconstruction on behalf of readers.
 const MOST_ASKED: usize = 256;
 
-/// What is wrong with groups, in members; of one, or of all.
+/// Counts of the problems of one stripe, or their sum over all stripes.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
 pub(in crate::master) struct Harm {
-    /// Nobody has them.
+    /// Shards without a readable copy.
     pub(super) lost: u64,
-    /// Those of them by which no file has lost anything.
+    /// Lost shards that cause no data loss: they can be reconstructed, or no file needs them.
     pub(in crate::master) spared: u64,
-    /// They are on the server of another one.
+    /// Shards that share a server with another shard.
     pub(in crate::master) shared: u64,
-    /// The same if what is to go were gone.
+    /// Shards without a server of their own, if draining servers and read-only disks are not counted.
     pub(in crate::master) homeless: u64,
-    /// Groups that have too many in one rack, and could be spread.
+    /// Stripes that have too many shards in one rack.
     pub(in crate::master) few_racks: u64,
-    /// Groups that have lost some, or share a server.
+    /// Degraded stripes: they have lost shards, or their shards share a server.
     pub(super) hurt: u64,
-    /// Groups that only wait for replicas to end.
+    /// Stripes that end as soon as their data chunks have their replicas.
     ending: u64,
-    /// Those of them that were dissolved, and of which something is still to be copied.
+    /// Dissolved stripes that still have chunks to copy.
     pub(super) dissolving: u64,
     /// Stripes below their guaranteed fault tolerance, and the bytes of their data.
     pub(super) at_risk: u64,
@@ -74,20 +75,20 @@ impl Harm {
     }
 }
 
-/// A group that needs something.
+/// The assessment of a stripe.
 #[derive(Clone, Copy, Debug, Hash)]
 pub(super) struct Needy {
     pub(super) harm: Harm,
     pub(super) tolerance: FaultTolerance,
     /// Its place in the repair order: its tolerance, or [`LATER`].
     turn: FaultTolerance,
-    /// It was dissolved, and nothing is left to copy.
+    /// Whether it was dissolved and nothing is left to copy.
     is_finished: bool,
-    /// Since when.
+    /// When the stripe became degraded, or otherwise when it was last assessed.
     pub(super) since: Time,
 }
 
-/// The index.
+/// The index of stripes that need attention, in repair order.
 #[derive(Clone, Debug, Default, Hash)]
 pub(in crate::master) struct Health {
     pub(super) needy: BTreeMap<ChunkId, Needy>,
@@ -99,12 +100,13 @@ pub(in crate::master) struct Health {
     /// The stripes after this one have not been assessed since the layout changed.
     pub(super) rescan: Option<ChunkId>,
     pub(in crate::master) harm: Harm,
-    /// Where the next look at the less endangered ones begins, and the slow one at all groups.
+    /// The cursor of the rotation through the less endangered stripes. `slow_cursor` is that of the
+    /// background scan over all stripes.
     cursor: (FaultTolerance, ChunkId),
     slow_cursor: ChunkId,
-    /// Members that somebody wants to read, and can't.
+    /// Unavailable shards that readers are waiting for.
     pub(super) asked: BTreeSet<ChunkId>,
-    /// All groups were looked at once since this master leads.
+    /// Whether every stripe has been assessed once since this master became the leader.
     pub(super) was_judged: bool,
 }
 
@@ -113,7 +115,7 @@ impl Health {
         [("groups that need something", self.needy.len()), ("members that are asked for", self.asked.len())]
     }
 
-    /// Somebody wants to read a member whose server is away.
+    /// Records that a reader needs a shard whose server is unreachable.
     pub(in crate::master) fn ask_for(&mut self, chunk: ChunkId) {
         if self.asked.len() < MOST_ASKED {
             self.asked.insert(chunk);
@@ -138,7 +140,8 @@ impl Health {
         self.harm = self.harm.with(found.harm, u64::saturating_add);
     }
 
-    /// The stripes for one repair step, each with the number of server failures that it survives, the most endangered last.
+    /// Returns the stripes for one repair step, each with the number of server failures that it survives. The
+    /// most endangered comes last.
     pub(in crate::master) fn round(&mut self) -> Vec<(u8, ChunkId)> {
         let later: Vec<_> =
             self.order.range((Bound::Excluded(self.cursor), Bound::Unbounded)).take(ROUND).collect();
@@ -153,7 +156,8 @@ impl Health {
 }
 
 impl Master {
-    /// Whether there are groups to look at. While chunkservers are still arriving, each would be looked at for each of them.
+    /// Returns whether stripes should be assessed now. This waits while chunkservers are still registering,
+    /// because every stripe would be assessed again for each of them.
     pub(in crate::master) fn has_groups_to_judge(&self, now: Time) -> bool {
         self.has_stripes_to_assess()
             && (self.chunks.health.was_judged || self.grace_is_over(now) || self.has_heard_all())
@@ -163,17 +167,18 @@ impl Master {
         self.chunks.locations.has_touched_groups() || self.chunks.health.rescan.is_some()
     }
 
-    /// Whether it is known which lost chunks are missing.
+    /// Returns whether stripes have been assessed, so that it is known which lost chunks cannot be
+    /// reconstructed.
     pub(in crate::master) fn knows_groups(&self) -> bool {
         self.chunks.health.was_judged || !self.has_stripes_to_assess()
     }
 
-    /// How many groups are looked at in one step.
+    /// Returns the number of stripes that are assessed in one step.
     pub(in crate::master) fn groups_a_step(&self) -> usize {
         self.config.step_budget as usize / Code::MOST.width() + 1
     }
 
-    /// Looks at some groups of whose members something was heard.
+    /// Assesses a batch of the stripes whose shards or layout have changed.
     pub(in crate::master) fn judge_groups(&mut self, now: Time) {
         if !self.has_groups_to_judge(now) {
             return;
@@ -192,7 +197,8 @@ impl Master {
         self.chunks.health.was_judged |= !self.has_stripes_to_assess();
     }
 
-    /// Has some groups looked at of which nothing was heard: all their members may be away, or the racks be others.
+    /// Queues a batch of stripes for assessment although no change was reported: all their shards may be
+    /// absent, or the racks may have changed.
     pub(in crate::master) fn touch_some_groups(&mut self) {
         let count = self.groups_a_step();
         let page: Vec<ChunkId> =
@@ -261,7 +267,7 @@ impl Master {
         }
     }
 
-    /// Whether a chunk that nobody has can be derived, or is needed by no file.
+    /// Returns whether a lost chunk is a shard that can be reconstructed or that no file needs.
     pub(in crate::master) fn is_spared(&self, chunk: ChunkId) -> bool {
         let Some(entry) = self.catalog.chunk(chunk) else { return false };
         let Some((code, parts)) = entry.group.and_then(|(name, _)| self.parts(name)) else { return false };
@@ -269,7 +275,8 @@ impl Master {
             || parts.iter().filter(|part| self.is_lost_part(part)).count() <= code.parity.into()
     }
 
-    /// What is wrong with a member that is there, and whether it is one too many in its rack.
+    /// Returns the problem of a shard that is present, if any, and whether its rack holds too many shards of
+    /// the stripe.
     pub(in crate::master) fn member_problem(
         &self,
         name: ChunkId,
@@ -284,7 +291,7 @@ impl Master {
         };
         let shares = needy.harm.shared > 0 && is_left_out(Counting::There, usize::MAX);
         let crowds = needy.harm.few_racks > 0 && is_left_out(Counting::Staying, self.per_rack(code));
-        // With lost shards, those are the finding; the others are where they belong.
+        // If shards are lost, report only those: the remaining ones are placed correctly.
         let is_exposed =
             needy.harm.rack_risk > 0 && needy.harm.lost == 0 && self.is_in_fatal_rack(code, &parts, chunk);
         (shares.then_some(GroupProblem::SharedServer), crowds || is_exposed)
@@ -312,7 +319,7 @@ impl Master {
         })
     }
 
-    /// How many servers it takes for the most endangered groups that share one.
+    /// Returns the number of servers needed by the most endangered stripes whose shards share a server.
     pub(in crate::master) fn wanted_by_groups(&self) -> Option<u8> {
         let Health { order, needy, .. } = &self.chunks.health;
         let shares =

@@ -1,4 +1,4 @@
-//! Which code a cluster has, and on which server each member of a group counts: pure choices.
+//! Chooses the cluster's erasure code and assigns each shard of a stripe to a server. Pure functions.
 
 use alloc::collections::BTreeSet;
 use alloc::vec::Vec;
@@ -6,7 +6,7 @@ use alloc::vec::Vec;
 use crate::code::Code;
 use crate::id::ServerId;
 
-/// The cheapest first. Each survives what three replicas do.
+/// The supported codes, lowest overhead first. Each survives at least as many failures as three replicas.
 const CODES: [Code; 4] = [
     Code { data: 6, parity: 3 },
     Code { data: 4, parity: 2 },
@@ -14,24 +14,26 @@ const CODES: [Code; 4] = [
     Code { data: 2, parity: 2 },
 ];
 
-/// Servers that the narrowest code takes.
+/// The number of servers that the narrowest code needs, including one spare.
 pub(super) const LEAST_SERVERS: usize = 5;
 
-/// A server, and its rack.
+/// A server and its rack.
 pub(super) type Place<'a> = (ServerId, &'a str);
 
-/// The code for racks with so many servers each. One server is to spare, for repairs.
+/// Returns the best code for racks with these server counts. One server is left spare for repairs.
 pub fn code_for(racks: &[usize]) -> Option<Code> {
     CODES.into_iter().find(|code| racks.iter().sum::<usize>() > code.width() && fits_racks(*code, racks))
 }
 
-/// Whether a group can be spread so that the loss of a rack does not break it. In a single rack nothing survives that.
+/// Returns whether a stripe can be spread so that it survives the loss of a rack. With a single rack that is
+/// impossible, and the requirement is waived.
 pub fn fits_racks(code: Code, racks: &[usize]) -> bool {
     racks.len() < 2
         || racks.iter().map(|servers| *servers.min(&code.parity.into())).sum::<usize>() >= code.width()
 }
 
-/// A place of its own for as many members as can have one, among those that each has, with at most `per_rack` in a rack. Earlier ones are preferred.
+/// Assigns as many shards as possible to distinct servers, with at most `per_rack` in a rack. `places` lists
+/// each shard's candidates in order of preference. This is a maximum matching by augmenting paths.
 pub(super) fn homes<'a>(places: &[Vec<Place<'a>>], per_rack: usize) -> Vec<Option<Place<'a>>> {
     let mut search =
         Search { places, per_rack, homes: alloc::vec![None; places.len()], seen: BTreeSet::new() };
@@ -42,7 +44,7 @@ pub(super) fn homes<'a>(places: &[Vec<Place<'a>>], per_rack: usize) -> Vec<Optio
     search.homes
 }
 
-/// Whether each member has one.
+/// Returns whether every shard is assigned.
 pub(super) fn is_whole(homes: &[Option<Place<'_>>]) -> bool {
     homes.iter().all(Option::is_some)
 }
@@ -51,12 +53,13 @@ struct Search<'p, 'a> {
     places: &'p [Vec<Place<'a>>],
     per_rack: usize,
     homes: Vec<Option<Place<'a>>>,
-    /// Servers that were tried for the member that is being added.
+    /// The servers already tried for the shard that is being added.
     seen: BTreeSet<ServerId>,
 }
 
 impl<'a> Search<'_, 'a> {
-    /// Who would have to go for somebody to be at a place: whoever is there, or any one of a full rack.
+    /// Returns the shards of which one must move to free a place: the shard on that server, or else all
+    /// shards of a full rack.
     fn in_the_way(&self, (server, rack): Place<'a>) -> Vec<usize> {
         let at = |is: &dyn Fn(Place<'a>) -> bool| -> Vec<usize> {
             (0..self.homes.len()).filter(|member| self.homes[*member].is_some_and(is)).collect()
@@ -65,7 +68,8 @@ impl<'a> Search<'_, 'a> {
         if there.is_empty() && near.len() >= self.per_rack { near } else { there }
     }
 
-    /// Finds a member a home, if need be that of another one which can have a different one. After each step all homes are lawful.
+    /// Assigns a shard, displacing another one that can be reassigned if necessary. The assignment is valid
+    /// after every step.
     fn settle(&mut self, member: usize) -> bool {
         let places = self.places;
         if let Some(free) = places[member].iter().find(|place| self.in_the_way(**place).is_empty()) {
@@ -123,7 +127,7 @@ mod tests {
             .all(|one| count(&|home| home.0 == one.0) == 1 && count(&|home| home.1 == one.1) <= per_rack)
     }
 
-    /// By trying everything.
+    /// Returns the size of the largest valid assignment, by brute force.
     fn most<'a>(places: &[Vec<Place<'a>>], taken: &[Place<'a>], per_rack: usize) -> usize {
         let Some((first, rest)) = places.split_first() else { return taken.len() };
         let with =

@@ -1,5 +1,8 @@
-//! Making groups whole again: a lost member is derived, one that is on the wrong server is copied to a better one, and the collection of surplus replicas
-//! does the rest. A group that can't be whole again is dissolved: its chunks get their replicas, and only then its parity goes.
+//! Repairs stripes. A lost shard is reconstructed. A misplaced shard is copied to a better server, and the
+//! old copy is then dropped as surplus.
+//!
+//! A stripe that cannot be made complete is dissolved: its chunks get their replicas back, and only then is
+//! its parity deleted.
 
 use alloc::string::String;
 use alloc::vec::Vec;
@@ -22,21 +25,22 @@ use crate::message::{SealedChunk, StorageClass, ToServer};
 use crate::reached;
 use crate::time::Time;
 
-/// What will do as a member's server.
+/// The requirement on a shard's target server.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Need {
-    /// Any: nobody has it.
+    /// Any server, because the shard is lost.
     Any,
-    /// One without another member.
+    /// A server that holds no other shard of the stripe.
     Own,
-    /// That, in a rack that has room for one more.
+    /// Like `Own`, and in a rack that is below its shard limit.
     Rack,
     /// One that holds fewer shards than this.
     Fewer(usize),
 }
 
 impl Master {
-    /// Has those members derived for which readers wait, though their servers are not dead yet.
+    /// Reconstructs the shards that readers are waiting for, even though their servers are not yet declared
+    /// dead.
     pub(in crate::master) fn derive_asked(&mut self, now: Time, fx: &mut Fx) {
         for chunk in core::mem::take(&mut self.chunks.health.asked) {
             let group =
@@ -51,7 +55,7 @@ impl Master {
         }
     }
 
-    /// Begins what a group needs, as far as servers have the time.
+    /// Starts the repairs that a stripe needs, as far as the throttles allow.
     pub(in crate::master) fn mend_group(&mut self, now: Time, name: ChunkId, fx: &mut Fx) {
         let needy = self.chunks.health.needy.get(&name).copied();
         let Some((needy, (code, parts))) = needy.zip(self.parts(name)) else { return };
@@ -63,7 +67,8 @@ impl Master {
         let waits = self.awaits_servers_until(now, since).is_some();
         if harm.lost > harm.spared {
             reached!("groups.broken");
-            // What is left has one replica, and nothing else. But a long outage must not fill the cluster.
+            // The surviving shards have one copy each and no parity protection, so replicate them. But a long
+            // outage must not fill the cluster.
             let space = |of: fn(&Server) -> u64| self.hosts().map(of).fold(0, u64::saturating_add);
             if !waits && space(Server::free_bytes) > space(Server::total_bytes) / 4 {
                 self.dissolve(now, name, &parts, fx);
@@ -124,7 +129,8 @@ impl Master {
         }
     }
 
-    /// Where a member is to go, unless it is on its way or has to wait.
+    /// Chooses the target for a shard. Returns `None` if there is none, or if the shard is already being
+    /// copied or has to wait.
     fn taker(&mut self, code: Code, parts: &[Part], part: &Part, need: Need) -> Option<(ServerId, VolumeId)> {
         let (chunk, repair) = (part.id(), &self.chunks.repair);
         if repair.targets(chunk).next().is_some() || repair.is_delayed(chunk) {
@@ -145,7 +151,7 @@ impl Master {
                     && taken.iter().filter(|(_, rack)| *rack == to.rack).count() < per_rack
             }
         });
-        // Where it has just failed it may fail for ever.
+        // A server that has just failed for this chunk may keep failing.
         let rank = |to: &placement::Candidate| (to.avoid, members_on(to.server));
         let best = candidates.iter().map(rank).min()?;
         candidates.retain(|to| rank(to) == best);
@@ -174,7 +180,7 @@ impl Master {
         };
         let mut sources: Vec<(usize, ServerId)> =
             (0..parts.len()).filter(|other| *other != member).filter_map(least_busy).collect();
-        // One may not answer, or be damaged without anybody knowing: the next try has others.
+        // A source may be unresponsive or silently corrupt, so each attempt draws different ones.
         self.rng.shuffle(&mut sources);
         sources.truncate(code.data.into());
         let (from, servers): (Vec<usize>, Vec<ServerId>) = sources.into_iter().unzip();
@@ -195,7 +201,8 @@ impl Master {
         );
     }
 
-    /// Has the chunks of a group get their replicas back. Few groups at a time: they are repaired as if they had lost two.
+    /// Dissolves a stripe, so that its chunks get their replicas back. Only a few stripes are dissolved at a
+    /// time, because their chunks are repaired as if they had lost two replicas.
     pub(super) fn dissolve(&mut self, now: Time, name: ChunkId, parts: &[Part], fx: &mut Fx) {
         let ending = self.chunks.health.harm.dissolving as usize + self.chunks.coder.ending.len();
         if parts.iter().any(|part| part.is_coded)
@@ -212,7 +219,7 @@ impl Master {
         }
     }
 
-    /// Has a group ended on which nothing depends.
+    /// Proposes to end a stripe on which no chunk depends.
     pub(super) fn end_group(&mut self, now: Time, name: ChunkId) {
         if !self.log.is_full() && self.chunks.coder.ending.insert(name) {
             self.propose(now, Change::EndGroup { group: name });

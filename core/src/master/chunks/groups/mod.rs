@@ -1,5 +1,8 @@
-//! Cold data in groups (`docs/internals/erasure-coding.md`). `choosing.rs` finds chunks for new groups, `making.rs` has their parity made, `health.rs` knows which
-//! groups need something, and `mending.rs` sees to it. Here is what all of them ask: where members are, and whether a group is whole.
+//! Erasure coding of cold data (`docs/internals/erasure-coding.md`).
+//!
+//! The submodules select chunks for new stripes, encode them, assess their health and repair them. This
+//! module has the queries that they share: where the shards of a stripe are, and whether it is complete, with
+//! every shard on a server of its own.
 
 pub(in crate::master) mod choosing;
 pub(in crate::master) mod health;
@@ -26,16 +29,16 @@ use crate::master::chunks::few::sort_few;
 use crate::master::servers::Server;
 use crate::message::{GroupMember, GroupPlan, SealedChunk, Term};
 
-/// A member of a group, or one that is to be.
+/// A shard of a stripe, or a chunk that is about to become one.
 #[derive(Clone, Copy, Debug, Hash)]
 struct Part {
     sealed: SealedChunk,
     goal: Goal,
-    /// Files or snapshots may refer to it.
+    /// Whether files or snapshots may refer to it.
     is_living: bool,
-    /// Besides, it has parity in place of replicas.
+    /// Whether it is live and protected by parity instead of replicas.
     is_coded: bool,
-    /// Or its group is dissolved.
+    /// Whether its stripe is dissolved, so that it returns to replicas.
     is_leaving: bool,
 }
 
@@ -55,14 +58,15 @@ impl Part {
     }
 }
 
-/// Which replicas count.
+/// Which replicas of a shard to count. Each variant is a subset of the previous one.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Counting {
-    /// Good ones on disks.
+    /// Good replicas on durable media.
     There,
-    /// Of these, those that are to stay.
+    /// Only those that are not on a draining server or a read-only disk.
     Staying,
-    /// Of these, those that their servers vouch for in their present sessions: others may be dropped because of them.
+    /// Only those that their server has confirmed in its current session. Only these can justify dropping
+    /// another replica.
     Sure,
 }
 
@@ -71,24 +75,25 @@ impl Master {
         Part::of(id, &self.catalog.chunk(id)?)
     }
 
-    /// The members of a sealed group, in the order of its code.
+    /// Returns the code and the shards of a sealed stripe, data first and then parity.
     fn parts(&self, name: ChunkId) -> Option<(Code, Vec<Part>)> {
         let group = self.catalog.group(name)?;
         Some((group.code(), group.members(name).map(|id| self.part(id)).collect::<Option<_>>()?))
     }
 
-    /// Replicas that can be read, the good ones first.
+    /// Returns the readable replicas of a shard, good ones first.
     fn readable(&self, part: &Part) -> impl Iterator<Item = (Quality, Replica)> + use<> {
         let replicas = self.chunks.locations.replicas(part.id(), Some((part.sealed, part.goal)));
         replicas.into_iter().filter(|(quality, _)| *quality != Quality::Bad)
     }
 
-    /// Servers that have a member, and can be reached.
+    /// Returns the connected servers that have a readable replica of a shard.
     fn sources(&self, part: &Part) -> Vec<ServerId> {
         self.readable(part).map(|(_, r)| r.server).filter(|id| self.servers.peer(*id).is_some()).collect()
     }
 
-    /// Where each member is. The emptiest servers come first, and the one that a member is being moved from last.
+    /// Returns the locations of each shard. The emptiest servers come first, and the source of a move comes
+    /// last.
     fn places_of(&self, parts: &[Part], counting: Counting) -> Vec<Vec<Place<'_>>> {
         let of = |part: &Part| {
             let counts = |r: &Replica| match counting {
@@ -110,7 +115,7 @@ impl Master {
         parts.iter().map(of).collect()
     }
 
-    /// Servers that new members could be on.
+    /// Returns the servers that can host new shards.
     fn hosts(&self) -> impl Iterator<Item = &Server> {
         self.hosts_with_ids().map(|(_, server)| server)
     }
@@ -119,14 +124,14 @@ impl Master {
         self.servers.iter().filter(|(id, server)| server.live && self.stays(*id) && server.has_disk())
     }
 
-    /// How many of them each rack has.
+    /// Returns the number of hosts in each rack.
     fn hosts_by_rack(&self) -> Vec<usize> {
         let mut racks: BTreeMap<&str, usize> = BTreeMap::new();
         self.hosts().for_each(|server| *racks.entry(&server.rack).or_default() += 1);
         racks.into_values().collect()
     }
 
-    /// How many members of a group one rack may have.
+    /// Returns the maximum number of shards of one stripe in a rack.
     fn per_rack(&self, code: Code) -> usize {
         let mut racks = self.hosts().map(|server| &server.rack);
         let first = racks.next();
@@ -137,7 +142,8 @@ impl Master {
         }
     }
 
-    /// A server of its own for as many members as can have one, and whether each has one and no rack has too many.
+    /// Assigns as many shards as possible to distinct servers. Also returns whether all are assigned within
+    /// the rack limit.
     fn best_homes<'a>(&self, code: Code, places: &[Vec<Place<'a>>]) -> (Vec<Option<Place<'a>>>, bool) {
         match homes(places, self.per_rack(code)) {
             spread if is_whole(&spread) => (spread, true),
@@ -145,18 +151,19 @@ impl Master {
         }
     }
 
-    /// Whether a member has all of its replicas, so that it needs no group.
+    /// Returns whether a chunk has all its replicas and so does not depend on its stripe.
     fn stands_alone(&self, part: &Part) -> bool {
         let sure = self.places_of(&[*part], Counting::Sure).concat();
         !part.is_coded && sure.into_iter().collect::<BTreeSet<_>>().len() >= part.goal.replicas.into()
     }
 
-    /// Whether any chunk has one replica because of a group.
+    /// Returns whether any chunk relies on this stripe instead of replicas.
     pub(super) fn is_needed_group(&self, name: ChunkId) -> bool {
         self.parts(name).is_some_and(|(_, parts)| parts.iter().any(|part| part.is_coded))
     }
 
-    /// Whether a group can do without one server's replica of a member: it is whole without it, and in racks as well as with it.
+    /// Returns whether the copy of a shard on `server` can be dropped: without it the stripe is still
+    /// complete, and no worse spread over racks.
     pub(super) fn group_spares(&self, name: ChunkId, chunk: ChunkId, server: ServerId) -> bool {
         let Some((code, parts)) = self.parts(name) else { return false };
         let Some(member) = parts.iter().position(|part| part.id() == chunk) else { return false };
@@ -164,7 +171,7 @@ impl Master {
             return true;
         }
         if self.chunks.coder.may_end(name) {
-            // Then the chunk's replicas are all that it has.
+            // The stripe may be about to end, which leaves the chunk with only its replicas.
             return false;
         }
         let mut places = self.places_of(&parts, Counting::Sure);
@@ -174,7 +181,7 @@ impl Master {
         is_whole(&homes) && (is_spread || !was_spread)
     }
 
-    /// The server on which a member counts for its group, if that is whole.
+    /// Returns the server to which a shard is assigned, if its stripe is complete.
     pub(super) fn home_of(&self, name: ChunkId, chunk: ChunkId) -> Option<ServerId> {
         let (code, parts) = self.parts(name)?;
         let (homes, _) = self.best_homes(code, &self.places_of(&parts, Counting::Sure));
@@ -182,7 +189,7 @@ impl Master {
         homes[member].filter(|_| is_whole(&homes)).map(|(server, _)| server)
     }
 
-    /// Where the other members count, or are on their way to.
+    /// Returns the servers to which the other shards are assigned or are being copied.
     fn others<'a>(&'a self, code: Code, parts: &[Part], chunk: ChunkId) -> Vec<Place<'a>> {
         let others: Vec<Part> = parts.iter().copied().filter(|part| part.id() != chunk).collect();
         let places = self.places_of(&others, Counting::Staying);
@@ -191,7 +198,8 @@ impl Master {
         homes.into_iter().flatten().chain(coming.filter_map(|id| Some((id, self.rack_of(id)?)))).collect()
     }
 
-    /// Servers that are no place for a chunk that is a member of a group: another member is there, or as many as may be are in their rack.
+    /// Returns a predicate for the servers that must not receive this shard: they hold another shard of the
+    /// stripe, or their rack is at its limit.
     pub(super) fn barred_for(&self, chunk: ChunkId, goal: Goal) -> impl Fn(ServerId) -> bool {
         let group = goal.only_group().and_then(|name| self.parts(name));
         let (taken, per_rack) = group.map_or((Vec::new(), usize::MAX), |(code, parts)| {
@@ -203,7 +211,8 @@ impl Master {
         }
     }
 
-    /// What a server adds up to get a member out of these k others.
+    /// Returns the coefficients and sources from which server `adder` computes shard `wanted` out of the k
+    /// shards in `from`.
     fn terms(
         &self,
         (code, parts): (Code, &[Part]),
@@ -222,7 +231,8 @@ impl Master {
         code.factors(wanted, from)?.into_iter().zip(from).map(term).collect()
     }
 
-    /// What a reader is told of a chunk's group. `with_members`: who may read all files gets the places of the others.
+    /// Returns the description of a chunk's stripe for a reader. With `with_members`, for callers that may
+    /// read all files, it includes the locations of all shards.
     pub(in crate::master) fn group_plan(
         &mut self,
         chunk: ChunkId,

@@ -32,9 +32,9 @@ pub(super) enum Remedy {
     Repair,
     /// Its data returns to replicas now.
     Dissolve,
-    /// The same at this time, unless the cluster recovers.
+    /// Its data returns to replicas at this time, unless the cluster recovers first.
     DissolveAt(Time),
-    /// It cannot, for this reason.
+    /// It cannot be restored, for this reason.
     Blocked(&'static str),
 }
 
@@ -111,7 +111,8 @@ impl Master {
         replicas_fit(spare, chunks, in_two_racks)
     }
 
-    /// Decides for the repair step and for `status` alike, so that `status` says what will happen.
+    /// Decides how to restore a stripe. Both the repair step and `status` use this, so that `status` predicts
+    /// what will happen.
     pub(super) fn remedy(&self, now: Time, state: &Needy, code: Code, parts: &[Part]) -> Remedy {
         if !parts.iter().any(|part| part.is_coded) {
             return Remedy::Repair;

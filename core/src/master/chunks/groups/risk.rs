@@ -1,4 +1,4 @@
-//! The fault tolerance of all stripes, kept as an index, and what operators are told about it.
+//! An index of all stripes by fault tolerance, and the summary of it that operators see.
 
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::string::String;
@@ -55,7 +55,8 @@ pub(super) struct Layout {
 }
 
 impl Master {
-    /// Has all stripes assessed again if a server changed its rack, or if the racks now allow a different spread.
+    /// Schedules all stripes for reassessment if a server changed its rack, or if the racks now allow a
+    /// different spread.
     pub(in crate::master) fn compare_layout(&mut self, now: Time) {
         if !self.is_ready() || !self.catalog.has_cold() {
             return;

@@ -1,26 +1,27 @@
-//! Who can hold replicas: the volumes of servers, each with a small number that stands for it in the rows of chunks.
+//! Interns the volumes that hold replicas, so that a chunk's row can refer to each by a small number.
 //!
-//! What happens to a server as a whole (a new session, its death) is noted here once, not at each of its replicas.
+//! Events that affect a whole server, such as a new session or its death, are recorded once here instead of
+//! in every row.
 
 use alloc::collections::BTreeMap;
 use alloc::vec::Vec;
 
 use crate::id::{ServerId, VolumeId};
 
-/// A volume as a server's present session told of it, or an earlier one.
+/// A volume, as reported in its server's current session or in an earlier one.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Holder {
     pub(super) server: ServerId,
     pub(super) volume: VolumeId,
-    /// By the present session.
+    /// Whether it was reported in the current session.
     pub(super) is_confirmed: bool,
-    /// Nothing on it counts any more. Rows may still name it.
+    /// Whether its replicas no longer count. Rows may still refer to it.
     pub(super) is_gone: bool,
-    /// Replicas in rows.
+    /// The number of references from rows.
     replicas: u64,
 }
 
-/// The table of them.
+/// The reference-counted table of holders.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Holders {
     list: Vec<Holder>,
@@ -33,7 +34,7 @@ impl Holders {
         self.list[number]
     }
 
-    /// Counts one replica more, and returns its holder's number.
+    /// Adds a reference to a holder and returns its number.
     pub(super) fn take(&mut self, server: ServerId, volume: VolumeId, is_confirmed: bool) -> usize {
         let place = (server, volume, is_confirmed);
         let number = self.numbers.get(&place).copied().unwrap_or_else(|| {
@@ -50,7 +51,7 @@ impl Holders {
         number
     }
 
-    /// Counts one replica less. A number that no row has is given out again.
+    /// Removes a reference. The number of an unreferenced holder is reused.
     pub(super) fn release(&mut self, number: usize) {
         let holder = &mut self.list[number];
         holder.replicas -= 1;
@@ -63,7 +64,7 @@ impl Holders {
         }
     }
 
-    /// What a server told is hearsay until it tells it again.
+    /// Marks all replicas of a server as unconfirmed until it reports them again.
     pub(super) fn doubt(&mut self, server: ServerId) {
         for (number, holder) in self.list.iter_mut().enumerate() {
             let place = (server, holder.volume, true);
@@ -75,7 +76,7 @@ impl Holders {
         }
     }
 
-    /// Nothing counts any more that is on these volumes of a server. Returns whether there was something.
+    /// Marks the matching volumes of a server as gone. Returns whether any of them held replicas.
     pub(super) fn lose(&mut self, server: ServerId, is_lost: impl Fn(VolumeId) -> bool) -> bool {
         let mut any = false;
         for holder in &mut self.list {

@@ -1,32 +1,32 @@
-//! Which sealed chunks need something, by what it is: an index that [`super::Locations`] keeps.
+//! The index of sealed chunks by the attention that they need, maintained by [`super::Locations`].
 
 use alloc::collections::BTreeMap;
 
 use super::set::ChunkSet;
 use crate::id::{ChunkId, ServerId};
 
-/// How a chunk stands against its goal.
+/// The state of a chunk relative to its replication target.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
 pub(super) enum Health {
     /// Not sealed, or unknown.
     #[default]
     Unindexed,
-    /// Nobody can serve it.
+    /// No server has a readable replica.
     Missing,
-    /// So many good replicas are fewer than its goal.
+    /// Under-replicated, with this number of good replicas.
     Under(u8),
-    /// At its goal, but only while servers that are to go are there.
+    /// At its target only if replicas on draining servers or read-only disks are counted.
     Moving,
     Fine,
-    /// Above its goal, and not only because of servers that are to go.
+    /// Over-replicated, even without replicas on draining servers or read-only disks.
     Over,
 }
 
-/// Classes without a number, as bytes; those below their goal follow.
+/// The states without a payload, encoded as their index. Higher bytes encode `Under`.
 const PLAIN: [Health; 5] = [Health::Unindexed, Health::Missing, Health::Moving, Health::Fine, Health::Over];
 
 impl Health {
-    /// Whether somebody can serve the chunk.
+    /// Returns whether some server can serve the chunk.
     pub(super) fn is_readable(self) -> bool {
         !matches!(self, Health::Unindexed | Health::Missing)
     }
@@ -44,27 +44,27 @@ impl Health {
     }
 }
 
-/// Chunks below their goal come first, those of servers that are to go last.
+/// The repair priority of chunks on draining servers, which come after all under-replicated chunks.
 const LAST: u8 = u8::MAX;
 
-/// The index.
+/// The sets of chunks that need repair or cleanup.
 #[derive(Clone, Debug, Default, Hash)]
 pub(in crate::master) struct Index {
-    /// By how many good replicas they have.
+    /// Under-replicated chunks, by their number of good replicas.
     under: BTreeMap<u8, ChunkSet>,
     moving: ChunkSet,
     over: ChunkSet,
     untidy: ChunkSet,
-    /// Chunks that somebody can serve. All other sealed ones are missing, which needs no index.
+    /// The number of readable chunks. All other sealed chunks are missing, so those need no index.
     readable: u64,
-    /// Those of them that are in memory alone.
+    /// The readable chunks of class `scratch`.
     scratch: ChunkSet,
-    /// Servers that are to go, each with the chunks for which it is still needed.
+    /// The draining servers, each with the chunks for which it is still needed.
     draining: BTreeMap<ServerId, ChunkSet>,
 }
 
 impl Index {
-    /// Files a chunk under another class.
+    /// Moves a chunk from state `old` to state `new`.
     pub(super) fn file(&mut self, chunk: ChunkId, old: Health, new: Health) {
         if old == new {
             return;
@@ -91,17 +91,17 @@ impl Index {
         self.readable = self.readable + u64::from(new.is_readable()) - u64::from(old.is_readable());
     }
 
-    /// Notes whether somebody can serve a chunk that is to be in memory alone.
+    /// Records whether a chunk is a readable `scratch` chunk.
     pub(super) fn set_scratch(&mut self, chunk: ChunkId, is_there: bool) {
         self.scratch.set(chunk, is_there);
     }
 
-    /// Notes whether a sealed chunk has replicas that are not good, or two on one server.
+    /// Records whether a sealed chunk has replicas that are not good, or two on one server.
     pub(super) fn set_untidy(&mut self, chunk: ChunkId, untidy: bool) {
         self.untidy.set(chunk, untidy);
     }
 
-    /// Notes for each server that is to go whether a chunk needs it still.
+    /// Records for each draining server whether this chunk still needs it.
     pub(super) fn set_needed(&mut self, chunk: ChunkId, class: Health, holds: impl Fn(ServerId) -> bool) {
         let needs = matches!(class, Health::Under(_) | Health::Moving);
         for (server, needed_for) in &mut self.draining {
@@ -109,7 +109,7 @@ impl Index {
         }
     }
 
-    /// A server is to go, or to stay after all. What it has must be looked at again.
+    /// Starts or cancels the drain of a server. The caller must reindex the server's chunks.
     pub(super) fn set_draining(&mut self, server: ServerId, draining: bool) {
         if draining {
             self.draining.entry(server).or_default();
@@ -118,27 +118,27 @@ impl Index {
         }
     }
 
-    /// Whether a server is to go.
+    /// Returns whether a server is draining.
     pub(in crate::master) fn is_draining(&self, server: ServerId) -> bool {
         self.draining.contains_key(&server)
     }
 
-    /// For how many sealed chunks that somebody can serve a server that is to go is still needed.
+    /// Returns the number of readable sealed chunks that still need a draining server.
     pub(in crate::master) fn needed_for(&self, server: ServerId) -> u64 {
         self.draining.get(&server).map_or(0, ChunkSet::len)
     }
 
-    /// How many chunks can be copied and need it.
+    /// Returns the number of chunks that need a copy and have a readable source.
     pub(in crate::master) fn to_copy(&self) -> u64 {
         self.under.values().chain([&self.moving]).map(ChunkSet::len).sum()
     }
 
-    /// Chunks that can be copied and need it, most endangered first.
+    /// Returns the chunks that need a copy and have a readable source, most endangered first.
     pub(in crate::master) fn endangered(&self) -> impl Iterator<Item = ChunkId> {
         self.endangered_from(0, ChunkId(0)).map(|(_, chunk)| chunk)
     }
 
-    /// The same after a place in that order.
+    /// Like `endangered`, but resumes after the position `after`.
     pub(in crate::master) fn endangered_after(
         &self,
         after: (u8, ChunkId),
@@ -154,28 +154,28 @@ impl Index {
         })
     }
 
-    /// Chunks above their goal, after `after`.
+    /// Returns the over-replicated chunks after `after`.
     pub(in crate::master) fn crowded_after(&self, after: ChunkId) -> impl Iterator<Item = ChunkId> {
         self.over.after(after)
     }
 
-    /// Whether a chunk is above its goal.
+    /// Returns whether a chunk is over-replicated.
     pub(in crate::master) fn is_crowded(&self, chunk: ChunkId) -> bool {
         self.over.contains(chunk)
     }
 
-    /// Sealed chunks with replicas that are not good, or with two on one server, after `after`.
+    /// Returns the sealed chunks after `after` that have replicas that are not good, or two on one server.
     pub(in crate::master) fn untidy_after(&self, after: ChunkId) -> impl Iterator<Item = ChunkId> {
         self.untidy.after(after)
     }
 
-    /// Whether a chunk is one of them.
+    /// Returns whether a chunk has replicas that are not good, or two on one server.
     pub(super) fn is_untidy(&self, chunk: ChunkId) -> bool {
         self.untidy.contains(chunk)
     }
 
-    /// Of `sealed` chunks, those with fewer good replicas than their goal, the missing ones included; missing; above their goal; and lost, of
-    /// `scratch` ones that were in memory alone.
+    /// Returns the numbers of under-replicated (including missing), missing, over-replicated and lost
+    /// `scratch` chunks, given the totals of `sealed` and `scratch` chunks.
     pub(super) fn counts(&self, sealed: u64, scratch: u64) -> (u64, u64, u64, u64) {
         let lost = scratch.saturating_sub(self.scratch.len());
         let missing = sealed.saturating_sub(self.readable).saturating_sub(lost);

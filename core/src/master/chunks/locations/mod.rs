@@ -1,11 +1,13 @@
-//! Who has which replica, as reported: volatile, rebuilt from reports after every start of the master.
+//! Replica locations as reported by the chunkservers. They are not logged, and are rebuilt from block reports
+//! whenever the master starts.
 //!
-//! A replica is *good* if it is sealed at the logged version, length and checksum (chunk protocol, rule 16), *readable* if it is
-//! still fenced at the version before the seal with exactly the sealed length, and otherwise *bad*.
+//! A replica is *good* if it is sealed at the logged version, length and checksum (chunk protocol, rule 16),
+//! *readable* if it is still fenced at the version before the seal with exactly the sealed length, and
+//! otherwise *bad*.
 //!
-//! What a question is answered from is always up to date: the rows (`rows.rs`), and what happened to servers as a whole
-//! (`holders.rs`). The index of chunks that need something (`index.rs`) agrees with them but for the chunks in `unsettled`:
-//! a server can have millions, which are looked at again in steps. Whoever acts on the index asks the rows first.
+//! Queries use `Rows`, which is always up to date, including events that affect a whole server. The `Index`
+//! of chunks that need attention agrees with it except for the chunks in `unsettled`: a server can hold
+//! millions, so they are reindexed in steps. Code that acts on the index must check the rows first.
 
 mod holders;
 mod index;
@@ -30,15 +32,16 @@ use crate::message::{
 };
 use crate::reached;
 
-/// What the catalog says of a sealed chunk: its identity and its goal. `None` for open and unknown chunks.
+/// The catalog's entry for a sealed chunk: its identity and its replication target. `None` for open and
+/// unknown chunks.
 pub(in crate::master) type Expected = Option<(SealedChunk, Goal)>;
 
-/// How a sealed chunk is to be kept.
+/// How a sealed chunk is to be stored.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub(in crate::master) struct Goal {
     pub(in crate::master) replicas: u8,
     pub(in crate::master) class: StorageClass,
-    /// Of which it is a member. With one replica it depends on that.
+    /// The stripe of which the chunk is a shard. With a target of one replica, the chunk depends on it.
     pub(in crate::master) group: Option<ChunkId>,
 }
 
@@ -47,13 +50,13 @@ impl Goal {
         Goal { replicas: chunk.replicas(), class: chunk.class, group: chunk.group.map(|(name, _)| name) }
     }
 
-    /// Its group, if it has no other replica to rely on.
+    /// Returns the chunk's stripe if that is its only redundancy.
     pub(in crate::master) fn only_group(self) -> Option<ChunkId> {
         self.group.filter(|_| self.replicas == 1)
     }
 }
 
-/// Whether `version` is the one under which a chunk was open before it was sealed.
+/// Returns whether `version` is the version that the chunk had while it was open.
 pub(in crate::master) fn is_base(version: ChunkVersion, sealed: SealedChunk) -> bool {
     version.0.checked_add(1) == Some(sealed.version.0)
 }
@@ -63,20 +66,21 @@ pub(in crate::master) fn is_base(version: ChunkVersion, sealed: SealedChunk) -> 
 pub(in crate::master) struct Replica {
     pub(in crate::master) server: ServerId,
     pub(in crate::master) report: ReplicaReport,
-    /// The first block report that must contain it, if the next one need not.
+    /// The number of the first block report that must contain this replica, or 0 if the next one must.
     seen: u64,
-    /// Its server's present session told of it. What an earlier one told may be gone: the power may have failed between.
+    /// Whether the server reported it in its current session. A replica from an earlier session may have been
+    /// lost in a power failure.
     confirmed: bool,
 }
 
 impl Replica {
-    /// Whether others may be dropped because this one is there.
+    /// Returns whether this replica can justify dropping others.
     pub(in crate::master) fn is_confirmed(&self) -> bool {
         self.confirmed
     }
 }
 
-/// How a replica relates to the log.
+/// How well a replica matches the logged chunk.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub(in crate::master) enum Quality {
     Good,
@@ -84,50 +88,53 @@ pub(in crate::master) enum Quality {
     Bad,
 }
 
-/// A chunk's replicas with their quality, best first; nearly always few.
+/// A chunk's replicas with their quality, best first.
 pub(in crate::master) type Judged = SmallVec<[(Quality, Replica); 4]>;
 
 #[derive(Clone, Copy, Debug, Default, Hash)]
 struct ReportProgress {
-    /// The report that is coming in or came in last.
+    /// The number of the current or most recent block report.
     number: u64,
-    /// Everything up to this chunk was compared.
+    /// The report has been reconciled up to this chunk.
     compared: Option<ChunkId>,
-    /// Its beginning was told before the server was taken for dead.
+    /// Whether the report began before the server was declared dead.
     is_torn: bool,
-    /// A whole report came in.
+    /// Whether a complete report has been received.
     told_all: bool,
 }
 
-/// Chunks of a server to which something happened as a whole.
+/// The chunks to reindex after an event that affected a whole server.
 #[derive(Clone, Debug, Default, Hash)]
 struct Unsettled {
     chunks: ChunkSet,
-    /// They may have lost a replica. Until each was looked at, it counts as below its goal: better too many than too few.
+    /// Whether they may have lost a replica. If so, each counts as under-replicated until it is reindexed,
+    /// since overcounting is the safer error.
     is_loss: bool,
 }
 
-/// The map.
+/// The map from chunks to their reported replicas.
 #[derive(Clone, Debug, Default, Hash)]
 pub(in crate::master) struct Locations {
     rows: Rows,
     by_server: BTreeMap<ServerId, ChunkSet>,
     progress: BTreeMap<ServerId, ReportProgress>,
-    /// Replicas that their servers were told to drop, until they answer: whatever they report meanwhile, these count no more.
+    /// Replicas with an unacknowledged drop order. They no longer count, even if the server reports them
+    /// meanwhile.
     leaving: BTreeSet<(ServerId, ChunkId)>,
     index: Index,
     unsettled: BTreeMap<ServerId, Unsettled>,
-    /// Volumes that take no writes: what is on them serves readers and copies, and counts towards no goal.
+    /// Read-only volumes. Their replicas serve reads and copies, but do not count towards the replication
+    /// target.
     ailing: BTreeSet<VolumeId>,
-    /// What volumes are made of, as far as it matters to anybody: spinning disks are not here.
+    /// The medium of each volume that is not a spinning disk.
     media: BTreeMap<VolumeId, Medium>,
-    /// What is in memory counts as if it were on a disk, since the cluster has nothing else.
+    /// Whether replicas in memory count as durable, because the cluster has no other media.
     memory_must_do: bool,
-    /// Groups of whose members something was heard.
+    /// Stripes to reassess because the state of a shard changed.
     touched: ChunkSet,
 }
 
-/// How `replica` relates to what is expected.
+/// Compares a reported replica with the logged chunk.
 fn quality(replica: &ReplicaReport, expected: Expected) -> Quality {
     let Some((sealed, _)) = expected else { return Quality::Bad };
     let same =
@@ -141,7 +148,7 @@ fn quality(replica: &ReplicaReport, expected: Expected) -> Quality {
     }
 }
 
-/// How many of `replicas` count, two on one server as one.
+/// Returns the number of distinct servers among the replicas that satisfy `counts`.
 fn distinct(replicas: &Judged, counts: impl Fn(&(Quality, Replica)) -> bool) -> u8 {
     let is_first = |(at, found): &(usize, &(Quality, Replica))| {
         counts(found) && !replicas[..*at].iter().any(|(_, other)| other.server == found.1.server)
@@ -156,20 +163,21 @@ impl Locations {
         judged
     }
 
-    /// Replicas of a chunk with their quality, best first.
+    /// Returns the replicas of a chunk with their quality, best first.
     pub(in crate::master) fn replicas(&self, chunk: ChunkId, expected: Expected) -> Judged {
         self.judge(&self.rows.get(chunk).replicas, expected)
     }
 
-    /// Servers with a good replica of a sealed chunk, in memory only if that is where it belongs.
+    /// Returns the number of servers with a good replica of a sealed chunk. Replicas in memory count only if
+    /// the chunk may be stored there.
     pub(in crate::master) fn good(&self, chunk: ChunkId, expected: Expected) -> u8 {
         let Some((_, goal)) = expected else { return 0 };
         let is_good = |(quality, replica): &_| *quality == Quality::Good && self.lasts(replica, goal);
         distinct(&self.replicas(chunk, expected), is_good)
     }
 
-    /// A new session of a server: its replicas on volumes that it no longer has are forgotten, the others are hearsay until
-    /// it tells of them.
+    /// Handles a server's new session. Replicas on volumes that it no longer has are forgotten. The others
+    /// are unconfirmed until it reports them.
     pub(in crate::master) fn new_session(&mut self, server: ServerId, has: impl Fn(VolumeId) -> bool) {
         self.progress.insert(server, ReportProgress::default());
         self.leaving.retain(|(leaver, _)| *leaver != server);
@@ -178,10 +186,11 @@ impl Locations {
         }
     }
 
-    /// A server is dead: nothing on it counts until it reports again.
+    /// Handles a server's death: none of its replicas count until it reports again.
     pub(in crate::master) fn server_died(&mut self, server: ServerId) {
         if let Some(progress) = self.progress.get_mut(&server) {
-            // If it lives after all, what is left of the report that was coming in is no whole one.
+            // If the server is alive after all, the rest of its current report must not count as a complete
+            // report.
             *progress =
                 ReportProgress { number: progress.number, is_torn: true, ..ReportProgress::default() };
         }
@@ -190,7 +199,7 @@ impl Locations {
         self.by_server.remove(&server);
     }
 
-    /// Something happened to a server that may concern all that it has.
+    /// Queues all chunks of a server for reindexing.
     fn look_again(&mut self, server: ServerId, is_loss: bool) {
         let Some(chunks) = self.by_server.get(&server).filter(|chunks| !chunks.is_empty()) else { return };
         let unsettled = self.unsettled.entry(server).or_default();
@@ -198,7 +207,7 @@ impl Locations {
         unsettled.is_loss |= is_loss;
     }
 
-    /// Looks at `budget` of the chunks again to whose servers something happened, first at those that may have lost a replica.
+    /// Reindexes up to `budget` queued chunks, starting with those that may have lost a replica.
     pub(in crate::master) fn judge_some(&mut self, budget: usize, expected: impl Fn(ChunkId) -> Expected) {
         let next = self.unsettled.iter().max_by_key(|(_, unsettled)| unsettled.is_loss);
         let Some((&server, unsettled)) = next else { return };
@@ -213,39 +222,40 @@ impl Locations {
         self.unsettled.retain(|_, unsettled| !unsettled.chunks.is_empty());
     }
 
-    /// Whether the index agrees with the rows.
+    /// Returns whether the index agrees with the rows.
     pub(in crate::master) fn is_judged(&self) -> bool {
         self.unsettled.is_empty()
     }
 
-    /// A server is told to drop its replica.
+    /// Records that a server was ordered to drop its replica.
     pub(in crate::master) fn leave(&mut self, server: ServerId, chunk: ChunkId) {
         self.leaving.insert((server, chunk));
     }
 
-    /// Servers that will never answer.
+    /// Forgets the pending drops and report progress of servers that will never respond.
     pub(in crate::master) fn forget_leavers(&mut self, gone: impl Fn(ServerId) -> bool) {
         self.leaving.retain(|(server, _)| !gone(*server));
         self.progress.retain(|server, _| !gone(*server));
     }
 
-    /// Orders to drop that are not answered yet.
+    /// Returns the number of unacknowledged drop orders.
     pub(in crate::master) fn leaving(&self) -> usize {
         self.leaving.len()
     }
 
-    /// A server answered the order to drop its replica.
+    /// Records that a server responded to a drop order.
     pub(in crate::master) fn drop_answered(&mut self, server: ServerId, chunk: ChunkId) {
         self.leaving.remove(&(server, chunk));
     }
 
-    /// A replica's state, as told outside of a block report. A report that is under way may not contain it yet.
+    /// Records a replica that was reported outside a block report. A report that is already in progress need
+    /// not contain it.
     pub(in crate::master) fn set(&mut self, server: ServerId, report: ReplicaReport, expected: Expected) {
         let seen = self.progress.get(&server).map_or(0, |p| p.number).saturating_add(2);
         self.tell(server, &[report], seen, None, |_| expected);
     }
 
-    /// A replica is gone.
+    /// Removes a replica. Returns whether it was known.
     pub(in crate::master) fn remove(
         &mut self,
         server: ServerId,
@@ -256,7 +266,8 @@ impl Locations {
         self.retain(server, chunk, expected, |r| r.server != server || r.report.volume != volume)
     }
 
-    /// A server has no replica of a chunk up to `version` any more: a report that was under way may have shown it again.
+    /// Removes a server's replicas of a chunk up to `version` after a drop. A block report that was in flight
+    /// may have added them again.
     pub(in crate::master) fn dropped(
         &mut self,
         server: ServerId,
@@ -285,8 +296,8 @@ impl Locations {
         removed
     }
 
-    /// Takes a part of a block report: replicas in the order of chunk ids. What the report leaves out is not there. Returns those
-    /// that may need something.
+    /// Applies one part of a block report, which lists replicas in chunk order. Replicas that the report
+    /// omits are removed. Returns the reported replicas that may need action.
     pub(in crate::master) fn report_part(
         &mut self,
         server: ServerId,
@@ -333,8 +344,8 @@ impl Locations {
         concerns
     }
 
-    /// A server tells what it has of one chunk; in a block report of this number, if one is given, that is all it has of it.
-    /// Returns whether anything may have to be done about it.
+    /// Records a server's replicas of one chunk. If `all_in` has the number of a block report, `told` is all
+    /// that the server has of this chunk. Returns whether the chunk may need action.
     fn tell(
         &mut self,
         server: ServerId,
@@ -366,7 +377,7 @@ impl Locations {
         changed || !class.is_readable() || self.index.is_untidy(chunk)
     }
 
-    /// Notes one replica among those of its chunk. Returns whether that was news.
+    /// Inserts or updates one replica in `replicas`. Returns whether anything changed.
     fn put(
         &self,
         replicas: &mut Replicas,
@@ -378,7 +389,7 @@ impl Locations {
         let known = replicas.iter_mut().find(|r| r.server == server && r.report.volume == report.volume);
         let seen = known.as_ref().map_or(0, |replica| replica.seen).max(seen);
         let told = self.progress.get(&server).map_or(0, |progress| progress.number);
-        // Each report must contain what the one before had, which goes without saying.
+        // A replica from one report must be in the next. That is the default, stored as 0.
         let is_plain = in_report && seen <= told.saturating_add(1);
         let new = Replica { server, report, seen: if is_plain { 0 } else { seen }, confirmed: true };
         match known {
@@ -390,7 +401,7 @@ impl Locations {
         }
     }
 
-    /// Notes whether a server has any of a chunk's replicas.
+    /// Updates `by_server` according to whether the server has one of `replicas`.
     fn link(&mut self, server: ServerId, chunk: ChunkId, replicas: &Replicas) {
         if replicas.iter().any(|replica| replica.server == server) {
             self.by_server.entry(server).or_default().insert(chunk);
@@ -399,13 +410,13 @@ impl Locations {
         }
     }
 
-    /// Counts and indexes a chunk again, after the catalog's entry changed.
+    /// Reindexes a chunk after its catalog entry changed.
     pub(in crate::master) fn refresh(&mut self, chunk: ChunkId, expected: Expected) {
         let Row { class, replicas } = self.rows.get(chunk);
         self.store(chunk, class, replicas, expected);
     }
 
-    /// Notes a chunk's replicas, which was of class `old`.
+    /// Stores a chunk's replicas and updates the index. `old` is the chunk's previous state.
     fn store(&mut self, chunk: ChunkId, old: Health, replicas: Replicas, expected: Expected) {
         let judged = self.judge(&replicas, expected);
         let (mut good, mut class) = (0, Health::Unindexed);
@@ -424,7 +435,7 @@ impl Locations {
             };
         }
         let bad = judged.iter().any(|(quality, _)| *quality != Quality::Good);
-        // Of what is in memory and on disks nobody needs the first.
+        // This also catches a replica in memory of a chunk that belongs on disks, which is surplus.
         let twice =
             judged.iter().filter(|(quality, _)| *quality == Quality::Good).count() > usize::from(good);
         self.index.file(chunk, old, class);
@@ -438,7 +449,7 @@ impl Locations {
         self.rows.set(chunk, &Row { class, replicas });
     }
 
-    /// A group is to be looked at.
+    /// Queues a stripe for reassessment.
     pub(in crate::master) fn touch_group(&mut self, group: ChunkId) {
         self.touched.insert(group);
     }
@@ -447,7 +458,7 @@ impl Locations {
         !self.touched.is_empty()
     }
 
-    /// So many of them are, now.
+    /// Removes and returns a batch of the stripes that are queued for reassessment.
     pub(in crate::master) fn take_touched_groups(&mut self, most: usize) -> Vec<ChunkId> {
         let groups: Vec<ChunkId> = self.touched.from(ChunkId(0)).take(most).collect();
         groups.iter().for_each(|group| self.touched.remove(*group));
@@ -458,29 +469,30 @@ impl Locations {
         !self.index.is_draining(replica.server) && !self.ails(replica)
     }
 
-    /// Whether a replica's volume takes no writes.
+    /// Returns whether a replica's volume is read-only.
     pub(in crate::master) fn ails(&self, replica: &Replica) -> bool {
         self.ailing.contains(&replica.report.volume)
     }
 
-    /// What a replica is on, if that is no spinning disk.
+    /// Returns the medium of a replica, unless it is a spinning disk.
     pub(in crate::master) fn medium(&self, replica: &Replica) -> Option<Medium> {
         self.media.get(&replica.report.volume).copied()
     }
 
-    /// Whether a replica lasts as long as its chunk's class promises: no power cut may take what is to be durable.
+    /// Returns whether a replica is as durable as its chunk's class requires: durable data must survive a
+    /// power failure.
     pub(in crate::master) fn lasts(&self, replica: &Replica, goal: Goal) -> bool {
         goal.class == StorageClass::Scratch
             || self.memory_must_do
             || self.medium(replica) != Some(Medium::Ram)
     }
 
-    /// Whether what is in memory counts as if it were on a disk.
+    /// Returns whether replicas in memory count as durable.
     pub(in crate::master) fn memory_must_do(&self) -> bool {
         self.memory_must_do
     }
 
-    /// The cluster has nothing but memory, or something else after all.
+    /// Sets whether the cluster has only RAM volumes, and reindexes all chunks if that changed.
     pub(in crate::master) fn set_memory_must_do(&mut self, must_do: bool) {
         if core::mem::replace(&mut self.memory_must_do, must_do) != must_do {
             for server in self.by_server.keys().copied().collect::<Vec<ServerId>>() {
@@ -489,10 +501,10 @@ impl Locations {
         }
     }
 
-    /// Which of a server's volumes take no writes, and what they are made of.
+    /// Records the medium of each of a server's volumes and whether it is read-only.
     pub(in crate::master) fn set_volumes(&mut self, server: ServerId, volumes: &[VolumeStatus]) {
         let (mut changed, mut is_loss) = (false, false);
-        // Those that can't be read have no number yet.
+        // Unreadable volumes have no id yet.
         for volume in volumes.iter().filter(|volume| volume.volume != VolumeId(0)) {
             let ails = volume.condition == Some(VolumeCondition::ReadOnly);
             changed |= match ails {
@@ -513,7 +525,7 @@ impl Locations {
         }
     }
 
-    /// Which chunks need something.
+    /// Returns the index of chunks that need attention.
     pub(in crate::master) fn index(&self) -> &Index {
         &self.index
     }
@@ -525,8 +537,8 @@ impl Locations {
         (under + lost.map(|unsettled| unsettled.chunks.len()).sum::<u64>(), missing, over, gone)
     }
 
-    /// A server is to go, or to stay after all: while it is to go, what it has serves readers and copies, and counts towards no
-    /// goal.
+    /// Starts or cancels the drain of a server. Replicas on a draining server serve reads and copies, but do
+    /// not count towards the replication target.
     pub(in crate::master) fn set_draining(&mut self, server: ServerId, draining: bool) {
         if self.index.is_draining(server) == draining {
             return;
@@ -535,27 +547,28 @@ impl Locations {
         self.look_again(server, false);
     }
 
-    /// Whether a server's session has told of all that it has.
+    /// Returns whether a server has sent a complete block report in its current session.
     pub(in crate::master) fn has_told_all(&self, server: ServerId) -> bool {
         self.progress.get(&server).is_some_and(|progress| progress.told_all)
     }
 
-    /// Whether a live server can serve a sealed chunk: with a good replica, or with one that is still to be sealed.
+    /// Returns whether a live server can serve a sealed chunk, from a good replica or from one that is still
+    /// to be sealed.
     pub(in crate::master) fn is_readable(&self, chunk: ChunkId, expected: Expected) -> bool {
         self.replicas(chunk, expected).iter().any(|(quality, _)| *quality != Quality::Bad)
     }
 
-    /// Chunks of which replicas were reported, in their order.
+    /// Returns the chunks after `after` that have reported replicas, in order.
     pub(in crate::master) fn chunks_after(&self, after: Option<ChunkId>) -> impl Iterator<Item = ChunkId> {
         self.rows.chunks_from(after.map_or(ChunkId(0), |chunk| ChunkId(chunk.0.saturating_add(1))))
     }
 
-    /// How many these are.
+    /// Returns the number of chunks that have reported replicas.
     pub(in crate::master) fn len(&self) -> usize {
         self.rows.len()
     }
 
-    /// Chunks of which a server has replicas, after one.
+    /// Returns the chunks after `after` of which a server has replicas.
     pub(in crate::master) fn held_after(
         &self,
         server: ServerId,
@@ -564,7 +577,7 @@ impl Locations {
         self.by_server.get(&server).into_iter().flat_map(move |chunks| chunks.after(after))
     }
 
-    /// Replicas that a server reported.
+    /// Returns the number of chunks of which a server has replicas.
     pub(in crate::master) fn held_by(&self, server: ServerId) -> u64 {
         self.by_server.get(&server).map_or(0, ChunkSet::len)
     }

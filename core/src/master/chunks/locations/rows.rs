@@ -1,9 +1,10 @@
-//! The replicas of each chunk in few bytes: what they have in common is written once, and a holder is a small number.
+//! Compact storage of each chunk's replicas. Fields that the replicas share are stored once, and a volume is
+//! a small holder number.
 //!
-//! A page has the rows of [`PAGE`] consecutive chunks, in their order. A row is the chunk's place in its page (1 byte), the
-//! length of the rest, the chunk's class (1 byte), then version, length and checksum of the first replica, and for each replica
-//! its holder's number, doubled. It is one more for replicas that are not sealed, or differ from the first: what they are
-//! follows.
+//! A page holds the rows of [`PAGE`] consecutive chunks, in order. A row consists of the chunk's slot in the
+//! page (1 byte), the length of the rest, the chunk's health (1 byte), the version, length and checksum of
+//! the first replica, and then each replica's holder number, shifted left by one. The low bit is set if the
+//! replica is not sealed, differs from the first one, or has a `seen` number. Its own fields then follow.
 
 use alloc::boxed::Box;
 use alloc::collections::BTreeMap;
@@ -19,7 +20,8 @@ use crate::id::{ChunkId, ChunkVersion, ServerId, VolumeId};
 use crate::message::{ReplicaReport, ReplicaState};
 use crate::tree::number;
 
-/// Chunks of one page: a change writes half of it again, and each page costs some 30 bytes beside its rows.
+/// The number of chunks per page. A change rewrites half a page on average, and each page has about 30 bytes
+/// of overhead.
 const PAGE: u64 = 32;
 
 const STATES: [ReplicaState; 5] = [
@@ -33,14 +35,14 @@ const STATES: [ReplicaState; 5] = [
 /// The replicas of one chunk.
 pub(super) type Replicas = SmallVec<[Replica; 3]>;
 
-/// What is known of one chunk.
+/// The health and replicas of one chunk.
 #[derive(Clone, Debug, Default, PartialEq, Hash)]
 pub(super) struct Row {
     pub(super) class: Health,
     pub(super) replicas: Replicas,
 }
 
-/// The map from chunks to rows. A row without replicas is none.
+/// The map from chunks to rows. A row without replicas is not stored.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Rows {
     holders: Holders,
@@ -48,7 +50,7 @@ pub(super) struct Rows {
     len: usize,
 }
 
-/// Reads what this module wrote.
+/// A cursor for decoding a row.
 struct Reader<'a> {
     bytes: &'a [u8],
     at: usize,
@@ -80,7 +82,8 @@ fn place(chunk: ChunkId) -> (u64, u8) {
     (chunk.0 / PAGE, (chunk.0 % PAGE) as u8)
 }
 
-/// Where a chunk's row is in a page, or would be; what it says is behind its place and length.
+/// Returns the byte range of a slot's row, and the offset of its body after the slot and length. For an
+/// absent row, the range is empty and marks the insertion point.
 fn find(page: &[u8], slot: u8) -> (Range<usize>, usize) {
     let mut start = 0;
     while start < page.len() && page[start] <= slot {
@@ -96,12 +99,12 @@ fn find(page: &[u8], slot: u8) -> (Range<usize>, usize) {
 }
 
 impl Rows {
-    /// Chunks with replicas.
+    /// Returns the number of chunks with replicas.
     pub(super) fn len(&self) -> usize {
         self.len
     }
 
-    /// Chunks with replicas, from `first` on.
+    /// Returns the chunks with replicas, starting at `first`.
     pub(super) fn chunks_from(&self, first: ChunkId) -> impl Iterator<Item = ChunkId> {
         let chunks = self.pages.range(place(first).0..).flat_map(|(number, page)| {
             let slots = (0..PAGE).filter(|slot| !find(page, *slot as u8).0.is_empty());
@@ -117,7 +120,7 @@ impl Rows {
         &page[body..row.end]
     }
 
-    /// A chunk's class, as it was written.
+    /// Returns the stored health of a chunk.
     pub(super) fn class(&self, chunk: ChunkId) -> Health {
         self.bytes(chunk).first().map_or(Health::Unindexed, |class| Health::from_byte(*class))
     }
@@ -184,20 +187,21 @@ impl Rows {
         }
     }
 
-    /// A server has a new session: what is on volumes that it still `has` is hearsay. Returns whether there was anything on others.
+    /// Handles a server's new session: replicas on volumes that it still `has` become unconfirmed, and the
+    /// others are lost. Returns whether any were lost.
     pub(super) fn new_session(&mut self, server: ServerId, has: impl Fn(VolumeId) -> bool) -> bool {
         let lost = self.holders.lose(server, |volume| !has(volume));
         self.holders.doubt(server);
         lost
     }
 
-    /// Nothing counts any more that a server has.
+    /// Marks all replicas of a server as gone.
     pub(super) fn server_died(&mut self, server: ServerId) {
         self.holders.lose(server, |_| true);
     }
 }
 
-/// A replica as a row has it.
+/// A replica as it is encoded in a row.
 struct Written {
     holder: usize,
     identity: (ChunkVersion, u64, u32),
@@ -205,7 +209,7 @@ struct Written {
     seen: u64,
 }
 
-/// The replicas of a row, of which `row` is what follows its length.
+/// Decodes the replicas from the body of a row.
 fn written(row: &[u8]) -> impl Iterator<Item = Written> {
     let mut reader = Reader { bytes: row, at: 1 };
     let first = if row.is_empty() { <_>::default() } else { reader.identity() };
@@ -225,7 +229,7 @@ fn written(row: &[u8]) -> impl Iterator<Item = Written> {
     })
 }
 
-/// Two maps are alike if they say the same, whatever numbers their holders have.
+/// Hashes the logical contents, independently of how holders are numbered.
 impl Hash for Rows {
     fn hash<H: Hasher>(&self, state: &mut H) {
         for chunk in self.chunks_from(ChunkId(0)) {

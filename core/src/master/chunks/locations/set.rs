@@ -1,11 +1,11 @@
-//! A set of chunks that takes two bytes for each, or less where they are dense.
+//! A compressed set of chunk ids: two bytes per id, or less where they are dense.
 
 use core::hash::{Hash, Hasher};
 use roaring::RoaringTreemap;
 
 use crate::id::ChunkId;
 
-/// The set, in the order of ids.
+/// An ordered set of chunk ids.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub(in crate::master::chunks) struct ChunkSet(RoaringTreemap);
 
@@ -34,19 +34,19 @@ impl ChunkSet {
         self.0.len()
     }
 
-    /// Takes what `other` has.
+    /// Adds all chunks of `other`.
     pub(super) fn unite(&mut self, other: &ChunkSet) {
         self.0 |= &other.0;
     }
 
-    /// Those from `first` on.
+    /// Returns the chunks from `first` on.
     pub(in crate::master::chunks) fn from(&self, first: ChunkId) -> impl Iterator<Item = ChunkId> {
         let mut chunks = self.0.iter();
         chunks.advance_to(first.0);
         chunks.map(ChunkId)
     }
 
-    /// Those after `chunk`.
+    /// Returns the chunks after `chunk`.
     pub(super) fn after(&self, chunk: ChunkId) -> impl Iterator<Item = ChunkId> {
         self.from(ChunkId(chunk.0.saturating_add(1))).filter(move |found| *found > chunk)
     }

@@ -1,4 +1,4 @@
-//! Who has what, by reports, deaths and new sessions.
+//! Tests of how block reports, server deaths and new sessions update replica locations.
 
 use alloc::vec::Vec;
 

@@ -1,20 +1,22 @@
-//! How a chunk's length is settled from its members' votes: a pure decision (chunk protocol, rules 1, 2, 5 to 7, 20).
+//! Determines a chunk's final length from its replicas' votes. A pure function (chunk protocol, rules 1, 2, 5
+//! to 7, 20).
 //!
-//! Every commit reached W of the M members granted, so any M − W + 1 valid votes contain a member that holds everything committed; replicas
-//! of one version are prefixes of one sequence, so the longest vote contains every other.
+//! Every commit reached W of the M granted replicas, so any M − W + 1 valid votes include a replica that
+//! holds all committed data. Replicas of one version are prefixes of one byte sequence, so the longest vote
+//! contains every other.
 
 use alloc::vec::Vec;
 
-/// What is known of one member.
+/// The voting state of one replica.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub(super) enum Ballot {
-    /// It can be reached and has not voted yet.
+    /// Its server is reachable but has not voted yet.
     Waiting,
-    /// It can't be reached; it may come back.
+    /// Its server is unreachable, and may return.
     Away,
-    /// Its vote does not count: damaged, or another incarnation.
+    /// Its vote does not count: the replica is corrupt or the server has a different incarnation.
     Void,
-    /// It durably holds so much and accepts no more.
+    /// It durably holds this prefix and accepts no more writes.
     Prefix {
         /// Length in bytes.
         length: u64,
@@ -23,34 +25,34 @@ pub(super) enum Ballot {
     },
 }
 
-/// What to do.
+/// The next action of a seal.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub(super) enum Decision {
-    /// Wait for votes: so many count, so many are needed.
+    /// Wait for more votes: `answered` valid ones have arrived, and `needed` are required.
     Wait { needed: u8, answered: u8 },
-    /// Too few hold the longest prefix: members `short` are to take the rest from `holders`.
+    /// Too few replicas hold the longest prefix: those in `short` must copy the rest from `holders`.
     Complete { length: u64, crc: u32, holders: Vec<usize>, short: Vec<usize> },
-    /// The length is settled.
+    /// The length is final.
     Seal { length: u64, crc: u32, holders: Vec<usize> },
-    /// Only one member that is left holds the longest prefix: another server is to stand in for those that are lost.
+    /// Only one surviving replica holds the longest prefix: another server must stand in for the lost ones.
     StandIn { length: u64 },
-    /// Members hold different bytes of the same length: never to be guessed.
+    /// Replicas of equal length have different contents. The master never guesses which is right.
     Conflict { length: u64 },
 }
 
-/// How long votes have been waited for.
+/// How long the seal has been waiting for votes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Patience {
-    /// Members that have not voted yet may still do so.
+    /// Replicas that have not voted are still awaited.
     Waiting,
-    /// They are no longer waited for.
+    /// The grace period is over: votes beyond the required number are no longer awaited.
     GraceOver,
-    /// They are as good as lost.
+    /// Replicas that have not voted are presumed lost.
     Over,
 }
 
-/// Decides. The first `members` ballots are of those that the chunk was granted to, which alone know its length; the others stand in for
-/// lost ones as holders.
+/// Decides the next action. The first `members` ballots belong to the granted replicas, and only those count
+/// towards the required votes. The others belong to stand-ins, which only add durable copies.
 pub(super) fn decide(ballots: &[Ballot], members: usize, quorum: u8, patience: Patience) -> Decision {
     let votes: Vec<(usize, u64, u32)> = ballots
         .iter()
@@ -74,7 +76,7 @@ pub(super) fn decide(ballots: &[Ballot], members: usize, quorum: u8, patience: P
     if crcs.iter().any(|other| *other != crc) {
         return Decision::Conflict { length };
     }
-    // An empty chunk has nothing to lose.
+    // An empty chunk has no data to lose.
     let safe = if length == 0 { 1 } else { usize::from(quorum.min(2)) };
     if holders.len() >= safe {
         return Decision::Seal { length, crc, holders };
@@ -94,7 +96,7 @@ mod tests {
     use alloc::string::String;
     use proptest::prelude::{any, prop_assert, prop_assert_eq, proptest};
 
-    /// `5` a vote of 5 bytes, `5!` one with other contents, `?` waiting, `-` away, `x` void.
+    /// `5` is a vote for 5 bytes, `5!` one with different contents, `?` waiting, `-` away and `x` void.
     fn parse(text: &str) -> Vec<Ballot> {
         let one = |word: &str| match word {
             "?" => Ballot::Waiting,
@@ -162,7 +164,8 @@ mod tests {
     }
 
     proptest! {
-        /// Members hold prefixes; at least W hold what was committed. Whatever subset votes, nothing committed is cut.
+        /// Replicas hold prefixes, and at least W hold the committed data. No subset of voters truncates
+        /// committed data.
         #[test]
         fn what_was_committed_is_kept(
             ends in proptest::collection::vec(0_u64..6, 1..7),

@@ -1,7 +1,9 @@
-//! Settling an open chunk's length: fence, votes, completion, the logged decision (chunk protocol, rules 1 to 9, 16, 20).
+//! Seals an open chunk: fences its replicas, collects their votes, extends short replicas, and logs the
+//! length (chunk protocol, rules 1 to 9, 16, 20).
 //!
-//! The decision itself is pure, in `ballot.rs`. A task lives while someone waits for it, or the master wants the chunk closed; votes are durable promises of the
-//! voters, so one vote in a task's life is enough. Nothing here truncates or deletes: it only asks.
+//! The decision itself is the pure function `decide`. A task lives while a client waits for it or the master
+//! wants the chunk sealed. A vote is durable on its chunkserver, so each replica needs to vote only once per
+//! task. This module never truncates or deletes data.
 
 mod ballot;
 mod settled;
@@ -26,13 +28,13 @@ use crate::message::{
 use crate::reached;
 use crate::time::{Span, Time};
 
-/// Orders without an answer are repeated after so long.
+/// Unanswered orders are resent after this interval.
 const REPEAT: Span = Span::from_ms(2_000);
 
-/// The vote of a member that has nothing of the chunk.
+/// The vote of a server that has no data of the chunk.
 const ABSENT: Ballot = Ballot::Prefix { length: 0, crc: 0 };
 
-/// Someone who asked for the seal.
+/// A client request that is waiting for a seal.
 #[derive(Clone, Debug, Hash)]
 pub(in crate::master) struct Waiter {
     pub(in crate::master) peer: Peer,
@@ -41,14 +43,14 @@ pub(in crate::master) struct Waiter {
     wants: Wants,
 }
 
-/// What somebody wants to hear of a chunk that was sealed.
+/// What a waiting request needs once the chunk is sealed.
 #[derive(Clone, Debug, Hash)]
 enum Wants {
-    /// Its length.
+    /// The chunk's length.
     Length,
-    /// Of a file's tail: what became of this writer's last batch, too.
+    /// The length of a file's tail, and the outcome of this writer's last batch.
     End(Identity, WriterId),
-    /// Nothing: this request goes on then. Tails that were opened since it came don't concern it.
+    /// The request resumes. It ignores tails from `before` on, which were opened after it arrived.
     Next { identity: Identity, body: MasterRequest, before: ChunkId },
 }
 
@@ -59,28 +61,29 @@ pub(in crate::master) type Parked = (Peer, (ClientId, RequestId), Identity, Mast
 #[derive(Clone, Debug, Default, Hash)]
 pub(in crate::master) struct SealTask {
     version: ChunkVersion,
-    /// With those that stand in for lost members.
+    /// The grant, extended by the stand-ins for lost replicas.
     grant: OpenChunk,
-    /// How many members were granted; stand-ins come after them.
+    /// The number of granted replicas. Stand-ins follow them in `grant`.
     members: usize,
     started: Time,
-    /// What its writer knows to be committed, if that is all.
+    /// The final committed length, if the writer has reported it.
     awaits: Option<u64>,
-    /// Until when votes are waited for that are not needed.
+    /// Once enough votes have arrived, until when to wait for the remaining ones.
     enough_at: Option<Time>,
-    /// What each member answered, in the grant's order.
+    /// Each replica's vote, in grant order.
     votes: Vec<Option<Ballot>>,
-    /// When each member was last asked for something.
+    /// When each order was last sent. The key is the replica's index for a fence, and that plus the number of
+    /// replicas for a completion.
     asked: BTreeMap<usize, Time>,
-    /// The decision is on its way into the log, with these holders.
+    /// Set once the seal is proposed to the log, with the replicas that hold the full length.
     proposed: Option<Vec<usize>>,
     conflict: bool,
-    /// It goes on whether or not somebody waits.
+    /// Whether the seal proceeds even if no client is waiting.
     is_wanted: bool,
-    /// Of a file's tail: who wrote last into each prefix that was voted for, by their lengths.
+    /// For a file's tail: the writer sequence numbers of each voted prefix, by its length.
     marks: BTreeMap<u64, Vec<WriterMark>>,
     pub(in crate::master) waiters: Vec<Waiter>,
-    /// When to look at it again.
+    /// When to advance the task next.
     pub(in crate::master) wake: Time,
 }
 
@@ -89,7 +92,7 @@ impl SealTask {
         self.proposed.is_some()
     }
 
-    /// All that was written into the chunk is committed, and this is its length.
+    /// Records that everything written to the chunk is committed, and that its length is `length`.
     pub(in crate::master) fn await_length(&mut self, length: u64) {
         self.awaits = Some(length);
     }
@@ -98,7 +101,7 @@ impl SealTask {
         self.version
     }
 
-    /// Whatever a server was asked, it is asked again.
+    /// Makes all orders to this server due for resending.
     fn forget_asked(&mut self, server: ServerId) {
         let members = &self.grant.members;
         self.asked.retain(|&i, _| members[i % members.len()].server != server);
@@ -136,7 +139,7 @@ impl Master {
         self.wait_for_seal(now, chunk, (from, asked), Wants::Length, fx);
     }
 
-    /// The task of sealing an open chunk, begun if it is not under way.
+    /// Returns the seal task of an open chunk, creating it if necessary.
     pub(in crate::master) fn seal_task(
         &mut self,
         now: Time,
@@ -161,14 +164,15 @@ impl Master {
     ) {
         let latest = now + ms(self.config.seal_timeout_ms);
         let Some(task) = self.chunks.seals.get_mut(&chunk) else { return };
-        // Sent again, a request waits no longer than when it came first: else it would never be told that the quorum is lost.
+        // A retry keeps its original deadline. Otherwise the client would never learn that the quorum is
+        // lost.
         let deadline = task.waiters.iter().filter(|w| w.asked == asked).map(|w| w.deadline).min();
         task.waiters.retain(|w| w.peer != peer || w.asked != asked);
         task.waiters.push(Waiter { peer, asked, deadline: deadline.unwrap_or(latest), wants });
         self.advance_seal(now, chunk, fx);
     }
 
-    /// Has a file's tail sealed though nobody waits for it.
+    /// Seals an open chunk even if no client is waiting for it.
     pub(in crate::master) fn want_seal(&mut self, now: Time, chunk: ChunkId, fx: &mut Fx) {
         let Some(entry) = self.catalog.chunk(chunk) else { return };
         let (Some(grant), version) = (entry.open().cloned(), entry.version) else { return };
@@ -178,27 +182,28 @@ impl Master {
         }
     }
 
-    /// Whether a member of an open chunk is away, or its seal has been under way for longer than `quick`.
+    /// Returns whether a server of an open chunk is disconnected, or its seal has been running for longer
+    /// than `quick`.
     pub(in crate::master) fn is_slow_to_seal(&self, now: Time, chunk: ChunkId, quick: Span) -> bool {
         let mut members = self.catalog.open_chunk(chunk).into_iter().flat_map(|open| &open.members);
         members.any(|member| self.servers.peer(member.server).is_none())
             || self.chunks.seals.get(&chunk).is_some_and(|task| now >= task.started + quick)
     }
 
-    /// Carries a request out once a file's tail is sealed.
+    /// Seals a file's tail and then resumes a request.
     pub(in crate::master) fn after_seal(&mut self, now: Time, held: Parked, chunk: ChunkId, fx: &mut Fx) {
         self.want_seal(now, chunk, fx);
         self.wait_with(now, held, chunk, fx);
     }
 
-    /// The same of a chunk whose seal nobody needs but who asks.
+    /// Like `after_seal`, but for an existing task that is abandoned when no request waits for it any more.
     pub(in crate::master) fn wait_with(&mut self, now: Time, held: Parked, chunk: ChunkId, fx: &mut Fx) {
         let (peer, asked, identity, body) = held;
         let wants = Wants::Next { identity, body, before: self.catalog.next_chunk() };
         self.wait_for_seal(now, chunk, (peer, asked), wants, fx);
     }
 
-    /// [`MasterRequest::SealTail`].
+    /// Handles [`MasterRequest::SealTail`].
     #[expect(clippy::too_many_arguments, reason = "the request's fields")]
     pub(in crate::master) fn on_seal_tail(
         &mut self,
@@ -239,20 +244,21 @@ impl Master {
         }
     }
 
-    /// A member's server came or went.
+    /// Advances the seals that involve a server that has connected or disconnected.
     pub(in crate::master) fn advance_seals_of(&mut self, now: Time, server: ServerId, fx: &mut Fx) {
         for chunk in self.seals_of(server) {
             self.advance_seal(now, chunk, fx);
         }
     }
 
-    /// A server is there again: what it was asked before may be lost.
+    /// Resends the seal orders to a server that has registered again, since earlier ones may have been lost.
     pub(in crate::master) fn fence_again(&mut self, now: Time, server: ServerId, fx: &mut Fx) {
         for chunk in self.seals_of(server) {
             if let Some(task) = self.chunks.seals.get_mut(&chunk) {
                 task.forget_asked(server);
                 let Some(now) = self.servers.by_id(server) else { continue };
-                // What did not count may have been for a while only: a failed volume, a disk that was not mounted.
+                // Discard void votes, whose cause may have been temporary, such as a failed volume or an
+                // unmounted disk.
                 for (vote, member) in task.votes.iter_mut().zip(&task.grant.members) {
                     let stands = now.stands(member, task.grant.durability);
                     if member.server == server && !(stands && matches!(vote, Some(Ballot::Prefix { .. }))) {
@@ -287,14 +293,14 @@ impl Master {
         let granted = task.grant.members[i].incarnation();
         let stands = granted.stands(task.grant.durability, incarnation);
         if stands && vote == Vote::OtherIncarnation && task.votes[i] == Some(ABSENT) {
-            // It voted for a chunk that it had not, registered anew, and has forgotten the vote with its journal.
+            // The server voted that it has no data, registered again, and lost that vote with its journal.
             reached!("seal.vote_forgotten");
             task.votes[i] = None;
             task.forget_asked(server);
             return self.advance_seal(now, chunk, fx);
         }
         if stands && vote == Vote::OtherIncarnation && i >= task.members {
-            // A master before this one had called it, and named another of its volumes.
+            // A previous leader chose this server as a stand-in on a different volume. Try the next volume.
             let volumes = self.servers.by_id(server).map_or(&[][..], |server| &server.volumes);
             let had = volumes.iter().position(|v| v.volume == task.grant.members[i].volume);
             if let Some(next) = volumes.iter().cycle().nth(had.map_or(0, |had| had + 1)) {
@@ -323,13 +329,13 @@ impl Master {
                 Ballot::Void
             }
         };
-        // A later answer never takes back a longer prefix that is already promised.
+        // A later vote never shortens a prefix that was already acknowledged.
         let shrinks = match (task.votes[i], ballot) {
             (Some(Ballot::Prefix { length: had, .. }), Ballot::Prefix { length, .. }) => length < had,
             _ => false,
         };
         if let Ballot::Prefix { length, .. } = ballot {
-            // A member that was completed has them from here.
+            // A replica that is extended to this length gets its writer sequence numbers from here.
             task.marks.entry(length).or_insert(marks);
         }
         if shrinks {
@@ -340,7 +346,8 @@ impl Master {
         self.advance_seal(now, chunk, fx);
     }
 
-    /// What a server voted for is damaged now: nobody could take the rest from it.
+    /// Voids a server's vote because its replica turned out to be corrupt, so that other replicas cannot copy
+    /// from it.
     pub(in crate::master) fn take_vote_back(&mut self, server: ServerId, chunk: ChunkId) {
         let Some(task) = self.chunks.seals.get_mut(&chunk).filter(|task| task.proposed.is_none()) else {
             return;
@@ -354,7 +361,7 @@ impl Master {
         }
     }
 
-    /// What is known of each member now.
+    /// Returns the current ballot of each replica.
     fn ballots(&self, chunk: ChunkId, task: &SealTask) -> Vec<Ballot> {
         let was_moved = self.was_moved_on(chunk);
         let ballot = |(member, vote): (&Member, &Option<Ballot>)| {
@@ -371,8 +378,9 @@ impl Master {
         task.grant.members.iter().zip(&task.votes).map(ballot).collect()
     }
 
-    /// What the votes allow. Dead voters can't take the rest of the longest prefix: then another server has to. Nor can anybody take it from
-    /// dead ones: then it is decided without them, as if they had not voted. What was committed is in others, too, or those are too few.
+    /// Decides, taking dead servers into account. If all short voters are dead, a stand-in is needed. If all
+    /// holders of the longest prefix are dead, their votes are ignored. That is safe: either the other votes
+    /// contain all committed data, or they are too few to decide.
     fn decision(&self, task: &SealTask, ballots: &[Ballot], patience: Patience) -> Decision {
         let is_dead = |i: &usize| self.servers.is_dead(task.grant.members[*i].server);
         let mut ballots = ballots.to_vec();
@@ -418,7 +426,8 @@ impl Master {
         let grace_end = self.grace_end(now, task, &ballots);
         let patience = match now {
             _ if now < grace_end => Patience::Waiting,
-            // Of an upload its writer has the bytes, too, and is told; a file's tail may be all that there is.
+            // Only wanted seals use stand-ins. An upload's writer still has the data and gets an error, but a
+            // tail may be the only copy.
             _ if task.is_wanted && now >= self.patience_end(task) => Patience::Over,
             _ => Patience::GraceOver,
         };
@@ -434,7 +443,7 @@ impl Master {
             }
             Decision::Complete { length, crc, holders, short } => {
                 reached!("seal.complete_short_voter");
-                // All that is missing are durable holders of the longest prefix.
+                // The length is known, but too few replicas hold the longest prefix durably.
                 self.ask_to_complete(now, chunk, (length, crc), &holders, &short, fx);
                 (2, holders.len() as u8)
             }
@@ -458,8 +467,9 @@ impl Master {
         task.wake = deadlines.chain(later).chain([now + REPEAT]).min().unwrap_or(now + REPEAT);
     }
 
-    /// Until when members are waited for whose votes are not needed. Not at all if all that is committed is in those that there are. Else for as long again as the needed ones took, and not at all if only slow
-    /// ones are missing. Without enough votes `seal_grace_ms` counts.
+    /// Returns until when to wait for votes that are not required. There is no wait if the votes so far cover
+    /// the writer's committed length, or if only slow servers are missing. Otherwise the wait is as long
+    /// again as the required votes took. Without enough votes, it lasts for `seal_grace_ms`.
     fn grace_end(&self, now: Time, task: &SealTask, ballots: &[Ballot]) -> Time {
         let grace = ms(self.config.seal_grace_ms);
         let latest = task.started + grace;
@@ -470,7 +480,7 @@ impl Master {
         if matches!(decision, Decision::Wait { .. }) || now >= latest {
             return latest;
         }
-        // The others take what is on its way to them, and are told.
+        // The other replicas still receive the data in flight, and then get the seal order.
         if matches!(decision, Decision::Seal { length, .. } if task.awaits.is_some_and(|awaits| length >= awaits))
         {
             return now;
@@ -480,16 +490,17 @@ impl Master {
         if missing.into_iter().all(|(member, _)| self.servers.is_slow(member.server)) {
             return now;
         }
-        // A hundredth is next to nothing, and more than messages that are on their way need.
+        // A hundredth of the grace period is negligible, but enough for messages in flight.
         latest.min(now + now.since(task.started) + Span(grace.0 / 100))
     }
 
-    /// When a server that has not come back by then is as good as lost.
+    /// Returns the time after which an absent server is presumed lost.
     fn patience_end(&self, task: &SealTask) -> Time {
         task.started + ms(self.config.dead_after_ms.max(self.config.seal_timeout_ms))
     }
 
-    /// Whether a tail can't be sealed before servers come back that are dead: how many votes that needs, and how many there are.
+    /// If a tail cannot be sealed until dead servers return, returns the number of votes needed and the
+    /// number received.
     pub(in crate::master) fn is_stuck(&self, now: Time, chunk: ChunkId) -> Option<(u8, u8)> {
         let task = self.chunks.seals.get(&chunk).filter(|task| task.proposed.is_none())?;
         let ballots = self.ballots(chunk, task);
@@ -507,8 +518,8 @@ impl Master {
         (is_stuck && now >= self.patience_end(task)).then_some(votes)
     }
 
-    /// Asks a server that was not granted the chunk to hold what only one member has that is left: a seal that one disk can undo
-    /// would lose what others still have.
+    /// Adds a server outside the grant to hold the prefix that only one surviving replica has. If the seal
+    /// depended on a single disk, its failure would also lose data that other replicas still have.
     fn call_stand_in(&mut self, now: Time, chunk: ChunkId, length: u64, fx: &mut Fx) {
         let Some(task) = self.chunks.seals.get(&chunk) else { return };
         let known: Vec<ServerId> = task.grant.members.iter().map(|member| member.server).collect();
@@ -521,7 +532,7 @@ impl Master {
         let Some(task) = self.chunks.seals.get_mut(&chunk) else { return };
         task.grant.members.push(member);
         task.votes.push(None);
-        // What was asked is numbered by how many there are.
+        // The keys of `asked` depend on the number of replicas.
         task.asked.clear();
         let ballots = alloc::vec![Ballot::Void; task.votes.len() - 1];
         self.ask_for_votes(now, chunk, &[&ballots[..], &[Ballot::Waiting]].concat(), fx);
@@ -567,7 +578,7 @@ impl Master {
         let Some(task) = self.chunks.seals.get_mut(&chunk) else { return };
         let members = &task.grant.members;
         for &i in short {
-            // Voters are numbered apart from those asked to vote, so that the order follows the vote at once.
+            // Completion orders have their own keys, so that one can follow the vote immediately.
             let key = members.len() + i;
             let due = task.asked.get(&key).is_none_or(|at| now >= *at + REPEAT);
             let Some(peer) = self.servers.peer(members[i].server).filter(|_| due && !sources.is_empty())

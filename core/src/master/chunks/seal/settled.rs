@@ -1,4 +1,4 @@
-//! The end of a seal: the decision goes into the log, and everyone who waits for it is told.
+//! Completes a seal: logs the decision and responds to the waiting requests.
 
 use alloc::format;
 use alloc::vec::Vec;
@@ -45,7 +45,8 @@ impl Master {
         self.propose(now, change);
     }
 
-    /// An upload whose last chunk is being sealed becomes a file with the same group of the log.
+    /// Proposes `CompleteUpload` right behind the seal of an upload's last chunk, so that both share a log
+    /// batch.
     pub(super) fn complete_with_seal(&mut self, now: Time, chunk: ChunkId, fx: &mut Fx) {
         let Some(task) = self.chunks.seals.get_mut(&chunk) else { return };
         let catalog = &self.catalog;
@@ -102,7 +103,8 @@ impl Master {
         }
     }
 
-    /// The decision is in the log: everyone is told, and the holders count as readable until they report.
+    /// Handles an applied seal: notifies the chunkservers and the waiting clients. The holders count as
+    /// readable until they report.
     pub(in crate::master) fn on_chunk_sealed(&mut self, now: Time, sealed: SealedChunk, fx: &mut Fx) {
         let chunk = sealed.chunk;
         self.chunks.repair.delay(chunk, now + ms(self.config.repair_delay_ms));
@@ -113,7 +115,8 @@ impl Master {
         for (i, member) in task.grant.members.iter().enumerate() {
             self.servers.spend(member.server, member.volume, chunk, sealed.length);
             let holds = holders.contains(&i);
-            // A server that is to go may have it too, and can't go before it has told.
+            // A draining server may have a replica too, and must not count as drained before it has reported
+            // it.
             if !holds && self.stays(member.server) {
                 continue;
             }
@@ -148,7 +151,8 @@ impl Master {
         }
     }
 
-    /// Another sending of a request that was held up must not be carried out when nobody expects it any more.
+    /// Remembers the rejection of a parked request, so that a delayed duplicate is not executed after the
+    /// client has given up.
     fn note_refusal(&mut self, waiter: &Waiter, error: &MasterError) {
         if matches!(waiter.wants, Wants::Next { .. }) {
             let (client, request) = waiter.asked;
@@ -156,7 +160,7 @@ impl Master {
         }
     }
 
-    /// The log refused the seal, or the chunk is gone.
+    /// Fails the waiting requests, because the seal record was rejected or the chunk was removed.
     pub(in crate::master) fn fail_seal(&mut self, chunk: ChunkId, error: &MasterError, fx: &mut Fx) {
         for waiter in self.chunks.seals.remove(&chunk).map(|task| task.waiters).unwrap_or_default() {
             reached!("seal.chunk_gone");

@@ -63,7 +63,7 @@ fn each_step_fills_one_stripe_with_shards_that_can_be_encoded() {
             let stops: Vec<bool> = parts.iter().map(|part| !part.is_continued).collect();
             assert_eq!(stops.iter().position(|stops| *stops), Some(parts.len() - 1));
         }
-        // Cut extents add up to their files, and still name the same bytes.
+        // The pieces of cut extents still cover their files and refer to the same bytes.
         let mut ends: BTreeMap<FileId, u64> = BTreeMap::new();
         for part in &plan.parts {
             let end = ends.entry(part.place.file).or_default();
