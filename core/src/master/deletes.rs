@@ -40,7 +40,7 @@ impl Master {
         };
         let is_raised = self.catalog.rules().level >= levels::GROUPS;
         if !is_raised && !is_settled && self.is_about_to_change(files) {
-            let why = "files that are to be deleted are being changed";
+            let why = "some of the files to delete are being changed";
             return self.reply(from, asked.1, Err(MasterError::Busy(why.into())), fx);
         }
         if (is_settled || !is_raised)
@@ -115,7 +115,7 @@ impl Master {
     /// Returns the response to a bulk deletion whose last record was applied.
     pub(super) fn all_deleted(&self, asked: Option<(ClientId, RequestId)>, all: &OneByOne) -> Outcome {
         let first = asked.and_then(|(client, request)| self.catalog.outcome_of(client, request));
-        let lost = || MasterError::Unavailable("the request is too old to tell what became of it".into());
+        let lost = || MasterError::Unavailable("the request is too old: its outcome is no longer known".into());
         self.of_all_deleted(&all.0, &all.1, first.unwrap_or_else(|| Err(lost())))
     }
 

@@ -82,7 +82,7 @@ impl Master {
             None => {
                 let diff = Some(self.catalog.diff(identity, &path, from, to)?);
                 if !diffs.make_room(now, MOST - 1) {
-                    return Err(MasterError::Busy("too many compare snapshots at once".into()));
+                    return Err(MasterError::Busy("too many snapshot comparisons are in progress".into()));
                 }
                 // The epoch makes the number unique across leaders.
                 diffs.last = diffs.last.wrapping_add(1);
@@ -101,7 +101,7 @@ impl Master {
         let is_own = diffs.all.get(&number).is_some_and(|reading| reading.identity == *identity);
         let Some(mut reading) = is_own.then(|| diffs.all.remove(&number)).flatten() else {
             return Err(MasterError::Changed(format!(
-                "the comparison of {path}, which the master has forgotten"
+                "the comparison of {path}, which has expired on the master"
             )));
         };
         let budget = (self.config.step_budget as usize).saturating_mul(ENTRIES).max(LEAST_ENTRIES);
@@ -129,7 +129,8 @@ impl Master {
         if next.is_some() && !diffs.make_room(now, MOST) {
             diffs.all.remove(&number);
             return Err(MasterError::InvalidArgument(format!(
-                "the master holds no more than {MOST_LINES} differences; compare snapshots of {path} that are closer to each other"
+                "the master holds at most {MOST_LINES} differences; compare snapshots of {path} that \
+            are closer in time"
             )));
         }
         Ok(MasterReply::Differences { differences, next })

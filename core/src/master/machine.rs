@@ -149,15 +149,16 @@ impl Master {
                 self.drive(now, fx, |group, view, out| group.hear_master(view, &letter, is_asked, out));
             }
             Message::Masters(_) => {
-                let why = "it is no master of this closed cluster, or has other settings of `closed` and `data_plane`";
-                audit(self.access.on_refusal(&from, " a letter to this master", why), fx);
+                let why = "it is not a master of this secure cluster, or its `secure` and `data_plane` \
+            settings differ";
+                audit(self.access.on_refusal(&from, " a Raft message to this master", why), fx);
                 self.hang_up(from, fx);
             }
             _ => {
                 match self.access.is_closed() {
-                    true => audit(self.access.on_refusal(&from, "", "what it sent is not for a master"), fx),
+                    true => audit(self.access.on_refusal(&from, "", "its message is not meant for a master"), fx),
                     false => fx
-                        .note(Level::Warn, format!("{from} sent a message that is not for a master; closed")),
+                        .note(Level::Warn, format!("{from} sent a message that is not for a master; closed the connection")),
                 }
                 self.hang_up(from, fx);
             }
@@ -285,7 +286,7 @@ impl Master {
     /// Fails the changes that were not accepted because leadership is moving, so that their clients retry.
     pub(super) fn answer_not_taken(&mut self, fx: &mut Fx) {
         for asked in core::mem::take(&mut self.group.not_taken) {
-            let error = MasterError::Unavailable("the masters are choosing who leads".to_string());
+            let error = MasterError::Unavailable("the masters are electing a leader".to_string());
             self.answer(asked, Err(error), fx);
         }
     }
@@ -296,8 +297,8 @@ impl Master {
         }
         if outcome.blocked {
             let waits = match self.phase {
-                Phase::Starting => "the start waits until there is some",
-                _ => "changes wait until there is some, reads go on",
+                Phase::Starting => "startup waits until space is available",
+                _ => "changes wait until space is available, reads continue",
             };
             fx.note(Level::Alarm, format!("{NO_SPACE}: {waits}"));
         }
@@ -306,7 +307,7 @@ impl Master {
         }
         if let Some(reason) = outcome.unreadable {
             if outcome.has_copy {
-                fx.note(Level::Alarm, format!("{reason}. Another master's checkpoint takes its place"));
+                fx.note(Level::Alarm, format!("{reason}. Replacing it with another master's checkpoint"));
                 return self.drive(now, fx, |group, _, out| group.begin_again(true, out));
             }
             return self.drive(now, fx, |group, _, out| group.on_log_unreadable(reason, out));
@@ -392,7 +393,8 @@ impl Master {
             Change::Accept { .. } if !self.group.adopts => self.leap_behind_outranked(now),
             Change::Accept { .. } => {
                 let text = format!(
-                    "the cluster goes on from record {} of this log, without what was stored since; start the master again",
+                    "the cluster continues from record {} of this log, without anything stored since; \
+            start the master again",
                     self.catalog.applied()
                 );
                 fx.note(Level::Info, text);

@@ -204,13 +204,13 @@ impl Master {
         let mut sizes = Vec::from([
             ("servers", self.servers.iter().count()),
             ("locations", self.chunks.locations.len()),
-            ("drops without an answer", self.chunks.locations.leaving()),
+            ("unacknowledged drops", self.chunks.locations.leaving()),
             ("seals", self.chunks.seals.len()),
             ("uploads", self.clients.uploads.len()),
             ("waiters", self.clients.waiters.len()),
             ("early registrations", self.early.len()),
             ("witnesses", self.witnesses.len()),
-            ("changes on their way into the log", self.backlog()),
+            ("changes waiting for the log", self.backlog()),
             ("chunks with replicas to drop", self.chunks.locations.index().untidy_after(ChunkId(0)).count()),
         ]);
         sizes.extend(self.access.table_sizes());

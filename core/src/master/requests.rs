@@ -132,7 +132,7 @@ impl Master {
             return None;
         }
         if self.group.leads_in.is_some() {
-            return Some(MasterError::Busy("this master begins to lead".into()));
+            return Some(MasterError::Busy("this master is becoming the leader".into()));
         }
         let masters = self.group.masters_status(self.view(now));
         let voters = masters.iter().filter(|master| master.votes);
@@ -215,7 +215,8 @@ impl Master {
             MasterRequest::Join { .. } | MasterRequest::Invite { .. } | MasterRequest::Revoke { .. }
                 if !self.access.has_members() =>
             {
-                let text = "this cluster has no members, and serves everybody: `cairn-master secure` makes it an authority first";
+                let text = "this cluster has no members and no authentication: run `cairn-master secure` first \
+            to create its certificate authority";
                 self.reply(from, asked.1, Err(MasterError::NotAdmitted(text.into())), fx);
             }
             MasterRequest::Join { secret, key, server, public_key } => {
@@ -247,7 +248,7 @@ impl Master {
             }
             body => match to_change(&self.catalog, &self.config, identity, body) {
                 Ok(change) if levels::of(change.op()) > Some(self.catalog.rules().level) => {
-                    let why = "files can be changed once all masters are of this release";
+                    let why = "this change is unavailable until all masters run this release";
                     self.reply(from, asked.1, Err(MasterError::Busy(why.into())), fx);
                 }
                 Ok(change @ Change::DeleteWithSnapshots { .. }) if is_trial => {
@@ -358,7 +359,7 @@ impl Master {
         let why = if self.log.is_full() {
             NO_SPACE.into()
         } else if self.backlog() >= MAX_BACKLOG {
-            format!("{MAX_BACKLOG} changes wait for the log")
+            format!("{MAX_BACKLOG} changes are waiting for the log")
         } else {
             return true;
         };

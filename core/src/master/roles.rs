@@ -119,7 +119,7 @@ impl Master {
         if self.awaits_first_server() {
             return Err(MasterError::Unavailable(match self.witnesses.foreign() {
                 Some(cluster) => {
-                    format!("chunkservers of {cluster} are here: is this master's disk not mounted?")
+                    format!("chunkservers of {cluster} are connecting: is this master's disk not mounted?")
                 }
                 None => "waiting for its first chunkserver".to_string(),
             }));

@@ -69,7 +69,7 @@ impl Master {
         let why = match directory.filter(closes).and_then(|directory| self.close_tails(now, directory, fx)) {
             Some(Wait::Seal(chunk)) => return self.after_seal(now, held, chunk, fx),
             Some(Wait::Turn(_)) => {
-                "logs below the directory take too long to be sealed, and their writers go on first"
+                "sealing the logs below the directory took too long, so their writers resume first"
             }
             // Data appended to that tail before the restore is applied would be in neither state.
             None if matches!(change, Change::RestoreSnapshot { .. })
@@ -171,7 +171,7 @@ impl Master {
             if let Err(error) = self.catalog.check(&change) {
                 refused.get_or_insert_with(|| error.to_string());
             } else if self
-                .recall_loans(now, self.catalog.lent_against(None, &change), "a schedule of snapshots", fx)
+                .recall_loans(now, self.catalog.lent_against(None, &change), "a snapshot schedule", fx)
                 .is_err()
             {
                 self.snapshot_jobs.next_due = now;
@@ -189,12 +189,13 @@ impl Master {
         self.snapshot_jobs.late = (refused.is_some() || awaited.is_some()).then_some(since);
         let awaited = awaited.filter(|_| now >= since + LATE).map(|chunk| {
             let log = self.catalog.chunk_path(chunk).unwrap_or_default();
-            format!("the end of {log} ({chunk}) is not sealed, since its chunkservers are away or slow; appends to other files go on")
+            format!("the end of {log} ({chunk}) is not sealed, since its chunkservers are unreachable or \
+            slow; appends to other files continue")
         });
         let (trouble, known) = (refused.or(awaited), self.snapshot_jobs.trouble.take());
         if let Some(why) = trouble.as_ref().filter(|why| known.as_ref().is_none_or(|(told, _)| told != *why))
         {
-            fx.note(Level::Warn, format!("a snapshot that is due can't be made: {why}"));
+            fx.note(Level::Warn, format!("cannot create a scheduled snapshot: {why}"));
         }
         let since = known.map_or(self.wall.at(since), |(_, since)| since);
         self.snapshot_jobs.trouble = trouble.map(|why| (why, since));
@@ -210,7 +211,8 @@ impl Master {
         let Some(change) = self.catalog.oldest_scheduled() else { return false };
         if let Change::DropSnapshot { path, name, .. } = &change {
             let text = format!(
-                "the chunkservers are full: snapshot {name} of {path} is given up, the oldest that was made by itself, so that writing goes on"
+                "the chunkservers are full: deleting snapshot {name} of {path}, the oldest scheduled \
+            one, so that writes can continue"
             );
             fx.note(Level::Warn, text);
         }

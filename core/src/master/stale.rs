@@ -70,7 +70,8 @@ impl Master {
             _ if self.group.is_served(view) => Err(MasterError::Unavailable(self.group.leader_name(view))),
             _ if stale_ms != ANY_AGE => Err(behind),
             MasterReply::Located(_) => self.without_end(reply).ok_or_else(|| {
-                let why = "the end of a file to which somebody appends is known only to a master that leads, and none does";
+                let why = "only the leader knows the length of a file that is being appended to, and there \
+            is no leader";
                 MasterError::Outdated(why.into())
             }),
             _ => self.with_lengths(reply),
@@ -96,7 +97,8 @@ impl Master {
             extent.decode = self.unlocated_decode_plan(extent.chunk.chunk, &servers);
         }
         if self.access.is_closed() {
-            let why = "chunkservers let readers in by keys of a master that leads, and this one has heard of none since its start";
+            let why = "reading needs the leader's token keys, and this master has not heard from a leader \
+            since it started";
             let key = self.group.leaders_key.as_ref().ok_or_else(|| MasterError::Outdated(why.into()))?;
             self.access.sign_plan_with(key, &mut plan, self.catalog.has_windows());
         }

@@ -155,7 +155,7 @@ impl Surveyor {
             Some(Job::Hold(holders)) => holders.free.len() + holders.held.len(),
             None => 0,
         };
-        [("parts of chunks that are looked for", job + self.list.parts.len() + self.questions.len())]
+        [("extents and queries of garbage collection", job + self.list.parts.len() + self.questions.len())]
     }
 
     /// Returns the bytes that compactors have yet to fetch, and the bytes that they have fetched so far.
@@ -209,7 +209,7 @@ impl Master {
         } else if questions.len() < MOST_QUESTIONS {
             questions.push_back(Question { from, asked, at: now, about });
         } else {
-            let why = "too many ask at once what is on the disks";
+            let why = "too many space usage queries are in progress";
             self.reply(from, asked.1, Err(MasterError::Busy(why.into())), fx);
         }
     }

@@ -75,9 +75,9 @@ mod tests {
         let mut meter = Meter::default();
         (0..=100).for_each(|second| meter.read(at(second), 0, 7));
         (101..=110).for_each(|second| meter.read(at(second), 5, 7 + (second - 100) * 2));
-        assert_eq!(meter.per_minute(at(110), 27), 120, "the time without work does not count");
+        assert_eq!(meter.per_minute(at(110), 27), 120, "idle time does not count");
         (111..=200).for_each(|second| meter.read(at(second), 5, 27));
-        assert_eq!(meter.per_minute(at(200), 27), 0, "it is stuck");
+        assert_eq!(meter.per_minute(at(200), 27), 0, "stalled work has a rate of zero");
         let backlog = |per_minute| Backlog { chore: Chore::Drops, left: 5, per_minute }.seconds();
         assert_eq!((backlog(120), backlog(0)), (Some(3), None));
     }

@@ -278,7 +278,7 @@ impl Walk {
 /// Returns the error for data that was stored only in memory and is lost.
 pub(in crate::master) fn lost(what: &str) -> MasterError {
     MasterError::InvalidArgument(format!(
-        "{what} {GONE_WITH_MEMORY}: the machines that had it were restarted"
+        "{what} {GONE_WITH_MEMORY}: the machines that held it were restarted"
     ))
 }
 
@@ -303,7 +303,7 @@ impl Master {
             Source::Upload(upload) => {
                 let mut chunks = self.catalog.upload(upload).into_iter().flat_map(|upload| &upload.chunks);
                 let is_lost = chunks.any(|chunk| self.is_lost_scratch(*chunk));
-                return if is_lost { Err(lost("what was written first")) } else { Ok(()) };
+                return if is_lost { Err(lost("the start of the upload")) } else { Ok(()) };
             }
             Source::Files(files) => files,
             Source::Edits(_) | Source::Nothing => return Ok(()),

@@ -117,7 +117,7 @@ impl Master {
             return self.reply(from, asked.1, reply, fx);
         }
         if self.is_closing(now, file) {
-            let why = "a snapshot is being made of what is above this file";
+            let why = "a snapshot of a directory that contains this file is in progress";
             return self.reply(from, asked.1, Err(MasterError::Busy(why.into())), fx);
         }
         let (class, options) = self.catalog.granted_to(file, options);

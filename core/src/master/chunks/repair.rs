@@ -147,7 +147,7 @@ impl Master {
     pub(in crate::master) fn step_repairs(&mut self, now: Time, fx: &mut Fx) {
         for (chunk, target) in self.chunks.repair.prune(now) {
             reached!("repair.timeout");
-            fx.note(Level::Warn, format!("copy of {chunk} to {target} got no answer; trying again"));
+            fx.note(Level::Warn, format!("copy of {chunk} to {target} timed out; retrying"));
             self.chunks.repair.fail(now, chunk, target);
         }
         let limit = self.config.repair_streams as usize;

@@ -104,7 +104,8 @@ impl Master {
             return;
         }
         let text = format!(
-            "the chunkservers are full: {} of the oldest entries of the trash are given up, so that writing goes on",
+            "the chunkservers are full: purging {} of the oldest trash entries so that writes \
+            can continue",
             entries.len()
         );
         fx.note(Level::Warn, text);

@@ -35,7 +35,7 @@ impl Master {
                 if self.servers.by_id(*server).is_none() && self.catalog.place(*server).is_none() =>
             {
                 Err(MasterError::InvalidArgument(format!(
-                    "{server} is none of the chunkservers that `cairn status` shows"
+                    "{server} is not one of the chunkservers that `cairn status` shows"
                 )))
             }
             _ => Ok(()),
@@ -45,7 +45,7 @@ impl Master {
     pub(in crate::master) fn on_drain(&mut self, now: Time, server: ServerId, draining: bool, fx: &mut Fx) {
         self.chunks.locations.set_draining(server, draining);
         self.compare_layout(now);
-        let what = if draining { "is being emptied, to be taken away" } else { "stays after all" };
+        let what = if draining { "is being drained for removal" } else { "is no longer being drained" };
         fx.note(Level::Info, format!("{server} {what}"));
     }
 

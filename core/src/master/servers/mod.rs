@@ -531,10 +531,10 @@ pub(super) mod tests {
         assert!(!servers.vouches(ServerId(1)));
         assert_eq!(beat(&mut servers, 12, 7, 6), None);
         assert_eq!(beat(&mut servers, 13, 8, 6), None);
-        assert!(!servers.vouches(ServerId(1)), "it may have said both before it died");
-        assert!(servers.ripe_contenders(Time(22), Span(10)).is_empty(), "it was heard a short time ago");
+        assert!(!servers.vouches(ServerId(1)), "it may have sent both heartbeats before it died");
+        assert!(servers.ripe_contenders(Time(22), Span(10)).is_empty(), "it was heard from recently");
         assert_eq!(beat(&mut servers, 15, 9, 7), Some(Peer::Conn(ConnId(2))));
-        assert!(servers.vouches(ServerId(1)), "it lives: the other was a copy of its directory");
+        assert!(servers.vouches(ServerId(1)), "it is alive, so the contender is a copy");
         servers.register(Time(20), ClusterId(1), asked(3, 3));
         assert!(!servers.vouches(ServerId(1)));
         let ripe = servers.ripe_contenders(Time(30), Span(10));
@@ -571,7 +571,7 @@ pub(super) mod tests {
             assert_eq!(servers.bury(Time(11), Span(10)), [ServerId(1)]);
             if !replaced_first {
                 assert_eq!(servers.forget_gone(), []);
-                assert_eq!(ids(&servers), [1, 2], "nobody took its place: operators still see it");
+                assert_eq!(ids(&servers), [1, 2], "it was not replaced, so operators still see it");
                 register(&mut servers, 12, 3, "a");
             }
             assert_eq!(servers.forget_gone(), [Peer::Conn(ConnId(1))]);

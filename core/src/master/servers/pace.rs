@@ -97,7 +97,7 @@ impl Servers {
             }
             if tempo.is_slow != was_slow {
                 let what = match answers {
-                    true => format!("{} to answer, others {}", shown(pace.answer_us), shown(answer)),
+                    true => format!("{} to respond, others {}", shown(pace.answer_us), shown(answer)),
                     false => format!("{} for a sync, others {}", shown(pace.sync_us), shown(sync)),
                 };
                 changed.push((*id, tempo.is_slow, what));
@@ -120,11 +120,11 @@ impl Master {
             let name = format!("{server} at {}", known.address);
             if is_slow {
                 reached!("servers.slow");
-                fx.note(Level::Warn, format!("{name} is slow: it takes {what}. Others go first"));
+                fx.note(Level::Warn, format!("{name} is slow: it takes {what}. Other chunkservers are preferred"));
                 // Move appenders off this server.
                 self.chunks.growing.leave_slow(self.catalog.next_chunk());
             } else {
-                fx.note(Level::Info, format!("{name} is as quick as others again"));
+                fx.note(Level::Info, format!("{name} is no longer slow"));
             }
         }
     }

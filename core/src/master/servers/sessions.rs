@@ -122,7 +122,7 @@ impl Master {
             }
             FromServer::TurnedAway { peer, chunk, reason, others } => {
                 let text =
-                    format!("{server} turned {peer:?} away from {chunk}: {reason:?}; {others} others since");
+                    format!("{server} denied {peer:?} access to {chunk}: {reason:?}; {others} others since");
                 audit(self.access.on_refusal_by(server, &text), fx);
             }
             FromServer::DropDone { chunk, version, dropped } => {
@@ -133,7 +133,7 @@ impl Master {
                     reached!("collect.drop_refused");
                     fx.note(
                         Level::Warn,
-                        format!("{server} refused to drop {chunk} {version}: it has advanced"),
+                        format!("{server} refused to drop {chunk} {version}: its replica has a newer version"),
                     );
                 }
             }
@@ -177,7 +177,8 @@ impl Master {
             // chunkservers keep running.
             self.witnesses.on_foreign(cluster);
             let reason = format!(
-                "it has no chunkserver yet, and this one belongs to {cluster}: is its disk not mounted?"
+                "it has no chunkserver yet, and this one belongs to {cluster}: is the master's disk \
+            not mounted?"
             );
             return fx.send(asked.peer, ToServer::Declined { reason });
         }
@@ -191,7 +192,7 @@ impl Master {
             Admission::Parked => {
                 fx.note(
                     Level::Info,
-                    format!("{server} registers again while its old process may still live"),
+                    format!("{server} is registering again while its old process may still be running"),
                 );
             }
             Admission::Refused(reason) => {
@@ -258,7 +259,8 @@ impl Master {
     fn lacks_windows(&self, asked: &Registration) -> Option<alloc::string::String> {
         let has_windows =
             self.catalog.has_windows() || self.group.proposes(|change| *change == Change::Windows {});
-        let reason = "files of different members share chunks here, and a chunkserver of this release would let each read all: upgrade it";
+        let reason = "files of different users share chunks in this cluster, and a chunkserver of this \
+            release would let them read each other's data: upgrade it";
         (has_windows && !asked.checks_windows).then(|| reason.into())
     }
 
@@ -318,7 +320,7 @@ impl Master {
     /// Handles a message on the old connection of a server that was declared dead.
     fn on_revived(&mut self, now: Time, server: ServerId, fx: &mut Fx) {
         reached!("servers.revived");
-        fx.note(Level::Info, format!("{server} is heard of again"));
+        fx.note(Level::Info, format!("{server} is responding again"));
         self.servers.send(server, ToServer::RequestReport, fx);
         self.fence_again(now, server, fx);
     }
@@ -335,7 +337,7 @@ impl Master {
             // fine.
             let left_behind = expected.is_some_and(|(sealed, _)| replica.version < sealed.version);
             let (level, what) = match left_behind {
-                true => (Level::Info, "of no use any more, as its own log says"),
+                true => (Level::Info, "obsolete (see its own log)"),
                 false => (Level::Warn, "damaged"),
             };
             fx.note(level, format!("{server} reports its replica of {} {what}", replica.chunk));
@@ -508,7 +510,7 @@ impl Master {
     fn let_leave(&mut self, now: Time, server: ServerId, fx: &mut Fx) {
         self.servers.mark_emptied(server);
         self.propose(now, Change::ForgetServer { server });
-        fx.note(Level::Info, format!("{server} was emptied, and is gone"));
+        fx.note(Level::Info, format!("{server} was drained and has been removed"));
     }
 
     /// Forgets all state about servers that were drained, or replaced by another server at the same address.

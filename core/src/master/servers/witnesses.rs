@@ -117,7 +117,7 @@ impl Master {
         let knows = self.catalog.has_come_by(obeyed) || self.was_ahead(now, obeyed);
         let what = match knows {
             true => String::new(),
-            false => format!("{server} at {address} has obeyed it up to record {}", obeyed.index),
+            false => format!("{server} at {address} has followed it up to record {}", obeyed.index),
         };
         self.weigh(server, knows, &what, fx);
         if knows {
@@ -126,8 +126,9 @@ impl Master {
         reached!("witnesses.another_log");
         if self.witnesses.outdated().is_none() {
             let text = format!(
-                "{server} at {address} obeyed a master with another log of this cluster, up to record {}: was its directory or the \
-                 master's copied? What it has is compared with this log; what this log does not know is left alone",
+                "{server} at {address} followed a master with another log of this cluster, up to \
+            record {}: was its directory or the master's copied? Its replicas are compared \
+            with this log; those that this log does not know are left alone",
                 obeyed.index
             );
             fx.note(Level::Alarm, text);
@@ -217,14 +218,15 @@ impl Master {
         let are_against = self.witnesses.are_against();
         if are_against && self.witnesses.outdated.is_none() {
             let reason = format!(
-                "this master's directory is an older copy (a backup, a snapshot, a wrong path): the cluster's log was longer, {what}. \
-                 Nothing was changed. Stop this master and start it with the right directory; to go on with this one all the \
-                 same, and without what was stored since, start it once with --accept-backup"
+                "this master's directory is an older copy (a backup, a snapshot, a wrong path): the \
+            cluster's log was longer, {what}. Nothing was changed. Stop this master and start \
+            it with the right directory; to continue with this one anyway, and lose what was \
+            stored since, start it once with --accept-backup"
             );
             fx.note(Level::Alarm, reason.clone());
             self.witnesses.outdated = Some(reason);
         } else if !are_against && self.witnesses.outdated.take().is_some() {
-            fx.note(Level::Info, "most chunkservers obeyed this log: it is served after all");
+            fx.note(Level::Info, "at least half of the chunkservers followed this log: it is served after all");
         }
     }
 

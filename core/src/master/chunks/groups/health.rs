@@ -112,7 +112,7 @@ pub(in crate::master) struct Health {
 
 impl Health {
     pub(in crate::master) fn table_sizes(&self) -> [(&'static str, usize); 2] {
-        [("groups that need something", self.needy.len()), ("members that are asked for", self.asked.len())]
+        [("stripes that need attention", self.needy.len()), ("shards that readers wait for", self.asked.len())]
     }
 
     /// Records that a reader needs a shard whose server is unreachable.

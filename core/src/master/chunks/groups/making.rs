@@ -81,7 +81,7 @@ pub(in crate::master) struct Coder {
 
 impl Coder {
     pub(in crate::master) fn table_sizes(&self) -> [(&'static str, usize); 1] {
-        [("groups that are made or ended", self.making.len() + self.ending.len() + self.to_encode.len())]
+        [("stripes being encoded or ended", self.making.len() + self.ending.len() + self.to_encode.len())]
     }
 
     pub(super) fn under_way(&self) -> usize {
@@ -221,7 +221,7 @@ impl Master {
         fx: &mut Fx,
     ) {
         if let Some(error) = error {
-            return self.give_up_making(now, first, &format!("{server} says of {chunk}: {error}"), fx);
+            return self.give_up_making(now, first, &format!("{server} reported an error for {chunk}: {error}"), fx);
         }
         let Some(making) = self.chunks.coder.making.get_mut(&first) else { return };
         making.awaited.remove(&(server, chunk));
@@ -233,14 +233,14 @@ impl Master {
     /// Aborts the encodings that are waiting for a server that will not respond.
     pub(in crate::master) fn makings_lost_with(&mut self, now: Time, server: ServerId, fx: &mut Fx) {
         for first in self.chunks.coder.awaiting(|making| making.awaited.iter().any(|(of, _)| *of == server)) {
-            self.give_up_making(now, first, &format!("{server} is gone"), fx);
+            self.give_up_making(now, first, &format!("{server} is unavailable"), fx);
         }
     }
 
     /// Aborts encodings that have timed out, and ends begun stripes that this master is not encoding.
     pub(in crate::master) fn tend_makings(&mut self, now: Time, fx: &mut Fx) {
         for first in self.chunks.coder.awaiting(|making| now >= making.deadline) {
-            self.give_up_making(now, first, "there was no answer", fx);
+            self.give_up_making(now, first, "timed out waiting for a chunkserver", fx);
         }
         let is_left = |name: &ChunkId| self.chunks.coder.making.values().all(|making| making.name != *name);
         for name in self.catalog.begun_groups().keys().copied().filter(is_left).collect::<Vec<ChunkId>>() {
@@ -255,7 +255,7 @@ impl Master {
         let has_failed = making.phase != Phase::Confirming;
         self.chunks.coder.errors += u64::from(has_failed);
         let level = if has_failed { Level::Warn } else { Level::Info };
-        fx.note(level, format!("{first} and {} others are not coded now: {why}", making.code.data - 1));
+        fx.note(level, format!("postponed erasure coding of {first} and {} other chunks: {why}", making.code.data - 1));
         self.chunks.coder.round.stir();
         self.end_group(now, making.name);
     }
@@ -284,7 +284,7 @@ impl Master {
         fx: &mut Fx,
     ) -> Result<(), String> {
         let can = self.servers.by_id(server).is_some_and(|known| known.derives);
-        fx.send(self.servers.peer(server).filter(|_| can).ok_or_else(|| format!("{server} is gone"))?, order);
+        fx.send(self.servers.peer(server).filter(|_| can).ok_or_else(|| format!("{server} is unavailable"))?, order);
         making.awaited.insert((server, chunk));
         Ok(())
     }
@@ -296,7 +296,7 @@ impl Master {
             making.parts.clone().iter().zip(self.places_of(&making.parts, Counting::Staying))
         {
             if places.is_empty() {
-                return Err(format!("nobody has {}", part.id()));
+                return Err(format!("no chunkserver has {}", part.id()));
             }
             for (server, _) in places {
                 let order = ToServer::Confirm { group: making.name, sealed: part.sealed };
@@ -315,14 +315,14 @@ impl Master {
             if let Some(sealed) = data.get(member) {
                 reached!("groups.data_moves");
                 if !self.order_move(now, *sealed, (server, volume), true, fx) {
-                    return Err(format!("{server} can't take {} now", sealed.chunk));
+                    return Err(format!("{server} cannot accept {} now", sealed.chunk));
                 }
                 making.awaited.insert((server, sealed.chunk));
                 continue;
             }
             let (sealed, trailer) = parity_of(making.name, making.code, (member - data.len()) as u8, &data);
             let terms =
-                self.terms((making.code, &making.parts), member, &from, server).ok_or("a chunk is away")?;
+                self.terms((making.code, &making.parts), member, &from, server).ok_or("a data chunk is unavailable")?;
             making.parts.push(Part { sealed, is_living: false, is_coded: false, ..making.parts[0] });
             self.ask(
                 making,
@@ -343,7 +343,7 @@ impl Master {
         let from: Vec<usize> =
             (k..code.width()).chain((0..k).filter(|member| *member != longest)).take(k).collect();
         let (sealed, (server, _)) = (making.parts[longest].sealed, making.homes[longest]);
-        let terms = self.terms((code, &making.parts), longest, &from, server).ok_or("a member is away")?;
+        let terms = self.terms((code, &making.parts), longest, &from, server).ok_or("a shard is unavailable")?;
         self.ask(making, (server, sealed.chunk), ToServer::Try { group: making.name, sealed, terms }, fx)
     }
 
@@ -352,13 +352,13 @@ impl Master {
     fn seal_group(&mut self, now: Time, making: &mut Making) -> Result<(), String> {
         let (homes, _) = self.best_homes(making.code, &self.places_of(&making.parts, Counting::Sure));
         if !is_whole(&homes) {
-            return Err("not each member has a server of its own any more".into());
+            return Err("the shards are no longer on distinct servers".into());
         }
         let old = making.replaces().filter_map(|name| self.parts(name)).flat_map(|(_, parts)| parts);
         let mut left =
             old.filter(|old| old.is_living && making.data().iter().all(|part| part.id() != old.id()));
         if let Some(part) = left.find(|part| !self.stands_alone(part)) {
-            return Err(format!("{} needs its old group", part.id()));
+            return Err(format!("{} still depends on its old stripe", part.id()));
         }
         drop(left);
         reached!("groups.sealed");

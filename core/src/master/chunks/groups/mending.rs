@@ -213,7 +213,7 @@ impl Master {
             reached!("groups.dissolved");
             fx.note(
                 Level::Info,
-                alloc::format!("the chunks that were coded with {name} get their replicas back"),
+                alloc::format!("dissolving stripe {name}: its chunks return to replication"),
             );
             self.propose(now, Change::DissolveGroup { group: name });
         }

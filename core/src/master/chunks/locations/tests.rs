@@ -50,7 +50,7 @@ fn counts_follow_reports_and_deaths() {
     assert!(locations.index().crowded_after(ChunkId(0)).eq([SEALED.chunk]));
     locations.server_died(ServerId(2));
     locations.server_died(ServerId(3));
-    assert_eq!(locations.class_counts(1, 0), (2, 0, 1, 0), "each of them may have lost one");
+    assert_eq!(locations.class_counts(1, 0), (2, 0, 1, 0), "each dead server may have lost a replica");
     locations.judge_some(1, expected);
     locations.judge_some(1, expected);
     assert_eq!(

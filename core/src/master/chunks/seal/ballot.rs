@@ -154,13 +154,13 @@ mod tests {
             assert!(matches!(decide(text, 2, Patience::GraceOver), Decision::Wait { .. }), "{text}");
             assert_eq!(decide(text, 2, Patience::Over), Decision::StandIn { length: 9 }, "{text}");
         }
-        assert!(matches!(decide("9 x ?", 2, Patience::Over), Decision::Wait { .. }), "it was asked");
+        assert!(matches!(decide("9 x ?", 2, Patience::Over), Decision::Wait { .. }), "the stand-in has yet to vote");
         let complete =
             Decision::Complete { length: 9, crc: 9, holders: alloc::vec![0], short: alloc::vec![2] };
-        assert_eq!(decide("9 x 0", 2, Patience::Over), complete, "it has nothing yet");
+        assert_eq!(decide("9 x 0", 2, Patience::Over), complete, "the stand-in has no data yet");
         let sealed = Decision::Seal { length: 9, crc: 9, holders: alloc::vec![0, 2] };
         assert_eq!(decide("9 x 9", 2, Patience::Over), sealed);
-        assert!(matches!(decide("9 x x 9", 3, Patience::Over), Decision::Wait { .. }), "it knows no length");
+        assert!(matches!(decide("9 x x 9", 3, Patience::Over), Decision::Wait { .. }), "a stand-in cannot attest the length");
     }
 
     proptest! {
@@ -196,8 +196,8 @@ mod tests {
                     prop_assert_eq!(usize::from(answered), votes);
                     prop_assert!(usize::from(needed) > votes || votes < 2);
                 }
-                Decision::StandIn { .. } => prop_assert!(false, "members may still come"),
-                Decision::Conflict { .. } => prop_assert!(false, "prefixes of one sequence"),
+                Decision::StandIn { .. } => prop_assert!(false, "absent replicas may still return"),
+                Decision::Conflict { .. } => prop_assert!(false, "prefixes of one sequence cannot conflict"),
             }
         }
     }

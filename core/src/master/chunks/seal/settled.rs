@@ -75,7 +75,7 @@ impl Master {
             reached!("seal.conflict");
             fx.note(
                 Level::Alarm,
-                format!("replicas of {chunk} differ within their first {length} bytes: it is not sealed"),
+                format!("replicas of {chunk} differ within their first {length} bytes: it cannot be sealed"),
             );
         }
     }
