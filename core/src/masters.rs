@@ -1,12 +1,13 @@
-//! Where a cluster's masters are, as one who needs them knows it. What settings name are seeds: a master that answers tells of all of them,
-//! and those go first from then on. The seeds stay, for a master may call itself by an address that can't be reached from everywhere.
+//! The master addresses that a client or chunkserver knows. The configured addresses are seeds: any master
+//! that responds lists all masters, and those are tried first from then on. The seeds are kept, because a
+//! master may advertise an address that is not reachable from everywhere.
 
 use alloc::vec::Vec;
 
 use crate::error::MasterError;
 use crate::id::Address;
 
-/// The most masters that are taken in from one who tells of them.
+/// Maximum number of addresses accepted from a master's list.
 pub const MASTERS_MAX: usize = 16;
 
 /// Addresses to try.
@@ -17,15 +18,16 @@ pub struct Masters {
 }
 
 impl Masters {
-    /// As settings name them.
+    /// Creates the list from the configured addresses.
     pub fn new(named: Vec<Address>) -> Masters {
         Masters { named, told: Vec::new() }
     }
 
-    /// Takes the word of a master. Returns whether it is news. Who names nobody has no others, or is of an earlier release.
+    /// Stores the list that a master reported, and returns whether it has changed. An empty list, from a
+    /// single master or an earlier release, is ignored.
     pub fn learn(&mut self, masters: Vec<Address>) -> bool {
         let mut told: Vec<Address> = Vec::new();
-        // Where a master was lost and another one took its place, both have that address for a while.
+        // A lost master and its successor share an address for a while.
         for address in masters {
             if told.len() < MASTERS_MAX && !told.contains(&address) {
                 told.push(address);
@@ -38,41 +40,41 @@ impl Masters {
         is_news
     }
 
-    /// Takes one more that was heard of.
+    /// Adds one address, unless it is known or the list is full.
     pub fn add(&mut self, address: &Address) {
         if !self.iter().any(|known| known == address) && self.told.len() < MASTERS_MAX {
             self.told.push(address.clone());
         }
     }
 
-    /// What a master told last.
+    /// Returns the addresses learned from masters.
     pub fn told(&self) -> &[Address] {
         &self.told
     }
 
-    /// All of them, each once.
+    /// Returns all addresses without duplicates, the learned ones first.
     pub fn iter(&self) -> impl Iterator<Item = &Address> {
         self.told.iter().chain(self.named.iter().filter(|named| !self.told.contains(named)))
     }
 
-    /// How many there are.
+    /// Returns the number of addresses.
     pub fn len(&self) -> usize {
         self.iter().count()
     }
 
-    /// Whether there is nobody to ask.
+    /// Returns whether no address is known.
     pub fn is_empty(&self) -> bool {
         self.named.is_empty() && self.told.is_empty()
     }
 
-    /// Who is asked after `address`: the others take turns.
+    /// Returns the address to try after `address`, in round-robin order.
     pub fn after(&self, address: &Address) -> Option<&Address> {
         let next = self.iter().skip_while(|other| *other != address).nth(1);
         next.or_else(|| self.iter().next())
     }
 }
 
-/// Who leads, if a master that follows says so as it refuses a request. All releases use the same words.
+/// Extracts the leader's address from a follower's rejection. All releases use the same wording.
 pub fn leader_named(refusal: &MasterError) -> Option<Address> {
     let MasterError::Unavailable(text) = refusal else { return None };
     let address = text.strip_prefix("the master at ")?.strip_suffix(" leads")?;

@@ -1,4 +1,4 @@
-//! One master's part in a group.
+//! One master's Raft node: implements [`Consensus`] on top of the `raft` crate.
 
 use std::hash::Hasher;
 
@@ -14,28 +14,30 @@ use crate::{letter, record};
 
 /// Ticks between two heartbeats of the leader.
 const HEARTBEAT: usize = 2;
-/// Who has heard nothing of a leader for so many ticks, or up to twice as many, wants to be one.
+/// Election timeout in ticks. The randomized timeout is between this and twice this.
 const ELECTION: usize = 10;
-/// Bytes of records in one letter, one long record aside.
+/// Maximum bytes of log entries in one Raft message. A single larger entry is still sent.
 const MOST_BYTES: u64 = 1024 * 1024;
-/// Letters with records that a follower may be behind with its answers.
+/// Maximum number of unacknowledged append messages per follower.
 const MOST_LETTERS: usize = 64;
 
 pub(crate) struct Group {
     pub(crate) node: RawNode<LogTail>,
     seed: u64,
     decided: Vec<Entry>,
-    /// Work that is not done yet.
+    /// Number of [`Work`] items that were handed out and are not durable yet.
     under_way: u64,
     confirmed: u64,
     pub(crate) forgot: bool,
     pub(crate) vouched: bool,
     pub(crate) trust: Trust,
-    /// Ticks since a leader was heard, while they count for nothing else.
+    /// Ticks since the last message from a leader. Counted only while this master may not campaign, so that
+    /// the `raft` crate is not ticked.
     pub(crate) silence: usize,
-    /// Who leads, in which term, with another log than this master knows to count; and the last record that is the same in both.
+    /// A leader whose log conflicts with entries that this master knows to be committed, with its term and
+    /// the last common index.
     pub(crate) parted: Option<Parted>,
-    /// Answers that the library would give otherwise.
+    /// Responses built here, in cases where the `raft` crate's own response would be wrong.
     pub(crate) answers: Vec<Message>,
 }
 
@@ -56,10 +58,12 @@ impl Group {
         (kept.members.voters, kept.members.learners) = (who(true).collect(), who(false).collect());
         let is_lone = kept.members.voters == [me];
         let newest = entries.last().map_or(checkpoint.1, |entry| entry.term);
-        // Whoever has records of a term was in it. What the checkpoint has was decided.
+        // A log entry proves that this master has reached the entry's term. Everything in the checkpoint is
+        // committed.
         let vote = if ballot.term >= newest { ballot.vote } else { 0 };
-        // Nobody proposes a change of members before the last one counts. So all but the last are known to count, also where the log does not
-        // say so; with that one missing, any two majorities still have a master in common.
+        // A membership change is proposed only after the previous one is committed. So all but the last are
+        // committed, even if the log does not record that. Without the last one, any two majorities still
+        // overlap.
         let mut changes =
             entries.iter().rev().filter(|entry| record::change(entry.op, &entry.payload).is_some());
         let commit = changes.nth(1).map_or(checkpoint.0, |entry| entry.index).max(decided);
@@ -94,14 +98,15 @@ impl Group {
             answers: Vec::new(),
         };
         if is_lone && vouched {
-            // Nobody else can lead.
+            // No other master can be the leader.
             let _ = group.node.campaign();
         }
         group.set_patience();
         group
     }
 
-    /// The library draws the time until an election from the system's randomness; runs must be repeatable.
+    /// Sets the randomized election timeout from the seed. The `raft` crate would use system randomness, and
+    /// runs must be reproducible.
     pub(crate) fn set_patience(&mut self) {
         let raft = &mut self.node.raft;
         let patience = Rng::stream(self.seed ^ raft.term, "election").below(ELECTION as u64) as usize;
@@ -116,7 +121,7 @@ impl Group {
         self.node.raft.prs().conf().voters().ids().len() == 1
     }
 
-    /// Letters to others. Who needs a checkpoint gets no letter.
+    /// Encodes outgoing messages. Followers that need a checkpoint are added to `lacking` instead.
     fn post(&self, messages: Vec<Message>, lacking: &mut Vec<u64>) -> Vec<RaftMessage> {
         let mut letters = Vec::with_capacity(messages.len());
         for mut message in messages {
@@ -125,7 +130,7 @@ impl Group {
                     lacking.push(message.to);
                     continue;
                 }
-                // Who gets it can tell whether it has the same record there.
+                // Lets the follower check that it has the same entry at the commit index.
                 MessageType::MsgHeartbeat => {
                     message.commit_term = self.node.raft.raft_log.term(message.commit).unwrap_or(0);
                 }
@@ -143,12 +148,12 @@ impl Consensus for Group {
     }
 
     fn tick(&mut self) {
-        // While something is being written a lone voter must not elect itself.
+        // A sole voter must not elect itself while a write is in flight.
         let may_lead = self.trust.stands && (self.under_way == 0 || !self.is_lone_voter());
         if self.leads() || may_lead {
             self.node.tick();
         } else {
-            // The library forgets a silent leader when it wants to lead itself.
+            // The `raft` crate forgets a silent leader only when it campaigns, so do that here.
             self.silence += 1;
             let raft = &self.node.raft;
             if self.silence >= ELECTION && raft.leader_id != 0 {
@@ -251,15 +256,16 @@ impl Consensus for Group {
             }
         }
         if let Some(last) = decided.last() {
-            // They are applied at once.
+            // The caller applies these entries immediately.
             self.node.advance_apply_to(last.index);
             self.node.mut_store().on_applied(last.index);
-            // Whoever leads in a term in which something counts has all that counts.
+            // A leader that has committed an entry of its own term has all committed entries.
             self.vouched |= self.leads() && last.term == self.node.raft.term;
         }
         let raft = &self.node.raft;
         if self.leads() && raft.prs().get(raft.id).is_none() {
-            // The library would leave a master in the lead that was taken out, and count on its progress.
+            // The `raft` crate would keep a removed master as the leader, and rely on its missing progress
+            // entry.
             let term = raft.term;
             self.hand_over(&[]);
             self.node.raft.become_follower(term, 0);

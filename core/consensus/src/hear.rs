@@ -1,7 +1,8 @@
-//! What a master takes of the others' letters.
+//! Validates incoming Raft messages before the `raft` crate sees them.
 //!
-//! The library trusts that no disk ever forgets. Disks do: one comes back from a copy, a snapshot is rolled back. So letters are compared with
-//! what this master has before the library sees them. What is known to be decided stays, whoever leads without it.
+//! The crate assumes that a disk never loses a synced write. That is false when a disk is restored from a
+//! copy or its snapshot is rolled back, so each message is first compared with the local log. Invariant: an
+//! entry that this master knows to be committed is never overwritten, even by a leader that lacks it.
 
 use cairn_core::consensus::Parted;
 use raft::eraftpb::{Message, MessageType};
@@ -10,7 +11,8 @@ use crate::group::Group;
 
 impl Group {
     pub(crate) fn take(&mut self, message: Message) {
-        // One of an earlier term is answered, so that its sender hears of the later one.
+        // A message from an earlier term is passed on unchecked, so that the response tells its sender the
+        // current term.
         let is_present = message.term >= self.node.raft.term;
         match message.get_msg_type() {
             MessageType::MsgRequestVote | MessageType::MsgRequestPreVote
@@ -24,7 +26,7 @@ impl Group {
     }
 
     fn step(&mut self, message: Message) {
-        // What comes from nobody of the group, or too late, is refused.
+        // The crate rejects messages from outside the Raft group and outdated ones.
         let _ = self.node.step(message);
         self.set_patience();
     }
@@ -33,17 +35,18 @@ impl Group {
         self.parted.is_some_and(|parted| (parted.leader, parted.term) == (message.from, message.term))
     }
 
-    /// Whether the record at `index` is known to be another one here.
+    /// Returns whether the local entry at `index` is known to have a different term.
     fn differs(&self, index: u64, term: u64) -> bool {
         self.node.raft.raft_log.term(index).is_ok_and(|own| own != 0 && term != 0 && own != term)
     }
 
-    /// The leader's log goes another way after the record `same`, and something behind it is known here to be decided.
+    /// Records that the leader's log diverges after index `same`, at an entry that this master knows to be
+    /// committed.
     fn part(&mut self, from: &Message, same: u64) {
         self.parted = Some(Parted { leader: from.from, term: from.term, same });
     }
 
-    /// The leader says how much counts of what this master has told it to have.
+    /// Handles a heartbeat. Its commit index never exceeds what this master has acknowledged to the leader.
     fn take_heartbeat(&mut self, mut message: Message) {
         let (log, commit) = (&self.node.raft.raft_log, message.commit);
         let is_other = self.differs(commit, message.commit_term);
@@ -54,15 +57,17 @@ impl Group {
             self.forgot = true;
             return;
         }
-        // A master of the release before this one does not say which record it means. Those of its own term can't be others.
+        // A leader of the previous release does not send the term of the committed entry. Only entries of the
+        // leader's own term are then certain to match.
         if message.commit_term == 0 && !self.vouched && !log.match_term(commit, message.term) {
             message.commit = commit.min(log.committed);
         }
         self.follow(message);
     }
 
-    /// Records, and where they go. Asked about earlier ones than the last that is decided here, the library would answer that this master has
-    /// everything up to there, whatever the leader's log says. So it is asked only where both can be compared.
+    /// Handles an append message. If it starts before the local commit index, the `raft` crate would
+    /// acknowledge everything up to that index without looking at the leader's entries. So the crate only
+    /// gets the part that both logs can be compared on.
     fn take_records(&mut self, mut message: Message) {
         let committed = self.node.raft.raft_log.committed;
         let first = [(message.index, message.log_term)];
@@ -82,10 +87,10 @@ impl Group {
             message.index = committed;
             return self.follow(message);
         }
-        // What a checkpoint has can't be compared any more.
+        // Entries that were compacted into a checkpoint can no longer be compared.
         let term = message.entries.last().map_or(message.log_term, |entry| entry.term);
         let is_known = self.node.raft.raft_log.match_term(has, term);
-        // The leader has said no more: neither does the answer.
+        // Acknowledge only what the leader sent.
         let mut answer = Message::default();
         answer.set_msg_type(MessageType::MsgAppendResponse);
         (answer.from, answer.to) = (message.to, message.from);
@@ -98,14 +103,15 @@ impl Group {
         }
     }
 
-    /// What a leader says that this master can follow.
+    /// Passes on a leader's message that is consistent with the local log.
     fn follow(&mut self, message: Message) {
         let (from, term, commit) = (message.from, message.term, message.commit);
         self.step(message);
         let raft = &self.node.raft;
         if (raft.leader_id, raft.term) == (from, term) {
             (self.parted, self.silence) = (None, 0);
-            // Records of its own term count, and with them all before, which are here.
+            // An entry of the leader's term is committed and present here, so all earlier committed entries
+            // are too.
             self.vouched |= self.trust.heeds.contains(&from) && raft.raft_log.match_term(commit, term);
         }
     }

@@ -1,4 +1,5 @@
-//! What masters say to each other, in this project's own bytes: hostile ones never reach the library's decoder.
+//! Wire format of Raft messages. Cairn uses its own encoding, so that untrusted bytes never reach the `raft`
+//! crate's decoder.
 
 use bytes::Bytes;
 use cairn_core::codec;
@@ -9,10 +10,11 @@ use serde::{Deserialize, Serialize};
 
 use crate::record;
 
-/// More than any letter has: a message takes at most [`crate::MOST_BYTES`] of entries, but for one long record.
+/// Decoding limit. It is far above the limit on the entries in one message, which only a single large entry
+/// can exceed.
 const MOST_BYTES: usize = 16 * 1024 * 1024;
 
-/// No term or record has a higher number.
+/// Upper bound on terms and log indexes.
 const MOST: u64 = 1 << 62;
 const APPEND: u8 = MessageType::MsgAppend as u8;
 
@@ -29,11 +31,11 @@ struct Letter {
     reject: bool,
     reject_hint: u64,
     context: Bytes,
-    /// Term, op and payload of records: they follow the one at `index`.
+    /// Term, op code and payload of the entries that follow `index`.
     entries: Vec<(u64, u8, Bytes)>,
 }
 
-/// What masters say to each other. All else the library says to itself.
+/// Message types that masters exchange. All others are internal to the `raft` crate.
 const KINDS: [MessageType; 9] = [
     MessageType::MsgAppend,
     MessageType::MsgAppendResponse,
@@ -67,13 +69,13 @@ pub(crate) fn write(message: &Message) -> Vec<u8> {
     })
 }
 
-/// `None` for what no master writes.
+/// Decodes a message. Returns `None` if it is malformed.
 pub(crate) fn read(bytes: &[u8]) -> Option<Message> {
     let letter: Letter = codec::decode::<Letter, MOST_BYTES>(bytes).ok()?;
     let Letter { term, log_term, index, commit, commit_term, reject_hint, .. } = letter;
     let terms = letter.entries.iter().map(|(term, ..)| *term);
     let mut numbers = [term, log_term, index, commit, commit_term, reject_hint].into_iter().chain(terms);
-    // The library counts on from them.
+    // The `raft` crate increments these numbers, so they must not be near overflow.
     if numbers.any(|number| number > MOST) || letter.kind == APPEND && index > 0 && log_term == 0 {
         return None;
     }

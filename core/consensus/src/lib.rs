@@ -1,7 +1,7 @@
-//! Several masters agree on one operation log, with the Raft library `raft`, which is driven like everything else here: events go in, and
-//! what is to be done comes out. Nothing waits, and nothing reads a clock.
+//! Replicates the operation log among masters with the `raft` crate. Like the rest of Cairn, it is a state
+//! machine: events go in and actions come out. It never blocks or reads a clock.
 //!
-//! A master has its [`Member`] behind the interface [`Consensus`], which says what is handed over, and when.
+//! A master uses its [`Member`] through the [`Consensus`] trait, which defines the calls and their order.
 
 mod group;
 mod hear;
@@ -17,26 +17,22 @@ use raft::eraftpb::MessageType;
 
 use self::group::Group;
 
-/// What the sender of a letter must not forget once it has left.
+/// State that must be durable before the Raft message that reports it is sent.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Promise {
-    /// It votes for this master in this term.
+    /// The sender votes for master `vote` in `term`.
     Vote {
-        /// The term.
         term: u64,
-        /// The master voted for.
         vote: u64,
     },
-    /// In this term, it has all records up to this one.
+    /// In `term`, the sender has all entries up to `index`.
     Records {
-        /// The term.
         term: u64,
-        /// The last record.
         index: u64,
     },
 }
 
-/// What a letter promises, if it does: for whoever checks that it is kept.
+/// Returns the state that a message claims to be durable, if any, so that a checker can verify it.
 pub fn promise(letter: &[u8]) -> Option<Promise> {
     let message = letter::read(letter).filter(|message| !message.reject)?;
     match message.msg_type {
@@ -46,7 +42,7 @@ pub fn promise(letter: &[u8]) -> Option<Promise> {
     }
 }
 
-/// A letter in a few words, for whoever looks at a run; nothing for what no master writes.
+/// Summarizes a message for traces. Returns `None` if it is malformed.
 pub fn describe(letter: &[u8]) -> Option<String> {
     let message = letter::read(letter)?;
     let (term, index, log_term, count) =
@@ -67,17 +63,18 @@ pub fn describe(letter: &[u8]) -> Option<String> {
     })
 }
 
-/// A master that may be one of several. As long as it is not, it is as fast as one that can't be.
+/// The [`Consensus`] implementation of the master daemon. It bypasses Raft while the master is the only one,
+/// so a single master pays no overhead.
 #[derive(Debug)]
 pub struct Member {
-    /// For the time until an election.
+    /// Seeds the randomized election timeout.
     seed: u64,
     alone: Alone,
     group: Option<Group>,
 }
 
 impl Member {
-    /// `seed` is for the time until an election.
+    /// Creates a member. `seed` determines its randomized election timeouts.
     pub fn new(seed: u64) -> Member {
         Member { seed, alone: Alone::default(), group: None }
     }
@@ -179,7 +176,7 @@ impl Consensus for Member {
         self.inner().progress()
     }
 
-    /// As after a restart without a log: groups are not explored.
+    /// Returns a copy without the Raft state: the model checker does not explore Raft groups.
     fn copied(&self) -> Box<dyn Consensus> {
         Box::new(Member { seed: self.seed, alone: self.alone.clone(), group: None })
     }

@@ -1,4 +1,5 @@
-//! What the library reads of the log: its end, in memory. What a checkpoint has is forgotten.
+//! The `raft` crate's view of the log: the most recent entries, in memory. Entries that a checkpoint covers
+//! are discarded.
 
 use std::collections::VecDeque;
 
@@ -6,15 +7,16 @@ use protobuf::Message;
 use raft::eraftpb::{ConfState, Entry, HardState, Snapshot};
 use raft::{Error, GetEntriesContext, RaftState, Result, Storage, StorageError};
 
-/// The end of the log.
+/// The in-memory suffix of the log.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct LogTail {
-    /// Index and term of the last entry that is not here any more.
+    /// Index and term of the last discarded entry.
     pub(crate) before: (u64, u64),
     pub(crate) entries: VecDeque<Entry>,
     pub(crate) hard: HardState,
     pub(crate) members: ConfState,
-    /// Index and term of the last entry that was applied: whoever has less than what is here gets a checkpoint at that place.
+    /// Index and term of the last applied entry. A follower that needs discarded entries gets a checkpoint at
+    /// this position.
     pub(crate) applied: (u64, u64),
 }
 
@@ -31,14 +33,14 @@ impl LogTail {
         self.entries.get(at as usize).map(|entry| entry.term)
     }
 
-    /// Adds entries. They take the place of what is there from the first one on.
+    /// Appends entries, replacing any existing ones from the first new index on.
     pub(crate) fn append(&mut self, entries: &[Entry]) {
         let Some(first) = entries.first() else { return };
         self.entries.truncate(first.index.saturating_sub(self.before.0 + 1) as usize);
         self.entries.extend(entries.iter().cloned());
     }
 
-    /// Forgets entries up to `index`, all of which were applied.
+    /// Discards applied entries up to `index`.
     pub(crate) fn forget(&mut self, index: u64) {
         let index = index.min(self.applied.0);
         if let Some(term) = self.term_of(index).filter(|_| index > self.before.0) {
@@ -70,7 +72,8 @@ impl Storage for LogTail {
             return Err(Error::Store(StorageError::Compacted));
         }
         let range = (low - self.before.0 - 1) as usize..(high - self.before.0 - 1) as usize;
-        // Of a master that is far behind the library asks for all that it lacks, and takes a letter's length: no more is copied.
+        // For a follower that is far behind, the `raft` crate requests all missing entries but sends only one
+        // message's worth. Copy no more than that.
         let (most, mut size) = (max_size.into().unwrap_or(u64::MAX), 0);
         let fits = |entry: &&Entry| {
             let is_first = size == 0;

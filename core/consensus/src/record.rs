@@ -1,4 +1,5 @@
-//! The records of the operation log as the library has them: it must know of those that change who agrees on the log.
+//! Converts between operation log records and the `raft` crate's entries. Records that change the membership
+//! become configuration changes.
 
 use bytes::Bytes;
 use cairn_core::consensus::{Entry, Seating};
@@ -6,7 +7,7 @@ use cairn_core::master::command::seating;
 use protobuf::Message;
 use raft::eraftpb::{self, ConfChange, ConfChangeType, EntryType};
 
-/// The op, then the payload. The first record of a term has neither.
+/// Concatenates op code and payload. The first entry of a term has neither.
 fn join(op: u8, payload: &[u8]) -> Vec<u8> {
     if op == 0 { Vec::new() } else { [&[op], payload].concat() }
 }
@@ -18,7 +19,8 @@ fn split(data: &Bytes) -> (u8, Bytes) {
     }
 }
 
-/// What the library is to know of a record that changes who agrees on the log. The record is in it.
+/// Returns the configuration change for a record that changes the membership. Its context holds the record
+/// itself.
 pub(crate) fn change(op: u8, payload: &[u8]) -> Option<ConfChange> {
     let (kind, master) = match seating(op, payload)? {
         Seating::Seated { master, votes: true } => (ConfChangeType::AddNode, master),
@@ -31,10 +33,10 @@ pub(crate) fn change(op: u8, payload: &[u8]) -> Option<ConfChange> {
     Some(change)
 }
 
-/// The change of members that an entry is, if it is one.
+/// Returns the configuration change in an entry, if it has one.
 pub(crate) fn change_in(entry: &eraftpb::Entry) -> Option<ConfChange> {
     let is_change = entry.get_entry_type() == EntryType::EntryConfChange;
-    // Only what was written below is read here.
+    // These bytes always come from `write` below, never from the network.
     is_change.then(|| ConfChange::parse_from_bytes(&entry.data).ok()).flatten()
 }
 
@@ -59,7 +61,7 @@ pub(crate) fn write(entry: &Entry) -> eraftpb::Entry {
     written
 }
 
-/// What the library takes for a record that changes no members.
+/// Returns the entry data for a record that does not change the membership.
 pub(crate) fn data(op: u8, payload: &[u8]) -> Vec<u8> {
     join(op, payload)
 }

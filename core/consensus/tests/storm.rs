@@ -1,5 +1,5 @@
-//! Groups of masters through thousands of seeded storms: processes die, what was not durable is gone, letters are lost, late, repeated and
-//! cut off, and in some storms a disk comes back as it was a while ago.
+//! Seeded fault-injection runs of a Raft group. Processes crash and lose unsynced writes; messages are lost,
+//! delayed and duplicated; masters are partitioned; and in some runs a disk is rolled back.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::panic::catch_unwind;
@@ -11,23 +11,23 @@ use cairn_core::master::command::{Change, Command, Role, seating};
 use cairn_core::rng::Rng;
 use cairn_core::time::UnixMs;
 
-/// Milliseconds.
+/// Simulated time in milliseconds.
 type Time = u64;
 
 const TICK: Time = 10;
-/// A storm, and the time in which everything must be well again.
+/// Duration of the fault phase, and of the fault-free phase in which the group must recover.
 const STORM: Time = 6_000;
 const CALM: Time = 3_000;
 
-/// What a master does wrong on purpose: whoever judges must notice.
+/// A deliberate bug that the checks must detect.
 #[derive(Clone, Copy, Debug, PartialEq)]
 enum Defect {
     None,
-    /// It forgets for whom it voted.
+    /// The master forgets its vote on restart.
     VoteForgotten,
-    /// It promises what is not durable yet.
+    /// The master acknowledges entries and votes before they are durable.
     PromisedEarly,
-    /// It votes although its disk may have forgotten for whom it did.
+    /// The master votes although its disk may have been rolled back.
     VotesUnvouched,
 }
 
@@ -35,7 +35,7 @@ enum Defect {
 struct Disk {
     ballot: Ballot,
     entries: Vec<Entry>,
-    /// The last record that is known to be decided.
+    /// The persisted commit index.
     decided: u64,
 }
 
@@ -53,11 +53,11 @@ impl Disk {
 struct Master {
     group: Option<Member>,
     disk: Disk,
-    /// The disk as it was at some time.
+    /// An earlier state of the disk, for rollbacks.
     copy: Disk,
-    /// When each is durable.
+    /// Writes in flight, with the time at which each becomes durable.
     writing: VecDeque<(Time, Work)>,
-    /// The last record that counts here.
+    /// The last index that this master has applied.
     decided: u64,
     cut_off: bool,
 }
@@ -67,23 +67,24 @@ struct World {
     seed: u64,
     now: Time,
     defect: Defect,
-    /// Whether disks come back old.
+    /// Whether disks are rolled back.
     old_disks: bool,
-    /// Whether masters leave the group, and come back.
+    /// Whether masters leave and rejoin the group.
     changes: bool,
     masters: Vec<Master>,
-    /// By the time at which they arrive.
+    /// Messages in flight, by arrival time.
     post: BTreeMap<(Time, u64), (u64, RaftMessage)>,
     letters: u64,
-    /// What counts, as the first master that said so had it.
+    /// The committed entries, as first reported by any master.
     log: BTreeMap<u64, Entry>,
     leaders: BTreeMap<u64, u64>,
     count: u64,
-    /// Masters that were taken out of the group.
+    /// Masters that were removed from the group.
     gone: BTreeSet<u64>,
 }
 
-/// The next change of the members: somebody but the leader leaves, while a majority of all stays, or comes back; in the end all do.
+/// Returns the next membership change: a follower leaves, as long as a majority of all masters remains, or
+/// rejoins. In the fault-free phase all rejoin.
 fn seat(gone: &BTreeSet<u64>, id: u64, leader: u64, calm: bool) -> Option<Change> {
     let master = if calm { *gone.first()? } else { id };
     let address = Address::new("m");
@@ -130,7 +131,7 @@ impl World {
         master.group = Some(group);
     }
 
-    /// The process dies: of what it was writing, some may have reached the disk.
+    /// Crashes a master. A prefix of its writes in flight may have reached the disk.
     fn kill(&mut self, at: usize) {
         let master = &mut self.masters[at];
         master.group = None;
@@ -140,7 +141,7 @@ impl World {
         }
     }
 
-    /// What masters tell each other when they have just started: with all of them there, the newest log may lead.
+    /// Models the startup quorum check: if all masters are present, those with the newest log may lead.
     fn call_roll(&mut self) {
         let standings: Vec<_> =
             self.masters.iter().filter(|master| !master.cut_off).filter_map(|m| m.group.as_ref()).collect();
@@ -151,7 +152,7 @@ impl World {
         }
         let newest = standings.iter().map(|s| s.end).max().unwrap_or_default();
         let term = standings.iter().map(|s| s.term).max().unwrap_or_default();
-        // Whoever has gone ahead by a different number was not here.
+        // A master whose term differs missed the last jump in terms, so jump again.
         let is_even = standings.iter().all(|s| s.term == term);
         let term = if is_even && term > 1 << 20 { term } else { term + (1 << 20) + self.rng.below(1 << 20) };
         let ids = standings.iter().zip(1..).filter(|(s, _)| s.end == newest).map(|(_, id)| id);
@@ -197,13 +198,13 @@ impl World {
         Ok(())
     }
 
-    /// The disk comes back as it was when it was copied.
+    /// Restores the disk from its earlier copy.
     fn roll_back(&mut self, at: usize) {
         self.kill(at);
         self.masters[at].disk = self.masters[at].copy.clone();
     }
 
-    /// A master that has promised what it lacks gets everything from the leader.
+    /// Copies the leader's log to a master that has lost entries which it acknowledged.
     fn refill(&mut self, at: usize) {
         let leads = |master: &&Master| master.group.as_ref().is_some_and(|group| group.standing().leads);
         if let Some(leader) = self.masters.iter().find(leads) {
@@ -289,17 +290,17 @@ impl World {
     }
 }
 
-/// How many records were decided, or what went wrong.
+/// Runs one simulation. Returns the number of committed records, or the violation.
 fn storm(seed: u64, count: u64, defect: Defect) -> Result<u64, String> {
     run(World::new(seed, count, defect, false))
 }
 
-/// The same where one disk may come back old, time and again.
+/// Runs one simulation in which one disk is rolled back repeatedly.
 fn storm_of_old_disks(seed: u64, count: u64, defect: Defect) -> Result<u64, String> {
     run(World::new(seed, count, defect, true))
 }
 
-/// The same where masters leave the group, and come back.
+/// Runs one simulation in which masters leave and rejoin the group.
 fn storm_of_members(seed: u64, count: u64) -> Result<u64, String> {
     run(World { changes: true, ..World::new(seed, count, Defect::None, false) })
 }
@@ -308,7 +309,7 @@ fn run(mut world: World) -> Result<u64, String> {
     let count = world.masters.len() as u64;
     while world.now < STORM {
         if world.old_disks && world.rng.chance(1, 400) {
-            // The first master's, and no other: two could have forgotten what was decided.
+            // Only the first master's disk: two rolled-back disks could lose a committed entry.
             match world.rng.below(2) {
                 0 => world.masters[0].copy = world.masters[0].disk.clone(),
                 _ => world.roll_back(0),
@@ -345,7 +346,8 @@ fn run(mut world: World) -> Result<u64, String> {
     }
 }
 
-/// So many masters go through so many storms each, in all of which together more than `least` records are decided.
+/// Runs each `(number of masters, number of seeds)` in `groups`, and asserts that more than `least` records
+/// are committed in total.
 #[track_caller]
 fn hold(groups: &[(u64, u64)], least: u64, storm: impl Fn(u64, u64) -> Result<u64, String>) {
     let mut records = 0;
@@ -384,7 +386,7 @@ fn a_storm_is_the_same_each_time() {
 #[test]
 fn what_is_planted_is_noticed() {
     for defect in [Defect::VoteForgotten, Defect::PromisedEarly] {
-        // The library ends a process that finds its log impossible.
+        // The `raft` crate panics if it finds its log inconsistent.
         let is_noticed = |seed| !matches!(catch_unwind(|| storm(seed, 3, defect)), Ok(Ok(_)));
         assert!((0..300).any(is_noticed), "{defect:?} was not noticed");
     }

@@ -14,49 +14,52 @@ use crate::id::{ChunkId, ChunkVersion, ClientId, RequestId, ServerId, VolumeId};
 use crate::message::{DropReason, Keeping};
 use crate::time::UnixMs;
 
-/// The most entries of one [`Change::DropReplicas`]: keeps the record far below the log's limit.
+/// Maximum entries in one [`Change::DropReplicas`]. Keeps the record far below the log's size limit.
 pub const MAX_DROPS: usize = 10_000;
 
-/// The most sources of one [`Change::Concat`]: with the longest paths, the record is within the log's limit.
+/// Maximum sources in one [`Change::Concat`]. Keeps the record within the log's size limit, even with the
+/// longest paths.
 pub const MAX_SOURCES: usize = 1_000;
 
-/// The most files of one [`Change::DeleteFiles`], for the same reason.
+/// Maximum files in one [`Change::DeleteFiles`], for the same reason.
 pub const MAX_DELETED: usize = 1_000;
 
-/// The most edits of one [`Change::Edit`].
+/// Maximum edits in one [`Change::Edit`].
 pub const MAX_EDITS: usize = 1_000;
 
-/// The most entries of one [`Change::PurgeTrash`].
+/// Maximum entries in one [`Change::PurgeTrash`].
 pub const MAX_PURGED: usize = 1_000;
 
-/// The most chunks of one [`Change::FreeKept`].
+/// Maximum chunks in one [`Change::FreeKept`].
 pub const MAX_FREED: usize = 10_000;
 
-/// The most files, and the most chunks, of one [`Change::SetGoals`].
+/// Maximum files, and maximum chunks, in one [`Change::SetGoals`].
 pub const MAX_GOALS: usize = 1_000;
 
-/// The most writers that a [`Change::SealTail`] tells of: the latest ones.
+/// Maximum writers recorded in one [`Change::SealTail`]. The most recent ones are kept.
 pub const MAX_MARKS: usize = 1_024;
 
 /// One entry of the operation log.
 #[derive(Clone, Debug, PartialEq, Hash, Serialize, Deserialize)]
 pub struct Command {
-    /// Whose request it is; its outcome is remembered, so that a retry gets the same answer.
+    /// The client request that caused the command. Its outcome is remembered, so that a retry gets the same
+    /// response.
     pub origin: Option<(ClientId, RequestId)>,
     /// The wall clock of the master that proposed it.
     pub at: UnixMs,
-    /// What is to change.
     pub change: Change,
 }
 
 impl Command {
-    /// Whether a client asked for this command. Only a master that serves clients proposes such a command.
+    /// Returns whether a client requested this command. Only a master that serves clients proposes such a
+    /// command.
     pub(super) fn is_from_client(&self) -> bool {
         self.origin.is_some() || matches!(self.change, Change::GrantChunk { .. } | Change::GrantTail { .. })
     }
 }
 
-/// When a record was proposed, if it names a client's request as its origin. The change itself is not decoded.
+/// Returns when a record was proposed, if it names a client's request as its origin. The change itself is not
+/// decoded.
 pub(super) fn requested_at(payload: &[u8]) -> Option<UnixMs> {
     type Head = (Option<(ClientId, RequestId)>, UnixMs);
     const HEAD_BYTES: usize = 25;
@@ -64,18 +67,18 @@ pub(super) fn requested_at(payload: &[u8]) -> Option<UnixMs> {
     origin.map(|_| at)
 }
 
-/// What a master has a say in.
+/// A master's role in the Raft group.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub enum Role {
-    /// It hears of all records, and nothing waits for it.
+    /// A permanent learner: it receives all records but does not count towards a quorum.
     Learns,
-    /// The same, until it has all that the others have: then it gets a vote.
+    /// A learner that becomes a voter once it has caught up.
     Joins,
-    /// What counts is what most of these have.
+    /// A voter. A record is committed once a majority of the voters have it.
     Votes,
 }
 
-/// What a record changes among those who agree on the log, if it does.
+/// Returns the Raft membership change in a record, if it has one.
 pub fn seating(op: u8, payload: &[u8]) -> Option<Seating> {
     if !SEATINGS.contains(&op) {
         return None;
@@ -89,9 +92,9 @@ pub fn seating(op: u8, payload: &[u8]) -> Option<Seating> {
     }
 }
 
-/// When a record begins a run of a master, if it does.
+/// Returns the time of a record if it is a [`Change::Start`], which begins a leader's run.
 pub fn begun(op: u8, payload: &[u8]) -> Option<UnixMs> {
-    // Most records are others: they are not decoded.
+    // Avoid decoding the other records, which are the vast majority.
     let command = if op == START { Command::decode(op, payload).ok() } else { None };
     command.filter(|command| matches!(command.change, Change::Start {})).map(|command| command.at)
 }
@@ -99,10 +102,10 @@ pub fn begun(op: u8, payload: &[u8]) -> Option<UnixMs> {
 /// The op code of [`Change::Start`].
 const START: u8 = 2;
 
-/// The op codes of [`seating`]'s records.
+/// The op codes of the records that change the Raft membership.
 const SEATINGS: [u8; 2] = [33, 34];
 
-/// Why a log record is not a command.
+/// An error in decoding a log record.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum CommandError {
     /// Written by a newer release.
@@ -111,9 +114,7 @@ pub enum CommandError {
     /// The payload does not fit the op code.
     #[error("log record with op code {op} can't be read: {error}")]
     Malformed {
-        /// The op code.
         op: u8,
-        /// What is wrong with the payload.
         error: DecodeError,
     },
 }
@@ -121,26 +122,21 @@ pub enum CommandError {
 /// A replica that the master orders to be dropped, as logged before the order (chunk protocol, rule 14).
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct ReplicaDrop {
-    /// The chunk.
     pub chunk: ChunkId,
     /// The highest version that may be dropped.
     pub version: ChunkVersion,
-    /// Whose replica.
     pub server: ServerId,
-    /// The volume that holds it.
     pub volume: VolumeId,
-    /// Why.
     pub reason: DropReason,
 }
 
-/// What a chunk is to be like that files share.
+/// The new replication target of a chunk that several files share.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct ChunkGoal {
-    /// The chunk.
     pub chunk: ChunkId,
-    /// Only if files still have so many bytes of it.
+    /// The change applies only if files still reference exactly this many bytes of the chunk.
     pub refs: u64,
-    /// How it is to be kept.
+    /// The chunk's new storage class and replication target.
     pub keeping: Keeping,
 }
 

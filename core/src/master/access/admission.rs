@@ -1,6 +1,7 @@
-//! As whom each request is made, and who may speak to this master at all. A cluster without an authority believes whatever is asserted.
+//! Admission: decides which peers may talk to this master and under which identity each request runs. A
+//! cluster without a certificate authority trusts the identity that the client asserts.
 //!
-//! Every request is looked at, not every connection, so a revoked member is out at once.
+//! Every request is checked, not only every connection, so a revocation takes effect immediately.
 
 use alloc::format;
 use alloc::string::{String, ToString};
@@ -18,12 +19,12 @@ use crate::message::{Identity, MasterReply, MasterRequest};
 use crate::requests::Who;
 use crate::time::{Time, UnixMs};
 
-/// What a closed cluster tells those who prove nothing.
+/// The `needs` text of the error that a secure cluster returns to unauthenticated clients.
 const CLOSED: &str =
     "to be a member: the cluster is closed; ask its administrator for an invitation, then run `cairn join`";
 
-/// A client's number as its owner's requests are remembered by: who learns the number of another's client can't answer for it, or be told
-/// its answers.
+/// Derives the id under which a client's requests are deduplicated from its own id and its owner. Knowing
+/// another user's client id is therefore not enough to plant or read that client's responses.
 fn personal(client: ClientId, owner: &[&[u8]]) -> ClientId {
     let mut hash = Sha256::new_with_prefix(client.0.to_le_bytes());
     for part in owner {
@@ -46,7 +47,7 @@ fn revoked(name: &str) -> String {
     format!("{name:?} was revoked; ask for a new invitation, then run `cairn join`")
 }
 
-/// Whether a master's own cleaner needs a request.
+/// Returns whether a master's built-in compactor needs this request.
 fn is_cleaners(body: &MasterRequest) -> bool {
     use MasterRequest::*;
     match body {
@@ -62,16 +63,17 @@ fn is_cleaners(body: &MasterRequest) -> bool {
     }
 }
 
-/// Why a chunkserver is not let in.
+/// The reason for rejecting a chunkserver.
 pub(in crate::master) struct Refusal {
-    /// What it is told.
+    /// Sent to the chunkserver.
     pub(in crate::master) reason: String,
-    /// The line for the audit trail, if it is due.
+    /// The audit log line, unless it is suppressed by the rate limit.
     pub(in crate::master) line: Option<String>,
 }
 
 impl Access {
-    /// As whom a request is carried out, and as whose it is remembered.
+    /// Authorizes a request. Returns the client id for deduplication and the identity under which the request
+    /// runs.
     pub(in crate::master) fn admit(
         &mut self,
         catalog: &Catalog,
@@ -85,7 +87,7 @@ impl Access {
             return Ok((client, asserted));
         }
         if let MasterRequest::Join { secret, key, .. } = body {
-            // The answer makes a member of whoever gets it: only the same joiner may have it again.
+            // The response grants membership to its receiver, so only the same joiner may get it on a retry.
             return Ok((personal(client, &[&secret.0, key]), Identity::default()));
         }
         let Some(proof) = self.caller(from) else {
@@ -107,12 +109,13 @@ impl Access {
             return Ok((own, identity));
         }
         self.acts_for(from.clone(), request, &identity.user);
-        // Before this release the log did not tell: what came of a request then is remembered under the client's own number.
+        // Earlier releases did not mark requests made on behalf of other users. Their outcomes are stored
+        // under the client's own id.
         let is_own = catalog.outcome_of(own, request).is_some();
         Ok((if is_own { own } else { for_others(own) }, identity))
     }
 
-    /// As whom a member's request is carried out.
+    /// Returns the identity under which an authenticated principal's request runs.
     fn identify(
         &self,
         catalog: &Catalog,
@@ -122,7 +125,7 @@ impl Access {
     ) -> Result<Identity, MasterError> {
         let name = &proof.name;
         if proof.role == Role::Master && matches!(body, MasterRequest::ClusterStatus) {
-            // For the page that it serves.
+            // The master needs this for its status page.
             return Ok(Identity { user: name.clone(), groups: Vec::new() });
         }
         if proof.role == Role::Master && is_cleaners(body) {
@@ -144,7 +147,8 @@ impl Access {
         Ok(Identity { user, groups })
     }
 
-    /// Why a chunkserver is not let in that registers over a connection, if it is not. `catalog`: once the log was read.
+    /// Checks a registering chunkserver, and returns the reason if it is rejected. `catalog` is `None` until
+    /// the log has been read.
     pub(in crate::master) fn turns_away(
         &mut self,
         catalog: Option<&Catalog>,
@@ -165,8 +169,9 @@ impl Access {
             Some(proof) if proof.role != Role::Server || proof.name != id => {
                 Some(format!("{proof} can't register as {id}"))
             }
-            // Who belongs to the cluster is only known when the log was read; it is asked again then. Before the cluster is closed whoever was
-            // revoked could as well come without a certificate.
+            // Revocations are known only after the log has been read, so the check is repeated then. They are
+            // not enforced until the cluster is secure, because a revoked server could simply connect without
+            // a certificate.
             Some(proof)
                 if self.is_closed() && catalog.is_some_and(|catalog| catalog.proven(proof).is_none()) =>
             {
@@ -179,20 +184,21 @@ impl Access {
                 None
             }
         }?;
-        // It tries again every second or so, for as long as nobody does anything about it.
+        // A rejected chunkserver retries about once a second until an operator intervenes.
         let is_due = self.is_newly_refused(now, server);
         let what = format!(" Register {id} at {address}");
         let line = if is_due { self.on_refusal(peer, &what, &reason) } else { None };
         Some(Refusal { reason, line })
     }
 
-    /// Whether letters that come by a connection are another master's. One that would serve strangers must not come to lead a closed cluster.
+    /// Returns whether peer messages on this connection are accepted as a master's. A master that would serve
+    /// unauthenticated clients must not become the leader of a secure cluster.
     pub(in crate::master) fn is_master(&self, from: &Peer) -> bool {
         let closed = self.authority.as_ref().filter(|authority| authority.closed);
         closed.is_none_or(|authority| self.caller(from) == Some(&authority.master()))
     }
 
-    /// What [`MasterRequest::Join`] changes, or else its answer.
+    /// Returns the change to log for [`MasterRequest::Join`], or the response if nothing needs to be logged.
     pub(in crate::master) fn join(
         &self,
         catalog: &Catalog,

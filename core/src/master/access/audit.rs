@@ -1,7 +1,7 @@
-//! The audit trail of a cluster with members: who was let in, invited, revoked or refused, a line each.
+//! The audit log of a cluster with principals: one line for each join, invitation, revocation and rejection.
 //!
-//! Changes of files are in the operation log, each with the identity that was proven. What strangers cause is bounded, and the rest is
-//! counted, so that nobody can bury a line under others.
+//! File changes are in the operation log instead, each with its authenticated identity. Rejections are
+//! rate-limited and the excess is only counted, so that an attacker cannot bury a line under others.
 
 use alloc::collections::BTreeMap;
 use alloc::format;
@@ -16,31 +16,32 @@ use crate::master::command::Change;
 use crate::message::MasterReply;
 use crate::time::{Span, Time};
 
-/// Refusals of strangers, and those of members, that are written in each [`PERIOD`], and of one of them.
+/// Maximum rejections logged per [`PERIOD`], counted separately for unauthenticated peers and for principals.
+/// The next limit is per principal.
 const MAX_LINES: u64 = 60;
 const MAX_OF_ONE: u64 = 10;
 const PERIOD: Span = Span::from_ms(60_000);
-/// The longest line, in characters.
+/// Maximum line length in characters.
 const MAX_CHARS: usize = 1_000;
 
-/// Refusals since the period began.
+/// Counts of rejections in the current period.
 #[derive(Clone, Debug, Default, Hash)]
 pub(super) struct Audit {
     strangers: u64,
     members: u64,
     left_out: u64,
-    /// By name, so that nobody's refusals hide another's.
+    /// Per principal, so that one principal's rejections cannot hide another's.
     each: BTreeMap<String, u64>,
     ends: Time,
 }
 
-/// One line, whatever paths and names are in it.
+/// Truncates `text` and replaces control characters, so that paths and names cannot break the line.
 fn line(text: &str) -> String {
     text.chars().take(MAX_CHARS).map(|c| if c.is_control() { '\u{fffd}' } else { c }).collect()
 }
 
 impl Audit {
-    /// Counts a refusal, and says whether it is to be written: of a member, or of a stranger.
+    /// Counts a rejection and returns whether to log it. `name` is `None` for an unauthenticated peer.
     fn has_room(&mut self, name: Option<String>) -> bool {
         let Some(name) = name else {
             self.strangers += 1;
@@ -55,22 +56,23 @@ impl Audit {
     }
 }
 
-/// Each returns what is to be written, if anything is.
+/// Each method returns the audit line to write, if any.
 impl Access {
-    /// Somebody was refused. There may have been too many of these lately.
+    /// Records a rejection, subject to the rate limit.
     pub(in crate::master) fn on_refusal(&mut self, from: &Peer, what: &str, why: &str) -> Option<String> {
         let name = self.caller(from).map(|proof| proof.name.clone());
         let is_told = self.audit.has_room(name);
         is_told.then(|| line(&format!("{} was refused{what}: {why}", self.name_of(from))))
     }
 
-    /// A chunkserver says that it refused somebody. The same limits hold.
+    /// Records a rejection that a chunkserver reports, subject to the same limit.
     pub(in crate::master) fn on_refusal_by(&mut self, server: ServerId, text: &str) -> Option<String> {
         let is_told = self.has_members() && self.audit.has_room(Some(server.to_string()));
         is_told.then(|| line(text))
     }
 
-    /// A request is answered, perhaps because somebody lacks a permission. `is_told`: for the first time.
+    /// Records a response if it denies access. `is_told` is set only the first time that the response is
+    /// sent.
     pub(in crate::master) fn on_answer(
         &mut self,
         to: &Peer,
@@ -90,7 +92,8 @@ impl Access {
         self.audit.has_room(Some(user)).then(|| line(&text))
     }
 
-    /// A change was carried out, perhaps one among the members. `from`: whoever asked for it, if that one is still there.
+    /// Records an applied change if it concerns principals. `from` returns the requester's connection, if it
+    /// is still open.
     pub(in crate::master) fn on_change<'a>(
         &self,
         change: &Change,
@@ -112,7 +115,7 @@ impl Access {
         Some(line(&format!("{who} {what}")))
     }
 
-    /// From time to time: how many refusals were not written.
+    /// Once per period, reports how many rejections were not logged.
     pub(in crate::master) fn sum_up(&mut self, now: Time) -> Vec<String> {
         if !self.has_members() || now < self.audit.ends {
             return Vec::new();

@@ -1,4 +1,5 @@
-//! Who is at the other end of each connection, and who came without saying so.
+//! Access control: tracks the authenticated principal of each connection, and the peers that connected
+//! without authenticating.
 
 mod admission;
 mod audit;
@@ -18,31 +19,31 @@ use crate::id::{ChunkId, Peer, RequestId, ServerId};
 use crate::message::{AccessStatus, Stranger};
 use crate::time::{Span, Time, UnixMs};
 
-/// Strangers that operators are told of.
+/// Maximum number of unauthenticated peers reported to operators.
 const MAX_STRANGERS: usize = 100;
-/// A chunkserver that goes on trying is written down again after so long.
+/// How often the rejection of a chunkserver that keeps retrying is logged.
 const REFUSED_AGAIN_AFTER: Span = Span::from_ms(600_000);
-/// Between two readings of a replica that members call bad so much time passes,
+/// Minimum time between two verifications of a replica that clients report as corrupt.
 const REREAD_AFTER: Span = Span::from_ms(60_000);
-/// in which no more replicas than this are read for them.
+/// Maximum number of replicas verified for clients within [`REREAD_AFTER`].
 const MAX_REREAD: usize = 250;
 
-/// What this master knows of its callers.
+/// The master's authentication and authorization state.
 #[derive(Clone, Debug, Default, Hash)]
 pub(super) struct Access {
-    /// What the authority says of a cluster with members.
+    /// Settings from the certificate authority; `None` if the cluster has none.
     authority: Option<access::Access>,
-    /// Who proved who they are, by connection.
+    /// The authenticated principal of each connection.
     proofs: BTreeMap<Peer, Proof>,
-    /// For whom root makes a request, until it is answered.
+    /// The user on whose behalf root makes each pending request.
     acting: BTreeMap<(Peer, RequestId), String>,
-    /// SHA-256 of the secret that makes its holder root, and when that ends.
+    /// SHA-256 of the secret of root's invitation, and its expiry.
     root_invitation: Option<([u8; 32], UnixMs)>,
     audit: Audit,
     strangers: Vec<Stranger>,
-    /// Chunkservers whose refusal was written down, and when it is to be written again.
+    /// Chunkservers whose rejection was logged, and when it may be logged again.
     refused_servers: BTreeMap<ServerId, Time>,
-    /// Replicas that are read again because of members, and when they may be once more.
+    /// Replicas that were verified after a client's report, and when each may be verified again.
     rereads: BTreeMap<(ChunkId, ServerId), Time>,
     signer: Signer,
 }
@@ -52,27 +53,27 @@ impl Access {
         Access { authority, ..Access::default() }
     }
 
-    /// Whether it is known who is who: else everybody may do everything.
+    /// Returns whether the cluster has a certificate authority. Without one, there is no authentication.
     pub(super) fn has_members(&self) -> bool {
         self.authority.is_some()
     }
 
-    /// Whether members alone are served.
+    /// Returns whether the cluster is secure, so that only authenticated principals are served.
     pub(super) fn is_closed(&self) -> bool {
         self.authority.as_ref().is_some_and(|authority| authority.closed)
     }
 
-    /// Whoever shows this secret joins as root, until then.
+    /// Lets the holder of the secret with this hash join as root, up to `until`.
     pub(super) fn invite_root(&mut self, hash: [u8; 32], until: UnixMs) {
         self.root_invitation = Some((hash, until));
     }
 
-    /// Who is known to be at the other end of a connection.
+    /// Returns the authenticated principal of a connection.
     fn caller(&self, peer: &Peer) -> Option<&Proof> {
         self.proofs.get(peer)
     }
 
-    /// Who is at the other end of a connection, for the audit trail.
+    /// Describes a connection's peer for the audit log.
     fn name_of(&self, peer: &Peer) -> String {
         match self.caller(peer) {
             Some(proof) => alloc::format!("{proof} at {peer}"),
@@ -91,17 +92,17 @@ impl Access {
         gone.iter().for_each(|asked| drop(self.acting.remove(asked)));
     }
 
-    /// Root makes a request for somebody else.
+    /// Records that root makes a request on behalf of `user`.
     fn acts_for(&mut self, peer: Peer, request: RequestId, user: &str) {
         self.acting.insert((peer, request), user.to_string());
     }
 
-    /// A request is answered. Returns for whom root has made it, if it did.
+    /// Forgets a completed request. Returns the user on whose behalf root made it, if any.
     fn acted_for(&mut self, peer: &Peer, request: RequestId) -> Option<String> {
         if self.acting.is_empty() { None } else { self.acting.remove(&(peer.clone(), request)) }
     }
 
-    /// Entries of its tables: what must be bounded by what there is.
+    /// Returns the table sizes, for the checker that verifies that memory use is bounded.
     pub(super) fn table_sizes(&self) -> [(&'static str, usize); 3] {
         [
             ("callers known by name", self.proofs.len()),
@@ -110,7 +111,7 @@ impl Access {
         ]
     }
 
-    /// Somebody came who proves nothing.
+    /// Records an unauthenticated peer.
     fn on_stranger(&mut self, role: Role, name: &str, at: UnixMs) {
         if let Some(known) = self.strangers.iter_mut().find(|known| known.role == role && known.name == name)
         {
@@ -127,12 +128,12 @@ impl Access {
         self.strangers.push(Stranger { role, name: name.to_string(), at });
     }
 
-    /// A chunkserver came as a member: it is no stranger any more.
+    /// Removes a chunkserver that has authenticated from the unauthenticated peers.
     fn on_joined(&mut self, address: &str) {
         self.strangers.retain(|known| known.role != Role::Server || known.name != address);
     }
 
-    /// Whether the refusal of a chunkserver is to be written down: not if it was lately.
+    /// Returns whether to log a chunkserver's rejection, which is not done if it was logged recently.
     fn is_newly_refused(&mut self, now: Time, server: ServerId) -> bool {
         self.refused_servers.retain(|_, again| now < *again);
         let is_new =
@@ -143,7 +144,7 @@ impl Access {
         is_new
     }
 
-    /// Who is let in, for operators.
+    /// Returns the authentication status for operators.
     pub(super) fn status(&self) -> Option<Box<AccessStatus>> {
         let closed = self.authority.as_ref()?.closed;
         let mut strangers = self.strangers.clone();
@@ -151,7 +152,8 @@ impl Access {
         Some(Box::new(AccessStatus { closed, strangers }))
     }
 
-    /// Whether a replica may be read again because somebody calls it bad: members must not keep disks busy.
+    /// Returns whether a replica that a client reports as corrupt may be verified. The rate limit stops users
+    /// from keeping disks busy.
     pub(super) fn may_reread(&mut self, now: Time, chunk: ChunkId, server: ServerId) -> bool {
         if self.authority.is_none() {
             return true;

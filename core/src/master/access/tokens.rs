@@ -1,8 +1,9 @@
-//! Chunk tokens, as their only signer has them: keys that change with time, and who was given which.
+//! Signs chunk access tokens, rotates the signing keys, and tracks which keys each chunkserver has.
 //!
-//! Key number `n` signs for one period and is good for two. It is sent a period before it signs, so that no chunkserver is shown a token
-//! whose key it lacks. Numbers begin with the logged start of this master: two leaders never share one, and what an earlier one signed
-//! is good until its keys run out. No key is ever stored.
+//! Key `n` signs for one period and is valid for two. It is distributed one period before it signs, so that a
+//! chunkserver never sees a token whose key it lacks. Key numbers start with the leader's logged epoch, so
+//! two leaders never share one, and an earlier leader's tokens stay valid until its keys expire. Keys are
+//! never stored on disk.
 
 use alloc::collections::BTreeMap;
 use alloc::string::ToString;
@@ -18,45 +19,47 @@ use crate::message::{DecodePlan, FilePlan, Grant, SealedChunk, ToServer};
 use crate::reached;
 use crate::time::{Span, Time};
 
-/// Keys of this master.
+/// This master's signing keys.
 #[derive(Clone, Debug, Default, Hash)]
 pub(super) struct Signer {
-    /// The number of the first one.
+    /// The number of the first key.
     first: u64,
-    /// Periods that are over, and when the present one is.
+    /// The number of completed periods, and the end of the current one.
     period: u64,
     ends: Time,
-    /// How long each is.
+    /// The length of a period.
     lasts: Span,
-    /// Chunkservers that can check tokens.
+    /// Chunkservers that can verify tokens.
     given: BTreeMap<ServerId, Given>,
 }
 
-/// What a chunkserver was given.
+/// The keys that a chunkserver has received.
 #[derive(Clone, Debug, Hash)]
 struct Given {
-    /// The last key's period.
+    /// The period of the newest key.
     last: u64,
-    /// The period of the key that signs for it now, and its part of that key.
+    /// The period of the key that currently signs for this server, and the server's subkey of it.
     signs: u64,
     secret: Secret,
 }
 
 impl Signer {
-    /// Chunkservers that can check tokens.
+    /// Returns the number of chunkservers that can verify tokens.
     pub(super) fn len(&self) -> usize {
         self.given.len()
     }
 }
 
 impl Access {
-    /// This master leads from now on, by its logged start number `epoch`, and signs with keys of its own. Each period `lasts` so long.
+    /// Starts a new key sequence when this master becomes the leader with the logged `epoch`. `lasts` is the
+    /// length of a period.
     pub(in crate::master) fn begin_keys(&mut self, now: Time, epoch: u32, lasts: Span) {
         let first = u64::from(epoch) << 32;
         self.signer = Signer { first, ends: now + lasts, lasts, ..Signer::default() };
     }
 
-    /// What gives a chunkserver the keys that are good now and the next one, if its connection proves that it is this very server.
+    /// Returns the message that gives a chunkserver the valid keys and the next one, if its connection is
+    /// authenticated as that server.
     pub(in crate::master) fn give_keys(
         &mut self,
         now: Time,
@@ -73,7 +76,7 @@ impl Access {
         let signer = &mut self.signer;
         let (first, period, lasts) = (signer.first, signer.period, signer.lasts.as_ms());
         let left = signer.ends.since(now).as_ms();
-        // A key is good until the period after its own is over.
+        // A key is valid until the end of the period after its own.
         let key = |n: u64| TokenKey {
             number: first + n,
             secret: part_of_key(&authority.secret, first + n, server),
@@ -85,13 +88,14 @@ impl Access {
         Some(ToServer::Keys { keys, closed: authority.closed })
     }
 
-    /// Chunkservers that are gone need no keys.
+    /// Forgets the keys of chunkservers that are gone.
     pub(in crate::master) fn forget_keys(&mut self, is_here: impl Fn(ServerId) -> bool) {
         self.signer.given.retain(|server, _| is_here(*server));
     }
 
-    /// When a period is over, the next key signs, and the one after that is sent. None is left out, however late that is or far the clock
-    /// jumped: chunkservers have the next one, and no other. Returns what each of `sessions` is to be sent.
+    /// Rotates the keys at the end of a period: the next key signs, and the one after it is distributed. No
+    /// key is skipped, however late the call is or far the clock has jumped, because chunkservers have only
+    /// the next one. Returns the messages for `sessions`.
     pub(in crate::master) fn turn_keys(
         &mut self,
         now: Time,
@@ -104,7 +108,7 @@ impl Access {
         reached!("tokens.key_turned");
         let period = signer.period + 1;
         (signer.period, signer.ends) = (period, now + signer.lasts);
-        // Who can't be reached now has this key already, unless it was away for longer.
+        // An unreachable server already has this key, unless it has been away for more than a period.
         signer.given.retain(|_, given| given.last >= period);
         for (server, given) in &mut signer.given {
             given.signs = period;
@@ -114,7 +118,8 @@ impl Access {
         keys.filter_map(|(keys, peer)| Some((peer, keys?))).collect()
     }
 
-    /// A token for one chunkserver; `None` for those that can't check any. Those that are gone have no keys, and a grant still names them.
+    /// Signs a token for one chunkserver. Returns `None` if the server has no keys, which includes a server
+    /// that is gone but still named in a grant.
     fn token(&self, server: ServerId, right: &Right) -> Option<Token> {
         let authority = self.authority.as_ref()?;
         let given = self.signer.given.get(&server)?;
@@ -122,7 +127,7 @@ impl Access {
         Some(Token::sign(&given.secret, number, server, authority.private, right))
     }
 
-    /// What lets a chunk be read at each of these servers.
+    /// Returns a read token for a chunk on each of `servers`.
     pub(in crate::master) fn read_tokens(
         &self,
         (chunk, version): (ChunkId, ChunkVersion),
@@ -132,7 +137,7 @@ impl Access {
         servers.map(|server| self.token(server, &right)).collect()
     }
 
-    /// Lets who asked read what the plan names. `windows`: and no other byte of those chunks.
+    /// Adds read tokens to a plan. With `windows`, each token covers only the plan's byte range of its chunk.
     pub(in crate::master) fn sign_plan(&self, plan: &mut FilePlan, windows: bool) {
         let Some(authority) = &self.authority else { return };
         let key_of = |server| {
@@ -144,7 +149,8 @@ impl Access {
         sign(plan, windows, &keys);
     }
 
-    /// The key that signs now, for the other masters of a closed cluster: letters between those are encrypted.
+    /// Returns the current signing key, to share with the other masters. Only a secure cluster shares it,
+    /// because its peer messages are encrypted.
     pub(in crate::master) fn key(&self) -> Option<SigningKey> {
         let (authority, number) = (
             self.authority.as_ref().filter(|authority| authority.closed)?,
@@ -153,7 +159,8 @@ impl Access {
         Some((number, whole_key(&authority.secret, number)))
     }
 
-    /// [`Access::sign_plan`] by a master that does not lead, with a key of one that did: chunkservers have that for a period or two.
+    /// Like [`Access::sign_plan`], for a follower that signs with a leader's key. Chunkservers accept that
+    /// key for one or two periods.
     pub(in crate::master) fn sign_plan_with(
         &self,
         (number, key): &SigningKey,
@@ -165,7 +172,8 @@ impl Access {
         sign(plan, windows, &PlanKeys { key_of: &key_of, master_secret: key, is_private });
     }
 
-    /// Lets who asked write as granted. The addresses are signed, too: chunkservers dial them.
+    /// Adds write tokens to a grant. They also cover the replicas' addresses, because chunkservers connect to
+    /// those.
     pub(in crate::master) fn sign_grant(&self, grant: &mut Grant) {
         if self.has_members() {
             let right = Right::write(grant);
@@ -221,7 +229,8 @@ impl PlanKeys<'_> {
 
 fn sign(plan: &mut FilePlan, windows: bool, keys: &PlanKeys<'_>) {
     let token = |server, right: &Right| keys.token(server, right);
-    // The open end of a log is that file's alone, and who follows it reads beyond what is there now.
+    // A file's open tail is not shared with other files, and a reader that follows it reads past its current
+    // length.
     let tail = plan.tail.as_ref().map(|tail| tail.file_offset);
     for extent in plan.extents.iter_mut().chain(&mut plan.tail) {
         let SealedChunk { chunk, version, length, .. } = extent.chunk;
@@ -229,7 +238,8 @@ fn sign(plan: &mut FilePlan, windows: bool, keys: &PlanKeys<'_>) {
         if windows && tail != Some(extent.file_offset) {
             let first = extent.chunk_offset as u32;
             right = Right::read_within(chunk, version, first..(extent.chunk_offset + extent.length) as u32);
-            // Whoever knows most of a chunk could work a short neighbour out of its checksum.
+            // A reader that knows most of a chunk could derive a short neighbouring extent from the chunk's
+            // checksum.
             if extent.length < length {
                 extent.chunk.crc = 0;
             }

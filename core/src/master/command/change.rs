@@ -38,17 +38,17 @@ macro_rules! changes {
             }
         }
 
-        // Each record is in the table of levels.
+        // Compile-time check that every op code has a feature level.
         const _: () = { $(assert!(levels::of($op).is_some());)* };
 
         impl Command {
             /// Every op code in use.
             pub const OPS: &'static [u8] = &[$($op),*];
 
-            /// Every kind of record, as [`Change`] calls it, in the same order.
+            /// The names of the [`Change`] variants, in the same order.
             pub const NAMES: &'static [&'static str] = &[$(stringify!($name)),*];
 
-            /// The log record: op code and payload.
+            /// Encodes the command as a log record: op code and payload.
             pub fn encode(&self) -> (u8, Vec<u8>) {
                 match &self.change {
                     $(Change::$name { $($field),* } => {
@@ -57,7 +57,7 @@ macro_rules! changes {
                 }
             }
 
-            /// Reads a log record.
+            /// Decodes a log record.
             pub fn decode(op: u8, payload: &[u8]) -> Result<Command, CommandError> {
                 match op {
                     $($op => {
@@ -76,16 +76,13 @@ macro_rules! changes {
 changes! {
     /// The first record of a new log.
     1 = Format {
-        /// The new cluster.
         cluster: ClusterId,
     }
     /// A master starts: begins a new epoch, under which it numbers its sessions.
     2 = Start {}
     /// See [`crate::message::MasterRequest::Mkdir`].
     3 = Mkdir {
-        /// As whom.
         identity: Identity,
-        /// The directory.
         path: String,
         /// Also make missing parents, and succeed if it exists.
         parents: bool,
@@ -94,93 +91,77 @@ changes! {
     }
     /// See [`crate::message::MasterRequest::Chmod`].
     4 = Chmod {
-        /// As whom.
         identity: Identity,
-        /// The path.
         path: String,
-        /// The new bits.
         mode: u16,
     }
     /// See [`crate::message::MasterRequest::Chown`].
     5 = Chown {
-        /// As whom.
         identity: Identity,
-        /// The path.
         path: String,
-        /// New owner.
         owner: Option<String>,
-        /// New group.
         group: Option<String>,
     }
     /// See [`crate::message::MasterRequest::Rename`].
     6 = Rename {
-        /// As whom.
         identity: Identity,
-        /// From this path,
         from: String,
-        /// to this one.
         to: String,
         /// Replace an existing file, which goes to the trash.
         replace: bool,
-        /// How long the replaced file can be restored.
+        /// How long the replaced file stays in the trash.
         undelete_ms: u64,
     }
     /// See [`crate::message::MasterRequest::Delete`].
     7 = Delete {
-        /// As whom.
         identity: Identity,
-        /// The path.
         path: String,
-        /// Also directories that are not empty.
+        /// Also delete directories that are not empty.
         recursive: bool,
-        /// How long it can be restored.
+        /// How long the deleted entry stays in the trash.
         undelete_ms: u64,
     }
     /// See [`crate::message::MasterRequest::Restore`].
     8 = Restore {
-        /// As whom.
         identity: Identity,
-        /// Which entry; `None`: the latest that was deleted from `path`.
+        /// The trash entry; `None` for the one most recently deleted from `path`.
         entry: Option<TrashId>,
         /// The original path, when `entry` is `None`.
         path: String,
-        /// Where to; `None`: where it was.
+        /// The destination; `None` for the original path.
         to: Option<String>,
     }
     /// See [`crate::message::MasterRequest::BeginUpload`].
     9 = BeginUpload {
-        /// As whom.
         identity: Identity,
-        /// The file to be.
+        /// The path under which the file will be published.
         path: String,
         /// Replace an existing file at completion.
         replace: bool,
         /// Permission bits.
         mode: u16,
-        /// How it is stored, the defaults filled in.
+        /// Storage options, with defaults resolved.
         options: StorageOptions,
     }
-    /// Allots the upload's next chunk, open at version 1 (chunk protocol, rule 1). Naming an ordinal that has its chunk
-    /// already changes nothing and answers with that chunk (rule 17).
+    /// Allocates the upload's next chunk, open at version 1 (chunk protocol, rule 1). If the ordinal already
+    /// has a chunk, changes nothing and returns that chunk (rule 17).
     10 = GrantChunk {
-        /// The upload.
         upload: UploadId,
-        /// The chunk's place in the file.
+        /// The chunk's position in the file.
         ordinal: u32,
         /// Its replicas in pipeline order.
         members: Vec<Member>,
-        /// Replicas wanted (N).
+        /// The replication target (N).
         replication: u8,
         /// Replicas that must be READY before a commit (W).
         quorum: u8,
-        /// What READY promises.
+        /// The durability that READY guarantees.
         durability: Durability,
         /// Its capacity in bytes.
         capacity: u64,
     }
-    /// Settles a chunk's length, on the condition that it is open at exactly `version` (chunk protocol, rule 8).
+    /// Fixes a chunk's final length, provided that it is open at exactly `version` (chunk protocol, rule 8).
     11 = SealChunk {
-        /// The chunk.
         chunk: ChunkId,
         /// The version under which it is open.
         version: ChunkVersion,
@@ -191,130 +172,111 @@ changes! {
     }
     /// See [`crate::message::MasterRequest::CompleteUpload`].
     12 = CompleteUpload {
-        /// As whom.
         identity: Identity,
-        /// The upload.
         upload: UploadId,
         /// The file's length in bytes.
         length: u64,
-        /// How long a replaced file can be restored.
+        /// How long a replaced file stays in the trash.
         undelete_ms: u64,
     }
     /// See [`crate::message::MasterRequest::AbortUpload`].
     13 = AbortUpload {
-        /// As whom.
         identity: Identity,
-        /// The upload.
         upload: UploadId,
     }
-    /// Gives up an upload whose client fell silent; its chunks are doomed (chunk protocol, rule 19).
+    /// Abandons an upload whose client has stopped renewing it. Its chunks will be dropped (chunk protocol,
+    /// rule 19).
     14 = ExpireUpload {
-        /// The upload.
         upload: UploadId,
     }
     /// One step of freeing an expired entry of the trash; repeated until the entry is gone.
     15 = ReclaimTrash {
-        /// The entry.
         entry: TrashId,
-        /// Files, directories and extents to free at most.
+        /// Maximum number of files, directories and extents to free.
         budget: u32,
     }
-    /// Tells why replicas are about to be dropped; the catalog itself does not change (chunk protocol, rule 14).
+    /// Records why replicas are about to be dropped. The catalog does not change (chunk protocol, rule 14).
     16 = DropReplicas {
         /// At most [`MAX_DROPS`](super::MAX_DROPS).
         drops: Vec<ReplicaDrop>,
     }
     /// See [`crate::message::MasterRequest::Drain`].
     17 = Drain {
-        /// As whom.
         identity: Identity,
-        /// The server.
         server: ServerId,
-        /// Whether it is to go.
+        /// Whether to start or cancel draining.
         draining: bool,
     }
-    /// As [`Change::Accept`], in logs of earlier releases.
+    /// The form of [`Change::Accept`] in logs of earlier releases.
     18 = Adopt {}
     /// See [`crate::message::MasterRequest::SetModified`].
     19 = SetModified {
-        /// As whom.
         identity: Identity,
-        /// The path.
         path: String,
-        /// The new time.
         modified: UnixMs,
     }
     /// See [`crate::message::MasterRequest::PurgeTrash`].
     20 = PurgeTrash {
-        /// As whom.
         identity: Identity,
         /// At most [`MAX_PURGED`](super::MAX_PURGED).
         entries: Vec<TrashId>,
     }
-    /// The wall clock was set, or no master ran for a while: time in the trash goes on as if it had not been.
+    /// Records that the wall clock was stepped or that no master ran for a while, so that the jump does not
+    /// affect expiry in the trash.
     21 = StepClock {
-        /// Whether the clock shows more than it would.
+        /// Whether the clock jumped forward.
         forward: bool,
-        /// By so much.
+        /// The size of the jump.
         by_ms: u64,
     }
-    /// Only the time: a start finds out from it how long no master ran.
+    /// Records only the time. At startup, the master uses it to compute how long no master was running.
     22 = Tell {}
-    /// Where a chunkserver is, so that a master that starts knows whom to miss.
+    /// Records a chunkserver's address and rack, so that a starting master knows which servers to expect.
     23 = SetServer {
-        /// The server.
         server: ServerId,
-        /// Where it can be dialled.
         address: Address,
-        /// Its rack.
         rack: String,
     }
-    /// A chunkserver was taken away.
+    /// Records that a chunkserver was removed from the cluster.
     24 = ForgetServer {
-        /// The server.
         server: ServerId,
     }
     /// See [`crate::message::MasterRequest::Concat`].
     25 = Concat {
-        /// As whom.
         identity: Identity,
         /// At most [`MAX_SOURCES`](super::MAX_SOURCES).
         sources: Vec<String>,
         /// The new file.
         to: String,
-        /// Replace an existing one, which goes to the trash.
+        /// Replace an existing file, which goes to the trash.
         replace: bool,
         /// Permission bits.
         mode: u16,
-        /// How long the replaced file can be restored.
+        /// How long the replaced file stays in the trash.
         undelete_ms: u64,
     }
     /// See [`crate::message::MasterRequest::CreateFile`].
     26 = CreateFile {
-        /// As whom.
         identity: Identity,
-        /// The file.
         path: String,
         /// Permission bits.
         mode: u16,
-        /// How it is stored, the defaults filled in.
+        /// Storage options, with defaults resolved.
         options: StorageOptions,
     }
-    /// Allots a file's tail, open at version 1 (chunk protocol, rule 1). A file that has one already keeps it (rule 17).
+    /// Allocates a file's tail, open at version 1 (chunk protocol, rule 1). A file that already has a tail
+    /// keeps it (rule 17).
     27 = GrantTail {
-        /// As whom.
         identity: Identity,
-        /// The file.
         file: FileId,
-        /// As which exclusive writer; 0: as one of many.
+        /// The exclusive writer's number, or 0 for a shared writer.
         term: ExclusiveWriter,
-        /// Its replicas in pipeline order. All else is as the file is stored.
+        /// The replicas in pipeline order. All other parameters come from the file's storage options.
         members: Vec<Member>,
     }
-    /// Settles the length of a file's tail and makes it part of the file, on the condition that it is open at exactly `version` (chunk
-    /// protocol, rules 8 and 12).
+    /// Fixes the final length of a file's tail and appends it to the file's extents, provided that it is open
+    /// at exactly `version` (chunk protocol, rules 8 and 12).
     28 = SealTail {
-        /// The chunk.
         chunk: ChunkId,
         /// The version under which it is open.
         version: ChunkVersion,
@@ -322,411 +284,355 @@ changes! {
         length: u64,
         /// CRC32 of its content.
         crc: u32,
-        /// Who wrote last into it, at most [`MAX_MARKS`](super::MAX_MARKS).
+        /// Sequence numbers of the most recent writers, at most [`MAX_MARKS`](super::MAX_MARKS).
         marks: Vec<WriterMark>,
         /// When it was last written to.
         modified: UnixMs,
     }
     /// See [`crate::message::MasterRequest::TakeTail`].
     29 = TakeTail {
-        /// As whom.
         identity: Identity,
-        /// The file.
         file: FileId,
     }
     /// See [`crate::message::MasterRequest::ReleaseTail`].
     30 = ReleaseTail {
-        /// As whom.
         identity: Identity,
-        /// The file.
         file: FileId,
         /// The number of the writer that releases it.
         term: ExclusiveWriter,
     }
-    /// By which rules the records after this one are applied. Those before it stay what they were.
+    /// Sets the feature level under which later records are applied. Earlier records keep their meaning.
     31 = Raise {
         /// One of [`levels`]. Never less than before.
         level: u32,
-        /// Of how many clients the outcomes of requests are remembered.
+        /// The number of clients whose request outcomes are remembered.
         clients: u32,
     }
-    /// The first record of a leader's term. Nothing changes by it.
+    /// The first record of a leader's term. It changes no metadata.
     32 = Lead {
-        /// The term.
         term: u64,
     }
-    /// A master belongs to the cluster from now on, or its address or role is another one. The first such record makes a group of a
-    /// master that was alone.
+    /// Adds a master to the Raft group, or changes its address or role. The first such record turns a single
+    /// master into a Raft group.
     33 = SeatMaster {
-        /// Its id: drawn when its directory was blank, and never used again.
+        /// The master's id: chosen at random when its directory was empty, and never reused.
         master: u64,
-        /// Where the others dial it.
+        /// The address at which the other masters reach it.
         address: Address,
-        /// What it has a say in.
         role: Role,
     }
-    /// A master belongs to the cluster no more.
+    /// Removes a master from the Raft group.
     34 = UnseatMaster {
-        /// Its id.
         master: u64,
     }
     /// See [`crate::message::MasterRequest::Publish`].
     35 = Publish {
-        /// As whom.
         identity: Identity,
-        /// Where the file is,
         from: String,
-        /// and where it is to be.
         to: String,
-        /// What may be there.
+        /// The condition on an existing file at the destination.
         replaces: Replaces,
-        /// What is noted with it.
+        /// Object metadata to store with the file.
         notes: String,
-        /// How long a replaced file can be restored.
+        /// How long a replaced file stays in the trash.
         undelete_ms: u64,
     }
     /// See [`crate::message::MasterRequest::Invite`].
     36 = Invite {
-        /// As whom.
         identity: Identity,
         /// SHA-256 of the secret.
         hash: access::Sum,
-        /// As what somebody may join.
+        /// The role that the invitation grants.
         role: access::Role,
         /// The name of a user.
         name: String,
         /// The user's groups.
         groups: Vec<String>,
-        /// For so long.
+        /// How long the invitation is valid.
         valid_ms: u64,
     }
-    /// See [`crate::message::MasterRequest::Join`]. Who asks has nothing but the secret, so only those go into the log that are right.
+    /// See [`crate::message::MasterRequest::Join`]. The caller has no credential but the secret, so only
+    /// valid requests are logged.
     37 = Join {
         /// SHA-256 of the secret.
         hash: access::Sum,
         /// SHA-256 of the joiner's public key.
         key: access::Sum,
-        /// Of a chunkserver its id.
+        /// The joiner's id, if it is a chunkserver.
         server: Option<ServerId>,
-        /// The invitation lies in the master's directory and makes whoever has it root, until this time.
+        /// Set for root's invitation, which is stored in the master's directory: the time at which it
+        /// expires.
         root_until: Option<UnixMs>,
     }
     /// See [`crate::message::MasterRequest::Revoke`].
     38 = Revoke {
-        /// As whom.
         identity: Identity,
-        /// The member.
+        /// The principal to revoke.
         name: String,
     }
     /// See [`crate::message::MasterRequest::BeginPack`].
     39 = BeginPack {
-        /// As whom.
         identity: Identity,
-        /// How it is stored, the defaults filled in.
+        /// Storage options, with defaults resolved.
         options: StorageOptions,
     }
     /// See [`crate::message::MasterRequest::Edit`].
     40 = Edit {
-        /// As whom.
         identity: Identity,
-        /// Where the bytes are.
+        /// The pack that holds the new bytes.
         pack: FileId,
         /// At most [`MAX_EDITS`](super::MAX_EDITS).
         edits: Vec<Edit>,
-        /// How long replaced files can be restored.
+        /// How long replaced files stay in the trash.
         undelete_ms: u64,
     }
     /// See [`crate::message::MasterRequest::EndPack`].
     41 = EndPack {
-        /// As whom.
         identity: Identity,
-        /// The pack.
         pack: FileId,
     }
     /// See [`crate::message::MasterRequest::MakeNode`].
     42 = MakeNode {
-        /// As whom.
         identity: Identity,
-        /// Where.
         path: String,
         /// Permission bits.
         mode: u16,
-        /// What it is.
         kind: FileKind,
-        /// Where a link leads, or which device it is.
+        /// The target of a symbolic link, or the number of a device.
         target: String,
-        /// How it is stored, the defaults filled in.
+        /// Storage options, with defaults resolved.
         options: StorageOptions,
     }
     /// See [`crate::message::MasterRequest::Unlink`].
     43 = Unlink {
-        /// As whom.
         identity: Identity,
-        /// The name.
         path: String,
-        /// Whether it is that of a directory.
+        /// Whether the path must be a directory.
         directory: bool,
-        /// Nobody can restore it, but who has it open can use it for so long.
+        /// If set, the file cannot be restored, but clients that have it open can use it for this long.
         keep_ms: Option<u64>,
-        /// How long it can be restored otherwise.
+        /// Otherwise, how long the file stays in the trash.
         undelete_ms: u64,
     }
     /// See [`crate::message::MasterRequest::Move`].
     44 = Move {
-        /// As whom.
         identity: Identity,
-        /// From this path,
         from: String,
-        /// to this one.
         to: String,
-        /// Whether what is there may be replaced.
+        /// Whether an existing destination may be replaced.
         replace: bool,
-        /// Nobody can restore that, but who has it open can use it for so long.
+        /// If set, the replaced file cannot be restored, but clients that have it open can use it for this
+        /// long.
         keep_ms: Option<u64>,
-        /// How long it can be restored otherwise.
+        /// Otherwise, how long the replaced file stays in the trash.
         undelete_ms: u64,
     }
     /// See [`crate::message::MasterRequest::SetAttributes`].
     45 = SetAttributes {
-        /// As whom.
         identity: Identity,
-        /// What.
         file: FileId,
         /// New permission bits.
         mode: Option<u16>,
-        /// New owner.
         owner: Option<String>,
-        /// New group.
         group: Option<String>,
-        /// When it was last changed.
+        /// New modification time.
         modified: Option<UnixMs>,
     }
     /// See [`crate::message::MasterRequest::CreateSnapshot`].
     46 = Snapshot {
-        /// As whom.
         identity: Identity,
-        /// The directory.
         path: String,
-        /// What it is called.
         name: String,
-        /// Whether it goes by itself.
+        /// Whether the snapshot belongs to a retention schedule, which deletes it automatically.
         by_schedule: bool,
     }
     /// See [`crate::message::MasterRequest::DeleteSnapshot`].
     47 = DropSnapshot {
-        /// As whom.
         identity: Identity,
-        /// The directory.
         path: String,
-        /// Which one.
         name: String,
     }
-    /// Frees chunks to which nothing refers, and which no snapshot needs.
+    /// Frees chunks that no file references and no snapshot needs.
     48 = FreeKept {
         /// At most [`MAX_FREED`](super::MAX_FREED).
         chunks: Vec<ChunkId>,
-        /// Only if nothing has referred to them since this record.
+        /// A chunk is freed only if nothing has referenced it since this log index.
         since: u64,
     }
     /// See [`crate::message::MasterRequest::Link`].
     49 = Link {
-        /// As whom.
         identity: Identity,
-        /// The file.
         file: FileId,
-        /// Its further name.
+        /// The additional name.
         to: String,
     }
     /// See [`crate::message::MasterRequest::SetLock`].
     50 = SetLock {
-        /// As whom.
         identity: Identity,
-        /// With which pack it ends.
+        /// The holder's pack. The lock is released when the pack ends.
         holder: FileId,
-        /// The file.
         file: FileId,
-        /// The lock.
         lock: Lock,
     }
     /// See [`crate::message::MasterRequest::Changes`].
     51 = Changes {
-        /// As whom.
         identity: Identity,
-        /// Who asks.
         client: ClientId,
-        /// With which pack the loans end.
+        /// The holder's pack. The delegations end when the pack does.
         holder: FileId,
-        /// Which one has the bytes.
+        /// The pack that holds the written bytes.
         pack: FileId,
-        /// How many steps come before these.
+        /// The number of steps that precede these.
         first: u64,
-        /// What programs did.
+        /// The operations that applications performed.
         steps: Vec<Step>,
-        /// How new files are stored, the defaults filled in.
+        /// Storage options for new files, with defaults resolved.
         options: StorageOptions,
-        /// How long what goes can be restored.
+        /// How long deleted and replaced files stay in the trash.
         undelete_ms: u64,
     }
     /// See [`crate::message::MasterRequest::DeleteFiles`].
     52 = DeleteFiles {
-        /// As whom.
         identity: Identity,
         /// At most [`MAX_DELETED`](super::MAX_DELETED).
         files: Vec<FileToDelete>,
-        /// How long they can be restored.
+        /// How long the files stay in the trash.
         undelete_ms: u64,
     }
     /// See [`crate::message::MasterRequest::KeepSnapshots`].
     53 = KeepSnapshots {
-        /// As whom.
         identity: Identity,
-        /// The directory.
         path: String,
-        /// How many; none: no more are made.
+        /// How many snapshots to retain. An empty schedule stops making them.
         schedule: Schedule,
     }
     /// See [`crate::message::MasterRequest::SetClass`].
     54 = SetClass {
-        /// As whom.
         identity: Identity,
         /// A directory or file.
         path: String,
-        /// How it is kept, the defaults filled in; `None`: as what is above it.
+        /// The storage class, with defaults resolved; `None` to inherit it from the parent.
         keeping: Option<Keeping>,
     }
-    /// Has files be kept as their classes say, which a walk found not to be.
+    /// Applies the storage classes of files that a background scan found to be stored differently.
     55 = SetGoals {
         /// At most [`MAX_GOALS`](super::MAX_GOALS).
         files: Vec<FileId>,
-        /// Chunks that files share, which have better replicas than any of these needs. As many.
+        /// Shared chunks that have better replicas than any of their files needs. The same limit applies.
         chunks: Vec<ChunkGoal>,
     }
-    /// Allots ids to the parity of a group that is to be made. The first of them names it.
+    /// Allocates chunk ids for the parity of a new stripe. The first id identifies the stripe.
     56 = BeginGroup {
-        /// Its data chunks. Those of another group bring all that is coded there.
+        /// The data chunks. Naming a chunk of another stripe includes all encoded chunks of that stripe.
         data: Vec<ChunkId>,
-        /// How many parity chunks it gets.
+        /// The number of parity chunks.
         parity: u8,
     }
-    /// The parity is made and tried: from here on the goal of the data chunks is one replica. Groups that they were in end.
+    /// Records that the parity is written and verified. From now on each data chunk has a replication target
+    /// of one. Stripes that contained the chunks before end.
     57 = SealGroup {
-        /// The group.
         group: ChunkId,
         /// CRC32 of each parity chunk.
         crcs: Vec<u32>,
     }
-    /// Gives a group up that was only begun, or on which no chunk depends any more.
+    /// Removes a stripe that was never sealed, or on which no chunk depends any more.
     58 = EndGroup {
-        /// The group.
         group: ChunkId,
     }
-    /// An operator has this log go on, though chunkservers obeyed a longer one: a backup was restored.
+    /// Records that an operator accepted this log as a restored backup, although chunkservers followed a
+    /// longer one.
     59 = Accept {
-        /// Drawn by the master, so that no other log of the same backup gives out the same ids.
+        /// A random number, so that no other log restored from the same backup allocates the same ids.
         drawn: u64,
     }
     /// See [`crate::message::MasterRequest::SetXattr`].
     60 = SetXattr {
-        /// As whom.
         identity: Identity,
-        /// What.
         file: FileId,
-        /// Which one.
         name: String,
-        /// What it says; `None`: it goes.
+        /// The new value; `None` removes the attribute.
         value: Option<Vec<u8>>,
-        /// Whether it has to be there, or must not be.
+        /// Requires the attribute to exist (`true`) or not to exist (`false`).
         exists: Option<bool>,
     }
-    /// The snapshot that a schedule asks for, unless that period has had one.
+    /// Creates a scheduled snapshot, unless the period already had one.
     64 = ScheduledSnapshot {
-        /// The directory.
         directory: FileId,
-        /// For which hour, day or week.
+        /// The hour, day or week that the snapshot is for.
         period: Period,
     }
     /// See [`crate::message::MasterRequest::RenameSnapshot`].
     65 = RenameSnapshot {
-        /// As whom.
         identity: Identity,
-        /// The directory.
         path: String,
-        /// Its name,
         from: String,
-        /// and the new one.
         to: String,
     }
     /// See [`crate::message::MasterRequest::RestoreSnapshot`].
     66 = RestoreSnapshot {
-        /// As whom.
         identity: Identity,
-        /// The directory.
         path: String,
-        /// The snapshot.
         name: String,
-        /// The snapshot that is made first.
+        /// The name of the snapshot that preserves the current state before the restore.
         keep_as: String,
-        /// How long what goes can be restored from the trash.
+        /// How long removed entries stay in the trash.
         undelete_ms: u64,
     }
     /// See [`crate::message::MasterRequest::DeleteWithSnapshots`].
     67 = DeleteWithSnapshots {
-        /// As whom.
         identity: Identity,
-        /// The path.
         path: String,
-        /// Also directories that are not empty.
+        /// Also delete directories that are not empty.
         recursive: bool,
-        /// How long it can be restored, without its snapshots.
+        /// How long the entry stays in the trash, without its snapshots.
         undelete_ms: u64,
     }
     /// See [`crate::message::MasterRequest::BorrowSnapshot`].
     68 = BorrowSnapshot {
-        /// As whom.
         identity: Identity,
-        /// The directory.
         path: String,
-        /// What it is called.
         name: String,
-        /// With which it ends.
+        /// The temporary snapshot is deleted when this pack ends.
         pack: FileId,
-        /// What else goes then.
+        /// The path of the unfinished copy, which is deleted at the same time.
         copy: String,
     }
-    /// Has chunks kept no better than their files need, which are older than a snapshot, and were found in none.
+    /// Lowers chunks to the replication target that their files need. The chunks predate a snapshot, but a
+    /// scan found them in none.
     69 = LowerGoals {
         /// At most [`MAX_GOALS`](super::MAX_GOALS).
         chunks: Vec<ChunkGoal>,
-        /// Only if no snapshot was made after this record.
+        /// The change applies only if no snapshot was created after this log index.
         since: u64,
     }
-    /// Whether chunkservers have nothing but memory, so that the next leader need not wait for all of them to find out.
+    /// Records whether all chunkserver volumes are in memory, so that the next leader need not wait for every
+    /// server to find out.
     70 = SetMemoryOnly {
-        /// Whether it is so.
         is_so: bool,
     }
-    /// All chunkservers know tokens for windows of chunks, and no other is let in any more.
+    /// Records that all chunkservers support tokens for byte ranges. Servers that do not are rejected from
+    /// now on.
     75 = Windows {}
-    /// As [`Change::SetClass`], of the class `cold`.
+    /// Like [`Change::SetClass`], for the class `cold`.
     76 = SetCold {
-        /// As whom.
         identity: Identity,
         /// A directory or file.
         path: String,
-        /// How many replicas chunks have that are not coded.
+        /// The replication target of chunks that are not erasure-coded.
         replicas: u8,
-        /// How old they are when they are coded.
+        /// The age at which chunks are erasure-coded.
         after_ms: u64,
-        /// Whether those that are there now count as so old.
+        /// Whether existing chunks count as having reached that age.
         at_once: bool,
     }
-    /// The chunks of a group get their replicas back. It protects them until they have.
+    /// Converts a stripe's chunks back to replication. The stripe protects them until they are fully
+    /// replicated.
     77 = DissolveGroup {
-        /// The group.
         group: ChunkId,
     }
-    /// Skips the chunk ids that a master gave out after it was started with `--accept-backup` by mistake. Replicas with these ids are left
-    /// alone, and the seals that this master made of open chunks are taken over.
+    /// Skips the chunk ids that a master allocated after it was started with `--accept-backup` by mistake.
+    /// Replicas with these ids are left alone, and the seals that this master made of open chunks are
+    /// adopted.
     79 = SkipChunkIds {
         /// How far to skip, as in [`Change::Accept`].
         drawn: u64,

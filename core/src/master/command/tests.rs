@@ -1,4 +1,4 @@
-//! The bytes of records stay as they are.
+//! Golden tests: the encoding of log records must never change.
 
 use super::*;
 use crate::access;

@@ -1,8 +1,9 @@
-//! Checkpoints: the whole catalog in a file, written while changes go on, so that a start reads only the end of the log.
+//! Checkpoints: the whole catalog in one file, so that startup replays only the end of the log. The master
+//! keeps serving while it writes one.
 //!
-//! Order: the new file written and synced → its name, synced → the checkpoint counts → older ones are removed but for the one before →
-//! segments of the log are removed that have nothing after that one. So whichever of the two can't be read, the other and the log have
-//! everything.
+//! The steps are: write and sync the new file; rename it and sync the directory, which makes it valid; remove
+//! all older checkpoints except the previous one; remove the log segments that the previous one covers. So if
+//! either checkpoint is unreadable, the other one and the log still hold everything.
 
 use alloc::boxed::Box;
 use alloc::collections::VecDeque;
@@ -26,47 +27,48 @@ use crate::time::{Span, Time};
 use crate::tree::image::{ImageReader, ImageWriter};
 
 const MAGIC: &[u8; 8] = b"CAIRNCKP";
-/// The newest format. What is written has [`Catalog::image_version`].
+/// The newest supported format version. New checkpoints use [`Catalog::image_version`].
 const VERSION: u32 = 9;
-/// Magic, version, cluster, last record, checksum.
+/// Magic, version, cluster id, last log index, checksum.
 pub(in crate::master) const HEADER_BYTES: usize = 32;
-/// What is being written has this name.
+/// Temporary name of the checkpoint being written.
 const NEW: &str = "checkpoint.new";
-/// Bytes made and written at a time: requests wait for no more.
+/// Bytes serialized and written per step. This bounds how long requests are delayed.
 pub(in crate::master) const PIECE: usize = 256 * 1024;
-/// After an error so much time passes.
+/// Delay before the next attempt after an error.
 const RETRY_AFTER: Span = Span::from_ms(60_000);
-/// The log has operations of its own, with smaller numbers.
+/// Disk operation ids below this belong to other components, such as the log.
 const FIRST_OP: u64 = 1 << 63;
 
-/// The name of the checkpoint whose last record is `index`.
+/// Returns the file name of the checkpoint whose last record is `index`.
 pub(in crate::master) fn name(index: u64) -> String {
     format!("checkpoint-{index:020}.tree")
 }
 
-/// The last record of the checkpoint called `name`.
+/// Parses the last log index from a checkpoint's file name.
 pub fn index(name: &str) -> Option<u64> {
     number_in(name, "checkpoint-", ".tree")
 }
 
-/// The name of another master's checkpoint that is all there, and is to take the place of what the directory has.
+/// Returns the file name of a checkpoint that was completely received from another master and is waiting to
+/// be installed.
 pub(in crate::master) fn taken_name(index: u64) -> String {
     format!("checkpoint-{index:020}.taken")
 }
 
-/// The last record of the checkpoint that is called so.
+/// Parses the last log index from the file name of a received checkpoint.
 pub(in crate::master) fn taken_index(name: &str) -> Option<u64> {
     number_in(name, "checkpoint-", ".taken")
 }
 
-/// Whose checkpoint the header is of that ends with record `index`. `None` if it is damaged.
+/// Returns the cluster id in the header of checkpoint `index`, or `None` if the header is damaged.
 pub(in crate::master) fn owner(found: &[u8], index: u64) -> Option<ClusterId> {
     let found = found.first_chunk::<HEADER_BYTES>()?;
     let cluster = ClusterId(u64::from_le_bytes(*found[12..].first_chunk()?));
     check_header(found, cluster, index).is_ok().then_some(cluster)
 }
 
-/// A checkpoint of the catalog as it is now: its header, and what makes the rest.
+/// Starts a checkpoint of the current catalog. Returns its header and the writer for the rest.
 pub(in crate::master) fn begin(catalog: &Catalog) -> (Bytes, ImageWriter) {
     let head = header(catalog.image_version(), catalog.cluster(), catalog.applied());
     (head.into(), ImageWriter::new(HEADER_BYTES as u64, catalog.image()))
@@ -82,7 +84,7 @@ fn header(version: u32, cluster: ClusterId, index: u64) -> Vec<u8> {
     header
 }
 
-/// The format version of a file that should be the checkpoint `index` of `cluster`, or what is wrong with its header.
+/// Validates the header of checkpoint `index` of `cluster`, and returns its format version.
 fn check_header(found: &[u8; HEADER_BYTES], cluster: ClusterId, index: u64) -> Result<u32, String> {
     let version = u32::from_le_bytes([found[8], found[9], found[10], found[11]]);
     if (1..=VERSION).contains(&version) && found[..] == header(version, cluster, index) {
@@ -96,24 +98,24 @@ fn check_header(found: &[u8; HEADER_BYTES], cluster: ClusterId, index: u64) -> R
     })
 }
 
-/// Reads a checkpoint, whatever pieces its bytes come in.
+/// Incrementally decodes a checkpoint from pieces of any size.
 #[derive(Clone, Debug, Hash)]
 pub struct CheckpointReader {
     cluster: ClusterId,
     index: u64,
-    /// Until the header is there.
+    /// Buffers the header until it is complete.
     head: Vec<u8>,
     version: u32,
     image: Option<ImageReader>,
 }
 
 impl CheckpointReader {
-    /// For the checkpoint `index` of `cluster`.
+    /// Creates a reader for checkpoint `index` of `cluster`.
     pub fn new(cluster: ClusterId, index: u64) -> CheckpointReader {
         CheckpointReader { cluster, index, head: Vec::new(), version: 0, image: None }
     }
 
-    /// Takes the next bytes of the file. An error says what is wrong, and where.
+    /// Consumes the next bytes of the file. An error describes the damage and its position.
     pub fn feed(&mut self, bytes: &[u8]) -> Result<(), String> {
         if let Some(image) = &mut self.image {
             return image.feed(bytes).map_err(|error| error.to_string());
@@ -128,7 +130,7 @@ impl CheckpointReader {
         self.image.insert(ImageReader::new(HEADER_BYTES as u64)).feed(rest).map_err(|error| error.to_string())
     }
 
-    /// The file has no more bytes: the catalog that it has.
+    /// Returns the catalog, once the whole file has been fed.
     pub fn finish(self) -> Result<Catalog, String> {
         let image = self.image.ok_or("it is cut short")?.finish().map_err(|error| error.to_string())?;
         let catalog =
@@ -137,7 +139,8 @@ impl CheckpointReader {
     }
 }
 
-/// Writes all files of a directory on which a master goes on with `catalog`: their names, and their bytes in pieces.
+/// Produces the files of a master directory that starts from `catalog`. Calls `write` with each file's name
+/// and successive pieces of its content.
 pub fn write_directory<E>(
     catalog: &Catalog,
     mut write: impl FnMut(&str, &[u8]) -> Result<(), E>,
@@ -157,43 +160,43 @@ pub fn write_directory<E>(
 enum State {
     #[default]
     Idle,
-    /// A process that died may have left a beginning.
+    /// Removing a partial checkpoint that a crashed process may have left.
     Clearing(Box<ImageWriter>),
     Writing(Box<ImageWriter>),
     Syncing,
     Renaming,
     SyncingName,
-    /// Removing what is needed no more.
+    /// Removing obsolete checkpoints and log segments.
     Tidying(VecDeque<DiskPath>),
-    /// Removing what could not be finished.
+    /// Removing the partial checkpoint after an error.
     GivingUp,
 }
 
-/// The checkpoint that is being made, and those that are there.
+/// Tracks the checkpoints on disk and the one being written.
 #[derive(Clone, Debug, Default, Hash)]
 pub(in crate::master) struct Checkpoints {
     state: State,
-    /// The last record of the one that is being made, and how many bytes of the log it makes needless.
+    /// The last log index of the checkpoint being written, and the number of log bytes that it covers.
     index: u64,
     covers: u64,
-    /// In which format it is.
+    /// The format version of the checkpoint being written.
     version: u32,
-    /// Those that are there, the newest last, and the newest one that is known to be sound.
+    /// The checkpoints on disk, oldest first, and the newest one that is known to be valid.
     pub(in crate::master) there: Vec<u64>,
     pub(in crate::master) newest: Option<u64>,
-    /// How long the last one was that this process wrote.
+    /// The size of the last checkpoint that this process wrote.
     bytes: u64,
     retry_at: Option<Time>,
     operations: u64,
 }
 
 impl Checkpoints {
-    /// Whether a disk operation was started here.
+    /// Returns whether this component started the disk operation.
     pub(in crate::master) fn owns(&self, op: OpId) -> bool {
         op.0 >= FIRST_OP
     }
 
-    /// Whether none is being made.
+    /// Returns whether no checkpoint is being written.
     pub(in crate::master) fn is_idle(&self) -> bool {
         matches!(self.state, State::Idle)
     }
@@ -204,7 +207,7 @@ impl Checkpoints {
         fx.disk(OpId(FIRST_OP + self.operations), request);
     }
 
-    /// Writes the next piece, or syncs what there is.
+    /// Writes the next piece, or syncs the file after the last one.
     fn go_on(&mut self, mut writer: Box<ImageWriter>, mut data: Vec<Bytes>, fx: &mut Fx) {
         let offset = if data.is_empty() { writer.offset() } else { 0 };
         match writer.next_piece(PIECE) {
@@ -222,10 +225,10 @@ impl Checkpoints {
 }
 
 impl Master {
-    /// Begins a checkpoint if a start would have to read much of the log.
+    /// Starts a checkpoint if startup would have to replay too much of the log.
     pub(in crate::master) fn start_checkpoint(&mut self, now: Time, fx: &mut Fx) {
         let (made, config) = (&self.checkpoints, &self.config);
-        // Of a large catalog one is written less often: it would keep the disk busy.
+        // Checkpoint a large catalog less often, so that it does not keep the disk busy.
         let enough = config.checkpoint_bytes.max(made.bytes / 8);
         let is_due = self.log.grown() >= enough && made.retry_at.is_none_or(|at| now >= at);
         if !matches!(made.state, State::Idle) || !is_due || config.checkpoint_bytes == 0 || self.log.is_full()
@@ -246,7 +249,7 @@ impl Master {
             (State::GivingUp, _) | (State::Idle, _) => {}
             (State::Tidying(left), Ok(_) | Err(DiskError::NotFound)) => self.tidy_checkpoints(left, fx),
             (State::Tidying(_), Err(error)) => {
-                // They are left behind, and take space only.
+                // The leftover files only waste space.
                 fx.note(Level::Warn, format!("an old part of the operation log can't be removed: {error}"));
             }
             (State::Clearing(writer), Ok(_) | Err(DiskError::NotFound)) => {
@@ -279,7 +282,7 @@ impl Master {
                     made.there.extract_if(.., is_old).map(|old| path(&name(old))).collect();
                 made.there.push(made.index);
                 old.extend(kept.map_or_else(Vec::new, |kept| self.log.cut_behind(kept)));
-                // Who is being given a checkpoint goes on from there.
+                // Keep the entries that a follower needs after the checkpoint that it is receiving.
                 if let Some(kept) = kept {
                     self.group
                         .consensus

@@ -1,4 +1,4 @@
-//! The file that names the cluster which a master's directory belongs to.
+//! The identity file, which names the cluster that a master's directory belongs to.
 //!
 //! `magic (8) | version (4) | cluster (8) | crc32 (4)`, little-endian.
 
@@ -24,7 +24,7 @@ pub(crate) fn encode(cluster: ClusterId) -> Vec<u8> {
     bytes
 }
 
-/// The cluster, or what is wrong.
+/// Returns the cluster id, or a description of what is wrong with the file.
 pub fn decode(bytes: &[u8]) -> Result<ClusterId, String> {
     if bytes.len() < BYTES || bytes[..8] != MAGIC {
         return Err("is not a master's identity file".into());

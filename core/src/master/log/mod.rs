@@ -1,4 +1,5 @@
-//! What the master has written down: the operation log, checkpoints of the catalog, and how both are read at a start.
+//! The master's persistent state: the operation log, checkpoints of the catalog, and recovery from both at
+//! startup.
 
 pub mod checkpoint;
 pub mod identity;

@@ -1,8 +1,9 @@
-//! The operation log on disk: commits groups of records with one write and one sync, rotates segments, and protects an
-//! idle log's last group with a mark. One disk operation is under way at a time. Format: `docs/internals/on-disk-format.md`.
+//! The operation log on disk. Writes each batch of records with one write and one sync, rotates segments, and
+//! protects the last batch of an idle log with an end marker. One disk operation is in flight at a time.
+//! Format: `docs/internals/on-disk-format.md`.
 //!
-//! Invariants: a record is handed back as committed only after its sync succeeded; a segment's successor is created
-//! only when all of it is durable, so only the last segment can have a torn tail.
+//! Invariants: a record is reported as durable only after its sync has succeeded. A new segment is created
+//! only when the previous one is fully durable, so only the last segment can have a torn tail.
 
 use alloc::boxed::Box;
 use alloc::collections::VecDeque;
@@ -21,22 +22,22 @@ use crate::log::{DECIDES, FileHeader, GroupWriter, HEADER_BYTES, LogKind, RECORD
 use crate::reached;
 use crate::time::{Span, Time};
 
-/// An idle log is marked after so long.
+/// Idle time after which the end marker is written.
 const MARK_AFTER: Span = Span::from_ms(1_000);
-/// A write that found no space is tried again after so long.
+/// Delay before retrying a write that failed because the disk was full.
 const RETRY_AFTER: Span = Span::from_ms(1_000);
 
-/// The name of the segment that begins at `first_index`.
+/// Returns the file name of the segment that begins at `first_index`.
 pub(in crate::master) fn segment_name(first_index: u64) -> String {
     format!("master-{first_index:020}.log")
 }
 
-/// A path in the master's directory; empty for the directory itself.
+/// Returns a path in the master's directory. An empty name means the directory itself.
 pub(in crate::master) fn path(name: &str) -> DiskPath {
     DiskPath::new(0, name)
 }
 
-/// The header that starts a segment whose groups don't say what was decided: every release reads it.
+/// Returns the header of a segment whose batches carry no commit index. Every release can read this format.
 pub(in crate::master) fn segment_header(cluster: ClusterId, first_index: u64) -> Bytes {
     header_of(cluster, first_index, VERSION)
 }
@@ -46,50 +47,51 @@ fn header_of(cluster: ClusterId, first_index: u64, version: u32) -> Bytes {
     Bytes::copy_from_slice(&header.encode_as(version))
 }
 
-/// What the log asks of its owner after a step.
+/// The result of one step of the log, for the master to act on.
 #[derive(Clone, Debug, Default, Hash)]
 pub(in crate::master) struct Outcome {
-    /// Start this operation and bring its result to [`Oplog::on_disk`].
+    /// A disk operation to start. Its result goes to [`Oplog::on_disk`].
     pub(in crate::master) disk: Option<(OpId, DiskRequest)>,
-    /// What recovery has read.
+    /// The data that recovery read in this step.
     pub(in crate::master) found: Found,
     /// Recovery ended with this step: records may be proposed.
     pub(in crate::master) opened: bool,
-    /// The last record that the log knew to be decided when it was opened.
+    /// The commit index found in the log when it was opened.
     pub(in crate::master) decided: u64,
     /// More records are durable now.
     pub(in crate::master) written: bool,
-    /// There is no space any more: nothing is committed until there is some.
+    /// The disk has just become full. Nothing is committed until space is freed.
     pub(in crate::master) blocked: bool,
-    /// The directory is blank, and waits to be filled.
+    /// The directory is empty, and waits for a checkpoint from another master.
     pub(in crate::master) blank: bool,
-    /// The log could not be read, and why.
+    /// Why the log could not be read.
     pub(in crate::master) unreadable: Option<String>,
-    /// Another master's checkpoint is there already, to take its place.
+    /// A checkpoint received from another master is available to replace the unreadable log.
     pub(in crate::master) has_copy: bool,
-    /// The log can't go on, and why.
+    /// Why the log has failed permanently.
     pub(in crate::master) failed: Option<String>,
-    /// The last group is durable and marked after [`Oplog::close`].
+    /// After [`Oplog::close`]: the last batch is durable and followed by the end marker.
     pub(in crate::master) closed: bool,
 }
 
-/// The segment that is written to.
+/// The active segment.
 #[derive(Clone, Debug, Hash)]
 pub(in crate::master) struct Segment {
     pub(in crate::master) path: DiskPath,
     pub(in crate::master) first_index: u64,
-    /// Where the next group goes.
+    /// The offset of the next batch.
     pub(in crate::master) end: u64,
     /// Everything below is on stable storage.
     pub(in crate::master) durable_end: u64,
-    /// Whether the last group is empty, so that the one before it is protected.
+    /// Whether the last batch is empty. That is the end marker, which proves that the batch before it was
+    /// durable.
     pub(in crate::master) marked: bool,
-    /// Whether its groups say which records were decided.
+    /// Whether this segment's batches carry the commit index.
     pub(in crate::master) decides: bool,
 }
 
 impl Segment {
-    /// One that has its header and nothing else.
+    /// Returns a segment that contains only its header.
     pub(super) fn blank(first_index: u64) -> Segment {
         let (path, end) = (path(&segment_name(first_index)), HEADER_BYTES);
         Segment { path, first_index, end, durable_end: end, marked: true, decides: false }
@@ -97,7 +99,7 @@ impl Segment {
 }
 
 impl Default for Segment {
-    /// The first one of a new log.
+    /// Returns the first segment of a new log.
     fn default() -> Segment {
         Segment::blank(1)
     }
@@ -113,13 +115,13 @@ enum State {
     RotateWrite(Segment),
     RotateSync(Segment),
     RotateSyncDir(Segment),
-    /// The disk is full: at this time the request is made again, and the log goes on as the state within.
+    /// The disk is full. At the given time the request is retried, and the log resumes in the boxed state.
     Full(Time, DiskRequest, Box<State>),
     /// Failed or closed: nothing is written any more.
     Ended,
 }
 
-/// What was done so far, for status and metrics.
+/// Counters for status and metrics.
 #[derive(Clone, Copy, Debug, Default)]
 pub(in crate::master) struct OplogStats {
     pub(in crate::master) groups: u64,
@@ -131,46 +133,48 @@ pub(in crate::master) struct OplogStats {
     pub(in crate::master) bytes: u64,
 }
 
-/// The log.
+/// The operation log's writer.
 #[derive(Clone, Debug, Default)]
 pub(in crate::master) struct Oplog {
     segment_bytes: u64,
     state: State,
     cluster: ClusterId,
-    /// Whose directory it is, if the log can't be read and that could.
+    /// The cluster id from the identity file, if that was readable but the log was not.
     owner: Option<ClusterId>,
     segment: Segment,
-    /// Those before it: first index and length.
+    /// First index and length of each segment before the active one.
     closed: Vec<(u64, u64)>,
-    /// Bytes that were written, or read back, since the last checkpoint.
+    /// Bytes written or replayed since the last checkpoint.
     grown: u64,
     next_index: u64,
     next_op: u64,
     pending_op: Option<OpId>,
-    /// The latest write. Making it again at the same place is safe: nothing of it counts before its sync.
+    /// The latest write. Repeating it at the same offset is safe, because none of it is acknowledged before
+    /// its sync.
     write: Option<DiskRequest>,
-    /// The latest write found no space, and its owner was told.
+    /// The latest write failed because the disk was full, and this has been reported.
     full: bool,
     queue: VecDeque<Entry>,
-    /// Records of the group that is being written.
+    /// The number of records in the batch being written.
     in_flight: u64,
-    /// How many records were taken, and how many of them are durable.
+    /// The number of records appended, and how many of them are durable.
     taken: u64,
     written: u64,
     group_end: u64,
     group_empty: bool,
     idle_since: Time,
     closing: bool,
-    /// Whether new segments say which records were decided, and the last one that is.
+    /// Whether new segments carry the commit index, and that index.
     decides: bool,
     decided: u64,
-    /// The last one that a group calls decided.
+    /// The commit index in the last batch written.
     told: u64,
     stats: OplogStats,
 }
 
 impl Oplog {
-    /// A log to be recovered from disk. A blank directory is formatted as `cluster`, with `first` as the first record.
+    /// Creates a log that starts by recovering from disk. An empty directory is formatted for `cluster`, with
+    /// `first` as the first record.
     pub(in crate::master) fn new(
         cluster: ClusterId,
         first: (u8, Vec<u8>),
@@ -188,59 +192,58 @@ impl Oplog {
         }
     }
 
-    /// The cluster that the log belongs to. Final once recovery ended.
+    /// Returns the cluster that the log belongs to. The value is final once recovery has ended.
     pub(in crate::master) fn cluster(&self) -> ClusterId {
         self.cluster
     }
 
-    /// Whose log it is that could not be read, as far as that is known.
+    /// Returns the cluster id of an unreadable log, if it is known.
     pub(in crate::master) fn owner(&self) -> Option<ClusterId> {
         self.owner
     }
 
-    /// Whether nothing is on its way to the disk.
+    /// Returns whether no disk operation is in flight.
     pub(in crate::master) fn is_quiet(&self) -> bool {
         self.pending_op.is_none()
     }
 
-    /// Reads the directory from the beginning. `replaces`: another master's checkpoint, which waits there, takes the place of the log.
+    /// Restarts recovery. If `replaces` is set, the checkpoint received from another master replaces the log.
     pub(in crate::master) fn open_again(&mut self, replaces: bool) {
         let (next_op, stats) = (self.next_op, self.stats);
-        // It is not blank.
+        // The directory is not empty, so no first record is needed.
         let recovery = Recovery::new(self.cluster, (0, Vec::new()), true);
         let recovery = if replaces { recovery.replacing() } else { recovery };
         let new = Oplog::new(self.cluster, (0, Vec::new()), self.segment_bytes, true);
         *self = Oplog { next_op, stats, state: State::Recovering(Box::new(recovery)), ..new };
     }
 
-    /// The last record that was written.
+    /// Returns the index of the last record written.
     pub(in crate::master) fn last(&self) -> u64 {
         self.next_index - 1
     }
 
-    /// Records up to this one are decided: the next group says so, once `all_know` how to read that.
+    /// Sets the commit index. Batches carry it once `all_know` says that every master can read that format.
     pub(in crate::master) fn on_decided(&mut self, index: u64, all_know: bool) {
         (self.decided, self.decides) = (index, all_know);
-        // The last mark said less.
+        // The last end marker has an older commit index, so write a new one.
         self.segment.marked &= !self.segment.decides || index <= self.told;
     }
 
-    /// Figures.
     pub(in crate::master) fn stats(&self) -> OplogStats {
         self.stats
     }
 
-    /// How many bytes a start would have to read behind the last checkpoint.
+    /// Returns the number of bytes that startup would replay after the last checkpoint.
     pub(in crate::master) fn grown(&self) -> u64 {
         self.grown
     }
 
-    /// A checkpoint has so many of them.
+    /// Records that a new checkpoint covers `bytes` of the log.
     pub(in crate::master) fn on_checkpoint(&mut self, bytes: u64) {
         self.grown -= bytes;
     }
 
-    /// Takes off segments that have no record after `index`.
+    /// Forgets the segments that have no record after `index`, and returns their paths for removal.
     pub(in crate::master) fn cut_behind(&mut self, index: u64) -> Vec<DiskPath> {
         let nexts = self.closed.iter().skip(1).map(|(first, _)| *first).chain([self.segment.first_index]);
         let nexts = nexts.take(self.closed.len());
@@ -251,7 +254,7 @@ impl Oplog {
         gone.map(|(first, _)| path(&segment_name(first))).collect()
     }
 
-    /// Whether recovery has not ended yet.
+    /// Returns whether recovery is still running.
     pub(in crate::master) fn is_recovering(&self) -> bool {
         self.recovery().is_some()
     }
@@ -267,28 +270,30 @@ impl Oplog {
         }
     }
 
-    /// Takes a record; it is written with the next group. It may take the place of an earlier one, and of all behind that.
+    /// Queues a record for the next batch. If its index is already in the log, it replaces that record and
+    /// all later ones.
     pub(in crate::master) fn append(&mut self, entry: Entry) {
         self.taken += 1;
         self.queue.push_back(entry);
     }
 
-    /// How many records were taken since the start.
+    /// Returns the number of records appended since the log was opened.
     pub(in crate::master) fn taken(&self) -> u64 {
         self.taken
     }
 
-    /// How many of these are durable.
+    /// Returns how many of the appended records are durable.
     pub(in crate::master) fn written(&self) -> u64 {
         self.written
     }
 
-    /// No more records will come: commit what is queued, mark the log, then say closed.
+    /// Starts closing the log: writes the queued records and the end marker, then reports
+    /// [`Outcome::closed`].
     pub(in crate::master) fn close(&mut self) {
         self.closing = true;
     }
 
-    /// When [`Oplog::advance`] has something to do by itself.
+    /// Returns when [`Oplog::advance`] must be called next.
     pub(in crate::master) fn next_wake(&self) -> Option<Time> {
         match &self.state {
             State::Full(at, ..) => Some(*at),
@@ -297,12 +302,13 @@ impl Oplog {
         }
     }
 
-    /// Whether nothing is committed because the disk is full.
+    /// Returns whether the log is blocked by a full disk.
     pub(in crate::master) fn is_full(&self) -> bool {
         self.full
     }
 
-    /// Starts what can be started. To be called after proposals, and when [`Oplog::next_wake`] is due.
+    /// Starts the next disk operation, if there is one. Call this after appending, and when
+    /// [`Oplog::next_wake`] is due.
     pub(in crate::master) fn advance(&mut self, now: Time) -> Outcome {
         let mut outcome = Outcome::default();
         if self.pending_op.is_some() {
@@ -314,7 +320,7 @@ impl Oplog {
                 self.take_recovery_step(now, step, &mut outcome);
             }
             State::Idle => self.begin(now, &mut outcome),
-            // What is not written nobody was told of.
+            // The unwritten records were never acknowledged, so they can be dropped.
             State::Full(..) if self.closing => {
                 self.state = State::Ended;
                 outcome.closed = true;
@@ -329,7 +335,7 @@ impl Oplog {
         outcome
     }
 
-    /// Takes the end of a disk operation.
+    /// Handles the completion of a disk operation.
     pub(in crate::master) fn on_disk(&mut self, now: Time, op: OpId, result: DiskResult) -> Outcome {
         let mut outcome = Outcome::default();
         if self.pending_op != Some(op) {
@@ -396,7 +402,8 @@ impl Oplog {
         outcome
     }
 
-    /// Whoever starts a new cluster is there to choose another disk.
+    /// Returns whether to retry when the disk is full. Formatting fails instead, because an operator is
+    /// present when a cluster is created, and can choose another disk.
     fn waits_for_space(&self) -> bool {
         !self.recovery().is_some_and(Recovery::is_formatting)
     }
@@ -409,11 +416,11 @@ impl Oplog {
         outcome.disk = Some((op, request));
     }
 
-    /// The log is idle: rotate, write the next group or a mark, or close.
+    /// Starts the next operation of an idle log: rotates, writes a batch or the end marker, or closes.
     fn begin(&mut self, now: Time, outcome: &mut Outcome) {
         let next = self.queue.front().map_or(0, |entry| entry.index);
         let is_over = self.segment.end >= self.segment_bytes || self.decides && !self.segment.decides;
-        // Segments are in the order of their first records.
+        // Segments are ordered by their first index, so a new one must start at a higher index.
         if is_over && next > self.segment.first_index {
             reached!("oplog.rotate");
             self.rotate(outcome);
@@ -532,7 +539,7 @@ impl Oplog {
     }
 }
 
-/// Neither figures nor the names of operations decide anything.
+/// Leaves out counters and operation ids, which do not affect behaviour.
 impl Hash for Oplog {
     fn hash<H: Hasher>(&self, state: &mut H) {
         (&self.state, self.cluster, &self.segment, self.next_index, self.pending_op.is_some()).hash(state);

@@ -1,4 +1,5 @@
-//! An operator has this master's log go on without the others (`--accept-backup`): not while they serve, and they are told.
+//! Handles `--accept-backup`, with which an operator makes this master continue alone from its own log. The
+//! master refuses while the other masters are serving, and afterwards tells any that contact it.
 
 use alloc::format;
 use alloc::string::{String, ToString};
@@ -11,9 +12,9 @@ use crate::id::Address;
 use crate::reached;
 use crate::time::{Span, Time};
 
-/// Others have so much time to say that they serve.
+/// How long the other masters have to report that they are serving.
 const ANSWERS_WITHIN: Span = Span::from_ms(2_000);
-/// So much longer if most of them are there and may be about to.
+/// Additional wait if a majority of them is running and may be about to elect a leader.
 const CHOOSE_WITHIN: Span = Span::from_ms(8_000);
 
 impl Group {
@@ -23,7 +24,7 @@ impl Group {
         self.membership.next_raft_tick = now;
     }
 
-    /// Goes on alone once the others had time to speak, if none of them serves.
+    /// Continues alone once the other masters have had time to respond, unless one of them is serving.
     pub(in crate::master) fn adopt_if_alone(&mut self, view: View<'_>, out: &mut Actions) {
         let Some(until) = self.membership.asks_until else { return };
         let serves = self.roll.stands.heard(view.now).find(|(_, _, stand)| stand.serves);
@@ -35,7 +36,8 @@ impl Group {
             );
             return out.halt(text, true);
         }
-        // Those of an earlier release don't say whether they serve. Most of the masters do, if they can.
+        // Masters of an earlier release do not report whether they serve. Assume that they do if a majority
+        // is running.
         let others = view.catalog.masters().keys().filter(|master| **master != self.membership.me);
         let old = others.filter(|master| {
             self.level_of(**master).is_some_and(|level| level < KNOWS)
@@ -60,14 +62,14 @@ impl Group {
         out.push(Action::BeginAlone);
     }
 
-    /// Whether most masters are there besides this one, and nothing is in the way of their leader.
+    /// Returns whether the other masters that are running form a majority that can elect a leader.
     fn may_choose_without_this(&self, view: View<'_>) -> bool {
         let heard = self.roll.stands.heard(view.now);
         heard.filter(|(_, _, stand)| !stand.lacks && stand.parted.is_none()).count() * 2
             > view.catalog.voters()
     }
 
-    /// A master that was given up writes to this one, which goes on without it.
+    /// Responds to a master of the Raft group that this master left with `--accept-backup`.
     pub(super) fn answer_given_up(
         &self,
         view: View<'_>,
@@ -78,18 +80,18 @@ impl Group {
         if view.catalog.adopted().is_none() {
             return;
         }
-        // It judges for itself whether it was given up or was there all the time.
+        // From this master's status, the sender works out which history wins.
         if level >= KNOWS {
             return self.answer_with_stand(view, (from, address, level), self.own_stand(view), out);
         }
-        // It makes people empty a directory: only who serves may say so.
+        // `Gone` leads an operator to erase the directory, so only a serving master may send it.
         if self.serves(view) {
             self.write_at(view, address, from, Letter::Gone, out);
         }
     }
 }
 
-/// What a master that was taken out is told.
+/// Returns the message with which a removed master stops.
 pub(super) fn gone() -> String {
     "this master belongs to the cluster no more; its directory is of no use to anybody".to_string()
 }

@@ -1,4 +1,4 @@
-//! What the group wants done, for whoever has the other parts of the master.
+//! Actions that the Raft component returns for the master to execute.
 
 use alloc::string::String;
 use alloc::vec::Vec;
@@ -10,34 +10,34 @@ use crate::id::{ClientId, OpId, Peer, RequestId};
 use crate::machine::Level;
 use crate::message::{MasterReply, Message};
 
-/// Something to do.
 #[derive(Debug)]
 pub(in crate::master) enum Action {
-    /// Write to another master.
+    /// Send a message to another master.
     Send(Peer, Message),
-    /// Start this operation, and bring its result.
+    /// Start a disk operation and report its result.
     Disk(OpId, DiskRequest),
-    /// Tell the operator.
+    /// Log a message for the operator.
     Note(Level, String),
     /// Close a connection.
     HangUp(Peer),
-    /// Answer everyone who waits for this request.
+    /// Respond to every connection that waits for this request.
     Answer((ClientId, RequestId), Result<MasterReply, MasterError>),
-    /// Put a record into the log.
+    /// Append a record to the operation log.
     Log(Entry),
-    /// End, and say why. True: something is wrong.
+    /// Stop the master with this reason. The flag marks a failure.
     Halt(String, bool),
-    /// Begin to lead without others: nobody else has a say in what the log has.
+    /// Start leading as a single master, without Raft.
     BeginAlone,
-    /// Wait for the others' checkpoint under another id, for this reason.
+    /// Take a new id and wait for a checkpoint from the leader, for this reason.
     AwaitCopy(String),
-    /// Forget what only a leader knows. These wait for an answer, too, and have to ask another master.
+    /// Discard the leader-only state. The given peers also wait for a response, and must retry at another
+    /// master.
     StepDown(Vec<Peer>),
-    /// Read the directory as after a start. True: another master's checkpoint, which waits there, takes the place of the log.
+    /// Recover from disk as at startup. If the flag is set, the received checkpoint replaces the log.
     ReadAgain(bool),
 }
 
-/// Things to do, in this order.
+/// Actions to execute in order.
 #[must_use]
 #[derive(Debug, Default)]
 pub(in crate::master) struct Actions(pub(in crate::master) Vec<Action>);

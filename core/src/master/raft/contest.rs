@@ -1,8 +1,11 @@
-//! Two histories: an operator had one master go on without the others (`--accept-backup`), which were not lost but out of reach.
+//! Resolves a split brain: an operator made one master continue alone (`--accept-backup`), but the others
+//! were only unreachable.
 //!
-//! If the old group served clients after that, the acceptance was a mistake: the group continues, and every master of the accepted history stops.
-//! The evidence is in the group's log, so it survives restarts. Otherwise the old masters were rightly given up, and they stop. A single master
-//! may lag behind its group, so it stops only when no majority can be left that knows better. Nothing is removed either way.
+//! If the old Raft group served clients after that, the acceptance was a mistake: the group continues, and
+//! every master of the accepted history stops. The evidence is in the group's log, so it survives restarts.
+//! Otherwise the accepted history wins and the old masters stop. One master may lag behind its group, so it
+//! stops only when the masters that it cannot hear are too few to be a majority. No data is removed in either
+//! case.
 
 use alloc::collections::BTreeSet;
 use alloc::format;
@@ -20,7 +23,8 @@ use crate::message::LogPosition;
 use crate::reached;
 use crate::time::{Span, Time, UnixMs};
 
-/// Users who were not served for less than this had no time to take the masters for lost.
+/// An outage shorter than this counts as uninterrupted service: it is too short for an operator to conclude
+/// that the masters are lost.
 const PAUSE: Span = Span::from_ms(60_000);
 /// How long a master waits before it stops, so that it can hear from the rest of its group, or warn them.
 const STOP_DELAY: Span = Span::from_ms(2_000);
@@ -34,12 +38,14 @@ struct Successor {
     first_heard: Time,
 }
 
-/// What is known of another history of this cluster.
+/// State for detecting and resolving a split brain.
 #[derive(Clone, Debug, Default, Hash)]
 pub(super) struct Contest {
-    /// Since when the group of this master has been served without a long pause, and until when.
+    /// Start and end of the latest period in which this master's Raft group served clients without a long
+    /// outage.
     served: Option<(Time, Time)>,
-    /// Others serve the cluster though this master goes on without them: where one is, and how far they are.
+    /// The address and commit position of a master that is serving although this master was accepted in its
+    /// place.
     rival: Option<(Address, LogPosition)>,
     /// The acceptance that was last reported as a mistake.
     overruled: Option<UnixMs>,
@@ -65,7 +71,7 @@ impl Contest {
         self.acceptance.filter(|(known, _)| *known == accepted).map_or(accepted, |(_, here)| here)
     }
 
-    /// Users are served now, as far as this master knows.
+    /// Records that clients are being served now.
     pub(super) fn on_served(&mut self, now: Time) {
         self.served = Some(match self.served {
             Some((since, last)) if now < last + PAUSE => (since, now),
@@ -73,12 +79,13 @@ impl Contest {
         });
     }
 
-    /// For how long users have been served.
+    /// Returns for how long clients have been served without a long outage.
     pub(super) fn served_ms(&self, now: Time) -> u64 {
         self.served.filter(|(_, last)| now < *last + PAUSE).map_or(0, |(since, _)| now.since(since).as_ms())
     }
 
-    /// Another master of the group remembers more than this one, which may have been started since.
+    /// Extends the period of service with another master's report, because this master may have restarted
+    /// during it.
     pub(super) fn hear_served(&mut self, now: Time, ms: u64) {
         if let Some((since, last)) = &mut self.served
             && now < *last + PAUSE
@@ -89,14 +96,15 @@ impl Contest {
 }
 
 impl Group {
-    /// Whether users are served, by this master or by the leader that it follows.
+    /// Returns whether this master, or the leader that it follows, is serving clients.
     pub(in crate::master) fn is_served(&self, view: View<'_>) -> bool {
         let leader = self.consensus.standing().leader;
         let leads = |(master, _, stand): (u64, &Address, &Stand)| master == leader && stand.serves;
         self.serves(view) || self.follows(view.now) && self.roll.stands.heard(view.now).any(leads)
     }
 
-    /// Whether this master's group served clients after another master was told, at `accepted`, to go on without it.
+    /// Returns whether this master's Raft group served clients after another master's backup was accepted at
+    /// `accepted`.
     pub(in crate::master) fn has_outlived(&self, view: View<'_>, accepted: UnixMs) -> bool {
         let accepted = self.contest.on_own_clock(accepted);
         let began = view.at.0.saturating_sub(self.contest.served_ms(view.now));
@@ -104,13 +112,14 @@ impl Group {
         was_served_since || view.catalog.lineage().changed.max(self.roll.last_request) > accepted
     }
 
-    /// Whether a master that this log does not list has shown that it belongs to the same history.
+    /// Returns whether a master that this log does not list has shown that it belongs to the same history.
     pub(super) fn has_same_history(&self, view: View<'_>, master: u64) -> bool {
         let mut heard = self.roll.stands.heard(view.now);
         heard.any(|(other, _, stand)| other == master && stand.adopted == view.catalog.adopted())
     }
 
-    /// Answers a master of this level with this one's state. One that may belong to the group that this master left also gets the clock.
+    /// Sends this master's status to a master with feature level `level`. Includes the wall clock if the
+    /// receiver may belong to the Raft group that this master left.
     pub(super) fn answer_with_stand(
         &self,
         view: View<'_>,
@@ -126,12 +135,13 @@ impl Group {
         self.write_at(view, address, to, letter, out);
     }
 
-    /// Whether users were served until a moment ago.
+    /// Returns whether clients were served within the last [`PAUSE`].
     pub(super) fn is_served_lately(&self, view: View<'_>) -> bool {
         self.contest.served_ms(view.now) > 0
     }
 
-    /// Another master reports its state. Returns whether it belongs to another history, and so has no say in this group.
+    /// Compares another master's history with this one's. Returns whether they differ, in which case the
+    /// sender has no influence on this Raft group.
     pub(super) fn compare_histories(
         &mut self,
         view: View<'_>,
@@ -169,8 +179,9 @@ impl Group {
         true
     }
 
-    /// A master of the history that replaces this one, and when it was accepted, unless this master has since learned that its group went on.
-    /// While there is one, this master follows and votes, but does not lead.
+    /// Returns a master of the accepted history that replaces this one, and the time of the acceptance.
+    /// Returns `None` if this master has since learned that its own group kept serving. While superseded,
+    /// this master follows and votes but does not lead.
     pub(super) fn superseded_by(&self, view: View<'_>) -> Option<(&Address, UnixMs)> {
         let Successor { accepted, addresses, .. } = self.contest.successor.as_ref()?;
         let stands = Some(*accepted) > view.catalog.adopted()
@@ -179,7 +190,7 @@ impl Group {
         addresses.first().filter(|_| stands).map(|address| (address, *accepted))
     }
 
-    /// The same as a message for operators.
+    /// Describes [`Group::superseded_by`] for operators.
     pub(super) fn why_superseded(&self, view: View<'_>) -> Option<String> {
         let (address, accepted) = self.superseded_by(view)?;
         Some(format!(
@@ -208,7 +219,8 @@ impl Group {
         }
     }
 
-    /// Whether no master that is heard can lead, and the remaining voters are too few to have committed anything.
+    /// Returns whether no reachable master can lead, and the remaining voters are too few to have committed
+    /// anything.
     fn is_group_given_up(&self, view: View<'_>) -> bool {
         let Some(successor) = &self.contest.successor else { return false };
         let members = view.catalog.masters();
@@ -224,7 +236,7 @@ impl Group {
             && unknown.count() * 2 <= view.catalog.voters()
     }
 
-    /// Tells a master that went on without this group that the group was there all the time.
+    /// Tells a master that continued alone that this Raft group kept serving.
     fn overrule(
         &mut self,
         view: View<'_>,
@@ -251,7 +263,8 @@ impl Group {
         }
     }
 
-    /// The others were there all the time, and are at this position: an operator had this master go on by mistake.
+    /// Handles the verdict that this master was accepted by mistake: the old Raft group kept serving and is
+    /// at position `theirs`.
     pub(super) fn on_overruled(
         &mut self,
         view: View<'_>,
@@ -272,13 +285,13 @@ impl Group {
         self.contest.stops_at = Some(view.now + STOP_DELAY);
     }
 
-    /// Why this master does not serve though an operator had it go on alone, if others serve.
+    /// Returns why this accepted master does not serve, if the old Raft group is still serving.
     pub(super) fn rivalry(&self, view: View<'_>) -> Option<String> {
         let (address, theirs) = self.contest.rival.as_ref()?;
         Some(self.two_histories(view, address, *theirs))
     }
 
-    /// What each history has that the other lacks, and what to do.
+    /// Describes how the two histories differ, and what the operator can do.
     fn two_histories(&self, view: View<'_>, address: &Address, theirs: LogPosition) -> String {
         let (parted, when) = view.catalog.parted_at().unwrap_or_default();
         let own = view.catalog.applied().saturating_sub(parted);

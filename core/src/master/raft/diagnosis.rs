@@ -1,4 +1,5 @@
-//! What people are told when masters can't agree: who knows what, and what to do. Whoever does what it says gets back all that still exists.
+//! Explains to operators why no master is serving, and what to do. Following the advice recovers all data
+//! that still exists.
 
 use alloc::format;
 use alloc::string::{String, ToString};
@@ -11,11 +12,11 @@ use crate::error::MasterError;
 use crate::id::Address;
 use crate::time::UnixMs;
 
-/// What to do about two histories.
+/// The remedy for a split brain.
 const COMPARE: &str = "nothing was removed. Compare the logs with cairn-master log, start the one to keep once with --accept-backup, and the \
                        others on empty directories";
 
-/// An operator had another master go on without this one.
+/// Returns the message for a master that was replaced by another one started with `--accept-backup`.
 pub(super) fn given_up(other: &Address, adopted: Option<UnixMs>) -> String {
     let when = adopted.map_or_else(String::new, |at| format!(", {at}"));
     format!(
@@ -33,7 +34,7 @@ fn list(names: &[String]) -> String {
 }
 
 impl Group {
-    /// Who leads, for people, or why nobody does.
+    /// Returns a message that names the leader, or explains why there is none.
     pub(in crate::master) fn leader_name(&self, view: View<'_>) -> String {
         match view.catalog.masters().get(&self.consensus.standing().leader) {
             Some(seat) => format!("the master at {} leads", seat.address),
@@ -41,12 +42,13 @@ impl Group {
         }
     }
 
-    /// Whether users are served.
+    /// Returns whether this master is serving clients.
     pub(super) fn serves(&self, view: View<'_>) -> bool {
         view.may_serve && self.may_lead(view).is_ok()
     }
 
-    /// Whether this master, which leads, may serve: nobody else knows better, and enough know of it.
+    /// Checks that this leader may serve: no other master knows of records that it lacks, and enough
+    /// chunkservers have recorded it as their leader.
     pub(in crate::master) fn may_lead(&self, view: View<'_>) -> Result<(), MasterError> {
         if let Some(why) = self.rivalry(view) {
             return Err(MasterError::Outdated(why));
@@ -74,7 +76,7 @@ impl Group {
         Ok(())
     }
 
-    /// Why nobody leads, as far as this master can tell, and what to do.
+    /// Explains why there is no leader, as far as this master can tell, and what to do.
     pub(in crate::master) fn why_nobody_leads(&self, view: View<'_>) -> String {
         if let Some(why) = self.why_superseded(view) {
             return why;

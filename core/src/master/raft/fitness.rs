@@ -1,11 +1,13 @@
-//! Whether a master can do what a leader has to: its disk keeps up, and it is reached by those whom it is to serve.
+//! Transfers leadership away from a leader that has a slow disk or that clients and chunkservers cannot
+//! reach.
 //!
-//! A leader that can't is of no use to anybody, however healthy it looks to the other masters. Each master counts who turns to it: chunkservers and
-//! clients that get no answer from the leader ask the others again and again. So the others know whom the leader does not reach, and tell it; it
-//! hands over to the one that is reached by many more.
+//! Such a leader is useless, however healthy it looks to the other masters. Chunkservers and clients that get
+//! no response from the leader keep trying the followers. Each follower counts them and reports the counts,
+//! and the leader transfers leadership to one that far more of them reach.
 //!
-//! A leader with too few chunkservers for a write also has its own chunkservers probe the other masters. Each follower then knows exactly how many
-//! reach it, and leadership moves only to one that reaches enough, and more than the leader. So it does not move back while the network stays as it is.
+//! A leader with too few chunkservers for a write also has its own chunkservers probe the other masters. Each
+//! follower then knows exactly how many reach it, and leadership moves only to one that reaches enough, and
+//! more than the leader. So it does not move back while the network stays as it is.
 
 use alloc::collections::BTreeMap;
 use alloc::vec::Vec;
@@ -21,54 +23,57 @@ use crate::master::levels;
 use crate::reached;
 use crate::time::{Span, Time};
 
-/// A disk that needs longer than this for one write is no leader's.
+/// A disk that takes this long for one write is too slow for a leader.
 const SLOW_AFTER: Span = Span::from_ms(1_500);
-/// It is one again once its writes have been quick for so long.
+/// A disk stops counting as slow after this long without a slow write.
 const RECOVERS: Span = Span::from_ms(30_000);
-/// Who has said nothing for so long is not counted.
+/// A chunkserver, client or master that has been silent for this long is no longer counted.
 const HOLDS: Span = Span::from_ms(5_000);
-/// A client that asks another master again after this time has got nothing from the leader.
+/// A client that is still trying a follower after this time has had no response from the leader.
 const WAITED: Span = Span::from_ms(900);
 /// Chunkservers and clients find a new leader within this time.
 const FOUND_WITHIN: Span = Span::from_ms(5_000);
-/// So long a leader has been of less use than another master before it hands over, and between two attempts.
+/// How long another master must be the better leader before a transfer. Also the time between two attempts.
 const SUSTAINED: Span = Span::from_ms(2_000);
 /// A shortage of chunkservers must last this long: followers go on counting a chunkserver that has died for [`HOLDS`].
 const SHORTAGE_SUSTAINED: Span = Span(HOLDS.0 + SUSTAINED.0);
-/// More callers need not be told apart.
+/// Maximum number of clients, and of chunkservers, to track.
 const MOST_CALLERS: usize = 10_000;
-/// Where no master reaches everybody, they don't take turns: with each time it has handed over, a master leads for twice as long before it does again.
+/// Limits the backoff. A master's minimum time as leader doubles with each transfer that it makes, so that
+/// leadership does not keep moving when no master reaches all nodes.
 const MOST_DOUBLINGS: u32 = 8;
 
-/// What a master says of itself to the others.
+/// A master's report of its fitness to lead.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub(super) struct Able {
-    /// Whether its disk keeps up.
+    /// Whether its disk is fast enough.
     pub(super) is_quick: bool,
-    /// Chunkservers and clients that have turned to it lately, and get no answer from the leader, if it is not the one.
+    /// The chunkservers and clients that contacted it recently. A follower counts only those that the leader
+    /// does not serve, and probes.
     pub(super) servers: u32,
     pub(super) clients: u32,
-    /// For how long users have been served without a long pause.
+    /// How long clients have been served without a long outage.
     pub(super) served_ms: u64,
 }
 
-/// Who has turned to this master, and how its disk does.
+/// Tracks the chunkservers and clients that contact this master, and the speed of its disk.
 #[derive(Clone, Debug, Default, Hash)]
 pub(in crate::master) struct Callers {
     servers: BTreeMap<ServerId, Time>,
-    /// Since when each has asked, and when it did last.
+    /// The time of each client's first and latest request.
     clients: BTreeMap<ClientId, (Time, Time)>,
-    /// Chunkservers in whose sessions something was heard lately.
+    /// The number of chunkservers with a recently active session.
     connected: u32,
-    /// If those are too few for some write: how many a leader must reach, and since when they are too few.
+    /// Set while those are too few for some write: the number that a leader must reach, and when the shortage
+    /// began.
     shortage: Option<(u32, Time)>,
     /// Until when this master's disk counts as slow.
     slow_until: Option<Time>,
-    /// What the others said last of themselves.
+    /// The latest fitness report of each other master.
     others: BTreeMap<u64, (Time, Able)>,
-    /// Since when another master would be of more use as the leader.
+    /// Since when another master has been the better leader.
     outdone: Option<Time>,
-    /// How often it has handed over to one that is reached by more.
+    /// How often this master has transferred leadership to one that more nodes reach.
     yielded: u32,
 }
 
@@ -79,14 +84,14 @@ impl Callers {
         self.others.retain(|_, (at, _)| now < *at + HOLDS);
     }
 
-    /// A chunkserver looks for the leader.
+    /// Counts a chunkserver that is looking for the leader.
     pub(in crate::master) fn on_server(&mut self, now: Time, server: ServerId) {
         if self.servers.len() < MOST_CALLERS {
             self.servers.insert(server, now);
         }
     }
 
-    /// A client asks for something. The daemon itself does so under the number 0.
+    /// Counts a client's request. Client id 0 is the daemon itself, and is ignored.
     pub(in crate::master) fn on_client(&mut self, now: Time, client: ClientId) {
         if client == ClientId(0) {
             return;
@@ -98,23 +103,23 @@ impl Callers {
         }
     }
 
-    /// So many chunkservers have been heard of lately in their sessions.
+    /// Sets the number of chunkservers with a recently active session.
     pub(in crate::master) fn set_connected(&mut self, count: u32) {
         self.connected = count;
     }
 
-    /// How many chunkservers a leader must reach, if this one reaches too few.
+    /// Sets the number of chunkservers that a leader must reach; `None` if this master reaches enough.
     pub(in crate::master) fn set_needed(&mut self, now: Time, needed: Option<u32>) {
         let since = self.shortage.map_or(now, |(_, since)| since);
         self.shortage = needed.map(|needed| (needed, since));
     }
 
-    /// The same, once the shortage has lasted for `span`.
+    /// Returns the number of chunkservers needed, once the shortage has lasted for `span`.
     fn needed_for(&self, now: Time, span: Span) -> Option<u32> {
         self.shortage.filter(|(_, since)| now >= *since + span).map(|(needed, _)| needed)
     }
 
-    /// How long a write took, or has taken so far.
+    /// Records how long a write took, or has taken so far.
     pub(super) fn on_write(&mut self, now: Time, took: Span) {
         if took >= SLOW_AFTER {
             self.slow_until = Some(now + RECOVERS);
@@ -125,7 +130,7 @@ impl Callers {
         self.slow_until.is_some_and(|until| now < until)
     }
 
-    /// What this master says of itself. One that leads counts everybody who turns to it.
+    /// Returns this master's fitness report. A leader counts all nodes that contact it.
     fn own(&self, now: Time, leads: bool) -> Able {
         let is_left_alone = |(since, last): &&(Time, Time)| leads || *last >= *since + WAITED;
         Able {
@@ -136,19 +141,19 @@ impl Callers {
         }
     }
 
-    /// Takes what another master says of itself.
+    /// Stores another master's fitness report.
     pub(super) fn hear(&mut self, now: Time, master: u64, able: Able) {
         self.others.insert(master, (now, able));
     }
 
-    /// Whether another master has said that its disk keeps up, or does not.
+    /// Returns whether another master's disk is fast enough, or `None` without a recent report.
     pub(super) fn is_quick(&self, now: Time, master: u64) -> Option<bool> {
         self.others.get(&master).filter(|(at, _)| now < *at + HOLDS).map(|(_, able)| able.is_quick)
     }
 }
 
 impl Group {
-    /// Tells the others what this master could do as a leader.
+    /// Sends this master's fitness report to the others. A leader also shares its token signing key.
     pub(super) fn tell_callers(&mut self, view: View<'_>, out: &mut Actions) {
         let leads = self.leads_in.is_some();
         self.callers.forget_old(view.now);
@@ -173,9 +178,9 @@ impl Group {
             && view.catalog.rules().level >= levels::SAFETY
     }
 
-    /// Who leads and can't do a leader's work lets somebody lead who can.
+    /// Transfers leadership if another master would be the better leader.
     pub(super) fn yield_if_unable(&mut self, view: View<'_>, out: &mut Actions) {
-        // A write that hangs has no end that could be measured.
+        // A hung write never completes, so measure it while it is in flight.
         if let Some(oldest) = self.writing.front() {
             self.callers.on_write(view.now, view.now.since(oldest.since));
         }
@@ -190,7 +195,7 @@ impl Group {
         }
         let is_first = self.callers.outdone.is_none();
         let since = *self.callers.outdone.get_or_insert(view.now);
-        // What a disk needs was measured over some time already.
+        // A slow disk has already been observed for some time, so the first attempt need not wait.
         if view.now < since + SUSTAINED && !(is_first && self.callers.is_slow(view.now)) {
             return;
         }
@@ -205,7 +210,8 @@ impl Group {
         self.consensus.hand_over(&unable);
     }
 
-    /// Whether this master is to leave it to others to lead: its disk is slow, and one with as much in its log has a quick one.
+    /// Returns whether this master should not campaign: its disk is slow, and another voter has a fast disk
+    /// and a log that is at least as recent.
     pub(super) fn leaves_it_to_others(&self, view: View<'_>) -> bool {
         let end = self.consensus.standing().end;
         let is_better = |(master, stand): (u64, &Stand)| {
@@ -214,7 +220,7 @@ impl Group {
         self.callers.is_slow(view.now) && self.heard_voters(view).any(is_better)
     }
 
-    /// Masters that would be of more use as the leader, and why.
+    /// Returns the masters that would be better leaders, with the reason.
     fn outdone_by(&self, view: View<'_>) -> (&'static str, Vec<u64>) {
         let able = |is_better: &dyn Fn(&Able) -> bool| -> Vec<u64> {
             let there = self.heard_voters(view).filter(|(_, stand)| !stand.full).map(|(master, _)| master);

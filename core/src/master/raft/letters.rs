@@ -1,4 +1,5 @@
-//! What masters write to each other. Each letter is a message of its own: who answers dials the address that the letter gives.
+//! Messages between masters. Each is one-way: a response is a new message to the sender's address in the
+//! envelope.
 
 use alloc::format;
 use alloc::string::String;
@@ -15,55 +16,57 @@ use crate::message::LogPosition;
 use crate::time::UnixMs;
 use crate::wire::control::MAX_CONTROL_BYTES;
 
-/// A letter with who wrote it, and to whom.
+/// A peer message with its sender and receiver.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Envelope {
-    /// The cluster of who wrote it; 0 if its directory is blank.
+    /// The sender's cluster, or 0 if its directory is empty.
     pub(super) cluster: ClusterId,
     pub(super) from: u64,
-    /// Where the writer is dialled.
+    /// The address at which the sender can be reached.
     pub(super) address: Address,
-    /// The newest rules that the writer can apply records by.
+    /// The highest feature level that the sender supports.
     pub(super) level: u32,
-    /// 0 for whoever is at the address.
+    /// The receiver's id, or 0 for any master at the address.
     pub(super) to: u64,
     pub(super) letter: Letter,
 }
 
-/// What is written.
+/// The body of a peer message.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub(super) enum Letter {
-    /// What those who agree on the log tell each other.
+    /// A Raft message.
     Agree(Bytes),
-    /// The leader asks whether a master can be taken into the cluster.
+    /// The leader asks whether the receiver can join the cluster.
     Invite,
-    /// It can: its directory is blank, or has nothing of use.
+    /// The sender can join: its directory is empty or holds nothing of use.
     Free,
-    /// It can't: it has a log of its own.
+    /// The sender cannot join: it has a log of its own.
     Taken,
-    /// Whom the letter was for is not at this address any more, but who writes this.
+    /// The master with the given id is no longer at this address; the sender is there instead.
     Moved { who: u64 },
-    /// Whoever reads this belongs to the cluster no more.
+    /// The receiver was removed from the cluster.
     Gone,
-    /// Who writes this belongs to the group, and has nothing yet.
+    /// The sender belongs to the Raft group but has no log yet.
     Lacks,
-    /// Who lacks more than the log still has is to ask for the checkpoint that ends with this record, of this term.
+    /// Offers the checkpoint that ends at this index and term to a follower that needs discarded entries.
     Offer { index: u64, term: u64 },
-    /// Asks for the next bytes of it.
+    /// Requests the next piece of the checkpoint.
     Next { index: u64, offset: u64 },
-    /// They are these; none at its end.
+    /// A piece of the checkpoint. An empty one marks the end.
     Piece { index: u64, offset: u64, bytes: Bytes },
-    /// Who asked for it goes on from it, or needs it no more.
+    /// The sender has installed the checkpoint, or no longer needs it.
     Supplied { index: u64 },
-    /// Where who writes this stands. Only masters that write letters of level 3 can read it.
+    /// The sender's status. Requires feature level 3.
     Stand(Stand),
-    /// What who writes this could do as a leader. Only masters that write letters of level 6 can read it.
+    /// The sender's fitness to lead. Requires feature level 6.
     Able(Able),
-    /// An operator had the reader go on without others by mistake: they served all the time, and are at this position.
+    /// The receiver was started with `--accept-backup` by mistake: the other masters kept serving, and are at
+    /// this position.
     Overruled(LogPosition),
-    /// The reader's place was taken by another master, which had nothing: since then the reader's disk was put back.
+    /// The receiver runs on a restored disk: a new master has since taken its place at the same address.
     Succeeded,
-    /// With this the leader of a closed cluster signs tokens, so that the reader can let users at chunks while none leads.
+    /// The token signing key of a secure cluster's leader, so that the receiver can authorize reads while
+    /// there is no leader.
     Signs(SigningKey),
     /// [`Letter::Stand`] from an accepted history, with the sender's wall clock, so that the receiver can place the time of the acceptance on its
     /// own clock. Requires level 7.
@@ -75,7 +78,7 @@ impl Envelope {
         codec::encode(self).into()
     }
 
-    /// What those who agree on the log tell each other in it, if it is such a letter.
+    /// Returns the Raft message in the envelope, if it holds one.
     pub fn agreement(&self) -> Option<&Bytes> {
         match &self.letter {
             Letter::Agree(body) => Some(body),
@@ -83,7 +86,7 @@ impl Envelope {
         }
     }
 
-    /// What it is about, in a few words, unless it is an agreement.
+    /// Summarizes the message for traces. A Raft message is not decoded.
     pub fn brief(&self) -> String {
         match &self.letter {
             Letter::Agree(body) => format!("Agree len={}", body.len()),
@@ -95,13 +98,13 @@ impl Envelope {
         }
     }
 
-    /// `None` for what no master writes.
+    /// Decodes an envelope. Returns `None` if it is malformed.
     pub fn read(bytes: &[u8]) -> Option<Envelope> {
         codec::decode::<Envelope, MAX_CONTROL_BYTES>(bytes).ok()
     }
 }
 
-/// A letter from another master, whatever the bytes are.
+/// Fuzz target: any input that decodes as an envelope must encode to the same bytes.
 pub fn fuzz(input: &[u8]) {
     if let Some(envelope) = Envelope::read(input) {
         let bytes: Vec<u8> = envelope.write().into();

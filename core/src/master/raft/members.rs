@@ -1,7 +1,8 @@
-//! Who belongs to the group: masters are asked to join, get a vote once they have everything, and go.
+//! Raft membership and the dispatch of peer messages. Masters are invited, become voters once they have
+//! caught up, and are removed.
 //!
-//! A master whose data is lost draws a new id, because it can't answer for what the old one promised. The leader takes it in under that
-//! one, and the old one out.
+//! A master that has lost its data picks a new id, because it cannot honour the old one's votes and
+//! acknowledgements. The leader adds the new id and removes the old one.
 
 use alloc::format;
 use alloc::string::ToString;
@@ -22,23 +23,23 @@ use crate::message::{Identity, MasterReply, MasterStatus, Message};
 use crate::reached;
 use crate::time::{Span, Time};
 
-/// A master that was not heard of for so long is silent.
+/// A master counts as unreachable after this long without a message.
 const SILENT_AFTER: Span = Span::from_ms(2_000);
-/// A master that is asked to join has so much time for its answer.
+/// How long an invited master has to respond.
 const ANSWERS_WITHIN: Span = Span::from_ms(10_000);
-/// Who lacks no more records than this has caught up.
+/// A learner has caught up once it lags by at most this many records.
 const CAUGHT_UP: u64 = 1_000;
 
-/// When a master was heard of, and the newest rules that it knows.
+/// The time of a master's latest message, and the feature level that it supports.
 #[derive(Clone, Debug, Hash)]
 pub(super) struct Heard {
     at: Time,
     level: u32,
-    /// Where it is now.
+    /// Its current address.
     pub(super) address: Address,
 }
 
-/// A master that is asked to join.
+/// A pending invitation of a master.
 #[derive(Clone, Debug, Hash)]
 pub(super) struct Invite {
     address: Address,
@@ -46,12 +47,12 @@ pub(super) struct Invite {
     asked: (ClientId, RequestId),
     until: Time,
     asked_again_at: Time,
-    /// Who answered from there.
+    /// The id and address of the master that responded.
     found: Option<(u64, Address)>,
 }
 
 impl Group {
-    /// Writes to a master that belongs to the cluster.
+    /// Sends a message to a master of the Raft group.
     pub(super) fn write_to(&self, view: View<'_>, master: u64, letter: Letter, out: &mut Actions) {
         let seat = view.catalog.masters().get(&master).map(|seat| &seat.address);
         let heard = self.membership.heard.get(&master).map(|heard| &heard.address);
@@ -60,7 +61,7 @@ impl Group {
         }
     }
 
-    /// Writes to `master`, or 0 for anybody, at an address.
+    /// Sends a message to `master` at `address`. Id 0 means any master there.
     pub(super) fn write_at(
         &self,
         view: View<'_>,
@@ -85,7 +86,7 @@ impl Group {
         Message::Masters(envelope.write())
     }
 
-    /// A letter of another master. `is_asked`: somebody waits for an answer.
+    /// Handles a message from another master. `is_asked` is set while a client waits for a response.
     pub(in crate::master) fn hear_master(
         &mut self,
         view: View<'_>,
@@ -101,7 +102,7 @@ impl Group {
         if self.membership.awaits.is_some() {
             let is_foreign = view.log.owner().is_some_and(|own| own != cluster);
             return match letter {
-                // What is damaged may still be of use to another cluster.
+                // A damaged log may still be of use to the cluster that it belongs to.
                 Letter::Invite if is_foreign => self.write_at(view, &address, from, Letter::Taken, out),
                 _ if is_foreign => {}
                 Letter::Invite => self.write_at(view, &address, from, Letter::Free, out),
@@ -115,14 +116,15 @@ impl Group {
                 _ => {}
             };
         }
-        // Which master this is, is read last: whoever answers before that speaks for somebody who never was.
+        // The master's id is read last. A response before that would carry an id that never existed.
         let takes_part = self.membership.takes_part || self.membership.asks_until.is_some();
         let is_nameless = self.membership.unreadable.is_some() || view.catalog.has_masters() && !takes_part;
         if view.log.is_recovering() || is_nameless {
             return;
         }
         if cluster != view.catalog.cluster() && !is_asked && is_unused(view.catalog) {
-            // A disk was replaced, or an operator wants this master elsewhere: nothing is lost with its cluster.
+            // A disk was replaced, or an operator is moving this master. Its own cluster was never used, so
+            // nothing is lost.
             match letter {
                 Letter::Invite => return self.write_at(view, &address, from, Letter::Free, out),
                 Letter::Agree(_) => return self.answer_without_log(view, from, &address, to, out),
@@ -154,7 +156,7 @@ impl Group {
             self.hear_of(view, from, level, &address);
         }
         match letter {
-            // Who serves does not go away because this one was told to go on without it.
+            // A master that is serving is not dismissed, even if this one was accepted in its place.
             Letter::Stand(ref stand)
                 if is_own
                     && !stand.serves
@@ -181,19 +183,20 @@ impl Group {
             Letter::Agree(_) if is_outsider && to != me && view.catalog.adopted().is_some() => {
                 return self.answer_given_up(view, (from, &address), level, out);
             }
-            // A successor starts without a log. One with a log of its own would mix two histories.
+            // A successor starts without a log. Adding one that has its own log would mix two histories.
             Letter::Moved { .. } if is_outsider => return,
             Letter::Gone | Letter::Succeeded if is_outsider && !self.has_same_history(view, from) => return,
             Letter::Free => return self.on_invited(view, &address, Some(from), to, out),
             Letter::Taken => return self.on_invited(view, &address, None, to, out),
             Letter::Invite => {
-                // An operator may name a master otherwise than it does itself.
+                // The operator may have used another address for a master that is already in the group.
                 let is_member = cluster == view.catalog.cluster() && view.catalog.has_masters();
                 let is_member = is_member && (!is_outsider || self.has_same_history(view, from));
                 let letter = if is_member { Letter::Free } else { Letter::Taken };
                 return self.write_at(view, &address, from, letter, out);
             }
-            // Who has no log yet has no cluster, and one that nobody used is given up.
+            // These may come from another cluster: the sender has no log yet, or has an unused cluster that
+            // it will abandon.
             Letter::Moved { .. } | Letter::Lacks => {}
             _ if cluster != view.catalog.cluster() && cluster != ClusterId(0) => return,
             Letter::Agree(_) if to != me => {
@@ -202,7 +205,8 @@ impl Group {
             _ if to != me && to != 0 => return,
             _ => {}
         }
-        // Who was away may not know yet that the leader belongs to the cluster, and has to answer all the same.
+        // A master that was offline may not know yet that the leader has joined the group, but must still
+        // respond to it.
         let may_lead = self.leads_in.is_none() && matches!(letter, Letter::Agree(_));
         if may_lead || view.catalog.masters().contains_key(&from) {
             self.hear_of(view, from, level, &address);
@@ -210,7 +214,7 @@ impl Group {
         match letter {
             Letter::Agree(body) if self.membership.takes_part => {
                 if self.is_foreign(view, from) {
-                    // A master that does not know yet that another one leads may not know the newest either.
+                    // Only the leader dismisses: a follower may not know the newest members yet.
                     return self.turn_away(view, (from, level), address, out);
                 }
                 match self.is_at_home(view, from, &address) {
@@ -229,7 +233,7 @@ impl Group {
                 let reason = "this directory is an older copy: the master here was another one since";
                 out.push(Action::AwaitCopy(reason.into()));
             }
-            // Whoever says so does not know that users are served here.
+            // The sender does not know that this Raft group is serving clients.
             Letter::Gone if self.is_served(view) => {}
             Letter::Gone => {
                 let text = super::accept_backup::gone();
@@ -252,7 +256,7 @@ impl Group {
         }
     }
 
-    /// Whether another one with this name is heard of where the log says that the master is.
+    /// Returns whether another process with the same id is active at the address in the membership entry.
     fn is_double(&self, view: View<'_>, master: u64, address: &Address) -> bool {
         let Some(seat) = view.catalog.masters().get(&master).filter(|seat| seat.address != *address) else {
             return false;
@@ -261,8 +265,9 @@ impl Group {
         heard.is_some_and(|heard| view.now < heard.at + SILENT_AFTER)
     }
 
-    /// Two processes say that they are the same master: somebody has started a copy of its disk. Who speaks for it is as the log says; the other
-    /// one would vote a second time, and is told to end once it is plain that both are there.
+    /// Handles a second process with a master's id, which was started on a clone of its disk. The process at
+    /// the logged address keeps the identity. The clone would vote a second time, so it is told to stop once
+    /// both are certain to be running.
     fn meet_double(&mut self, view: View<'_>, master: u64, address: Address, out: &mut Actions) {
         let doubles = &mut self.membership.doubles;
         doubles.retain(|_, (.., last)| view.now < *last + SILENT_AFTER);
@@ -287,20 +292,22 @@ impl Group {
         }
     }
 
-    /// Whether a master is where the log says: else it may be another process with a copy of its disk, and has no vote until those that do have
-    /// agreed that it has moved. When all masters are there, nobody can be missing.
+    /// Returns whether a master's votes and acknowledgements count. A sender that is not at its logged
+    /// address may be a clone, so it counts only once the other voters have logged the move, or when all
+    /// voters are present.
     fn is_at_home(&self, view: View<'_>, master: u64, address: &Address) -> bool {
         let seat = view.catalog.masters().get(&master);
         seat.is_none_or(|seat| seat.address == *address) || self.voters_here(view) == view.catalog.voters()
     }
 
-    /// Whether this master leads a group to which the other one does not belong.
+    /// Returns whether this master leads a Raft group that does not include `master`.
     fn is_foreign(&self, view: View<'_>, master: u64) -> bool {
         self.leads_in.is_some() && view.catalog.has_masters() && !view.catalog.masters().contains_key(&master)
     }
 
-    /// Tells a master of this level that it belongs to the cluster no more, or that another one has taken its place on the same machine since: its
-    /// disk is an old one that was put back, and gets from the others what it lacks.
+    /// Tells a master that it was removed from the cluster. If a successor has taken over its address, it is
+    /// running on a restored disk, and is told to fetch a checkpoint instead, provided that its feature level
+    /// allows.
     fn turn_away(
         &mut self,
         view: View<'_>,
@@ -324,12 +331,13 @@ impl Group {
         self.note_address(view, master, address);
     }
 
-    /// The newest rules that another master knows, if it was heard of.
+    /// Returns another master's feature level, if it has sent a message.
     pub(super) fn level_of(&self, master: u64) -> Option<u32> {
         self.membership.heard.get(&master).map(|heard| heard.level)
     }
 
-    /// The group believes that this master, or who was here before, has what it agreed on.
+    /// Responds to a Raft message while this master has no log. The sender assumes that this master, or its
+    /// predecessor at this address, has one.
     fn answer_without_log(&self, view: View<'_>, from: u64, address: &Address, to: u64, out: &mut Actions) {
         let letter = if to == self.membership.me { Letter::Lacks } else { Letter::Moved { who: to } };
         self.write_at(view, address, from, letter, out);
@@ -341,7 +349,7 @@ impl Group {
         self.membership.awaits = Some("this master is being taken into a cluster".to_string());
     }
 
-    /// A master that moved is dialled where it is now.
+    /// Logs the new address of a master that has moved, if this master is the leader.
     fn note_address(&mut self, view: View<'_>, master: u64, address: &Address) {
         let Some(seat) = view.catalog.masters().get(&master).filter(|seat| seat.address != *address) else {
             return;
@@ -352,7 +360,7 @@ impl Group {
         }
     }
 
-    /// What became of asking the master at an address to join: its id if it can.
+    /// Handles the response to an invitation. `free` is the invited master's id if it can join.
     fn on_invited(
         &mut self,
         view: View<'_>,
@@ -361,14 +369,15 @@ impl Group {
         to: u64,
         out: &mut Actions,
     ) {
-        // It may call itself otherwise than the operator did; only one is asked at a time.
+        // Its advertised address may differ from the one that the operator gave. Only one invitation is
+        // active at a time, so no match is needed.
         let Some(invite) = self.membership.invites.first_mut().filter(|_| to == self.membership.me) else {
             return;
         };
         if let Some(master) = free {
             invite.found = Some((master, address.clone()));
             if !view.catalog.has_masters() && !self.membership.founds {
-                // From now on this master has a vote, which it must not forget.
+                // This master is about to become a voter, so its id and vote must be durable first.
                 self.membership.founds = true;
                 self.ballot = Ballot { term: 1, vote: 0 };
                 self.votes.write(Vote { me: self.membership.me, ballot: self.ballot }, out);
@@ -382,7 +391,7 @@ impl Group {
         out.push(Action::Answer(asked, Err(MasterError::InvalidArgument(text))));
     }
 
-    /// This master's id is durable.
+    /// Continues after this master's id has become durable.
     pub(super) fn on_vote_written(&mut self, view: View<'_>) {
         self.on_named();
         if core::mem::take(&mut self.membership.founds) && !view.catalog.has_masters() {
@@ -392,8 +401,8 @@ impl Group {
         }
     }
 
-    /// Goes on with whatever is under way among the members. Only one change of them is on its way at a time: the group refuses others.
-    /// `is_ready`: this master has begun to lead.
+    /// Advances pending membership changes. Only one is in flight at a time, because Raft rejects a second
+    /// one. `is_ready` is set once this master has started leading.
     pub(in crate::master) fn tend_members(&mut self, view: View<'_>, is_ready: bool, out: &mut Actions) {
         self.ask_to_join(view, out);
         if self.leads_in.is_none() || !view.catalog.has_masters() || !is_ready {
@@ -425,7 +434,7 @@ impl Group {
         }
     }
 
-    /// What is to change among the members next.
+    /// Returns the next membership change to propose.
     fn next_seating(&mut self, view: View<'_>) -> Option<Change> {
         let masters = view.catalog.masters();
         if let Some(Invite { found: Some((master, address)), role, .. }) = self.membership.invites.first() {
@@ -448,12 +457,13 @@ impl Group {
         let progress = self.consensus.progress();
         let joins = |(master, has): &(u64, u64)| {
             let seat = masters.get(master).filter(|seat| seat.role == Role::Joins)?;
-            // Who has nothing yet does not answer, and could not vote.
+            // A learner without any records does not respond to Raft messages, so it could not vote.
             let has_all = *has > 0 && has + CAUGHT_UP >= newest;
             (has_all && self.is_heard(view.now, *master)).then(|| (*master, seat.address.clone()))
         };
         let Some((master, address)) = progress.iter().find_map(joins) else { return self.seat_again(view) };
-        // Who was at its address before is lost. With votes for both, more could be missing than the group can do without.
+        // Remove its lost predecessor at the same address first. If both were voters, more voters could be
+        // missing than the group tolerates.
         let mut others = masters.iter().filter(|(other, _)| **other != master);
         if let Some((lost, _)) = others.find(|(_, seat)| seat.address == address) {
             return Some(Change::UnseatMaster { master: *lost });
@@ -462,8 +472,9 @@ impl Group {
         Some(Change::SeatMaster { master, address, role: Role::Votes })
     }
 
-    /// A master that is started knows of all changes of the members but the last one in its log that they count. Without that one the group
-    /// might need a master that is lost: so the last one is always one that changes nothing.
+    /// Follows each membership change with one that changes nothing. After a restart, a master knows that all
+    /// membership changes in its log are committed except the last. If that were a real one, the group might
+    /// need a lost master for its quorum.
     fn seat_again(&mut self, view: View<'_>) -> Option<Change> {
         let masters = view.catalog.masters();
         if self.membership.seated == *masters {
@@ -474,7 +485,8 @@ impl Group {
         Some(Change::SeatMaster { master: *master, address: seat.address.clone(), role: seat.role })
     }
 
-    /// Records get newer rules once all masters can apply them: until then a release runs beside the one before.
+    /// Raises the feature level once all masters support it. Until then, a release can run alongside the
+    /// previous one.
     pub(in crate::master) fn raise_rules(&mut self, view: View<'_>) {
         let others = view.catalog.masters().keys().filter(|master| **master != self.membership.me);
         let mut levels =
@@ -484,7 +496,7 @@ impl Group {
         }
     }
 
-    /// Whether such a change was proposed here, and does not count yet.
+    /// Returns whether this master has proposed a matching change that is not committed yet.
     pub(in crate::master) fn proposes(&self, is_such: impl Fn(&Change) -> bool) -> bool {
         self.proposals
             .iter()
@@ -493,7 +505,7 @@ impl Group {
             .any(|command| is_such(&command.change))
     }
 
-    /// From now on records are meant by this release's rules.
+    /// Proposes this release's feature level, unless the log already has it.
     pub(in crate::master) fn propose_rules(&mut self, view: View<'_>) {
         let rules = Rules { level: levels::LATEST, clients: view.config.remembered_clients };
         if view.catalog.rules() != rules && !self.proposes(|change| matches!(change, Change::Raise { .. })) {
@@ -507,20 +519,20 @@ impl Group {
         master == self.membership.me || heard.is_some_and(|heard| now < heard.at + SILENT_AFTER)
     }
 
-    /// Whether another master leads, and is heard of.
+    /// Returns whether this master follows a leader that it has heard from recently.
     pub(in crate::master) fn follows(&self, now: Time) -> bool {
         let leader = self.consensus.standing().leader;
         self.membership.takes_part && self.leads_in.is_none() && leader != 0 && self.is_heard(now, leader)
     }
 
-    /// Other masters that were not heard of lately.
+    /// Returns the addresses of the masters that have not been heard from recently.
     pub(super) fn silent_masters<'a>(&'a self, view: View<'a>) -> impl Iterator<Item = &'a Address> {
         let at = self.membership.next_raft_tick;
         let silent = move |(master, _): &(&u64, &Seat)| !self.is_heard(at, **master);
         view.catalog.masters().iter().filter(silent).map(|(_, seat)| &seat.address)
     }
 
-    /// An operator wants a master to belong to the cluster. Returns the answer, unless that has to wait.
+    /// Handles an operator's request to add a master. Returns `None` if the response is deferred.
     pub(in crate::master) fn add_master(
         &mut self,
         view: View<'_>,
@@ -546,7 +558,7 @@ impl Group {
         None
     }
 
-    /// Others must be able to dial this master as it calls itself.
+    /// Checks that the master at `other` can connect to this master's advertised address.
     fn check_reach_of(&self, other: &Address) -> Result<(), MasterError> {
         let is_local = |address: &Address| {
             ["127.", "localhost:", "[::1]:"].iter().any(|local| address.0.starts_with(local))
@@ -571,7 +583,7 @@ impl Group {
         Ok(())
     }
 
-    /// An operator takes a master out of the cluster. Returns the answer, unless that has to wait.
+    /// Handles an operator's request to remove a master. Returns `None` if the response is deferred.
     pub(in crate::master) fn remove_master(
         &mut self,
         view: View<'_>,
@@ -583,12 +595,12 @@ impl Group {
         let master = seat.map(|(master, _)| *master);
         Some(match (Catalog::may_seat(identity), master) {
             (Err(error), _) => Err(error),
-            // A retry finds it gone.
+            // A retry finds the master already removed.
             (Ok(()), None) => Ok(MasterReply::Done),
             (Ok(()), Some(master)) => match view.catalog.check(&Change::UnseatMaster { master }) {
                 Err(error) => Err(error),
                 Ok(()) if master == self.membership.me => {
-                    // It can't lead while it goes; the request is made again to the next one.
+                    // The leader does not remove itself. The client retries at the next leader.
                     self.consensus.hand_over(&self.unable(view.now));
                     Err(MasterError::Unavailable("another master is about to lead".into()))
                 }
@@ -600,7 +612,7 @@ impl Group {
         })
     }
 
-    /// What operators are told of the masters.
+    /// Returns the status of each master, for operators.
     pub(in crate::master) fn masters_status(&self, view: View<'_>) -> Vec<MasterStatus> {
         let own = MasterStatus {
             address: self.membership.address.clone(),
@@ -631,7 +643,7 @@ impl Group {
     }
 }
 
-/// Whether nobody has used a cluster yet.
+/// Returns whether the cluster has never been used.
 fn is_unused(catalog: &Catalog) -> bool {
     !catalog.has_masters() && catalog.places().next().is_none() && catalog.counts() == Counts::default()
 }

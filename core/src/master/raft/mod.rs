@@ -1,9 +1,11 @@
-//! This master's part in its group: what the masters agree on goes into the log here, and counts from then on.
+//! The master's side of log replication: proposes records, has them written to the log, and returns them once
+//! they are committed.
 //!
-//! One of them leads: it has the sessions of the chunkservers and answers clients. The others apply what it decides, so that each can
-//! take over with everything that was ever acknowledged. What a leader knows beside the log is rebuilt from reports, as after a start.
+//! The leader holds the chunkserver sessions and serves clients. Followers apply the committed records, so
+//! that any of them can take over with every acknowledged change. A new leader rebuilds the state that is not
+//! logged from block reports, as after a restart.
 //!
-//! A master that never had others goes the same way, and whatever is durable in its log counts.
+//! A single master uses the same code. Its records are committed as soon as they are durable.
 
 mod accept_backup;
 pub(super) mod actions;
@@ -51,44 +53,46 @@ use crate::reached;
 use crate::rng::Rng;
 use crate::time::{Span, Time, UnixMs};
 
-/// What passes for a moment among masters.
+/// The length of a Raft tick.
 const TICK: Span = Span::from_ms(50);
-/// No disk is exchanged, and no other master elected and lost again, in less time.
+/// A leader that misses its ticks for this long verifies its leadership. A shorter pause leaves no time to
+/// swap a disk, or to elect and lose another leader.
 const NOTICED: Span = Span::from_ms(2_000);
 const TICKS_OF_SILENCE: usize = 21;
-/// A leader that is to end waits so long for another one.
+/// How long a leader that is shutting down waits for a successor.
 const HAND_OVER: Span = Span::from_ms(2_000);
 
-/// What a master knows as one of several, or as the only one.
+/// A master's replication state, whether it is in a Raft group or alone.
 #[derive(Clone, Debug, Hash)]
 pub(super) struct Group {
-    /// Who decides what the log has.
+    /// Decides which records are committed.
     pub(super) consensus: Box<dyn Consensus>,
     pub(super) membership: Membership,
     pub(super) transfer: CheckpointTransfer,
     barrier: ReadBarrier,
     ballot: Ballot,
     pub(super) votes: Votes,
-    /// Where the masters of the group stand, and who may lead.
+    /// The status of the other masters, and the startup quorum check.
     roll: RollCall,
     pub(super) callers: Callers,
     contest: Contest,
     age: Age,
-    /// With which the master that leads, or did last, signs tokens.
+    /// The token signing key of the current or most recent leader.
     pub(super) leaders_key: Option<SigningKey>,
     restored: Vec<Entry>,
-    /// The last record that the log knew to be decided when it was read.
+    /// The commit index found in the log at startup.
     pub(super) decided: u64,
-    /// In which term this master leads, if it does.
+    /// The term in which this master leads, if it is the leader.
     pub(super) leads_in: Option<u64>,
-    /// Changes that were proposed here and don't count yet: their indices in the log, and terms.
+    /// This master's uncommitted proposals, each with its log index and term.
     pub(super) proposals: VecDeque<(u64, u64, Proposal)>,
-    /// Requests whose change the group did not take.
+    /// Requests whose proposal Raft rejected.
     pub(super) not_taken: Vec<(ClientId, RequestId)>,
-    /// The leader's own changes that it did not take, since another master was about to lead. If none does, they follow: nobody asks for them again.
+    /// The leader's own commands that Raft rejected during a leadership transfer. They are proposed again if
+    /// the transfer fails, because no client retries them.
     pub(super) put_off: VecDeque<Command>,
     writing: VecDeque<Writing>,
-    /// Whether this process is there to have an older log go on, and for nothing else.
+    /// Whether this process was started with `--accept-backup`, only to accept its log.
     pub(super) adopts: bool,
 }
 
@@ -123,40 +127,42 @@ impl Group {
     }
 }
 
-/// What a master is among others.
+/// This master's identity, and what it knows of the other masters.
 #[derive(Clone, Debug, Hash)]
 pub(super) struct Membership {
-    /// Which master this is: drawn anew for each directory that has no log of use, since its vote and its word are gone too.
+    /// This master's id. A master without a usable log picks a new one, because its vote and acknowledgements
+    /// are lost too.
     me: u64,
-    /// Where the others dial it.
+    /// The address at which the other masters reach this one.
     pub(super) address: Address,
-    /// Where the settings say that masters of the cluster are.
+    /// The addresses in the `masters` setting.
     named: Vec<Address>,
-    /// Whether a blank directory waits to be filled from a cluster that exists, instead of becoming a new one.
+    /// Whether an empty directory waits to join an existing cluster instead of being formatted for a new one.
     pub(super) joins: bool,
-    /// Why the log can't be read, while it is being found out whether there are others who have it.
+    /// Why the log is unreadable. Set while the vote file is read to find out whether other masters have a
+    /// copy.
     unreadable: Option<String>,
-    /// Why this master has no log. It waits for the others' checkpoint.
+    /// Why this master has no log. Set while it waits for the leader's checkpoint.
     awaits: Option<String>,
-    /// Whether it agrees with others on the log.
+    /// Whether this master is running Raft.
     takes_part: bool,
-    /// It writes down who it is, to have others from then on.
+    /// Set while a single master persists its id in order to form a Raft group.
     founds: bool,
-    /// When others were heard of, and what they said of themselves.
+    /// The latest contact with each other master.
     heard: BTreeMap<u64, Heard>,
-    /// Who says that he is a master which is heard of elsewhere, since when, and when he said it last.
+    /// Suspected clones, by master id: the clone's address and the times of its first and latest message.
     doubles: BTreeMap<u64, (Address, Time, Time)>,
-    /// Masters that are asked to join.
+    /// Pending invitations of masters.
     invites: Vec<Invite>,
-    /// Masters whose data is lost, and who is at their address now.
+    /// For each master that lost its data, the id and address of the master that replaced it.
     successors: BTreeMap<u64, (u64, Address)>,
-    /// The members as they were when the last change of them was followed by one that changes nothing.
+    /// The membership when the last no-op membership change was proposed.
     seated: BTreeMap<u64, Seat>,
-    /// It ends when another master leads, or at this time.
+    /// The shutdown deadline. The master stops earlier if it is no longer the leader.
     leaves_at: Option<Time>,
-    /// Until when the others are asked whether they do without an operator's word that this log is to go on without them.
+    /// With `--accept-backup`: how long to wait for the other masters to report that they are serving.
     asks_until: Option<Time>,
-    /// When the next moment is counted.
+    /// The time of the next Raft tick.
     next_raft_tick: Time,
 }
 
@@ -182,29 +188,29 @@ impl Membership {
         }
     }
 
-    /// Why this master waits for the others' checkpoint, if it does.
+    /// Returns why this master waits for the leader's checkpoint, if it does.
     pub(super) fn awaits(&self) -> Option<&str> {
         self.awaits.as_deref()
     }
 
-    /// Why this master has no log to serve from, if it has none.
+    /// Returns why this master has no usable log, if it has none.
     pub(super) fn trouble(&self) -> Option<&str> {
         self.awaits().or(self.unreadable.as_deref())
     }
 }
 
-/// Something that the group wants to hear of when it is durable.
+/// Raft work that is waiting to become durable.
 #[derive(Clone, Debug, Hash)]
 struct Writing {
     number: u64,
     since: Time,
-    /// How many records are durable then, and how many votes.
+    /// The work is durable once this many records and this many votes have been written.
     records: u64,
     votes: u64,
     promises: Vec<RaftMessage>,
 }
 
-/// A record as the log has it: the first one of a term is none of a master's.
+/// Converts a Raft entry to a log record. The empty first entry of a term becomes [`Change::Lead`].
 fn to_log(entry: Entry) -> Entry {
     if entry.op != 0 {
         return entry;
@@ -214,13 +220,13 @@ fn to_log(entry: Entry) -> Entry {
     Entry { op, payload: payload.into(), ..entry }
 }
 
-/// What the group sees of the other parts of this master.
+/// The read-only view that the Raft component has of the rest of the master.
 #[derive(Clone, Copy)]
 pub(super) struct View<'a> {
     pub(super) now: Time,
-    /// What the wall clock shows.
+    /// The wall clock time.
     pub(super) at: UnixMs,
-    /// Whether users are served as far as it does not depend on the other masters.
+    /// Whether the conditions for serving clients hold, apart from those that depend on other masters.
     pub(super) may_serve: bool,
     pub(super) config: &'a MasterConfig,
     pub(super) catalog: &'a Catalog,
@@ -228,12 +234,12 @@ pub(super) struct View<'a> {
 }
 
 impl Group {
-    /// Puts a command into the log.
+    /// Proposes one of the master's own changes.
     fn propose(&mut self, view: View<'_>, change: Change) {
         self.propose_for(view.at, change, None, None);
     }
 
-    /// Puts a command into the log for a request. `origin` makes its outcome remembered for retries.
+    /// Proposes a change for the request `asked`. With an `origin`, the outcome is remembered for retries.
     pub(super) fn propose_for(
         &mut self,
         at: UnixMs,
@@ -247,7 +253,7 @@ impl Group {
         let refused = if self.put_off.is_empty() { self.offer(command, asked) } else { Some(command) };
         match (refused, asked) {
             (Some(_), Some(asked)) => self.not_taken.push(asked),
-            // Seats are looked at again and again.
+            // Membership changes need no queue, because they are recomputed regularly.
             (Some(command), None) if self.leads_in.is_some() && !is_seating => {
                 self.put_off.push_back(command)
             }
@@ -255,9 +261,9 @@ impl Group {
         }
     }
 
-    /// In their order, and before anything else: as if the log had been slow.
+    /// Proposes the deferred commands in order and before any new one, as if the log had only been slow.
     fn propose_put_off(&mut self) {
-        // They are of one term.
+        // They are valid only in the term in which they were deferred.
         let goes_on = !self.put_off.is_empty() && self.leads_in == Some(self.consensus.standing().term);
         while let Some(command) = self.put_off.pop_front_if(|_| goes_on) {
             if let Some(command) = self.offer(command, None) {
@@ -266,7 +272,7 @@ impl Group {
         }
     }
 
-    /// Returns the command if the group does not take it.
+    /// Proposes a command to Raft. Returns the command if Raft rejects it.
     fn offer(&mut self, command: Command, asked: Option<(ClientId, RequestId)>) -> Option<Command> {
         let (op, payload) = command.encode();
         let Some(index) = self.consensus.propose(op, payload.into()) else { return Some(command) };
@@ -275,8 +281,8 @@ impl Group {
         None
     }
 
-    /// Takes a record that was read back where others have a say: it does not count yet. Returns whether all that was read back counts,
-    /// whatever the others have.
+    /// Buffers a record that was replayed from a replicated log and may not be committed. Returns whether it
+    /// accepts a backup, which commits all replayed records regardless of the other masters.
     pub(super) fn restore(
         &mut self,
         catalog: &Catalog,
@@ -285,7 +291,7 @@ impl Group {
         payload: Vec<u8>,
     ) -> Result<bool, String> {
         let entries = &mut self.restored;
-        // It takes the place of one that another leader had decided on.
+        // The record overwrites uncommitted records of a previous leader.
         while entries.pop_if(|entry| entry.index >= index).is_some() {}
         if index <= catalog.applied() {
             return Ok(false);
@@ -293,7 +299,7 @@ impl Group {
         let before = entries.last().map_or(catalog.term().max(1), |entry| entry.term);
         let (entry, is_adopted) = match read_record(index, op, &payload)?.change {
             Change::Lead { term } => (Entry { index, term, op: 0, payload: Bytes::new() }, false),
-            // An operator had this log go on without the others.
+            // An operator made this log continue without the other masters.
             Change::Adopt {} | Change::Accept { .. } => {
                 (Entry { index, term: before, op, payload: payload.into() }, true)
             }
@@ -303,17 +309,17 @@ impl Group {
         Ok(is_adopted)
     }
 
-    /// Nobody else has a say in what the log has, which ends with the record `last`.
+    /// Starts committing as a single master, with a log that ends at index `last`.
     pub(super) fn begin_alone(&mut self, last: u64) {
         self.consensus.begin(Start { applied: (last, 0), ..Start::default() });
     }
 
-    /// What was read back, as the log has it.
+    /// Returns the buffered records in their log form.
     pub(super) fn take_restored(&mut self) -> impl Iterator<Item = Entry> + use<> {
         core::mem::take(&mut self.restored).into_iter().map(to_log)
     }
 
-    /// The log was read.
+    /// Continues startup after the log has been read.
     pub(super) fn join(&mut self, view: View<'_>, out: &mut Actions) {
         if self.judge_copy(view, out) {
             return;
@@ -340,12 +346,12 @@ impl Group {
                 out.push(Action::AwaitCopy(reason));
             }
             (Some(reason), Ok(_)) => out.push(Action::AwaitCopy(reason)),
-            // There never were others.
+            // Without a vote file, there never were other masters to copy from.
             (Some(reason), Err(_)) => out.halt(reason, true),
         }
     }
 
-    /// The log can't be used. Where there are others, they have it.
+    /// Handles an unreadable log. If there are other masters, this one recovers from them.
     pub(super) fn on_log_unreadable(&mut self, reason: String, out: &mut Actions) {
         if self.membership.joins {
             return out.push(Action::AwaitCopy(reason));
@@ -354,8 +360,8 @@ impl Group {
         self.votes.read(out);
     }
 
-    /// The directory has nothing that this master could answer for: it is another one from now on, called `me`, and waits to be taken in.
-    /// Nothing is removed before all of a checkpoint is there.
+    /// Takes the new id `me` and waits to be added to the cluster again, because the directory cannot be
+    /// trusted. Nothing is removed until a complete checkpoint has arrived.
     pub(super) fn await_copy(&mut self, me: u64, reason: &str, out: &mut Actions) {
         reached!("group.awaits_copy");
         let text = format!("{reason}. This master waits for a copy from the others");
@@ -363,7 +369,7 @@ impl Group {
         (self.membership.me, self.membership.awaits) = (me, Some(text));
     }
 
-    /// The directory is blank, and belongs to a cluster that exists.
+    /// Waits to be added to an existing cluster, because the directory is empty.
     pub(super) fn await_invitation(&mut self, me: u64, out: &mut Actions) {
         let text = format!(
             "this master waits to be taken into a cluster: cairn admin masters add {}; if no other master has the cluster, mount its disk, restore \
@@ -374,9 +380,9 @@ impl Group {
         (self.membership.me, self.membership.awaits) = (me, Some(text));
     }
 
-    /// From here on what the log has is agreed on with others.
+    /// Starts running Raft.
     pub(super) fn take_part(&mut self, view: View<'_>, out: &mut Actions) {
-        // A master that has had no others, or has none any more, knows all there is. So does one that served just now.
+        // A master that is the only member needs no confirmation, because no other master can know more.
         let me = self.membership.me;
         let is_other = |seating: Seating| matches!(seating, Seating::Seated { master, .. } if master != me);
         let seats_other = |entry: &Entry| seating(entry.op, &entry.payload).is_some_and(is_other);
@@ -400,7 +406,7 @@ impl Group {
         self.thank_for_copy(view, out);
     }
 
-    /// When the masters count their next moment.
+    /// Returns the time of the next Raft tick, if ticks are needed.
     pub(super) fn next_raft_tick(&self) -> Option<Time> {
         let membership = &self.membership;
         let waits = membership.awaits.is_some() || !membership.invites.is_empty();
@@ -408,18 +414,18 @@ impl Group {
         (membership.takes_part || waits).then_some(membership.next_raft_tick)
     }
 
-    /// A leader that was frozen may have been replaced long ago: it asks the others before it believes itself again.
+    /// Makes a leader that was frozen verify its leadership, because it may have been replaced long ago.
     pub(super) fn wake_up(&mut self, now: Time) {
         let slept = self.membership.takes_part && now >= self.membership.next_raft_tick + NOTICED;
         if slept && self.consensus.standing().leads {
             reached!("group.leader_slept");
-            // As many as it takes to find that nobody has answered.
+            // Enough ticks for Raft's quorum check to notice that no follower has responded.
             (0..TICKS_OF_SILENCE).for_each(|_| self.consensus.tick());
             self.membership.next_raft_tick = now;
         }
     }
 
-    /// A moment has passed for all masters.
+    /// Handles a Raft tick.
     pub(super) fn tick(&mut self, view: View<'_>, out: &mut Actions) {
         self.membership.next_raft_tick = view.now + TICK;
         self.votes.go_on(out);
@@ -430,12 +436,12 @@ impl Group {
         }
     }
 
-    /// Whether this master agrees with others on the log.
+    /// Returns whether this master is running Raft.
     pub(super) fn takes_part(&self) -> bool {
         self.membership.takes_part
     }
 
-    /// Has another master lead before this one ends. Whether one may.
+    /// Starts a leadership transfer before shutdown. Returns whether one was started.
     pub(super) fn hand_over(&mut self, view: View<'_>) -> bool {
         if self.leads_in.is_none() || view.catalog.voters() < 2 || self.membership.leaves_at.is_some() {
             return false;
@@ -446,20 +452,20 @@ impl Group {
         true
     }
 
-    /// Whether this master is to end, since another one leads, or none will.
+    /// Returns whether to shut down now, because the leadership transfer has completed or timed out.
     pub(super) fn is_over(&mut self, now: Time) -> bool {
         let leads = self.leads_in.is_some();
         self.membership.leaves_at.take_if(|at| now >= *at || !leads).is_some()
     }
 
-    /// This master was taken out of the cluster, and knows it: nobody else may be left to tell it.
+    /// Shuts down after this master has applied its own removal. No other master may be left to tell it.
     pub(super) fn on_removed(&mut self, now: Time, out: &mut Actions) {
         reached!("group.removed_leader_yields");
         out.note(Level::Info, "this master was taken out of the cluster, and ends");
         self.membership.leaves_at.get_or_insert(now);
     }
 
-    /// Does what those who agree on the log want next.
+    /// Executes Raft's next work: sends messages, and starts writing the vote and the entries.
     pub(super) fn take_work(&mut self, view: View<'_>, work: Work, out: &mut Actions) {
         self.post(view, work.letters, out);
         if let Some(ballot) = work.ballot {
@@ -483,7 +489,7 @@ impl Group {
         }
     }
 
-    /// Tells the others what is durable. Returns whether there was anything.
+    /// Reports durable work to Raft and sends the messages that waited for it. Returns whether there was any.
     pub(super) fn finish_work(&mut self, view: View<'_>, out: &mut Actions) -> bool {
         let (records, votes) = (view.log.written(), self.votes.written);
         let mut any = false;
@@ -498,7 +504,8 @@ impl Group {
         any
     }
 
-    /// Records that count from now on. Those that were proposed here come with who waits for them.
+    /// Returns the newly committed records: `Ok` with the proposal for this master's own, and `Err` with the
+    /// entry for all others.
     pub(super) fn take_decided(&mut self) -> Vec<Result<Proposal, Entry>> {
         let decided = self.consensus.decided().into_iter();
         let own = decided.map(|entry| {
@@ -509,12 +516,13 @@ impl Group {
         own.collect()
     }
 
-    /// Whether the catalog has this master among those that agree on the log.
+    /// Returns whether the catalog lists this master as a member of the Raft group.
     pub(super) fn is_seated(&self, catalog: &Catalog) -> bool {
         catalog.masters().contains_key(&self.membership.me)
     }
 
-    /// Looks who leads. Returns whether this master goes on as it is.
+    /// Steps down if this master is no longer the leader. Returns `false` if it has lost acknowledged records
+    /// and must be rebuilt.
     pub(super) fn compare_leader(&mut self, view: View<'_>, out: &mut Actions) -> bool {
         let standing = self.consensus.standing();
         if standing.forgot {
@@ -533,7 +541,7 @@ impl Group {
         true
     }
 
-    /// Another master decides from now on: what only a leader knows is forgotten, and whoever waits asks that one.
+    /// Discards the leader-only state. Waiting clients must retry at the new leader.
     fn step_down(&mut self, out: &mut Actions) {
         out.push(Action::StepDown(self.barrier.askers().collect()));
         self.leads_in = None;
@@ -548,7 +556,7 @@ impl Group {
         self.membership.seated.clear();
     }
 
-    /// Nothing is promised, or decided, by this master any more.
+    /// Stops running Raft, so that this master neither acknowledges nor commits anything.
     fn leave(&mut self, out: &mut Actions) {
         self.step_down(out);
         self.consensus.begin(Start::default());
@@ -556,7 +564,7 @@ impl Group {
         self.writing.clear();
     }
 
-    /// Has the directory read as after a start. `replaces`: another master's checkpoint, which waits there, takes the place of the log.
+    /// Restarts recovery from disk. If `replaces` is set, the received checkpoint replaces the log.
     pub(super) fn begin_again(&mut self, replaces: bool, out: &mut Actions) {
         self.leave(out);
         self.membership.awaits = None;

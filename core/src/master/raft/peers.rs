@@ -1,7 +1,7 @@
-//! Where masters stand, in their own words.
+//! The status that masters report to each other.
 //!
-//! Letters can be late, and their writers gone: a frozen process reads in one moment what was sent to it for minutes. So only an answer shows
-//! that a master is there, and it counts from when it was asked for.
+//! A message can arrive long after its sender has died: a frozen process reads minutes of backlog at once. So
+//! only a response proves that a master is alive, and only as of the time when the request was sent.
 
 use alloc::collections::BTreeMap;
 use serde::{Deserialize, Serialize};
@@ -10,41 +10,43 @@ use crate::id::Address;
 use crate::message::LogPosition;
 use crate::time::{Span, Time, UnixMs};
 
-/// What a master said of itself holds for so long.
+/// How long a status report stays valid.
 const HOLDS: Span = Span::from_ms(2_500);
 
-/// Where a master stands.
+/// A master's status report.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 #[cfg_attr(test, derive(Default))]
 pub(super) struct Stand {
-    /// Its term, and term and index of the last record in its log.
+    /// Its current term, and the term and index of its last record.
     pub(super) term: u64,
     pub(super) end: (u64, u64),
-    /// How far that is which it knows to be decided.
+    /// The last position that it knows to be committed.
     pub(super) decided: Option<LogPosition>,
-    /// When an operator last had its log go on without others.
+    /// When its log was last accepted with `--accept-backup`.
     pub(super) adopted: Option<UnixMs>,
-    /// Whether it answers for what it remembers.
+    /// Whether its state has been confirmed since it started, so that it may vote freely.
     pub(super) vouched: bool,
-    /// Whether another master, or most chunkservers, know of something decided that it lacks.
+    /// Whether another master, or most chunkservers, know of a committed record that it lacks.
     pub(super) lacks: bool,
-    /// How many chunkservers its log knows, and how many of them have told it whom they obeyed.
+    /// The number of chunkservers in its catalog, and how many of them have reported their last known leader
+    /// to it.
     pub(super) servers: u32,
     pub(super) words: u32,
-    /// Whether users are served, by it or by the leader that it follows.
+    /// Whether it, or the leader that it follows, is serving clients.
     pub(super) serves: bool,
     /// Whether its disk is full.
     pub(super) full: bool,
-    /// Whether it leads, or hears of who does.
+    /// Whether it is the leader or is in contact with one.
     pub(super) has_leader: bool,
-    /// Who leads, and in which term, without something that it knows to be decided.
+    /// The id and term of a leader that lacks a record which this master knows to be committed.
     pub(super) parted: Option<(u64, u64)>,
-    /// By how many terms it goes ahead in a roll call, and whether it has done so in this one.
+    /// By how much it advances the term in a startup quorum check, and whether it has done so in the current
+    /// one.
     pub(super) ahead: u64,
     pub(super) has_gone_ahead: bool,
-    /// What its clock shows, if it wants to hear where the reader stands.
+    /// The sender's clock, if it requests the receiver's status.
     pub(super) asks: Option<Time>,
-    /// What the reader's clock showed when it asked.
+    /// In a response: the `asks` value of the request.
     pub(super) answers: Option<Time>,
 }
 
@@ -56,28 +58,29 @@ struct Said {
     answer: Option<(Time, Stand)>,
 }
 
-/// What the others said last.
+/// The latest status report of each other master.
 #[derive(Clone, Debug, Default, Hash)]
 pub(super) struct Stands(BTreeMap<u64, Said>);
 
 impl Stands {
-    /// Takes what a master says.
+    /// Stores a master's status report.
     pub(super) fn hear(&mut self, now: Time, master: u64, address: Address, stand: Stand) {
         self.0.retain(|_, said| now < said.at + HOLDS);
         let known = self.0.remove(&master).and_then(|said| said.answer);
-        // An answer from before the last one was overtaken.
+        // Ignore a response that is older than the one already stored.
         let answered = stand.answers.filter(|asked| known.as_ref().is_none_or(|(last, _)| asked >= last));
         let answer = answered.map(|asked| (asked, stand.clone())).or(known);
         self.0.insert(master, Said { at: now, address, stand, answer });
     }
 
-    /// Those heard of lately, each with its address. What they know to be decided stays so, however late the letter was.
+    /// Returns the recently received reports, with their senders. A report may have been delayed, but its
+    /// commit position remains true.
     pub(super) fn heard(&self, now: Time) -> impl Iterator<Item = (u64, &Address, &Stand)> {
         let is_new = move |(_, said): &(&u64, &Said)| now < said.at + HOLDS;
         self.0.iter().filter(is_new).map(|(master, said)| (*master, &said.address, &said.stand))
     }
 
-    /// Those that are there.
+    /// Returns the masters that are alive: those that responded to a recent request.
     pub(super) fn here(&self, now: Time) -> impl Iterator<Item = (u64, &Stand)> {
         self.0.iter().filter_map(move |(master, said)| {
             let (asked, stand) = said.answer.as_ref()?;

@@ -1,5 +1,6 @@
-//! Answers that say how things are. Another master may lead by now, and know better: they are sent once the majority has said, after the
-//! question came, that this one still leads. What went through the log needs no such word.
+//! Makes reads linearizable. Another master may have become the leader, so a response is held until a
+//! majority has confirmed this master's leadership after the request arrived. Responses that went through the
+//! log need no confirmation.
 
 use alloc::collections::VecDeque;
 
@@ -8,23 +9,24 @@ use super::{Group, View};
 use crate::id::Peer;
 use crate::message::Message;
 
-/// Answers that wait for the majority's word.
+/// Responses that wait for a majority to confirm this master's leadership.
 #[derive(Clone, Debug, Default, Hash)]
 pub(in crate::master) struct ReadBarrier {
-    /// Each with the question to the majority that frees it.
+    /// Each response with the number of the confirmation round that releases it.
     answers: VecDeque<(u64, Peer, Message)>,
-    /// The last question that was asked, and whether it waits for its answer.
+    /// The number of the latest round, and whether it is still in flight.
     asked: u64,
     is_asking: bool,
 }
 
 impl ReadBarrier {
-    /// Who waits.
+    /// Returns the peers that wait for a response.
     pub(super) fn askers(&self) -> impl Iterator<Item = Peer> {
         self.answers.iter().map(|(_, peer, _)| peer.clone())
     }
 
-    /// Nobody waits any more. Numbers go on: an old word must not free a later answer.
+    /// Drops the held responses. Round numbers keep increasing, so that an old confirmation cannot release a
+    /// later response.
     pub(super) fn forget(&mut self) {
         self.answers.clear();
         self.is_asking = false;
@@ -32,7 +34,7 @@ impl ReadBarrier {
 }
 
 impl Group {
-    /// Takes an answer that rests on what this master knows. Returned if it can be sent at once.
+    /// Holds a response that depends on this master's state. Returns it if it can be sent at once.
     pub(in crate::master) fn hold(&mut self, to: Peer, message: Message) -> Option<(Peer, Message)> {
         if self.leads_in.is_none_or(|term| term == 0) {
             return Some((to, message));
@@ -41,7 +43,8 @@ impl Group {
         None
     }
 
-    /// Sends what may be sent, and asks for the rest in one question. Returns whether there is a new one: it is to leave at once.
+    /// Sends the confirmed responses, and starts one round for all others. Returns whether it started a
+    /// round, whose messages must be sent at once.
     pub(in crate::master) fn release_held(&mut self, _: View<'_>, out: &mut Actions) -> bool {
         let confirmed = self.consensus.confirmed();
         while let Some((_, to, message)) =

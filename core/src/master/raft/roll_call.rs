@@ -1,13 +1,15 @@
-//! The roll call: who may lead when masters have just started.
+//! The startup quorum check: decides which master may lead after masters have restarted.
 //!
-//! A disk can be older than what was promised on it: a snapshot was rolled back, a copy was mounted. So a master that has just started has no
-//! vote until a leader vouches for it, which takes a moment where one leads. Where none does, the masters say where they stand. Once most
-//! voters are there, and either all of them or half of the chunkservers have said whom they obeyed, those with the newest log may
-//! lead; and nobody whose log lacks what another master, or most chunkservers, know to be decided.
+//! A disk may have lost acknowledged writes, because it was rolled back or restored from a copy. So a master
+//! that has just started cannot vote until a leader has confirmed it. If there is no leader, the masters
+//! exchange their status. The check passes once a majority of the voters is present, and either all voters
+//! are or half of the chunkservers have reported their last known leader. The masters with the newest log may
+//! then lead, unless that log lacks a record that another master, or most chunkservers, know to be committed.
 //!
-//! What a disk forgot may be a vote, too. So whoever takes part goes ahead by a large random number of terms, into one in which nobody has
-//! voted. And a leader that not all voters could vouch for serves nobody before half of the chunkservers have written down that they
-//! obey it: whoever is started later finds them against it.
+//! A disk may also have lost a vote. So the participants advance their term by a large random number, to a
+//! term in which no master has voted. A leader that was elected without all voters serves only after half of
+//! the chunkservers have durably recorded it as their leader, so that they can testify against an outdated
+//! master that starts later.
 
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::string::String;
@@ -29,58 +31,65 @@ use crate::reached;
 use crate::rng::Rng;
 use crate::time::{Span, Time, UnixMs};
 
-/// Masters say where they stand so often while nobody leads, and else.
+/// Interval between status reports during an election, and otherwise.
 const WHILE_CHOOSING: Span = Span::from_ms(100);
 const USUALLY: Span = Span::from_ms(1_000);
-/// What a chunkserver said holds for so long: it asks again and again.
+/// How long a chunkserver's report stays valid. Chunkservers repeat it while they look for the leader.
 const HOLDS: Span = Span::from_ms(5_000);
-/// Terms that are gone ahead by: more than there are elections in any time, and never the same number twice.
+/// Range of the term jump: larger than any realistic number of elections, and wide enough that no number
+/// repeats.
 const AHEAD: core::ops::Range<u64> = 1 << 24..1 << 40;
-/// A leader whose disk has been full for so long has another one lead.
+/// A leader transfers leadership after its disk has been full for this long.
 const FULL_FOR: Span = Span::from_ms(500);
-/// An election takes less time.
+/// A normal election is shorter than this. A longer time without a leader is logged.
 const LASTS: Span = Span::from_ms(5_000);
-/// No master has had so many.
+/// A higher term marks a message as malformed.
 const MOST_TERMS: u64 = 1 << 62;
-/// Masters of this level say where they stand, and understand it.
+/// The feature level from which masters send and understand status reports.
 pub(super) const KNOWS: u32 = levels::GROUPS;
-/// A chunkserver that never says that it has written down whom it obeys has done so after this time.
+/// A chunkserver that does not confirm recording its leader is assumed to have done so after this time.
 const WRITES_WITHIN: Span = Span::from_ms(1_000);
 
-/// How many of the chunkservers have to speak. Two racks with half of them each can do without each other; with two or three chunkservers half, or
-/// one, would be too few to know what became of the rest.
+/// Returns how many of `servers` chunkservers must report. Half is enough, so that one of two equal racks can
+/// run without the other. With two or three servers, half would say too little about the rest, so a majority
+/// is needed.
 pub(super) fn enough_of(servers: usize) -> usize {
     if servers < 4 { servers / 2 + 1 } else { servers.div_ceil(2) }
 }
 
-/// What is known of the others, and of what they know.
+/// State of the startup quorum check.
 #[derive(Clone, Debug, Default, Hash)]
 pub(in crate::master) struct RollCall {
-    /// Where the others stand.
+    /// The other masters' status reports.
     pub(super) stands: Stands,
-    /// Whom chunkservers said that they obeyed, and when, while nobody led.
+    /// The last known leader position that each chunkserver reported while there was no leader, with the time
+    /// of the report.
     words: BTreeMap<ServerId, (Time, LogPosition)>,
-    /// Those that have just asked for the leader. Whoever has gone away before the next moment asked long ago.
+    /// Chunkservers that have just asked for the leader. One that disconnects before the next tick is
+    /// ignored, because its request was old.
     callers: Vec<(Peer, ServerId, Option<LogPosition>)>,
-    /// Runs in the log that do not count yet.
+    /// Index and time of each [`Change::Start`](command::Change::Start) record in the log that may not be
+    /// committed yet.
     later: Vec<(u64, UnixMs)>,
     /// When the latest client request in the log was proposed, whether or not it is known to be committed.
     pub(super) last_request: UnixMs,
     ahead: u64,
     has_gone_ahead: bool,
-    /// Whether it has wanted to lead without waiting for its turn.
+    /// Whether this master has already campaigned without waiting for its election timeout.
     has_stood: bool,
     next_stand: Time,
-    /// Since when nobody leads, and what the log was told of it.
+    /// Since when there has been no leader, and the last reason that was logged.
     leaderless: Option<(Time, Option<String>)>,
-    /// Since when this master leads on a full disk.
+    /// Since when this master has been the leader with a full disk.
     full_since: Option<Time>,
-    /// Whether it answered for what it remembers before it was elected.
+    /// Whether this master was confirmed before it was elected.
     was_vouched: bool,
-    /// It leads after a roll call that not all voters took part in: these chunkservers have written down that they obey it.
+    /// The chunkservers that have recorded this master as their leader. Set while a leader that was elected
+    /// without all voters waits for enough of them.
     written: Option<BTreeSet<ServerId>>,
     leads_since: Time,
-    /// When chunkservers were told whom they obey, in answer to which heartbeat.
+    /// When each chunkserver was first sent this leader's position, and the sequence number of that
+    /// heartbeat.
     told: BTreeMap<ServerId, (Time, u64)>,
 }
 
@@ -90,12 +99,12 @@ impl RollCall {
         RollCall { ahead, ..RollCall::default() }
     }
 
-    /// Since when this master leads, if it does.
+    /// Returns when this master last became the leader.
     pub(super) fn leads_since(&self) -> Time {
         self.leads_since
     }
 
-    /// The log has this record, and none behind it, until more come.
+    /// Records that `entry` is now the last record in the log.
     pub(super) fn on_record(&mut self, entry: &Entry) {
         while self.later.pop_if(|(first, _)| *first >= entry.index).is_some() {}
         if let Some(began) = command::begun(entry.op, &entry.payload) {
@@ -104,34 +113,36 @@ impl RollCall {
         self.last_request = command::requested_at(&entry.payload).unwrap_or(self.last_request);
     }
 
-    /// Everything is read from the beginning.
+    /// Resets the state, because the log is about to be read again.
     pub(super) fn begin_again(&mut self) {
         *self = RollCall { ahead: self.ahead, ..RollCall::default() };
     }
 }
 
 impl Group {
-    /// Whether the log, with all that does not count yet, has come by a position.
+    /// Returns whether the log, including uncommitted records, contains `position`.
     pub(super) fn log_has_come_by(&self, view: View<'_>, position: LogPosition) -> bool {
         let applied = view.catalog.applied();
         let later = self.roll.later.iter().filter(|(first, _)| *first > applied);
         view.catalog.will_have_come_by(position, later.copied(), self.log_end(view))
     }
 
-    /// The last record of the log, whether it counts or not.
+    /// Returns the index of the last record in the log, committed or not.
     pub(super) fn log_end(&self, view: View<'_>) -> u64 {
         let end = if self.membership.takes_part { self.consensus.standing().end.1 } else { view.log.last() };
         end.max(view.catalog.applied())
     }
 
-    /// Others that have a vote, and are there.
+    /// Returns the other voters that are alive.
     pub(super) fn heard_voters(&self, view: View<'_>) -> impl Iterator<Item = (u64, &Stand)> {
-        // Who was started to go on alone is no part of the group.
+        // A master that was started with `--accept-backup` reports no last term, and is not part of the
+        // group.
         let here = self.roll.stands.here(view.now).filter(|(_, stand)| stand.end.0 > 0);
         here.filter(move |(master, _)| view.catalog.has_vote(*master))
     }
 
-    /// Voters that are there, this one among them. One of an earlier release does not say where it stands.
+    /// Counts the voters that are alive, including this master and masters of an earlier release, which send
+    /// no status reports.
     pub(super) fn voters_here(&self, view: View<'_>) -> usize {
         let voters = view.catalog.masters().keys().filter(|master| view.catalog.has_vote(**master));
         let says = |master: u64| self.heard_voters(view).any(|(other, _)| other == master);
@@ -145,39 +156,42 @@ impl Group {
             .count()
     }
 
-    /// What chunkservers have said lately.
+    /// Returns the positions that chunkservers have reported recently.
     fn heard_words(&self, now: Time) -> impl Iterator<Item = (ServerId, LogPosition)> {
         let is_new = move |(_, (at, _)): &(&ServerId, &(Time, LogPosition))| now < *at + HOLDS;
         self.roll.words.iter().filter(is_new).map(|(server, (_, position))| (*server, *position))
     }
 
-    /// Chunkservers that the log knows, and those of them that have told whom they obeyed.
+    /// Returns the number of chunkservers in the catalog, and how many of them have reported their last known
+    /// leader.
     pub(super) fn words(&self, view: View<'_>) -> (u32, u32) {
         let told = self.heard_words(view.now).filter(|(server, _)| view.catalog.place(*server).is_some());
         (view.catalog.places().count() as u32, told.count() as u32)
     }
 
-    /// Whether enough are there for this master to lead, or to vote for one that has heard so many chunkservers.
+    /// Returns whether the startup quorum is met for a candidate that has reports from `words` of its
+    /// `servers` chunkservers.
     fn is_called(&self, view: View<'_>, (servers, words): (u32, u32)) -> bool {
         let (here, all) = (self.voters_here(view), view.catalog.voters());
         let (servers, words) = (servers as usize, words as usize);
-        // With nobody else in the log, or no chunkserver yet, nobody can know better.
+        // If the log names no other master, or no chunkserver yet, no other node can know of a newer log.
         let is_alone =
             view.catalog.masters().len() == 1 && view.catalog.applied() == self.log_end(view) || servers == 0;
         here * 2 > all && (here == all && (all > 1 || is_alone) || words > 0 && words >= enough_of(servers))
     }
 
-    /// Whether another master, or most chunkservers, know of something decided that this log lacks.
+    /// Returns whether another master, or most chunkservers, know of a committed record that this log lacks.
     pub(super) fn lacks_decided(&self, view: View<'_>) -> bool {
         let against =
             self.heard_words(view.now).filter(|(_, position)| !self.log_has_come_by(view, *position)).count();
         let (servers, words) = self.words(view);
-        // Half of them do if they agree.
+        // Unless more than half of the chunkservers have reported, a single objection is enough.
         let most = if words * 2 > servers { self.heard_words(view.now).count() } else { 0 };
         against * 2 > most || self.objector(view).is_some() || self.superseded_by(view).is_some()
     }
 
-    /// How far the cluster's log was, if this one lacks some of it.
+    /// Returns the highest index that the cluster is known to have reached, if this log lacks committed
+    /// records.
     pub(super) fn newest_known(&self, view: View<'_>) -> Option<u64> {
         let words = self.heard_words(view.now).map(|(_, position)| position);
         let known = words.chain(self.objector(view).map(|(_, position)| position));
@@ -185,22 +199,23 @@ impl Group {
         lacks.map(|position| position.index).max().filter(|_| self.lacks_decided(view))
     }
 
-    /// A master that knows of something decided that this log lacks, and how far that goes.
+    /// Returns a master that knows of a committed record that this log lacks, with its commit position.
     pub(in crate::master) fn objector(&self, view: View<'_>) -> Option<(&Address, LogPosition)> {
-        // Who leads others is stopped by them alone.
+        // In a Raft group, only objections from its own members count.
         let counts =
             |master: u64| !view.catalog.has_masters() || view.catalog.masters().contains_key(&master);
         let own = (self.membership.me, self.consensus.standing().term);
         let mut others = self.roll.stands.heard(view.now).filter(|(master, ..)| counts(*master));
         others.find_map(|(_, address, stand)| {
-            // Of two records with one number a position does not tell which is meant.
+            // A position cannot distinguish two records with the same index, so also check for a reported
+            // conflict.
             let lacks =
                 |position: &LogPosition| stand.parted == Some(own) || !self.log_has_come_by(view, *position);
             stand.decided.filter(lacks).map(|position| (address, position))
         })
     }
 
-    /// Whether another master lacks something, too, that this one knows to be decided.
+    /// Returns whether another master also lacks committed records, so that the logs have diverged.
     pub(super) fn is_mutual(&self, now: Time) -> bool {
         let mut others = self.roll.stands.heard(now);
         others.any(|(_, _, stand)| stand.lacks || stand.parted.is_some())
@@ -233,7 +248,7 @@ impl Group {
         }
     }
 
-    /// Says where this master stands if it is time to, and does what follows from where the others do.
+    /// Sends this master's status when it is due, and acts on the other masters' status.
     pub(in crate::master) fn tend_roll(&mut self, view: View<'_>, out: &mut Actions) {
         if !self.membership.takes_part && self.membership.asks_until.is_none() {
             return;
@@ -267,14 +282,14 @@ impl Group {
         if !nobody_leads {
             (self.roll.has_gone_ahead, self.roll.has_stood) = (false, false);
             self.roll.words.clear();
-            // Who leads can vouch for this master once it has answered.
+            // The leader can confirm this master once it has responded to a status request.
             if unvouched {
                 self.consensus.trust(Trust { heeds, ..Trust::default() });
             }
             return;
         }
         if self.heard_voters(view).any(|(_, stand)| stand.has_leader) {
-            // It will be heard of in a moment, and vouch for this master.
+            // That leader will contact this master shortly, and confirm it.
             if unvouched {
                 self.consensus.trust(Trust { heeds, ..Trust::default() });
             }
@@ -289,7 +304,7 @@ impl Group {
         }
     }
 
-    /// Masters of an earlier release that are heard of: they don't say where they stand.
+    /// Returns the reachable masters of an earlier release, which send no status reports.
     fn old_masters(&self, view: View<'_>) -> impl Iterator<Item = u64> {
         let others = view.catalog.masters().keys().copied();
         others.filter(move |master| {
@@ -297,7 +312,7 @@ impl Group {
         })
     }
 
-    /// Puts into the log why nobody leads, once that lasts, and whenever it is another reason.
+    /// Logs why there is no leader once that has lasted a while, and again whenever the reason changes.
     fn tell_operator(&mut self, view: View<'_>, nobody_leads: bool, out: &mut Actions) {
         if !nobody_leads || !self.membership.takes_part {
             self.roll.leaderless = None;
@@ -311,7 +326,8 @@ impl Group {
         }
     }
 
-    /// Who may lead, and whom this master may vote for: whoever has the newest log of those that are there.
+    /// Allows only the masters with the newest log among those present to campaign and to get this master's
+    /// vote.
     fn trust_newest(&mut self, view: View<'_>, has_room: bool, heeds: Vec<u64>) {
         let own = self.consensus.standing().end;
         let newest = self.heard_voters(view).map(|(_, stand)| stand.end).fold(own, Ord::max);
@@ -323,7 +339,7 @@ impl Group {
         let old = self.old_masters(view).filter(|_| is_called);
         let votes_for: Vec<u64> = votes_for.map(|(master, _)| master).chain(old).collect();
         let may_lead = is_newest(own) && !self.lacks_decided(view) && is_called;
-        // Of several with the same log one goes first.
+        // Among masters with the same log, the one with the highest id campaigns first.
         let is_first = votes_for.iter().all(|other| *other < self.membership.me);
         let stands = may_lead && has_room;
         self.consensus.trust(Trust { stands, votes_for, heeds });
@@ -334,7 +350,7 @@ impl Group {
         }
     }
 
-    /// Goes ahead to a term in which nobody has voted: a disk may have forgotten for whom it did.
+    /// Advances to a term in which no master has voted, because a disk may have lost a vote.
     fn go_ahead(&mut self, view: View<'_>) {
         if core::mem::replace(&mut self.roll.has_gone_ahead, true) {
             return;
@@ -343,12 +359,12 @@ impl Group {
         let there = others().filter(|stand| stand.has_gone_ahead).map(|stand| stand.term).max();
         let newest = others().map(|stand| stand.term).fold(self.consensus.standing().term, Ord::max);
         let ahead = others().map(|stand| stand.ahead).fold(self.roll.ahead, Ord::max);
-        // All go where the first one went.
+        // All masters use the term that the first one advanced to.
         let term = there.filter(|term| *term == newest).unwrap_or_else(|| newest.saturating_add(ahead));
         self.consensus.go_ahead(term);
     }
 
-    /// Who leads on a full disk lets somebody lead who has room.
+    /// Transfers leadership if this leader's disk is full and another voter's is not.
     fn yield_if_full(&mut self, view: View<'_>) {
         if !self.consensus.standing().leads || !view.log.is_full() {
             self.roll.full_since = None;
@@ -363,7 +379,7 @@ impl Group {
         }
     }
 
-    /// Masters that can't lead.
+    /// Returns the masters whose disk is too full or too slow to lead.
     pub(super) fn unable(&self, now: Time) -> Vec<u64> {
         let is_slow = |master: u64| self.callers.is_quick(now, master) == Some(false);
         let heard = self.roll.stands.heard(now);
@@ -376,14 +392,15 @@ impl Group {
         for (master, seat) in others {
             let letter = match self.understands(view, *master) {
                 true => Letter::Stand(stand.clone()),
-                // It answers of which release it is.
+                // The response to an invitation reveals the master's feature level.
                 false if nobody_leads => Letter::Invite,
                 false => continue,
             };
             let heard = self.membership.heard.get(master).map(|heard| &heard.address);
             self.write_at(view, heard.unwrap_or(&seat.address), *master, letter, out);
         }
-        // They may all have other addresses now. Or they are the group that this one left, which knows only the address of its former member.
+        // Also try the configured addresses. All masters may have moved, or they may be the Raft group that
+        // this master left, which knows only the address of its former member.
         let accepted = view.catalog.left_group_at();
         let has_just_left =
             accepted.is_some_and(|at| view.at.0.saturating_sub(at.0) < view.config.accept_backup_hold_ms);
@@ -404,7 +421,7 @@ impl Group {
         view.catalog.rules().level >= KNOWS || self.level_of(master).is_some_and(|level| level >= KNOWS)
     }
 
-    /// Another master of this cluster says where it stands.
+    /// Handles a status report from another master of this cluster.
     pub(super) fn hear_stand(
         &mut self,
         view: View<'_>,
@@ -426,7 +443,8 @@ impl Group {
         self.roll.stands.hear(view.now, from, address, stand);
     }
 
-    /// A chunkserver looks for the leader, and says whom it obeyed. It is told in a moment that this is not the one.
+    /// Queues a chunkserver that is looking for the leader and reports its last known one. Its connection is
+    /// closed on the next tick.
     pub(in crate::master) fn hear_caller(
         &mut self,
         peer: Peer,
@@ -449,15 +467,16 @@ impl Group {
         }
     }
 
-    /// This master leads: whether chunkservers have to write that down first.
+    /// Decides whether this new leader must wait for chunkservers to record it before it serves.
     pub(in crate::master) fn begin_run(&mut self, view: View<'_>) {
         let unheard = self.voters_here(view) < view.catalog.voters();
         let says = |vouched: bool| self.heard_voters(view).filter(move |(_, stand)| stand.vouched == vouched);
-        // Votes of those who say nothing may have come from disks that forgot.
+        // A voter that is not heard from may have voted from a rolled-back disk, so require a confirmed
+        // majority. Masters of an earlier release send no status, and count as confirmed.
         let silent = self.voters_here(view).saturating_sub(1 + says(true).count() + says(false).count());
         let vouched = usize::from(self.roll.was_vouched) + says(true).count() + silent;
         let unvouched = says(false).next().is_some() || vouched * 2 <= view.catalog.voters();
-        // Nobody vouches for a master that goes on without the others.
+        // No other master confirms one that continues alone after `--accept-backup`.
         let is_alone = !view.catalog.has_masters() && view.catalog.term() > 0;
         let needs_servers = is_alone || view.catalog.has_masters() && unheard && unvouched;
         self.roll.written = needs_servers.then(BTreeSet::new);
@@ -466,21 +485,22 @@ impl Group {
         self.roll.told.clear();
     }
 
-    /// This master leads no more.
+    /// Clears the state of a leader that has stepped down.
     pub(super) fn end_run(&mut self) {
         self.roll.written = None;
         self.roll.words.clear();
     }
 
-    /// A chunkserver is told whom it obeys, in answer to a heartbeat.
+    /// Records that a heartbeat response has sent this leader's position to a chunkserver.
     pub(in crate::master) fn on_told(&mut self, now: Time, server: ServerId, sequence: u64) {
         if self.roll.written.is_some() {
             self.roll.told.entry(server).or_insert((now, sequence));
         }
     }
 
-    /// A chunkserver says which run it has written down that it obeys. One of an earlier release never does, and nothing `confirms` it: it has, a
-    /// moment after the answer that told it.
+    /// Handles a chunkserver's report of the leader run that it has durably recorded. A chunkserver of an
+    /// earlier release sends none (`confirms` is false), and is assumed to have recorded the run shortly
+    /// after the response that named it.
     pub(in crate::master) fn hear_obeys(
         &mut self,
         now: Time,
@@ -508,8 +528,9 @@ impl Group {
         }
     }
 
-    /// How many chunkservers still have to write down that they obey this master before it serves, and of how many. With the other masters some
-    /// chunkservers may be lost for good: one that goes on alone waits for them no longer than until they would count as dead.
+    /// Returns how many more chunkservers must record this leader before it serves, and their total number.
+    /// Chunkservers may have been lost with the other masters, so a master that continues alone waits only
+    /// until the missing ones would count as dead.
     pub(super) fn awaits_run(&self, view: View<'_>) -> Option<(usize, usize)> {
         let written = self.roll.written.as_ref()?;
         let known = view.catalog.places().count();

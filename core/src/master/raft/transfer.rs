@@ -1,9 +1,10 @@
-//! A master that lacks more than the log still has gets the leader's checkpoint: the catalog as it is, piece by piece, each when it is asked
-//! for.
+//! Transfers the leader's checkpoint to a follower that needs entries which the log no longer has. The
+//! follower requests the current catalog piece by piece.
 //!
-//! Who gets it goes on as after a start. Order: all of it written and synced → its id written down, if it is new → renamed → the log beside it
-//! read → put in the place of whatever the directory had, unless that has more by now. So a process that dies meanwhile has the old directory
-//! or the new one, and nothing that it promised while the copy came is forgotten.
+//! The follower writes and syncs the whole checkpoint, persists its id if that is new, and renames the file.
+//! It then recovers as at startup: it reads its own log, and installs the checkpoint unless the log has
+//! caught up meanwhile. So a crash leaves either the old directory or the new one, and no record that was
+//! acknowledged during the transfer is lost.
 
 use alloc::boxed::Box;
 use alloc::collections::BTreeMap;
@@ -28,29 +29,30 @@ use crate::reached;
 use crate::time::{Span, Time};
 use crate::tree::image::ImageWriter;
 
-/// What is being received has this name.
+/// Temporary name of the checkpoint being received.
 const COPY: &str = "checkpoint.copy";
-/// Who says nothing for so long has gone away.
+/// A transfer is abandoned after the peer has been silent for this long.
 const SILENT_AFTER: Span = Span::from_ms(20_000);
-/// Who has all of it reads it, and may have much to read.
+/// How long the receiver has to load the complete checkpoint, which may be large.
 const READ_WITHIN: Span = Span::from_ms(600_000);
-/// A question without an answer is asked again after so long.
+/// Delay before an unanswered request or offer is repeated.
 const AGAIN_AFTER: Span = Span::from_ms(1_000);
-/// The log, checkpoints and votes have operations of their own.
+/// Disk operation ids for transfers. The log, checkpoints and the vote file use other ranges.
 const OPERATIONS: core::ops::Range<u64> = 1 << 61..1 << 62;
 
-/// Checkpoints on their way from one master to another.
+/// Checkpoint transfers in progress.
 #[derive(Clone, Debug, Default, Hash)]
 pub(in crate::master) struct CheckpointTransfer {
-    /// From here.
+    /// Outgoing transfers, by receiver.
     sending: BTreeMap<u64, Sending>,
-    /// To here.
+    /// The incoming transfer.
     taking: Option<Taking>,
-    /// Whom to tell that the checkpoint arrived, and which.
+    /// The sender to notify once the checkpoint is installed, and the checkpoint's last log index.
     giver: Option<(u64, Address, u64)>,
-    /// One that waits beside the log that was just read: its last record, and its catalog, if that can be read.
+    /// A received checkpoint that recovery found next to the log: its last log index, and its catalog if it
+    /// is readable.
     pub(in crate::master) waiting: Option<(u64, Option<Box<Catalog>>)>,
-    /// The removal of one that is not needed.
+    /// The disk operation that removes an unneeded checkpoint.
     removes: Option<OpId>,
     operations: u64,
 }
@@ -61,7 +63,7 @@ struct Sending {
     term: u64,
     head: Option<Bytes>,
     writer: Box<ImageWriter>,
-    /// The piece that was asked for last, and where it begins.
+    /// The offset and bytes of the piece that was requested last.
     offset: u64,
     piece: Bytes,
     offered: Time,
@@ -70,13 +72,13 @@ struct Sending {
 
 #[derive(Clone, Copy, Debug, PartialEq, Hash)]
 enum Step {
-    /// A process that died may have left a beginning.
+    /// Removing a partial checkpoint that a crashed process may have left.
     Clearing,
     Asking,
     Writing(u64),
     Syncing,
     Voting,
-    /// What is on its way to the disk must not meet what takes its place.
+    /// Waiting for writes in flight, which must not overlap with replacing the directory's contents.
     Settling,
     Renaming,
     SyncingName,
@@ -98,7 +100,8 @@ impl CheckpointTransfer {
         OPERATIONS.contains(&op.0)
     }
 
-    /// Whether the directory is about to be another one: nothing else may be written, or promised.
+    /// Returns whether the directory's contents are about to be replaced. Nothing may be written or
+    /// acknowledged meanwhile.
     pub(in crate::master) fn takes_over(&self) -> bool {
         let settles =
             |taking: &Taking| matches!(taking.step, Step::Settling | Step::Renaming | Step::SyncingName);
@@ -109,12 +112,12 @@ impl CheckpointTransfer {
         self.sending.contains_key(&master)
     }
 
-    /// The oldest record after which somebody will need the log.
+    /// Returns the lowest index after which a receiver will need log entries.
     pub(in crate::master) fn needs_after(&self) -> Option<u64> {
         self.sending.values().map(|sending| sending.index).min()
     }
 
-    /// Another master leads.
+    /// Abandons the outgoing transfers when this master steps down.
     pub(super) fn stop_sending(&mut self) {
         self.sending.clear();
     }
@@ -129,7 +132,7 @@ impl CheckpointTransfer {
 }
 
 impl Group {
-    /// A master lacks what the log has no more.
+    /// Starts a transfer to a master that needs entries which the log no longer has.
     pub(super) fn offer_checkpoint(&mut self, view: View<'_>, master: u64, out: &mut Actions) {
         reached!("transfer.offered");
         let (index, term) = (view.catalog.applied(), view.catalog.term().max(1));
@@ -148,7 +151,7 @@ impl Group {
         self.write_to(view, master, Letter::Offer { index, term }, out);
     }
 
-    /// A master asks for the next piece, or for the last one again.
+    /// Handles a request for the next piece, or for the previous one again.
     pub(super) fn on_next(&mut self, view: View<'_>, from: u64, index: u64, offset: u64, out: &mut Actions) {
         let Some(sending) = self.transfer.sending.get_mut(&from).filter(|sending| sending.index == index)
         else {
@@ -161,7 +164,7 @@ impl Group {
             };
             (sending.offset, sending.piece) = (offset, piece);
         } else if offset != sending.offset {
-            // It began anew.
+            // The receiver has started over.
             return self.offer_checkpoint(view, from, out);
         }
         sending.until = view.now + if sending.piece.is_empty() { READ_WITHIN } else { SILENT_AFTER };
@@ -176,7 +179,7 @@ impl Group {
         }
     }
 
-    /// The leader offers what this master lacks.
+    /// Handles the leader's offer of a checkpoint.
     pub(super) fn on_offer(
         &mut self,
         view: View<'_>,
@@ -185,13 +188,14 @@ impl Group {
         out: &mut Actions,
     ) {
         let is_under_way = |taking: &Taking| {
-            // Asked for the beginning of one that it has sent already, the leader offers a newer one.
+            // The leader offers a newer checkpoint when it is asked again for the start of one that it has
+            // already sent.
             let is_replaced =
                 (taking.from, taking.step, taking.offset) == (from, Step::Asking, 0) && index > taking.index;
             (taking.from, taking.index) == (from, index)
                 || view.now < taking.heard + SILENT_AFTER && !is_replaced
         };
-        // What this master knows to be decided is not exchanged for a log without it.
+        // Never replace records that are known to be committed with a log that lacks them.
         let lacks = |(master, _, stand): (u64, &Address, &Stand)| master == from && stand.lacks;
         let is_parted =
             self.consensus.standing().parted.is_some() || self.roll.stands.heard(view.now).any(lacks);
@@ -240,7 +244,8 @@ impl Group {
         self.transfer.start(step, DiskRequest::Write { path: path(COPY), offset, data, create: true }, out);
     }
 
-    /// Whether another master's checkpoint that waits beside this log takes its place; else it is removed.
+    /// Installs a received checkpoint if the log is behind it, and removes it otherwise. Returns whether it
+    /// is being installed.
     pub(super) fn judge_copy(&mut self, view: View<'_>, out: &mut Actions) -> bool {
         let Some((index, catalog)) = self.transfer.waiting.take() else { return false };
         if catalog.is_some_and(|catalog| self.is_behind(view, &catalog)) {
@@ -259,10 +264,11 @@ impl Group {
         out.disk(op, DiskRequest::Remove(path(&checkpoint::taken_name(index))));
     }
 
-    /// Whether a checkpoint has what the log lacks, and everything that the log knows to be decided.
+    /// Returns whether `copy` has records that the log lacks, and every record that the log knows to be
+    /// committed.
     fn is_behind(&self, view: View<'_>, copy: &Catalog) -> bool {
         if copy.cluster() != view.catalog.cluster() {
-            // Nobody has used the cluster that was here.
+            // This master's own cluster was never used.
             return true;
         }
         let (index, term) = (copy.applied(), copy.term().max(1));
@@ -271,7 +277,7 @@ impl Group {
         !has_it && self.decided_position(view).is_none_or(|position| copy.has_come_by(position))
     }
 
-    /// How far that is which this log knows to be decided.
+    /// Returns the last position that the replayed log knows to be committed.
     pub(super) fn decided_position(&self, view: View<'_>) -> Option<LogPosition> {
         let mut position = view.catalog.position();
         for entry in self.restored.iter().take_while(|entry| entry.index <= self.decided) {
@@ -291,7 +297,7 @@ impl Group {
         out: &mut Actions,
     ) {
         if self.transfer.removes.take_if(|removes| *removes == op).is_some() {
-            // If it is still there, the next start compares it again.
+            // If the removal failed, the next startup compares the checkpoint again.
             return;
         }
         let Some(taking) = &mut self.transfer.taking else { return };
@@ -328,15 +334,15 @@ impl Group {
         }
     }
 
-    /// A new master has written down who it is.
+    /// Continues the transfer after a new master's id has become durable.
     pub(super) fn on_named(&mut self) {
         if let Some(taking) = self.transfer.taking.as_mut().filter(|taking| taking.step == Step::Voting) {
             taking.step = Step::Settling;
         }
     }
 
-    /// Goes on after a while: letters may be lost, and their writers gone.
-    /// `is_quiet`: no checkpoint is on its way to the disk.
+    /// Handles retries and timeouts, because messages can be lost and peers can die. `is_quiet` is set if no
+    /// local checkpoint is being written.
     pub(in crate::master) fn tend_supply(&mut self, view: View<'_>, is_quiet: bool, out: &mut Actions) {
         if let Some(taking) = &self.transfer.taking {
             match taking.step {
@@ -351,7 +357,8 @@ impl Group {
         }
         let silent = self.transfer.sending.extract_if(.., |_, sending| view.now >= sending.until);
         silent.map(|(master, _)| master).for_each(|master| self.consensus.supplied(master, false));
-        // Before the first piece, and after the last one: who could not keep it, or died meanwhile, does not say so.
+        // Repeat the offer before the first piece and after the last: a receiver that crashed or failed to
+        // store the checkpoint does not report it.
         let is_due =
             |sending: &Sending| sending.piece.is_empty() && view.now >= sending.offered + AGAIN_AFTER;
         let unheard = self.transfer.sending.iter_mut().filter(|(_, sending)| is_due(sending));
@@ -364,7 +371,7 @@ impl Group {
         }
     }
 
-    /// The checkpoint was read, and this master goes on from it.
+    /// Tells the sender that its checkpoint has been processed.
     pub(super) fn thank_for_copy(&mut self, view: View<'_>, out: &mut Actions) {
         if let Some((from, address, index)) = self.transfer.giver.take() {
             self.write_at(view, &address, from, Letter::Supplied { index }, out);

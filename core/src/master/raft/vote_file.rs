@@ -1,7 +1,8 @@
-//! Which master this is, and for whom it votes, in a small file beside the log: whoever forgets that could make two leaders in one term.
+//! The vote file, which stores this master's id, term and vote. A master that forgot its vote could elect two
+//! leaders in one term.
 //!
-//! `magic (8) | version (4) | id (8) | term (8) | vote (8) | crc32 (4)`, little-endian. Order: written under another name and synced →
-//! renamed → the directory synced → it counts.
+//! `magic (8) | version (4) | id (8) | term (8) | vote (8) | crc32 (4)`, little-endian. A vote is durable
+//! once it has been written and synced under a temporary name, renamed, and the directory has been synced.
 
 use alloc::collections::VecDeque;
 use alloc::format;
@@ -21,13 +22,13 @@ const VERSION: u32 = 1;
 const BYTES: usize = 40;
 const NAME: &str = "master-vote";
 const NEW: &str = "master-vote.new";
-/// The log and checkpoints have operations of their own.
+/// Disk operation ids for the vote file. The log and checkpoints use other ranges.
 const OPERATIONS: core::ops::Range<u64> = 1 << 62..1 << 63;
 
-/// What the file has.
+/// The contents of the vote file.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
 pub(super) struct Vote {
-    /// Which master this is.
+    /// This master's id.
     pub(super) me: u64,
     pub(super) ballot: Ballot,
 }
@@ -61,13 +62,13 @@ enum Step {
     SyncingName,
 }
 
-/// What is being written.
+/// Reads and writes the vote file.
 #[derive(Clone, Debug, Default, Hash)]
 pub(in crate::master) struct Votes {
     step: Step,
-    /// The first is being written.
+    /// Pending votes. The first is being written.
     queue: VecDeque<Vote>,
-    /// How many were taken, and how many are durable.
+    /// The number of votes queued so far, and how many of them are durable.
     pub(super) taken: u64,
     pub(super) written: u64,
     operations: u64,
@@ -93,7 +94,7 @@ impl Votes {
         out.disk(OpId(OPERATIONS.start + self.operations), request);
     }
 
-    /// Finds out what was voted before.
+    /// Starts reading the vote file.
     pub(super) fn read(&mut self, out: &mut Actions) {
         let length = BYTES as u32 * 2;
         self.start(Step::Reading, DiskRequest::Read { path: path(NAME), offset: 0, length }, out);
@@ -105,7 +106,7 @@ impl Votes {
         self.go_on(out);
     }
 
-    /// Writes the next vote down, or the last one again if there was no space for it.
+    /// Starts writing the next vote, or retries one that failed because the disk was full.
     pub(super) fn go_on(&mut self, out: &mut Actions) {
         if let Some(vote) = self.queue.front().filter(|_| self.step == Step::Idle) {
             let data = alloc::vec![Bytes::from(encode(*vote))];
@@ -128,7 +129,7 @@ impl Group {
                 self.on_vote_read(view, Err(String::from("it is missing")), out);
             }
             (Step::Reading, Err(error)) => self.on_vote_read(view, Err(error.to_string()), out),
-            // The next moment tries again; until then nobody is told of the vote.
+            // The next tick retries. The vote is not sent until then.
             (_, Err(DiskError::NoSpace)) => {}
             (_, Err(error)) => {
                 let reason = format!("{NAME}: {error}; a master that can't keep its vote must not vote");

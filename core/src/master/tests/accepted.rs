@@ -1,11 +1,12 @@
-//! A backup that an operator has accepted, and what went on without it.
+//! Tests of a master that was restored with `--accept-backup`, and of data that was written after the backup.
 
 use alloc::collections::BTreeSet;
 
 use super::packs::{begin_pack, fsck, make};
 use super::*;
 
-/// Has the log of a master that is down go on in place of a longer one, and starts it. `servers` come back, having obeyed the other.
+/// Accepts the log of a stopped master as a backup and starts it. `servers` reconnect and report the position
+/// `obeyed` of the lost log.
 fn accepted(backup: &Rig, obeyed: Option<LogPosition>, servers: &[u64]) -> Rig {
     started(&backup.adopting(7), obeyed, servers)
 }
@@ -19,18 +20,19 @@ fn started(copy: &Rig, obeyed: Option<LogPosition>, servers: &[u64]) -> Rig {
     rig
 }
 
-/// Most servers have told what they have: from now on nobody speaks of what was there before.
+/// Lets most servers send their block reports, which ends the phase in which the master adopts data from the
+/// lost log.
 fn have_told(rig: &mut Rig) {
     rig.three_report(&[]);
     rig.pass(1_000, &[1, 2, 3]);
 }
 
-/// As a seal of the longer log left it.
+/// Returns the chunk as the lost log sealed it.
 fn sealed(grant: &Grant, length: u64) -> SealedChunk {
     SealedChunk { chunk: grant.chunk, version: grant.version.next(), length, crc: 7 }
 }
 
-/// Where the log of a running master is.
+/// Returns the log position of a running master.
 fn position(rig: &Rig) -> Option<LogPosition> {
     rig.master.catalog().position()
 }
@@ -87,7 +89,7 @@ fn an_older_copy_of_the_accepted_log_is_refused_too() {
     let obeyed = position(&restored);
     let mut outdated = started(&copy, obeyed, &[1, 2, 3]);
     assert!(matches!(outdated.mkdir("/d"), Err(MasterError::Outdated(_))));
-    // Whoever remembers no log tells it by what it has.
+    // Servers that report no log position reveal the outdated log through their replicas.
     let mut outdated = started(&copy, None, &[1, 2, 3]);
     outdated.three_report(&[sealed(&tail, 9)]);
     assert!(matches!(outdated.mkdir("/d"), Err(MasterError::Outdated(_))));
@@ -125,7 +127,7 @@ fn an_operators_word_counts_more_than_what_came_before_it_and_less_than_what_cam
 #[test]
 fn members_that_have_nothing_are_not_believed_before_everybody_has_told() {
     let (rig, file, tail) = Rig::with_log(3);
-    // Since then the three were emptied, and the fourth was there.
+    // Since the backup, servers 1 to 3 were emptied and server 4 was added.
     let mut restored = accepted(&rig, position(&rig), &[1, 2, 3, 4]);
     restored.three_report(&[]);
     let request = restored.ask(seal_tail(file, &tail));
@@ -150,7 +152,7 @@ fn a_tail_that_nobody_has_any_more_is_empty_once_everybody_has_told() {
     }
     restored.pass(3_000, &[1, 2, 3]);
     assert!(matches!(restored.answer(request), Some(Ok(MasterReply::TailEnd { .. }))));
-    // Somebody comes late who has it: that is not this log's to remove.
+    // A server that has the chunk reports late. This log must not drop the replica.
     restored.sealed_on(2, sealed(&tail, 9));
     restored.pass(30_000, &[1, 2, 3]);
     assert!(!restored.orders(2).iter().any(|order| matches!(order, ToServer::Drop { .. })));
@@ -165,7 +167,7 @@ fn what_files_have_of_a_pack_is_waited_for_however_late_it_comes() {
     make(&mut rig, pack, &["/a", "/b"]);
     let mut restored = accepted(&rig, position(&rig), &[1, 2, 3]);
     restored.three_report(&[]);
-    // An ended pack is sealed.
+    // The master seals the ended pack.
     let mut asked = BTreeSet::new();
     for _ in 0..60 {
         restored.pass(1_000, &[1, 2, 3]);
@@ -220,14 +222,14 @@ fn what_became_of_an_upload_since_the_backup_is_left_alone() {
     restored.three_report(&[sealed(&grant, 9)]);
     assert!(restored.mkdir("/d").is_ok(), "it is no voice against the log");
     assert!(restored.master.catalog().sealed(grant.chunk).is_some());
-    // Its client went on with the longer log, and never comes back.
+    // The upload's client continued with the lost log and never returns.
     restored.pass(60_000, &[1, 2, 3]);
     assert!(restored.master.catalog().upload(upload).is_none());
     for server in 1..=3 {
         assert_eq!(restored.drops(server), []);
     }
     assert_eq!(strays(&mut restored), [grant.chunk; 3]);
-    // What this log gives out from here on goes as ever.
+    // Chunks that this log allocates from now on are dropped as usual.
     let (upload, grant) = restored.open_chunk("/g", 2);
     restored.call(MasterRequest::AbortUpload { upload }).unwrap();
     restored.sealed_on(1, sealed(&grant, 9));

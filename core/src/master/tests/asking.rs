@@ -1,4 +1,4 @@
-//! What clients ask of the rig's master, and what its answers hold.
+//! Helpers that build client requests for the test rig's master and unpack its responses.
 
 use super::*;
 
@@ -45,7 +45,7 @@ impl Rig {
         self.call(mkdir(path))
     }
 
-    /// The attributes of a path exist.
+    /// Returns whether `path` exists.
     pub(super) fn exists(&mut self, path: &str) -> bool {
         self.call(stat(path)).is_ok()
     }
@@ -59,7 +59,7 @@ impl Rig {
         }
     }
 
-    /// With the options that it has come to.
+    /// Begins an upload. Returns its id and the resolved storage options.
     pub(super) fn begin_upload(
         &mut self,
         path: &str,
@@ -80,7 +80,7 @@ impl Rig {
         status_in(self.call(MasterRequest::CreateFile { path: path.into(), mode: 0o644, options })).id
     }
 
-    /// With where in the file it begins.
+    /// Opens a file's tail. Returns the grant and the tail's offset in the file.
     pub(super) fn open_tail(&mut self, file: FileId) -> (Grant, u64) {
         match self.call(tail_of(file)) {
             Ok(MasterReply::Tail { grant, offset }) => (grant, offset),
@@ -88,7 +88,7 @@ impl Rig {
         }
     }
 
-    /// A new file and its open tail.
+    /// Creates a file and opens its tail.
     pub(super) fn open_log(&mut self, path: &str, quorum: u8) -> (FileId, Grant) {
         let file = self.create(path, three_with(quorum));
         (file, self.open_tail(file).0)
@@ -112,7 +112,7 @@ impl Rig {
         }
     }
 
-    /// A page of findings, and where the next one begins.
+    /// Returns a page of findings and the start of the next page.
     pub(super) fn fsck(&mut self, after: Option<ChunkId>, limit: u32) -> (Vec<Finding>, Option<ChunkId>) {
         match self.call(MasterRequest::Fsck { after, limit }) {
             Ok(MasterReply::Findings { findings, next }) => (findings, next),

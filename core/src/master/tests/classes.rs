@@ -1,4 +1,5 @@
-//! What replicas are on, how many a class wants, and disks of which some are full.
+//! Tests of storage classes: the media that replicas are placed on, replication targets, and balancing of
+//! full disks.
 
 mod groups;
 mod tolerance;
@@ -6,7 +7,7 @@ mod tolerance;
 use super::space::file;
 use super::*;
 
-/// A second volume of each server has ten times its number, and one.
+/// Returns a volume's status. Its id is ten times the server's number, plus one for the second volume.
 fn on(server: u64, second: bool, medium: Medium, used_percent: u64) -> VolumeStatus {
     let total_bytes = 1 << 40;
     VolumeStatus {
@@ -21,12 +22,12 @@ fn on(server: u64, second: bool, medium: Medium, used_percent: u64) -> VolumeSta
 /// A server with its volumes.
 type Disks = (u64, Vec<VolumeStatus>);
 
-/// Servers from 1 on with one volume each, of which so many percent are used.
+/// Returns servers numbered from 1, each with one volume that is `used` percent full.
 fn one_each(medium: Medium, used: &[u64]) -> Vec<Disks> {
     (1..).zip(used).map(|(n, used)| (n, Vec::from([on(n, false, medium, *used)]))).collect()
 }
 
-/// Time passes while servers tell of these volumes.
+/// Lets time pass while the servers report these volumes.
 fn pass(rig: &mut Rig, seconds: u64, servers: &[Disks]) {
     for second in 0..seconds {
         for (server, volumes) in servers {
@@ -36,7 +37,8 @@ fn pass(rig: &mut Rig, seconds: u64, servers: &[Disks]) {
     }
 }
 
-/// Who was told to make a copy of a chunk: on which volume, and whether it has one on another.
+/// Returns a server's orders to copy a chunk: the target volume, and whether the replica moves from another
+/// of its volumes.
 fn copies(rig: &mut Rig, server: u64, sealed: SealedChunk) -> Vec<(VolumeId, bool)> {
     let copy = |order| match order {
         ToServer::Copy { sealed: of, volume, moves, .. } if of == sealed => Some((volume, moves)),
@@ -62,7 +64,7 @@ fn what_is_in_memory_counts_as_long_as_there_is_nothing_else() {
     rig.copied_to(4, sealed);
     assert_eq!(rig.master.good_replicas(sealed.chunk), 1);
 
-    // A server with a disk beside its memory takes what it has there.
+    // A server that has both memory and a disk moves its replica to the disk.
     servers[0].1.push(on(1, true, Medium::Hdd, 1));
     rig.orders(1);
     pass(&mut rig, 3, &servers);
@@ -221,7 +223,8 @@ fn nothing_moves_while_a_chunk_could_be_repaired() {
     assert!(repaired > 0 && status.moves == 0, "{repaired} {status:?}");
 }
 
-/// Four servers, each with a disk and memory; a file in memory alone, and who has it.
+/// Returns four servers, each with a disk and a memory volume, a file stored only in memory, and the servers
+/// that hold it.
 fn scratch_file() -> (Rig, Vec<Disks>, SealedChunk, Vec<u64>) {
     let mut rig = Rig::with_servers(4);
     let mut servers = one_each(Medium::Hdd, &[1; 4]);
@@ -257,7 +260,7 @@ fn files_in_memory_alone_are_nobodys_loss() {
     pass(&mut rig, 2, &servers);
     assert_eq!((rig.master.good_replicas(sealed.chunk), status(&mut rig)), (2, (0, 0, 0)));
 
-    // Both machines lose their power.
+    // Both machines lose power.
     for n in &holders {
         rig.changed(*n, sealed, ReplicaState::Gone);
     }
@@ -312,7 +315,7 @@ fn what_leaves_memory_is_to_last_at_once() {
     rig.call(MasterRequest::Concat { sources, to: "/copy".into(), replace: false, mode: 0o644 }).unwrap();
     assert_eq!(keeping(&rig), Some(Keeping { class: StorageClass::Standard, replicas: 3 }));
 
-    // So is what was appended to a log, wherever it goes.
+    // The same holds for data appended to a log: moving the file seals its tail.
     let log = rig.create("/scratch/log", StorageOptions::default());
     rig.open_tail(log);
     let seals = |rig: &Rig| rig.master.table_sizes().into_iter().find(|(name, _)| *name == "seals");

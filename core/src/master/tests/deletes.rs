@@ -1,4 +1,4 @@
-//! Many files deleted by one request, whatever the masters' releases.
+//! Tests of deleting many files with one request, at both the current and an earlier feature level.
 
 use super::*;
 
@@ -20,7 +20,8 @@ fn trashed(entry: u64) -> Deletion {
     Deletion::Trashed(TrashId(entry))
 }
 
-/// Asks to delete files of which one is not there and one is another one, again and again, also of a master that was started since.
+/// Deletes several files, of which one is missing and one has another id, and retries the request, also after
+/// a restart.
 fn deletes_once(is_raised: bool) {
     let mut rig = Rig::new();
     let [a, b, c] = ["/a", "/b", "/c"].map(|path| rig.create(path, StorageOptions::default()));
@@ -34,7 +35,7 @@ fn deletes_once(is_raised: bool) {
     let expected = [GONE, trashed(1), Deletion::Changed, trashed(2), GONE];
     assert_eq!(answers(rig.answer(number)), expected);
     assert_eq!(rig.master.applied_index() - before, if is_raised { 1 } else { 3 });
-    // Somebody makes such a file anew: whoever asks again for what was done already does not delete it.
+    // The file is created again. A retry of the completed request must not delete it.
     rig.create("/c", StorageOptions::default());
     for _ in 0..2 {
         let before = rig.master.applied_index();
@@ -70,7 +71,7 @@ fn what_would_delete_nothing_is_not_logged() {
     let number = rig.ask(request());
     assert_eq!(answers(rig.answer(number)), [Deletion::Changed, GONE]);
     assert_eq!(rig.master.applied_index(), before);
-    // Had it come late, it would have been carried out by then.
+    // A late duplicate must not be executed, although its path exists by now.
     rig.call(MasterRequest::Rename { from: "/a".into(), to: "/none".into(), replace: false }).unwrap();
     rig.ask_as(number, request());
     assert_eq!(answers(rig.answer(number)), [Deletion::Changed, GONE]);

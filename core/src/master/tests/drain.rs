@@ -1,4 +1,4 @@
-//! Servers are emptied, taken away, or kept after all.
+//! Tests of draining and removing chunkservers, and of cancelling a drain.
 
 use super::service::file_on_three;
 use super::*;
@@ -19,7 +19,7 @@ fn drops(rig: &mut Rig) -> usize {
     ALL.iter().map(|n| rig.drops(*n).len()).sum()
 }
 
-/// Server 1 is to go, and the three others have what it has.
+/// Returns a rig in which server 1 is draining and the three others hold all its chunks.
 fn one_that_can_go() -> Rig {
     let (mut rig, sealed) = file_on_three(4);
     rig.pass(6_000, &ALL);
@@ -94,7 +94,7 @@ fn no_server_can_go_while_a_chunk_is_missing() {
     rig.pass(6_000, &[1, 2, 3]);
     drain(&mut rig, 1, true).unwrap();
     rig.pass(20_000, &[1]);
-    // It comes back without the volume where the only replica is.
+    // The server returns without the volume that holds the only replica.
     let volumes = Vec::from([VolumeStatus { volume: VolumeId(99), ..volumes(1)[0] }]);
     rig.admit(Server { volumes, ..Server::new(1, 1) });
     rig.report(1, 1, &[]);
@@ -130,7 +130,7 @@ fn a_server_that_is_being_emptied_gets_nothing_new() {
     drain(&mut rig, 1, true).unwrap();
     let (upload, grant) = rig.open_chunk("/f", 2);
     assert!(grant.members.iter().all(|member| member.server != ServerId(1)));
-    // It is decided where a chunk goes while the order to empty a server is on its way into the log.
+    // A chunk is placed while the drain command is still being written to the log.
     let leaver = grant.members[0].server;
     rig.disk_held = true;
     let drained = rig.ask(MasterRequest::Drain { server: leaver, draining: true });

@@ -1,4 +1,5 @@
-//! Which folder of the master uses which. Whoever reads one has to know those that it uses: a new pair is a decision, not an accident.
+//! Enforces which folders of the master may use which. A reader of one folder must know those that it uses,
+//! so a new dependency has to be a deliberate decision.
 
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::format;
@@ -7,19 +8,19 @@ use alloc::vec::Vec;
 use std::fs;
 use std::path::Path;
 
-/// Each folder with those that it uses. Where two use each other stands why.
+/// Each folder with the folders that it may use. A comment justifies each cycle.
 const USES: &[(&str, &[&str])] = &[
     ("catalog", &[]),
-    // A record that somebody else still needs is not forgotten with a checkpoint: who is being given one goes on from there.
+    // A checkpoint must not discard entries that a follower needs after the checkpoint that it is receiving.
     ("log", &["catalog", "raft"]),
     ("raft", &["catalog", "log"]),
     ("access", &["catalog"]),
-    // What a server says of its replicas is judged at once, and seals, copies and drops are orders to servers.
+    // Replica reports are evaluated at once, and seals, copies and drops are orders to servers.
     ("servers", &["access", "catalog", "chunks", "log", "raft"]),
     ("chunks", &["access", "catalog", "log", "servers"]),
 ];
 
-/// Parts of [`super::super::Master`], each with the folder that its type comes from.
+/// Fields of [`super::super::Master`], each with the folder that defines its type.
 const PARTS: &[(&str, &str)] = &[
     ("access", "access"),
     ("catalog", "catalog"),
@@ -31,7 +32,7 @@ const PARTS: &[(&str, &str)] = &[
     ("witnesses", "servers"),
 ];
 
-/// A file without comments, tests and spaces, and how deep it lies below its folder.
+/// A source file without comments, tests and indentation, and its depth below its folder.
 struct Source {
     folder: &'static str,
     name: String,
@@ -53,14 +54,14 @@ fn read(folder: &'static str, path: &Path, depth: usize, found: &mut Vec<Source>
         let text = fs::read_to_string(&path).unwrap();
         let code = text.split("#[cfg(test)]\nmod ").next().unwrap();
         let lines = code.lines().filter(|line| !line.trim_start().starts_with("//"));
-        // Where methods of the master end can't be told without spaces.
+        // Indentation is removed, so mark the end of each top-level block with a newline.
         let text = lines.map(|line| if line == "}" { "\n" } else { line.trim() }).collect();
         found.push(Source { folder, depth: depth + usize::from(name != "mod"), name, text });
     }
 }
 
 impl Source {
-    /// What is written in this folder of methods of the master.
+    /// Returns the text of each `impl Master` block in this file.
     fn methods(&self) -> impl Iterator<Item = &str> {
         self.text.split("impl Master {").skip(1).map(|rest| rest.split('\n').next().unwrap())
     }

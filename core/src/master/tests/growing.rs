@@ -1,8 +1,9 @@
-//! Files that grow: whom the master asks how long they are, and what it does about tails whose servers are lost.
+//! Tests of files with an open tail: how the master finds their length, and how it seals tails whose servers
+//! are lost.
 
 use super::*;
 
-/// Answers the question that the primary was asked last.
+/// Responds to the latest length request that was sent to the primary.
 fn measure(rig: &mut Rig, grant: &Grant, committed: u64) {
     let primary = grant.members[0].server.0;
     let orders = rig.orders(primary);
@@ -16,7 +17,7 @@ fn measure(rig: &mut Rig, grant: &Grant, committed: u64) {
     rig.message(conn(primary), told);
 }
 
-/// What a server was first asked to vote on since the last look.
+/// Returns the first fence order that a server received since its orders were last read.
 fn fenced(rig: &mut Rig, server: u64) -> Option<(ChunkId, ChunkVersion, Incarnation)> {
     rig.orders(server).into_iter().find_map(|order| match order {
         ToServer::Fence { chunk, version, incarnation, .. } => Some((chunk, version, incarnation)),
@@ -100,7 +101,7 @@ fn another_one_stands_in_for_a_stand_in_that_is_lost() {
     }
 }
 
-/// A master that starts anew does not know on which volume of a server its predecessor's stand-in has the bytes.
+/// A restarted master does not know on which volume its predecessor's substitute server stored the bytes.
 #[test]
 fn a_stand_in_is_asked_for_each_of_its_volumes() {
     let (mut rig, _, grant) = Rig::with_log(2);
@@ -154,7 +155,7 @@ fn an_unknown_length_is_no_length_but_lists_and_sealed_bytes_go_on() {
     );
 }
 
-/// The master is another one, or starts again, and all chunkservers but the tail's primary have come.
+/// Restarts the master and registers all of the tail's servers except the primary. Returns those servers.
 fn without_primary(grant: &Grant, rig: &mut Rig) -> Vec<u64> {
     let others: Vec<u64> = grant.members[1..].iter().map(|member| member.server.0).collect();
     rig.restart_with(&others);

@@ -1,4 +1,5 @@
-//! Directories on loan: a mount's machine beside a master, with no chunkserver that takes its bytes.
+//! Tests of directory delegations: a mount's state machine talks to a master, and no chunkserver stores its
+//! data.
 
 mod full;
 mod revocation;
@@ -17,7 +18,7 @@ use crate::mount::{Lent, LoanCall, Out, QueueReport, numbered};
 const SERVERS: &[u64] = &[1, 2, 3];
 const HOST: u64 = 77;
 
-/// A mount, whose calls reach the master when it says so.
+/// A mount whose requests reach the master only when the test delivers them.
 struct Host {
     rig: Rig,
     lent: Lent,
@@ -31,7 +32,7 @@ struct Host {
 }
 
 impl Host {
-    /// With `/above/top` on loan.
+    /// Returns a mount that holds a delegation on `/above/top`, and that directory.
     fn new(user: &str) -> (Host, FileId) {
         let (mut host, above) = Host::without_loans(user);
         let call = host.call(make(above, "top/", 0o2755));
@@ -40,7 +41,7 @@ impl Host {
         (host, top)
     }
 
-    /// And `/above`.
+    /// Returns a mount without delegations, and the directory `/above`.
     fn without_loans(user: &str) -> (Host, FileId) {
         let mut rig = Rig::with_servers(3);
         rig.call(MasterRequest::Mkdir { path: "/above".into(), parents: false, mode: 0o777 }).unwrap();
@@ -58,7 +59,7 @@ impl Host {
         CallId(self.calls)
     }
 
-    /// The answer that a call has before anything is sent.
+    /// Makes a call, and returns its result if the mount completes it without sending anything.
     fn at_once(&mut self, request: impl Into<Asked>) -> Option<ClientResult> {
         let call = self.call(request);
         self.answers.remove(&call)
@@ -80,7 +81,7 @@ impl Host {
     }
 
     fn send(&mut self) {
-        // Steps gather for less.
+        // Wait longer than the mount's batching delay.
         self.rig.pass(30 * u64::from(self.lent.unsent().0 > 0), SERVERS);
         self.lent.go_on(self.rig.now);
         self.collect();
@@ -133,7 +134,7 @@ impl Host {
         self.answers.remove(&call)
     }
 
-    /// Whether somebody else is turned away.
+    /// Returns whether another client's request is rejected because of a delegation.
     fn waits(&mut self, request: MasterRequest) -> bool {
         self.rig.call(request) == Err(on_loan())
     }
@@ -179,7 +180,7 @@ fn one_step(holder: FileId, first: u64, number: FileId, change: LentChange) -> M
     MasterRequest::Changes { holder, pack: FileId(0), first, steps, options }
 }
 
-/// The step by which somebody becomes a holder.
+/// Returns the request with which a client acquires its first delegation.
 fn borrow(change: LentChange) -> MasterRequest {
     one_step(FileId(0), 0, FileId(0), change)
 }

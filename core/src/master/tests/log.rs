@@ -31,7 +31,7 @@ fn act() -> impl Strategy<Value = Act> {
 }
 
 proptest! {
-    /// Whatever was acknowledged is there after any crash, and the log always opens again.
+    /// Every acknowledged change survives any crash, and the log can always be reopened.
     #[test]
     fn acknowledged_changes_survive_crashes(acts in proptest::collection::vec(act(), 0..80)) {
         let config =
@@ -102,7 +102,7 @@ fn formatting_survives_a_crash_after_every_operation() {
 #[test]
 fn nothing_is_answered_before_its_sync() {
     let mut rig = Rig::new();
-    // It begins a segment that says what was decided.
+    // The first change starts a new segment, whose batches carry the commit index.
     rig.mkdir("/first").unwrap();
     rig.disk_held = true;
     let request = rig.ask(mkdir("/a"));
@@ -116,7 +116,7 @@ fn nothing_is_answered_before_its_sync() {
 #[test]
 fn changes_that_come_together_share_a_sync() {
     let mut rig = Rig::new();
-    // It begins a segment that says what was decided.
+    // The first change starts a new segment, whose batches carry the commit index.
     rig.mkdir("/first").unwrap();
     rig.disk_held = true;
     let requests: Vec<u64> = (0..50).map(|n| rig.ask(mkdir(&format!("/{n}")))).collect();
@@ -309,7 +309,8 @@ fn a_full_disk_holds_up_no_copy_and_no_order_to_seal() {
     assert!(matches!(copies[..], [ToServer::Copy { sealed: s, .. }] if s == sealed), "{copies:?}");
 }
 
-/// Starts on a disk on which each write finds no space once. Says how many did; it must end ready or halted.
+/// Starts a master on a disk where each write first fails for lack of space, until it is ready or halts.
+/// Returns the number of failed writes.
 fn start_on_a_full_disk(disk: MemoryDisk) -> (Rig, usize) {
     let mut rig = Rig::on(disk, MasterConfig::default());
     (rig.requests, rig.disk_held) = (1_000, true);
@@ -389,7 +390,7 @@ fn what_a_failed_sync_left_in_the_page_cache_is_made_durable_by_a_restart() {
 #[test]
 fn a_shutdown_completes_what_is_under_way() {
     let mut rig = Rig::new();
-    // It begins a segment that says what was decided.
+    // The first change starts a new segment, whose batches carry the commit index.
     rig.mkdir("/first").unwrap();
     rig.disk_held = true;
     let request = rig.ask(mkdir("/a"));

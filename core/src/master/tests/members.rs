@@ -1,4 +1,4 @@
-//! A cluster with members: who is let in, as whom, and for how long.
+//! Tests of a cluster with principals: admission, identities and revocation.
 
 use bytes::Bytes;
 use sha2::{Digest, Sha256};
@@ -23,7 +23,7 @@ pub(super) fn invite(secret: u8, role: Role, name: &str, groups: &[&str]) -> Mas
 }
 
 impl Rig {
-    /// What somebody is told who asks as `user` on a connection, as client number `connection`.
+    /// Sends a request as `user` on `connection`, which is also the client id, and returns the response.
     pub(super) fn told(&mut self, connection: u64, user: &str, body: MasterRequest) -> Answer {
         self.requests += 1;
         let request = RequestId(self.requests);
@@ -41,7 +41,7 @@ impl Rig {
         self.last_answer(connection)
     }
 
-    /// Somebody joins on a connection of their own, on which they are known from then on.
+    /// Joins on `connection`, which is authenticated as the new principal from then on.
     pub(super) fn joins(&mut self, connection: u64, secret: u8, key: u8, server: Option<u64>) -> Proof {
         let answer = self.told(connection, "", join(secret, key, server));
         let Ok(MasterReply::Joined { proof, .. }) = answer else { panic!("a proof, not {answer:?}") };
@@ -67,7 +67,7 @@ fn a_closed_cluster_tells_strangers_what_to_do() {
     let mut rig = founded(true);
     for body in [mkdir("/d"), MasterRequest::ClusterStatus, invite(2, Role::User, "eve", &[])] {
         let refused = rig.told(9, "root", body);
-        // Releases that know of no members can read this error, and take it for final.
+        // Releases without authentication can decode this error, and do not retry it.
         assert!(matches!(refused, Err(MasterError::PermissionDenied { .. })), "{refused:?}");
         assert!(text(refused).contains("`cairn join`"));
     }
@@ -84,7 +84,7 @@ fn the_invitation_in_the_masters_directory_is_good_for_one_key() {
     rig.invite_root(hash(1), UnixMs(u64::MAX));
     let first = rig.joins(1, 1, 1, None);
     for _ in 0..2 {
-        // The answer may have been lost: whoever has the same key gets it again, and nobody else.
+        // The response may have been lost, so a retry with the same key gets it again. Another key does not.
         assert_eq!(rig.joins(2, 1, 1, None), first);
         assert!(text(rig.told(3, "", join(1, 3, None))).contains("used already"));
         rig.restart();
@@ -108,7 +108,7 @@ fn a_member_is_who_they_are_and_root_alone_is_others() {
     for other in ["root", "bob"] {
         assert!(text(rig.told(2, other, mkdir("/no"))).contains("only root acts for others"));
     }
-    // What tells of everybody's files is root's alone.
+    // Only root may manage principals, or make requests that reveal all users' files.
     for body in [
         MasterRequest::Fsck { after: None, limit: 9 },
         MasterRequest::ListStrays { after: None, limit: 9 },
@@ -167,7 +167,7 @@ fn a_chunkserver_registers_as_itself_until_it_is_revoked() {
     };
     rig.register(11, 1);
     assert!(declined(&mut rig, 11).contains("--join"));
-    // One invitation is for many.
+    // One invitation admits many servers.
     rig.joins(11, 2, 11, Some(11));
     rig.joins(12, 2, 12, Some(12));
     rig.register_on(12, 11, 1, None);
@@ -202,7 +202,7 @@ fn before_it_is_closed_a_cluster_says_who_still_has_to_join() {
     let mut names = strangers(1, "");
     names.sort();
     assert_eq!(names, ["bob", "cs11"]);
-    // What outlives this time is for members only.
+    // Changes that stay in effect once the cluster is secure require authentication.
     assert!(text(rig.told(9, "root", invite(3, Role::User, "eve", &[]))).contains("join first"));
     let mut open = Rig::new();
     assert!(text(open.told(1, "root", invite(3, Role::User, "eve", &[]))).contains("has no members"));
@@ -216,14 +216,14 @@ fn nobody_is_answered_for_another() {
         rig.joins(n.into(), n, n, None);
     }
     rig.told(1, "", MasterRequest::Chmod { path: "/".into(), mode: 0o777 }).unwrap();
-    // Eve has learnt the number of ann's client, and is first with its next request.
+    // Eve has learned the id of Ann's client, and uses its next request number first.
     let asked = (ClientId(77), RequestId(1));
     rig.told_as(asked, 3, "", mkdir("/eves")).unwrap();
     rig.told_as(asked, 2, "", mkdir("/anns")).unwrap();
     for path in ["/eves", "/anns"] {
         rig.told(1, "", stat(path)).unwrap();
     }
-    // Asked again, it is still done once.
+    // A retry is still executed only once.
     rig.told_as(asked, 2, "", mkdir("/anns")).unwrap();
 }
 
@@ -238,7 +238,7 @@ fn the_trail_says_through_whom_somebody_did_something() {
     let expected =
         "user \"ann\" through root at conn-1 was refused: /roots: permission denied (needs read permission)";
     assert_eq!(rig.audit.pop().unwrap(), expected);
-    // Its log has it, too, and a change is made once however often it is asked for.
+    // The operation log records it too, and a retried change is still applied only once.
     let mut origins = Vec::new();
     for user in ["", "ann"] {
         rig.disk_held = true;
@@ -262,7 +262,7 @@ fn groups_change_at_once_and_a_name_that_is_invited_anew_is_another_member() {
     let mut rig = founded(true);
     let standing = |rig: &mut Rig| {
         let list = MasterRequest::ListMembers { after: None, limit: 9 };
-        // Root asks as the member, and is told of that one alone.
+        // Root acts as the user, and sees only that user's entry.
         match rig.told(1, "ann", list) {
             Ok(MasterReply::Members { mut members, more: false, .. }) if members.len() < 2 => members.pop(),
             other => panic!("{other:?}"),
@@ -311,7 +311,7 @@ fn letters_come_from_masters() {
         rig.message(conn(connection), Message::Masters(Bytes::new()));
     }
     assert_eq!(rig.closed, [conn(9), conn(1)]);
-    // The page that a master serves shows the cluster's state.
+    // A master needs the cluster status for its status page.
     rig.told(8, "root", MasterRequest::ClusterStatus).unwrap();
     rig.told(8, "root", mkdir("/d")).unwrap_err();
 }

@@ -1,4 +1,5 @@
-//! Stories of one master, with a disk in memory that completes in order and chunkservers played by hand.
+//! Directed tests of a single master, with an in-memory disk that completes operations in order, and
+//! chunkservers that the tests script.
 
 mod accepted;
 mod appenders;

@@ -2,7 +2,7 @@
 
 use super::*;
 
-/// A pack, and where its bytes go.
+/// Begins a pack. Returns it with the grant of its tail.
 pub(super) fn begin_pack(rig: &mut Rig) -> (FileId, Grant) {
     let options = StorageOptions { durability: Durability::Sync, chunk_bytes: 0, ..three_with(2) };
     let file = match rig.call(MasterRequest::BeginPack { options }) {
@@ -29,7 +29,7 @@ pub(super) fn make(rig: &mut Rig, pack: FileId, paths: &[&str]) {
     }
 }
 
-/// What an operator is told, page by page.
+/// Runs fsck page by page and returns all findings.
 pub(super) fn fsck(rig: &mut Rig, limit: u32) -> Vec<(ChunkId, String, Problem)> {
     let (mut all, mut after) = (Vec::new(), None);
     for _ in 0..100 {
@@ -50,7 +50,7 @@ fn fsck_names_each_file_whose_bytes_its_chunk_was_sealed_without() {
     make(&mut rig, pack, &["/a", "/b", "/c", "/d"]);
     assert_eq!(fsck(&mut rig, 500), []);
     rig.ask(seal_tail(pack, &grant));
-    // The disks that had more are lost.
+    // The disks that held the rest of the chunk are lost.
     rig.three_vote(&grant, prefix(25));
     let sealed = rig.master.catalog().sealed(grant.chunk).expect("a sealed chunk");
     assert_eq!(sealed.length, 25);

@@ -1,9 +1,9 @@
-//! Late, repeated and contradicting messages of chunkservers and clients.
+//! Tests of late, duplicated and contradictory messages from chunkservers and clients.
 
 use super::service::file_on_three;
 use super::*;
 
-/// The server whose replica, one too many, is ordered to go.
+/// Returns the server that is ordered to drop its surplus replica.
 fn ordered_to_drop(rig: &mut Rig, servers: &[u64]) -> u64 {
     let mut victim = None;
     for _ in 0..30 {
@@ -19,7 +19,7 @@ fn a_report_from_before_a_drop_does_not_bring_the_replica_back() {
     let all = [1, 2, 3, 4];
     rig.sealed_on(4, sealed);
     let victim = ordered_to_drop(&mut rig, &all);
-    // What it sent before the order arrived.
+    // The server sent this report before the order arrived.
     rig.report(victim, 9, &[sealed]);
     let (chunk, version) = (sealed.chunk, sealed.version);
     rig.message(conn(victim), FromServer::DropDone { chunk, version, dropped: true });
@@ -34,14 +34,14 @@ fn a_replica_counts_no_more_from_the_order_to_drop_it_to_the_answer() {
     let all = [1, 2, 3, 4, 5];
     rig.sealed_on(4, sealed);
     let victim = ordered_to_drop(&mut rig, &all);
-    // Its disk is slow: what it reports after the order came is still there.
+    // The server's disk is slow, so reports after the order still list the replica.
     for report in 9..12 {
         rig.report(victim, report, &[sealed]);
         assert_eq!(rig.master.good_replicas(sealed.chunk), 3);
         rig.pass(10_000, &all);
     }
     assert!(all.into_iter().all(|n| rig.drops(n).is_empty()), "the others are needed");
-    // It refused: the replica is there and counts again.
+    // The server declined to drop the replica, so it counts again.
     let (chunk, version) = (sealed.chunk, sealed.version);
     rig.message(conn(victim), FromServer::DropDone { chunk, version, dropped: false });
     rig.report(victim, 12, &[sealed]);
@@ -69,7 +69,7 @@ fn a_dead_server_that_speaks_once_and_dies_again_counts_no_more() {
 
 #[test]
 fn a_dead_server_whose_place_was_taken_is_not_heard_before_it_registers() {
-    // Another one registers at its address before it is taken for dead, or after.
+    // Another server registers at its address, before or after it is declared dead.
     for replaced_first in [true, false] {
         let (mut rig, sealed) = file_on_three(4);
         let takes_place = Server { address: Address::new("cs3"), ..Server::new(5, 5) };
@@ -211,7 +211,7 @@ fn a_chunk_is_opened_and_sealed_however_much_later_its_client_asks_again() {
     let opens = rig.ask(open.clone());
     let opened = rig.answer(opens);
     assert!(matches!(opened, Some(Ok(MasterReply::Grant(_)))), "{opened:?}");
-    // Enough to push everything older out of the table of outcomes.
+    // Enough requests to evict all older outcomes from the deduplication table.
     for n in 0..66 {
         rig.mkdir(&format!("/{n}")).unwrap();
     }
@@ -235,7 +235,7 @@ fn a_refused_request_that_comes_again_is_refused_again() {
     rig.ask_as(refused, delete.clone());
     assert_eq!(rig.answer(refused), Some(first));
     assert!(rig.exists("/d"), "its client was told that nothing was removed");
-    // What another 64 refusals have pushed out can't be told any more, but is not carried out either.
+    // After 64 more rejections the outcome is forgotten, but the request is still not executed.
     for n in 0..65 {
         assert!(rig.call(MasterRequest::Delete { path: format!("/no{n}"), recursive: false }).is_err());
     }

@@ -1,4 +1,4 @@
-//! One master, its disk, a clock, and peers whose mail is collected.
+//! The test rig: one master, its disk, a clock, and the messages that it sends to each peer.
 
 use alloc::boxed::Box;
 use alloc::collections::{BTreeMap, VecDeque};
@@ -26,19 +26,19 @@ pub(super) struct Rig {
     pub(super) requests: u64,
     pub(super) heartbeats: u64,
     access: Option<Access>,
-    /// Lines of the audit trail.
+    /// Lines of the audit log.
     pub(super) audit: Vec<String>,
-    /// Whether a new cluster waits for its first chunkserver, as everywhere else.
+    /// Whether a new cluster waits for its first chunkserver, as it does in production.
     pub(super) awaits_first: bool,
-    /// What chunkservers that register say they can do.
+    /// The capability flags that chunkservers register with.
     pub(super) knows: u32,
 }
 
-/// A chunkserver as it registers.
+/// The registration data of a chunkserver.
 pub(super) struct Server {
     pub(super) n: u64,
     pub(super) process: u64,
-    /// Its connection.
+    /// The number of its connection.
     pub(super) peer: u64,
     pub(super) address: Address,
     pub(super) rack: &'static str,
@@ -60,17 +60,17 @@ pub(super) fn conn(n: u64) -> Peer {
 
 pub(super) type Answer = Result<MasterReply, MasterError>;
 
-/// Where client requests come from.
+/// The connection that client requests come from.
 pub(super) const CLIENT: u64 = 100;
 
 pub(super) fn root() -> Identity {
     Identity { user: "root".into(), groups: alloc::vec!["root".into()] }
 }
 
-/// Of which the keys of chunk tokens are made.
+/// The secret from which token keys are derived.
 pub(super) const SECRET: Secret = Secret([7; 32]);
 
-/// Settings by which a master does not wait long for chunkservers when it starts.
+/// Returns settings with a short startup grace period.
 pub(super) fn hasty() -> MasterConfig {
     MasterConfig { startup_grace_ms: 2_000, ..MasterConfig::default() }
 }
@@ -122,7 +122,7 @@ impl Rig {
         }
     }
 
-    /// The same of a cluster with an authority.
+    /// Like [`Rig::started`], for a cluster with a certificate authority.
     pub(super) fn guarded(disk: MemoryDisk, closed: bool, config: MasterConfig) -> Rig {
         let access = Some(Access { closed, private: false, secret: SECRET });
         let master = Master::new(MasterSetup { access: access.clone(), ..setup(&config) });
@@ -131,17 +131,17 @@ impl Rig {
         rig
     }
 
-    /// Whoever dialled connection `n` has proven who they are.
+    /// Authenticates connection `n` as the principal `by`.
     pub(super) fn prove(&mut self, n: u64, by: Proof) {
         self.input(Input::Proven { peer: conn(n), by });
     }
 
-    /// The hosting process tells of what lies in the master's directory.
+    /// Reports root's invitation, as the daemon does when it is in the master's directory.
     pub(super) fn invite_root(&mut self, hash: [u8; 32], until: UnixMs) {
         self.input(Input::Call { call: CallId(3), request: MasterCall::InviteRoot { hash, until } });
     }
 
-    /// A new process on the same disk.
+    /// Restarts the master on the same disk.
     pub(super) fn restart(&mut self) {
         let (disk, config, requests) = (self.disk.clone(), self.config.clone(), self.requests);
         *self = match &self.access {
@@ -151,12 +151,12 @@ impl Rig {
         self.settle();
     }
 
-    /// Another process on a copy of the disk, which starts when its clock shows `now`.
+    /// Returns a new master on a copy of the disk, which starts at time `now`.
     pub(super) fn copied(&self, now: Time) -> Rig {
         Rig { now, requests: self.requests, ..Rig::on(self.disk.clone(), self.config.clone()) }
     }
 
-    /// The same for a process that draws as `seed` has it, has the log go on in place of a longer one, and ends.
+    /// Runs a master with `--accept-backup` and this `seed` on a copy of the disk, until it exits.
     pub(super) fn adopting(&self, seed: u64) -> Rig {
         let mut rig = self.copied(Time(7_000_000_000));
         rig.master = Master::new(MasterSetup { adopt: true, seed, ..setup(&self.config) });
@@ -165,7 +165,7 @@ impl Rig {
         rig
     }
 
-    /// All that was sent on connection `n` so far.
+    /// Takes all messages sent on connection `n` so far.
     pub(super) fn mail_of(&mut self, n: u64) -> Vec<Message> {
         self.mail.remove(&conn(n)).unwrap_or_default().into()
     }
@@ -186,7 +186,7 @@ impl Rig {
     /// Completes disk operations until there are none.
     pub(super) fn settle(&mut self) {
         self.complete();
-        // Most tests need no chunkserver, without which a new cluster serves nobody.
+        // A new cluster serves no client without a chunkserver, but most tests need none.
         let is_new = self.master.is_ready() && self.master.awaits_first_server();
         if is_new && !self.awaits_first {
             self.master.witnesses.on_admitted();
@@ -202,7 +202,7 @@ impl Rig {
         }
     }
 
-    /// Completions are held back no longer.
+    /// Stops holding back disk completions.
     pub(super) fn release_disk(&mut self) {
         self.disk_held = false;
         self.settle();
@@ -221,13 +221,13 @@ impl Rig {
         }
     }
 
-    /// Fails the operation that is under way.
+    /// Fails the oldest operation in flight.
     pub(super) fn fail_disk(&mut self, error: DiskError) {
         let (op, _) = self.held.pop_front().expect("an operation under way");
         self.input(Input::DiskDone { op, result: Err(error) });
     }
 
-    /// Kills the process while operations are under way: the first `completed` of them took effect.
+    /// Crashes and restarts the master. The first `completed` operations in flight take effect.
     pub(super) fn crash(&mut self, completed: usize) {
         for (_, request) in self.held.drain(..).take(completed) {
             let _ = self.disk.perform(&request);
@@ -235,7 +235,8 @@ impl Rig {
         self.restart();
     }
 
-    /// Cuts the power: operations under way are lost, and what was written but not synced is torn after `kept` bytes.
+    /// Cuts the power and restarts: operations in flight are lost, and unsynced writes are torn after `kept`
+    /// bytes.
     pub(super) fn power_loss(&mut self, kept: usize) {
         self.held.clear();
         self.disk.tear(kept);
@@ -257,7 +258,7 @@ impl Rig {
         self.settle();
     }
 
-    /// The wall clock is set.
+    /// Sets the wall clock.
     pub(super) fn clock(&mut self, wall: WallClock) {
         self.input(Input::Call { call: CallId(2), request: MasterCall::Clock(wall) });
         self.settle();
@@ -281,12 +282,12 @@ impl Rig {
         }
     }
 
-    /// Sends a request without waiting for its answer.
+    /// Sends a request as root without waiting for the response.
     pub(super) fn ask_as(&mut self, request: u64, body: MasterRequest) {
         self.send(CLIENT, (ClientId(1), RequestId(request)), root(), body);
     }
 
-    /// The same of anybody, on connection `n`.
+    /// Sends a request with any identity on connection `n`.
     pub(super) fn send(
         &mut self,
         n: u64,
@@ -298,7 +299,7 @@ impl Rig {
         self.message(conn(n), Message::MasterRequest { client, stale_ms: 0, request, identity, body });
     }
 
-    /// The answer that came last on connection `n`; all before it is thrown away.
+    /// Returns the last response on connection `n`, and discards all earlier messages.
     pub(super) fn last_answer(&mut self, n: u64) -> Answer {
         let answer = self.mail_of(n).pop();
         let Some(Message::MasterReply { result, .. }) = answer else { panic!("an answer, not {answer:?}") };
@@ -312,7 +313,7 @@ impl Rig {
         self.requests
     }
 
-    /// The answer to a request, if it has come.
+    /// Returns the response to a request, if it has arrived.
     pub(super) fn answer(&mut self, request: u64) -> Option<Answer> {
         let mail = self.mail.entry(conn(CLIENT)).or_default();
         let wanted =
@@ -329,7 +330,7 @@ impl Rig {
         self.answer(request).expect("an answer at once")
     }
 
-    /// What the master told a server since the last look, heartbeat answers left out.
+    /// Takes the messages sent to a server since the last call, without heartbeat responses.
     pub(super) fn orders(&mut self, server: u64) -> Vec<ToServer> {
         let mail = core::mem::take(self.mail.entry(conn(server)).or_default());
         mail.into_iter()
@@ -350,7 +351,7 @@ impl Rig {
         self.admit(Server { peer, cluster, ..Server::new(n, process) });
     }
 
-    /// Server `n` registers in another process, as one that obeyed a master whose log was at `obeyed`.
+    /// Registers server `n` from a new process that reports `obeyed` as its last known leader position.
     pub(super) fn comes_back(&mut self, n: u64, obeyed: Option<LogPosition>) {
         let cluster = Some(self.master.catalog().cluster());
         self.admit(Server { cluster, obeyed, ..Server::new(n, 100 + n) });
@@ -373,7 +374,7 @@ impl Rig {
         self.message(conn(server.peer), register);
     }
 
-    /// A new process, with which these servers register.
+    /// Restarts the master and registers `servers`.
     pub(super) fn restart_with(&mut self, servers: &[u64]) {
         self.restart();
         servers.iter().for_each(|n| self.register(*n, *n));
@@ -386,7 +387,7 @@ impl Rig {
         (rig, upload, grant)
     }
 
-    /// So many servers, and `/log` with its open tail.
+    /// Returns a rig with `servers` chunkservers, and `/log` with its open tail.
     pub(super) fn with_log(servers: u64) -> (Rig, FileId, Grant) {
         let mut rig = Rig::with_servers(servers);
         let (file, grant) = rig.open_log("/log", 2);
@@ -418,12 +419,12 @@ impl Rig {
         (1..=3).for_each(|server| self.vote(grant, server, vote));
     }
 
-    /// A server tells what has become of a replica.
+    /// Reports a replica's new state.
     pub(super) fn changed(&mut self, server: u64, sealed: SealedChunk, state: ReplicaState) {
         self.message(conn(server), FromServer::ReplicaChanged(replica(server, sealed, state)));
     }
 
-    /// A server tells that it has a sealed replica.
+    /// Reports a sealed replica.
     pub(super) fn sealed_on(&mut self, server: u64, sealed: SealedChunk) {
         self.changed(server, sealed, ReplicaState::Sealed);
     }
@@ -432,13 +433,13 @@ impl Rig {
         (1..=3).for_each(|server| self.sealed_on(server, sealed));
     }
 
-    /// A server tells that it has made a copy.
+    /// Reports a completed copy.
     pub(super) fn copied_to(&mut self, server: u64, sealed: SealedChunk) {
         self.sealed_on(server, sealed);
         self.message(conn(server), FromServer::CopyDone { target: sealed, error: None });
     }
 
-    /// A server tells of all that it has, in its report of this number.
+    /// Sends a complete block report with the number `report`.
     pub(super) fn report(&mut self, server: u64, report: u64, sealed: &[SealedChunk]) {
         let replicas = sealed.iter().map(|sealed| replica(server, *sealed, ReplicaState::Sealed)).collect();
         self.message(conn(server), FromServer::BlockReport { report, replicas, last: true });
@@ -448,7 +449,7 @@ impl Rig {
         (1..=3).for_each(|server| self.report(server, 1, sealed));
     }
 
-    /// What a server was told to drop since the last look at its orders.
+    /// Takes a server's pending orders and returns the drops among them.
     pub(super) fn drops(&mut self, server: u64) -> Vec<(ChunkId, DropReason)> {
         let drops = self.orders(server).into_iter().filter_map(|order| match order {
             ToServer::Drop { chunk, reason, .. } => Some((chunk, reason)),
@@ -469,7 +470,7 @@ pub(super) fn replica(server: u64, sealed: SealedChunk, state: ReplicaState) -> 
     }
 }
 
-/// A heartbeat that tells of nothing but volumes.
+/// Returns a heartbeat that reports only volumes.
 pub(super) fn heartbeat(sequence: u64, acked: u64, volumes: Vec<VolumeStatus>) -> FromServer {
     FromServer::Heartbeat { sequence, acked, volumes, load: 0, traffic: None, written: None, pace: None }
 }
@@ -486,7 +487,7 @@ pub(super) fn volumes(server: u64) -> Vec<VolumeStatus> {
     }]
 }
 
-/// A vote of `length` bytes, whose checksum goes with the length.
+/// Returns a vote for `length` bytes, with a checksum derived from the length.
 pub(super) fn prefix(length: u64) -> Vote {
     Vote::Prefix { length, crc: length as u32 + 1 }
 }

@@ -1,4 +1,5 @@
-//! Sealing: votes, completion, loss of the quorum, and what members are told.
+//! Tests of sealing: votes, completion of short replicas, loss of the quorum, and the orders that replicas
+//! receive.
 
 use super::*;
 
@@ -29,7 +30,7 @@ fn the_votes_that_are_needed_seal_what_is_committed_and_everyone_is_told() {
             "{told:?}"
         );
     }
-    // Asked again, the answer is the same.
+    // A retry gets the same response.
     let again = rig.ask(seal(upload, &grant));
     assert_eq!(sealed_length(rig.answer(again)), 9);
     let status = rig.call(MasterRequest::CompleteUpload { upload, length: 9 });
@@ -126,7 +127,8 @@ fn a_member_that_forgot_its_absence_is_fenced_again() {
     rig.vote(&grant, 1, prefix(9));
     rig.vote(&grant, 2, Vote::Absent);
     assert!(rig.orders(2).iter().any(|o| matches!(o, ToServer::Complete { .. })));
-    // It has registered anew meanwhile, and its journal was rewritten without what bound the old session only.
+    // The server has registered again meanwhile, and its journal was rewritten without the fence, which bound
+    // only the old session.
     rig.vote(&grant, 2, Vote::OtherIncarnation);
     assert!(rig.orders(2).iter().any(is_fence));
     rig.vote(&grant, 2, Vote::Absent);

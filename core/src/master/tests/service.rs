@@ -1,4 +1,4 @@
-//! Registration, grants, repair, collection: the master's dealings with chunkservers.
+//! Tests of how the master manages chunkservers: registration, grants, repair and reclaiming space.
 
 use super::*;
 use crate::master::command::ReplicaDrop;
@@ -100,7 +100,8 @@ fn a_new_cluster_serves_nobody_before_its_first_chunkserver() {
     let refusal = |answer: Answer| -> String { answer.unwrap_err().to_string() };
     assert!(refusal(rig.told(60, "root", mkdir("/d"))).contains("waiting for its first chunkserver"));
     assert!(rig.told(60, "root", MasterRequest::ClusterStatus).is_ok());
-    // Its disk may not be mounted: chunkservers of the cluster that was here must outlast that.
+    // The master's disk may be unmounted by accident, so the previous cluster's chunkservers are only
+    // declined, and keep retrying.
     rig.register_on(1, 1, 1, Some(ClusterId(3)));
     assert!(matches!(rig.orders(1)[..], [ToServer::Declined { .. }]));
     assert!(refusal(rig.told(60, "root", mkdir("/d"))).contains("not mounted?"));
@@ -238,7 +239,7 @@ fn a_finished_copy_counts_by_what_its_server_says_of_it() {
         ToServer::Copy { volume, .. } => Some(volume),
         _ => None,
     });
-    // It was there already, and on another volume.
+    // The server already had the replica, on another volume.
     let elsewhere = VolumeId(41);
     assert!(ordered_to.is_some_and(|volume| volume != elsewhere));
     let report = ReplicaReport { volume: elsewhere, ..replica(4, sealed, ReplicaState::Sealed) };
@@ -376,7 +377,7 @@ fn fsck_calls_nothing_missing_that_can_be_read() {
     let request = rig.ask(seal(upload, &grant));
     rig.three_vote(&grant, prefix(9));
     assert!(matches!(rig.answer(request), Some(Ok(MasterReply::Sealed(_)))));
-    // The voters serve what the chunk was sealed as before they have told that they sealed it.
+    // The replicas that voted serve the sealed chunk before they have reported the seal.
     let (findings, _) = rig.fsck(None, 100);
     let told: Vec<_> = findings.iter().map(|f| (f.problem, f.good)).collect();
     assert_eq!(told, [(Problem::UnderReplicated, 0)]);

@@ -1,4 +1,5 @@
-//! Snapshots hold nobody up, keep the class of their chunks, and are compared page by page.
+//! Tests that snapshots do not block writers for long, preserve the class of their chunks, and are compared
+//! page by page.
 
 use super::space::file;
 use super::*;

@@ -1,4 +1,4 @@
-//! Space that is wanted back, and clocks that are set.
+//! Tests of reclaiming space and of steps of the wall clock.
 
 use super::*;
 
@@ -27,7 +27,7 @@ fn set_clock(rig: &mut Rig, at_zero: u64) {
     rig.clock(WallClock { at_zero: UnixMs(at_zero) });
 }
 
-/// Servers send heartbeats: their disks take nothing more.
+/// Sends heartbeats in which the servers report their volumes as not writable.
 fn say(rig: &mut Rig, servers: &[u64], condition: VolumeCondition) {
     for n in servers {
         let volume =
@@ -36,7 +36,7 @@ fn say(rig: &mut Rig, servers: &[u64], condition: VolumeCondition) {
     }
 }
 
-/// Three servers send heartbeats: so much is free.
+/// Sends heartbeats in which three servers report 1 GiB free.
 fn have_a_gibibyte(rig: &mut Rig) {
     for n in [1, 2, 3] {
         let volume =
@@ -69,7 +69,7 @@ fn many_small_files_at_once_are_not_taken_for_a_full_cluster() {
     rig.delete("/deleted", true);
     rig.pass(3_000, &[1, 2, 3]);
     have_a_gibibyte(&mut rig);
-    // Until the next heartbeat each grant takes a whole chunk of 64 MiB off what a volume has.
+    // Until the next heartbeat, each grant deducts a whole chunk of 64 MiB from a volume's free space.
     for i in 0..40 {
         rig.open_chunk(&format!("/small{i}"), 2);
     }
@@ -158,7 +158,7 @@ fn a_clock_that_is_set_ends_no_time_in_the_trash() {
         file(&mut rig, "/f");
         let deleted = rig.delete("/f", true);
         let before = trash(&mut rig)[0].clone();
-        // The rig's clock begins at a million: forward by ten years, or back to where it began.
+        // The rig's clock starts at 1,000,000 ms. Step it forward by ten years, or back to zero.
         set_clock(&mut rig, step);
         rig.pass(5_000, &[1, 2, 3]);
         let after = trash(&mut rig);

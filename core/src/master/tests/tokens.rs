@@ -1,4 +1,4 @@
-//! Chunk tokens, from the master that signs them.
+//! Tests of how the master signs chunk tokens and distributes their keys.
 
 use super::members::{hash, invite};
 use super::packs::{begin_pack, make};
@@ -8,7 +8,8 @@ use crate::master::command::Change;
 
 const PERIOD_MS: u64 = 60_000;
 
-/// Numbers and remaining times of the keys that a server was sent since the last look.
+/// Returns the number and remaining lifetime in seconds of each key that a server was sent since its orders
+/// were last read.
 fn keys(rig: &mut Rig, server: u64) -> Vec<(u64, u64)> {
     let sent = rig.orders(server).into_iter().filter_map(|order| match order {
         ToServer::Keys { keys, closed: false } => Some(keys),
@@ -17,7 +18,7 @@ fn keys(rig: &mut Rig, server: u64) -> Vec<(u64, u64)> {
     sent.flatten().map(|key| (key.number & 0xffff_ffff, key.left_ms / 1_000)).collect()
 }
 
-/// Three chunkservers register, of which so many are members.
+/// Registers three chunkservers, of which the first `members` have joined.
 fn register(rig: &mut Rig, members: u64) {
     rig.invite_root(hash(1), UnixMs(u64::MAX));
     rig.joins(101, 1, 1, None);

@@ -1,8 +1,8 @@
-//! A master on an older copy of its directory.
+//! Tests of a master that starts on an outdated copy of its directory.
 
 use super::*;
 
-/// Has `servers` report all that they have, and speak. Returns where they were told that the log is.
+/// Sends a block report and a heartbeat for each server. Returns the log positions in the master's responses.
 fn positions(rig: &mut Rig, servers: &[u64]) -> Vec<Option<LogPosition>> {
     for n in servers {
         rig.report(*n, 1, &[]);
@@ -22,7 +22,8 @@ fn returns(rig: &mut Rig, n: u64, obeyed: Option<LogPosition>) -> bool {
     rig.orders(n).iter().any(|order| matches!(order, ToServer::Registered { .. }))
 }
 
-/// A copy of a log from before the last directory was made, the log itself, and where each of three servers was told that it is.
+/// Returns a copy of a master from before its last `mkdir`, the master itself, and the log position that each
+/// of three servers was sent.
 fn yesterday_and_today() -> (Rig, Rig, Vec<Option<LogPosition>>) {
     let mut today = Rig::with_servers(3);
     today.mkdir("/old").unwrap();

@@ -1,8 +1,8 @@
-//! Making a blank directory a new cluster's.
+//! Formats an empty directory for a new cluster.
 //!
-//! It is safe against a crash at each step: `cairn-master.new` is durable before the first segment is created, and it is renamed
-//! to `cairn-master` only when the first segment is durable. A directory with `cairn-master.new` alone was never served and is
-//! formatted again; segments without either name are never touched.
+//! A crash at any step is safe: `cairn-master.new` is durable before the first segment is created, and is
+//! renamed to `cairn-master` only when that segment is durable. A directory with only `cairn-master.new` has
+//! never served clients and is formatted again. Segments without either file are never touched.
 
 use bytes::Bytes;
 
@@ -12,7 +12,7 @@ use crate::log::{GroupWriter, HEADER_BYTES};
 use crate::master::log::identity;
 use crate::master::log::oplog::{path, segment_header, segment_name};
 
-/// The identity of a directory that is being formatted.
+/// Name of the identity file while the directory is being formatted.
 pub(super) const NEW_IDENTITY: &str = "cairn-master.new";
 
 /// The steps of formatting, in order.

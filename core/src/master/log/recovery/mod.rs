@@ -1,5 +1,5 @@
-//! Opening the operation log at start: formats a blank directory, reads the segments back, cuts a torn tail, and refuses
-//! what is damaged, missing or foreign.
+//! Opens the operation log at startup: formats an empty directory, loads a checkpoint, replays the segments
+//! and truncates a torn tail. Refuses to open a log that is damaged, incomplete or from another cluster.
 
 mod format;
 mod taken;
@@ -27,25 +27,26 @@ use crate::reached;
 /// Names the cluster that a master's directory belongs to.
 pub(in crate::master) const IDENTITY: &str = "cairn-master";
 
-/// What was read since the last step.
+/// The data read since the last step.
 #[derive(Clone, Debug, Default, Hash)]
 pub(in crate::master) struct Found {
-    /// The last records of all checkpoints, once they are known.
+    /// The last log index of each checkpoint in the directory, once it has been listed.
     pub(in crate::master) checkpoints: Vec<u64>,
-    /// A checkpoint's.
+    /// The catalog loaded from a checkpoint.
     pub(in crate::master) catalog: Option<Box<Catalog>>,
-    /// Records after it: `(index, op, payload)`.
+    /// Records after the checkpoint: `(index, op, payload)`.
     pub(in crate::master) records: Vec<(u64, u8, Vec<u8>)>,
-    /// What was wrong and could be helped.
+    /// Problems that recovery worked around.
     pub(in crate::master) troubles: Vec<String>,
-    /// The last record of another master's checkpoint that waits beside this log, and its catalog, if that can be read.
+    /// A checkpoint received from another master and not yet installed: its last log index, and its catalog
+    /// if it is readable.
     pub(in crate::master) taken: Option<(u64, Option<Box<Catalog>>)>,
 }
 
-/// What recovery wants next.
+/// The result of one recovery step.
 #[derive(Clone, Debug, Hash)]
 pub(in crate::master) enum Step {
-    /// Start this operation; what was read so far.
+    /// Start this disk operation. `found` is the data read so far.
     Disk { request: DiskRequest, found: Found },
     /// The log is open.
     Opened {
@@ -57,14 +58,14 @@ pub(in crate::master) enum Step {
         closed: Vec<(u64, u64)>,
         bytes: u64,
         bytes_read: u64,
-        /// Bytes of records that the checkpoint does not have.
+        /// Bytes of records after the checkpoint.
         grown: u64,
-        /// The last record that this log knows to be decided.
+        /// The commit index recorded in the log.
         decided: u64,
     },
-    /// The directory is blank, and waits to be filled.
+    /// The directory is empty, and waits for a checkpoint from another master.
     Blank,
-    /// The log can't be opened: one sentence that names file, place and remedy.
+    /// The log cannot be opened. The message names the file, the position and the remedy.
     Failed(String),
 }
 
@@ -74,13 +75,13 @@ enum State {
     Start,
     List,
     Format(Format),
-    /// Another master's checkpoint takes the place of what is there.
+    /// Installing a received checkpoint in place of the directory's contents.
     Copy {
         index: u64,
         old: Vec<DiskPath>,
         steps: VecDeque<DiskRequest>,
     },
-    /// Reading another master's checkpoint that waits beside this log.
+    /// Reading a received checkpoint, to compare it with the log.
     Waiting {
         index: u64,
         reader: Option<Box<CheckpointReader>>,
@@ -110,18 +111,18 @@ enum State {
     SyncDir,
 }
 
-/// The state of an opening log.
+/// The state machine that opens the log.
 #[derive(Clone, Debug, Default, Hash)]
 pub(in crate::master) struct Recovery {
     cluster: ClusterId,
     first: (u8, Vec<u8>),
-    /// Whether a blank directory waits to be filled, instead of becoming a new cluster's.
+    /// Whether an empty directory waits to join a cluster instead of being formatted for a new one.
     joins: bool,
-    /// Whether another master's checkpoint that waits is to take the place of what is there.
+    /// Whether to install a received checkpoint in place of the log.
     replaces: bool,
-    /// The last record of the one that waits, if one does.
+    /// The last log index of a received checkpoint in the directory, if there is one.
     waiting: Option<u64>,
-    /// Whether it is known whose directory it is.
+    /// Whether the identity file has been read.
     is_identified: bool,
     state: State,
     /// Segments not read yet: first index and length.
@@ -130,12 +131,12 @@ pub(in crate::master) struct Recovery {
     next_index: u64,
     /// Checkpoints that were not tried yet, the newest last.
     checkpoints: Vec<u64>,
-    /// What was wrong with some of them.
+    /// Errors from the checkpoints that could not be loaded.
     unusable: Vec<String>,
-    /// The last record that the catalog of the checkpoint has.
+    /// The last log index in the loaded checkpoint.
     known: u64,
     closed: Vec<(u64, u64)>,
-    /// Where the part of the last segment begins of which no later group says that it is durable.
+    /// The offset in the last segment from which no later batch proves the data durable.
     doubtful: Option<u64>,
     found: Found,
     bytes: u64,
@@ -149,32 +150,32 @@ impl Recovery {
         Recovery { cluster, first, joins, next_index: 1, ..Recovery::default() }
     }
 
-    /// Another master's checkpoint that waits takes the place of what is there.
+    /// Makes recovery install the received checkpoint in place of the log.
     pub(in crate::master) fn replacing(self) -> Recovery {
         Recovery { replaces: true, ..self }
     }
 
-    /// The first step.
+    /// Returns the first step.
     pub(in crate::master) fn start(&mut self) -> Step {
         self.go(State::List, DiskRequest::List(path("")))
     }
 
-    /// Whether another master's checkpoint waits beside a log that can't be read.
+    /// Returns whether the directory has a received checkpoint, which can replace an unreadable log.
     pub(in crate::master) fn has_copy(&self) -> bool {
         self.waiting.is_some()
     }
 
-    /// Whether the directory is being made a new cluster's.
+    /// Returns whether the directory is being formatted for a new cluster.
     pub(in crate::master) fn is_formatting(&self) -> bool {
         matches!(self.state, State::Format(_))
     }
 
-    /// Whose directory it is, if that could be read.
+    /// Returns the directory's cluster id, if the identity file was readable.
     pub(in crate::master) fn owner(&self) -> Option<ClusterId> {
         self.is_identified.then_some(self.cluster)
     }
 
-    /// The next step, after an operation ended.
+    /// Handles the completion of a disk operation and returns the next step.
     pub(in crate::master) fn on_disk(&mut self, result: DiskResult) -> Step {
         if let State::Copy { index, old, steps } = &mut self.state {
             let (index, old, steps) = (*index, core::mem::take(old), core::mem::take(steps));
@@ -185,7 +186,7 @@ impl Recovery {
             Ok(done) => done,
             Err(DiskError::NotFound) if missing_is_fine => DiskOk::Done,
             Err(_) if let State::Waiting { index, .. } = self.state => return self.weighed(index, None),
-            // The one before it and the log will do.
+            // Fall back to the previous checkpoint and the log.
             Err(error) if let State::Checkpoint { index, .. } = self.state => {
                 return self.bad_checkpoint(index, &error.to_string());
             }
@@ -311,7 +312,7 @@ impl Recovery {
         }
     }
 
-    /// The newest checkpoint that can be read, then the records after it.
+    /// Tries the newest remaining checkpoint, or starts replaying the log if none is left.
     fn next_checkpoint(&mut self) -> Step {
         match self.checkpoints.pop() {
             Some(index) => {
@@ -362,7 +363,7 @@ impl Recovery {
         self.next_checkpoint()
     }
 
-    /// Leaves out the segments of which the checkpoint has all.
+    /// Skips the segments that the checkpoint covers, and starts reading the next one.
     fn first_segment(&mut self) -> Step {
         while let Some((next, _)) = self.segments.get(1)
             && *next <= self.known + 1
@@ -388,7 +389,7 @@ impl Recovery {
 
     fn next_segment(&mut self) -> Step {
         let Some((first_index, _)) = self.segments.front() else { return self.sync() };
-        // It may take the place of what another leader had decided on.
+        // A segment may start at an earlier index, if it overwrites uncommitted records of a previous leader.
         if *first_index > self.next_index {
             return self.damaged(format!(
                 "the operation log ends at record {} but the next segment is {}: a segment between them is missing \
@@ -430,7 +431,8 @@ impl Recovery {
 
     fn take_records(&mut self, scan: &mut Scan) {
         while let Some(record) = scan.next_record() {
-            // What takes the place of records that the checkpoint does not have may begin with some that it has.
+            // A batch that overwrites records after the checkpoint may start at an index that the checkpoint
+            // covers.
             let replaces = record.0 < self.next_index && self.next_index > self.known + 1;
             self.next_index = record.0 + 1;
             self.grown += if record.0 > self.known { record.2.len() as u64 } else { 0 };
@@ -440,7 +442,8 @@ impl Recovery {
         }
     }
 
-    /// A header that can't be used. The newest segment may have been created just before a crash: nothing was in it.
+    /// Handles an invalid segment header. The newest segment may have been created just before a crash, and
+    /// then holds no records.
     fn bad_header(&mut self, error: &SegmentError, length: u64) -> Step {
         let torn = matches!(error, SegmentError::Unreadable(_));
         if torn && self.segments.len() == 1 && self.segment.first_index > 1 && length <= HEADER_BYTES {
@@ -493,7 +496,7 @@ impl Recovery {
         self.go(State::Truncate, request)
     }
 
-    /// Writes the end of the log again, from `from` on, with the bytes that are there.
+    /// Rewrites the end of the log, starting at `from`, with its current contents.
     fn write_again(&mut self, from: u64) -> Step {
         let left = self.segment.end.saturating_sub(from);
         if left == 0 {
@@ -505,11 +508,13 @@ impl Recovery {
         self.go(State::Reread { from }, DiskRequest::Read { path, offset: from, length })
     }
 
-    /// What is valid may be only in the page cache, and the newest name too: both are made durable before they count. A
-    /// sync that failed before may have marked the last group as clean, so that only writing it again saves it.
+    /// Makes the log's end and the newest file name durable before they are used, because both may be only in
+    /// the page cache. An earlier failed sync may have marked the last batch's pages clean, so that batch is
+    /// rewritten first.
     fn sync(&mut self) -> Step {
         if self.segment.end == 0 {
-            // The torn header was cut away; write it anew. The order does not matter: nothing else is in the file.
+            // The torn header was truncated, so write it again. Ordering does not matter, because the file
+            // holds nothing else.
             self.segment.end = HEADER_BYTES;
             self.segment.durable_end = HEADER_BYTES;
             (self.segment.marked, self.segment.decides) = (true, false);
@@ -525,13 +530,13 @@ impl Recovery {
         self.go(State::Sync, request)
     }
 
-    /// The log lacks what it once had: that can't be told from what was acknowledged.
+    /// Fails recovery because the log has lost data, which may include acknowledged changes.
     fn damaged(&self, text: String) -> Step {
         reached!("oplog.damage");
         Step::Failed(text)
     }
 
-    /// All of the log was read and is durable.
+    /// Finishes recovery once the whole log has been read and is durable.
     fn end(&mut self) -> Step {
         match self.waiting.take_if(|_| self.next_index > self.known) {
             Some(index) => self.weigh(index),
@@ -563,7 +568,7 @@ impl Recovery {
     }
 }
 
-/// The command in the record `index` of the log, or why this release can't apply it.
+/// Decodes record `index` of the log. Fails if this release cannot apply it.
 pub fn read_record(index: u64, op: u8, payload: &[u8]) -> Result<Command, String> {
     let command = Command::decode(op, payload).map_err(|error| {
         format!("operation log, record {index}: {error}. Run the release that wrote it; nothing was changed")
@@ -579,33 +584,31 @@ pub fn read_record(index: u64, op: u8, payload: &[u8]) -> Result<Command, String
     Ok(command)
 }
 
-/// What is wrong with the beginning of a file that should be a segment of the log.
+/// An error in the header of a log segment.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum SegmentError {
     /// Another release wrote it.
     #[error("has format version {0}; run the release that wrote it")]
     Version(u32),
-    /// It was cut short, or never written to its end.
+    /// The header is truncated, incompletely written or corrupt.
     #[error("can't be read ({0})")]
     Unreadable(HeaderError),
-    /// It is no part of this log.
+    /// The file belongs to another log.
     #[error("belongs to another cluster or volume ({kind:?} of {owner}); remove the foreign file")]
     Foreign {
-        /// Of which kind of log it is,
         kind: LogKind,
-        /// and whose.
         owner: u64,
     },
-    /// Its name says another number.
+    /// The first index in the header differs from the one in the file name.
     #[error("begins with record {0} and was renamed; undo that")]
     Renamed(u64),
 }
 
-/// Whether a file begins as the segment of `cluster` does that begins at `first_index`.
+/// Checks that `bytes` start with the header of the segment of `cluster` that begins at `first_index`.
 pub fn check_segment(bytes: &[u8], cluster: ClusterId, first_index: u64) -> Result<(), SegmentError> {
     let FileHeader { kind, owner, first_index: begins, .. } = match FileHeader::decode(bytes) {
         Ok(header) => header,
-        // What a torn header can look like: cut short, or with zeros after a valid beginning.
+        // Version 0 counts as unreadable: a torn header can be truncated, or have zeros after a valid prefix.
         Err(HeaderError::Version(version)) if version != 0 => return Err(SegmentError::Version(version)),
         Err(error) => return Err(SegmentError::Unreadable(error)),
     };
@@ -618,7 +621,7 @@ pub fn check_segment(bytes: &[u8], cluster: ClusterId, first_index: u64) -> Resu
     Ok(())
 }
 
-/// The first index of the segment called `name`.
+/// Parses the first log index from a segment's file name.
 pub fn segment_index(name: &str) -> Option<u64> {
     number_in(name, "master-", ".log")
 }

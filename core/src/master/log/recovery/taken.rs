@@ -1,8 +1,9 @@
-//! Another master's checkpoint that is to take the place of what the directory has.
+//! Installs a checkpoint received from another master in place of the directory's contents.
 //!
-//! It is complete and durable under a name of its own. The log beside it is read first: meanwhile this master may have promised more than
-//! the checkpoint has. Whether it is needed is for the master to say, who has both then; a log that can't be read is replaced at once.
-//! The checkpoint's usual name, which it gets last, ends the replacing. A process that dies meanwhile begins anew.
+//! The checkpoint is complete and durable under a special name. The existing log is read first, because this
+//! master may have acknowledged records beyond the checkpoint during the transfer. The master then compares
+//! both and decides; an unreadable log is replaced at once. The last step gives the checkpoint its normal
+//! name, so after a crash the installation starts over.
 
 use alloc::boxed::Box;
 use alloc::collections::VecDeque;
@@ -20,7 +21,7 @@ use crate::master::log::{checkpoint, identity};
 use crate::reached;
 
 impl Recovery {
-    /// Reads the one that waits, to be compared with the log that was read.
+    /// Reads the received checkpoint, so that the master can compare it with the log.
     pub(super) fn weigh(&mut self, index: u64) -> Step {
         self.read_waiting(index, None, 0)
     }
@@ -38,7 +39,7 @@ impl Recovery {
         offset: u64,
         bytes: &[u8],
     ) -> Step {
-        // Whose it is, is in its header.
+        // The header names the checkpoint's cluster.
         let reader = reader.or_else(|| {
             let cluster = checkpoint::owner(bytes, index)?;
             Some(Box::new(CheckpointReader::new(cluster, index)))
@@ -59,7 +60,7 @@ impl Recovery {
         self.opened()
     }
 
-    /// It takes the place of what is there.
+    /// Starts installing the received checkpoint.
     pub(super) fn take_copy(&mut self, index: u64, entries: &[Entry]) -> Step {
         let is_old = |name: &str| segment_index(name).is_some() || checkpoint::index(name).is_some();
         let old = entries.iter().filter(|entry| is_old(&entry.name)).map(|entry| path(&entry.name)).collect();
@@ -83,7 +84,7 @@ impl Recovery {
             Ok(DiskOk::Data(data)) => {
                 let sync_names = || DiskRequest::SyncDir(path(""));
                 let Some(cluster) = checkpoint::owner(&data.bytes, index) else {
-                    // It is damaged: what the directory had is still there.
+                    // The checkpoint is damaged. The directory's own files are still intact.
                     steps.extend([DiskRequest::Remove(taken), sync_names()]);
                     return self.next_of_copy(index, steps);
                 };
@@ -94,7 +95,7 @@ impl Recovery {
                     [write, DiskRequest::Sync(path(name))]
                 };
                 let segment = segment_name(index + 1);
-                // Without this name nothing else is taken for a log, whatever of it is left.
+                // Without the identity file, leftover segments cannot be mistaken for a valid log.
                 steps.extend([DiskRequest::Remove(path(IDENTITY)), sync_names()]);
                 steps.extend(old.into_iter().map(DiskRequest::Remove));
                 steps.push_back(sync_names());

@@ -1,4 +1,5 @@
-//! Cold data: what the master waits for before a replica goes, and whom it tells of other members.
+//! Tests of erasure coding: what the master waits for before it drops replicas, and which clients learn a
+//! stripe's other shards.
 
 use super::super::space::file;
 use super::*;
@@ -22,7 +23,8 @@ fn cold(is_guarded: bool, knows: u32) -> (Rig, [SealedChunk; 2]) {
     (rig, chunks)
 }
 
-/// For some seconds servers do as they are told, but for what `fails`. Returns the orders.
+/// For `seconds`, servers execute every order successfully, except those for which `fails` is true. Returns
+/// the orders.
 fn serve(rig: &mut Rig, seconds: u64, fails: impl Fn(&ToServer) -> bool) -> Vec<ToServer> {
     let (mut all, servers) = (Vec::new(), Vec::from_iter(1..=rig.master.servers.iter().count() as u64));
     for _ in 0..seconds {

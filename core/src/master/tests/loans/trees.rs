@@ -1,8 +1,9 @@
-//! Loans of directories that are there.
+//! Tests of delegations on existing directory trees.
 
 use super::*;
 
-/// `/above/old` with the directories `0` and `1`, and twenty files in each, which the mount knows nothing of.
+/// Creates `/above/old` with the directories `0` and `1` and twenty files in each, without the mount's
+/// knowledge.
 fn with_tree(user: &str) -> (Host, FileId, [FileId; 2]) {
     let (mut host, above) = Host::without_loans(user);
     let old = status_in(host.master(make(above, "old/", 0o755))).node;
@@ -14,7 +15,7 @@ fn with_tree(user: &str) -> (Host, FileId, [FileId; 2]) {
 }
 
 impl Host {
-    /// Has a call carried out. Returns whether it was answered from memory.
+    /// Executes a call. Returns whether it was completed from memory.
     fn is_quick(&mut self, request: MasterRequest) -> bool {
         let call = self.call(request);
         let is_quick = self.answers.contains_key(&call);
@@ -23,7 +24,7 @@ impl Host {
         is_quick
     }
 
-    /// Changes names in a directory until the next change asks for it.
+    /// Makes enough changes in a directory that the next one requests a delegation.
     fn warm_up(&mut self, directory: FileId) {
         for name in ["x", "y"] {
             assert!(!self.is_quick(make(directory, name, 0o644)));
@@ -110,7 +111,7 @@ fn a_tree_whose_names_are_missing_goes_back() {
         panic!("no call")
     };
     host.master(borrow.clone()).unwrap();
-    // The answer is lost, and the request comes again.
+    // The response is lost, and the request is retried.
     host.calls -= 1;
     let again = host.master(borrow).unwrap();
     assert!(

@@ -1,8 +1,8 @@
-//! Checkpoints: what a start reads instead of the whole log.
+//! Tests of checkpoints, which startup loads instead of replaying the whole log.
 
 use super::*;
 
-/// A master that wrote several checkpoints, with the names of its directories.
+/// Returns a master that has written several checkpoints, and the directories that it created.
 fn checkpointed() -> (Rig, Vec<String>) {
     let config = MasterConfig { log_segment_bytes: 500, checkpoint_bytes: 1_500, ..MasterConfig::default() };
     let mut rig = Rig::started(MemoryDisk::new(), config);
@@ -31,7 +31,7 @@ fn a_start_reads_the_checkpoint_and_the_end_of_the_log() {
     assert_eq!(rig.master.applied_index(), applied + 2, "the start itself, and that the clock was set");
     for (request, path) in (last + 1 - names.len() as u64..).zip(&names) {
         assert!(rig.exists(path));
-        // Sent again, a request gets its first answer.
+        // A retried request gets its original response.
         rig.ask_as(request, mkdir(path));
         assert_eq!(rig.answer(request), Some(Ok(MasterReply::Done)));
     }
