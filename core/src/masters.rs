@@ -104,7 +104,7 @@ mod tests {
             names
         };
         assert_eq!(round("b"), addresses("d a c b"));
-        assert_eq!(round("of old"), addresses("c b d a"), "whoever left is followed by the first");
+        assert_eq!(round("of old"), addresses("c b d a"), "an unknown address is followed by the first");
     }
 
     #[test]

@@ -83,7 +83,7 @@ impl Group {
             ..Config::default()
         };
         let logger = Logger::root(Discard, o!());
-        let node = RawNode::new(&config, kept, &logger).expect("these settings are valid");
+        let node = RawNode::new(&config, kept, &logger).expect("the Raft configuration is valid");
         let mut group = Group {
             node,
             seed,
@@ -331,7 +331,7 @@ impl Consensus for Group {
     }
 
     fn copied(&self) -> Box<dyn Consensus> {
-        unreachable!("a member is copied without its group")
+        unreachable!("`Member` is copied without its Raft group")
     }
 
     fn fingerprint(&self, state: &mut dyn Hasher) {

@@ -110,7 +110,7 @@ mod tests {
                 entries: entries.into_iter().map(|(term, op, payload)| (term, op, payload.into())).collect(),
             };
             let bytes = codec::encode(&letter);
-            prop_assert_eq!(write(&read(&bytes).expect("a letter")), bytes.clone());
+            prop_assert_eq!(write(&read(&bytes).expect("a valid message")), bytes.clone());
             let mut flipped = bytes.clone();
             flipped[at.index(bytes.len())] ^= 1_u8 << bit;
             read(&flipped);

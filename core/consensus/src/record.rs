@@ -54,7 +54,7 @@ pub(crate) fn write(entry: &Entry) -> eraftpb::Entry {
     match change(entry.op, &entry.payload) {
         Some(change) => {
             written.set_entry_type(EntryType::EntryConfChange);
-            written.data = change.write_to_bytes().expect("a change of members can be written").into();
+            written.data = change.write_to_bytes().expect("a membership change can be encoded").into();
         }
         None => written.data = data(entry.op, &entry.payload).into(),
     }

@@ -240,7 +240,7 @@ impl World {
         if standing.leads {
             let leader = *self.leaders.entry(standing.term).or_insert(at as u64 + 1);
             if leader != at as u64 + 1 {
-                return Err(format!("masters {leader} and {} lead in term {}", at + 1, standing.term));
+                return Err(format!("masters {leader} and {} are both leaders in term {}", at + 1, standing.term));
             }
             if self.changes && (calm || self.rng.chance(1, 60)) {
                 let id = 1 + self.rng.below(self.count);
@@ -265,7 +265,7 @@ impl World {
         for entry in group.decided() {
             if entry.index != master.decided + 1 {
                 return Err(format!(
-                    "master {} goes from record {} to {}",
+                    "master {} skips from record {} to {}",
                     at + 1,
                     master.decided,
                     entry.index
@@ -338,7 +338,7 @@ fn run(mut world: World) -> Result<u64, String> {
     }
     let newest = world.log.len() as u64;
     if newest <= in_storm {
-        return Err("nobody decides on anything after the storm".into());
+        return Err("nothing is committed after the faults end".into());
     }
     match world.masters.iter().position(|master| master.decided + 50 < newest) {
         Some(at) => Err(format!("master {} has {} of {newest} records", at + 1, world.masters[at].decided)),
@@ -359,7 +359,7 @@ fn hold(groups: &[(u64, u64)], least: u64, storm: impl Fn(u64, u64) -> Result<u6
             }
         }
     }
-    assert!(records > least, "{records} records: that was no storm");
+    assert!(records > least, "only {records} records were committed: the runs tested too little");
 }
 
 #[test]
@@ -388,9 +388,9 @@ fn what_is_planted_is_noticed() {
     for defect in [Defect::VoteForgotten, Defect::PromisedEarly] {
         // The `raft` crate panics if it finds its log inconsistent.
         let is_noticed = |seed| !matches!(catch_unwind(|| storm(seed, 3, defect)), Ok(Ok(_)));
-        assert!((0..300).any(is_noticed), "{defect:?} was not noticed");
+        assert!((0..300).any(is_noticed), "{defect:?} was not detected");
     }
     let is_noticed =
         |seed| !matches!(catch_unwind(|| storm_of_old_disks(seed, 3, Defect::VotesUnvouched)), Ok(Ok(_)));
-    assert!((0..300).any(is_noticed), "a vote that a disk forgot was not noticed");
+    assert!((0..300).any(is_noticed), "a vote lost in a disk rollback was not detected");
 }

@@ -44,7 +44,7 @@ fn denied<T>(what: &str, needs: &str) -> Result<T, MasterError> {
 }
 
 fn revoked(name: &str) -> String {
-    format!("{name:?} was revoked; ask for a new invitation, then run `cairn join`")
+    format!("{name:?} was revoked; get a new invitation, then run `cairn join`")
 }
 
 /// Returns whether a master's built-in compactor needs this request.
@@ -95,7 +95,7 @@ impl Access {
             return match body {
                 _ if self.is_closed() => denied("this cluster", CLOSED),
                 _ if body.rules().who == Who::Members => {
-                    refused("only a member may say who is one: join first, with `cairn join`".to_string())
+                    refused("only a principal that has joined can manage principals: run `cairn join` first".to_string())
                 }
                 _ => Ok((client, asserted)),
             };
@@ -132,7 +132,7 @@ impl Access {
             return Ok(as_root());
         }
         if proof.role != Role::User {
-            return refused(format!("{proof} is no user, and has no files"));
+            return refused(format!("{proof} is not a user and cannot access files"));
         }
         let Some(member) = catalog.proven(proof) else { return refused(revoked(name)) };
         let Identity { user, groups } = asserted;
@@ -140,7 +140,7 @@ impl Access {
             return Ok(Identity { user: name.clone(), groups: member.groups.clone() });
         }
         if name != ROOT_USER {
-            return refused(format!("{name:?} can't act as {user:?}: only root acts for others"));
+            return refused(format!("{name:?} can't act as {user:?}: only root can act as another user"));
         }
         let known = || catalog.member(&user).map(|member| member.groups.clone());
         let groups = if groups.is_empty() { known().unwrap_or_default() } else { groups };
@@ -161,8 +161,8 @@ impl Access {
             None => {
                 self.on_stranger(Role::Server, &address.0, at);
                 self.is_closed().then(|| {
-                    "the cluster is closed: start this chunkserver with `--join` and an invitation, which root gets with `cairn invite \
-                     servers`"
+                    "the cluster is secure and requires a certificate: start this chunkserver with `--join` and \
+            an invitation, which root gets with `cairn invite servers`"
                         .to_string()
                 })
             }
@@ -212,7 +212,7 @@ impl Access {
         let root_until = of_root.map(|(_, until)| until);
         let is_keys = public_key.is_empty() || Sha256::digest(public_key)[..] == key.0;
         if !is_keys {
-            let text = "the public key is not the one whose hash joins";
+            let text = "the public key does not match the key hash in the join request";
             return ControlFlow::Break(Err(MasterError::Protocol(text.into())));
         }
         match catalog.joined_before(&hash, &key, server, root_until, at).transpose() {

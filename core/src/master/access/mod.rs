@@ -77,7 +77,7 @@ impl Access {
     fn name_of(&self, peer: &Peer) -> String {
         match self.caller(peer) {
             Some(proof) => alloc::format!("{proof} at {peer}"),
-            None => alloc::format!("somebody without a certificate at {peer}"),
+            None => alloc::format!("a peer without a certificate at {peer}"),
         }
     }
 

@@ -135,7 +135,7 @@ impl CheckpointReader {
         let image = self.image.ok_or("it is cut short")?.finish().map_err(|error| error.to_string())?;
         let catalog =
             Catalog::from_image(image, self.version).filter(|catalog| catalog.applied() == self.index);
-        catalog.ok_or_else(|| "another release wrote its catalog".into())
+        catalog.ok_or_else(|| "its catalog was written by another release".into())
     }
 }
 
@@ -250,7 +250,7 @@ impl Master {
             (State::Tidying(left), Ok(_) | Err(DiskError::NotFound)) => self.tidy_checkpoints(left, fx),
             (State::Tidying(_), Err(error)) => {
                 // The leftover files only waste space.
-                fx.note(Level::Warn, format!("an old part of the operation log can't be removed: {error}"));
+                fx.note(Level::Warn, format!("cannot remove an obsolete checkpoint or log segment: {error}"));
             }
             (State::Clearing(writer), Ok(_) | Err(DiskError::NotFound)) => {
                 let head = Bytes::from(header(made.version, self.catalog.cluster(), made.index));

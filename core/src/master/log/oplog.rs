@@ -362,8 +362,8 @@ impl Oplog {
             reached!("oplog.disk_error");
             self.state = State::Ended;
             outcome.failed = Some(format!(
-                "operation log {}: {error}; what was not acknowledged may or may not be kept. Free space or replace \
-                 the disk, then start the master again",
+                "operation log {}: {error}; unacknowledged changes may or may not have been stored. Free \
+            space or replace the disk, then start the master again",
                 self.segment.path.name
             ));
             return outcome;

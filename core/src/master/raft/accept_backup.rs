@@ -31,8 +31,8 @@ impl Group {
         if let Some((_, address, _)) = serves {
             reached!("group.adoption_refused");
             let text = format!(
-                "the other masters serve the cluster, as the one at {address} says: nothing was changed. Start this master without \
-                 --accept-backup, or on an empty directory, and it gets from them what it lacks"
+                "the other masters serve the cluster, as reported by {address}: nothing was changed. Start \
+            this master without --accept-backup, or on an empty directory, and it will catch up"
             );
             return out.halt(text, true);
         }
@@ -44,7 +44,8 @@ impl Group {
                 && !self.roll.stands.heard(view.now).any(|(other, ..)| other == **master)
         });
         if (old.count() + 1) * 2 > view.catalog.voters() && view.catalog.voters() > 1 {
-            let text = "most masters of the cluster are there, and go on by themselves: nothing was changed. Start this one without --accept-backup";
+            let text = "a majority of the masters is running and will recover automatically: nothing was changed. \
+            Start this master without --accept-backup";
             return out.halt(text, true);
         }
         if view.now < until {
@@ -54,8 +55,9 @@ impl Group {
             if view.now < until + CHOOSE_WITHIN {
                 return;
             }
-            let text = "most masters of the cluster are there, and about to choose who leads: nothing was changed. Start this one without \
-                        --accept-backup, and the chunkservers; to give the others up, stop them first";
+            let text = "a majority of the masters is running and about to elect a leader: nothing was changed. \
+            Start the chunkservers, and this master without --accept-backup; to abandon the other \
+            masters, stop them first";
             return out.halt(text, true);
         }
         self.membership.asks_until = None;
@@ -93,5 +95,6 @@ impl Group {
 
 /// Returns the message with which a removed master stops.
 pub(super) fn gone() -> String {
-    "this master belongs to the cluster no more; its directory is of no use to anybody".to_string()
+    "this master was removed from the cluster and takes no more part in it; its directory is no \
+            longer needed".to_string()
 }

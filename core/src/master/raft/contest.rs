@@ -256,8 +256,9 @@ impl Group {
             out.note(
                 Level::Alarm,
                 format!(
-                    "the master at {address} was told{when} to go on without the others (--accept-backup), which served all the time: it is to \
-                     end. What was stored through it since is in its directory alone; start it on an empty one to have it back"
+                    "the master at {address} was started with --accept-backup{when}, but the other masters kept \
+            serving, so it must stop. Changes made through it since then exist only in its directory; \
+            start it on an empty directory to rejoin the cluster"
                 ),
             );
         }
@@ -297,9 +298,11 @@ impl Group {
         let own = view.catalog.applied().saturating_sub(parted);
         let others = theirs.index.saturating_sub(parted);
         format!(
-            "the masters that this one was to go on without (--accept-backup, {when}) serve the cluster, as the one at {address} shows: this one has \
-             {own} changes since then that they lack, and they have {others} that it lacks. Nothing was removed. To keep theirs, start this one \
-             on an empty directory; to keep this one's, stop them, and start it once with --accept-backup"
+            "split brain: this master was started with --accept-backup ({when}), but the other masters \
+            serve the cluster, as reported by {address}: this one has {own} changes since then that they \
+            lack, and they have {others} that it lacks. Nothing was removed. To keep theirs, start this \
+            one on an empty directory; to keep this one's, stop them, and start it once with \
+            --accept-backup"
         )
     }
 }
@@ -337,7 +340,7 @@ mod tests {
     fn who_was_started_since_learns_from_the_others_how_long_it_has_been() {
         let mut contest = Contest::default();
         contest.hear_served(at(100), 50_000);
-        assert_eq!(contest.served_ms(at(100)), 0, "nobody is served any more");
+        assert_eq!(contest.served_ms(at(100)), 0, "clients are no longer served");
         contest.on_served(at(100));
         contest.hear_served(at(101), 50_000);
         contest.hear_served(at(102), 1_000);

@@ -20,8 +20,8 @@ const COMPARE: &str = "nothing was removed. Compare the logs with cairn-master l
 pub(super) fn given_up(other: &Address, adopted: Option<UnixMs>) -> String {
     let when = adopted.map_or_else(String::new, |at| format!(", {at}"));
     format!(
-        "the cluster went on without this master (--accept-backup on {other}{when}): start it on an empty directory to have it back. \
-         Nothing was removed here"
+        "the cluster went on without this master (--accept-backup on {other}{when}): start it on an \
+            empty directory to rejoin. Nothing was removed here"
     )
 }
 
@@ -83,32 +83,33 @@ impl Group {
         }
         if let Some(Parted { same, .. }) = self.consensus.standing().parted {
             return format!(
-                "after record {same} this master's log and the one of the others differ, and both were decided: {COMPARE}"
+                "after record {same} this master's log differs from the other masters', and both were \
+            committed: {COMPARE}"
             );
         }
         let silent: Vec<String> = self.silent_masters(view).map(|address| address.to_string()).collect();
         if let Some(known) = self.newest_known(view) {
             let switch_on = match silent.is_empty() {
                 true => "start the master that has the rest".to_string(),
-                false => format!("switch {} on", list(&silent)),
+                false => format!("start {}", list(&silent)),
             };
             return format!(
-                "the masters that are here have older copies (this one up to record {}; the cluster was at {known}): {switch_on}. If it is \
-                 lost, start the newest once with --accept-backup",
+                "the reachable masters have older copies of the log (this one up to record {}; the cluster \
+            was at {known}): {switch_on}. If it is lost, start the newest once with --accept-backup",
                 self.log_end(view)
             );
         }
         let (here, all) = (self.voters_here(view), view.catalog.voters());
-        let away = "if they have other addresses now, name them in the setting `masters`; if they are lost for good, go on with one: see \
-                    --accept-backup";
+        let away = "if their addresses have changed, list them in the setting `masters`; if they are lost \
+            permanently, continue with one master: see --accept-backup";
         if here * 2 <= all {
             return match silent.is_empty() {
-                true => "the masters are choosing who leads".to_string(),
-                false => format!("no master leads: nothing is heard of {}; {away}", list(&silent)),
+                true => "the masters are electing a leader".to_string(),
+                false => format!("no master leads: no response from {}; {away}", list(&silent)),
             };
         }
         if self.consensus.standing().vouched || here == all && all > 1 {
-            return "the masters are choosing who leads".to_string();
+            return "the masters are electing a leader".to_string();
         }
         let (servers, words) = self.words(view);
         let more = (enough_of(servers as usize) as u32).saturating_sub(words).max(1);

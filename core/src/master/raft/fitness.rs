@@ -230,7 +230,7 @@ impl Group {
                 .collect()
         };
         if self.callers.is_slow(view.now) {
-            let why = "this master's disk takes seconds for a write: another master is to lead";
+            let why = "this master's disk takes seconds for a write: transferring leadership";
             return (why, able(&|_| true));
         }
         if view.now < self.roll.leads_since() + Span(FOUND_WITHIN.0 << self.callers.yielded) {
@@ -239,7 +239,7 @@ impl Group {
         let own = self.callers.own(view.now, true);
         let by_servers = able(&|other| other.servers > 2 * own.servers);
         if !by_servers.is_empty() {
-            return ("chunkservers reach another master, and not this one: that one is to lead", by_servers);
+            return ("far more chunkservers reach another master: transferring leadership to it", by_servers);
         }
         if let Some(needed) = self.callers.needed_for(view.now, SHORTAGE_SUSTAINED) {
             let with_enough = able(&|other| other.servers >= needed && other.servers > own.servers);
@@ -248,7 +248,7 @@ impl Group {
                 return (why, with_enough);
             }
         }
-        let why = "clients reach another master, and not this one: that one is to lead";
+        let why = "far more clients reach another master: transferring leadership to it";
         (why, able(&|other| other.clients > 2 * own.clients))
     }
 }

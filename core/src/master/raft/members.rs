@@ -95,7 +95,7 @@ impl Group {
         out: &mut Actions,
     ) {
         let Some(envelope) = Envelope::read(bytes) else {
-            return out.note(Level::Warn, "a letter that no master writes was left unread");
+            return out.note(Level::Warn, "ignored a malformed message from another master");
         };
         let Envelope { cluster, from, address, level, to, letter } = envelope;
         let me = self.membership.me;
@@ -230,7 +230,7 @@ impl Group {
             Letter::Succeeded => {
                 reached!("group.succeeded");
                 self.leave(out);
-                let reason = "this directory is an older copy: the master here was another one since";
+                let reason = "this directory is an older copy: another master has since replaced the one at this address";
                 out.push(Action::AwaitCopy(reason.into()));
             }
             // The sender does not know that this Raft group is serving clients.
@@ -284,8 +284,9 @@ impl Group {
             reached!("group.double_turned_away");
             self.membership.doubles.remove(&master);
             let text = format!(
-                "the processes at {home} and {address} say that they are the same master: one of them was started on a copy of the other's directory. \
-                 The one at {home} counts; the other one is told to end"
+                "the processes at {home} and {address} say that they are the same master: one of them was \
+            started on a copy of the other's directory. Keeping the one at {home} and telling the other \
+            to stop"
             );
             out.note(Level::Alarm, text);
             self.turn_away(view, (master, 0), address, out);
@@ -346,7 +347,7 @@ impl Group {
     fn give_up_cluster(&mut self, out: &mut Actions) {
         reached!("group.gives_up_cluster");
         self.leave(out);
-        self.membership.awaits = Some("this master is being taken into a cluster".to_string());
+        self.membership.awaits = Some("this master is joining a cluster".to_string());
     }
 
     /// Logs the new address of a master that has moved, if this master is the leader.
@@ -566,18 +567,18 @@ impl Group {
         let own = &self.membership.address;
         if ["0.0.0.0:", "[::]:"].iter().any(|any| own.0.starts_with(any)) {
             return Err(MasterError::InvalidArgument(format!(
-                "the master that leads listens on {own}, and others must be told how to dial it: start it with `advertise`"
+                "the leader listens on {own}, which other masters cannot connect to: start it with `advertise`"
             )));
         }
         if own == other {
             return Err(MasterError::InvalidArgument(format!(
-                "the master at {own} is the one that is asked"
+                "the master at {own} is the one that received this request: name another master"
             )));
         }
         if is_local(own) && !is_local(other) {
             return Err(MasterError::InvalidArgument(format!(
-                "the master that leads calls itself {own}, which others can't dial: start it with `listen` or \
-                 `advertise` set to an address of its machine"
+                "the leader advertises {own}, which other masters cannot connect to: start it with `listen` \
+            or `advertise` set to an address of its machine"
             )));
         }
         Ok(())
@@ -602,7 +603,7 @@ impl Group {
                 Ok(()) if master == self.membership.me => {
                     // The leader does not remove itself. The client retries at the next leader.
                     self.consensus.hand_over(&self.unable(view.now));
-                    Err(MasterError::Unavailable("another master is about to lead".into()))
+                    Err(MasterError::Unavailable("leadership is being transferred to another master".into()))
                 }
                 Ok(()) => {
                     self.propose_for(view.at, Change::UnseatMaster { master }, Some(asked), None);

@@ -342,7 +342,7 @@ impl Group {
             (None, Err(_)) if self.adopts => self.ask_before_adopting(view.now),
             (None, Err(why)) => {
                 reached!("group.vote_lost");
-                let reason = format!("master-vote: {why}, and whoever forgot its vote must not vote");
+                let reason = format!("master-vote: {why}, and a master that has lost its vote must not vote again");
                 out.push(Action::AwaitCopy(reason));
             }
             (Some(reason), Ok(_)) => out.push(Action::AwaitCopy(reason)),
@@ -372,8 +372,9 @@ impl Group {
     /// Waits to be added to an existing cluster, because the directory is empty.
     pub(super) fn await_invitation(&mut self, me: u64, out: &mut Actions) {
         let text = format!(
-            "this master waits to be taken into a cluster: cairn admin masters add {}; if no other master has the cluster, mount its disk, restore \
-             a backup, or begin a new one with --new-cluster",
+            "this master waits to be taken into a cluster: cairn admin masters add {}; if no other \
+            master has the cluster's data, mount its disk, restore a backup, or create a new cluster \
+            with --new-cluster",
             self.membership.address
         );
         out.note(Level::Info, text.clone());
@@ -461,7 +462,7 @@ impl Group {
     /// Shuts down after this master has applied its own removal. No other master may be left to tell it.
     pub(super) fn on_removed(&mut self, now: Time, out: &mut Actions) {
         reached!("group.removed_leader_yields");
-        out.note(Level::Info, "this master was taken out of the cluster, and ends");
+        out.note(Level::Info, "this master was removed from the cluster and is stopping");
         self.membership.leaves_at.get_or_insert(now);
     }
 
@@ -528,7 +529,7 @@ impl Group {
         if standing.forgot {
             reached!("group.forgot");
             self.leave(out);
-            let reason = "the end of the operation log is damaged: records are gone that count";
+            let reason = "the end of the operation log is damaged: committed records are missing";
             out.push(Action::AwaitCopy(reason.into()));
             return false;
         }

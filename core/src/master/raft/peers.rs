@@ -109,13 +109,13 @@ mod tests {
             stands.here(now).map(|(_, stand)| stand.end.1).collect::<alloc::vec::Vec<_>>()
         };
         stands.hear(at(10), 2, Address::new("m2"), said(5, None));
-        assert!(here(&stands, at(10)).is_empty(), "it may have been written long ago");
+        assert!(here(&stands, at(10)).is_empty(), "an unrequested report may have been sent long ago");
         stands.hear(at(10), 2, Address::new("m2"), said(7, Some(at(9))));
         stands.hear(at(10), 2, Address::new("m2"), said(6, Some(at(8))));
         stands.hear(at(11), 2, Address::new("m2"), said(3, None));
         assert_eq!((here(&stands, at(11)), stands.heard(at(11)).count()), (alloc::vec![7], 1));
         assert_eq!((here(&stands, at(12)), stands.heard(at(12)).count()), (alloc::vec![], 1));
         stands.hear(at(20), 3, Address::new("m3"), said(3, None));
-        assert_eq!(stands.0.len(), 1, "who is gone is forgotten");
+        assert_eq!(stands.0.len(), 1, "expired reports are removed");
     }
 }

@@ -430,7 +430,7 @@ impl Group {
         out: &mut Actions,
     ) {
         if stand.term > MOST_TERMS {
-            return out.note(Level::Warn, "a letter that no master writes was left unread");
+            return out.note(Level::Warn, "ignored a malformed message from another master");
         }
         if stand.asks.is_some() {
             let own = Stand { answers: stand.asks, ..self.own_stand(view) };

@@ -208,7 +208,7 @@ impl Group {
         }
         out.note(
             Level::Info,
-            format!("takes a checkpoint from the master at {address}, up to record {index}"),
+            format!("receiving a checkpoint from the master at {address}, up to record {index}"),
         );
         let taking = Taking {
             from,
@@ -309,7 +309,7 @@ impl Group {
                 if matches!(step, Step::Renaming | Step::SyncingName) {
                     self.remove_copy(index, out);
                 }
-                out.note(Level::Alarm, format!("the other masters' checkpoint can't be written: {error}"));
+                out.note(Level::Alarm, format!("the checkpoint received from the leader can't be written: {error}"));
             }
             (Step::Writing(length), Ok(_)) => {
                 taking.offset += length;

@@ -132,7 +132,7 @@ impl Group {
             // The next tick retries. The vote is not sent until then.
             (_, Err(DiskError::NoSpace)) => {}
             (_, Err(error)) => {
-                let reason = format!("{NAME}: {error}; a master that can't keep its vote must not vote");
+                let reason = format!("{NAME}: {error}; a master that cannot persist its vote must not vote");
                 out.halt(reason, true);
             }
             (Step::Writing, Ok(_)) => votes.start(Step::Syncing, DiskRequest::Sync(path(NEW)), out),

@@ -52,7 +52,7 @@ fn a_log_goes_on_behind_what_was_sealed_since_the_backup() {
     let mut restored = accepted(&backup, position(&rig), &[1, 2, 3]);
     restored.three_report(&[sealed(&tail, 9)]);
     let status = restored.stat("/log");
-    assert_eq!((status.length, status.growing), (9, false), "what the replicas say");
+    assert_eq!((status.length, status.growing), (9, false), "the length comes from the replicas");
     let (next, offset) = restored.open_tail(file);
     assert_eq!(offset, 9);
     assert!(next.chunk > tail.chunk);
@@ -220,7 +220,7 @@ fn what_became_of_an_upload_since_the_backup_is_left_alone() {
     let (upload, grant) = rig.open_chunk("/f", 2);
     let mut restored = accepted(&rig, position(&rig), &[1, 2, 3]);
     restored.three_report(&[sealed(&grant, 9)]);
-    assert!(restored.mkdir("/d").is_ok(), "it is no voice against the log");
+    assert!(restored.mkdir("/d").is_ok(), "the replica is no evidence of an outdated log");
     assert!(restored.master.catalog().sealed(grant.chunk).is_some());
     // The upload's client continued with the lost log and never returns.
     restored.pass(60_000, &[1, 2, 3]);

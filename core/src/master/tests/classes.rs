@@ -267,7 +267,7 @@ fn files_in_memory_alone_are_nobodys_loss() {
     assert_eq!(status(&mut rig), (0, 0, 1));
     rig.set_class("/scratch", Some(StorageClass::Standard), 0);
     pass(&mut rig, 2, &servers);
-    assert_eq!(status(&mut rig), (1, 1, 0), "what was to last by then is missing");
+    assert_eq!(status(&mut rig), (1, 1, 0), "the chunk counts as missing once its class is durable");
 }
 
 #[test]

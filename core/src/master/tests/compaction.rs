@@ -154,7 +154,7 @@ fn a_nearly_full_cluster_gets_the_next_stripe_only_when_the_last_one_is_encoded(
     assert_eq!(fixture.compact(next, 40), (1_400_000, None));
     // `cold_after_ms` is a day, and the files are a minute old.
     assert_eq!(fixture.encoded_files(), 28);
-    let cold = fixture.rig.status().cold.expect("figures of cold data");
+    let cold = fixture.rig.status().cold.expect("the status of cold data");
     assert_eq!((cold.groups, cold.coded_bytes, cold.dead_bytes), (2, 2_800_000, 0));
 }
 

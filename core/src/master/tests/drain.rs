@@ -11,7 +11,7 @@ fn drain(rig: &mut Rig, n: u64, draining: bool) -> Answer {
 
 fn shown(rig: &mut Rig, n: u64) -> ServerStatus {
     let status = rig.status();
-    assert_eq!(status.under_replicated, 0, "nothing is in danger");
+    assert_eq!(status.under_replicated, 0, "no chunk is under-replicated");
     status.servers.into_iter().find(|server| server.server == ServerId(n)).expect("the server")
 }
 
@@ -40,7 +40,7 @@ fn a_server_can_go_once_others_have_what_it_has() {
     assert_eq!(drain(&mut rig, 1, true), Ok(MasterReply::Done));
     assert_eq!((shown(&mut rig, 1).needed_for, shown(&mut rig, 2).draining), (None, false));
     for n in ALL {
-        assert_eq!(shown(&mut rig, 1).needed_for, None, "{n} has not told what it has");
+        assert_eq!(shown(&mut rig, 1).needed_for, None, "{n} has not sent its block report");
         rig.report(n, 1, (n < 4).then_some(sealed).as_slice());
     }
     assert_eq!(shown(&mut rig, 1).needed_for, Some(1));
@@ -49,10 +49,10 @@ fn a_server_can_go_once_others_have_what_it_has() {
     rig.copied_to(4, sealed);
     assert_eq!(shown(&mut rig, 1).needed_for, Some(0));
     rig.pass(30_000, &ALL);
-    assert_eq!((drops(&mut rig), rig.master.good_replicas(sealed.chunk)), (0, 4), "it serves until it goes");
+    assert_eq!((drops(&mut rig), rig.master.good_replicas(sealed.chunk)), (0, 4), "its replica counts until the server is removed");
     drain(&mut rig, 1, false).unwrap();
     rig.pass(30_000, &ALL);
-    assert_eq!((drops(&mut rig), rig.master.good_replicas(sealed.chunk)), (1, 3), "one is too many now");
+    assert_eq!((drops(&mut rig), rig.master.good_replicas(sealed.chunk)), (1, 3), "one replica is now surplus");
 }
 
 #[test]
@@ -84,7 +84,7 @@ fn a_server_that_dies_with_others_may_be_needed_after_all() {
     let status = rig.status();
     assert!(
         status.servers.iter().any(|server| server.server == ServerId(1)),
-        "it has one of two that are left"
+        "it holds one of the two remaining replicas"
     );
 }
 
@@ -119,7 +119,7 @@ fn a_master_that_starts_remembers_who_is_to_go() {
         rig.register(n, n);
         rig.report(n, 1, (n < 4).then_some(sealed).as_slice());
     }
-    assert_eq!(shown(&mut rig, 1).needed_for, None, "others may still come");
+    assert_eq!(shown(&mut rig, 1).needed_for, None, "other servers may still register");
     rig.pass(3_000, &ALL);
     assert_eq!(shown(&mut rig, 1).needed_for, Some(1));
 }

@@ -121,8 +121,9 @@ fn folders_use_only_those_that_they_may() {
             }
             assert!(
                 allowed.contains(&folder),
-                "{}/{}.rs uses {folder}/, which {0}/ did without so far ({how}). Have machine.rs hand over what is needed, or return what \
-                 {folder}/ is to do. If neither will do, add the pair to USES in {}, with the reason if the two use each other",
+                "{}/{}.rs uses {folder}/, a new dependency of {0}/ ({how}). Have machine.rs pass in what is \
+            needed, or return actions for {folder}/. Otherwise add the pair to USES in {}, with the reason \
+            if it forms a cycle",
                 source.folder,
                 source.name,
                 file!(),
@@ -134,7 +135,7 @@ fn folders_use_only_those_that_they_may() {
         for used in *allowed {
             assert!(
                 found.contains(&(*folder, *used)),
-                "{folder}/ does without {used}/: take that out of USES"
+                "{folder}/ no longer uses {used}/: remove that from USES"
             );
         }
     }

@@ -11,7 +11,7 @@ fn measure(rig: &mut Rig, grant: &Grant, committed: u64) {
         ToServer::Measure { question, .. } => Some(*question),
         _ => None,
     });
-    let question = question.expect("a question for the length");
+    let question = question.expect("a length request");
     let (chunk, version) = (grant.chunk, grant.version);
     let told = FromServer::Measured { chunk, version, question, committed: Some(committed), idle_ms: 0 };
     rig.message(conn(primary), told);
@@ -58,13 +58,13 @@ fn another_server_stands_in_when_only_one_holder_is_left() {
     while !rig.orders(kept).iter().any(is_fence) {
         rig.pass(1_000, &[kept, 3]);
         waited += 1;
-        assert!(waited < 100, "nobody writes, and still the loss is noticed");
+        assert!(waited < 100, "the loss is detected even without a writer");
     }
     rig.vote(&grant, kept, prefix(9));
     rig.pass(1_000, &[kept, 3]);
     assert!(!rig.orders(3).iter().any(is_fence), "the other may come back");
     rig.pass(60_000, &[kept, 3]);
-    let (chunk, version, incarnation) = fenced(&mut rig, 3).expect("a server that stands in");
+    let (chunk, version, incarnation) = fenced(&mut rig, 3).expect("a substitute server");
     let mut vote = |vote| {
         rig.message(conn(3), FromServer::Vote { chunk, version, incarnation, vote, marks: Vec::new() });
         rig.orders(3)
@@ -91,7 +91,7 @@ fn another_one_stands_in_for_a_stand_in_that_is_lost() {
             rig.vote(&grant, kept, prefix(9));
             asked = asked.or(fenced(&mut rig, stand_in));
         }
-        let (chunk, version, incarnation) = asked.expect("a server that stands in");
+        let (chunk, version, incarnation) = asked.expect("a substitute server");
         let vote = FromServer::Vote { chunk, version, incarnation, vote: Vote::Absent, marks: Vec::new() };
         rig.message(conn(stand_in), vote);
         assert!(

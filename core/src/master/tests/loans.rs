@@ -317,7 +317,7 @@ fn what_was_on_its_way_when_a_directory_was_lent_is_turned_away_and_comes_again(
     let borrow = rig.ask(borrow(change));
     let late = rig.ask(mkdir("/top/mine"));
     rig.release_disk();
-    let Some(Ok(MasterReply::Changed(changed))) = rig.answer(borrow) else { panic!("no loan") };
+    let Some(Ok(MasterReply::Changed(changed))) = rig.answer(borrow) else { panic!("no delegation was granted") };
     assert_eq!(rig.answer(late), Some(Err(on_loan())));
     rig.call(MasterRequest::EndPack { pack: changed.loan.unwrap().holder }).unwrap();
     rig.ask_as(late, mkdir("/top/mine"));
@@ -333,7 +333,7 @@ fn a_silent_holder_goes_on_without_loss_if_nobody_waits() {
     let read = Catalog::from_image(catalog.image(), catalog.image_version()).unwrap();
     assert!(read.digest() == catalog.digest() && read.is_holder(host.holder().unwrap()));
     let late = host.call(make(top, "late", 0o644));
-    assert!(!host.answers.contains_key(&late), "it can't know that it still has the loan");
+    assert!(!host.answers.contains_key(&late), "the mount cannot know that it still holds the delegation");
     let synced = host.call(LoanCall::Settle(Some(file)));
     host.send();
     assert_eq!(host.answers.remove(&synced), Some(Ok(ClientResponse::Done)));
@@ -396,7 +396,7 @@ fn steps_are_carried_out_once_in_order_with_the_holders_numbers_and_in_its_direc
     assert_eq!(steps(0, own, top, "good"), Some((1, false)));
     assert_eq!(steps(0, own, top, "good"), Some((1, false)));
     assert_eq!(steps(1, own, top, "again"), Some((1, true)));
-    assert!(host.rig.call(MasterRequest::Renew { holder }).is_err(), "it is another client's");
+    assert!(host.rig.call(MasterRequest::Renew { holder }).is_err(), "the delegation belongs to another client");
 }
 
 #[test]

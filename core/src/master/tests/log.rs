@@ -269,7 +269,7 @@ fn a_full_disk_holds_changes_up_and_nothing_else() {
         let refused = rig.ask(mkdir("/refused"));
         assert!(matches!(rig.answer(refused), Some(Err(MasterError::Busy(_)))));
         let read = rig.ask(stat("/before"));
-        assert!(matches!(rig.answer(read), Some(Ok(_))), "reads go on");
+        assert!(matches!(rig.answer(read), Some(Ok(_))), "reads continue");
         rig.pass(1_100, &[]);
         rig.fail_disk(DiskError::NoSpace);
         rig.pass(1_100, &[]);
@@ -284,7 +284,7 @@ fn a_full_disk_holds_changes_up_and_nothing_else() {
     rig.disk_held = false;
     rig.power_loss(0);
     assert!(rig.halted.is_none() && !rig.exists("/refused"));
-    assert!((0..8).all(|round| rig.exists(&format!("/{round}"))), "what was held up was written in the end");
+    assert!((0..8).all(|round| rig.exists(&format!("/{round}"))), "the delayed changes were eventually written");
 }
 
 #[test]
@@ -347,7 +347,7 @@ fn a_master_that_starts_on_a_full_disk_waits_for_space() {
     torn.write(&DiskPath::new(0, &format!("master-{:020}.log", index + 1)), 0, &[b'C'; 5]);
     for disk in [rig.disk.clone(), torn] {
         let (mut again, full) = start_on_a_full_disk(disk);
-        assert!(full >= 2, "the end of the log is written again, and the start into it");
+        assert!(full >= 2, "the end of the log is rewritten, and the start record is appended");
         assert!(again.exists("/kept"), "{:?}", again.halted);
         again.mkdir("/after").unwrap();
         again.restart();
@@ -379,7 +379,7 @@ fn what_a_failed_sync_left_in_the_page_cache_is_made_durable_by_a_restart() {
     rig.disk.fail_sync();
     rig.fail_disk(DiskError::Io("gone".into()));
     rig.restart();
-    assert!(rig.exists("/doubtful"), "it was written, and is seen from now on: {:?}", rig.halted);
+    assert!(rig.exists("/doubtful"), "the record was written, and is visible from now on: {:?}", rig.halted);
     rig.mkdir("/after").unwrap();
     rig.power_loss(0);
     for path in ["/before", "/doubtful", "/after"] {
@@ -406,7 +406,7 @@ fn a_shutdown_completes_what_is_under_way() {
     scan.feed(&rig.disk.edit(&last)[HEADER_BYTES as usize..]);
     assert!(
         scan.finish().is_ok_and(|end| end.ends_with_mark),
-        "rot in its last group can be told from a tear"
+        "corruption of the last batch can be distinguished from a torn write"
     );
     rig.restart();
     assert!(rig.exists("/a") && !rig.exists("/b"));

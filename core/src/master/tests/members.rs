@@ -73,7 +73,7 @@ fn a_closed_cluster_tells_strangers_what_to_do() {
     }
     assert_eq!(rig.told(1, "", mkdir("/d")), Ok(MasterReply::Done));
     assert_eq!(rig.audit.len(), 4, "{:?}", rig.audit);
-    let expected = "somebody without a certificate at conn-9 was refused Mkdir path=\"/d\"";
+    let expected = "a peer without a certificate at conn-9 was refused Mkdir path=\"/d\"";
     assert!(rig.audit[1].starts_with(expected), "{:?}", rig.audit);
 }
 
@@ -106,7 +106,7 @@ fn a_member_is_who_they_are_and_root_alone_is_others() {
         assert_eq!((&*status.owner, &*status.group), ("ann", "staff"), "{path}");
     }
     for other in ["root", "bob"] {
-        assert!(text(rig.told(2, other, mkdir("/no"))).contains("only root acts for others"));
+        assert!(text(rig.told(2, other, mkdir("/no"))).contains("only root can act as another user"));
     }
     // Only root may manage principals, or make requests that reveal all users' files.
     for body in [
@@ -174,7 +174,7 @@ fn a_chunkserver_registers_as_itself_until_it_is_revoked() {
     assert!(declined(&mut rig, 12).contains("can't register as server-11"));
     rig.register(11, 1);
     assert!(matches!(rig.orders(11)[..], [ToServer::Registered { .. }, ToServer::Keys { .. }]));
-    assert!(text(rig.told(11, "root", mkdir("/d"))).contains("is no user"));
+    assert!(text(rig.told(11, "root", mkdir("/d"))).contains("is not a user"));
 
     rig.told(1, "", MasterRequest::Revoke { name: "server-11".into() }).unwrap();
     assert_eq!(rig.closed, [conn(11)]);
@@ -182,7 +182,7 @@ fn a_chunkserver_registers_as_itself_until_it_is_revoked() {
     rig.prove(13, Proof { role: Role::Server, name: "server-11".into(), joined: joined - 2 });
     rig.register_on(13, 11, 1, None);
     assert!(declined(&mut rig, 13).contains("revoked"));
-    assert!(text(rig.told(14, "", join(2, 11, Some(11)))).contains("no invitation"), "it knew this secret");
+    assert!(text(rig.told(14, "", join(2, 11, Some(11)))).contains("no invitation"), "the revoked server knew this secret");
 }
 
 #[test]
@@ -203,7 +203,7 @@ fn before_it_is_closed_a_cluster_says_who_still_has_to_join() {
     names.sort();
     assert_eq!(names, ["bob", "cs11"]);
     // Changes that stay in effect once the cluster is secure require authentication.
-    assert!(text(rig.told(9, "root", invite(3, Role::User, "eve", &[]))).contains("join first"));
+    assert!(text(rig.told(9, "root", invite(3, Role::User, "eve", &[]))).contains("run `cairn join` first"));
     let mut open = Rig::new();
     assert!(text(open.told(1, "root", invite(3, Role::User, "eve", &[]))).contains("has no members"));
 }

@@ -40,7 +40,7 @@ pub(super) fn fsck(rig: &mut Rig, limit: u32) -> Vec<(ChunkId, String, Problem)>
             return all;
         }
     }
-    panic!("it never ends");
+    panic!("fsck did not finish");
 }
 
 #[test]
@@ -57,7 +57,7 @@ fn fsck_names_each_file_whose_bytes_its_chunk_was_sealed_without() {
     rig.three_report(&[sealed]);
     let lacking = ["/c", "/d"].map(|path| (grant.chunk, path.into(), Problem::Missing));
     for limit in [500, 2, 1] {
-        assert_eq!(fsck(&mut rig, limit), lacking, "{limit} a page");
+        assert_eq!(fsck(&mut rig, limit), lacking, "{limit} per page");
     }
     for path in ["/c", "/d"] {
         let entry = rig.delete(path, false);

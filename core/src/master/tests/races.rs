@@ -10,7 +10,7 @@ fn ordered_to_drop(rig: &mut Rig, servers: &[u64]) -> u64 {
         rig.pass(1_000, servers);
         victim = servers.iter().find(|n| !rig.drops(**n).is_empty()).or(victim);
     }
-    *victim.expect("one of four replicas goes")
+    *victim.expect("one of four replicas is dropped")
 }
 
 #[test]
@@ -83,7 +83,7 @@ fn a_dead_server_whose_place_was_taken_is_not_heard_before_it_registers() {
         }
         assert_eq!(rig.closed, [conn(3)]);
         rig.report(3, 9, &[sealed]);
-        assert_eq!(rig.master.good_replicas(sealed.chunk), 2, "it would never be buried");
+        assert_eq!(rig.master.good_replicas(sealed.chunk), 2, "the server would never be declared dead again");
         rig.sealed_on(3, sealed);
         assert_eq!(rig.master.good_replicas(sealed.chunk), 2);
         rig.register(3, 3);
@@ -194,7 +194,7 @@ fn a_grant_asked_for_again_after_a_restart_waits_for_its_servers_to_register() {
     rig.register(2, 1);
     assert!(matches!(rig.call(again()), Err(MasterError::Unavailable(_))), "the third may come yet");
     rig.pass(rig.config.startup_grace_ms, &[1, 2]);
-    let Ok(MasterReply::Grant(late)) = rig.call(again()) else { panic!("the third has had its time") };
+    let Ok(MasterReply::Grant(late)) = rig.call(again()) else { panic!("the grace period for the third is over") };
     assert_eq!(late.members, grant.members);
     let known = |g: &Grant| g.addresses.iter().filter(|a| grant.addresses.contains(a)).count();
     assert_eq!(known(&late), 2);
@@ -229,7 +229,7 @@ fn a_refused_request_that_comes_again_is_refused_again() {
     rig.settle();
     let delete = MasterRequest::Delete { path: "/d".into(), recursive: true };
     let refused = rig.ask(delete.clone());
-    let first = rig.answer(refused).expect("an answer at once");
+    let first = rig.answer(refused).expect("an immediate response");
     assert!(matches!(first, Err(MasterError::NotFound(_))), "{first:?}");
     rig.mkdir("/d").unwrap();
     rig.ask_as(refused, delete.clone());

@@ -223,7 +223,7 @@ impl Rig {
 
     /// Fails the oldest operation in flight.
     pub(super) fn fail_disk(&mut self, error: DiskError) {
-        let (op, _) = self.held.pop_front().expect("an operation under way");
+        let (op, _) = self.held.pop_front().expect("an operation in flight");
         self.input(Input::DiskDone { op, result: Err(error) });
     }
 
@@ -302,7 +302,7 @@ impl Rig {
     /// Returns the last response on connection `n`, and discards all earlier messages.
     pub(super) fn last_answer(&mut self, n: u64) -> Answer {
         let answer = self.mail_of(n).pop();
-        let Some(Message::MasterReply { result, .. }) = answer else { panic!("an answer, not {answer:?}") };
+        let Some(Message::MasterReply { result, .. }) = answer else { panic!("a response, not {answer:?}") };
         result
     }
 
@@ -327,7 +327,7 @@ impl Rig {
 
     pub(super) fn call(&mut self, body: MasterRequest) -> Answer {
         let request = self.ask(body);
-        self.answer(request).expect("an answer at once")
+        self.answer(request).expect("an immediate response")
     }
 
     /// Takes the messages sent to a server since the last call, without heartbeat responses.
@@ -405,7 +405,7 @@ impl Rig {
     }
 
     pub(super) fn vote(&mut self, grant: &Grant, server: u64, vote: Vote) {
-        let member = grant.members.iter().find(|m| m.server == ServerId(server)).expect("a member");
+        let member = grant.members.iter().find(|m| m.server == ServerId(server)).expect("a replica of the grant");
         self.vote_as(server, grant, member.incarnation(), vote);
     }
 

@@ -64,7 +64,7 @@ fn a_silent_member_is_waited_for_no_longer_than_the_others_took() {
     rig.pass(200, &[]);
     rig.vote(&grant, 2, prefix(4));
     rig.pass(100, &[]);
-    assert_eq!(rig.answer(request), None, "nobody says what is committed");
+    assert_eq!(rig.answer(request), None, "the committed length is unknown");
     rig.pass(200, &[]);
     assert_eq!(sealed_length(rig.answer(request)), 4);
 }
@@ -101,7 +101,7 @@ fn too_few_votes_refuse_and_a_later_retry_succeeds() {
     rig.vote(&grant, 1, prefix(9));
     rig.orders(2);
     rig.register(2, 2);
-    assert!(rig.orders(2).iter().any(is_fence), "a member that comes back is asked");
+    assert!(rig.orders(2).iter().any(is_fence), "a replica that reconnects is fenced");
     rig.vote(&grant, 2, prefix(9));
     assert_eq!(sealed_length(rig.answer(request)), 9);
 }

@@ -247,7 +247,7 @@ fn a_finished_copy_counts_by_what_its_server_says_of_it() {
     rig.message(conn(4), FromServer::CopyDone { target: sealed, error: None });
     assert_eq!(rig.master.good_replicas(sealed.chunk), 3);
     rig.message(conn(4), FromServer::ReplicaChanged(ReplicaReport { state: ReplicaState::Gone, ..report }));
-    assert_eq!(rig.master.good_replicas(sealed.chunk), 2, "there was one only");
+    assert_eq!(rig.master.good_replicas(sealed.chunk), 2, "the server had only one replica");
 }
 
 #[test]
@@ -294,7 +294,7 @@ fn orphans_are_dropped() {
     let orphan = SealedChunk { chunk: grant.chunk, version: grant.version, length: 3, crc: 0 };
     let report = [replica(1, orphan, ReplicaState::Open)].to_vec();
     rig.message(conn(1), FromServer::BlockReport { report: 1, replicas: report, last: true });
-    assert!(rig.orders(1).is_empty(), "not before the grace is over");
+    assert!(rig.orders(1).is_empty(), "not before the grace period is over");
     rig.pass(3_000, &[1, 2, 3]);
     assert_eq!(rig.drops(1), [(grant.chunk, DropReason::Reclaimed)]);
 }

@@ -120,10 +120,10 @@ fn a_full_cluster_gives_up_what_is_only_open_elsewhere() {
         refused(&mut rig);
         rig.pass(1_000, &[]);
         if second < 12 {
-            assert_eq!(chunks(&rig), 2, "somebody may read it for a while");
+            assert_eq!(chunks(&rig), 2, "a client may still be reading it");
         }
     }
-    assert_eq!(chunks(&rig), 1, "who deleted the other one has it open");
+    assert_eq!(chunks(&rig), 1, "the client that deleted the other file has it open");
 }
 
 #[test]
@@ -138,7 +138,7 @@ fn a_full_cluster_gives_the_oldest_of_the_trash_up_for_a_writer() {
     rig.open_chunk("/short-of-a-replica", 2);
     rig.pass(5_000, &[2, 3]);
     say(&mut rig, &[1, 2, 3], VolumeCondition::Full);
-    assert_eq!(trash(&mut rig).len(), 1, "nobody was refused yet");
+    assert_eq!(trash(&mut rig).len(), 1, "no write has been rejected yet");
     let (upload, _) = rig.begin_upload("/third", false, StorageOptions::default());
     let refused = rig.call(chunk_of(upload, 0));
     assert!(matches!(refused, Err(MasterError::NotEnoughServers { .. })), "{refused:?}");

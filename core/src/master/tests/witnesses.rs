@@ -38,8 +38,8 @@ fn yesterday_and_today() -> (Rig, Rig, Vec<Option<LogPosition>>) {
 fn an_older_copy_of_the_log_serves_nobody_but_who_asks_what_is_wrong() {
     let (mut yesterday, _, obeyed) = yesterday_and_today();
     let early = yesterday.mkdir("/before-anybody-came");
-    assert!(matches!(early, Err(MasterError::Unavailable(_))), "nobody knows yet: {early:?}");
-    assert!(!returns(&mut yesterday, 1, obeyed[0]), "it obeyed a longer log");
+    assert!(matches!(early, Err(MasterError::Unavailable(_))), "the log is not confirmed yet: {early:?}");
+    assert!(!returns(&mut yesterday, 1, obeyed[0]), "the server followed a longer log");
     let refused = yesterday.mkdir("/too-late");
     assert!(matches!(&refused, Err(MasterError::Outdated(why)) if why.contains("older copy")), "{refused:?}");
     assert!(matches!(yesterday.call(MasterRequest::ClusterStatus), Ok(MasterReply::Cluster(_))));
@@ -51,12 +51,12 @@ fn the_right_log_is_served_whoever_comes_from_a_copied_cluster() {
     let (_, mut today, obeyed) = yesterday_and_today();
     today.restart();
     let foreign = LogPosition { run: 77, began: UnixMs(1), index: 99 };
-    assert!(!returns(&mut today, 4, Some(foreign)), "nobody speaks for this log yet");
+    assert!(!returns(&mut today, 4, Some(foreign)), "no server has confirmed this log yet");
     assert!(today.mkdir("/d").is_err());
     assert!(returns(&mut today, 1, obeyed[0]));
-    assert!(today.mkdir("/d").is_ok(), "one voice against another: the log is served");
+    assert!(today.mkdir("/d").is_ok(), "one server for and one against: the master serves");
     assert!(returns(&mut today, 2, obeyed[1]) && returns(&mut today, 3, obeyed[2]));
-    assert!(returns(&mut today, 4, Some(foreign)), "what it has is compared with this log");
+    assert!(returns(&mut today, 4, Some(foreign)), "its replicas are compared with this log");
 }
 
 #[test]
@@ -71,11 +71,11 @@ fn a_backup_that_is_accepted_goes_on_and_uses_no_id_twice() {
     let younger = SealedChunk { chunk: ChunkId(1), version: ChunkVersion(2), length: 3, crc: 4 };
     restored.report(1, 1, &[younger]);
     restored.pass(30_000, &[1, 2, 3]);
-    assert_eq!(restored.drops(1), [], "what was stored after the backup is left alone");
+    assert_eq!(restored.drops(1), [], "data stored after the backup is not dropped");
     let (_, grant) = restored.open_chunk("/f", 2);
     assert!(
         grant.chunk > ChunkId(1_000_000),
-        "{}: the longer log gave out some of the next ids",
+        "{}: the longer log allocated some of the next ids",
         grant.chunk
     );
 }
@@ -89,10 +89,10 @@ fn a_chunk_that_the_log_never_gave_out_is_left_alone() {
     rig.report(1, 1, &[unknown]);
     rig.pass(30_000, &[1, 2, 3]);
     assert!(rig.orders(1).is_empty());
-    assert!(rig.mkdir("/d").is_ok(), "one odd server stops nobody");
+    assert!(rig.mkdir("/d").is_ok(), "a single deviating server does not stop the master");
     let known = SealedChunk { chunk: ChunkId(4_712), ..unknown };
     for n in [2, 3] {
         rig.changed(n, known, ReplicaState::Sealed);
     }
-    assert!(matches!(rig.mkdir("/e"), Err(MasterError::Outdated(_))), "it is the log that is odd");
+    assert!(matches!(rig.mkdir("/e"), Err(MasterError::Outdated(_))), "a majority of servers shows that the log is outdated");
 }

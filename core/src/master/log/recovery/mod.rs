@@ -214,7 +214,7 @@ impl Recovery {
             (State::Rewrite { from }, DiskOk::Done) => self.write_again(from),
             (State::Sync, DiskOk::Done) => self.go(State::SyncDir, DiskRequest::SyncDir(path(""))),
             (State::SyncDir, DiskOk::Done) => self.end(),
-            (state, done) => Step::Failed(format!("unexpected disk answer {done:?} during {state:?}")),
+            (state, done) => Step::Failed(format!("unexpected disk result {done:?} during {state:?}")),
         }
     }
 
@@ -229,13 +229,13 @@ impl Recovery {
         match &self.state {
             State::Format(_) => "formatting".to_string(),
             State::Copy { index, .. } | State::Waiting { index, .. } => {
-                format!("taking {}", checkpoint::taken_name(*index))
+                format!("installing {}", checkpoint::taken_name(*index))
             }
             State::Identity => format!("reading {IDENTITY}"),
             State::Checkpoint { index, .. } => format!("reading {}", checkpoint::name(*index)),
             State::Read { .. } => format!("reading {}", self.segment.path.name),
             State::RemoveTornSegment | State::Truncate => {
-                format!("cutting the end of {}", self.segment.path.name)
+                format!("truncating {}", self.segment.path.name)
             }
             State::Reread { .. } | State::Rewrite { .. } | State::Sync => {
                 format!("making the end of {} durable", self.segment.path.name)
@@ -357,7 +357,7 @@ impl Recovery {
     fn bad_checkpoint(&mut self, index: u64, why: &str) -> Step {
         reached!("checkpoint.unusable");
         let name = checkpoint::name(index);
-        let trouble = format!("{name} can't be used: {why}; the start goes on without it");
+        let trouble = format!("{name} can't be used: {why}; starting without it");
         self.unusable.push(trouble.clone());
         self.found.troubles.push(trouble);
         self.next_checkpoint()
@@ -468,8 +468,8 @@ impl Recovery {
             Ok(end) => (end.valid_end, end.torn, end.ends_with_mark, end.durable_end),
             Err(damage) => {
                 return self.damaged(format!(
-                    "operation log {name} is {damage}. Starting would lose what was acknowledged: put the file back \
-                     from a backup or another disk. Nothing was changed"
+                    "operation log {name} is {damage}. Starting would lose acknowledged changes: put the file \
+            back from a backup or another disk. Nothing was changed"
                 ));
             }
         };
@@ -547,8 +547,8 @@ impl Recovery {
     fn opened(&mut self) -> Step {
         if self.next_index <= self.known {
             return self.damaged(format!(
-                "the operation log ends at record {}, and {} was made at record {}: what came after that is lost; put the \
-                 last segments back from a backup or another disk. Nothing was changed",
+                "the operation log ends at record {}, and {} was made at record {}: later records are lost; \
+            put the last segments back from a backup or another disk. Nothing was changed",
                 self.next_index - 1,
                 checkpoint::name(self.known),
                 self.known
@@ -577,8 +577,8 @@ pub fn read_record(index: u64, op: u8, payload: &[u8]) -> Result<Command, String
         && level > LATEST
     {
         return Err(format!(
-            "operation log, record {index}: from here on it has rules of level {level}, and this release knows {LATEST}. Run the \
-             release that wrote it; nothing was changed"
+            "operation log, record {index}: the log needs feature level {level}, and this release \
+            supports {LATEST}. Run the release that wrote it; nothing was changed"
         ));
     }
     Ok(command)
@@ -600,7 +600,7 @@ pub enum SegmentError {
         owner: u64,
     },
     /// The first index in the header differs from the one in the file name.
-    #[error("begins with record {0} and was renamed; undo that")]
+    #[error("begins with record {0} and was renamed; restore its original name")]
     Renamed(u64),
 }
 

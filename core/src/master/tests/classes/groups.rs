@@ -55,7 +55,7 @@ fn serve(rig: &mut Rig, seconds: u64, fails: impl Fn(&ToServer) -> bool) -> Vec<
 
 fn status(rig: &mut Rig) -> (ClusterStatus, ColdStatus) {
     let status = rig.status();
-    (status.clone(), *status.cold.expect("figures of cold data"))
+    (status.clone(), *status.cold.expect("the status of cold data"))
 }
 
 fn dropped(orders: &[ToServer]) -> Vec<ChunkId> {
@@ -140,7 +140,7 @@ fn where_there_are_members_only_root_is_told_of_the_other_chunks_of_a_group() {
         let body = MasterRequest::Locate { path: "/a".into(), offset: 0, length: 5 };
         rig.send(CLIENT, (ClientId(2), RequestId(999)), named(user), body);
         let Some(Ok(MasterReply::Located(plan))) = rig.answer(999) else { panic!("a plan") };
-        let group = plan.extents[0].group.as_ref().expect("a group");
+        let group = plan.extents[0].group.as_ref().expect("a stripe");
         assert_eq!((group.there, group.members.len()), (4, members), "{user}");
     }
 }

@@ -68,7 +68,7 @@ fn a_holder_tells_of_a_tree_what_the_master_would() {
         let believed = host.at_once(list(directory));
         assert_eq!(believed, Some(Ok(ClientResponse::Master(host.master(list(directory)).unwrap()))));
     }
-    assert_eq!(host.at_once(edit(file, [write(0, 1)])), None, "the master knows its parts");
+    assert_eq!(host.at_once(edit(file, [write(0, 1)])), None, "only the master knows the file's extents");
 }
 
 #[test]
@@ -99,7 +99,7 @@ fn a_tree_is_not_lent_while_something_in_it_needs_the_master() {
     }
     let (mut host, _) = Host::without_loans("root");
     host.warm_up(FileId(1));
-    assert!(!host.is_quick(make(FileId(1), "z", 0o644)) && host.holder().is_none(), "the root is nobody's");
+    assert!(!host.is_quick(make(FileId(1), "z", 0o644)) && host.holder().is_none(), "the root is never delegated");
 }
 
 #[test]

@@ -28,7 +28,7 @@ fn a_start_reads_the_checkpoint_and_the_end_of_the_log() {
     assert!(rig.files("master-00000000000000000001.log").is_empty(), "{:?}", rig.files("master-"));
     let (applied, last) = (rig.master.applied_index(), rig.requests);
     rig.restart();
-    assert_eq!(rig.master.applied_index(), applied + 2, "the start itself, and that the clock was set");
+    assert_eq!(rig.master.applied_index(), applied + 2, "one record for the start and one for the clock step");
     for (request, path) in (last + 1 - names.len() as u64..).zip(&names) {
         assert!(rig.exists(path));
         // A retried request gets its original response.
@@ -50,7 +50,7 @@ fn a_damaged_checkpoint_is_replaced_by_the_one_before_and_the_log() {
         flip(&mut both, &found[0], at);
         let mut rig = both;
         rig.restart();
-        let (reason, failed) = rig.halted.clone().expect("nothing has all that there was");
+        let (reason, failed) = rig.halted.clone().expect("a halt, because no checkpoint is usable");
         assert!(failed && found.iter().all(|name| reason.contains(&**name)), "{reason}");
     }
 }
@@ -70,7 +70,7 @@ fn a_disk_without_space_for_a_checkpoint_costs_nothing_else() {
     assert!(rig.files("checkpoint.new").is_empty());
     let before = rig.files("checkpoint-");
     rig.pass(61_000, &[]);
-    assert_ne!(rig.files("checkpoint-"), before, "it is tried again, whether or not something changes");
+    assert_ne!(rig.files("checkpoint-"), before, "the checkpoint is retried, even without new changes");
     rig.restart();
     assert!(rig.exists("/last"));
 }
