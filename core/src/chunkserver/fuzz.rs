@@ -1,4 +1,4 @@
-//! Entries of [`crate::fuzz`] for what a volume holds.
+//! Fuzz targets ([`crate::fuzz`]) for the files on a volume.
 
 use alloc::vec::Vec;
 
@@ -10,7 +10,8 @@ use crate::codec;
 use crate::id::BootId;
 use crate::payload::BLOCK_BYTES;
 
-/// A journal's records in order: `length (2) | payload` each. The snapshot that replaces them must add up to the same.
+/// Replays journal records, each encoded as `length (2) | payload`, and checks that a snapshot of the result
+/// replays to the same state.
 pub fn journal(mut input: &[u8]) {
     let mut replay = Replay::default();
     while let Some((length, rest)) = input.split_first_chunk::<2>() {
@@ -29,7 +30,9 @@ pub fn journal(mut input: &[u8]) {
     assert_eq!(again.records(), records, "a snapshot adds up to what it was taken of, twice over too");
 }
 
-/// A sidecar, a volume's identity, a position in the master's log or the masters' addresses: as it is, with its checksum put right, or made of the input's numbers.
+/// Decodes the input as a sidecar, a volume identity, a master log position and a list of master addresses.
+/// The first byte selects whether the input is used as is, gets a valid header and checksum, or is turned
+/// into a consistent sidecar.
 pub fn volume_files(input: &[u8]) {
     let Some((&mode, bytes)) = input.split_first() else { return };
     let mut bytes = bytes.to_vec();
@@ -74,7 +77,7 @@ fn put_right(bytes: &mut [u8], magic: &[u8; 8], version: u32) {
     bytes[end..].copy_from_slice(&crc.to_le_bytes());
 }
 
-/// With the length and the checksum that its blocks have.
+/// Adjusts the sidecar's length and checksum to match its blocks.
 fn sound(sidecar: Sidecar) -> Sidecar {
     let mut sound = sidecar;
     let blocks: Vec<u32> = sound.blocks.iter().copied().take(64).collect();

@@ -1,4 +1,4 @@
-//! Dispatch: each input goes to the mechanism that it is for.
+//! The chunkserver's state machine entry point: routes each input to the component that handles it.
 
 use super::orders::job::Event;
 use super::out::Then;
@@ -11,7 +11,8 @@ use crate::machine::{Effect, Effects, Input, Level, Machine, WakeReason};
 use crate::message::{AppendMessage, Message, ReadMessage};
 use crate::time::{Span, Time};
 
-/// How often things without a time of their own are looked at: expired reads of copies, the quarantine, idle journals.
+/// The interval of periodic tasks that have no timer of their own, such as expiring copy reads, purging the
+/// quarantine and marking idle journals.
 const HOUSEKEEPING: Span = Span::from_ms(1_000);
 
 impl Machine for Chunkserver {
@@ -94,7 +95,7 @@ impl Chunkserver {
                 }
             }
             Message::Read(ReadMessage::Next { read, chunk, version, offset, length, token }) => {
-                // What is served is what is judged.
+                // At least one byte is served, so check the token against that range.
                 let length = length.max(1);
                 match self.admit_reader(&from, token, (chunk, version), (offset, length)) {
                     Ok(()) => self.on_next(from, read, (chunk, version), offset, length),
@@ -149,7 +150,7 @@ impl Chunkserver {
             AppendMessage::Committed { chunk, version, end, .. } => {
                 self.on_committed_above(&from, chunk, version, end);
             }
-            // Only writers hear these.
+            // These are sent only to writers.
             AppendMessage::Placed { .. } | AppendMessage::Declined { .. } => {}
         }
     }
@@ -190,7 +191,7 @@ impl Chunkserver {
         }
     }
 
-    /// Closes a connection. Nobody hears of its end afterwards.
+    /// Closes a connection and cleans up at once, since no `PeerLost` input follows.
     pub(super) fn hang_up_on(&mut self, peer: &Peer) {
         self.out.push(Effect::Close { peer: peer.clone() });
         self.on_peer_lost(peer);
@@ -216,7 +217,7 @@ impl Chunkserver {
         }
     }
 
-    /// Accepts no more chunks and makes the journals durable; open replicas are fenced by the next start.
+    /// Stops accepting chunks and syncs the journals. The next startup fences the open replicas.
     fn on_shutdown(&mut self) {
         if self.stopping {
             return;
@@ -229,8 +230,8 @@ impl Chunkserver {
         self.end_if_closed();
     }
 
-    /// The last sync of a journal begins when no other one runs: the system tells a failure to one of them only, and it must not be
-    /// this one, on which nothing hangs.
+    /// Starts a journal's final sync once no other sync of it is in flight. The kernel reports a failure to
+    /// only one of several concurrent syncs, and it must reach the one that has waiters.
     pub(super) fn close_journal(&mut self, index: u16) {
         let volume = self.volume_mut(index);
         if volume.is_ready() && volume.closing == Closing::Wanted && !volume.journal.is_syncing() {
@@ -248,7 +249,7 @@ impl Chunkserver {
         self.end_if_closed();
     }
 
-    /// Ends once every journal has been synced, or is out of use.
+    /// Halts a stopping chunkserver once every journal is synced or its volume is out of service.
     pub(super) fn end_if_closed(&mut self) {
         let is_closed = |v: &Volume| v.closing == Closing::Done || !v.is_ready();
         if self.stopping && self.volumes.iter().all(is_closed) {

@@ -1,9 +1,7 @@
-//! The chunkserver: replicas on volumes, the pipeline, copies, scrubbing, reports. It knows chunks, never files.
+//! The chunkserver state machine. It stores replicas on volumes, takes part in write pipelines, serves reads,
+//! executes the master's orders, scrubs its data and sends block reports. It knows only chunks, never files.
 //!
-//! Its folders are, from the ground up, `volume`, `replica` (what is kept, and reads of it), `stream` (bytes of an open chunk),
-//! `journal`, `orders` (of the master, about one chunk each), `upkeep`, `master` (the conversation with it), `start`. Each rests on those
-//! before it, and calls a later one where that has to go on. Rules are numbered as in `docs/internals/chunk-protocol.md`.
-//! `decode` serves degraded reads on top of `replica`.
+//! Comments cite the safety rules of `docs/internals/chunk-protocol.md` by number.
 
 mod decode;
 #[cfg(any(test, feature = "fuzz"))]
@@ -41,57 +39,53 @@ use crate::rng::Rng;
 use crate::stats::Metrics;
 use crate::time::Time;
 
-/// What a chunkserver is built from. The rest it reads from its volumes.
+/// The parameters of a chunkserver. All other state is read from its volumes.
 #[derive(Clone, Debug)]
 pub struct ChunkserverSetup {
-    /// Settings.
     pub config: ChunkserverConfig,
-    /// For everything random: the ids of a blank server and of blank volumes, pauses.
+    /// Seeds all random choices: the ids of a new server and of blank volumes, and delays.
     pub seed: u64,
-    /// This boot of the machine.
+    /// Identifies the current boot of the machine.
     pub boot: BootId,
-    /// This process.
+    /// Identifies the current process.
     pub process: ProcessId,
-    /// Where others can dial this server.
+    /// The address at which other nodes reach this server.
     pub address: Address,
-    /// Its rack.
     pub rack: String,
-    /// The masters.
+    /// The configured master addresses.
     pub masters: Vec<Address>,
     /// Number of data directories.
     pub volumes: u16,
-    /// Where these are, for people; empty if nobody needs to know.
+    /// The paths of the data directories, for display only. May be empty.
     pub paths: Vec<String>,
-    /// What each of them is made of, as far as that is known.
+    /// The storage medium of each data directory, if known.
     pub media: Vec<Option<Medium>>,
-    /// The id that the cluster's authority certified, for blank volumes to take on.
+    /// The server id in this server's certificate. Blank volumes are formatted with it.
     pub certified: Option<ServerId>,
-    /// Serve only who brings a token of the master, whatever that one says of others.
+    /// Require access tokens even if the master does not.
     pub closed: bool,
 }
 
-/// What the hosting process asks of a chunkserver.
+/// A call from the hosting process.
 #[derive(Clone, Debug, PartialEq, Hash, serde::Serialize, serde::Deserialize)]
 pub enum ChunkserverCall {
-    /// → [`ChunkserverCallReply::Metrics`]
+    /// Returns [`ChunkserverCallReply::Metrics`].
     Metrics,
-    /// Fence nothing, sync the journals, then halt without failure. → none
+    /// Syncs the journals and halts cleanly, without fencing any replica. Has no reply.
     Shutdown,
 }
 
-/// Its answers.
+/// The reply to a [`ChunkserverCall`].
 #[derive(Clone, Debug, PartialEq, serde::Serialize, serde::Deserialize)]
 pub enum ChunkserverCallReply {
-    /// Figures.
     Metrics {
-        /// Figures.
         metrics: Metrics,
-        /// Whether it is registered and serves; else why not.
+        /// `Ok` if the server is registered and serving, otherwise the reason why it is not.
         ready: Result<(), String>,
     },
 }
 
-/// The machine.
+/// The chunkserver state machine.
 #[derive(Clone, Debug)]
 pub struct Chunkserver {
     setup: ChunkserverSetup,
@@ -105,7 +99,7 @@ pub struct Chunkserver {
     out: out::Out,
     /// 0 until the volumes' identities are read.
     server: ServerId,
-    /// 0 until a volume or the master has told.
+    /// 0 until learned from a volume or from the master.
     cluster: ClusterId,
     volumes: Vec<volume::Volume>,
     replicas: replicas::Replicas,
@@ -121,56 +115,51 @@ pub struct Chunkserver {
     next_key: u64,
 }
 
-/// One replica, for checkers.
+/// The state of one replica, for checkers.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub struct ReplicaView {
-    /// The chunk.
     pub chunk: ChunkId,
-    /// The replica's version.
     pub version: ChunkVersion,
-    /// Its state.
     pub state: ReplicaState,
-    /// Bytes that arrived.
+    /// The number of bytes received.
     pub staged: u64,
-    /// Bytes promised: READY, or sealed.
+    /// The acknowledged (READY) length, or the sealed length.
     pub ready: u64,
-    /// Bytes known to be committed; of a sealed replica all.
+    /// The length known to be committed. For a sealed replica, its full length.
     pub committed: u64,
-    /// Bytes of which others may have been told that they are here; of a sealed replica all, of an unsealed one none while an
-    /// order about it is being carried out.
+    /// The length that may have been reported to other nodes. For a sealed replica, its full length. It is 0
+    /// for an unsealed replica without a stream while a job for the chunk is running.
     pub promised: u64,
-    /// The fence under which it voted.
+    /// The fenced version at which the replica voted.
     pub fence: Option<ChunkVersion>,
-    /// Whether a power cut takes nothing of what is promised.
+    /// Whether the acknowledged bytes would survive a power loss.
     pub is_durable: bool,
-    /// Whether its files are being replaced or moved away.
+    /// Whether the replica's files are being replaced or moved to the quarantine.
     pub is_moving: bool,
     /// CRC32 of a sealed replica.
     pub crc: u32,
     /// The volume that holds it.
     pub volume: VolumeId,
-    /// The volume's number on this server.
+    /// The volume's index on this server.
     pub volume_index: u16,
 }
 
-/// A replica with a stream, for checkers that look at it after each change.
+/// A replica that has a stream, for checkers that run after every change.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct OpenReplica {
-    /// The chunk.
     pub chunk: ChunkId,
-    /// The replica's version.
     pub version: ChunkVersion,
-    /// Its state.
     pub state: ReplicaState,
-    /// Bytes known to be committed.
+    /// The length known to be committed.
     pub committed: u64,
 }
 
 impl Chunkserver {
-    /// A chunkserver that will recover from its volumes, starting at its first wake.
+    /// Creates a chunkserver, which starts recovering its volumes on its first input.
     pub fn new(setup: ChunkserverSetup) -> Chunkserver {
         let volumes = (0..setup.volumes).map(|_| volume::Volume::starting()).collect();
-        // A restarted process must not draw the ids of the one before it: the seed alone may be the same.
+        // The seed may be the same after a restart, so mix in the process id to avoid generating the same ids
+        // again.
         let rng = Rng::stream(setup.seed ^ setup.process.0.rotate_left(17), "chunkserver");
         Chunkserver {
             rng,
@@ -198,42 +187,42 @@ impl Chunkserver {
         }
     }
 
-    /// The same, with a quicker way to add chunks up.
+    /// Sets a faster implementation of the erasure-coding arithmetic.
     pub fn with_adder(self, adder: Adder) -> Chunkserver {
         Chunkserver { adder, ..self }
     }
 
-    /// Whether it recovered and is registered with a master.
+    /// Returns whether all volumes are ready and the server is registered with a master.
     pub fn is_ready(&self) -> bool {
         self.volumes.iter().all(volume::Volume::is_ready) && self.master.session.id().is_some()
     }
 
-    /// Whether all its volumes are recovered or failed.
+    /// Returns whether every volume has either recovered or failed.
     pub fn has_recovered(&self) -> bool {
         self.started && self.start.has_recovered()
     }
 
-    /// The cluster that its volumes belong to; 0 before that is known.
+    /// Returns the cluster that the volumes belong to, or 0 if that is not known yet.
     pub fn cluster(&self) -> ClusterId {
         self.cluster
     }
 
-    /// Its id; 0 before the volumes' identities are read.
+    /// Returns the server id, or 0 before the volumes' identities are read.
     pub fn server(&self) -> ServerId {
         self.server
     }
 
-    /// Its replicas, in order of chunk ids.
+    /// Returns all replicas, ordered by chunk id.
     pub fn replicas(&self) -> impl Iterator<Item = ReplicaView> + '_ {
         self.replicas.iter().map(|(chunk, replica)| self.view(*chunk, replica))
     }
 
-    /// Its replica of a chunk.
+    /// Returns this server's replica of a chunk.
     pub fn replica(&self, chunk: ChunkId) -> Option<ReplicaView> {
         Some(self.view(chunk, self.replicas.get(&chunk)?))
     }
 
-    /// Those with a stream: few, however many there are in all.
+    /// Returns the replicas that have a stream. The cost does not depend on the total number of replicas.
     pub fn open_replicas(&self) -> impl Iterator<Item = OpenReplica> + '_ {
         self.openings.open.iter().filter_map(|chunk| {
             let replica = self.replicas.get(chunk)?;
@@ -247,7 +236,7 @@ impl Chunkserver {
         let stream = r.unsealed.as_ref().and_then(|u| u.stream.as_ref());
         let committed = if r.unsealed.is_none() { r.length } else { stream.map_or(0, |s| s.committed) };
         let fence = r.unsealed.as_ref().filter(|u| u.fence_logged).and_then(|u| u.fence);
-        // While an order is being carried out, what it took in last may not be promised yet.
+        // While a job is running, the latest bytes that it added may not be acknowledged yet.
         let settling = r.unsealed.is_some() && self.orders.jobs.is_running(chunk);
         let promised = match (stream, &r.unsealed) {
             (Some(stream), Some(unsealed)) => stream.ends[usize::from(unsealed.position)],
@@ -274,12 +263,12 @@ impl Chunkserver {
         }
     }
 
-    /// How often damage was found since the start.
+    /// Returns how often damage was found since startup.
     pub fn damage_found(&self) -> u64 {
         self.upkeep.damage_found
     }
 
-    /// Which volumes are out of use, and why.
+    /// Returns the index of each failed volume and the reason for its failure.
     pub fn failed_volumes(&self) -> impl Iterator<Item = (u16, &str)> {
         (0..).zip(&self.volumes).filter_map(|(index, volume)| match &volume.state {
             volume::VolumeState::Failed(why) => Some((index, why.as_str())),
@@ -287,27 +276,28 @@ impl Chunkserver {
         })
     }
 
-    /// How many journals were found damaged at the start of this process.
+    /// Returns the number of journals found damaged at startup.
     pub fn damaged_journals(&self) -> u64 {
         self.upkeep.damaged_journals
     }
 
-    /// How many replicas were made durable after they had been sealed in the page cache.
+    /// Returns the number of replicas made durable after being sealed in the page cache.
     pub fn flushed(&self) -> u64 {
         self.upkeep.flushed
     }
 
-    /// How many replicas were moved away because a start found a better one, or an equal one, on another volume.
+    /// Returns the number of replicas quarantined because another volume held an equal or better one.
     pub fn second_replicas(&self) -> u64 {
         self.start.duplicates.found()
     }
 
-    /// Whether nothing is on its way into its journals: what had to be on stable storage is.
+    /// Returns whether no journal has queued or in-flight records, so that every requested sync has
+    /// completed.
     pub fn is_journaled(&self) -> bool {
         self.volumes.iter().all(|volume| volume.journal.is_quiet())
     }
 
-    /// Entries of its tables: what must be bounded by what there is.
+    /// Returns the size of each in-memory table, so that tests can check that none grows without bound.
     pub fn table_sizes(&self) -> Vec<(&'static str, usize)> {
         let mut sizes = Vec::from([
             ("replicas", self.replicas.len()),
@@ -335,7 +325,8 @@ impl Chunkserver {
         self.generation
     }
 
-    /// The replica's files are about to change.
+    /// Gives a replica a new generation before its files change, which invalidates in-flight disk operations
+    /// on it.
     fn renew(&mut self, chunk: ChunkId) {
         let generation = self.next_generation();
         if let Some(replica) = self.replicas.get_mut(&chunk) {

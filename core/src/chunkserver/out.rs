@@ -1,4 +1,4 @@
-//! What one input leads to, and what each disk operation under way is for.
+//! Collects the effects of one input, and tracks the continuation of each in-flight disk operation.
 
 use alloc::collections::BTreeMap;
 use alloc::string::String;
@@ -11,21 +11,21 @@ use crate::machine::{Effect, Effects, Level};
 use crate::message::Message;
 use crate::time::{Span, Time};
 
-/// What to do when a disk operation ends.
+/// The continuation to run when a disk operation completes.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub(super) enum Then {
-    /// A step of a volume's recovery; the number is the step's own.
+    /// A step of a volume's recovery. The meaning of `tag` depends on the step.
     Recovery {
         volume: u16,
         tag: u64,
     },
-    /// A step of writing the cluster into a volume's identity.
+    /// A step of writing the cluster id to a volume's identity.
     Adopt {
         volume: u16,
     },
-    /// A step of writing down how far the master's log is.
+    /// A step of persisting the master's log position.
     Position,
-    /// A step of writing down where the masters are.
+    /// A step of persisting the master addresses.
     Masters,
     JournalWritten {
         volume: u16,
@@ -37,7 +37,7 @@ pub(super) enum Then {
     JournalSwitch {
         volume: u16,
     },
-    /// The old journal's removal: nothing hangs on it.
+    /// The result is ignored, as for the removal of an old journal.
     Nothing,
     /// A step of creating an open chunk's file.
     Created {
@@ -51,7 +51,7 @@ pub(super) enum Then {
         generation: u64,
         record: u64,
     },
-    /// The chunk file was synced up to here.
+    /// The chunk file was synced up to `end`.
     AppendSynced {
         chunk: ChunkId,
         generation: u64,
@@ -62,7 +62,7 @@ pub(super) enum Then {
         chunk: ChunkId,
         job: u64,
     },
-    /// A step of moving away the lesser of two replicas.
+    /// A step of moving a duplicate replica to the quarantine.
     DuplicateMoved,
     /// A file in the quarantine was removed.
     Purged {
@@ -82,13 +82,13 @@ pub(super) enum Then {
     ScrubData {
         chunk: ChunkId,
     },
-    /// Whether a directory has to be listed for a block report.
+    /// A directory's change stamp, which determines whether a block report must list it.
     ReportStamp {
         scan: u64,
         volume: u16,
         dir: u8,
     },
-    /// A directory's list for a block report.
+    /// A directory listing for a block report.
     Report {
         scan: u64,
         volume: u16,
@@ -106,13 +106,13 @@ pub(super) enum Then {
     },
 }
 
-/// Effects and operations under way.
+/// Pending effects and in-flight disk operations.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Out {
     effects: Vec<Effect<ChunkserverCallReply>>,
     next_op: u64,
     under_way: BTreeMap<OpId, Then>,
-    /// When syncs of journals began.
+    /// The volume and start time of each in-flight journal sync.
     syncs: BTreeMap<OpId, (u16, Time)>,
 }
 
@@ -121,13 +121,13 @@ impl Out {
         self.effects.push(Effect::Send { to, message: message.into() });
     }
 
-    /// The sync of a volume's journal.
+    /// Starts a timed sync of a volume's journal.
     pub(super) fn sync_journal(&mut self, path: DiskPath, volume: u16, now: Time) {
         self.disk(DiskRequest::Sync(path), Then::JournalSynced { volume });
         self.syncs.insert(OpId(self.next_op), (volume, now));
     }
 
-    /// How long the sync of a journal took that just ended, and whose that is.
+    /// Returns the volume and the duration if `op` was a journal sync.
     pub(super) fn took(&mut self, op: OpId, now: Time) -> Option<(u16, Span)> {
         self.syncs.remove(&op).map(|(volume, began)| (volume, now.since(began)))
     }
@@ -151,12 +151,12 @@ impl Out {
         self.effects.push(effect);
     }
 
-    /// What is under way, in the order of its start.
+    /// Returns the continuations of the in-flight operations, oldest first.
     pub(super) fn under_way(&self) -> impl Iterator<Item = &Then> {
         self.under_way.values()
     }
 
-    /// What the operation that just ended was for.
+    /// Removes and returns the continuation of a completed operation.
     pub(super) fn ended(&mut self, op: OpId) -> Option<Then> {
         self.under_way.remove(&op)
     }

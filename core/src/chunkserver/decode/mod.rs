@@ -1,7 +1,8 @@
-//! Degraded reads on behalf of clients: the chunkserver reads one byte range of k other shards, decodes the wanted shard's bytes, and sends only
-//! those. Nothing is stored, so this works on full disks. `core/src/access/ticket.rs` explains why the client learns nothing about the other shards.
+//! Degraded reads on behalf of clients: the chunkserver reads one byte range of k other shards, decodes the
+//! wanted shard's bytes, and sends only those. Nothing is stored, so this works on full disks.
+//! `core/src/access/ticket.rs` explains why the client learns nothing about the other shards.
 //!
-//! This file admits, queues and completes requests. [`shards`] chooses which shards a request reads, and [`peers`] remembers how sources behaved.
+//! This module admits, queues and completes the requests.
 
 mod peers;
 mod shards;

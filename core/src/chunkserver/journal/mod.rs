@@ -1,7 +1,9 @@
-//! A volume's journal: what replicas have promised that their files do not promise yet, fences, tombstones and known damage.
+//! The per-volume journal. It records the state that replica files do not hold: the acknowledged lengths of
+//! unsealed replicas, the data of small writes, fences, tombstones and known damage.
 //!
-//! Records are idempotent and only ever raise what a replica is bound to, so replaying a snapshot together with records
-//! that it already contains is harmless. Records of many chunks share one group: one write, one sync.
+//! Records are idempotent and never weaken what a replica has acknowledged, so it is harmless to replay a
+//! snapshot together with records that it already contains. Records of many chunks share one batch, which
+//! takes one write and one sync.
 
 mod promises;
 pub(super) mod write_back;
@@ -22,13 +24,13 @@ use crate::limits::JOURNAL_GROUP;
 use crate::log::{FileHeader, GroupWriter, HEADER_BYTES, LogKind, MAX_RECORD};
 use crate::message::{Grant, SealedChunk, WriterMark};
 
-/// One fact.
+/// A journal record.
 #[derive(Clone, Debug, PartialEq, Hash, Serialize, Deserialize)]
 pub(super) enum Record {
-    /// A replica came to be. Written with its first READY or fence.
+    /// A replica was created. Logged with its first READY or fence.
     Opened { grant: Grant, position: u8, writer: WriterId },
-    /// The bytes below `length` are there, as durable as the grant demands; the block checksums from `first_block` on
-    /// are these.
+    /// The bytes below `length` are as durable as the grant requires. `crcs` replaces the block checksums
+    /// from `first_block` on.
     Ready {
         chunk: ChunkId,
         version: ChunkVersion,
@@ -37,26 +39,29 @@ pub(super) enum Record {
         first_block: u32,
         crcs: Vec<u32>,
     },
-    /// `fence` and everything below accepts no more appends.
+    /// Versions up to and including `fence` accept no more appends.
     Fenced { chunk: ChunkId, fence: ChunkVersion },
-    /// The chunk was not here when `version` was fenced: it is refused for as long as the session lasts (rule 3).
+    /// The chunk was absent when `version` was fenced. Opening it is rejected for the rest of the session
+    /// (rule 3).
     Tombstone { chunk: ChunkId, version: ChunkVersion, session: SessionId },
     /// The replica with this version was found damaged.
     Damaged { chunk: ChunkId, version: ChunkVersion },
-    /// The journal has nothing more to say about the replica: it was sealed, dropped, replaced or found sound.
+    /// Discards all earlier records about the replica: it was sealed, dropped, replaced or found to be
+    /// intact.
     Forget { chunk: ChunkId },
-    /// The boot of the machine under which the file was begun: its first record.
+    /// The machine boot during which the journal file was created. Always the first record.
     Begun { boot: BootId },
-    /// Who wrote last into a file's tail (chunk protocol, rule 15). Marks beyond what is READY count for nothing.
+    /// The last sequence numbers of the writers of a file's tail (chunk protocol, rule 15). Entries beyond
+    /// the READY length are ignored.
     Marks { chunk: ChunkId, marks: Vec<WriterMark> },
-    /// Bytes of an unsealed replica that the next READY counts on, and that its file need not have on stable storage.
+    /// Data of an unsealed replica that the next READY covers, and that may not be durable in the chunk file.
     Bytes { chunk: ChunkId, version: ChunkVersion, offset: u64, bytes: Bytes },
-    /// What is READY of a replica was sealed as this. Its sidecar need not be on stable storage.
+    /// The replica was sealed at its READY length. Its sidecar may not be durable yet.
     Sealed { sealed: SealedChunk },
 }
 
 impl Record {
-    /// Op code and payload.
+    /// Returns the op code and the payload.
     pub(super) fn encode(&self) -> (u8, Vec<u8>) {
         let op = match self {
             Record::Opened { .. } => 1,
@@ -78,16 +83,15 @@ impl Record {
     }
 }
 
-/// Who waits for records to be down.
+/// The action to resume once a record is written or synced.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub(super) enum Waiter {
-    /// Nobody.
     Nobody,
-    /// A replica may call everything below `end` READY.
+    /// Report READY for the bytes below `end`.
     Ready { chunk: ChunkId, generation: u64, end: u64 },
-    /// The chunk's job goes on.
+    /// Resume the chunk's job.
     Job { chunk: ChunkId, job: u64 },
-    /// The files of the first of the duplicates may be moved away.
+    /// Move the files of the first queued duplicate replica to the quarantine.
     Duplicate,
 }
 
@@ -98,46 +102,47 @@ struct Pending {
     sync: bool,
 }
 
-/// A group under way.
+/// A batch that is being written or synced.
 #[derive(Clone, Debug, Hash)]
 struct Flying {
     start: u64,
     end: u64,
-    /// Kept to be written again if there was no space.
+    /// Retained so that the write can be retried if the disk is full.
     bytes: Bytes,
     records: u64,
     waiters: Vec<(Waiter, bool)>,
     sync: bool,
 }
 
-/// Where a journal file goes on, everything below being durable.
+/// The append position of a journal file. Everything before it is durable.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub(super) struct End {
     pub(super) offset: u64,
     pub(super) next_index: u64,
-    /// The file's last group says that everything before it is durable.
+    /// Whether the file ends with an end marker, which states that everything before it is durable.
     pub(super) marked: bool,
 }
 
-/// The end of the journal file and what is on its way there. At most one group is under way; the next one collects.
+/// The write side of a journal. At most one batch is in flight, while records accumulate for the next one.
 #[derive(Clone, Debug, Default, Hash)]
 pub(super) struct Journal {
     pub(super) number: u64,
-    /// Where the next group goes.
+    /// The offset of the next batch.
     pub(super) end: u64,
     durable_end: u64,
     next_index: u64,
     pending: VecDeque<Pending>,
     flying: Option<Flying>,
-    /// The group under way found no space.
+    /// The write of the in-flight batch failed because the disk is full.
     blocked: bool,
-    /// The file's last group says that everything before it is durable.
+    /// Whether the file ends with an end marker, which states that everything before it is durable.
     marked: bool,
-    /// A new file is being written: groups wait.
+    /// A replacement file is being written, so no batch may start.
     pub(super) rewriting: bool,
-    /// A group has landed, and not everyone who waited for it has been told: what is in memory says less than it.
+    /// A batch has completed but not all of its waiters have been resumed, so the in-memory state lags behind
+    /// the journal.
     pub(super) waking: bool,
-    /// Rewrite beyond this size.
+    /// The file size above which the journal is rewritten.
     pub(super) rewrite_at: u64,
     pub(super) syncs: u64,
 }
@@ -148,27 +153,27 @@ impl Journal {
         Journal { number, end, durable_end: end, next_index, marked, rewrite_at, ..Journal::default() }
     }
 
-    /// Queues a record; `sync`: the waiter is told only when it is on stable storage.
+    /// Queues a record. With `sync`, the waiter is resumed only once the record is durable.
     pub(super) fn push(&mut self, record: Record, waiter: Waiter, sync: bool) {
         self.pending.push_back(Pending { record, waiter, sync });
     }
 
-    /// Whether a group, or a rewrite, may start.
+    /// Returns whether a batch or a rewrite may start.
     pub(super) fn is_idle(&self) -> bool {
         self.flying.is_none() && !self.rewriting && !self.waking
     }
 
-    /// Whether a group is being written or synced.
+    /// Returns whether a batch is being written or synced.
     pub(super) fn is_syncing(&self) -> bool {
         self.flying.is_some() && !self.blocked
     }
 
-    /// Whether nothing is on its way.
+    /// Returns whether no record is queued or in flight.
     pub(super) fn is_quiet(&self) -> bool {
         self.flying.is_none() && self.pending.is_empty()
     }
 
-    /// Whether all that was ever logged is on stable storage.
+    /// Returns whether every record logged so far is durable.
     pub(super) fn is_durable(&self) -> bool {
         self.is_quiet() && (self.durable_end == self.end || self.marked)
     }
@@ -181,7 +186,7 @@ impl Journal {
         !self.pending.is_empty()
     }
 
-    /// Bytes of the next group and where they go.
+    /// Starts the next batch, if possible, and returns its offset and bytes.
     pub(super) fn next_group(&mut self) -> Option<(u64, Bytes)> {
         if !self.is_idle() || self.pending.is_empty() {
             return None;
@@ -200,7 +205,8 @@ impl Journal {
         Some(self.launch(group, waiters, sync))
     }
 
-    /// An empty group after an idle time: from then on, damage in the group before it can be told from a tear.
+    /// Starts an end marker, an empty batch written when the journal is idle. It lets recovery distinguish
+    /// corruption in the preceding batch from a torn write.
     pub(super) fn mark(&mut self) -> Option<(u64, Bytes)> {
         if self.marked || !self.is_idle() || self.durable_end != self.end {
             return None;
@@ -221,18 +227,19 @@ impl Journal {
         (start, bytes)
     }
 
-    /// There was no space for the group. Writing it again at the same place is safe: nothing of it counts yet.
+    /// Records that the disk had no space for the batch. A retry at the same offset is safe because none of
+    /// the batch has been acknowledged.
     pub(super) fn on_no_space(&mut self) {
         self.blocked = true;
     }
 
-    /// The group that found no space, to be tried again.
+    /// Returns the batch that failed for lack of space, to be retried.
     pub(super) fn unblock(&mut self) -> Option<(u64, Bytes)> {
         let blocked = core::mem::take(&mut self.blocked);
         self.flying.as_ref().filter(|_| blocked).map(|flying| (flying.start, flying.bytes.clone()))
     }
 
-    /// The group is written: who may go on, and whether a sync must follow.
+    /// Completes the write of the batch. Returns the waiters to resume, and whether a sync must follow.
     pub(super) fn on_written(&mut self) -> (Vec<Waiter>, bool) {
         let Some(flying) = self.flying.as_mut() else { return (Vec::new(), false) };
         let mut told = Vec::new();
@@ -249,7 +256,7 @@ impl Journal {
         (told, sync)
     }
 
-    /// The group is durable: who may go on.
+    /// Completes the sync of the batch and returns the waiters to resume.
     pub(super) fn on_synced(&mut self) -> Vec<Waiter> {
         self.syncs += 1;
         let Some(flying) = self.land() else { return Vec::new() };
@@ -264,7 +271,7 @@ impl Journal {
         Some(flying)
     }
 
-    /// The rewritten file took over.
+    /// Switches to the rewritten file.
     pub(super) fn switch(&mut self, number: u64, end: End, journal_bytes: u64) {
         self.number = number;
         self.end = end.offset;
@@ -275,7 +282,8 @@ impl Journal {
         self.rewrite_at = journal_bytes.max(end.offset * 2);
     }
 
-    /// The rewrite failed before the new file took over: this one goes on, and is rewritten when it has grown further.
+    /// Continues with the current file after a failed rewrite. The next attempt is made once the file has
+    /// grown further.
     pub(super) fn keep(&mut self, journal_bytes: u64) {
         self.rewriting = false;
         self.rewrite_at = self.end.saturating_add(journal_bytes.max(1));
@@ -286,7 +294,7 @@ impl Journal {
     }
 }
 
-/// A whole journal file that holds `records`, in pieces that one disk write each can take.
+/// Encodes a complete journal file that holds `records`, split into pieces that each fit one disk write.
 pub(super) fn whole_file(
     owner: VolumeId,
     boot: BootId,
@@ -309,14 +317,15 @@ pub(super) fn whole_file(
         end += bytes.len() as u64;
         pieces.push(Bytes::from(bytes));
     }
-    // The mark that lets a scan tell damage in the last group from a tear.
+    // The end marker lets recovery distinguish corruption in the last batch from a torn write.
     let mark = GroupWriter::new(end, end, index).finish();
     end += mark.len() as u64;
     pieces.push(Bytes::from(mark));
     (pieces, End { offset: end, next_index: index, marked: true })
 }
 
-/// The steps that write a whole file under its temporary name and make it the volume's journal `number`.
+/// Returns the steps that write a journal file under a temporary name and then install it as the volume's
+/// journal `number`.
 pub(super) fn install(volume: u16, number: u64, pieces: Vec<Bytes>) -> Script {
     let new = names::journal_new(volume);
     let mut script = Script::default();
@@ -334,13 +343,13 @@ pub(super) fn install(volume: u16, number: u64, pieces: Vec<Bytes>) -> Script {
     script
 }
 
-/// The record of who wrote last into a replica, if it is one of a file's tail.
+/// Returns the record of a replica's writer sequence numbers. Only a file's tail has any.
 fn marks_record(chunk: ChunkId, marks: &Marks) -> Option<Record> {
     let marks = marks.all();
     (!marks.is_empty()).then_some(Record::Marks { chunk, marks })
 }
 
-/// What a journal says about one unsealed replica.
+/// The replayed state of one unsealed replica.
 #[derive(Clone, Debug, Hash)]
 pub(super) struct Replayed {
     pub(super) grant: Grant,
@@ -351,14 +360,14 @@ pub(super) struct Replayed {
     pub(super) crcs: Vec<u32>,
     pub(super) fence: Option<ChunkVersion>,
     pub(super) marks: Marks,
-    /// Bytes that the file may not have.
+    /// Journaled data that the chunk file may lack, by offset.
     pub(super) pieces: Vec<(u64, Bytes)>,
-    /// What it was sealed as, if the journal knows.
+    /// The seal, if the journal recorded one.
     pub(super) sealed: Option<SealedChunk>,
 }
 
 impl Replayed {
-    /// The records that add up to this.
+    /// Returns records that reproduce this state when replayed.
     pub(super) fn records(&self) -> Vec<Record> {
         let (chunk, version) = (self.grant.chunk, self.grant.version);
         let (grant, position, writer) = (self.grant.clone(), self.position, self.writer);
@@ -375,7 +384,7 @@ impl Replayed {
         records
     }
 
-    /// Whether a file of `length` bytes has no hole once its pieces are written into it.
+    /// Returns whether writing the journaled data into a file of `length` bytes leaves no hole.
     pub(super) fn joins(&self, length: u64) -> bool {
         let mut end = length;
         self.pieces.iter().all(|(offset, bytes)| {
@@ -386,18 +395,18 @@ impl Replayed {
     }
 }
 
-/// The state that a journal's records add up to.
+/// The state that results from replaying a journal.
 #[derive(Clone, Debug, Default, Hash)]
 pub(super) struct Replay {
     pub(super) replicas: BTreeMap<ChunkId, Replayed>,
     pub(super) tombstones: BTreeMap<ChunkId, (ChunkVersion, SessionId)>,
     pub(super) damaged: BTreeMap<ChunkId, ChunkVersion>,
-    /// The boot under which the file was begun.
+    /// The machine boot during which the journal file was created.
     pub(super) begun: Option<BootId>,
 }
 
 impl Replay {
-    /// The records that add up to this state.
+    /// Returns records that reproduce this state when replayed.
     pub(super) fn records(&self) -> Vec<Record> {
         let mut records: Vec<Record> = self.replicas.values().flat_map(Replayed::records).collect();
         for (chunk, (version, session)) in &self.tombstones {

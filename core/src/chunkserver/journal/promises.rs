@@ -1,4 +1,4 @@
-//! What a replica has its journal say of it.
+//! Builds the journal records for a replica, and advances its acknowledged length.
 
 use alloc::vec;
 use alloc::vec::Vec;
@@ -18,8 +18,8 @@ impl Unsealed {
 }
 
 impl Replica {
-    /// Takes the written records up to `end` into the promised prefix. Returns the journal records that say so, with the bytes if
-    /// the journal is to have them.
+    /// Extends the acknowledged prefix by the written records up to `end`. Returns the journal records for
+    /// that, which include the data if `with_bytes` is set.
     pub(in crate::chunkserver) fn absorb(&mut self, end: u64, with_bytes: bool) -> Vec<Record> {
         let Some(unsealed) = self.unsealed.as_mut() else { return Vec::new() };
         let Some(stream) = unsealed.stream.as_mut() else { return Vec::new() };
@@ -55,7 +55,7 @@ impl Replica {
         records
     }
 
-    /// The records that promise the prefix, with the checksums from `first_block` on.
+    /// Returns the records for the acknowledged prefix, with the block checksums from `first_block` on.
     pub(in crate::chunkserver) fn ready_records(&mut self, first_block: u32) -> Vec<Record> {
         let mut records = self.opened_records();
         let Some(unsealed) = self.unsealed.as_ref() else { return records };
@@ -69,14 +69,14 @@ impl Replica {
         Record::Ready { chunk, version, length, record, first_block, crcs }
     }
 
-    /// The grant's record, unless the journal has it.
+    /// Returns the grant's record, unless it was logged already.
     pub(in crate::chunkserver) fn opened_records(&mut self) -> Vec<Record> {
         let Some(unsealed) = self.unsealed.as_mut().filter(|u| !u.opened_logged) else { return Vec::new() };
         unsealed.opened_logged = true;
         vec![unsealed.opened()]
     }
 
-    /// Everything that a new journal must say about the replica.
+    /// Returns all the records that a rewritten journal must hold for the replica.
     pub(in crate::chunkserver) fn snapshot(&self, chunk: ChunkId) -> Vec<Record> {
         let mut records = Vec::new();
         if let Some(Logged::Sealed(promise)) = self.logged.as_deref() {
@@ -99,7 +99,8 @@ impl Replica {
 }
 
 impl Chunkserver {
-    /// Takes a replica's written records up to `end` into its promised prefix.
+    /// Extends a replica's acknowledged prefix by the written records up to `end`, and returns the journal
+    /// records for that.
     pub(in crate::chunkserver) fn absorb(
         &mut self,
         chunk: ChunkId,

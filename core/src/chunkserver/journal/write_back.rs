@@ -1,13 +1,15 @@
-//! Settling: small writes are durable in the journal first, and in the files behind it.
+//! Write-back of small writes: they become durable in the journal first, and in the chunk files later.
 //!
-//! Syncing a chunk file for every small record, and its name and its sidecar for every small file, would cost a dozen syncs.
-//! Instead the journal's record of what is READY carries the bytes. They are in the chunk file, too, and a seal writes the sidecar,
-//! but nothing of that is synced. Order: bytes in the journal, synced → READY → … → the seal in the journal, synced → the replica counts as
-//! sealed → … → one sync of the whole volume → the journal forgets it. A crash before the last step leaves bytes, name and sidecar in the journal: the next start writes them
-//! again (`start/redo.rs`).
+//! Syncing the chunk file for every small record, and its directory entry and sidecar for every small file,
+//! would cost about a dozen syncs. Instead, the journal logs the data along with READY. The data is also
+//! written to the chunk file, and a seal writes the sidecar, but neither is synced. The order is: data synced
+//! in the journal → READY → seal synced in the journal → the replica counts as sealed → one sync of the whole
+//! volume → the journal forgets the replica. After a crash before the last step, recovery rewrites the chunk
+//! file and the sidecar from the journal.
 //!
-//! A sync of the volume that fails does not say which files it was about. What was sealed is then synced on its own
-//! (`orders/flush.rs`), which tells; what was open takes no more records, and its bytes are written again before it is sealed.
+//! A failed volume sync does not identify the affected files. Each sealed replica is then flushed
+//! individually, which does. Each open replica accepts no more records, and its data is rewritten before it
+//! is sealed.
 
 use alloc::boxed::Box;
 use alloc::collections::BTreeSet;
@@ -27,16 +29,16 @@ use crate::machine::Level;
 use crate::reached;
 use crate::time::Time;
 
-/// What only the journal has on stable storage.
+/// Replica state that is durable only in the journal.
 #[derive(Clone, Debug, Hash)]
 pub(in crate::chunkserver) enum Logged {
-    /// Of an unsealed replica: bytes with their places, in order.
+    /// The data of an unsealed replica, as offsets and bytes in ascending order.
     Pieces(Vec<(u64, Bytes)>),
-    /// Of a sealed one: all that the journal says of it.
+    /// All journal records of a sealed replica.
     Sealed(Vec<Record>),
 }
 
-/// A replica as it was when a sync of its volume began.
+/// The state of a replica when a volume sync started.
 #[derive(Clone, Copy, Debug, Hash)]
 struct Covered {
     chunk: ChunkId,
@@ -44,26 +46,26 @@ struct Covered {
     length: u64,
 }
 
-/// One volume's replicas that the journal has and the files have not, for certain.
+/// The replicas of one volume that are durable in the journal but possibly not in their files.
 #[derive(Clone, Debug, Default, Hash)]
 pub(in crate::chunkserver) struct WriteBack {
     chunks: BTreeSet<ChunkId>,
-    /// How many of their bytes the journal has.
+    /// The number of journaled bytes that await write-back.
     bytes: u64,
     due: Option<Time>,
-    /// What the sync under way covers, and how many bytes.
+    /// The replicas and the number of bytes that the in-flight sync covers.
     under_way: Option<(Vec<Covered>, u64)>,
 }
 
 impl WriteBack {
-    /// When the next sync of the volume may start.
+    /// Returns when the next volume sync may start.
     pub(in crate::chunkserver) fn wake(&self) -> Option<Time> {
         self.due.filter(|_| self.under_way.is_none())
     }
 }
 
 impl Replica {
-    /// Takes bytes into the journal's care.
+    /// Retains journaled data until it is durable in the chunk file.
     pub(super) fn keep_logged(&mut self, offset: u64, bytes: Bytes) {
         match self.logged.as_deref_mut() {
             Some(Logged::Pieces(pieces)) => pieces.push((offset, bytes)),
@@ -71,7 +73,7 @@ impl Replica {
         }
     }
 
-    /// The bytes below `end`, and the file's name, are on stable storage.
+    /// Releases the journaled data below `end`. That data and the file's directory entry must be durable.
     pub(in crate::chunkserver) fn durable_to(&mut self, end: u64) {
         if let Some(Logged::Pieces(pieces)) = self.logged.as_deref_mut() {
             pieces.retain(|(offset, bytes)| offset + bytes.len() as u64 > end);
@@ -81,7 +83,7 @@ impl Replica {
         }
     }
 
-    /// What the journal must be told again of the bytes in its care.
+    /// Returns the records of the retained data, for a rewritten journal.
     pub(super) fn logged_records(&self, chunk: ChunkId) -> Vec<Record> {
         let Some(Logged::Pieces(pieces)) = self.logged.as_deref() else { return Vec::new() };
         let record = |(offset, bytes): &(u64, Bytes)| {
@@ -93,7 +95,8 @@ impl Replica {
 }
 
 impl Chunkserver {
-    /// Whether the journal can take what is written of a replica and not promised yet, instead of a sync of its file.
+    /// Returns whether a replica's written but unacknowledged data may be journaled instead of syncing the
+    /// chunk file.
     pub(in crate::chunkserver) fn may_log(&self, chunk: ChunkId) -> bool {
         let Some(replica) = self.replicas.get(&chunk).filter(|r| r.stored == Stored::Durable) else {
             return false;
@@ -108,7 +111,7 @@ impl Chunkserver {
             && waiting + bytes <= self.setup.config.journal_bytes / 2
     }
 
-    /// The journal was given `bytes` of a replica, or the promise of a seal.
+    /// Schedules a volume sync after `bytes` of a replica, or its seal, were journaled.
     pub(in crate::chunkserver) fn write_back_later(&mut self, volume: u16, chunk: ChunkId, bytes: u64) {
         let (config, now) = (&self.setup.config, self.now);
         let (many, later) = (config.journal_bytes / 4, now + ms(config.lazy_sync_ms));
@@ -134,7 +137,7 @@ impl Chunkserver {
         let covered = |chunk: &ChunkId| {
             let replica = self.replicas.get(chunk).filter(|r| r.volume == index && r.logged.is_some())?;
             let (generation, length) = (replica.generation, replica.length);
-            // After a failed sync another one of all promises nothing.
+            // After a failed sync, another volume sync guarantees nothing for this replica.
             let is_sure = matches!(replica.stored, Stored::Durable | Stored::Logged);
             is_sure.then_some(Covered { chunk: *chunk, generation, length })
         };
@@ -158,7 +161,7 @@ impl Chunkserver {
                     "volume {index} could not be synced: {error}; its files are synced one by one"
                 );
                 self.out.note(Level::Warn, text);
-                // Of what was written since it began, too, nobody knows whether it was about that.
+                // The failure may also concern data that was written after the sync started.
                 let since = core::mem::take(&mut self.volume_mut(index).write_back.chunks);
                 for chunk in covered.into_iter().map(|covered| covered.chunk).chain(since) {
                     self.doubt(index, chunk, &error.to_string());
@@ -172,7 +175,7 @@ impl Chunkserver {
         for Covered { chunk, generation, length } in covered {
             let Some(replica) = self.replicas.get_mut(chunk) else { continue };
             if replica.volume != index || replica.generation != *generation {
-                // It was sealed or moved meanwhile, after the sync began.
+                // The replica was sealed or moved after the sync started.
                 reached!("write_back.changed_meanwhile");
                 self.write_back_later(index, *chunk, 0);
                 continue;
@@ -190,7 +193,7 @@ impl Chunkserver {
             } else if replica.stored == Stored::Logged {
                 replica.stored = Stored::Durable;
                 replica.logged = None;
-                // Whether it is damaged the journal is still to know.
+                // If the replica is damaged, that must stay in the journal.
                 let known = replica.snapshot(*chunk);
                 self.upkeep.flushed += 1;
                 let records = [Record::Forget { chunk: *chunk }].into_iter().chain(known).collect();
@@ -199,7 +202,8 @@ impl Chunkserver {
         }
     }
 
-    /// What the disk has of a replica is not known any more; the journal has it.
+    /// Records that a replica's files may not be durable after a failed sync, so the journal must keep its
+    /// data.
     pub(in crate::chunkserver) fn doubt(&mut self, index: u16, chunk: ChunkId, error: &str) {
         let Some(replica) = self.replicas.get_mut(&chunk).filter(|r| r.volume == index) else { return };
         if replica.logged.is_none() {
@@ -207,7 +211,7 @@ impl Chunkserver {
         }
         replica.stored = Stored::Cached;
         if let Some(stream) = replica.stream() {
-            // Bytes that are not promised yet may be lost, too.
+            // Unacknowledged data may be lost too.
             stream.queue.clear();
             self.fail_stream(chunk, ChunkError::Disk { chunk, error: error.into() });
         } else {

@@ -1,10 +1,12 @@
-//! Group commit: one journal write and one sync for whatever collected meanwhile.
+//! Group commit for the journal: one write and one sync cover all records that accumulated during the
+//! previous batch.
 //!
-//! Crash safety: a waiter goes on only after its group's write (async) or sync (sync) succeeded. A failed write or sync
-//! is never retried: the volume is out of use, because what the file holds is then unknown. Only a write that found no
-//! space is tried again: nothing of it was ever read or promised. A rewritten journal is
-//! complete and synced before it takes its name, and the old one is removed only after that name is durable, so at each
-//! moment the journal with the highest number is whole.
+//! Crash safety: a waiter resumes only after its batch was written (`async`) or synced (`sync`). A failed
+//! write or sync is never retried. The file's contents are then unknown, so the volume is taken out of
+//! service. The exception is a write that failed for lack of space, because none of it was ever read or
+//! acknowledged. A rewritten journal is complete and synced before it is renamed into place, and the old one
+//! is removed only once that rename is durable. The journal with the highest number is therefore always
+//! complete.
 
 use alloc::format;
 use alloc::vec::Vec;
@@ -22,7 +24,7 @@ use crate::machine::Level;
 use crate::reached;
 
 impl Chunkserver {
-    /// Puts records into a volume's journal; the waiter waits for the last of them.
+    /// Appends records to a volume's journal. `waiter` resumes after the last of them.
     pub(in crate::chunkserver) fn log(
         &mut self,
         volume: u16,
@@ -39,7 +41,7 @@ impl Chunkserver {
         self.pump_journal(volume);
     }
 
-    /// Starts the next group if none is under way.
+    /// Starts the next batch, unless one is in flight.
     fn pump_journal(&mut self, index: u16) {
         if !self.volume(index).is_ready() {
             return;
@@ -55,7 +57,7 @@ impl Chunkserver {
         }
     }
 
-    /// Called when a volume has been quiet.
+    /// Retries batches that failed for lack of space, and writes an end marker to each idle journal.
     pub(in crate::chunkserver) fn mark_journals(&mut self) {
         for index in 0..self.setup.volumes {
             if let Some((offset, bytes)) = self.volume_mut(index).journal.unblock() {
@@ -111,8 +113,8 @@ impl Chunkserver {
         self.pump_journal(index);
     }
 
-    /// Tells everyone that waited before anything is logged for one of them: a rewrite would take a snapshot of what the others
-    /// are about to change.
+    /// Resumes all waiters before the next batch or rewrite may start. Otherwise a rewrite could snapshot
+    /// state that the remaining waiters are about to change.
     fn wake_waiters(&mut self, index: u16, waiters: Vec<Waiter>) {
         self.volume_mut(index).journal.waking = true;
         for waiter in waiters {
@@ -126,7 +128,7 @@ impl Chunkserver {
         self.volume_mut(index).journal.waking = false;
     }
 
-    /// All that the volume's journal must say now.
+    /// Returns the records that a rewritten journal of the volume must hold.
     fn journal_snapshot(&self, index: u16) -> Vec<Record> {
         let mut records = Vec::new();
         let kept = |(chunk, replica): &(&ChunkId, &Replica)| {
@@ -146,7 +148,8 @@ impl Chunkserver {
     fn start_rewrite(&mut self, index: u16) {
         reached!("chunkserver.journal_rewritten");
         let session = self.master.session.id();
-        // A tombstone binds until its session ends: an Open of an earlier session is refused for that alone.
+        // A tombstone is needed only until its session ends: an `Open` from an earlier session is rejected
+        // anyway.
         self.openings.tombstones.retain(|_, t| t.volume != index || session.is_none_or(|id| id == t.session));
         let records = self.journal_snapshot(index);
         let boot = self.setup.boot;
@@ -185,7 +188,7 @@ impl Chunkserver {
         match script.check(&result) {
             Ok(()) => self.step_rewrite(index),
             Err(error) if switched.is_none() || script.will_rename() => {
-                // The new file has no name yet: it is removed, and the old one goes on.
+                // The new file has not been renamed yet, so remove it and continue with the old one.
                 reached!("chunkserver.journal_kept");
                 let mut cleaning = Script::default();
                 if switched.take().is_some() {

@@ -1,7 +1,8 @@
-//! Who is let at a chunk: whoever brings a token that the master signed for it and for this server (`core/src/access/token.rs`).
+//! Chunk access control: a request needs a token that the master signed for that chunk and this server
+//! (`core/src/access/token.rs`).
 //!
-//! Tokens come with what opens a chunk and with each read. Records, and all that is said about them, need none: they are taken only on
-//! the connections of those that opened the chunk, or were opened for it.
+//! A token accompanies each read, and each request that opens or joins a chunk. Data records and their
+//! acknowledgements need none, because they are accepted only on the connections of the chunk's pipeline.
 
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::format;
@@ -18,31 +19,31 @@ use crate::message::{FromServer, Grant};
 use crate::reached;
 use crate::time::{Span, Time};
 
-/// The master is told of so many refusals in each round; of the others, how many there were.
+/// The maximum number of rejections reported individually to the master per interval. The rest are only
+/// counted.
 const TOLD_MAX: u32 = 5;
-/// A round.
 const ROUND: Span = Span::from_ms(60_000);
 
-/// Why a token is refused that is good on another connection.
+/// The reason for rejecting a private token on an unauthenticated connection.
 const IN_THE_CLEAR: &str = "a token that must not travel in the clear";
 
-/// What is known of the master's tokens and of those who show them.
+/// Token keys, and the authentication state of connections.
 #[derive(Clone, Debug, Default, Hash)]
 pub(in crate::chunkserver) struct Guard {
-    /// By number, each with the time when it runs out.
+    /// The keys by number, each with its expiry time.
     keys: BTreeMap<u64, (Secret, Time)>,
-    /// Whether the master says that nobody is to be served without a token; `None` before it has said anything.
+    /// Whether the master requires tokens. `None` until it has sent keys.
     is_closed: Option<bool>,
-    /// Whether the present master hears of refusals.
+    /// Whether the current master understands rejection reports.
     hears: bool,
-    /// Connections whose diallers have proven who they are, or have shown a token that was good.
+    /// Authenticated connections. `known` holds the unauthenticated ones that presented a valid token.
     proven: BTreeSet<Peer>,
     known: BTreeSet<Peer>,
-    /// Who is to be hung up on, once they were answered.
+    /// Connections to close once their response has been sent.
     leaving: Vec<Peer>,
-    /// When the present round began, and how many refusals the master was told of in it.
+    /// The start of the current reporting interval, and the number of rejections reported in it.
     round: (Time, u32),
-    /// The last one that it was not told of, and how many there are.
+    /// The latest unreported rejection, and the number of unreported ones.
     untold: Option<(Refusal, u64)>,
 }
 
@@ -63,7 +64,7 @@ impl Guard {
         self.known.remove(peer);
     }
 
-    /// A session ended; the next master may be of an earlier release.
+    /// Suspends rejection reports when a session ends, because the next master may be an older release.
     pub(super) fn session_lost(&mut self) {
         self.hears = false;
     }
@@ -83,8 +84,9 @@ fn window_around(token: Option<Token>, (offset, length): (u64, u32)) -> Option<R
 }
 
 impl Chunkserver {
-    /// [`crate::message::ToServer::Keys`]. As with leases, their time counts from when something was sent that the master has answered
-    /// since: no key is good for longer than the master thinks.
+    /// Handles [`crate::message::ToServer::Keys`]. As with leases, a key's lifetime is measured from the
+    /// sending of the last message that the master responded to, so no key stays valid longer than the master
+    /// assumes.
     pub(super) fn on_keys(&mut self, keys: Vec<TokenKey>, closed: bool) {
         let since = self.session_answered();
         for TokenKey { number, secret, left_ms } in keys {
@@ -95,7 +97,7 @@ impl Chunkserver {
         (self.master.guard.is_closed, self.master.guard.hears) = (Some(closed), true);
     }
 
-    /// Whether so many bytes of a chunk may be read on this connection, from `offset` on.
+    /// Checks that this connection may read `length` bytes of the chunk at `offset`.
     pub(in crate::chunkserver) fn admit_reader(
         &mut self,
         from: &Peer,
@@ -106,7 +108,7 @@ impl Chunkserver {
         if !self.asks_for_tokens() {
             return Ok(());
         }
-        // Outside of its window a token is judged as one for the whole chunk, which it is not.
+        // For a read outside its byte range, the token is verified as a whole-chunk token, which fails.
         let window = window_around(token, (offset, length));
         let right = window
             .map_or_else(|| Right::read(chunk, version), |window| Right::read_within(chunk, version, window));
@@ -135,7 +137,7 @@ impl Chunkserver {
         Ok(())
     }
 
-    /// Whether a chunk may be opened on this connection as this grant says.
+    /// Checks that this connection may open the chunk with this grant.
     pub(in crate::chunkserver) fn admit_writer(
         &mut self,
         from: &Peer,
@@ -150,7 +152,7 @@ impl Chunkserver {
     }
 
     fn asks_for_tokens(&self) -> bool {
-        // A member that has just started does not know yet whether its cluster is closed.
+        // A server with a certificate requires tokens until the master says whether the cluster is secure.
         let is_closed = self.master.guard.is_closed.unwrap_or(self.setup.certified.is_some());
         self.setup.closed || is_closed
     }
@@ -176,24 +178,25 @@ impl Chunkserver {
         reached!("guard.turned_away");
         self.tell_of(Refusal { peer: from.to_string(), chunk, reason });
         if reason == IN_THE_CLEAR {
-            // Dialled before there was a token that says so: the next connection will be encrypted.
+            // The client connected before it had a private token. Its next connection will be encrypted.
             self.master.guard.known.remove(from);
         }
         self.show_out(from);
-        // Clients of every release try other replicas then, and ask the master again.
+        // On `Busy`, clients of every release try other replicas and then query the master again.
         Err(ChunkError::Busy(format!(
             "{chunk} was asked for with {reason}; ask the master for its place again"
         )))
     }
 
-    /// Has a connection closed on which nobody has shown anything good: strangers must not keep places from members.
+    /// Schedules a connection for closing if it has neither authenticated nor presented a valid token.
+    /// Unauthenticated peers must not use up the connection limit.
     fn show_out(&mut self, from: &Peer) {
         if !self.master.guard.proven.contains(from) && !self.master.guard.known.contains(from) {
             self.master.guard.leaving.push(from.clone());
         }
     }
 
-    /// Closes the connections of those who were answered and have to go.
+    /// Closes the connections that were scheduled for closing, after their responses were sent.
     pub(in crate::chunkserver) fn close_door(&mut self) {
         for peer in core::mem::take(&mut self.master.guard.leaving) {
             self.hang_up_on(&peer);
@@ -220,7 +223,8 @@ impl Chunkserver {
         Ok(())
     }
 
-    /// Tells the master at once, or, when it has heard of many, how many more there were.
+    /// Reports a rejection to the master at once, or only counts it if this interval's limit is reached or no
+    /// master can take the report.
     fn tell_of(&mut self, refusal: Refusal) {
         let others = self.master.guard.untold.take().map_or(0, |(_, others)| others);
         let (began, told) = self.master.guard.round;
@@ -234,7 +238,7 @@ impl Chunkserver {
         self.tell_master(FromServer::TurnedAway { peer, chunk, reason: reason.into(), others });
     }
 
-    /// Forgets keys that have run out, and tells the master of refusals that had to wait.
+    /// Removes expired keys and reports deferred rejections to the master.
     pub(in crate::chunkserver) fn tend_guard(&mut self) {
         let now = self.now;
         self.master.guard.keys.retain(|_, (_, until)| now < *until);

@@ -1,8 +1,9 @@
-//! Where the masters are, as the one that this server obeys has told it. Settings name some of them, and may be as old as the cluster: a
-//! server that is started after all of those were replaced finds the others by this.
+//! Persists the master addresses that the leader reported. The configuration may list only some masters and
+//! may be out of date, so a chunkserver needs this file if all of those have been replaced.
 //!
-//! `master-addresses` on each volume: `magic (8) | version (4) | number (8) | addresses, each followed by a line feed | crc32 (4)`,
-//! little-endian, replaced by write, sync, rename, directory sync. The one with the highest number counts.
+//! `master-addresses` on each volume: `magic (8) | version (4) | number (8) | addresses, each followed by a
+//! line feed | crc32 (4)`, little-endian. It is replaced atomically (write, sync, rename, directory sync).
+//! The copy with the highest number wins.
 
 use alloc::vec::Vec;
 
@@ -15,24 +16,24 @@ use crate::masters::MASTERS_MAX;
 use crate::reached;
 use crate::time::{Span, Time};
 
-/// The file.
 pub(in crate::chunkserver) const FILE: &str = "master-addresses";
 const FILE_NEW: &str = "master-addresses.new";
 const MAGIC: &[u8; 8] = b"CAIRNMAS";
 const VERSION: u32 = 1;
 const HEAD_BYTES: usize = 20;
-/// The longest file that is read.
+/// The maximum file size.
 pub(in crate::chunkserver) const BYTES_MAX: usize = 4_096;
-/// A disk that takes nothing is tried again after so long.
+/// The minimum time between two writes of the file.
 const EVERY: Span = Span::from_ms(10_000);
 
-/// What the volumes have of it.
+/// The persisted master addresses and the progress of updating them.
 #[derive(Clone, Debug, Default, Hash)]
 pub(in crate::chunkserver) struct Known {
     number: u64,
     written: Vec<Address>,
     next_write: Time,
-    /// Volumes that are still to get it, the last one first, and the steps of writing it to the one before them.
+    /// The volumes still to be updated, last one first. `writing` has the remaining steps for the current
+    /// volume.
     left: Vec<u16>,
     writing: Option<Script>,
 }
@@ -52,7 +53,7 @@ pub(crate) fn encode(number: u64, masters: &[Address]) -> Vec<u8> {
     bytes
 }
 
-/// `None` for anything else: the settings still name masters.
+/// Returns `None` for an invalid file. The configured masters are still available in that case.
 pub(crate) fn decode(bytes: &[u8]) -> Option<(u64, Vec<Address>)> {
     let (content, crc) = bytes.split_at_checked(bytes.len().checked_sub(4)?)?;
     let (head, addresses) = content.split_at_checked(HEAD_BYTES)?;
@@ -68,7 +69,7 @@ pub(crate) fn decode(bytes: &[u8]) -> Option<(u64, Vec<Address>)> {
 }
 
 impl Chunkserver {
-    /// Takes what a volume says after a start.
+    /// Loads the file found on a volume at startup, if it is the newest so far.
     pub(in crate::chunkserver) fn found_masters(&mut self, bytes: &[u8]) {
         let Some((number, masters)) = decode(bytes).filter(|(number, _)| *number > self.master.known.number)
         else {
@@ -79,7 +80,7 @@ impl Chunkserver {
         self.master.session.masters.learn(masters);
     }
 
-    /// The master that is obeyed told where all of them are.
+    /// Handles the list of masters from the leader, and persists it if it has changed.
     pub(super) fn on_masters_told(&mut self, masters: Vec<Address>) {
         if self.master.session.masters.learn(masters) {
             reached!("session.told_of_masters");
@@ -96,19 +97,19 @@ impl Chunkserver {
         self.write_masters();
     }
 
-    /// Begins with the next volume. One that fails leaves it to the others.
+    /// Starts writing the file to the next volume. A volume that fails is skipped.
     fn write_masters(&mut self) {
         let Some(volume) = self.master.known.left.pop() else { return };
         let bytes = encode(self.master.known.number, &self.master.known.written);
         let mut script = Script::default();
-        // A longer one may have been left behind.
+        // A crash may have left a longer temporary file.
         script.attempt(DiskRequest::Remove(DiskPath::new(volume, FILE_NEW)));
         script.replace(volume, (FILE_NEW, FILE), bytes);
         self.master.known.writing = Some(script);
         self.masters_step(None);
     }
 
-    /// Steps of writing them down.
+    /// Runs the next step of writing the file.
     pub(in crate::chunkserver) fn masters_step(&mut self, result: Option<DiskResult>) {
         let Some(script) = &mut self.master.known.writing else { return };
         let failed = result.is_some_and(|result| script.check(&result).is_err());

@@ -1,5 +1,5 @@
-//! The master as this server knows it: the session with it, the keys of the tokens that it gives out, and what is remembered of it on the
-//! volumes.
+//! The chunkserver's link to the master: the session, the token keys, and the master addresses and log
+//! position stored on the volumes.
 
 pub(super) mod guard;
 pub(super) mod known;
@@ -10,7 +10,7 @@ use alloc::vec::Vec;
 
 use crate::id::Address;
 
-/// What is known of the master, and agreed with it.
+/// All state that concerns the master.
 #[derive(Clone, Debug, Default, Hash)]
 pub(super) struct Dealings {
     pub(super) session: session::Session,

@@ -1,9 +1,12 @@
-//! How far the log was of the master that this server obeyed last. It is told at each registration, so that a master that was
-//! started on an older copy of its directory finds out before it gives orders. Heartbeats say of which run this is written down: who
-//! begins to lead may have to wait until most servers would speak against any other master.
+//! Persists the log position of the last known leader. The chunkserver reports it at each registration, so
+//! that a master started from an older copy of its directory detects this before it sends orders. Heartbeats
+//! report which leader's run is durably recorded, because a new leader may have to wait until a majority of
+//! chunkservers would contradict any other master.
 //!
-//! `master-position` on one of the volumes: `magic (8) | version (4) | run (8) | began (8) | index (8) | crc32 (4)`, little-endian,
-//! replaced by write, sync, rename, directory sync. Version 2 has the lineage before the checksum: `accepted (8, 0 for never) | changed (8)`. Whoever finds several goes by the youngest run.
+//! `master-position` on one of the volumes: `magic (8) | version (4) | run (8) | began (8) | index (8) |
+//! crc32 (4)`, little-endian. It is replaced atomically (write, sync, rename, directory sync). Version 2 has
+//! the lineage before the checksum: `accepted (8, 0 for never) | changed (8)`. If several volumes have the
+//! file, the most recent run wins.
 
 use alloc::vec::Vec;
 
@@ -14,30 +17,29 @@ use crate::disk::DiskResult;
 use crate::message::{Lineage, LogPosition};
 use crate::time::{Span, Time, UnixMs};
 
-/// The file.
 pub(in crate::chunkserver) const FILE: &str = "master-position";
 const FILE_NEW: &str = "master-position.new";
 const MAGIC: &[u8; 8] = b"CAIRNPOS";
 /// Version and length in bytes of the file without a lineage, and with one.
 const PLAIN: (u32, usize) = (1, 40);
 const WITH_LINEAGE: (u32, usize) = (2, 56);
-/// Within a run of the master the position is written so often at the most: what is stored in between shows by itself that it is
-/// younger than an older log.
+/// The minimum time between writes within one run of the master. Chunks stored in between are themselves
+/// evidence that an older log is out of date.
 const EVERY: Span = Span::from_ms(3_000);
 
-/// What is remembered, and how far it is on disk.
+/// The last known leader's log position, and how much of that is durable.
 #[derive(Clone, Debug, Default, Hash)]
 pub(in crate::chunkserver) struct Obeyed {
     position: Option<LogPosition>,
     /// The history that `position` belongs to. Masters of earlier releases do not report it.
     lineage: Option<Lineage>,
-    /// What this process has made durable, and on which volume. What was found at the start may not be: the process that wrote it
-    /// may have ended before its last sync.
+    /// The position that this process has made durable, and its volume. A file found at startup does not
+    /// count: the process that wrote it may have died before its last sync.
     written: Option<Written>,
     next_write: Time,
-    /// Steps of writing it, and what `written` is afterwards.
+    /// The remaining steps of the current write, and the value of `written` once it succeeds.
     writing: Option<(Script, Written)>,
-    /// Writes that failed: each is followed by one to the next volume.
+    /// The number of failed writes. Each failure moves the next write to the next volume.
     failures: usize,
 }
 
@@ -56,7 +58,7 @@ impl Obeyed {
         self.lineage
     }
 
-    /// Takes what a volume says after a start.
+    /// Loads the file found on a volume at startup, if it is the most recent so far.
     pub(in crate::chunkserver) fn found(&mut self, bytes: &[u8]) {
         let age = |position: LogPosition| (position.began, position.index);
         let Some((position, lineage)) = decode(bytes) else { return };
@@ -81,7 +83,7 @@ pub(in crate::chunkserver) fn encode(position: LogPosition, lineage: Option<Line
     bytes
 }
 
-/// `None` for anything else: what can't be read protects nobody, and must not keep a server from starting.
+/// Returns `None` for an invalid file. Such a file offers no protection, but must not prevent startup.
 pub(crate) fn decode(bytes: &[u8]) -> Option<(LogPosition, Option<Lineage>)> {
     let (version, length) = [PLAIN, WITH_LINEAGE].into_iter().find(|(_, length)| *length == bytes.len())?;
     let (content, crc) = bytes.split_at(length - 4);
@@ -98,18 +100,18 @@ pub(crate) fn decode(bytes: &[u8]) -> Option<(LogPosition, Option<Lineage>)> {
 }
 
 impl Chunkserver {
-    /// What is durable of it: nothing, once its volume is lost.
+    /// Returns the durably recorded position, or `None` if its volume has failed.
     fn written_position(&self) -> Option<LogPosition> {
         let written = self.master.obeyed.written.filter(|written| self.volume(written.volume).serves())?;
         Some(written.position)
     }
 
-    /// The run that a disk durably names as the one obeyed last.
+    /// Returns the run that is durably recorded as that of the last known leader.
     pub(super) fn written_run(&self) -> Option<u64> {
         self.written_position().map(|position| position.run)
     }
 
-    /// The master that gives orders told how far its log is.
+    /// Handles a log position that the leader reported.
     pub(super) fn on_position(&mut self, position: LogPosition, lineage: Option<Lineage>) {
         self.master.obeyed.position = Some(position);
         self.master.obeyed.lineage = lineage;
@@ -137,7 +139,7 @@ impl Chunkserver {
         let lineage = self.master.obeyed.lineage.unwrap_or(Lineage { accepted: None, changed: UnixMs(0) });
         script.replace(volume, (FILE_NEW, FILE), encode(position, Some(lineage)));
         if is_new_run {
-            // Until the last step is done, the disk may name either.
+            // Until the last step completes, the disk may hold either run.
             self.master.obeyed.written = None;
         }
         self.master.obeyed.next_write = self.now + EVERY;
@@ -145,7 +147,8 @@ impl Chunkserver {
         self.position_step(None);
     }
 
-    /// Steps of writing the position. If one fails, what the master says next is written to the next volume.
+    /// Runs the next step of writing the position. After a failure, the next reported position goes to the
+    /// next volume.
     pub(in crate::chunkserver) fn position_step(&mut self, result: Option<DiskResult>) {
         let Some((script, written)) = &mut self.master.obeyed.writing else { return };
         let written = *written;
@@ -162,7 +165,7 @@ impl Chunkserver {
         if is_new_run {
             self.confirm_run();
         }
-        // Meanwhile another master may have begun to lead.
+        // Another master may have become leader in the meantime.
         self.write_position();
     }
 }

@@ -1,7 +1,8 @@
-//! The conversation with the master: registration, heartbeats, the lease.
+//! The session with the master: registration, heartbeats and the lease.
 //!
-//! A master whose machine is gone says nothing, and another one leads within a second. So one that is silent is not left, but the others
-//! are asked beside it, and the first that takes this server in is the master from then on.
+//! A master whose machine has failed just goes silent, and another one becomes leader within a second. The
+//! chunkserver therefore keeps its session with a silent master while it tries the others in parallel, and
+//! switches to the first one that accepts its registration.
 
 use alloc::collections::VecDeque;
 use alloc::format;
@@ -24,41 +25,43 @@ use crate::message::{
 use crate::reached;
 use crate::time::{Span, Time};
 
-/// Heartbeats without an answer after which the connection counts as lost.
+/// The connection counts as lost after this many heartbeat intervals without a message from the master.
 const SILENT_HEARTBEATS: u64 = 5;
-/// A master that owes an answer for so many hundredths of `reconnect_ms` is silent (0.7 s).
+/// A master counts as silent once a response has been outstanding for this long, in percent of `reconnect_ms`
+/// (0.7 s by default).
 const QUIET: u64 = 70;
-/// Another master that is asked beside a silent one has so much time for its answer (a second), and after its refusal the next one is asked so
-/// soon (0.2 s).
+/// The time that a candidate master has to respond (1 s by default), and the delay before the next candidate
+/// is tried after a rejection (0.2 s), both in percent of `reconnect_ms`.
 const SCOUTED_WITHIN: u64 = 100;
 const TURN: u64 = 20;
-/// For so long after a master's last answer the others are tried in short turns (10 s).
+/// Reconnection attempts are faster for this long after the last response from a master, in percent of
+/// `reconnect_ms` (10 s by default).
 const HURRY: u64 = 1_000;
-/// The share of the lease that is used: the rest is for clocks that drift.
+/// The share of the lease that the chunkserver uses, in tenths. The rest allows for clock drift.
 const LEASE_TENTHS: u64 = 9;
 /// The time between two probes of the other masters. A master remembers a probe for more than twice as long.
 const PROBE_INTERVAL: Span = Span::from_ms(1_000);
 
-/// Where the conversation is.
+/// The state of the session.
 #[derive(Clone, Debug, Default, Hash)]
 enum Phase {
-    /// Recovery is not done.
+    /// Recovery has not finished.
     #[default]
     Closed,
     /// Register at this time.
     Idle(Time),
-    /// Registered at this time, no answer yet.
+    /// The registration was sent at this time and awaits a response.
     Asked(Time),
     Open(SessionId),
 }
 
-/// Another master, beside one that is silent.
+/// Another master that is tried while the current one is silent.
 #[derive(Clone, Debug, Hash)]
 struct Scout {
     master: Address,
-    /// When it was asked; `None` once it has refused.
+    /// When the registration was sent. `None` once it was rejected.
     asked: Option<Time>,
-    /// When the next one gets its turn.
+    /// When to try the next master.
     until: Time,
 }
 
@@ -68,12 +71,11 @@ impl Scout {
     }
 }
 
-/// The session.
 #[derive(Clone, Debug, Default, Hash)]
 pub(in crate::chunkserver) struct Session {
     phase: Phase,
     pub(in crate::chunkserver) masters: Masters,
-    /// Which of them; `None` before the first is asked.
+    /// The current master. `None` before the first registration.
     master: Option<Address>,
     scout: Option<Scout>,
     heartbeat: Span,
@@ -82,19 +84,19 @@ pub(in crate::chunkserver) struct Session {
     next_report: Time,
     next_probe: Time,
     sequence: u64,
-    /// When unanswered heartbeats were sent.
+    /// The sequence number and send time of each unacknowledged heartbeat.
     sent: VecDeque<(u64, Time)>,
     last_heard: Time,
-    /// When the latest message was sent that the master has answered.
+    /// The send time of the latest message that the master responded to.
     answered: Time,
     lease: Option<Time>,
     /// Why the master declined the latest registration, if it did.
     declined: Option<String>,
-    /// How many times masters have refused this server since it was registered last.
+    /// The number of rejected registrations since the last successful one.
     refusals: u32,
 }
 
-/// Whoever is refused so often by masters of which none takes it ends.
+/// The chunkserver exits after this many rejected registrations without a successful one.
 const MOST_REFUSALS: u32 = 10;
 
 impl Session {
@@ -102,7 +104,7 @@ impl Session {
         Session { masters: Masters::new(masters), ..Session::default() }
     }
 
-    /// Since when the master owes an answer, and has said nothing.
+    /// Returns the time since which a response is outstanding and the master has sent nothing.
     fn quiet_since(&self) -> Option<Time> {
         match self.phase {
             Phase::Asked(at) => Some(at),
@@ -111,7 +113,7 @@ impl Session {
         }
     }
 
-    /// When another master is to be asked, unless this one answers.
+    /// Returns when to try another master if the current one stays silent.
     fn next_scout(&self, quiet: Span) -> Option<Time> {
         let quiet = self.quiet_since().filter(|_| self.masters.len() > 1)? + quiet;
         Some(self.scout.as_ref().map_or(quiet, |scout| scout.until.max(quiet)))
@@ -124,7 +126,7 @@ impl Session {
         }
     }
 
-    /// When something is due.
+    /// Returns when the next session timer fires.
     pub(in crate::chunkserver) fn wake(&self, timeout: Span, quiet: Span) -> Option<Time> {
         let due = match self.phase {
             Phase::Closed => None,
@@ -136,25 +138,25 @@ impl Session {
     }
 }
 
-/// How long after heartbeat `number` the next one is due. It is never the same twice in a row: what stops a process at regular intervals would
-/// else be in step with it, and not show.
+/// Returns the delay after heartbeat `number`. Consecutive delays always differ, so that periodic stalls of
+/// the process cannot stay in phase with the heartbeats and go undetected.
 fn until_next(heartbeat: Span, number: u64) -> Span {
     let longest = heartbeat.min(BEAT).0;
     Span(longest - longest / 100 * (number * 7 % 25))
 }
 
 impl Chunkserver {
-    /// Until when this server may commit as a primary.
+    /// Returns the end of the lease, until which this server may commit as a primary.
     pub fn lease_until(&self) -> Option<Time> {
         self.master.session.lease
     }
 
-    /// Whether it may commit now.
+    /// Returns whether this server may commit now.
     pub(in crate::chunkserver) fn is_leased(&self) -> bool {
         self.master.session.lease.is_some_and(|until| self.now < until)
     }
 
-    /// When the latest message was sent that the master has answered.
+    /// Returns the send time of the latest message that the master responded to.
     pub(super) fn session_answered(&self) -> Time {
         self.master.session.answered
     }
@@ -164,13 +166,14 @@ impl Chunkserver {
         self.master.session.master.as_ref().or_else(first).cloned().map(Peer::Dial)
     }
 
-    /// Recovery is done: start to talk.
+    /// Starts registering with a master. Called when recovery has finished.
     pub(in crate::chunkserver) fn open_session(&mut self) {
         self.master.session.phase = Phase::Idle(self.now);
         self.session_due();
     }
 
-    /// Sends within a session; without one the message is void, since the next registration reports everything.
+    /// Sends a message to the master. Without a session the message is dropped, since the next registration
+    /// reports the full state.
     pub(in crate::chunkserver) fn tell_master(&mut self, message: FromServer) {
         if self.master.session.id().is_some()
             && let Some(master) = self.master_peer()
@@ -179,7 +182,7 @@ impl Chunkserver {
         }
     }
 
-    /// Hundredths of `reconnect_ms`.
+    /// Returns the given percentage of `reconnect_ms`.
     fn patience(&self, hundredths: u64) -> Span {
         Span(ms(self.setup.config.reconnect_ms).0 / 100 * hundredths)
     }
@@ -220,7 +223,7 @@ impl Chunkserver {
     fn register(&mut self) {
         let Some(Peer::Dial(master)) = self.master_peer() else { return };
         self.master.session.phase = Phase::Asked(self.now);
-        // It stays this one, whatever is learned of others.
+        // Pin the choice, so that it does not change when the list of masters does.
         self.master.session.master = Some(master.clone());
         self.register_with(Peer::Dial(master), 0);
     }
@@ -257,7 +260,7 @@ impl Chunkserver {
         }
     }
 
-    /// Asks the next one of the other masters, if this one has been silent for long enough.
+    /// Tries to register with the next master if the current one has been silent for long enough.
     fn ask_another(&mut self) {
         let now = self.now;
         if self.master.session.next_scout(self.patience(QUIET)).is_none_or(|at| now < at) {
@@ -283,7 +286,7 @@ impl Chunkserver {
         }
     }
 
-    /// Another master does not lead, or does not want this server.
+    /// Handles a candidate master that is not the leader or rejects this server.
     fn on_scout_refused(&mut self) {
         let next_turn = self.now + self.patience(TURN);
         if let Some(scout) = &mut self.master.session.scout {
@@ -291,7 +294,7 @@ impl Chunkserver {
         }
     }
 
-    /// Another master is the one to talk with from now on.
+    /// Makes the candidate the current master.
     fn turn_to_scout(&mut self) {
         let Some(Scout { master, asked: Some(asked), .. }) = self.master.session.scout.take() else { return };
         self.master.session.master = Some(master);
@@ -305,7 +308,7 @@ impl Chunkserver {
         self.out.push(Effect::Close { peer });
     }
 
-    /// Gives the connection up and tries the next master after a pause.
+    /// Closes the connection and tries the next master after a delay.
     fn hang_up(&mut self) {
         if let Some(peer) = self.master_peer() {
             self.close_master(peer);
@@ -321,13 +324,14 @@ impl Chunkserver {
             return self.turn_to_scout();
         }
         self.master.session.scout = None;
-        // One of the others may lead: the pause is for a whole round. At first it is short, for a new leader is there soon.
+        // Another master may be the leader, so the delay is divided among all of them. It is shorter at
+        // first, because an election is quick.
         let others = self.master.session.masters.len().saturating_sub(1) as u64;
         let hurries = others > 0 && self.now < self.master.session.answered + self.patience(HURRY);
         let round = ms(self.setup.config.reconnect_ms).0 / if hurries { 2 } else { 1 };
         let pause = Span(round / (others + 1));
         let jitter = Span(self.rng.below(pause.0 / 2 + 1));
-        // The lease stays: it was given by time, and a master that went away keeps its word.
+        // Keep the lease: it is time-based, and stays valid although the master is gone.
         self.master.session.phase = Phase::Idle(self.now + pause + jitter);
         if let Some(Peer::Dial(left)) = self.master_peer() {
             self.master.session.master = self.master.session.masters.after(&left).cloned();
@@ -346,12 +350,12 @@ impl Chunkserver {
         }
     }
 
-    /// Dispatches what the master says. Others have no say.
+    /// Dispatches a message from the master. Messages from other peers are ignored.
     pub(in crate::chunkserver) fn on_to_server(&mut self, from: &Peer, message: ToServer) {
         if self.master.session.scout.as_ref().is_some_and(|scout| scout.is_at(from)) {
             let ours = |cluster: ClusterId| self.cluster.0 == 0 || self.cluster == cluster;
             if !matches!(message, ToServer::Registered { cluster, .. } if ours(cluster)) {
-                // Whatever is wrong between the two: the present master may yet answer.
+                // Whatever the candidate's objection, the current master may still respond.
                 self.close_master(from.clone());
                 return self.on_scout_refused();
             }
@@ -394,7 +398,8 @@ impl Chunkserver {
         }
     }
 
-    /// A master wants this server to end. One of several may stand on the directory of another cluster: then the others are asked first.
+    /// Handles a master's permanent rejection by exiting. One of several masters may be running on another
+    /// cluster's directory, so the others are tried first.
     fn on_refused(&mut self, from: &Peer, reason: String) {
         self.master.session.refusals += 1;
         let has_others =
@@ -405,7 +410,8 @@ impl Chunkserver {
         self.out.halt(format!("the master at {from} refused this chunkserver: {reason}"), true);
     }
 
-    /// Nothing is done for this master, and all is kept: it, or another one, may take this server later.
+    /// Handles a declined registration. The chunkserver takes no orders from this master and keeps all data,
+    /// since this master or another one may accept it later.
     fn on_declined(&mut self, from: &Peer, reason: String) {
         if !matches!(self.master.session.phase, Phase::Asked(_)) {
             return;
@@ -424,8 +430,9 @@ impl Chunkserver {
                 self.master.session.sequence = 0;
                 asked
             }
-            // It was asked twice, and the answers took so long that the first one came after the second question: the later session counts. Its
-            // heartbeats are counted on, since answers to the earlier ones are still to come.
+            // The registration was repeated before the first response arrived, so the later session wins.
+            // Heartbeat numbering continues, because acknowledgements of earlier heartbeats are still to
+            // come.
             Phase::Open(earlier) if session > earlier && cluster == self.cluster => {
                 reached!("session.registered_twice");
                 self.master.session.answered
@@ -458,7 +465,7 @@ impl Chunkserver {
         self.start_report();
     }
 
-    /// Volumes that were formatted before this server knew its cluster become part of it.
+    /// Writes the cluster id to volumes that were formatted before this server knew its cluster.
     fn adopt_volumes(&mut self) {
         let cluster = self.cluster;
         for index in 0..self.setup.volumes {
@@ -470,7 +477,8 @@ impl Chunkserver {
         }
     }
 
-    /// Steps of writing the cluster's id into a volume's identity; chunks are taken only afterwards.
+    /// Runs the next step of writing the cluster id to a volume's identity. The volume accepts chunks only
+    /// afterwards.
     pub(in crate::chunkserver) fn adopt_step(&mut self, index: u16, result: Option<DiskResult>) {
         let cluster = self.cluster;
         let volume = self.volume_mut(index);
@@ -520,19 +528,20 @@ impl Chunkserver {
         if let Some(volume) =
             self.upkeep.pacing.untried(least).filter(|volume| self.volume(*volume).is_ready())
         {
-            // No chunk has this number.
+            // Measure the volume's sync time with a no-op record. No chunk has id 0.
             self.log(volume, alloc::vec![Record::Forget { chunk: ChunkId(0) }], Waiter::Nobody, true);
         }
     }
 
-    /// The master has been told all that is here. Its answer to this heartbeat says which run to write down.
+    /// Sends a heartbeat after the first block report of a session. The master's response names the run to
+    /// persist.
     pub(in crate::chunkserver) fn on_reported(&mut self) {
         if self.upkeep.reports.has_first() {
             self.send_heartbeat();
         }
     }
 
-    /// The run that this server obeys is written down: whoever leads in it may wait for that.
+    /// Reports at once that the leader's run is persisted, because the leader may be waiting for that.
     pub(super) fn confirm_run(&mut self) {
         if self.master.session.id().is_some() {
             self.send_heartbeat();
@@ -552,7 +561,7 @@ impl Chunkserver {
         }
     }
 
-    /// Why this server does not serve, if it does not.
+    /// Returns `Ok` if the server is ready, and otherwise the reason why it is not.
     pub(in crate::chunkserver) fn readiness(&self) -> Result<(), alloc::string::String> {
         if self.is_ready() {
             return Ok(());

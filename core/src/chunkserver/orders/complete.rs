@@ -1,7 +1,9 @@
-//! Completing a fenced, shorter member (chunk protocol, rules 7 and 9): the missing bytes come from a longer one.
+//! Completion of a fenced replica that is too short (chunk protocol, rules 7 and 9): it fetches the missing
+//! bytes from a longer one.
 //!
-//! The bytes are written beyond the promised prefix, so a crash during the pull leaves the old, shorter vote standing;
-//! the longer length enters the journal only after the whole prefix matched its checksum and was synced.
+//! The bytes are written beyond the acknowledged prefix, so the old, shorter vote stays valid after a crash
+//! during the fetch. The new length is journaled only after the whole prefix has matched its checksum and has
+//! been synced.
 
 use alloc::vec;
 use alloc::vec::Vec;
@@ -20,30 +22,30 @@ use crate::id::{Address, ChunkId, ChunkVersion, Durability, WriterId};
 use crate::message::{Grant, Member, ReplicaState, Vote, WriterMark};
 use crate::reached;
 
-/// A shorter member on its way to the length of a longer one.
+/// A job that extends a replica to the length of a longer one.
 #[derive(Clone, Debug, Hash)]
 pub(in crate::chunkserver) struct Completing {
     pub(in crate::chunkserver) job: Job,
     granted: Granted,
-    /// The length to reach.
+    /// The target length.
     length: u64,
-    /// Of the whole prefix.
+    /// The checksum of the first `length` bytes.
     crc: u32,
     sources: (Vec<Address>, Tokens),
-    /// Of a file's tail: who wrote last into the prefix to reach.
+    /// For a file's tail: the writer sequence numbers at the target length.
     marks: Vec<WriterMark>,
     phase: Phase,
 }
 
 #[derive(Clone, Debug, Hash)]
 enum Phase {
-    /// An empty member gets its file.
+    /// Creating the file of an empty replica, or writing back journaled data.
     Preparing,
-    /// The missing bytes come from another server.
+    /// Fetching the missing bytes from another server.
     Pulling(Pull),
-    /// The chunk file is being synced; it has these block checksums.
+    /// Syncing the chunk file, which has these block checksums.
     Syncing(Vec<u32>),
-    /// The new length is on its way into the journal.
+    /// Journaling the new length.
     Logging,
 }
 
@@ -58,10 +60,11 @@ impl Work for Completing {
                         reached!("complete.write_failed");
                         pull.give_up();
                         if error == DiskError::NotFound {
-                            // A new file would have a hole where the promised prefix was.
+                            // A new file would have a hole in place of the acknowledged prefix.
                             server.mark_damaged(self.job.chunk, "its file is gone");
                         } else {
-                            // Only bytes beyond the promised prefix were touched: the shorter vote still holds.
+                            // Only bytes beyond the acknowledged prefix were touched, so the shorter vote is
+                            // still valid.
                             server.note_job_error(&self.job, "can't be completed", &error);
                         }
                     }
@@ -132,7 +135,8 @@ impl Chunkserver {
             reached!("complete.other_incarnation");
             return self.vote(granted, Vote::OtherIncarnation);
         }
-        // Only a fenced replica is completed: one that still accepts appends would mix two sources.
+        // Only a fenced replica can be completed. One that still accepts appends would mix data from two
+        // sources.
         if replica.state != ReplicaState::Fenced
             || unsealed.fence != Some(version)
             || unsealed.stream.is_some()
@@ -147,7 +151,7 @@ impl Chunkserver {
         if replica.length == 0 {
             self.empty_file(&mut job, true);
         }
-        // The journal is told a length that counts on the file alone.
+        // The new length will be journaled without data, so the file must hold all of it durably.
         self.write_back_alone(&mut job);
         let mut completion =
             Completing { job, granted, length, crc, sources, marks, phase: Phase::Preparing };
@@ -155,7 +159,8 @@ impl Chunkserver {
         Some(completion)
     }
 
-    /// A member that voted "absent" becomes an empty, fenced replica, so that it can hold what the others have.
+    /// Creates an empty, fenced replica on a server that voted "absent", so that it can be completed from the
+    /// others.
     fn adopt_absent(&mut self, chunk: ChunkId, version: ChunkVersion, volume: u16, capacity: u64) {
         let now = self.incarnation(volume);
         let member = Member {
@@ -207,7 +212,7 @@ impl Chunkserver {
         }
     }
 
-    /// Everything has arrived: compares it with what was voted for.
+    /// Verifies the fetched data against the voted checksum, and then syncs it.
     fn complete_pulled(&mut self, completion: &mut Completing, table: Vec<u32>) -> Option<Waits> {
         let (chunk, volume) = (completion.job.chunk, completion.job.volume);
         if whole_crc(&table, completion.length) != Some(completion.crc) {
@@ -221,7 +226,7 @@ impl Chunkserver {
     fn log_completed(&mut self, completion: &mut Completing, table: Vec<u32>) -> Option<Waits> {
         let Granted { chunk, version, .. } = completion.granted;
         let marks = core::mem::take(&mut completion.marks);
-        // Reads that began before would be measured by the new length.
+        // Invalidate in-flight reads, which would otherwise be verified against the new length.
         self.renew(chunk);
         let replica = self.replicas.get_mut(&chunk)?;
         let volume = replica.volume;

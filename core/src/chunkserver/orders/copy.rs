@@ -1,10 +1,10 @@
 //! Copying a sealed chunk from other servers (chunk protocol, rule 16).
 //!
-//! The copy is made in `staging/`: pulled, compared with the sealed checksum, synced, read back. Only then is an old
-//! replica moved to the quarantine, and only when that is durable does the journal forget it; both before the new data
-//! file takes its name, which is durable before the sidecar takes its own. So neither a sidecar nor the journal's note of
-//! damage ever stands beside bytes that it does not describe: after a crash there is the old replica, or none (a data
-//! file without sidecar promised nothing), or the whole new one.
+//! The copy is built in `staging/`: fetched, verified against the sealed checksum, synced and read back. Only
+//! then is an old replica moved to the quarantine, and only when that is durable does the journal forget it.
+//! Both happen before the new data file is renamed into place, and that rename is durable before the
+//! sidecar's. A sidecar or a journaled damage record therefore never refers to the wrong data file. A crash
+//! leaves the old replica, the complete new one, or none (a data file without a sidecar is not a replica).
 
 use alloc::format;
 use alloc::string::{String, ToString};
@@ -26,55 +26,56 @@ use crate::message::{FromServer, ReplicaState, SealedChunk};
 use crate::payload::BLOCK_BYTES;
 use crate::reached;
 
-/// A replica that is made from another server's.
+/// A job that creates a sealed replica from data on other servers.
 #[derive(Clone, Debug, Hash)]
 pub(in crate::chunkserver) struct Copying {
     pub(in crate::chunkserver) job: Job,
     sealed: SealedChunk,
     origin: Origin,
-    /// Block checksums of what has arrived.
+    /// The block checksums of the received data.
     table: Vec<u32>,
     phase: Phase,
-    /// The server has a replica, which is to be on another volume.
+    /// The order moves an existing replica to another volume of this server.
     moves: bool,
-    /// That one goes only when this one has its names.
+    /// The old replica is removed only after the new files are in place.
     keeps_old: bool,
 }
 
-/// Where its bytes come from.
+/// The source of a new replica's data.
 #[derive(Clone, Debug, Hash)]
 pub(super) enum Origin {
-    /// Who has them, and what opens them there.
+    /// The servers that hold the chunk, and the read tokens for them.
     Replicas(Vec<Address>, Tokens),
-    /// Other chunks; of a new one the checksum is what it turns out to be.
+    /// Computed from other shards of a stripe. With `is_new` (new parity) there is no expected checksum, and
+    /// the computed one is reported.
     Sum { sum: Sum, is_new: bool },
 }
 
 #[derive(Clone, Debug, Hash)]
 enum Phase {
-    /// Staging is being prepared.
+    /// Creating the staging file.
     Preparing,
-    /// The bytes come from another server.
+    /// Fetching the data from another server.
     Pulling(Pull),
-    /// Or they are added up.
+    /// Computing the data from other shards.
     Summing,
-    /// They are being synced,
+    /// Syncing the staging file.
     Syncing,
-    /// and read again.
+    /// Reading the staging file back to verify it.
     ReadingBack { offset: u64 },
-    /// The sidecar is being staged.
+    /// Writing the sidecar to staging.
     Describing,
-    /// Operations of the stream of what the copy replaces have to end first.
+    /// Waiting for the in-flight disk operations of the old replica's stream.
     Quieting,
-    /// An unsealed replica that the copy replaces is being forgotten by its journal.
+    /// Waiting for the journal of an old, unsealed replica to forget it.
     Releasing,
-    /// What the copy replaces is being moved to the quarantine,
+    /// Moving the old replica to the quarantine.
     Clearing,
-    /// forgotten by the journal.
+    /// Waiting for the target volume's journal to forget the chunk.
     Forgetting,
-    /// The copy is taking its names.
+    /// Renaming the new files into place.
     Finishing,
-    /// What a failed copy left in staging is being removed.
+    /// Removing the staging files of a failed copy.
     Cleaning,
 }
 
@@ -137,7 +138,7 @@ impl Work for Copying {
     fn is_forgotten(&self, replica: &Replica) -> bool {
         match self.phase {
             Phase::Releasing | Phase::Clearing | Phase::Forgetting => replica.unsealed.is_some(),
-            // A good one that is moved is what it was until then.
+            // An intact replica that is being moved stays valid until the move completes.
             Phase::Finishing => !self.keeps_old,
             _ => false,
         }
@@ -159,7 +160,7 @@ impl Chunkserver {
         let here =
             self.replicas.get(&sealed.chunk).map(|replica| self.volume(replica.volume).identity.volume);
         if self.has_good(&sealed) && (!moves || here == Some(volume)) {
-            // On which volume, the master may not know.
+            // The master may not know which volume holds it.
             reached!("copy.here_already");
             self.tell_changed(sealed.chunk);
             self.copy_done(&sealed, None);
@@ -171,7 +172,7 @@ impl Chunkserver {
             return None;
         }
         if self.is_losing(sealed.chunk) {
-            // It may be where the copy is to go, and must not be moved away with it.
+            // The duplicate may be on the target volume, and the new copy must not be quarantined with it.
             reached!("copy.refused");
             self.copy_done(&sealed, Some("another replica that was here is still being put aside".into()));
             return None;
@@ -217,7 +218,7 @@ impl Chunkserver {
     fn volume_for_copy(&self, wanted: VolumeId, length: u64) -> Option<u16> {
         let fits = |index: &u16| self.volume(*index).accepts() && self.room(*index) > length;
         let wanted = self.volume_index(wanted).filter(fits);
-        // What was to be on a disk is of no use in memory.
+        // Prefer disks: a memory volume is no substitute for the requested one.
         let rank = |index: &u16| (!self.is_memory(*index), self.room(*index));
         wanted.or_else(|| (0..self.setup.volumes).filter(fits).max_by_key(rank))
     }
@@ -229,8 +230,10 @@ impl Chunkserver {
                 Phase::Preparing => self.pull_copy(copy),
                 Phase::Syncing => self.next_read_back(copy, 0),
                 Phase::Describing => self.copy_is_whole(copy),
-                // Earlier, a crash would bring back a damaged replica as a sound one; later, the note of damage would condemn
-                // the new one. A note may be there even if no replica is: a sealed one's drop does not wait for the journal.
+                // The journal must forget the chunk exactly here. Any earlier, a crash would bring back a
+                // damaged replica as an intact one. Any later, the damage record would apply to the new
+                // replica. Such a record may exist without a replica, because dropping a sealed replica does
+                // not wait for the journal.
                 Phase::Clearing => {
                     copy.phase = Phase::Forgetting;
                     self.forget_first(copy.job.volume, &copy.job)
@@ -272,7 +275,7 @@ impl Chunkserver {
         }
     }
 
-    /// Everything has arrived and is written.
+    /// Verifies the received data against the sealed checksum, and then syncs it.
     fn copy_pulled(&mut self, copy: &mut Copying) -> Option<Waits> {
         let sealed = copy.sealed;
         if whole_crc(&copy.table, sealed.length) != Some(sealed.crc) {
@@ -323,13 +326,15 @@ impl Chunkserver {
         self.copy_script(copy, None)
     }
 
-    /// The copy is complete in staging: an old replica's operations have to end before its names are taken.
+    /// Continues once the copy is complete in staging. An old replica's disk operations must finish before
+    /// its files are replaced.
     fn copy_is_whole(&mut self, copy: &mut Copying) -> Option<Waits> {
         let chunk = copy.job.chunk;
         self.spend(copy.job.volume, copy.sealed.length);
         let is_elsewhere = |r: &Replica| r.volume != copy.job.volume && r.stored == Stored::Durable;
         if copy.moves && self.has_good(&copy.sealed) && self.replicas.get(&chunk).is_some_and(is_elsewhere) {
-            // Names on another volume are in nobody's way: until the new ones are durable, the old replica stays what it is.
+            // The new files go to another volume, so the old replica can stay in service until they are
+            // durable.
             reached!("copy.moves");
             copy.keeps_old = true;
             return self.name_copy(copy);
@@ -344,14 +349,15 @@ impl Chunkserver {
 
     fn adopt_copy(&mut self, copy: &mut Copying) -> Option<Waits> {
         let old = self.replicas.get_mut(&copy.job.chunk).map(|replica| {
-            // Reads of the old files that are still under way must not be taken for the new ones.
+            // In-flight reads of the old files must not be mistaken for reads of the new ones.
             replica.state = ReplicaState::Damaged;
             (replica.volume, replica.unsealed.is_some())
         });
         if let Some((old, true)) = old
             && self.volume(old).is_ready()
         {
-            // A promise that came back without its file would be taken for damage. A file without its promise is put aside.
+            // Forget first: recovery treats an acknowledged length without a file as damage, but simply
+            // quarantines a file without journal records.
             copy.phase = Phase::Releasing;
             return self.forget_first(old, &copy.job);
         }
@@ -392,7 +398,7 @@ impl Chunkserver {
         let old = self.replicas.get(&chunk).map(|r| r.volume).filter(|old| *old != volume);
         if let Some(old) = old.filter(|old| self.volume(*old).is_ready()) {
             match copy.keeps_old {
-                // As of two that a start finds, one stays.
+                // Treat the old replica like a duplicate found at startup.
                 true => self.quarantine_duplicate(chunk, old, false, false),
                 false => self.forget_in_journal(old, chunk),
             }
@@ -406,7 +412,8 @@ impl Chunkserver {
         None
     }
 
-    /// The job ends only when staging is clean: the chunk's next order may use the same names.
+    /// Reports a failed copy. The job ends only after staging is cleaned up, because the chunk's next order
+    /// may use the same file names.
     fn copy_failed(&mut self, copy: &mut Copying, error: String) -> Option<Waits> {
         let Job { chunk, volume, .. } = copy.job;
         self.out.note(Level::Warn, format!("{chunk} could not be copied: {error}"));

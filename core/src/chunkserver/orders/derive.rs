@@ -1,7 +1,9 @@
-//! Making a chunk out of others (`docs/internals/erasure-coding.md`): new parity, a lost member of a group, and the trial of parity all go through one sum.
+//! Computes a shard from other shards of its stripe (`docs/internals/erasure-coding.md`). Encoding new
+//! parity, reconstructing a lost shard and verifying parity are all one linear combination.
 //!
-//! A piece of each term is pulled, the pieces are added up, and the result is written as a copy's bytes are; from there on it is a copy
-//! ([`super::copy`]). A term that is read whole must have its logged checksum: a wrong byte in it would be in all parity, where no trial sees it.
+//! The job fetches one piece of each input shard, combines the pieces, and writes the result to staging. From
+//! there it proceeds like a copy. An input shard that is read in full must match its logged checksum: a wrong
+//! byte in it would enter all parity shards, where parity verification cannot detect it.
 
 use alloc::format;
 use alloc::string::String;
@@ -18,28 +20,28 @@ use crate::id::ChunkId;
 use crate::message::{FromServer, SealedChunk, Term};
 use crate::payload::Payload;
 
-/// Pieces of a sum that may wait for the disk.
+/// The maximum number of computed pieces that may be waiting for the disk.
 const WRITES: u32 = 2;
 
-/// A sum under way.
+/// A linear combination of shards, computed piece by piece.
 #[derive(Clone, Debug, Hash)]
 pub(super) struct Sum {
     terms: Vec<(u8, SealedChunk)>,
     pub(super) pulls: Vec<Pull>,
     trailer: Vec<u8>,
-    /// Of the whole, the trailer included.
+    /// The length of the result, including the trailer.
     length: u64,
     step: u64,
-    /// Where the next piece begins.
+    /// The offset of the next piece.
     next: u64,
     writing: u32,
-    /// Block checksums of what was added up.
+    /// The block checksums of the result so far.
     table: Vec<u32>,
     error: Option<String>,
 }
 
 impl Sum {
-    /// One that has `length` bytes, of which the last are `trailer`.
+    /// Starts computing a result of `length` bytes that ends with `trailer`.
     pub(super) fn new(config: &ChunkserverConfig, terms: Vec<Term>, length: u64, trailer: Vec<u8>) -> Sum {
         let summed = length.checked_sub(trailer.len() as u64).filter(|_| length <= MAX_CHUNK_BYTES);
         let pull = |term: &Term| {
@@ -60,7 +62,8 @@ impl Sum {
         }
     }
 
-    /// Goes on, and writes to `path` if there is one. At the end, when no write is under way: the block checksums, or why there are none.
+    /// Advances the computation, and writes the result to `path` if given. Once it has finished and no write
+    /// is in flight, returns the block checksums or the error.
     pub(super) fn on_event(
         &mut self,
         server: &mut Chunkserver,
@@ -123,7 +126,7 @@ impl Sum {
     }
 }
 
-/// A sum of which only the checksum is wanted.
+/// A parity verification job: it decodes a shard only to compare its checksum.
 #[derive(Clone, Debug, Hash)]
 pub(in crate::chunkserver) struct Trying {
     pub(in crate::chunkserver) job: Job,
@@ -150,7 +153,7 @@ impl Work for Trying {
 }
 
 impl Chunkserver {
-    /// [`crate::message::ToServer::Try`].
+    /// Handles [`crate::message::ToServer::Try`] by starting a parity verification.
     pub(super) fn start_trial(
         &mut self,
         job: Job,
@@ -164,7 +167,7 @@ impl Chunkserver {
         Some(trial)
     }
 
-    /// [`crate::message::ToServer::Confirm`].
+    /// Handles [`crate::message::ToServer::Confirm`]: reports whether this server holds the shard durably.
     pub(in crate::chunkserver) fn on_confirm(&mut self, group: ChunkId, sealed: SealedChunk) {
         let chunk = sealed.chunk;
         let error = match self.replicas.get(&chunk) {

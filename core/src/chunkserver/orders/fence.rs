@@ -1,8 +1,9 @@
 //! Fencing and voting (chunk protocol, rules 2 to 6).
 //!
-//! A fence takes effect in memory at once. The vote leaves only after the staged bytes are synced, then length and fence
-//! are in the journal, so a crash between any two steps has told nobody anything: the replica comes back fenced by its
-//! restart, with at least what it called READY. A chunk that is not here leaves a tombstone in the same way.
+//! A fence takes effect in memory at once. The vote is sent only after the staged data is synced and then the
+//! length and the fence are journaled. A crash between any two steps has therefore reported nothing: the
+//! restart fences the replica, which has at least its READY length. Fencing an absent chunk journals a
+//! tombstone before the vote in the same way.
 
 use alloc::vec;
 use alloc::vec::Vec;
@@ -19,7 +20,7 @@ use crate::message::{FromServer, ReplicaState, Vote};
 use crate::reached;
 use crate::time::{Span, Time};
 
-/// What is voted on: a version of a chunk, as it was granted to one incarnation of a volume.
+/// The subject of a vote: a chunk version, as granted to one incarnation of a volume.
 #[derive(Clone, Copy, Debug, Hash)]
 pub(in crate::chunkserver) struct Granted {
     pub(in crate::chunkserver) chunk: ChunkId,
@@ -27,30 +28,30 @@ pub(in crate::chunkserver) struct Granted {
     pub(in crate::chunkserver) incarnation: Incarnation,
 }
 
-/// A fence that takes effect, and then a vote.
+/// A job that fences a replica and then votes.
 #[derive(Clone, Debug, Hash)]
 pub(in crate::chunkserver) struct Fencing {
     pub(in crate::chunkserver) job: Job,
     granted: Granted,
     durability: Durability,
     phase: Phase,
-    /// What its writer knows to be committed, and until when that is waited for.
+    /// The length that the writer knows to be committed. The job waits for it until `until`.
     awaits: u64,
     until: Time,
 }
 
-/// So long a replica takes what it lacks of what is committed. Then it votes, and the rest is copied.
+/// How long a lagging replica keeps accepting committed data before it votes. The rest is then copied.
 const FOLLOWS: Span = Span::from_ms(3_000);
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 enum Phase {
-    /// The rest of what is committed is on its way down the pipeline.
+    /// Waiting for the remaining committed data to arrive through the pipeline.
     Following,
-    /// Operations of the chunk's stream have to end first.
+    /// Waiting for the stream's in-flight disk operations.
     Quieting,
-    /// The chunk file is being synced.
+    /// Syncing the chunk file.
     Syncing,
-    /// The fence is on its way into the journal.
+    /// Journaling the fence.
     Logging,
 }
 
@@ -121,8 +122,9 @@ impl Chunkserver {
         Some(fence)
     }
 
-    /// A member that lacks something of what is committed takes it, as long as it comes, before it votes. The fence takes effect later then, as
-    /// if the order had been under way for so long. A vote before that would cut it short, and all of it would have to be copied anew.
+    /// Lets a lagging replica receive the remaining committed data before it is fenced. This is equivalent to
+    /// the order arriving later. An earlier vote would leave the replica short, and the whole chunk would
+    /// have to be copied.
     fn follow(&mut self, fence: &mut Fencing) -> Option<Waits> {
         let Granted { chunk, version, .. } = fence.granted;
         if let Some(replica) = self.replicas.get_mut(&chunk).filter(|replica| replica.version == version) {
@@ -142,20 +144,20 @@ impl Chunkserver {
         Some(Waits)
     }
 
-    /// Ends the waiting for what does not come any more.
+    /// Resumes the fence jobs whose wait for committed data has timed out.
     pub(in crate::chunkserver) fn tend_followers(&mut self) {
         for chunk in self.orders.jobs.followers(self.now) {
             self.on_quiet(chunk);
         }
     }
 
-    /// The volume on which what was granted to `incarnation` still stands.
+    /// Returns the index of the volume if `incarnation` is still valid for it.
     fn standing_volume(&self, incarnation: Incarnation, durability: Durability) -> Option<u16> {
         let volume = self.volume_index(incarnation.volume)?;
         incarnation.stands(durability, self.incarnation(volume)).then_some(volume)
     }
 
-    /// A vote that needs no work.
+    /// Returns the vote if it is already determined without any disk operation.
     pub(super) fn foregone_vote(&self, granted: Granted, volume: u16) -> Option<Vote> {
         let Granted { chunk, version, .. } = granted;
         let replica = self.replicas.get(&chunk)?;
@@ -177,7 +179,7 @@ impl Chunkserver {
         None
     }
 
-    /// Fences in memory. True when nothing of the stream is under way.
+    /// Fences the replica in memory. Returns true if its stream has no disk operation in flight.
     pub(super) fn stop_for_good(&mut self, chunk: ChunkId, version: ChunkVersion) -> bool {
         let Some(replica) = self.replicas.get_mut(&chunk) else { return true };
         if replica.state == ReplicaState::Open {
@@ -196,7 +198,8 @@ impl Chunkserver {
         is_quiet
     }
 
-    /// Adds the steps that make durable in the file what is written and not promised yet. False if there is nothing.
+    /// Adds the steps that make written but unacknowledged data durable in the chunk file. Returns false if
+    /// none are needed.
     pub(super) fn secure_written(&mut self, job: &mut Job) -> bool {
         let (chunk, cluster) = (job.chunk, self.cluster);
         let Some(replica) = self.replicas.get_mut(&chunk) else { return false };
@@ -227,7 +230,8 @@ impl Chunkserver {
         }
     }
 
-    /// Everything written is synced, or goes into the journal: takes it into the promised prefix and ends the stream.
+    /// Ends the stream and adds its written data to the acknowledged prefix. That data must be synced
+    /// already, or small enough to be journaled. Returns the records to log.
     pub(super) fn end_stream(&mut self, chunk: ChunkId) -> alloc::vec::Vec<Record> {
         let is_secured = self.replicas.get_mut(&chunk).and_then(|r| r.stream()).is_some_and(|s| s.secured);
         let with_bytes = !is_secured && self.may_log(chunk);
@@ -262,7 +266,7 @@ impl Chunkserver {
         Some(Waits)
     }
 
-    /// Votes with the promised prefix.
+    /// Votes with the acknowledged prefix.
     pub(super) fn vote_as_it_is<T>(&mut self, granted: Granted, volume: u16) -> Option<T> {
         if let Some(vote) = self.foregone_vote(granted, volume) {
             return self.vote(granted, vote);

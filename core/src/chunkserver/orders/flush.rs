@@ -1,16 +1,18 @@
-//! Flushing: a chunk written under `async` is sealed in the page cache at once and made durable some seconds later, one
-//! chunk at a time on each volume.
+//! Flushing: a chunk written with `async` durability is sealed in the page cache at once and made durable a
+//! few seconds later, one chunk at a time on each volume.
 //!
-//! Its first sidecar is provisional: it names the boot whose page cache holds what it describes. Order: chunk file synced →
-//! final sidecar written, synced, renamed over the provisional one, directory synced. So a final sidecar never stands
-//! beside bytes that a power cut can take. A crash before the rename leaves the provisional one: after the death of the
-//! process its boot goes on, the page cache is there and the chunk is flushed again; after a power cut the boot is another
-//! one, and recovery reads every byte before the replica counts.
+//! Its first sidecar is provisional and names the boot whose page cache holds the data. The flush syncs the
+//! chunk file, writes and syncs the final sidecar, renames it over the provisional one, and syncs the
+//! directory. A final sidecar therefore never describes data that a power loss could destroy. A crash before
+//! the rename leaves the provisional sidecar. If only the process died, the page cache is intact and the
+//! chunk is flushed again. After a power loss the boot differs, and recovery verifies every byte before it
+//! accepts the replica.
 //!
-//! A replica that was taken for damaged while it was in the page cache only may be the last good one. A sync of it may have
-//! failed, though, after which the kernel calls clean what the disk never got, and another sync would promise nothing. So
-//! its bytes are read, verified and written again where they are, which makes them dirty anew, before they are synced. So is
-//! whatever an earlier process of this boot left in the page cache: a sync of that may have failed, and the note of it been lost.
+//! A replica that was marked damaged while it was only in the page cache may be the last good one. But after
+//! a failed sync, the kernel marks pages as clean although they never reached the disk, so another sync would
+//! guarantee nothing. The flush therefore reads, verifies and rewrites the data in place, which dirties the
+//! pages again, before it syncs. It does the same for data that an earlier process of this boot left in the
+//! page cache, because a sync of it may have failed without a surviving record.
 
 use alloc::collections::VecDeque;
 use alloc::format;
@@ -34,9 +36,9 @@ use crate::payload::MAX_PAYLOAD;
 use crate::reached;
 use crate::time::{Span, Time};
 
-/// Each chunk counts at least so much, so that tiny ones don't make the queue long.
+/// The minimum cost of a chunk in bytes, so that tiny chunks cannot make the queue long.
 const COST_MIN: u64 = 1024 * 1024;
-/// When a chunk is looked at again whose flush was put off.
+/// The delay before a postponed flush is retried.
 const AGAIN: Span = Span::from_ms(1_000);
 const AGAIN_IF_DAMAGED: Span = Span::from_ms(10_000);
 
@@ -47,12 +49,12 @@ struct Waiting {
     cost: u64,
 }
 
-/// One volume's chunks that wait to be made durable.
+/// The flush queue of one volume.
 #[derive(Clone, Debug, Default, Hash)]
 pub(in crate::chunkserver) struct Flusher {
     queue: VecDeque<Waiting>,
     under_way: Option<Waiting>,
-    /// Of all that wait or are under way.
+    /// The total cost of the queued and in-flight chunks.
     cost: u64,
 }
 
@@ -62,7 +64,7 @@ impl Flusher {
         self.queue.push_back(waiting);
     }
 
-    /// When the next one may start.
+    /// Returns when the next flush may start.
     pub(in crate::chunkserver) fn wake(&self) -> Option<Time> {
         self.queue.front().filter(|_| self.under_way.is_none()).map(|waiting| waiting.due)
     }
@@ -79,7 +81,7 @@ impl Flusher {
         self.queue.iter().chain(&self.under_way).any(|waiting| waiting.chunk == chunk)
     }
 
-    /// What was under way is done with, or is looked at again at `again`.
+    /// Ends the in-flight flush. If `again` is set, queues it for a retry at that time.
     fn end(&mut self, again: Option<Time>) {
         let Some(waiting) = self.under_way.take() else { return };
         match again {
@@ -88,35 +90,35 @@ impl Flusher {
         }
     }
 
-    /// Bytes that wait, tiny chunks counting more than they have.
+    /// Returns the number of bytes awaiting a flush, with tiny chunks rounded up.
     pub(in crate::chunkserver) fn cost(&self) -> u64 {
         self.cost
     }
 }
 
-/// A sealed replica that is being made durable.
+/// A job that makes a sealed replica durable.
 #[derive(Clone, Debug, Hash)]
 pub(in crate::chunkserver) struct Flushing {
     pub(in crate::chunkserver) job: Job,
     sealed: SealedChunk,
     /// Block checksums, from the provisional sidecar.
     table: Vec<u32>,
-    /// Every byte was read and written again.
+    /// Whether every byte was read, verified and rewritten.
     verified: bool,
     phase: Phase,
 }
 
 #[derive(Clone, Copy, Debug, Hash)]
 enum Phase {
-    /// The provisional sidecar is being read,
+    /// Reading the provisional sidecar.
     Reading,
-    /// a doubtful chunk file read
+    /// Reading a piece of a chunk file whose earlier sync may have failed.
     ReadingAgain { offset: u64 },
-    /// and written again, up to here,
+    /// Rewriting that piece, which ends at `offset`.
     WritingAgain { offset: u64 },
-    /// the chunk file synced,
+    /// Syncing the chunk file.
     Syncing,
-    /// the final sidecar put in its place.
+    /// Installing the final sidecar.
     Finishing,
 }
 
@@ -133,7 +135,7 @@ impl Work for Flushing {
             Phase::Syncing => match result {
                 Ok(_) => server.flush_sidecar(self),
                 Err(error) => {
-                    // The page cache may call clean what the disk never got: no read can tell.
+                    // Pages that never reached the disk may now be marked clean, and no read can detect that.
                     reached!("flush.sync_failed");
                     server.mark_damaged(self.job.chunk, &format!("its bytes can't be synced: {error}"));
                     server.end_flush(&self.job, false)
@@ -149,7 +151,8 @@ fn cost_of(length: u64) -> u64 {
 }
 
 impl Chunkserver {
-    /// Whether a chunk of this length may be sealed in the page cache: what a power cut would leave to be read stays bounded.
+    /// Returns whether a chunk of this length may be sealed in the page cache. The limit bounds the data that
+    /// recovery must verify after a power loss.
     pub(super) fn may_flush_later(&self, volume: u16, length: u64) -> bool {
         let config = &self.setup.config;
         let waits = self.volume(volume).flusher.cost();
@@ -160,7 +163,7 @@ impl Chunkserver {
         config.lazy_sync_ms > 0
     }
 
-    /// How files are kept that a start found, and whose sidecar says this.
+    /// Returns the durability of a replica found at startup, given the boot in its sidecar.
     pub(in crate::chunkserver) fn stored(&self, unsynced: Option<BootId>) -> Stored {
         match unsynced {
             Some(boot) if boot == self.setup.boot => Stored::Inherited,
@@ -169,7 +172,8 @@ impl Chunkserver {
         }
     }
 
-    /// The replica is sealed in the page cache, or came back from a power cut: its files are made durable later.
+    /// Queues a flush if the replica is sealed only in the page cache, or was recovered with a provisional
+    /// sidecar.
     pub(in crate::chunkserver) fn flush_later(&mut self, chunk: ChunkId) {
         let Some(replica) = self.replicas.get(&chunk).filter(|r| r.stored.is_flushed_alone()) else { return };
         let due = self.now + ms(self.setup.config.lazy_sync_ms);
@@ -180,8 +184,9 @@ impl Chunkserver {
         }
     }
 
-    /// When the next chunk may be made durable. Not while a volume is still being looked at, where a better replica may be: the
-    /// one under way would be put aside, and the error laid to the other's charge.
+    /// Returns when the next flush may start. No flush starts while a volume is still recovering: that volume
+    /// may hold a better replica, in which case the one being flushed would be quarantined and the resulting
+    /// error attributed to the better one.
     pub(in crate::chunkserver) fn flush_wake(&self) -> Option<Time> {
         if !self.has_recovered() {
             return None;
@@ -190,7 +195,7 @@ impl Chunkserver {
         volumes.filter_map(|volume| volume.flusher.wake()).min()
     }
 
-    /// Whatever is due.
+    /// Starts the flushes that are due.
     pub(in crate::chunkserver) fn flush_due(&mut self) {
         let now = self.now;
         if self.flush_wake().is_none_or(|due| due > now) {
@@ -208,7 +213,7 @@ impl Chunkserver {
     fn start_flush(&mut self, index: u16, chunk: ChunkId) {
         let replica = self.replicas.get(&chunk).filter(|r| r.volume == index && r.stored.is_flushed_alone());
         let Some(replica) = replica.filter(|r| r.unsealed.is_none()) else {
-            // It was dropped or replaced meanwhile.
+            // The replica was dropped or replaced in the meantime.
             return self.volume_mut(index).flusher.end(None);
         };
         if self.orders.jobs.is_running(chunk) {
@@ -217,7 +222,7 @@ impl Chunkserver {
         }
         let (version, length, crc) = (replica.version, replica.length, replica.crc);
         let base = ChunkVersion(version.0.saturating_sub(1));
-        // The second half of the seal that the master ordered.
+        // A flush is the second half of the master's seal order.
         let sealed = SealedChunk { chunk, version, length, crc };
         let path = names::meta(index, self.cluster, chunk);
         self.start_job(chunk, ToServer::Seal { base, sealed }, |server, mut job| {
@@ -254,7 +259,8 @@ impl Chunkserver {
         self.flush_sync(flush)
     }
 
-    /// Reads the next piece of a doubtful replica; behind the last one everything is synced.
+    /// Reads the next piece of a replica that must be rewritten. After the last piece, truncates and syncs
+    /// the file.
     fn flush_read_again(&mut self, flush: &mut Flushing, offset: u64) -> Option<Waits> {
         let Job { chunk, volume, .. } = flush.job;
         let length = self.replicas.get(&chunk)?.length;
@@ -267,7 +273,7 @@ impl Chunkserver {
         if flush.verified {
             return self.flush_sync(flush);
         }
-        // A cut may be lost like any other change.
+        // The truncation may have been lost like any other write.
         flush.verified = true;
         flush.phase = Phase::WritingAgain { offset };
         self.job_disk(&flush.job, DiskRequest::Truncate { path, length })
@@ -281,7 +287,7 @@ impl Chunkserver {
         };
         let expected = u64::from(FILE_PIECE).min(self.replicas.get(&chunk)?.length - offset);
         if first_bad_block(&payload, expected, &flush.table).is_some() {
-            // It was taken for damaged, and is; or nobody knew.
+            // The replica is corrupt, whether or not it was marked as damaged before.
             self.mark_damaged(chunk, &format!("a block after offset {offset} fails its checksum"));
             return self.end_flush(&flush.job, false);
         }
@@ -323,7 +329,7 @@ impl Chunkserver {
                     self.log(flush.job.volume, alloc::vec![Record::Forget { chunk }], Waiter::Nobody, false);
                 }
                 self.upkeep.flushed += 1;
-                // Some file systems leave a name that is being replaced out of their lists.
+                // Some file systems omit a name from a directory listing while it is being replaced.
                 self.touch(chunk);
                 if flush.verified && damaged {
                     reached!("flush.written_again");
@@ -336,17 +342,17 @@ impl Chunkserver {
         }
     }
 
-    /// Bytes that were synced stay so: only the rest is done again.
+    /// Postpones a flush after a disk error. Data that was synced stays durable.
     fn flush_put_off(&mut self, job: &Job, why: &str) -> Option<Waits> {
         reached!("flush.put_off");
         self.out.note(Level::Warn, format!("{} can't be made durable yet: {why}", job.chunk));
         self.end_flush(job, true)
     }
 
-    /// Always ends the job.
+    /// Ends the job, and queues a retry if `again` is set.
     fn end_flush(&mut self, job: &Job, again: bool) -> Option<Waits> {
         let sealed = self.replicas.get(&job.chunk).is_some_and(|r| r.state == ReplicaState::Sealed);
-        // One that was found damaged can only count again once it is durable.
+        // A damaged replica is retried too, because it can return to service only once it is durable.
         let again = again.then_some(self.now + if sealed { AGAIN } else { AGAIN_IF_DAMAGED });
         self.volume_mut(job.volume).flusher.end(again);
         None

@@ -1,8 +1,8 @@
-//! What takes several disk operations about one chunk: one job at a time for each chunk, further orders wait in line.
+//! Jobs: operations on one chunk that take several disk operations. Each chunk runs one job at a time, and
+//! further orders for it are queued.
 //!
-//! Each kind of job has a state of its own, in the file of its mechanism; here is what they have in common. When the volume
-//! fails under a job, its order is simply looked at again: it then finds the volume or the replica unusable and answers
-//! accordingly.
+//! This module has what all kinds of jobs share. If a volume fails during a job, the job's order is
+//! restarted. It then finds the volume or the replica unusable and responds accordingly.
 
 use alloc::collections::{BTreeMap, VecDeque};
 use alloc::vec::Vec;
@@ -28,29 +28,30 @@ use crate::machine::Level;
 use crate::message::{FromServer, ToServer};
 use crate::time::Time;
 
-/// Orders that wait behind one chunk's job; more are dropped, the master repeats what it still wants.
+/// The maximum number of queued orders per chunk. Further orders are dropped, and the master repeats those
+/// that it still needs.
 const WAITING_MAX: usize = 16;
 
-/// What all kinds of jobs have.
+/// The state common to all kinds of jobs.
 #[derive(Clone, Debug, Hash)]
 pub(in crate::chunkserver) struct Job {
     pub(in crate::chunkserver) id: u64,
     pub(in crate::chunkserver) chunk: ChunkId,
-    /// Looked at again when the volume fails; the same order is not taken twice.
+    /// Kept to restart the job if the volume fails, and to ignore duplicates of the order.
     order: ToServer,
-    /// The volume that it works on.
+    /// The index of the volume that the job works on.
     pub(in crate::chunkserver) volume: u16,
     pub(in crate::chunkserver) script: Script,
 }
 
 impl Job {
-    /// For the journal: the job goes on when it has what was logged.
+    /// Returns a journal waiter that resumes this job.
     pub(in crate::chunkserver) fn waiter(&self) -> Waiter {
         Waiter::Job { chunk: self.chunk, job: self.id }
     }
 }
 
-/// What a job waited for.
+/// An event that resumes a job.
 #[derive(Clone, Debug, Hash)]
 pub(in crate::chunkserver) enum Event {
     Quiet,
@@ -58,54 +59,55 @@ pub(in crate::chunkserver) enum Event {
     Disk {
         result: DiskResult,
     },
-    /// The pull got on, or a source failed.
+    /// A fetch made progress, or one of its sources failed.
     Pull,
 }
 
-/// The job has started something and goes on when that has happened. Steps return `None` where the job ends.
+/// Signals that a job is waiting for an event. A step returns `None` instead when the job ends.
 pub(in crate::chunkserver) struct Waits;
 
-/// What a kind of job does, and what it tells others about itself.
+/// The behavior of one kind of job.
 pub(in crate::chunkserver) trait Work {
-    /// Takes the next step.
+    /// Runs the next step.
     fn on_event(&mut self, server: &mut Chunkserver, event: Event) -> Option<Waits>;
 
-    /// Whether operations of the chunk's stream have to end first.
+    /// Returns whether the job is waiting for the chunk's stream to become idle.
     fn is_quieting(&self) -> bool {
         false
     }
 
-    /// Until when it waits for what is on its way down the pipeline, if it does.
+    /// Returns the deadline if the job is waiting for committed data from the pipeline.
     fn follows_until(&self) -> Option<Time> {
         None
     }
 
-    /// The bytes that come from other servers now.
+    /// Returns the job's active fetches from other servers.
     fn pulls(&mut self) -> &mut [Pull] {
         &mut []
     }
 
-    /// Bytes of a copy that is on its way to the job's volume.
+    /// Returns the size of the copy that the job is writing to its volume.
     fn copied_bytes(&self) -> u64 {
         0
     }
 
-    /// Whether the files of the replica are being replaced or moved away.
+    /// Returns whether the replica's files are being replaced or moved to the quarantine.
     fn is_moving(&self) -> bool {
         false
     }
 
-    /// Whether the replica is to be dropped: nobody may count on it any more.
+    /// Returns whether the replica is being dropped, and so must no longer be relied on.
     fn is_leaving(&self) -> bool {
         false
     }
 
-    /// Whether the journal has nothing to say about the replica any more, or is about to forget it.
+    /// Returns whether the journal has forgotten the replica or is about to.
     fn is_forgotten(&self, _replica: &Replica) -> bool {
         false
     }
 
-    /// Whether it waits for the journal of the volume that has the replica now, which need not be the job's.
+    /// Returns whether the job is waiting for the journal of the replica's current volume, which may differ
+    /// from the job's.
     fn is_releasing(&self) -> bool {
         false
     }
@@ -113,7 +115,7 @@ pub(in crate::chunkserver) trait Work {
 
 macro_rules! tasks {
     ($($task:ident),*) => {
-        /// A job with its own state.
+        /// A job together with the state of its kind.
         #[derive(Clone, Debug, Hash)]
         pub(in crate::chunkserver) enum Task {
             $($task($task)),*
@@ -149,17 +151,17 @@ macro_rules! tasks {
 
 tasks!(Fencing, Completing, Sealing, Copying, Dropping, Flushing, Trying);
 
-/// All jobs.
+/// The running job and the queued orders of each chunk.
 #[derive(Clone, Debug, Default)]
 pub(in crate::chunkserver) struct Jobs {
     /// `None` while the job's event is being handled.
     running: BTreeMap<ChunkId, Option<Task>>,
     waiting: BTreeMap<ChunkId, VecDeque<ToServer>>,
-    /// The number of the last one.
+    /// The id of the most recent job.
     last: u64,
 }
 
-/// What the next one is called decides nothing.
+/// Omits the id counter, which does not affect behavior.
 impl Hash for Jobs {
     fn hash<H: Hasher>(&self, state: &mut H) {
         (&self.running, &self.waiting).hash(state);
@@ -183,7 +185,7 @@ impl Jobs {
         self.running.values_mut().flatten()
     }
 
-    /// The chunk's job, unless its event is being handled.
+    /// Returns the chunk's job, unless its event is being handled.
     pub(in crate::chunkserver) fn get(&self, chunk: ChunkId) -> Option<&Task> {
         self.running.get(&chunk)?.as_ref()
     }
@@ -192,24 +194,24 @@ impl Jobs {
         self.running.get_mut(&chunk)?.as_mut()
     }
 
-    /// Whether a chunk's fence waits for what is still to come.
+    /// Returns whether the chunk's fence job is waiting for committed data from the pipeline.
     pub(in crate::chunkserver) fn follows(&self, chunk: ChunkId) -> bool {
         self.get(chunk).is_some_and(|task| task.follows_until().is_some())
     }
 
-    /// Chunks whose job has waited for long enough for what is on its way to them.
+    /// Returns the chunks whose wait for committed data has timed out.
     pub(super) fn followers(&self, now: Time) -> Vec<ChunkId> {
         let is_over = |task: &&Task| task.follows_until().is_some_and(|until| until <= now);
         self.iter().filter(is_over).map(|task| task.job().chunk).collect()
     }
 
-    /// Bytes of the copies that are on their way to a volume.
+    /// Returns the total size of the copies being written to a volume.
     pub(in crate::chunkserver) fn copying_to(&self, volume: u16) -> u64 {
         let copies = self.iter().filter(|task| task.job().volume == volume);
         copies.map(|task| task.copied_bytes()).fold(0, u64::saturating_add)
     }
 
-    /// Whether the replica of a chunk is to be dropped, now or when its turn comes.
+    /// Returns whether a drop of the chunk's replica is running or queued.
     pub(in crate::chunkserver) fn is_leaving(&self, chunk: ChunkId) -> bool {
         let drops = |order: &ToServer| matches!(order, ToServer::Drop { .. });
         self.get(chunk).is_some_and(|task| task.is_leaving())
@@ -217,7 +219,7 @@ impl Jobs {
     }
 }
 
-/// The chunk that an order is about.
+/// Returns the chunk that an order applies to.
 fn subject(order: &ToServer) -> Option<ChunkId> {
     match order {
         ToServer::Fence { chunk, .. } | ToServer::Complete { chunk, .. } | ToServer::Drop { chunk, .. } => {
@@ -232,7 +234,7 @@ fn subject(order: &ToServer) -> Option<ChunkId> {
 }
 
 impl Chunkserver {
-    /// An order about one chunk.
+    /// Starts an order, or queues it if a job for its chunk is running.
     pub(in crate::chunkserver) fn on_order(&mut self, order: ToServer) {
         let Some(chunk) = subject(&order) else { return };
         if !self.orders.jobs.is_running(chunk) {
@@ -250,18 +252,19 @@ impl Chunkserver {
                 | ToServer::Derive { .. }
                 | ToServer::Try { .. }
         ) {
-            // Tokens run out while they wait: in a queue that is never empty every order would fail.
+            // Keep only the newest order of this kind. Tokens expire in the queue, so if it never drained,
+            // every order would fail.
             waiting.retain(|older| core::mem::discriminant(older) != core::mem::discriminant(&order));
         }
         if waiting.len() < WAITING_MAX {
             waiting.push_back(order);
         } else if let ToServer::Drop { chunk, version, .. } = order {
-            // The master does not count the replica until it is answered.
+            // The master does not count the replica until it gets a response.
             self.tell_master(FromServer::DropDone { chunk, version, dropped: false });
         }
     }
 
-    /// Takes an order apart, once: jobs keep what they need of it.
+    /// Starts the job for an order.
     fn start_order(&mut self, chunk: ChunkId, order: ToServer) {
         self.start_job(chunk, order.clone(), |server, job| match order {
             ToServer::Fence { version, incarnation, durability, awaits, .. } => {
@@ -294,7 +297,7 @@ impl Chunkserver {
         });
     }
 
-    /// Makes a job; `start` takes its first step.
+    /// Creates a job. `start` runs its first step.
     pub(super) fn start_job(
         &mut self,
         chunk: ChunkId,
@@ -309,7 +312,7 @@ impl Chunkserver {
         self.put_back(chunk, task);
     }
 
-    /// Something that the chunk's job waited for has happened. Events of earlier jobs are ignored.
+    /// Resumes the chunk's job with an event. Events of earlier jobs are ignored.
     pub(in crate::chunkserver) fn on_job_event(&mut self, chunk: ChunkId, id: u64, event: Event) {
         let Some(slot) = self.orders.jobs.running.get_mut(&chunk) else { return };
         let Some(mut task) = slot.take_if(|task| task.job().id == id) else { return };
@@ -333,14 +336,14 @@ impl Chunkserver {
         }
     }
 
-    /// The chunk's stream has no operation under way any more.
+    /// Resumes a job that was waiting for the chunk's stream to become idle.
     pub(in crate::chunkserver) fn on_quiet(&mut self, chunk: ChunkId) {
         if let Some(task) = self.orders.jobs.get(chunk).filter(|task| task.is_quieting()) {
             self.on_job_event(chunk, task.job().id, Event::Quiet);
         }
     }
 
-    /// The volume failed: the order is looked at again.
+    /// Restarts the chunk's order if its job depends on the failed `volume`.
     pub(in crate::chunkserver) fn abort_job_on(&mut self, chunk: ChunkId, volume: u16) {
         let waits = |task: &&Task| task.job().volume == volume || task.is_releasing();
         if let Some(task) = self.orders.jobs.get(chunk).filter(waits) {
@@ -348,7 +351,7 @@ impl Chunkserver {
         }
     }
 
-    /// The same for jobs whose chunk has no replica there (copies, tombstones).
+    /// Restarts all jobs on a failed volume, including those without a replica on it (copies, tombstones).
     pub(in crate::chunkserver) fn abort_jobs_of_volume(&mut self, volume: u16) {
         let jobs = self.orders.jobs.iter().map(Task::job).filter(|job| job.volume == volume);
         let chunks: Vec<ChunkId> = jobs.map(|job| job.chunk).collect();
@@ -363,14 +366,16 @@ impl Chunkserver {
         Some(Waits)
     }
 
-    /// Goes on with the script. `Ok(true)` at its end.
+    /// Checks `result` and starts the next step of the job's script. Returns `Ok(true)` when the script is
+    /// finished.
     pub(super) fn run_script(
         &mut self,
         job: &mut Job,
         result: Option<DiskResult>,
     ) -> Result<bool, DiskError> {
         if let Some(Err(error)) = result.map(|result| job.script.check(&result)) {
-            // What a failed sync was about may be marked as clean, so that no later one writes it: the journal must keep it.
+            // A failed sync may leave pages marked clean, so that no later sync writes them. The journal must
+            // keep the data.
             self.doubt(job.volume, job.chunk, &alloc::format!("{error}"));
             return Err(error);
         }
@@ -380,7 +385,7 @@ impl Chunkserver {
         Ok(false)
     }
 
-    /// A disk failed a job in a way that has no other answer.
+    /// Logs a job's disk error that is not reported in any other way.
     pub(super) fn note_job_error(&mut self, job: &Job, what: &str, error: &DiskError) {
         self.out.note(Level::Warn, alloc::format!("{}: {what}: {error}", job.chunk));
     }

@@ -1,4 +1,5 @@
-//! What the master orders for a chunk, one order at a time. `job` has what they have in common, and a file for each kind has the rest.
+//! Execution of the master's orders, such as fence, seal, copy and drop. Each order runs as a job, one at a
+//! time per chunk.
 
 pub(super) mod complete;
 pub(super) mod copy;
@@ -12,7 +13,7 @@ pub(super) mod seal;
 
 use alloc::collections::VecDeque;
 
-/// Orders under way, and what they need.
+/// The state of all running and queued orders.
 #[derive(Clone, Debug, Default, Hash)]
 pub(super) struct Orders {
     pub(super) jobs: job::Jobs,

@@ -1,4 +1,5 @@
-//! Pulling a range of a chunk from other servers, several reads at a time, with fail-over between sources.
+//! Fetches a byte range of a chunk from other servers, with several reads in flight and failover between the
+//! sources.
 
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::vec::Vec;
@@ -17,18 +18,18 @@ use crate::payload::{BLOCK_BYTES, MAX_PAYLOAD, Payload, combine, pieces};
 use crate::reached;
 use crate::time::{Span, Time};
 
-/// Failures for each source before the whole pull fails.
+/// A pull fails once its failures exceed this number times the number of sources.
 const FAILURES_EACH: u32 = 4;
 
 /// Where pulled bytes go.
 #[derive(Clone, Debug, Hash)]
 pub(super) enum Sink {
     File(DiskPath),
-    /// A piece waits here until it is taken; the next one is asked for then.
+    /// Holds one piece until the consumer takes it. Only then is the next piece requested.
     Memory(Option<Bytes>),
 }
 
-/// A range on its way from other servers.
+/// The fetch of one byte range from other servers.
 #[derive(Clone, Debug, Hash)]
 pub(in crate::chunkserver) struct Pull {
     sink: Sink,
@@ -39,17 +40,17 @@ pub(in crate::chunkserver) struct Pull {
     step: u64,
     width: usize,
     timeout: Span,
-    /// Each with what opens the chunk there.
+    /// The address of each source, with its read token.
     sources: Vec<(Address, Option<Token>)>,
     source: usize,
     failures: u32,
     asked: BTreeMap<u64, Asked>,
     again: Vec<(u64, u64)>,
-    /// No source has room: nothing is asked until the next housekeeping.
+    /// The source is busy, so no read is sent until the next housekeeping.
     waits: bool,
-    /// Writes of pulled bytes under way, or the piece that waits.
+    /// The number of in-flight writes of fetched data, or 1 while a piece is held in memory.
     pub(in crate::chunkserver) writing: u32,
-    /// CRC32 and length of each piece, by its offset.
+    /// The length and CRC32 of each piece, by offset.
     pieces: BTreeMap<u64, (u64, u32)>,
 }
 
@@ -62,7 +63,7 @@ struct Asked {
 }
 
 impl Pull {
-    /// Pulls the first `end` bytes of a chunk for somebody who takes one piece after the other.
+    /// Creates a pull of a chunk's first `end` bytes for a consumer that takes one piece at a time.
     pub(super) fn one_by_one(
         config: &crate::config::ChunkserverConfig,
         what: (ChunkId, ChunkVersion),
@@ -113,23 +114,22 @@ impl Pull {
         matches!(self.sink, Sink::Memory(Some(_)))
     }
 
-    /// The piece that waits; no bytes if none does.
+    /// Takes the piece held in memory. Returns no bytes if there is none.
     pub(super) fn take_piece(&mut self) -> Bytes {
         self.writing = 0;
         if let Sink::Memory(piece) = &mut self.sink { piece.take().unwrap_or_default() } else { Bytes::new() }
     }
 
-    /// Everything has arrived and is written.
+    /// Returns whether all data has arrived and has been written.
     pub(super) fn is_done(&self) -> bool {
         self.next == self.end && self.asked.is_empty() && self.again.is_empty() && self.writing == 0
     }
 
-    /// It failed, and no write is under way that could still touch the file.
+    /// Returns whether the pull has failed and no in-flight write can still touch the file.
     pub(super) fn is_over(&self) -> bool {
         self.has_failed() && self.writing == 0
     }
 
-    /// Gives up.
     pub(super) fn give_up(&mut self) {
         self.sources.clear();
         self.asked.clear();
@@ -139,14 +139,14 @@ impl Pull {
         self.sources.is_empty() || self.failures > FAILURES_EACH * self.sources.len() as u32
     }
 
-    /// The reads to send now.
+    /// Returns the reads to send now.
     fn requests(&mut self, now: Time, next_read: &mut u64) -> Vec<(Peer, ReadMessage)> {
         let mut requests = Vec::new();
         while !self.waits && !self.has_failed() && self.asked.len() + (self.writing as usize) < self.width {
             let (offset, length) = match self.again.pop() {
                 Some(range) => range,
                 None if self.next < self.end => {
-                    // Reads end where blocks do, so that their checksums are the blocks'.
+                    // End reads on block boundaries, so that their checksums are block checksums.
                     let stop = (self.next / self.step + 1) * self.step;
                     let range = (self.next, stop.min(self.end) - self.next);
                     self.next += range.1;
@@ -166,7 +166,7 @@ impl Pull {
         requests
     }
 
-    /// An answer: the bytes if they are what was asked for.
+    /// Handles a response, and returns the data if it matches the request.
     fn on_reply(&mut self, read: u64, result: Result<Payload, ChunkError>) -> Option<Payload> {
         let asked = self.asked.remove(&read)?;
         match result {
@@ -189,8 +189,8 @@ impl Pull {
         }
     }
 
-    /// A source that has too many reads under way is not broken: no more are sent at once than were admitted. If none was,
-    /// others have the room: waiting for it counts as a failure, so that every pull ends.
+    /// Handles a `Busy` response by limiting concurrency to the number of reads that the source admitted. If
+    /// it admitted none, the pull pauses. That counts as a failure, so that every pull terminates.
     fn on_busy(&mut self, read: u64) {
         let Some(asked) = self.asked.remove(&read) else { return };
         reached!("pull.source_busy");
@@ -204,7 +204,7 @@ impl Pull {
         }
     }
 
-    /// Goes on if it waited for room.
+    /// Resumes a paused pull, and returns whether it was paused.
     fn resume(&mut self) -> bool {
         core::mem::take(&mut self.waits)
     }
@@ -215,7 +215,7 @@ impl Pull {
         self.ask_again(asked);
     }
 
-    /// The range is asked for once more, elsewhere.
+    /// Queues the range for a retry at the next source.
     fn ask_again(&mut self, asked: Asked) {
         if self.sources.is_empty() {
             return;
@@ -243,7 +243,7 @@ impl Pull {
         !reads.is_empty()
     }
 
-    /// The block checksums of the whole, given those of what lies before the pulled range.
+    /// Appends the checksums of the fetched range to `table`, the block checksums of the data before it.
     pub(in crate::chunkserver) fn join(&self, mut table: Vec<u32>) -> Vec<u32> {
         for (offset, (length, crc)) in &self.pieces {
             match table.last_mut() {
@@ -255,17 +255,17 @@ impl Pull {
     }
 }
 
-/// A read's size: whole blocks, at least one, at most what one read may have.
+/// Rounds a read size down to whole blocks, between one block and the maximum payload.
 pub(in crate::chunkserver) fn read_step(bytes: u32) -> u64 {
     (u64::from(bytes.min(MAX_PAYLOAD)) / BLOCK_BYTES).max(1) * BLOCK_BYTES
 }
 
-/// Our own reads of other servers.
+/// The reads that this server has sent to other servers.
 #[derive(Clone, Debug, Default)]
 pub(in crate::chunkserver) struct Pulls {
-    /// For which chunk's job each is.
+    /// The chunk whose job each read belongs to.
     under_way: BTreeMap<u64, ChunkId>,
-    /// The number of the last one.
+    /// The id of the most recent read.
     last: u64,
 }
 
@@ -274,14 +274,14 @@ impl Pulls {
         self.under_way.len()
     }
 
-    /// A number for a read that belongs to no job, but shares connections with those that do.
+    /// Allocates an id for a read that belongs to no job, but shares connections with those that do.
     pub(in crate::chunkserver) fn next_read(&mut self) -> u64 {
         self.last += 1;
         self.last
     }
 }
 
-/// What the next one is called decides nothing.
+/// Omits the id counter, which does not affect behavior.
 impl Hash for Pulls {
     fn hash<H: Hasher>(&self, state: &mut H) {
         self.under_way.hash(state);
@@ -289,7 +289,7 @@ impl Hash for Pulls {
 }
 
 impl Chunkserver {
-    /// Sends what a pull of a chunk's job wants to read next.
+    /// Sends the next reads of a pull that belongs to the job of `chunk`.
     pub(super) fn drive_pull(&mut self, chunk: ChunkId, pull: &mut Pull) {
         let now = self.now;
         for (to, message) in pull.requests(now, &mut self.orders.pulls.last) {
@@ -300,7 +300,7 @@ impl Chunkserver {
         }
     }
 
-    /// [`ReadMessage::Reply`] to one of our own reads.
+    /// Handles a [`ReadMessage::Reply`] to a read of a pull.
     pub(in crate::chunkserver) fn on_pull_reply(
         &mut self,
         from: &Peer,
@@ -327,7 +327,7 @@ impl Chunkserver {
                 Sink::Memory(piece) => *piece = Some(payload.bytes),
                 Sink::File(path) => {
                     let (path, offset, data) = (path.clone(), payload.offset, alloc::vec![payload.bytes]);
-                    // The file is there; a new one would have a hole where the rest was.
+                    // Never create the file here: a new one would have a hole in place of the earlier data.
                     let request = crate::disk::DiskRequest::Write { path, offset, data, create: false };
                     self.out.disk(request, Then::Job { chunk, job: id });
                 }
@@ -336,14 +336,14 @@ impl Chunkserver {
         self.on_job_event(chunk, id, Event::Pull);
     }
 
-    /// Reads without an answer for too long are tried elsewhere; pulls that waited for room go on.
+    /// Retries timed-out reads at another source, and resumes paused pulls.
     pub(in crate::chunkserver) fn expire_pulls(&mut self) {
         let now = self.now;
         self.fail_pulls(|asked, _| now >= asked.deadline);
         self.change_pulls(Pull::resume);
     }
 
-    /// Jobs go on of whose pulls one is changed.
+    /// Applies `change` to all pulls, and resumes each job for which it returned true.
     fn change_pulls(&mut self, change: impl Fn(&mut Pull) -> bool) {
         let changed = |task: &mut Task| {
             let any = task.pulls().iter_mut().fold(false, |any, pull| change(pull) | any);
@@ -354,7 +354,7 @@ impl Chunkserver {
         }
     }
 
-    /// The connection to a source is lost.
+    /// Fails over the reads that were sent on a lost connection.
     pub(in crate::chunkserver) fn on_pull_peer_lost(&mut self, peer: &Peer) {
         let Peer::Dial(lost) = peer else { return };
         self.fail_pulls(|_, address| address == lost);

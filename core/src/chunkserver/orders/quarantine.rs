@@ -1,8 +1,10 @@
-//! Dropped and replaced replicas are renamed into `quarantine/` and purged later, or as soon as somebody needs the space.
+//! Dropped and replaced replicas are renamed into `quarantine/`, and purged after a delay or as soon as the
+//! space is needed.
 //!
-//! The sidecar goes first, durably: a power cut after it leaves a data file without one, which recovery quarantines too.
-//! The other way round, a sidecar without its data would be taken for damage. A purge clock starts anew with each
-//! process, so a file may stay longer than set. Names with `.keep` stay for good.
+//! The sidecar is moved first, durably. A power loss after that leaves a data file without a sidecar, which
+//! recovery quarantines too. In the other order, a sidecar without its data would look like damage. The delay
+//! restarts with each process, so a file may stay longer than configured. Files that end in `.keep` are never
+//! purged.
 
 use alloc::format;
 use alloc::vec::Vec;
@@ -21,13 +23,13 @@ use crate::message::{DropReason, FromServer};
 use crate::reached;
 use crate::time::{Span, Time};
 
-/// Files purged in one step. No fewer than one order of the master can bring: what is dropped must not come faster than it
-/// goes, or the quarantine takes the space that was to be freed.
+/// The maximum number of files purged in one step. It must cover everything that the master drops at once: if
+/// purging fell behind, the quarantine would hold the space that was meant to be freed.
 const PURGE_BATCH: usize = 512;
-/// A sidecar that is still needed is looked at again after so long.
+/// The delay before a postponed or failed purge is retried.
 const PURGE_AGAIN: Span = Span::from_ms(1_000);
 
-/// A file in the quarantine that waits for its time.
+/// A quarantined file that awaits purging.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub(in crate::chunkserver) struct Purge {
     pub(in crate::chunkserver) due: Time,
@@ -35,7 +37,7 @@ pub(in crate::chunkserver) struct Purge {
     pub(in crate::chunkserver) bytes: u64,
 }
 
-/// A replica on its way to the quarantine.
+/// A job that moves a replica to the quarantine.
 #[derive(Clone, Debug, Hash)]
 pub(in crate::chunkserver) struct Dropping {
     pub(in crate::chunkserver) job: Job,
@@ -47,11 +49,11 @@ pub(in crate::chunkserver) struct Dropping {
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 enum Phase {
-    /// Operations of the chunk's stream have to end first.
+    /// Waiting for the stream's in-flight disk operations.
     Quieting,
-    /// An unsealed replica is being forgotten by the journal.
+    /// Waiting for the journal to forget an unsealed replica.
     Forgetting,
-    /// The files are being moved.
+    /// Moving the files.
     Finishing,
 }
 
@@ -86,7 +88,7 @@ impl Work for Dropping {
 }
 
 impl Chunkserver {
-    /// The steps that move a chunk's files on `volume` into the quarantine.
+    /// Returns the steps that move a chunk's files on `volume` to the quarantine.
     pub(in crate::chunkserver) fn quarantine_steps(
         &mut self,
         chunk: ChunkId,
@@ -110,7 +112,8 @@ impl Chunkserver {
         script
     }
 
-    /// A file's time in quarantine runs from the moment at which it is moved there, whatever that had to wait for.
+    /// Schedules a purge if `request` moves a file to the quarantine. The delay thus starts with the move
+    /// itself, however long that was held up.
     pub(in crate::chunkserver) fn schedule_purge(&mut self, request: &DiskRequest) {
         if let DiskRequest::Rename { to, .. } = request
             && names::is_purged(to)
@@ -122,23 +125,23 @@ impl Chunkserver {
         }
     }
 
-    /// A file is in the quarantine, or is about to be.
+    /// Queues the purge of a file that is in the quarantine or is being moved there.
     pub(in crate::chunkserver) fn put_aside(&mut self, purge: Purge) {
         self.volume_mut(purge.path.volume).quarantined += purge.bytes;
         self.orders.purges.push_back(purge);
     }
 
-    /// The space is needed: nothing waits for its time any more.
+    /// Makes all quarantined files due for purging now, because the space is needed.
     pub(in crate::chunkserver) fn empty_quarantine(&mut self) {
         let now = self.now;
         self.orders.purges.iter_mut().for_each(|purge| purge.due = now);
         self.purge();
     }
 
-    /// The same for what was just dropped of one chunk.
+    /// Makes the just-dropped files of one chunk due for purging now.
     fn purge_now(&mut self, chunk: ChunkId) {
         let is_its = |purge: &Purge| names::quarantined_chunk(&purge.path).is_some_and(|(id, _)| id == chunk);
-        // Both files came last, or nearly so.
+        // Both files are at or near the back of the queue.
         for _ in 0..2 {
             let Some(at) = self.orders.purges.iter().rposition(|purge| is_its(purge) && purge.due > self.now)
             else {
@@ -150,7 +153,7 @@ impl Chunkserver {
         }
     }
 
-    /// When what comes into quarantine now is purged.
+    /// Returns the purge time for a file that is quarantined now.
     pub(in crate::chunkserver) fn purge_due(&self) -> Time {
         self.now + crate::config::ms(self.setup.config.quarantine_ms)
     }
@@ -164,7 +167,8 @@ impl Chunkserver {
     ) -> Option<Dropping> {
         let chunk = job.chunk;
         if reason == DropReason::Unknown {
-            // Only masters of earlier releases say so, also when it is they who are wrong.
+            // Only masters of earlier releases send this reason, and they do so even when it is their own log
+            // that is wrong.
             return self.drop_done(chunk, version, false);
         }
         let Some(replica) = self.replicas.get(&chunk) else {
@@ -172,7 +176,7 @@ impl Chunkserver {
             return self.drop_done(chunk, version, true);
         };
         job.volume = replica.volume;
-        // Rule 14: the order was given for a replica that it names; what is here may have advanced since.
+        // Rule 14: the order names a version and a volume, and the replica may have advanced since.
         let here = self.volume(job.volume);
         let other = here.identity.volume != volume || replica.version > version;
         if !here.is_ready() || other {
@@ -195,7 +199,7 @@ impl Chunkserver {
         self.renew(chunk);
         drop.job.script = self.quarantine_steps(chunk, volume, false);
         if self.replicas.get(&chunk).is_some_and(|replica| replica.unsealed.is_some()) {
-            // A promise that came back without its file would be taken for damage.
+            // Forget first: recovery treats an acknowledged length without a file as damage.
             drop.phase = Phase::Forgetting;
             return self.forget_first(volume, &drop.job);
         }
@@ -226,24 +230,24 @@ impl Chunkserver {
         }
     }
 
-    /// The job goes on when a volume's journal has durably forgotten its chunk.
+    /// Logs that a volume's journal forgets the job's chunk, and resumes the job once that is durable.
     pub(super) fn forget_first(&mut self, volume: u16, job: &Job) -> Option<Waits> {
         self.log(volume, alloc::vec![Record::Forget { chunk: job.chunk }], job.waiter(), true);
         Some(Waits)
     }
 
-    /// Durably, in its own time.
+    /// Logs durably that a volume's journal forgets a chunk, without waiting for it.
     pub(in crate::chunkserver) fn forget_in_journal(&mut self, volume: u16, chunk: ChunkId) {
         self.log(volume, alloc::vec![Record::Forget { chunk }], Waiter::Nobody, true);
     }
 
-    /// Answers the master. Always ends the job.
+    /// Responds to the master and ends the job.
     fn drop_done<T>(&mut self, chunk: ChunkId, version: ChunkVersion, dropped: bool) -> Option<T> {
         self.tell_master(FromServer::DropDone { chunk, version, dropped });
         None
     }
 
-    /// Removes what was long enough in quarantine, a bounded number of files at a time.
+    /// Removes the quarantined files that are due, a bounded number at a time.
     pub(in crate::chunkserver) fn purge(&mut self) {
         let now = self.now;
         let mut due = Vec::new();
@@ -259,9 +263,9 @@ impl Chunkserver {
                 self.orders.purges.push_back(again);
                 continue;
             }
-            // Until the journal has durably forgotten the chunk, its sidecar shows that there is nothing to forget, and while
-            // files are being moved the journal is not even told. A replica that came since has a sidecar of its own, and may
-            // have a note of damage that must stay.
+            // Until the journal has durably forgotten the chunk, the quarantined sidecar is the only evidence
+            // of the drop, and while files are being moved, the `Forget` is not even logged yet. If a new
+            // replica has arrived since, it has its own sidecar, and may have a damage record that must stay.
             let is_moving = |chunk: ChunkId| self.orders.jobs.is_running(chunk);
             let needed = |chunk: ChunkId| {
                 is_moving(chunk) || !(volume.journal.is_durable() || self.replicas.contains_key(&chunk))
@@ -280,9 +284,9 @@ impl Chunkserver {
         }
     }
 
-    /// What could not be removed is tried again, as long as its volume is in use.
+    /// Handles the result of a purge. A failed one is retried for as long as the volume is in service.
     pub(in crate::chunkserver) fn on_purged(&mut self, path: DiskPath, bytes: u64, result: &DiskResult) {
-        // After a leap of the clock it may be due before it has been moved.
+        // After a clock jump, the purge may be due before the file has been moved.
         let is_moving =
             || names::quarantined_chunk(&path).is_some_and(|(chunk, _)| self.orders.jobs.is_running(chunk));
         let is_left = result.as_ref().is_err_and(|error| *error != DiskError::NotFound || is_moving());

@@ -1,10 +1,14 @@
-//! Sealing (chunk protocol, rules 8 and 9): an unsealed replica becomes an immutable one.
+//! Sealing (chunk protocol, rules 8 and 9): makes an unsealed replica immutable.
 //!
-//! Order under `sync`: bytes synced → sidecar written, synced, renamed into place, directory synced → surplus truncated and synced →
-//! journal forgets. The sidecar decides: before its name is durable the replica is the unsealed one that voted, and
-//! nothing of it was cut; after that it is the sealed one, and recovery cuts what the sidecar does not cover. Under `async`
-//! the same steps are taken without the syncs, the sidecar is provisional, and `flush` makes both durable later. A replica whose
-//! bytes the journal has is sealed without syncs, too, and the journal forgets it when its files are durable (`journal/write_back.rs`).
+//! With `sync` durability the order is: data synced → sidecar written, synced and renamed into place,
+//! directory synced → surplus bytes truncated and synced → the journal forgets the replica. The sidecar's
+//! rename is the commit point. Until it is durable, the replica is the unsealed one that voted, and nothing
+//! has been truncated. Afterwards the replica is sealed, and recovery truncates what the sidecar does not
+//! cover.
+//!
+//! With `async` durability the same steps run without syncs, the sidecar is provisional, and a later flush
+//! makes both files durable. A replica whose data is in the journal is also sealed without syncing its files,
+//! and the journal forgets it once a volume sync has made them durable.
 
 use alloc::boxed::Box;
 use alloc::format;
@@ -26,14 +30,14 @@ use crate::message::{FromServer, ReplicaReport, ReplicaState, SealedChunk};
 use crate::payload::BLOCK_BYTES;
 use crate::reached;
 
-/// A replica on its way to being sealed.
+/// A job that seals a replica.
 #[derive(Clone, Debug, Hash)]
 pub(in crate::chunkserver) struct Sealing {
     pub(in crate::chunkserver) job: Job,
     sealed: SealedChunk,
-    /// It is made durable later.
+    /// The replica is sealed in the page cache and flushed later.
     lazy: bool,
-    /// The journal has all of it until then.
+    /// The journal holds the replica's data and seal until its files are durable.
     logged: bool,
     /// Block checksums of the sidecar.
     table: Vec<u32>,
@@ -42,15 +46,15 @@ pub(in crate::chunkserver) struct Sealing {
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 enum Phase {
-    /// Operations of the chunk's stream have to end first.
+    /// Waiting for the stream's in-flight disk operations.
     Quieting,
-    /// The chunk file is being synced, if it must be.
+    /// Syncing the chunk file, if needed.
     Syncing,
-    /// The cut block is being read.
+    /// Reading the block that the seal truncates, to compute its checksum.
     ReadingCut,
-    /// The sidecar is written and the file cut.
+    /// Writing the sidecar and truncating the file.
     Finishing,
-    /// The seal is on its way into the journal, which has all the rest.
+    /// Journaling the seal of a replica whose data is in the journal.
     Logging,
 }
 
@@ -105,7 +109,8 @@ impl Chunkserver {
             || replica.state == ReplicaState::Damaged
             || !self.volume(job.volume).is_ready()
         {
-            // Sealed before (the same or not), beyond the order, or beyond hope: the report says which.
+            // The replica is already sealed (perhaps differently), newer than the order, or unusable. The
+            // report says which.
             reached!("seal.not_at_base");
             self.tell_changed(chunk);
             return None;
@@ -123,11 +128,12 @@ impl Chunkserver {
     fn sync_sealed(&mut self, seal: &mut Sealing) -> Option<Waits> {
         let (chunk, volume, length) = (seal.job.chunk, seal.job.volume, seal.sealed.length);
         seal.phase = Phase::Syncing;
-        // What was promised under `sync` is durable: another sync could only fail.
+        // Data acknowledged with `sync` durability is already durable, so another sync would only add a
+        // chance to fail.
         let relaxed = self.is_async(chunk);
         seal.lazy = relaxed && (self.is_inherited(chunk) || self.may_flush_later(volume, length));
         if length == 0 {
-            // It may have been fenced before its file was made.
+            // The replica may have been fenced before its file was created.
             reached!("seal.empty");
             self.empty_file(&mut seal.job, !seal.lazy);
         }
@@ -141,14 +147,15 @@ impl Chunkserver {
         self.seal_script(seal, None)
     }
 
-    /// Whether the journal has, for certain, all that a start would need to seal the replica at this length again.
+    /// Returns whether the journal durably holds everything that recovery would need to redo a seal at this
+    /// length.
     fn is_all_logged(&self, chunk: ChunkId, length: u64) -> bool {
         let Some(replica) = self.replicas.get(&chunk) else { return false };
         let is_fenced = replica.unsealed.as_ref().is_some_and(|u| u.stream.is_none() && u.fence_logged);
         replica.logged.is_some() && replica.stored == Stored::Durable && is_fenced && replica.length == length
     }
 
-    /// Adds the steps that make an empty chunk file.
+    /// Adds the steps that create an empty chunk file.
     pub(super) fn empty_file(&self, job: &mut Job, sync: bool) {
         let Job { chunk, volume, ref mut script, .. } = *job;
         script.step(DiskRequest::MakeDir(names::dir(volume, chunk)));
@@ -156,12 +163,12 @@ impl Chunkserver {
         let path = names::data(volume, self.cluster, chunk);
         script.step(DiskRequest::Write { path, offset: 0, data: Vec::new(), create: true });
         if sync {
-            // A sidecar without its file would be damage.
+            // Recovery would treat a sidecar without its data file as damage.
             script.step(DiskRequest::SyncDir(names::dir(volume, chunk)));
         }
     }
 
-    /// Adds the steps that put into the file, and on the disk, what only the journal has of an unsealed replica.
+    /// Adds the steps that write an unsealed replica's journaled data to its chunk file and sync it.
     pub(super) fn write_back_alone(&self, job: &mut Job) {
         let Job { chunk, volume, ref mut script, .. } = *job;
         let logged = self.replicas.get(&chunk).and_then(|replica| replica.logged.as_deref());
@@ -176,7 +183,7 @@ impl Chunkserver {
         script.step(DiskRequest::SyncDir(names::dir(volume, chunk)));
     }
 
-    /// Those steps were taken.
+    /// Releases the replica's journaled data after the steps of `write_back_alone` have succeeded.
     pub(super) fn written_back_alone(&mut self, chunk: ChunkId) {
         if let Some(replica) = self.replicas.get_mut(&chunk)
             && let Some(Logged::Pieces(_)) = replica.logged.as_deref()
@@ -199,7 +206,8 @@ impl Chunkserver {
                 Some(Waits)
             }
             Ok(true) => self.finish_seal(seal),
-            // Asked again it would fail again, and keep every report from looking.
+            // A retry would fail again, and the running job would keep every block report from checking the
+            // file.
             Err(DiskError::NotFound)
                 if seal.job.script.is_about(&names::data(volume, self.cluster, chunk)) =>
             {
@@ -216,7 +224,8 @@ impl Chunkserver {
         }
     }
 
-    /// The sidecar may be in place and the file cut: what is beyond the sealed length is not there any more.
+    /// Shortens the replica after a failed seal. The sidecar may be in place and the file truncated, so bytes
+    /// beyond the sealed length may be gone.
     fn cut_to_sealed(&mut self, seal: &mut Sealing) {
         let replica = self.replicas.get_mut(&seal.job.chunk);
         let Some(replica) = replica.filter(|_| seal.phase == Phase::Finishing) else { return };
@@ -226,7 +235,8 @@ impl Chunkserver {
         }
     }
 
-    /// Whether a sync of its bytes would prove nothing: they have to be written again.
+    /// Returns whether an earlier process left the data in the page cache. A sync then guarantees nothing
+    /// unless the data is rewritten.
     fn is_inherited(&self, chunk: ChunkId) -> bool {
         self.replicas.get(&chunk).is_some_and(|r| r.stored == Stored::Inherited)
     }
@@ -236,13 +246,14 @@ impl Chunkserver {
         unsealed.is_some_and(|u| u.grant.durability == Durability::Async)
     }
 
-    /// Everything written is durable: compares it with what was sealed.
+    /// Continues after any required sync by comparing the replica with the sealed length.
     fn seal_synced(&mut self, seal: &mut Sealing) -> Option<Waits> {
         let (chunk, volume, sealed) = (seal.job.chunk, seal.job.volume, seal.sealed);
         if !seal.logged {
             self.written_back_alone(chunk);
         }
-        // Nobody waits for the records: the sidecar is about to decide. But it may fail to be written.
+        // The sidecar is about to supersede these records, so nothing waits for them. They are logged in case
+        // writing the sidecar fails.
         let records = self.end_stream(chunk);
         self.log(volume, records, Waiter::Nobody, false);
         let replica = self.replicas.get(&chunk)?;
@@ -282,7 +293,7 @@ impl Chunkserver {
         let sidecar = Sidecar { cluster, sealed, blocks, unsynced, journaled: logged };
         let path = names::data(volume, cluster, chunk);
         if logged {
-            // The journal has all that a torn one would have said.
+            // Write the sidecar in place: the journal can restore a torn one.
             let (path, data) =
                 (names::meta(volume, cluster, chunk), alloc::vec![Bytes::from(sidecar.encode())]);
             script.step(DiskRequest::Write { path, offset: 0, data, create: true });
@@ -335,12 +346,12 @@ impl Chunkserver {
             self.write_back_later(volume, chunk, 0);
             return None;
         }
-        // The sidecar already overrules what the journal says about the unsealed replica.
+        // No sync is needed: the sidecar already supersedes the journal's records of the unsealed replica.
         self.log(volume, alloc::vec![Record::Forget { chunk }], Waiter::Nobody, false);
         None
     }
 
-    /// The chunk's files are in place.
+    /// Registers a sealed replica whose files are in place, and reports it to the master.
     pub(super) fn become_sealed(
         &mut self,
         volume: u16,
@@ -363,14 +374,14 @@ impl Chunkserver {
         None
     }
 
-    /// Somebody removed the file under the running server.
+    /// Marks the replica as damaged because its file was removed from outside while the server was running.
     fn seal_file_gone(&mut self, chunk: ChunkId) -> Option<Waits> {
         reached!("seal.file_gone");
         self.seal_failed(chunk, "its file is gone")
     }
 
-    /// The disk refused a step. What was promised is as good as before, so the replica stays fenced and the master asks
-    /// again; bytes beyond the promise are in doubt and are let go.
+    /// Abandons the seal after a disk error. The acknowledged data is unaffected, so the replica stays fenced
+    /// and the master repeats the order. Unacknowledged data may be lost and is discarded.
     fn seal_later(&mut self, chunk: ChunkId, why: &str) -> Option<Waits> {
         reached!("seal.put_off");
         if let Some(stream) = self.replicas.get_mut(&chunk).and_then(|r| r.stream())
@@ -381,14 +392,14 @@ impl Chunkserver {
         }
         self.end_stream(chunk);
         if let Some(replica) = self.replicas.get_mut(&chunk).filter(|r| r.logged.is_some()) {
-            // After a failed sync a later one of the volume would find nothing to write, and say that all is well.
+            // After a failed sync, a later volume sync would find no dirty pages and falsely succeed.
             replica.stored = Stored::Cached;
         }
         self.out.note(Level::Warn, format!("{chunk} can't be sealed yet: {why}"));
         None
     }
 
-    /// The replica is not here.
+    /// Reports to the master that this server does not have the replica.
     pub(in crate::chunkserver) fn tell_gone(
         &mut self,
         chunk: ChunkId,

@@ -1,4 +1,5 @@
-//! One replica: what it promised, and how its files are kept. Beside it are its sidecar, and reads.
+//! The in-memory state of a replica: its version, its acknowledged or sealed length, and how durable its
+//! files are.
 
 pub(super) mod read;
 pub(super) mod replicas;
@@ -23,50 +24,54 @@ pub(super) struct Replica {
     /// The grant's version until sealed, then the sealed one.
     pub(super) version: ChunkVersion,
     pub(super) state: ReplicaState,
-    /// Sealed: exact. Else: the prefix that is as durable as the grant demands (in the journal, or on its way there).
+    /// The sealed length, or for an unsealed replica the acknowledged length: the prefix that is as durable
+    /// as the grant requires. Its journal record may still be in flight.
     pub(super) length: u64,
-    /// Of the whole content, once sealed.
+    /// The CRC32 of the whole chunk, once sealed.
     pub(super) crc: u32,
-    /// How a sealed replica's files are kept; of no meaning before.
+    /// How durable the replica's files are.
     pub(super) stored: Stored,
-    /// Changes whenever the files behind the replica may have: answers of earlier disk operations are then void.
+    /// Changes whenever the replica's files may have changed, which invalidates the results of earlier disk
+    /// operations.
     pub(super) generation: u64,
-    /// Damaged only in that the disk would not read it when the process started: the next one judges anew.
+    /// The replica is marked as damaged only because of a read error at startup. This is not journaled, so
+    /// the next startup checks it again.
     pub(super) unread: bool,
-    /// What the journal has for certain, and the files perhaps not.
+    /// State that is durable in the journal but possibly not in the files.
     pub(super) logged: Option<Box<Logged>>,
-    /// What only an unsealed replica has.
+    /// `None` once the replica is sealed.
     pub(super) unsealed: Option<Box<Unsealed>>,
 }
 
-/// How the files of a sealed replica are kept.
+/// How durable a replica's files are.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub(super) enum Stored {
-    /// On stable storage. Of an unsealed replica what [`Logged`] names is there in the journal alone.
+    /// On stable storage. For an unsealed replica, the data in [`Logged`] is durable only in the journal.
     Durable,
-    /// Sealed, and on stable storage in the journal; the files are synced with the whole volume.
+    /// Sealed and durable in the journal. The next volume sync makes the files durable.
     Logged,
-    /// In this boot's page cache: that they can be read proves nothing about the disk.
+    /// In this boot's page cache. A successful read proves nothing about the disk.
     Cached,
-    /// The same, and an earlier process put them there: what its syncs came to is not known.
+    /// Like `Cached`, but written by an earlier process, whose syncs may have failed.
     Inherited,
-    /// On the disk after a power cut, as far as they can be read; the sidecar is still provisional.
+    /// Found on disk after a power loss, with a sidecar that is still provisional. Whatever can be read is
+    /// durable.
     Recovered,
 }
 
 impl Stored {
-    /// Whether a power cut may take them.
+    /// Returns whether a power loss could destroy the files.
     pub(super) fn is_at_risk(self) -> bool {
         matches!(self, Stored::Cached | Stored::Inherited)
     }
 
-    /// Whether its chunk is to be made durable by a flush of its own.
+    /// Returns whether the replica needs an individual flush to become durable.
     pub(super) fn is_flushed_alone(self) -> bool {
         !matches!(self, Stored::Durable | Stored::Logged)
     }
 }
 
-/// The part of a replica that ends with its seal.
+/// The state that a replica has only until it is sealed.
 #[derive(Clone, Debug, Hash)]
 pub(super) struct Unsealed {
     pub(super) grant: Grant,
@@ -82,16 +87,15 @@ pub(super) struct Unsealed {
     pub(super) crcs: Vec<u32>,
     /// The last record below `Replica::length`.
     pub(super) record: u64,
-    /// Of a file's tail: who wrote last below `Replica::length`.
+    /// For a file's tail: each writer's last sequence number below `Replica::length`.
     pub(super) marks: Marks,
-    /// The file may be longer than what is promised.
+    /// The file may be longer than the acknowledged length.
     pub(super) has_surplus: bool,
-    /// While appends may arrive or are still on their way to the disk.
+    /// Present while appends may arrive or are still being written.
     pub(super) stream: Option<Stream>,
 }
 
 impl Replica {
-    /// A sealed replica.
     pub(super) fn sealed(volume: u16, generation: u64, sealed: &SealedChunk, stored: Stored) -> Replica {
         Replica {
             volume,
@@ -107,18 +111,19 @@ impl Replica {
         }
     }
 
-    /// What was sealed nobody knows: its sidecar could not be read. The next start judges it anew.
+    /// Returns whether the sealed version and length are unknown because the sidecar could not be read. The
+    /// next startup checks it again.
     pub(super) fn is_unknown(&self) -> bool {
         self.version == ChunkVersion(0) && self.unsealed.is_none()
     }
 
-    /// Whether a sidecar is the one that this sealed replica must have.
+    /// Returns whether a sidecar matches this sealed replica.
     pub(super) fn is_described_by(&self, sidecar: &Sidecar) -> bool {
         let sealed = sidecar.sealed;
         (sealed.version, sealed.length, sealed.crc) == (self.version, self.length, self.crc)
     }
 
-    /// CRC32 of the promised prefix of an unsealed replica.
+    /// Returns the CRC32 of the acknowledged prefix, or of the whole chunk if it is sealed.
     pub(super) fn prefix_crc(&self) -> u32 {
         match &self.unsealed {
             Some(unsealed) => whole_crc(&unsealed.crcs, self.length).unwrap_or(0),
@@ -126,7 +131,7 @@ impl Replica {
         }
     }
 
-    /// Everything staged, promised or not.
+    /// Returns the number of bytes received, whether acknowledged or not.
     pub(super) fn staged(&self) -> u64 {
         let stream = self.unsealed.as_ref().and_then(|u| u.stream.as_ref());
         stream.map_or(self.length, |s| s.staged_end.max(self.length))

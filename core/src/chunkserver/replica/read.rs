@@ -1,6 +1,8 @@
-//! Reads: whole blocks are read, compared with their checksums, and only then cut to what was asked for.
+//! Serves reads. Whole blocks are read and verified against their checksums, and only then trimmed to the
+//! requested range.
 //!
-//! A mismatch is never served: the reader gets `DataCorrupt`, the replica is damaged, the master is told.
+//! Corrupt data is never served: the reader gets `DataCorrupt`, and the replica is marked as damaged and
+//! reported to the master.
 
 use alloc::collections::BTreeMap;
 use alloc::string::ToString;
@@ -20,7 +22,7 @@ use crate::message::{ReadMessage, ReplicaState};
 use crate::payload::{BLOCK_BYTES, MAX_PAYLOAD, Payload};
 use crate::reached;
 
-/// A read under way.
+/// A read in flight.
 #[derive(Clone, Debug, Hash)]
 struct Read {
     /// `None` if a degraded read on this chunkserver needs the bytes.
@@ -30,17 +32,17 @@ struct Read {
     generation: u64,
     offset: u64,
     length: u64,
-    /// How long the replica was: an open one may grow meanwhile.
+    /// The replica's length when the read started. An open replica may grow during the read.
     limit: u64,
     table: Arc<Vec<u32>>,
     parts: Vec<Option<Payload>>,
 }
 
-/// All of them.
+/// All reads in flight.
 #[derive(Clone, Debug, Default, Hash)]
 pub(in crate::chunkserver) struct Reads {
     under_way: BTreeMap<u64, Read>,
-    /// How many each connection has.
+    /// The number of reads in flight on each connection.
     of: BTreeMap<Peer, u32>,
 }
 
@@ -55,7 +57,7 @@ impl Reads {
 }
 
 impl Chunkserver {
-    /// [`ReadMessage::Request`].
+    /// Handles [`ReadMessage::Request`].
     pub(in crate::chunkserver) fn on_read(
         &mut self,
         from: Peer,
@@ -114,7 +116,7 @@ impl Chunkserver {
         }
     }
 
-    /// Whether a replica can serve the range under that version. Yields its generation.
+    /// Checks that the replica can serve the range at that version, and returns its generation.
     fn check_read(
         &self,
         chunk: ChunkId,
@@ -125,7 +127,7 @@ impl Chunkserver {
         let replica = self.replicas.get(&chunk).ok_or(ChunkError::UnknownChunk(chunk))?;
         let have = replica.version;
         let serves = match replica.state {
-            // Who follows a file knows its tail by the version under which it grew.
+            // A reader that follows a file knows its tail by the version before the seal.
             ReplicaState::Sealed => have == asked || have == asked.next(),
             ReplicaState::Fenced => have == asked || have.next() == asked,
             ReplicaState::Damaged => return Err(ChunkError::DataCorrupt { chunk, offset }),
@@ -150,7 +152,7 @@ impl Chunkserver {
         Ok(replica.generation)
     }
 
-    /// A replica's block checksums, if they are in memory.
+    /// Returns a replica's block checksums if they are in memory.
     pub(in crate::chunkserver) fn table_of(&mut self, chunk: ChunkId) -> Option<Arc<Vec<u32>>> {
         match &self.replicas.get(&chunk)?.unsealed {
             Some(unsealed) => Some(Arc::new(unsealed.crcs.clone())),
@@ -164,7 +166,7 @@ impl Chunkserver {
         self.out.disk(DiskRequest::Read { path, offset: 0, length: MAX_PAYLOAD }, then);
     }
 
-    /// Takes a sidecar's checksums into memory, if it is the one that the replica must have.
+    /// Verifies that a sidecar matches the replica, and caches its block checksums.
     pub(in crate::chunkserver) fn take_sidecar(
         &mut self,
         chunk: ChunkId,
@@ -192,7 +194,7 @@ impl Chunkserver {
         }
     }
 
-    /// Reads the blocks that the range touches, in as many operations as their size takes.
+    /// Reads the blocks that overlap the range, split into disk operations of bounded size.
     fn start_parts(&mut self, key: u64, table: Arc<Vec<u32>>) {
         let Some(read) = self.reads.under_way.get_mut(&key) else { return };
         let Some(replica) = self.replicas.get(&read.chunk) else { return };
@@ -227,7 +229,7 @@ impl Chunkserver {
         let expected = (end - start).min(u64::from(FILE_PIECE));
         if let Some(offset) = first_bad_block(&payload, expected, &read.table) {
             reached!("read.corrupt");
-            // A seal or a copy may be cutting or moving the file just now.
+            // A seal or a copy may be truncating or moving the file right now.
             if self.orders.jobs.is_running(chunk) {
                 return self.read_moved(key);
             }
@@ -246,7 +248,7 @@ impl Chunkserver {
         self.replicas.get(&chunk).is_some_and(|r| r.generation == generation)
     }
 
-    /// The replica changed under the read; asking again finds what it is now.
+    /// Fails a read with `Busy` because the replica changed during it. A retry sees the new state.
     fn read_moved(&mut self, key: u64) {
         reached!("read.moved");
         self.answer_read(key, Err(ChunkError::Busy("the replica is being changed".into())));
@@ -259,7 +261,8 @@ impl Chunkserver {
             return self.read_moved(key);
         }
         self.answer_read(key, Err(ChunkError::Disk { chunk, error: error.to_string() }));
-        // A sealed replica is looked at again by the scrubber, an unsealed one would stay damaged for a passing error.
+        // The scrubber rechecks a sealed replica, but an unsealed one would stay damaged after a transient
+        // error.
         if self.replicas.get(&chunk).is_some_and(|r| r.unsealed.is_none()) {
             self.mark_damaged(chunk, &error.to_string());
         }
@@ -278,7 +281,7 @@ impl Chunkserver {
         self.out.send(peer, ReadMessage::Reply { read: read.read, result });
     }
 
-    /// The asker is gone: its answers would go nowhere.
+    /// Cancels the reads of a lost connection.
     pub(in crate::chunkserver) fn on_reader_lost(&mut self, peer: &Peer) {
         if self.reads.of.remove(peer).is_some() {
             self.reads.under_way.retain(|_, read| read.peer.as_ref() != Some(peer));
@@ -286,7 +289,7 @@ impl Chunkserver {
     }
 }
 
-/// The offset of the first block that is missing or fails its checksum.
+/// Returns the offset of the first block that is missing or fails its checksum.
 pub(in crate::chunkserver) fn first_bad_block(
     payload: &Payload,
     expected: u64,
@@ -302,7 +305,7 @@ pub(in crate::chunkserver) fn first_bad_block(
         .map(|i| payload.offset + i as u64 * BLOCK_BYTES)
 }
 
-/// Neighbouring parts as one payload.
+/// Concatenates adjacent parts into one payload.
 fn join(mut parts: Vec<Payload>) -> Payload {
     if parts.len() == 1 {
         return parts.swap_remove(0);

@@ -1,4 +1,5 @@
-//! All replicas of a server, and a count of changes: whoever looks at them again and again can tell that there is nothing new.
+//! The table of a server's replicas, with a change counter that lets an observer skip the table if nothing
+//! has changed.
 
 use alloc::collections::BTreeMap;
 use core::hash::{Hash, Hasher};
@@ -7,7 +8,7 @@ use core::ops::Deref;
 use super::Replica;
 use crate::id::ChunkId;
 
-/// Read as a map; changed in three ways only.
+/// Dereferences to a map for reading. Every mutation goes through a method that counts it.
 #[derive(Clone, Debug, Default)]
 pub(in crate::chunkserver) struct Replicas {
     all: BTreeMap<ChunkId, Replica>,
@@ -38,13 +39,13 @@ impl Replicas {
         self.all.remove(chunk);
     }
 
-    /// How often one of them may have changed.
+    /// Returns a counter that increases whenever a replica may have changed.
     pub(in crate::chunkserver) fn touched(&self) -> u64 {
         self.touched
     }
 }
 
-/// How they came to be what they are decides nothing.
+/// Omits the change counter, which does not affect behavior.
 impl Hash for Replicas {
     fn hash<H: Hasher>(&self, state: &mut H) {
         self.all.hash(state);

@@ -1,9 +1,13 @@
-//! The sidecar of a sealed chunk: what it must be, and a checksum for each block of it.
+//! The sidecar of a sealed replica: the file that holds its version, length and checksum, and a checksum for
+//! each block.
 //!
-//! A final sidecar takes its name only when the bytes that it describes are durable, so "it is there" means "the chunk is
-//! sealed". A provisional one names the boot whose page cache holds what it describes (see `flush`). So does a journaled one, which is as good
-//! as a final one while the journal is sound (see `write_back`). Format:
-//! `magic (8) | version (4) | bincode body | boot (8), unless final | crc32 (4)`, see `docs/internals/on-disk-format.md#sidecars`.
+//! A final sidecar is renamed into place only when the data is durable, so its presence means that the
+//! replica is sealed. A provisional sidecar names the boot whose page cache holds the data until it is
+//! flushed. A journaled sidecar names the boot too, but is as good as a final one while the journal is
+//! intact.
+//!
+//! Format: `magic (8) | version (4) | bincode body | boot (8), unless final | crc32 (4)`. See
+//! `docs/internals/on-disk-format.md#sidecars`.
 
 use alloc::vec::Vec;
 use bytes::Bytes;
@@ -19,46 +23,46 @@ use crate::payload::{BLOCK_BYTES, combine};
 
 const MAGIC: &[u8; 8] = b"CAIRNSUM";
 const VERSION: u32 = 1;
-/// The version of a provisional sidecar.
+/// The format version of a provisional sidecar.
 const PROVISIONAL: u32 = 2;
-/// The version of a journaled one.
+/// The format version of a journaled sidecar.
 const JOURNALED: u32 = 3;
-/// Enough for the largest chunk: 16,384 blocks.
+/// The decoding limit in bytes. It suffices for the largest chunk, which has 16,384 blocks.
 const LIMIT: usize = 256 * 1024;
 
 /// A sidecar's contents.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct Sidecar {
-    /// Whose chunk it is.
     pub cluster: ClusterId,
-    /// What the chunk must be.
+    /// The chunk's id and its sealed version, length and checksum.
     pub sealed: SealedChunk,
-    /// CRC32 of each 64 KiB block, the last one of what there is.
+    /// The CRC32 of each 64 KiB block. The last block may be shorter.
     pub blocks: Vec<u32>,
-    /// Provisional: the boot under which chunk and sidecar were written and not yet synced.
+    /// Unless the sidecar is final: the boot during which the data and the sidecar were written without a
+    /// sync.
     #[serde(skip)]
     pub unsynced: Option<BootId>,
-    /// Until both were synced the journal had all of it: only if that is damaged the boot matters.
+    /// The journal holds the replica until both files are synced, so `unsynced` matters only if the journal
+    /// is damaged.
     #[serde(skip)]
     pub journaled: bool,
 }
 
-/// Why bytes are not a sidecar.
+/// An error from decoding a sidecar.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, thiserror::Error)]
 pub enum SidecarError {
-    /// They don't begin as one.
     #[error("not a sidecar (wrong magic)")]
     Magic,
     /// A newer release wrote it.
     #[error("sidecar format version {0} is not known to this release")]
     Version(u32),
-    /// A checksum does not fit.
+    /// The file is truncated, malformed or fails a checksum.
     #[error("sidecar is damaged")]
     Damaged,
 }
 
 impl Sidecar {
-    /// Its file.
+    /// Returns the contents of the sidecar file.
     pub fn encode(&self) -> Vec<u8> {
         let mut bytes = MAGIC.to_vec();
         let version = match (self.unsynced, self.journaled) {
@@ -74,12 +78,14 @@ impl Sidecar {
         bytes
     }
 
-    /// The boot whose page cache alone may hold what it describes, as long as the journal is sound.
+    /// Returns the boot whose page cache may hold the only copy of the data, assuming that the journal is
+    /// intact.
     pub(in crate::chunkserver) fn cached_by(&self) -> Option<BootId> {
         self.unsynced.filter(|_| !self.journaled)
     }
 
-    /// Adds the steps that write it into staging, durably if `sync` says so. Returns the path.
+    /// Adds the steps that write the sidecar to staging, and sync it if `sync` is set. Returns the staging
+    /// path.
     pub(in crate::chunkserver) fn stage(&self, script: &mut Script, volume: u16, sync: bool) -> DiskPath {
         let path = names::staged_meta(volume, self.cluster, self.sealed.chunk);
         let data = alloc::vec![Bytes::from(self.encode())];
@@ -91,7 +97,7 @@ impl Sidecar {
         path
     }
 
-    /// Reads a sidecar's file.
+    /// Decodes and validates the contents of a sidecar file.
     pub fn decode(bytes: &[u8]) -> Result<Sidecar, SidecarError> {
         if bytes.len() < 16 {
             return Err(SidecarError::Damaged);
@@ -117,7 +123,8 @@ impl Sidecar {
     }
 }
 
-/// CRC32 of `length` bytes, joined from their blocks'; `None` if there are not as many blocks as that length has.
+/// Combines block checksums into the CRC32 of `length` bytes. Returns `None` if the number of blocks does not
+/// match the length.
 pub(in crate::chunkserver) fn whole_crc(blocks: &[u32], length: u64) -> Option<u32> {
     if blocks.len() as u64 != length.div_ceil(BLOCK_BYTES) {
         return None;

@@ -1,4 +1,4 @@
-//! Block checksums of sealed chunks in memory: the least recently used go first.
+//! An LRU cache of the block checksums of sealed replicas.
 
 use alloc::collections::BTreeMap;
 use alloc::sync::Arc;
@@ -7,10 +7,10 @@ use core::hash::{Hash, Hasher};
 
 use crate::id::ChunkId;
 
-/// Checksums kept in all: 16 MiB of them, for 256 GiB of chunks.
+/// The capacity in checksums: 16 MiB of memory, which covers 256 GiB of chunks.
 const BLOCKS_MAX: usize = 4 * 1024 * 1024;
 
-/// A bounded cache.
+/// The cached checksum tables, by chunk.
 #[derive(Clone, Debug, Default)]
 pub(in crate::chunkserver) struct Tables {
     entries: BTreeMap<ChunkId, (u64, Arc<Vec<u32>>)>,
@@ -43,7 +43,7 @@ impl Tables {
         Some(table.clone())
     }
 
-    /// Chunks whose checksums are kept.
+    /// Returns the number of chunks in the cache.
     pub(in crate::chunkserver) fn len(&self) -> usize {
         self.entries.len()
     }
@@ -56,7 +56,7 @@ impl Tables {
     }
 }
 
-/// The order of use counts, not when it was.
+/// Hashes the order of use but not the timestamps, which do not affect behavior.
 impl Hash for Tables {
     fn hash<H: Hasher>(&self, state: &mut H) {
         for chunk in self.order.values() {

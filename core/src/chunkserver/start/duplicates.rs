@@ -1,6 +1,9 @@
-//! Of two replicas that a start found on two volumes one stays; the files of the other go into the quarantine, one chunk after
-//! the other and in the order that survives a crash: as with a drop, what the journal promises is forgotten before its file goes.
-//! None goes as long as a power cut may take the one that stays.
+//! Removes duplicate replicas. If recovery finds a chunk on two volumes, one replica stays and the other is
+//! moved to the quarantine.
+//!
+//! Duplicates are moved one at a time, in a crash-safe order: as with a drop, the journal forgets an unsealed
+//! replica before its file is moved. No duplicate is moved while a power loss could still destroy the replica
+//! that stays.
 
 use alloc::collections::VecDeque;
 use core::hash::{Hash, Hasher};
@@ -14,14 +17,14 @@ use crate::id::ChunkId;
 use crate::message::ReplicaState;
 use crate::reached;
 
-/// A replica that lost.
+/// A replica to be quarantined in favor of one on another volume.
 #[derive(Clone, Debug, Hash)]
 struct Duplicate {
     chunk: ChunkId,
     volume: u16,
-    /// Its journal is to forget what it promises before its files go; else it does so when they are gone.
+    /// Whether the journal must forget the replica before its files are moved, instead of afterwards.
     forgets_first: bool,
-    /// A power cut may still take the one that stays.
+    /// The replica that stays is not durable yet.
     is_needed: bool,
     phase: Phase,
     script: Script,
@@ -30,16 +33,16 @@ struct Duplicate {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 enum Phase {
     Waiting,
-    /// The journal is forgetting what it promises.
+    /// Waiting for the journal to forget the replica.
     Forgetting,
     Moving,
 }
 
-/// All that are still to go.
+/// The queue of duplicates to quarantine.
 #[derive(Clone, Debug, Default)]
 pub(in crate::chunkserver) struct Duplicates {
     waiting: VecDeque<Duplicate>,
-    /// How many there were.
+    /// The number of duplicates found since startup.
     found: u64,
 }
 
@@ -53,7 +56,7 @@ impl Duplicates {
     }
 }
 
-/// How many there were decides nothing.
+/// Omits the counter, which does not affect behavior.
 impl Hash for Duplicates {
     fn hash<H: Hasher>(&self, state: &mut H) {
         self.waiting.hash(state);
@@ -61,10 +64,10 @@ impl Hash for Duplicates {
 }
 
 impl Chunkserver {
-    /// Nothing is done to it before [`Chunkserver::start_duplicates`]: the journal may be written anew from the replicas that are in
-    /// their places.
+    /// Queues a duplicate for the quarantine. With `keep`, its files are never purged.
     ///
-    /// `keep`: it is not to be purged.
+    /// Nothing happens until [`Chunkserver::start_duplicates`], because logging may trigger a journal
+    /// rewrite, which needs all replicas to be installed.
     pub(in crate::chunkserver) fn quarantine_duplicate(
         &mut self,
         chunk: ChunkId,
@@ -85,12 +88,12 @@ impl Chunkserver {
         });
     }
 
-    /// Whether a chunk's names on some volume are still those of a replica that lost.
+    /// Returns whether a duplicate of the chunk still awaits its move to the quarantine.
     pub fn is_losing(&self, chunk: ChunkId) -> bool {
         self.start.duplicates.waiting.iter().any(|duplicate| duplicate.chunk == chunk)
     }
 
-    /// The first of them goes, unless one is under way.
+    /// Starts on the next duplicate, unless one is in progress.
     pub(in crate::chunkserver) fn start_duplicates(&mut self) {
         if self.is_duplicate_waiting() {
             self.step_duplicates();
@@ -105,7 +108,7 @@ impl Chunkserver {
         if let Some(duplicate) = self.start.duplicates.waiting.front_mut()
             && duplicate.script.check(result).is_err()
         {
-            // What could not be moved the next start finds again.
+            // The next startup finds the duplicate again.
             reached!("duplicates.not_moved");
             duplicate.script = Script::default();
         }
@@ -119,7 +122,8 @@ impl Chunkserver {
         self.step_duplicates();
     }
 
-    /// A volume is out of use: its journal answers nobody any more. Disk operations that are under way will still be answered.
+    /// Drops the queued duplicates of a failed volume, whose journal resumes no more waiters. One that is
+    /// being moved stays queued, because its disk operation will still complete.
     pub(in crate::chunkserver) fn abandon_duplicates(&mut self, volume: u16) {
         self.start
             .duplicates
@@ -128,8 +132,9 @@ impl Chunkserver {
         self.start_duplicates();
     }
 
-    /// The next one to go comes to the front, unless one is under way; false if there is none, or all that are left are needed. If
-    /// the one that stayed turned out to be damaged before it was durable, this one is left where it is: the next start takes it.
+    /// Moves the next removable duplicate to the front, unless one is in progress. Returns false if none is
+    /// left or all are still needed. If the preferred replica was found damaged before it became durable, its
+    /// duplicate stays on disk for the next startup to use.
     fn choose_duplicate(&mut self) -> bool {
         if !self.is_duplicate_waiting() {
             return !self.start.duplicates.waiting.is_empty();

@@ -1,4 +1,5 @@
-//! What a start makes of a volume's journal: it is read, and a new one of the same records takes over.
+//! Journal recovery at startup: replays a volume's journal, and replaces it with a new file that holds the
+//! same state.
 
 use alloc::format;
 use alloc::string::ToString;
@@ -21,7 +22,7 @@ use crate::machine::Level;
 use crate::reached;
 
 impl Recovery {
-    /// Has a journal take over from the one that was read.
+    /// Adds the steps that install a new journal in place of the one that was read.
     fn replace_journal(&mut self, index: u16, (pieces, end): (Vec<Bytes>, End)) {
         let number = self.journal.unwrap_or(0) + 1;
         self.script.append(journal::install(index, number, pieces));
@@ -29,9 +30,12 @@ impl Recovery {
         self.journal_end = Some(end);
     }
 
-    /// A sealed replica's drop does not wait for the journal, which may be without space: a promise from before the seal is
-    /// over all the same, and as soon as the sidecar is moved away, since a seal may have cut what was promised. No unsealed
-    /// replica ever follows a sealed one; once chunks can be reopened, versions have to decide.
+    /// Discards the journal state of replicas that were sealed and then dropped. Dropping a sealed replica
+    /// does not wait for the journal, which may be out of space. The length acknowledged before the seal is
+    /// void as soon as the sidecar is quarantined, since the seal may have truncated the file.
+    ///
+    /// This relies on an unsealed replica never succeeding a sealed one. If chunks could be reopened,
+    /// versions would have to decide.
     fn forget_dropped(&mut self) {
         for chunk in &self.dropped {
             let gone = self.files.get(chunk).is_none_or(|found| !found.meta);
@@ -43,8 +47,8 @@ impl Recovery {
         }
     }
 
-    /// What was found damaged before anything of it was promised is not there any more, and its note must not be held against
-    /// what comes in its place.
+    /// Discards damage records that have no replica, as when the damage was found before anything was
+    /// acknowledged. They must not apply to a later replica of the chunk.
     fn forget_notes_of_nothing(&mut self) {
         let (replicas, files) = (&self.replay.replicas, &self.files);
         let is_there = |chunk: &ChunkId| {
@@ -59,7 +63,8 @@ impl Recovery {
         }
     }
 
-    /// Whether the journal that was read can go on: it is sound, and the new one has not taken its name yet.
+    /// Returns whether the old journal can stay in use: it is intact, and the new one has not been renamed
+    /// into place.
     pub(super) fn may_keep_journal(&self) -> bool {
         self.phase == Phase::Installing && self.sound.is_some() && self.script.will_rename()
     }
@@ -137,13 +142,14 @@ impl Chunkserver {
         Ok(())
     }
 
-    /// Everything that the journal says is known, and what only the journal had is in its files.
+    /// Prepares a new journal, once the old one is replayed and its data is written back to the chunk files.
     pub(super) fn renew_journal(&mut self, index: u16, r: &mut Recovery, end: &ScanEnd) {
-        // What was read may be in the page cache only, marked as clean by a sync that failed: another sync of
-        // the same file would promise nothing. A new file is written for good.
+        // The old journal may be only in the page cache, marked clean by a failed sync, so syncing it again
+        // would guarantee nothing. Only a new file is certain to be durable.
         let (offset, next_index, marked) = (end.valid_end, end.next_index, end.ends_with_mark);
         r.sound = r.journal.map(|number| (number, End { offset, next_index, marked }));
-        // What is over is forgotten later: that the files are gone may be in the page cache only, and they may come back.
+        // Keep obsolete records in the new journal and forget them later. The removal of their files may be
+        // only in the page cache, so the files could reappear.
         let records = r.replay.records();
         r.forget_dropped();
         r.forget_notes_of_nothing();
@@ -153,15 +159,17 @@ impl Chunkserver {
         self.next_tail(index, r);
     }
 
-    /// Whether a journal's end is not a torn write: its beginning was durable before it had a name, and a process that dies makes no
-    /// holes.
+    /// Returns whether invalid bytes at the end of a journal are corruption rather than a torn write. The
+    /// first record was durable before the file was renamed into place, and a process crash without a reboot
+    /// leaves no holes.
     fn is_rotten(&self, r: &Recovery, end: &ScanEnd) -> bool {
         let unbroken = r.replay.begun.is_none_or(|boot| boot == self.setup.boot && end.holed);
         end.torn > 0 && unbroken
     }
 
-    /// What was promised below the damage is not known any more, so every promise of the volume is void: it becomes
-    /// another volume (rule 2), its unsealed replicas are damaged. Sealed ones have their sidecars.
+    /// Handles a damaged journal. The acknowledged lengths are no longer known, so the volume gets a new id
+    /// (rule 2) and its unsealed replicas are marked as damaged. Sealed replicas are still described by their
+    /// sidecars.
     pub(super) fn journal_damaged(&mut self, index: u16, r: &mut Recovery, why: &str) {
         reached!("recovery.damaged_journal");
         self.upkeep.damaged_journals += 1;
@@ -176,7 +184,8 @@ impl Chunkserver {
         self.out.note(Level::Alarm, text);
         let (replicas, mut damaged) = (r.replay.replicas.clone(), r.replay.damaged.clone());
         for (chunk, replayed) in &replicas {
-            // For a sealed one the sidecar speaks; a note from before the seal would speak against it.
+            // A sealed replica is described by its sidecar, which a damage record for the unsealed version
+            // would override.
             let sealed = r.files.get(chunk).is_some_and(|found| is_sealed(found, Some(replayed)));
             if sealed {
                 reached!("recovery.sealed_since");
@@ -186,12 +195,14 @@ impl Chunkserver {
             }
         }
         let records = Replay { replicas, damaged, ..Replay::default() }.records();
-        // The identity first: the old journal's promises must never be read under the new journal's silence.
+        // Write the identity first: the new journal, which lacks the lost records, must never be read under
+        // the old volume id.
         let quarantine = DiskPath::new(index, "quarantine");
         r.script.step(DiskRequest::MakeDir(quarantine.clone()));
         r.script.append(identity.write(index));
         self.distrust_journaled(index, r);
-        // Then what only the old journal could have told of: the new one's silence would make nothing of it.
+        // Then quarantine the files that only the lost records may have described. With the new journal in
+        // place, they would look like ordinary orphans and be purged.
         self.put_orphans_aside(index, r);
         r.script.step(DiskRequest::SyncDir(quarantine));
         r.sync_dirs(index);
@@ -201,8 +212,9 @@ impl Chunkserver {
         self.next_tail(index, r);
     }
 
-    /// What was sealed while the journal had all of it may have been in the page cache only. Its sidecar has to say so before there is
-    /// a new journal, whose silence would mean that it was synced.
+    /// Makes journaled sidecars provisional, because their replicas may have been only in the page cache.
+    /// This must precede the new journal, in which the absence of their records would imply that they were
+    /// synced.
     fn distrust_journaled(&self, index: u16, r: &mut Recovery) {
         let cluster = self.volume(index).identity.cluster;
         for (chunk, found) in &mut r.files {
@@ -218,8 +230,9 @@ impl Chunkserver {
         r.sync_dirs(index);
     }
 
-    /// A full disk must not take away what is on it. Overwriting needs no room, and makes what may be in the page cache
-    /// only as durable as a new file would be.
+    /// Continues with the old journal if there is no space for a new one, so that a full disk still serves
+    /// its data. Overwriting the journal in place needs no space, and makes it as durable as a new file even
+    /// if it was only in the page cache.
     pub(super) fn keep_journal(&mut self, index: u16, r: &mut Recovery) {
         let Some((number, end)) = r.sound.take() else { return };
         reached!("recovery.journal_kept");
@@ -234,7 +247,8 @@ impl Chunkserver {
         self.recovery_disk(index, 0, DiskRequest::Remove(names::journal_new(index)));
     }
 
-    /// Reads a piece of the journal, writes it where it was, and so on to the end of what counts.
+    /// Runs the next step of rewriting the journal in place: each piece is read and written back, up to the
+    /// end of the valid records.
     pub(super) fn rewrite_in_place(
         &mut self,
         index: u16,
@@ -254,7 +268,7 @@ impl Chunkserver {
                 r.journal_at += whole;
                 self.recovery_disk(index, 0, DiskRequest::Write { path, offset, data, create: false });
             }
-            // Of the new file there may be nothing to remove.
+            // `NotFound` comes from removing a new journal file that was never created.
             Ok(_) | Err(DiskError::NotFound) if r.journal_at < end => {
                 let request = DiskRequest::Read { path, offset: r.journal_at, length: LOG_PIECE };
                 self.recovery_disk(index, 0, request);
@@ -267,7 +281,7 @@ impl Chunkserver {
                 r.phase = Phase::Installing;
                 self.recovery_script(index, r);
             }
-            // File systems that copy on write need space even for this. What is sealed can be read all the same.
+            // Copy-on-write file systems need space even to overwrite. Sealed replicas can still be read.
             Err(DiskError::NoSpace) => {
                 let why =
                     "no space is left to write its journal anew; free some and start the chunkserver again";

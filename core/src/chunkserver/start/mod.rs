@@ -1,4 +1,5 @@
-//! What a start makes of the volumes, from their identities to the last byte of each unsealed replica.
+//! Recovery at startup: rebuilds the chunkserver's state from its volumes, from their identities to the data
+//! of each unsealed replica.
 
 pub(super) mod duplicates;
 mod journal_recovery;
@@ -10,7 +11,7 @@ mod tail;
 use alloc::boxed::Box;
 use alloc::collections::BTreeMap;
 
-/// What a start has not done yet.
+/// The recovery work that is still outstanding.
 #[derive(Clone, Debug, Default, Hash)]
 pub(super) struct Starting {
     recoveries: BTreeMap<u16, Box<recovery::Recovery>>,
@@ -18,7 +19,7 @@ pub(super) struct Starting {
 }
 
 impl Starting {
-    /// Whether all volumes are recovered or failed.
+    /// Returns whether every volume has either recovered or failed.
     pub(super) fn has_recovered(&self) -> bool {
         self.recoveries.is_empty()
     }

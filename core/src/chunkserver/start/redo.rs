@@ -1,9 +1,9 @@
-//! What only the journal has when a chunkserver starts is written into its files again (`journal/write_back.rs`).
+//! Redo at startup: writes data and sidecars that are durable only in the journal back to their files.
 //!
-//! The bytes of a chunk never change, so it does no harm to write them once more, whatever the crash left. A replica whose
-//! sidecar agrees with the journal stays sealed, and gets its sidecar again, which may be in the page cache only. After one sync of the
-//! volume all of it counts as if its files had been synced in the first place. Where that fails the journal keeps the bytes: the
-//! replica comes back unsealed, and is sealed once more.
+//! A chunk's bytes never change, so rewriting them is harmless whatever the crash left. A replica whose
+//! sidecar agrees with the journal stays sealed. Its sidecar is rewritten too, since it may be only in the
+//! page cache. One volume sync then makes all of it durable. If that fails, the journal keeps the data, and
+//! the replica comes back unsealed and is sealed again.
 
 use alloc::vec::Vec;
 use bytes::Bytes;
@@ -21,11 +21,11 @@ use crate::log::ScanEnd;
 use crate::machine::Level;
 use crate::reached;
 
-/// One volume's replicas that are written again.
+/// The progress of one volume's redo.
 #[derive(Clone, Debug, Default, Hash)]
 pub(in crate::chunkserver) struct Redo {
     waiting: Vec<ChunkId>,
-    /// Written, and not synced yet.
+    /// Rewritten but not yet synced.
     written: Vec<ChunkId>,
     under_way: Option<ChunkId>,
     /// The volume is being synced.
@@ -34,19 +34,20 @@ pub(in crate::chunkserver) struct Redo {
 }
 
 impl Recovery {
-    /// Whether the files of a chunk are to be what the journal says.
+    /// Returns whether a chunk's files must be rewritten from the journal.
     fn is_redone(&self, chunk: ChunkId) -> bool {
         let is_logged = |r: &&Replayed| !r.pieces.is_empty() || r.sealed.is_some();
         let Some(replayed) = self.replay.replicas.get(&chunk).filter(is_logged) else { return false };
         let found = self.files.get(&chunk);
         let is_gone = found.is_none_or(|found| !found.meta && found.data.is_none());
-        // A sealed one that is known to be damaged stays so until somebody has read what is written now.
+        // A damaged sealed replica is rewritten too. It stays marked as damaged until the scrubber has
+        // verified it.
         let is_given_up = replayed.sealed.is_none() && self.replay.damaged.contains_key(&chunk);
         if is_given_up || (is_gone && self.dropped.contains(&chunk)) {
             return false;
         }
         let Some(found) = found.filter(|found| is_sealed(found, Some(replayed))) else { return true };
-        // A sidecar of another length was synced after the bytes.
+        // A sidecar with a different length was synced after the data, so no redo is needed.
         let agrees = |sidecar: &Sidecar| {
             let sealed = sidecar.sealed;
             sealed.length == replayed.length && whole_crc(&replayed.crcs, replayed.length) == Some(sealed.crc)
@@ -54,7 +55,7 @@ impl Recovery {
         found.sidecar.as_ref().map_or(replayed.sealed.is_some(), agrees)
     }
 
-    /// The sidecar of a replica that was sealed.
+    /// Returns the sidecar of a sealed replica: the one on disk, or else one built from the journal.
     fn redone_sidecar(&self, cluster: ClusterId, chunk: ChunkId) -> Option<Sidecar> {
         let replayed = self.replay.replicas.get(&chunk)?;
         let found = self.files.get(&chunk).filter(|found| is_sealed(found, Some(replayed)));
@@ -65,7 +66,7 @@ impl Recovery {
         })
     }
 
-    /// The steps that write a chunk's files again.
+    /// Returns the steps that rewrite a chunk's files.
     fn redo_steps(&self, index: u16, cluster: ClusterId, boot: BootId, chunk: ChunkId) -> Script {
         let mut script = Script::default();
         let Some(replayed) = self.replay.replicas.get(&chunk) else { return script };
@@ -75,9 +76,10 @@ impl Recovery {
             let data: Vec<Bytes> = alloc::vec![bytes.clone()];
             script.step(DiskRequest::Write { path, offset, data, create: true });
         }
-        // One that the journal could not write once more is left alone: it may be on the disk already, and a crash would take it.
+        // Leave a sidecar alone if the journal could not recreate it: it may be durable already, and a crash
+        // during the rewrite would lose it.
         if let Some(sidecar) = self.redone_sidecar(cluster, chunk).filter(|_| replayed.sealed.is_some()) {
-            // Should the journal be lost before all this is synced, it must not pass for synced.
+            // Mark the sidecar as unsynced, in case the journal is lost before the volume is synced.
             let sidecar = Sidecar { unsynced: Some(boot), journaled: true, ..sidecar };
             let new = sidecar.stage(&mut script, index, false);
             script.step(DiskRequest::Rename { from: new, to: names::meta(index, cluster, chunk) });
@@ -87,7 +89,7 @@ impl Recovery {
 }
 
 impl Chunkserver {
-    /// The journal is read: what its files may lack goes into them before anybody looks.
+    /// Starts the redo, after the journal has been replayed and before any chunk file is verified.
     pub(super) fn start_redo(&mut self, index: u16, r: &mut Recovery, end: ScanEnd) {
         for (chunk, replayed) in &mut r.replay.replicas {
             let found = r.files.get(chunk);
@@ -97,19 +99,21 @@ impl Chunkserver {
             if let Some(sidecar) = sidecar.filter(is_its)
                 && replayed.sealed.is_none()
             {
-                // The process ended before the seal was in the journal, and the sidecar may be one that no sync will ever write.
+                // The process died before the seal was journaled. The sidecar may be in pages that no sync
+                // will ever write, so it must be redone too.
                 reached!("recovery.seal_unlogged");
                 replayed.sealed = Some(sidecar.sealed);
             }
             if !replayed.joins(found.and_then(|found| found.data).unwrap_or(0)) {
-                // Somebody removed or cut the file: with a hole in it, it would pass for whole.
+                // The file was removed or truncated from outside. A redo would leave a hole, and the file
+                // would appear complete.
                 reached!("recovery.redo_gap");
                 (replayed.pieces, replayed.sealed) = (Vec::new(), None);
             }
         }
         for sidecar in r.files.values_mut().filter_map(|found| found.sidecar.as_mut()) {
             if sidecar.journaled {
-                // What the journal does not have any more was synced.
+                // A replica that is no longer in the journal has been synced.
                 (sidecar.unsynced, sidecar.journaled) = (None, false);
             }
         }
@@ -164,14 +168,14 @@ impl Chunkserver {
         self.next_redo(index, r);
     }
 
-    /// The journal goes on being the only one that has the bytes for certain.
+    /// Handles a failed redo: the journal remains the only durable copy of the data.
     fn leave_logged(&mut self, index: u16, r: &mut Recovery, chunk: ChunkId, error: &DiskError) {
         let text = alloc::format!("volume {index}: {chunk} could not be written from the journal: {error}");
         self.out.note(Level::Warn, text);
         if let Some(found) = r.files.get_mut(&chunk) {
             found.sidecar = None;
         }
-        // If the file lacks them now, the next start may do better.
+        // Do not persist damage for this replica, because the next startup's redo may succeed.
         r.unread.insert(chunk);
     }
 }

@@ -1,8 +1,9 @@
-//! Sealed replicas that were put aside for good come back with the next start: releases before this one did so with each chunk that
-//! a master did not know, also when that master was the wrong one. Whether they are of use their master says once it is told
-//! of them; one that does not know them leaves them alone.
+//! Restores permanently quarantined sealed replicas at startup. Earlier releases quarantined every chunk that
+//! a master did not know, even if that master was the wrong one. The master decides whether the restored
+//! replicas are useful once they are reported, and leaves unknown ones alone.
 //!
-//! The sidecar goes first. After a crash between the two the next start finds it in its place, and brings the bytes to it.
+//! The sidecar is moved first. After a crash between the two moves, the next startup finds it in place and
+//! moves the data file.
 
 use super::recovery::Recovery;
 use crate::chunkserver::Chunkserver;
@@ -10,7 +11,7 @@ use crate::chunkserver::volume::names;
 use crate::disk::{DiskPath, DiskRequest};
 
 impl Chunkserver {
-    /// The steps for all of them whose place is free.
+    /// Adds the steps that restore each such replica, unless the volume has a data file for the chunk.
     pub(super) fn plan_returns(&mut self, index: u16, r: &mut Recovery) {
         let cluster = self.volume(index).identity.cluster;
         let set_aside = core::mem::take(&mut r.set_aside);

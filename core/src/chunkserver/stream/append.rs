@@ -1,9 +1,11 @@
-//! The way down: a chunk is opened, records arrive, are passed on and written.
+//! The downstream half of the write pipeline: opens a chunk, and forwards and writes its records.
 //!
-//! Order under `sync`: the file's name durable and the bytes written → file synced → journal record written → journal
-//! synced → READY. A crash before the last step promised nothing; after it, the journal has the length and the checksums
-//! and the bytes were durable before them. Of small writes the journal has the bytes, too, and no file is synced (`journal/write_back.rs`). Under `async` the syncs are left out: the page cache holds both.
-//! Records are staged in order, so what is READY is always a whole number of records.
+//! With `sync` durability the order is: directory entry durable and data written → file synced → journal
+//! record written → journal synced → READY. A crash before the last step has acknowledged nothing. After it,
+//! the journal has the length and the checksums, and the data was durable before them. For small writes the
+//! journal holds the data too, and the chunk file is not synced. With `async` durability there are no syncs,
+//! and both files stay in the page cache. Records are staged in order, so the READY length always ends on a
+//! record boundary.
 
 use alloc::format;
 use alloc::string::ToString;
@@ -25,15 +27,17 @@ use crate::message::{AppendMessage, Grant, ReplicaState, WriterMark};
 use crate::payload::{MAX_PAYLOAD, Payload, pieces};
 use crate::reached;
 
-/// Records of one chunk under way: tiny ones would take far more memory than the window's bytes.
+/// The maximum number of in-flight records per chunk. Without it, tiny records would use far more memory than
+/// the window allows in bytes.
 const STAGED_MAX: usize = 16 * 1024;
 
-/// A record on its way into a chunk.
+/// A record to be appended to a chunk.
 #[derive(Debug)]
 pub(in crate::chunkserver) struct Incoming {
     pub(in crate::chunkserver) writer: WriterId,
     pub(in crate::chunkserver) record: u64,
-    /// Of a file's tail: the batches that end with it; without any, the next record goes on with the same batch.
+    /// For a file's tail: the batches that end with this record. If the list is empty, the next record
+    /// continues the same batch.
     pub(in crate::chunkserver) marks: Option<Vec<WriterMark>>,
     pub(in crate::chunkserver) payload: Payload,
 }
@@ -54,7 +58,8 @@ impl Chunkserver {
         }
     }
 
-    /// Whether this incarnation of the server is the one that was granted, and can take the chunk.
+    /// Checks that the grant names this incarnation of the server and that the chunk can be opened. Returns
+    /// the volume's index.
     pub(super) fn check_open(&self, grant: &Grant, position: u8) -> Result<u16, ChunkError> {
         let (chunk, asked) = (grant.chunk, grant.version);
         let Some(session) = self.master.session.id().filter(|_| !self.stopping) else {
@@ -83,8 +88,8 @@ impl Chunkserver {
             return Err(ChunkError::Fenced { chunk, version: asked });
         }
         if self.openings.tails.contains_key(&chunk) && !self.replicas.contains_key(&chunk) {
-            // It was sealed and dropped since. An upload's writer would find out when it completes; whoever appends to a file would be told
-            // that his record is in it.
+            // The tail was opened here before, and has since been sealed and dropped. An upload's writer
+            // would notice that on completion, but an appender would be told that its record is in the file.
             reached!("append.tail_gone");
             return Err(ChunkError::Fenced { chunk, version: asked });
         }
@@ -125,7 +130,7 @@ impl Chunkserver {
         if let Some(session) = self.master.session.id().filter(|_| writer == WriterId::MANY) {
             self.openings.tails.insert(chunk, session);
         }
-        // They have opened what they were for.
+        // The tokens are no longer needed.
         let grant = Grant { tokens: Tokens::default(), ..grant };
         let generation = self.next_generation();
         let stream = Stream::new(from, downstream, grant.members.len());
@@ -138,7 +143,8 @@ impl Chunkserver {
         self.create_step(chunk, generation, if known { 2 } else { 0 });
     }
 
-    /// Steps of making the file: its directory, that one's name, the file, its name.
+    /// Runs one step of creating the chunk file: create its directory (0), sync the parent (1), create the
+    /// file (2), sync the directory (3).
     fn create_step(&mut self, chunk: ChunkId, generation: u64, step: u8) {
         let Some(replica) = self.replicas.get(&chunk) else { return };
         let volume = replica.volume;
@@ -197,7 +203,7 @@ impl Chunkserver {
         self.note_quiet(chunk);
     }
 
-    /// Makes the file's name durable, once.
+    /// Syncs the file's directory entry, unless that has been started already.
     fn name_file(&mut self, chunk: ChunkId, generation: u64) {
         if let Some(stream) = self.stream(chunk, generation).filter(|s| !s.naming) {
             stream.naming = true;
@@ -205,7 +211,7 @@ impl Chunkserver {
         }
     }
 
-    /// [`AppendMessage::Data`] and [`AppendMessage::Merged`].
+    /// Handles [`AppendMessage::Data`] and [`AppendMessage::Merged`].
     pub(in crate::chunkserver) fn on_data(
         &mut self,
         from: &Peer,
@@ -228,7 +234,7 @@ impl Chunkserver {
             let error = ChunkError::Fenced { chunk, version };
             return self.send_failed(from.clone(), chunk, version, error);
         };
-        // The primary knows by itself what is committed, whatever a writer claims.
+        // The primary determines the committed length itself, and ignores the writer's claim.
         if unsealed.position > 0 {
             stream.committed = stream.committed.max(committed.min(stream.staged_end));
         }
@@ -239,7 +245,7 @@ impl Chunkserver {
         self.take_record(chunk, incoming);
     }
 
-    /// Takes the next record in: it is staged, passed on and written.
+    /// Validates the next record, and then stages, forwards and writes it.
     pub(super) fn take_record(&mut self, chunk: ChunkId, incoming: Incoming) {
         let window = self.setup.config.append_window_bytes;
         let small = self.setup.config.small_write_bytes;
@@ -250,7 +256,7 @@ impl Chunkserver {
         let capacity = unsealed.grant.capacity;
         let Some(stream) = unsealed.stream.as_mut().filter(|stream| !stream.stopped) else { return };
         let expected = stream.next_record;
-        // A batch of a file's tail may be longer than the window: then it has it for itself.
+        // A batch of a file's tail may exceed the window, in which case it has the window to itself.
         let window_from = if marks.is_some() { stream.whole_end } else { payload.end() };
         let shaped = !payload.is_empty()
             && payload.len() <= u64::from(MAX_PAYLOAD)
@@ -289,7 +295,7 @@ impl Chunkserver {
         self.start_writes(chunk, generation);
     }
 
-    /// Starts the writes of all records that wait for the file to be there.
+    /// Starts writing the staged records, if the file has been created.
     fn start_writes(&mut self, chunk: ChunkId, generation: u64) {
         let Some(replica) = self.replicas.get_mut(&chunk).filter(|r| r.generation == generation) else {
             return;
@@ -329,7 +335,7 @@ impl Chunkserver {
         self.note_quiet(chunk);
     }
 
-    /// Takes what is written one step nearer to READY.
+    /// Starts the next step toward READY for the written data: a sync or a journal record.
     fn advance(&mut self, chunk: ChunkId, generation: u64) {
         let is_logged = self.may_log(chunk);
         let Some(replica) = self.replicas.get_mut(&chunk).filter(|r| r.generation == generation) else {
@@ -391,39 +397,45 @@ impl Chunkserver {
         self.note_quiet(chunk);
     }
 
-    /// A list that was made before the file grew shows less than what is promised from here on.
+    /// Excludes the chunk from a running block report scan, whose listing may show less than the new
+    /// acknowledged length.
     pub(in crate::chunkserver) fn note_growth(&mut self, chunk: ChunkId) {
         self.touch(chunk);
     }
 
-    /// Counts a stream's disk operation as ended. False if the replica is no longer the one it was for, or it failed.
+    /// Accounts for a completed disk operation of a stream. Returns false if it failed or the replica has
+    /// changed since.
     fn op_ended(&mut self, chunk: ChunkId, generation: u64, result: DiskResult, sync: bool) -> bool {
         let Some(stream) = self.stream(chunk, generation) else { return false };
         stream.busy -= 1;
         let Err(error) = result else { return true };
         if error == DiskError::NoSpace {
-            // What was promised is untouched: the replica can still vote. A later sync would not save what this one lost.
+            // The acknowledged data is untouched, so the replica can still vote. A later sync would not
+            // recover what a failed one lost.
             reached!("append.disk_full");
             if sync {
                 stream.queue.clear();
             }
             self.fail_stream(chunk, ChunkError::NoSpace);
             if let Some(volume) = self.replicas.get(&chunk).map(|replica| replica.volume).filter(|_| sync) {
-                // It may have lost small writes, too, which were promised on the journal's word: that must keep them.
+                // The failed sync may also have lost small writes that were acknowledged from the journal, so
+                // the journal must keep them.
                 self.doubt(volume, chunk, &error.to_string());
             }
         } else {
             self.fail_stream(chunk, ChunkError::Disk { chunk, error: error.to_string() });
             if error == DiskError::NotFound {
-                // Somebody removed the file, and what was promised with it.
+                // The file was removed from outside, and the acknowledged data with it.
                 reached!("append.file_gone");
                 self.mark_damaged(chunk, "its file is gone");
             } else if sync {
-                // Nobody knows what the disk got, of the promised prefix's last block too. It is never tried again.
+                // The state on disk is unknown, including the last block of the acknowledged prefix. A failed
+                // sync is never retried.
                 reached!("append.sync_error");
                 self.mark_damaged(chunk, &error.to_string());
             } else {
-                // The write was for bytes beyond the promise, which is as good as before and can be voted.
+                // The write was beyond the acknowledged prefix, which is unaffected, so the replica can still
+                // vote.
                 reached!("append.disk_error");
             }
         }
@@ -431,7 +443,7 @@ impl Chunkserver {
         false
     }
 
-    /// The stream is in trouble: it accepts nothing more and the writer is told.
+    /// Stops the stream and reports the error to its writers.
     pub(in crate::chunkserver) fn fail_stream(&mut self, chunk: ChunkId, error: ChunkError) {
         let Some(replica) = self.replicas.get_mut(&chunk) else { return };
         let version = replica.version;
@@ -450,7 +462,7 @@ impl Chunkserver {
         self.out.send(to, AppendMessage::Failed { chunk, version, server, error });
     }
 
-    /// A job that waits for a stopped stream's operations goes on when the last one ended.
+    /// Resumes a job that waits for a stopped stream, if the stream's last disk operation has completed.
     fn note_quiet(&mut self, chunk: ChunkId) {
         let quiet = |s: &mut Stream| s.stopped && s.busy == 0;
         if self.replicas.get_mut(&chunk).and_then(|r| r.stream()).is_none_or(quiet) {
@@ -458,12 +470,12 @@ impl Chunkserver {
         }
     }
 
-    /// The stream of exactly this replica.
+    /// Returns the replica's stream if its generation matches.
     pub(in crate::chunkserver) fn stream(&mut self, chunk: ChunkId, generation: u64) -> Option<&mut Stream> {
         self.replicas.get_mut(&chunk).filter(|r| r.generation == generation)?.stream()
     }
 
-    /// Whether a replica accepts appends.
+    /// Returns whether a replica accepts appends.
     pub(in crate::chunkserver) fn is_open(&self, chunk: ChunkId) -> bool {
         self.replicas.get(&chunk).is_some_and(|r| r.state == ReplicaState::Open)
     }

@@ -1,8 +1,10 @@
-//! The gate of a file's tail: many writers send batches of records to the primary, which puts them into one order.
+//! The gate of a file's tail: the primary receives batches of records from many writers and puts them into
+//! one order.
 //!
-//! Batches wait at the gate while two merged ones are on their way to the disks. What collects meanwhile goes on together: many small
-//! batches share messages, writes and syncs, and a lone one does not wait. A batch is taken in whole and in one place; READY, votes and
-//! commits end where a batch ends. A writer is told of its batch once that is committed, also if it asks again (chunk protocol, rule 10).
+//! Batches wait at the gate while two merged records are uncommitted, and are then merged. Many small batches
+//! thus share messages, writes and syncs, while a lone batch does not wait. A batch is appended whole and
+//! contiguously, and READY lengths, votes and commits end on batch boundaries. A batch is acknowledged to its
+//! writer only once it is committed, also on a retry (chunk protocol, rule 10).
 
 use alloc::collections::{BTreeMap, VecDeque};
 use alloc::format;
@@ -20,34 +22,37 @@ use crate::payload::{MAX_BATCH, MAX_PAYLOAD, Payload};
 use crate::reached;
 use crate::time::Time;
 
-/// Merged batches on their way to the disks before others wait for them.
+/// The number of uncommitted merged records at which further batches wait.
 const UNDER_WAY: usize = 2;
-/// Batches merged into one, so that their marks fit into a message's header.
+/// The maximum number of batches in one merged record, so that their sequence numbers fit into a message
+/// header.
 const MERGED_MAX: usize = 1_000;
-/// Readers that may wait for one tail to grow.
+/// The maximum number of readers that may wait for one tail to grow.
 const FOLLOWERS_MAX: usize = 10_000;
 
-/// What the primary of a file's tail has besides its stream.
+/// The state that the primary of a file's tail keeps in addition to the stream.
 #[derive(Clone, Debug, Default, Hash)]
 pub(in crate::chunkserver) struct Gate {
-    /// Where each writer that joined hears of its batches.
+    /// The connection of each writer that has joined.
     writers: BTreeMap<WriterId, Peer>,
     arriving: BTreeMap<WriterId, Arriving>,
     waiting: VecDeque<Batch>,
-    /// Bytes that arrive or wait.
+    /// The number of bytes in `arriving` and `waiting`.
     held: u64,
-    /// The last batch of each writer that is not READY here yet: its number, and its end once it has a place.
+    /// Each writer's last batch that is not READY here yet: its sequence number, and its end offset once
+    /// assigned.
     taken: BTreeMap<WriterId, (u64, Option<u64>)>,
-    /// Batches that have their place and are not committed, in order.
+    /// Batches that have an offset but are not committed, in order.
     placed: VecDeque<WriterMark>,
-    /// Batches that were to go elsewhere. Their writers hear of it when what stands there instead is committed.
+    /// Batches that expected a different offset: the actual end, the writer and the sequence number. The
+    /// writer is notified once the data up to that end is committed.
     declined: VecDeque<(u64, WriterId, u64)>,
     followers: Vec<Follower>,
-    /// When something was last added or asked.
+    /// When a batch was last appended, or else when the gate was created.
     pub(in crate::chunkserver) quiet_since: Time,
 }
 
-/// A batch in several parts.
+/// A batch that has arrived only in part.
 #[derive(Clone, Debug, Hash)]
 struct Arriving {
     number: u64,
@@ -65,7 +70,7 @@ struct Batch {
     length: u64,
 }
 
-/// A reader that waits for what comes next.
+/// A reader that waits for new committed data.
 #[derive(Clone, Debug, Hash)]
 struct Follower {
     peer: Peer,
@@ -79,7 +84,7 @@ impl Gate {
         Gate { quiet_since: now, ..Gate::default() }
     }
 
-    /// Takes a part of a batch. Yields the batch when it is whole.
+    /// Adds a part of a batch, and returns the batch once it is complete.
     fn arrive(&mut self, batch: Batch, part: &Payload) -> Option<Batch> {
         let Batch { writer, number, length, .. } = batch;
         if part.offset == 0 {
@@ -107,7 +112,7 @@ impl Gate {
         }
     }
 
-    /// A connection ended: whoever spoke on it will come again, or not.
+    /// Removes the writers and readers of a lost connection.
     fn leave(&mut self, peer: &Peer) {
         let gone: Vec<WriterId> = self.writers.iter().filter(|(_, p)| *p == peer).map(|(w, _)| *w).collect();
         for writer in gone {
@@ -117,7 +122,8 @@ impl Gate {
         self.followers.retain(|follower| follower.peer != *peer);
     }
 
-    /// Batches became READY here: from now on the replica remembers them.
+    /// Forgets batches that were added to the acknowledged prefix, because the replica tracks them from now
+    /// on.
     pub(in crate::chunkserver) fn absorbed(&mut self, marks: &[WriterMark]) {
         for mark in marks {
             if self.taken.get(&mark.writer).is_some_and(|(number, _)| *number == mark.number) {
@@ -128,7 +134,7 @@ impl Gate {
 }
 
 impl Chunkserver {
-    /// [`AppendMessage::Join`].
+    /// Handles [`AppendMessage::Join`].
     pub(in crate::chunkserver) fn on_join(&mut self, from: Peer, grant: Grant, writer: WriterId) {
         let (chunk, version, now) = (grant.chunk, grant.version, self.now);
         if let Err(error) = self.admit_writer(&from, &grant, 0) {
@@ -150,7 +156,7 @@ impl Chunkserver {
         }
     }
 
-    /// The gate of a tail of which this server is the primary, and which takes appends.
+    /// Returns the gate of a tail that accepts appends and has this server as its primary.
     fn gate(&mut self, chunk: ChunkId, version: ChunkVersion) -> Option<&mut Gate> {
         self.open_stream(chunk, version)?.gate.as_deref_mut()
     }
@@ -160,7 +166,7 @@ impl Chunkserver {
         replica.stream().filter(|stream| !stream.stopped)
     }
 
-    /// [`AppendMessage::Batch`]; the arguments are its fields.
+    /// Handles [`AppendMessage::Batch`].
     pub(in crate::chunkserver) fn on_batch(
         &mut self,
         from: Peer,
@@ -179,7 +185,7 @@ impl Chunkserver {
         let committed = stream.committed;
         let Some(gate) = stream.gate.as_deref_mut() else { return };
         if gate.writers.get(&writer) != Some(&from) {
-            // Only who joined on this connection was admitted.
+            // Only a writer that joined on this connection has passed the token check.
             return self.send_failed(from, chunk, version, ChunkError::Fenced { chunk, version });
         }
         let last = match gate.taken.get(&writer) {
@@ -188,7 +194,7 @@ impl Chunkserver {
         };
         if let Some((last, end)) = last.filter(|(last, _)| *last >= number) {
             reached!("gate.batch_again");
-            // What is not committed yet is told when it is.
+            // An uncommitted batch is acknowledged later, when it is committed.
             let end = end.filter(|end| last == number && *end <= committed);
             if let Some(end) = end {
                 let mark = WriterMark { writer, number, end };
@@ -212,7 +218,7 @@ impl Chunkserver {
         }
     }
 
-    /// Gives waiting batches their places, as many as may be under way.
+    /// Assigns offsets to waiting batches and appends them, up to the in-flight limit.
     pub(super) fn admit(&mut self, chunk: ChunkId, version: ChunkVersion) {
         loop {
             let capacity = match self.replicas.get(&chunk).and_then(|replica| replica.unsealed.as_ref()) {
@@ -277,7 +283,7 @@ impl Chunkserver {
         }
     }
 
-    /// Tells writers and followers what was committed since.
+    /// Responds to the writers and waiting readers that newly committed data concerns.
     pub(super) fn answer_gate(&mut self, chunk: ChunkId, version: ChunkVersion) {
         let Some(replica) = self.replicas.get_mut(&chunk).filter(|replica| replica.version == version) else {
             return;
@@ -296,7 +302,7 @@ impl Chunkserver {
             let declined = AppendMessage::Declined { chunk, version, writer, number, error };
             answers.extend(gate.writers.get(&writer).cloned().map(|peer| (peer, declined)));
         }
-        // What the others have may be committed before it is safe here.
+        // The other replicas may form a quorum before this one has the data.
         let readable = committed.min(ready);
         let (due, rest) =
             core::mem::take(&mut gate.followers).into_iter().partition(|f: &Follower| f.offset < readable);
@@ -310,7 +316,7 @@ impl Chunkserver {
         }
     }
 
-    /// [`ReadMessage::Next`].
+    /// Handles [`ReadMessage::Next`].
     pub(in crate::chunkserver) fn on_next(
         &mut self,
         peer: Peer,
@@ -331,7 +337,7 @@ impl Chunkserver {
         self.out.send(peer, ReadMessage::Reply { read, result: Err(error) });
     }
 
-    /// [`crate::message::ToServer::Measure`].
+    /// Handles [`crate::message::ToServer::Measure`]: reports a tail's committed length and idle time.
     pub(in crate::chunkserver) fn on_measure(
         &mut self,
         chunk: ChunkId,
@@ -347,7 +353,8 @@ impl Chunkserver {
         self.tell_master(FromServer::Measured { chunk, version, question, committed, idle_ms });
     }
 
-    /// The stream of a tail ended: everybody has to ask the master.
+    /// Sends an error to all writers and waiting readers of a tail whose stream has ended, so that they turn
+    /// to the master.
     pub(in crate::chunkserver) fn close_gate(
         &mut self,
         chunk: ChunkId,
@@ -371,7 +378,7 @@ impl Chunkserver {
         }
     }
 
-    /// A connection ended on which writers or readers of tails may have been.
+    /// Removes the writers and readers of a lost connection from all gates.
     pub(super) fn leave_gates(&mut self, peer: &Peer) {
         for chunk in self.openings.open.iter().copied().collect::<Vec<ChunkId>>() {
             let stream = self.replicas.get_mut(&chunk).and_then(|replica| replica.stream());
@@ -381,7 +388,8 @@ impl Chunkserver {
         }
     }
 
-    /// Has tails sealed to which nobody has written for long, and sends their readers on if this server may not know what is committed.
+    /// Requests a seal of each idle tail. Also fails waiting readers if the lease has expired, since this
+    /// server may then not know the committed length.
     pub(in crate::chunkserver) fn tend_gates(&mut self) {
         let (now, is_leased) = (self.now, self.is_leased());
         let patience = ms(self.setup.config.tail_idle_ms);
@@ -406,7 +414,7 @@ impl Chunkserver {
     }
 }
 
-/// The bytes of merged batches, cut into payloads.
+/// Splits the data of merged batches into payloads.
 fn pieces_of(parts: Vec<Bytes>, length: u64) -> Vec<Bytes> {
     let most = MAX_PAYLOAD as usize;
     if parts.len() == 1 && length as usize <= most {

@@ -1,4 +1,5 @@
-//! Who wrote last into a file's tail: what a batch that comes again is recognised by, here and after the seal (chunk protocol, rule 15).
+//! The last sequence number of each writer of a file's tail. It identifies a retried batch, both here and
+//! after the seal (chunk protocol, rule 15).
 
 use alloc::collections::BTreeMap;
 use alloc::vec::Vec;
@@ -7,13 +8,14 @@ use crate::id::WriterId;
 use crate::master::command::MAX_MARKS;
 use crate::message::WriterMark;
 
-/// Writers whose last batches are remembered: more than are told of in a vote, since a seal may cut the latest ones off.
+/// The number of writers to remember. This exceeds what a vote reports, because a seal may truncate the
+/// latest batches.
 const KEPT: usize = 4 * MAX_MARKS;
 
 /// The last batch of each writer.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub(in crate::chunkserver) struct Marks {
-    /// Number and end.
+    /// The batch's sequence number and end offset.
     last: BTreeMap<WriterId, (u64, u64)>,
 }
 
@@ -38,7 +40,8 @@ impl Marks {
         self.last.iter().map(|(&writer, &(number, end))| WriterMark { writer, number, end }).collect()
     }
 
-    /// Those that end within the first `length` bytes, latest first, no more than a vote may have.
+    /// Returns the batches that end within the first `length` bytes, latest first, up to the limit for a
+    /// vote.
     pub(in crate::chunkserver) fn within(&self, length: u64) -> Vec<WriterMark> {
         let mut marks = self.all();
         marks.retain(|mark| mark.end <= length);

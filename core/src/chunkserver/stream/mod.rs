@@ -1,5 +1,5 @@
-//! Bytes of an open chunk: records go down the pipeline, READY comes up. `append` and `ready` carry them, `gate` puts those of many
-//! writers into one order, and `marks` remembers who wrote last.
+//! The write pipeline of an open chunk: records flow downstream, and READY acknowledgements flow back to the
+//! primary. This module defines the state that each replica keeps for that.
 
 pub(super) mod append;
 pub(super) mod gate;
@@ -19,70 +19,72 @@ use crate::id::{ChunkId, ChunkVersion, Peer, SessionId, WriterId};
 use crate::message::{Grant, ReplicaState, WriterMark};
 use crate::payload::{BLOCK_BYTES, Payload, combine, pieces};
 
-/// Which chunks are open here, and which never will be again.
+/// The chunks that are open on this server, and those that must not be opened again.
 #[derive(Clone, Debug, Default, Hash)]
 pub(super) struct Openings {
-    /// Those whose replica has a stream.
+    /// Chunks whose replica has a stream.
     pub(super) open: BTreeSet<ChunkId>,
-    /// Versions that are refused although they were never here.
+    /// Chunk versions that were fenced while absent.
     pub(super) tombstones: BTreeMap<ChunkId, Tombstone>,
-    /// Files' tails that were opened here, and in which session: none is opened twice.
+    /// The tails that were opened here, each with its session, so that none is opened twice.
     pub(super) tails: BTreeMap<ChunkId, SessionId>,
 }
 
-/// A chunk version that is refused although it was never here (rule 3).
+/// A chunk version that was fenced while absent, and so must not be opened (rule 3).
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub(super) struct Tombstone {
     pub(super) version: ChunkVersion,
     pub(super) session: SessionId,
-    /// Whose journal has it.
+    /// The volume whose journal records the tombstone.
     pub(super) volume: u16,
-    /// It is in the journal.
+    /// Whether that record has been synced.
     pub(super) is_durable: bool,
 }
 
-/// The moving part of an open replica.
+/// The pipeline state of an open replica.
 #[derive(Clone, Debug, Hash)]
 pub(super) struct Stream {
     pub(super) upstream: Peer,
-    /// Where records go next; `None` at the end of the pipeline or when that server is lost.
+    /// The next replica. `None` at the end of the pipeline, or once that connection is lost.
     pub(super) downstream: Option<Peer>,
-    /// Records are passed on; false once the next member failed, which may still tell what those behind it hold.
+    /// Whether records are forwarded. False once the next replica has failed, although it may still relay
+    /// READY from those after it.
     pub(super) passing: bool,
-    /// A member further down was lost or is in trouble: the writer is not paced by it any more.
+    /// A downstream replica was lost or has failed, so the slowest replica no longer paces the writer.
     pub(super) trouble_below: bool,
     /// Accepts no more records.
     pub(super) stopped: bool,
-    /// The file is there: writes may start.
+    /// The file exists, so writes may start.
     pub(super) made: bool,
-    /// The file's name is durable, or needs not be.
+    /// The file's directory entry is durable, or does not need to be.
     pub(super) created: bool,
-    /// The file's name is being made durable.
+    /// The sync of the file's directory entry has been started.
     pub(super) naming: bool,
-    /// What was written when the stream stopped is synced in the file.
+    /// The data written before the stream stopped is made durable by syncing the chunk file, not by
+    /// journaling it.
     pub(super) secured: bool,
     /// The next record number (rule 11).
     pub(super) next_record: u64,
-    /// Where the next record goes.
+    /// The offset of the next record.
     pub(super) staged_end: u64,
-    /// Where the last whole batch ends, of a file's tail.
+    /// For a file's tail: the end of the last complete batch.
     pub(super) whole_end: u64,
-    /// Checksum of the started block at `staged_end`.
+    /// The checksum of the partial block that ends at `staged_end`.
     tail: u32,
     pub(super) queue: VecDeque<Staged>,
-    /// Disk operations of the stream under way.
+    /// The number of disk operations in flight.
     pub(super) busy: u32,
-    /// A sync of the chunk file is under way.
+    /// A sync of the chunk file is in flight.
     pub(super) syncing: bool,
-    /// How far each member is READY, by position.
+    /// The READY length of each replica, by pipeline position.
     pub(super) ends: Vec<u64>,
     pub(super) committed: u64,
     pub(super) committed_record: u64,
-    /// At the primary: what every member is READY for, as last told to the writer.
+    /// At the primary: the length that is READY on all replicas, as last reported to the writer.
     pub(super) everywhere: u64,
-    /// At the primary: records not yet committed.
+    /// At the primary: the number and end offset of each uncommitted record.
     pub(super) uncommitted: VecDeque<(u64, u64)>,
-    /// At the primary of a file's tail.
+    /// Present only at the primary of a file's tail.
     pub(super) gate: Option<Box<Gate>>,
 }
 
@@ -92,16 +94,17 @@ pub(super) struct Staged {
     pub(super) record: u64,
     pub(super) offset: u64,
     pub(super) end: u64,
-    /// Checksums, after this record, of the blocks that it touches; the first is this one.
+    /// The first block that the record touches. `crcs` has the checksums of the touched blocks as of this
+    /// record.
     pub(super) first_block: u32,
     pub(super) crcs: Vec<u32>,
-    /// Whether a promise may end here: not within a batch of a file's tail.
+    /// Whether the acknowledged length may end here. False in the middle of a batch of a file's tail.
     pub(super) is_whole: bool,
     /// The batches of a file's tail that end here.
     pub(super) marks: Vec<WriterMark>,
-    /// The bytes, until their write was started.
+    /// The data, until its write has been started.
     pub(super) bytes: Option<Bytes>,
-    /// The bytes, if they are few enough for the journal.
+    /// The data, if it is small enough to be journaled.
     pub(super) small: Option<Bytes>,
     pub(super) written: bool,
 }
@@ -134,7 +137,7 @@ impl Stream {
         }
     }
 
-    /// Takes a record in at the end. `marks` are those of a file's tail.
+    /// Appends a record to the queue. `marks` is set only for a file's tail.
     pub(super) fn stage(
         &mut self,
         record: u64,
@@ -169,24 +172,26 @@ impl Stream {
         });
     }
 
-    /// End of the written prefix, as far as it can be promised; `floor` if nothing of the queue can.
+    /// Returns the end of the written prefix that may be acknowledged, or `floor` if the queue has none.
     pub(super) fn written_end(&self, floor: u64) -> u64 {
         self.queue.iter().take_while(|s| s.written).filter(|s| s.is_whole).last().map_or(floor, |s| s.end)
     }
 
-    /// How many bytes of the written prefix are still to be promised; `None` if there are records among them that are not small.
+    /// Returns the number of written but unacknowledged bytes, or `None` if any of those records is too large
+    /// to journal.
     pub(super) fn small_bytes(&self, floor: u64) -> Option<u64> {
         let end = self.written_end(floor);
         let all_small = self.queue.iter().take_while(|s| s.end <= end).all(|s| s.small.is_some());
         all_small.then_some(end - floor)
     }
 
-    /// Whether a record arrived that the journal does not take.
+    /// Returns whether a queued record is too large to journal.
     pub(super) fn has_large(&self) -> bool {
         self.queue.iter().any(|staged| staged.small.is_none())
     }
 
-    /// Stops accepting and forgets what was not started. True when no disk operation is under way any more.
+    /// Stops accepting records and discards those whose write has not started. Returns true if no disk
+    /// operation is in flight.
     pub(super) fn stop(&mut self) -> bool {
         self.stopped = true;
         self.queue.retain(|s| s.bytes.is_none());
@@ -195,7 +200,7 @@ impl Stream {
 }
 
 impl Unsealed {
-    /// Of a replica that has no bytes yet, and of which the journal knows nothing.
+    /// Creates the state of an empty replica that has no journal records yet.
     pub(super) fn new(grant: Grant, position: u8, writer: WriterId, stream: Option<Stream>) -> Unsealed {
         Unsealed {
             grant,
@@ -214,7 +219,7 @@ impl Unsealed {
 }
 
 impl Replica {
-    /// A new, open replica.
+    /// Creates an empty, open replica.
     pub(super) fn open(volume: u16, generation: u64, unsealed: Unsealed) -> Replica {
         Replica {
             volume,

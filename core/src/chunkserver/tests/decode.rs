@@ -18,7 +18,7 @@ const FILE: Range<u32> = 70_000..140_000;
 struct Stripe {
     world: World,
     lost: Vec<u8>,
-    /// Unencrypted.
+    /// The ticket before encryption.
     ticket: Ticket,
 }
 

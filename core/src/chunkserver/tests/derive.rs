@@ -1,17 +1,18 @@
-//! Chunks that are made of others.
+//! Tests of encoding, reconstruction and parity verification.
 
 use super::*;
 use crate::code::times;
 
 const TRAILER: &[u8] = b"what it was made of";
-/// The trailer begins in one piece and ends in the next.
+/// A length at which the trailer spans two pieces.
 const LONGER: usize = 2 * 65_536 - 5;
 
 fn term(factor: u8, chunk: SealedChunk, source: &str) -> Term {
     Term { factor, chunk, sources: [Address::new(source)].into(), tokens: <_>::default() }
 }
 
-/// Chunk 5 on server 1 and the shorter 6 on server 2, and the parity that they have with the factors 1 and 2.
+/// Stores chunk 5 on server 1 and the shorter chunk 6 on server 2. Also returns their parity for the
+/// coefficients 1 and 2.
 fn two_chunks() -> (World, [SealedChunk; 2], Vec<u8>) {
     let mut world = World::with(|config| config.copy_read_bytes = 65_536);
     let (long, short) = (pattern(LONGER), pattern(100_000).split_off(7));

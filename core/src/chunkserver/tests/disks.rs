@@ -1,4 +1,4 @@
-//! Disks that are good for less than before: read-only, without inodes, gone.
+//! Tests of disks that are read-only, out of inodes or missing, and of freeing and moving data.
 
 use super::*;
 
@@ -6,7 +6,7 @@ fn read_only() -> DiskError {
     DiskError::ReadOnly("read-only file system".into())
 }
 
-/// What the server said last of its first volume.
+/// Returns the condition that server 0 last reported for its first volume.
 fn condition(world: &World) -> Option<VolumeCondition> {
     world.volumes_told()[0].condition
 }
@@ -101,7 +101,7 @@ fn a_replica_that_moves_to_another_disk_is_there_all_the_time() {
         for power in [false, true] {
             let mut world = World::with_two_volumes();
             let sealed = world.store(&[0, 1], 5, &bytes);
-            // Until then what it has may be in the journal alone.
+            // Before that, its data may be durable only in the journal.
             world.pass(12_000);
             world.nodes[0].stuck = Some(stuck).filter(|stuck| !stuck.is_empty());
             world.copy_to(1, sealed, true);

@@ -1,9 +1,9 @@
-//! Two replicas of one chunk on two volumes of a server.
+//! Tests of duplicate replicas: the same chunk on two volumes of one server.
 
 use super::*;
 
-/// Server 0 has a sealed replica on each of two volumes; the answer to the first step of moving one of them away is late.
-/// Returns which volume that is, too.
+/// Gives server 0 a sealed replica on each of two volumes, and delays the completion of the first step of
+/// quarantining one. Also returns the duplicate's volume.
 fn two_replicas(bytes: &[u8]) -> (World, u16) {
     let mut world = World::with_two_volumes();
     world.store(&[0, 1, 2], 5, bytes);
@@ -45,8 +45,9 @@ fn no_copy_comes_to_a_duplicates_place_before_the_duplicate_is_gone() {
     assert_eq!(world.read(0, 5, V2, 0, 10_000).unwrap().bytes, bytes);
 }
 
-/// Server 0 comes back with an unsealed replica on one volume and a copy of what was sealed without it on the other; it is cut
-/// short after `steps` disk operations, and comes back once more. Returns the alarms; `None` if it takes no more steps than that.
+/// Restarts server 0 with an unsealed replica on one volume and a sealed copy on the other, cuts the power
+/// after `steps` disk operations, and restarts it again. Returns the alarms, or `None` if recovery takes
+/// fewer steps.
 fn alarms_after(steps: usize) -> Option<Vec<String>> {
     let mut world = World::with_two_volumes();
     world.store(&[1, 2], 5, b"promised");

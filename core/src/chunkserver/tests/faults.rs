@@ -1,4 +1,5 @@
-//! Disks that fail for a while: what was promised must neither be lost nor be given up.
+//! Tests of transient disk faults and invalid requests: acknowledged data must be neither lost nor needlessly
+//! discarded.
 
 use super::*;
 use crate::chunkserver::{Chunkserver, ChunkserverSetup};
@@ -30,7 +31,7 @@ fn a_lost_cut_of_what_the_journal_never_knew_is_made_again() {
     world.begin(5, Durability::Sync);
     world.nodes[0].disk.failing = Some((DATA_SYNC, DiskError::NoSpace));
     world.append(5, 1, 0, &pattern(17_000));
-    // The disk writes it all the same; that the file is cut it never hears.
+    // The data reaches the disk anyway, but the truncation does not.
     world.nodes[0].disk.keep(|_| true);
     world.seal(&[0], 5, &[]);
     world.nodes[0].disk.failing = None;
@@ -89,7 +90,7 @@ fn a_server_that_starts_on_a_full_disk_serves_what_it_has_and_keeps_its_promises
 
 #[test]
 fn a_new_volume_on_a_full_disk_takes_chunks_when_there_is_space() {
-    /// `CLUSTER` in an identity, as a request shows it.
+    /// `CLUSTER` in an identity file, as it appears in the debug output of a disk request.
     const ITS_CLUSTER: &str = r"\xab\x89gE#\x01\0\0";
     let mut world = World::new();
     world.nodes[0].disk = MemoryDisk::new();
@@ -126,8 +127,8 @@ fn a_drop_on_a_full_disk_is_not_taken_for_damage_by_the_next_process() {
     assert!(world.state(0, 5).is_none() && world.nodes[0].alarms.is_empty(), "{:?}", world.nodes[0].alarms);
 }
 
-/// A chunk was sealed at less than was promised and dropped, and the process died between its sidecar's move and its bytes',
-/// and before the journal forgot the promise.
+/// The chunk is sealed below its acknowledged length and dropped. The process dies between the moves of the
+/// sidecar and the data file, before the journal has forgotten the unsealed replica.
 #[test]
 fn half_a_drop_is_carried_on_by_the_next_process() {
     let (mut world, _) = World::with_written(&pattern(10_000));
@@ -233,7 +234,8 @@ fn a_file_removed_while_it_is_written_is_damage_and_never_gets_a_hole() {
     assert_eq!(world.state(2, 5), Some(ReplicaState::Damaged));
     assert_eq!(world.fence(2, &grant), Vote::Damaged);
 
-    // Here the file goes when the stream is over: what is missing is not written behind a hole.
+    // Here the file is removed after the stream has ended. Completion must not write the missing bytes after
+    // a hole.
     let grant = world.write(6, &bytes[..10_000]);
     world.lose(1, World::dial(2));
     world.append(6, 2, 10_000, &bytes[10_000..]);
@@ -290,7 +292,7 @@ fn tombstones_end_with_their_session() {
         assert_eq!(world.fence(0, &grant), Vote::Absent);
     }
     assert_eq!(world.nodes[0].machine.openings.tombstones.len(), 80);
-    // What they kept out is kept out by its session.
+    // A grant whose tombstone is gone is rejected because of its old session.
     world.open(&first);
     assert_eq!(world.failure(), Some(ChunkError::WrongIncarnation(ChunkId(1))));
 }
@@ -307,7 +309,7 @@ fn a_chunk_id_that_would_share_a_file_with_another_chunk_is_refused() {
     for node in 0..3 {
         assert_eq!(world.read(node, 5, V2, 0, 1_000).unwrap().bytes, bytes);
     }
-    // Nor does the highest version make a server stumble.
+    // The highest version must not cause an overflow either.
     grant = world.grant(6, Durability::Sync);
     grant.version = ChunkVersion(u32::MAX);
     world.open(&grant);

@@ -1,4 +1,5 @@
-//! Chunks of `async` files: sealed in the page cache, durable a little later, and never believed after a power cut unread.
+//! Tests of `async` chunks: they are sealed in the page cache, flushed later, and verified after a power
+//! loss.
 
 use super::*;
 use crate::payload::MAX_PAYLOAD;
@@ -12,7 +13,7 @@ fn write(world: &mut World, chunk: u64, bytes: &[u8]) -> Grant {
     grant
 }
 
-/// A chunk 5 of these bytes, sealed on server 0.
+/// Returns a world in which server 0 has sealed chunk 5 with these bytes.
 fn sealed_in_the_page_cache(bytes: &[u8]) -> World {
     sealed_in(World::new(), bytes)
 }
@@ -32,7 +33,7 @@ fn is_data(name: &str) -> bool {
     name.starts_with("chunks/05/chunk-") && !is_meta(name)
 }
 
-/// The power goes; of what was never synced these files are there all the same.
+/// Cuts the power of server 0. Unsynced files survive only if `kept` matches them.
 fn power_cut(world: &mut World, kept: impl Fn(&str) -> bool) {
     world.nodes[0].disk.keep(kept);
     world.to_master.clear();
@@ -86,7 +87,7 @@ fn a_seal_syncs_nothing_and_a_while_later_a_power_cut_takes_nothing() {
 #[test]
 fn after_a_power_cut_a_seal_counts_only_if_every_byte_is_there() {
     let bytes = pattern(150_000);
-    // What survived, and what becomes of it.
+    // Each case keeps a different set of unsynced files.
     let mut world = sealed_in_the_page_cache(&bytes);
     power_cut(&mut world, |_| false);
     assert_eq!(world.state(0, 5), None, "nothing survived");
@@ -105,7 +106,7 @@ fn after_a_power_cut_a_seal_counts_only_if_every_byte_is_there() {
     assert_eq!(world.state(0, 5), Some(ReplicaState::Sealed), "all survived");
     assert_eq!(world.read(0, 5, V2, 0, 150_000).unwrap().bytes, bytes);
     assert!(world.nodes[0].alarms.is_empty());
-    // It is made durable as any other.
+    // The recovered replica is flushed like any other.
     world.pass(6_000);
     power_cut(&mut world, |_| false);
     assert_eq!(world.read(0, 5, V2, 0, 150_000).unwrap().bytes, bytes);
@@ -332,15 +333,15 @@ fn more_than_may_wait_is_synced_as_it_is_sealed() {
     power_cut(&mut world, |_| false);
     assert_eq!(world.state(0, 5), None);
     assert_eq!(world.read(0, 6, V2, 0, 5).unwrap().bytes, &b"bytes"[..]);
-    // What waited is gone, and so is its share.
+    // The queued flush is gone, and no longer counts against the limit.
     write(&mut world, 7, b"bytes");
     let syncs = world.nodes[0].disk.syncs;
     world.seal(&[0], 7, b"bytes");
     assert_eq!(world.nodes[0].disk.syncs, syncs);
 }
 
-/// Server 0 has chunk 5 in the page cache of one volume, and durably on the other, which it was not told. Returns the volume in
-/// whose page cache it is, too.
+/// Gives server 0 chunk 5 in the page cache of one volume, and a durable copy that it does not know about on
+/// the other. Also returns the first volume.
 fn about_to_find_two() -> (World, u16) {
     let bytes = pattern(10_000);
     let mut world = World::with_two_volumes();
@@ -354,7 +355,7 @@ fn about_to_find_two() -> (World, u16) {
     (world, cached.volume_index)
 }
 
-/// Server 0 starts with both, and can't read the sidecar of what is durable if it is not `readable` for a while.
+/// Restarts server 0 with both replicas. Unless `readable`, the durable one cannot be read during recovery.
 fn cached_and_durable(readable: bool) -> (World, u16) {
     let (mut world, cached) = about_to_find_two();
     world.nodes[0].disk.failing = (!readable).then(|| (reads_of_5(1 - cached), io()));
@@ -363,7 +364,7 @@ fn cached_and_durable(readable: bool) -> (World, u16) {
     (world, cached)
 }
 
-/// The volume with the durable one is ready long after the other.
+/// The volume with the durable replica recovers long after the other one.
 #[test]
 fn nothing_is_flushed_before_all_volumes_are_looked_at() {
     let (mut world, cached) = about_to_find_two();

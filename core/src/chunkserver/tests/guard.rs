@@ -1,4 +1,4 @@
-//! Chunkservers that serve only who brings a token of the master.
+//! Tests of chunkservers that require access tokens.
 
 use bytes::Bytes;
 
@@ -7,10 +7,10 @@ use crate::access::{Right, Secret, Token, TokenKey, part_of_key};
 use crate::payload::Payload;
 
 const SECRET: Secret = Secret([5; 32]);
-/// How long key 1 is good; key 2 is for ten times as long.
+/// The lifetime of key 1. Key 2 lasts ten times as long.
 const LIFE_MS: u64 = 10_000;
 
-/// All three have keys, and nobody is served without a token.
+/// Returns a world in which all three servers have keys and require tokens.
 fn closed() -> World {
     let mut world = World::new();
     for node in 0..3 {
@@ -43,7 +43,7 @@ fn read(world: &mut World, token: Option<Token>) -> Result<(), ChunkError> {
     world.ask(0, ReadMessage::Request { read: 1, chunk, version, offset: 0, length: 3, token }).map(drop)
 }
 
-/// The same with a token for some server, of some key, for some chunk.
+/// Reads chunk 5 with a token signed for the given server, key number and chunk.
 fn read_with(world: &mut World, (node, number, chunk): (usize, u64, u64)) -> Result<(), ChunkError> {
     let token = sign(world, node, number, false, &Right::read(ChunkId(chunk), V1));
     read(world, Some(token))

@@ -1,4 +1,5 @@
-//! The journal: full disks, damage, and rewrites, which must neither lose a promise nor bring back what was forgotten.
+//! Tests of the journal with full disks, corruption and rewrites, which must neither lose acknowledged state
+//! nor revive forgotten records.
 
 use super::*;
 use crate::log::{FileHeader, HEADER_BYTES, Scan};
@@ -13,8 +14,8 @@ fn a_journal_is_not_rewritten_before_all_who_waited_for_it_are_told() {
     world.flip(2, "chunks/05/", 7);
     assert!(world.read(2, 5, V2, 0, 10).is_err());
 
-    // Chunk 5 is replaced while another chunk's orders have the journal rewritten. All that follows collects behind one group,
-    // and lands together.
+    // Chunk 5 is replaced while another chunk's orders trigger a journal rewrite. All the following records
+    // queue behind one batch and complete together.
     world.nodes[2].late = &["journal-"];
     world.write(7, &bytes);
     let (chunk, version, volume) = (grant.chunk, grant.version, world.nodes[2].volumes[0]);
@@ -88,10 +89,11 @@ fn a_journal_that_goes_on_is_cut_behind_what_counts() {
     assert_eq!(world.fence(0, &grant), prefix(b"promised"));
 }
 
-/// A vote on a chunk that was opened, of which nothing was promised.
+/// The vote of a replica that was opened but has acknowledged nothing.
 const FORGOTTEN: Vote = Vote::Prefix { length: 0, crc: 0 };
 
-/// What a server votes on what it has promised, and whether it raises an alarm, when a byte of its journal rots and it is started again.
+/// Corrupts one byte of server 0's journal and restarts it. Returns its vote on an acknowledged chunk, and
+/// whether it raised an alarm.
 fn vote_after_rot(place: impl Fn(usize) -> usize, power: bool) -> (Vote, bool) {
     let (mut world, grant) = World::with_written(b"promised");
     assert_eq!(world.nodes[0].disk.find("journal-").len(), 1);
@@ -141,7 +143,8 @@ fn a_journal_is_not_rewritten_before_every_replica_is_in_its_place() {
     let mut world = World::with(|config| config.journal_bytes = 500);
     let grants: Vec<_> = (10..20).map(|chunk| world.write(chunk, b"promised")).collect();
     world.while_failing(2, DATA_SYNC, io(), |world| world.write(5, b"never READY"));
-    // The first start has something to forget, in a journal that is due; the second one lives with what came of that.
+    // The first startup logs a `Forget` to a journal that is due for a rewrite. The second one recovers from
+    // the result.
     world.restart(2, false);
     world.restart(2, false);
     for grant in &grants {
@@ -161,8 +164,8 @@ fn bytes_that_a_damaged_journal_does_not_know_are_never_purged() {
     assert_eq!(world.nodes[0].disk.contents(&kept[0]), b"perhaps promised");
 }
 
-/// What is left in the quarantine when a start that finds the journal damaged is cut short after `steps` disk operations, and the
-/// next one is not; `None` if it takes no more steps than that.
+/// Interrupts the recovery of a damaged journal after `steps` disk operations, and then recovers fully.
+/// Returns the contents of the quarantine, or `None` if recovery takes fewer steps.
 fn kept_after(steps: usize) -> Option<Vec<Vec<u8>>> {
     let mut world = World::with(|config| config.quarantine_ms = 1_000);
     world.write(5, b"perhaps promised");
@@ -182,7 +185,7 @@ fn bytes_that_a_damaged_journal_does_not_know_are_kept_wherever_the_start_is_cut
     let kept: Vec<_> = ends.collect();
     assert!(kept.len() > 20, "{} steps", kept.len());
     for (steps, kept) in kept.into_iter().enumerate() {
-        // Where a power cut takes one half of a move, the old name is moved once more.
+        // If a power loss keeps only half of a rename, the old name is quarantined a second time.
         assert!(
             !kept.is_empty() && kept.iter().all(|kept| kept == b"perhaps promised"),
             "after {steps} steps"

@@ -1,4 +1,4 @@
-//! Small writes: durable in the journal first, in their files behind it.
+//! Tests of small writes, which become durable in the journal first and in their files later.
 
 use super::*;
 
@@ -6,7 +6,7 @@ fn world() -> World {
     World::journaling(ChunkserverConfig::default())
 }
 
-/// Chunk 9 is sealed on the first server, and its volume not synced yet.
+/// Returns a world in which server 0 has sealed chunk 9 but has not synced its volume yet.
 fn sealed_world() -> World {
     let mut world = world();
     let grant = world.write(9, b"bytes");
@@ -15,7 +15,7 @@ fn sealed_world() -> World {
     world
 }
 
-/// Syncs of any kind on a server's disk since the last time.
+/// Returns the number of syncs on server 0's disk since the count was `since`.
 fn syncs(world: &World, since: u64) -> u64 {
     world.nodes[0].disk.syncs - since
 }
@@ -24,7 +24,7 @@ fn syncs(world: &World, since: u64) -> u64 {
 fn a_small_file_takes_one_sync_for_each_promise() {
     let mut world = world();
     world.write(4, b"tiny");
-    // The directory of the first chunk was made durable, once.
+    // The first write has already made the shared chunk directory durable.
     let before = world.nodes[0].disk.syncs;
     let grant = world.write(0x104, b"small");
     assert_eq!((world.committed(), syncs(&world, before)), (5, 1), "what is READY");
@@ -109,18 +109,18 @@ fn a_file_that_was_removed_does_not_come_back_with_a_hole() {
     }
 }
 
-/// The disk has a vote's bytes though a sync of their file failed, and the next one of its volume did not.
+/// The voted bytes must survive if a sync of their file fails and a later volume sync succeeds.
 #[test]
 fn a_failed_sync_of_one_file_is_not_made_good_by_one_of_the_volume() {
     let mut world = World::journaling(ChunkserverConfig { journal_bytes: 4_096, ..<_>::default() });
     let grant = world.write(9, b"bytes");
     world.fence(0, &grant);
-    // It is to take what a longer one has, and can't sync what it has itself.
+    // The replica is ordered to complete itself from a longer one, but cannot sync its own data.
     world.while_failing(0, "Sync(DiskPath { volume: 0, name: \"chunks/09/", io(), |world| {
         world.complete(0, &grant, Vote::Prefix { length: 16, crc: 1 }, "cs1")
     });
     world.pass(ChunkserverConfig::default().lazy_sync_ms + 1_000);
-    // What the journal needs no more leaves it when it is written anew.
+    // Force a journal rewrite, which discards data that counts as written back.
     (0x20..0x40).for_each(|chunk| drop(world.write(chunk, &pattern(500))));
     world.restart(0, true);
     let disk = &mut world.nodes[0].disk;
@@ -144,7 +144,8 @@ fn small_writes_stay_in_the_journal_when_the_sync_of_a_large_one_finds_no_space(
 
 const READS_OF_9: &str = "Read { path: DiskPath { volume: 0, name: \"chunks/09/";
 
-/// Chunk 9 is fenced on the first server, and has its sidecar in the page cache, but no seal in the journal yet.
+/// Returns a world in which server 0 has fenced chunk 9 and written its sidecar to the page cache, but has
+/// not journaled the seal.
 fn half_sealed_world(config: ChunkserverConfig) -> World {
     let mut world = World::journaling(config);
     let grant = world.write(9, b"bytes");
@@ -194,7 +195,7 @@ fn a_new_journal_says_what_is_promised_of_a_replica_whose_sidecar_cannot_be_read
 fn a_sidecar_that_can_be_read_again_says_nothing_about_the_disk_as_long_as_the_journal_has_the_bytes() {
     for power in [false, true] {
         let mut world = half_sealed_world(ChunkserverConfig::default());
-        // A loss of power leaves the sidecar by chance, and none of the bytes.
+        // The sidecar happens to survive a power loss, but none of the data does.
         world.nodes[0].disk.keep(|name| name.ends_with(".meta"));
         world.while_failing(0, READS_OF_9, io(), |world| world.restart(0, power));
         world.pass(60_000);
@@ -206,7 +207,8 @@ fn a_sidecar_that_can_be_read_again_says_nothing_about_the_disk_as_long_as_the_j
     }
 }
 
-/// Server 0 has read a flipped bit of chunk 9, which is sealed in the journal alone.
+/// Returns a world in which server 0 has read a flipped bit in chunk 9, whose seal is durable only in the
+/// journal.
 fn damaged_world() -> World {
     let mut world = sealed_world();
     world.flip(0, "chunks/09/chunk-", 2);

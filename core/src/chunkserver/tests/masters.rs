@@ -1,4 +1,4 @@
-//! One chunkserver and several masters, of which one leads.
+//! Tests of one chunkserver with several masters, one of which is the leader.
 
 use alloc::collections::VecDeque;
 
@@ -10,15 +10,15 @@ struct Masters {
     disk: MemoryDisk,
     now: Time,
     queue: VecDeque<Input<crate::chunkserver::ChunkserverCall>>,
-    /// All others but the silent ones hang up on who registers.
+    /// The other masters close the connection on a registration, unless they are silent.
     leader: &'static str,
     silent: Vec<&'static str>,
-    /// What the leader says of all of them.
+    /// The master addresses that the leader reports.
     told: Vec<Address>,
-    /// Who was asked to take the server in, in order.
+    /// The masters that received a registration, in order.
     registered: Vec<Address>,
     process: u64,
-    /// A master with the directory of another cluster.
+    /// A master that runs on another cluster's directory.
     foreign: Option<&'static str>,
 }
 
@@ -50,7 +50,8 @@ impl Masters {
         self.queue.push_back(Input::Wake);
     }
 
-    /// Milliseconds until the leader has the server; at most `ms`.
+    /// Runs until the server has registered with the leader, for at most `ms`. Returns the elapsed
+    /// milliseconds.
     fn until_led(&mut self, ms: u64) -> u64 {
         self.registered.clear();
         let leads = |registered: &Vec<Address>, leader| registered.last() == Some(&Address::new(leader));

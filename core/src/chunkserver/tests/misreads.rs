@@ -1,4 +1,4 @@
-//! Reads that fail for a while, at the start above all: nothing is undone on their account.
+//! Tests of transient read errors, mainly during recovery. They must not cause any irreversible change.
 
 use super::*;
 
@@ -17,8 +17,8 @@ fn a_sidecar_that_could_not_be_read_at_the_start_is_read_again_by_the_scrubber()
     assert_eq!(world.state(0, 5), Some(ReplicaState::Sealed));
 }
 
-/// Server 0 was sealed at more than its journal promises, and is killed; the next start can't read its sidecar, and the start after
-/// that can.
+/// Server 0 seals the chunk beyond the length in its journal, and is killed. The sidecar is unreadable at the
+/// next startup, and readable at the one after.
 #[test]
 fn a_sidecar_that_cannot_be_read_costs_no_bytes_that_were_sealed() {
     let (mut world, _) = World::with_written(b"promised");
@@ -53,7 +53,7 @@ fn a_journal_that_is_rewritten_meanwhile_has_no_note_of_what_could_not_be_read()
     }
 }
 
-/// Server 0 has found out that its sealed replica of chunk 5 has rotted. Its files, too.
+/// Makes server 0 detect corruption in its sealed replica of chunk 5. Also returns the replica's files.
 fn known_to_be_damaged(mut world: World) -> (World, Vec<DiskPath>) {
     world.store(&[0], 5, b"rotten");
     let paths = world.nodes[0].disk.find("chunks/05/");
@@ -62,7 +62,8 @@ fn known_to_be_damaged(mut world: World) -> (World, Vec<DiskPath>) {
     (world, paths)
 }
 
-/// Server 0 knows chunk 5 to be damaged, can't read its sidecar at the next start, and has its journal rewritten.
+/// Server 0 has marked chunk 5 as damaged, cannot read its sidecar at the next startup, and then rewrites its
+/// journal.
 #[test]
 fn what_is_known_to_be_damaged_stays_so_while_its_sidecar_cannot_be_read() {
     let (mut world, _) = known_to_be_damaged(World::with(|config| config.journal_bytes = 300));
@@ -74,8 +75,8 @@ fn what_is_known_to_be_damaged_stays_so_while_its_sidecar_cannot_be_read() {
     assert_eq!(world.state(0, 5), Some(ReplicaState::Damaged));
 }
 
-/// Server 0 knows chunk 5 to be damaged and has moved it away in the page cache only when it is killed; the next process is cut short
-/// after each of its disk operations by a loss of power.
+/// Server 0 is killed after moving the damaged chunk 5 to the quarantine in the page cache only. The next
+/// process loses power after each of its disk operations in turn.
 #[test]
 fn what_is_known_to_be_damaged_is_forgotten_when_it_is_gone_for_good() {
     for steps in 0.. {
@@ -109,7 +110,8 @@ fn what_cannot_be_read_may_be_the_better_one_of_two_replicas() {
     assert_eq!(world.read(0, 6, V2, 0, 10_000).unwrap().bytes, bytes);
 }
 
-/// Server 0 starts with a broken sidecar of chunk 5 on one volume and one that it can't read on the other, and once more when it can.
+/// Server 0 starts with a corrupt sidecar of chunk 5 on one volume and an unreadable one on the other, and
+/// restarts once the latter is readable.
 #[test]
 fn what_cannot_be_read_goes_before_what_is_known_to_be_broken() {
     let bytes = pattern(10_000);
@@ -122,7 +124,7 @@ fn what_cannot_be_read_goes_before_what_is_known_to_be_broken() {
         world.nodes[0].disk.flip(sidecar, 20);
         world.nodes[0].disk.failing = Some((reads_of_5(1 - broken), io()));
         world.restart(0, false);
-        // The next start would bring back what was put aside for good.
+        // Check now, because the next startup would restore a permanently quarantined replica.
         assert_eq!(world.view(0, 5).map(|r| r.volume_index), Some(1 - broken));
         world.nodes[0].disk.failing = None;
         world.restart(0, false);

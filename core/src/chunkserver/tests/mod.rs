@@ -1,4 +1,4 @@
-//! Stories of three chunkservers, with a scripted master and writer.
+//! Directed tests of three chunkservers with a scripted master and writer.
 
 mod decode;
 mod derive;

@@ -1,9 +1,9 @@
-//! The quarantine: what is purged, and when.
+//! Tests of when quarantined files are purged.
 
 use super::*;
 
-/// A chunk that server 0 was told to drop, and whose files it is to purge a second later; disk operations that contain one of `late`
-/// are answered late meanwhile.
+/// Orders server 0 to drop chunk 5, with a purge delay of one second. During the drop, disk operations that
+/// match one of `late` complete late.
 fn dropped(late: &'static [&'static str]) -> World {
     let mut world = World::with(|config| config.quarantine_ms = 1_000);
     world.store(&[0], 5, b"bytes");
@@ -26,7 +26,7 @@ fn what_is_due_while_a_volume_starts_is_purged_when_it_is_in_use() {
     assert_eq!(world.nodes[0].disk.find("quarantine/"), []);
 }
 
-/// Server 0, whose sidecars can't be moved away durably for a while, loses its power in the middle of a drop.
+/// Server 0 loses power in the middle of a drop whose directory sync hangs.
 #[test]
 fn the_sidecar_of_a_drop_that_hangs_stays_until_the_journal_has_forgotten() {
     let mut world = dropped(&[DIRECTORY_SYNC]);
@@ -69,7 +69,7 @@ fn the_sidecar_of_a_drop_that_hangs_stays_while_a_quiet_journal_has_the_replica(
     let mut world = World::journaling(config);
     let (chunk, volume) = (ChunkId(5), world.nodes[0].volumes[0]);
     let grant = world.write(5, b"bytes");
-    // Only then is the seal in the journal alone.
+    // Only a fenced replica is sealed through the journal.
     world.fence(0, &grant);
     world.seal(&[0], 5, b"bytes");
     world.nodes[0].late = &["SyncDir(DiskPath { volume: 0, name: \"chunks/05\""];

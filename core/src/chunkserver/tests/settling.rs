@@ -1,4 +1,4 @@
-//! Fencing, voting, completing, sealing.
+//! Tests of fencing, voting, completion and sealing.
 
 use super::*;
 
@@ -20,7 +20,7 @@ fn a_vote_syncs_what_was_staged_first() {
     let grant = world.begin(5, Durability::Sync);
     world.nodes[2].stuck = Some(DATA_SYNC);
     world.append(5, 1, 0, b"staged");
-    // The stream's own sync never ends: no vote.
+    // The stream's own sync never completes, so there is no vote.
     world.obey(2, fence(&grant, 2, 0));
     assert_eq!(world.last_vote(2), None);
     world.restart(2, true);
@@ -92,7 +92,7 @@ fn a_seal_cuts_inside_a_block_and_survives_power_loss() {
         assert_eq!(part.bytes, kept[65_000..135_000]);
         assert!(part.is_intact());
         assert!(matches!(world.read(node, 5, V2, 150_000, 1), Err(ChunkError::BeyondEnd { .. })));
-        // Who follows a file knows its tail by the version under which it was written.
+        // A reader that follows a file knows its tail by the version before the seal.
         assert_eq!(world.read(node, 5, V1, 0, 1).unwrap().bytes, kept[..1]);
         assert!(matches!(world.read(node, 5, ChunkVersion(9), 0, 1), Err(ChunkError::WrongVersion { .. })));
     }
@@ -102,7 +102,7 @@ fn a_seal_cuts_inside_a_block_and_survives_power_loss() {
 #[test]
 fn a_crash_at_every_step_of_a_seal_leaves_the_old_or_the_new() {
     let bytes = pattern(100_000);
-    // Each of these never ends, then the power fails.
+    // Each of these operations hangs in turn, and then the process or the machine crashes.
     let steps = [
         "chunks/05/",
         "staging/",
@@ -131,8 +131,9 @@ fn a_crash_at_every_step_of_a_seal_leaves_the_old_or_the_new() {
     }
 }
 
-/// Server 1 is killed when it has given a sidecar its name and has not made that durable; its next start loses power after `steps`
-/// disk operations. What it finds at the one after that; `None` if a start takes no more steps.
+/// Kills server 1 after it has renamed a sidecar into place but before it has synced the directory. Recovery
+/// then loses power after `steps` disk operations. Returns the replica's state after the next startup, or
+/// `None` if recovery takes fewer steps.
 fn named_and_killed(steps: usize) -> Option<ReplicaState> {
     let bytes = pattern(100_000);
     let (mut world, _) = World::with_written(&bytes);
@@ -175,12 +176,12 @@ fn a_damaged_journal_condemns_no_sealed_replica_whatever_happens_next() {
     for late in ["Truncate", "journal-"] {
         let (mut world, _) = World::with_written(&bytes);
         world.write(6, b"unsealed");
-        // What rots is what the journal says of these.
+        // The corruption hits the journal records of these chunks.
         (7..10).for_each(|chunk| drop(world.write(chunk, b"unsealed")));
         world.nodes[1].late = if late == "Truncate" { &["Truncate"] } else { &["journal-"] };
         world.seal(&[1], 5, &bytes[..90_000]);
         world.flip(1, "journal-", world.contents(1, "journal-").len() / 2);
-        // What the first start after that forgets may not be durable when the power fails.
+        // The `Forget` records of the first startup may not be durable when the power fails.
         world.nodes[1].disk.failing = Some((JOURNAL_WRITE, DiskError::NoSpace));
         world.restart(1, false);
         assert_eq!(world.state(1, 5), Some(ReplicaState::Sealed), "{late}");
@@ -201,7 +202,7 @@ fn what_is_on_its_way_when_a_chunk_is_sealed_still_arrives() {
     for durability in [Durability::Sync, Durability::Async] {
         let mut world = World::new();
         let grant = world.begin(5, durability);
-        // The last member has not made its file yet, or has not written.
+        // The last replica has not created its file or written the data yet.
         world.nodes[2].late = &["create: false", "create: true"];
         world.append(5, 1, 0, &bytes);
         for node in 0..3 {
@@ -241,8 +242,8 @@ fn an_empty_chunk_can_be_sealed() {
     assert!(world.nodes[0].alarms.is_empty());
 }
 
-/// Server 0 loses its power when it seals a chunk in which there is nothing, and of the names that are not durable the sidecar's is
-/// kept.
+/// Server 0 loses power while it seals an empty chunk. Of the unsynced directory entries, only the sidecar's
+/// survives.
 #[test]
 fn the_file_of_an_empty_chunk_has_a_name_before_its_sidecar_has() {
     let mut world = World::new();

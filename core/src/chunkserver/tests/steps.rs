@@ -1,4 +1,4 @@
-//! The steps of which stories are made: what the writer and the master ask of servers, and what befalls their files.
+//! Test helpers that send the writer's and the master's requests, and that tamper with files.
 
 use bytes::Bytes;
 
@@ -7,7 +7,7 @@ use crate::chunkserver::ReplicaView;
 use crate::payload::Payload;
 
 impl World {
-    /// A grant of version 1 to all three, W = 2.
+    /// Returns a grant of version 1 to all three servers, with W = 2.
     pub(super) fn grant(&self, chunk: u64, durability: Durability) -> Grant {
         Grant {
             cluster: CLUSTER,
@@ -45,13 +45,13 @@ impl World {
         grant
     }
 
-    /// Writes a chunk to all, and seals it on the given servers.
+    /// Writes a chunk to all servers, and seals it on the given ones.
     pub(super) fn store(&mut self, nodes: &[usize], chunk: u64, bytes: &[u8]) -> SealedChunk {
         self.write(chunk, bytes);
         self.seal(nodes, chunk, bytes)
     }
 
-    /// Writes these chunks, which take the journal of server 0 beyond its size.
+    /// Writes these chunks, and asserts that this made server 0 rewrite its journal.
     pub(super) fn outgrow_journal(&mut self, chunks: core::ops::Range<u64>, length: usize) {
         let before = self.nodes[0].disk.first("journal-");
         chunks.for_each(|chunk| drop(self.write(chunk, &pattern(length))));
@@ -70,7 +70,7 @@ impl World {
         })
     }
 
-    /// Has a member take from `source` what it lacks of a longer one's vote.
+    /// Orders a replica to complete itself from `source` up to the vote `longer`.
     pub(super) fn complete(&mut self, node: usize, grant: &Grant, longer: Vote, source: &str) {
         let Vote::Prefix { length, crc } = longer else { panic!("{longer:?}") };
         let (chunk, version, incarnation) = (grant.chunk, V1, grant.members[node].incarnation());
@@ -83,13 +83,14 @@ impl World {
         self.obey(node, copy(self, node, sealed, sources));
     }
 
-    /// Server 0 copies a chunk from server 1 to one of its volumes; if it `moves`, its own replica makes way.
+    /// Orders server 0 to copy a chunk from server 1 to one of its volumes. With `moves`, the copy replaces
+    /// its own replica.
     pub(super) fn copy_to(&mut self, volume: u16, sealed: SealedChunk, moves: bool) {
         let (sources, volume) = (addresses(&["cs1"]), self.nodes[0].volumes[usize::from(volume)]);
         self.obey(0, ToServer::Copy { sealed, sources, tokens: <_>::default(), volume, moves });
     }
 
-    /// The error of the last copy that has ended.
+    /// Returns the error of the last finished copy, or `None` if none has finished.
     pub(super) fn copy_outcome(&self, node: usize) -> Option<Option<String>> {
         self.told(node).find_map(|message| match message {
             FromServer::CopyDone { error, .. } => Some(error.clone()),
@@ -97,13 +98,13 @@ impl World {
         })
     }
 
-    /// Server 0 drops a replica from its first volume.
+    /// Orders server 0 to drop a replica from its first volume.
     pub(super) fn drop_replica(&mut self, chunk: u64, version: ChunkVersion, reason: DropReason) {
         let volume = self.nodes[0].volumes[0];
         self.obey(0, ToServer::Drop { chunk: ChunkId(chunk), version, volume, reason });
     }
 
-    /// Operations that contain `part` fail as long as `story` takes.
+    /// Runs the closure while disk operations that match `part` fail.
     pub(super) fn while_failing<T>(
         &mut self,
         node: usize,
@@ -117,13 +118,13 @@ impl World {
         outcome
     }
 
-    /// A bit flips in the first file whose name contains `part`.
+    /// Flips a bit in the first file whose name contains `part`.
     pub(super) fn flip(&mut self, node: usize, part: &str, at: usize) {
         let disk = &mut self.nodes[node].disk;
         disk.flip(&disk.first(part), at);
     }
 
-    /// Somebody deletes that file.
+    /// Deletes the first file whose name contains `part`.
     pub(super) fn delete(&mut self, node: usize, part: &str) {
         let disk = &mut self.nodes[node].disk;
         disk.delete(&disk.first(part));
@@ -133,7 +134,7 @@ impl World {
         self.nodes[node].disk.contents(&self.nodes[node].disk.first(part))
     }
 
-    /// Seals at `bytes` on the given servers.
+    /// Seals the chunk with the contents `bytes` on the given servers.
     pub(super) fn seal(&mut self, nodes: &[usize], chunk: u64, bytes: &[u8]) -> SealedChunk {
         let sealed = sealed(chunk, bytes);
         for node in nodes {
@@ -143,7 +144,7 @@ impl World {
         sealed
     }
 
-    /// Puts what a server has of a chunk on a volume of server 0, durably.
+    /// Durably copies a server's files of a chunk to a volume of server 0.
     pub(super) fn put_files_of(&mut self, node: usize, chunk: u64, volume: u16) {
         let directory = DiskPath::new(volume, &alloc::format!("chunks/{chunk:02x}"));
         let there = &self.nodes[node].disk;
@@ -171,7 +172,7 @@ impl World {
         self.view(node, chunk).map(|r| r.state)
     }
 
-    /// The end that the writer was told is committed.
+    /// Returns the highest committed length that was reported to the writer.
     pub(super) fn committed(&self) -> u64 {
         let ends = self.to_client.iter().filter_map(|m| match m {
             Message::Append(AppendMessage::Committed { end, .. }) => Some(*end),
@@ -199,7 +200,7 @@ impl World {
         self.ask(node, ReadMessage::Request { read: 1, chunk, version, offset, length, token: None })
     }
 
-    /// The answer to a read.
+    /// Sends a read and returns its response.
     pub(super) fn ask(&mut self, node: usize, read: ReadMessage) -> Result<Payload, ChunkError> {
         self.to_client.clear();
         self.say(node, read);
@@ -226,18 +227,18 @@ pub(super) fn sealed(chunk: u64, bytes: &[u8]) -> SealedChunk {
     SealedChunk { chunk: ChunkId(chunk), version: V2, length, crc }
 }
 
-/// The vote of who has these bytes.
+/// Returns the vote of a replica that holds these bytes.
 pub(super) fn prefix(bytes: &[u8]) -> Vote {
     Vote::Prefix { length: bytes.len() as u64, crc: crc32fast::hash(bytes) }
 }
 
-/// An order to a member to vote once it has `awaits` bytes.
+/// Returns an order for a replica to vote once it has `awaits` bytes.
 pub(super) fn fence(grant: &Grant, node: usize, awaits: u64) -> ToServer {
     let Grant { chunk, version, durability, .. } = *grant;
     ToServer::Fence { chunk, version, incarnation: grant.members[node].incarnation(), durability, awaits }
 }
 
-/// The master's answer to a heartbeat.
+/// Returns the master's response to a heartbeat.
 pub(super) fn acknowledged(sequence: u64, position: Option<LogPosition>) -> ToServer {
     ToServer::HeartbeatAck {
         sequence,
@@ -249,18 +250,18 @@ pub(super) fn acknowledged(sequence: u64, position: Option<LogPosition>) -> ToSe
     }
 }
 
-/// Bytes that differ from place to place.
+/// Returns test data that varies with the offset.
 pub(super) fn pattern(length: usize) -> Vec<u8> {
     (0..length).map(|i| (i * 31 % 251) as u8).collect()
 }
 
-/// An order to copy a chunk to a server.
+/// Returns an order to copy a chunk to a server.
 pub(super) fn copy(world: &World, node: usize, sealed: SealedChunk, sources: &[&str]) -> ToServer {
     let (sources, volume) = (addresses(sources), world.nodes[node].volumes[0]);
     ToServer::Copy { sealed, sources, tokens: <_>::default(), volume, moves: false }
 }
 
-/// Reads on a volume of what lies where chunk 5 is, for `MemoryDisk::failing`.
+/// Returns the `MemoryDisk::failing` pattern for reads in chunk 5's directory on a volume.
 pub(super) fn reads_of_5(volume: u16) -> &'static str {
     match volume {
         0 => "Read { path: DiskPath { volume: 0, name: \"chunks/05/",
@@ -268,7 +269,7 @@ pub(super) fn reads_of_5(volume: u16) -> &'static str {
     }
 }
 
-/// A disk error that passes.
+/// Returns a transient disk error.
 pub(super) fn io() -> DiskError {
     DiskError::Io("for a while".into())
 }

@@ -1,4 +1,4 @@
-//! Copies, reads of damaged bytes, scrubbing, reports, drops.
+//! Tests of copies, corrupt reads, scrubbing, block reports and drops.
 
 use super::*;
 
@@ -171,7 +171,8 @@ fn a_file_removed_by_hand_is_noticed_by_the_report() {
     assert_eq!(states, [(5, ReplicaState::Sealed), (6, ReplicaState::Damaged)]);
 }
 
-/// A copy replaces what is gone while a report's list is under way and an order to drop the old replica waits.
+/// A copy replaces a missing replica while a block report's listing is in flight and a drop of the old
+/// replica is queued.
 #[test]
 fn a_list_from_before_a_copy_says_nothing_of_the_copy() {
     let mut world = World::with(|config| config.scrub_bytes_per_second = 0);
@@ -227,10 +228,11 @@ fn a_drop_goes_through_quarantine_and_the_unknown_is_not_dropped() {
     assert_eq!(world.nodes[0].disk.find("quarantine/").len(), 0);
 }
 
-/// What an earlier release put aside since its master, the wrong one, did not know it.
+/// An earlier release quarantined these replicas because the wrong master did not know them.
 #[test]
 fn sealed_replicas_that_were_kept_in_the_quarantine_come_back_with_the_next_start() {
-    // The bytes and the sidecar; the bytes alone, without a sidecar anywhere; the bytes, whose sidecar a crash left in its place.
+    // The quarantine holds: both files; only the data file, with no sidecar anywhere; the data file, with the
+    // sidecar already restored before a crash.
     for (moved, removed, comes_back) in [("", "-", true), ("", ".meta", false), ("-", "-", true)] {
         let mut world = World::with_sealed(b"bytes");
         world.run();
@@ -264,7 +266,7 @@ fn how_far_the_master_was_is_remembered_over_a_restart() {
     assert!(world.to_master.iter().any(|(_, message)| registers(message)));
 }
 
-/// What the last heartbeat says, and how many there were.
+/// Returns the run that server 0's last heartbeat confirmed, and the number of its heartbeats.
 fn confirmed(world: &World) -> (Option<u64>, usize) {
     let heartbeats = world.to_master.iter().filter_map(|(node, message)| match message {
         FromServer::Heartbeat { written, .. } if *node == 0 => Some(*written),
@@ -420,7 +422,7 @@ fn too_many_reads_of_one_connection_are_refused() {
     assert!(busy);
 }
 
-/// One copy of sixteen pieces, all asked for at once, from two servers that take one read at a time.
+/// A copy requests all of its 16 pieces at once from two servers that each accept one read at a time.
 #[test]
 fn a_copy_asks_for_no_more_at_once_than_its_sources_take() {
     let mut world = World::with(|config| {
@@ -466,7 +468,7 @@ fn another_clusters_master_is_refused() {
     let (session, heartbeat_ms, block_report_ms) = (SessionId(50), 1_000, 5_000);
     world.restart(1, false);
     world.lose(1, Peer::Dial(Address::new("master")));
-    // The answer to the next registration comes from elsewhere.
+    // The response to the next registration comes from another cluster's master.
     world.obey(1, ToServer::Refused { reason: "another cluster".into() });
     assert!(world.nodes[1].halted.as_ref().unwrap().contains("another cluster"));
     let cluster = ClusterId(1);
@@ -479,7 +481,7 @@ fn of_two_answers_to_a_registration_the_later_session_counts() {
     let mut world = World::new();
     let asked = |world: &World| world.nodes[0].machine.master.session.id().unwrap();
     let (first, heartbeat_ms, block_report_ms) = (asked(&world), 1_000, 5_000);
-    // The master took the first question for lost, or it was so late that it was repeated.
+    // The registration was repeated because the first one seemed lost or its response was late.
     let (cluster, later) = (world.nodes[0].machine.cluster, SessionId(first.0 + 1));
     world.obey(0, ToServer::Registered { cluster, session: later, heartbeat_ms, block_report_ms });
     assert_eq!(asked(&world), later);
@@ -501,7 +503,7 @@ fn bytes_that_nobody_describes_are_moved_when_the_move_of_their_sidecar_is_durab
     assert_eq!(world.state(0, 5), None);
 }
 
-/// A chunk rots after the master had the one looked at that the scrubber was reading.
+/// The master orders a verification of the chunk that is being scrubbed, and then another chunk is corrupted.
 #[test]
 fn a_scrubber_goes_on_after_an_order_about_what_it_reads() {
     let mut world = World::new();
@@ -524,7 +526,7 @@ fn a_copy_goes_on_when_the_volume_fails_that_it_waits_for() {
     let mut world = World::with_two_volumes();
     let sealed = world.store(&[1, 2], 5, b"sealed without it");
     assert_eq!(world.view(0, 5).map(|replica| replica.volume_index), Some(0));
-    // That journal is to forget the unsealed replica before the copy takes its place on the other volume.
+    // That volume's journal must forget the unsealed replica before the copy replaces it on the other volume.
     world.nodes[0].disk.failing = Some((JOURNAL_WRITE, io()));
     world.copy_to(1, sealed, false);
     assert_eq!(world.copy_outcome(0), Some(None));

@@ -1,4 +1,4 @@
-//! Three chunkservers wired together, with a scripted master and writer.
+//! The test fixture: three connected chunkservers with in-memory disks, and a scripted master and writer.
 
 use alloc::collections::{BTreeMap, VecDeque};
 
@@ -9,15 +9,15 @@ pub(super) const CLUSTER: ClusterId = ClusterId(0x0123_4567_89ab);
 pub(super) const V1: ChunkVersion = ChunkVersion(1);
 pub(super) const V2: ChunkVersion = ChunkVersion(2);
 
-// Operations on volume 0, as requests show them; those on a chunk are on chunk 5.
+// Patterns that match the debug output of disk requests on volume 0. Those for a chunk match chunk 5.
 pub(super) const DATA_SYNC: &str = "Sync(DiskPath { volume: 0, name: \"chunks/05/";
 pub(super) const DIRECTORY_SYNC: &str = "SyncDir(DiskPath { volume: 0, name: \"chunks/05\"";
 pub(super) const JOURNAL_WRITE: &str = "Write { path: DiskPath { volume: 0, name: \"journal-";
 pub(super) const JOURNAL_SYNC: &str = "Sync(DiskPath { volume: 0, name: \"journal-";
-/// On any volume.
+/// Matches on any volume.
 pub(super) const SIDECAR_READ: &str = ".meta\" }, offset";
 
-/// One server and all that a restart keeps.
+/// One chunkserver, with the state that survives its restarts.
 pub(super) struct Node {
     pub(super) machine: Chunkserver,
     pub(super) disk: MemoryDisk,
@@ -28,9 +28,10 @@ pub(super) struct Node {
     process: u64,
     pub(super) alarms: Vec<String>,
     pub(super) halted: Option<String>,
-    /// Syncs of paths that contain this are never answered.
+    /// Disk operations that match this pattern are never executed and never complete.
     pub(super) stuck: Option<&'static str>,
-    /// Operations that contain one of these are carried out at once and answered late.
+    /// Disk operations that match one of these patterns are executed at once, but complete only when the test
+    /// says so.
     pub(super) late: &'static [&'static str],
     answers: VecDeque<Input<ChunkserverCall>>,
 }
@@ -43,17 +44,17 @@ pub(super) struct World {
     next_conn: u64,
     next_session: u64,
     config: ChunkserverConfig,
-    /// Data directories of each server from its next start on.
+    /// The number of data directories that a server has after its next restart.
     pub(super) volumes: u16,
-    /// For whom each server's certificate is from its next start on.
+    /// The server id in the certificate that a server has after its next restart.
     pub(super) certified: Option<ServerId>,
     pub(super) to_master: Vec<(usize, FromServer)>,
     pub(super) to_client: Vec<Message>,
-    /// Whether heartbeats are answered.
+    /// Whether the master acknowledges heartbeats.
     pub(super) lease: bool,
 }
 
-/// The client's connection to each server; the others' are numbered from 100.
+/// Returns the client's connection to a server. Connections between servers are numbered from 100.
 fn client_conn(node: usize) -> ConnId {
     ConnId(node as u64 + 1)
 }
@@ -80,40 +81,41 @@ pub(super) fn setup(node: usize, boot: u64, process: u64, config: &ChunkserverCo
 }
 
 impl World {
-    /// Three blank servers, registered.
+    /// Creates three blank, registered servers.
     pub(super) fn new() -> World {
         World::with(|_| ())
     }
 
-    /// All have these bytes as chunk 5, which is open.
+    /// Creates a world in which all servers hold these bytes as the open chunk 5.
     pub(super) fn with_written(bytes: &[u8]) -> (World, Grant) {
         let mut world = World::new();
         let grant = world.write(5, bytes);
         (world, grant)
     }
 
-    /// Server 0 has these bytes as chunk 5, sealed.
+    /// Creates a world in which server 0 holds these bytes as the sealed chunk 5.
     pub(super) fn with_sealed(bytes: &[u8]) -> World {
         let mut world = World::new();
         world.store(&[0], 5, bytes);
         world
     }
 
-    /// Server 0 has two volumes.
+    /// Creates a world in which server 0 has two volumes.
     pub(super) fn with_two_volumes() -> World {
         let mut world = World { volumes: 2, ..World::new() };
         world.restart(0, false);
         world
     }
 
-    /// Each write syncs its chunk file, so that tests can name the file whose sync they mean.
+    /// Creates a world without journaling of small writes. Every write then syncs its chunk file, so tests
+    /// can target that sync.
     pub(super) fn with(set: impl FnOnce(&mut ChunkserverConfig)) -> World {
         let mut config = ChunkserverConfig { small_write_bytes: 0, ..ChunkserverConfig::default() };
         set(&mut config);
         World::journaling(config)
     }
 
-    /// Small writes are durable in the journal.
+    /// Creates a world with `config` unchanged. By default, small writes are then journaled.
     pub(super) fn journaling(config: ChunkserverConfig) -> World {
         let nodes = (0..3)
             .map(|i| Node {
@@ -152,7 +154,7 @@ impl World {
         world
     }
 
-    /// Handles everything that is under way.
+    /// Handles inputs until none is pending.
     pub(super) fn run(&mut self) {
         let mut steps = 0;
         while let Some((node, input)) = self.queue.pop_front() {
@@ -164,7 +166,7 @@ impl World {
         }
     }
 
-    /// Lets time pass in small steps.
+    /// Advances time in steps of 50 ms.
     pub(super) fn pass(&mut self, ms: u64) {
         for _ in 0..ms.div_ceil(50) {
             self.now = self.now + Span::from_ms(50);
@@ -246,36 +248,36 @@ impl World {
         self.to_master.push((node, message));
     }
 
-    /// The master says something.
+    /// Queues a message from the master.
     pub(super) fn order(&mut self, node: usize, message: ToServer) {
         let from = Peer::Dial(Address::new("master"));
         self.queue.push_back((node, Input::Message { from, message: message.into() }));
     }
 
-    /// The same, and all that comes of it.
+    /// Delivers a message from the master and runs until idle.
     pub(super) fn obey(&mut self, node: usize, message: ToServer) {
         self.order(node, message);
         self.run();
     }
 
-    /// The client says something to a server.
+    /// Queues a message from the client.
     pub(super) fn client(&mut self, node: usize, message: impl Into<Message>) {
         let from = Peer::Conn(client_conn(node));
         self.queue.push_back((node, Input::Message { from, message: message.into() }));
     }
 
-    /// The same, and all that comes of it.
+    /// Delivers a message from the client and runs until idle.
     pub(super) fn say(&mut self, node: usize, message: impl Into<Message>) {
         self.client(node, message);
         self.run();
     }
 
-    /// What a server told the master, the latest first.
+    /// Returns a server's messages to the master, latest first.
     pub(super) fn told(&self, node: usize) -> impl Iterator<Item = &FromServer> {
         self.to_master.iter().rev().filter(move |(from, _)| *from == node).map(|(_, message)| message)
     }
 
-    /// What the last heartbeat of server 0 says of its volumes.
+    /// Returns the volume statuses in server 0's last heartbeat.
     pub(super) fn volumes_told(&self) -> &[VolumeStatus] {
         let volumes = self.told(0).find_map(|message| match message {
             FromServer::Heartbeat { volumes, .. } => Some(volumes),
@@ -288,21 +290,22 @@ impl World {
         !self.nodes[node].answers.is_empty()
     }
 
-    /// The first of what was to be answered late is answered now.
+    /// Completes the oldest delayed disk operation and runs until idle.
     pub(super) fn answer_late(&mut self, node: usize) {
         let answer = self.nodes[node].answers.pop_front().expect("an operation was to be answered late");
         self.queue.push_back((node, answer));
         self.run();
     }
 
-    /// All that was to be answered late is answered, and what comes of that.
+    /// Completes delayed disk operations until none is left.
     pub(super) fn answer_all(&mut self, node: usize) {
         while self.has_late_answers(node) {
             self.answer_late(node);
         }
     }
 
-    /// The process starts again and gets on by so many disk operations, each of them answered late; false if there are not so many.
+    /// Restarts a server and completes only its first `steps` disk operations. Returns false if it performs
+    /// fewer than that.
     pub(super) fn restart_by_steps(&mut self, node: usize, power: bool, steps: usize) -> bool {
         self.restart_late(node, power, &[""]);
         (0..steps).all(|_| {
@@ -319,13 +322,13 @@ impl World {
         self.run();
     }
 
-    /// The client proves who they are to a server.
+    /// Authenticates the client's connection to a server.
     pub(super) fn prove(&mut self, node: usize) {
         let by = crate::access::Proof { role: crate::access::Role::User, name: "ann".into(), joined: 1 };
         self.queue.push_back((node, Input::Proven { peer: Peer::Conn(client_conn(node)), by }));
     }
 
-    /// The connection that `from` dialled, as `to` knows it.
+    /// Returns the connection that `from` opened, as seen by `to`.
     pub(super) fn conn(&self, from: usize, to: usize) -> Peer {
         Peer::Conn(self.conns[&(from, to)])
     }
@@ -345,12 +348,12 @@ impl World {
         }
     }
 
-    /// The process dies and comes back; with `power`, so does the machine.
+    /// Kills and restarts a server's process. With `power`, the machine loses power too.
     pub(super) fn restart(&mut self, node: usize, power: bool) {
         self.restart_late(node, power, &[]);
     }
 
-    /// The same; operations that contain one of `late` are answered late from the start.
+    /// Restarts a server, and delays the completion of disk operations that match one of `late`.
     pub(super) fn restart_late(&mut self, node: usize, power: bool, late: &'static [&'static str]) {
         self.queue.retain(|(to, _)| *to != node);
         self.conns.retain(|(from, to), _| *from != node && *to != node);

@@ -1,4 +1,4 @@
-//! Opening, appending, committing.
+//! Tests of opening chunks, appending and committing.
 
 use super::*;
 
@@ -54,7 +54,7 @@ fn unsynced_bytes_are_cut_by_recovery_and_not_taken_for_damage() {
     }
     world.append(9, 2, 8, b" and not");
     for node in 0..3 {
-        // The process dies, the page cache lives: the bytes beyond the promise are still in the file.
+        // The page cache survives the process, so the unacknowledged bytes are still in the file.
         world.restart(node, false);
         assert_eq!(world.fence(node, &grant), prefix(b"promised"));
         assert_eq!(world.contents(node, "chunks/09/"), b"promised");
@@ -180,7 +180,7 @@ fn what_was_written_since_the_space_was_measured_is_not_free() {
     world.seal(&[0, 1, 2], 5, &bytes);
     world.begin(6, Durability::Sync);
     assert_eq!(world.failure(), Some(ChunkError::NoSpace));
-    // The next measurement tells what is free in truth: here, as much as before.
+    // The next measurement reports the actual free space, which in this test is unchanged.
     world.pass(3_100);
     world.write(7, &bytes);
     assert_eq!(world.committed(), 600_000);

@@ -1,4 +1,4 @@
-//! What is bad is written off: a replica, or all that a volume had.
+//! Marks replicas as damaged, and takes failed volumes out of service.
 
 use alloc::format;
 use alloc::string::{String, ToString};
@@ -18,8 +18,9 @@ use crate::message::{ReplicaState, VolumeCondition};
 use crate::reached;
 
 impl Chunkserver {
-    /// The volume's journal can't be trusted any more, so nothing on it can: its replicas are damaged until a restart
-    /// has looked again. Other volumes go on.
+    /// Takes a volume out of service after a disk error, as when its journal can no longer be trusted. Its
+    /// replicas count as damaged until a restart recovers them, except that a read-only volume keeps serving
+    /// its durable sealed replicas. Other volumes are unaffected.
     pub(in crate::chunkserver) fn fail_volume(&mut self, index: u16, what: &str, error: &DiskError) {
         let state = &self.volume(index).state;
         let is_read_only = matches!(error, DiskError::ReadOnly(_));
@@ -71,7 +72,7 @@ impl Chunkserver {
         self.end_if_closed();
     }
 
-    /// Notes damage in memory, in the journal and at the master.
+    /// Marks a replica as damaged in memory and in the journal, and reports it to the master.
     pub(in crate::chunkserver) fn mark_damaged(&mut self, chunk: ChunkId, why: &str) {
         let Some(replica) = self.replicas.get(&chunk).filter(|r| r.state != ReplicaState::Damaged) else {
             return;
@@ -82,8 +83,8 @@ impl Chunkserver {
         self.write_off(chunk, volume, version);
     }
 
-    /// The chunk was sealed by the others beyond what this replica has. Nothing promised is lost, so nobody needs to look;
-    /// but it is of no use any more than a damaged one.
+    /// Marks a replica as damaged because the chunk was sealed at a greater length. No acknowledged data is
+    /// lost, so this raises no alarm.
     pub(in crate::chunkserver) fn mark_behind(&mut self, chunk: ChunkId, sealed: u64) {
         let Some(replica) = self.replicas.get(&chunk).filter(|r| r.state != ReplicaState::Damaged) else {
             return;

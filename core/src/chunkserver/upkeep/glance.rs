@@ -1,36 +1,37 @@
-//! What there is to see of a chunkserver, in few words.
+//! A cheap summary of a chunkserver's observable state, for detecting changes.
 
 use crate::chunkserver::Chunkserver;
 use crate::chunkserver::volume::{Volume, VolumeState};
 use crate::id::ServerId;
 use crate::time::Time;
 
-/// As long as this stays the same, so do each replica's version, state, lengths and volume, which volumes are out of use, the
-/// lease, and whether the server serves. What is under way with a replica may change, and so may the session's number.
+/// While this summary is unchanged, so are each replica's version, state, lengths and volume, the set of
+/// failed volumes, the lease, and whether the server is ready. A replica's in-flight operations and the
+/// session id may still change.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Glance {
     /// 0 before the volumes' identities are read.
     pub server: ServerId,
-    /// All volumes are recovered or failed.
+    /// Every volume has either recovered or failed.
     pub has_recovered: bool,
-    /// It serves, on all its volumes.
+    /// The server is registered and all its volumes are ready.
     pub is_ready: bool,
-    /// Nothing is on its way into its journals.
+    /// No journal has queued or in-flight records.
     pub is_journaled: bool,
-    /// Until when it believes to have a lease.
+    /// The end of the lease, by the server's own clock.
     pub lease_until: Option<Time>,
-    /// Volumes out of use.
+    /// The number of failed volumes.
     pub failed_volumes: usize,
     /// How often damage was found.
     pub damage_found: u64,
-    /// Journals that were found damaged.
+    /// The number of journals found damaged.
     pub damaged_journals: u64,
-    /// How often a replica may have changed.
+    /// Increases whenever a replica may have changed.
     pub touched: u64,
 }
 
 impl Chunkserver {
-    /// Cheap enough for every input.
+    /// Returns the summary. It is cheap enough to call after every input.
     pub fn glance(&self) -> Glance {
         let is_failed = |volume: &&Volume| matches!(volume.state, VolumeState::Failed(_));
         Glance {

@@ -1,4 +1,4 @@
-//! The chunkserver's figures.
+//! Collects the chunkserver's metrics.
 
 use alloc::string::ToString;
 

@@ -1,4 +1,4 @@
-//! Looking after what is there, and telling what there is: checks of sealed replicas, reports to the master, figures.
+//! Background maintenance and reporting: scrubbing, damage handling, block reports and metrics.
 
 mod damage;
 mod fingerprint;
@@ -13,7 +13,7 @@ use self::report::Reports;
 use self::scrub::Scrubs;
 use crate::message::Traffic;
 
-/// What is under way, and what was counted since the start.
+/// The state of background maintenance, and counters since startup.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Upkeep {
     pub(super) scrubs: Scrubs,

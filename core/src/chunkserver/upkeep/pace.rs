@@ -1,14 +1,15 @@
-//! How quick this server finds itself. Only beside others does it show whether that is slow, so the master judges.
+//! Measures this server's heartbeat round trips and journal syncs. The master decides whether the server is
+//! slow, by comparing it with the others.
 
 use core::hash::{Hash, Hasher};
 
 use crate::message::Pace;
 use crate::time::Span;
 
-/// So many measurements are kept of each kind: one or two that are out of line don't count.
+/// The number of samples kept of each kind, enough for the median to ignore two outliers.
 const KEPT: usize = 5;
 
-/// The last measurements of one kind, in microseconds.
+/// The latest samples of one kind, in microseconds.
 #[derive(Clone, Debug, Default)]
 struct Last {
     values: [u64; KEPT],
@@ -21,7 +22,7 @@ impl Last {
         self.count += 1;
     }
 
-    /// 0 if there are none.
+    /// Returns the median, or 0 without samples.
     fn median(&self) -> u64 {
         let known = self.count.min(KEPT);
         let mut values = self.values;
@@ -30,23 +31,24 @@ impl Last {
     }
 }
 
-/// What was measured since the start.
+/// Recent latency measurements.
 #[derive(Clone, Debug, Default)]
 pub(in crate::chunkserver) struct Pacing {
     answers: Last,
-    /// How much later than planned the last heartbeat was sent: a process that hardly runs may still be quick to hear an answer.
+    /// How late the last heartbeat was sent. This counts toward its round trip, because a starved process may
+    /// still receive a response quickly.
     late: Span,
     syncs: Last,
-    /// Syncs since the last heartbeat, and what they took together.
+    /// The number and total duration of the syncs since the last heartbeat.
     now: (u32, Span),
-    /// Heartbeats without a sync in between.
+    /// The number of consecutive heartbeats without a sync.
     idle: usize,
-    /// The volume whose journal took longest lately, and how long.
+    /// The volume with the slowest recent journal sync, and the duration of that sync.
     slowest: (u16, Span),
 }
 
 impl Pacing {
-    /// A volume's journal was synced.
+    /// Records the duration of a journal sync.
     pub(in crate::chunkserver) fn synced(&mut self, volume: u16, took: Span) {
         if volume == self.slowest.0 || took > self.slowest.1 {
             self.slowest = (volume, took);
@@ -55,12 +57,13 @@ impl Pacing {
         self.now = (count + 1, sum + took);
     }
 
-    /// The last heartbeat was answered.
+    /// Records the round trip of a heartbeat.
     pub(in crate::chunkserver) fn answered(&mut self, after: Span) {
         self.answers.note(self.late + after);
     }
 
-    /// A heartbeat goes out, so long after it was due, while the answer to an earlier one has been owed for so long: this is what it tells.
+    /// Returns the measurements for a heartbeat that is sent `late` after it was due, while an earlier one
+    /// has been unacknowledged for `owed`.
     pub(in crate::chunkserver) fn beat(&mut self, late: Span, owed: Span) -> Pace {
         self.late = late;
         if owed > Span::ZERO {
@@ -75,14 +78,14 @@ impl Pacing {
             }
         }
         if self.idle >= KEPT {
-            // Who is given nothing to write would stay slow for ever.
+            // Otherwise a slow server that gets no writes would count as slow forever.
             self.syncs = Last::default();
         }
         self.pace()
     }
 
-    /// A volume that was slow when it was written to last, and has had nothing to write since: whoever gives it nothing wants to know whether
-    /// it still is. `least`: what counts as slow.
+    /// Returns a volume whose last sync took at least `least` and that has been idle since. The master avoids
+    /// slow servers, so only a probe sync can show that it has recovered.
     pub(in crate::chunkserver) fn untried(&self, least: Span) -> Option<u16> {
         let (volume, took) = self.slowest;
         (self.idle > 0 && took >= least).then_some(volume)
@@ -94,7 +97,7 @@ impl Pacing {
 }
 
 impl Hash for Pacing {
-    /// Whoever explores all orders of events knows no speeds.
+    /// Hashes nothing, because the model checker does not model latency.
     fn hash<H: Hasher>(&self, _: &mut H) {}
 }
 
@@ -115,7 +118,7 @@ mod tests {
             pacing.answered(Span::from_ms(answer));
         }
         assert_eq!(beats, [(0, 4), (1, 4), (1, 4), (1, 4), (1, 4), (1, 4)]);
-        // From now on it is late with every heartbeat, and writes nothing.
+        // From here on every heartbeat is late, and there are no writes.
         for _ in 0..3 {
             pacing.beat(Span::from_ms(100), Span::ZERO);
             pacing.answered(Span::from_ms(1));

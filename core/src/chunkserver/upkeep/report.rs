@@ -1,7 +1,9 @@
-//! Block reports: all replicas that the server knows, once a list of the directories has shown which of their files are missing.
+//! Block reports: the server scans its directories for missing files, and then reports all its replicas to
+//! the master.
 //!
-//! A directory whose names have not changed since all in it was found whole is not listed again: with a million chunks that would take half a
-//! core. A file that is cut short without its name changing is found by whoever reads it, or by a scrub.
+//! A directory is not listed again if it is unchanged since a scan found all its replicas complete. With a
+//! million chunks, listing everything would take half a core. A truncation does not change the directory, so
+//! it is found by a read or a scrub instead.
 
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::vec::Vec;
@@ -17,61 +19,62 @@ use crate::limits::REPORT_PART;
 use crate::message::{FromServer, ReplicaReport, ReplicaState};
 use crate::reached;
 
-/// A scan of all volumes under way.
+/// A running scan of all volumes.
 #[derive(Clone, Debug, Default, Hash)]
 struct Scan {
     id: u64,
-    /// Replicas that changed after this are not judged.
+    /// The change counter when the scan started. Replicas that changed later are not checked.
     started: u64,
     under_way: u32,
-    /// Volumes whose lists failed: their replicas are reported as known.
+    /// Volumes that could not be listed. Their replicas are reported unchecked.
     blind: BTreeSet<u16>,
     /// Length of the data file, and whether there is a sidecar.
     found: BTreeMap<(u16, ChunkId), (Option<u64>, bool)>,
-    /// Directories that are as they were when all in them was found whole.
+    /// Directories that are unchanged since a scan found them complete.
     unchanged: BTreeSet<(u16, u8)>,
-    /// What those were last changed that are listed.
+    /// The change stamps of the directories that this scan lists.
     stamps: BTreeMap<(u16, u8), u64>,
 }
 
 impl Scan {
-    /// Whether a change was made before the scan began.
+    /// Returns whether a change was made before the scan started.
     fn is_before(&self, change: u64) -> bool {
         change <= self.started
     }
 }
 
-/// What reports are made of.
+/// The state of block reporting.
 #[derive(Clone, Debug, Default)]
 pub(in crate::chunkserver) struct Reports {
     scan: Option<Scan>,
-    /// The last one of this session.
+    /// The number of the last report in this session.
     number: u64,
-    /// Counts changes of replicas; the last one of each chunk since the last report.
+    /// Counts changes of replicas. `changed_at` has the last change of each chunk since the last report.
     changes: u64,
     changed_at: BTreeMap<ChunkId, u64>,
-    /// When directories had changed last, of those in which all was found whole.
+    /// The change stamp of each directory that a scan found complete.
     whole: BTreeMap<(u16, u8), u64>,
 }
 
 impl Reports {
-    /// A session has begun: its master has heard of nothing.
+    /// Restarts the numbering of reports for a new session.
     pub(in crate::chunkserver) fn start_anew(&mut self) {
         self.number = 0;
     }
 
-    /// Whether the master was told of everything just once.
+    /// Returns whether exactly one report has been sent in this session.
     pub(in crate::chunkserver) fn has_first(&self) -> bool {
         self.number == 1
     }
 
-    /// Chunks that changed since the last report.
+    /// Returns the number of chunks that changed since the last report.
     pub(in crate::chunkserver) fn changed(&self) -> usize {
         self.changed_at.len()
     }
 }
 
-/// Of changes it counts only whether a scan that is under way may judge them.
+/// Hashes only whether each change precedes the running scan, because the counter values do not affect
+/// behavior.
 impl Hash for Reports {
     fn hash<H: Hasher>(&self, state: &mut H) {
         (self.number, &self.scan, &self.whole).hash(state);
@@ -82,7 +85,7 @@ impl Hash for Reports {
 }
 
 impl Chunkserver {
-    /// Starts a scan, unless one is under way.
+    /// Starts a scan, unless one is running.
     pub(in crate::chunkserver) fn start_report(&mut self) {
         if self.upkeep.reports.scan.is_some() {
             return;
@@ -140,7 +143,7 @@ impl Chunkserver {
                     }
                 }
             }
-            // A directory that is not there holds nothing.
+            // A missing directory counts as empty.
             (Err(DiskError::NotFound), _) => {}
             _ => {
                 scan.blind.insert(volume);
@@ -203,13 +206,13 @@ impl Chunkserver {
         self.on_reported();
     }
 
-    /// A scan that is under way must not judge this chunk.
+    /// Records that a replica changed, so that a running scan does not check it.
     pub(in crate::chunkserver) fn touch(&mut self, chunk: ChunkId) {
         self.upkeep.reports.changes += 1;
         self.upkeep.reports.changed_at.insert(chunk, self.upkeep.reports.changes);
     }
 
-    /// Marks what is not as it should be.
+    /// Marks the replicas whose files are missing or have the wrong length as damaged.
     fn judge(&mut self, mut scan: Scan) {
         let mut bad = Vec::new();
         for (chunk, r) in self.replicas.iter() {
@@ -218,11 +221,12 @@ impl Chunkserver {
             if scan.unchanged.contains(&place) || scan.blind.contains(&r.volume) {
                 continue;
             }
-            // A file that is still written to changes without its directory, and nothing else looks at it.
+            // A file that is still being written changes without changing its directory, and nothing else
+            // checks it, so list the directory again next time.
             if changed || self.orders.jobs.is_running(*chunk) || r.unsealed.is_some() {
                 scan.stamps.remove(&place);
             }
-            // The next report judges them.
+            // The next report checks this replica.
             if changed || self.orders.jobs.is_running(*chunk) {
                 continue;
             }
@@ -249,7 +253,7 @@ impl Chunkserver {
         whole.extend(scan.stamps.into_iter().filter(|((volume, _), _)| !scan.blind.contains(volume)));
     }
 
-    /// Tells the master a replica's state.
+    /// Reports a replica's current state to the master.
     pub(in crate::chunkserver) fn tell_changed(&mut self, chunk: ChunkId) {
         let leaving = self.orders.jobs.is_leaving(chunk);
         self.touch(chunk);
@@ -265,12 +269,12 @@ impl Chunkserver {
     }
 }
 
-/// Where the chunks are whose ids end so.
+/// Returns the directory of the chunks whose ids have `dir` as their lowest byte.
 fn directory(volume: u16, dir: u8) -> DiskPath {
     DiskPath::new(volume, &alloc::format!("chunks/{dir:02x}"))
 }
 
-/// How a replica is reported.
+/// Builds the report entry for a replica.
 fn describe(chunk: ChunkId, replica: &Replica, volume: VolumeId) -> ReplicaReport {
     let sealed = replica.unsealed.is_none();
     ReplicaReport {

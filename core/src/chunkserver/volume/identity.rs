@@ -1,7 +1,8 @@
-//! A volume's identity file: whose it is, and which formatting of it this is.
+//! A volume's identity file, which holds the ids of its cluster, its server and the volume itself. Each
+//! formatting generates a new volume id.
 //!
-//! `magic (8) | version (4) | cluster (8) | server (8) | volume (8) | crc32 (4)`, little-endian. It is replaced by
-//! write, sync, rename, directory sync, so a crash leaves the old one or the new one.
+//! `magic (8) | version (4) | cluster (8) | server (8) | volume (8) | crc32 (4)`, little-endian. It is
+//! replaced by write, sync, rename and directory sync, so a crash leaves either the old file or the new one.
 
 use alloc::vec::Vec;
 
@@ -14,16 +15,16 @@ const VERSION: u32 = 1;
 /// Length of the file in bytes.
 const BYTES: usize = 40;
 
-/// Whose volume this is.
+/// The contents of an identity file.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
 pub(in crate::chunkserver) struct Identity {
-    /// 0 until a master has told.
+    /// 0 until the server has learned its cluster from a master.
     pub(in crate::chunkserver) cluster: ClusterId,
     pub(in crate::chunkserver) server: ServerId,
     pub(in crate::chunkserver) volume: VolumeId,
 }
 
-/// Why bytes are not an identity.
+/// An error from decoding an identity file.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, thiserror::Error)]
 pub(in crate::chunkserver) enum IdentityError {
     #[error("is not a Cairn volume's identity (wrong magic)")]
@@ -34,7 +35,7 @@ pub(in crate::chunkserver) enum IdentityError {
     Damaged,
 }
 
-/// Whose volume it is, from the bytes of its identity file.
+/// Returns the server id in an identity file, or `None` if the file is invalid.
 pub fn server_of(identity: &[u8]) -> Option<ServerId> {
     Identity::decode(identity).ok().map(|identity| identity.server)
 }
@@ -69,7 +70,7 @@ impl Identity {
         Ok(Identity { cluster: ClusterId(part(12)), server: ServerId(part(20)), volume: VolumeId(part(28)) })
     }
 
-    /// The steps that make this the volume's identity.
+    /// Returns the steps that atomically write this identity to a volume.
     pub(in crate::chunkserver) fn write(&self, index: u16) -> Script {
         let mut script = Script::default();
         script.replace(index, (names::IDENTITY_NEW, names::IDENTITY), self.encode());

@@ -1,4 +1,4 @@
-//! A volume: whose it is, whether it can be used, and how much room it has.
+//! A volume (one data directory): its identity, its state and the accounting of its free space.
 
 pub(super) mod identity;
 pub(super) mod names;
@@ -23,16 +23,17 @@ use crate::payload::Payload;
 /// Whether a volume can be used.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub(super) enum VolumeState {
-    /// Its recovery is under way.
+    /// Recovery is in progress.
     Starting,
     Ready,
-    /// It takes no writes any more: what was sealed durably is served, all else is out of use until the process restarts.
+    /// The file system is read-only. Durable sealed replicas are served, and the rest is out of service until
+    /// the process restarts.
     ReadOnly(String),
-    /// Nothing on it is used until the process restarts.
+    /// Out of service until the process restarts.
     Failed(String),
 }
 
-/// Where a volume's journal is on its way to the process's end.
+/// The progress of a journal's final sync at shutdown.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
 pub(super) enum Closing {
     #[default]
@@ -42,12 +43,12 @@ pub(super) enum Closing {
     Done,
 }
 
-/// With no more files left than these a volume counts as full: what is being written needs some.
+/// A volume with fewer free inodes than this counts as full, because writes in progress still need some.
 const LEAST_FILES: u64 = 32;
-/// What a new chunk may need: its directory, its bytes, its sidecar, and one of these while it takes its name.
+/// The inodes that a new chunk may need: its directory, data file and sidecar, and one temporary file.
 const FILES_OF_CHUNK: u64 = 4;
 
-/// A rewritten journal's number, and where it goes on.
+/// The number and append position of a rewritten journal.
 pub(super) type Successor = (u64, End);
 
 /// One data directory.
@@ -56,26 +57,29 @@ pub(super) struct Volume {
     pub(super) identity: Identity,
     pub(super) state: VolumeState,
     pub(super) journal: Journal,
-    /// Steps of rewriting the journal, and what the journal is afterwards; `None` if the old one goes on.
+    /// The remaining steps of a journal rewrite, and the new journal. The latter is `None` if the rewrite
+    /// failed and the old journal stays.
     pub(super) switch: Option<(Script, Option<Successor>)>,
-    /// Steps of writing the cluster into the identity.
+    /// The remaining steps of writing the cluster id to the identity file.
     pub(super) adopting: Option<Script>,
-    /// Why it is out of use, in a word.
+    /// The condition to report once the volume has failed.
     pub(super) fault: VolumeCondition,
     /// Total and free bytes of the file system, once known.
     pub(super) space: Option<(u64, u64)>,
-    /// How many more files it takes, and how many may have been made since that was known, and since it was last asked for.
+    /// Free inodes at the last measurement. `made` estimates the inodes used since, and `made_at_poll` is its
+    /// value when the in-flight measurement started.
     pub(super) files: u64,
     pub(super) made: u64,
     pub(super) made_at_poll: u64,
-    /// Bytes written since that was measured, and how many of them when a measurement under way was asked for.
+    /// Bytes written since the last measurement. `written_at_poll` is its value when the in-flight
+    /// measurement started.
     pub(super) written: u64,
     pub(super) written_at_poll: u64,
     /// Chunk directories that exist durably.
     pub(super) dirs: BTreeSet<u8>,
-    /// Bytes in the quarantine that wait for their time.
+    /// Quarantined bytes that await purging.
     pub(super) quarantined: u64,
-    /// The next number in the quarantine.
+    /// The number for the next quarantined file name.
     pub(super) quarantine_number: u64,
     pub(super) flusher: Flusher,
     pub(super) write_back: WriteBack,
@@ -114,17 +118,17 @@ impl Volume {
         self.state == VolumeState::Starting
     }
 
-    /// Whether what is sealed on it can be read.
+    /// Returns whether the volume's sealed replicas can be read.
     pub(super) fn serves(&self) -> bool {
         matches!(self.state, VolumeState::Ready | VolumeState::ReadOnly(_))
     }
 
-    /// Whether its file system has no place for another chunk's files.
+    /// Returns whether the file system has too few free inodes for another chunk.
     fn lacks_files(&self) -> bool {
         self.files.saturating_sub(self.made) < LEAST_FILES
     }
 
-    /// What it is good for now.
+    /// Returns the condition to report, given `room` available bytes.
     fn condition(&self, room: u64) -> VolumeCondition {
         match self.state {
             VolumeState::Starting => VolumeCondition::Starting,
@@ -136,14 +140,14 @@ impl Volume {
         }
     }
 
-    /// Ready and part of a cluster.
+    /// Returns whether the volume accepts chunks: it is ready and belongs to a cluster.
     pub(super) fn accepts(&self) -> bool {
         self.is_ready() && self.identity.cluster.0 != 0
     }
 }
 
 impl Chunkserver {
-    /// The index of a volume that is ready.
+    /// Returns the index of the volume with this id, if it is ready.
     pub(super) fn volume_index(&self, id: VolumeId) -> Option<u16> {
         self.volumes.iter().position(|v| v.is_ready() && v.identity.volume == id).map(|i| i as u16)
     }
@@ -156,7 +160,7 @@ impl Chunkserver {
         &mut self.volumes[usize::from(index)]
     }
 
-    /// What this server's promises on a volume hang on now.
+    /// Returns a volume's current incarnation, on which the validity of its grants and votes depends.
     pub fn incarnation(&self, index: u16) -> Incarnation {
         Incarnation {
             volume: self.volume(index).identity.volume,
@@ -165,8 +169,8 @@ impl Chunkserver {
         }
     }
 
-    /// Bytes that a new chunk may take: free, less the reserve, what was written since the free space was measured, and
-    /// what open chunks and copies under way were promised.
+    /// Returns the bytes available for a new chunk: the measured free space, less the reserve, the bytes
+    /// written since the measurement, and the space set aside for open chunks and running copies.
     pub(super) fn room(&self, index: u16) -> u64 {
         let Some((_, free)) = self.volume(index).space.filter(|_| !self.volume(index).lacks_files()) else {
             return 0;
@@ -183,28 +187,28 @@ impl Chunkserver {
         free.saturating_sub(promised).saturating_sub(taken).saturating_sub(self.setup.config.reserve_bytes)
     }
 
-    /// `bytes` were written since the free space was measured.
+    /// Accounts for `bytes` written since the free space was measured.
     pub(super) fn spend(&mut self, index: u16, bytes: u64) {
         let volume = self.volume_mut(index);
         volume.written = volume.written.saturating_add(bytes);
     }
 
-    /// What a volume is good for now.
+    /// Returns a volume's current condition.
     pub(super) fn condition(&self, index: usize) -> VolumeCondition {
         self.volumes[index].condition(self.room(index as u16))
     }
 
-    /// The files of another chunk are made.
+    /// Accounts for the inodes of a new chunk.
     pub(super) fn spend_files(&mut self, index: u16) {
         self.volume_mut(index).made += FILES_OF_CHUNK;
     }
 
-    /// Whether a volume is memory.
+    /// Returns whether a volume is backed by RAM.
     pub(super) fn is_memory(&self, index: u16) -> bool {
         self.setup.media.get(usize::from(index)) == Some(&Some(Medium::Ram))
     }
 
-    /// The volumes as the master sees them. One that could not be read has no id.
+    /// Returns the status of each volume for the master. A volume whose identity could not be read has no id.
     pub(super) fn volume_statuses(&self) -> Vec<VolumeStatus> {
         (0..self.setup.volumes)
             .map(|index| {
@@ -223,7 +227,7 @@ impl Chunkserver {
             .collect()
     }
 
-    /// Asks for the space of every usable volume.
+    /// Starts measuring the free space of every usable volume.
     pub(super) fn poll_space(&mut self) {
         for volume in 0..self.setup.volumes {
             if self.volume(volume).serves() {
@@ -250,7 +254,7 @@ impl Chunkserver {
     }
 }
 
-/// The bytes of a read, or why there are none.
+/// Extracts the data from the result of a disk read.
 pub(super) fn data_of(result: DiskResult) -> Result<Payload, DiskError> {
     match result {
         Ok(DiskOk::Data(payload)) => Ok(payload),

@@ -1,11 +1,12 @@
-//! A sequence of disk operations, each started when the one before it succeeded: the order is the crash safety.
+//! A sequence of disk operations, each started only after the previous one has succeeded. Callers rely on
+//! this order for crash safety.
 
 use alloc::collections::VecDeque;
 use alloc::vec::Vec;
 
 use crate::disk::{DiskError, DiskPath, DiskRequest, DiskResult};
 
-/// What a step may come to besides success.
+/// The errors that a step tolerates.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
 enum Allowed {
     #[default]
@@ -15,13 +16,13 @@ enum Allowed {
     Failure,
 }
 
-/// The steps still to do.
+/// The remaining steps of a sequence.
 #[derive(Clone, Debug, Default, Hash)]
 pub(in crate::chunkserver) struct Script {
     steps: VecDeque<(DiskRequest, Allowed)>,
-    /// What the running step is about.
+    /// The path of the running step.
     running: Option<DiskPath>,
-    /// What the running step may come to.
+    /// The errors that the running step tolerates.
     allowed: Allowed,
 }
 
@@ -36,12 +37,13 @@ impl Script {
         self.steps.push_back((request, Allowed::Missing));
     }
 
-    /// Adds a step on which nothing rests.
+    /// Adds a step whose errors are ignored.
     pub(in crate::chunkserver) fn hope(&mut self, request: DiskRequest) {
         self.steps.push_back((request, Allowed::Failure));
     }
 
-    /// Gives the file `to` these bytes, all or none, by way of the file `new`. Both are at the top of `volume`.
+    /// Adds the steps that atomically replace the file `to` with `bytes`, using the temporary file `new`.
+    /// Both are in the root of `volume`.
     pub(in crate::chunkserver) fn replace(&mut self, volume: u16, (new, to): (&str, &str), bytes: Vec<u8>) {
         let (new, data) = (DiskPath::new(volume, new), alloc::vec![bytes.into()]);
         self.step(DiskRequest::Write { path: new.clone(), offset: 0, data, create: true });
@@ -55,7 +57,7 @@ impl Script {
         self.steps.append(&mut other.steps);
     }
 
-    /// The next step, or `None` at the end.
+    /// Takes the next step, or returns `None` at the end.
     pub(in crate::chunkserver) fn next(&mut self) -> Option<DiskRequest> {
         let (request, allowed) = self.steps.pop_front()?;
         self.allowed = allowed;
@@ -63,17 +65,17 @@ impl Script {
         Some(request)
     }
 
-    /// Whether a file is still to take its name.
+    /// Returns whether a rename is among the remaining steps.
     pub(in crate::chunkserver) fn will_rename(&self) -> bool {
         self.steps.iter().any(|(request, _)| matches!(request, DiskRequest::Rename { .. }))
     }
 
-    /// Whether the running step is about this file.
+    /// Returns whether the running step operates on `path`.
     pub(in crate::chunkserver) fn is_about(&self, path: &DiskPath) -> bool {
         self.running.as_ref() == Some(path)
     }
 
-    /// Judges the running step's result.
+    /// Checks the result of the running step, ignoring the errors that it tolerates.
     pub(in crate::chunkserver) fn check(&self, result: &DiskResult) -> Result<(), DiskError> {
         match (result, self.allowed) {
             (Ok(_), _) | (Err(_), Allowed::Failure) | (Err(DiskError::NotFound), Allowed::Missing) => Ok(()),
