@@ -18,7 +18,7 @@ pub fn journal(mut input: &[u8]) {
         let (payload, rest) = rest.split_at(usize::from(u16::from_le_bytes(*length)).min(rest.len()));
         input = rest;
         if let Ok(record) = Record::decode(payload) {
-            assert_eq!(record.encode().1, payload, "one record has one encoding");
+            assert_eq!(record.encode().1, payload, "record encoding is not canonical");
             replay.apply(record);
         }
     }
@@ -27,7 +27,7 @@ pub fn journal(mut input: &[u8]) {
     for record in records.iter().chain(&records).cloned() {
         again.apply(record);
     }
-    assert_eq!(again.records(), records, "a snapshot adds up to what it was taken of, twice over too");
+    assert_eq!(again.records(), records, "replaying a snapshot twice must reproduce the state it was taken from");
 }
 
 /// Decodes the input as a sidecar, a volume identity, a master log position and a list of master addresses.
@@ -49,23 +49,23 @@ pub fn volume_files(input: &[u8]) {
             if let Ok(sidecar) = codec::decode::<Sidecar, 65_536>(&body) {
                 let unsynced = (mode >= 128).then_some(BootId(u64::from(mode)));
                 bytes = Sidecar { unsynced, ..sound(sidecar) }.encode();
-                assert!(Sidecar::decode(&bytes).is_ok(), "a sound sidecar is accepted");
+                assert!(Sidecar::decode(&bytes).is_ok(), "a consistent sidecar must be accepted");
             }
         }
         4 if bytes.len() >= 24 => put_right(&mut bytes, b"CAIRNSUM", 2),
         _ => return,
     }
     if let Ok(sidecar) = Sidecar::decode(&bytes) {
-        assert_eq!(sidecar.encode(), bytes, "one sidecar has one encoding");
+        assert_eq!(sidecar.encode(), bytes, "sidecar encoding is not canonical");
     }
     if let Ok(identity) = Identity::decode(&bytes) {
-        assert_eq!(identity.encode(), bytes, "one identity has one encoding");
+        assert_eq!(identity.encode(), bytes, "identity encoding is not canonical");
     }
     if let Some((number, masters)) = known::decode(&bytes) {
-        assert_eq!(known::encode(number, &masters), bytes, "one list of masters has one encoding");
+        assert_eq!(known::encode(number, &masters), bytes, "master list encoding is not canonical");
     }
     if let Some((position, lineage)) = obeyed::decode(&bytes) {
-        assert_eq!(obeyed::encode(position, lineage), bytes, "one position has one encoding");
+        assert_eq!(obeyed::encode(position, lineage), bytes, "log position encoding is not canonical");
     }
 }
 

@@ -117,7 +117,7 @@ impl Chunkserver {
             | Message::MasterReply { .. }
             | Message::FromServer(_)
             | Message::Masters(_) => {
-                self.out.note(Level::Warn, alloc::format!("{from} sent what a chunkserver does not take"));
+                self.out.note(Level::Warn, alloc::format!("{from} sent a message that is not meant for a chunkserver; closing the connection"));
                 self.hang_up_on(&from);
             }
         }
@@ -243,7 +243,7 @@ impl Chunkserver {
 
     fn on_shutdown_synced(&mut self, index: u16, result: DiskResult) {
         if let Err(error) = result {
-            self.out.note(Level::Warn, alloc::format!("a journal was not synced at shutdown: {error}"));
+            self.out.note(Level::Warn, alloc::format!("a journal could not be synced at shutdown: {error}"));
         }
         self.volume_mut(index).closing = Closing::Done;
         self.end_if_closed();

@@ -158,7 +158,7 @@ impl Chunkserver {
             Err(error) => {
                 reached!("write_back.sync_failed");
                 let text = alloc::format!(
-                    "volume {index} could not be synced: {error}; its files are synced one by one"
+                    "volume {index} could not be synced: {error}; syncing its files individually"
                 );
                 self.out.note(Level::Warn, text);
                 // The failure may also concern data that was written after the sync started.

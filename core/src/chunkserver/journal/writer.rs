@@ -87,7 +87,7 @@ impl Chunkserver {
             Ok(_) => {}
             Err(DiskError::NoSpace) => {
                 reached!("chunkserver.journal_without_space");
-                self.out.note(Level::Warn, format!("volume {index}: no space for its journal; trying again"));
+                self.out.note(Level::Warn, format!("volume {index}: no space for its journal; retrying"));
                 return self.volume_mut(index).journal.on_no_space();
             }
             Err(error) => return self.fail_volume(index, "its journal can't be written", &error),

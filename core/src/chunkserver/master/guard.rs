@@ -184,7 +184,7 @@ impl Chunkserver {
         self.show_out(from);
         // On `Busy`, clients of every release try other replicas and then query the master again.
         Err(ChunkError::Busy(format!(
-            "{chunk} was asked for with {reason}; ask the master for its place again"
+            "{chunk} was asked for with {reason}; get its location from the master again"
         )))
     }
 
@@ -204,7 +204,7 @@ impl Chunkserver {
     }
 
     fn judge_token(&self, from: &Peer, token: Option<Token>, right: &Right) -> Result<(), &'static str> {
-        let token = token.ok_or("no token, as who did not join this cluster does")?;
+        let token = token.ok_or("no token (the client may not have joined this cluster)")?;
         if token.server() != self.server {
             return Err("a token for another chunkserver");
         }
@@ -212,9 +212,9 @@ impl Chunkserver {
         let keys = keys.filter(|(_, (_, until))| self.now < *until);
         if !keys.clone().any(|(_, (secret, _))| token.allows(secret, right)) {
             return Err(match keys.count() {
-                0 => "a token that has run out",
+                0 => "an expired token",
                 _ if token.key().is_some() => "a token for something else",
-                _ => "a token for something else, or one that has run out",
+                _ => "an expired token or a token for something else",
             });
         }
         if token.is_private() && !self.master.guard.proven.contains(from) {

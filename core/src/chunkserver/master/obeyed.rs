@@ -211,7 +211,7 @@ mod tests {
             let mut obeyed = Obeyed::default();
             order.into_iter().for_each(|position| obeyed.found(&encode(position, None)));
             obeyed.found(b"something else");
-            assert_eq!(obeyed.position(), Some(young), "a restored log may be shorter");
+            assert_eq!(obeyed.position(), Some(young), "the most recent run wins, although a restored log may be shorter");
         }
     }
 }

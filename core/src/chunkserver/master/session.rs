@@ -366,7 +366,7 @@ impl Chunkserver {
             self.turn_to_scout();
         }
         if self.master_peer().as_ref() != Some(from) {
-            self.out.note(Level::Warn, format!("{from} is not the master; its order is ignored"));
+            self.out.note(Level::Warn, format!("ignored an order from {from}, which is not the current master"));
             return;
         }
         self.master.session.last_heard = self.now;
@@ -418,7 +418,7 @@ impl Chunkserver {
         }
         reached!("session.declined");
         if self.master.session.declined.as_ref() != Some(&reason) {
-            self.out.note(Level::Alarm, format!("the master at {from} is not obeyed: {reason}"));
+            self.out.note(Level::Alarm, format!("not taking orders from the master at {from}: {reason}"));
         }
         self.master.session.declined = Some(reason);
         self.hang_up();
@@ -442,7 +442,8 @@ impl Chunkserver {
         if self.cluster.0 != 0 && self.cluster != cluster {
             let (ours, theirs) = (self.cluster, cluster);
             let text = format!(
-                "this chunkserver's volumes belong to {ours}, the master to {theirs}; give it the right master, or empty data directories"
+                "this chunkserver's volumes belong to {ours}, the master to {theirs}; configure the \
+            right master, or use empty data directories"
             );
             let Some(master) = self.master_peer() else { return };
             return self.on_refused(&master, text);
@@ -488,7 +489,7 @@ impl Chunkserver {
             (Err(DiskError::NoSpace), _) => {
                 reached!("session.identity_waits");
                 volume.adopting = None;
-                let text = format!("volume {index} is full: it takes no chunks until there is space");
+                let text = format!("volume {index} is full: it accepts no chunks until there is space");
                 self.out.note(Level::Warn, text);
             }
             (Err(error), _) => self.fail_volume(index, "its identity can't be written", &error),
@@ -577,7 +578,7 @@ impl Chunkserver {
             return Err(why);
         }
         match &self.master.session.declined {
-            Some(reason) => Err(format!("the master is not obeyed: {reason}")),
+            Some(reason) => Err(format!("not taking orders from the master: {reason}")),
             None => Err("not registered with a master".into()),
         }
     }

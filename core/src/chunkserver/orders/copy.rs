@@ -174,11 +174,11 @@ impl Chunkserver {
         if self.is_losing(sealed.chunk) {
             // The duplicate may be on the target volume, and the new copy must not be quarantined with it.
             reached!("copy.refused");
-            self.copy_done(&sealed, Some("another replica that was here is still being put aside".into()));
+            self.copy_done(&sealed, Some("a duplicate replica on this server is still being quarantined".into()));
             return None;
         }
         if sealed.length > crate::config::MAX_CHUNK_BYTES {
-            self.copy_done(&sealed, Some("the chunk is longer than any may be".into()));
+            self.copy_done(&sealed, Some("the chunk exceeds the maximum chunk size".into()));
             return None;
         }
         let newer = self.replicas.get(&sealed.chunk).is_some_and(|r| {
@@ -186,13 +186,13 @@ impl Chunkserver {
         });
         if newer {
             reached!("copy.refused");
-            self.copy_done(&sealed, Some("the replica here has advanced".into()));
+            self.copy_done(&sealed, Some("the replica on this server has a newer version".into()));
             return None;
         }
         let chosen = self.volume_for_copy(volume, sealed.length);
         let Some(index) = chosen.filter(|index| !moves || self.volume_index(volume) == Some(*index)) else {
             reached!("copy.no_room");
-            self.copy_done(&sealed, Some("no volume has room".into()));
+            self.copy_done(&sealed, Some("no volume has enough free space".into()));
             return None;
         };
         job.volume = index;
@@ -280,7 +280,7 @@ impl Chunkserver {
         let sealed = copy.sealed;
         if whole_crc(&copy.table, sealed.length) != Some(sealed.crc) {
             reached!("copy.other_bytes");
-            return self.copy_failed(copy, "the sources' bytes are not those that were sealed".into());
+            return self.copy_failed(copy, "the data from the sources does not match the sealed checksum".into());
         }
         let path = names::staged_data(copy.job.volume, self.cluster, sealed.chunk);
         copy.phase = Phase::Syncing;
@@ -312,7 +312,7 @@ impl Chunkserver {
         let same = copy.table.get(first..first + payload.crcs.len()) == Some(&payload.crcs[..]);
         if payload.len() != expected || !same {
             reached!("copy.read_back_differs");
-            return self.copy_failed(copy, "what was written reads back differently".into());
+            return self.copy_failed(copy, "the written data reads back differently".into());
         }
         self.next_read_back(copy, offset + expected)
     }

@@ -58,7 +58,7 @@ impl Sum {
             next: 0,
             writing: 0,
             table: Vec::new(),
-            error: summed.is_none().then(|| "no chunk has this length".into()),
+            error: summed.is_none().then(|| "invalid chunk length".into()),
         }
     }
 
@@ -122,7 +122,7 @@ impl Sum {
             pull.end() == chunk.length && whole_crc(&pull.join(Vec::new()), chunk.length) != Some(chunk.crc)
         };
         let ((_, chunk), _) = self.terms.iter().zip(&self.pulls).find(is_wrong)?;
-        Some(format!("the bytes of {} are not those that were sealed", chunk.chunk))
+        Some(format!("the data of {} does not match the sealed checksum", chunk.chunk))
     }
 }
 
@@ -140,7 +140,7 @@ impl Work for Trying {
         let Some(table) = self.sum.on_event(server, (&self.job, None), event) else { return Some(Waits) };
         let error = match table.map(|table| whole_crc(&table, self.sealed.length)) {
             Ok(crc) if crc == Some(self.sealed.crc) => None,
-            Ok(_) => Some("the parity does not give the bytes that were sealed".into()),
+            Ok(_) => Some("the data decoded from the parity does not match the sealed checksum".into()),
             Err(error) => Some(error),
         };
         server.tell_master(FromServer::Checked { group: self.group, chunk: self.sealed.chunk, error });

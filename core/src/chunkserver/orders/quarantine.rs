@@ -195,7 +195,7 @@ impl Chunkserver {
 
     fn drop_quiet(&mut self, drop: &mut Dropping) -> Option<Waits> {
         let (chunk, volume) = (drop.job.chunk, drop.job.volume);
-        self.out.note(Level::Info, format!("{chunk} is dropped: {:?}", drop.reason));
+        self.out.note(Level::Info, format!("dropping {chunk}: {:?}", drop.reason));
         self.renew(chunk);
         drop.job.script = self.quarantine_steps(chunk, volume, false);
         if self.replicas.get(&chunk).is_some_and(|replica| replica.unsealed.is_some()) {

@@ -72,7 +72,7 @@ impl Work for Sealing {
                 }
                 Ok(_) => {
                     reached!("seal.file_cut_short");
-                    server.seal_failed(chunk, "its file is shorter than what was promised")
+                    server.seal_failed(chunk, "its file is shorter than the acknowledged length")
                 }
                 Err(DiskError::NotFound) => server.seal_file_gone(chunk),
                 Err(error) => server.seal_later(chunk, &error.to_string()),
@@ -286,7 +286,7 @@ impl Chunkserver {
         }
         if whole_crc(&blocks, sealed.length) != Some(sealed.crc) {
             reached!("seal.other_bytes");
-            return self.seal_failed(chunk, "its bytes are not those that were sealed");
+            return self.seal_failed(chunk, "its data does not match the sealed checksum");
         }
         let cluster = self.cluster;
         let unsynced = (!is_synced).then_some(self.setup.boot);

@@ -129,7 +129,7 @@ impl Chunkserver {
             Some(Err(damage)) => self.journal_damaged(index, r, &damage.to_string()),
             Some(Ok(end)) if self.is_rotten(r, &end) => {
                 reached!("recovery.journal_holed");
-                let why = format!("byte {} is wrong, which no crash can have made", end.valid_end);
+                let why = format!("byte {} is corrupt, which a crash cannot explain", end.valid_end);
                 self.journal_damaged(index, r, &why);
             }
             Some(Ok(end)) => {
@@ -178,7 +178,8 @@ impl Chunkserver {
         let volume = VolumeId(self.rng.u64() | 1);
         let identity = Identity { volume, ..old };
         let text = format!(
-            "volume {index}: its journal is damaged ({why}); it goes on as {}, its unsealed replicas are damaged",
+            "volume {index}: its journal is damaged ({why}); it continues as {}, and its unsealed \
+            replicas are marked as damaged",
             identity.volume
         );
         self.out.note(Level::Alarm, text);
@@ -237,8 +238,8 @@ impl Chunkserver {
         let Some((number, end)) = r.sound.take() else { return };
         reached!("recovery.journal_kept");
         let text = format!(
-            "volume {index} is full: there is no room for a new journal, so the old one goes on; what is here can be read, \
-             writing waits until there is space"
+            "volume {index} is full: there is no room for a new journal, so the old one stays in \
+            use; reads work, but writes wait until there is space"
         );
         self.out.note(Level::Warn, text);
         r.stale_journals.retain(|stale| *stale != number);
@@ -284,7 +285,7 @@ impl Chunkserver {
             // Copy-on-write file systems need space even to overwrite. Sealed replicas can still be read.
             Err(DiskError::NoSpace) => {
                 let why =
-                    "no space is left to write its journal anew; free some and start the chunkserver again";
+                    "no space is left to rewrite its journal; free some space and restart the chunkserver";
                 return Err(DiskError::ReadOnly(why.into()));
             }
             Err(error) => return Err(error),

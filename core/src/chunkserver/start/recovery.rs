@@ -313,8 +313,8 @@ impl Chunkserver {
             if let Some((other, _)) = known[..i].iter().find(|(_, o)| o.volume == identity.volume) {
                 reached!("recovery.copied_volume");
                 let text = format!(
-                    "volumes {other} and {index} are copies of {}: what one promised the other does not know; take one of \
-                     them out of the configuration",
+                    "volumes {other} and {index} are copies of {}, and neither knows what the other has \
+            acknowledged; remove one of them from the configuration",
                     identity.volume
                 );
                 return self.out.halt(text, true);
@@ -337,8 +337,8 @@ impl Chunkserver {
         }
         if let Some(certified) = self.setup.certified.filter(|id| self.server.0 != 0 && *id != self.server) {
             let text = format!(
-                "the volumes here belong to {}, but this chunkserver's certificate is for {certified}: give it the directories of \
-                 {certified}, or have {} join the cluster again",
+                "the volumes here belong to {}, but this chunkserver's certificate is for {certified}: \
+            use the directories of {certified}, or have {} join the cluster again",
                 self.server, self.server
             );
             return self.out.halt(text, true);
@@ -346,8 +346,8 @@ impl Chunkserver {
         if self.server.0 == 0 {
             let unreadable = self.failed_volumes().next().map(|(_, why)| {
                 format!(
-                    "{why}. The others are blank, so nobody knows which server this is: make it readable, or take it out of \
-                     the configuration to start as a new server"
+                    "{why}. The other volumes are blank, so it is unknown which server this is: make the \
+            volume readable, or remove it from the configuration to start as a new server"
                 )
             });
             if let Some(text) = unreadable.filter(|_| self.setup.certified.is_none()) {
@@ -465,7 +465,7 @@ impl Chunkserver {
             let Some((owner, chunk, meta)) = names::parse(&entry.name) else { continue };
             if owner != cluster {
                 reached!("recovery.foreign_file");
-                let text = format!("volume {index}: {} belongs to {owner}; it is left alone", entry.name);
+                let text = format!("volume {index}: {} belongs to {owner}; ignoring it", entry.name);
                 self.out.note(Level::Alarm, text);
                 continue;
             }
@@ -597,7 +597,7 @@ impl Chunkserver {
             is_whole && !is_marked && !unverified.contains(chunk)
         });
         self.volume_mut(index).state = VolumeState::Ready;
-        self.fail_volume(index, "it takes no writes", &DiskError::ReadOnly(why.into()));
+        self.fail_volume(index, "it is not writable", &DiskError::ReadOnly(why.into()));
         self.install_recovered(index, r);
         self.out.disk(DiskRequest::Space { volume: index }, Then::Space { volume: index });
     }
@@ -620,7 +620,7 @@ fn entries_or_none(result: DiskResult) -> Result<Vec<Entry>, DiskError> {
     match result {
         Ok(DiskOk::Entries(entries)) => Ok(entries),
         Err(DiskError::NotFound) => Ok(Vec::new()),
-        Ok(_) => Err(DiskError::Io("the list yielded no entries".into())),
+        Ok(_) => Err(DiskError::Io("unexpected result of a directory listing".into())),
         Err(error) => Err(error),
     }
 }

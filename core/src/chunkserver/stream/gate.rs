@@ -208,7 +208,7 @@ impl Chunkserver {
         }
         if gate.held + part.len() > held_max {
             gate.forget_parts(writer);
-            return self.out.send(from, decline(ChunkError::Busy(format!("many write to {chunk}"))));
+            return self.out.send(from, decline(ChunkError::Busy(format!("too many concurrent appends to {chunk}"))));
         }
         let batch = Batch { writer, number, expected, parts: Vec::new(), length: u64::from(length) };
         if let Some(batch) = gate.arrive(batch, part) {
@@ -331,7 +331,7 @@ impl Chunkserver {
                 gate.followers.push(Follower { peer, read, offset, length: length.min(MAX_PAYLOAD) });
                 return self.answer_gate(chunk, version);
             }
-            Some(_) => ChunkError::Busy(format!("too many follow {chunk}")),
+            Some(_) => ChunkError::Busy(format!("too many readers are following {chunk}")),
             None => ChunkError::Fenced { chunk, version },
         };
         self.out.send(peer, ReadMessage::Reply { read, result: Err(error) });

@@ -128,7 +128,7 @@ fn changed_ticket_is_rejected() {
         let ReadMessage::Decode { ticket, .. } = &mut request else { unreachable!() };
         lie(ticket);
         let result = stripe.world.ask(0, request);
-        assert!(matches!(result, Err(ChunkError::Busy(_))), "lie {number}: {result:?}");
+        assert!(matches!(result, Err(ChunkError::Busy(_))), "change {number}: {result:?}");
     }
 }
 

@@ -29,7 +29,7 @@ fn answer(world: &mut World, node: usize, order: ToServer) -> (u32, Option<Strin
         FromServer::Checked { error, .. } => Some((0, error.clone())),
         _ => None,
     });
-    answer.expect("an answer")
+    answer.expect("a response")
 }
 
 fn derive(world: &mut World, sealed: SealedChunk, is_new: bool, terms: [Term; 2]) -> (u32, Option<String>) {
@@ -62,10 +62,10 @@ fn nothing_is_made_of_other_bytes_than_were_sealed_or_with_another_checksum() {
     let (mut world, [long, short], bytes) = two_chunks();
     let (parity, other) = (sealed(7, &bytes), SealedChunk { crc: 1, ..short });
     for (sealed, is_new, second, why) in [
-        (parity, true, term(2, other, "cs2"), "not those that were sealed"),
-        (parity, false, term(3, short, "cs2"), "not those that were sealed"),
+        (parity, true, term(2, other, "cs2"), "not match the sealed checksum"),
+        (parity, false, term(3, short, "cs2"), "not match the sealed checksum"),
         (parity, true, term(2, SealedChunk { chunk: ChunkId(9), ..short }, "cs2"), "no source of"),
-        (SealedChunk { length: 3, ..parity }, true, term(2, short, "cs2"), "no chunk has this length"),
+        (SealedChunk { length: 3, ..parity }, true, term(2, short, "cs2"), "invalid chunk length"),
     ] {
         let (_, error) = derive(&mut world, sealed, is_new, [term(1, long, "cs1"), second]);
         assert!(error.as_ref().is_some_and(|error| error.contains(why)), "{error:?}");

@@ -9,7 +9,7 @@ fn two_replicas(bytes: &[u8]) -> (World, u16) {
     world.store(&[0, 1, 2], 5, bytes);
     world.put_files_of(0, 5, 1);
     world.restart_late(0, false, &["quarantine/chunk-"]);
-    assert!(world.has_late_answers(0), "one of the two is being moved away");
+    assert!(world.has_late_answers(0), "the duplicate is being quarantined");
     world.nodes[0].late = &[];
     let duplicate = 1 - world.view(0, 5).unwrap().volume_index;
     (world, duplicate)
@@ -34,9 +34,9 @@ fn no_copy_comes_to_a_duplicates_place_before_the_duplicate_is_gone() {
     world.obey(0, ToServer::Drop { chunk, version: V2, volume, reason: DropReason::Excess });
     let copy = |world: &mut World| {
         world.copy_to(duplicate, sealed(5, &bytes), false);
-        world.copy_outcome(0).expect("an answer")
+        world.copy_outcome(0).expect("a response")
     };
-    assert!(copy(&mut world).is_some_and(|why| why.contains("put aside")));
+    assert!(copy(&mut world).is_some_and(|why| why.contains("being quarantined")));
     world.answer_all(0);
     assert_eq!(copy(&mut world), None);
     world.pass(200);
@@ -58,7 +58,7 @@ fn alarms_after(steps: usize) -> Option<Vec<String>> {
     }
     world.restart(0, true);
     assert_eq!(world.state(0, 5), Some(ReplicaState::Sealed));
-    assert_eq!(world.nodes[0].disk.find("chunks/05/chunk-").len(), 2, "the other one's files are gone");
+    assert_eq!(world.nodes[0].disk.find("chunks/05/chunk-").len(), 2, "the duplicate's files are gone");
     Some(world.nodes[0].alarms.clone())
 }
 

@@ -37,7 +37,7 @@ fn a_lost_cut_of_what_the_journal_never_knew_is_made_again() {
     world.nodes[0].disk.failing = None;
     world.restart(0, true);
     assert_eq!(world.state(0, 5), Some(ReplicaState::Sealed));
-    assert_eq!(world.contents(0, "chunks/05/").len(), 0, "what is beyond takes space for nothing");
+    assert_eq!(world.contents(0, "chunks/05/").len(), 0, "the surplus bytes are truncated");
 }
 
 #[test]
@@ -111,10 +111,10 @@ fn a_drop_on_a_full_disk_is_not_taken_for_damage_by_the_next_process() {
     world.nodes[0].disk.failing = Some((JOURNAL_WRITE, DiskError::NoSpace));
     world.seal(&[0], 5, b"gone");
     world.drop_replica(5, V2, DropReason::Reclaimed);
-    assert_eq!(world.state(0, 5), None, "space is given back, although the journal has none");
+    assert_eq!(world.state(0, 5), None, "the drop frees space although the journal cannot be written");
     for _ in 0..2 {
         world.pass(3_000);
-        assert_eq!(world.nodes[0].disk.find("quarantine/").len(), 1, "what shows that it was sealed");
+        assert_eq!(world.nodes[0].disk.find("quarantine/").len(), 1, "the sidecar stays as evidence of the seal");
         world.nodes[0].disk.failing = None;
         world.nodes[0].disk.full = true;
         world.restart(0, false);
@@ -167,7 +167,7 @@ fn a_sealed_replica_with_a_passing_read_error_is_taken_back_by_the_scrubber() {
     assert_eq!(world.read(0, 5, V2, 0, 5).unwrap().bytes, &b"sound"[..]);
     let told =
         world.told(0).any(|m| matches!(m, FromServer::ReplicaChanged(r) if r.state == ReplicaState::Sealed));
-    assert!(told, "the master learns that it counts again");
+    assert!(told, "the master learns that the replica is intact");
     world.restart(0, true);
     assert_eq!(world.state(0, 5), Some(ReplicaState::Sealed));
 }
@@ -284,7 +284,7 @@ fn tombstones_end_with_their_session() {
         let grant = world.grant(chunk, Durability::Sync);
         assert_eq!(world.fence(0, &grant), Vote::Absent);
     }
-    assert_eq!(world.nodes[0].machine.openings.tombstones.len(), 40, "they bind while the session lasts");
+    assert_eq!(world.nodes[0].machine.openings.tombstones.len(), 40, "tombstones are kept while the session lasts");
     world.lose(0, Peer::Dial(Address::new("master")));
     world.pass(3_000);
     for chunk in 41..=120 {

@@ -58,7 +58,7 @@ fn a_list_that_leaves_out_a_name_that_is_being_replaced_condemns_nothing() {
     world.obey(0, ToServer::RequestReport);
     world.nodes[0].disk.unlisted = None;
     world.pass(2_000);
-    assert_eq!(world.nodes[0].machine.flushed(), 1, "the final sidecar took the provisional one's place");
+    assert_eq!(world.nodes[0].machine.flushed(), 1, "the final sidecar replaced the provisional one");
     world.answer_late(0);
     world.run();
     assert_eq!(world.state(0, 5), Some(ReplicaState::Sealed));
@@ -94,7 +94,7 @@ fn after_a_power_cut_a_seal_counts_only_if_every_byte_is_there() {
 
     let mut world = sealed_in_the_page_cache(&bytes);
     power_cut(&mut world, is_data);
-    assert_eq!(world.state(0, 5), None, "bytes that nobody describes are put aside");
+    assert_eq!(world.state(0, 5), None, "a data file without a sidecar is quarantined");
 
     let mut world = sealed_in_the_page_cache(&bytes);
     power_cut(&mut world, is_meta);
@@ -124,7 +124,7 @@ fn a_torn_replica_is_damaged_after_a_power_cut_and_stays_so() {
         world.restart(0, true);
         assert_eq!(world.state(0, 5), Some(ReplicaState::Damaged), "{torn:?}");
         world.pass(20_000);
-        assert_eq!(world.state(0, 5), Some(ReplicaState::Damaged), "{torn:?}: for the scrubber too");
+        assert_eq!(world.state(0, 5), Some(ReplicaState::Damaged), "{torn:?}: still damaged after a scrub");
         assert!(claims(&world).iter().all(|state| *state == ReplicaState::Damaged), "{torn:?}");
         assert!(world.read(0, 5, V2, 0, 10).is_err());
     }
@@ -196,7 +196,7 @@ fn a_crash_at_every_step_of_a_flush_claims_nothing_that_is_not_there() {
         assert_eq!(world.read(0, 5, V2, 0, 150_000).unwrap().bytes, bytes, "{stuck}: the process died");
         world.pass(6_000);
         power_cut(&mut world, |_| false);
-        assert_eq!(world.read(0, 5, V2, 0, 150_000).unwrap().bytes, bytes, "{stuck}: and was flushed later");
+        assert_eq!(world.read(0, 5, V2, 0, 150_000).unwrap().bytes, bytes, "{stuck}: flushed after the restart");
 
         let survivors: [fn(&str) -> bool; 4] =
             [|_| false, is_data, is_meta, |name| is_data(name) || is_meta(name)];
@@ -243,7 +243,7 @@ fn what_a_process_left_in_the_page_cache_is_written_again_by_the_next_one() {
     world.nodes[0].disk.failing = Some((DATA_SYNC, DiskError::Io("EIO".into())));
     world.nodes[0].stuck = Some("journal-");
     world.pass(6_000);
-    assert_eq!(world.state(0, 5), Some(ReplicaState::Damaged), "and its journal never gets the note");
+    assert_eq!(world.state(0, 5), Some(ReplicaState::Damaged), "damaged in memory, but not in the journal");
     world.nodes[0].disk.failing = None;
     world.restart(0, false);
     assert_eq!(world.state(0, 5), Some(ReplicaState::Sealed), "it can be read");
@@ -391,7 +391,7 @@ fn put_aside(world: &World) -> usize {
 #[test]
 fn of_two_equal_replicas_the_durable_one_stays() {
     let (mut world, cached) = cached_and_durable(true);
-    assert_eq!(put_aside(&world), 2, "one of the two was moved away");
+    assert_eq!(put_aside(&world), 2, "the duplicate was quarantined");
     assert_ne!(world.view(0, 5).unwrap().volume_index, cached);
     power_cut(&mut world, |_| false);
     assert_eq!(world.state(0, 5), Some(ReplicaState::Sealed));

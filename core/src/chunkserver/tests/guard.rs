@@ -69,9 +69,9 @@ fn a_chunk_is_read_only_with_its_own_token() {
     refused(read(&mut world, None), "no token");
     refused(read_with(&mut world, (0, 1, 6)), "something else");
     refused(read_with(&mut world, (1, 1, 5)), "another chunkserver");
-    refused(read_with(&mut world, (0, 3, 5)), "run out");
+    refused(read_with(&mut world, (0, 3, 5)), "expired");
     world.pass(LIFE_MS);
-    refused(read_with(&mut world, (0, 1, 5)), "run out");
+    refused(read_with(&mut world, (0, 1, 5)), "expired");
     assert_eq!(read_with(&mut world, (0, 2, 5)), Ok(()));
     world.pass(LIFE_MS * 9);
     let result = read_with(&mut world, (0, 2, 5));
@@ -92,7 +92,7 @@ fn a_chunk_is_opened_only_as_granted() {
     assert_eq!(world.state(0, 5), Some(ReplicaState::Open));
     world.to_client.clear();
     world.say(0, join(grant));
-    assert!(matches!(world.failure(), Some(ChunkError::Busy(_))), "others who join need tokens, too");
+    assert!(matches!(world.failure(), Some(ChunkError::Busy(_))), "every writer that joins needs a token");
 }
 
 #[test]
@@ -149,7 +149,7 @@ fn a_blank_server_is_who_its_certificate_says_and_no_other_goes_on_with_it() {
     let mut world = World::new();
     world.certified = Some(ServerId(9));
     world.restart(0, false);
-    let halted = world.nodes[0].halted.take().expect("its volumes are another server's");
+    let halted = world.nodes[0].halted.take().expect("the volumes belong to another server");
     assert!(halted.contains("certificate is for"), "{halted}");
     world.nodes[0].disk = MemoryDisk::new();
     world.restart(0, false);
@@ -161,7 +161,7 @@ fn who_asks_for_no_bytes_behind_a_window_is_not_given_one() {
     let mut world = written();
     let token = Some(sign(&world, 0, 1, false, &Right::read_within(ChunkId(5), V1, 0..2)));
     let next = ReadMessage::Next { read: 1, chunk: ChunkId(5), version: V1, offset: 2, length: 0, token };
-    let error = world.ask(0, next).expect_err("a refusal");
+    let error = world.ask(0, next).expect_err("a rejection");
     assert!(alloc::format!("{error}").contains("token"), "{error}");
 }
 
@@ -185,6 +185,6 @@ fn a_window_closes_with_its_key_also_for_who_has_read_through_it() {
     let [old, new] = [1, 2].map(|key| Some(sign(&world, 0, key, false, &right)));
     assert_eq!(read(&mut world, old), Ok(()));
     world.pass(LIFE_MS);
-    refused(read(&mut world, old), "run out");
+    refused(read(&mut world, old), "expired");
     assert_eq!(read(&mut world, new), Ok(()));
 }

@@ -130,7 +130,7 @@ fn a_journal_that_cannot_be_rewritten_goes_on_as_it_is() {
         }
         let journals = world.nodes[0].disk.find("journal");
         assert_eq!(journals.len(), 1);
-        assert!(&*journals[0].name > "journal-00000000000000000001.log", "rewritten in the end");
+        assert!(&*journals[0].name > "journal-00000000000000000001.log", "the rewrite eventually succeeded");
         world.restart(0, true);
         for grant in &grants {
             assert_eq!(world.fence(0, grant), prefix(b"kept"));
@@ -231,5 +231,5 @@ fn a_journal_that_a_full_disk_kept_is_marked_when_there_is_room() {
     let journal = world.contents(0, "journal-");
     let mut scan = Scan::new(FileHeader::decode(&journal).unwrap().first_index);
     scan.feed(&journal[HEADER_BYTES as usize..]);
-    assert!(scan.finish().unwrap().ends_with_mark, "rot in its last group must not pass for a torn write");
+    assert!(scan.finish().unwrap().ends_with_mark, "corruption in the last batch must not look like a torn write");
 }

@@ -27,7 +27,7 @@ fn a_small_file_takes_one_sync_for_each_promise() {
     // The first write has already made the shared chunk directory durable.
     let before = world.nodes[0].disk.syncs;
     let grant = world.write(0x104, b"small");
-    assert_eq!((world.committed(), syncs(&world, before)), (5, 1), "what is READY");
+    assert_eq!((world.committed(), syncs(&world, before)), (5, 1), "READY takes one sync");
     assert!(matches!(world.fence(0, &grant), Vote::Prefix { length: 5, .. }));
     assert_eq!(syncs(&world, before), 2, "the vote");
     world.seal(&[0], 0x104, b"small");
@@ -74,7 +74,7 @@ fn a_sync_of_the_volume_that_fails_is_followed_by_one_of_each_file() {
     let mut world = sealed_world();
     world.nodes[0].disk.failing = Some(("SyncAll", io()));
     world.pass(ChunkserverConfig::default().lazy_sync_ms + 200);
-    assert!(!world.view(0, 9).unwrap().is_durable, "nobody knows");
+    assert!(!world.view(0, 9).unwrap().is_durable, "durability is unknown after the failed sync");
     world.nodes[0].disk.failing = None;
     world.pass(ChunkserverConfig::default().lazy_sync_ms + 200);
     assert!(world.view(0, 9).unwrap().is_durable);
@@ -88,7 +88,7 @@ fn what_was_sealed_outlives_a_damaged_journal() {
     world.flip(0, "journal-", 30);
     world.restart(0, false);
     assert_eq!(world.state(0, 9), Some(ReplicaState::Sealed), "the page cache has it");
-    assert!(!world.view(0, 9).unwrap().is_durable, "and the disk not yet");
+    assert!(!world.view(0, 9).unwrap().is_durable, "the replica is not durable yet");
 }
 
 #[test]
@@ -231,5 +231,5 @@ fn known_damage_outlives_the_sidecar_and_both_are_mended_from_the_journal() {
     world.restart(0, false);
     assert_eq!(world.state(0, 9), Some(ReplicaState::Damaged));
     world.pass(60_000);
-    assert_eq!(world.state(0, 9), Some(ReplicaState::Sealed), "the scrubber has read it");
+    assert_eq!(world.state(0, 9), Some(ReplicaState::Sealed), "the scrubber has verified the replica");
 }

@@ -136,7 +136,7 @@ fn a_master_on_another_clusters_directory_ends_nobody_whom_another_one_takes() {
     }
     masters.leader = "none";
     let ends = std::panic::catch_unwind(core::panic::AssertUnwindSafe(|| masters.pass(120_000)));
-    assert!(ends.is_err(), "nobody else takes it");
+    assert!(ends.is_err(), "the server exits if no other master accepts it");
 }
 
 #[test]
@@ -147,10 +147,10 @@ fn a_leader_that_vanishes_is_left_as_soon_as_another_one_leads() {
     masters.registered.clear();
     masters.silent.push("m1");
     masters.pass(5_000);
-    assert!(!masters.registered.contains(&Address::new("m1")), "it may come back, and has this server");
+    assert!(!masters.registered.contains(&Address::new("m1")), "the session with the silent master is kept");
     assert!(
         (10..30).contains(&masters.registered.len()),
-        "others are asked in turns: {}",
+        "the other masters are tried in turn: {}",
         masters.registered.len()
     );
     masters.leader = "m3";
@@ -158,7 +158,7 @@ fn a_leader_that_vanishes_is_left_as_soon_as_another_one_leads() {
     assert!(waited <= 500, "{waited} ms");
     masters.registered.clear();
     masters.pass(20_000);
-    assert_eq!(masters.registered, [], "it stays");
+    assert_eq!(masters.registered, [], "the server stays with the new leader");
 }
 
 #[test]
@@ -192,7 +192,7 @@ fn masters_that_were_added_are_found_after_a_restart_though_no_setting_names_the
     let mut masters = Masters::new();
     masters.told = addresses(&["m4", "m1"]);
     masters.pass(10_000);
-    assert_eq!(masters.registered, addresses(&["m1"]), "the news is no reason to leave");
+    assert_eq!(masters.registered, addresses(&["m1"]), "a new master list does not end the session");
     masters.leader = "m4";
     masters.silent = Vec::from(["m1", "m2", "m3"]);
     masters.restart();

@@ -142,7 +142,7 @@ fn a_server_with_an_unreadable_volume_and_a_blank_one_does_not_become_another() 
     world.volumes = 2;
     world.nodes[0].disk.failing = Some(("Read { path: DiskPath { volume: 0, name: \"cairn-volume", io()));
     world.restart(0, false);
-    let why = world.nodes[0].halted.take().expect("it ends");
+    let why = world.nodes[0].halted.take().expect("the server halts");
     assert!(why.contains("which server this is"), "{why}");
     world.nodes[0].disk.failing = None;
     world.restart(0, false);

@@ -19,7 +19,7 @@ fn what_is_due_while_a_volume_starts_is_purged_when_it_is_in_use() {
     assert_eq!(world.nodes[0].disk.find("quarantine/").len(), 2);
     world.restart_late(0, false, &["journal"]);
     world.pass(5_000);
-    assert!(world.has_late_answers(0), "its start waits for the journal");
+    assert!(world.has_late_answers(0), "recovery is waiting for the journal");
     world.nodes[0].late = &[];
     world.answer_all(0);
     world.pass(5_000);
@@ -76,7 +76,7 @@ fn the_sidecar_of_a_drop_that_hangs_stays_while_a_quiet_journal_has_the_replica(
     world.order(0, ToServer::Drop { chunk, version: V2, volume, reason: DropReason::Reclaimed });
     world.pass(5_000);
     assert!(world.has_late_answers(0));
-    assert_eq!(world.nodes[0].disk.find("quarantine/").len(), 1, "nothing else says that it was dropped");
+    assert_eq!(world.nodes[0].disk.find("quarantine/").len(), 1, "the sidecar is the only evidence of the drop");
     world.nodes[0].late = &[];
     world.answer_all(0);
     world.pass(5_000);

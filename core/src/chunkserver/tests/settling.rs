@@ -11,7 +11,7 @@ fn a_fence_stops_the_stream_and_survives_power_loss() {
     assert_eq!(world.failure(), Some(ChunkError::Fenced { chunk: ChunkId(5), version: V1 }));
     world.restart(0, true);
     assert_eq!(world.fence(0, &grant), vote);
-    assert_eq!(world.fence(0, &grant), vote, "asked again, said again");
+    assert_eq!(world.fence(0, &grant), vote, "a repeated fence gets the same vote");
 }
 
 #[test]
@@ -24,7 +24,7 @@ fn a_vote_syncs_what_was_staged_first() {
     world.obey(2, fence(&grant, 2, 0));
     assert_eq!(world.last_vote(2), None);
     world.restart(2, true);
-    assert_eq!(world.state(2, 5), None, "nothing was promised: the file is put aside");
+    assert_eq!(world.state(2, 5), None, "nothing was acknowledged, so the file is quarantined");
     assert_eq!(world.fence(2, &grant), Vote::Absent);
 }
 

@@ -55,7 +55,7 @@ impl World {
     pub(super) fn outgrow_journal(&mut self, chunks: core::ops::Range<u64>, length: usize) {
         let before = self.nodes[0].disk.first("journal-");
         chunks.for_each(|chunk| drop(self.write(chunk, &pattern(length))));
-        assert_ne!(self.nodes[0].disk.find("journal-"), [before], "another journal took over");
+        assert_ne!(self.nodes[0].disk.find("journal-"), [before], "the journal was rewritten");
     }
 
     pub(super) fn fence(&mut self, node: usize, grant: &Grant) -> Vote {
@@ -150,7 +150,7 @@ impl World {
         let there = &self.nodes[node].disk;
         let paths = there.find(&alloc::format!("{}/chunk-", directory.name));
         let files: Vec<_> = paths.into_iter().map(|path| (there.contents(&path), path.name)).collect();
-        assert_eq!(files.len(), 2, "bytes and a sidecar");
+        assert_eq!(files.len(), 2, "a data file and a sidecar");
         let disk = &mut self.nodes[0].disk;
         let mut perform = |request| disk.perform(&request).unwrap();
         perform(DiskRequest::MakeDir(directory.clone()));
@@ -206,7 +206,7 @@ impl World {
         self.say(node, read);
         match self.to_client.pop() {
             Some(Message::Read(ReadMessage::Reply { result, .. })) => result,
-            other => panic!("no answer to a read: {other:?}"),
+            other => panic!("no response to a read: {other:?}"),
         }
     }
 }

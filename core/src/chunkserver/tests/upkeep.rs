@@ -46,7 +46,7 @@ fn heartbeats_tell_what_went_through() {
     let bytes = pattern(100_000);
     let sealed = world.store(&[0, 1], 5, &bytes);
     world.read(0, 5, V2, 10, 1_000).unwrap();
-    assert!(world.read(0, 5, ChunkVersion(9), 10, 1_000).is_err(), "what is refused went nowhere");
+    assert!(world.read(0, 5, ChunkVersion(9), 10, 1_000).is_err(), "a rejected read is not counted");
     world.order(2, copy(&world, 2, sealed, &["cs1"]));
     world.pass(2_000);
     assert_eq!(world.copy_outcome(2), Some(None));
@@ -286,13 +286,13 @@ fn the_run_that_is_obeyed_is_confirmed_as_soon_as_a_disk_durably_names_it() {
     assert_eq!(first.0, None);
     world.nodes[0].late = &["SyncDir(DiskPath { volume: 0, name: \"\""];
     obey(&mut world, 7);
-    assert_eq!(confirmed(&world), first, "its name may be lost with the power");
+    assert_eq!(confirmed(&world), first, "the rename is not durable yet");
     obey(&mut world, 8);
     world.answer_late(0);
     assert_eq!(confirmed(&world), (Some(7), first.1 + 1), "at once, without waiting for the next heartbeat");
     world.nodes[0].late = &[];
     world.answer_all(0);
-    assert_eq!(confirmed(&world), (Some(8), first.1 + 2), "what came meanwhile is written next");
+    assert_eq!(confirmed(&world), (Some(8), first.1 + 2), "the run that arrived meanwhile is written next");
     world.to_master.clear();
     world.restart(0, false);
     assert_eq!(confirmed(&world).0, None, "the last process may have died before its last sync");
@@ -320,7 +320,7 @@ fn an_unsealed_replica_is_forgotten_before_its_file_goes() {
     world.nodes[0].stuck = Some(JOURNAL_SYNC);
     world.drop_replica(5, V1, DropReason::Reclaimed);
     world.restart(0, true);
-    assert_eq!(world.nodes[0].alarms, [""; 0], "the promise came back without its file");
+    assert_eq!(world.nodes[0].alarms, [""; 0], "the journal kept the replica although its file is gone");
     world.drop_replica(5, V1, DropReason::Reclaimed);
     world.restart(0, true);
     assert_eq!(world.nodes[0].alarms, [""; 0]);
@@ -445,7 +445,7 @@ fn a_copy_waits_while_others_have_all_the_room() {
     world.nodes[1].stuck = Some("Read {");
     world.copy(0, sealed(5, b"first"), &["cs1"]);
     world.copy(0, sealed(6, b"later"), &["cs1"]);
-    assert_eq!(world.copy_outcome(0), None, "neither is given up");
+    assert_eq!(world.copy_outcome(0), None, "neither copy has failed");
     world.nodes[1].stuck = None;
     world.lose(1, world.conn(0, 1));
     world.pass(1_500);
@@ -473,7 +473,7 @@ fn another_clusters_master_is_refused() {
     assert!(world.nodes[1].halted.as_ref().unwrap().contains("another cluster"));
     let cluster = ClusterId(1);
     world.obey(0, ToServer::Registered { cluster, session, heartbeat_ms, block_report_ms });
-    assert!(world.nodes[0].halted.is_none(), "an answer that was not asked for changes nothing");
+    assert!(world.nodes[0].halted.is_none(), "an unsolicited response changes nothing");
 }
 
 #[test]

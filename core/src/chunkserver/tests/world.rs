@@ -159,7 +159,7 @@ impl World {
         let mut steps = 0;
         while let Some((node, input)) = self.queue.pop_front() {
             steps += 1;
-            assert!(steps < 100_000, "no end in sight");
+            assert!(steps < 100_000, "the input queue does not drain");
             for effect in effects_of(&mut self.nodes[node].machine, self.now, input) {
                 self.perform(node, effect);
             }
@@ -292,7 +292,7 @@ impl World {
 
     /// Completes the oldest delayed disk operation and runs until idle.
     pub(super) fn answer_late(&mut self, node: usize) {
-        let answer = self.nodes[node].answers.pop_front().expect("an operation was to be answered late");
+        let answer = self.nodes[node].answers.pop_front().expect("a delayed disk operation");
         self.queue.push_back((node, answer));
         self.run();
     }

@@ -69,7 +69,7 @@ fn records_must_come_in_order_and_from_the_one_writer() {
     world.append(5, 3, 3, b"three");
     assert_eq!(world.failure(), Some(ChunkError::Gap { chunk: ChunkId(5), expected: 2 }));
     world.append(5, 2, 3, b"two");
-    assert_eq!(world.committed(), 3, "a stream in trouble accepts nothing more");
+    assert_eq!(world.committed(), 3, "a failed stream accepts nothing more");
 }
 
 #[test]

@@ -32,8 +32,8 @@ impl Chunkserver {
         let serves_on = is_read_only && *state == VolumeState::Ready;
         let (state, reason): (fn(String) -> VolumeState, _) = if serves_on {
             let text = format!(
-                "volume {index}: {what}: {error}; what is sealed on it is still served. Check the disk, mount it read-write, \
-                 and start the chunkserver again"
+                "volume {index}: {what}: {error}; its sealed replicas are still served. Check the \
+            disk, mount it read-write, and restart the chunkserver"
             );
             (VolumeState::ReadOnly, text)
         } else {
@@ -91,7 +91,8 @@ impl Chunkserver {
         };
         let (volume, version, length) = (replica.volume, replica.version, replica.length);
         let text = format!(
-            "{chunk} {version} on volume {volume} fell behind: {length} of {sealed} bytes; it is to be copied"
+            "{chunk} {version} on volume {volume} fell behind: {length} of {sealed} bytes; it \
+            will be replaced by a copy"
         );
         self.out.note(Level::Info, text);
         self.write_off(chunk, volume, version);

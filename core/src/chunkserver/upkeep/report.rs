@@ -234,11 +234,11 @@ impl Chunkserver {
             let why = match (r.state, found) {
                 (ReplicaState::Sealed, (None, _)) => Some("its file is gone"),
                 (ReplicaState::Sealed, (Some(length), _)) if length != r.length => {
-                    Some("its file has another length")
+                    Some("its file has the wrong length")
                 }
                 (ReplicaState::Sealed, (_, false)) => Some("its sidecar is gone"),
                 (ReplicaState::Open | ReplicaState::Fenced, (found, _)) if r.length > found.unwrap_or(0) => {
-                    Some("its file is gone or shorter than what was promised")
+                    Some("its file is gone or shorter than the acknowledged length")
                 }
                 _ => None,
             };

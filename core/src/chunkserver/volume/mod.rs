@@ -258,7 +258,7 @@ impl Chunkserver {
 pub(super) fn data_of(result: DiskResult) -> Result<Payload, DiskError> {
     match result {
         Ok(DiskOk::Data(payload)) => Ok(payload),
-        Ok(_) => Err(DiskError::Io("the read yielded no data".into())),
+        Ok(_) => Err(DiskError::Io("unexpected result of a disk read".into())),
         Err(error) => Err(error),
     }
 }
