@@ -1,8 +1,10 @@
-//! The same seed is the same run, to the last byte of the trace. Everything else stands on this.
+//! Checks that a seed always produces the same run, down to the last byte of the trace. All other simulation
+//! tests depend on this.
 
 use super::*;
 
-/// Enough of a storm to meet every source of chance, short enough to keep whole traces.
+/// Returns a plan that is long enough to use every source of randomness, and short enough to record whole
+/// traces.
 fn short(seed: u64) -> Plan {
     let mut plan = Plan::draw(seed, Profile::All);
     plan.users.iter_mut().for_each(|steps| steps.truncate(15));
@@ -26,7 +28,7 @@ fn the_same_seed_is_the_same_run() {
     }
 }
 
-/// A handle of a checker to the world that holds the checker would keep a megabyte of each run.
+/// A reference cycle between a checker and the world would leak a megabyte per run.
 #[test]
 fn a_run_leaves_nothing_behind() {
     let (tell, told) = mpsc::channel();

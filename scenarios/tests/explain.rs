@@ -1,4 +1,5 @@
-//! What `cairn-sim explain` and a filtered `replay` tell of a run. The page itself is opened by `.ci/explain-page`.
+//! Tests the output of `cairn-sim explain` and of a filtered `replay`. `.ci/explain-page` tests the page in a
+//! browser.
 
 use super::*;
 use scenarios::explain::Run;
@@ -17,7 +18,7 @@ fn explained(plan: &Plan, defect: Option<Defect>) -> (Run, Data) {
     (run, data)
 }
 
-/// The page's own data, read back from the page.
+/// Extracts the JSON data that is embedded in a page.
 fn embedded(html: &str) -> serde_json::Value {
     let start = html.find("id=\"data\">").expect("there is data") + "id=\"data\">".len();
     let end = start + html[start..].find("</script>").expect("it ends");
@@ -32,7 +33,8 @@ fn a_tiny_run_is_told_in_sentences() {
     let told: Vec<_> = data.story.iter().map(|step| format!("{:?}: {}", step.tone, step.text)).collect();
     let well = |step: &Step| matches!(step.tone, Tone::Plain | Tone::Fault);
     assert!(data.story.iter().all(well), "nothing is odd in a calm run: {told:#?}");
-    // Who comes first changes with every change of a machine; what is said only with its meaning.
+    // The order of steps changes with any change to a state machine, but the set of sentences only with its
+    // behavior.
     let said: BTreeSet<_> =
         data.story.iter().map(|step| step.text.split(" cs").next().unwrap_or_default()).collect();
     insta::assert_snapshot!(said.into_iter().collect::<Vec<_>>().join("\n"));

@@ -1,4 +1,5 @@
-//! Small scopes explored to the end, and rules of the protocol switched off: a shortest counterexample must appear.
+//! Checks small models exhaustively, and checks that disabling any protocol rule yields a shortest
+//! counterexample.
 
 use super::*;
 use scenarios::explore::{Outcome, Scope, explore};
@@ -27,7 +28,7 @@ fn small_scopes_are_exhausted_and_keep_every_promise() {
     }
 }
 
-/// Each rule that the protocol can express so far, its defect, and where it shows.
+/// Each rule that the models can express, the mutant that disables it, and the model that exposes the mutant.
 const RULES: &[(&str, &str, &str)] = &[
     ("1", "seal-one-vote-short", "pair-one"),
     ("1", "non-members-vote", "spare"),

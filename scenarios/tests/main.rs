@@ -1,4 +1,5 @@
-//! Stories and storms over simulated clusters. `SEEDS=500` widens the sweep, `SEED=7` replays one seed with its trace.
+//! Directed tests and simulation runs on simulated clusters. `SEEDS=500` widens the sweep, and `SEED=7`
+//! replays one seed with its trace.
 
 mod determinism;
 mod directed;

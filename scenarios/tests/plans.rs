@@ -1,8 +1,8 @@
-//! Plans written by hand do what they say.
+//! Checks that hand-written plans are executed as specified.
 
 use super::*;
 
-/// The tiny plan, with the process of `target` killed while its file is there.
+/// Returns the tiny plan, with the process of `target` killed while the plan's file exists.
 fn killing(target: Target) -> Plan {
     let mut plan = Plan::tiny(1);
     plan.users[0][3].pause_ms = 1_000;

@@ -1,4 +1,5 @@
-//! Every plan in `scenarios/regressions/`: what once broke a promise holds, and what a defect breaks is still noticed.
+//! Replays every plan in `scenarios/regressions/`. Each must pass on the production code, and still expose
+//! the mutant that it names.
 
 use super::*;
 
@@ -18,7 +19,7 @@ fn violations(plan: &Plan, world: u64, defect: Option<Defect>) -> Vec<Violation>
     run(&plan, defect, TraceMode::Off).violations
 }
 
-/// What is wrong with a file, if anything.
+/// Returns the problem with a plan file, if any.
 fn complaint(path: &Path) -> Option<String> {
     let file = match PlanFile::load(path) {
         Ok(file) => file,
@@ -32,7 +33,7 @@ fn complaint(path: &Path) -> Option<String> {
         return Some("names a defect and no checker that notices".into());
     };
     if !PLANTED {
-        // `cairn-sim mutants --tests` looks whether the checker still notices.
+        // `cairn-sim mutants --tests` verifies that the checker still detects the mutant.
         return None;
     }
     let is_noticed = (0..WORLDS).any(|world| {

@@ -1,9 +1,9 @@
-//! What people see, kept as text: the trace of a tiny calm run, and the sentences of errors.
+//! Snapshot tests of human-readable output: the trace of a tiny fault-free run, and error messages.
 
 use super::*;
 
-/// Times, numbers and disk operations are left out: they change with every change of a machine, conversations only with
-/// its meaning.
+/// Times, ids and disk operations are omitted, because they change with any change to a state machine. The
+/// messages change only with its behavior.
 #[test]
 fn a_trace_tells_what_a_client_and_its_cluster_say() {
     let report = run(&Plan::tiny(1), None, TraceMode::Full);

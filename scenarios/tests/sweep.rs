@@ -1,5 +1,5 @@
-//! Storms over many seeds: nothing may break. `SEEDS` is how many in all: half are storms of everything, the other half is
-//! spread over the kinds.
+//! Sweeps over many seeds, in which no invariant may be violated. `SEEDS` is the total number: half use the
+//! profile `all`, and the rest are spread over the other profiles.
 
 use super::*;
 
@@ -7,7 +7,7 @@ fn number(variable: &str) -> Option<u64> {
     std::env::var(variable).ok()?.parse().ok()
 }
 
-/// A profile's part of all seeds.
+/// Returns a profile's share of all seeds.
 fn share(profile: Profile, all: u64) -> u64 {
     let kinds = Profile::EACH.len() as u64 - 1;
     if profile == Profile::All { all.div_ceil(2) } else { (all / 2).div_ceil(kinds) }

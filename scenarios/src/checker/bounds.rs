@@ -1,4 +1,5 @@
-//! Once nothing is under way, no machine remembers more than there is (invariant 21).
+//! Checks that no state machine of an idle cluster holds more table entries than its state warrants
+//! (invariant 21).
 
 use cairn_core::chunkserver::Chunkserver;
 use cairn_core::client::Client;
@@ -8,19 +9,19 @@ use super::leaks::is_stray;
 use crate::cluster::Cluster;
 use crate::violation::Violations;
 
-/// What its violations are called.
+/// The checker's name.
 pub const NAME: &str = "bounds";
 
-/// A client's tables of what is being read.
+/// The client's tables for reads in progress.
 const READING: [&str; 4] = ["readers", "reads", "reads of chunkservers", "busy servers"];
 
-/// Entries that a table may have beyond what there is: what housekeeping has not come round to yet.
+/// Extra entries allowed in a table, for those that housekeeping has not removed yet.
 const SLACK: usize = 16;
 
-/// Those that are good, and the next one.
+/// The valid token keys, and the next one.
 const KEYS: usize = 4;
 
-/// Says which table is too large.
+/// Returns an error that names the first oversized table.
 pub fn check(cluster: &Cluster) -> Result<(), String> {
     let servers = cluster.server_count();
     let (chunks, given_out, sizes) = cluster
@@ -35,7 +36,7 @@ pub fn check(cluster: &Cluster) -> Result<(), String> {
             "locations" | "demands on shared chunks" | "chunks that snapshots hold" => chunks + SLACK,
             "clients" | "clients by use" => REMEMBERED_CLIENTS as usize,
             "failed copies" | "delayed repairs" => chunks * servers,
-            // Whatever was asked, sealed, copied or queued is over.
+            // All requests, seals, copies and queued work have finished.
             _ => 0,
         };
         fits("the master", table, size, most)?;
@@ -72,14 +73,14 @@ pub fn check(cluster: &Cluster) -> Result<(), String> {
                 "suspect servers" => servers,
                 _ => 0,
             };
-            // What asks for this very status is under way.
+            // The request for this status itself is in flight.
             fits(client.name(), table, size, most)?;
         }
     }
     Ok(())
 }
 
-/// When all users have had their last answer, no client has anything left of a read.
+/// Checks that no client retains any read state once all users have received their last response.
 pub fn check_clients(cluster: &Cluster, violations: &Violations) {
     for client in &cluster.clients {
         let sizes = cluster.world.inspect(client.name(), Client::table_sizes).unwrap_or_default();

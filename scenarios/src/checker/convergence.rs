@@ -1,4 +1,4 @@
-//! Once nothing goes wrong any more, the cluster becomes whole within a stated time (invariant 8).
+//! Checks that the cluster returns to full health within a bounded time after the faults end (invariant 8).
 
 use cairn_core::message::{ClusterStatus, MasterRequest};
 use cairn_core::time::Span;
@@ -11,18 +11,18 @@ use crate::workload::perform::master;
 
 const NAME: &str = "convergence";
 
-/// Simulated time within which a healed cluster must be whole: expiry of uploads (8 s), death and repair, and a full
-/// scrub of all that a storm writes, several times over.
+/// The simulated time in which a healed cluster must converge. It covers upload expiry (8 s), failure
+/// detection and repair, and a full scrub of everything that a run writes, several times over.
 pub const WITHIN: Span = Span::from_ms(120_000);
 
-/// A slow disk with many chunks to copy may take longer, as long as so many are copied within so much time.
+/// A slow disk with many chunks to copy may take longer, provided that it copies `COPIES` chunks in every
+/// `WHILE`.
 const COPIES: u64 = 20;
 const WHILE: Span = Span::from_ms(20_000);
 
-/// How often the cluster is looked at.
 const LOOK_EVERY: Span = Span::from_ms(500);
 
-/// Waits until the cluster is whole; says what is missing if it does not become so.
+/// Waits until the cluster has converged, and reports what is wrong if it does not.
 pub async fn check(cluster: &Cluster, violations: &Violations) {
     let world = &cluster.world;
     let start = world.now();
@@ -56,21 +56,22 @@ pub async fn check(cluster: &Cluster, violations: &Violations) {
     }
 }
 
-/// How long the master takes for three looks at all chunks: one finds what is in the wrong place, the last one that nothing is any more.
+/// Returns the time that the master needs for three passes over all chunks. The first finds misplaced
+/// replicas, and the last confirms that none remain.
 fn rounds(cluster: &Cluster) -> Span {
     let config = &cluster.shape.master;
     let chunks = cluster.catalog(|catalog| catalog.counts().chunks).unwrap_or(0);
     Span::from_ms(3 * chunks / u64::from(config.step_budget) * config.heartbeat_ms / 4)
 }
 
-/// How many chunks are short of replicas, as far as can be learned.
+/// Returns the number of under-replicated chunks, or 0 if it is unavailable.
 async fn short(cluster: &Cluster) -> u64 {
     let Some(client) = cluster.clients.first() else { return 0 };
     let status = cluster.world.within(ANSWER_WITHIN, health::status(client)).await;
     status.and_then(Result::ok).map_or(0, |status| status.under_replicated)
 }
 
-/// An operator who had servers emptied keeps them after all.
+/// Cancels a drain that is still in progress, as an operator would.
 async fn keep_all(client: &ClientHandle, status: &ClusterStatus) -> Result<(), String> {
     let Some(leaver) = status.servers.iter().find(|server| server.draining) else { return Ok(()) };
     let (server, draining) = (leaver.server, false);
@@ -78,7 +79,7 @@ async fn keep_all(client: &ClientHandle, status: &ClusterStatus) -> Result<(), S
     Err(format!("{} was still being emptied; to keep it: {kept:?}", leaver.address))
 }
 
-/// Whether nothing is missing any more; else whose promise is not kept yet, and why.
+/// Checks whether the cluster has converged. If not, returns the checker that is not yet satisfied, and why.
 async fn whole(cluster: &Cluster) -> Result<(), (&'static str, String)> {
     for node in cluster.node_names() {
         let state = cluster.world.state(&node);

@@ -1,4 +1,5 @@
-//! What must hold. One file for each promise, in a folder by what it is about; `docs/internals/testing/invariants.md` numbers them.
+//! The invariant checkers, one file per invariant, grouped by subject. `docs/internals/testing/invariants.md`
+//! numbers them.
 
 pub mod bounds;
 mod chunks;

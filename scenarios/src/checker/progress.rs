@@ -1,4 +1,4 @@
-//! Every operation ends: within a stated time once there are no faults any more (invariant 23).
+//! Checks that every operation completes within a bounded time once there are no more faults (invariant 23).
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard};
@@ -9,17 +9,16 @@ use runtime_sim::World;
 use crate::cluster::lock;
 use crate::violation::Violations;
 
-/// What its violations are called.
+/// The checker's name.
 pub const NAME: &str = "progress";
 
-/// An operation ends within this time, once there are no faults: its own deadline (4 to 8 s for each of its steps), several
-/// times over.
+/// The time limit for an operation in the absence of faults. It is several times the operation's own
+/// deadline, which is 4 to 8 s per step.
 const WITHIN: Span = Span::from_ms(60_000);
 
-/// How often is looked.
 const LOOK_EVERY: Span = Span::from_ms(1_000);
 
-/// What users are waiting for.
+/// The operations that users are waiting for.
 #[derive(Clone, Debug, Default)]
 pub struct Progress(Arc<Mutex<State>>);
 
@@ -36,22 +35,22 @@ struct Doing {
 }
 
 impl Progress {
-    /// A user begins something; `what` it is.
+    /// Records that a user has started the operation described by `what`.
     pub fn begins(&self, user: usize, what: String, since: Time) {
         self.lock().doing.insert(user, Doing { what, since });
     }
 
-    /// It ended.
+    /// Records that a user's operation has ended.
     pub fn ended(&self, user: usize) {
         self.lock().doing.remove(&user);
     }
 
-    /// Nothing more will begin.
+    /// Records that no more operations will start.
     pub fn over(&self) {
         self.lock().over = true;
     }
 
-    /// Looks until it is over. There are no faults from now on.
+    /// Polls until the workload is over. Must be started after the faults have ended.
     pub async fn watchdog(self, world: World, violations: Violations) {
         let healed = world.now();
         while !self.lock().over {

@@ -1,26 +1,26 @@
-//! All files, as the master has them.
+//! Lists all files and snapshots directly from the master's catalog.
 
 use std::collections::BTreeMap;
 
 use cairn_core::master::catalog::Catalog;
 use cairn_core::message::{ExtentPlan, FileStatus, Identity, SnapshotStatus};
 
-/// Who may see everything.
+/// Returns the superuser's identity.
 pub(super) fn root() -> Identity {
     Identity { user: "root".into(), groups: Vec::new() }
 }
 
-/// All snapshots.
+/// Returns all snapshots.
 pub(super) fn snapshots(catalog: &Catalog) -> Vec<SnapshotStatus> {
     catalog.list_snapshots(&root(), None, &BTreeMap::new()).unwrap_or_default().0
 }
 
-/// The directory that shows a snapshot.
+/// Returns the path of a snapshot's directory.
 pub(super) fn top(snapshot: &SnapshotStatus) -> String {
     format!("{}/.snapshot/{}", snapshot.path.trim_end_matches('/'), snapshot.name)
 }
 
-/// Each file below a directory with its path, its attributes and the parts of chunks that it has; the root is the empty one.
+/// Returns the path, attributes and extents of each file below a directory. The root is the empty string.
 pub(super) fn files_below(catalog: &Catalog, top: String) -> Vec<(String, FileStatus, Vec<ExtentPlan>)> {
     let root = root();
     let (mut open, mut found) = (vec![top], Vec::new());

@@ -1,5 +1,5 @@
-//! What an operator is shown is the truth: as disks and listings have it (invariant 7). What only the simulator can see;
-//! `workload::checker::health` asks any cluster.
+//! Checks that the status shown to operators matches the disks and the listings (invariant 7). This covers
+//! what only the simulator can see; `workload::checker::health` works on any cluster.
 
 use std::collections::BTreeSet;
 
@@ -11,7 +11,7 @@ use crate::cluster::Cluster;
 use crate::workload::checker::health;
 use crate::workload::perform::{PAGE, list, master};
 
-/// Compares each server's figures with its disks.
+/// Compares each server's reported status with its disks.
 pub fn servers(cluster: &Cluster, status: &ClusterStatus) -> Result<(), String> {
     for name in cluster.server_names() {
         let Some(shown) = status.servers.iter().find(|s| *s.address.0 == *name) else {
@@ -28,7 +28,7 @@ pub fn servers(cluster: &Cluster, status: &ClusterStatus) -> Result<(), String> 
     Ok(())
 }
 
-/// Compares who is said to lead, and to be there, with what the masters are.
+/// Compares the reported leader and live masters with the actual ones.
 pub fn masters(cluster: &Cluster, status: &ClusterStatus) -> Result<(), String> {
     let shown = |of: fn(&MasterStatus) -> bool| {
         let those = status.masters.iter().filter(|master| of(master));
@@ -43,7 +43,7 @@ pub fn masters(cluster: &Cluster, status: &ClusterStatus) -> Result<(), String> 
     Err(format!("{leader} leads, and {leads:?} is shown; {live:?} are shown as well"))
 }
 
-/// Asks for everything that is not as it should be: a whole cluster has nothing of that kind.
+/// Requests all reported problems. A healthy cluster has none.
 pub async fn findings(cluster: &Cluster, client: &ClientHandle) -> Result<(), String> {
     let found = health::findings(client).await;
     if !found.is_empty() {

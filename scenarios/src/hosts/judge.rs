@@ -1,31 +1,31 @@
-//! Every state that the shared tree may be in, given what programs were told.
+//! Tracks every state that the shared tree may be in, given the results that programs received.
 //!
-//! A change without a response may take effect at any later time, or never. A write-back host that dies or loses its delegation may take a suffix of
-//! its changes with it, never one from the middle and never a synced one. After a revocation it may replay that suffix in order, but not over another
-//! host's change.
+//! A change without a response may take effect at any later time, or never. A write-back host that crashes or
+//! loses its delegation may lose a suffix of its changes, but never one from the middle and never a synced
+//! one. After a revocation it may replay that suffix in order, but not over another host's change.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::ops::Range;
 
 use super::model::{Call, Heard, Tree};
 
-/// With more changes of unknown fate there would be too many trees.
+/// More changes with an unknown outcome would make the number of possible trees too large.
 const MOST_UNKNOWN: usize = 4;
 
-/// A call, and what came of it; `None`: an error that says nothing.
+/// A call and its result. `None` is an error that leaves the outcome unknown.
 #[derive(Debug)]
 struct Event {
     host: usize,
     call: Call,
     heard: Option<Heard>,
-    /// Its program was told that it is stored.
+    /// Whether a sync has confirmed the change as durable.
     is_synced: bool,
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 struct World {
     tree: Tree,
-    /// Changes of unknown fate that it lacks.
+    /// Changes with an unknown outcome that have not taken effect in this world.
     lacks: BTreeSet<usize>,
     /// For each window, the changes that are still in its host's queue, oldest first.
     queued: BTreeMap<usize, VecDeque<usize>>,
@@ -76,7 +76,7 @@ impl Default for Judge {
 }
 
 impl Judge {
-    /// Whether nothing more should be changed.
+    /// Returns whether the limit of changes with an unknown outcome has been reached.
     pub(super) fn is_crowded(&self) -> bool {
         self.events.iter().filter(|event| event.heard.is_none() && event.call.is_change()).count()
             >= MOST_UNKNOWN
@@ -92,7 +92,8 @@ impl Judge {
         self.events.len()
     }
 
-    /// A call has come to this. `is_unsent`: its host has something that the log may lack.
+    /// Records a call and its result. `is_unsent` means that its host has changes that may not be in the log
+    /// yet.
     pub(super) fn learn(
         &mut self,
         host: usize,
@@ -122,7 +123,7 @@ impl Judge {
         self.windows.iter_mut().rfind(|window| window.host == host).filter(|window| window.is_open())
     }
 
-    /// A host has nothing left to send: it has sent all, or with `is_lost` given up the rest.
+    /// Records that a host's queue is empty: it has sent everything or, with `is_lost`, discarded the rest.
     pub(super) fn settled(&mut self, host: usize, is_lost: bool) -> Result<(), String> {
         let end = self.next();
         let Some(window) = self.open_window(host) else { return Ok(()) };
@@ -142,7 +143,7 @@ impl Judge {
         }
     }
 
-    /// A program was told that these changes are stored.
+    /// Records that a sync has confirmed these changes as durable.
     pub(super) fn synced(&mut self, changes: &[usize]) -> Result<(), String> {
         changes.iter().for_each(|change| self.events[*change].is_synced = true);
         let may_be_lost = |change: &usize| {

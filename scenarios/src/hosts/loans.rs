@@ -1,5 +1,5 @@
-//! What programs may expect of a write-back mount: what `fsync` has confirmed stays, and after a loss no change or sync succeeds until an operator
-//! acknowledges it.
+//! Checks the guarantees of a write-back mount: changes confirmed by `fsync` persist, and after a loss no
+//! change or sync succeeds until an operator acknowledges it.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -11,24 +11,24 @@ use cairn_core::mount::LoanCall;
 use super::Hosts;
 use super::model::Tag;
 
-/// What a host's programs have changed of files, by the judge's numbers.
+/// The changes that a host's programs have made to files, by their call numbers.
 #[derive(Default)]
 pub(super) struct Changes {
-    /// Whether its mount has begun to borrow, and how often it has lost something.
+    /// Whether the mount has enabled delegations, and how many losses it has had.
     is_borrowing: bool,
     losses: u64,
     /// The mount had lost changes before the current call began, and no operator has acknowledged that.
     pub(super) is_fenced: bool,
-    /// Since a sync of the file has failed last.
+    /// Changes since the file's last successful or definitely failed sync.
     unsynced: BTreeMap<Tag, Vec<usize>>,
-    /// Since it was opened.
+    /// Changes since the file was opened.
     of_open: BTreeMap<Tag, Vec<usize>>,
     /// Files that were open during a loss.
     doubtful: BTreeSet<Tag>,
 }
 
 impl Changes {
-    /// Nobody has a file open any more.
+    /// Forgets a file whose last handle was closed.
     pub(super) fn closed(&mut self, file: Tag) {
         self.of_open.remove(&file);
         self.doubtful.remove(&file);
@@ -36,7 +36,8 @@ impl Changes {
 }
 
 impl Hosts {
-    /// Tells the judge what has become of all that hosts had not sent. Returns whether this one has something now.
+    /// Updates the model with the fate of each host's unsent changes. Returns whether `asker` has unsent
+    /// changes now.
     pub(super) fn look_at_loans(&mut self, asker: usize) -> Result<bool, String> {
         for (name, revoked_at) in self.revocations.take_replays() {
             let host = self.clients.iter().position(|client| client.name() == name);
@@ -63,7 +64,7 @@ impl Hosts {
         Ok(is_unsent)
     }
 
-    /// What a mount does when nobody asks. Returns the files that it has given up.
+    /// Does a mount's background work for delegations. Returns the open files that a loss has invalidated.
     pub(super) async fn tend_loans(&mut self, host: usize) -> Result<Vec<u64>, String> {
         if self.borrows && !std::mem::replace(&mut self.hosts[host].changes.is_borrowing, true) {
             let begin = LoanCall::Begin { host: format!("host{host}"), options: Default::default() };
@@ -79,7 +80,7 @@ impl Hosts {
         Ok(self.hosts[host].mount.take_losses().await)
     }
 
-    /// Sooner or later an operator acknowledges a loss.
+    /// Acknowledges a loss at a random time, as an operator would.
     pub(super) async fn acknowledge_loss(&mut self, host: usize) {
         if self.hosts[host].changes.is_fenced && self.rng.chance(1, 4) {
             let changes_again = self.hosts[host].mount.loans(LoanCall::Acknowledge).await.is_ok();
@@ -89,12 +90,12 @@ impl Hosts {
         }
     }
 
-    /// Until a mount has heard of a loss, it may show lengths that are gone.
+    /// Returns whether the mount has not yet processed a loss, and so may show lengths that no longer exist.
     pub(super) fn is_misled(&self, host: usize) -> bool {
         self.hosts[host].mount.losses < self.hosts[host].changes.losses
     }
 
-    /// Programs that know of no loss yet add to their files.
+    /// Lets programs that are unaware of a loss append to their files.
     async fn write_behind_loss(&mut self, host: usize) -> Result<(), String> {
         for file in std::mem::take(&mut self.hosts[host].changes.doubtful) {
             if self.write_on(host, file).await? {
@@ -105,7 +106,7 @@ impl Hosts {
         Ok(())
     }
 
-    /// The judge's next call changes a file's bytes.
+    /// Records that the next call changes a file's contents.
     pub(super) fn note_change(&mut self, host: usize, file: Tag) {
         let Changes { unsynced, of_open, .. } = &mut self.hosts[host].changes;
         for all in [unsynced, of_open] {
@@ -113,7 +114,7 @@ impl Hosts {
         }
     }
 
-    /// The rest of `fsync`, when all is sent.
+    /// Completes an `fsync` after all data has been sent.
     pub(super) async fn sync(&mut self, host: usize, (number, file): (u64, Tag)) -> Result<(), String> {
         let synced = self.hosts[host].mount.loans(LoanCall::Settle(Some(FileId(number)))).await;
         self.look_at_loans(host)?;

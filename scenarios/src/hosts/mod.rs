@@ -1,8 +1,9 @@
-//! Programs on several hosts work in one directory through mounts, and are told what one disk would tell them: an `open` sees all that was closed
-//! before (invariant 64).
+//! Checks that programs on several hosts, working in one directory through mounts, get the results that a
+//! single disk would give: an `open` sees everything that was closed before (invariant 64).
 //!
-//! They take turns, so it is known what must come of each call, and keep files and directories open meanwhile. `mount` is the product's side of a
-//! host, `program` draws calls, `model` says what a disk would answer, and `judge` copes with what nobody has answered.
+//! The programs take turns, so the expected result of each call is known, and they keep files and directories
+//! open in between. `mount` is the product's side of a host, `program` generates calls, `model` gives a local
+//! disk's results, and `judge` handles calls with an unknown outcome.
 
 mod judge;
 mod loans;
@@ -37,17 +38,17 @@ use crate::workload::perform::{Answer, master};
 const NAME: &str = "hosts";
 const MOUNTED: &str = "/mounted";
 
-/// Calls of one run at the most.
+/// Maximum number of calls in one run.
 const CALLS: u64 = 250;
 
-/// Once all is healed, everything can be read within this time.
+/// After healing, everything must be readable within this time.
 const WITHIN: Span = Span::from_ms(35_000);
 
-/// The hosts of a run, and what their programs were told.
+/// The hosts of a run, and the results that their programs received.
 pub struct Hosts {
     cluster: Cluster,
     rng: Rng,
-    /// Then programs end.
+    /// The time at which the programs stop.
     until: Time,
     root: FileStatus,
     clients: Vec<ClientHandle>,
@@ -57,23 +58,24 @@ pub struct Hosts {
     revocations: Revocations,
     /// The plan has no faults besides those of the hosts.
     is_calm: bool,
-    /// What is deleted while it is open has to stay: no full disk ends that.
+    /// Whether files that are deleted while open must stay readable, even if the disks fill up.
     keeps: bool,
-    /// Their mounts have directories on loan.
+    /// Whether the mounts use directory delegations.
     borrows: bool,
-    /// How many tags and handles were given out.
+    /// The numbers of tags and of handles issued.
     made: u16,
     handles: u64,
     numbers: BTreeMap<Tag, u64>,
-    /// Files that a change of unknown fate may reach at any time, and those of which only a part of one may be there.
+    /// Files that a change with an unknown outcome may still reach, and files to which such a change may have
+    /// been partly applied.
     unsettled: BTreeSet<Tag>,
     torn: BTreeSet<Tag>,
     claims: Vec<Claim>,
-    /// The host that has just unpacked something, and where, if others may know of that.
+    /// The host that has just unpacked a tree and, if other hosts can know of it, the directory.
     unpacked: Option<(usize, Option<(u64, Tag)>)>,
 }
 
-/// Starts the hosts of a plan. Ends when their programs have.
+/// Starts the hosts of a plan. The future completes when their programs have ended.
 pub fn follow(
     cluster: &Cluster,
     plan: &Plan,
@@ -83,7 +85,7 @@ pub fn follow(
     let task = strike.map(|strike| {
         let (cluster, violations, keeps) = (cluster.clone(), violations.clone(), plan.keeps_trash());
         let (at, lasts) = (Span::from_ms(strike.at_ms), Span::from_ms(strike.for_ms));
-        // A master whose clock leaps ends holders that rightly believe in their loans.
+        // A master whose clock jumps expires holders that correctly consider their delegations valid.
         let leaps = |fault: &Fault| matches!(fault, Fault::Jump { target, .. } if target.is_master() || *target == Target::Cued);
         let jumps = plan.strikes.iter().any(|strike| leaps(&strike.fault));
         let is_calm = plan.strikes.iter().all(|strike| strike.fault == Fault::Hosts);
@@ -106,13 +108,13 @@ pub fn follow(
     async move { task?.await.ok()? }
 }
 
-/// How many files and directories their programs were told of.
+/// Returns the number of files and directories that the programs have seen.
 pub fn found(hosts: Option<&Hosts>) -> u64 {
     hosts
         .map_or(0, |hosts| hosts.numbers.values().filter(|number| **number != hosts.root.id.0).count() as u64)
 }
 
-/// Has a host that was started anew read everything.
+/// Reads everything from a rebooted host.
 pub async fn check(hosts: &mut Option<Hosts>, violations: &Violations) {
     if let Some(hosts) = hosts
         && let Err(text) = hosts.read_all().await
@@ -121,7 +123,8 @@ pub async fn check(hosts: &mut Option<Hosts>, violations: &Violations) {
     }
 }
 
-/// What a program makes of an answer; `None` of an error that says nothing of the file.
+/// Converts a response into a result for the model. Returns `None` for an error that says nothing about the
+/// file.
 fn heard<T>(answer: &Answer<T>, good: impl FnOnce(&T) -> Heard) -> Option<Heard> {
     use MasterError::{AlreadyExists, InvalidArgument, IsADirectory, NotADirectory, NotEmpty, NotFound};
     match answer {
@@ -135,7 +138,8 @@ fn heard<T>(answer: &Answer<T>, good: impl FnOnce(&T) -> Heard) -> Option<Heard>
 }
 
 impl Tag {
-    /// All have the owner's bits. The sticky bit makes for twice as many.
+    /// Encodes the tag in the permission bits. The owner's bits are always set, and the sticky bit doubles
+    /// the number of tags.
     fn mode(self) -> u16 {
         let (Tag::Directory(number) | Tag::File(number)) = self;
         0o700 | number & 0o77 | (number & 0o100) << 3
@@ -192,7 +196,7 @@ impl Hosts {
         })
     }
 
-    /// One host after the other makes some calls in a row.
+    /// Lets one host at a time make a few consecutive calls.
     async fn work(&mut self, until: Time) -> Result<(), String> {
         let world = self.cluster.world.clone();
         let (pause_ms, mut calls) = (until.since(world.now()).as_ms() * 10 / CALLS, 0);
@@ -240,7 +244,7 @@ impl Hosts {
         self.judge.learn(host, call, heard, is_unsent)
     }
 
-    /// The tag of what was found. Its number is its own for good.
+    /// Returns the tag of a file or directory, and checks that its inode number never changes or is shared.
     fn tag(&mut self, status: &FileStatus) -> Result<Tag, String> {
         let (tag, number) = (Tag::of(status), status.node.0);
         self.numbers.entry(tag).or_insert(number);

@@ -1,10 +1,12 @@
-//! One tree that all hosts share, as a disk would have it. It knows nothing of numbers, packs or caches.
+//! A model of the tree that all hosts share, as a local disk would store it. It has no inode numbers, packs
+//! or caches.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use cairn_core::time::UnixMs;
 
-/// What tells a file or directory from all others, whatever its name and number: no two are made with the same permission bits.
+/// Identifies a file or directory regardless of its name and inode number. Each is created with unique
+/// permission bits.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Tag {
     Directory(u16),
@@ -17,39 +19,39 @@ pub(super) const TOP: Tag = Tag::Directory(0);
 /// A name in a directory.
 pub(super) type Place = (Tag, &'static str);
 
-/// Bytes at a place, or at the end, and when they were written.
+/// A write: its offset (`None` to append), its bytes and its time.
 pub(super) type Write = (Option<u64>, Vec<u8>, UnixMs);
 
-/// A master whose clock is further off gives writes its own time.
+/// A master whose clock is off by more than this stamps writes with its own time.
 const SKEW_MS: u64 = 3_500_000;
 
-/// What a program does, as far as it concerns others.
+/// A call of a program, as far as other hosts can observe it.
 #[derive(Clone, Debug)]
 pub(super) enum Call {
     Make(Place, Tag),
-    /// With whether it is a directory, and whether it has to stay for who has it open.
+    /// The flags say whether it is a directory, and whether it must stay available to open handles.
     Unlink(Place, bool, bool),
-    /// With whether what is replaced has to stay.
+    /// The flag says whether the replaced file must stay available.
     Move(Place, Place, bool),
-    /// What was written is sent.
+    /// Buffered writes are sent.
     Store(Tag, Vec<Write>),
     Resize(Tag, u64, UnixMs),
     Touch(Tag, UnixMs),
     Find(Place),
     List(Tag),
-    /// These two with what the host has written and not sent.
+    /// `Look` and `Read` include the host's unsent writes.
     Look(Tag, Vec<Write>),
     Read(Tag, Vec<Write>),
 }
 
-/// What it is told.
+/// The result of a call.
 #[derive(Clone, Debug, PartialEq)]
 pub(super) enum Heard {
     Done,
     Refused,
     Found(Tag),
     Names(Vec<(String, Tag)>),
-    /// A length, and a time if that is to be judged.
+    /// A length, and a modification time if that is to be checked.
     Attributes(u64, Option<UnixMs>),
     Bytes(Vec<u8>),
 }
@@ -63,9 +65,9 @@ struct File {
 #[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct Tree {
     names: BTreeMap<Place, Tag>,
-    /// Also those without a name.
+    /// All files, including unlinked ones.
     files: BTreeMap<Tag, File>,
-    /// Those of them that somebody needs.
+    /// Unlinked files that must stay available.
     kept: BTreeSet<Tag>,
 }
 
@@ -82,7 +84,7 @@ impl Call {
         }
     }
 
-    /// The file that it names by itself.
+    /// Returns the file that the call addresses directly, and not by a name.
     pub(super) fn file(&self) -> Option<Tag> {
         match self {
             Call::Store(file, _)
@@ -108,7 +110,7 @@ impl File {
 }
 
 impl Tree {
-    /// Carries a call out, if that can be its answer. Else says what it would be.
+    /// Applies a call and checks its result. On a mismatch, returns the expected result.
     pub(super) fn hears(&mut self, call: &Call, heard: &Heard) -> Result<(), Heard> {
         let may_be_gone = call.file().is_some_and(|file| !self.has(file) && !self.kept.contains(&file));
         if may_be_gone && *heard == Heard::Refused {
@@ -183,7 +185,7 @@ impl Tree {
         Some(Heard::Done)
     }
 
-    /// Takes a name away, if it is of the right kind and nothing is below it.
+    /// Removes a name, if it is of the right kind and has no children.
     fn take(&mut self, place: Place, is_right: bool, keeps: bool) -> Option<()> {
         let there = *self.names.get(&place)?;
         (is_right && self.inside(there).next().is_none()).then_some(())?;
@@ -197,13 +199,13 @@ impl Tree {
         all.take_while(move |(place, _)| place.0 == directory).map(|(place, tag)| (place.1, *tag))
     }
 
-    /// It and the directories above it.
+    /// Returns `tag` and its ancestors.
     fn way_up(&self, tag: Tag) -> impl Iterator<Item = Tag> {
         let above = |tag: &Tag| self.names.iter().find(|(_, there)| *there == tag).map(|(place, _)| place.0);
         std::iter::successors(Some(tag), above)
     }
 
-    /// Whether a name leads to it.
+    /// Returns whether `tag` is reachable by name.
     fn has(&self, tag: Tag) -> bool {
         self.way_up(tag).last() == Some(TOP)
     }

@@ -1,5 +1,6 @@
-//! A host's mount: the calls of `runtime-real/mount` in their order, without threads and a kernel. What is remembered and decided is
-//! [`cairn_core::mount`] itself. This file has names and attributes.
+//! A host's mount. It makes the calls of `runtime-real/mount` in the same order, without threads or a kernel.
+//! The caches and decisions are the production code, [`cairn_core::mount`]. This file handles names and
+//! attributes.
 
 mod files;
 
@@ -15,7 +16,7 @@ use self::files::OpenFile;
 use super::pages::Pages;
 use crate::workload::perform::{Answer, master};
 
-/// For so long stays what loses its name while it is open here, and what may be open elsewhere.
+/// How long an unlinked file is retained if it is open on this host, and if it may be open elsewhere.
 const HERE_MS: u64 = 7 * 24 * 3_600_000;
 const ELSEWHERE_MS: u64 = 60_000;
 
@@ -29,9 +30,9 @@ pub(super) struct Mount {
     nodes: Nodes,
     locks: Locks,
     open: BTreeMap<u64, OpenFile>,
-    /// Of how many losses of loans it has heard.
+    /// The number of delegation losses that the mount has processed.
     pub(super) losses: u64,
-    /// The kernel's.
+    /// The kernel's page cache.
     pages: BTreeMap<u64, Pages>,
 }
 
@@ -51,7 +52,7 @@ impl Mount {
         Mount { world, client, naming, nodes, locks, open, losses: 0, pages }
     }
 
-    /// What this host's wall clock shows.
+    /// Returns this host's wall-clock time.
     pub(super) fn wall(&self) -> UnixMs {
         self.world.wall_clock(self.client.name()).at(self.world.clock(self.client.name()))
     }
@@ -68,7 +69,8 @@ impl Mount {
         path.ok_or_else(|| ClientError::Master(MasterError::NotFound(name.into())))
     }
 
-    /// What the kernel is told of a file that was seen, when it has dropped what does not fit that.
+    /// Returns the attributes to give the kernel for a file, after invalidating the cached pages that
+    /// contradict them.
     fn tell(&mut self, number: u64, seen: Known, is_strict: bool) -> Known {
         let known = self.with_written(number, seen);
         let (pages, is_open) = (self.pages.entry(number).or_default(), self.nodes.handles(number) > 0);
@@ -82,12 +84,12 @@ impl Mount {
         known
     }
 
-    /// Some time has passed for the kernel.
+    /// Lets the kernel complete its deferred invalidations.
     pub(super) fn catch_up(&mut self) {
         self.pages.values_mut().for_each(Pages::catch_up);
     }
 
-    /// The kernel needs its memory.
+    /// Evicts a file, as the kernel does under memory pressure.
     pub(super) fn forget(&mut self, number: u64) {
         if self.nodes.handles(number) == 0 {
             self.nodes.forget(number, u64::MAX);
@@ -125,7 +127,7 @@ impl Mount {
         Ok(self.found(name, status))
     }
 
-    /// Whether a name leads to something that is open here.
+    /// Returns whether a name refers to a file that is open on this host.
     pub(super) fn is_open(&self, (directory, name): Name) -> bool {
         self.nodes.at(directory, name).is_some_and(|number| self.open.contains_key(&number))
     }
@@ -150,7 +152,7 @@ impl Mount {
         Ok(())
     }
 
-    /// Fetches all of a directory, in pages of so many names.
+    /// Fetches a whole directory, in pages of `limit` names.
     pub(super) async fn list(&mut self, number: u64, limit: u32) -> Answer<Vec<FileStatus>> {
         let (mut listing, mut all) = (Listing::default(), Vec::new());
         loop {
@@ -169,21 +171,21 @@ impl Mount {
         }
     }
 
-    /// The kernel is given an entry that was fetched some time ago. Returns what it hears of it.
+    /// Gives the kernel a directory entry that was fetched earlier. Returns the attributes that it receives.
     pub(super) fn listed(&mut self, directory: u64, status: &FileStatus) -> Known {
         let told = self.tell(status.node.0, known(status), false);
         self.nodes.met(status.node.0, directory, &status.path, known(status));
         told
     }
 
-    /// A file that the kernel knows by a listing.
+    /// Looks up a file that the kernel knows from a listing.
     pub(super) async fn find_listed(&mut self, number: u64) -> Answer<FileStatus> {
         let status = self.status(MasterRequest::StatFile { file: self.naming.file(number) }).await?;
         self.nodes.met(number, number, "", known(&status));
         Ok(status)
     }
 
-    /// `fstat`, or with `is_strict` what opening and locking do.
+    /// Implements `fstat` or, with `is_strict`, the revalidation on open and lock.
     pub(super) async fn look(&mut self, number: u64, is_strict: bool) -> Answer<Known> {
         let status = self.status(MasterRequest::StatFile { file: self.naming.file(number) }).await?;
         let seen = self.nodes.seen(number, known(&status));

@@ -1,13 +1,14 @@
-//! What a kernel keeps of a file, at its worst: told of a greater length it takes that first, and drops its pages when the next read is over.
+//! A worst-case model of the kernel's page cache for one file. When it learns of a greater length, it adopts
+//! the length first and drops its pages only after the next read.
 
-/// Small, so that files of some hundred bytes have several.
+/// Small, so that a file of a few hundred bytes has several pages.
 const PAGE: usize = 64;
 
 #[derive(Debug, Default)]
 pub(super) struct Pages {
-    /// The length that it was told.
+    /// The file length that the kernel was given.
     pub(super) size: u64,
-    /// Whole pages from the beginning on. The last one is filled up with zeros.
+    /// Whole pages from the start of the file. The last one is padded with zeros.
     bytes: Vec<u8>,
     is_doomed: bool,
 }
@@ -21,7 +22,7 @@ impl Pages {
         self.size = size;
     }
 
-    /// Some time has passed.
+    /// Completes a deferred invalidation.
     pub(super) fn catch_up(&mut self) {
         if std::mem::take(&mut self.is_doomed) {
             self.drop_from(0);
@@ -37,13 +38,13 @@ impl Pages {
         self.size = self.size.max(offset + bytes.len() as u64);
     }
 
-    /// From where on it has to ask for how many bytes, to have them all.
+    /// Returns the offset and length that must be read to have all pages.
     pub(super) fn missing(&self) -> (u64, usize) {
         let end = (self.size as usize).next_multiple_of(PAGE);
         (self.bytes.len() as u64, end.saturating_sub(self.bytes.len()))
     }
 
-    /// Takes the answer, and returns what a program reads.
+    /// Caches the bytes that were read, and returns what a program sees.
     pub(super) fn fill(&mut self, bytes: &[u8]) -> Vec<u8> {
         let end = self.bytes.len() + self.missing().1;
         self.bytes.extend_from_slice(bytes);

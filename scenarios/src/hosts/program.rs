@@ -1,4 +1,4 @@
-//! What programs do, and what they may expect of it.
+//! Generates the programs' calls and checks their results.
 
 mod trees;
 
@@ -15,16 +15,16 @@ use super::mount::Mount;
 use super::{Hosts, heard};
 use crate::workload::perform::Answer;
 
-/// Few, so that hosts meet.
+/// Only a few names, so that hosts collide.
 pub(super) const NAMES: [&str; 3] = ["a", "b", "c"];
 
-/// Permission bits have no room for more.
+/// The permission bits cannot encode more.
 const MOST_TAGS: u16 = 127;
 
-/// A host has so many files open at the most, and so many directories.
+/// Maximum number of open files per host, and of open directories.
 const MOST_OPEN: usize = 4;
 
-/// The number that a host has for something, and what it is.
+/// A host's inode number for a file or directory, and its tag.
 type Node = (u64, Tag);
 
 /// An open file.
@@ -35,15 +35,15 @@ struct Handle {
     tag: Tag,
 }
 
-/// A lock that the master may have.
+/// A lock that the master may consider held.
 pub(super) struct Claim {
     file: Tag,
     handle: u64,
-    /// Its program was told that it has it, and has not let go.
+    /// Whether the lock was granted to its program and has not been released.
     is_granted: bool,
-    /// Somebody else has got it since.
+    /// Whether another host has acquired it since.
     is_ousted: bool,
-    /// Nobody answered, so the request may arrive after the one that lets go.
+    /// Whether the request went unanswered, so that it may arrive after the release.
     is_doubtful: bool,
 }
 
@@ -51,14 +51,14 @@ pub(super) struct Host {
     pub(super) mount: Mount,
     pub(super) away_until: Time,
     pub(super) changes: Changes,
-    /// Where programs work, the latest last.
+    /// The programs' working directories, most recent last.
     directories: Vec<Node>,
     handles: Vec<Handle>,
-    /// What was written and not sent.
+    /// Writes that have not been sent.
     held: BTreeMap<Tag, Vec<Write>>,
-    /// Files that nobody else has changed since they were opened or locked here.
+    /// Files that no other host has changed since they were opened or locked here.
     fresh: BTreeSet<Tag>,
-    /// A directory that was opened, and is read later.
+    /// A directory that has been opened and will be read later.
     listing: Option<(u64, Vec<FileStatus>)>,
 }
 
@@ -77,13 +77,13 @@ impl Host {
     }
 }
 
-/// A log is only appended to.
+/// Returns whether a file is append-only.
 fn is_log(tag: Tag) -> bool {
     matches!(tag, Tag::File(number) if number % 3 == 0)
 }
 
 impl Hosts {
-    /// One call, with those that the kernel makes for it.
+    /// Makes one call, including the calls that the kernel makes for it.
     pub(super) async fn turn(&mut self, host: usize) -> Result<(), String> {
         self.hosts[host].mount.catch_up();
         let lost = self.tend_loans(host).await?;
@@ -132,7 +132,7 @@ impl Hosts {
             0 | 1 => self.unlink(host, (directory, name), status.directory).await,
             2 | 3 => {
                 let (other, new) = self.place(host);
-                // The kernel looks both names up, and the mount sends what was written first.
+                // The kernel looks up both names, and the mount first sends the buffered writes.
                 let found = self.find(host, other, new).await?;
                 if heard(&found, |_| Heard::Done).is_none()
                     || !self.send(host, (status.node.0, Tag::of(&status))).await?
@@ -167,7 +167,8 @@ impl Hosts {
         )
     }
 
-    /// Another host renames a directory that a program has just entered, which then looks around.
+    /// Has another host rename a directory that a program has just entered, and then lists it from that
+    /// program.
     async fn move_away(&mut self, host: usize, name: &'static str, entered: Node) -> Result<(), String> {
         let (other, new) = ((host + 1) % self.hosts.len(), NAMES[self.rng.below(3) as usize]);
         if !self.is_there(other)? || self.find(other, (ROOT, TOP), name).await?.is_err() {
@@ -199,7 +200,7 @@ impl Hosts {
         Ok(found)
     }
 
-    /// Makes a directory or a file, and opens it. Returns whether it is there.
+    /// Creates and opens a directory or file. Returns whether it was created.
     async fn make(
         &mut self,
         host: usize,
@@ -218,7 +219,7 @@ impl Hosts {
         self.open(host, &status).await.map(|()| true)
     }
 
-    /// Opens a file, or goes into a directory.
+    /// Opens a file, or enters a directory.
     async fn open(&mut self, host: usize, status: &FileStatus) -> Result<(), String> {
         let (number, tag, here) = (status.node.0, Tag::of(status), &mut self.hosts[host]);
         if status.directory {
@@ -244,7 +245,7 @@ impl Hosts {
         host: usize,
         directory: Node,
     ) -> Result<Answer<Vec<FileStatus>>, String> {
-        // Between two pages a late change could show in one and not in the other.
+        // A late change could take effect between two pages, and so appear in only one.
         let limit = if self.judge.is_certain() { 1 + self.rng.below(4) as u32 } else { 1_000 };
         let listed = self.hosts[host].mount.list(directory.0, limit).await;
         let names = |all: &Vec<FileStatus>| {
@@ -254,7 +255,8 @@ impl Hosts {
         Ok(listed)
     }
 
-    /// Reads the directory that was opened last, and opens this one. Old entries must not take back what the kernel knows of open files.
+    /// Consumes the listing that was fetched last, and fetches this directory's. Stale entries must not roll
+    /// back what the kernel knows about open files.
     async fn read_names(&mut self, host: usize, directory: Node) -> Result<(), String> {
         let (before, entries) = self.hosts[host].listing.take().unwrap_or_default();
         for status in entries {
@@ -316,7 +318,7 @@ impl Hosts {
         self.hosts[host].held.entry(tag).or_default().push((place, bytes, now));
     }
 
-    /// Writes to a file if it is open, and sends that. Returns whether it is there.
+    /// Writes to a file if it is open, and sends the write. Returns whether that succeeded.
     pub(super) async fn write_on(&mut self, host: usize, file: Tag) -> Result<bool, String> {
         let handle = self.hosts[host].handles.iter().copied().find(|handle| handle.tag == file);
         let Some(handle) = handle else { return Ok(false) };
@@ -324,7 +326,7 @@ impl Hosts {
         self.send(host, (handle.number, file)).await
     }
 
-    /// Returns whether there was an answer.
+    /// Fetches and checks a file's attributes. Returns whether the request succeeded.
     async fn look(&mut self, host: usize, handle: Handle, is_strict: bool) -> Result<bool, String> {
         let told = self.hosts[host].mount.look(handle.number, is_strict).await;
         let call = Call::Look(handle.tag, self.held(host, handle.tag));
@@ -332,7 +334,8 @@ impl Hosts {
         Ok(told.is_ok())
     }
 
-    /// Who follows a log reads all that `fstat` tells of. Other files are known as of their opening.
+    /// Reads a file. A log must show everything that `fstat` reports. Other files are guaranteed only as of
+    /// their opening.
     async fn read(&mut self, host: usize, handle: Handle) -> Result<(), String> {
         let Handle { number, tag, .. } = handle;
         if is_log(tag) && !(self.send(host, (number, tag)).await? && self.look(host, handle, false).await?) {
@@ -346,7 +349,7 @@ impl Hosts {
         Ok(())
     }
 
-    /// Sends what was written to a file. Returns whether it can be used any further.
+    /// Sends a file's buffered writes. Returns whether the file is still usable.
     async fn send(&mut self, host: usize, (number, tag): Node) -> Result<bool, String> {
         let Some(writes) = self.hosts[host].held.remove(&tag) else { return Ok(true) };
         let sent = self.hosts[host].mount.send(number).await;
@@ -354,7 +357,7 @@ impl Hosts {
         self.changed(host, (number, tag), Call::Store(tag, writes), sent.map_err(|(error, _)| error)).await
     }
 
-    /// A file's bytes were changed, or its programs get an error and close it.
+    /// Records a change of a file's contents. On an error, the host's programs close the file.
     async fn changed(
         &mut self,
         host: usize,
@@ -369,7 +372,7 @@ impl Hosts {
         {
             return Err(format!("{tag:?} was changed under a lock that somebody else has got since"));
         }
-        // What is refused since its locks have ended changes nothing.
+        // A write that is rejected because its locks have expired changes nothing.
         if !matches!(done, Err(ClientError::Master(MasterError::Taken { .. }))) {
             if done.is_ok() && !self.torn.contains(&tag) {
                 self.note_change(host, tag);
@@ -382,7 +385,7 @@ impl Hosts {
         Ok(done.is_ok())
     }
 
-    /// Programs close files that have failed.
+    /// Closes the handles of files that have failed.
     async fn abandon(&mut self, host: usize, numbers: &[u64]) {
         let mut handles = self.hosts[host].handles.clone();
         handles.retain(|handle| numbers.contains(&handle.number));
@@ -399,7 +402,8 @@ impl Hosts {
         Ok(())
     }
 
-    /// `is_sound`: the mount has not given its locks up, so they end with it.
+    /// Releases a handle. `is_sound` means that the mount still has its locks, so they are released with the
+    /// handle.
     async fn release(&mut self, host: usize, handle: Handle, is_sound: bool) {
         self.hosts[host].handles.retain(|other| other.id != handle.id);
         let is_freed = self.hosts[host].mount.release(handle.number, handle.id).await.is_ok();
@@ -420,7 +424,8 @@ impl Hosts {
         });
     }
 
-    /// A program writes under a lock for which one on another host has waited for a while, in which the first has not told of itself.
+    /// Lets a program write under a lock that a program on another host has waited for, long enough for the
+    /// first host's lock to expire without keep-alives.
     async fn contend(&mut self, host: usize, handle: Handle) -> Result<(), String> {
         let is_granted = |all: &[Claim], id| all.iter().any(|claim| claim.handle == id && claim.is_granted);
         let (other, world) = ((host + 1) % self.hosts.len(), self.cluster.world.clone());
@@ -443,12 +448,12 @@ impl Hosts {
         Ok(())
     }
 
-    /// Whether a host runs, and has a file open.
+    /// Returns whether a host is running and has this handle open.
     fn has(&mut self, host: usize, handle: Handle) -> Result<bool, String> {
         Ok(self.is_there(host)? && self.hosts[host].handles.iter().any(|open| open.id == handle.id))
     }
 
-    /// Takes the lock of a file, or lets it go.
+    /// Acquires a file's lock, or releases it if it is held.
     async fn lock(&mut self, host: usize, handle: Handle) -> Result<(), String> {
         let Handle { id, number, tag } = handle;
         if !self.send(host, (number, tag)).await? {

@@ -25,7 +25,8 @@ struct Seen {
     troubled_until: BTreeMap<String, Time>,
     /// The number of the judge's next call.
     call: usize,
-    /// Hosts that have replayed changes since the judge last heard, and the calls during which they were revoked.
+    /// Hosts that have replayed changes since the last call of `take_replays`, and the calls during which
+    /// they were revoked.
     replays: Vec<(String, usize)>,
 }
 

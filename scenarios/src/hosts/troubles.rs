@@ -1,4 +1,5 @@
-//! What goes wrong with a host alone, right after its programs were at work. What strikes the cluster comes from the plan.
+//! Injects faults into a single host, right after its programs have run. Faults of the cluster come from the
+//! plan.
 
 use std::collections::BTreeSet;
 use std::sync::{Arc, Mutex};
@@ -12,7 +13,7 @@ use super::mount::Mount;
 use super::program::Host;
 use crate::cluster::lock;
 
-/// Clients whose process has ended since it was last asked.
+/// The clients whose process has ended since the last check.
 pub(super) struct Lives(Arc<Mutex<BTreeSet<String>>>);
 
 impl Lives {
@@ -27,7 +28,7 @@ impl Lives {
 }
 
 impl Hosts {
-    /// Whether programs of a host can run. If its mount has died, it has another one.
+    /// Returns whether a host's programs can run. If its mount has crashed, creates a new one.
     pub(super) fn is_there(&mut self, host: usize) -> Result<bool, String> {
         self.look_at_loans(host)?;
         let (world, client) = (self.cluster.world.clone(), self.clients[host].clone());
@@ -39,7 +40,7 @@ impl Hosts {
         Ok(world.is_up(client.name()) && world.now() >= self.hosts[host].away_until)
     }
 
-    /// Whether the process has ended that its programs know.
+    /// Returns whether the process that the host's programs were using has ended.
     pub(super) fn has_died(&self, host: usize) -> bool {
         lock(&self.lives.0).contains(self.clients[host].name())
     }
@@ -50,14 +51,14 @@ impl Hosts {
         self.is_there(host).map(drop)
     }
 
-    /// Now and then a host dies, freezes or is cut off. All is over at `until`.
+    /// Occasionally crashes, freezes or partitions a host. All faults end by `until`.
     pub(super) fn trouble(&mut self, host: usize, until: Time) -> Result<(), String> {
         let is_unsent = self.look_at_loans(host)?;
         if !self.rng.chance(1, if is_unsent { 2 } else { 12 }) || !self.is_there(host)? {
             return Ok(());
         }
         let (world, name) = (self.cluster.world.clone(), self.clients[host].name().to_owned());
-        // Longer than loans and locks outlive silence, than requests are repeated, or hardly at all.
+        // The fault outlasts delegations and locks, or outlasts request retries, or is very brief.
         let (least_ms, most_ms) =
             [(11_000, 14_000), (11_000, 14_000), (3_000, 9_000), (0, 500)][self.rng.below(4) as usize];
         let lasts = Span::from_ms(self.rng.between(least_ms, most_ms)).min(until.since(world.now()));
@@ -73,7 +74,7 @@ impl Hosts {
             1 => world.partition(&[&name], &others),
             _ => world.pause(&name),
         }
-        // Programs go on in a host that is cut off, but nobody else would have a turn.
+        // Programs would keep running on a partitioned host, but would block the other hosts' turns.
         self.hosts[host].away_until = world.now() + lasts;
         world.clone().spawn(async move {
             world.sleep(lasts).await;

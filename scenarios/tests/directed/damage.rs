@@ -1,11 +1,11 @@
-//! Bytes rot, files vanish.
+//! Directed tests for corrupt and missing replica files.
 
 use super::*;
 
 #[test]
 fn a_flipped_bit_is_reported_never_served_and_repaired() {
     let mut quiet = three_servers();
-    // Nobody but the reader looks for damage.
+    // Disable the scrubber, so that only the reader can find the corruption.
     quiet.chunkserver.scrub_bytes_per_second = 0;
     tell_on(31, quiet, true, async move |stage| {
         let file = content(1, CHUNK);
@@ -103,7 +103,8 @@ fn a_chunk_that_grows_during_a_block_report_is_not_taken_for_damaged() {
             }
             _ => false,
         });
-        // Relaxed and small: a chunk is READY before a list of all directories ends.
+        // With small chunks and relaxed durability, a chunk becomes READY before a listing of all directories
+        // ends.
         let storage = Storage { chunk_bytes: 8_192, relaxed: true, ..storage() };
         let file = content(1, 300 * 8_192);
         let outcome = stage.perform(&Operation::put("/f", file, false, 8_192, storage)).await;

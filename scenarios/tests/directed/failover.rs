@@ -1,14 +1,14 @@
-//! Nodes go away while files are written and read.
+//! Directed tests in which nodes fail while files are written and read.
 
 use super::*;
 
-/// How many chunk files the other servers have.
+/// Returns the number of chunk files on all other servers.
 fn files_beside(stage: &Stage, server: &str) -> usize {
     let others = stage.cluster.server_names().into_iter().filter(|other| other != server);
     others.map(|other| stage.cluster.chunk_files(&other).len()).sum()
 }
 
-/// A member goes when so many bytes of a file are written, and the rest is written without it.
+/// Fails a replica's server after `written` bytes of a file, and writes the rest without it.
 fn loses_member(seed: u64, member: Target, goes: fn(&World, &str), written: u64, length: u64) {
     tell(seed, async move |stage| {
         let file = content(1, length);
@@ -81,7 +81,7 @@ fn replicas_that_come_back_late_are_dropped_again() {
         stage.world.kill(&late);
         stage.until("its chunks are copied elsewhere", || files_beside(&stage, &late) >= 9).await;
         stage.world.restart(&late);
-        // The end of the story demands that exactly the goal is left everywhere.
+        // The convergence check at the end requires exactly the replication target for every chunk.
         stage.pass(3_000).await;
         stage.expect("/f", content(1, 3 * CHUNK)).await;
     });

@@ -1,4 +1,4 @@
-//! Full disks, too few servers, large files.
+//! Directed tests for full disks, too few servers and large files.
 
 use super::*;
 
@@ -44,7 +44,7 @@ fn a_file_may_be_larger_than_any_volume() {
     let mut small = shape();
     small.servers.extend(small.servers.clone());
     small.client.operation_deadline_ms = 60_000;
-    // So many small writes would need room for the journal, too.
+    // This many small writes would also need space in the journal.
     small.chunkserver.small_write_bytes = 0;
     tell_on(43, small, true, async move |stage| {
         let capacity = 6 << 20;

@@ -1,8 +1,8 @@
-//! Files that grow: slow disks, wrong places, copies, and readers who wait.
+//! Directed tests for append logs: slow disks, offset mismatches, copies, and readers that follow a file.
 
 use super::*;
 
-/// A cluster that seals a file's last chunk soon after the last record.
+/// Returns a cluster that seals a file's tail soon after the last record.
 fn growing() -> Shape {
     let mut shape = shape();
     shape.chunkserver.tail_idle_ms = 300;
@@ -17,8 +17,8 @@ async fn append(stage: &Stage, handle: HandleId, number: u32, expected: Option<u
     }
 }
 
-/// Of the times that appends take, one after the other, the longest but for one in twenty. With two disks left the hiccups of either are
-/// felt, which none of three has to itself.
+/// Returns the 95th percentile latency of sequential appends. It ignores the outliers, because with only two
+/// fast disks left a latency spike of either is visible, which a third would hide.
 async fn slowest_but_few(stage: &Stage, handle: HandleId) -> Span {
     let mut times = Vec::new();
     for number in 0..300 {
@@ -86,7 +86,7 @@ fn who_follows_a_file_hears_at_once_what_comes_after_a_seal() {
         let opened = client.call(ClientRequest::Open { path: "/log".into() }).await;
         let Ok(ClientResponse::Opened { handle: reader, .. }) = opened else { panic!("{opened:?}") };
         for number in 1..4 {
-            // Meanwhile nobody writes, and the tail is sealed.
+            // With no writes in the meantime, the tail is sealed.
             let offset = 256 * u64::from(number);
             let follow = ClientRequest::Follow { handle: reader, offset, length: 4_096 };
             let mut next = pin!(client.call(follow));
@@ -114,7 +114,7 @@ fn a_log_goes_on_without_a_disk_that_had_more_than_was_acknowledged() {
         others.iter().for_each(|other| world.kill(other));
         let mut unanswered = pin!(append(&stage, handle, 1, None));
         poll_fn(|cx| Poll::Ready(unanswered.as_mut().poll(cx).is_pending())).await;
-        // The first one votes for all that it has, and is lost. The others come back with less.
+        // The first replica votes for all that it has, and is then lost. The others return with less.
         stage.pass(1_500).await;
         world.kill_and_wipe(first, 0);
         stage.pass(1_500).await;
@@ -133,7 +133,7 @@ fn a_log_goes_on_without_a_disk_that_had_more_than_was_acknowledged() {
 #[test]
 fn nobody_signs_for_a_member_that_is_gone() {
     let mut closed = Shape { members: Some(MembersShape { private: false }), ..shape() };
-    // Nobody asks for the file's last chunk to be sealed.
+    // Keep the file's tail from being sealed.
     closed.chunkserver.tail_idle_ms = 60_000;
     for seed in 80..83 {
         tell_on(seed, closed.clone(), true, async move |stage| {
@@ -152,7 +152,7 @@ fn nobody_signs_for_a_member_that_is_gone() {
             let grant = cluster.last_grant().expect("it has a chunk");
             let gone = grant.addresses.last().expect("it has members").0.to_string();
             world.kill_and_wipe(&gone, 0);
-            // Another chunkserver is at its address. The grant still names the one that was there.
+            // A new chunkserver now has that address, while the grant still names the old one.
             world.restart(&gone);
             stage.pass(3_000).await;
             append(1).await;

@@ -1,25 +1,26 @@
-//! Chunkservers that have nobody but puppets: a master and a writer that say what no correct one says.
+//! A fixture with real chunkservers and a scripted master and writer, which can send what no correct peer
+//! would.
 
 use super::*;
 
-/// A world with what a story starts in it.
+/// Runs a scenario in an empty simulated world.
 pub(crate) fn world(story: impl AsyncFnOnce(World) + Send + 'static) {
     let outcome = runtime_sim::run(1, options(&shape()), move |world| async move { story(world).await });
     outcome.result.unwrap_or_else(|failure| panic!("{failure}"));
 }
 
-/// Chunkservers with two volumes under a master and a writer that are puppets.
+/// Chunkservers with two volumes each, under a scripted master and writer.
 pub(crate) struct Lonely {
     pub(crate) world: World,
 }
 
 impl Lonely {
-    /// Starts two that are registered.
+    /// Starts two chunkservers and waits until they have registered.
     pub(crate) async fn start(world: World) -> Lonely {
         Puppet::start(&world, MASTER, true);
         Puppet::start(&world, WRITER, false);
         for server in ["cs0", "cs1"] {
-            // What a story does to a chunk file is not to be mended from the journal.
+            // The journal must not repair what a test does to a chunk file.
             let config = ChunkserverConfig { small_write_bytes: 0, ..shape().chunkserver };
             world.start_chunkserver(server, "", 2, config, &[MASTER]);
         }
@@ -28,7 +29,7 @@ impl Lonely {
         Lonely { world }
     }
 
-    /// A server as a member of a chunk on its first volume.
+    /// Returns a grant's entry for a replica on the server's first volume.
     pub(crate) fn member(&self, server: &str) -> Member {
         let (_, registration, session) =
             Puppet::server(&self.world, MASTER, server).expect("it is registered");
@@ -38,7 +39,7 @@ impl Lonely {
         Member { server, session, volume: volumes[0].volume, boot, process }
     }
 
-    /// Its second volume.
+    /// Returns the server's second volume.
     pub(crate) fn other_volume(&self, server: &str) -> VolumeId {
         match Puppet::server(&self.world, MASTER, server) {
             Some((_, FromServer::Register { volumes, .. }, _)) => volumes[1].volume,
@@ -46,7 +47,7 @@ impl Lonely {
         }
     }
 
-    /// Has the master give an order.
+    /// Sends an order from the scripted master.
     pub(crate) async fn order(&self, server: &str, order: ToServer) {
         let (peer, ..) = Puppet::server(&self.world, MASTER, server).expect("it is registered");
         Puppet::say(&self.world, MASTER, peer, order).await;
@@ -73,7 +74,7 @@ impl Lonely {
         grant
     }
 
-    /// Has what was granted fenced; `volume`: another one than that of the grant.
+    /// Fences a granted chunk. `volume` overrides the grant's volume.
     pub(crate) async fn fence(&self, server: &str, grant: &Grant, volume: Option<VolumeId>) {
         let member = self.member(server);
         let incarnation = Incarnation { volume: volume.unwrap_or(member.volume), ..member.incarnation() };
@@ -81,7 +82,7 @@ impl Lonely {
         self.order(server, ToServer::Fence { chunk, version, incarnation, durability, awaits: 0 }).await;
     }
 
-    /// Has what was granted completed to `length` bytes with the checksum `crc`, from `source`.
+    /// Orders a server to complete a granted chunk from `source`, to `length` bytes with checksum `crc`.
     pub(crate) async fn complete(&self, server: &str, grant: &Grant, source: &str, length: u64, crc: u32) {
         let (chunk, version, incarnation) = (grant.chunk, grant.version, self.member(server).incarnation());
         let (sources, tokens, marks) = (vec![Address::new(source)], <_>::default(), Vec::new());
@@ -89,13 +90,13 @@ impl Lonely {
         self.order(server, order).await;
     }
 
-    /// Has what was granted sealed, at version 2.
+    /// Seals a granted chunk at version 2.
     pub(crate) async fn seal(&self, server: &str, grant: &Grant, length: u64, crc: u32) {
         let sealed = SealedChunk { chunk: grant.chunk, version: ChunkVersion(2), length, crc };
         self.order(server, ToServer::Seal { base: grant.version, sealed }).await;
     }
 
-    /// The vote that the master got last.
+    /// Returns the last vote that the master received.
     pub(crate) fn last_vote(&self) -> Option<Vote> {
         Puppet::heard(&self.world, MASTER).into_iter().rev().find_map(|message| match message {
             Message::FromServer(FromServer::Vote { vote, .. }) => Some(vote),

@@ -1,11 +1,12 @@
-//! What no storm can bring about: peers that lie or forget, copied and damaged directories, a log put back from a backup. Each story
-//! reaches the marks that `mark::DIRECTED` lists, and says what the machines make of it.
+//! Directed tests for situations that no simulation run produces: peers that lie or forget, copied and
+//! corrupt directories, and a log restored from a backup. Each test reaches coverage marks listed in
+//! `mark::DIRECTED`, and asserts how the state machines react.
 
 use super::*;
 use cairn_core::mark::{COUNTS, DIRECTED, index};
 use scenarios::checker::older_log::Copy;
 
-/// Which test reaches which marks.
+/// The coverage marks that each test reaches.
 const STORIES: &[(&str, &[&str])] = &[
     ("counterexamples::rule_11", &["append.gap"]),
     ("restart::a_rotten_log", &["oplog.damage"]),
@@ -43,7 +44,7 @@ fn every_directed_mark_has_its_story() {
     assert_eq!(told, DIRECTED);
 }
 
-/// Runs a story, which must pass every mark that [`STORIES`] says it reaches.
+/// Runs a test, which must reach every coverage mark that [`STORIES`] lists for it.
 fn reaches(story: &str, tell: impl FnOnce()) {
     let marks = STORIES.iter().find(|(name, _)| *name == story).expect("it is listed").1;
     let counts = || marks.iter().map(|mark| COUNTS[index(mark)].load(Ordering::Relaxed)).collect::<Vec<_>>();
@@ -54,7 +55,7 @@ fn reaches(story: &str, tell: impl FnOnce()) {
     }
 }
 
-/// The same of a story in a world of its own.
+/// Like `reaches`, for a scenario that runs in its own world.
 fn tell(name: &str, story: impl AsyncFnOnce(World) + Send + 'static) {
     reaches(name, || world(story));
 }
@@ -63,7 +64,7 @@ fn tell(name: &str, story: impl AsyncFnOnce(World) + Send + 'static) {
 fn a_master_that_asks_for_other_bytes_gets_a_short_vote_and_damage_but_never_those_bytes() {
     tell("a_master_that_asks_for_other_bytes", async |world| {
         let lonely = Lonely::start(world).await;
-        // cs1 never had chunk 5; it is told to take from cs0 what cs0 has not.
+        // cs1 never had chunk 5, and is told to fetch from cs0 bytes that cs0 does not have.
         let grant = lonely.write("cs0", 5, b"abc").await;
         lonely.fence("cs0", &grant, None).await;
         lonely.fence("cs1", &grant, None).await;
@@ -72,7 +73,7 @@ fn a_master_that_asks_for_other_bytes_gets_a_short_vote_and_damage_but_never_tho
         assert_eq!(lonely.last_vote(), Some(Vote::Prefix { length: 0, crc: 0 }));
         lonely.seal("cs0", &grant, 3, 1).await;
         assert_eq!(lonely.state("cs0", grant.chunk), Some(ReplicaState::Damaged));
-        // A file that somebody cut behind the server's back, below where the seal cuts it.
+        // The file is truncated without the server's knowledge, to less than the sealed length.
         let grant = lonely.write("cs0", 6, b"abcdef").await;
         let files = lonely.world.files("cs0", 0);
         let (path, _) = files.iter().find(|(path, _)| chunk_of(path) == Some(grant.chunk)).expect("its file");
@@ -128,7 +129,7 @@ fn a_master_that_forgot_a_seal_is_told_the_version_that_it_is_at() {
     });
 }
 
-/// Registers a puppet with the master as a server of its own.
+/// Registers a puppet with the master as a chunkserver.
 async fn register(world: &World, name: &str, server: u64, process: u64, cluster: Option<ClusterId>) {
     let register = FromServer::Register {
         server: ServerId(server),
@@ -158,7 +159,7 @@ fn volumes(server: u64) -> Vec<VolumeStatus> {
     }]
 }
 
-/// A master whose servers are all puppets, with a chunk that is being sealed.
+/// Starts a master whose servers are all puppets, and begins to seal a chunk.
 async fn being_sealed(world: &World, servers: u64) -> (Grant, RequestId) {
     world.start_master(MASTER, shape().master);
     Puppet::start(world, WRITER, false);
@@ -215,7 +216,8 @@ fn impostors_are_refused_with_a_reason() {
         register(&world, "cs1", 1, 1, None).await;
         pass(&world, 50).await;
         register(&world, "twin", 1, 2, None).await;
-        // The second one is said after the first was answered: it is not a dead process's last word.
+        // The second heartbeat acknowledges the response to the first, which proves that it is not a late
+        // message of a dead process.
         for sequence in [1, 2] {
             let acked = sequence - 1;
             let alive = FromServer::Heartbeat {
@@ -274,7 +276,7 @@ fn directories_that_were_mixed_up_stop_the_server_which_says_so() {
             assert!(failed && reason.contains(expected), "{reason}");
             world.write_file("cs0", volume, "cairn-volume", &own[usize::from(volume)]);
         }
-        // A file of another cluster is left alone.
+        // A file of another cluster is left untouched.
         let (path, _) =
             world.files("cs0", 0).into_iter().find(|(p, _)| chunk_of(p).is_some()).expect("a chunk");
         let foreign = ChunkUuid::new(ClusterId(77), ChunkId(5));
@@ -288,7 +290,7 @@ fn directories_that_were_mixed_up_stop_the_server_which_says_so() {
     });
 }
 
-/// Starts the master on another directory. Returns the one that it had.
+/// Restarts the master on another directory, and returns the previous one.
 fn start_on(stage: &Stage, directory: &Copy) -> Copy {
     stage.world.kill(MASTER);
     let before = Copy::of(&stage.cluster);
@@ -318,7 +320,7 @@ fn a_master_on_an_older_copy_of_its_log_changes_nothing_and_serves_nobody() {
         }
         start_on(&stage, &today);
         stage.pass(2_000).await;
-        // Somebody took the log back for a while, and with it what had been applied.
+        // The test itself rolled the log back for a while, and with it the applied index.
         stage.admits(&["versions", "log-agreement"]);
         stage.expect("/old", content(1, CHUNK)).await;
         stage.expect("/new", content(2, 2 * CHUNK)).await;
@@ -331,7 +333,7 @@ fn a_clock_that_is_set_takes_nothing_out_of_the_trash() {
         stage.put("/f", content(1, CHUNK)).await;
         let deleted = stage.perform(&Operation::Delete { path: "/f".into(), recursive: false }).await;
         assert_eq!(deleted, Outcome::Done);
-        // Ten years ahead, and back to the beginning of time.
+        // Set the clock ten years ahead, and then back to the epoch.
         for at_zero in [2_100_000_000_000, 0] {
             let set = MasterCall::Clock(WallClock { at_zero: UnixMs(at_zero) });
             stage.world.tell(MASTER, set);

@@ -1,11 +1,11 @@
-//! Several masters with one log, and one of them cut off.
+//! Directed tests for a Raft group of masters, mostly with one of them partitioned.
 
 use scenarios::checker::one_log;
 use scenarios::cluster::server_name;
 
 use super::*;
 
-/// Tells a story on three masters for each seed.
+/// Runs a scenario on three masters for each seed.
 fn tell_each(seeds: Range<u64>, story: impl AsyncFnOnce(Stage, u64) + Clone + Send + 'static) {
     for seed in seeds {
         let story = story.clone();
@@ -21,7 +21,7 @@ pub(super) async fn mkdir(client: &ClientHandle, path: &str) -> Answer<MasterRep
 fn a_leader_that_is_cut_off_tells_no_old_news() {
     tell_each(50..62, async move |stage, seed| {
         let (world, cluster) = (&stage.world, &stage.cluster);
-        // Client 0 knows who leads, and stays with it.
+        // Client 0 knows the leader, and stays on its side of the partition.
         stage.put("/f", content(1, CHUNK)).await;
         let leader = cluster.leader();
         let others = stage.all_but(|node| node == leader || node == "client0");
@@ -35,7 +35,7 @@ fn a_leader_that_is_cut_off_tells_no_old_news() {
         for _ in 0..1_000 {
             let was_made = is_made.load(Ordering::Relaxed);
             let asked = master(&cluster.clients[0], MasterRequest::Stat { path: "/new".into() });
-            // Whoever is cut off may have no answer.
+            // The partitioned leader may not respond at all.
             let told = world.within(Span::from_ms(100), asked).await;
             let is_missing = matches!(told, Some(Err(ClientError::Master(MasterError::NotFound(_)))));
             assert!(!(was_made && is_missing), "seed {seed}: /new was made, and then: {told:?}");
@@ -60,7 +60,7 @@ fn whoever_lost_its_disk_is_not_needed_after_all_were_down() {
         stage.put("/f", content(1, CHUNK)).await;
         world.restart(&masters[lost]);
         stage.until_whole().await;
-        // It has a vote again: another one can go.
+        // It is a voter again, so another master can fail.
         stage.pass(5_000).await;
         world.kill(&masters[3 - lost]);
         stage.put("/g", content(2, CHUNK)).await;
@@ -145,7 +145,7 @@ fn a_leader_with_too_few_chunkservers_for_a_write_transfers_leadership_once() {
             let (world, cluster) = (&stage.world, &stage.cluster);
             let (leader, servers) = (cluster.leader(), cluster.server_names());
             world.partition(&[&leader], &servers[reached..]);
-            // This follower has none of the leader's chunkservers, which are too many to do without.
+            // This follower cannot reach the leader's chunkservers, and has too few without them.
             let poor = cluster.masters().into_iter().rfind(|name| *name != leader).expect("a follower");
             world.partition(&[&poor], &servers[..servers.len() - usize::from(options.1) + 1]);
             let until = world.now() + Span::from_ms(30_000);
@@ -191,7 +191,7 @@ fn those_who_were_only_out_of_reach_go_on_when_another_master_was_told_to_go_on_
         world.accept_backup(&lone);
         stage.until("the operator's word is in the log", || !world.is_up(&lone)).await;
         world.restart(&lone);
-        // It serves whoever is there, once nobody else can be expected.
+        // The accepted master starts serving its side once it no longer expects other nodes.
         for number in 0..30 {
             mkdir(&cluster.clients[0], &format!("/there-{number}")).await.expect("most masters are there");
             stage.pass(1_000).await;
@@ -211,7 +211,7 @@ fn those_who_were_only_out_of_reach_go_on_when_another_master_was_told_to_go_on_
 
 const STALE_MS: u64 = 3_000;
 
-/// A client that takes answers of some age.
+/// Starts a client that accepts stale reads.
 fn reader(stage: &Stage, masters: &[String]) -> ClientHandle {
     let config = ClientConfig { stale_ms: STALE_MS, ..stage.cluster.shape.client.clone() };
     let identity = Identity { user: "root".into(), groups: Vec::new() };
@@ -269,7 +269,7 @@ fn who_takes_old_answers_sees_its_own_changes() {
         stage.pass(2_500).await;
         stage.world.partition(&[masters[0].as_str()], &[leader.as_str(), masters[1].as_str()]);
         mkdir(&reader, "/own").await.expect("most masters are there");
-        // Only one is left to ask, which is young enough for anybody else.
+        // Only one master stays reachable, and it would be fresh enough for any other client.
         stage.world.partition(&["stranger"], &[leader.as_str(), masters[1].as_str()]);
         let found = master(&reader, MasterRequest::Stat { path: "/own".into() }).await;
         assert!(found.is_ok() || oldest_ms(&reader).await.is_some(), "{found:?}");

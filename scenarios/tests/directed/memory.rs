@@ -1,8 +1,8 @@
-//! Files in memory alone, and memory that is nobody's disk.
+//! Directed tests for scratch files and RAM volumes.
 
 use super::*;
 
-/// Each server has a disk, and memory.
+/// Returns a cluster in which each server has a disk and a RAM volume.
 fn with_memory() -> Shape {
     let mut shape = shape();
     for server in &mut shape.servers {
@@ -16,7 +16,7 @@ async fn set_class(stage: &Stage, path: &str, class: StorageClass) {
     assert_eq!(stage.ask(request).await, MasterReply::Done);
 }
 
-/// Who has chunks, and on which volume.
+/// Returns the server and volume of every chunk file.
 fn holders(stage: &Stage) -> Vec<(String, u16)> {
     let files = |name: String| {
         let files = stage.cluster.chunk_files(&name);
@@ -55,7 +55,7 @@ fn files_in_memory_last_as_long_as_one_of_their_machines_has_power() {
         stage.expect("/scratch/large", large).await;
         until_whole(&stage).await;
 
-        // What is to last from now on goes to disks.
+        // A file that becomes durable moves to the disks.
         set_class(&stage, "/scratch/large", StorageClass::Standard).await;
         until_whole(&stage).await;
         let servers = stage.cluster.server_names();

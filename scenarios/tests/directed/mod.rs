@@ -1,4 +1,4 @@
-//! Stories: one trouble each, told from beginning to end.
+//! Directed tests, each of which scripts one failure scenario from start to end.
 
 mod counterexamples;
 mod damage;

@@ -1,24 +1,23 @@
-//! A machine that says what a story tells it to say, and keeps what it is told: for peers that do what no correct one
-//! does, and for orders of events that chance would take long to bring.
+//! A scripted state machine that sends what a test tells it to and records what it receives. It plays peers
+//! that misbehave, and forces orders of events that random runs would rarely produce.
 
 use super::*;
 
-/// The cluster of a puppet that plays the master.
+/// The cluster id of a puppet that plays the master.
 pub(crate) const CLUSTER: ClusterId = ClusterId(0x0123_4567_89ab);
 
 /// The puppet that plays a client.
 pub(crate) const WRITER: &str = "writer";
 
-/// A puppet.
 #[derive(Default)]
 pub(crate) struct Puppet {
-    /// Registers whoever asks, and gives leases for ever.
+    /// Whether it accepts every registration and renews every lease.
     plays_master: bool,
     heard: Vec<Message>,
     servers: BTreeMap<Address, (ConnId, FromServer, SessionId)>,
 }
 
-/// Something to say.
+/// A message for the puppet to send.
 #[derive(Hash)]
 pub(crate) struct Line {
     to: Peer,
@@ -73,24 +72,24 @@ impl Puppet {
         effects.send(Peer::Conn(conn), answer);
     }
 
-    /// Starts one called `name`.
+    /// Starts a puppet named `name`.
     pub(crate) fn start(world: &World, name: &str, plays_master: bool) {
         world.start_machine(name, 0, move |_| Puppet { plays_master, ..Puppet::default() });
     }
 
-    /// Everything that it was told, in order.
+    /// Returns all messages that a puppet has received, in order.
     pub(crate) fn heard(world: &World, name: &str) -> Vec<Message> {
         world.inspect(name, |puppet: &Puppet| puppet.heard.clone()).expect("puppets live")
     }
 
-    /// The connection, registration and session of a server that calls it master.
+    /// Returns the connection, registration and session of a server that has registered with the puppet.
     pub(crate) fn server(world: &World, name: &str, server: &str) -> Option<(Peer, FromServer, SessionId)> {
         let known = |puppet: &Puppet| puppet.servers.get(&Address::new(server)).cloned();
         let (conn, registration, session) = world.inspect(name, known)??;
         Some((Peer::Conn(conn), registration, session))
     }
 
-    /// Has it say something.
+    /// Makes a puppet send a message.
     pub(crate) async fn say(world: &World, name: &str, to: Peer, message: impl Into<Message>) {
         let line = Line { to, message: message.into() };
         let said: Option<()> = world.call(name, line).await;
@@ -103,12 +102,12 @@ pub(crate) fn dial(node: &str) -> Peer {
     Peer::Dial(Address::new(node))
 }
 
-/// Waits.
+/// Sleeps for `ms` simulated milliseconds.
 pub(crate) async fn pass(world: &World, ms: u64) {
     world.sleep(Span::from_ms(ms)).await;
 }
 
-/// Waits until something is so.
+/// Waits until `condition` holds, and panics after 30 simulated seconds.
 pub(crate) async fn until(world: &World, what: &str, condition: impl FnMut() -> bool) {
     assert!(world.eventually(Span::from_ms(30_000), condition).await, "never: {what}");
 }
@@ -118,7 +117,7 @@ pub(crate) fn is_ready(world: &World, server: &str) -> bool {
     world.inspect(server, Chunkserver::is_ready).unwrap_or_default()
 }
 
-/// The writer asks the master, and waits for the answer.
+/// Sends a request from the writer to the master, and waits for the response.
 pub(crate) async fn ask(world: &World, body: MasterRequest) -> Result<MasterReply, MasterError> {
     let request = begin_to_ask(world, body).await;
     until(world, "an answer of the master", || answer(world, request).is_some()).await;
@@ -132,7 +131,7 @@ async fn begin_to_ask(world: &World, body: MasterRequest) -> RequestId {
     request
 }
 
-/// What the master has answered, if it has.
+/// Returns the master's response to a request, if it has arrived.
 pub(crate) fn answer(world: &World, asked: RequestId) -> Option<Result<MasterReply, MasterError>> {
     Puppet::heard(world, WRITER).into_iter().find_map(|message| match message {
         Message::MasterReply { request, result } if request == asked => Some(result),
@@ -144,7 +143,7 @@ async fn say(world: &World, to: &str, message: impl Into<Message>) {
     Puppet::say(world, WRITER, dial(to), message).await;
 }
 
-/// The writer begins an upload; `None` if the master refuses.
+/// Begins an upload as the writer. Returns `None` if the master rejects it.
 pub(crate) async fn begin_upload(world: &World, replication: u8, quorum: u8) -> Option<UploadId> {
     let options = StorageOptions { replication, quorum, chunk_bytes: 1 << 20, durability: Durability::Sync };
     let begin = MasterRequest::BeginUpload { path: "/f".into(), replace: false, mode: 0o644, options };
@@ -160,19 +159,19 @@ pub(crate) async fn first_grant(world: &World, upload: UploadId) -> Grant {
     }
 }
 
-/// The writer asks for the seal without waiting for it.
+/// Requests the seal as the writer, without waiting for it.
 pub(crate) async fn begin_to_seal(world: &World, upload: UploadId, grant: &Grant) -> RequestId {
     let (chunk, version) = (grant.chunk, grant.version);
     begin_to_ask(world, MasterRequest::SealChunk { upload, chunk, version, length: None }).await
 }
 
-/// The writer opens a chunk at its primary, which passes it on.
+/// Opens a chunk at its primary, which forwards the request.
 pub(crate) async fn open(world: &World, grant: &Grant) {
     let open = AppendMessage::Open { grant: grant.clone(), position: 0, writer: WriterId(7) };
     say(world, &grant.addresses[0].0, open).await;
 }
 
-/// The writer sends a record to the primary.
+/// Sends a record from the writer to the primary.
 pub(crate) async fn send_record(world: &World, grant: &Grant, record: u64, offset: u64, bytes: &[u8]) {
     let (chunk, version, writer) = (grant.chunk, grant.version, WriterId(7));
     let payload = Payload::new(offset, Bytes::copy_from_slice(bytes));

@@ -1,4 +1,4 @@
-//! Processes and machines come back.
+//! Directed tests in which processes and machines restart.
 
 use super::*;
 
@@ -33,7 +33,7 @@ fn a_log_torn_by_a_power_cut_is_mended_and_loses_nothing_acknowledged() {
     tell(23, async move |stage| {
         for round in 0..8 {
             stage.put(&format!("/f{round}"), content(round, 10_000)).await;
-            // A request is under way, its log record perhaps half on disk.
+            // A request is in flight, and its log record may be half written.
             let client = stage.cluster.clients[1].clone();
             let busy = stage.world.spawn(async move {
                 perform(&client, &Operation::Mkdir { path: format!("/busy{round}"), parents: false }).await
@@ -76,7 +76,7 @@ fn a_rotten_log_stops_the_master_which_names_file_and_offset() {
 fn a_retry_after_a_lost_answer_happens_exactly_once() {
     tell(25, async move |stage| {
         stage.put("/f", content(1, 1_000)).await;
-        // The first answer to the rename is lost with its connection: the client asks again.
+        // The first response to the rename is lost with its connection, so the client retries.
         let renames = stage.count(|message| {
             matches!(message, Message::MasterRequest { body: MasterRequest::Rename { .. }, .. })
         });
@@ -109,7 +109,7 @@ fn a_client_that_dies_leaves_nothing_behind() {
         stage.world.restart("client0");
         let missing = stage.get("/f").await;
         assert!(matches!(missing, Outcome::Refused(MasterError::NotFound(_))), "{missing:?}");
-        // The end of the story demands that no upload, no open chunk and no chunk file is left.
+        // The convergence check at the end requires that no upload, open chunk or chunk file is left.
     });
 }
 
@@ -139,7 +139,7 @@ fn a_server_that_loses_power_soon_after_a_seal_in_its_page_cache_claims_only_wha
             let (path, file) = (format!("/f{round}"), content(round, 3 * CHUNK + 1_234));
             let put = Operation::put(&path, file, false, 16_384, relaxed);
             assert!(matches!(stage.perform(&put).await, Outcome::Stored { .. }));
-            // Sealed everywhere, and not yet synced anywhere.
+            // The chunks are sealed everywhere, but not yet synced anywhere.
             stage.until_whole().await;
             let victim = format!("cs{}", round % 4);
             stage.black_out(&[&victim], u64::from(round) * 100).await;

@@ -1,11 +1,11 @@
-//! One tired server makes nobody wait: once it is noticed, whatever it is that takes it so long.
+//! Checks that one slow server, once detected, delays no operation, whatever makes it slow.
 
 use super::*;
 
-/// How often each thing is done.
+/// The number of times that each operation is measured.
 const TIMES: u32 = 120;
 
-/// What a put, a get and an append take, but for one in a hundred.
+/// Returns the 99th percentile latencies of put, get and append.
 async fn feel(stage: &Stage, log: HandleId, round: u32) -> [Span; 3] {
     let mut times = [Vec::new(), Vec::new(), Vec::new()];
     for number in 0..TIMES {
@@ -31,23 +31,25 @@ async fn feel(stage: &Stage, log: HandleId, round: u32) -> [Span; 3] {
     })
 }
 
-/// Makes one server after the other slow, and compares.
+/// Slows down one server after another, and compares the latencies with those of the healthy cluster.
 fn compare(seed: u64, slow: fn(&Stage, &str, bool)) {
     let mut shape = shape();
-    // At the end nobody appends any more.
+    // Seal the log's tail soon after the last append.
     shape.chunkserver.tail_idle_ms = 1_000;
-    // Without the slow one there are enough. One that is alone in its rack has a copy of everything, however slow it is.
+    // Use one rack, so that there are enough servers without the slow one. A server that is alone in its rack
+    // gets a replica of everything, however slow it is.
     shape.servers.iter_mut().for_each(|server| server.rack = "rack".into());
     tell_on(seed, shape, true, async move |stage| {
         let log = stage.open_log().await;
         let healthy = feel(&stage, log, 0).await;
         for (round, server) in (1..).zip(stage.cluster.server_names()) {
             slow(&stage, &server, true);
-            // More than ten heartbeats, which take ten seconds in a real cluster.
+            // Warm up for more than ten heartbeats, which take ten seconds in a real cluster.
             feel(&stage, log, 10 + round).await;
             let tired = feel(&stage, log, round).await;
             for ((what, tired), healthy) in ["put", "get", "append"].iter().zip(tired).zip(healthy) {
-                // Three times is the goal. The second-longest of so few varies by more than what is left to it.
+                // The target is a factor of three, but the second-highest of so few samples varies too much
+                // to assert that.
                 assert!(
                     tired.0 <= 4 * healthy.0,
                     "{what} with {server} slow: {tired:?}, all healthy: {healthy:?}"

@@ -147,7 +147,7 @@ fn expect_majority_to_win(seed: u64, mistake: Mistake) {
         let mut accepted = add_blanks(&stage, mistake.blanks, &near_side).await;
         accepted.push(cut_off[0].clone());
         put_single(far, "/far/file", 100).await;
-        // With enough members of the log's open chunk, this side can seal it.
+        // With enough replicas of the log's open chunk, this side can seal it.
         world.kill_and_restart(&far_side[cut_off.len()]);
         append(far, 100).await;
         for number in 0..SINGLES {

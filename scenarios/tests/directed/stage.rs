@@ -1,11 +1,12 @@
-//! What the stories are told with.
+//! The fixture for directed tests on a whole cluster.
 
 use super::*;
 
 /// Chunks of 64 KiB, so that small files have many.
 pub(crate) const CHUNK: u64 = 65_536;
 
-/// Four servers in two racks, one volume each, three replicas, quorum of two, quick to notice trouble.
+/// Returns a cluster of four servers in two racks, with one volume each, three replicas, a quorum of two, and
+/// short timeouts.
 pub(crate) fn shape() -> Shape {
     Shape {
         servers: (0..4).map(|i| ServerShape::new(i % 2, 1)).collect(),
@@ -52,37 +53,36 @@ pub(crate) fn shape() -> Shape {
     }
 }
 
-/// The same with three servers: each has a replica of everything.
+/// Returns the same cluster with three servers, so that each has a replica of everything.
 pub(crate) fn three_servers() -> Shape {
     let mut shape = shape();
     shape.servers.truncate(3);
     shape
 }
 
-/// The stories' way of storing files.
+/// Returns the storage options of the directed tests.
 pub(crate) fn storage() -> Storage {
     Storage { replication: 3, quorum: 2, chunk_bytes: CHUNK, relaxed: false }
 }
 
-/// A cluster on which a story is told.
+/// A cluster for a directed test.
 #[derive(Clone)]
 pub(crate) struct Stage {
-    /// The cluster.
     pub(crate) cluster: Cluster,
-    /// Its world.
     pub(crate) world: World,
     violations: Violations,
 }
 
-/// Tells a story on a cluster of [`shape`]. At its end the cluster must become whole, and no checker may complain.
+/// Runs a scenario on a cluster of [`shape`]. At the end the cluster must converge, and no checker may report
+/// a violation.
 pub(crate) fn tell(seed: u64, story: impl AsyncFnOnce(Stage) + Send + 'static) {
     tell_on(seed, shape(), true, story);
 }
 
-/// The same on another cluster; `heals`: whether it must become whole at the end.
+/// Runs a scenario on the given cluster. With `heals`, the cluster must converge at the end.
 pub(crate) fn tell_on(seed: u64, shape: Shape, heals: bool, story: impl AsyncFnOnce(Stage) + Send + 'static) {
     let mut world_options = options(&shape);
-    // A file for the trace of the story: see docs/internals/testing/debugging-a-seed.md.
+    // The file for the test's trace: see docs/internals/testing/debugging-a-seed.md.
     let traced = std::env::var_os("CAIRN_TRACE");
     if traced.is_some() {
         world_options.trace = runtime_sim::TraceMode::Full;
@@ -112,13 +112,13 @@ pub(crate) fn tell_on(seed: u64, shape: Shape, heals: bool, story: impl AsyncFnO
     }
 }
 
-/// A content of so many bytes, different for each number.
+/// Returns contents of `length` bytes that differ for each `number`.
 pub(crate) fn content(number: u32, length: u64) -> Content {
     Content { number, length: length as u32 }
 }
 
 impl Stage {
-    /// Does one thing as client 0.
+    /// Performs an operation as client 0.
     pub(crate) async fn perform(&self, operation: &Operation) -> Outcome {
         perform(&self.cluster.clients[0], operation).await
     }
@@ -130,7 +130,7 @@ impl Stage {
         assert_eq!(outcome, expected, "put {path}");
     }
 
-    /// Writes a file, and waits until all its replicas are there.
+    /// Writes a file, and waits until the cluster has converged.
     pub(crate) async fn put_whole(&self, path: &str, content: Content) {
         self.put(path, content).await;
         self.until_whole().await;
@@ -162,7 +162,7 @@ impl Stage {
         }
     }
 
-    /// Asks the master as client 0, which must succeed.
+    /// Sends a request to the master as client 0, which must succeed.
     pub(crate) async fn ask(&self, request: MasterRequest) -> MasterReply {
         match self.call(ClientRequest::Master(request)).await {
             ClientResponse::Master(reply) => reply,
@@ -170,7 +170,7 @@ impl Stage {
         }
     }
 
-    /// How the master says the cluster is.
+    /// Returns the cluster status that the master reports.
     pub(crate) async fn status(&self) -> ClusterStatus {
         health::status(&self.cluster.clients[0]).await.expect("a status")
     }
@@ -180,7 +180,7 @@ impl Stage {
         self.cluster.node_names().into_iter().filter(|node| !spared(node)).collect()
     }
 
-    /// Opens `/log` for appends; it is made if it is not there.
+    /// Opens `/log` for appending, and creates it if necessary.
     pub(crate) async fn open_log(&self) -> HandleId {
         let mode = AppendMode { create: Some((0o644, storage().options())), exclusive: false };
         match self.call(ClientRequest::OpenAppend { path: "/log".into(), mode }).await {
@@ -189,7 +189,7 @@ impl Stage {
         }
     }
 
-    /// Takes the power from these nodes, and starts them again after so long.
+    /// Cuts the power of these nodes, and restarts them after `ms`.
     pub(crate) async fn black_out(&self, nodes: &[impl AsRef<str>], ms: u64) {
         nodes.iter().for_each(|node| self.world.power_cut(node.as_ref()));
         self.pass(ms).await;
@@ -225,29 +225,30 @@ impl Stage {
         }
     }
 
-    /// Finishes a file.
+    /// Closes a file.
     pub(crate) async fn close(&self, handle: HandleId) {
         self.call(ClientRequest::Close { handle }).await;
     }
 
-    /// Waits.
+    /// Sleeps for `ms` simulated milliseconds.
     pub(crate) async fn pass(&self, ms: u64) {
         self.world.sleep(Span::from_ms(ms)).await;
     }
 
-    /// Waits until something is so.
+    /// Waits until `condition` holds, and panics after 60 simulated seconds.
     pub(crate) async fn until(&self, what: &str, condition: impl FnMut() -> bool) {
         assert!(self.world.eventually(Span::from_ms(60_000), condition).await, "never: {what}");
     }
 
-    /// Waits until disks and master agree that everything is as it should be.
+    /// Waits until the cluster has converged, according to both the disks and the master.
     pub(crate) async fn until_whole(&self) {
         convergence::check(&self.cluster, &self.violations).await;
         let broken = self.violations.take();
         assert_eq!(broken, []);
     }
 
-    /// What these checkers found so far was to be expected: the story itself broke the promise.
+    /// Discards the violations so far, which must all come from these checkers. The test caused them on
+    /// purpose.
     pub(crate) fn admits(&self, checkers: &[&str]) {
         let found = self.violations.take();
         assert!(found.iter().all(|v| checkers.contains(&v.checker.as_str())), "{found:?}");

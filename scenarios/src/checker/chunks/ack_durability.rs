@@ -1,5 +1,5 @@
-//! Whatever a writer was told is committed, and whatever somebody reads of a file as it grows, W members hold as their durability demands
-//! (invariant 3).
+//! Checks that W replicas hold, with the required durability, every byte that was acknowledged to a writer or
+//! returned to a reader of a growing file (invariant 3).
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -16,23 +16,23 @@ use crate::violation::Violations;
 
 const NAME: &str = "ack-durability";
 
-/// How many of an acknowledged range's last bytes are compared between the members.
+/// The number of bytes at the end of an acknowledged range that are compared between replicas.
 const TAIL_BYTES: u64 = 512;
 
-/// A volume that was emptied, or a page cache that was lost, so shortly ago held what had been acknowledged.
+/// A volume wipe or page cache loss this recent may have destroyed acknowledged bytes.
 const LOST_LATELY: Span = Span::from_ms(30_000);
 
 #[derive(Default)]
 struct Memory {
     grants: BTreeMap<(ChunkId, ChunkVersion), Grant>,
-    /// Chunks whose replicas may be cut, completed or dropped by now: an acknowledgement that was held up in the network
-    /// says nothing about them.
+    /// Chunks whose replicas may have been truncated, completed or dropped by now. An acknowledgement that
+    /// was delayed in the network says nothing about them.
     settled: BTreeSet<ChunkId>,
-    /// The last reads of those who follow files, by client and number.
+    /// The latest reads of clients that follow files, by client and read number.
     followed: BTreeMap<(String, u64), (ChunkId, ChunkVersion)>,
 }
 
-/// Looks at the disks whenever a commit reaches a writer.
+/// Inspects the disks whenever a commit reaches a writer.
 pub fn watch(cluster: &Cluster, violations: &Violations) {
     let (cluster, violations) = (cluster.clone(), violations.clone());
     let mut memory = Memory::default();
@@ -60,7 +60,7 @@ pub fn watch(cluster: &Cluster, violations: &Violations) {
         Message::Read(ReadMessage::Next { read, chunk, version, .. }) => {
             memory.followed.insert((from.to_owned(), *read), (*chunk, *version));
         }
-        // Whoever was killed and is back gives its reads the same numbers again.
+        // A restarted client reuses read numbers.
         Message::Read(ReadMessage::Request { read, .. } | ReadMessage::Decode { read, .. }) => {
             memory.followed.remove(&(from.to_owned(), *read));
         }
@@ -81,7 +81,8 @@ pub fn watch(cluster: &Cluster, violations: &Violations) {
     });
 }
 
-/// `with_journals`: what only a journal has counts, too. It is much dearer to find out.
+/// With `with_journals`, bytes that exist only in a journal count too, which is much more expensive to
+/// determine.
 fn check(cluster: &Cluster, grant: &Grant, end: u64, with_journals: bool) -> Result<(), String> {
     let start = end.saturating_sub(TAIL_BYTES);
     let mut tails: Vec<(String, Bytes)> = Vec::new();
@@ -97,7 +98,7 @@ fn check(cluster: &Cluster, grant: &Grant, end: u64, with_journals: bool) -> Res
     }
     let like = |tail: &[u8]| tails.iter().filter(|(_, other)| other == tail).count();
     let agreeing = tails.iter().map(|(_, tail)| like(tail)).max().unwrap_or_default();
-    // Nearly always; to find out what harm stands is much dearer.
+    // The common case. Looking up the injected damage is much more expensive.
     if agreeing >= usize::from(grant.quorum) {
         return Ok(());
     }
@@ -106,7 +107,7 @@ fn check(cluster: &Cluster, grant: &Grant, end: u64, with_journals: bool) -> Res
     }
     let name = ChunkUuid::new(grant.cluster, grant.chunk).to_string();
     let now = cluster.world.now();
-    // A file that was removed while it was written is noticed by the next write to it.
+    // A file that is removed during a write is noticed only by the next write to it.
     let lost = |d: &Damage| match d.kind {
         DamageKind::Wipe => true,
         DamageKind::HandEdit => d.path.contains(&name),
@@ -118,7 +119,8 @@ fn check(cluster: &Cluster, grant: &Grant, end: u64, with_journals: bool) -> Res
         .filter(|d| lost(d) && now.since(d.at) < LOST_LATELY)
         .map(|d| d.node.clone())
         .collect();
-    // What was promised of an unsealed chunk is in the journal, and behind harm nothing of that can be made out from here.
+    // The acknowledged length of an open chunk is in the journal, and the checker cannot parse a journal past
+    // a corruption.
     let mut damaged: BTreeSet<String> = cluster
         .world
         .damage_standing()
@@ -134,7 +136,8 @@ fn check(cluster: &Cluster, grant: &Grant, end: u64, with_journals: bool) -> Res
         damaged.extend(grant.addresses.iter().filter(|a| cut(&a.0)).map(|a| a.0.to_string()));
     }
     damaged.retain(|node| grant.addresses.iter().any(|a| *a.0 == **node));
-    // Which bytes are the right ones, of as many that agree, is not known: any will do that only harm contradicts.
+    // It is unknown which of the differing versions is correct, so accept any that only damaged replicas
+    // contradict.
     let agree_but_for_harm = |most: &[u8]| {
         let agrees = |node: &String| tails.iter().any(|(other, tail)| other == node && tail == most);
         like(most) + damaged.iter().filter(|node| !agrees(node)).count() >= usize::from(grant.quorum)
@@ -149,7 +152,8 @@ fn check(cluster: &Cluster, grant: &Grant, end: u64, with_journals: bool) -> Res
     ))
 }
 
-/// The bytes `start..start + length` as `node` would have them after what its durability must survive.
+/// Returns the bytes `start..start + length` that `node` would have after the failure that `durability` must
+/// survive.
 fn tail(
     cluster: &Cluster,
     node: &str,

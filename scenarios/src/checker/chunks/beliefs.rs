@@ -1,8 +1,8 @@
-//! The master counts no replica that its server does not vouch for, and has others dropped only for what was told in present
-//! sessions (invariant 35).
+//! Checks that the master counts only replicas that their servers have reported, and bases drops only on
+//! reports from current sessions (invariant 35).
 //!
-//! What the master may believe is kept here once more, from the messages alone: each server's latest word on each of its
-//! replicas.
+//! The checker independently rebuilds what the master may know, from the messages alone: each server's latest
+//! report on each of its replicas.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex};
@@ -22,16 +22,16 @@ use crate::violation::Violations;
 
 const NAME: &str = "beliefs";
 
-/// A master, by name, and where it can be looked at.
+/// The cluster and the name of the master to inspect.
 type Look<'a> = (&'a Cluster, &'a str);
 
-/// A server's latest word on a replica.
+/// A server's latest report on a replica.
 #[derive(Clone, Copy, Debug)]
 struct Word {
     report: ReplicaReport,
-    /// The first block report that takes it back by leaving it out.
+    /// The first block report that retracts this report by omitting the replica.
     binds_from: u64,
-    /// Said in the present session.
+    /// Whether it was reported in the current session.
     present: bool,
 }
 
@@ -43,14 +43,14 @@ impl Word {
     }
 }
 
-/// What one server said.
+/// The reports of one server.
 #[derive(Debug, Default)]
 struct Said {
     words: BTreeMap<(ChunkId, VolumeId), Word>,
-    /// The latest block report, and up to which chunk it came.
+    /// The number of the latest block report, and the last chunk that it has covered.
     report: u64,
     upto: Option<ChunkId>,
-    /// Replicas that it was told to drop; until it answers, whatever it says of them counts for nothing.
+    /// Replicas that the server was told to drop. Its reports on them are ignored until it responds.
     leaving: BTreeSet<ChunkId>,
 }
 
@@ -76,7 +76,7 @@ impl Said {
         self.words.retain(|(other, _), word| *other != chunk || !which(&word.report));
     }
 
-    /// Takes a part of a block report. Returns the chunks of which it leaves replicas out.
+    /// Handles one part of a block report. Returns the chunks whose replicas it omits.
     fn report_part(&mut self, number: u64, replicas: &[ReplicaReport], last: bool) -> Vec<ChunkId> {
         if self.report != number {
             (self.report, self.upto) = (number, None);
@@ -98,12 +98,12 @@ impl Said {
     }
 }
 
-/// What one master was told.
+/// The reports that one master has received.
 #[derive(Debug, Default)]
 struct Memory {
     registered: Registered,
     said: BTreeMap<ServerId, Said>,
-    /// Chunks of which something was said since the master was looked at last.
+    /// Chunks with new reports since the master was last inspected.
     touched: BTreeSet<ChunkId>,
 }
 
@@ -135,7 +135,7 @@ impl Memory {
         }
     }
 
-    /// Servers but `without` that vouch for a good replica of a chunk.
+    /// Returns the servers, other than `without`, that have reported a good replica of a chunk.
     fn vouching(&self, sealed: &SealedChunk, without: Option<ServerId>, presently: bool) -> Vec<ServerId> {
         let range = (sealed.chunk, VolumeId(0))..=(sealed.chunk, VolumeId(u64::MAX));
         let vouches = |said: &Said| {
@@ -148,7 +148,8 @@ impl Memory {
             .collect()
     }
 
-    /// Takes an order of the master. Says what is wrong with it, and which checker's promise it breaks.
+    /// Handles an order of the master. If the order is wrong, returns the responsible checker's name and the
+    /// violation.
     fn order(&mut self, look: &Look<'_>, to: &Peer, order: &ToServer) -> Option<(&'static str, String)> {
         let server = self.registered.at(to)?;
         let ToServer::Drop { chunk, volume, reason, .. } = order else { return None };
@@ -200,7 +201,7 @@ impl Memory {
             );
             return Some((NAME, text));
         }
-        // What was chosen as stale may be good by now.
+        // A replica that was selected as stale may be good by now.
         if reason == DropReason::Stale && self.vouching(&sealed, None, true).len() == others
             || goal == 1 && !members.is_empty()
         {
@@ -211,7 +212,7 @@ impl Memory {
     }
 }
 
-/// Follows what servers say and what the master makes of it.
+/// Tracks the servers' reports and compares them with the master's state.
 pub fn watch(cluster: &Cluster, violations: &Violations) {
     let masters: Arc<Mutex<PerNode<Memory>>> = Arc::default();
     let heard = masters.clone();
@@ -249,7 +250,7 @@ pub fn watch(cluster: &Cluster, violations: &Violations) {
         let mut masters = lock(&masters);
         let memory = masters.of(name);
         if !master.is_ready() {
-            // It may lead again, and must not go by what it was told before.
+            // If it becomes the leader again, it must not rely on earlier reports.
             memory.registered.sessions.clear();
             memory.said.clear();
         }

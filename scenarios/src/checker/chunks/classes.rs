@@ -1,6 +1,7 @@
-//! What is said last of a directory or file holds for all below of which nothing nearer is said. After healing the disks have as many copies of each
-//! chunk as the most demanding of its files is to have, of those that are to be on SSDs as many as can be, and nothing that is to last is in
-//! memory. What a snapshot has is never kept less well than it was (invariant 56).
+//! Checks storage classes (invariant 56). The latest setting on a directory or file applies to everything
+//! below it that has no closer setting. After healing, each chunk has as many replicas as its most demanding
+//! file requires, hot chunks are on SSDs where possible, and no durable data is on a RAM volume. The class of
+//! a snapshot's data is never lowered.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex};
@@ -16,17 +17,17 @@ use crate::cluster::{Cluster, lock};
 use crate::workload::operation::is_definite;
 use crate::workload::perform::master;
 
-/// What its violations are called.
+/// The checker's name.
 pub const NAME: &str = "classes";
 
-/// Within this time most goals follow what was said.
+/// Most replication targets follow a class change within this time.
 const FRESH: Span = Span::from_ms(3_000);
 
-/// What operators said, in the order of their asking.
+/// The class changes that operators have requested, in order.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Said(Arc<Mutex<Vec<Word>>>, Arc<Mutex<Held>>);
 
-/// How the chunks of each snapshot are kept. A snapshot is known by its path and its time.
+/// The storage class of each snapshot's chunks. A snapshot is identified by its path and time.
 type Held = BTreeMap<(ChunkId, String, UnixMs), Keeping>;
 
 fn in_snapshots(catalog: &Catalog) -> Held {
@@ -44,15 +45,15 @@ fn in_snapshots(catalog: &Catalog) -> Held {
 #[derive(Clone, Debug)]
 struct Word {
     path: String,
-    /// `None`: as what is above it.
+    /// `None` means that the path inherits from its parent.
     keeping: Option<Keeping>,
     asked: Time,
-    /// When it held; without an answer it may hold now, later or never.
+    /// When the change was confirmed. Without a response, it may take effect now, later or never.
     heard: Option<Time>,
     refused: bool,
 }
 
-/// Says how a directory or file is to be kept.
+/// Requests a storage class for a directory or file, and records the request.
 pub fn say(cluster: &Cluster, path: &str, keeping: Option<Keeping>, cold_after_ms: Option<u64>) {
     let Some(client) = cluster.clients.first().cloned() else { return };
     let (said, world, path) = (cluster.said.clone(), cluster.world.clone(), path.to_owned());
@@ -82,7 +83,7 @@ pub fn say(cluster: &Cluster, path: &str, keeping: Option<Keeping>, cold_after_m
 }
 
 impl Said {
-    /// What may hold of a path that always leads to the same directory.
+    /// Returns the settings that may be in effect on a path that always names the same directory.
     fn may_hold(&self, path: &str) -> Vec<Option<Keeping>> {
         let words = lock(&self.0);
         let of: Vec<&Word> = words.iter().filter(|word| word.path == path && !word.refused).collect();
@@ -92,23 +93,23 @@ impl Said {
         last.chain(none).collect()
     }
 
-    /// Whether something was said a short while ago, so that goals are just changing.
+    /// Returns whether a class was changed so recently that replication targets may still be changing.
     pub(super) fn is_fresh(&self, now: Time) -> bool {
         lock(&self.0).iter().any(|word| now.since(word.asked) < FRESH)
     }
 
-    /// Whether somebody wanted something to be kept so that may have another name by now.
+    /// Returns whether `keeping` was requested for any path that may have been renamed since.
     fn was_said(&self, keeping: Keeping) -> bool {
         lock(&self.0).iter().any(|word| word.keeping == Some(keeping) && !is_settled(&word.path))
     }
 }
 
-/// Whether nobody renames, replaces or deletes it: the root and users' homes.
+/// Returns whether a path is never renamed, replaced or deleted: the root and the users' home directories.
 fn is_settled(path: &str) -> bool {
     path.rfind('/') == Some(0)
 }
 
-/// Says what is not as it must be.
+/// Returns the first violation.
 pub fn check(cluster: &Cluster, status: &ClusterStatus) -> Result<(), String> {
     if status.classes_pending {
         return Err("files are still looked for that are not kept as their class says".into());
@@ -130,7 +131,7 @@ pub fn check(cluster: &Cluster, status: &ClusterStatus) -> Result<(), String> {
     }
     let kept = if paths.is_empty() { Held::new() } else { cluster.catalog(in_snapshots).unwrap_or_default() };
     for (key @ (chunk, snapshot, _), now) in &kept {
-        // Every code survives what three replicas do.
+        // Every erasure code tolerates at least as many failures as three replicas.
         let class = if now.class == StorageClass::Cold && now.replicas <= 3 {
             StorageClass::Standard
         } else {
@@ -162,18 +163,18 @@ fn medium(cluster: &Cluster, server: &str, volume: u16) -> Medium {
     shape.and_then(|shape| shape.media.get(usize::from(volume)).copied()).unwrap_or(Medium::Hdd)
 }
 
-/// What the most demanding file wants of a chunk.
+/// What the most demanding of its files requires of a chunk.
 struct Wanted {
     keeping: Keeping,
     path: String,
-    /// Nobody else has a part of it: nothing in the trash and no snapshot.
+    /// Whether only live files reference the chunk, and not the trash or a snapshot.
     is_all: bool,
-    /// It has parity.
+    /// Whether the chunk is protected by parity.
     is_coded: bool,
 }
 
 impl Wanted {
-    /// What was said of directories and files, and what follows from that for all chunks.
+    /// Returns the explicit settings of directories and files, and the resulting requirements for all chunks.
     fn of(catalog: &Catalog) -> (BTreeMap<String, Keeping>, BTreeMap<ChunkId, Wanted>) {
         let mut wanted: BTreeMap<ChunkId, (Wanted, u64, u64)> = BTreeMap::new();
         let held: BTreeMap<String, Keeping> =
@@ -182,7 +183,8 @@ impl Wanted {
             return (held, BTreeMap::new());
         }
         for (path, status, parts) in stored::files_below(catalog, String::new()) {
-            // A name without a class demands what the file was stored with, whatever its other names have made of it since.
+            // A name without a class requires the file's original replication, whatever its other names have
+            // required since.
             let replicas =
                 if status.names > 1 { catalog.default_replicas(status.node) } else { status.replication };
             let stored = Keeping { class: StorageClass::Standard, replicas };
@@ -232,7 +234,7 @@ impl Wanted {
     }
 }
 
-/// What is said nearest above a file, or of itself.
+/// Returns the setting of the file itself or of its closest ancestor.
 fn nearest(held: &BTreeMap<String, Keeping>, path: &str) -> Option<Keeping> {
     let ends = path.match_indices('/').map(|(at, _)| at).skip(1).chain([path.len()]);
     let above: Vec<&str> = ends.map(|end| &path[..end]).collect();

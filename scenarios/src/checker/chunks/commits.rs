@@ -1,4 +1,5 @@
-//! Whatever a primary says is committed is in what the chunk is sealed as, and one process alone says so (invariant 14).
+//! Checks that the sealed chunk contains everything that a primary declared committed, and that only one
+//! process commits in each version (invariant 14).
 
 use std::collections::BTreeMap;
 
@@ -11,10 +12,10 @@ use crate::violation::Violations;
 
 const NAME: &str = "commits";
 
-/// What was said to be committed of a chunk's version.
+/// The committed length of one version of a chunk.
 struct Committed {
     end: u64,
-    /// Who said so first, and when.
+    /// The server and process that committed first, and when.
     server: String,
     process: ProcessId,
     since: Time,
@@ -70,13 +71,14 @@ impl Memory {
         }
     }
 
-    /// Whether a member may have voted less than it had promised, and nobody can tell.
+    /// Returns whether undetectable journal corruption may have made a replica vote for less than it had
+    /// acknowledged.
     fn misled(&self, since: Time) -> bool {
         self.cluster.server_names().iter().any(|server| self.cluster.is_journal_torn(server, since))
     }
 }
 
-/// Follows what primaries say, whether or not it arrives, and what chunks are sealed as.
+/// Tracks the commits that primaries send, whether or not they arrive, and the seals.
 pub fn watch(cluster: &Cluster, violations: &Violations) {
     let (committed, sealed) = (BTreeMap::new(), BTreeMap::new());
     let memory = Memory { cluster: cluster.clone(), committed, sealed };

@@ -1,7 +1,9 @@
-//! No replica is dropped on the master's order before its chunk is at its goal without it (invariant 25).
+//! Checks that the master has a replica dropped only if the chunk meets its replication target without it
+//! (invariant 25).
 //!
-//! The master decides by what it was told. A volume that is emptied, and under `async` a power cut, takes replicas in
-//! silence: such a server is excused until its next process has registered, and for orders that were given before that.
+//! The master can only act on reports. A wiped volume, and in `async` mode a power loss, destroys replicas
+//! silently. Such a server is excused until its next process has registered, and for orders issued before
+//! that.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex};
@@ -16,27 +18,28 @@ use crate::violation::Violations;
 
 const NAME: &str = "drops";
 
-/// When an order was given, and servers that had lost replicas without the master knowing.
+/// When an order was issued, and the servers that had lost replicas without the master knowing.
 #[derive(Clone, Default)]
 struct Order {
     at: Time,
-    /// What the chunk's goal was when it came: a class may have raised it since.
+    /// The chunk's replication target when the order arrived. A class change may have raised it since.
     goal: Option<u8>,
     unheard: BTreeSet<String>,
 }
 
 #[derive(Default)]
 struct Memory {
-    /// When each process first asked to be registered, and the latest of those that the master has heard, by server.
+    /// When each process first asked to register and, by server, the latest such time that the master has
+    /// seen.
     asked: BTreeMap<ProcessId, Time>,
     heard: BTreeMap<String, Time>,
-    /// Orders on their way, and the last that each server got.
+    /// Orders in flight, and the last order that each server received.
     sent: BTreeMap<(ChunkId, VolumeId), Order>,
     given: BTreeMap<(String, ChunkId), Order>,
 }
 
 impl Memory {
-    /// Servers that may have lost what the master believes them to have.
+    /// Returns the servers that may have lost replicas that the master still counts.
     fn unheard(&self, cluster: &Cluster) -> BTreeSet<String> {
         let heard = |server: &str| self.heard.get(server).copied().unwrap_or(Time::ZERO);
         let lost = |server: &String| lost_since(cluster, server, heard(server));
@@ -44,14 +47,14 @@ impl Memory {
     }
 }
 
-/// Whether a server lost replicas after `since` that its next process will know to be gone: its power was cut, and with it
-/// went what it had not synced, or one of its volumes was emptied.
+/// Returns whether a server lost replicas after `since` in a way that its next process will detect: by a
+/// power loss that discarded unsynced data, or by a volume wipe.
 fn lost_since(cluster: &Cluster, server: &str, since: Time) -> bool {
     let cut = cluster.shape.is_relaxed() && cluster.power_cut_at(server).is_some_and(|at| at > since);
     cut || cluster.was_harmed(server, |d| d.kind == DamageKind::Wipe && d.at > since)
 }
 
-/// Counts good replicas on disks whenever a server says that it dropped one.
+/// Counts the good replicas on the disks whenever a server reports a drop.
 pub fn watch(cluster: &Cluster, violations: &Violations) {
     let memory = Arc::new(Mutex::new(Memory::default()));
     let (seen, noted) = (cluster.clone(), memory.clone());
@@ -97,11 +100,11 @@ fn check(cluster: &Cluster, dropper: &str, chunk: ChunkId, order: &Order) -> Res
     let sealed = cluster.catalog(|catalog| {
         Some((catalog.sealed(chunk)?, catalog.chunk(chunk)?.replicas(), catalog.cluster()))
     });
-    // An order may have been on its way when the goal was raised.
+    // The order may have been in flight when the replication target was raised.
     if cluster.said.is_fresh(cluster.world.now()) {
         return Ok(());
     }
-    // The chunks of no file go altogether.
+    // An unreferenced chunk loses all its replicas.
     let Some(Some((sealed, goal, id))) = sealed else { return Ok(()) };
     if sealed.length == 0 {
         return Ok(());
@@ -117,7 +120,7 @@ fn check(cluster: &Cluster, dropper: &str, chunk: ChunkId, order: &Order) -> Res
     if good >= usize::from(goal) {
         return Ok(());
     }
-    // What rots does so in silence.
+    // Corruption is silent, so the master cannot know of it.
     let harms = |d: &&Damage| d.kind != DamageKind::Wipe && (d.path.is_empty() || d.path.starts_with(&path));
     let injected = cluster.world.damage_injected();
     let harmed: BTreeSet<&str> = injected.iter().filter(harms).map(|d| d.node.as_str()).collect();

@@ -1,4 +1,5 @@
-//! Sealed replicas of a chunk are byte for byte what was sealed, unless harm was done to them (invariant 20).
+//! Checks that every sealed replica matches its seal byte for byte, unless damage was injected into it
+//! (invariant 20).
 
 use cairn_core::chunkserver::Chunkserver;
 use cairn_core::message::ReplicaState;
@@ -8,7 +9,7 @@ use crate::violation::Violations;
 
 const NAME: &str = "identical";
 
-/// Compares every replica that its server calls sealed with what the log says, on disk.
+/// Compares the file of every replica that its server considers sealed with the seal in the log.
 pub fn check(cluster: &Cluster, violations: &Violations) {
     let Some(id) = cluster.catalog(|catalog| catalog.cluster()) else { return };
     let harmed = cluster.world.damage_standing();

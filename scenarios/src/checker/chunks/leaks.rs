@@ -1,5 +1,5 @@
-//! Once all uploads are over, no disk holds a chunk that the catalog does not know, nothing waits to be purged, and no upload
-//! or open chunk is left (invariant 6).
+//! Checks that after all uploads have ended, no disk holds a chunk that is not in the catalog, nothing waits
+//! to be purged, and no upload or open chunk remains (invariant 6).
 
 use std::collections::BTreeSet;
 
@@ -8,10 +8,10 @@ use cairn_core::master::catalog::Catalog;
 
 use crate::cluster::{Cluster, is_purged};
 
-/// What its violations are called.
+/// The checker's name.
 pub const NAME: &str = "leaks";
 
-/// Says what was left over.
+/// Returns the first leak.
 pub fn check(cluster: &Cluster) -> Result<(), String> {
     let known =
         |catalog: &Catalog| catalog.chunks_after(None).map(|(id, _)| id).collect::<BTreeSet<ChunkId>>();
@@ -41,7 +41,8 @@ pub fn check(cluster: &Cluster) -> Result<(), String> {
     Ok(())
 }
 
-/// After `--accept-backup` a longer log may have gone on with a chunk that this one lacks. It stays, and operators are told of it.
+/// Returns whether a chunk may come from a longer log that `--accept-backup` discarded. Such a chunk is
+/// retained and reported to operators.
 pub(crate) fn is_stray(cluster: &Cluster, chunk: ChunkId) -> bool {
     cluster.catalog(|catalog| catalog.adopted().is_some() && !catalog.gave_out(chunk)).unwrap_or(false)
 }

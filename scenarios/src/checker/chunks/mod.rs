@@ -1,4 +1,4 @@
-//! What must hold of chunks: grants, commits, seals, and where their replicas are.
+//! Checkers for chunks: grants, commits, seals and replica placement.
 
 pub mod ack_durability;
 pub mod beliefs;

@@ -1,4 +1,4 @@
-//! At most one server can commit in a version of a chunk: the primary of its grant (invariant 19).
+//! Checks that only one server commits in each version of a chunk: the primary of its grant (invariant 19).
 
 use std::collections::BTreeMap;
 
@@ -40,7 +40,7 @@ impl Memory {
     }
 }
 
-/// Follows every grant, every opening of a pipeline and every commit.
+/// Tracks every grant, pipeline open and commit.
 pub fn watch(cluster: &Cluster, violations: &Violations) {
     let violations = violations.clone();
     let mut memory = Memory::default();
@@ -49,7 +49,8 @@ pub fn watch(cluster: &Cluster, violations: &Violations) {
             Message::Append(
                 AppendMessage::Open { grant, position: 0, .. } | AppendMessage::Join { grant, .. },
             ) => memory.on_act((grant.chunk, grant.version), to),
-            // The others hear from the primary what is committed of a file's tail, and pass it on.
+            // For a file's tail, the other replicas relay the primary's commits, so only those sent to a
+            // client count.
             Message::Append(
                 AppendMessage::Committed { chunk, version, .. }
                 | AppendMessage::Placed { chunk, version, .. },

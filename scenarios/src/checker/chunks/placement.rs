@@ -1,6 +1,7 @@
-//! A new chunk goes to distinct servers, no fewer than its quorum, with the quorum that was asked for, and, while nothing is
-//! wrong, to as many racks as it can; a copy goes to a server of its own, and to no rack more crowded than need be; of too
-//! many replicas none goes that is alone in its rack while another rack has several (invariant 28).
+//! Checks replica placement (invariant 28). A new chunk goes to distinct servers, at least as many as its
+//! quorum, with the requested quorum and, in the absence of faults, to as many racks as possible. A copy goes
+//! to a server without a replica, in one of the least crowded racks. A surplus replica is not dropped if it
+//! is alone in its rack while another rack has several.
 
 use std::collections::BTreeSet;
 use std::sync::{Arc, Mutex};
@@ -18,7 +19,7 @@ use crate::violation::Violations;
 
 pub(super) const NAME: &str = "placement";
 
-/// Looks at every grant, and at every copy that is ordered; drops are judged where it is known what servers say (`beliefs`).
+/// Checks every grant and copy order. Drops are checked in `beliefs`, which knows the servers' reports.
 pub fn watch(cluster: &Cluster, violations: &Violations) {
     watch_orders(cluster, violations.clone());
     let (seen, violations) = (cluster.clone(), violations.clone());
@@ -27,7 +28,7 @@ pub fn watch(cluster: &Cluster, violations: &Violations) {
         Message::MasterRequest { body: MasterRequest::OpenChunk { avoid, .. }, .. } if !avoid.is_empty() => {
             wary.insert(from.to_owned());
         }
-        // A tail is chosen for all who append: what one of them avoids, nobody gets.
+        // A tail is shared by all appenders, so a server that one of them avoids is avoided for all.
         Message::MasterRequest { body: MasterRequest::OpenTail { avoid, .. }, .. } => {
             shuns |= !avoid.is_empty();
         }
@@ -68,7 +69,7 @@ fn watch_orders(cluster: &Cluster, violations: Violations) {
         if let Some(Some(text)) = seen.master_called(from, |master: &Master| hasty(master, sealed.chunk)) {
             violations.add(classes::NAME, format!("{} is to move to {target}: {text}", sealed.chunk));
         }
-        // Where a member of a group goes depends on the others.
+        // The placement of a shard depends on the other shards of its stripe.
         let is_member = |master: &Master| {
             let catalog = master.catalog();
             catalog.chunk(sealed.chunk).is_some_and(|chunk| chunk.group.is_some())
@@ -83,7 +84,7 @@ fn watch_orders(cluster: &Cluster, violations: Violations) {
     });
 }
 
-/// Which chunk should have been copied before this one moved, if it moves.
+/// If this copy moves a replica, finds an under-replicated chunk that should have been copied first.
 fn hasty(master: &Master, chunk: ChunkId) -> Option<String> {
     master.copy_places(chunk).leaves?;
     let lacks = |id: ChunkId, goal: u8| {
@@ -95,7 +96,7 @@ fn hasty(master: &Master, chunk: ChunkId) -> Option<String> {
     Some(format!("{other} is below its goal, and could be copied"))
 }
 
-/// What is wrong with a copy that was just ordered.
+/// Returns the placement violation of a copy that was just ordered, if any.
 fn crowded(places: &CopyPlaces<'_>, target: ServerId) -> Option<String> {
     let crowd = |rack: &str| places.taken.iter().filter(|(id, r)| *id != target && *r == rack).count();
     let (_, own) = places.taken.iter().find(|(id, _)| *id == target)?;
@@ -114,12 +115,12 @@ fn crowded(places: &CopyPlaces<'_>, target: ServerId) -> Option<String> {
     })
 }
 
-/// What is wrong with a drop of a good replica that was just ordered.
+/// Returns the placement violation of a just-ordered drop of a good replica, if any.
 pub(super) fn bared(master: &Master, chunk: ChunkId, target: ServerId) -> Option<String> {
     let own = master.rack_of(target)?;
     let good = master.good_places(chunk);
     if good.len() < usize::from(master.good_replicas(chunk)) {
-        // Another one has just been told to go: it counted when this was ordered.
+        // Another replica has just been ordered to be dropped, but still counted when this order was decided.
         return None;
     }
     let others = |rack: &str| good.iter().filter(|(id, r)| *id != target && *r == rack).count();
@@ -127,7 +128,7 @@ pub(super) fn bared(master: &Master, chunk: ChunkId, target: ServerId) -> Option
     (others(own) == 0).then(|| format!("it is alone in {own}, {} are in {crowded}", others(crowded)))
 }
 
-/// `wary`: the client has asked for a chunk that is not on servers of its choice.
+/// Checks a grant. `wary` means that the client has asked to avoid some servers.
 fn check(cluster: &Cluster, grant: &Grant, wary: bool) -> Result<(), String> {
     let members = grant.members.len();
     let servers: BTreeSet<_> = grant.members.iter().map(|member| member.server).collect();
@@ -146,7 +147,7 @@ fn check(cluster: &Cluster, grant: &Grant, wary: bool) -> Result<(), String> {
     if members < usize::from(grant.quorum) {
         return Err("they are fewer than its quorum".into());
     }
-    // What is cut off, slow or full is rightly passed over.
+    // The master correctly skips servers that are unreachable, slow or full.
     if wary || cluster.was_struck() {
         return Ok(());
     }

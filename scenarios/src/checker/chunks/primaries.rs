@@ -1,5 +1,5 @@
-//! A primary commits while its lease runs and never after, and takes no lease for longer than it was given; no replica of an
-//! open chunk goes on after a restart (invariant 17).
+//! Checks that a primary commits only while its lease is valid and never assumes a longer lease than it was
+//! granted, and that no open replica accepts writes after a restart (invariant 17).
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex};
@@ -18,18 +18,18 @@ const NAME: &str = "primaries";
 
 #[derive(Default)]
 struct Server {
-    /// Those that were heard of: a late registration may be an earlier one's.
+    /// All processes seen so far, because a late registration may come from an earlier one.
     processes: BTreeSet<ProcessId>,
-    /// When the master got each heartbeat that is not yet answered.
+    /// When the master received each unanswered heartbeat.
     heartbeats: BTreeMap<u64, Time>,
     lease: Time,
-    /// Until when it believes to have one, by its own clock.
+    /// The end of the lease as the server sees it, by its own clock.
     believed: Option<Time>,
     committed: BTreeMap<ChunkId, u64>,
-    /// As they were when they were looked at last.
+    /// The open replicas at the last inspection.
     last: Vec<OpenReplica>,
     open: BTreeSet<ChunkId>,
-    /// Open when an earlier process ended.
+    /// Chunks that were open when an earlier process ended.
     closed: BTreeSet<ChunkId>,
 }
 
@@ -39,7 +39,7 @@ struct Memory {
     servers: PerNode<Server>,
 }
 
-/// Follows leases, and looks at the open replicas after each input of their server.
+/// Tracks leases, and inspects a server's open replicas after each of its inputs.
 pub fn watch(cluster: &Cluster, violations: &Violations) {
     let memory = Arc::new(Mutex::new(Memory::default()));
     let seen = memory.clone();

@@ -1,4 +1,5 @@
-//! Who is registered with a master, as the messages have it. Checkers of what a master may believe share it.
+//! Tracks, from the messages alone, which chunkservers are registered with a master. Shared by the checkers
+//! of what a master may know.
 
 use std::collections::BTreeMap;
 
@@ -15,7 +16,7 @@ pub(super) struct Session {
 }
 
 impl Session {
-    /// The incarnation that the server has now for what it promised on `volume`, if it has that volume still.
+    /// Returns the server's current incarnation for `volume`, if it still has that volume.
     pub(super) fn incarnation(&self, volume: VolumeId) -> Option<Incarnation> {
         self.volumes.contains(&volume).then_some(Incarnation {
             volume,
@@ -34,7 +35,7 @@ pub(super) struct Registered {
 }
 
 impl Registered {
-    /// Whether a message arrives at another process of this master: then nobody is registered, and nothing was said.
+    /// Returns whether `process` is a new process of this master, and if so resets all registrations.
     pub(super) fn begins(&mut self, process: ProcessId) -> bool {
         let begins = process != self.master;
         if begins {
@@ -43,7 +44,8 @@ impl Registered {
         begins
     }
 
-    /// Takes a message as it arrives; what a server tells the master within its session, and which server.
+    /// Handles a message that arrives at the master. If it belongs to a server's session, returns the server
+    /// and the message.
     pub(super) fn hear<'m>(
         &mut self,
         peer: &Peer,
@@ -59,7 +61,7 @@ impl Registered {
         Some((self.at(peer)?, told))
     }
 
-    /// Takes a message that the master sends; the server whose session begins with it.
+    /// Handles a message that the master sends. Returns the server whose session it starts, if any.
     pub(super) fn tell(&mut self, to: &Peer, message: &Message) -> Option<ServerId> {
         let Message::ToServer(ToServer::Registered { .. }) = message else { return None };
         let (server, session) = self.asked.get(to)?.clone();

@@ -1,5 +1,5 @@
-//! After healing, every chunk has its goal of good replicas on disks, bytes and sidecar, none in a page cache only, and the
-//! master says exactly that (invariant 5).
+//! Checks that after healing every chunk has its target number of good replicas, with data and sidecar
+//! durable on disk, and that the master reports exactly that number (invariant 5).
 
 use std::collections::BTreeMap;
 
@@ -11,7 +11,7 @@ use cairn_core::message::SealedChunk;
 use crate::cluster::{Cluster, sidecar};
 use crate::nemesis::is_hidden;
 
-/// What its violations are called.
+/// The checker's name.
 pub const NAME: &str = "replication";
 
 /// What the catalog says of a sealed chunk.
@@ -22,7 +22,7 @@ struct Wanted {
     claimed: u8,
 }
 
-/// Says what is not as it must be, by counting good bytes on disks.
+/// Counts the good replicas on the disks, and returns the first violation.
 pub fn check(cluster: &Cluster) -> Result<(), String> {
     let (chunks, open) = cluster.master(wanted).ok_or("the master is down")?;
     if let Some(chunk) = open {
@@ -45,7 +45,8 @@ pub fn check(cluster: &Cluster) -> Result<(), String> {
     Ok(())
 }
 
-/// Says which chunk of a server would be below its goal if that server were not there, nor perhaps another one.
+/// Returns an error if a chunk of `server` would be under-replicated without that server and, if given,
+/// `another`.
 pub fn check_without(cluster: &Cluster, server: &str, another: Option<&str>) -> Result<(), String> {
     let (chunks, _) = cluster.master(wanted).ok_or("the master is down")?;
     let mut others = cluster.server_names();
@@ -63,8 +64,8 @@ pub fn check_without(cluster: &Cluster, server: &str, another: Option<&str>) -> 
     }
 }
 
-/// How many of `servers` have each chunk as it was sealed, on volumes that can be read; refuses those in a page cache if they
-/// must be `durable`.
+/// Counts, for each chunk, how many of `servers` have a good replica on a readable volume. With `durable`, a
+/// replica that is only in the page cache is an error.
 fn on_disks(
     cluster: &Cluster,
     chunks: &BTreeMap<ChunkId, Wanted>,
@@ -95,7 +96,7 @@ fn on_disks(
     Ok(good)
 }
 
-/// Whether bytes and sidecar at `path` are what was sealed.
+/// Returns whether the data and the sidecar at `path` match the seal.
 fn is_good(cluster: &Cluster, (server, volume): (&str, u16), path: &str, sealed: &SealedChunk) -> bool {
     let world = &cluster.world;
     let describes = |bytes: &[u8]| Sidecar::decode(bytes).is_ok_and(|found| found.sealed == *sealed);
@@ -103,7 +104,7 @@ fn is_good(cluster: &Cluster, (server, volume): (&str, u16), path: &str, sealed:
         && world.with_file(server, volume, &sidecar(path), describes) == Some(true)
 }
 
-/// Every sealed chunk that has bytes, and one that is open, if any is.
+/// Returns all non-empty sealed chunks, and one open chunk if there is any.
 fn wanted(master: &Master) -> (BTreeMap<ChunkId, Wanted>, Option<ChunkId>) {
     let (mut chunks, mut open) = (BTreeMap::new(), None);
     for (id, chunk) in master.catalog().chunks_after(None) {

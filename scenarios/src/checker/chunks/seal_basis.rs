@@ -1,5 +1,6 @@
-//! A seal rests on enough votes that stand (invariant 36): M − W + 1 of the M members that were granted have voted no more than
-//! what is sealed, under an incarnation that is still there, and min(W, 2) servers hold it.
+//! Checks that a seal is based on enough valid votes (invariant 36). Of the M granted replicas, M − W + 1
+//! have voted for no more than the sealed length, under an incarnation that still exists, and min(W, 2)
+//! servers hold the sealed bytes.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex};
@@ -20,21 +21,21 @@ const NAME: &str = "seal-basis";
 /// A version of a chunk.
 type Version = (ChunkId, ChunkVersion);
 
-/// What outlives a master: the log has it.
+/// State that survives a master's restart, because it is in the log.
 #[derive(Debug, Default)]
 struct Known {
     grants: BTreeMap<Version, Grant>,
-    /// What servers hold that stand in for lost members.
+    /// The lengths held by servers that replace lost replicas.
     stand_ins: BTreeMap<Version, BTreeMap<ServerId, u64>>,
 }
 
-/// What one master was told.
+/// The votes that one master has received.
 #[derive(Debug, Default)]
 struct Heard {
     registered: Registered,
-    /// Lengths that members voted and still stand by.
+    /// The lengths of the votes that are still valid.
     votes: BTreeMap<Version, BTreeMap<ServerId, u64>>,
-    /// Those that stood when the master decided.
+    /// The votes that were valid when the master decided.
     decided: BTreeMap<Version, BTreeMap<ServerId, u64>>,
 }
 
@@ -56,7 +57,7 @@ impl Heard {
             _ => None,
         };
         match length.filter(|_| member.incarnation().stands(grant.durability, *incarnation)) {
-            // A shorter one never takes a longer one back.
+            // A shorter vote never retracts a longer one.
             Some(length) => {
                 let known = votes.entry(server).or_default();
                 *known = length.max(*known);
@@ -65,7 +66,8 @@ impl Heard {
         }
     }
 
-    /// A server's session begins: what it voted under an incarnation that is gone counts no more.
+    /// Handles the start of a server's session: its votes from an incarnation that no longer exists become
+    /// invalid.
     fn on_session(&mut self, known: &Known, server: ServerId) {
         let Heard { registered, votes, .. } = self;
         let session = &registered.sessions[&server];
@@ -76,7 +78,7 @@ impl Heard {
         }
     }
 
-    /// The master has decided: says what is wrong with that.
+    /// Checks the master's decision to seal, and returns the violation, if any.
     fn on_decided(&mut self, known: &Known, (chunk, version): Version) -> Option<String> {
         let what = (chunk, version);
         let votes = self.votes.get(&what).cloned().unwrap_or_default();
@@ -87,7 +89,7 @@ impl Heard {
         })
     }
 
-    /// The log has it: the same with what was decided.
+    /// Checks a logged seal against the votes of its decision.
     fn on_sealed(&self, known: &Known, (chunk, version): Version, length: u64) -> Option<String> {
         let what = (chunk, version);
         let (grant, votes) = (known.grants.get(&what)?, self.decided.get(&what)?);
@@ -108,7 +110,7 @@ impl Heard {
     }
 }
 
-/// Votes that a seal needs.
+/// Returns the number of votes that a seal needs.
 fn needed(grant: &Grant) -> usize {
     (grant.members.len() + 1).saturating_sub(usize::from(grant.quorum))
 }
@@ -121,7 +123,7 @@ fn stands(grant: &Grant, server: ServerId, session: &Session) -> bool {
     })
 }
 
-/// Counts votes as the master hears them, and looks at what it decides.
+/// Counts votes as they reach the master, and checks its decisions.
 pub fn watch(cluster: &Cluster, violations: &Violations) {
     let memory: Arc<Mutex<(Known, PerNode<Heard>)>> = Arc::default();
     let heard = memory.clone();
@@ -149,7 +151,7 @@ pub fn watch(cluster: &Cluster, violations: &Violations) {
             remember(&mut known.grants, (grant.chunk, grant.version), grant);
         }
         match message {
-            // Whom the chunk was granted to may never have heard of it.
+            // The grant may never have been sent to its client.
             Message::ToServer(ToServer::Fence { chunk, version, .. })
                 if !known.grants.contains_key(&(*chunk, *version)) =>
             {

@@ -1,5 +1,6 @@
-//! No session is given twice, whoever asks and however often the master was started (invariant 29): openings and leases are
-//! bound to sessions, and what an earlier one was told must never be taken for the present one's.
+//! Checks that no session id is issued twice, to any server and across master restarts (invariant 29). Opens
+//! and leases are bound to sessions, so a message for an earlier session must never be mistaken for one of
+//! the current session.
 
 use std::collections::BTreeSet;
 
@@ -10,7 +11,7 @@ use crate::violation::Violations;
 
 const NAME: &str = "sessions";
 
-/// Follows every registration as it is granted.
+/// Checks every registration that a master accepts.
 pub fn watch(cluster: &Cluster, violations: &Violations) {
     let violations = violations.clone();
     let mut given = BTreeSet::new();

@@ -1,9 +1,10 @@
-//! Where a cluster has members, whoever reads or opens a chunk shows bytes that the master gave out for these bytes of that chunk and for that server, not too
-//! long ago; whoever does is not turned away; and the master signs only with keys that it sent in time (invariant 51). Tokens are compared, no
-//! MAC is computed.
+//! Checks access tokens in a secure cluster (invariant 51). Every read or open must present a recent token
+//! that the master issued for those bytes, that chunk and that server. A request with such a token is not
+//! rejected. The master signs only with keys that it distributed in time. The checker compares tokens and
+//! computes no MAC.
 //!
-//! A chunkserver decodes only with the unchanged ticket and within the bytes that the master gave out, and an ordinary user gets no token that opens
-//! another shard of the stripe (invariant 76).
+//! A chunkserver decodes only with the unchanged ticket and within the bytes that the master gave out, and an
+//! ordinary user gets no token that opens another shard of the stripe (invariant 76).
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
@@ -23,13 +24,14 @@ use crate::violation::Violations;
 
 const NAME: &str = "tokens";
 
-/// Clocks of master and chunkservers drift apart: a token may outlive its two periods by a quarter.
+/// Maximum age of a token, in eighths of a key period. Because clocks drift, a token may outlive its two
+/// periods by a quarter.
 const LONGEST_IN_EIGHTHS: u64 = 20;
 
-/// What the master gave a token for.
+/// The access that a token grants.
 #[derive(Clone, Debug, PartialEq)]
 enum Right {
-    /// Which bytes, at which version.
+    /// Reading this byte range, at this version.
     Read(ChunkId, Option<ChunkVersion>, Range<u64>),
     Write(Box<Grant>),
     /// To have these bytes decoded with this ticket.
@@ -59,12 +61,12 @@ impl Right {
 
 #[derive(Default)]
 struct Memory {
-    /// For what, where, and when last.
+    /// Each issued token's access, its server, and when it was last issued.
     given: BTreeMap<Token, (Right, Address, Time)>,
-    /// Reads and openings that must be refused: who was asked by whom for what.
+    /// Reads and opens that must be rejected, by server, peer and request, with the reason.
     reads: BTreeMap<(String, Peer, u64), String>,
     opens: BTreeMap<(String, Peer, ChunkId), String>,
-    /// Reads that were asked for with a good token.
+    /// Reads that were requested with a valid token.
     rightful: BTreeSet<(String, Peer, u64)>,
     /// Requests for locations by users other than root, by master, connection and number.
     of_users: BTreeSet<(String, Peer, RequestId)>,
@@ -76,19 +78,19 @@ struct Memory {
 /// Which keys each chunkserver was sent, and when.
 #[derive(Default)]
 struct Keys {
-    /// Where the chunkserver is that registered on a connection of a master's process.
+    /// The address of the chunkserver that registered on each connection of a master's process.
     sessions: BTreeMap<(String, ProcessId, Peer), Address>,
-    /// Sessions that have had keys.
+    /// Sessions that have received keys.
     begun: BTreeSet<(String, ProcessId, Peer)>,
-    /// `None`: with the registration.
+    /// When each key was sent; `None` if it was sent at registration.
     sent: BTreeMap<(Address, u64), Option<Time>>,
-    /// Those that a chunkserver's process has.
+    /// The keys that each chunkserver process has.
     had: BTreeSet<(String, ProcessId, u64)>,
-    /// Which server each address is now: on a blank disk it is another one.
+    /// The current server id at each address. A server on a blank disk gets a new id.
     servers: BTreeMap<String, ServerId>,
 }
 
-/// Follows every token.
+/// Tracks every token.
 pub fn watch(cluster: &Cluster, violations: &Violations) {
     if cluster.shape.members.is_none() {
         return;
@@ -127,7 +129,8 @@ pub fn watch(cluster: &Cluster, violations: &Violations) {
                 memory.opens.remove(&(from.to_owned(), to.clone(), *chunk));
             }
             message => {
-                // From the first token with a window on, files of different users may share chunks.
+                // Once the first token with a byte range has been issued, files of different users may share
+                // chunks.
                 if let Message::MasterReply { result: Ok(MasterReply::Located(plan)), .. } = message {
                     let mut places = plan.extents.iter().flat_map(|extent| &extent.replicas);
                     memory.windows |=
@@ -140,7 +143,7 @@ pub fn watch(cluster: &Cluster, violations: &Violations) {
                     }
                 }
                 for (token, right, address) in gifts(message, memory.windows) {
-                    // For a clock that jumped, whole periods were over at once.
+                    // After a clock jump, whole key periods have elapsed at once.
                     if !clocks.clock_jumped(from)
                         && let Err(why) = memory.keys.check(now, period, &token, &address)
                     {
@@ -206,7 +209,7 @@ pub fn watch(cluster: &Cluster, violations: &Violations) {
     });
     let found = violations.clone();
     cluster.world.observe_chunkserver(move |_, name, _| {
-        // What was refused was answered while it was handled.
+        // A rejected open was answered while it was handled, so any that remains was accepted.
         let mut memory = lock(&memory);
         if memory.opens.is_empty() {
             return;
@@ -218,7 +221,7 @@ pub fn watch(cluster: &Cluster, violations: &Violations) {
     });
 }
 
-/// What a message to a chunkserver asks for.
+/// Returns the access that a message to a chunkserver requires.
 fn wanted(message: &Message) -> Option<Right> {
     match message {
         Message::Read(
@@ -241,7 +244,7 @@ fn write(grant: &Grant) -> Right {
     Right::Write(Box::new(Grant { tokens: Tokens::default(), ..grant.clone() }))
 }
 
-/// The tokens that a master gives out with a message, what they are for, and where.
+/// Returns the tokens that a master issues in a message, each with its access and its server.
 fn gifts(message: &Message, windows: bool) -> Vec<(Token, Right, Address)> {
     let each = |tokens: &Tokens, right: Right, addresses: &[Address]| {
         let places = addresses.iter().enumerate();
@@ -264,7 +267,7 @@ fn gifts(message: &Message, windows: bool) -> Vec<(Token, Right, Address)> {
                     gifts
                         .extend(places.filter_map(|at| Some((at.token?, right.clone(), at.address.clone()))));
                 }
-                // What the file has of the chunk, whatever the token says of itself.
+                // Use the file's range of the chunk, whatever range the token itself claims.
                 let right = match windows && !is_tail {
                     true => Right::Read(chunk, Some(extent.chunk.version), bytes),
                     false => Right::whole(chunk),
@@ -334,7 +337,7 @@ impl Memory {
         Ok(())
     }
 
-    /// Whether a chunkserver may do what it is asked for, and how old the token is; else why not.
+    /// Returns the token's age if the chunkserver may serve the request, and otherwise the reason why not.
     fn judge(
         &self,
         now: Time,
@@ -365,12 +368,12 @@ impl Keys {
         let at = (!self.begun.insert(session)).then_some(now);
         for number in numbers {
             let sent = self.sent.entry((address.clone(), number)).or_insert(at);
-            // Who registers anew gets everything at once.
+            // A server that registers again receives all keys at once.
             *sent = sent.filter(|_| at.is_some());
         }
     }
 
-    /// Whether a chunkserver had the time to learn of a token's key.
+    /// Checks that the chunkserver had time to receive the token's key.
     fn check(&self, now: Time, period: Span, token: &Token, address: &Address) -> Result<(), String> {
         let Some(key) = token.key() else { return Ok(()) };
         match self.sent.get(&(address.clone(), key)) {

@@ -1,4 +1,4 @@
-//! A chunk's versions only grow, and what a chunk was sealed as never changes (invariant 4).
+//! Checks that a chunk's version only increases, and that its seal never changes (invariant 4).
 
 use std::collections::BTreeMap;
 
@@ -34,7 +34,7 @@ impl Memory {
     }
 }
 
-/// Follows every grant and seal, and the log's index.
+/// Tracks every grant and seal, and the applied log index.
 pub fn watch(cluster: &Cluster, violations: &Violations) {
     let mut memory = Memory::default();
     let found = violations.clone();
@@ -44,7 +44,7 @@ pub fn watch(cluster: &Cluster, violations: &Violations) {
             ..
         } => {
             let last = memory.granted.entry(grant.chunk).or_insert(grant.version);
-            // An answer may be overtaken by a later one: versions are compared with what was sealed, not with each other.
+            // Responses can be reordered, so compare versions with the seal and not with each other.
             *last = grant.version.max(*last);
             if let Some(sealed) = memory.sealed.get(&grant.chunk)
                 && grant.version > sealed.version
@@ -64,8 +64,8 @@ pub fn watch(cluster: &Cluster, violations: &Violations) {
     cluster.world.observe_master(move |_, master: &Master| {
         let standing = master.standing();
         let ready = master.is_ready() && standing.leads && standing.term >= term;
-        // While a master recovers it has applied less, and so has one that was deposed; once it serves, everything that was ever
-        // applied must be in.
+        // A recovering or deposed master has applied less. Once a master serves, it must have applied
+        // everything that was ever applied.
         if ready {
             term = standing.term;
             let now = master.applied_index();

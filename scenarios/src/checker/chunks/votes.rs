@@ -1,6 +1,7 @@
-//! A vote is a durable promise: no shorter than anything its voter was ever READY for, on disk under `sync`, and not taken
-//! back by a restart (invariant 16). Under `async` it is given by one boot (chunk protocol, rules 1 and 4): with the power goes
-//! the promise, and the master does not count it any more.
+//! Checks that a vote is durable: it is no shorter than any length that the voter acknowledged with READY, it
+//! is on disk in `sync` mode, and a restart does not retract it (invariant 16). In `async` mode a vote is
+//! bound to one boot (chunk protocol, rules 1 and 4): a power loss voids it, and the master no longer counts
+//! it.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex};
@@ -20,7 +21,7 @@ use crate::violation::Violations;
 
 const NAME: &str = "votes";
 
-/// A volume that was emptied so shortly ago may have held what is missing.
+/// A volume that was wiped this recently may have held the missing bytes.
 const WIPED_LATELY: Span = Span::from_ms(30_000);
 
 #[derive(Clone, Copy)]
@@ -41,17 +42,18 @@ struct Member {
 struct Memory {
     grants: BTreeMap<ChunkId, Grant>,
     members: BTreeMap<(ChunkId, String), Member>,
-    /// Chunks whose replicas may be cut or dropped by now.
+    /// Chunks whose replicas may have been truncated or dropped by now.
     settled: BTreeSet<ChunkId>,
-    /// Votes in answer to the present input, and whom they are given as.
+    /// The votes sent in response to the current input, with the incarnation that each names.
     given: BTreeMap<String, Vec<(ChunkId, Incarnation)>>,
-    /// When the process before the current one began, and the current one.
+    /// Each server's processes, and the start times of the previous and the current one.
     starts: BTreeMap<String, (BTreeSet<ProcessId>, Time, Time)>,
 }
 
 impl Memory {
-    /// Rot in the last group of a journal can't be told from a torn write: the documented limit. A journal is written anew
-    /// at each start, so that only what struck the last two processes counts.
+    /// Returns whether the server's journal may have lost data undetectably. Corruption in a journal's last
+    /// batch is indistinguishable from a torn write, which is a documented limit. The journal is rewritten at
+    /// each start, so only damage during the last two processes counts.
     fn lost_journal(&self, cluster: &Cluster, server: &str) -> bool {
         let since = self.starts.get(server).map_or(Time::ZERO, |start| start.1);
         let misled = |d: &Damage| d.at >= since && d.kind != DamageKind::BitFlip && is_journal(&d.path);
@@ -59,7 +61,7 @@ impl Memory {
     }
 }
 
-/// Compares READY, votes, disks, and what restarted servers still have.
+/// Compares READY messages, votes, disks, and the state of restarted servers.
 pub fn watch(cluster: &Cluster, violations: &Violations) {
     let world = cluster.world.clone();
     let (cluster, violations) = (cluster.clone(), violations.clone());
@@ -72,7 +74,7 @@ pub fn watch(cluster: &Cluster, violations: &Violations) {
             memory.given.entry(from.to_owned()).or_default().push((*chunk, *incarnation));
         }
         let Vote::Prefix { length, .. } = vote else { return };
-        // What happens to the disk while the vote is on its way is another story.
+        // Check at send time, because the disk may change while the vote is in flight.
         let Some(grant) = memory.grants.get(chunk) else { return };
         if grant.durability == Durability::Sync
             && !memory.settled.contains(chunk)
@@ -131,7 +133,8 @@ pub fn watch(cluster: &Cluster, violations: &Violations) {
                 };
                 let grant = memory.grants.get(chunk);
                 if grant.is_some_and(|grant| grant.members.iter().all(|m| m.volume != incarnation.volume)) {
-                    // It stands in for a lost member: on a new disk it may be that member's server, which owes nothing any more.
+                    // The voter replaces a lost replica. It may be that replica's own server on a new disk,
+                    // and is then no longer bound by its acknowledgements.
                     return;
                 }
                 let member = memory.members.entry((*chunk, from.to_owned())).or_default();
@@ -144,7 +147,7 @@ pub fn watch(cluster: &Cluster, violations: &Violations) {
                     member.vote = Some(Promise { version, incarnation, durability, length });
                 }
                 if length < ready && memory.lost_journal(&cluster, from) {
-                    // What nobody can notice took the rest for good: from now on the vote counts.
+                    // Undetectable corruption destroyed the rest, so the vote is the new baseline.
                     memory.members.entry((*chunk, from.to_owned())).or_default().ready = length;
                 } else if length < ready {
                     violations.add(
@@ -175,7 +178,7 @@ pub fn watch(cluster: &Cluster, violations: &Violations) {
     });
 }
 
-/// Votes that stand and of which a server that started again has less, or nothing.
+/// Returns the valid votes for which a restarted server has fewer bytes, or no replica.
 fn taken_back(
     cluster: &Cluster,
     (server, process): (&str, ProcessId),
@@ -188,7 +191,7 @@ fn taken_back(
         (replicas, now)
     });
     let Some((replicas, now)) = found else { return Vec::new() };
-    // A process that died may ask to be registered when the next one has not read its disks yet.
+    // A dead process's registration may arrive before the next process has read its disks.
     if now.iter().any(|now| now.process != process) {
         return Vec::new();
     }
@@ -207,7 +210,7 @@ fn taken_back(
                 unharmed && stands && vote.length > 0
             }
         };
-        // What was sealed is not voted on again: what is beyond may be cut.
+        // A sealed chunk is not voted on again, and bytes beyond the seal may be truncated.
         (is_less && !memory.settled.contains(chunk)).then_some((*chunk, vote))
     });
     let fallen: Vec<_> = fallen.collect();
@@ -224,7 +227,7 @@ fn on_disk(cluster: &Cluster, server: &str, grant: &Grant, end: u64) -> bool {
         || durable_bytes(cluster, server, grant.chunk, &path, 0..end).is_some()
         || cluster.was_harmed(server, |d| {
             let wiped = d.kind == DamageKind::Wipe && now.since(d.at) < WIPED_LATELY;
-            // Behind the harm nothing of a journal can be made out from here.
+            // The checker cannot parse a journal past a corruption.
             wiped || d.path == path || is_journal(&d.path)
         })
 }

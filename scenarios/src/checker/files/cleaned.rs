@@ -1,7 +1,8 @@
-//! What is dead in chunks that files share comes back when somebody asks for it, whoever has copies and snapshots; and the master knows who needs what
-//! (invariant 63). Compaction also separates files of different storage classes.
+//! Checks that compaction reclaims the dead space in shared chunks, regardless of file copies and snapshots,
+//! and that the master knows which files need which bytes (invariant 63). Compaction also separates files of
+//! different storage classes.
 //!
-//! The model looks at each file of the present and of each snapshot by its path.
+//! The model walks every file, live and in each snapshot, by its path.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
@@ -20,13 +21,14 @@ use crate::workload::perform::master;
 
 const NAME: &str = "cleaned";
 
-/// Packs have to end first, and what was moved has to be freed.
+/// Time for packs to end and for the compacted chunks to be freed.
 const WITHIN: Span = Span::from_ms(60_000);
 const STEP: Span = Span::from_ms(1_000);
-/// Chunks are emptied of which so much is dead.
+/// Chunks with at least this share of dead bytes are compacted.
 const DEAD_PERCENT: u8 = 20;
 
-/// Cleans until nothing is left to do, and asks who needs what is there then. Nobody may write.
+/// Compacts until nothing is left to do, and then checks the master's space accounting. No client may be
+/// writing.
 pub async fn check(cluster: &Cluster, violations: &Violations) {
     let (until, mut held) = (cluster.world.now() + WITHIN, BTreeSet::new());
     let left = |held: &BTreeSet<ChunkId>| cluster.catalog(|catalog| Needed::of(catalog).left(held)).flatten();
@@ -45,14 +47,15 @@ pub async fn check(cluster: &Cluster, violations: &Violations) {
                 ),
             );
         }
-        // What can't be moved now is moved in the next round.
+        // Anything that cannot be moved now is moved in the next round.
         let _ = clean(&cluster.clients[0], DEAD_PERCENT, u64::MAX, false).await;
         cluster.world.sleep(STEP).await;
     }
     violations.add_err(NAME, ask(cluster).await);
 }
 
-/// Whether the trash has a part of a chunk, and the master counts it: parts that are repeated hide that from the model.
+/// Returns whether the trash has an extent in a chunk and the master accounts for it. Repeated extents hide
+/// that from the model.
 fn is_held_by_trash(users: &Result<MasterReply, ClientError>, refs: u64) -> bool {
     let Ok(MasterReply::Users(users)) = users else { return false };
     let of_present = users.users.iter().filter(|user| user.kind != UserKind::Snapshot);
@@ -60,7 +63,8 @@ fn is_held_by_trash(users: &Result<MasterReply, ClientError>, refs: u64) -> bool
         && of_present.map(|user| user.bytes).sum::<u64>() == refs
 }
 
-/// Who needs the first and the last chunk, and what the oldest snapshot keeps.
+/// Checks the reported live bytes of the first and the last chunk, and the reclaimable space of the oldest
+/// snapshot.
 async fn ask(cluster: &Cluster) -> Result<(), String> {
     let client = &cluster.clients[0];
     let Some(needed) = cluster.catalog(Needed::of) else { return Ok(()) };
@@ -80,7 +84,7 @@ async fn ask(cluster: &Cluster) -> Result<(), String> {
     let frees: u64 = needed.chunks.values().map(|need| need.frees(0)).sum();
     let request = MasterRequest::WeighSnapshots { path: path.clone(), names: vec![name.clone()] };
     match master(client, request).await {
-        // What is deleted may be needed by the trash.
+        // The trash may also need the deleted bytes.
         Ok(MasterReply::Weight { bytes })
             if bytes > frees || bytes < frees && !needed.chunks.values().any(|need| need.is_hidden) =>
         {
@@ -90,14 +94,14 @@ async fn ask(cluster: &Cluster) -> Result<(), String> {
     }
 }
 
-/// Which bytes of a chunk are needed, and by which snapshots, as far as files need none of them.
+/// The byte ranges of a chunk that live files and snapshots need.
 struct Need {
     path: String,
     length: u64,
     replicas: u64,
-    /// Something without a path has parts of it, too: what was deleted, or a pack.
+    /// Whether something without a path also has extents in it: a deleted file, or a pack.
     is_hidden: bool,
-    /// Can be emptied.
+    /// Whether the chunk can be compacted.
     is_in_parts: bool,
     is_encoded: bool,
     files: Vec<Range<u64>>,
@@ -107,7 +111,7 @@ struct Need {
 }
 
 impl Need {
-    /// How many are needed, if a snapshot were not there.
+    /// Returns the number of live bytes, ignoring the snapshot `without`.
     fn bytes(&self, without: Option<usize>) -> u64 {
         let others = self.snapshots.iter().filter(|(number, _)| Some(**number) != without);
         let mut all: Vec<&Range<u64>> = others.flat_map(|(_, bytes)| bytes).chain(&self.files).collect();
@@ -149,7 +153,7 @@ impl Needed {
         for (number, top) in std::iter::once(String::new()).chain(tops).enumerate() {
             let mut seen = BTreeSet::new();
             for (path, status, parts) in stored::files_below(catalog, top) {
-                // It may have several names.
+                // A file may have several hard links.
                 if !seen.insert(status.node) {
                     continue;
                 }
@@ -189,7 +193,8 @@ impl Needed {
         Needed { chunks, snapshots }
     }
 
-    /// A chunk of which much is dead, and who has a part of it. What has no name any more holds its chunks until its time is over.
+    /// Returns a chunk that still needs compaction, with a path that references it. Files without a name hold
+    /// their chunks until they expire.
     fn left(&self, held: &BTreeSet<ChunkId>) -> Option<(ChunkId, String)> {
         let is_left = |need: &Need| {
             let dead = need.length.saturating_sub(need.bytes(None));

@@ -1,4 +1,5 @@
-//! What is being freed can't be restored: nobody gets back a part of what was deleted (invariant 40).
+//! Checks that a trash entry cannot be restored once freeing has begun, so that no user gets back only part
+//! of a deleted tree (invariant 40).
 
 use cairn_core::id::TrashId;
 use cairn_core::message::MasterRequest;
@@ -15,19 +16,19 @@ const NAME: &str = "half-freed";
 const TREE: &str = "/halved";
 const RESTORED: &str = "/halved-restored";
 
-/// Directories, each in the one before it: more than one step of the background frees.
+/// The number of nested directories, which is more than one background step frees.
 const DEPTH: usize = 40;
 
-/// Longer than this no entry is waited for.
+/// The check is skipped if the trash retention is longer than this.
 const SOON: Span = Span::from_ms(10_000);
 
-/// Clocks drift, and the background collects in steps.
+/// Allows for clock drift and for incremental freeing.
 const SLACK: Span = Span::from_ms(2_000);
 
-/// How often one looks whether freeing has begun.
+/// The interval for polling whether freeing has begun.
 const LOOK: Span = Span::from_ms(2);
 
-/// Deletes a tree, and asks for it again when a part of it is gone.
+/// Deletes a tree, and tries to restore it once part of it has been freed.
 pub async fn watch(cluster: &Cluster, violations: &Violations) {
     let master = &cluster.shape.master;
     if Span::from_ms(master.undelete_ms) > SOON || master.step_budget as usize >= DEPTH {

@@ -1,4 +1,4 @@
-//! What users saw together of shared names could have come from one machine (invariant 18).
+//! Checks that the users' combined history of shared names is linearizable (invariant 18).
 
 use crate::cluster::Cluster;
 use crate::violation::Violations;
@@ -10,10 +10,10 @@ use crate::workload::shared::{ROOT, looks};
 
 const NAME: &str = "linearizability";
 
-/// Who looks once nothing is under way any more.
+/// The name of the user that makes the final reads.
 const JUDGE: &str = "judge";
 
-/// Looks at every shared name as a last user would, and judges the whole history.
+/// Reads every shared name as a final user, and checks the whole history.
 pub async fn check(
     cluster: &Cluster,
     names: &[String],
@@ -22,7 +22,7 @@ pub async fn check(
 ) -> Judgement {
     let Some(client) = cluster.clients.first() else { return Judgement::default() };
     if recorder.history().is_empty() {
-        // Nobody met there: the directory was not made.
+        // No user accessed shared names, so the directory does not exist.
         return Judgement::default();
     }
     for operation in looks(names) {

@@ -1,5 +1,6 @@
-//! Programs on several machines lock the same files in turns. Two never have what excludes each other; who lost locks with its pack writes no more
-//! under them; and once all let go or are gone, everything is free (invariant 59).
+//! Checks file locks with programs on several machines that compete for the same files (invariant 59). Two
+//! programs never hold conflicting locks. A program whose locks ended with its pack cannot write under them.
+//! Once all programs have unlocked or exited, all locks are free.
 
 mod ledger;
 
@@ -26,26 +27,26 @@ const NAME: &str = "locks";
 const ROOT: &str = "/locked";
 const FILES: u64 = 2;
 
-/// The master ends packs that are silent for so long, if uploads don't end before.
+/// The master ends a pack after this much silence, or after the upload expiry if that is shorter.
 const PACK_SILENCE_MS: u64 = 30_000;
-/// Clocks run fast by less than one in so many parts.
+/// Clocks run fast by less than one part in this number.
 const DRIFT: u64 = 20;
-/// Beyond the time that packs live, for a master that is asked and asked again.
+/// Extra time beyond a pack's lifetime, for retried requests to the master.
 const SLACK: Span = Span::from_ms(5_000);
 const STEP: Span = Span::from_ms(200);
 
 const ALL: LockPlace = LockPlace { whole: false, from: 0, to: u64::MAX };
 const WHOLE: LockPlace = LockPlace { whole: true, from: 0, to: u64::MAX };
 
-/// The programs of a run, until they have ended.
+/// The running programs of a run.
 type Programs = Vec<Box<dyn Future<Output = ()> + Send + Unpin>>;
 
-/// How long packs live of which the master hears nothing.
+/// Returns how long a pack lives while the master hears nothing from its client.
 fn life_ms(cluster: &Cluster) -> u64 {
     cluster.shape.master.upload_expiry_ms.min(PACK_SILENCE_MS)
 }
 
-/// Starts the programs of a plan, each at its time.
+/// Starts the programs of a plan, each at its scheduled time.
 pub fn follow(cluster: &Cluster, plan: &Plan, violations: &Violations) -> Programs {
     let life_ms = life_ms(cluster);
     let ledger = Arc::new(Mutex::new(Ledger::new(Span::from_ms(life_ms - life_ms / DRIFT))));
@@ -68,13 +69,13 @@ pub fn follow(cluster: &Cluster, plan: &Plan, violations: &Violations) -> Progra
             program.world().sleep(at).await;
             program.run(program.world().now() + lasts).await;
         });
-        // What it found is among the violations.
+        // The task has already reported its findings as violations.
         Box::new(Box::pin(async move { drop(task.await) })) as Box<dyn Future<Output = ()> + Send + Unpin>
     });
     programs.collect()
 }
 
-/// Somebody who locks files, and now and then writes into them.
+/// A program that locks files and occasionally writes to them.
 struct Program {
     host: String,
     number: u32,
@@ -84,7 +85,7 @@ struct Program {
     ledger: Arc<Mutex<Ledger>>,
     violations: Violations,
     files: BTreeMap<u64, (FileId, u8)>,
-    /// Its pack.
+    /// The pack that holds its locks.
     holder: Option<FileId>,
 }
 
@@ -100,21 +101,21 @@ impl Program {
     async fn run(&mut self, until: Time) {
         let mut was_silent = false;
         while (self.now() < until || was_silent) && !self.violations.any() {
-            // Whoever wakes up writes first, and does not know that others may have the locks by then.
+            // After a long pause the program writes first, unaware that others may hold its locks by now.
             let turn = self.turn(was_silent).await;
             self.violations.add_err(NAME, turn);
             was_silent = self.now() < until && self.rng.chance(1, 12);
             let pause_ms = if was_silent { life_ms(&self.cluster) * 2 } else { 20 + self.rng.below(400) };
             self.world().sleep(Span::from_ms(pause_ms)).await;
         }
-        // Others just end, and their locks with their packs.
+        // Half of the programs just exit, and their locks expire with their packs.
         if let Some(pack) = self.holder.take().filter(|_| self.rng.chance(1, 2)) {
             lock(&self.ledger).forget(pack);
             let _ = master(&self.client, MasterRequest::EndPack { pack }).await;
         }
     }
 
-    /// Takes a lock, changes it, lets go, or writes.
+    /// Acquires, converts or releases a lock, or writes.
     async fn turn(&mut self, writes: bool) -> Result<(), String> {
         let number = self.rng.below(FILES);
         let Some((file, replicas)) = self.file(number).await else { return Ok(()) };
@@ -137,7 +138,7 @@ impl Program {
         }
     }
 
-    /// A byte, several ones, all from one on, or the whole file.
+    /// Returns a random lock range: one byte, several, all from an offset on, or the whole file.
     fn place(&mut self) -> LockPlace {
         let last = BYTES as u64 - 1;
         let from = self.rng.below(BYTES as u64);
@@ -148,7 +149,7 @@ impl Program {
         }
     }
 
-    /// A file that all programs lock, and how many replicas it has.
+    /// Returns a file that all programs lock, and its replication target.
     async fn file(&mut self, number: u64) -> Option<(FileId, u8)> {
         if let Some(known) = self.files.get(&number) {
             return Some(*known);
@@ -167,7 +168,7 @@ impl Program {
         self.holder
     }
 
-    /// The ledger, which knows whether the master's clock has jumped.
+    /// Locks the ledger, and updates it with the masters' last clock jump.
     fn ledger(&self) -> std::sync::MutexGuard<'_, Ledger> {
         let mut ledger = lock(&self.ledger);
         ledger.jumped = self.cluster.masters_jumped_at();
@@ -186,7 +187,7 @@ impl Program {
         }
     }
 
-    /// Who is in the way?
+    /// Checks which conflicting lock the master reports.
     async fn test(&mut self, holder: FileId, file: FileId, wanted: &Lock) -> Result<(), String> {
         let asked = Asked { at: self.now(), holder, file, lock: wanted };
         let before = self.ledger().certainly_in_way(asked, self.now());
@@ -211,7 +212,7 @@ impl Program {
         }
     }
 
-    /// Writes as one who relies on its locks.
+    /// Writes to a file, guarded by the program's locks.
     async fn write(&mut self, holder: FileId, file: FileId, replicas: u8) -> Result<(), String> {
         let asked = self.now();
         let data = Bytes::from(vec![self.number as u8; 1 + self.rng.below(300) as usize]);
@@ -223,13 +224,13 @@ impl Program {
         {
             Ok(ClientResponse::Edited { .. }) => self.ledger().lives(holder, asked, "wrote into a file"),
             Ok(other) => Err(format!("Edit was answered {other:?}")),
-            // It says nothing of the locks that the write came to nothing.
+            // Only `Taken` means that the locks have ended. Other write failures say nothing about them.
             Err(ClientError::Master(MasterError::Taken { .. })) => self.over(holder, &ended()),
             Err(_) => Ok(()),
         }
     }
 
-    /// Nobody knows what the holder has, or it is gone.
+    /// Forgets a holder whose locks are unknown or have ended.
     fn over(&mut self, holder: FileId, error: &ClientError) -> Result<(), String> {
         let is_gone = matches!(error, ClientError::Master(MasterError::UploadGone(_)));
         let mut ledger = self.ledger();
@@ -277,7 +278,7 @@ async fn file(client: &ClientHandle, number: u64) -> Option<(FileId, u8)> {
     }
 }
 
-/// Once all programs have ended, locks everything.
+/// Checks that everything can be locked once all programs have ended.
 pub async fn check(cluster: &Cluster, programs: Programs, violations: &Violations) {
     if programs.is_empty() {
         return;
@@ -309,7 +310,7 @@ async fn lock_all(client: &ClientHandle) -> Result<(), String> {
             result = result.and(answer.map(drop).map_err(|error| format!("{ROOT}/{number}: {error}")));
         }
     }
-    // A later try must not find what this one got.
+    // Release the locks, so that they do not block a later attempt.
     let _ = master(client, MasterRequest::EndPack { pack: holder }).await;
     result
 }

@@ -1,4 +1,5 @@
-//! Files to which many append, in a simulated cluster (invariant 46): who reads them as they grow, and what is in them at the end.
+//! Checks files with concurrent appenders in a simulated cluster (invariant 46): what followers read as the
+//! files grow, and the final contents.
 
 use std::collections::BTreeSet;
 use std::future::Future;
@@ -16,7 +17,7 @@ use crate::workload::appending::{follow as follow_file, is_log, read_log};
 use crate::workload::checker::logs::Ledger;
 pub use crate::workload::checker::logs::NAME;
 
-/// Within this time after healing a follower has read all that there is.
+/// A follower must have read everything within this time after healing.
 const WITHIN: Span = Span::from_ms(30_000);
 const STEP: Span = Span::from_ms(100);
 
@@ -27,7 +28,7 @@ pub struct Followers {
     is_over: Arc<AtomicBool>,
 }
 
-/// Has each file to which somebody will append followed from its beginning.
+/// Starts a follower, from offset 0, for each file that the plan appends to.
 pub fn follow(cluster: &Cluster, plan: &Plan, ledger: &Ledger) -> Followers {
     let steps = plan.users.iter().flatten().filter(|step| is_log(&step.operation));
     let paths: BTreeSet<String> =
@@ -39,19 +40,19 @@ pub fn follow(cluster: &Cluster, plan: &Plan, ledger: &Ledger) -> Followers {
         let (world, ledger, is_over) = (cluster.world.clone(), ledger.clone(), is_over.clone());
         let task = cluster.world.spawn(async move {
             while !is_over.load(Ordering::Relaxed) {
-                // The file is not there yet, or the client was killed: it begins anew.
+                // If the file does not exist yet or the client was killed, start over.
                 let _ = follow_file(&client, &path, &ledger).await;
                 world.sleep(STEP).await;
             }
         });
-        // It only reads; what it read is in the ledger.
+        // The task only reads, and has recorded its results in the ledger.
         Box::pin(async move { drop(task.await) }) as Pin<Box<dyn Future<Output = ()>>>
     });
     let tasks = tasks.collect();
     Followers { client, tasks, is_over }
 }
 
-/// Whoever follows a file reads all of it, and not only what was there when something went wrong.
+/// Checks that each follower reads the whole file, and does not stop at the point of a fault.
 pub async fn check_followers(
     cluster: &Cluster,
     followers: Followers,
@@ -75,14 +76,14 @@ pub async fn check_followers(
     }
 }
 
-/// Reads all files and judges them. Returns how many records they have.
+/// Reads and checks all files. Returns the total number of records.
 pub async fn check(cluster: &Cluster, ledger: &Ledger, violations: &Violations) -> u64 {
     let Some(client) = cluster.clients.first() else { return 0 };
     let mut records = 0;
     for path in ledger.paths() {
         let judged = match read_log(client, &path).await {
             Ok((_, bytes)) => ledger.judge(&path, &bytes),
-            // Nobody may have got so far as to make it.
+            // No writer may have got as far as creating the file.
             Err(_) if ledger.is_blank(&path) => Ok(0),
             Err(error) => Err(format!("{path} can't be read: {error}")),
         };

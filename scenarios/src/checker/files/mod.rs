@@ -1,4 +1,4 @@
-//! What must hold of files, as users see them.
+//! Checkers for files as users see them.
 
 pub mod cleaned;
 pub mod half_freed;

@@ -1,6 +1,6 @@
-//! Snapshots that a schedule makes, whatever masters' wall clocks showed before: while time is right there is one of each hour, day and week that
-//! begins, and of each kind the newest stay, as many as were asked for. A clock that leaps pushes none out, and none comes back that was deleted
-//! (invariant 60).
+//! Checks scheduled snapshots, whatever the masters' wall clocks showed earlier (invariant 60). While the
+//! clocks are correct, each new hour, day and week gets a snapshot, and the requested number of the newest of
+//! each kind is retained. A clock jump evicts none, and a deleted snapshot is not recreated.
 
 use std::collections::BTreeSet;
 
@@ -16,21 +16,21 @@ use crate::violation::Violations;
 use crate::workload::perform::master;
 
 const NAME: &str = "schedules";
-/// The directory that has one.
+/// The directory that has the schedule.
 pub(crate) const PATH: &str = "/";
 
 const HOUR_MS: u64 = 60 * 60 * 1000;
-/// Schedules are looked at every ten seconds, and what is too much goes when there is something new.
+/// The master evaluates schedules every ten seconds, and deletes surplus snapshots when it creates a new one.
 const WITHIN: Span = Span::from_ms(45_000);
 const STEP: Span = Span::from_ms(1_000);
-/// In so much time schedules are looked at twice.
+/// Long enough for the master to evaluate the schedules twice.
 const TWICE: Span = Span::from_ms(22_000);
 const YEAR: u64 = 365 * 24;
-/// The hours that begin: all but the first one are seen to begin.
+/// The number of hours to simulate. The master sees the start of all but the first.
 const HOURS: u64 = 3;
 const KEPT: Schedule = Schedule { hourly: 2, daily: 1, weekly: 1 };
 
-/// Sets the wall clocks of all masters, so many hours off.
+/// Offsets the wall clocks of all masters by `ahead_hours`.
 pub(crate) fn set_clocks(cluster: &Cluster, ahead_hours: i64) {
     for name in cluster.masters() {
         let UnixMs(right) = cluster.world.wall_clock(&name).at_zero;
@@ -39,7 +39,8 @@ pub(crate) fn set_clocks(cluster: &Cluster, ahead_hours: i64) {
     }
 }
 
-/// Lets a few hours begin, if the plan has a schedule. Then there is none any more.
+/// If the plan has a schedule, advances the clocks by a few hours and checks the snapshots. Then removes the
+/// schedule.
 pub(super) async fn check(cluster: &Cluster, plan: &Plan, violations: &Violations) {
     if !plan.strikes.iter().any(|strike| matches!(strike.fault, Fault::KeepSnapshots { .. })) {
         return;
@@ -53,7 +54,8 @@ pub(super) async fn check(cluster: &Cluster, plan: &Plan, violations: &Violation
 async fn follow(cluster: &Cluster) -> Result<(), String> {
     let client = &cluster.clients[0];
     let old = list(client).await?;
-    // The same one may have been there, and have given up what it made in a full cluster.
+    // Clear the schedule first: an identical one may exist, whose snapshots were deleted when the cluster was
+    // full.
     keep(client, Schedule::default()).await?;
     keep(client, KEPT).await?;
     for hour in 0..HOURS {
@@ -90,7 +92,7 @@ async fn keep(client: &ClientHandle, schedule: Schedule) -> Result<(), String> {
     master(client, request).await.map(drop).map_err(|error| format!("no schedule can be set: {error}"))
 }
 
-/// All snapshots that there are.
+/// Lists all snapshots.
 pub(super) async fn list(client: &ClientHandle) -> Result<Vec<SnapshotStatus>, String> {
     match master(client, MasterRequest::ListSnapshots { path: None }).await {
         Ok(MasterReply::Snapshots { snapshots, .. }) => Ok(snapshots),
@@ -112,8 +114,8 @@ async fn until_kept(cluster: &Cluster, hour: u64, old: &[SnapshotStatus]) -> Res
     }
 }
 
-/// Whether those of the present hour, day and week are there, and of the hours before as many as are kept. Of `old` ones, which
-/// wrong clocks may have made, there can be more.
+/// Checks that the snapshots of the current hour, day and week exist, and those of as many earlier hours as
+/// are retained. There may be additional `old` ones, which wrong clocks may have created.
 fn are_kept(snapshots: &[SnapshotStatus], old: &[SnapshotStatus], now: u64, hour: u64) -> Result<(), String> {
     // Weeks begin on Monday; 1970 began on a Thursday.
     for (kind, keep, lasts, shift) in [

@@ -1,4 +1,4 @@
-//! An upload lives as long as its writer does, however slowly that one writes (invariant 42).
+//! Checks that an upload lives as long as its writer, however slowly it writes (invariant 42).
 
 use cairn_core::client::{Caller, ClientRequest, ClientResult};
 use cairn_core::rng::Rng;
@@ -11,23 +11,23 @@ use crate::workload::content::Content;
 use crate::workload::operation::{Operation, Outcome, Storage};
 use crate::workload::perform::perform;
 
-/// What its violations are called.
+/// The checker's name.
 pub const NAME: &str = "slow-writer";
 
 const PATH: &str = "/slowly";
 
-/// Holds whatever is written: only a chunk that is full makes a writer ask for the next one.
+/// Large enough for all the data, because a writer requests the next chunk only when one is full.
 const CHUNK_BYTES: u64 = 2 << 20;
 
-/// Writes into a single chunk for longer than the master keeps the upload of somebody of whom it hears nothing. One run in
-/// three does so, and none of a single user, which is to be read: a calm time is long.
+/// Writes into a single chunk for longer than the expiry time of a silent upload. This takes long, so it
+/// happens in one run in three, and never in single-user runs, whose traces are meant to be read.
 pub async fn check(cluster: &Cluster, seed: u64, violations: &Violations) {
     let rng = &mut Rng::stream(seed, NAME);
     if cluster.shape.users == 1 || !rng.chance(1, 3) {
         return;
     }
     let (expiry_ms, client) = (cluster.shape.master.upload_expiry_ms, &cluster.shape.client);
-    // Each call comes before the client would say by itself that it is still there.
+    // Each call comes before the client would send a keep-alive on its own.
     let pause_ms = client.keep_upload_ms / 4 + rng.below(client.keep_upload_ms / 2);
     let calls = (expiry_ms + expiry_ms / 4) / pause_ms.max(1) + 1;
     // Two of three calls write a whole piece.
@@ -44,7 +44,7 @@ pub async fn check(cluster: &Cluster, seed: u64, violations: &Violations) {
     }
 }
 
-/// A program that thinks before it writes.
+/// A caller that pauses before each write.
 struct Slowly<'a> {
     client: &'a ClientHandle,
     world: &'a World,

@@ -1,5 +1,6 @@
-//! A snapshot is of one moment: what is read in it could have been read while it was made, so it has all that was acknowledged before, and it
-//! always reads the same (invariant 57). What it alone kept is free soon after it is deleted.
+//! Checks that a snapshot is a consistent point-in-time view (invariant 57). Its contents could have been
+//! read while it was being created, so it includes everything acknowledged before, and it never changes.
+//! Space that only the snapshot retained is freed soon after its deletion.
 
 use std::sync::{Arc, Mutex};
 
@@ -20,20 +21,20 @@ use crate::workload::shared::looks;
 
 const NAME: &str = "snapshots";
 
-/// Within this time what snapshots kept is free, besides what the search for it takes.
+/// Space retained by snapshots must be freed within this time, plus the time for garbage collection.
 const WITHIN: Span = Span::from_ms(60_000);
-/// A search is followed by a rest that is four times as long, and then by the last one.
+/// The time allowed, in garbage collection passes: one pass, a pause four times as long, and the final pass.
 const SEARCHES: u64 = 6;
 const STEP: Span = Span::from_ms(500);
 
-/// What was seen in one.
+/// A snapshot's name and what was read from it.
 type Seen = (String, Vec<(Operation, Outcome)>);
 
-/// All that were made.
+/// All snapshots that were created.
 #[derive(Clone, Default)]
 pub struct Snapshots(Arc<Mutex<Vec<Seen>>>);
 
-/// Makes the snapshots of a plan, each at its time, and reads in each what users share.
+/// Creates the snapshots of a plan at their scheduled times, and reads the shared names in each.
 pub fn follow(cluster: &Cluster, plan: &Plan, names: &[String], recorder: &Recorder) -> Snapshots {
     let snapshots = Snapshots::default();
     let strikes = plan.strikes.iter().filter(|strike| strike.fault == Fault::Snapshot);
@@ -44,7 +45,7 @@ pub fn follow(cluster: &Cluster, plan: &Plan, names: &[String], recorder: &Recor
         cluster.world.spawn(async move {
             world.sleep(at).await;
             let name = format!("{number}");
-            // Whatever is read in it is of a moment after this one.
+            // Everything read from the snapshot reflects a time after this point.
             let asked: Vec<_> =
                 looks.iter().map(|look| recorder.ask("snapshot", look, world.now())).collect();
             let request = MasterRequest::CreateSnapshot { path: "/".into(), name: name.clone() };
@@ -63,7 +64,7 @@ pub fn follow(cluster: &Cluster, plan: &Plan, names: &[String], recorder: &Recor
     snapshots
 }
 
-/// The same in a snapshot of the root.
+/// Redirects an operation into a snapshot of the root.
 fn within(look: &Operation, name: &str) -> Operation {
     let mut look = look.clone();
     for path in look.paths_mut() {
@@ -72,7 +73,7 @@ fn within(look: &Operation, name: &str) -> Operation {
     look
 }
 
-/// Reads all of them again, and deletes them. `are_all`: nobody else wants to keep any.
+/// Reads all snapshots again and deletes them. `are_all` means that no other user retains any.
 pub async fn check(
     cluster: &Cluster,
     plan: &Plan,
@@ -97,7 +98,7 @@ pub async fn check(
     violations.add_err(NAME, delete_all(client, cluster, are_all).await);
 }
 
-/// Those whose makers never heard of them, too.
+/// Deletes the snapshots, including those whose creators never received a response.
 async fn delete_all(client: &ClientHandle, cluster: &Cluster, are_all: bool) -> Result<(), String> {
     let mut until = cluster.world.now() + WITHIN;
     loop {
@@ -107,7 +108,7 @@ async fn delete_all(client: &ClientHandle, cluster: &Cluster, are_all: bool) -> 
             let all = schedules::list(client).await?;
             for SnapshotStatus { path, name, .. } in all.into_iter().filter(|one| are_all || one.path == "/")
             {
-                // What was not heard is asked for again.
+                // A failed request is retried in the next round.
                 let _ = master(client, MasterRequest::DeleteSnapshot { path, name }).await;
             }
         }
@@ -124,7 +125,8 @@ async fn delete_all(client: &ClientHandle, cluster: &Cluster, are_all: bool) -> 
     }
 }
 
-/// How long masters may search so many snapshots, with their pauses: each step looks at a few names and chunks.
+/// Returns how long garbage collection may take for this number of snapshots, including pauses. Each step
+/// visits only a few names and chunks.
 fn search(cluster: &Cluster, snapshots: u64) -> Span {
     let config = &cluster.shape.master;
     let looks = cluster.master(|master| {

@@ -1,5 +1,6 @@
-//! What was restored stays, and is in the trash no more; what was deleted is listed there until its time, whatever the wall clock
-//! is set to, unless who may restore it gives it up (invariant 30).
+//! Checks the trash (invariant 30). A restored file stays and is no longer in the trash. A deleted file is
+//! listed until it expires, regardless of the wall clock, unless a user with the right to restore it purges
+//! it.
 
 use cairn_core::error::{ClientError, MasterError};
 use cairn_core::id::TrashId;
@@ -15,29 +16,29 @@ use crate::workload::content::Content;
 use crate::workload::operation::{Operation, Outcome};
 use crate::workload::perform::{master, perform, trash};
 
-/// What its violations are called.
+/// The checker's name.
 pub const NAME: &str = "trash";
 
 const ROOT: &str = "/trashed";
 const RESTORED: &str = "/trashed/restored";
 const DELETED: &str = "/trashed/deleted";
 
-/// No user's contents have numbers so high.
+/// No workload user has a content number this high.
 const CONTENT: Content = Content { number: u32::MAX, length: 5_000 };
 
-/// Clocks drift, and the background collects in steps.
+/// Allows for clock drift and for incremental freeing.
 const SLACK: Span = Span::from_ms(500);
 
-/// The wall clock is set ahead by so much.
+/// The size of the wall clock jump.
 const YEARS_MS: u64 = 10 * 365 * 24 * 60 * 60 * 1000;
-/// And is put right after this time, in which the background would have collected what is due.
+/// How long the clock stays wrong, which is enough for the master to free expired entries.
 const MISLED_FOR: Span = Span::from_ms(200);
 
-/// When two files were deleted, one of which was restored in time.
+/// The time at which two files were deleted, one of which was restored before it expired.
 #[derive(Debug)]
 pub struct Trashed(Time);
 
-/// Deletes two files and restores one of them. `None` if that took so long that its time may have been over.
+/// Deletes two files and restores one. Returns `None` if that took long enough for the file to have expired.
 pub async fn prepare(cluster: &Cluster, violations: &Violations) -> Option<Trashed> {
     let (world, client) = (&cluster.world, &cluster.clients[0]);
     let storage = cluster.shape.storage();
@@ -48,7 +49,7 @@ pub async fn prepare(cluster: &Cluster, violations: &Violations) -> Option<Trash
         did(client, &operation, violations).await?;
     }
     if is_soon_over(cluster) {
-        // The time in the trash runs from the deletion, however old a file is.
+        // Retention counts from the deletion, however old the file is.
         world.sleep(Span::from_ms(cluster.shape.master.undelete_ms)).await;
     }
     let trashed = Trashed(world.now());
@@ -80,8 +81,8 @@ pub async fn prepare(cluster: &Cluster, violations: &Violations) -> Option<Trash
     Some(trashed)
 }
 
-/// Looks again once the time in the trash is over, if that is soon; else gives up what is there, after a stranger has tried to. `restarted`: when
-/// the cluster was ready again.
+/// Checks the trash again after the retention period, if that is short. Otherwise purges the entry, after
+/// checking that another user cannot. `restarted` is when the cluster was ready again.
 pub async fn check(
     cluster: &Cluster,
     stranger: &ClientHandle,
@@ -91,7 +92,7 @@ pub async fn check(
 ) {
     let (world, client) = (&cluster.world, &cluster.clients[0]);
     let soon = is_soon_over(cluster);
-    // All were down a moment ago, and a master that has just started frees nothing.
+    // The whole cluster has just restarted, and a master frees nothing during its startup grace period.
     let grace = Span::from_ms(cluster.shape.master.startup_grace_ms);
     let over = trashed.over(cluster).max(restarted + grace) + SLACK + SLACK;
     while soon && world.now() < over {
@@ -102,7 +103,8 @@ pub async fn check(
         violations.add(NAME, format!("{RESTORED} was restored, and is now {}", short(&outcome)));
     }
     let Some(listed) = listed(client, violations).await else { return };
-    // Deleted by a clock that was ahead: a start has set it right since, and the time comes later.
+    // If the file was deleted while a clock was ahead, a restart has corrected the clock since, and the entry
+    // expires later.
     if cluster.masters().iter().any(|master| cluster.clock_jumped(master)) {
         return;
     }
@@ -114,7 +116,7 @@ pub async fn check(
     }
 }
 
-/// Gives up what is in the trash of the checker's own.
+/// Purges the checker's own trash entries.
 async fn give_up(client: &ClientHandle, stranger: &ClientHandle) -> Result<(), String> {
     let entries: Vec<TrashId> = below(client, ROOT).await?.iter().map(|entry| entry.id).collect();
     let purge = || MasterRequest::PurgeTrash { entries: entries.clone() };
@@ -130,7 +132,7 @@ async fn give_up(client: &ClientHandle, stranger: &ClientHandle) -> Result<(), S
 }
 
 impl Trashed {
-    /// When the time in the trash is over.
+    /// Returns when the entries expire.
     fn over(&self, cluster: &Cluster) -> Time {
         self.0 + Span::from_ms(cluster.shape.master.undelete_ms)
     }
@@ -150,13 +152,13 @@ async fn did(client: &ClientHandle, operation: &Operation, violations: &Violatio
     }
 }
 
-/// What the trash lists of the checker's own.
+/// Returns the paths of the checker's own trash entries.
 async fn listed(client: &ClientHandle, violations: &Violations) -> Option<Vec<String>> {
     let entries = below(client, ROOT).await.map_err(|text| violations.add(NAME, text)).ok()?;
     Some(entries.into_iter().map(|entry| entry.path).collect())
 }
 
-/// What the trash has of a directory.
+/// Returns the trash entries below a directory.
 pub(crate) async fn below(client: &ClientHandle, root: &str) -> Result<Vec<TrashEntry>, String> {
     let all = trash(client).await.map_err(|error| format!("the trash can't be listed: {error}"))?;
     Ok(all.into_iter().filter(|entry| entry.path.starts_with(root)).collect())

@@ -1,5 +1,6 @@
-//! What the masters have decided is one history: each record of it is the same on all of their disks, and one of the disks at least has the
-//! last one (invariant 52). Who has it is also asked by what sets disks back, which must leave a chance.
+//! Checks that the masters' committed records form a single history: each record is identical on all their
+//! disks, and at least one disk has the last one (invariant 52). Faults that roll disks back also use this
+//! module, to leave one complete log intact.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
@@ -14,48 +15,50 @@ use crate::cluster::{ANSWER_WITHIN, Cluster, lock, log_segments};
 use crate::masters::{Records, read_records};
 use crate::violation::Violations;
 
-/// What its violations are called.
+/// The checker's name.
 pub const NAME: &str = "decided";
 
-/// Within so long after the end of all faults.
+/// The masters must converge within this time after all faults have ended.
 const SETTLES_WITHIN: Span = Span::from_ms(60_000);
 const LOOK_EVERY: Span = Span::from_ms(200);
 
-/// What masters have applied so far.
+/// The records that masters have applied so far.
 #[derive(Clone, Default)]
 pub(crate) struct Decided(Arc<Mutex<Known>>);
 
 #[derive(Default)]
 struct Known {
-    /// Whose log it is. A blank master may begin another one.
+    /// The cluster that the log belongs to. A blank master may start another cluster.
     cluster: Option<ClusterId>,
     records: Records,
-    /// Up to which record each master's were looked at.
+    /// The last record examined on each master.
     seen: BTreeMap<String, u64>,
-    /// Another history may rightly begin: what is known must not go, and nothing is added.
+    /// Set when another history may legitimately begin. The known records must then survive, and no more are
+    /// added.
     is_closed: bool,
 }
 
 impl Decided {
-    /// The last record that any master has applied.
+    /// Returns the index of the last record that any master has applied.
     pub(crate) fn last(&self) -> u64 {
         lock(&self.0).records.last_key_value().map_or(0, |(last, _)| *last)
     }
 
-    /// Whether a log is the cluster's.
+    /// Returns whether a log belongs to this cluster.
     pub(crate) fn is_of(&self, cluster: ClusterId) -> bool {
         lock(&self.0).cluster.is_none_or(|known| known == cluster)
     }
 
-    /// Nobody who is there may remember what was decided until now. It must stay on a disk all the same.
+    /// Stops recording, because no running node may remember the committed records. They must still remain on
+    /// some disk.
     pub(crate) fn close(&self) {
         lock(&self.0).is_closed = true;
     }
 
-    /// Looks at what masters have applied since it was last asked.
+    /// Records what the masters have applied since the last call.
     ///
     /// # Errors
-    /// Two masters have applied different records as the same one.
+    /// Two masters have applied different records at the same index.
     pub(crate) fn learn(&self, cluster: &Cluster) -> Result<(), String> {
         let known = &mut *lock(&self.0);
         if known.is_closed {
@@ -67,7 +70,7 @@ impl Decided {
         for name in cluster.masters() {
             let look = |master: &Master| (master.applied_index(), Some(master.catalog().cluster()));
             let Some((applied, of)) = cluster.master_called(&name, look) else { continue };
-            // One that starts has applied less than before, and may have another disk.
+            // A restarted master has applied less than before, and may have a different disk.
             let seen = known.seen.get(&name).copied().unwrap_or(0).min(applied);
             known.seen.insert(name.clone(), applied);
             if of != known.cluster || seen == applied {
@@ -85,14 +88,14 @@ impl Decided {
         Ok(())
     }
 
-    /// Whether a master's disk has all that was decided, after the harshest power cut too.
+    /// Returns whether a master's disk has all committed records, even after losing all unsynced data.
     pub(crate) fn is_on(&self, world: &World, master: &str) -> bool {
         let known = lock(&self.0);
         let Some((last, record)) = known.records.last_key_value() else { return true };
         let log = log_after(world, master, last - 1);
         match log.get(last) {
             Some(found) => found == record,
-            // A checkpoint that came from another master has no log before it.
+            // A checkpoint received from another master has no log before it.
             None => {
                 let covers = |(path, _): &(String, u64)| checkpoint::index(path) >= Some(*last);
                 world.files(master, 0).iter().any(covers)
@@ -101,7 +104,7 @@ impl Decided {
     }
 }
 
-/// A master's durable log after a record.
+/// Returns the records of a master's durable log after index `after`.
 fn log_after(world: &World, master: &str, after: u64) -> Records {
     let segments = log_segments(world, master);
     let mut records = Records::new();
@@ -114,7 +117,7 @@ fn log_after(world: &World, master: &str, after: u64) -> Records {
     records.split_off(&(after + 1))
 }
 
-/// Looks again and again.
+/// Checks the masters' logs periodically.
 pub fn watch(cluster: &Cluster, violations: &Violations) {
     if cluster.shape.masters == 1 {
         return;
@@ -130,7 +133,8 @@ pub fn watch(cluster: &Cluster, violations: &Violations) {
     });
 }
 
-/// Where chunkservers forget, too, masters may find two histories, and nobody can tell which one is right. Then they say so.
+/// Waits until a master serves or reports outdated state. If chunkservers were rolled back too, the masters
+/// may find two histories without a way to choose between them, and must then report that.
 pub async fn settles(cluster: &Cluster, violations: &Violations) {
     let (world, since) = (&cluster.world, cluster.world.now());
     while world.now().since(since) < SETTLES_WITHIN {

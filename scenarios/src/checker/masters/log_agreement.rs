@@ -1,5 +1,5 @@
-//! What a master has applied is what its durable log says: replaying the log gives the same state, before a restart and
-//! after it (invariant 13).
+//! Checks that a master's applied state matches its durable log: replaying the log yields the same state,
+//! before and after a restart (invariant 13).
 
 use std::sync::{Arc, Mutex};
 
@@ -13,9 +13,10 @@ use crate::violation::Violations;
 
 const NAME: &str = "log-agreement";
 
-/// Replays the log whenever a master begins to serve, and whenever one that served ends.
+/// Replays the log whenever a master starts serving, and whenever one that has served exits.
 pub fn watch(cluster: &Cluster, violations: &Violations) {
-    // What a start has read may not be durable, and is nothing that anybody was told, until the master serves.
+    // Until a master serves, what it read at startup may not be durable, and has not been exposed to any
+    // client.
     let served: Arc<Mutex<PerNode<bool>>> = Arc::default();
     let (seen, found, has_served) = (cluster.clone(), violations.clone(), served.clone());
     cluster.world.observe_ends(move |name, master: &Master| {
@@ -30,7 +31,7 @@ pub fn watch(cluster: &Cluster, violations: &Violations) {
         let mut served = lock(&served);
         let served = served.of(name);
         if master.applied_index() == 0 {
-            // A new process, after one whose end was not seen.
+            // This is a new process, and the end of the previous one was not observed.
             *served = false;
         }
         if master.is_ready() && !std::mem::replace(served, true) {
@@ -39,7 +40,7 @@ pub fn watch(cluster: &Cluster, violations: &Violations) {
     });
 }
 
-/// Replays each master's log as it would survive now, and compares.
+/// Replays each master's durable log and compares the result with its state.
 pub fn check(cluster: &Cluster, violations: &Violations) {
     for name in cluster.masters() {
         let agreed = match cluster.master_called(&name, applied) {
@@ -50,24 +51,25 @@ pub fn check(cluster: &Cluster, violations: &Violations) {
     }
 }
 
-/// How far a master is, and its state there.
+/// Returns a master's applied index and the digest of its catalog.
 fn applied(master: &Master) -> (u64, u64) {
     (master.applied_index(), master.catalog().digest())
 }
 
-/// Whether the replayed log gives that state.
+/// Checks that replaying the log yields this index and digest.
 fn compare(cluster: &Cluster, name: &str, (applied, digest): (u64, u64)) -> Result<(), String> {
     let (records, mut catalog) = (cluster.records(name), Catalog::default());
     let is_whole = records.last_key_value().is_none_or(|(last, _)| *last == records.len() as u64);
     if !is_whole && cluster.shape.masters > 1 {
-        // It was given a checkpoint by others, and has no log before that; they are compared with each other (`one_log`).
+        // The master received a checkpoint from another and has no log before it. `one_log` compares the
+        // masters with each other.
         return Ok(());
     }
     for (index, (op, payload)) in records.range(..=applied) {
         let command = Command::decode(*op, payload).map_err(|error| format!("record {index}: {error}"))?;
         catalog.apply(&command);
     }
-    // A master that has a checkpoint goes on without the segments before it, damaged or not.
+    // A master with a checkpoint does not need the segments before it, so they may be corrupt.
     if catalog.applied() < applied && cluster.was_harmed(name, |damage| is_log_segment(&damage.path)) {
         return Ok(());
     }

@@ -1,4 +1,4 @@
-//! What must hold of masters and their log.
+//! Checkers for the masters and their log.
 
 pub mod decided;
 pub mod log_agreement;

@@ -1,5 +1,6 @@
-//! Whoever is asked when another master already leads in a later term gives no answer: it may not know what was changed since (invariant
-//! 50). What users see of that is judged by what they are told (`linearizability`), which takes a coincidence.
+//! Checks that a master does not answer a request that arrived after another master began serving in a later
+//! term, because it may have missed changes (invariant 50). `linearizability` checks the effect on users, but
+//! detects it only by coincidence.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
@@ -19,14 +20,14 @@ const NAME: &str = "old-news";
 struct Memory {
     /// The latest term in which a master has begun to serve.
     serves_in: u64,
-    /// That term when each request came, by the master that was asked.
+    /// The value of `serves_in` when each request arrived, by the master that received it.
     asked: BTreeMap<(String, Peer, RequestId), u64>,
-    /// The same when a change came to a master for the first time. Its outcome is one and the same however often it is asked for, and is told over each
-    /// connection by which it came.
+    /// The value of `serves_in` when a change first reached a master. A change has one outcome however often
+    /// it is retried, which is sent on every connection that it arrived on.
     first: BTreeMap<(String, ClientId, RequestId), u64>,
 }
 
-/// Compares each answer with who served when the question came.
+/// Compares each response with the term that was being served when its request arrived.
 pub fn watch(cluster: &Cluster, violations: &Violations) {
     if cluster.shape.masters == 1 {
         return;
@@ -58,12 +59,13 @@ pub fn watch(cluster: &Cluster, violations: &Violations) {
             return;
         }
         let asked = lock(&memory).asked.remove(&(from.to_owned(), to.clone(), *request));
-        // That it can't answer, anybody may say.
+        // Any master may respond that it is unavailable.
         if matches!(result, Err(MasterError::Unavailable(_) | MasterError::Busy(_))) {
             return;
         }
         let term = seen.master_called(from, |master| master.standing().term);
-        // Whoever an operator had go on alone is in no term, and others have nothing to say any more.
+        // A master that an operator forced to continue alone has no term, and the other masters no longer
+        // count.
         if let (Some(asked), Some(term)) = (asked, term)
             && (1..asked).contains(&term)
         {

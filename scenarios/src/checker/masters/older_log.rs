@@ -1,5 +1,5 @@
-//! A master that is started on an older copy of its directory serves nobody; with the right directory back everything is as it was
-//! (invariant 44). Or an operator accepts the copy.
+//! Checks that a master that starts on an outdated copy of its directory refuses to serve, and that restoring
+//! the current directory restores everything (invariant 44). Alternatively, an operator accepts the copy.
 
 mod accepted;
 
@@ -13,14 +13,14 @@ use crate::cluster::{Cluster, MASTER};
 use crate::violation::Violations;
 use crate::workload::perform::master;
 
-/// What its violations are called.
+/// The checker's name.
 pub const NAME: &str = "older-log";
 
-/// Most chunkservers have registered within this time of a start, and said what they obeyed.
+/// Within this time after a start, most chunkservers have registered and reported their last known leader.
 const PATIENCE: Span = Span::from_ms(20_000);
 const LOOK_EVERY: Span = Span::from_ms(50);
 
-/// The files of a master's directory.
+/// A copy of the files in a master's directory.
 #[derive(Clone, Debug)]
 pub struct Copy {
     master: String,
@@ -28,12 +28,12 @@ pub struct Copy {
 }
 
 impl Copy {
-    /// What the first master's directory has now.
+    /// Copies the first master's directory.
     pub fn of(cluster: &Cluster) -> Copy {
         Copy::of_master(cluster, MASTER)
     }
 
-    /// What a master's directory has now.
+    /// Copies a master's directory.
     pub fn of_master(cluster: &Cluster, master: &str) -> Copy {
         let world = &cluster.world;
         let names = world.files(master, 0).into_iter().map(|(path, _)| path);
@@ -41,7 +41,7 @@ impl Copy {
         Copy { master: master.to_owned(), files: files.collect() }
     }
 
-    /// That master, which is down, has these files from now on.
+    /// Replaces the master's files with this copy. The master must be down.
     pub fn put_back(&self, cluster: &Cluster) {
         for (path, _) in cluster.world.files(&self.master, 0) {
             cluster.world.remove_file(&self.master, 0, &path);
@@ -52,22 +52,23 @@ impl Copy {
     }
 }
 
-/// A backup, in one run of four, and in none of a single user, which is to be read.
+/// Takes a backup in one run of four, but never in single-user runs, whose traces are meant to be read.
 pub fn prepare(cluster: &Cluster, seed: u64) -> Option<Copy> {
     let tries = cluster.shape.users > 1 && Rng::stream(seed, NAME).chance(1, 4);
     tries.then(|| Copy::of(cluster))
 }
 
-/// Starts everybody again, the master with the older copy, and then with its own directory. In every second run a copy is accepted instead.
+/// Restarts all nodes with the master on the outdated copy, and then restores its own directory. Half of the
+/// runs accept a copy instead.
 pub async fn check(cluster: &Cluster, older: &Copy, ready_within: Span, violations: &Violations) {
-    // The other checkers follow one log, and now there are two.
+    // The other checkers assume a single log, and now there are two.
     violations.heed_only(&[NAME, namespace::NAME]);
     let world = &cluster.world;
     let mut rng = Rng::stream(world.seed(), "accepted copy");
     if rng.chance(1, 2) {
         return accepted::check(cluster, rng, ready_within, violations).await;
     }
-    // Chunkservers go by what is on their disks.
+    // Restart the chunkservers too, so that they rely only on what is on their disks.
     for node in cluster.server_names().iter().map(String::as_str).chain([MASTER]) {
         world.kill(node);
     }

@@ -1,4 +1,5 @@
-//! No change is carried out twice: each request of a client is in the master's log once at the most (invariant 37).
+//! Checks that no change is executed twice: each client request occurs at most once in the master's log
+//! (invariant 37).
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -13,10 +14,10 @@ use crate::violation::Violations;
 
 const NAME: &str = "once";
 
-/// No more records are on their way into the log at once.
+/// Maximum number of records in flight to the log.
 const UNDER_WAY: u64 = 32;
 
-/// Reads the whole log, of which each master may have another part.
+/// Reads the whole log, of which each master may hold a different part.
 pub fn check(cluster: &Cluster, violations: &Violations) {
     let mut carried_out: BTreeMap<(ClientId, RequestId), u64> = BTreeMap::new();
     let mut borrowed = BTreeSet::new();
@@ -37,7 +38,7 @@ pub fn check(cluster: &Cluster, violations: &Violations) {
             }
             let (client, request) = origin;
             let first = carried_out.insert(origin, *index).filter(|first| first != index);
-            // What was on its way when a directory was lent is turned away, and comes again.
+            // A request that was in flight when a directory was delegated is rejected, and is then retried.
             let may_have_waited =
                 |first: &u64| borrowed.range(first.saturating_sub(UNDER_WAY)..*first).next().is_some();
             if let Some(first) = first.filter(|first| !may_have_waited(first)) {

@@ -1,4 +1,4 @@
-//! In each term one master leads at the most, however often one of them was started (invariant 48).
+//! Checks that each term has at most one leader, across any number of restarts (invariant 48).
 
 use std::collections::BTreeMap;
 
@@ -9,7 +9,7 @@ use crate::violation::Violations;
 
 const NAME: &str = "one-leader";
 
-/// Looks at each master after each input.
+/// Inspects each master after each input.
 pub fn watch(cluster: &Cluster, violations: &Violations) {
     if cluster.shape.masters == 1 {
         return;
@@ -18,7 +18,7 @@ pub fn watch(cluster: &Cluster, violations: &Violations) {
     let mut leaders: BTreeMap<u64, String> = BTreeMap::new();
     cluster.world.observe(move |_, name, master: &Master| {
         let standing = master.standing();
-        // As long as a master is alone it needs nobody's vote.
+        // A single master needs no votes.
         if !standing.leads || standing.term == 0 {
             return;
         }

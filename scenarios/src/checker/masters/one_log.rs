@@ -1,5 +1,5 @@
-//! All masters have one log: whoever has applied the same number of records has applied the same ones, and has the same catalog; and once
-//! nothing goes wrong any more all of them have all of it (invariant 47).
+//! Checks that all masters share one log (invariant 47). Masters with the same applied index have applied the
+//! same records and have the same catalog. After the faults end, all of them catch up.
 
 use std::collections::BTreeMap;
 
@@ -12,13 +12,13 @@ use crate::masters::Records;
 use crate::per_node::PerNode;
 use crate::violation::Violations;
 
-/// What its violations are called.
+/// The checker's name.
 pub const NAME: &str = "one-log";
 
-/// Of so many records catalogs are compared once: a hash of all that there is takes its time.
+/// Catalogs are compared only at multiples of this index, because hashing a catalog is slow.
 const EVERY: u64 = 4;
 
-/// A master that was started again has what the others have within this time.
+/// A restarted master must catch up within this time.
 const WITHIN: Span = Span::from_ms(30_000);
 
 /// Compares catalogs as records are applied.
@@ -45,7 +45,7 @@ pub fn watch(cluster: &Cluster, violations: &Violations) {
     });
 }
 
-/// Waits until all masters have the same, and compares what their disks have.
+/// Waits until all masters have the same state, and compares the logs on their disks.
 pub async fn check(cluster: &Cluster, violations: &Violations) {
     let masters = cluster.masters();
     let state = |name: &String| {
@@ -58,7 +58,7 @@ pub async fn check(cluster: &Cluster, violations: &Violations) {
         return violations.add(NAME, format!("after {seconds} s {masters:?} have {:x?}", all()));
     }
     let upto = cluster.master(Master::applied_index).unwrap_or_default();
-    // Whoever was given a checkpoint has no log before it.
+    // A master that received a checkpoint has no log before it.
     let mut all = Records::new();
     for name in &masters {
         let mut log = cluster.records(name);

@@ -1,5 +1,6 @@
-//! What one master promises another is on stable storage: its vote, and the records that it says to have (invariant 49). Whoever forgets
-//! either could make a second leader, or lose what was acknowledged, but only by a rare coincidence.
+//! Checks that a master's votes, and the records that it acknowledges to another master, are on stable
+//! storage (invariant 49). Losing either could cause a second leader or the loss of acknowledged changes, but
+//! only by a rare coincidence.
 
 use std::sync::{Arc, Mutex};
 
@@ -15,13 +16,13 @@ use crate::violation::Violations;
 
 const NAME: &str = "promises";
 
-/// Of so many letters one is compared with the log: to read it takes its time.
+/// Only one in this many acknowledgements is compared with the log, because reading it is slow.
 const EVERY: u64 = 8;
 
-/// Where the vote is kept (`docs/internals/on-disk-format.md`).
+/// The file that stores the vote (`docs/internals/on-disk-format.md`).
 const VOTE: &str = "master-vote";
 
-/// Looks at disks as letters leave, and at terms as masters come back.
+/// Inspects the disk when a Raft message is sent, and the term when a master restarts.
 pub fn watch(cluster: &Cluster, violations: &Violations) {
     if cluster.shape.masters == 1 {
         return;
@@ -37,7 +38,7 @@ pub fn watch(cluster: &Cluster, violations: &Violations) {
             return;
         };
         let (term, lacks) = match promise {
-            // Whoever is in a later term by now promises nothing in this one any more.
+            // A master that has moved to a later term is no longer bound by its vote in this one.
             Promise::Vote { term, vote } => {
                 let is_kept = |kept: (u64, u64)| kept == (term, vote) || kept.0 > term;
                 (term, !kept_vote(&seen, name).is_some_and(is_kept))
@@ -57,7 +58,8 @@ pub fn watch(cluster: &Cluster, violations: &Violations) {
     let (seen, violations) = (cluster.world.clone(), violations.clone());
     cluster.world.observe(move |_, name, master: &Master| {
         let (term, promised) = (master.standing().term, *lock(&promised).of(name));
-        // Before its log is read a master knows of none, and whoever lost its disk begins anew, as somebody else. An old one knows no better.
+        // A master has no term before it has read its log. One that lost its disk starts over under a new
+        // identity, and one with a rolled-back disk cannot know its later terms.
         if term > 0 && term < promised && !lost_disk(&seen, name) {
             violations.add(NAME, format!("{name} is in term {term}, and made promises in term {promised}"));
         }
@@ -69,19 +71,19 @@ fn lost_disk(world: &World, master: &str) -> bool {
     world.damage_injected().iter().any(|damage| damage.node == master && replaces(damage.kind))
 }
 
-/// Term and vote that a power cut would leave.
+/// Returns the term and vote that would survive a power loss.
 fn kept_vote(world: &World, master: &str) -> Option<(u64, u64)> {
     let number = |bytes: &[u8], at: usize| Some(u64::from_le_bytes(*bytes.get(at..)?.first_chunk()?));
     world.with_durable(master, 0, VOTE, |bytes| Some((number(bytes, 20)?, number(bytes, 28)?)))?
 }
 
-/// Whether a power cut would leave a record, or a checkpoint that has it.
+/// Returns whether a record, or a checkpoint that covers it, would survive a power loss.
 fn has_record(world: &World, master: &str, index: u64) -> bool {
     let has_it = |(path, _): &(String, u64)| checkpoint::index(path).is_some_and(|last| last >= index);
     if world.files(master, 0).iter().any(has_it) {
         return true;
     }
-    // The later a segment, the higher the first of its records.
+    // Later segments start at higher indexes, so search the newest first.
     log_segments(world, master).iter().rev().any(|(path, _)| {
         let has = |segment: &[u8]| {
             let mut scan = scan(segment)?;

@@ -1,5 +1,5 @@
-//! A master whose disk is full, or hangs, does not go on leading while another one has a good disk: if nothing else is wrong, changes are made again
-//! within 5 seconds (invariant 54).
+//! Checks that a leader whose disk is full or hung hands over to a master with a healthy disk. If nothing
+//! else is wrong, changes succeed again within 5 seconds (invariant 54).
 
 use cairn_core::message::MasterRequest;
 use cairn_core::time::Span;
@@ -10,15 +10,15 @@ use crate::workload::perform::master;
 
 const NAME: &str = "room";
 
-/// As long as users may wait.
+/// The longest that users may have to wait.
 const WITHIN: Span = Span::from_ms(5_000);
 const LOOK_EVERY: Span = Span::from_ms(100);
 
-/// What the world calls it.
+/// The simulated world's names for these conditions.
 const FULL: &str = "full";
 const HANGS: &str = "syncs hang";
 
-/// Asks for a change whenever the leader's disk is of no use and all else is well.
+/// Requests a change whenever the leader's disk is unusable and nothing else is wrong.
 pub fn watch(cluster: &Cluster, violations: &Violations) {
     if cluster.shape.masters == 1 {
         return;
@@ -40,7 +40,7 @@ pub fn watch(cluster: &Cluster, violations: &Violations) {
     });
 }
 
-/// Whether nothing is wrong but that a master's disk is full, or hangs.
+/// Returns whether the only fault is that this master's disk is full or hung.
 fn is_that_alone(cluster: &Cluster, leader: &str) -> bool {
     let faults = cluster.world.disk_faults(leader, 0);
     let is_it = faults.capacity_bytes == 1 || faults.stuck_syncs;
@@ -51,7 +51,7 @@ fn is_that_alone(cluster: &Cluster, leader: &str) -> bool {
     is_it && cluster.world.troubles().iter().all(is_that)
 }
 
-/// Whose disk is of no use, if a change is not made in time on account of that alone.
+/// Returns the leader if a change does not succeed in time solely because of its disk.
 async fn refuses(cluster: &Cluster, number: u64) -> Option<String> {
     let (world, leader) = (&cluster.world, cluster.leader());
     let since = world.now();
@@ -61,7 +61,7 @@ async fn refuses(cluster: &Cluster, number: u64) -> Option<String> {
         let asked = master(cluster.clients.first()?, change.clone());
         let is_made = world.within(Span(left.max(1)), asked).await.is_some_and(|result| result.is_ok());
         if is_made || !is_that_alone(cluster, &leader) {
-            // As long as it is so that is asked once: the next one may be another's.
+            // Test only once per occurrence of the fault. The next occurrence may affect another master.
             while is_that_alone(cluster, &leader) {
                 world.sleep(LOOK_EVERY).await;
             }

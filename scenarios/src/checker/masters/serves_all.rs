@@ -1,5 +1,6 @@
-//! Whoever begins to serve has everything that the masters ever decided (invariant 53): else users are told less than before, and what they
-//! change is lost when those who have more come back.
+//! Checks that a master that starts serving has every record that was ever committed (invariant 53).
+//! Otherwise users would see older state, and their changes would be lost when masters with a longer log
+//! return.
 
 use cairn_core::master::Master;
 
@@ -9,7 +10,7 @@ use crate::violation::Violations;
 
 const NAME: &str = "serves-all";
 
-/// Looks at each master as it begins to serve.
+/// Inspects each master when it starts serving.
 pub fn watch(cluster: &Cluster, violations: &Violations) {
     if cluster.shape.masters == 1 {
         return;
@@ -22,11 +23,11 @@ pub fn watch(cluster: &Cluster, violations: &Violations) {
         if std::mem::replace(serves.of(name), is_serving) || !is_serving {
             return;
         }
-        // One that was deposed and has not heard of it yet answers nobody.
+        // A deposed leader that has not noticed yet answers no requests.
         let term = master.standing().term;
         let is_present = term >= latest;
         latest = term.max(latest);
-        // What it has and does not count yet will: it leads.
+        // As the leader, it will commit the records that it has but has not committed yet.
         let (applied, last) = (master.applied_index().max(master.standing().end.1), decided.last());
         if applied < last && is_present && decided.is_of(master.catalog().cluster()) {
             violations

@@ -1,4 +1,4 @@
-//! No replica is reported damaged on a server to whose disks no harm was done (invariant 22).
+//! Checks that a server reports a corrupt replica only if damage was injected into its disks (invariant 22).
 
 use std::collections::BTreeSet;
 
@@ -13,19 +13,19 @@ use crate::violation::Violations;
 
 const NAME: &str = "alarms";
 
-/// A server as it was seen last.
+/// A server's state at the last inspection.
 #[derive(Default)]
 struct Server {
-    /// How often it had found damage.
+    /// The number of times that it had detected corruption.
     found: u64,
     damaged: BTreeSet<ChunkId>,
-    /// Journals that it had found damaged.
+    /// The number of journals that it had found corrupt.
     journals: u64,
-    /// Volumes out of use.
+    /// The number of failed volumes.
     failed: usize,
 }
 
-/// Looks for a cause whenever a chunkserver has found damage.
+/// Looks for a cause whenever a chunkserver detects corruption.
 pub fn watch(cluster: &Cluster, violations: &Violations) {
     let violations = violations.clone();
     let seen = cluster.clone();
@@ -40,7 +40,7 @@ pub fn watch(cluster: &Cluster, violations: &Violations) {
         let count = machine.damage_found();
         let last = std::mem::replace(&mut server.found, count);
         if last == count {
-            // What was mended meanwhile may be damaged once more.
+            // A replica that has been repaired may become corrupt again.
             if machine.has_recovered() {
                 let is_damaged = |chunk: &ChunkId| {
                     machine.replica(*chunk).is_some_and(|r| r.state == ReplicaState::Damaged)
@@ -53,13 +53,13 @@ pub fn watch(cluster: &Cluster, violations: &Violations) {
             machine.replicas().filter(|r| r.state == ReplicaState::Damaged).map(|r| r.chunk).collect();
         let before = std::mem::replace(&mut server.damaged, damaged.clone());
         if failed < server.failed {
-            // What was on that volume is not among the replicas any more.
+            // The replicas of the failed volume are no longer listed.
             return;
         }
         let (caused, causeless): (Vec<ChunkId>, Vec<ChunkId>) =
             damaged.difference(&before).copied().partition(|chunk| has_cause(&seen, node, machine, *chunk));
-        // A replica that the others outran is written off like a damaged one, but without an alarm. A new process counts
-        // from zero.
+        // A replica that fell behind the others is marked as damaged too, but without an alarm. A new process
+        // counts from zero.
         let alarms = count.checked_sub(last).unwrap_or(count) as usize;
         if let Some(chunk) = causeless.first()
             && caused.len() < alarms
@@ -72,18 +72,18 @@ pub fn watch(cluster: &Cluster, violations: &Violations) {
     });
 }
 
-/// Whether anything was done to a node's disks that may have harmed a journal.
+/// Returns whether any injected fault may have damaged one of the node's journals.
 fn journal_has_cause(cluster: &Cluster, node: &str) -> bool {
     cluster.disk_errors().contains(node)
         || cluster.was_harmed(node, |d| is_journal(&d.path) || spreads(d.kind))
 }
 
-/// Whether such harm reaches further than the file that it was done to.
+/// Returns whether this kind of damage affects more than the file that it was injected into.
 fn spreads(kind: DamageKind) -> bool {
     matches!(kind, DamageKind::Wipe | DamageKind::SyncFailed)
 }
 
-/// Whether anything was done to a node's disks that may have harmed its replica of `chunk`.
+/// Returns whether any injected fault may have damaged the node's replica of `chunk`.
 fn has_cause(cluster: &Cluster, node: &str, machine: &Chunkserver, chunk: ChunkId) -> bool {
     let volume = machine.replica(chunk).map(|r| r.volume_index);
     let is_there = |other: u16| volume.is_none_or(|volume| volume == other);
@@ -92,7 +92,7 @@ fn has_cause(cluster: &Cluster, node: &str, machine: &Chunkserver, chunk: ChunkI
         return true;
     }
     let name = cluster.last_grant().map(|grant| ChunkUuid::new(grant.cluster, chunk).to_string());
-    // What befell anything but another chunk's files may reach further than one replica.
+    // Damage to anything other than another chunk's files may affect several replicas.
     let elsewhere =
         |path: &str| path.contains("/chunk-") && name.as_ref().is_some_and(|name| !path.contains(name));
     if cluster.world.any_failed(node, |other, path| is_there(other) && !elsewhere(path)) {
@@ -102,7 +102,7 @@ fn has_cause(cluster: &Cluster, node: &str, machine: &Chunkserver, chunk: ChunkI
         let spread = spreads(d.kind);
         d.node == node && (spread || !elsewhere(&d.path)) && (spread || is_there(d.volume))
     };
-    // A good copy that came over a bad replica ends what was done to that.
+    // Damage to a replica ends when a good copy replaces it.
     let ends = |d: &Damage| d.path.contains("/chunk-") && !spreads(d.kind) && d.kind != DamageKind::HandEdit;
     cluster.world.damage_standing().iter().any(is_here)
         || cluster.world.damage_injected().iter().any(|d| !ends(d) && is_here(d))

@@ -1,4 +1,5 @@
-//! What most checkers of chunkservers look at seldom changes: they are called when it may have, not after every input.
+//! Notifies checkers only when a chunkserver's relevant state may have changed, which is much rarer than
+//! every input.
 
 use std::sync::{Arc, Mutex, Weak};
 
@@ -11,12 +12,13 @@ use crate::per_node::PerNode;
 
 type Watch = Box<dyn FnMut(Time, &str, &Chunkserver) + Send>;
 
-/// Those who want to be called. The world has them: most of them have a handle to this again.
+/// A handle to the registered observers. It is weak, and the world owns them, because most observers hold
+/// this handle in turn.
 #[derive(Clone)]
 pub(crate) struct Changes(Weak<Mutex<Vec<Watch>>>);
 
 impl Changes {
-    /// Looks at all chunkservers from now on.
+    /// Starts observing all chunkservers.
     pub(crate) fn watch(world: &World) -> Changes {
         let watches: Arc<Mutex<Vec<Watch>>> = Arc::default();
         let changes = Changes(Arc::downgrade(&watches));
@@ -31,7 +33,8 @@ impl Changes {
         changes
     }
 
-    /// Shows a chunkserver to `watch` after each input that changed its [`Glance`], which says what that covers.
+    /// Calls `watch` after each input that changed a chunkserver's [`Glance`], which defines the state that
+    /// is covered.
     pub(crate) fn observe(&self, watch: impl FnMut(Time, &str, &Chunkserver) + Send + 'static) {
         if let Some(watches) = self.0.upgrade() {
             lock(&watches).push(Box::new(watch));

@@ -1,5 +1,5 @@
-//! A server that comes back claims as sealed only what its disks hold, whatever happens to their power (invariant 15), and
-//! nothing on a volume that is out of use.
+//! Checks that a restarted server reports as sealed only replicas that would survive a power loss (invariant
+//! 15), and none on a failed volume.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -38,7 +38,7 @@ pub fn watch(cluster: &Cluster, violations: &Violations) {
     });
 }
 
-/// A replica that is claimed although its volume is out of use.
+/// Returns a replica that is claimed although its volume has failed.
 fn lost(server: &Chunkserver) -> Option<String> {
     let failed: BTreeSet<u16> = server.failed_volumes().map(|(volume, _)| volume).collect();
     if failed.is_empty() {
@@ -59,7 +59,7 @@ fn check(cluster: &Cluster, name: &str, server: &Chunkserver, lost_journal: bool
         .collect();
     let harmed: Vec<String> =
         cluster.world.damage_standing().into_iter().filter(|d| d.node == name).map(|d| d.path).collect();
-    // A file that was removed after it had been found is missed by the next report.
+    // A file that was removed after recovery found it is noticed by the next block report.
     let by_hand = |d: &&Damage| d.node == name && d.kind == DamageKind::HandEdit;
     let removed: BTreeSet<ChunkId> = cluster
         .world
@@ -70,12 +70,12 @@ fn check(cluster: &Cluster, name: &str, server: &Chunkserver, lost_journal: bool
         .collect();
     for replica in server.replicas().filter(|r| r.state == ReplicaState::Sealed) {
         let path = files.get(&(replica.volume_index, replica.chunk));
-        // With its journal a volume lost what small files were still waiting to be synced for: they are in the page cache, and their
-        // turn comes.
+        // With its journal, a volume lost the durable copy of small files that were not synced yet. They are
+        // in the page cache, and will be synced later.
         let waits = !replica.is_durable && lost_journal;
         let found =
             path.and_then(|path| held(cluster, name, (replica.volume_index, path), replica.ready, waits));
-        // What rotted since it was written is for the scrubber to find.
+        // Corruption after the write is the scrubber's job to find.
         if path.is_some_and(|path| harmed.contains(path))
             || found.is_none() && removed.contains(&replica.chunk)
         {
@@ -91,8 +91,8 @@ fn check(cluster: &Cluster, name: &str, server: &Chunkserver, lost_journal: bool
     Ok(())
 }
 
-/// Length and checksum of what a power cut now would leave of a sealed replica of `length` bytes; under `async`, of what is
-/// in the page cache. Bytes beyond are cut at the next start.
+/// Returns the length and checksum of what a power loss would leave of a sealed replica of `length` bytes or,
+/// in `async` mode, of what is in the page cache. Excess bytes are truncated at the next start.
 fn held(
     cluster: &Cluster,
     name: &str,
@@ -101,7 +101,7 @@ fn held(
     waits: bool,
 ) -> Option<(u64, u32)> {
     let world = &cluster.world;
-    // A sync that failed may have lost for good what it calls clean.
+    // After a failed sync, pages that are marked clean may never reach the disk.
     if cluster.shape.is_relaxed() || cluster.disk_errors().contains(name) || waits {
         return world.file_sum(name, volume, path);
     }

@@ -1,8 +1,9 @@
-//! A server that died now, or lost power, would come back with all that it promised, and with nothing that it has not
-//! (invariant 34).
+//! The crash-recovery check: a server that crashed or lost power now would recover everything that it has
+//! acknowledged, and claim nothing that it does not have (invariant 34).
 //!
-//! Storms crash a server now and then; here one comes back beside the run, hundreds of times: most of all when it has just
-//! promised something, since that is where what must be durable first may not be.
+//! Injected faults crash a server only occasionally. This checker recovers a copy of a server on the side,
+//! hundreds of times per run. It does so most often right after an acknowledgement, when data that must
+//! already be durable might not be.
 
 mod cues;
 mod second_crash;
@@ -23,7 +24,7 @@ use crate::violation::Violations;
 
 const NAME: &str = "comeback";
 
-/// Lets servers come back beside the run of a plan with so many steps.
+/// Starts the check for a plan with `steps` steps.
 pub fn watch(cluster: &Cluster, steps: usize, known_damage: KnownDamage, violations: &Violations) {
     let memory = follow(cluster, steps);
     let (seen, violations) = (cluster.clone(), violations.clone());
@@ -32,7 +33,7 @@ pub fn watch(cluster: &Cluster, steps: usize, known_damage: KnownDamage, violati
         let mut memory = lock(&memory);
         let Some(moment) = memory.look(node, machine, &mut rng) else { return };
         let power = rng.chance(1, 2);
-        // Names are lost by two crashes, one after the other, more often than by one.
+        // Directory entries are lost more often by two successive crashes than by one.
         let again = rng.chance(if moment.is_in_between { 3 } else { 1 }, 4).then(|| {
             let of_interest = if moment.of_doubled { doubled(&seen, node) } else { moment.chunk };
             draw_again(machine, power, of_interest, &mut rng)
@@ -44,7 +45,7 @@ pub fn watch(cluster: &Cluster, steps: usize, known_damage: KnownDamage, violati
     });
 }
 
-/// What is known of the server.
+/// What the checkers know about the server.
 #[derive(Clone, Copy)]
 struct Knows<'a> {
     server: &'a Server,
@@ -68,7 +69,8 @@ fn check(
     if harm.iter().any(|d| is_journal(&d.path)) {
         return Ok(());
     }
-    // Bytes that only a journal has find no room in their files: they are written by a start that has some.
+    // Bytes that are only in a journal do not fit into their files now. A later start with free space writes
+    // them.
     let is_full = |volume| world.disk_faults(node, volume).capacity_bytes == 1;
     if cluster.shape.chunkserver.small_write_bytes > 0 && (0..cluster.volumes(node)).any(is_full) {
         return Ok(());
@@ -76,7 +78,7 @@ fn check(
     let Crash { power: first, again } = crash.clone();
     let mut config = cluster.shape.chunkserver.clone();
     if rng.chance(1, 2) {
-        // A journal may be due to be rewritten at any of its records.
+        // A journal rewrite can become due at any record.
         config.journal_bytes = 1;
     }
     let back = world.comeback(node, crash, rng, |birth| cluster.process(node, birth, &config));
@@ -96,15 +98,16 @@ fn check(
     if let Some((_, why)) = back.machine.failed_volumes().find(|(volume, _)| !failed.contains(volume)) {
         return complain(format!("would have {why}"));
     }
-    // A write that failed took a volume out of use, and may have left a part of itself in the journal.
+    // A failed write took a volume out of service, and may have left a partial record in the journal.
     if back.machine.damaged_journals() > 0 && failed.is_empty() {
         return complain("would find a journal damaged, and nothing was done to it".into());
     }
-    // What was removed by hand may leave a promise behind that nothing speaks for.
+    // A file that was removed by hand may leave an acknowledgement without data behind.
     let by_hand = world.damage_injected();
     let by_hand = by_hand.iter().filter(|d| d.node == node && d.kind == DamageKind::HandEdit);
     let harm: Vec<&Damage> = harm.iter().chain(by_hand).collect();
-    // What was put aside for a copy can do that no harm. When the copy is dropped, it may be the copy itself that lies there.
+    // Damage to a replica that was quarantined for a copy cannot affect the copy. Once the copy is dropped,
+    // the quarantined file may be the copy itself.
     let is_there = |chunk| machine.replica(chunk).is_some_and(|now| !now.is_moving);
     let is_put_aside =
         |d: &Damage, chunk| is_quarantined(&d.path) && knows.server.copies.is_copy(chunk) && is_there(chunk);
@@ -116,7 +119,8 @@ fn check(
         }
         let then = back.machine.replica(now.chunk);
         let voted = knows.server.votes.get(&now.chunk).map_or(0, |(_, length)| *length);
-        // One that was taken for damaged and counts again, and is no copy, is damaged until its journal has forgotten that.
+        // A replica that was considered damaged and is good again, without being a copy, recovers as damaged
+        // until the journal has recorded the change.
         let forgiven = now.state == ReplicaState::Sealed
             && then.is_some_and(|then| then.state == ReplicaState::Damaged)
             && !knows.server.copies.is_copy(now.chunk)
@@ -134,35 +138,38 @@ fn check(
         return complain(format!("would come back ignorant: it {text}"));
     }
     let alarms = back.alarms.join("; ");
-    // What was sealed in the page cache and dropped before it was durable may come back in part.
+    // A replica that was sealed in the page cache and dropped before it was durable may partly reappear.
     let unsynced = power && cluster.shape.is_relaxed();
     let is_replaced = |replica: &ReplicaView| knows.server.copies.is_replaced(replica);
     let is_damaged = |replica: &ReplicaView| replica.state == ReplicaState::Damaged && !is_replaced(replica);
     let is_kept = |now: &ReplicaView| now.state == ReplicaState::Sealed && now.is_durable;
-    // Beside what is being dropped a sidecar may lie that an earlier power cut tore.
+    // A replica that is being dropped may have a sidecar that an earlier power loss tore.
     let is_torn = |now: &ReplicaView| {
         now.is_moving && !is_kept(now) && cluster.shape.is_relaxed() && cluster.power_cut_at(node).is_some()
     };
-    // What could not be moved away was told once; a start finds nothing of it, and a power cut may bring a part of it back.
+    // A replica that could not be moved away was reported once. A restart finds nothing of it, but a power
+    // loss may bring part of it back.
     let was_told = |then: &ReplicaView| {
         then.state == ReplicaState::Damaged
             && machine.replica(then.chunk).is_none()
             && knows.server.told_damaged.contains(&then.chunk)
     };
     for then in back.machine.replicas() {
-        // A volume that is out of use now is read again then: what stands there the machine doesn't know.
+        // A volume that has failed is read again on restart, and the running server does not know its
+        // contents.
         if failed.contains(&then.volume_index) || harmed.contains(&then.chunk) {
             continue;
         }
         let now = machine.replica(then.chunk);
-        // That it counts again its journal may not know yet.
+        // The journal may not have recorded yet that the replica is good again.
         let is_forgiven = !machine.is_journaled() && knows.server.told_damaged.contains(&then.chunk);
-        // The better one of two was dropped; the other, which its journal may call damaged, is still being put aside.
+        // The better of two replicas was dropped. The other, which the journal may list as damaged, is still
+        // being quarantined.
         let is_duplicate = now.is_none() && machine.is_losing(then.chunk);
         let is_told = is_duplicate
             || was_told(&then)
             || now.is_some_and(|now| !now.is_moving || is_damaged(&now) || is_torn(&now) || is_forgiven);
-        // Of two replicas the lesser one may be on another volume, and in the page cache only.
+        // The worse of two replicas may be on another volume, and only in the page cache.
         let is_kept_there = now.is_some_and(|now| is_kept(&now) && now.volume_index == then.volume_index);
         let unsynced = unsynced && !is_kept_there;
         if then.state == ReplicaState::Damaged && !is_told && !unsynced {
@@ -180,7 +187,7 @@ fn check(
             }
         }
     }
-    // Of two replicas of a chunk the better one is among those above, and the other may be one that nobody can make anything of.
+    // Of two replicas of a chunk, only the better was checked above. The other may be unreadable.
     let knows_damage = machine.damage_found() > 0
         || machine.replicas().any(|replica| is_damaged(&replica) || is_torn(&replica))
         || back.machine.replicas().any(|then| was_told(&then));
@@ -191,7 +198,8 @@ fn check(
     Ok(())
 }
 
-/// Whether a replica is what records of long ago made of one that was sealed and dropped: a start takes it for the rest of that.
+/// Returns whether old journal records have resurrected a replica that was sealed and dropped. A restart
+/// treats it as a remnant of that replica.
 fn is_ghost(cluster: &Cluster, node: &str, machine: &Chunkserver, now: &ReplicaView) -> bool {
     let path = chunk_path(machine.cluster(), now.chunk);
     let dropped = format!("quarantine/{}{SIDECAR}.", path.rsplit('/').next().unwrap_or_default());
@@ -200,8 +208,8 @@ fn is_ghost(cluster: &Cluster, node: &str, machine: &Chunkserver, now: &ReplicaV
         && files.iter().any(|(path, _)| path.starts_with(&dropped))
 }
 
-/// How a replica as it is `now` would not be what was promised when its server has come back. `survives`: such a crash takes
-/// nothing of what was promised.
+/// Describes how the recovered replica `then` would break the acknowledgements of the replica `now`.
+/// `survives` means that this kind of crash must lose no acknowledged data.
 fn breach(
     now: &ReplicaView,
     (promised, voted): (u64, u64),
@@ -244,7 +252,7 @@ fn breach(
     }
 }
 
-/// Whether a sealed replica's bytes are there.
+/// Returns whether the recovered server has a sealed replica's bytes.
 fn has(back: &Comeback<Chunkserver>, replica: &ReplicaView, path: &str) -> bool {
     back.file_sum(replica.volume_index, path) == Some((replica.ready, replica.crc))
 }

@@ -1,7 +1,7 @@
-//! A cluster whose disks are full refuses files and loses none; within a minute after others were deleted and given up it takes new ones; and a
-//! server that joins it, in a rack of its own, gets its share (invariant 61).
+//! Checks a cluster with full disks (invariant 61). It rejects new files and loses none. Within a minute
+//! after files are deleted and purged, it accepts new ones. A server that joins in a new rack gets its share.
 //!
-//! What snapshots hold stays: none has any of these files.
+//! Space held by snapshots is not freed, but no snapshot contains these files.
 
 use std::collections::BTreeMap;
 
@@ -24,23 +24,24 @@ const NAME: &str = "full";
 const ROOT: &str = "/full";
 const RACK: &str = "late";
 
-/// Within this time there is room again.
+/// Space must be available again within this time.
 const WITHIN: Span = Span::from_ms(60_000);
 const STEP: Span = Span::from_ms(500);
-/// Chunks are emptied of which so much is dead.
+/// Chunks with at least this share of dead bytes are compacted.
 const DEAD_PERCENT: u8 = 20;
-/// What chunkservers and the master leave free, with what is under way.
+/// The space that chunkservers and the master keep free, including writes in flight.
 const LEFT: u64 = 2 << 20;
-/// So many files fit on no disks as small as these.
+/// More files than can fit on disks this small.
 const FILES: u32 = 100;
-/// Files that are stored when another server is there.
+/// The number of files to store after the new server has joined.
 const LATER: u32 = 4;
 
-/// Fills the disks up, which have different room. One run in eight does so, and none of a single user, which is to be read.
+/// Fills the disks, which have different amounts of free space. This happens in one run of eight, but never
+/// in single-user runs, whose traces are meant to be read.
 pub async fn check(cluster: &Cluster, seed: u64, violations: &Violations) {
     let rng = &mut Rng::stream(seed, NAME);
     let shape = &cluster.shape;
-    // Where journals are larger than chunks, they may take what files give back.
+    // Journals that are larger than chunks may consume the space that deleted files free.
     let is_fair = shape.chunkserver.journal_bytes < shape.master.chunk_bytes;
     if shape.users == 1 || !rng.chance(1, 8) || !is_fair {
         return;
@@ -55,7 +56,7 @@ pub async fn check(cluster: &Cluster, seed: u64, violations: &Violations) {
     let mut room = 0;
     for (server, volume) in &volumes {
         let used: u64 = world.files(server, *volume).into_iter().map(|(_, length)| length).sum();
-        // Who never had room for a file has none when files are given up.
+        // Leave room for at least one file, or purging files would not make room for one.
         let chunks = 3 + rng.below(8);
         room += chunks;
         let capacity_bytes = used + LEFT + cluster.shape.master.chunk_bytes * chunks;
@@ -70,7 +71,7 @@ pub async fn check(cluster: &Cluster, seed: u64, violations: &Violations) {
     }
 }
 
-/// `room`: for how many replicas.
+/// Fills the disks, which have `room` for that many replicas.
 async fn fill(cluster: &Cluster, room: u64) -> Result<(), String> {
     let client = &cluster.clients[0];
     perform(client, &Operation::Mkdir { path: ROOT.to_owned(), parents: true }).await;
@@ -81,8 +82,9 @@ async fn fill(cluster: &Cluster, room: u64) -> Result<(), String> {
     if stored.len() == FILES as usize {
         return Err(format!("{FILES} files fit on disks that have no room for them"));
     }
-    // Those that stay may have had room for fewer copies than they should have, and get the others first.
-    // Quick writers get past the limit before the master hears of it, so a quarter of their files may be more than half of the room.
+    // The files that stay may be under-replicated, and their missing replicas take the freed space first.
+    // Fast writers overshoot the limit before the master learns of it, so a quarter of their files may exceed
+    // half of the room.
     let replicas = 2 * u64::from(cluster.shape.storage().replication);
     let stays = |number: &u32| number % 4 == 3 && u64::from(number / 4) < (room / 2 / replicas).max(1);
     let (kept, gone): (Vec<u32>, Vec<u32>) = stored.into_iter().partition(stays);
@@ -99,7 +101,7 @@ async fn fill(cluster: &Cluster, room: u64) -> Result<(), String> {
     join(cluster).await
 }
 
-/// Deletes files, and empties the trash of them.
+/// Deletes files and purges them from the trash.
 async fn give_up(cluster: &Cluster, files: &[u32]) -> Result<(), String> {
     let client = &cluster.clients[0];
     for number in files {
@@ -110,7 +112,7 @@ async fn give_up(cluster: &Cluster, files: &[u32]) -> Result<(), String> {
         }
     }
     let entries = trash::below(client, ROOT).await?.iter().map(|entry| entry.id).collect();
-    // Some may have gone by themselves.
+    // Some entries may have expired already.
     let _ = master(client, MasterRequest::PurgeTrash { entries }).await;
     Ok(())
 }
@@ -125,14 +127,14 @@ async fn put_soon(cluster: &Cluster, number: u32) -> Result<(), String> {
                 "a minute after files were given up there is no room: {refusal}; disks have {taken}"
             ));
         }
-        // Small files may share chunks, which the master that leads has emptied by itself in real clusters.
+        // Small files may share chunks, which the leader compacts automatically in a real cluster.
         let _ = clean(&cluster.clients[0], DEAD_PERCENT, u64::MAX, false).await;
         cluster.world.sleep(STEP).await;
     }
     Ok(())
 }
 
-/// What takes space on which disk.
+/// Describes the space usage of each disk.
 fn taken(cluster: &Cluster) -> Vec<String> {
     let mut all = Vec::new();
     for server in cluster.server_names() {
@@ -149,10 +151,11 @@ fn taken(cluster: &Cluster) -> Vec<String> {
     all
 }
 
-/// A server joins, and has a copy of all that is stored from then on: its rack has none, and others are full.
+/// Adds a server, and checks that it gets a replica of everything stored afterwards: its rack has none, and
+/// the others are full.
 async fn join(cluster: &Cluster) -> Result<(), String> {
     if cluster.shape.racks().len() >= usize::from(cluster.shape.storage().replication) {
-        // Some rack does without it.
+        // There are enough racks without the new one.
         return Ok(());
     }
     let name = server_name(cluster.server_count());
@@ -160,7 +163,7 @@ async fn join(cluster: &Cluster) -> Result<(), String> {
     if !cluster.until_ready(WITHIN).await {
         return Err(format!("{name} has not joined within a minute"));
     }
-    // Nothing is stored on its disk before the master has heard that this belongs to the cluster.
+    // Nothing is stored on its disk until the master knows that the volume belongs to the cluster.
     let joined = cluster.world.now();
     while !takes_chunks(cluster, &name).await {
         if cluster.world.now().since(joined) > WITHIN {
@@ -170,7 +173,7 @@ async fn join(cluster: &Cluster) -> Result<(), String> {
     }
     for number in FILES + 1..=FILES + LATER {
         put_soon(cluster, number).await?;
-        // It may lag behind, with all that moves there.
+        // The server may lag, because of all the chunks that are moving to it.
         let until = cluster.world.now() + WITHIN;
         while let Some(chunk) = lacking(cluster, &name, &path(number)) {
             if cluster.world.now() > until {
@@ -179,7 +182,7 @@ async fn join(cluster: &Cluster) -> Result<(), String> {
             }
             cluster.world.sleep(STEP).await;
         }
-        // The others have room for one at a time.
+        // The other servers have room for only one file at a time.
         give_up(cluster, &[number]).await?;
     }
     Ok(())
@@ -192,11 +195,11 @@ async fn takes_chunks(cluster: &Cluster, name: &str) -> bool {
     server.is_some_and(|server| server.volumes.iter().any(|volume| volume.writable))
 }
 
-/// A chunk of the file at `path` that a server does not have.
+/// Returns a chunk of the file at `path` that the server does not have.
 fn lacking(cluster: &Cluster, server: &str, path: &str) -> Option<ChunkId> {
     let chunks = cluster.catalog(|catalog| {
         let is_of = |chunk: &_| catalog.chunk_path(*chunk).is_some_and(|its| its == path);
-        // A class may have lowered the goal to what the other racks hold.
+        // A storage class may have lowered the replication target to what the other racks can hold.
         let needing = catalog
             .chunks_after(None)
             .filter(|(_, chunk)| usize::from(chunk.replicas()) > cluster.shape.racks().len());
@@ -210,7 +213,7 @@ fn path(number: u32) -> String {
     format!("{ROOT}/{number}")
 }
 
-/// No user's contents have numbers so high, and these are stored without any habits.
+/// No workload user has content numbers this high, and these numbers select a plain upload.
 fn content(cluster: &Cluster, number: u32) -> Content {
     Content { number: u32::MAX - 1023 + 8 * number, length: cluster.shape.master.chunk_bytes as u32 * 2 }
 }

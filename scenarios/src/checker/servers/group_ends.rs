@@ -1,6 +1,8 @@
-//! Each group of the master's log or of a journal says how far its file had been synced, no less and no more (invariant 41).
+//! Checks that each batch header in the master's log or a journal states exactly how far its file had been
+//! synced (invariant 41).
 //!
-//! Told less, a start would take rot for a torn write, and cut what was acknowledged; told more, a torn write for rot.
+//! If it states less, recovery would mistake corruption for a torn write and truncate acknowledged data. If
+//! it states more, recovery would mistake a torn write for corruption.
 
 use std::collections::BTreeSet;
 
@@ -12,7 +14,7 @@ use crate::violation::Violations;
 
 const NAME: &str = "group-ends";
 
-/// Compares each group that is about to be written with what the disk has synced of its file.
+/// Compares each batch that is about to be written with the synced length of its file.
 pub fn watch(cluster: &Cluster, violations: &Violations) {
     let (seen, violations) = (cluster.clone(), violations.clone());
     let mut synced_whole: BTreeSet<(String, u16)> = BTreeSet::new();
@@ -26,15 +28,16 @@ pub fn watch(cluster: &Cluster, violations: &Violations) {
         }
         let Some(group) = data.first() else { return };
         let Some(header) = group_header(group, *offset) else { return };
-        // Whose name may still go is whole when it comes back, or is not there.
+        // A file whose name is not durable yet either survives completely or not at all.
         let Some(synced) = seen.world.synced_end(node, path.volume, &path.name) else { return };
         let (says, synced) = (header.durable_end, synced.max(HEADER_BYTES));
-        // A sync of the whole volume makes more durable than the file's own syncs, to which nobody's promise is bound.
+        // A sync of the whole volume makes more durable than the file's own syncs, but no acknowledgement
+        // depends on that.
         let is_more = says < synced && synced_whole.contains(&(node.to_owned(), path.volume));
         if says == synced || is_more {
             return;
         }
-        // What a start writes again, as it found it, said what was true when it was written first.
+        // A batch that recovery rewrites unchanged was correct when it was first written.
         let start = *offset as usize;
         let is_there = |file: &[u8]| file.get(start..start + group.len()) == Some(group);
         // A failed sync may have lost anything.

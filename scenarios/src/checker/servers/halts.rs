@@ -1,5 +1,5 @@
-//! No daemon ends by itself, and no volume goes out of use unless its disk was harmed: whatever is late, repeated,
-//! restarted or full, it is never refused for good (invariant 24).
+//! Checks that no daemon halts on its own, and that no volume fails unless its disk was damaged (invariant
+//! 24). Late or repeated messages, restarts and full disks must never cause a permanent failure.
 
 use cairn_core::master::checkpoint;
 use runtime_sim::{Damage, DamageKind};
@@ -9,10 +9,11 @@ use crate::masters::is_master;
 use crate::violation::Violations;
 
 const NAME: &str = "halts";
-/// What a master says that was started with `--accept-backup` while others serve, or are about to.
+/// Part of the error of a master that was started with `--accept-backup` while other masters serve or are
+/// about to.
 pub(crate) const ADOPTION_REFUSED: &str = "nothing was changed. Start this";
 
-/// No volume goes out of use, either, unless something was done to its disk. A full one is as good as any to read from.
+/// Checks that a volume fails only if a fault was injected into its disk. A full disk is still readable.
 pub fn watch(cluster: &Cluster, violations: &Violations) {
     let (seen, violations) = (cluster.clone(), violations.clone());
     cluster.changes.observe(move |_, node, machine| {
@@ -24,11 +25,11 @@ pub fn watch(cluster: &Cluster, violations: &Violations) {
     });
 }
 
-/// Whether a volume met errors, or anything was done to it that reaches further than a chunk or the journal.
+/// Returns whether a volume had I/O errors, or damage that affects more than a chunk or the journal.
 fn is_excused(cluster: &Cluster, node: &str, volume: u16, why: &str) -> bool {
-    // A blank disk may be too full to be formatted; a formatted one is no excuse.
+    // A blank disk may be too full to be formatted, but a formatted one has no such excuse.
     let starts = why.contains("can't be recovered");
-    // Another journal in place of a rotten one needs room, too.
+    // Replacing a corrupt journal needs free space too.
     let is_full = why.contains("no space left");
     let is_local = |path: &str| chunk_of_any(path).is_some() || is_journal(path) && !is_full;
     let harms =
@@ -36,10 +37,12 @@ fn is_excused(cluster: &Cluster, node: &str, volume: u16, why: &str) -> bool {
     cluster.disk_errors().contains(node) || cluster.was_harmed(node, harms)
 }
 
-/// Looks at the end of a storm at all ends of machines, also of those that were started again since.
+/// Checks every halt of a state machine at the end of fault injection, including those that have been
+/// restarted since.
 pub fn check(cluster: &Cluster, violations: &Violations) {
     let met_errors = cluster.disk_errors();
-    // Nobody formats a disk without room, and no master starts on a rotten log; without its newest checkpoint it does.
+    // A full disk cannot be formatted, and no master starts on a corrupt log. It does start without its
+    // newest checkpoint.
     let excuses = |node: &str| {
         let harms = |d: &Damage| {
             let is_log = is_master(node) && checkpoint::index(&d.path).is_none();
@@ -47,7 +50,7 @@ pub fn check(cluster: &Cluster, violations: &Violations) {
         };
         met_errors.contains(node) || cluster.was_harmed(node, harms)
     };
-    // Each of its volumes was judged when it went out of use; and an operator who asks for what would do harm is refused.
+    // Each failed volume was checked when it failed, and rejecting a harmful operator request is correct.
     let is_judged = |reason: &str| {
         reason.starts_with("none of the volumes can be used") || reason.contains(ADOPTION_REFUSED)
     };

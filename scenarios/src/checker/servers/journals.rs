@@ -1,5 +1,5 @@
-//! A journal that rotted is noticed by the next process that reads it, at its very end too unless the power failed, and its volume
-//! goes on as another one (invariant 31).
+//! Checks that the next process to read a corrupt journal detects the corruption, even at its very end unless
+//! the power failed, and that the volume then gets a new identity (invariant 31).
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex};
@@ -16,11 +16,11 @@ use crate::violation::Violations;
 
 const NAME: &str = "journals";
 
-/// Compares what a starting chunkserver reads with what it makes of it.
+/// Compares what a starting chunkserver reads with what it concludes.
 pub fn watch(cluster: &Cluster, violations: &Violations) {
     let world = &cluster.world;
     let unnoticed: Arc<Mutex<BTreeSet<String>>> = Arc::default();
-    // Which journals each process has read: what rots afterwards is for the next one.
+    // The journals that each process has read. Later corruption is for the next process to find.
     let read: Arc<Mutex<BTreeSet<(String, DiskPath)>>> = Arc::default();
     let (rotten, seen, known) = (unnoticed.clone(), cluster.clone(), read.clone());
     world.observe_disks(move |_, node, request| match request {
@@ -42,7 +42,7 @@ pub fn watch(cluster: &Cluster, violations: &Violations) {
     cluster.changes.observe(move |_, node, machine: &Chunkserver| {
         if is_new(machine) {
             lock(&read).retain(|(of, _)| of != node);
-            // What its predecessor had begun to read may be gone.
+            // The journal that the previous process had started to read may be gone.
             lock(&noticed).remove(node);
         }
         if !machine.has_recovered() {
@@ -63,7 +63,7 @@ pub fn watch(cluster: &Cluster, violations: &Violations) {
     });
 }
 
-/// What is known of a server that starts.
+/// The state tracked for a starting server.
 #[derive(Default)]
 struct Start {
     /// All volumes that it ever had.
@@ -72,7 +72,8 @@ struct Start {
 }
 
 impl Start {
-    /// What was promised on a volume must not be asked of it any more once its journal is lost.
+    /// Checks that a volume that lost its journal gets a new identity, so that its earlier acknowledgements
+    /// are no longer relied on.
     fn look(&mut self, node: &str, count: u16, machine: &Chunkserver) -> Result<(), String> {
         let damaged = machine.damaged_journals();
         let found = damaged.saturating_sub(self.damaged);
@@ -87,8 +88,8 @@ impl Start {
     }
 }
 
-/// Whether bits flipped in a file so that it can't be taken for one whose last write was torn, by a loss of power unless there was
-/// none. A file whose header rotted may be anything.
+/// Returns whether a file has bit flips that cannot be mistaken for a torn last write. `unbroken` means that
+/// no power loss can have torn it. A file with a corrupt header can look like anything.
 fn is_rotten(cluster: &Cluster, node: &str, path: &DiskPath, unbroken: bool) -> bool {
     let here = |d: &runtime_sim::Damage| {
         d.node == node && d.volume == path.volume && d.path == *path.name && d.kind == DamageKind::BitFlip

@@ -1,5 +1,5 @@
-//! Damage that a chunkserver found, its next process knows of (invariant 32): else what rotted would be counted among the
-//! good replicas again, until someone reads it.
+//! Checks that a chunkserver remembers detected corruption across restarts (invariant 32). Otherwise a
+//! corrupt replica would count as good again until it is read.
 
 use std::collections::BTreeSet;
 use std::sync::{Arc, Mutex};
@@ -15,40 +15,41 @@ use crate::violation::Violations;
 
 const NAME: &str = "known-damage";
 
-/// A damaged replica: on which volume, of which chunk.
+/// A damaged replica: its volume and chunk.
 type Place = (u16, ChunkId);
 
-/// What one server found.
+/// The corruption that one server has detected.
 #[derive(Default)]
 struct Found {
-    /// Whether its present process has recovered.
+    /// Whether its current process has recovered.
     is_up: bool,
-    /// How often that process has found damage.
+    /// The number of times that this process has detected corruption.
     count: u64,
-    /// Noted, and perhaps not in the journal yet.
+    /// Detected, but possibly not in the journal yet.
     noted: BTreeSet<Place>,
-    /// In the journal for good.
+    /// Durably recorded in the journal.
     kept: BTreeSet<Place>,
 }
 
-/// What each server found that its journal has for good.
+/// The corruption that each server has durably recorded in its journal.
 #[derive(Clone, Default)]
 pub struct KnownDamage(Arc<Mutex<PerNode<Found>>>);
 
 impl KnownDamage {
-    /// What another process of a server would take for good though this one knows better.
+    /// Returns a replica that the process `other` would consider good although the running one knows that it
+    /// is damaged.
     pub(super) fn forgotten(&self, cluster: &Cluster, node: &str, other: &Chunkserver) -> Option<String> {
         let memory = lock(&self.0);
         forgotten(&memory.get(node)?.kept, other).filter(|_| !is_excused(cluster, node))
     }
 }
 
-/// Compares what a server knows when it comes back with what it knew.
+/// Compares what a server knows after a restart with what it knew before.
 pub fn watch(cluster: &Cluster, violations: &Violations) -> KnownDamage {
     let known = KnownDamage::default();
     let memory = known.0.clone();
     let changed = memory.clone();
-    // A replica whose files change is another one.
+    // A replica whose files change is a different replica.
     cluster.world.observe_disks(move |_, node, request| {
         let mut memory = lock(&changed);
         let found = memory.of(node);
@@ -83,7 +84,7 @@ pub fn watch(cluster: &Cluster, violations: &Violations) -> KnownDamage {
 
 impl Found {
     fn learn(&mut self, machine: &Chunkserver) {
-        // A good copy may have come instead.
+        // A good copy may have replaced the replica.
         let is_damaged = |(volume, chunk): &Place| {
             machine
                 .replica(*chunk)
@@ -101,18 +102,19 @@ impl Found {
     }
 }
 
-/// Whether a server's journal may say less than it did.
+/// Returns whether a server's journal may have lost records.
 fn is_excused(cluster: &Cluster, node: &str) -> bool {
     cluster.disk_errors().contains(node) || cluster.was_harmed(node, |d| is_journal(&d.path))
 }
 
-/// Without those whose files are being moved aside: a good copy may be in their place before the machine says so.
+/// Returns the damaged replicas, except those being quarantined: a good copy may replace them before the
+/// state machine shows it.
 fn damaged(machine: &Chunkserver) -> impl Iterator<Item = Place> {
     let stands = |r: &ReplicaView| r.state == ReplicaState::Damaged && !r.is_moving;
     machine.replicas().filter(stands).map(|r| (r.volume_index, r.chunk))
 }
 
-/// The first replica that a server takes for good though it knew better.
+/// Returns the first replica that a server considers good although it was known to be damaged.
 fn forgotten(kept: &BTreeSet<Place>, machine: &Chunkserver) -> Option<String> {
     let is_good = |&&(volume, chunk): &&Place| {
         machine.replica(chunk).is_some_and(|r| r.volume_index == volume && r.state != ReplicaState::Damaged)
@@ -123,7 +125,8 @@ fn forgotten(kept: &BTreeSet<Place>, machine: &Chunkserver) -> Option<String> {
     ))
 }
 
-/// Files that a request changes. Not those that it puts aside: after a power cut they may be back.
+/// Returns the files that a request changes. Quarantined files are excluded, because a power loss may bring
+/// them back.
 fn changes(request: &DiskRequest) -> Vec<&DiskPath> {
     match request {
         DiskRequest::Write { path, .. } | DiskRequest::Truncate { path, .. } | DiskRequest::Remove(path) => {

@@ -1,5 +1,5 @@
-//! An idle log, the master's or a volume's journal, ends with a mark, so that rot in the last group can't pass for a torn write
-//! (invariant 33).
+//! Checks that an idle operation log or journal ends with an end marker, so that corruption in its last batch
+//! cannot be mistaken for a torn write (invariant 33).
 
 use cairn_core::time::Span;
 
@@ -9,16 +9,16 @@ use crate::violation::Violations;
 
 const NAME: &str = "marked-log";
 
-/// A log that nothing was written to for so long is idle, whatever clocks drift.
+/// A log that was not written for this long is idle, allowing for clock drift.
 const IDLE: Span = Span::from_ms(3_000);
 
-/// Waits for an idle log at the most so many times: trash may be due meanwhile.
+/// Maximum number of waits for an idle log. Trash may expire meanwhile and cause writes.
 const TRIES: usize = 2;
 
-/// Where a log is, and what is in it.
+/// A log's node, volume, path and contents.
 type Log = (String, u16, String, Vec<u8>);
 
-/// Looks at the end of the last segment and of each volume's journal.
+/// Checks the end of the master's last segment and of each volume's journal.
 pub async fn check(cluster: &Cluster, violations: &Violations) {
     for _ in 0..TRIES {
         let unmarked = unmarked(cluster);
@@ -55,13 +55,14 @@ fn all(cluster: &Cluster) -> Vec<Log> {
     paths.into_iter().filter_map(read).collect()
 }
 
-/// Those that should be marked: what no sync has made durable yet is no limit to what a scan can tell.
+/// Returns the logs that lack an end marker. Logs that are not fully durable are skipped, because a scan
+/// cannot be expected to vet unsynced data.
 fn unmarked(cluster: &Cluster) -> Vec<Log> {
     let is_durable = |(node, volume, path, bytes): &Log| {
         cluster.world.with_durable(node, *volume, path, |durable| durable.starts_with(bytes)) == Some(true)
     };
     let harm = cluster.world.damage_injected();
-    // The mark may have rotted itself.
+    // The marker itself may have been corrupted.
     let is_sound = |(node, volume, path, _): &Log| {
         !harm.iter().any(|d| d.node == *node && d.volume == *volume && d.path == *path)
     };
@@ -71,6 +72,6 @@ fn unmarked(cluster: &Cluster) -> Vec<Log> {
 }
 
 fn is_marked(log: &[u8]) -> bool {
-    // An empty one has nothing that could rot.
+    // An empty log has nothing that could be corrupted.
     ending(log).is_some_and(|end| end.is_marked)
 }

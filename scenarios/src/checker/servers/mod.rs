@@ -1,4 +1,4 @@
-//! What must hold of a chunkserver and its disks.
+//! Checkers for chunkservers and their disks.
 
 pub mod alarms;
 pub(crate) mod changes;

@@ -1,5 +1,6 @@
-//! What a server promised to keep is put where it will be purged only on the master's order, or for a copy that the master
-//! ordered (invariant 39): of whatever nobody describes any more every byte may be the last one.
+//! Checks that a server moves acknowledged data to the purgeable quarantine only on the master's order, or to
+//! make room for an ordered copy (invariant 39). Data that no metadata describes any more may be the last
+//! copy.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex};
@@ -16,40 +17,40 @@ use crate::violation::Violations;
 
 const NAME: &str = "purges";
 
-/// What a volume's identity is called before it takes its name.
+/// The temporary name of a volume's new identity file.
 const NEW_IDENTITY: &str = "cairn-volume.new";
 
 #[derive(Default)]
 struct Server {
     promised: BTreeSet<ChunkId>,
-    /// Chunks that it dropped as it was told to: what records of long ago make of them after that nobody counts on.
+    /// Chunks that it dropped on order. Nothing relies on what old journal records make of them afterwards.
     dropped: BTreeSet<ChunkId>,
-    /// Replicas of which the sidecar was put aside when another volume had one too: the bytes may follow, whatever becomes of the
-    /// other volume.
+    /// Replicas whose sidecar was quarantined while another volume also had one. The data file may follow,
+    /// whatever happens to the other volume.
     seconds: BTreeSet<(u16, ChunkId)>,
-    /// Chunks of which the master wants a replica dropped or replaced here: how many of its orders are not carried out yet.
+    /// For each chunk that the master wants dropped or replaced here, the number of orders not yet executed.
     ordered: BTreeMap<ChunkId, u64>,
     volumes: BTreeMap<u16, Journal>,
 }
 
-/// What is known of a volume's journal.
+/// The state tracked for a volume's journal.
 #[derive(Default)]
 struct Journal {
-    /// The present process is making another volume of it.
+    /// Whether the current process is giving the volume a new identity.
     is_renaming: bool,
-    /// When it was last found damaged, so that silence about a chunk means nothing.
+    /// When the journal was last found corrupt, after which the absence of a chunk from it means nothing.
     found_damaged: Option<Time>,
 }
 
 type Memory = PerNode<Server>;
 
-/// Follows promises, orders, and moves into the quarantine.
+/// Tracks acknowledgements, orders, and moves into the quarantine.
 pub fn watch(cluster: &Cluster, violations: &Violations) {
     let world = &cluster.world;
     let memory: Arc<Mutex<Memory>> = Arc::default();
     let promises = memory.clone();
     world.observe_sends(move |_, node, _, _, message| match message {
-        // One that failed may have been carried out in part.
+        // A failed drop may have been partly executed, so its order stays pending.
         Message::FromServer(FromServer::DropDone { chunk, dropped: true, .. }) => {
             let mut memory = lock(&promises);
             let server = memory.of(node);
@@ -57,7 +58,8 @@ pub fn watch(cluster: &Cluster, violations: &Violations) {
             server.promised.remove(chunk);
             server.dropped.insert(*chunk);
         }
-        // Its disk was replaced since it promised them: what it has of them later is the beginning of a copy.
+        // The disk was replaced since the acknowledgement. Any later data of this chunk is the start of a
+        // copy.
         Message::FromServer(FromServer::Vote { chunk, vote: Vote::Absent, .. }) => {
             lock(&promises).of(node).promised.remove(chunk);
         }
@@ -145,7 +147,8 @@ impl Server {
 }
 
 impl Journal {
-    /// The identity comes first. When a journal follows, it is on stable storage, and no later process believes the old journal.
+    /// The identity is written first. By the time a journal write follows, it is durable, and no later
+    /// process trusts the old journal.
     fn write(&mut self, at: Time, renames: bool) {
         if renames {
             self.is_renaming = true;
@@ -156,7 +159,7 @@ impl Journal {
     }
 }
 
-/// The chunk whose bytes the sender says to have.
+/// Returns the chunk whose bytes the sender claims to have.
 fn promise(message: &Message) -> Option<ChunkId> {
     match message {
         Message::Append(AppendMessage::Ready { chunk, ends, .. }) => {
@@ -173,14 +176,14 @@ fn promise(message: &Message) -> Option<ChunkId> {
     }
 }
 
-/// Whether another volume of the server has a sealed replica of the same chunk: one is enough.
+/// Returns whether another volume of the server has a sealed replica of the same chunk. One is enough.
 fn is_second(cluster: &Cluster, node: &str, volume: u16, sidecar: &str) -> bool {
     let has = |other| cluster.world.with_file(node, other, sidecar, |_| ()).is_some();
     (0..cluster.volumes(node)).any(|other| other != volume && has(other))
 }
 
-/// Whether the promise was taken away: by a power cut from an `async` file, by somebody's hand, or by rot that passes for the
-/// torn end of a journal.
+/// Returns whether a fault voided the acknowledgement: a power loss in `async` mode, a manual removal, or
+/// corruption that looks like the torn end of a journal.
 fn is_excused(cluster: &Cluster, node: &str, (volume, chunk): (u16, ChunkId), found: Option<Time>) -> bool {
     let cut = cluster.shape.is_relaxed() && cluster.power_cut_at(node).is_some();
     let harmed = cluster.was_harmed(node, |d| match d.kind {

@@ -1,5 +1,5 @@
-//! What is moved to the quarantine stays there for as long as is set, unless the master says that its space is needed, and what is
-//! kept for good stays (invariant 27).
+//! Checks that files stay in the quarantine for the configured time unless the master says that their space
+//! is needed, and that `.keep` files are never removed (invariant 27).
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex};
@@ -14,29 +14,29 @@ use crate::violation::Violations;
 
 const NAME: &str = "quarantine";
 
-/// Clocks that run fast reach a time early: by less than one in so many parts.
+/// Fast clocks reach a deadline early, by less than one part in this number.
 const DRIFT: u64 = 20;
 
-/// A purge is due by the machine's clock, which it reads when an input begins.
+/// A purge is due by the state machine's clock, which it reads at the start of an input.
 const TOLERANCE: Span = Span::from_ms(10);
 
-/// What a server was told to free at once.
+/// What a server was told to free immediately.
 #[derive(Default)]
 struct Needed {
-    /// All that was in its quarantine then.
+    /// Everything that was in its quarantine at this time.
     all_until: Option<Time>,
     chunks: BTreeSet<ChunkId>,
 }
 
 impl Needed {
-    /// Whether that goes for what was moved to `path` at this time.
+    /// Returns whether this covers the file that was moved to `path` at `moved`.
     fn has(&self, moved: Time, path: &str) -> bool {
         self.all_until.is_some_and(|until| moved <= until)
             || chunk_of_any(path).is_some_and(|chunk| self.chunks.contains(&chunk))
     }
 }
 
-/// Follows every move into the quarantine and every removal from it.
+/// Tracks every move into the quarantine and every removal from it.
 pub fn watch(cluster: &Cluster, violations: &Violations) {
     let (seen, violations) = (cluster.clone(), violations.clone());
     let least = Span::from_ms(cluster.shape.chunkserver.quarantine_ms);

@@ -1,4 +1,5 @@
-//! One chunkserver whose disks crawl makes nobody wait for long, if nothing else is wrong (invariant 62).
+//! Checks that one chunkserver with very slow disks does not delay writes for long, if nothing else is wrong
+//! (invariant 62).
 
 use cairn_core::rng::Rng;
 use cairn_core::time::Span;
@@ -18,10 +19,10 @@ const NAME: &str = "quick";
 /// A file of one chunk is stored within this time.
 const WITHIN: Span = Span::from_ms(5_000);
 const FILES: u32 = 8;
-/// Slower than this no disk gets.
+/// The maximum slowdown factor of a disk.
 const SLOWEST: u32 = 400;
 
-/// Stores files while a server is slow, in storms of such servers.
+/// Stores files while one server is slow. Applies only to the profile for slow servers.
 pub async fn check(cluster: &Cluster, plan: &Plan, violations: &Violations) {
     if plan.profile != Profile::Tired {
         return;
@@ -29,7 +30,7 @@ pub async fn check(cluster: &Cluster, plan: &Plan, violations: &Violations) {
     let (world, rng) = (&cluster.world, &mut Rng::stream(plan.seed, NAME));
     let servers = cluster.server_names();
     let storage = cluster.shape.storage();
-    // Where a byte needs all servers, all wait for the slowest.
+    // If the quorum needs all servers, every write waits for the slowest.
     let Some(slow) = rng.pick(&servers).filter(|_| usize::from(storage.quorum) < servers.len()) else {
         return;
     };
@@ -40,7 +41,7 @@ pub async fn check(cluster: &Cluster, plan: &Plan, violations: &Violations) {
         world.set_disk_faults(slow, volume, DiskFaults { slow_factor, ..*faults });
     }
     for number in 0..FILES {
-        // Without any of the habits that users have.
+        // These content numbers select a plain upload.
         let content = Content { number: u32::MAX - 2047 + 8 * number, length: storage.chunk_bytes as u32 };
         let path = format!("/quick-{number}");
         let put = Operation::Put { path: path.clone(), content, replace: true, piece: 65_536, storage };

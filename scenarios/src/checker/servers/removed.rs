@@ -1,5 +1,5 @@
-//! What an operator removed by hand is missed by the third block report after it at the latest (invariant 38): the first may
-//! have begun before, and the second may have found the replica in somebody's hands.
+//! Checks that a file that an operator removed by hand is missing from the third block report at the latest
+//! (invariant 38). The first may have started earlier, and the second may have found the replica in use.
 
 use cairn_core::id::{ChunkId, ProcessId};
 use cairn_core::message::{FromServer, Message, ReplicaReport, ReplicaState};
@@ -11,17 +11,18 @@ use crate::violation::Violations;
 
 const NAME: &str = "removed";
 
-/// Reports that may be sent before one must show it.
+/// The number of reports that may still list the replica.
 const PATIENCE: u32 = 2;
 
-/// A file that is gone.
+/// A removed file.
 #[derive(Debug)]
 struct Removed {
     path: String,
     chunk: ChunkId,
-    /// The report that is under way relies on it.
+    /// Whether the report in progress lists the replica as usable.
     counted: bool,
-    /// Reports of the present process since then, but those that were made while its syncs hung.
+    /// The number of reports by the current process since the removal, excluding those made while its syncs
+    /// hung.
     reports: u32,
 }
 
@@ -29,11 +30,11 @@ struct Removed {
 struct Server {
     process: ProcessId,
     removed: Vec<Removed>,
-    /// How much of all harm ever done was looked at.
+    /// The number of injected damage entries already examined.
     seen: usize,
 }
 
-/// Follows block reports.
+/// Checks the block reports.
 pub fn watch(cluster: &Cluster, violations: &Violations) {
     let (seen, violations) = (cluster.clone(), violations.clone());
     let mut servers: PerNode<Server> = PerNode::default();
@@ -59,7 +60,7 @@ pub fn watch(cluster: &Cluster, violations: &Violations) {
         }
         if last {
             server.removed.retain(|removed| removed.counted);
-            // A replica stays in somebody's hands for as long as syncs hang.
+            // A replica stays in use for as long as syncs hang.
             let mut faults = (0..seen.volumes(node)).map(|volume| seen.world.disk_faults(node, volume));
             let looked = u32::from(!faults.any(|f| f.stuck_syncs || f.stuck_dir_syncs));
             for removed in &mut server.removed {
@@ -69,18 +70,18 @@ pub fn watch(cluster: &Cluster, violations: &Violations) {
     });
 }
 
-/// Whether such a report makes somebody rely on a replica.
+/// Returns whether this report makes the master rely on the replica.
 fn counts(report: &ReplicaReport) -> bool {
     match report.state {
         ReplicaState::Sealed => true,
         ReplicaState::Fenced => report.length > 0,
-        // Of an open one everything that came in is told, promised or not.
+        // An open replica reports all received bytes, whether or not they were acknowledged.
         ReplicaState::Open | ReplicaState::Damaged | ReplicaState::Gone => false,
     }
 }
 
 impl Server {
-    /// Learns what was removed. What is there again was replaced, and so is what another volume has.
+    /// Records new removals. A file that exists again, on any volume, has been replaced.
     fn look(&mut self, cluster: &Cluster, node: &str, process: ProcessId) {
         if self.process != process {
             self.process = process;

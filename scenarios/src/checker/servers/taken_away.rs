@@ -1,5 +1,6 @@
-//! What the master says can go can go: without a chunkserver that is said to be needed no more, every chunk that it has is at its goal. It
-//! is missed if it dies together with another one that has the same. No chunk is granted to one that is being emptied (invariant 43).
+//! Checks draining (invariant 43). Once the master reports that a chunkserver is no longer needed, all its
+//! chunks meet their replication target without it. It is reported as lost if it fails together with another
+//! server that holds the same chunk. No chunk is granted to a draining server.
 
 use cairn_core::chunkserver::Chunkserver;
 use cairn_core::id::ServerId;
@@ -18,27 +19,27 @@ use crate::workload::content::Content;
 use crate::workload::operation::{Operation, Storage};
 use crate::workload::perform::{master, perform};
 
-/// What its violations are called.
+/// The checker's name.
 pub const NAME: &str = "taken-away";
 
-/// While a server is being emptied, the number of chunks that need it falls at least once within this time.
+/// During a drain, the number of chunks that need the server must fall at least once in this time.
 const PATIENCE: Span = Span::from_ms(60_000);
 const LOOK_EVERY: Span = Span::from_ms(20);
 
-/// What is written meanwhile.
+/// The file that is written during the drain.
 const PATH: &str = "/meanwhile";
 const CHUNKS: u64 = 10;
 
-/// Takes a server away, perhaps, and looks at whom chunks were granted to. Whether a server is gone.
+/// Possibly drains and removes a server, and then checks all grants. Returns whether a server was removed.
 pub async fn check(cluster: &Cluster, seed: u64, violations: &Violations) -> bool {
     let is_gone = take_away(cluster, seed, violations).await;
     check_log(cluster, violations);
     is_gone
 }
 
-/// Empties a server and takes it away. Meanwhile files are written, and another server is slow to tell that it has lost
-/// something, or a chunk is missing for a while, or the master is started again. One run in three does so, and none of a
-/// single user, which is to be read. Whether a server is gone.
+/// Drains a server and removes it. Meanwhile files are written, and either another server is slow to report a
+/// lost replica, a chunk is temporarily missing, or the master restarts. This happens in one run of three,
+/// but never in single-user runs, whose traces are meant to be read. Returns whether a server was removed.
 async fn take_away(cluster: &Cluster, seed: u64, violations: &Violations) -> bool {
     let rng = &mut Rng::stream(seed, NAME);
     if cluster.shape.users == 1 || !rng.chance(1, 3) {
@@ -52,7 +53,7 @@ async fn take_away(cluster: &Cluster, seed: u64, violations: &Violations) -> boo
     let goal = cluster.catalog(|catalog| catalog.chunks_after(None).map(|(_, chunk)| chunk.goal).max());
     let (Some(Some(goal)), [leaver, other, ..]) = (goal, &names[..]) else { return false };
     if usize::from(goal.max(storage.replication)) >= names.len() {
-        // Nobody could take its place.
+        // No other server could take its place.
         return false;
     }
     let world = &cluster.world;
@@ -64,13 +65,13 @@ async fn take_away(cluster: &Cluster, seed: u64, violations: &Violations) -> boo
         world.kill_and_restart(MASTER);
     } else {
         let noticed_ms = cluster.shape.master.heartbeat_ms;
-        // Everything else that the server has is copied by then.
+        // All other chunks of the server have been copied by then.
         let hidden_ms = 10_000 + rng.below(20_000);
         let late_ms = rng.below(cluster.shape.master.dead_after_ms);
         if !(rng.chance(1, 2) && hide_something(cluster, leaver, hidden_ms, late_ms)) {
             lose_something(cluster, leaver, other, noticed_ms + 500 + rng.below(4_000));
         }
-        // Before it hears that a process is gone, the master can't know that its replicas may be.
+        // Until the master notices that a process is gone, it cannot know that its replicas may be gone too.
         world.sleep(Span::from_ms(noticed_ms)).await;
     }
     let mut judged = until_needed_no_more(cluster, client, (leaver, server)).await;
@@ -84,7 +85,7 @@ async fn take_away(cluster: &Cluster, seed: u64, violations: &Violations) -> boo
     true
 }
 
-/// An operator can't decide while somebody writes: grants are on their way when their servers are told to go.
+/// Toggles the drain during a write, so that grants are in flight when their server starts draining.
 async fn change_minds(
     cluster: &Cluster,
     client: &ClientHandle,
@@ -101,11 +102,11 @@ async fn change_minds(
         world.sleep(Span(rng.below(20_000_000))).await;
         let _ = master(client, MasterRequest::Drain { server, draining }).await;
     }
-    // Whatever became of it: its chunks are there to be copied.
+    // Whatever the outcome, its chunks exist and must be copied.
     let _ = writing.await;
 }
 
-/// Lists of `server`'s directories hang from now on for so long: a start takes at least that.
+/// Makes `server`'s directory listings hang for `late_ms`, so that a restart takes at least that long.
 fn hang_lists_for(cluster: &Cluster, server: &str, late_ms: u64) {
     hang_lists(cluster, server, true);
     let (cluster, server) = (cluster.clone(), server.to_owned());
@@ -115,7 +116,8 @@ fn hang_lists_for(cluster: &Cluster, server: &str, late_ms: u64) {
     });
 }
 
-/// `other` loses a replica that `leaver` has too, and tells so when its lists have hung for a while.
+/// Makes `other` lose a replica that `leaver` also has, and report that only after its listings have hung for
+/// a while.
 fn lose_something(cluster: &Cluster, leaver: &str, other: &str, late_ms: u64) {
     let held = cluster.chunks_on(leaver);
     let files = cluster.chunk_files(other);
@@ -127,8 +129,9 @@ fn lose_something(cluster: &Cluster, leaver: &str, other: &str, late_ms: u64) {
     }
 }
 
-/// A chunk of `leaver` is missing for a while: nobody who has it can read the volume where it lies. Then all are started again with
-/// their disks, and `leaver` is the last to be back. Whether there is such a chunk on servers that have other volumes, too.
+/// Makes a chunk of `leaver` temporarily missing: none of its holders can read the volume that it is on. All
+/// of them then restart with their disks, `leaver` last. Returns whether there is such a chunk whose holders
+/// all have other volumes too.
 fn hide_something(cluster: &Cluster, leaver: &str, hidden_ms: u64, late_ms: u64) -> bool {
     let can_hide = |holders: &Vec<Place>| {
         holders.iter().any(|(server, ..)| server == leaver)
@@ -147,16 +150,18 @@ fn hide_something(cluster: &Cluster, leaver: &str, hidden_ms: u64, late_ms: u64)
     true
 }
 
-/// What became of a server that was being emptied.
+/// The outcome of a drain.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Went {
-    /// It is there, and needed no more.
+    /// The server is up and no longer needed.
     CanGo,
-    /// It was down for so long that the master took it for gone: if it comes back, it stays.
+    /// The server was down long enough for the master to consider it removed. If it returns, it stays in the
+    /// cluster.
     IsGone,
 }
 
-/// One that can go dies together with another that has the same chunk: then it is missed. Both come back, and it can go again.
+/// Kills a drained server together with another holder of one of its chunks, and checks that the master still
+/// lists it. Both then return, and the drain completes again.
 async fn die_together(
     cluster: &Cluster,
     client: &ClientHandle,
@@ -168,7 +173,7 @@ async fn die_together(
     let (world, dead_after_ms) = (&cluster.world, cluster.shape.master.dead_after_ms);
     world.kill(leaver);
     world.kill(&other);
-    // The master hears the last of both, and finds them dead in the same moment when it wakes.
+    // The master receives the last messages of both, and finds them dead at the same moment when it resumes.
     world.sleep(Span::from_ms(dead_after_ms / 2)).await;
     world.pause(MASTER);
     world.sleep(Span::from_ms(dead_after_ms * 2)).await;
@@ -199,7 +204,7 @@ async fn until_needed_no_more(
     let (mut least, mut since) = (u64::MAX, world.now());
     let mut was_draining = false;
     loop {
-        // A master that was just started may not answer in time.
+        // A master that has just started may not respond in time.
         let servers = health::status(client).await.map(|status| status.servers).unwrap_or_default();
         let shown = servers.iter().find(|shown| shown.server == server);
         match shown.and_then(|shown| shown.needed_for) {
@@ -210,7 +215,7 @@ async fn until_needed_no_more(
             }
             _ => {}
         }
-        // A master that starts does not know yet.
+        // A master that is starting does not know yet.
         let known = cluster.master(|master| master.is_ready().then(|| master.catalog().is_draining(server)));
         if let Some(Some(is_draining)) = known {
             if was_draining && !is_draining {
@@ -222,7 +227,7 @@ async fn until_needed_no_more(
     }
 }
 
-/// Replays the log, and looks at what was granted.
+/// Replays the log and checks that no grant names a draining server.
 fn check_log(cluster: &Cluster, violations: &Violations) {
     let mut catalog = Catalog::default();
     for (index, (op, payload)) in cluster.records(&cluster.leader()) {

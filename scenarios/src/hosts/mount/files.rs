@@ -12,13 +12,13 @@ use cairn_core::time::UnixMs;
 use super::{Answer, Mount, known, unexpected};
 use crate::workload::perform::master;
 
-/// What all handles of a file share.
+/// The state that all handles of a file share.
 pub(super) struct OpenFile {
     replicas: u8,
     held: WriteBuffer,
-    /// What is stored, and when it was written if that was here.
+    /// The stored content and length, and their modification time if this host wrote them.
     stored: ((FileId, u64), Option<UnixMs>),
-    /// When the last was written of what is held.
+    /// The time of the latest buffered write.
     written: UnixMs,
 }
 
@@ -39,7 +39,7 @@ impl Mount {
         self.open.get_mut(&number).expect("programs use only what they have opened")
     }
 
-    /// Opens what was found or made just now. Returns what the kernel is told.
+    /// Opens a file that was just looked up or created. Returns the attributes that the kernel receives.
     pub(in crate::hosts) fn open(&mut self, status: &FileStatus) -> Known {
         let (number, stored) = (status.node.0, ((status.id, status.length), None));
         let new = OpenFile {
@@ -54,7 +54,7 @@ impl Mount {
         self.tell(number, seen, true)
     }
 
-    /// What goes to the end passes the kernel's pages by.
+    /// Buffers a write. Appends bypass the kernel's page cache.
     pub(in crate::hosts) fn write(&mut self, number: u64, place: Option<u64>, bytes: &[u8], at: UnixMs) {
         let file = self.file(number);
         file.held.write(place, bytes);
@@ -82,7 +82,7 @@ impl Mount {
         }
     }
 
-    /// Asks what is stored, and tells the kernel nothing.
+    /// Fetches the stored content and length, without informing the kernel.
     async fn refresh(&mut self, number: u64) -> Answer<(FileId, u64)> {
         let status = self.status(MasterRequest::StatFile { file: FileId(number) }).await?;
         let (stored, now) = (&mut self.file(number).stored, (status.id, status.length));
@@ -92,7 +92,8 @@ impl Mount {
         Ok(now)
     }
 
-    /// Sends what is held, or gives it up. An error comes with whether a part of it may be there and the rest not.
+    /// Sends the buffered writes, or discards them on failure. An error says whether they may have been
+    /// partly applied.
     pub(in crate::hosts) async fn send(&mut self, number: u64) -> Result<(), (ClientError, bool)> {
         let mut is_again = false;
         while self.file(number).held.due() > 0 {
@@ -101,7 +102,7 @@ impl Mount {
             let mut sent = self.change(number, edits, written).await;
             match sent {
                 Ok(()) => drop(self.file(number).held.stored()),
-                // Somebody else has cut the file.
+                // Another host has truncated the file.
                 Err(ClientError::Master(MasterError::InvalidArgument(_))) if !is_again => {
                     is_again = true;
                     sent = self.refresh(number).await.map(drop);
@@ -132,14 +133,14 @@ impl Mount {
         Ok(())
     }
 
-    /// All that a program reads of a file, up to the length that the kernel knows.
+    /// Reads a whole file as a program would, up to the length that the kernel knows.
     pub(in crate::hosts) async fn read(&mut self, number: u64) -> Answer<Vec<u8>> {
         let (offset, length) = self.pages.entry(number).or_default().missing();
         let mut bytes = Vec::new();
         if length > 0 {
             let (parts, reach) = self.file(number).held.within(offset, length);
             bytes = match self.read_stored(number, offset, length as u32).await {
-                // Its content was changed meanwhile.
+                // The file's content has changed meanwhile.
                 Err(ClientError::Master(_) | ClientError::Stale(_)) => {
                     self.refresh(number).await?;
                     self.read_stored(number, offset, length as u32).await?
@@ -168,7 +169,7 @@ impl Mount {
         }
     }
 
-    /// Nobody has a handle any more. An error says that its locks may still be there.
+    /// Releases a handle. An error means that its locks may still be held.
     pub(in crate::hosts) async fn release(&mut self, number: u64, handle: u64) -> Answer<()> {
         let mut freed = Ok(());
         for owner in self.locks.orphans(FileId(number), handle) {
@@ -184,7 +185,7 @@ impl Mount {
         freed
     }
 
-    /// `flock`, or its end. Returns whether it was free.
+    /// Acquires or releases an `flock`. Returns whether it succeeded without a conflict.
     pub(in crate::hosts) async fn flock(&mut self, number: u64, handle: u64, takes: bool) -> Answer<bool> {
         let free = Owner { file: FileId(number), id: handle, whole: true }.free();
         let kind = if takes { LockKind::Exclusive } else { LockKind::Free };
@@ -218,7 +219,8 @@ impl Mount {
         Ok(was_free)
     }
 
-    /// Tells the master that this mount lives. Returns the files whose locks have ended: what they hold is given up.
+    /// Sends the master a keep-alive. Returns the files whose locks have expired, and discards their buffered
+    /// writes.
     pub(in crate::hosts) async fn keep_locks(&mut self) -> Vec<u64> {
         let Some((holder, (request, until))) = self.locks.holder().zip(self.locks.sign_of_life()) else {
             return Vec::new();
@@ -260,7 +262,7 @@ impl Mount {
         numbers
     }
 
-    /// What a file holds will never be sent.
+    /// Discards a file's buffered writes.
     fn give_up(&mut self, number: u64) {
         self.open.entry(number).and_modify(|file| file.held = WriteBuffer::default());
         self.spoil(number);

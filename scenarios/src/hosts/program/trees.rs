@@ -1,4 +1,5 @@
-//! A program unpacks or rebuilds a small tree in one go, and one on another host looks at it right after: what loans are for, and what ends them.
+//! A program unpacks or rebuilds a small tree in one go, and a program on another host reads it right after.
+//! The first is what delegations are for, and the second recalls them.
 
 use cairn_core::time::{Span, Time};
 
@@ -16,7 +17,7 @@ impl Hosts {
         let Some(directory) = self.hosts[host].directories.last().copied().filter(|_| is_made) else {
             return Ok(());
         };
-        // Nobody else can know the number of one that is not sent.
+        // No other host can know the inode number of a directory that has not been sent.
         self.unpacked = Some((host, (!self.look_at_loans(host)?).then_some(directory)));
         for name in NAMES.into_iter().take(1 + self.rng.below(2) as usize) {
             let is_made = !self.judge.is_crowded() && self.make(host, (directory, name), false).await?;
@@ -39,11 +40,12 @@ impl Hosts {
         Ok(())
     }
 
-    /// As `make` does where others have built: what is there goes, and what is not is made, while a file from before is written and looked at.
+    /// Mimics `make` in a directory with earlier build output: deletes existing names and creates missing
+    /// ones, and then writes and inspects a file that was already open.
     pub(super) async fn rebuild(&mut self, host: usize) -> Result<(), String> {
         let (directory, _) = self.place(host);
         let log = self.hosts[host].handles.first().copied();
-        // Nobody else can know the number of one that is not sent.
+        // No other host can know the inode number of a directory that has not been sent.
         self.unpacked = Some((host, (!self.look_at_loans(host)?).then_some(directory)));
         for name in NAMES.into_iter().cycle().take(4 + self.rng.below(3) as usize) {
             if self.judge.is_crowded() {
@@ -60,7 +62,8 @@ impl Hosts {
         }
     }
 
-    /// Another host goes into what was unpacked, whose number a listing of the directory above has told it. Then both look again.
+    /// Has another host enter the unpacked directory, whose inode number it knows from a listing of the
+    /// parent. Then both hosts look again.
     pub(in crate::hosts) async fn follow_up(&mut self, until: Time) -> Result<(), String> {
         let Some((maker, Some(directory))) = self.unpacked.take().filter(|_| self.rng.chance(3, 4)) else {
             return Ok(());
@@ -77,7 +80,7 @@ impl Hosts {
         }
         self.make(host, (directory, name), false).await?;
         if !self.has_died(maker) && world.is_up(self.clients[maker].name()) && self.rng.chance(1, 2) {
-            // It may still be cut off.
+            // The host may still be partitioned.
             self.find(maker, directory, name).await.map(drop)?;
         }
         world.sleep(self.hosts[maker].away_until.since(world.now()) + Span::from_ms(1)).await;

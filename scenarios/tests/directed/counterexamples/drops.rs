@@ -1,8 +1,8 @@
-//! Rule 14: an order to drop names what is to go.
+//! Rule 14: a drop order names the exact version to drop.
 
 use super::*;
 
-/// The order is for a replica that was fenced and short; it was sealed before the order came.
+/// The order is for a short, fenced replica, which is sealed before the order arrives.
 #[test]
 fn rule_14_a_late_order_takes_no_replica_that_advanced() {
     tell(None, Some(ReplicaState::Sealed));

@@ -1,6 +1,7 @@
-//! The failures that forced the rules of the chunk protocol, one story each: on the machines as they are the promise
-//! holds, and on machines without the rule it breaks. Rules 9 and 12 wait for reopening and for shared append: until a
-//! chunk can have a second grant, no order can be of an older one, and no writer has to ask what became of its record.
+//! The failures that motivate the rules of the chunk protocol, one directed test each. The invariant holds
+//! with the production code, and is violated with a mutant that removes the rule. Rules 9 and 12 have no
+//! test: they need reopening and shared append. Until a chunk can have a second grant, no order can belong to
+//! an older one, and no writer has to ask for the outcome of its record.
 
 mod drops;
 mod rig;
@@ -8,20 +9,20 @@ mod rig;
 use super::*;
 use rig::{forced_by, kept};
 
-/// Rule 1: only the members that the log names vote.
+/// Rule 1: only the replicas that the log names may vote.
 #[test]
 fn rule_1_a_bystander_has_no_vote() {
     forced_by("rule_1", (1, 1), async move |rig| {
         rig.open().await;
         rig.append(1, 0, b"x").await;
         assert_eq!(rig.committed().0, 1);
-        // The only member can't be reached. Others have an empty hand, and must not show it.
+        // The only replica is unreachable. The other servers have nothing, and must not vote.
         rig.cut(&rig.grant.addresses[0].0, "master");
         kept(&rig, rig.seal().await)
     });
 }
 
-/// Rule 2: a member that lost its disk is another one.
+/// Rule 2: a server that lost its disk is a different incarnation.
 #[test]
 fn rule_2_a_blank_disk_does_not_vote_for_the_one_it_replaced() {
     forced_by("rule_2", (3, 2), async move |rig| {
@@ -38,7 +39,7 @@ fn rule_2_a_blank_disk_does_not_vote_for_the_one_it_replaced() {
     });
 }
 
-/// Rule 3: who voted that a chunk was never here refuses it for good.
+/// Rule 3: a server that voted that it never had a chunk rejects that chunk permanently.
 #[test]
 fn rule_3_a_late_open_is_refused_after_the_vote() {
     forced_by("rule_3", (3, 2), async move |rig| {
@@ -60,7 +61,7 @@ fn rule_3_a_late_open_is_refused_after_the_vote() {
     });
 }
 
-/// Rule 4: a member that was restarted votes, and never goes on.
+/// Rule 4: a restarted replica votes, but never accepts more writes.
 #[test]
 fn rule_4_a_restarted_primary_begins_no_second_history() {
     forced_by("rule_4", (3, 1), async move |rig| {
@@ -68,7 +69,7 @@ fn rule_4_a_restarted_primary_begins_no_second_history() {
         rig.open().await;
         rig.append(1, 0, b"a").await;
         assert_eq!(rig.committed().0, 1);
-        // The next record gets to R1 and R2; the primary neither has it on disk nor hears of that.
+        // The next record reaches R1 and R2. The primary neither has it on disk nor receives their READY.
         rig.world.partition_one_way(&[&r1], &[&r0]);
         rig.slow_disks(&r0, 2, 400);
         rig.append(2, 1, b"yyyy").await;
@@ -79,9 +80,9 @@ fn rule_4_a_restarted_primary_begins_no_second_history() {
         rig.world.heal_all();
         rig.slow_disks(&r0, 2, 1);
         rig.restart(&r0).await;
-        // Until the writer's machine finds out that its connection is dead.
+        // Wait until the writer's machine detects that its connection is dead.
         rig.pass(9_000).await;
-        // Somebody comes with the old grant and another record.
+        // A writer arrives with the old grant and a different record.
         rig.open().await;
         rig.append(2, 1, b"x").await;
         let acknowledged: &[u8] = if rig.committed().0 > 1 { b"ax" } else { b"a" };
@@ -96,14 +97,14 @@ fn rule_4_a_restarted_primary_begins_no_second_history() {
     });
 }
 
-/// Rule 5: a vote is given when bytes, fence and length are on disk.
+/// Rule 5: a replica votes only once its bytes, fence and length are on disk.
 #[test]
 fn rule_5_a_vote_survives_the_loss_of_power() {
     forced_by("rule_5", (3, 2), async move |rig| {
         let servers: [String; 3] = rig.members();
         rig.open().await;
         servers.iter().for_each(|server| rig.slow_disks(server, 2, 40));
-        // Records keep coming: some are written, not yet synced, when the fence comes.
+        // Records keep arriving, so some are written but not synced when the fence arrives.
         for record in 1..=40 {
             send_record(&rig.world, &rig.grant, record, record - 1, b"y").await;
             rig.pass(2).await;
@@ -126,7 +127,7 @@ fn rule_5_a_vote_survives_the_loss_of_power() {
     });
 }
 
-/// Rule 6: who is shorter than it promised says so, and does not count.
+/// Rule 6: a replica that is shorter than it acknowledged reports that, and its vote does not count.
 #[test]
 fn rule_6_rot_below_the_promise_is_no_short_vote() {
     forced_by("rule_6", (3, 2), async move |rig| {
@@ -144,7 +145,7 @@ fn rule_6_rot_below_the_promise_is_no_short_vote() {
     });
 }
 
-/// Rule 7: nothing is sealed that only one disk holds.
+/// Rule 7: bytes that only one disk holds are never sealed.
 #[test]
 fn rule_7_the_sealed_length_has_two_holders() {
     forced_by("rule_7", (3, 2), async move |rig| {
@@ -165,7 +166,7 @@ fn rule_7_the_sealed_length_has_two_holders() {
     });
 }
 
-/// Rule 8: what a chunk was sealed as never changes.
+/// Rule 8: a chunk's seal never changes.
 #[test]
 fn rule_8_a_later_decision_changes_nothing() {
     forced_by("rule_8", (3, 2), async move |rig| {
@@ -178,7 +179,7 @@ fn rule_8_a_later_decision_changes_nothing() {
         rig.world.reset_connections(&r0, &r1);
         rig.pass(100).await;
         rig.world.heal_all();
-        // R1 and R2 settle it; while the log's disk takes its time, R0's vote comes late.
+        // R1 and R2 decide the seal. R0's vote arrives late, while the slow log write is in progress.
         rig.cut(&r0, "master");
         rig.slow_disks("master", 1, 400);
         let asked = rig.begin_to_seal().await;
@@ -195,7 +196,7 @@ fn rule_8_a_later_decision_changes_nothing() {
     });
 }
 
-/// Rule 10: a retry is acknowledged when its record is committed, not when it is recognised.
+/// Rule 10: a retry is acknowledged when its record is committed, not when it is recognized as a duplicate.
 #[test]
 fn rule_10_a_retry_is_not_acknowledged_for_being_known() {
     forced_by("rule_10", (3, 2), async move |rig| {
@@ -209,7 +210,7 @@ fn rule_10_a_retry_is_not_acknowledged_for_being_known() {
     });
 }
 
-/// Rule 11: the primary takes the writer's next record and no other.
+/// Rule 11: the primary accepts only the writer's next record.
 #[test]
 fn rule_11_a_record_that_overtakes_is_not_taken() {
     forced_by("rule_11", (3, 2), async move |rig| {

@@ -1,9 +1,9 @@
-//! What the counterexamples are told with: production master and chunkservers in the simulated world, and a writer that
-//! speaks for itself, so that each record, retry and late message is sent when the story says so.
+//! The fixture for the counterexamples: a production master and chunkservers in the simulated world, and a
+//! scripted writer, so that the test controls when each record, retry and late message is sent.
 
 use super::*;
 
-/// The rules of the chunk protocol, and the defects that take them away.
+/// The rules of the chunk protocol, and the mutants that remove them.
 const RULES: &[(&str, &str)] = &[
     ("rule_1", "non-members-vote"),
     ("rule_2", "any-incarnation-votes"),
@@ -19,21 +19,21 @@ const RULES: &[(&str, &str)] = &[
     ("rule_11", "gap-accepted"),
 ];
 
-/// What a power cut takes is drawn: in one of so many worlds it is what a defect needs.
+/// What a power loss discards is random, so a mutant may show in only one of this many worlds.
 const WORLDS: u64 = 6;
 
-/// What a story finds out: the promise that was broken, in words.
+/// The result of a scenario. An error describes the violated invariant.
 pub(crate) type Told = Result<(), String>;
 
-/// A cluster with a writer, which has the grant of a file's first chunk.
+/// A cluster with a writer that holds the grant for a file's first chunk.
 pub(crate) struct Rig {
     pub(crate) world: World,
     upload: UploadId,
     pub(crate) grant: Grant,
 }
 
-/// Tells the story of a rule on correct machines, which must keep their promise, and on machines with each of the rule's
-/// defects, which must break it in one of several worlds: else the story proves nothing (`cairn-sim mutants --tests`).
+/// Runs a rule's scenario. It must pass on the production code, and fail in at least one world with each of
+/// the rule's mutants, or it would prove nothing (`cairn-sim mutants --tests`).
 pub(crate) fn forced_by(
     rule: &str,
     (replicas, quorum): (u8, u8),
@@ -69,9 +69,9 @@ fn tell(
 impl Rig {
     async fn start(world: World, replicas: u8, quorum: u8) -> Rig {
         let mut shape = shape();
-        // The stories are about the order of syncs of chunk files.
+        // The scenarios test the order of chunk file syncs, so bypass the journal.
         shape.chunkserver.small_write_bytes = 0;
-        // Nothing happens by itself: no death, no repair, no expiry within a story.
+        // No failure detection, repair or expiry happens during a scenario.
         let config = MasterConfig {
             dead_after_ms: 300_000,
             repair_delay_ms: 300_000,
@@ -90,24 +90,24 @@ impl Rig {
         Rig { grant: first_grant(&world, upload).await, world, upload }
     }
 
-    /// The names of the first members' servers.
+    /// Returns the server names of the first `N` replicas.
     pub(crate) fn members<const N: usize>(&self) -> [String; N] {
         std::array::from_fn(|place| self.grant.addresses[place].0.to_string())
     }
 
-    /// Opens the chunk at its primary, which passes it on.
+    /// Opens the chunk at its primary, which forwards the request.
     pub(crate) async fn open(&self) {
         puppet::open(&self.world, &self.grant).await;
         self.pass(20).await;
     }
 
-    /// Sends a record to the primary, and gives it time.
+    /// Sends a record to the primary, and waits for it to be processed.
     pub(crate) async fn append(&self, record: u64, offset: u64, bytes: &[u8]) {
         puppet::send_record(&self.world, &self.grant, record, offset, bytes).await;
         self.pass(200).await;
     }
 
-    /// What the writer was told is committed: bytes, and the last record.
+    /// Returns the committed length and the last record that were acknowledged to the writer.
     pub(crate) fn committed(&self) -> (u64, u64) {
         let told = Puppet::heard(&self.world, WRITER).into_iter().filter_map(|message| match message {
             Message::Append(AppendMessage::Committed { end, record, .. }) => Some((end, record)),
@@ -116,12 +116,12 @@ impl Rig {
         told.max().unwrap_or_default()
     }
 
-    /// Asks for the seal without waiting for it.
+    /// Requests the seal without waiting for it.
     pub(crate) async fn begin_to_seal(&self) -> RequestId {
         puppet::begin_to_seal(&self.world, self.upload, &self.grant).await
     }
 
-    /// What the chunk was sealed as, if that was told within `ms`.
+    /// Returns the seal, if the master reports it within `ms`.
     pub(crate) async fn sealed_within(&self, asked: RequestId, ms: u64) -> Option<SealedChunk> {
         self.world.eventually(Span::from_ms(ms), || answer(&self.world, asked).is_some()).await;
         match answer(&self.world, asked) {
@@ -130,19 +130,19 @@ impl Rig {
         }
     }
 
-    /// Has the chunk sealed, if that is possible within ten seconds.
+    /// Requests the seal, and waits up to ten seconds for it.
     pub(crate) async fn seal(&self) -> Option<SealedChunk> {
         self.sealed_within(self.begin_to_seal().await, 10_000).await
     }
 
-    /// A replica as its server has it.
+    /// Returns a server's view of its replica.
     pub(crate) fn replica(&self, server: &str) -> Option<ReplicaView> {
         self.world.inspect(server, |machine: &Chunkserver| {
             machine.replicas().find(|r| r.chunk == self.grant.chunk)
         })?
     }
 
-    /// Where a server keeps the chunk: volume and path.
+    /// Returns the volume and path of a server's files for the chunk.
     pub(crate) fn files(&self, server: &str) -> Vec<(u16, String)> {
         let on = |volume| self.world.files(server, volume).into_iter().map(move |(path, _)| (volume, path));
         (0..2).flat_map(on).filter(|(_, path)| chunk_of(path) == Some(self.grant.chunk)).collect()
@@ -162,7 +162,7 @@ impl Rig {
         self.world.partition(&[a], &[b]);
     }
 
-    /// A node's disks become so many times slower.
+    /// Slows a node's disks down by `factor`.
     pub(crate) fn slow_disks(&self, node: &str, volumes: u16, factor: u32) {
         for volume in 0..volumes {
             let faults = DiskFaults { slow_factor: factor, ..DiskFaults::default() };
@@ -177,13 +177,12 @@ impl Rig {
         self.pass(500).await;
     }
 
-    /// Waits.
     pub(crate) async fn pass(&self, ms: u64) {
         pass(&self.world, ms).await;
     }
 }
 
-/// Waits until the master counts all three servers as live, with a moment for leases.
+/// Waits until the master considers all three servers live, and a little longer for their leases.
 async fn until_ready(world: &World) {
     for _ in 0..1_000 {
         if let Ok(MasterReply::Cluster(status)) = ask(world, MasterRequest::ClusterStatus).await
@@ -197,7 +196,7 @@ async fn until_ready(world: &World) {
     panic!("the cluster does not start");
 }
 
-/// The promise that most stories are about: what the writer was told is committed is in the seal.
+/// Checks the invariant of most scenarios: the seal covers everything that was acknowledged to the writer.
 pub(crate) fn kept(rig: &Rig, sealed: Option<SealedChunk>) -> Told {
     let (end, _) = rig.committed();
     match sealed {

@@ -1,5 +1,6 @@
-//! Any two servers can be lost for good at any moment of a group's life, and three where all groups have three parity chunks. Files are read while these
-//! servers are away, and the cluster becomes whole again with blank disks in their place (invariant 73).
+//! Checks that any two servers can be lost permanently at any point in a stripe's life cycle, and three if
+//! all stripes have three parity shards. Files stay readable while the servers are down, and the cluster
+//! recovers fully with blank disks in their place (invariant 73).
 
 use std::collections::BTreeSet;
 
@@ -24,11 +25,11 @@ use crate::workload::perform::{Caller, master, perform};
 
 const ROOT: &str = "/cold";
 const FILES: u32 = 7;
-/// A master that was struck, too, answers within this time.
+/// Reads must succeed within this time, even if the master was also restarted.
 const READ_WITHIN: Span = Span::from_ms(20_000);
 const STEP: Span = Span::from_ms(200);
 
-/// What is going on when the servers are lost.
+/// The activity in progress when the servers are lost.
 #[derive(Clone, Copy, Debug, PartialEq)]
 enum Deed {
     Coding,
@@ -37,7 +38,8 @@ enum Deed {
     TakingBack,
 }
 
-/// In storms of cold data, twice. Whether it was done: users' files have to be looked at again.
+/// Loses servers twice, in `cold` runs only. Returns whether it ran, in which case the users' files must be
+/// verified again.
 pub async fn check(cluster: &Cluster, plan: &Plan, violations: &Violations) -> bool {
     if plan.profile != Profile::Cold || violations.any() {
         return false;
@@ -68,7 +70,7 @@ fn path(number: u32) -> String {
     format!("{ROOT}/{number}")
 }
 
-/// Two chunks, of which the second is a little shorter in some files.
+/// Returns contents of two chunks, of which the second is slightly shorter in some files.
 fn content(cluster: &Cluster, number: u32) -> Content {
     let chunk = cluster.shape.master.chunk_bytes as u32;
     Content { number: u32::MAX - 2_047 + 8 * number, length: 2 * chunk - number % 3 * (chunk / 11) }
@@ -78,7 +80,7 @@ pub(super) fn set_class(cluster: &Cluster, class: StorageClass) {
     classes::say(cluster, ROOT, Some(Keeping { class, replicas: 3 }), None);
 }
 
-/// Returns the numbers of the files that are there.
+/// Writes the test files, and returns the numbers of those that were stored.
 pub(super) async fn store(cluster: &Cluster) -> Vec<u32> {
     let (client, storage) = (&cluster.clients[0], cluster.shape.storages[0]);
     perform(client, &Operation::Mkdir { path: ROOT.to_owned(), parents: true }).await;
@@ -91,7 +93,7 @@ pub(super) async fn store(cluster: &Cluster) -> Vec<u32> {
     stored
 }
 
-/// Returns what to wait for then.
+/// Starts an activity, and returns the cue to wait for.
 async fn begin(cluster: &Cluster, deed: Deed, files: &mut Vec<u32>, rng: &mut Rng) -> Option<Cue> {
     let client = &cluster.clients[0];
     match deed {
@@ -107,14 +109,14 @@ async fn begin(cluster: &Cluster, deed: Deed, files: &mut Vec<u32>, rng: &mut Rn
             }
             let entries = trash::below(client, ROOT).await.unwrap_or_default();
             let entries = entries.iter().map(|entry| entry.id).collect();
-            // Some may have gone by themselves.
+            // Some entries may have expired already.
             let _ = master(client, MasterRequest::PurgeTrash { entries }).await;
         }
     }
     rng.pick(&Cue::OF_GROUPS).copied()
 }
 
-/// Whether all that there is was promised to survive the loss of these three.
+/// Returns whether all data is guaranteed to survive the loss of these three servers.
 fn survives(cluster: &Cluster, lost: &[String]) -> bool {
     let others = cluster.server_names().into_iter().filter(|server| !lost.contains(server));
     let left: BTreeSet<ChunkId> = others.flat_map(|server| cluster.chunks_on(&server)).collect();
@@ -142,7 +144,7 @@ async fn lose(cluster: &Cluster, deed: Deed, files: &[u32], rng: &mut Rng) -> Re
     for server in &servers {
         match rng.chance(1, 2) {
             true => world.kill(server),
-            // Nobody hears that it is gone.
+            // Its peers are not notified.
             false => world.power_cut(server),
         }
         (0..cluster.volumes(server)).for_each(|volume| world.wipe_volume(server, volume));

@@ -1,5 +1,6 @@
-//! Groups of cold chunks (invariants 70 to 72): parity is what its data adds up to, byte for byte; each member has a server of its own; nothing is kept that
-//! nobody needs; and no group ends before its chunks have replicas again. Whether a replica may be dropped is judged in `beliefs`.
+//! Checks erasure-coded stripes (invariants 70 to 72): parity matches the data byte for byte, each shard has
+//! its own server, no unneeded shard is retained, and no stripe is dissolved before its chunks are replicated
+//! again. `beliefs` checks whether a replica may be dropped.
 
 pub mod losses;
 pub mod shrinking;
@@ -16,10 +17,10 @@ use cairn_core::message::{ClusterStatus, FromServer, Message, ReplicaState, Stor
 use crate::cluster::{Cluster, Place, lock};
 use crate::violation::Violations;
 
-/// What its violations are called.
+/// The checker's name.
 pub const NAME: &str = "groups";
 
-/// Whether each member can have a server of its own among those that have it.
+/// Returns whether each shard can be assigned a distinct server from among those that hold it.
 pub(super) fn is_whole<T: PartialEq + Clone>(members: &[Vec<T>], taken: &[T]) -> bool {
     let Some((last, others)) = members.split_last() else { return true };
     let mut free = last.iter().filter(|server| !taken.contains(server));
@@ -30,7 +31,8 @@ fn all(catalog: &Catalog) -> BTreeMap<ChunkId, Group> {
     catalog.groups_after(ChunkId(0)).filter_map(|name| Some((name, catalog.group(name)?))).collect()
 }
 
-/// Looks at the chunks of each group that ends. What was lost counts as if it were there: the master may not know yet.
+/// Checks the chunks of each stripe that is dissolved. Lost replicas still count, because the master may not
+/// know of the loss yet.
 pub fn watch(cluster: &Cluster, violations: &Violations) {
     let holders: Arc<Mutex<BTreeMap<ChunkId, BTreeSet<String>>>> = Arc::default();
     let told = holders.clone();
@@ -69,7 +71,7 @@ pub fn watch(cluster: &Cluster, violations: &Violations) {
     });
 }
 
-/// Says what is not as it must be in a cluster that has come to rest.
+/// Returns the first violation in a cluster that has converged.
 pub fn check(cluster: &Cluster, status: &ClusterStatus) -> Result<(), String> {
     let read = |catalog: &Catalog| {
         let chunks = catalog.chunks_after(None);
@@ -133,7 +135,7 @@ pub fn check(cluster: &Cluster, status: &ClusterStatus) -> Result<(), String> {
     tolerance::check_reported(cluster, &tolerance::racks_of_servers(cluster))
 }
 
-/// `members`: the files of each.
+/// Checks a stripe's placement and parity. `members` lists the files of each shard.
 fn check_group(cluster: &Cluster, group: &Group, members: &[&[Place]]) -> Result<(), String> {
     let servers: Vec<Vec<&str>> =
         members.iter().map(|files| files.iter().map(|(server, ..)| &**server).collect()).collect();
@@ -172,7 +174,8 @@ fn check_group(cluster: &Cluster, group: &Group, members: &[&[Place]]) -> Result
     Ok(())
 }
 
-/// Parity number `j` by doubling alone, as no daemon computes it.
+/// Computes parity shard `j` by Horner's rule, with doubling only, which is independent of the daemons'
+/// implementation.
 fn horner(data: &[Vec<u8>], j: usize) -> Vec<u8> {
     let doubled: Vec<u8> = (0..=255)
         .map(|byte| (0..j).fold(byte, |byte: u8, _| (byte << 1) ^ if byte > 127 { 0x1d } else { 0 }))

@@ -1,4 +1,5 @@
-//! Who certainly has which locks, byte by byte: from the answer on until the release is asked for, and no longer than the holder's pack lives.
+//! Tracks, byte by byte, which locks each program certainly holds: from the response until the release is
+//! requested, and no longer than the holder's pack lives.
 
 use std::collections::BTreeMap;
 
@@ -6,33 +7,34 @@ use cairn_core::id::FileId;
 use cairn_core::message::{Lock, LockKind, LockPlace};
 use cairn_core::time::{Span, Time};
 
-/// Bytes of a file that are locked one by one. The last one stands for all that follow.
+/// The number of individually locked bytes of a file. The last one stands for all that follow.
 pub(super) const BYTES: usize = 12;
-/// Behind them is the whole file, as `flock` has it.
+/// One more slot stands for the whole file, as locked by `flock`.
 const PLACES: usize = BYTES + 1;
 
-/// What a program has at each place, and since when.
+/// The lock that a program holds in each slot, and since when.
 type Places = [(LockKind, Time); PLACES];
 
-/// Somebody with a pack, and the programs that it asks for.
+/// A client with a pack, and the locks of the programs that it acts for.
 #[derive(Debug)]
 struct Holder {
     host: String,
     /// By file and owner.
     has: BTreeMap<(FileId, u64), Places>,
-    /// The master has heard of it after this time.
+    /// The master has heard from the holder at or after this time.
     told: Time,
-    /// Somebody got what it had not let go, so its pack had ended.
+    /// Set when another holder acquired a lock that this one had not released, which means that its pack had
+    /// ended.
     lost: Option<(Time, String)>,
 }
 
-/// What all of them were told.
+/// The locks granted to all holders.
 #[derive(Debug)]
 pub(super) struct Ledger {
     holders: BTreeMap<FileId, Holder>,
-    /// So long a pack certainly lives after the master heard of it,
+    /// A pack certainly lives this long after the master has heard from its client.
     life: Span,
-    /// unless its clock has jumped since.
+    /// The last jump of a master's clock, which voids that guarantee.
     pub(super) jumped: Option<Time>,
 }
 
@@ -45,7 +47,7 @@ pub(super) struct Asked<'a> {
     pub(super) lock: &'a Lock,
 }
 
-/// A lock that stands in another one's way: whose it is, where, and since when.
+/// A conflicting lock: holder, owner, slot, and since when it is held.
 pub(super) type Obstacle = (FileId, u64, usize, Time);
 
 impl Ledger {
@@ -58,7 +60,7 @@ impl Ledger {
         self.holders.insert(holder, new);
     }
 
-    /// Nothing is certain of it any more.
+    /// Forgets a holder whose state is no longer certain.
     pub(super) fn forget(&mut self, holder: FileId) {
         self.holders.remove(&holder);
     }
@@ -67,7 +69,7 @@ impl Ledger {
         now < holder.told + self.life && self.jumped.is_none_or(|jumped| jumped < holder.told)
     }
 
-    /// From now on the program may have no more there than it asks for.
+    /// Records a request. From now on the program may hold no more in that range than it requested.
     pub(super) fn asks(&mut self, asked: Asked<'_>) {
         let Some(holder) = self.holders.get_mut(&asked.holder) else { return };
         let Some(has) = holder.has.get_mut(&(asked.file, asked.lock.owner)) else { return };
@@ -78,7 +80,7 @@ impl Ledger {
         }
     }
 
-    /// The master says that it has what it asked for.
+    /// Records a granted lock, and checks it for conflicts.
     pub(super) fn granted(&mut self, asked: Asked<'_>, now: Time) -> Result<(), String> {
         self.lives(asked.holder, asked.at, "got a lock")?;
         let Asked { at, holder: id, file, lock } = asked;
@@ -107,7 +109,7 @@ impl Ledger {
         Ok(())
     }
 
-    /// Something succeeded that only a holder can do whose pack lives.
+    /// Checks a success that requires the holder's pack to be alive.
     pub(super) fn lives(&self, holder: FileId, asked: Time, did: &str) -> Result<(), String> {
         match self.holders.get(&holder) {
             Some(Holder { host, lost: Some((at, by)), .. }) if *at < asked => {
@@ -117,7 +119,7 @@ impl Ledger {
         }
     }
 
-    /// The master says that the pack has ended.
+    /// Checks the master's report that a pack has ended.
     pub(super) fn ended(&self, holder: FileId, now: Time) -> Result<(), String> {
         match self.holders.get(&holder).filter(|holder| self.is_certain(holder, now)) {
             Some(Holder { host, told, .. }) => {
@@ -128,7 +130,7 @@ impl Ledger {
         }
     }
 
-    /// What others have that excludes this lock, as far as they were told.
+    /// Returns the locks granted to others that conflict with this one.
     fn in_way(&self, asked: Asked<'_>) -> Vec<Obstacle> {
         let Asked { holder, file, lock, .. } = asked;
         let mut found = Vec::new();
@@ -145,7 +147,7 @@ impl Ledger {
         found
     }
 
-    /// The same, as far as it is certain.
+    /// Returns the conflicting locks that are certainly still held.
     pub(super) fn certainly_in_way(&self, asked: Asked<'_>, now: Time) -> Vec<Obstacle> {
         let mut found = self.in_way(asked);
         found.retain(|(id, ..)| self.is_certain(&self.holders[id], now));
@@ -172,7 +174,7 @@ fn strength(kind: LockKind) -> u8 {
     }
 }
 
-/// Whether two programs can't have these at the same time.
+/// Returns whether two programs cannot hold these locks at the same time.
 pub(super) fn excludes(one: LockKind, other: LockKind) -> bool {
     strength(one) + strength(other) > 2 && one != LockKind::Free && other != LockKind::Free
 }

@@ -1,5 +1,6 @@
-//! An operator accepts an older copy of the log, whatever happened since it was made: what was whole in it is whole, logs go on, and
-//! nothing is removed from disks that it does not know (invariant 44).
+//! Checks `--accept-backup` with an outdated copy of the log, whatever has happened since the copy was made
+//! (invariant 44). Files that were complete in the copy stay intact, append logs can be continued, and chunks
+//! unknown to the copy are not removed from the disks.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -14,14 +15,14 @@ use crate::workload::content::Content;
 use crate::workload::operation::{Operation, Outcome, Storage};
 use crate::workload::perform::perform;
 
-/// Chunkservers write down how far a log was at least so often.
+/// Chunkservers persist the master's log position at least this often.
 const WRITTEN_DOWN: Span = Span::from_ms(12_000);
-/// A master that accepts a copy has nothing else to do.
+/// Timeout for accepting a copy. The master does nothing else in that mode.
 const ACCEPTED_WITHIN: Span = Span::from_ms(20_000);
-/// Contents of files and the first records, apart from those of users.
+/// The first content and record number, well above those of the workload.
 const FIRST: u32 = 0x7000_0000;
 
-/// Somebody who stores and deletes while a backup is made, and after it.
+/// A user that stores and deletes files during and after a backup.
 struct User<'a> {
     cluster: &'a Cluster,
     rng: Rng,
@@ -30,11 +31,11 @@ struct User<'a> {
     next: u32,
     files: BTreeMap<String, Content>,
     logs: BTreeSet<String>,
-    /// What was deleted may have no chunks any more.
+    /// Deleted paths, whose chunks may be gone.
     deleted: BTreeSet<String>,
 }
 
-/// Makes a copy in the midst of things, goes on, and has the copy accepted.
+/// Takes a copy during activity, continues working, and then has the copy accepted.
 pub(super) async fn check(cluster: &Cluster, rng: Rng, ready_within: Span, violations: &Violations) {
     let storage = cluster.shape.storages.iter().min_by_key(|storage| storage.chunk_bytes);
     let storage = storage.copied().unwrap_or_default();
@@ -60,12 +61,12 @@ impl User<'_> {
             self.change().await;
         }
         for operation in going_on {
-            // Whatever became of them.
+            // Their outcome does not matter.
             let _ = operation.await;
         }
         let is_noticed = self.rng.chance(1, 2);
         if is_noticed {
-            // Most chunkservers obey a run that the copy does not know.
+            // After a restart, most chunkservers know a master run that the copy does not.
             world.kill_and_restart(MASTER);
         }
         if !cluster.until_ready(ready_within).await {
@@ -100,7 +101,7 @@ impl User<'_> {
         for path in &logs {
             self.check_log(path, &before[path], after.get(path)).await?;
         }
-        // Uploads of the copy whose writers went on elsewhere end by then.
+        // Wait until the copy's uploads, whose writers continued in the discarded history, have expired.
         let master = &cluster.shape.master;
         world.sleep(Span::from_ms(master.upload_expiry_ms + master.dead_after_ms + 2_000)).await;
         self.check_strays(&stored)
@@ -120,7 +121,7 @@ impl User<'_> {
         (content, Operation::put(path, content, false, self.cluster.shape.client.frame_bytes, self.storage))
     }
 
-    /// Records that may fill the log's chunk.
+    /// Returns an append whose records may fill the log's chunk.
     fn append(&mut self, path: &str) -> Operation {
         let longest = self.storage.chunk_bytes.clamp(16, 100_000) / 2;
         let lengths: Vec<u32> =
@@ -147,7 +148,7 @@ impl User<'_> {
         }
     }
 
-    /// A file and a log that are being written while others go on.
+    /// Starts an upload and an append in the background.
     fn begin_both(&mut self) -> [impl Future + use<>; 2] {
         let (_, put) = self.put("/backup-upload", 8);
         let append = self.append("/backup-log0");
@@ -157,7 +158,7 @@ impl User<'_> {
         })
     }
 
-    /// What happens to a cluster after a backup.
+    /// Makes a random change to the cluster after the backup.
     async fn change(&mut self) {
         let world = &self.cluster.world;
         match self.rng.below(6) {
@@ -165,7 +166,7 @@ impl User<'_> {
                 let paths: Vec<String> = self.files.keys().chain(&self.logs).cloned().collect();
                 if let Some(path) = self.rng.pick(&paths).cloned() {
                     self.deleted.insert(path.clone());
-                    // Whatever became of it.
+                    // The outcome does not matter.
                     perform(&self.cluster.clients[0], &Operation::Delete { path, recursive: false }).await;
                 }
             }
@@ -201,8 +202,8 @@ impl User<'_> {
         Ok(())
     }
 
-    /// A log has all that it had when the copy was made, and nothing that it never had; and it goes on. One that was deleted since may
-    /// have lost anything.
+    /// Checks that a log contains everything that it had when the copy was made, nothing that it never had,
+    /// and can be appended to. A log that was deleted since may have lost anything.
     async fn check_log(&mut self, path: &str, before: &[u8], after: Option<&Vec<u8>>) -> Result<(), String> {
         let mut bytes = Vec::new();
         if let Some(after) = after {
@@ -223,7 +224,7 @@ impl User<'_> {
         }
     }
 
-    /// Sealed replicas that are on disks, by the names of their servers.
+    /// Returns the sealed replicas on the disks, with the names of their servers.
     fn sealed_files(&self) -> BTreeSet<(String, ChunkId)> {
         let is_sealed = |(server, volume, path): &Place| {
             self.cluster.world.with_file(server, *volume, &sidecar(path), |_| ()).is_some()
@@ -238,7 +239,7 @@ impl User<'_> {
         let is_unknown =
             |chunk: ChunkId| self.cluster.catalog(|catalog| !catalog.gave_out(chunk)) == Some(true);
         let left = self.sealed_files();
-        // One more than there should be may go while the log still knows the chunk.
+        // A surplus replica may be dropped while the log still knows the chunk.
         let goal = self.cluster.shape.storages.iter().map(|storage| usize::from(storage.replication)).max();
         let has_enough =
             |chunk: ChunkId| left.iter().filter(|(_, one)| *one == chunk).count() >= goal.unwrap_or(1);

@@ -1,4 +1,4 @@
-//! What servers come back beside the run for: the moments at which a crash shows most.
+//! Chooses when to run the crash-recovery check: at the moments when a crash is most revealing.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex};
@@ -12,39 +12,40 @@ use cairn_core::rng::Rng;
 use crate::cluster::{Cluster, chunk_of, chunk_of_any, chunk_of_either, is_purged, lock, purged_sidecar};
 use crate::per_node::PerNode;
 
-/// After what, or while what goes on, a server comes back.
+/// The event or activity that triggers a check.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Cue {
-    /// Nothing in particular.
+    /// Any input.
     Any,
-    /// READY or a commit was the answer.
+    /// The server sent READY or a commit.
     Ready,
-    /// A replica was settled: by a vote, by a change that is told.
+    /// The server voted, or reported a change of a replica.
     Settled,
-    /// A copy is done: what the journal had noted of the replica before it must be gone, and stay so.
+    /// A copy completed. The journal's records of the previous replica must be gone permanently.
     Copied,
     /// A replica was dropped.
     Dropped,
-    /// A replica was made durable later than it was sealed: nobody is told, and everybody relies on it.
+    /// A sealed replica was made durable by a lazy sync. No message reports that, but the cluster relies on
+    /// it.
     Flushed,
-    /// A recovery ended, or files are being moved after one that found a chunk twice.
+    /// A recovery ended, or files are being moved after a recovery that found a chunk twice.
     Recovered,
-    /// Files are moved away after an order to drop.
+    /// Files are being moved after a drop order.
     Moving,
-    /// Files are changed after an order to seal.
+    /// Files are being changed after a seal order.
     Sealing,
-    /// A chunk was sealed as empty or at less than was promised, or one that was is moved away.
+    /// A chunk was sealed as empty or below its acknowledged length, or such a chunk is being moved away.
     Cutting,
-    /// Bytes follow their sidecar that was purged before.
+    /// A data file is being moved after its sidecar was already purged.
     Purging,
-    /// A volume is out of use: what can't be read now the next process may find beside what came in its place.
+    /// A volume has failed. The next process may find its replicas next to their replacements.
     Returning,
-    /// A copy takes the place of a sound replica.
+    /// A copy is replacing a good replica.
     Replacing,
 }
 
 impl Cue {
-    /// One in so many such inputs is followed by a comeback.
+    /// Returns n such that one in n of these inputs is followed by a check.
     fn one_in(self) -> u64 {
         match self {
             Cue::Any => 3_000,
@@ -62,80 +63,81 @@ impl Cue {
     }
 }
 
-/// Comebacks of one cue after which the next ones of it in a run are half as likely, after as many of those a third, and so on:
-/// another seed shows more than another moment of the same kind.
+/// After this many checks for one cue, further ones in the run are half as likely, after twice as many a
+/// third, and so on. Another seed reveals more than another moment of the same kind.
 const WORN_AFTER: u64 = 4;
-/// Steps of a plan up to which servers come back more often, and how many times as often at the most.
+/// Plans with fewer steps than `STORM` are checked proportionally more often, up to `CLOSEST` times.
 const STORM: u64 = 200;
 const CLOSEST: u64 = 50;
-/// Inputs of a process after an order to drop or to seal, or after a recovery that found a chunk twice, within which files are moved.
+/// The number of inputs during which files are assumed to move after a drop or seal order, or after a
+/// recovery that found a chunk twice.
 const MOVES: u64 = 20;
 
-/// A moment at which a server comes back.
+/// A moment at which to run the check.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Moment {
-    /// Files are on their way: two crashes show more than one.
+    /// Whether files are being moved, in which case two crashes reveal more than one.
     pub(super) is_in_between: bool,
-    /// What is of interest is a chunk that lies on two volumes.
+    /// Whether the chunk of interest is one that exists on two volumes.
     pub(super) of_doubled: bool,
-    /// The chunk that something was promised about.
+    /// The chunk that was just acknowledged or reported.
     pub(super) chunk: Option<ChunkId>,
 }
 
-/// A server's votes on chunks that are not settled.
+/// A server's votes on chunks that are not sealed yet.
 pub(super) type Votes = BTreeMap<ChunkId, (ChunkVersion, u64)>;
 
-/// What is known of the servers.
+/// The state tracked for all servers.
 #[derive(Default)]
 pub(super) struct Memory {
     pub(super) servers: PerNode<Server>,
-    /// How many times as often as in a storm servers come back.
+    /// The check frequency, relative to that of a full-length run.
     closeness: u64,
-    /// Comebacks so far.
+    /// The number of checks so far, by cue.
     taken: BTreeMap<Cue, u64>,
 }
 
-/// What is known of one.
+/// The state tracked for one server.
 #[derive(Default)]
 pub(super) struct Server {
     pub(super) votes: Votes,
-    /// Replicas that it has told to be damaged.
+    /// Replicas that it has reported as damaged.
     pub(super) told_damaged: BTreeSet<ChunkId>,
     pub(super) copies: Copies,
-    /// Chunks that its present process was told to seal. If it can't, it may know more of their bytes than its journal does, and
-    /// nobody was told of those.
+    /// Chunks that its current process was told to seal. If a seal fails, the process may know of more bytes
+    /// than its journal does, but it has not acknowledged them.
     pub(super) told_to_seal: BTreeSet<ChunkId>,
-    /// It promises something in answer to the present input, and of what chunk.
+    /// The cue for what it sent in response to the current input, and the chunk concerned.
     promising: Option<(Cue, Option<ChunkId>)>,
-    /// Its present process has not recovered yet.
+    /// Whether its current process is still recovering.
     recovering: bool,
-    /// It is moving files, and for how many inputs that is taken to last.
+    /// Set while it is moving files: the number of inputs for which that is assumed to continue, and the cue.
     moving: Option<(u64, Cue)>,
-    /// Replicas that it has made durable after their seal.
+    /// The number of replicas that it has made durable after their seal.
     flushed: u64,
-    /// What it is told that a chunk is sealed as in the present input.
+    /// The chunk and length of a seal order in the current input.
     sealing: Option<(ChunkId, u64)>,
-    /// Chunks that were sealed at less than it had promised.
+    /// Chunks that were sealed below the length that it had acknowledged.
     cut: BTreeSet<ChunkId>,
-    /// Chunks whose sidecar it has purged: their bytes went before, or are still to follow.
+    /// Chunks whose sidecar it has purged. Their data file was removed earlier or will follow.
     purged: BTreeSet<ChunkId>,
 }
 
 /// Copies that a server was told to make.
 #[derive(Default)]
 pub(super) struct Copies {
-    /// How often damage was found before.
+    /// The server's count of detected corruptions at the last inspection.
     damage_found: u64,
-    /// Whether what is there already was sound while the copy was under way: when its files begin to be replaced, its server
-    /// counts it among the damaged ones, lest it be read.
+    /// Whether the existing replica was good while the copy was in progress. Once its files start to be
+    /// replaced, the server marks it as damaged to prevent reads.
     was_sound: BTreeMap<ChunkId, bool>,
-    /// Those that are being made: not what is here already.
+    /// Copies in progress, excluding chunks that the server already has.
     making: BTreeSet<ChunkId>,
     made: BTreeSet<ChunkId>,
 }
 
 impl Copies {
-    /// True while one of them is replacing what was sound.
+    /// Updates the state, and returns whether a copy is replacing a good replica.
     fn look(&mut self, machine: &Chunkserver) -> bool {
         if self.was_sound.is_empty() {
             return false;
@@ -166,19 +168,19 @@ impl Copies {
         }
     }
 
-    /// Whether a replica is one of them, and was not found damaged since: the journal has durably forgotten what it had noted of the
-    /// one before.
+    /// Returns whether a replica is a completed copy that has not been found damaged since. The journal has
+    /// then durably forgotten the previous replica.
     pub(super) fn is_copy(&self, chunk: ChunkId) -> bool {
         self.made.contains(&chunk)
     }
 
-    /// Whether a replica counts as damaged because a copy is replacing it, and for no other reason.
+    /// Returns whether a replica is marked as damaged only because a copy is replacing it.
     pub(super) fn is_replaced(&self, replica: &ReplicaView) -> bool {
         replica.state == ReplicaState::Damaged && self.was_sound.get(&replica.chunk) == Some(&true)
     }
 }
 
-/// Follows what servers are told, what they tell, and what they do to their disks.
+/// Tracks the servers' orders, their messages and their disk operations.
 pub(super) fn follow(cluster: &Cluster, steps: usize) -> Arc<Mutex<Memory>> {
     let memory = Arc::new(Mutex::new(Memory { closeness: closeness(steps), ..Memory::default() }));
     let told = memory.clone();
@@ -203,7 +205,7 @@ pub(super) fn follow(cluster: &Cluster, steps: usize) -> Arc<Mutex<Memory>> {
 }
 
 impl Memory {
-    /// Looks at a server after an input. A comeback is to follow, or not.
+    /// Inspects a server after an input, and decides whether to run a check now.
     pub(super) fn look(&mut self, node: &str, machine: &Chunkserver, rng: &mut Rng) -> Option<Moment> {
         let Memory { servers, taken, closeness } = self;
         let server = servers.of(node);
@@ -248,13 +250,14 @@ impl Memory {
     }
 }
 
-/// One in so many such inputs is followed by a comeback, after those that were.
+/// Returns n such that one in n inputs with this cue is followed by a check, given the checks so far.
 fn one_in(cue: Cue, taken: &BTreeMap<Cue, u64>, closeness: u64) -> u64 {
     let worn = taken.get(&cue).copied().unwrap_or(0) / (WORN_AFTER * closeness);
     cue.one_in().div_ceil(closeness) * (1 + worn)
 }
 
-/// Little happens in a plan of a few steps, so that more of its moments can be looked at in the same time.
+/// Returns the frequency multiplier. Little happens in a short plan, so more of its moments can be checked in
+/// the same time.
 fn closeness(steps: usize) -> u64 {
     (STORM / steps.max(1) as u64).clamp(1, CLOSEST)
 }
@@ -308,24 +311,25 @@ impl Server {
             return;
         }
         let Some(chunk) = chunk_of_any(&from.name) else { return };
-        // Where a sidecar is moved, or comes anew, nothing is left to follow the one before.
+        // Once a sidecar is moved or recreated, no data file is left to follow the previous sidecar.
         if self.purged.remove(&chunk) && chunk_of(&from.name).is_some() {
             self.moving = Some((3 * MOVES, Cue::Purging));
         } else if is_purged(&to.name) && chunk_of_either(&from.name).is_some() && self.cut.remove(&chunk) {
-            // Behind a slow seal the order has waited: the journal may not have forgotten yet what was promised.
+            // The drop order waited behind a slow seal, so the journal may still hold the acknowledged
+            // length.
             self.moving = Some((MOVES, Cue::Cutting));
         }
     }
 
-    /// Why files are being moved, if they are.
+    /// Returns the reason why files are being moved, if they are.
     fn is_moving(&mut self) -> Option<Cue> {
         let (left, cue) = self.moving?;
         self.moving = (left > 1).then_some((left - 1, cue));
         Some(cue)
     }
 
-    /// Looks into what the server was told to seal in the present input: what it does next must be done in an order that two crashes
-    /// in the midst of it would show.
+    /// Examines a seal order in the current input. If it truncates the replica, the following disk operations
+    /// need an order that two crashes would test.
     fn look_at_seal(&mut self, machine: &Chunkserver) {
         if let Some((chunk, length)) = self.sealing.take()
             && let Some(replica) = machine.replica(chunk)
@@ -339,7 +343,8 @@ impl Server {
     }
 }
 
-/// Whether a voter still stands by what it said: what it takes back itself is another checker's business.
+/// Returns whether a server still holds its vote. Another checker covers votes that the server itself
+/// retracts.
 fn stands(machine: &Chunkserver, chunk: ChunkId, version: ChunkVersion, length: u64) -> bool {
     machine.replica(chunk).is_some_and(|r| {
         r.state == ReplicaState::Fenced && r.version == version && r.ready >= length && r.fence.is_some()
@@ -363,7 +368,8 @@ mod tests {
         assert_eq!(one_in(Cue::Settled, &taken, 1), Cue::Settled.one_in());
     }
 
-    /// The sidecar of what was sealed at less than was promised is moved away behind a slow seal, long after the order.
+    /// The sidecar of a replica that was sealed below its acknowledged length is moved long after the order,
+    /// behind a slow seal.
     #[test]
     fn a_drop_of_what_was_cut_is_looked_at_when_it_happens() {
         let mut server = Server::default();

@@ -1,4 +1,5 @@
-//! How a server that has come back beside the run goes down once more: names and cuts are lost by two crashes rather than by one.
+//! Chooses a second crash for a server in the crash-recovery check. Directory entries and truncations are
+//! lost more often by two crashes than by one.
 
 use std::collections::BTreeSet;
 
@@ -11,20 +12,19 @@ use runtime_sim::Again;
 
 use crate::cluster::{Cluster, SIDECAR, chunk_of, chunk_path};
 
-/// Disk operations of a process after which it goes down again, at the most: about what recovery takes, or what follows its first
-/// change of a name.
+/// Maximum number of disk operations before the second crash: roughly the length of a recovery, or of what
+/// follows its first change of a name.
 const AGAIN_WITHIN: u64 = 200;
 const AGAIN_AFTER_CHANGE: u64 = 12;
 
-/// How the process that comes back goes down, after a loss of power or not; half of the time it could not read what lies where a
-/// chunk is.
+/// Draws the second crash. Half of the time the recovering process also cannot read one of a chunk's files.
 pub(super) fn draw_again(
     machine: &Chunkserver,
     after_power: bool,
     of_interest: Option<ChunkId>,
     rng: &mut Rng,
 ) -> Again {
-    // Two deaths of processes take less than anything else.
+    // Favor a power loss, because two process crashes lose the least.
     let power = rng.chance(if after_power { 2 } else { 3 }, 4);
     let changing = rng.chance(1, 2);
     let after = rng.below(if changing { AGAIN_AFTER_CHANGE } else { AGAIN_WITHIN });
@@ -33,7 +33,7 @@ pub(super) fn draw_again(
         return Again { after, changing, power, unreadable: None };
     }
     let drawn = replicas[rng.below(replicas.len() as u64) as usize];
-    // That a replica is damaged its journal alone may know, as long as nobody reads the bytes.
+    // Until the data is read, only the journal may know that a replica is damaged.
     let damaged: Vec<ReplicaView> =
         replicas.into_iter().filter(|r| r.state == ReplicaState::Damaged).collect();
     let known = rng.pick(&damaged).copied().filter(|_| rng.chance(1, 3));
@@ -44,11 +44,11 @@ pub(super) fn draw_again(
         path.push_str(SIDECAR);
     }
     let unreadable = Some(DiskPath::new(replica.volume_index, &path));
-    // What comes of that is done after all was read.
+    // The server acts on a read error only after it has read everything, so crash later.
     Again { after: after * 4, changing, power, unreadable }
 }
 
-/// A chunk of which a server has files on two volumes.
+/// Returns a chunk that has files on two of the server's volumes.
 pub(super) fn doubled(cluster: &Cluster, node: &str) -> Option<ChunkId> {
     let mut seen = BTreeSet::new();
     let volumes = 0..cluster.volumes(node);
