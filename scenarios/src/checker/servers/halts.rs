@@ -19,7 +19,7 @@ pub fn watch(cluster: &Cluster, violations: &Violations) {
     cluster.changes.observe(move |_, node, machine| {
         for (volume, why) in machine.failed_volumes() {
             if !is_excused(&seen, node, volume, why) {
-                violations.add(NAME, format!("{node}, although no damage was injected: {why}"));
+                violations.add(NAME, format!("{node}, to which nothing was done: {why}"));
             }
         }
     });
@@ -56,7 +56,7 @@ pub fn check(cluster: &Cluster, violations: &Violations) {
     };
     for (node, reason) in cluster.world.failures() {
         if !excuses(&node) && !is_judged(&reason) {
-            violations.add(NAME, format!("{node} halted: {reason}"));
+            violations.add(NAME, format!("{node} ended: {reason}"));
         }
     }
 }
