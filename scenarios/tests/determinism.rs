@@ -37,7 +37,7 @@ fn a_run_leaves_nothing_behind() {
     });
     assert_eq!(report.violations, []);
     let remains = told.recv().unwrap();
-    assert!(!remains(), "somebody still has the world of a run that is over");
+    assert!(!remains(), "the world of a finished run is still referenced");
 }
 
 #[test]

@@ -32,7 +32,7 @@ fn a_tiny_run_is_told_in_sentences() {
     assert!(data.broken.is_empty());
     let told: Vec<_> = data.story.iter().map(|step| format!("{:?}: {}", step.tone, step.text)).collect();
     let well = |step: &Step| matches!(step.tone, Tone::Plain | Tone::Fault);
-    assert!(data.story.iter().all(well), "nothing is odd in a calm run: {told:#?}");
+    assert!(data.story.iter().all(well), "nothing is suspicious in a fault-free run: {told:#?}");
     // The order of steps changes with any change to a state machine, but the set of sentences only with its
     // behavior.
     let said: BTreeSet<_> =
@@ -63,18 +63,18 @@ fn the_page_is_the_same_each_time_and_its_columns_agree() {
 }
 
 #[test]
-#[cfg_attr(not(feature = "planted"), ignore = "needs defects: run `cairn-sim mutants --tests`")]
+#[cfg_attr(not(feature = "planted"), ignore = "needs mutants: run `cairn-sim mutants --tests`")]
 fn a_broken_promise_leads_back_to_the_step_that_broke_it() {
     let (run, data) = explained(&Plan::tiny(1), Defect::by_name("ack-before-data-sync"));
-    let broken = data.broken.first().expect("the acknowledgement is found to be empty");
+    let broken = data.broken.first().expect("the premature acknowledgement is detected");
     assert_eq!((broken.checker.as_str(), broken.number.as_str()), ("ack-durability", "3"));
     assert!(broken.promise.contains("is held by W replicas"), "{}", broken.promise);
     assert!(broken.id >= 0 && data.events.kind.as_bytes()[broken.id as usize] == b':');
     assert!(run.focus.chunk.is_some() && run.focus.file.is_some(), "{:?}", run.focus);
     assert_eq!(data.story.last().map(|step| step.tone), Some(Tone::Broken));
     let odd =
-        data.story.iter().find(|step| step.tone == Tone::Odd).expect("the step that broke it is marked");
-    assert!(odd.text.contains("are committed, but then none"), "{odd:?}");
+        data.story.iter().find(|step| step.tone == Tone::Odd).expect("the faulty step is highlighted");
+    assert!(odd.text.contains("are committed, but none"), "{odd:?}");
     let mut at = run.focus.event;
     let mut chain = Vec::new();
     while let Some(cause) = run.record.happenings[at as usize].cause {
@@ -83,7 +83,7 @@ fn a_broken_promise_leads_back_to_the_step_that_broke_it() {
     }
     let sent = chain.iter().filter(|what| matches!(what, What::Sent { .. })).count();
     let ends = chain.iter().filter(|what| matches!(what, What::DiskEnded { .. })).count();
-    assert!(sent >= 2 && ends >= 1, "from the acknowledgement over a disk back: {chain:?}");
+    assert!(sent >= 2 && ends >= 1, "the causes lead from the acknowledgement back through a disk: {chain:?}");
     assert!(matches!(chain.last(), Some(What::Called { .. } | What::Woken { .. })), "{chain:?}");
 }
 

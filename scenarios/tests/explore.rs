@@ -5,7 +5,7 @@ use super::*;
 use scenarios::explore::{Outcome, Scope, explore};
 
 fn run(scope: &str, defect: Option<Defect>) -> Outcome {
-    let scope = Scope::by_name(scope).expect("a scope");
+    let scope = Scope::by_name(scope).expect("the model exists");
     explore(scope, defect, 2_000_000)
 }
 
@@ -58,12 +58,12 @@ fn each_rule_names_a_defect() {
 }
 
 #[test]
-#[cfg_attr(not(feature = "planted"), ignore = "needs defects: run `cairn-sim mutants --tests`")]
+#[cfg_attr(not(feature = "planted"), ignore = "needs mutants: run `cairn-sim mutants --tests`")]
 fn a_rule_switched_off_shows_a_counterexample() {
     for (rule, name, scope) in RULES {
         let outcome = run(scope, Defect::by_name(name));
         let Some(counterexample) = outcome.counterexample else {
-            panic!("rule {rule}: {name} got away in {scope}, {} states", outcome.states);
+            panic!("rule {rule}: {name} survived in {scope}, {} states", outcome.states);
         };
         assert_eq!(counterexample.steps.len() as u32, outcome.depth, "{name}");
     }

@@ -26,11 +26,11 @@ fn complaint(path: &Path) -> Option<String> {
         Err(error) => return Some(error.to_string()),
     };
     if let Some(violation) = violations(&file.plan, 0, None).first() {
-        return Some(format!("the correct machines break a promise: {violation}"));
+        return Some(format!("the plan fails without a mutant: {violation}"));
     }
     let (defect, checker) = (file.defect()?, file.checker.as_deref());
     let Some(checker) = checker else {
-        return Some("names a defect and no checker that notices".into());
+        return Some("names a mutant, but no checker that detects it".into());
     };
     if !PLANTED {
         // `cairn-sim mutants --tests` verifies that the checker still detects the mutant.
@@ -39,7 +39,7 @@ fn complaint(path: &Path) -> Option<String> {
     let is_noticed = (0..WORLDS).any(|world| {
         violations(&file.plan, world, Some(defect)).first().is_some_and(|v| v.checker == checker)
     });
-    (!is_noticed).then(|| format!("{checker} notices {} in none of {WORLDS} worlds", defect.name()))
+    (!is_noticed).then(|| format!("{checker} detects {} in none of {WORLDS} worlds", defect.name()))
 }
 
 #[test]
@@ -52,7 +52,7 @@ fn what_was_broken_holds_and_what_is_planted_is_noticed() {
 }
 
 #[test]
-#[cfg_attr(not(feature = "planted"), ignore = "needs defects: run `cairn-sim mutants --tests`")]
+#[cfg_attr(not(feature = "planted"), ignore = "needs mutants: run `cairn-sim mutants --tests`")]
 fn a_plan_that_no_longer_shows_its_defect_is_told() {
     let quiet = PlanFile {
         defect: Some("rename-keeps-source".into()),
@@ -63,5 +63,5 @@ fn a_plan_that_no_longer_shows_its_defect_is_told() {
     std::fs::write(&path, quiet.to_json()).unwrap();
     let told = complaint(&path).unwrap();
     std::fs::remove_file(&path).unwrap();
-    assert_eq!(told, "namespace notices rename-keeps-source in none of 20 worlds");
+    assert_eq!(told, "namespace detects rename-keeps-source in none of 20 worlds");
 }

@@ -96,5 +96,5 @@ fn fits(who: &str, table: &str, size: usize, most: usize) -> Result<(), String> 
     if size <= most {
         return Ok(());
     }
-    Err(format!("{who} remembers {size} {table}, {most} at the most are left to know"))
+    Err(format!("{who} holds {size} {table}, but at most {most} are expected"))
 }

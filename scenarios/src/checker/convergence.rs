@@ -30,7 +30,7 @@ pub async fn check(cluster: &Cluster, violations: &Violations) {
     let mut last;
     loop {
         last = cluster.world.within(ANSWER_WITHIN, whole(cluster)).await.unwrap_or_else(|| {
-            Err((progress::NAME, format!("no answer about the cluster's state within {ANSWER_WITHIN:?}")))
+            Err((progress::NAME, format!("no response to a status request within {ANSWER_WITHIN:?}")))
         });
         if last.is_ok() {
             break;
@@ -76,7 +76,7 @@ async fn keep_all(client: &ClientHandle, status: &ClusterStatus) -> Result<(), S
     let Some(leaver) = status.servers.iter().find(|server| server.draining) else { return Ok(()) };
     let (server, draining) = (leaver.server, false);
     let kept = master(client, MasterRequest::Drain { server, draining }).await;
-    Err(format!("{} was still being emptied; to keep it: {kept:?}", leaver.address))
+    Err(format!("{} was still draining; cancelling the drain returned {kept:?}", leaver.address))
 }
 
 /// Checks whether the cluster has converged. If not, returns the checker that is not yet satisfied, and why.

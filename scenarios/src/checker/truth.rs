@@ -40,7 +40,7 @@ pub fn masters(cluster: &Cluster, status: &ClusterStatus) -> Result<(), String> 
     if cluster.shape.masters == 1 || leads == BTreeSet::from([leader.clone()]) && live == all {
         return Ok(());
     }
-    Err(format!("{leader} leads, and {leads:?} is shown; {live:?} are shown as well"))
+    Err(format!("{leader} is the leader, but the status shows {leads:?} as leader and {live:?} as live"))
 }
 
 /// Requests all reported problems. A healthy cluster has none.
@@ -55,7 +55,7 @@ pub async fn findings(cluster: &Cluster, client: &ClientHandle) -> Result<(), St
         {
             Ok(())
         }
-        other => Err(format!("asked for what chunkservers have and the log does not know: {other:?}")),
+        other => Err(format!("the list of stray chunks is unexpected: {other:?}")),
     }
 }
 

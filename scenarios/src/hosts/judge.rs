@@ -152,7 +152,7 @@ impl Judge {
         match self.is_ahead || changes.iter().any(may_be_lost) {
             true => self
                 .recompute(self.next())
-                .map_err(|text| format!("something lost is said to be stored: {text}")),
+                .map_err(|text| format!("a lost change was reported as synced: {text}")),
             false => Ok(()),
         }
     }
@@ -209,7 +209,7 @@ impl Judge {
             }
         }
         match after.is_empty() {
-            true => Err(format!("{} came to {}, not to {}", brief(call), brief(heard), brief(&expected))),
+            true => Err(format!("{} returned {}, expected {}", brief(call), brief(heard), brief(&expected))),
             false => Ok(after),
         }
     }

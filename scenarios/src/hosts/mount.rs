@@ -41,7 +41,7 @@ fn known(status: &FileStatus) -> Known {
 }
 
 fn unexpected<T>(what: impl std::fmt::Debug) -> T {
-    panic!("a mount was answered {what:?}")
+    panic!("a mount received the unexpected response {what:?}")
 }
 
 impl Mount {

@@ -370,7 +370,7 @@ impl Hosts {
         if done.is_ok()
             && self.claims.iter().filter(is_here).any(|claim| claim.file == tag && claim.is_ousted)
         {
-            return Err(format!("{tag:?} was changed under a lock that somebody else has got since"));
+            return Err(format!("{tag:?} was changed under a lock that another host has acquired since"));
         }
         // A write that is rejected because its locks have expired changes nothing.
         if !matches!(done, Err(ClientError::Master(MasterError::Taken { .. }))) {
@@ -468,7 +468,7 @@ impl Hosts {
         let is_claimed = self.claims.iter().any(|claim| claim.file == tag);
         match taken {
             Ok(false) if is_claimed => return Ok(()),
-            Ok(false) => return Err(format!("{tag:?} is locked, and nobody has it")),
+            Ok(false) => return Err(format!("{tag:?} is locked, but no host holds the lock")),
             Ok(true) => self
                 .claims
                 .iter_mut()

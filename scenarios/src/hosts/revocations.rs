@@ -81,7 +81,7 @@ impl Revocations {
                 };
                 let seen = lock(&seen);
                 if !seen.holders.values().any(|holder| holder.host == to && holder.revoked_at.is_some()) {
-                    found.add(super::NAME, format!("a step of {to} was done, and is refused: {refusal}"));
+                    found.add(super::NAME, format!("an acknowledged change of {to} is rejected: {refusal}"));
                 }
             }
             _ => {}

@@ -109,7 +109,7 @@ fn a_chunk_that_grows_during_a_block_report_is_not_taken_for_damaged() {
         let file = content(1, 300 * 8_192);
         let outcome = stage.perform(&Operation::put("/f", file, false, 8_192, storage)).await;
         assert!(matches!(outcome, Outcome::Stored { .. }), "{outcome:?}");
-        assert_eq!(damaged(), 0, "healthy replicas were called damaged");
+        assert_eq!(damaged(), 0, "healthy replicas were reported as damaged");
         stage.expect("/f", file).await;
     });
 }

@@ -72,7 +72,7 @@ fn a_copy_has_all_that_was_acknowledged_before() {
         let copied = stage.ask(copy).await;
         let MasterReply::Status(status) = copied else { panic!("{copied:?}") };
         assert_eq!(status.length, 3 * 256);
-        assert_eq!(append(&stage, handle, 3, None).await, Ok(3 * 256), "the log goes on");
+        assert_eq!(append(&stage, handle, 3, None).await, Ok(3 * 256), "the log accepts more appends");
         stage.close(handle).await;
     });
 }
@@ -123,7 +123,7 @@ fn a_log_goes_on_without_a_disk_that_had_more_than_was_acknowledged() {
         let outcome = unanswered.await;
         assert!(matches!(outcome, Ok(256) | Err(ClientError::Timeout(_))), "{outcome:?}");
         let next = stage.open_log().await;
-        append(&stage, next, 2, None).await.expect("the log goes on");
+        append(&stage, next, 2, None).await.expect("the log accepts more appends");
         stage.close(next).await;
         let closed = cluster.clients[0].call(ClientRequest::Close { handle }).await;
         assert_eq!(closed.err(), outcome.err());
@@ -150,7 +150,7 @@ fn nobody_signs_for_a_member_that_is_gone() {
             };
             append(0).await;
             let grant = cluster.last_grant().expect("it has a chunk");
-            let gone = grant.addresses.last().expect("it has members").0.to_string();
+            let gone = grant.addresses.last().expect("it has replicas").0.to_string();
             world.kill_and_wipe(&gone, 0);
             // A new chunkserver now has that address, while the grant still names the old one.
             world.restart(&gone);

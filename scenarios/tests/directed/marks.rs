@@ -358,8 +358,8 @@ fn the_catalog_applies_a_request_once_and_seals_a_chunk_once() {
         apply(None, Change::Format { cluster: CLUSTER }).expect("the first record formats");
         let mkdir = || Change::Mkdir { identity: root(), path: "/d".into(), parents: false, mode: 0o755 };
         assert_eq!(apply(Some(1), mkdir()), Ok(MasterReply::Done));
-        assert_eq!(apply(Some(1), mkdir()), Ok(MasterReply::Done), "the same request, answered as before");
-        assert!(apply(Some(2), mkdir()).is_err(), "another one is refused");
+        assert_eq!(apply(Some(1), mkdir()), Ok(MasterReply::Done), "a retry gets the same response");
+        assert!(apply(Some(2), mkdir()).is_err(), "a new request is rejected");
         let options =
             StorageOptions { replication: 1, quorum: 1, chunk_bytes: 1 << 20, durability: Durability::Sync };
         let begin =

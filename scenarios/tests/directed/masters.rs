@@ -29,7 +29,7 @@ fn a_leader_that_is_cut_off_tells_no_old_news() {
         let is_made = Arc::new(AtomicBool::new(false));
         let (writer, made) = (cluster.clients[1].clone(), is_made.clone());
         let making = world.spawn(async move {
-            mkdir(&writer, "/new").await.expect("the others go on");
+            mkdir(&writer, "/new").await.expect("the majority serves");
             made.store(true, Ordering::Relaxed);
         });
         for _ in 0..1_000 {
@@ -38,7 +38,7 @@ fn a_leader_that_is_cut_off_tells_no_old_news() {
             // The partitioned leader may not respond at all.
             let told = world.within(Span::from_ms(100), asked).await;
             let is_missing = matches!(told, Some(Err(ClientError::Master(MasterError::NotFound(_)))));
-            assert!(!(was_made && is_missing), "seed {seed}: /new was made, and then: {told:?}");
+            assert!(!(was_made && is_missing), "seed {seed}: /new was created, but then: {told:?}");
             if was_made && matches!(told, Some(Ok(_))) {
                 break;
             }
@@ -71,7 +71,7 @@ fn whoever_lost_its_disk_is_not_needed_after_all_were_down() {
 #[test]
 fn a_leader_that_can_not_do_its_work_hands_over() {
     for death in [Death::Disk, Death::Servers, Death::Clients] {
-        let gaps = measure(3, death, 4, 1).expect("another master leads");
+        let gaps = measure(3, death, 4, 1).expect("another master takes over");
         assert!(gaps.longest_ms < 30_000, "{gaps:?}");
     }
 }
@@ -189,20 +189,20 @@ fn those_who_were_only_out_of_reach_go_on_when_another_master_was_told_to_go_on_
         stage.pass(5_000).await;
         world.kill(&lone);
         world.accept_backup(&lone);
-        stage.until("the operator's word is in the log", || !world.is_up(&lone)).await;
+        stage.until("the backup is accepted", || !world.is_up(&lone)).await;
         world.restart(&lone);
         // The accepted master starts serving its side once it no longer expects other nodes.
         for number in 0..30 {
-            mkdir(&cluster.clients[0], &format!("/there-{number}")).await.expect("most masters are there");
+            mkdir(&cluster.clients[0], &format!("/there-{number}")).await.expect("the majority serves");
             stage.pass(1_000).await;
         }
         world.heal_all();
-        stage.until("the one that went on by mistake ends", || !world.is_up(&lone)).await;
+        stage.until("the wrongly accepted master stops", || !world.is_up(&lone)).await;
         stage.put("/g", content(2, CHUNK)).await;
         stage.expect("/f", content(1, CHUNK)).await;
         let stat = MasterRequest::Stat { path: "/there-29".into() };
         master(&cluster.clients[0], stat).await.expect("nothing is lost");
-        assert!(there.iter().all(|node| world.is_up(node)), "seed {seed}: another one ended, too");
+        assert!(there.iter().all(|node| world.is_up(node)), "seed {seed}: another node stopped too");
         world.wipe_volume(&lone, 0);
         world.set_joins(&lone, true);
         world.restart(&lone);
@@ -239,10 +239,10 @@ fn an_answer_is_as_young_as_was_asked_for_or_its_age_is_told() {
         let mut made = Vec::new();
         for number in 0..120 {
             if number == 40 {
-                assert_eq!(oldest_ms(&reader).await, None, "seed {seed}: a follower has all that it takes");
+                assert_eq!(oldest_ms(&reader).await, None, "seed {seed}: a connected follower is fresh enough");
                 world.partition(&[follower.as_str()], &others);
             }
-            mkdir(&cluster.clients[0], &format!("/{number}")).await.expect("most masters are there");
+            mkdir(&cluster.clients[0], &format!("/{number}")).await.expect("the majority serves");
             made.push(world.now());
             stage.pass(100).await;
             let asked = world.now();
@@ -268,7 +268,7 @@ fn who_takes_old_answers_sees_its_own_changes() {
         let reader = reader(&stage, &masters);
         stage.pass(2_500).await;
         stage.world.partition(&[masters[0].as_str()], &[leader.as_str(), masters[1].as_str()]);
-        mkdir(&reader, "/own").await.expect("most masters are there");
+        mkdir(&reader, "/own").await.expect("the majority serves");
         // Only one master stays reachable, and it would be fresh enough for any other client.
         stage.world.partition(&["stranger"], &[leader.as_str(), masters[1].as_str()]);
         let found = master(&reader, MasterRequest::Stat { path: "/own".into() }).await;
@@ -290,7 +290,7 @@ fn files_are_read_while_most_masters_are_gone() {
         let reader = reader(&stage, &masters);
         let read = perform(&reader, &Operation::Get { path: "/f".into() }).await;
         assert!(matches!(read, Outcome::Read { crc, .. } if crc == file.crc()), "seed {seed}: {read:?}");
-        assert!((20_000..25_000).contains(&oldest_ms(&reader).await.expect("none leads")), "seed {seed}");
+        assert!((20_000..25_000).contains(&oldest_ms(&reader).await.expect("there is no leader")), "seed {seed}");
         gone.iter().for_each(|name| world.restart(name));
     });
 }

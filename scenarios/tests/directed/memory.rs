@@ -33,7 +33,7 @@ async fn until_whole(stage: &Stage) {
         }
         stage.pass(200).await;
     }
-    panic!("it does not become whole: {:?}", stage.status().await);
+    panic!("the cluster does not converge: {:?}", stage.status().await);
 }
 
 #[test]

@@ -79,7 +79,7 @@ impl Puppet {
 
     /// Returns all messages that a puppet has received, in order.
     pub(crate) fn heard(world: &World, name: &str) -> Vec<Message> {
-        world.inspect(name, |puppet: &Puppet| puppet.heard.clone()).expect("puppets live")
+        world.inspect(name, |puppet: &Puppet| puppet.heard.clone()).expect("the puppet is running")
     }
 
     /// Returns the connection, registration and session of a server that has registered with the puppet.
@@ -93,7 +93,7 @@ impl Puppet {
     pub(crate) async fn say(world: &World, name: &str, to: Peer, message: impl Into<Message>) {
         let line = Line { to, message: message.into() };
         let said: Option<()> = world.call(name, line).await;
-        said.expect("puppets live");
+        said.expect("the puppet is running");
     }
 }
 
@@ -109,7 +109,7 @@ pub(crate) async fn pass(world: &World, ms: u64) {
 
 /// Waits until `condition` holds, and panics after 30 simulated seconds.
 pub(crate) async fn until(world: &World, what: &str, condition: impl FnMut() -> bool) {
-    assert!(world.eventually(Span::from_ms(30_000), condition).await, "never: {what}");
+    assert!(world.eventually(Span::from_ms(30_000), condition).await, "timed out waiting for: {what}");
 }
 
 /// Whether a chunkserver runs, and is registered.
@@ -120,7 +120,7 @@ pub(crate) fn is_ready(world: &World, server: &str) -> bool {
 /// Sends a request from the writer to the master, and waits for the response.
 pub(crate) async fn ask(world: &World, body: MasterRequest) -> Result<MasterReply, MasterError> {
     let request = begin_to_ask(world, body).await;
-    until(world, "an answer of the master", || answer(world, request).is_some()).await;
+    until(world, "the master's response", || answer(world, request).is_some()).await;
     answer(world, request).expect("it was waited for")
 }
 

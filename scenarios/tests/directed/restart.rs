@@ -41,7 +41,7 @@ fn a_log_torn_by_a_power_cut_is_mended_and_loses_nothing_acknowledged() {
             stage.pass(u64::from(round % 3)).await;
             stage.black_out(&[MASTER], 50).await;
             let outcome = busy.await.expect("the task lives");
-            assert_eq!(outcome, Outcome::Done, "a retried mkdir is neither lost nor refused as done already");
+            assert_eq!(outcome, Outcome::Done, "a retried mkdir is neither lost nor rejected as a duplicate");
         }
         for round in 0..8 {
             stage.expect(&format!("/f{round}"), content(round, 10_000)).await;

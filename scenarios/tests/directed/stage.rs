@@ -104,7 +104,7 @@ pub(crate) fn tell_on(seed: u64, shape: Shape, heals: bool, story: impl AsyncFnO
         stage.violations.take()
     });
     if let Some(path) = traced {
-        std::fs::write(path, &outcome.trace).expect("a place for the trace");
+        std::fs::write(path, &outcome.trace).expect("the trace file is writable");
     }
     match outcome.result {
         Ok(violations) => assert_eq!(violations, [], "seed {seed}"),
@@ -237,7 +237,7 @@ impl Stage {
 
     /// Waits until `condition` holds, and panics after 60 simulated seconds.
     pub(crate) async fn until(&self, what: &str, condition: impl FnMut() -> bool) {
-        assert!(self.world.eventually(Span::from_ms(60_000), condition).await, "never: {what}");
+        assert!(self.world.eventually(Span::from_ms(60_000), condition).await, "timed out waiting for: {what}");
     }
 
     /// Waits until the cluster has converged, according to both the disks and the master.

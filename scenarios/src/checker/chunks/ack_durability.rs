@@ -147,7 +147,8 @@ fn check(cluster: &Cluster, grant: &Grant, end: u64, with_journals: bool) -> Res
     }
     let holders: Vec<_> = tails.iter().map(|(node, _)| node.as_str()).collect();
     Err(format!(
-        "{} {} was acknowledged up to {end} ({}), {} of {:?} must hold that, {agreeing} agree among {holders:?}",
+        "{} {} was acknowledged up to {end} ({}): {} of {:?} must hold that, but {agreeing} \
+            agree among {holders:?}",
         grant.chunk, grant.version, grant.durability, grant.quorum, grant.addresses,
     ))
 }

@@ -191,13 +191,14 @@ impl Memory {
         if !groups::is_whole(&places, &[]) {
             return Some((
                 groups::NAME,
-                format!("{server} is told to drop {chunk}; then its group is on {places:?}"),
+                format!("{server} is told to drop {chunk}, which leaves its stripe on {places:?}"),
             ));
         }
         let others = self.vouching(&sealed, Some(server), true).len();
         if others < usize::from(goal) {
             let text = format!(
-                "{server} is told to drop {chunk}, {others} others of {goal} have said since they came that they have it"
+                "{server} is told to drop {chunk}, but only {others} of {goal} other replicas \
+            were reported in current sessions"
             );
             return Some((NAME, text));
         }
@@ -266,6 +267,6 @@ fn compare(memory: &Memory, master: &Master, chunk: ChunkId) -> Option<String> {
     let sealed = master.catalog().sealed(chunk)?;
     let (counted, vouching) = (master.good_replicas(chunk), memory.vouching(&sealed, None, false).len());
     (usize::from(counted) > vouching).then(|| {
-        format!("the master counts {counted} good replicas of {chunk}, {vouching} servers vouch for one")
+        format!("the master counts {counted} good replicas of {chunk}, but {vouching} servers report one")
     })
 }

@@ -112,7 +112,7 @@ fn is_settled(path: &str) -> bool {
 /// Returns the first violation.
 pub fn check(cluster: &Cluster, status: &ClusterStatus) -> Result<(), String> {
     if status.classes_pending {
-        return Err("files are still looked for that are not kept as their class says".into());
+        return Err("the master is still scanning for files that do not match their storage class".into());
     }
     let (held, mut wanted) = cluster.catalog(Wanted::of).ok_or("the master is down")?;
     let paths: BTreeSet<String> = lock(&cluster.said.0).iter().map(|word| word.path.clone()).collect();
@@ -125,7 +125,7 @@ pub fn check(cluster: &Cluster, status: &ClusterStatus) -> Result<(), String> {
         };
         if !is_right {
             return Err(format!(
-                "whoever asks how {path} is kept is told {holds:?}, and was promised {may:?}"
+                "the storage class of {path} is reported as {holds:?}, but must be one of {may:?}"
             ));
         }
     }
@@ -140,7 +140,7 @@ pub fn check(cluster: &Cluster, status: &ClusterStatus) -> Result<(), String> {
         if let Some(was) =
             lock(&cluster.said.1).get(key).filter(|was| class < was.class || now.replicas < was.replicas)
         {
-            return Err(format!("{chunk} of {snapshot} was kept as {was:?}, and is as {now:?}"));
+            return Err(format!("the class of {chunk} in {snapshot} was lowered from {was:?} to {now:?}"));
         }
         wanted.entry(*chunk).and_modify(|wanted| wanted.is_all = false);
     }
@@ -148,7 +148,7 @@ pub fn check(cluster: &Cluster, status: &ClusterStatus) -> Result<(), String> {
     for name in cluster.server_names() {
         for (volume, path, _, chunk) in cluster.chunk_files(&name) {
             if medium(cluster, &name, volume) == Medium::Ram {
-                return Err(format!("{name} has {path} in memory, where nothing is to last"));
+                return Err(format!("{name} has {path} on a RAM volume, which must not hold durable data"));
             }
             places.entry(chunk).or_default().push((name.clone(), volume));
         }
@@ -217,7 +217,7 @@ impl Wanted {
         let most = if is_coded { 1 } else { usize::from(replicas).min(cluster.server_count()) };
         if have < most || have > most && self.is_all {
             return Err(format!(
-                "{path} is to be kept {replicas} times, and of {chunk} in it there are {have} copies"
+                "{path} must have {replicas} replicas, but its {chunk} has {have}"
             ));
         }
         let is = |server: &str, volume: u16, wanted| medium(cluster, server, volume) == wanted;
@@ -227,7 +227,7 @@ impl Wanted {
         };
         match places.iter().find(lags).filter(|_| class == StorageClass::Hot) {
             Some((server, _)) => Err(format!(
-                "{path} is to be on SSDs, and {server} reads {chunk} of it from a spinning disk beside one"
+                "{path} must be on SSDs, but {server} has its {chunk} on an HDD although it has an SSD"
             )),
             None => Ok(()),
         }

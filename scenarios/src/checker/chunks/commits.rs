@@ -44,7 +44,7 @@ impl Memory {
             let (who, life) = (&known.server, known.process);
             violations.add(
                 NAME,
-                format!("{chunk} {version} is committed by {server} {process}, and was by {who} {life}"),
+                format!("{chunk} {version} is committed by {server} {process}, but earlier by {who} {life}"),
             );
         }
         self.compare(chunk, violations);
@@ -63,7 +63,7 @@ impl Memory {
                 violations.add(
                     NAME,
                     format!(
-                        "{server} committed {end} bytes of {chunk} {version}, sealed are {}",
+                        "{server} committed {end} bytes of {chunk} {version}, but it was sealed at {}",
                         sealed.length
                     ),
                 );

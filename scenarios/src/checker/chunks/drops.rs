@@ -132,5 +132,5 @@ fn check(cluster: &Cluster, dropper: &str, chunk: ChunkId, order: &Order) -> Res
     if good + excused >= usize::from(goal) {
         return Ok(());
     }
-    Err(format!("{good} good replicas are left of {goal}"))
+    Err(format!("only {good} of {goal} good replicas remain"))
 }

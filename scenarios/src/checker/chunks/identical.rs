@@ -32,7 +32,8 @@ pub fn check(cluster: &Cluster, violations: &Violations) {
             if found != Some((sealed.length, sealed.crc)) {
                 violations.add(
                     NAME,
-                    format!("{server} volume {volume} calls {chunk} {version} sealed, and has {found:?} of {sealed:?}"),
+                    format!("{server} volume {volume} considers {chunk} {version} sealed, but has {found:?} \
+            instead of {sealed:?}"),
                 );
             }
         }

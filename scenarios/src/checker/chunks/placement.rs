@@ -93,7 +93,7 @@ fn hasty(master: &Master, chunk: ChunkId) -> Option<String> {
     };
     let mut sealed = master.catalog().chunks_after(None).filter(|(_, other)| other.open().is_none());
     let (other, _) = sealed.find(|(id, other)| *id != chunk && lacks(*id, other.replicas()))?;
-    Some(format!("{other} is below its goal, and could be copied"))
+    Some(format!("{other} is under-replicated and could be copied first"))
 }
 
 /// Returns the placement violation of a copy that was just ordered, if any.
@@ -107,7 +107,7 @@ fn crowded(places: &CopyPlaces<'_>, target: ServerId) -> Option<String> {
         };
         let (before, after) = (racks(target), racks(leaves));
         return (after < before && leaves != target)
-            .then(|| format!("it would be in {after} racks then, and was in {before}"));
+            .then(|| format!("it would then be in {after} racks instead of {before}"));
     }
     let better = places.free.iter().find(|(_, rack)| crowd(rack) < crowd(own));
     better.map(|(id, rack)| {
@@ -142,7 +142,7 @@ fn check(cluster: &Cluster, grant: &Grant, wary: bool) -> Result<(), String> {
     if let Some(Some(options)) = asked
         && (grant.quorum, grant.replication) != (options.quorum, options.replication)
     {
-        return Err(format!("as w={}/{}, not as asked for", grant.quorum, grant.replication));
+        return Err(format!("with w={}/{}, which was not requested", grant.quorum, grant.replication));
     }
     if members < usize::from(grant.quorum) {
         return Err("they are fewer than its quorum".into());

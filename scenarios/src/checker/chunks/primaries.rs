@@ -80,7 +80,7 @@ pub fn watch(cluster: &Cluster, violations: &Violations) {
             let (ends, given) = (clocks.world.clock_shows(name, until).unwrap_or(now), server.lease);
             if ends > now.max(given) {
                 let text =
-                    format!("{name} takes its lease to run until {ends}, it was given one until {given}");
+                    format!("{name} assumes a lease until {ends}, but was granted one until {given}");
                 found.add(NAME, text);
             }
         }
@@ -100,7 +100,7 @@ fn look(memory: &mut Memory, now: Time, name: &str, machine: &Chunkserver, found
         let chunk = replica.chunk;
         if replica.state == ReplicaState::Open && server.open.insert(chunk) && server.closed.contains(&chunk)
         {
-            found.add(NAME, format!("{name} goes on with {chunk} {} after a restart", replica.version));
+            found.add(NAME, format!("{name} continues {chunk} {} after a restart", replica.version));
         }
         let known = server.committed.entry(chunk).or_default();
         if replica.committed > *known {

@@ -33,7 +33,7 @@ pub fn check(cluster: &Cluster) -> Result<(), String> {
     for (chunk, wanted) in &chunks {
         let have = good.get(chunk).copied().unwrap_or(0);
         if have < wanted.goal.min(servers) {
-            return Err(format!("{chunk} has {have} good replicas on disks of {} ({wanted:?})", wanted.goal));
+            return Err(format!("{chunk} has {have} of {} good replicas on disk ({wanted:?})", wanted.goal));
         }
         if have != wanted.claimed {
             return Err(format!(
@@ -57,7 +57,7 @@ pub fn check_without(cluster: &Cluster, server: &str, another: Option<&str>) -> 
     let lacks = |(chunk, wanted): &(&ChunkId, &Wanted)| held.contains(chunk) && have(chunk) < wanted.goal;
     match chunks.iter().find(lacks) {
         Some((chunk, Wanted { goal, .. })) => Err(format!(
-            "said to be needed no more, but without it {chunk} has {} of {goal} replicas",
+            "reported as no longer needed, but without it {chunk} has {} of {goal} replicas",
             have(chunk)
         )),
         None => Ok(()),

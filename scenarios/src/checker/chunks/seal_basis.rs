@@ -85,7 +85,7 @@ impl Heard {
         let (count, needed) = (votes.len(), needed(known.grants.get(&what)?));
         self.decided.insert(what, votes);
         (count < needed).then(|| {
-            format!("{chunk} {version} is being sealed on {count} votes that stand, {needed} are needed")
+            format!("{chunk} {version} is being sealed on {count} valid votes, but {needed} are needed")
         })
     }
 
@@ -99,7 +99,7 @@ impl Heard {
         let safe = usize::from(grant.quorum.min(2));
         if contained < needed {
             return Some(format!(
-                "{chunk} {version} is sealed at {length} bytes: of the votes {votes:?} {needed} must be in that"
+                "{chunk} {version} is sealed at {length} bytes, which must cover {needed} of {votes:?}"
             ));
         }
         (length > 0 && holders < safe).then(|| {

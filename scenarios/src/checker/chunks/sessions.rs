@@ -19,7 +19,7 @@ pub fn watch(cluster: &Cluster, violations: &Violations) {
         if let Message::ToServer(ToServer::Registered { session, .. }) = message
             && !given.insert(*session)
         {
-            violations.add(NAME, format!("{session} is given to {to:?}, and was given before"));
+            violations.add(NAME, format!("{session} is issued to {to:?}, but was issued before"));
         }
     });
 }

@@ -114,7 +114,7 @@ pub fn watch(cluster: &Cluster, violations: &Violations) {
                 if let (true, Err(ChunkError::Busy(why))) = (memory.rightful.remove(&read), result)
                     && why.contains("was asked for with")
                 {
-                    found.add(NAME, format!("{from} turns {to} away, who has a good token: {why}"));
+                    found.add(NAME, format!("{from} rejects a valid token of {to}: {why}"));
                 }
                 if let Some(why) = asked.filter(|_| result.is_ok()) {
                     found.add(NAME, format!("{from} serves a read to {to} {why}"));
@@ -347,7 +347,7 @@ impl Memory {
         wanted: &Right,
     ) -> Result<Span, String> {
         let token = token.ok_or("without a token")?;
-        let (right, address, at) = self.given.get(&token).ok_or("with a token that no master gave out")?;
+        let (right, address, at) = self.given.get(&token).ok_or("with a token that no master issued")?;
         if *address.0 != *server {
             return Err(format!("with a token for {address}"));
         }
@@ -356,7 +356,7 @@ impl Memory {
         }
         let age = now.since(*at);
         if age.0 > period.0 / 8 * LONGEST_IN_EIGHTHS {
-            return Err(format!("with a token that was given out {} ms ago", age.as_ms()));
+            return Err(format!("with a token that was issued {} ms ago", age.as_ms()));
         }
         Ok(age)
     }

@@ -80,7 +80,7 @@ pub fn watch(cluster: &Cluster, violations: &Violations) {
             && !memory.settled.contains(chunk)
             && !on_disk(&seen, from, grant, *length)
         {
-            told.add(NAME, format!("{from} votes {length} bytes of {chunk}, which its disk has not"));
+            told.add(NAME, format!("{from} votes {length} bytes of {chunk}, which are not on its disk"));
         }
     });
     let (seen, remembered, told) = (cluster.clone(), memory.clone(), violations.clone());
@@ -90,7 +90,7 @@ pub fn watch(cluster: &Cluster, violations: &Violations) {
         for (chunk, incarnation) in given {
             let durability = memory.grants.get(&chunk).map_or(Durability::Sync, |grant| grant.durability);
             if !(0..seen.volumes(name)).any(|v| incarnation.stands(durability, server.incarnation(v))) {
-                told.add(NAME, format!("{name} votes on {chunk} as {incarnation:?}, which it is not"));
+                told.add(NAME, format!("{name} votes on {chunk} as {incarnation:?}, which is not its incarnation"));
             }
         }
     });
@@ -167,7 +167,7 @@ pub fn watch(cluster: &Cluster, violations: &Violations) {
                     violations.add(
                         NAME,
                         format!(
-                            "{from} voted {} bytes of {chunk} {}, and forgot them in a restart",
+                            "{from} voted {} bytes of {chunk} {}, but lost them in a restart",
                             vote.length, vote.version
                         ),
                     );

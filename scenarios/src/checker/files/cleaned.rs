@@ -43,7 +43,8 @@ pub async fn check(cluster: &Cluster, violations: &Violations) {
             return violations.add(
                 NAME,
                 format!(
-                    "{path} has a part of {chunk}, and a minute of cleaning has not given the rest back or separated its storage classes; the master says of it: {users:?}; {entry:?}"
+                    "{path} has an extent in {chunk}, and a minute of compaction has not reclaimed the rest \
+            or separated its storage classes; the master reports: {users:?}; {entry:?}"
                 ),
             );
         }
@@ -73,7 +74,7 @@ async fn ask(cluster: &Cluster) -> Result<(), String> {
         match master(client, MasterRequest::FindUsers { chunk: *chunk }).await {
             Ok(MasterReply::Users(ChunkUsers { needed, .. })) if needed != need.bytes(None) => {
                 return Err(format!(
-                    "{needed} bytes of {chunk} are said to be needed, not {}",
+                    "the master reports {needed} live bytes in {chunk}, instead of {}",
                     need.bytes(None)
                 ));
             }
@@ -88,7 +89,7 @@ async fn ask(cluster: &Cluster) -> Result<(), String> {
         Ok(MasterReply::Weight { bytes })
             if bytes > frees || bytes < frees && !needed.chunks.values().any(|need| need.is_hidden) =>
         {
-            Err(format!("snapshot {name} of {path} is said to keep {bytes} bytes, not {frees}"))
+            Err(format!("snapshot {name} of {path} is reported to retain {bytes} bytes, instead of {frees}"))
         }
         _ => Ok(()),
     }

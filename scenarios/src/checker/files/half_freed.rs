@@ -65,7 +65,7 @@ async fn ask(client: &ClientHandle, entry: TrashId, violations: &Violations) {
         let (path, to) = (TREE.to_owned(), Some(RESTORED.to_owned()));
         if master(client, MasterRequest::Restore { entry, path, to }).await.is_ok() {
             return violations
-                .add(NAME, format!("{TREE} was being freed, and could be restored all the same"));
+                .add(NAME, format!("{TREE} could be restored while it was being freed"));
         }
     }
 }

@@ -194,7 +194,7 @@ impl Program {
         let request = MasterRequest::TestLock { holder, file, lock: wanted.clone() };
         let found = match master(&self.client, request).await {
             Ok(MasterReply::Lock(found)) => found,
-            Ok(other) => return Err(format!("TestLock was answered {other:?}")),
+            Ok(other) => return Err(format!("TestLock returned {other:?}")),
             Err(error) => return self.over(holder, &error),
         };
         let ledger = self.ledger();
@@ -203,10 +203,10 @@ impl Program {
         match still.first() {
             Some((other, ..)) if found.kind == LockKind::Free => {
                 let (host, other) = (&self.host, ledger.host(*other));
-                Err(format!("{host} was told that nobody is in the way of {wanted:?}, and {other} is"))
+                Err(format!("{host} was told that nothing conflicts with {wanted:?}, but a lock of {other} does"))
             }
             _ if found.kind != LockKind::Free && !is_in_way(&found, wanted) => {
-                Err(format!("{} was told that {found:?} is in the way of {wanted:?}", self.host))
+                Err(format!("{} was told that {found:?} conflicts with {wanted:?}", self.host))
             }
             _ => Ok(()),
         }
@@ -223,7 +223,7 @@ impl Program {
             .await
         {
             Ok(ClientResponse::Edited { .. }) => self.ledger().lives(holder, asked, "wrote into a file"),
-            Ok(other) => Err(format!("Edit was answered {other:?}")),
+            Ok(other) => Err(format!("Edit returned {other:?}")),
             // Only `Taken` means that the locks have ended. Other write failures say nothing about them.
             Err(ClientError::Master(MasterError::Taken { .. })) => self.over(holder, &ended()),
             Err(_) => Ok(()),
@@ -288,7 +288,7 @@ pub async fn check(cluster: &Cluster, programs: Programs, violations: &Violation
     }
     let client = &cluster.clients[0];
     let until = cluster.world.now() + Span::from_ms(life_ms(cluster) * (DRIFT + 1) / DRIFT) + SLACK;
-    let mut last = "nobody can lock anything".to_owned();
+    let mut last = "nothing can be locked".to_owned();
     while cluster.world.now() < until {
         match lock_all(client).await {
             Ok(()) => return,
@@ -300,7 +300,7 @@ pub async fn check(cluster: &Cluster, programs: Programs, violations: &Violation
 }
 
 async fn lock_all(client: &ClientHandle) -> Result<(), String> {
-    let holder = begin(client).await.ok_or("no pack can be begun")?;
+    let holder = begin(client).await.ok_or("cannot start a pack")?;
     let mut result = Ok(());
     for number in 0..FILES {
         let Some((file, _)) = file(client, number).await else { continue };

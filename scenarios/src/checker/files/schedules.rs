@@ -70,7 +70,7 @@ async fn follow(cluster: &Cluster) -> Result<(), String> {
         cluster.world.sleep(TWICE).await;
         let now = list(client).await?;
         if now.iter().any(|found| found.period == period && !is_among(found, &old)) {
-            return Err(format!("{name} was deleted, and is there again"));
+            return Err(format!("{name} was deleted, but has been recreated"));
         }
         own.retain(|found| is_among(found, &now));
     }
@@ -78,7 +78,7 @@ async fn follow(cluster: &Cluster) -> Result<(), String> {
     cluster.world.sleep(TWICE).await;
     let now = list(client).await?;
     match own.iter().find(|found| !is_among(found, &now)) {
-        Some(gone) => Err(format!("{} has gone since clocks were a year ahead for a moment", gone.name)),
+        Some(gone) => Err(format!("{} was deleted after the clocks jumped a year ahead", gone.name)),
         None => Ok(()),
     }
 }
@@ -89,7 +89,7 @@ fn is_among(one: &SnapshotStatus, all: &[SnapshotStatus]) -> bool {
 
 async fn keep(client: &ClientHandle, schedule: Schedule) -> Result<(), String> {
     let request = MasterRequest::KeepSnapshots { path: PATH.to_owned(), schedule };
-    master(client, request).await.map(drop).map_err(|error| format!("no schedule can be set: {error}"))
+    master(client, request).await.map(drop).map_err(|error| format!("cannot set a schedule: {error}"))
 }
 
 /// Lists all snapshots.

@@ -117,7 +117,7 @@ async fn delete_all(client: &ClientHandle, cluster: &Cluster, are_all: bool) -> 
         }
         if cluster.world.now() > until {
             return Err(format!(
-                "{} bytes are still kept for snapshots, of which there are {}",
+                "{} bytes are still retained for snapshots, of which there are {}",
                 status.snapshot_bytes, status.snapshots
             ));
         }

@@ -76,7 +76,7 @@ pub async fn prepare(cluster: &Cluster, violations: &Violations) -> Option<Trash
     }
     let listed = listed(client, violations).await?;
     if !may_be_over() && listed != [DELETED] {
-        violations.add(NAME, format!("{DELETED} is in the trash, but listed are {listed:?}"));
+        violations.add(NAME, format!("{DELETED} should be the only trash entry, but the entries are {listed:?}"));
     }
     Some(trashed)
 }
@@ -122,12 +122,12 @@ async fn give_up(client: &ClientHandle, stranger: &ClientHandle) -> Result<(), S
     let purge = || MasterRequest::PurgeTrash { entries: entries.clone() };
     match master(stranger, purge()).await {
         Err(ClientError::Master(MasterError::PermissionDenied { .. })) => {}
-        other => return Err(format!("a stranger gives up {DELETED}: {other:?}")),
+        other => return Err(format!("another user's purge of {DELETED} was not denied: {other:?}")),
     }
-    master(client, purge()).await.map_err(|error| format!("{DELETED} can't be given up: {error}"))?;
+    master(client, purge()).await.map_err(|error| format!("cannot purge {DELETED}: {error}"))?;
     match below(client, ROOT).await?.as_slice() {
         [] => Ok(()),
-        left => Err(format!("given up, and still in the trash: {left:?}")),
+        left => Err(format!("still in the trash after a purge: {left:?}")),
     }
 }
 
@@ -146,7 +146,7 @@ async fn did(client: &ClientHandle, operation: &Operation, violations: &Violatio
     match perform(client, operation).await {
         Outcome::Done | Outcome::Stored { .. } => Some(()),
         other => {
-            violations.add(NAME, format!("{} came to {}", operation.brief(), short(&other)));
+            violations.add(NAME, format!("{} returned {}", operation.brief(), short(&other)));
             None
         }
     }

@@ -80,7 +80,7 @@ impl Decided {
                 let first = known.records.entry(*index).or_insert_with(|| record.clone());
                 if first != record {
                     return Err(format!(
-                        "record {index} that {name} has applied is another one than another master has"
+                        "{name} applied a different record {index} than another master"
                     ));
                 }
             }
@@ -149,7 +149,7 @@ pub async fn settles(cluster: &Cluster, violations: &Violations) {
         }
         world.sleep(LOOK_EVERY).await;
     }
-    violations.add(NAME, "when all are back nobody serves, and nobody says why");
+    violations.add(NAME, "all nodes are back, but no master serves or reports a reason");
 }
 
 fn check(cluster: &Cluster) -> Result<(), String> {
@@ -157,5 +157,5 @@ fn check(cluster: &Cluster) -> Result<(), String> {
     if cluster.masters().iter().any(|master| cluster.decided.is_on(&cluster.world, master)) {
         return Ok(());
     }
-    Err(format!("record {} was decided, and no master's disk has it any more", cluster.decided.last()))
+    Err(format!("record {} was committed, but is no longer on any master's disk", cluster.decided.last()))
 }

@@ -23,7 +23,7 @@ pub fn watch(cluster: &Cluster, violations: &Violations) {
         if std::mem::take(lock(&has_served).of(name))
             && let Err(text) = compare(&seen, name, applied(master))
         {
-            found.add(NAME, format!("as a master ended: {text}"));
+            found.add(NAME, format!("when a master exited: {text}"));
         }
     });
     let (seen, violations) = (cluster.clone(), violations.clone());

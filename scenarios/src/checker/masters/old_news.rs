@@ -71,7 +71,8 @@ pub fn watch(cluster: &Cluster, violations: &Violations) {
         {
             violations.add(
                 NAME,
-                format!("{from} answers {request} in term {term}, and another master served in term {asked} when it came"),
+                format!("{from} answers {request} in term {term}, but another master was serving in term \
+            {asked} when it arrived"),
             );
         }
     });

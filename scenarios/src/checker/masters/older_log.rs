@@ -82,7 +82,7 @@ pub async fn check(cluster: &Cluster, older: &Copy, ready_within: Span, violatio
     right.put_back(cluster);
     world.restart(MASTER);
     if !cluster.until_ready(ready_within).await {
-        violations.add(NAME, "with the right directory back the cluster is not ready in time");
+        violations.add(NAME, "the cluster is not ready in time after the current directory was restored");
     }
 }
 
@@ -91,7 +91,7 @@ async fn serves_nobody(cluster: &Cluster) -> Result<(), String> {
     let since = world.now();
     while health::status(client).await.ok().and_then(|status| status.outdated).is_none() {
         if world.now().since(since) > PATIENCE {
-            return Err("a master with an older copy of its directory does not notice it".to_owned());
+            return Err("a master does not detect that its directory is outdated".to_owned());
         }
         world.sleep(LOOK_EVERY).await;
     }
@@ -99,7 +99,7 @@ async fn serves_nobody(cluster: &Cluster) -> Result<(), String> {
     match master(client, change).await {
         Err(ClientError::Master(MasterError::Outdated(_))) => Ok(()),
         other => {
-            Err(format!("a master with an older copy of its directory is asked for a change: {other:?}"))
+            Err(format!("a master with an outdated directory did not reject a change: {other:?}"))
         }
     }
 }

@@ -68,7 +68,7 @@ pub async fn check(cluster: &Cluster, violations: &Violations) {
         {
             violations.add(
                 NAME,
-                format!("record {index} of {name} is another one than that of the masters before it"),
+                format!("record {index} of {name} differs from that of the other masters"),
             );
         }
         all.append(&mut log);

@@ -31,7 +31,7 @@ pub fn watch(cluster: &Cluster, violations: &Violations) {
             }
             if let Some(leader) = refuses(&cluster, number).await {
                 let text = format!(
-                    "the disk of {leader} is full or hangs, and after {} s nothing can be changed",
+                    "the disk of {leader} is full or hung, and changes still fail after {} s",
                     WITHIN.as_ms() / 1_000
                 );
                 return violations.add(NAME, text);

@@ -31,7 +31,7 @@ pub fn watch(cluster: &Cluster, violations: &Violations) {
         let (applied, last) = (master.applied_index().max(master.standing().end.1), decided.last());
         if applied < last && is_present && decided.is_of(master.catalog().cluster()) {
             violations
-                .add(NAME, format!("{name} begins to serve with {applied} records, and {last} were decided"));
+                .add(NAME, format!("{name} starts serving with {applied} records, but {last} were committed"));
         }
     });
 }

@@ -34,7 +34,7 @@ pub fn watch(cluster: &Cluster, violations: &Violations) {
         let server = servers.of(node);
         let journals = std::mem::replace(&mut server.journals, machine.damaged_journals());
         if server.journals > journals && !journal_has_cause(&seen, node) {
-            violations.add(NAME, format!("{node} finds a journal damaged, and nothing was done to it"));
+            violations.add(NAME, format!("{node} finds a journal corrupt, although no damage was injected"));
         }
         let failed = std::mem::replace(&mut server.failed, machine.failed_volumes().count());
         let count = machine.damage_found();
@@ -66,7 +66,7 @@ pub fn watch(cluster: &Cluster, violations: &Violations) {
         {
             violations.add(
                 NAME,
-                format!("{node} reports its replica of {chunk} damaged, and nothing was done to it"),
+                format!("{node} reports its replica of {chunk} corrupt, although no damage was injected"),
             );
         }
     });

@@ -48,7 +48,7 @@ fn lost(server: &Chunkserver) -> Option<String> {
     server
         .replicas()
         .find(lost)
-        .map(|r| format!("{} on volume {}, which is out of use", r.chunk, r.volume_index))
+        .map(|r| format!("{} on volume {}, which has failed", r.chunk, r.volume_index))
 }
 
 fn check(cluster: &Cluster, name: &str, server: &Chunkserver, lost_journal: bool) -> Result<(), String> {
@@ -83,7 +83,8 @@ fn check(cluster: &Cluster, name: &str, server: &Chunkserver, lost_journal: bool
         }
         if found != Some((replica.ready, replica.crc)) {
             return Err(format!(
-                "{name} came back and claims {} {} with {} bytes and checksum {:08x}, its disk has {found:x?}",
+                "{name} restarted and claims {} {} with {} bytes and checksum {:08x}, but its disk \
+            has {found:x?}",
                 replica.chunk, replica.version, replica.ready, replica.crc
             ));
         }

@@ -82,25 +82,25 @@ fn check(
         config.journal_bytes = 1;
     }
     let back = world.comeback(node, crash, rng, |birth| cluster.process(node, birth, &config));
-    let named = |power| if power { "lose power" } else { "be killed" };
+    let named = |power| if power { "lost power" } else { "crashed" };
     let what = match &again {
         Some(Again { power, unreadable: Some(path), .. }) => {
-            format!("{}, and {} when it is back and can't read {path},", named(first), named(*power))
+            format!("{}, and then {} after a restart in which it cannot read {path},", named(first), named(*power))
         }
-        Some(again) => format!("{}, and {} when it is back,", named(first), named(again.power)),
+        Some(again) => format!("{}, and then {} after the restart,", named(first), named(again.power)),
         None => named(first).to_owned(),
     };
     let power = first || again.is_some_and(|again| again.power);
-    let complain = |text: String| Err(format!("{node}, were it to {what} now, {text}"));
+    let complain = |text: String| Err(format!("if {node} {what} now, it {text}"));
     if let Some(reason) = &back.halted {
-        return complain(format!("would end: {reason}"));
+        return complain(format!("would halt: {reason}"));
     }
     if let Some((_, why)) = back.machine.failed_volumes().find(|(volume, _)| !failed.contains(volume)) {
         return complain(format!("would have {why}"));
     }
     // A failed write took a volume out of service, and may have left a partial record in the journal.
     if back.machine.damaged_journals() > 0 && failed.is_empty() {
-        return complain("would find a journal damaged, and nothing was done to it".into());
+        return complain("would find a journal corrupt, although no damage was injected".into());
     }
     // A file that was removed by hand may leave an acknowledgement without data behind.
     let by_hand = world.damage_injected();
@@ -135,7 +135,7 @@ fn check(
         }
     }
     if let Some(text) = knows.damage.forgotten(cluster, node, &back.machine) {
-        return complain(format!("would come back ignorant: it {text}"));
+        return complain(format!("would forget known damage: it {text}"));
     }
     let alarms = back.alarms.join("; ");
     // A replica that was sealed in the page cache and dropped before it was durable may partly reappear.
@@ -175,7 +175,7 @@ fn check(
         if then.state == ReplicaState::Damaged && !is_told && !unsynced {
             let (chunk, volume) = (then.chunk, then.volume_index);
             return complain(format!(
-                "would find {chunk} on volume {volume} damaged, which it has not: {alarms}"
+                "would newly find {chunk} on volume {volume} corrupt: {alarms}"
             ));
         }
         if then.state == ReplicaState::Sealed {
@@ -183,7 +183,7 @@ fn check(
             let settled = now.is_some_and(|now| now.state == then.state && now.version == then.version)
                 && !back.was_at_risk(then.volume_index, &path);
             if !settled && !has(&back, &then, &path) {
-                return complain(format!("would claim {} {}, and has other bytes", then.chunk, then.version));
+                return complain(format!("would claim {} {}, but has different bytes", then.chunk, then.version));
             }
         }
     }
@@ -193,7 +193,7 @@ fn check(
         || back.machine.replicas().any(|then| was_told(&then));
     let found = back.machine.damage_found();
     if found > 0 && !knows_damage && harm.is_empty() && failed.is_empty() && !unsynced {
-        return complain(format!("would find damage, and nothing was done to it: {alarms}"));
+        return complain(format!("would find corruption, although no damage was injected: {alarms}"));
     }
     Ok(())
 }
@@ -219,7 +219,7 @@ fn breach(
     let (chunk, version) = (now.chunk, now.version);
     let state = then.map(|then| then.state);
     if state == Some(ReplicaState::Open) {
-        return Some(format!("go on with {chunk} {version}"));
+        return Some(format!("continue writing {chunk} {version}"));
     }
     match now.state {
         ReplicaState::Sealed => {
@@ -242,11 +242,11 @@ fn breach(
             if survives && promised > 0 && !then.is_some_and(keeps) {
                 let ready = then.map_or(0, |then| then.ready);
                 return Some(format!(
-                    "have {ready} bytes ({state:?}) of {chunk} {version}, promised are {promised}"
+                    "have {ready} bytes ({state:?}) of {chunk} {version}, but acknowledged {promised}"
                 ));
             }
             (survives && state == Some(ReplicaState::Damaged))
-                .then(|| format!("find {chunk} {version} damaged, and nothing was done to it"))
+                .then(|| format!("find {chunk} {version} corrupt, although no damage was injected"))
         }
         ReplicaState::Damaged | ReplicaState::Gone => None,
     }

@@ -124,7 +124,7 @@ async fn put_soon(cluster: &Cluster, number: u32) -> Result<(), String> {
         if cluster.world.now() > until {
             let taken = taken(cluster).join(", ");
             return Err(format!(
-                "a minute after files were given up there is no room: {refusal}; disks have {taken}"
+                "no space a minute after files were purged: {refusal}; disks have {taken}"
             ));
         }
         // Small files may share chunks, which the leader compacts automatically in a real cluster.

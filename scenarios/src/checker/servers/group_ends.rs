@@ -47,7 +47,7 @@ pub fn watch(cluster: &Cluster, violations: &Violations) {
             violations.add(
                 NAME,
                 format!(
-                    "{node} writes that {path} is on stable storage up to byte {says}, it is up to {synced}"
+                    "{node} writes that {path} is durable up to byte {says}, but it is up to {synced}"
                 ),
             );
         }

@@ -11,7 +11,7 @@ use crate::violation::Violations;
 const NAME: &str = "halts";
 /// Part of the error of a master that was started with `--accept-backup` while other masters serve or are
 /// about to.
-pub(crate) const ADOPTION_REFUSED: &str = "nothing was changed. Start this";
+pub(crate) const ADOPTION_REFUSED: &str = "nothing was changed. Start";
 
 /// Checks that a volume fails only if a fault was injected into its disk. A full disk is still readable.
 pub fn watch(cluster: &Cluster, violations: &Violations) {
@@ -19,7 +19,7 @@ pub fn watch(cluster: &Cluster, violations: &Violations) {
     cluster.changes.observe(move |_, node, machine| {
         for (volume, why) in machine.failed_volumes() {
             if !is_excused(&seen, node, volume, why) {
-                violations.add(NAME, format!("{node}, to which nothing was done: {why}"));
+                violations.add(NAME, format!("{node}, although no damage was injected: {why}"));
             }
         }
     });
@@ -56,7 +56,7 @@ pub fn check(cluster: &Cluster, violations: &Violations) {
     };
     for (node, reason) in cluster.world.failures() {
         if !excuses(&node) && !is_judged(&reason) {
-            violations.add(NAME, format!("{node} ended: {reason}"));
+            violations.add(NAME, format!("{node} halted: {reason}"));
         }
     }
 }

@@ -58,7 +58,7 @@ pub fn watch(cluster: &Cluster, violations: &Violations) {
     world.observe_sends(move |_, node, _, _, message| {
         let registers = matches!(message, Message::FromServer(FromServer::Register { .. }));
         if registers && lock(&unnoticed).remove(node) {
-            violations.add(NAME, format!("{node} has read a rotten journal, and takes it for a sound one"));
+            violations.add(NAME, format!("{node} has read a corrupt journal without detecting it"));
         }
     });
 }
@@ -84,7 +84,7 @@ impl Start {
         if (self.volumes.len() - before) as u64 >= found {
             return Ok(());
         }
-        Err(format!("{node} has found a journal damaged, and its volume goes on under the same name"))
+        Err(format!("{node} found a corrupt journal, but its volume keeps the same identity"))
     }
 }
 

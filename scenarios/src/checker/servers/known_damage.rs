@@ -121,7 +121,8 @@ fn forgotten(kept: &BTreeSet<Place>, machine: &Chunkserver) -> Option<String> {
     };
     let (volume, chunk) = kept.iter().find(is_good)?;
     Some(format!(
-        "knew its replica of {chunk} on volume {volume} to be damaged, and its next process does not"
+        "knew that its replica of {chunk} on volume {volume} was corrupt, but its next \
+            process does not"
     ))
 }
 

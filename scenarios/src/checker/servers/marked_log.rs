@@ -31,7 +31,7 @@ pub async fn check(cluster: &Cluster, violations: &Violations) {
             let seconds = IDLE.as_ms() / 1000;
             return violations.add(
                 NAME,
-                format!("{node} {volume}:{path} was idle for {seconds} s, and does not end with a mark"),
+                format!("{node} {volume}:{path} was idle for {seconds} s, but has no end marker"),
             );
         }
     }

@@ -126,7 +126,7 @@ pub fn watch(cluster: &Cluster, violations: &Violations) {
                 violations.add(
                     NAME,
                     format!(
-                        "{node} moves {chunk} to where it is purged: it promised it, and was not told to drop it"
+                        "{node} moves acknowledged {chunk} to be purged, without an order to drop it"
                     ),
                 );
             }

@@ -59,7 +59,7 @@ pub fn watch(cluster: &Cluster, violations: &Violations) {
         }
         DiskRequest::Remove(path) if is_quarantined(&path.name) => {
             if path.name.ends_with(".keep") {
-                violations.add(NAME, format!("{node} removes {}, which is to be kept", path.name));
+                violations.add(NAME, format!("{node} removes {}, which must be retained", path.name));
             }
             let since = moved.remove(&(node.to_owned(), path.clone()));
             let needed = lock(&needed);

@@ -50,7 +50,7 @@ pub async fn check(cluster: &Cluster, plan: &Plan, violations: &Violations) {
         let took = world.now().since(asked);
         if !matches!(stored, Outcome::Stored { .. }) || took > WITHIN {
             let text = format!(
-                "{slow} is {slow_factor} times as slow as disks can be, and {path} took {} ms",
+                "the disks of {slow} are {slow_factor} times slower than normal, and {path} took {} ms",
                 took.as_ms()
             );
             violations.add(NAME, format!("{text}: {}", short(&stored)));

@@ -55,7 +55,7 @@ pub fn watch(cluster: &Cluster, violations: &Violations) {
             if removed.counted && removed.reports >= PATIENCE {
                 let Removed { chunk, path, .. } = removed;
                 violations
-                    .add(NAME, format!("{node} reports {chunk} again, of which {path} was removed by hand"));
+                    .add(NAME, format!("{node} still reports {chunk}, although {path} was removed by hand"));
             }
         }
         if last {

@@ -185,7 +185,7 @@ async fn die_together(
             Some(_) => break,
             None => {
                 return Err(format!(
-                    "missed by nobody, although {other} died with it and has the same chunk"
+                    "no longer listed, although {other} died with it and has the same chunk"
                 ));
             }
         }
@@ -236,7 +236,7 @@ fn check_log(cluster: &Cluster, violations: &Violations) {
         let Change::GrantChunk { members, .. } = &command.change else { continue };
         let leaver = members.iter().map(|member| member.server).find(|server| catalog.is_draining(*server));
         if let (Some(Event::ChunkGranted(chunk)), Some(server)) = (applied.events.first(), leaver) {
-            let text = format!("record {index} grants {chunk} to {server}, which is being emptied");
+            let text = format!("record {index} grants {chunk} to {server}, which is draining");
             violations.add(NAME, text);
         }
     }

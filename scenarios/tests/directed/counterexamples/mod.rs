@@ -55,7 +55,7 @@ fn rule_3_a_late_open_is_refused_after_the_vote() {
         rig.world.heal(&[&r2], &["master"]);
         let sealed = rig.sealed_within(asked, 15_000).await;
         if sealed.is_none() {
-            return Err("two members of three can vote, and the chunk is not sealed".into());
+            return Err("two of three replicas can vote, but the chunk is not sealed".into());
         }
         kept(&rig, sealed)
     });
@@ -87,7 +87,7 @@ fn rule_4_a_restarted_primary_begins_no_second_history() {
         rig.append(2, 1, b"x").await;
         let acknowledged: &[u8] = if rig.committed().0 > 1 { b"ax" } else { b"a" };
         let Some(sealed) = rig.seal().await else {
-            return Err("the members hold different bytes: the chunk can't be sealed".into());
+            return Err("the replicas hold different bytes, so the chunk cannot be sealed".into());
         };
         let history: &[u8] = if sealed.crc == crc32fast::hash(b"ayyyy") { b"ayyyy" } else { b"a" };
         if history.starts_with(acknowledged) {
@@ -121,7 +121,7 @@ fn rule_5_a_vote_survives_the_loss_of_power() {
             replica.is_some_and(|r| r.state == ReplicaState::Sealed && r.ready == sealed.length)
         };
         match servers.iter().filter(|server| good(server)).count() {
-            0 => Err(format!("it was sealed at {} bytes, and nobody has them", sealed.length)),
+            0 => Err(format!("it was sealed at {} bytes, but no server has them", sealed.length)),
             _ => kept(&rig, Some(sealed)),
         }
     });
@@ -158,9 +158,9 @@ fn rule_7_the_sealed_length_has_two_holders() {
         rig.world.heal_all();
         rig.cut(&r2, "master");
         let Some(sealed) = rig.seal().await else { return Err("it is not sealed".into()) };
-        assert_eq!(sealed.length, 1, "R0 has a record, which nobody was promised");
+        assert_eq!(sealed.length, 1, "R0 has a record that was not acknowledged");
         match rig.durable_holders(b"x") {
-            0 | 1 => Err("if R0's disk dies now, nobody has what was sealed".into()),
+            0 | 1 => Err("the sealed bytes would be lost with R0's disk".into()),
             _ => Ok(()),
         }
     });

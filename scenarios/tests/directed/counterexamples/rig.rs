@@ -41,12 +41,12 @@ pub(crate) fn forced_by(
 ) {
     for seed in 1..=WORLDS {
         let (correct, trace) = tell(seed, None, replicas, quorum, story.clone());
-        assert_eq!(correct, Ok(()), "the correct machines\n{trace}");
+        assert_eq!(correct, Ok(()), "without a mutant\n{trace}");
     }
     for (_, name) in RULES.iter().filter(|(its, _)| *its == rule) {
-        let defect = Some(Defect::by_name(name).expect("a defect"));
+        let defect = Some(Defect::by_name(name).expect("the mutant exists"));
         let breaks = |seed| tell(seed, defect, replicas, quorum, story.clone()).0.is_err();
-        assert!(!PLANTED || (1..=WORLDS).any(breaks), "{name} must break the promise of this story");
+        assert!(!PLANTED || (1..=WORLDS).any(breaks), "{name} must make this scenario fail");
     }
 }
 

@@ -140,7 +140,7 @@ async fn lose(cluster: &Cluster, deed: Deed, files: &[u32], rng: &mut Rng) -> Re
     let is_three = deed == Deed::Nothing && servers.len() >= 10 && survives(cluster, &servers[..3]);
     servers.truncate(if is_three { 3 } else { 2 });
     cluster.note_strike();
-    world.note(format_args!("{servers:?} are lost for good while {deed:?} goes on"));
+    world.note(format_args!("{servers:?} are lost permanently during {deed:?}"));
     for server in &servers {
         match rng.chance(1, 2) {
             true => world.kill(server),
@@ -155,7 +155,7 @@ async fn lose(cluster: &Cluster, deed: Deed, files: &[u32], rng: &mut Rng) -> Re
     }
     let read = read(cluster, files)
         .await
-        .map_err(|text| format!("without {servers:?}, lost while {deed:?} went on, {text}"));
+        .map_err(|text| format!("after losing {servers:?} during {deed:?}, {text}"));
     world.sleep(Span::from_ms(rng.below(3 * cluster.shape.master.dead_after_ms))).await;
     servers.iter().for_each(|server| world.restart(server));
     read

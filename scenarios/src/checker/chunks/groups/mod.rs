@@ -65,7 +65,7 @@ pub fn watch(cluster: &Cluster, violations: &Violations) {
         {
             let have = lock(&holders).get(&chunk).map_or(0, BTreeSet::len);
             if catalog.chunk(chunk).is_some_and(|entry| entry.group.is_none()) && have < 2 {
-                violations.add(NAME, format!("the group {name} ends while {chunk} has {have} replicas"));
+                violations.add(NAME, format!("stripe {name} is dissolved while {chunk} has {have} replicas"));
             }
         }
     });
@@ -80,7 +80,7 @@ pub fn check(cluster: &Cluster, status: &ClusterStatus) -> Result<(), String> {
     let Some((groups, chunks)) = cluster.catalog(read).flatten() else { return Ok(()) };
     let cold = status.cold.clone().unwrap_or_default();
     if cold.hurt > 0 || cold.making > 0 {
-        return Err(format!("{} groups are hurt, {} are being made", cold.hurt, cold.making));
+        return Err(format!("{} stripes are degraded, {} are being encoded", cold.hurt, cold.making));
     }
     if cold.too_wide > 0 || cold.risk.is_some() || cold.assessing {
         return Err(format!(
@@ -97,7 +97,7 @@ pub fn check(cluster: &Cluster, status: &ClusterStatus) -> Result<(), String> {
     if let Some(chunk) =
         [role(GroupRole::Dead), role(GroupRole::Leaving)].concat().first().filter(|_| cold.code.is_some())
     {
-        return Err(format!("{chunk} is still kept with its group: {:?}", chunks[chunk]));
+        return Err(format!("{chunk} is still retained in its stripe: {:?}", chunks[chunk]));
     }
     let coded = those(&Chunk::is_coded);
     let saved = coded.iter().map(|id| length(id) * u64::from(chunks[id].goal - 1)).sum();
@@ -112,7 +112,8 @@ pub fn check(cluster: &Cluster, status: &ClusterStatus) -> Result<(), String> {
     let shown = (cold.groups, cold.coded_bytes, cold.saved_bytes, cold.parity_bytes, cold.dead_bytes);
     if shown != counted {
         return Err(format!(
-            "groups, coded, saved, parity and dead bytes are shown as {shown:?}, and are {counted:?}"
+            "stripes and encoded, saved, parity and dead bytes are reported as {shown:?}, \
+            but are {counted:?}"
         ));
     }
     let left = those(&|chunk| chunk.class == StorageClass::Cold && chunk.group.is_none() && chunk.goal > 1);
@@ -120,7 +121,7 @@ pub fn check(cluster: &Cluster, status: &ClusterStatus) -> Result<(), String> {
         left.iter().map(length).max().filter(|longest| *longest >= cluster.shape.master.cold_least_bytes);
     let alike = left.iter().filter(|id| Some(length(id)) == longest).count();
     if cold.code.is_some_and(|code| alike >= code.data.into()) {
-        return Err(format!("{alike} cold chunks of one length are not coded"));
+        return Err(format!("{alike} cold chunks of equal length are not encoded"));
     }
     let files = cluster.places();
     for (name, group) in &groups {
@@ -128,9 +129,9 @@ pub fn check(cluster: &Cluster, status: &ClusterStatus) -> Result<(), String> {
             group.members(*name).map(|id| files.get(&id).map_or(&[][..], Vec::as_slice)).collect();
         let warm = group.data.iter().filter(|id| !coded.contains(id)).count();
         if warm == group.data.len() || cold.code.is_some() && warm * 3 >= group.data.len() {
-            return Err(format!("{warm} of the chunks of {name} need it no more"));
+            return Err(format!("{warm} chunks of stripe {name} no longer need it"));
         }
-        check_group(cluster, group, &members).map_err(|text| format!("the group {name}: {text}"))?;
+        check_group(cluster, group, &members).map_err(|text| format!("stripe {name}: {text}"))?;
     }
     tolerance::check_reported(cluster, &tolerance::racks_of_servers(cluster))
 }
@@ -140,7 +141,7 @@ fn check_group(cluster: &Cluster, group: &Group, members: &[&[Place]]) -> Result
     let servers: Vec<Vec<&str>> =
         members.iter().map(|files| files.iter().map(|(server, ..)| &**server).collect()).collect();
     if !is_whole(&servers, &[]) {
-        return Err(format!("its members are on {servers:?}"));
+        return Err(format!("its shards are on {servers:?}"));
     }
     let racks = cluster.shape.racks();
     for rack in racks.iter().filter(|_| racks.len() > 1) {
@@ -150,7 +151,7 @@ fn check_group(cluster: &Cluster, group: &Group, members: &[&[Place]]) -> Result
             .filter(|of| of.iter().all(|server| here.iter().any(|name| name == server)))
             .count();
         if lost > group.parity.into() {
-            return Err(format!("it would lose {lost} members with {rack}"));
+            return Err(format!("it would lose {lost} shards with {rack}"));
         }
     }
     let read = |files: &&[Place]| {
@@ -168,7 +169,7 @@ fn check_group(cluster: &Cluster, group: &Group, members: &[&[Place]]) -> Result
             trailer.get(20 + 24 * i..28 + 24 * i) == Some(&chunk.0.to_le_bytes())
         };
         if found != sum || trailer.get(11) != Some(&(j as u8)) || !group.data.iter().enumerate().all(names) {
-            return Err(format!("parity {j} is not what its data adds up to"));
+            return Err(format!("parity shard {j} does not match the data"));
         }
     }
     Ok(())

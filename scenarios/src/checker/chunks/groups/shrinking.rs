@@ -202,7 +202,7 @@ impl Shrinking<'_> {
             });
             Vec::from_iter(encoded.chain(replicated))
         };
-        let all = self.cluster.catalog(read).ok_or("no master leads")?;
+        let all = self.cluster.catalog(read).ok_or("there is no leader")?;
         let has_racks = self.racks.values().collect::<BTreeSet<_>>().len() > 1;
         let disks = Disks::read(self.cluster, &self.racks);
         for (name, servers, data) in all {

@@ -94,9 +94,9 @@ impl Ledger {
             let theirs = &self.holders[&other];
             if is_certain && self.is_certain(theirs, now) {
                 let what =
-                    if place == BYTES { "the whole of it".to_owned() } else { format!("byte {place}") };
+                    if place == BYTES { "the whole file".to_owned() } else { format!("byte {place}") };
                 return Err(format!(
-                    "{host} got {:?} of {file}, and {} has {what} since {since:?}, which excludes that",
+                    "{host} got {:?} on {file}, but {} has held a conflicting lock on {what} since {since:?}",
                     lock.kind, theirs.host
                 ));
             }
@@ -113,7 +113,7 @@ impl Ledger {
     pub(super) fn lives(&self, holder: FileId, asked: Time, did: &str) -> Result<(), String> {
         match self.holders.get(&holder) {
             Some(Holder { host, lost: Some((at, by)), .. }) if *at < asked => {
-                Err(format!("{host} {did} after {by} had got what it had not let go: its locks had ended"))
+                Err(format!("{host} {did} after its locks had ended and {by} had acquired one of them"))
             }
             _ => Ok(()),
         }
@@ -124,7 +124,7 @@ impl Ledger {
         match self.holders.get(&holder).filter(|holder| self.is_certain(holder, now)) {
             Some(Holder { host, told, .. }) => {
                 let silent = now.since(*told).as_ms();
-                Err(format!("{host} has lost its locks, and told of itself {silent} ms ago at the most"))
+                Err(format!("{host} lost its locks, but contacted the master at most {silent} ms ago"))
             }
             None => Ok(()),
         }

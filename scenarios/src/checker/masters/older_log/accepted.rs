@@ -91,7 +91,7 @@ impl User<'_> {
         }
         world.accept_backup(MASTER);
         if !world.eventually(ACCEPTED_WITHIN, || !world.is_up(MASTER)).await {
-            return Err("a master that is to accept an older copy does not end".to_owned());
+            return Err("a master started with --accept-backup does not exit".to_owned());
         }
         nodes.iter().for_each(|node| world.restart(node));
         if !cluster.until_ready(ready_within).await {
@@ -194,7 +194,7 @@ impl User<'_> {
                 Outcome::Read { content: Some(found), .. } if found == *content => {}
                 Outcome::Failed(_) | Outcome::Refused(_) if self.deleted.contains(path) => {}
                 other => {
-                    let text = format!("{path} was whole in the accepted copy, and is read as");
+                    let text = format!("{path} was complete in the accepted copy, but reads as");
                     return Err(format!("{text} {}", other.brief()));
                 }
             }
@@ -210,13 +210,14 @@ impl User<'_> {
             bytes = self.log(path).await?;
             if !bytes.starts_with(before) || !after.starts_with(&bytes) {
                 let lengths = (before.len(), bytes.len(), after.len());
-                return Err(format!("{path} had so many bytes in the copy, has, and had last: {lengths:?}"));
+                return Err(format!("{path} has unexpected contents; lengths in the copy, now, and before the restore: \
+            {lengths:?}"));
             }
         }
         let append = self.append(path);
         match perform(&self.cluster.clients[0], &append).await {
             Outcome::Appended(placed) if placed.iter().all(Option::is_some) => {}
-            other => return Err(format!("{path} does not go on: {}", other.brief())),
+            other => return Err(format!("cannot append to {path}: {}", other.brief())),
         }
         match after {
             Some(_) if !self.log(path).await?.starts_with(&bytes) => Err(format!("{path} was overwritten")),

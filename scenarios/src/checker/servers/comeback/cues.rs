@@ -383,6 +383,6 @@ mod tests {
         };
         assert_eq!(rename(other), None);
         assert_eq!(rename(chunk), Some(Cue::Cutting));
-        assert_eq!(rename(chunk), None, "it is gone");
+        assert_eq!(rename(chunk), None, "the cue fires only once");
     }
 }
