@@ -1,4 +1,4 @@
-// What the SDK for JavaScript does with a store: called by `.ci/s3-clients`.
+// Tests the gateway with the AWS SDK for JavaScript. Called by `.ci/s3-clients`.
 const assert = require('assert');
 const http = require('http');
 const s3 = require('@aws-sdk/client-s3');
@@ -25,7 +25,7 @@ async function main() {
   assert.equal((await send('HeadObject', { ...at, PartNumber: 1 })).ContentLength, Body.length);
   assert.notEqual((await send('HeadObject', at)).ETag, ETag);
 
-  // The SDK's own way is to put the bucket's name before the host's: it is told what to do instead.
+  // By default the SDK uses virtual-hosted-style addressing. The gateway's error must tell the user to use path style.
   const lookup = (host, options, done) => (options.all ? done(null, [{ address: endpoint.hostname, family: 4 }]) : done(null, endpoint.hostname, 4));
   const requestHandler = { httpAgent: new http.Agent({ lookup }) };
   const byHost = new s3.S3Client({ region, endpoint: `http://gateway.example:${endpoint.port}`, requestHandler });

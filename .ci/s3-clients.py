@@ -1,4 +1,4 @@
-"""What boto3, s3fs, pyarrow and DuckDB do with a store: called by `.ci/s3-clients`."""
+"""Test the gateway with boto3, s3fs, pyarrow, delta-rs and DuckDB. Called by `.ci/s3-clients`."""
 
 import concurrent.futures
 import importlib
@@ -18,14 +18,14 @@ endpoint = os.environ["AWS_ENDPOINT_URL"]
 s3 = boto3.client("s3")
 
 
-def refused(code, call, **arguments):
+def expect_error(code, call, **arguments):
     try:
         call(**arguments)
     except ClientError as error:
         found = error.response["Error"]["Code"]
         assert found == code, f"{found} instead of {code}"
         return
-    raise AssertionError(f"not refused with {code}")
+    raise AssertionError(f"expected error {code}, but the call succeeded")
 
 
 def say(name, version):
@@ -45,20 +45,20 @@ got = s3.get_object(**at, Range="bytes=1-3")
 assert got["Body"].read() == b"ell" and got["ContentRange"] == "bytes 1-3/5" and got["Metadata"] == {"colour": "blue"}
 assert s3.get_object_tagging(**at)["TagSet"] == [{"Key": "a", "Value": "b"}, {"Key": "c", "Value": "d e"}]
 
-# After an empty object the next answer is still understood. A second attempt would hide that it was not.
+# The response that follows an empty object must still parse. Retries are off because they would hide a failure.
 once = boto3.client("s3", config=Config(retries={"total_max_attempts": 1}, read_timeout=20))
 for key in ["_SUCCESS", "logs/"]:
     assert once.put_object(Bucket="boto3", Key=key, Body=b"")["ETag"] == '"d41d8cd98f00b204e9800998ecf8427e"'
     assert once.put_object(**at, Body=b"hello")["ETag"] == stored["ETag"]
     assert once.get_object(Bucket="boto3", Key=key)["Body"].read() == b""
-    refused("NoSuchBucket", once.put_object, Bucket="not-there", Key=key, Body=b"")
+    expect_error("NoSuchBucket", once.put_object, Bucket="not-there", Key=key, Body=b"")
     assert once.put_object(**at, Body=b"hello")["ETag"] == stored["ETag"]
     once.delete_object(Bucket="boto3", Key=key)
 
-# The manual has the calls of the model, each with its request. Later models have more, which is no fault of this build.
+# The manual lists each operation of the S3 model with its request. Newer models add operations, so a missing row is not an error.
 manual = (pathlib.Path(__file__).parent.parent / "docs/reference/s3-compatibility.md").read_text()
 requests = dict(re.findall(r"^\| `(\w+)` \| `([A-Z]+ /.*?)` \|", manual, re.MULTILINE))
-model = botocore.session.Session().get_service_model("s3")  # a client changes its own
+model = botocore.session.Session().get_service_model("s3")  # a client modifies its own copy
 for name in model.operation_names:
     http = model.operation_model(name).http
     path = http["requestUri"].replace("{Bucket}", "bucket").replace("{Key+}", "key")
@@ -67,9 +67,9 @@ for name in model.operation_names:
     else:
         say("docs/reference/s3-compatibility.md", f"has no row for {name}")
 
-# Compare and swap: of many who believe the same, one succeeds.
-refused("PreconditionFailed", s3.put_object, **at, Body=b"x", IfNoneMatch="*")
-refused("PreconditionFailed", s3.put_object, **at, Body=b"x", IfMatch='"0"')
+# Compare and swap: of many writers with the same precondition, exactly one succeeds.
+expect_error("PreconditionFailed", s3.put_object, **at, Body=b"x", IfNoneMatch="*")
+expect_error("PreconditionFailed", s3.put_object, **at, Body=b"x", IfMatch='"0"')
 
 
 def swap(number):
@@ -85,7 +85,7 @@ with concurrent.futures.ThreadPoolExecutor(16) as pool:
     winners = [number for number in pool.map(swap, range(32)) if number is not None]
 assert len(winners) == 1 and s3.get_object(**at)["Body"].read() == str(winners[0]).encode(), winners
 
-# Parts in any order, one of them sent again.
+# Upload parts out of order, and one of them twice.
 upload = s3.create_multipart_upload(**at)["UploadId"]
 size = 5 * 1024 * 1024
 numbers = [4, 1, 3, 2, 3]
@@ -96,10 +96,10 @@ for number in numbers:
 assert [part["PartNumber"] for part in s3.list_parts(**at, UploadId=upload)["Parts"]] == [1, 2, 3, 4]
 assert s3.list_multipart_uploads(Bucket="boto3")["Uploads"][0]["UploadId"] == upload
 parts = [{"PartNumber": number, "ETag": etags[number]} for number in (1, 2, 3, 4)]
-refused("InvalidPartOrder", s3.complete_multipart_upload, **at, UploadId=upload, MultipartUpload={"Parts": parts[::-1]})
+expect_error("InvalidPartOrder", s3.complete_multipart_upload, **at, UploadId=upload, MultipartUpload={"Parts": parts[::-1]})
 s3.complete_multipart_upload(**at, UploadId=upload, MultipartUpload={"Parts": parts})
 assert s3.get_object(**at)["Body"].read() == large[: 4 * size]
-refused("NoSuchUpload", s3.list_parts, **at, UploadId=upload)
+expect_error("NoSuchUpload", s3.list_parts, **at, UploadId=upload)
 
 # Pages, prefixes, delimiters.
 keys = sorted(f"list/{a}{b}{c}" for a in "xy" for b in ("", "-", "/", ".") for c in ("1", "2/3", "4"))
@@ -111,16 +111,16 @@ for paging in ["list_objects", "list_objects_v2"]:
 page = s3.list_objects_v2(Bucket="boto3", Prefix="list/x", Delimiter="/")
 assert [found["Prefix"] for found in page["CommonPrefixes"]] == ["list/x-2/", "list/x.2/", "list/x/", "list/x2/"]
 for key in ["a//b", "a/../b", "/a", "x" * 300]:
-    refused("KeyTooLongError" if "x" in key else "InvalidArgument", s3.put_object, Bucket="boto3", Key=key, Body=b"")
-refused("InvalidRequest", s3.put_object, Bucket="boto3", Key="dir/object/below", Body=b"")
-refused("BucketNotEmpty", s3.delete_bucket, Bucket="boto3")
-refused("NoSuchBucket", s3.put_object, Bucket="not-there", Key="a", Body=b"")
-refused("NoSuchKey", s3.get_object, Bucket="boto3", Key="not-there")
-refused("NotImplemented", s3.put_object, **at, Body=b"", ServerSideEncryption="AES256")
-stranger = boto3.client("s3", aws_access_key_id="A" * 20, aws_secret_access_key="x")
-refused("InvalidAccessKeyId", stranger.list_buckets)
-stranger = boto3.client("s3", aws_access_key_id=os.environ["AWS_ACCESS_KEY_ID"], aws_secret_access_key="x")
-refused("SignatureDoesNotMatch", stranger.list_buckets)
+    expect_error("KeyTooLongError" if "x" in key else "InvalidArgument", s3.put_object, Bucket="boto3", Key=key, Body=b"")
+expect_error("InvalidRequest", s3.put_object, Bucket="boto3", Key="dir/object/below", Body=b"")
+expect_error("BucketNotEmpty", s3.delete_bucket, Bucket="boto3")
+expect_error("NoSuchBucket", s3.put_object, Bucket="not-there", Key="a", Body=b"")
+expect_error("NoSuchKey", s3.get_object, Bucket="boto3", Key="not-there")
+expect_error("NotImplemented", s3.put_object, **at, Body=b"", ServerSideEncryption="AES256")
+unauthorized = boto3.client("s3", aws_access_key_id="A" * 20, aws_secret_access_key="x")
+expect_error("InvalidAccessKeyId", unauthorized.list_buckets)
+unauthorized = boto3.client("s3", aws_access_key_id=os.environ["AWS_ACCESS_KEY_ID"], aws_secret_access_key="x")
+expect_error("SignatureDoesNotMatch", unauthorized.list_buckets)
 deleted = s3.delete_objects(Bucket="boto3", Delete={"Objects": [{"Key": key} for key in [*keys, "dir/object", "no"]]})
 assert len(deleted["Deleted"]) == len(keys) + 2
 assert s3.list_objects_v2(Bucket="boto3")["KeyCount"] == 0
@@ -162,7 +162,7 @@ if importlib.util.find_spec("deltalake") and importlib.util.find_spec("pyarrow")
         more = pyarrow.table({"n": [number]})
         deltalake.write_deltalake("s3://tables/delta", more, mode="append", storage_options=options)
 
-    # Each has a version of its own, or one would be lost.
+    # Each append must get its own table version, or one would be lost.
     with concurrent.futures.ThreadPoolExecutor(4) as pool:
         list(pool.map(append, range(8)))
     table = deltalake.DeltaTable("s3://tables/delta", storage_options=options)

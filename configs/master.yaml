@@ -27,7 +27,7 @@
 #http_listen: 127.0.0.1:7401
 
 # Require mutual TLS from every peer (a secure cluster). Run `cairn-master secure` first; see docs/guides/security.md.
-# A secure master may listen on any address.
+# A secure master may listen on any address. `secure:` is the new spelling of `closed:`; both are accepted.
 #closed: false
 
 # How chunk data travels in a secure cluster: `tls`, or `plain` (unencrypted) for a trusted network.

@@ -2,7 +2,7 @@
 rule_files: [alerts.yaml]
 evaluation_interval: 1m
 tests:
-  - name: a healthy cluster is quiet, also while its master starts
+  - name: a healthy cluster raises no alert, even while its master starts
     interval: 1m
     input_series:
       - {series: 'up{job="cairn-master", instance="m:7401"}', values: '1x120'}
@@ -18,7 +18,7 @@ tests:
       - {series: 'cairn_chunkserver_damaged_journals_total{job="cairn-chunkserver", instance="a:7411"}', values: '1x120'}
     promql_expr_test:
       - {expr: 'count(ALERTS{alertstate="firing"})', eval_time: 100m, exp_samples: []}
-  - name: missing chunks are told of after two minutes
+  - name: missing chunks alert after two minutes
     interval: 1m
     input_series:
       - {series: 'cairn_master_missing_chunks{job="cairn-master", instance="m:7401"}', values: '0x4 3x10'}
@@ -31,7 +31,7 @@ tests:
         exp_samples:
           - labels: 'ALERTS{alertname="CairnDataMissing", alertstate="firing", severity="critical", job="cairn-master", instance="m:7401"}'
             value: 1
-  - name: of three masters one is left, which knows of no replica; files are not missing
+  - name: the last of three masters knows no replicas but raises no missing-data alert
     interval: 1m
     input_series:
       - {series: 'up{job="cairn-master", instance="a:7401"}', values: '1x30'}
@@ -48,7 +48,7 @@ tests:
           - {labels: 'ALERTS{alertname="CairnMasterDown", alertstate="firing", severity="critical", job="cairn-master", instance="b:7401"}', value: 1}
           - {labels: 'ALERTS{alertname="CairnNoLeader", alertstate="firing", severity="critical"}', value: 1}
           - {labels: 'ALERTS{alertname="CairnMasterNotReady", alertstate="firing", severity="critical", job="cairn-master", instance="a:7401"}', value: 1}
-  - name: one of three masters leads, and tells what is missing
+  - name: the leader of three masters reports missing chunks
     interval: 1m
     input_series:
       - {series: 'cairn_master_leads{job="cairn-master", instance="a:7401"}', values: '1x30'}
@@ -61,7 +61,7 @@ tests:
         exp_samples:
           - {labels: 'ALERTS{alertname="CairnDataMissing", alertstate="firing", severity="critical", job="cairn-master", instance="a:7401"}', value: 1}
           - {labels: 'ALERTS{alertname="CairnLogFull", alertstate="firing", severity="critical", job="cairn-master", instance="b:7401"}', value: 1}
-  - name: chunks that nobody copies need more chunkservers, chunks that are being copied need nobody
+  - name: under-replicated chunks alert only if none is being copied
     interval: 1m
     input_series:
       - {series: 'cairn_master_missing_chunks{instance="stuck"}', values: '0x40'}
@@ -75,7 +75,7 @@ tests:
         eval_time: 30m
         exp_samples:
           - {labels: 'ALERTS{alertname="CairnRepairStuck", alertstate="firing", severity="warning", instance="stuck"}', value: 1}
-  - name: a chunkserver that is not ready for its disk's sake has one alert, not two
+  - name: a chunkserver that is not ready because of its disk raises one alert, not two
     interval: 1m
     input_series:
       - {series: 'cairn_ready{job="cairn-chunkserver", instance="a:7411"}', values: '0x30'}
@@ -91,7 +91,7 @@ tests:
             value: 1
           - labels: 'ALERTS{alertname="CairnChunkserverNotReady", alertstate="firing", severity="warning", job="cairn-chunkserver", instance="b:7411"}'
             value: 1
-  - name: a damaged journal is told of when a start finds it, for an hour
+  - name: a damaged journal alerts for an hour after it is found at startup
     interval: 1m
     input_series:
       - {series: 'cairn_chunkserver_damaged_journals_total{instance="a"}', values: '0x10 1x200'}
@@ -100,7 +100,7 @@ tests:
         eval_time: 30m
         exp_samples: [{labels: '{}', value: 1}]
       - {expr: 'count(ALERTS{alertstate="firing"})', eval_time: 120m, exp_samples: []}
-  - name: groups that are being repaired are no alert, nor is a sum that failed once
+  - name: stripes under repair and a single encoding failure raise no alert
     interval: 1m
     input_series:
       - {series: 'cairn_master_hurt_groups{job="cairn-master", instance="slow"}', values: '0x70 900-1x200'}

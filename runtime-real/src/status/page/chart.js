@@ -1,7 +1,7 @@
-// Lines over equal steps of time. The legend says what the lines are now, or where the pointer is.
+// Time-series charts with fixed intervals. The legend shows the current values, or those under the pointer.
 const TRAFFIC = [["read", "read_bytes_per_second"], ["written", "written_bytes_per_second"], ["copied", "copied_bytes_per_second"]];
 
-// The least of 1, 2, 5, 10 … of a unit that reaches `value` in at most four lines.
+// Returns the smallest round step (1, 2, 5, 10 … of a unit) that covers `value` with at most four grid lines.
 function gridStep(value) {
   let unit = 1;
   while (value / unit >= 1024) unit *= 1024;
@@ -9,12 +9,12 @@ function gridStep(value) {
   return 256 * unit;
 }
 
-// Each value holds for its whole step.
+// Draws a step line: each value applies to its whole interval.
 function path(values, x, y) {
   return values.map((value, index) => `${index ? "L" : "M"}${x(index).toFixed(1)} ${y(value).toFixed(1)}H${x(index + 1).toFixed(1)}`).join("");
 }
 
-// Round times between two moments, at the most `room` of them.
+// Axis ticks: at most `room` round times between `from` and `to`.
 const ROUND = [5, 10, 15, 30, 60, 120, 300, 600, 900, 1800, 3600, 7200, 10800, 14400, 21600].map((seconds) => seconds * 1000);
 function roundTimes(from, to, room) {
   const apart = ROUND.find((ms) => (to - from) / ms <= room) || ROUND[ROUND.length - 1], zone = new Date(to).getTimezoneOffset() * 60000;
@@ -23,20 +23,20 @@ function roundTimes(from, to, room) {
   return { times, seconds: apart < 60000 };
 }
 
-// `lines`: name (also its class), values, text of now; `step` and `end` in ms.
+// Each of `lines` has a name (also its CSS class), values, and the current value as text. `step` and `end` are in ms.
 function chart(host, { label, lines, step, end, text }) {
   const steps = Math.max(...lines.map((line) => line.values.length));
   if (!steps) {
-    host.replaceChildren(el("p", { class: "hint" }, "There is nothing to show yet: the first figures come within seconds."));
+    host.replaceChildren(el("p", { class: "hint" }, "No data yet. The first samples arrive within seconds."));
     return;
   }
-  // A master that was started a short time ago has a short past: it gets the whole width.
+  // A recently started master has little history, which is stretched to the full width.
   const room = Math.max(steps, 24), width = Math.max(host.clientWidth - 32, 260), height = 190, left = 68, top = 8, bottom = 20;
-  const most = Math.max(1, ...lines.flatMap((line) => line.values)), grid = gridStep(most), ceiling = Math.ceil(most / grid) * grid;
+  const peak = Math.max(1, ...lines.flatMap((line) => line.values)), grid = gridStep(peak), ceiling = Math.ceil(peak / grid) * grid;
   const x = (index) => left + ((room - steps + index) / room) * (width - left);
   const y = (value) => height - bottom - (value / ceiling) * (height - bottom - top);
 
-  const picture = svg("svg", { viewBox: `0 0 ${width} ${height}`, height, role: "img", "aria-label": `${label}; at the most ${text(most)}` });
+  const picture = svg("svg", { viewBox: `0 0 ${width} ${height}`, height, role: "img", "aria-label": `${label}; peak ${text(peak)}` });
   for (let value = 0; value <= ceiling; value += grid) {
     picture.append(svg("line", { class: "grid", x1: left, x2: width, y1: y(value), y2: y(value) }),
       svg("text", { x: left - 8, y: y(value) + 4, "text-anchor": "end" }, text(value).replace(".0 ", " ")));
@@ -44,7 +44,7 @@ function chart(host, { label, lines, step, end, text }) {
   const { times, seconds } = roundTimes(end - room * step, end, (width - left) / 80);
   for (const time of times) {
     const along = x(steps - (end - time) / step);
-    // Half a label may be cut off at the ends.
+    // Skip labels that would be clipped at either end.
     if (along > left + 16 && along < width - 24) picture.append(svg("text", { x: along, y: height - 4, "text-anchor": "middle" }, clock(time, seconds)));
   }
   for (const line of lines) {
@@ -75,14 +75,14 @@ function chart(host, { label, lines, step, end, text }) {
   point(host.pointed < steps ? host.pointed ?? null : null);
 }
 
-// A server's last hours in a cell; `most` is the same for all of them, so that they can be compared.
-function sparkline(history, most, label) {
+// Draws a chunkserver's recent traffic in a table cell. All rows share the scale `peak`, so that they are comparable.
+function sparkline(history, peak, label) {
   if (!history) return "–";
   const width = 132, height = 26, steps = history.read_bytes_per_second.length, room = Math.max(steps, 12);
   const picture = svg("svg", { class: "sparkline", viewBox: `0 0 ${width} ${height}`, width, height, role: "img", "aria-label": label });
   for (const [name, key] of TRAFFIC.slice(0, 2)) {
     const x = (index) => ((room - steps + index) / room) * width;
-    picture.append(svg("path", { class: `line ${name}`, d: path(history[key], x, (value) => height - 2 - (value / most) * (height - 4)) }));
+    picture.append(svg("path", { class: `line ${name}`, d: path(history[key], x, (value) => height - 2 - (value / peak) * (height - 4)) }));
   }
   return picture;
 }

@@ -1,39 +1,39 @@
-// The parts of the page, each from what /status.json says.
+// Renders the sections of the page from /status.json.
 const MEDIA = { ram: "memory", ssd: "SSD", hdd: "disk" };
 const TONES = { replicated: "good", starting: "odd", repairing: "odd", waiting: "odd", silent: "odd" };
 
-// What needs somebody, in sentences, besides what the headline says.
-function worries(state) {
-  const found = state.servers.filter((server) => !isWell(server)).map((server) => {
-    const heard = server.live && server.connected ? "" : `, last heard ${duration(server.last_heartbeat_ms)} ago`;
+// Lists the problems that need an operator's attention, in addition to the headline.
+function problems(state) {
+  const found = state.servers.filter((server) => !isHealthy(server)).map((server) => {
+    const heard = server.live && server.connected ? "" : `, last heartbeat ${duration(server.last_heartbeat_ms)} ago`;
     return `Chunkserver ${server.address}${server.rack ? ` (${server.rack})` : ""}: ${server.state}${heard}`;
   });
   if (!state.servers.length) found.push("No chunkserver has registered yet: start one with --master and this master's address");
   else if (state.free_bytes < state.total_bytes / 10) found.push(`Only ${size(state.free_bytes)} of ${size(state.total_bytes)} are free`);
   return found;
 }
-const isWell = (server) => server.live && server.connected && server.volumes.every(isGood);
+const isHealthy = (server) => server.live && server.connected && server.volumes.every(isGood);
 const isGood = (volume) => (volume.condition ? volume.condition === "good" : volume.writable);
 
 function renderHealth(state) {
-  const found = worries(state), many = found.length > 8;
+  const found = problems(state), many = found.length > 8;
   const tone = found.length && state.health === "replicated" ? "odd" : TONES[state.health] || "bad";
   $("health").className = `card ${tone}`;
   const headline = state.headline.replace(/^./, (first) => first.toUpperCase());
   $("health").replaceChildren(el("h1", {}, headline),
-    found.length ? el("ul", {}, found.slice(0, 8).map((text) => el("li", {}, text)), many ? el("li", {}, `and ${counted(found.length - 8, "thing", "things")} more, below`) : null)
-      : el("p", {}, `${counted(state.servers.length, "chunkserver", "chunkservers")}, all of them well`));
+    found.length ? el("ul", {}, found.slice(0, 8).map((text) => el("li", {}, text)), many ? el("li", {}, `and ${counted(found.length - 8, "more problem", "more problems")}, listed below`) : null)
+      : el("p", {}, `${counted(state.servers.length, "chunkserver", "chunkservers")}, all healthy`));
   mark(tone, headline);
 }
 
-// The tab says it, too.
+// The browser tab shows the health too, in its title and icon.
 const COLOURS = { good: "%231e7a44", odd: "%23b06a00", bad: "%23c0281c" };
 function mark(tone, headline) {
   document.title = `${tone === "good" ? "" : "⚠ "}${headline.slice(0, 60)} · Cairn`;
   $("icon").href = `data:image/svg+xml,<svg xmlns="http://www.w3.org/2000/svg" viewBox="0 0 8 8"><circle cx="4" cy="4" r="4" fill="${COLOURS[tone]}"/></svg>`;
 }
 
-function renderFigures(state) {
+function renderMetrics(state) {
   const used = state.total_bytes - state.free_bytes;
   const tile = (name, value, more) => el("div", { class: "card" }, el("span", { class: "hint" }, name), el("strong", {}, value), el("span", { class: "hint" }, more));
   $("figures").replaceChildren(
@@ -42,13 +42,13 @@ function renderFigures(state) {
     tile("Space used", percent(used, state.total_bytes), `${size(state.free_bytes)} free`),
     tile("Chunkservers", `${count(state.servers.filter((server) => server.live && server.connected).length)} live`, `of ${count(state.servers.length)}`),
     tile("Files", count(state.files), counted(state.directories, "directory", "directories")),
-    tile("To repair", count(state.under_replicated), `${state.under_replicated === 1 ? "chunk" : "chunks"}, ${count(state.repairs)} under way`));
+    tile("To repair", count(state.under_replicated), `${state.under_replicated === 1 ? "chunk" : "chunks"}, ${count(state.repairs)} in progress`));
 }
 
 function renderTraffic(state) {
   const past = state.history, end = state.at_ms - past.ended_ms_ago;
   const lines = TRAFFIC.map(([name, key]) => ({ name, values: past[key], now: rate(state[key]) }));
-  chart($("traffic-chart"), { label: "Bytes read, written and copied a second", lines, step: past.step_ms, end, text: rate });
+  chart($("traffic-chart"), { label: "Bytes read, written and copied per second", lines, step: past.step_ms, end, text: rate });
   const space = [["used", past.used_bytes, state.total_bytes - state.free_bytes], ["capacity", past.total_bytes, state.total_bytes]];
   chart($("space-chart"), { label: "Used space and capacity", lines: space.map(([name, values, now]) => ({ name, values, now: size(now) })), step: past.step_ms, end, text: size });
 }
@@ -72,15 +72,15 @@ const used = (of) => [bar(of.total_bytes - of.free_bytes, of.total_bytes), `${pe
 
 function renderServers(state) {
   const most = Math.max(1, ...state.servers.flatMap(({ history }) => (history ? [...history.read_bytes_per_second, ...history.written_bytes_per_second] : [])));
-  // Those that need somebody come first; the others keep their order.
-  const rows = [...state.servers].sort((a, b) => isWell(a) - isWell(b)).map((server) => ({
-    tone: isWell(server) ? "" : server.live ? "odd" : "bad",
+  // Unhealthy chunkservers come first; the others keep their order.
+  const rows = [...state.servers].sort((a, b) => isHealthy(a) - isHealthy(b)).map((server) => ({
+    tone: isHealthy(server) ? "" : server.live ? "odd" : "bad",
     cells: [server.address, server.rack || "–", server.state, duration(server.last_heartbeat_ms), count(server.replicas), rate(server.read_bytes_per_second), rate(server.written_bytes_per_second),
-      sparkline(server.history, most, `${server.address}: read and written bytes a second`), used(server)],
+      sparkline(server.history, most, `${server.address}: bytes read and written per second`), used(server)],
   }));
   const past = view.minutes < 60 ? `${view.minutes} min` : `${view.minutes / 60} h`;
-  const columns = [["Address", "name"], ["Rack", ""], ["State", "state"], ["Heard", "number"], ["Replicas", "number"], ["Reads", "number"], ["Writes", "number"], [`Last ${past}`, "drawn"], ["Used", "room"]];
-  table("servers", "Chunkservers", columns, rows, "None has registered yet.");
+  const columns = [["Address", "name"], ["Rack", ""], ["State", "state"], ["Last heartbeat", "number"], ["Replicas", "number"], ["Reads", "number"], ["Writes", "number"], [`Last ${past}`, "drawn"], ["Used", "room"]];
+  table("servers", "Chunkservers", columns, rows, "No chunkserver has registered yet.");
 }
 
 function renderDisks(state) {
@@ -91,7 +91,7 @@ function renderDisks(state) {
     tone: isGood(volume) ? "" : "odd",
     cells: [server.address, volume.volume, MEDIA[volume.medium] || "–", volume.condition || (volume.writable ? "good" : "full"), size(volume.free_bytes), size(volume.quarantine_bytes), used(volume)],
   }));
-  table("disks", "Disks", [["Chunkserver", "name"], ["Volume", "id"], ["Medium", ""], ["Condition", "state"], ["Free", "number"], ["Quarantine", "number"], ["Used", "room"]], rows, "No chunkserver has told of its disks yet.");
+  table("disks", "Disks", [["Chunkserver", "name"], ["Volume", "id"], ["Medium", ""], ["Condition", "state"], ["Free", "number"], ["Quarantine", "number"], ["Used", "room"]], rows, "No chunkserver has reported its disks yet.");
 }
 
 function facts(id, title, pairs) {
@@ -105,22 +105,22 @@ function renderFacts(state) {
   facts("chunks", "Chunks and repairs", [
     ["Chunks", count(state.chunks)], ["Open for writing", count(state.open_chunks)],
     ["Without a live replica", count(state.missing), odd(state.missing, "bad")],
-    ["Below their replication factor", count(state.under_replicated), odd(state.under_replicated, "odd")],
-    ["Above it", count(state.over_replicated)],
-    ["In fewer racks than they could be", count(state.few_racks), odd(state.few_racks, "odd")],
-    ...ifCold(() => [["Groups of cold chunks", `${count(cold.groups)}, ${cold.code ? `new ones are ${cold.code}` : "no new ones"}`],
-      ["Groups that are not whole", count(cold.hurt), odd(cold.hurt, "odd")],
+    ["Under-replicated", count(state.under_replicated), odd(state.under_replicated, "odd")],
+    ["Over-replicated", count(state.over_replicated)],
+    ["In too few racks", count(state.few_racks), odd(state.few_racks, "odd")],
+    ...ifCold(() => [["Erasure-coded stripes", `${count(cold.groups)}, ${cold.code ? `new stripes use ${cold.code}` : "no new stripes"}`],
+      ["Degraded stripes", count(cold.hurt), odd(cold.hurt, "odd")],
       ["Every stripe survives the loss of", cold.tolerance ? `${counted(cold.tolerance.servers, "chunkserver", "chunkservers")} or ${counted(cold.tolerance.racks, "rack", "racks")}` : "not computed yet", odd(cold.at_risk, "odd")]]),
-    ["Lost with the memory that they were in", count(state.lost_scratch), odd(state.lost_scratch, "odd")],
-    ["To move to emptier disks", size(state.bytes_to_move)],
-    ["Repairs under way", count(state.repairs)], ["Copied between chunkservers", rate(state.copied_bytes_per_second)],
-    ["Master's log", `record ${count(state.log_index)}, ${size(state.log_bytes)}`, odd(state.log_full, "bad")], ["Master up", duration(state.uptime_ms)],
+    ["Lost scratch chunks (memory only)", count(state.lost_scratch), odd(state.lost_scratch, "odd")],
+    ["Left to rebalance", size(state.bytes_to_move)],
+    ["Repairs in progress", count(state.repairs)], ["Copied between chunkservers", rate(state.copied_bytes_per_second)],
+    ["Operation log", `record ${count(state.log_index)}, ${size(state.log_bytes)}`, odd(state.log_full, "bad")], ["Master uptime", duration(state.uptime_ms)],
   ]);
-  facts("files", "Files and their space on disks", [
+  facts("files", "Files and disk usage", [
     ["Files", `${count(state.files)}, ${size(state.file_bytes)}`], ["Directories", count(state.directories)],
-    ["In the trash", `${count(state.trash)}, ${size(state.trash_bytes)}`], ["Uploads under way", `${count(state.uploads)}, ${size(state.upload_bytes)}`],
-    ...ifCold(() => [["Of these on no disk, since they are coded", size(cold.saved_bytes)], ["Parity", `${size(cold.parity_bytes)} for ${size(cold.coded_bytes)}`],
-      ["Deleted, and kept for their groups", size(cold.dead_member_bytes)]]),
+    ["In the trash", `${count(state.trash)}, ${size(state.trash_bytes)}`], ["Uploads in progress", `${count(state.uploads)}, ${size(state.upload_bytes)}`],
+    ...ifCold(() => [["Replica space saved by erasure coding", size(cold.saved_bytes)], ["Parity", `${size(cold.parity_bytes)} for ${size(cold.coded_bytes)}`],
+      ["Deleted data retained in stripes", size(cold.dead_member_bytes)]]),
     ["In quarantine", size(quarantine)], ["Free, on live chunkservers", `${size(state.free_bytes)} of ${size(state.total_bytes)}`],
   ]);
 }

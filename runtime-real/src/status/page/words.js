@@ -1,5 +1,5 @@
 "use strict";
-// Elements, figures and times as text. What users chose (racks, addresses) only ever becomes text.
+// DOM and formatting helpers. User-supplied strings (racks, addresses) are only ever inserted as text.
 const $ = (id) => document.getElementById(id);
 
 function fill(element, attributes, children) {

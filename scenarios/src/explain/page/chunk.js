@@ -1,11 +1,11 @@
-// The state of the chosen chunk over time, on the same axis as the lanes: what arrived, what was promised, what is on disk.
+// The selected chunk's state over time, on the timeline's axis: bytes received, acknowledged and on disk.
 const STRIP = { row: 54, master: 30 };
 
 function renderChunk() {
   const chunk = chunkById.get(state.chunk || data.focus[1]);
   if (!chunk) { $("chunk").replaceChildren(el("p", { class: "hint" }, "Choose a chunk above to see the state of its replicas here.")); return; }
   const servers = Object.keys(chunk.replicas);
-  const most = Math.max(1, ...servers.flatMap((name) => chunk.replicas[name].flatMap((c) => [c[3], c[4], c[6]])));
+  const peak = Math.max(1, ...servers.flatMap((name) => chunk.replicas[name].flatMap((c) => [c[3], c[4], c[6]])));
   const height = STRIP.master + servers.length * STRIP.row + 4;
   const parts = [];
   chunk.master.forEach((change, i) => {
@@ -20,11 +20,11 @@ function renderChunk() {
     chunk.replicas[name].forEach((change, i) => {
       const [x1, x2] = spanOf(change, chunk.replicas[name][i + 1]);
       const [, status, version, staged, ready, committed, durable] = change;
-      const label = status ? `${status} v${version}` : "not here";
+      const label = status ? `${status} v${version}` : "absent";
       if (x2 <= x1) { said = label; return; }
-      const bar = (bytes, kind, inset) => bytes > 0 ? `<rect class="${kind}" x="${x1}" width="${x2 - x1}" y="${base - (bytes / most) * full}" height="${(bytes / most) * full - inset}"/>` : "";
-      const line = committed > 0 ? `<line class="committed" x1="${x1}" x2="${x2}" y1="${base - (committed / most) * full}" y2="${base - (committed / most) * full}"/>` : "";
-      const words = `${name}: ${label}, ${staged} bytes arrived, ${ready} promised, ${committed} known as committed, ${durable} on disk`;
+      const bar = (bytes, kind, inset) => bytes > 0 ? `<rect class="${kind}" x="${x1}" width="${x2 - x1}" y="${base - (bytes / peak) * full}" height="${(bytes / peak) * full - inset}"/>` : "";
+      const line = committed > 0 ? `<line class="committed" x1="${x1}" x2="${x2}" y1="${base - (committed / peak) * full}" y2="${base - (committed / peak) * full}"/>` : "";
+      const words = `${name}: ${label}, ${staged} bytes received, ${ready} acknowledged, ${committed} known to be committed, ${durable} on disk`;
       const first = said !== label && x2 - x1 > 8 ? `<text class="label" x="${x1 + 3}" y="${top + 10}">${esc(label)}</text>` : "";
       if (first) said = label;
       const lower = Math.min(ready, durable);
@@ -36,14 +36,14 @@ function renderChunk() {
   servers.forEach((name, row) => parts.push(`<text class="name" x="10" y="${STRIP.master + row * STRIP.row + 30}">${esc(name)}</text>`));
   const files = chunk.files.map((file) => data.files[file]).join(", ");
   const frame = el("div", { class: "frame", id: "strip" });
-  frame.innerHTML = `<svg height="${height}" viewBox="0 0 ${width} ${height}" role="img" aria-label="State of chunk ${chunk.id} over time; the table below says the same for the selected event">${parts.join("")}</svg>`;
+  frame.innerHTML = `<svg height="${height}" viewBox="0 0 ${width} ${height}" role="img" aria-label="State of chunk ${chunk.id} over time; the table below has the same information for the selected event">${parts.join("")}</svg>`;
   frame.addEventListener("click", pick);
   const key = (kind, word) => { const span = el("span", {}); span.innerHTML = `<svg viewBox="0 0 26 12">${kind === "committed" ? '<line class="committed" x1="0" x2="26" y1="6" y2="6"/>' : `<rect class="${kind}" width="26" height="12"/>`}</svg>${word}`; return span; };
   $("chunk").replaceChildren(
-    el("h3", {}, `Chunk ${chunk.id}${files ? ` of ${files}` : ""}: what each replica has`),
+    el("h3", {}, `Chunk ${chunk.id}${files ? ` of ${files}` : ""}: replica states`),
     frame,
     el("div", { class: "small", style: "display:flex;gap:16px;flex-wrap:wrap;margin:6px 2px 12px", id: "strip-key" },
-      key("staged", "arrived"), key("ready", "promised (ready), not on disk"), key("durable", "promised and on disk"), key("committed", "known as committed")),
+      key("staged", "received"), key("ready", "acknowledged (ready), not on disk"), key("durable", "acknowledged and on disk"), key("committed", "known to be committed")),
     chunkTable(chunk, servers));
   $("strip-key").querySelectorAll("svg").forEach((svg) => svg.setAttribute("style", "display:inline-block;width:26px;height:12px;margin-right:5px;vertical-align:-1px"));
 }
@@ -59,11 +59,11 @@ function chunkTable(chunk, servers) {
   const cell = (text) => el("td", { class: "number" }, text);
   const rows = servers.map((name) => {
     const now = stateAt(chunk.replicas[name], id);
-    if (!now || !now[1]) return el("tr", {}, el("th", { scope: "row" }, name), el("td", { colspan: 6 }, "has none"));
+    if (!now || !now[1]) return el("tr", {}, el("th", { scope: "row" }, name), el("td", { colspan: 6 }, "no replica"));
     return el("tr", {}, el("th", { scope: "row" }, name), el("td", {}, now[1]), cell(`v${now[2]}`), ...now.slice(3).map((bytes) => cell(grouped(bytes))));
   });
   return el("div", { class: "scroll" }, el("table", { id: "chunk-table" },
     el("caption", { class: "small", style: "text-align:left;padding:6px 10px" }, `At the selected event (${seconds(times[id])}) the master knows: ${master ? master[1] : "nothing of this chunk"}`),
-    el("thead", {}, el("tr", {}, ["replica on", "state", "version", "arrived", "promised", "known as committed", "on disk"].map((name, i) => el("th", { scope: "col", class: i > 1 ? "number" : "" }, name)))),
+    el("thead", {}, el("tr", {}, ["replica on", "state", "version", "received", "acknowledged", "known to be committed", "on disk"].map((name, i) => el("th", { scope: "col", class: i > 1 ? "number" : "" }, name)))),
     el("tbody", {}, rows)));
 }

@@ -1,4 +1,4 @@
-// Selection, filters, keys; and the page's test of itself, which `#selftest` starts.
+// Selection, filters and keyboard handling, and the self-test that `#selftest` in the URL starts.
 function select(id, move) {
   if (id < 0 || id >= COUNT) return;
   state.selected = id;
@@ -14,7 +14,7 @@ function select(id, move) {
   for (const item of document.querySelectorAll("#story li")) item.classList.toggle("current", +item.dataset.step === id);
   followCurrent(document.querySelector("#story ol"), "li.current");
 }
-// An event that a link leads to must be seen: filters that hide it are taken off.
+// Clears the filters that hide an event, so that the target of a link is visible.
 function reveal(id) {
   if (state.chunk && E.chunk[id] !== state.chunk) state.chunk = 0;
   if (state.file >= 0 && E.file[id] !== state.file) state.file = -1;
@@ -51,7 +51,7 @@ function renderFilters() {
   };
   const all = (name) => [["", `all ${name}`]];
   const clients = data.nodes.filter((name) => name.startsWith("client"));
-  const search = el("input", { type: "search", name: "search", placeholder: "words, e.g. Vote", onchange: (e) => { state.search = e.target.value.toLowerCase(); filtersChanged(); } });
+  const search = el("input", { type: "search", name: "search", placeholder: "text, e.g. Vote", onchange: (e) => { state.search = e.target.value.toLowerCase(); filtersChanged(); } });
   search.value = state.search;
   $("filters").replaceChildren(
     choose("Chunk", "chunk", [[0, "all chunks"], ...data.chunks.map((c) => [c.id, `chunk ${c.id}${c.files.length === 1 ? ` of ${data.files[c.files[0]]}` : ""}`])], state.chunk),
@@ -59,7 +59,7 @@ function renderFilters() {
     choose("Node", "node", all("nodes").concat(data.nodes.map((name) => [name, name])), state.node),
     choose("Client", "client", all("clients").concat(clients.map((name) => [name, name])), state.client),
     el("label", {}, "Text", search),
-    tick("disks", "disk"), tick("users' calls", "calls"), tick("heartbeats and the like", "background"),
+    tick("disks", "disk"), tick("user calls", "calls"), tick("background traffic", "background"),
     el("button", { type: "button", onclick: () => { Object.assign(state, { chunk: 0, file: -1, node: "", client: "", search: "" }); renderFilters(); filtersChanged(); } }, "Show everything"));
 }
 function renderLegend() {
@@ -68,13 +68,13 @@ function renderLegend() {
     item('<path class="message" d="M1 2L19 9"/><path class="head" d="M25 11l-7-5-2 6z"/>', "message, from sender to receiver"),
     item('<path class="message lost" d="M1 2L16 9"/><path class="cross" d="M14 5l7 6m0-6l-7 6"/>', "never arrives"),
     item('<rect class="disk" x="1" y="3" width="24" height="6" rx="3"/>', "disk operation"),
-    item('<path class="call" d="M4 2h10l-5 8z"/><path class="call" d="M15 10h10l-5 -8z"/>', "user's call, answer"),
-    item('<path class="note" d="M12 0l6 6-6 6-6-6z"/>', "note to the operator"),
-    item('<path class="world" d="M12 0l7 12h-14z"/>', "fault or its end"),
+    item('<path class="call" d="M4 2h10l-5 8z"/><path class="call" d="M15 10h10l-5 -8z"/>', "user call, response"),
+    item('<path class="note" d="M12 0l6 6-6 6-6-6z"/>', "log message"),
+    item('<path class="world" d="M12 0l7 12h-14z"/>', "fault or recovery"),
     item('<rect class="band process" width="26" height="12"/>', "down or paused"),
-    item('<rect class="band cut" width="26" height="12"/>', "cut off"),
-    item('<rect class="band link" width="26" height="12"/>', "bad links"),
-    item('<rect class="band disk" width="26" height="12"/>', "bad disk"));
+    item('<rect class="band cut" width="26" height="12"/>', "partitioned"),
+    item('<rect class="band link" width="26" height="12"/>', "faulty links"),
+    item('<rect class="band disk" width="26" height="12"/>', "faulty disk"));
 }
 
 function pick(event) {
@@ -120,10 +120,10 @@ function listen() {
 
 function start() {
   renderHead();
-  renderStory();
-  renderWords();
+  renderSummary();
+  renderGlossary();
   renderLegend();
-  $("run-hint").textContent = "Time goes from left to right, one lane for each node. Drag to move, hold Ctrl and turn the wheel to zoom, click anything to see what it was and what it came from. With the keyboard: arrows select, Shift and arrows move, + and − zoom, c goes to the cause, e to the first effect.";
+  $("run-hint").textContent = "Time goes from left to right, one lane for each node. Drag to pan, hold Ctrl and scroll to zoom, and click an event to see its details and cause. With the keyboard: arrows select, Shift and arrows pan, + and − zoom, c goes to the cause, e to the first effect.";
   state.chunk = Math.max(0, data.focus[1]);
   applyFilters();
   renderFilters();
@@ -135,38 +135,38 @@ function start() {
   select(target, false);
 }
 
-// Checks what a reader would do by hand, and writes what it found into the page.
+// Exercises the page's controls as a user would, and appends the results to the page.
 function selftest() {
   const found = { lanes: document.querySelectorAll("#timeline [data-lane]").length, arrows: document.querySelectorAll("#timeline .head").length };
   const checks = [];
   const check = (name, holds) => checks.push([name, Boolean(holds)]);
   check("lanes", found.lanes >= 2);
   check("arrows", found.arrows >= 1);
-  check("what was promised or that it held", $("violation").textContent.length > 40);
+  check("the verdict is shown", $("violation").textContent.length > 40);
   check("a chunk's strip", !data.chunks.length || data.focus[1] < 0 || document.querySelectorAll("#strip .event").length > 0);
   check("rows", document.querySelectorAll("#events tbody tr").length > 0);
   const before = shown.length;
   $("filters").elements.node.value = "master";
   $("filters").elements.node.dispatchEvent(new Event("change"));
-  check("the filter takes events away", shown.length < before && Array.from(shown).every((id) => E.kind[id] >= 9 || nameOf(E.node[id]) === "master" || nameOf(E.peer[id]) === "master"));
+  check("a filter hides events", shown.length < before && Array.from(shown).every((id) => E.kind[id] >= 9 || nameOf(E.node[id]) === "master" || nameOf(E.peer[id]) === "master"));
   $("filters").elements.node.value = "";
   $("filters").elements.node.dispatchEvent(new Event("change"));
-  check("and gives them back", shown.length === before);
+  check("clearing the filter restores them", shown.length === before);
   const arrival = Array.from(shown).find((id) => E.kind[id] === KIND.arrival && causeOf(id) >= 0);
   select(arrival, true);
   document.querySelector("#detail button[data-event]").click();
   check("a link leads to the cause", state.selected === causeOf(arrival) && $("selected").dataset.selected === String(causeOf(arrival)));
   const back = Array.from(document.querySelectorAll("#detail button[data-event]")).find((b) => +b.dataset.event === arrival);
   if (back) back.click();
-  check("and another one back", state.selected === arrival);
+  check("a link leads back to the effect", state.selected === arrival);
   $("timeline").dispatchEvent(new KeyboardEvent("keydown", { key: "c" }));
   check("the key c leads to the cause", state.selected === causeOf(arrival));
   document.querySelector("#timeline .event[data-id]").dispatchEvent(new MouseEvent("click", { bubbles: true }));
   check("a click selects", $("selected"));
   setScale("time");
-  check("true time", document.querySelectorAll("#timeline [data-lane]").length === found.lanes);
+  check("the time scale keeps all lanes", document.querySelectorAll("#timeline [data-lane]").length === found.lanes);
   setScale("steps");
-  check("nothing in a name became an element", !document.querySelector("#head img, #run img, #events img, #story img, main script"));
+  check("names do not inject elements", !document.querySelector("#head img, #run img, #events img, #story img, main script"));
   check("no errors", !$("errors"));
   const ok = checks.every(([, holds]) => holds);
   document.body.append(el("pre", { id: "selftest", "data-ok": String(ok) }, JSON.stringify({ ok, ...found, failed: checks.filter(([, holds]) => !holds).map(([name]) => name) })));

@@ -1,5 +1,5 @@
-// The swim lanes. Everything is drawn anew for each view, and only what is in it.
-const SVG = { gutter: 96, axis: 24, world: 30, lane: 46, most: 1500 };
+// The swim-lane timeline. Each change of the view redraws it, with only the events in view.
+const SVG = { gutter: 96, axis: 24, world: 30, lane: 46, maxEvents: 1500 };
 const state = {
   chunk: 0, file: -1, node: "", client: "", search: "", background: false, disk: true, calls: true,
   scale: "steps", from: 0, to: 1, selected: -1, page: 0,
@@ -8,7 +8,7 @@ let shown = new Int32Array(0);
 let lanes = [];
 let chain = new Set();
 
-// Which events pass the filters.
+// Returns whether an event passes the filters.
 function passes(id) {
   const kind = E.kind[id];
   if (kind === KIND.broken) return true;
@@ -23,12 +23,12 @@ function passes(id) {
   if (!state.background && isBackground(id)) return false;
   return !state.search || matches(id);
 }
-function matches(id) { return sentence(id).toLowerCase().includes(state.search); }
+function matches(id) { return describe(id).toLowerCase().includes(state.search); }
 
 function applyFilters() {
   const kept = [];
   for (let id = 0; id < COUNT; id++) if (passes(id)) kept.push(id);
-  // The world's events around a chunk's life only: what struck before and after it is another story.
+  // Show only the faults within the lifetime of the selected chunk or file: earlier and later ones are unrelated.
   if (state.chunk || state.file >= 0) {
     const own = kept.filter((id) => E.kind[id] !== KIND.world);
     const first = own.length ? own[0] : 0, last = own.length ? own[own.length - 1] : COUNT;
@@ -39,7 +39,7 @@ function applyFilters() {
   lanes = data.nodes.map((name, node) => ({ name, node })).filter((lane) => busy.has(lane.node));
 }
 
-// Places on the horizontal axis: a unit is one shown event, or one nanosecond.
+// Positions on the horizontal axis. Depending on the scale, a unit is one shown event or one nanosecond.
 function lower(id) {
   let low = 0, high = shown.length;
   while (low < high) { const mid = (low + high) >> 1; if (shown[mid] < id) low = mid + 1; else high = mid; }
@@ -64,8 +64,8 @@ function limits() {
 }
 function setView(from, to) {
   const [low, high] = limits();
-  const least = state.scale === "steps" ? 6 : 20000;
-  let span = Math.min(Math.max(to - from, least), high - low);
+  const minSpan = state.scale === "steps" ? 6 : 20000;
+  let span = Math.min(Math.max(to - from, minSpan), high - low);
   const start = Math.min(Math.max(from, low), high - span);
   state.from = start;
   state.to = start + span;
@@ -103,7 +103,7 @@ function renderTimeline() {
   const parts = [];
   for (const lane of lanes) parts.push(`<rect class="lane" data-lane="${esc(lane.name)}" x="0" width="${width}" y="${laneY(lane.node) - SVG.lane / 2 + 2}" height="${SVG.lane - 4}"/>`);
   parts.push(bands(), axis(height));
-  const dense = last - first > SVG.most;
+  const dense = last - first > SVG.maxEvents;
   parts.push(dense ? density(first, last) : marks(Math.max(0, first - 60), Math.min(shown.length, last + 1), per));
   for (const step of data.story) {
     if (step.tone !== "odd") continue;
@@ -165,18 +165,18 @@ function bands() {
 
 function density(first, last) {
   const bins = Math.floor((width - SVG.gutter) / 3), counts = new Map();
-  let most = 1;
+  let peak = 1;
   for (let i = first; i < last; i++) {
     const id = shown[i], x = Math.floor((scaleX(unitOf(id)) - SVG.gutter) / 3);
     if (x < 0 || x >= bins) continue;
     const key = E.node[id] * bins + x, count = (counts.get(key) || 0) + 1;
     counts.set(key, count);
-    if (count > most) most = count;
+    if (count > peak) peak = count;
   }
   let out = "";
   for (const [key, count] of counts) {
     const node = Math.floor(key / bins), x = SVG.gutter + (key - node * bins) * 3;
-    const h = 3 + ((SVG.lane - 12) * Math.log1p(count)) / Math.log1p(most);
+    const h = 3 + ((SVG.lane - 12) * Math.log1p(count)) / Math.log1p(peak);
     out += `<rect class="density" x="${x}" y="${laneY(node) - h / 2}" width="2.4" height="${h}"/>`;
   }
   return out;
@@ -185,12 +185,12 @@ function density(first, last) {
 function short(text) { return text.split(" ")[0]; }
 function marks(first, last, per) {
   const out = [], labels = [], busy = new Map();
-  // Labels in steps are worth their room while columns are wide; by true time while there are few.
+  // Draw labels only if they fit: when columns are wide on the step scale, or events are few on the time scale.
   const roomy = state.scale === "steps" ? per >= 15 : last - first < 80;
   for (let i = first; i < last; i++) {
     const id = shown[i], kind = E.kind[id], x = scaleX(unitOf(id)), y = laneY(E.node[id]);
     const lit = chain.has(id) ? " chain" : "";
-    const title = `<title>${esc(`${seconds(times[id])} ${sentence(id)}`)}</title>`;
+    const title = `<title>${esc(`${seconds(times[id])} ${describe(id)}`)}</title>`;
     const open = `<g class="event${lit}" data-id="${id}">${title}`;
     if (kind === KIND.sending) {
       const arrival = arrivalOf[id];
@@ -208,14 +208,14 @@ function marks(first, last, per) {
     } else if (kind === KIND.disk) {
       const end = arrivalOf[id], x2 = end < 0 ? x + 10 : Math.max(scaleX(unitOf(end)), x + 3);
       const failed = end >= 0 && ownText(end).startsWith("error") ? " failed" : "";
-      // Operations at once lie one below the other.
+      // Stack concurrent operations in separate rows.
       const rows = busy.get(E.node[id]) || [0, 0, 0];
       const row = Math.max(0, rows.findIndex((free) => free <= x));
       rows[row] = x2;
       busy.set(E.node[id], rows);
       const top = y + 6 + row * 5;
       out.push(`${open}<rect class="hit" x="${x}" y="${top - 1}" width="${x2 - x}" height="5"/><rect class="disk${failed}" x="${x}" y="${top}" width="${x2 - x - 1}" height="3.6" rx="1.8" opacity="${end < 0 ? 0.4 : 0.9}"/></g>`);
-      if (end >= 0) out.push(`<g class="event${chain.has(end) ? " chain" : ""}" data-id="${end}"><title>${esc(`${seconds(times[end])} ${sentence(end)}`)}</title><rect class="hit" x="${x2 - 4}" y="${top - 1}" width="7" height="5"/></g>`);
+      if (end >= 0) out.push(`<g class="event${chain.has(end) ? " chain" : ""}" data-id="${end}"><title>${esc(`${seconds(times[end])} ${describe(end)}`)}</title><rect class="hit" x="${x2 - 4}" y="${top - 1}" width="7" height="5"/></g>`);
       if (roomy && row === 0 && x2 - x > 34) labels.push([x, y + 3, x2, y + 3, short(ownText(id))]);
     } else if (kind === KIND.diskEnd) {
       const begun = causeOf(id);
@@ -253,16 +253,16 @@ function arrow(open, x1, y1, x2, y2) {
 function renderBar(first, last, dense) {
   const button = (label, name, act) => el("button", { type: "button", title: name, "aria-label": name, onclick: act }, label);
   const scale = el("select", { "aria-label": "Horizontal scale", onchange: (e) => setScale(e.target.value) },
-    el("option", { value: "steps" }, "even steps"), el("option", { value: "time" }, "true time"));
+    el("option", { value: "steps" }, "even steps"), el("option", { value: "time" }, "simulated time"));
   scale.value = state.scale;
-  const many = dense ? " Too many to draw one by one: zoom in, or choose a chunk, a file or a node." : "";
+  const many = dense ? " Too many events to draw individually: zoom in, or choose a chunk, a file or a node." : "";
   $("bar").replaceChildren(
     button("−", "Zoom out", () => zoom(1.6)), button("+", "Zoom in", () => zoom(1 / 1.6)),
     button("◀", "Earlier", () => pan(-0.6)), button("▶", "Later", () => pan(0.6)),
     button("All", "Show everything that passes the filters", () => setView(...limits())),
-    button(data.broken.length ? "To the violation" : "To the end", "Back to where to look first", () => goTo(data.focus[0])),
+    button(data.broken.length ? "To the violation" : "To the end", "Return to the starting point", () => goTo(data.focus[0])),
     el("label", {}, "Scale ", scale),
-    el("span", { class: "grow" }, `${grouped(Math.max(0, last - first))} of ${grouped(shown.length)} events that pass the filters are in view; the run has ${grouped(COUNT + data.left_out)}${data.left_out ? `, of which ${grouped(data.left_out)} are left out here: wake-ups without effect, and in long runs what is far from the focus` : ""}.${many}`));
+    el("span", { class: "grow" }, `${grouped(Math.max(0, last - first))} of ${grouped(shown.length)} events that pass the filters are in view; the run has ${grouped(COUNT + data.left_out)}${data.left_out ? `, of which ${grouped(data.left_out)} are omitted: wake-ups without effect and, in long runs, events far from the focus` : ""}.${many}`));
 }
 function setScale(scale) {
   const middle = shown.length ? shown[Math.min(shown.length - 1, Math.max(0, state.scale === "steps" ? Math.round((state.from + state.to) / 2) : lowerTime((state.from + state.to) / 2)))] : 0;
@@ -274,10 +274,10 @@ function renderOverview() {
   const w = Math.max($("overview").clientWidth, 480), h = 40, end = times[COUNT - 1] || 1, x = (ns) => (ns / end) * w;
   const bins = new Uint32Array(Math.floor(w / 3) + 1);
   for (const id of shown) bins[Math.floor(x(times[id]) / 3)]++;
-  const most = Math.max(1, ...bins);
+  const peak = Math.max(1, ...bins);
   let out = "";
   for (const [, part, , from, until] of data.conditions) out += `<rect class="band ${PART_CLASS(part)}" x="${x(from)}" width="${Math.max(1, x(until) - x(from))}" y="30" height="8"/>`;
-  bins.forEach((count, i) => { if (count) { const b = 2 + (26 * Math.log1p(count)) / Math.log1p(most); out += `<rect class="density" x="${i * 3}" y="${29 - b}" width="2.4" height="${b}"/>`; } });
+  bins.forEach((count, i) => { if (count) { const b = 2 + (26 * Math.log1p(count)) / Math.log1p(peak); out += `<rect class="density" x="${i * 3}" y="${29 - b}" width="2.4" height="${b}"/>`; } });
   for (const broken of data.broken) if (broken.id >= 0) out += `<line class="broken" x1="${x(times[broken.id])}" x2="${x(times[broken.id])}" y1="0" y2="${h}"/>`;
   const edge = (unit) => (state.scale === "time" ? unit : shown.length ? times[shown[Math.min(shown.length - 1, Math.max(0, Math.floor(unit)))]] : 0);
   const a = x(edge(state.from)), b = x(edge(state.to));
