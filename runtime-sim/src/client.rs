@@ -1,11 +1,12 @@
-//! A program's view of its client.
+//! The handle through which a test calls a simulated client.
 
 use cairn_core::client::{Caller, ClientRequest, ClientResult};
 use cairn_core::error::ClientError;
 
 use crate::world::World;
 
-/// Calls a client machine. Outlives the client's process: after a restart it calls the new one.
+/// Calls a client state machine. The handle outlives the client's process: after a restart it calls the new
+/// one.
 #[derive(Clone, Debug)]
 pub struct ClientHandle {
     pub(crate) world: World,
@@ -13,12 +14,13 @@ pub struct ClientHandle {
 }
 
 impl ClientHandle {
-    /// The client's name.
+    /// Returns the client's node name.
     pub fn name(&self) -> &str {
         &self.name
     }
 
-    /// Asks, and waits for the answer; [`ClientError::Closed`] if the client's process is not there or dies.
+    /// Sends a request and waits for the response. Fails with [`ClientError::Closed`] if the client's process
+    /// is down or dies.
     pub async fn call(&self, request: ClientRequest) -> ClientResult {
         self.world.call(&self.name, request).await.unwrap_or(Err(ClientError::Closed))
     }

@@ -1,13 +1,13 @@
-//! A node's own clock: monotonic, skewed, drifting, restarted by a boot.
+//! A node's monotonic clock, which has an offset and a drift, and is reset by a reboot.
 
 use cairn_core::time::{Span, Time};
 
-/// Machine time as a straight line over true time.
+/// A node's time as a linear function of true time.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Clock {
-    /// True time where the line was last bent, in nanoseconds.
+    /// True time of the last rate change, in nanoseconds.
     base_true: u64,
-    /// The clock's reading there.
+    /// The clock's reading at that time.
     base_machine: u64,
     /// Parts per million by which it runs fast (or slow, if negative).
     drift_ppm: i32,
@@ -16,20 +16,20 @@ pub struct Clock {
 const MILLION: i128 = 1_000_000;
 
 impl Clock {
-    /// A clock that shows `offset_ms` at true time `now`.
+    /// Creates a clock that reads `offset_ms` at true time `now`.
     pub(crate) fn new(now: Time, offset_ms: u64, drift_ppm: i32) -> Clock {
         Clock { base_true: now.0, base_machine: offset_ms * 1_000_000, drift_ppm }
     }
 
-    /// Its reading at true time `now`.
+    /// Returns the reading at true time `now`.
     pub(crate) fn read(&self, now: Time) -> Time {
         let passed = now.0.saturating_sub(self.base_true) as i64;
-        // Runs last for hours at the most: 64 bits are enough for a drift of a tenth.
+        // Runs last a few hours at most, so 64 bits suffice for a drift of up to 10 %.
         let gained = (passed * i64::from(self.drift_ppm)).div_euclid(MILLION as i64);
         Time(self.base_machine + (passed + gained) as u64)
     }
 
-    /// The first true time at which it shows at least `reading`; `None` if that is beyond all runs.
+    /// Returns the first true time at which the clock reads at least `reading`, or `None` on overflow.
     pub(crate) fn when(&self, reading: Time) -> Option<Time> {
         let ahead = i128::from(reading.0.saturating_sub(self.base_machine));
         let rate = MILLION + i128::from(self.drift_ppm);
@@ -37,12 +37,12 @@ impl Clock {
         u64::try_from(passed).ok()?.checked_add(self.base_true).map(Time)
     }
 
-    /// Shows so much more from now on.
+    /// Advances the clock by `ahead`.
     pub(crate) fn jump(&mut self, ahead: Span) {
         self.base_machine += ahead.0;
     }
 
-    /// Runs at another rate from `now` on, without a jump.
+    /// Changes the rate from `now` on, without a jump.
     pub(crate) fn set_drift(&mut self, now: Time, drift_ppm: i32) {
         *self = Clock { base_true: now.0, base_machine: self.read(now).0, drift_ppm };
     }

@@ -1,4 +1,5 @@
-//! What is wrong with each node at this moment, in words: read off the world itself, so that no fault can be forgotten.
+//! Describes the faults that currently affect each node. They are derived from the world's state, so that
+//! none can be missed.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -7,7 +8,7 @@ use crate::node::{Node, NodeIx, NodeState};
 use crate::options::{DiskFaults, Link, Options};
 use crate::record::{Conditions, Part};
 
-/// All that is wrong now.
+/// Returns all current fault conditions.
 pub(crate) fn conditions(nodes: &[Node], network: &Network, options: &Options) -> Conditions {
     let mut all = Conditions::new();
     for (ix, node) in nodes.iter().enumerate() {
@@ -65,7 +66,7 @@ fn cut(nodes: &[Node], network: &Network, own: NodeIx) -> Option<String> {
 fn links(nodes: &[Node], network: &Network, own: NodeIx, normal: &Link) -> Option<String> {
     let mut said: BTreeMap<String, Vec<NodeIx>> = BTreeMap::new();
     for ((from, to), link) in &network.links {
-        // Told once, at the sender.
+        // Report each link once, at its sender.
         if *from == own && link != normal {
             said.entry(link_words(link, normal)).or_default().push(*to);
         }

@@ -1,4 +1,4 @@
-//! What a node's loop sees of the world.
+//! The simulated environment of a node's event loop: it delivers inputs and executes effects.
 
 use std::any::Any;
 use std::future::{Future, poll_fn};
@@ -19,7 +19,7 @@ use crate::shared_machine::SharedMachine;
 use crate::trace::{self, Origin};
 use crate::world::{State, World, volume_of};
 
-/// Inputs handled in a row before a wake that is due goes first.
+/// After this many consecutive inputs, a due timer takes priority.
 const FAIRNESS: u32 = 64;
 
 /// One process of one node.
@@ -27,7 +27,7 @@ pub(crate) struct SimEnvironment<M: Machine> {
     pub(crate) world: World,
     pub(crate) node: NodeIx,
     pub(crate) life: u64,
-    /// Where the input that is being handled came from.
+    /// The origin of the input being handled.
     origin: Origin,
     in_a_row: u32,
     machine: PhantomData<fn() -> M>,
@@ -46,7 +46,7 @@ impl<M: Machine> SimEnvironment<M> {
         let mut state = self.world.lock();
         let node = &mut state.nodes[usize::from(self.node)];
         if node.life != self.life {
-            // Killed from within: this process is not polled again.
+            // The process was killed while it was running, and is not polled again.
             return Poll::Pending;
         }
         if now < node.busy_until {
@@ -90,7 +90,7 @@ impl<M: Machine> SimEnvironment<M> {
     }
 }
 
-/// Turns what waited in the mailbox into an input, and tells where it came from.
+/// Converts a mailbox item into an input and its origin.
 fn take<M: Machine>(state: &mut State, node: NodeIx, item: Item) -> (Origin, Input<M::Request>)
 where
     M::Request: 'static,
@@ -200,7 +200,7 @@ where
     }
 }
 
-/// Why the machine of a node asked to be woken.
+/// Returns the reason for which a node's state machine set its timer.
 fn wake_reason<M: Machine + Send + 'static>(node: &Node) -> &'static str {
     let machine = node.machine.as_ref().and_then(|machine| machine.clone().downcast::<Mutex<M>>().ok());
     let wake = machine.and_then(|machine| SharedMachine(machine).next_wake());

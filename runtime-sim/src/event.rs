@@ -1,4 +1,4 @@
-//! What is to happen later, in one heap: earliest first, and in the order of scheduling at the same time.
+//! The queue of future events, ordered by time and then by scheduling order.
 
 use std::cmp::{Ordering, Reverse};
 use std::collections::BinaryHeap;
@@ -8,27 +8,27 @@ use cairn_core::time::Time;
 
 use crate::node::NodeIx;
 
-/// A connection's number: never reused within a world.
+/// A connection id, never reused within a run.
 pub(crate) type LinkId = u64;
 
-/// Something that happens to the world.
+/// A scheduled event.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Event {
-    /// The oldest message under way from end `from` of the connection arrives.
+    /// The oldest in-flight message from end `from` of the connection arrives.
     Arrive { link: LinkId, from: u8 },
-    /// Messages held by a partition are sent again.
+    /// Messages that a partition held back are retransmitted.
     Release { link: LinkId, from: u8 },
-    /// A dial reaches its target.
+    /// A connection attempt reaches its target.
     Connect { link: LinkId },
-    /// An end learns that the connection is gone.
+    /// One end learns that the connection is gone.
     Lost { link: LinkId, end: u8 },
-    /// TCP gives up, if the partition is still there.
+    /// TCP times out, if the partition still exists.
     GiveUp { link: LinkId },
-    /// A disk operation ends.
+    /// A disk operation completes.
     Disk { node: NodeIx, life: u64, op: u64 },
-    /// A machine's wake is due, unless it asked for another one since.
+    /// A state machine's timer fires, unless it has been re-armed since.
     Wake { node: NodeIx, life: u64, armed: u64 },
-    /// A task of the story has slept enough.
+    /// A test task's sleep ends.
     Sleeper { number: u64 },
 }
 
@@ -51,7 +51,7 @@ impl PartialOrd for Due {
     }
 }
 
-/// The heap, and the pump if it waits for something to be in it.
+/// The event heap, and the waker of the pump while it is idle.
 #[derive(Debug, Default)]
 pub(crate) struct Events {
     heap: BinaryHeap<Reverse<Due>>,
@@ -60,14 +60,14 @@ pub(crate) struct Events {
 }
 
 impl Events {
-    /// Adds an event.
+    /// Schedules an event.
     pub(crate) fn at(&mut self, at: Time, event: Event) {
         self.scheduled += 1;
         self.heap.push(Reverse(Due { at: at.0, order: self.scheduled, event }));
         self.wake_pump();
     }
 
-    /// Something is to be done.
+    /// Wakes the pump if it is idle.
     pub(crate) fn wake_pump(&mut self) {
         if let Some(pump) = self.pump.take() {
             pump.wake();
@@ -82,17 +82,17 @@ impl Events {
         self.heap.pop().map(|due| due.0.event)
     }
 
-    /// When the next one is.
+    /// Returns the time of the next event.
     pub(crate) fn next_at(&self) -> Option<u64> {
         self.heap.peek().map(|due| due.0.at)
     }
 
-    /// How many there are.
+    /// Returns the number of pending events.
     pub(crate) fn len(&self) -> usize {
         self.heap.len()
     }
 
-    /// Forgets all.
+    /// Drops all pending events.
     pub(crate) fn clear(&mut self) {
         self.heap.clear();
     }

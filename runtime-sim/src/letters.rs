@@ -1,9 +1,9 @@
-//! What masters write to each other, in words.
+//! Formats messages for traces, decoding the peer messages between masters.
 
 use cairn_core::master::letters::Envelope;
 use cairn_core::message::Message;
 
-/// A message as traces show it: of masters' letters, what is in them.
+/// Returns a message's trace text, including the content of a peer message.
 pub fn shown(message: &Message) -> String {
     let Message::Masters(bytes) = message else { return message.to_string() };
     let Some(envelope) = Envelope::read(bytes) else { return message.to_string() };

@@ -1,8 +1,10 @@
-//! Cairn's machines in a simulated world: time, network, disks and clocks are our own, and madsim runs the tasks of the story.
+//! Runs Cairn's state machines in a simulated world. Time, the network, disks and clocks are modelled here;
+//! madsim only runs the test's tasks.
 //!
-//! [`run`] starts one world from one seed on a fresh thread and hands a story the [`World`]: it starts nodes, lets clients
-//! work, and injects faults. The same seed is the same run, byte for byte of the trace. What is injected, and what must
-//! hold all the same, is in `docs/internals/testing/fault-injection.md`; the models state it in their headers ([`network`] and [`disk`]).
+//! [`run`] creates a world from a seed on a fresh thread, and passes the [`World`] to a test, which starts
+//! nodes, runs clients and injects faults. The same seed always produces the same trace, byte for byte.
+//! `docs/internals/testing/fault-injection.md` lists the faults, and the headers of [`network`] and [`disk`]
+//! specify the fault models.
 #![forbid(unsafe_code)]
 
 #[cfg(not(madsim))]

@@ -1,31 +1,36 @@
-//! The network. The fault model, all of it:
+//! The simulated network. This is the complete fault model:
 //!
-//! - **Connections** carry messages in order in each direction, each with a drawn latency. A dial takes a round trip.
-//! - **Refusal.** Nobody runs at the address: the dialler loses the connection after a round trip; without power there, after
-//!   a connect timeout.
-//! - **Reset.** What is under way is lost in both directions. Each end learns of it on its own, and drops what it sends
-//!   until then. A dead process resets its connections; a machine without power leaves its peers to find out by themselves.
-//! - **Partition**, of both directions or one: messages are held as TCP holds them, and come late if it heals in time; after
-//!   a drawn time TCP gives up and the connection is reset. Dials time out if either direction is cut.
-//! - **Slow and lossy links.** A lost packet is sent again: it and those behind it come later.
-//! - **Corruption.** One bit of a data frame is flipped. The receiver must close the connection; if it accepts the frame, the
-//!   run fails.
-//! - **Close.** What was sent before arrives, then the other end loses the connection. So it is, half of the time, for what a
-//!   killed process had sent: its kernel still delivers it.
-//! - **Stall** (`network/hostile.rs`): one direction of the connections that exist stands still while others pass, as when one
-//!   path of several is broken: no order holds between two connections.
-//! - **Zombie** (same file): a sender loses a connection while what it sent stays under way: it arrives late, from a sender
-//!   that has long since dialled anew, or died.
-//! - **Replay** (same file): what opened a chunk is said again over a connection of its own, at any later time, to whoever
-//!   runs there then: a writer that retries with an old grant. Answers go nowhere. So may a request to the master.
-//! - **Repeated records**: a writer sends a record twice in a row ([`Link::repeat_per_million`]).
-//! - **Omitted records**: a writer leaves a record out and goes on with the next ([`Link::omit_per_million`]).
-//! - **Intruder** (`network/intruder.rs`): somebody who hears everything that is sent in the clear shows chunkservers no token, a changed
-//!   one, another chunk's or server's, an old one, or a grant that was never given.
-//! - **Unary calls**, as in gRPC: each request to a master is a connection of its own, which the
-//!   reply ends; a broken one is answered `MasterError::Unavailable`.
+//! - **Connections** deliver messages in order in each direction, each with a random latency. Connecting
+//!   takes a round trip.
+//! - **Refusal.** If no process runs at the address, the connection fails after a round trip. If the machine
+//!   has no power, it fails after a connect timeout.
+//! - **Reset.** In-flight messages are lost in both directions. Each end finds out independently, and what it
+//!   sends until then is dropped. A dead process resets its connections; after a power cut, the peers find
+//!   out only after a delay.
+//! - **Partition**, in one or both directions. Messages are held as TCP holds them, and arrive late if it
+//!   heals in time. After a random time, TCP gives up and the connection is reset. Connection attempts time
+//!   out if either direction is cut.
+//! - **Slow and lossy links.** A lost packet is retransmitted, which delays it and those behind it.
+//! - **Corruption.** One bit of a data frame is flipped. The receiver must close the connection; if it
+//!   accepts the frame, the run fails.
+//! - **Close.** Messages sent earlier arrive, and then the other end loses the connection. Half of the time
+//!   this also holds for a killed process, whose kernel still delivers them.
+//! - **Stall** (`network/hostile.rs`). One direction of the existing connections stops delivering while
+//!   others work, as when one of several paths is broken. There is no ordering between connections.
+//! - **Zombie** (same file). A sender loses a connection while its messages stay in flight. They arrive long
+//!   after it has reconnected or died.
+//! - **Replay** (same file). The messages that opened a chunk are sent again on a new connection, at any
+//!   later time, to whichever process then runs there, like a writer that retries with an old grant.
+//!   Responses are discarded. Requests to the master can be replayed too.
+//! - **Duplicate records.** A writer sends a record twice in a row ([`Link::repeat_per_million`]).
+//! - **Omitted records.** A writer skips a record and continues with the next ([`Link::omit_per_million`]).
+//! - **Intruder** (`network/intruder.rs`). An eavesdropper on plaintext traffic sends chunkservers requests
+//!   with no token, a modified or old one, one for another chunk or server, or a grant that was never issued.
+//! - **Unary calls**, as in gRPC. Each request to a master uses its own connection, which ends with the
+//!   response. If it breaks, the response is `MasterError::Unavailable`.
 //!
-//! Not modelled: backpressure (machines bound what they send), reordered messages within a connection (TCP).
+//! Not modelled: backpressure (the state machines bound what they send), and reordering within a connection
+//! (TCP prevents it).
 
 mod hostile;
 mod intruder;
@@ -47,13 +52,13 @@ use crate::parcel::{Parcel, master_request};
 use crate::record::{HappeningId, What};
 use crate::world::State;
 
-/// First retransmission of a lost packet.
+/// Delay before the first retransmission of a lost packet.
 const RETRANSMIT: Span = Span::from_ms(200);
-/// Dials to where nothing answers end after so long.
+/// Range of the timeout of a connection attempt that gets no response.
 const CONNECT_TIMEOUT_MS: (u64, u64) = (1_000, 3_000);
-/// Connections across a partition end after so long.
+/// Range of the timeout of a connection across a partition.
 const GIVE_UP_MS: (u64, u64) = (2_000, 15_000);
-/// How much later one end may learn of a silent loss.
+/// Range of the delay until one end notices a silent connection loss.
 const SILENT_LOSS_MS: (u64, u64) = (0, 8_000);
 
 /// One end of a connection.
@@ -61,35 +66,35 @@ const SILENT_LOSS_MS: (u64, u64) = (0, 8_000);
 struct End {
     node: NodeIx,
     life: u64,
-    /// Needs no more telling: closed by itself, told, or dead.
+    /// This end needs no more notifications: it closed the connection, was notified, or died.
     done: bool,
 }
 
-/// A connection. End 0 dialled, end 1 listens.
+/// A connection. End 0 is the initiator, and end 1 the listener.
 #[derive(Debug)]
 pub(crate) struct Connection {
     ends: [End; 2],
     address: Address,
     unary: Option<RequestId>,
-    /// Sent and not arrived, by sending end, with the sending if events are kept.
+    /// In-flight messages by sending end, each with its send event if events are recorded.
     under_way: [VecDeque<(Parcel, Option<HappeningId>)>; 2],
-    /// Arrivals that a partition or a stall held back, by sending end.
+    /// The number of arrivals that a partition or a stall held back, by sending end.
     owed: [u32; 2],
-    /// By sending end: what it sends stands still.
+    /// Whether delivery is stalled, by sending end.
     stalled: [bool; 2],
-    /// An end lost it while what that one had sent goes on to the other.
+    /// The end that has lost the connection while its messages are still delivered to the other.
     orphaned: Option<u8>,
     last_arrival: [Time; 2],
     connected: bool,
-    /// The listening machine has seen it.
+    /// Whether the listening state machine has received a message on it.
     seen: bool,
     broken: bool,
-    /// TCP's patience is running out.
+    /// Whether a TCP timeout is scheduled.
     giving_up: bool,
 }
 
 impl Connection {
-    /// A connection that the listening end has not seen yet.
+    /// Creates a connection that the listening end has not seen yet.
     fn new(ends: [End; 2], address: Address, unary: Option<RequestId>, earliest: Time) -> Connection {
         Connection {
             broken: ends[1].done,
@@ -108,7 +113,7 @@ impl Connection {
     }
 }
 
-/// All connections and what is wrong with the links.
+/// All connections and link faults.
 #[derive(Debug)]
 pub(crate) struct Network {
     pub(crate) connections: BTreeMap<LinkId, Connection>,
@@ -157,7 +162,7 @@ impl Network {
         Span(self.rng.between(low * 1_000_000, high * 1_000_000))
     }
 
-    /// When a message sent now arrives.
+    /// Returns the arrival time of a message that is sent now.
     fn arrival(&mut self, now: Time, from: NodeIx, to: NodeIx) -> Time {
         let link = self.link(from, to);
         let mut at = now + self.latency(from, to);
@@ -174,7 +179,7 @@ impl Network {
 }
 
 impl State {
-    /// Carries out a machine's send.
+    /// Executes a state machine's send effect.
     pub(crate) fn send(&mut self, now: Time, from: NodeIx, to: Peer, message: &Message) {
         match to {
             Peer::Conn(ConnId(link)) => {
@@ -247,7 +252,7 @@ impl State {
         link
     }
 
-    /// Puts a parcel on the wire.
+    /// Puts an encoded message on the wire.
     fn push(
         &mut self,
         now: Time,
@@ -282,7 +287,7 @@ impl State {
         self.events.at(at, Event::Arrive { link, from: end });
     }
 
-    /// The dial reaches its target.
+    /// Handles a connection attempt that reaches its target.
     pub(crate) fn on_connect(&mut self, now: Time, link: LinkId) {
         let Some(connection) = self.network.connections.get(&link).filter(|c| !c.broken) else { return };
         let (from, to) = (connection.ends[0].node, connection.ends[1].node);
@@ -301,7 +306,7 @@ impl State {
         }
     }
 
-    /// The oldest message under way arrives, unless a partition holds it.
+    /// Delivers the oldest in-flight message, unless a partition or a stall holds it.
     pub(crate) fn on_arrive(&mut self, now: Time, link: LinkId, from: u8) {
         let e = usize::from(from);
         let Some(connection) = self.network.connections.get(&link).filter(|c| !c.broken) else { return };
@@ -326,7 +331,7 @@ impl State {
         }
     }
 
-    /// Gives the oldest message under way from end `e` to the other end's machine.
+    /// Delivers the oldest in-flight message from end `e` to the other end's state machine.
     fn hand_over(&mut self, now: Time, link: LinkId, e: usize) {
         let Some(connection) = self.network.connections.get_mut(&link) else { return };
         let Some((parcel, sent)) = connection.under_way[e].pop_front() else { return };
@@ -361,8 +366,9 @@ impl State {
         self.deliver(target.node, Item::Message { peer, sender: source.node, message, sent });
     }
 
-    /// Who has dialled, if this is a connection's first message and its kind has them prove it: chunkservers to masters always, others
-    /// when the token says so. Whoever only repeats what others said can prove nothing.
+    /// Returns the initiator's identity if this is the first message of a connection that authenticates:
+    /// always from a chunkserver to a master, and otherwise if the token requires it. Replayed connections
+    /// cannot authenticate.
     fn proof(&self, link: LinkId, end: usize, message: &Message) -> Option<Proof> {
         self.options.members?;
         let connection = self.network.connections.get(&link).filter(|c| end == 0 && !c.seen)?;
@@ -378,7 +384,7 @@ impl State {
         Some(Proof { role, name, joined: 0 })
     }
 
-    /// A partition or a stall has ended: what it held comes now.
+    /// Delivers the messages that were held by a partition or a stall that has ended.
     pub(crate) fn on_release(&mut self, now: Time, link: LinkId, from: u8) {
         let e = usize::from(from);
         while let Some(connection) =
@@ -393,7 +399,7 @@ impl State {
         }
     }
 
-    /// TCP gives up on a connection across a partition.
+    /// Times out a connection across a partition.
     pub(crate) fn on_give_up(&mut self, now: Time, link: LinkId) {
         let Some(connection) = self.network.connections.get_mut(&link).filter(|c| !c.broken) else { return };
         connection.giving_up = false;
@@ -406,7 +412,8 @@ impl State {
         }
     }
 
-    /// Breaks a connection; each end that is not done learns of it after its wait (`None`: need not be told).
+    /// Breaks a connection. Each end that is not done is notified after its delay, or never if that is
+    /// `None`.
     pub(crate) fn break_link(&mut self, now: Time, link: LinkId, waits: [Option<Span>; 2]) {
         let Some(connection) = self.network.connections.get_mut(&link) else { return };
         if connection.broken {
@@ -433,7 +440,7 @@ impl State {
         }
     }
 
-    /// An end learns that its connection is gone.
+    /// Notifies one end that its connection is gone.
     pub(crate) fn on_lost(&mut self, link: LinkId, end: u8) {
         self.tell_lost(link, usize::from(end));
     }
@@ -470,7 +477,7 @@ impl State {
         self.forget_if_done(link);
     }
 
-    /// The machine takes the news from its mailbox: its next send dials again.
+    /// Called when a state machine dequeues a connection loss. Its next send reconnects.
     pub(crate) fn on_loss_taken(&mut self, node: NodeIx, peer: &Peer, link: LinkId) {
         if let Peer::Dial(address) = peer {
             let dialled = &mut self.nodes[usize::from(node)].dialled;
@@ -484,7 +491,7 @@ impl State {
         }
     }
 
-    /// A machine closes a connection.
+    /// Closes a connection at a state machine's request.
     pub(crate) fn close(&mut self, now: Time, node: NodeIx, peer: &Peer) {
         let (link, e) = match peer {
             Peer::Conn(ConnId(link)) => (*link, 1),
@@ -500,7 +507,7 @@ impl State {
         self.forget_if_done(link);
     }
 
-    /// The process of `node` is gone: its connections break.
+    /// Breaks the connections of a node whose process has ended.
     pub(crate) fn drop_connections_of(&mut self, now: Time, node: NodeIx, silent: bool) {
         let links: Vec<LinkId> = (self.network.connections.iter())
             .filter(|(_, c)| c.ends.iter().any(|end| end.node == node))
@@ -552,7 +559,7 @@ impl State {
         }
     }
 
-    /// Schedules what partitions held and no longer hold.
+    /// Schedules the release of held messages whose partition or stall may have ended.
     pub(crate) fn release_held(&mut self, now: Time) {
         let held: Vec<(LinkId, u8)> = (self.network.connections.iter())
             .flat_map(|(link, c)| (0..2_u8).filter(|e| c.owed[usize::from(*e)] > 0).map(|e| (*link, e)))

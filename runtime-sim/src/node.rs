@@ -1,4 +1,4 @@
-//! A node: its process, mailbox, clock and volumes.
+//! A simulated node: its process, mailbox, clock and volumes.
 
 use std::any::Any;
 use std::collections::{BTreeMap, VecDeque};
@@ -24,52 +24,50 @@ use crate::world::{World, volume_of};
 /// The wall clock at the start of every run.
 const WALL_START: u64 = 1_790_000_000_000;
 
-/// A node's number, in order of starting.
+/// A node's index, in order of first start.
 pub(crate) type NodeIx = u16;
 
-/// Whether a node runs.
+/// The state of a node's process.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum NodeState {
-    /// It runs.
+    /// The process is running.
     Up,
     /// Its process is frozen.
     Paused,
     /// Its process was killed, or its machine has no power.
     Down,
-    /// Its machine halted.
+    /// Its state machine halted.
     Halted {
-        /// What it said.
+        /// The reason that it gave.
         reason: String,
         /// Whether an operator has to act.
         failed: bool,
     },
 }
 
-/// What a new process is told about itself.
+/// The startup parameters of a new process.
 #[derive(Clone, Debug)]
 pub struct Birth {
-    /// For everything random in the machine; another one for each process.
+    /// Seeds all randomness in the state machine. It differs for each process.
     pub seed: u64,
-    /// This boot.
     pub boot: BootId,
-    /// This process.
     pub process: ProcessId,
-    /// Turns the node's time into wall-clock time.
+    /// Maps the node's time to wall-clock time.
     pub wall: WallClock,
-    /// Where it can be dialled.
+    /// The address at which the node listens.
     pub address: Address,
-    /// Whether it is a master that an operator has go on with an older log, and end.
+    /// Whether this is a master started with `--accept-backup`, which adopts an older log and then exits.
     pub accepts_backup: bool,
-    /// Whether its settings say that a blank directory waits to be filled from a cluster that exists.
+    /// Whether a master with a blank directory waits to join an existing cluster.
     pub joins: bool,
-    /// What its volumes are made of.
+    /// The medium of each volume.
     pub media: Vec<Option<Medium>>,
-    /// The rack that an operator has given a chunkserver since its first start.
+    /// A chunkserver's rack, if an operator has changed it since the first start.
     pub rack: Option<String>,
 }
 
 impl Birth {
-    /// The set-up of a chunkserver's process that is born so.
+    /// Returns the setup of a chunkserver with these parameters.
     pub fn chunkserver(
         &self,
         rack: &str,
@@ -94,17 +92,17 @@ impl Birth {
     }
 }
 
-/// What waits for a machine.
+/// An item in a node's mailbox.
 #[derive(Debug)]
 pub(crate) enum Item {
     Message {
         peer: Peer,
         sender: NodeIx,
         message: Message,
-        /// Its sending, if events are kept.
+        /// The send event, if events are recorded.
         sent: Option<HappeningId>,
     },
-    /// Comes before the first message of a connection.
+    /// Precedes the first message of an authenticated connection.
     Proven {
         peer: Peer,
         sender: NodeIx,
@@ -113,10 +111,10 @@ pub(crate) enum Item {
     Disk {
         op: OpId,
         result: DiskResult,
-        /// Its beginning, if events are kept.
+        /// The operation's start event, if events are recorded.
         begun: Option<HappeningId>,
     },
-    /// The connection is forgotten once the machine is told.
+    /// The connection is forgotten once the state machine has dequeued this.
     Lost {
         peer: Peer,
         other: NodeIx,
@@ -128,7 +126,7 @@ pub(crate) enum Item {
     },
 }
 
-/// Where an answer to a call is put. `Some(None)`: the process died.
+/// Receives the response to a call. `Some(None)` means that the process died.
 #[derive(Default)]
 pub(crate) struct Slot {
     pub(crate) value: Option<Option<Box<dyn Any + Send>>>,
@@ -141,7 +139,7 @@ impl std::fmt::Debug for Slot {
     }
 }
 
-/// Puts an answer there.
+/// Stores a response and wakes the caller.
 pub(crate) fn fill(slot: &Mutex<Slot>, value: Option<Box<dyn Any + Send>>) {
     let mut slot = slot.lock().unwrap_or_else(PoisonError::into_inner);
     slot.value = Some(value);
@@ -150,57 +148,56 @@ pub(crate) fn fill(slot: &Mutex<Slot>, value: Option<Box<dyn Any + Send>>) {
     }
 }
 
-/// An operation under way.
+/// A disk operation in flight.
 #[derive(Debug)]
 pub(crate) struct UnderWay {
     pub(crate) op: OpId,
     pub(crate) request: DiskRequest,
-    /// For syncs: what had completed at its issue.
+    /// For syncs: the volume's completion count when it was issued.
     pub(crate) mark: u64,
-    /// Its beginning, if events are kept.
+    /// The operation's start event, if events are recorded.
     pub(crate) begun: Option<HappeningId>,
 }
 
-/// What a process does: it is polled when there is something for it, and wakes nobody.
+/// The future of a process. The pump polls it when it has work; it uses no waker.
 pub(crate) type Running = Pin<Box<dyn Future<Output = ()> + Send>>;
 
-/// Makes the process of a node, and the machine in it.
+/// Creates a node's process and its state machine.
 pub(crate) type Spawn =
     Box<dyn FnMut(&World, NodeIx, u64, &Birth) -> (Arc<dyn Any + Send + Sync>, Running) + Send>;
 
-/// A node dies when so many more disk operations were carried out.
+/// A crash point: the node dies after `left` more disk operations.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Doom {
     pub(crate) left: u64,
-    /// Only those count that make a name.
+    /// Count only operations that create a name.
     pub(crate) naming: bool,
-    /// Its power goes too.
+    /// Cut the power too.
     pub(crate) power: bool,
 }
 
-/// A node.
 pub(crate) struct Node {
     pub(crate) name: Arc<str>,
     pub(crate) state: NodeState,
-    /// The power is off: nobody answers for it, not even its kernel.
+    /// The power is off, so not even the kernel responds.
     pub(crate) dark: bool,
-    /// Counts processes; what was meant for an earlier one is dropped.
+    /// The incarnation number of the process. Events for earlier incarnations are dropped.
     pub(crate) life: u64,
     pub(crate) boot: BootId,
     pub(crate) process: ProcessId,
     pub(crate) clock: Clock,
     pub(crate) mailbox: VecDeque<Item>,
-    /// It is among the ready ones.
+    /// Whether the node is in the ready queue.
     pub(crate) is_ready: bool,
-    /// Whether the next process is a master that goes on with an older log.
+    /// Whether the next process starts with `--accept-backup`.
     pub(crate) accepts_backup: bool,
     /// See [`Birth::rack`].
     pub(crate) rack: Option<String>,
-    /// What its settings say of a blank directory.
+    /// See [`Birth::joins`].
     pub(crate) joins: bool,
-    /// When its machine asked to be woken last, by its own clock, and when that is.
+    /// The last requested wake-up, by the node's clock and in true time.
     pub(crate) wake: Option<(Option<Time>, Option<Time>)>,
-    /// Which of the wakes asked for is the latest, and for when.
+    /// The sequence number of the latest timer; `armed_at` is its time.
     pub(crate) armed: u64,
     pub(crate) armed_at: Option<u64>,
     pub(crate) volumes: Vec<Volume>,
@@ -208,13 +205,13 @@ pub(crate) struct Node {
     pub(crate) next_op: u64,
     /// Syncs that hang.
     pub(crate) stuck: Vec<u64>,
-    /// What lists showed that hang, and on which volume.
+    /// The withheld results of stuck listings, with their volumes.
     pub(crate) stuck_lists: Vec<(u16, Item)>,
-    /// What each input costs it.
+    /// The processing time of each input.
     pub(crate) slowness: Span,
-    /// Until when it is busy with the last one.
+    /// When it finishes processing the last input.
     pub(crate) busy_until: Time,
-    /// When it dies.
+    /// The pending crash point, if any.
     pub(crate) doom: Option<Doom>,
     pub(crate) calls: BTreeMap<CallId, Arc<Mutex<Slot>>>,
     pub(crate) dialled: BTreeMap<Address, LinkId>,
@@ -226,12 +223,12 @@ pub(crate) struct Node {
 }
 
 impl Node {
-    /// Whether there is a process.
+    /// Returns whether a process exists, running or paused.
     pub(crate) fn runs(&self) -> bool {
         matches!(self.state, NodeState::Up | NodeState::Paused)
     }
 
-    /// What its present process could be told about itself if it began now.
+    /// Returns the startup parameters of the current process as of `now`, with a zero seed.
     pub(crate) fn birth(&self, now: Time) -> Birth {
         let wall_now = WALL_START + now.0 / 1_000_000;
         let at_zero = UnixMs(wall_now.saturating_sub(self.clock.read(now).0 / 1_000_000));
@@ -251,7 +248,7 @@ impl Node {
         }
     }
 
-    /// Whether this is a sync, and hangs.
+    /// Returns whether the request is a sync that hangs.
     pub(crate) fn sync_hangs(&self, request: &DiskRequest) -> bool {
         self.volumes.get(usize::from(volume_of(request))).is_some_and(|Volume { faults, .. }| match request {
             DiskRequest::Sync(path) => faults.stuck_syncs || faults.stuck_file == Some(&*path.name),
@@ -261,12 +258,12 @@ impl Node {
         })
     }
 
-    /// Whether lists of a volume's directories hang.
+    /// Returns whether directory listings on a volume hang.
     pub(crate) fn lists_hang(&self, volume: u16) -> bool {
         self.volumes.get(usize::from(volume)).is_some_and(|volume| volume.faults.stuck_lists)
     }
 
-    /// The process is gone: its memory, mailbox and calls with it.
+    /// Discards the process with its memory and mailbox, and fails its pending calls.
     pub(crate) fn forget_process(&mut self) {
         self.life += 1;
         self.doom = None;

@@ -1,38 +1,39 @@
-//! How a world is before anything is done to it.
+//! The initial configuration of a simulated world.
 
 use std::collections::BTreeMap;
 
 use cairn_core::message::Medium;
 use cairn_core::time::Span;
 
-/// Of so many clients a simulated master remembers the outcomes of requests: fewer than ask for changes in many a run, and more than do
-/// while one request can be repeated late.
+/// The size of a simulated master's deduplication table, in clients. It is fewer than the clients that make
+/// changes in many runs, but more than are active while one request can still be repeated.
 pub const REMEMBERED_CLIENTS: u32 = 6;
 
-/// What a run is given besides its seed and story.
+/// The parameters of a run, other than its seed and its test.
 #[derive(Clone, Debug)]
 pub struct Options {
-    /// What is kept of the run's transitions.
+    /// How much of the run is recorded.
     pub trace: TraceMode,
-    /// Every link, until [`crate::World::set_link`] changes one.
+    /// The properties of every link, until [`crate::World::set_link`] changes one.
     pub link: Link,
-    /// Every disk, until [`crate::World::set_disk_faults`] changes one.
+    /// The faults of every disk, until [`crate::World::set_disk_faults`] changes one.
     pub disk: DiskFaults,
     /// Each boot's clock starts at a reading drawn from `0..=` this.
     pub clock_offset_ms_max: u64,
     /// Each node's clock drifts by a rate drawn from `-this..=this`.
     pub clock_drift_ppm_max: u32,
-    /// What volumes are made of, by node and number: memory forgets everything when the power goes.
+    /// The medium of volumes, by node and volume number. A memory volume is emptied by a power cut.
     pub media: BTreeMap<(String, u16), Medium>,
-    /// Chunks are opened with tokens; without it everybody may do everything.
+    /// Enables access tokens for chunks. Without it, there is no access control.
     pub members: Option<Members>,
-    /// A run that takes longer fails.
+    /// A run that takes more simulated time fails.
     pub simulated_limit: Span,
-    /// A run in which machines handle more inputs fails: one that feeds itself must not eat the host's time and memory.
+    /// A run that handles more inputs fails, so that a feedback loop cannot exhaust the host's time and
+    /// memory.
     pub inputs_limit: u64,
-    /// A run in which more is under way at once fails: messages, disk operations, wakings.
+    /// A run with more pending events (messages, disk operations and timers) fails.
     pub events_limit: usize,
-    /// A run whose kept trace is longer fails, in bytes.
+    /// A run whose recorded trace exceeds this many bytes fails.
     pub trace_limit: usize,
 }
 
@@ -54,17 +55,17 @@ impl Default for Options {
     }
 }
 
-/// A cluster whose chunkservers serve only who brings a token of the master.
+/// Options of a cluster whose chunkservers require a token from the master.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Members {
-    /// Whether tokens must travel encrypted: whoever dials a chunkserver with one has then proven who they are.
+    /// Whether tokens must travel encrypted. A peer that presents one to a chunkserver is then authenticated.
     pub private: bool,
 }
 
-/// What is kept of a run's transitions.
+/// How much of a run is recorded.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum TraceMode {
-    /// Nothing but counts.
+    /// Only counters.
     Off,
     /// A hash over all inputs and effects, with every byte that they carry.
     Hash,
@@ -74,20 +75,21 @@ pub enum TraceMode {
     Events,
 }
 
-/// One direction between two nodes.
+/// The properties of one direction between two nodes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Link {
-    /// The least time that a message takes, in microseconds.
+    /// The minimum latency, in microseconds.
     pub latency_us: u64,
-    /// Up to so much is added to each message.
+    /// The maximum random latency that is added to each message.
     pub jitter_us: u64,
-    /// Messages in a million whose first packet is lost: TCP sends it again, so they and those behind come later.
+    /// Messages per million whose first packet is lost. TCP retransmits it, which delays them and those
+    /// behind them.
     pub loss_per_million: u32,
-    /// Data frames in a million that get one bit flipped under way.
+    /// Data frames per million that get one bit flipped in transit.
     pub corrupt_per_million: u32,
-    /// Records of a chunk in a million that their sender says twice in a row.
+    /// Chunk records per million that are sent twice in a row.
     pub repeat_per_million: u32,
-    /// Those that it leaves out, and goes on behind them.
+    /// Chunk records per million that the sender skips.
     pub omit_per_million: u32,
 }
 
@@ -104,37 +106,37 @@ impl Default for Link {
     }
 }
 
-/// How one volume misbehaves.
+/// The faults of one volume.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct DiskFaults {
-    /// Every operation takes so many times as long.
+    /// Multiplies the latency of every operation.
     pub slow_factor: u32,
-    /// Reads in a million that fail.
+    /// Reads per million that fail.
     pub read_errors_per_million: u32,
-    /// Writes, truncations and changes of names in a million that fail without effect.
+    /// Writes, truncations and name changes per million that fail without effect.
     pub write_errors_per_million: u32,
-    /// Syncs in a million that fail; what they should have made durable may then be lost for good.
+    /// Syncs per million that fail. The data that they covered may be lost permanently.
     pub sync_errors_per_million: u32,
-    /// Syncs of whole volumes fail, and all others don't.
+    /// Every sync of the whole volume fails. Other syncs are unaffected.
     pub failing_volume_syncs: bool,
-    /// Only what is in this directory and below fails; `None`: everything.
+    /// Restricts random errors to paths below this directory.
     pub errors_below: Option<&'static str>,
-    /// Syncs hang until this ends.
+    /// All syncs hang while this is set.
     pub stuck_syncs: bool,
-    /// Syncs of directories hang until this ends.
+    /// Directory syncs hang while this is set.
     pub stuck_dir_syncs: bool,
-    /// Syncs of the file with this name hang until this ends; of all other files they don't.
+    /// Syncs of the file with this name hang while this is set.
     pub stuck_file: Option<&'static str>,
-    /// The first sync of a directory fails after a file there was renamed to a name that ends so.
+    /// The first directory sync fails after a file is renamed to a name with this suffix.
     pub unsynced_suffix: Option<&'static str>,
-    /// What every other list of a directory showed, by lot, is told only when this ends.
+    /// A random half of the directory listings return only when this is cleared.
     pub stuck_lists: bool,
     /// The file system's size.
     pub capacity_bytes: u64,
 }
 
 impl DiskFaults {
-    /// The same, but nothing fails.
+    /// Returns these faults without the I/O errors.
     #[must_use]
     pub fn without_errors(self) -> DiskFaults {
         DiskFaults {

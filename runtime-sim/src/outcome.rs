@@ -1,4 +1,4 @@
-//! What a run leaves behind.
+//! The result of a run.
 
 use std::fmt;
 use std::time::Duration;
@@ -7,37 +7,36 @@ use cairn_core::time::Span;
 
 use crate::record::Record;
 
-/// A run's end.
+/// The result and the statistics of a run.
 #[derive(Clone, Debug)]
 pub struct Outcome<T> {
-    /// What it was started from.
     pub seed: u64,
-    /// What the story returned, or the panic that ended the run.
+    /// The test's return value, or the panic that ended the run.
     pub result: Result<T, Failure>,
-    /// Inputs that machines handled.
+    /// The number of inputs that the state machines handled.
     pub inputs: u64,
-    /// Hash over all inputs and effects, their bytes among them; 0 with the trace off.
+    /// A hash of all inputs and effects, including their payloads; 0 if tracing is off.
     pub trace_hash: u64,
-    /// The trace lines, if they were to be kept.
+    /// The trace lines, if they were recorded.
     pub trace: String,
-    /// The events, if they were to be kept.
+    /// The events, if they were recorded.
     pub record: Option<Record>,
-    /// How long the story took in the world.
+    /// The simulated duration of the run.
     pub simulated: Span,
-    /// How long the run took of one processor.
+    /// The CPU time of the run.
     pub cpu: Duration,
-    /// What was injected.
+    /// The injected faults.
     pub faults: FaultCounts,
 }
 
-/// A panic somewhere in the run: in a machine, a checker or the story.
+/// A panic in a state machine, a checker or the test.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Failure {
-    /// What it said.
+    /// The panic message.
     pub message: String,
     /// `file:line` where it was raised.
     pub location: String,
-    /// It is no panic of a machine, checker or story: the run grew beyond one of its limits.
+    /// Whether the run exceeded one of its limits, as opposed to an ordinary panic.
     pub limit: bool,
 }
 
@@ -54,7 +53,7 @@ macro_rules! counts {
         pub struct FaultCounts { $($(#[$doc])* pub $field: u64,)* }
 
         impl FaultCounts {
-            /// Name and value of each, for summaries.
+            /// Returns the name and value of each counter, for summaries.
             pub fn list(&self) -> Vec<(&'static str, u64)> {
                 vec![$(($text, self.$field),)*]
             }
@@ -71,39 +70,39 @@ macro_rules! counts {
 counts! {
     /// Processes killed.
     kills = "kills",
-    /// Those among them that died between two of their disk operations, at a counted one.
+    /// Kills and power cuts that happened at a crash point, after a counted disk operation.
     crash_points = "crash points",
     /// Machines that lost power.
     power_cuts = "power cuts",
-    /// Processes started again.
+    /// Processes restarted.
     restarts = "restarts",
-    /// Processes frozen.
+    /// Processes paused.
     pauses = "pauses",
     /// Processes made slow.
     slowdowns = "slowdowns",
     /// Clocks that jumped ahead.
     clock_jumps = "clock jumps",
-    /// Connections broken under a running process at each end.
+    /// Connections broken while both processes were running.
     resets = "resets",
-    /// Partitions made.
+    /// Partitions created.
     partitions = "partitions",
-    /// Connections that stood still while others passed.
+    /// Connections that stalled while others worked.
     stalls = "stalls",
-    /// Connections given up by their sender while what it had sent was still under way, and arrived.
+    /// Connections that their sender abandoned while messages were still in flight.
     zombies = "zombies",
-    /// Conversations that came again.
+    /// Chunk streams that were replayed.
     replays = "replays",
-    /// Attempts of somebody without rights to read or open a chunk.
+    /// Unauthorized attempts to read or open a chunk.
     intrusions = "intrusions",
-    /// Records and requests that came again.
+    /// Records and requests that were duplicated.
     repeats = "repeats",
-    /// Records that their sender left out.
+    /// Records that their sender skipped.
     omissions = "omissions",
     /// Messages that a partition or a stall held.
     held_messages = "held messages",
     /// Messages lost with their connection.
     dropped_messages = "dropped messages",
-    /// Frames with a bit flipped under way.
+    /// Frames with a bit flipped in transit.
     corrupted_frames = "corrupted frames",
     /// Bits flipped at rest, and sectors made unreadable.
     bit_flips = "bit flips",
@@ -113,14 +112,13 @@ counts! {
     io_errors = "I/O errors",
     /// Syncs that hung.
     stuck_syncs = "stuck syncs",
-    /// Lists of directories that were told late.
+    /// Directory listings that returned late.
     stuck_lists = "stuck lists",
     /// Unsynced writes that a power cut dropped.
     writes_lost = "writes lost",
     /// Unsynced writes of which a power cut kept some sectors.
     writes_torn = "writes torn",
-    /// Unsynced changes of names that a power cut dropped.
+    /// Unsynced name changes that a power cut dropped.
     names_lost = "names lost",
-    /// Volumes emptied.
     wipes = "wipes",
 }

@@ -1,4 +1,5 @@
-//! A message under way: encoded by the real codecs, so that the simulator runs what production sends.
+//! Messages in transit. They are encoded with the production codecs, so that the simulator exercises the real
+//! wire format.
 
 use bytes::Bytes;
 use cairn_core::id::RequestId;
@@ -9,7 +10,7 @@ use cairn_core::wire::frame;
 /// Bytes on the wire, or the end of the stream.
 #[derive(Clone, Debug)]
 pub(crate) enum Parcel {
-    /// A control message; gRPC's transport is trusted with its bytes.
+    /// A control message. It is never corrupted, because gRPC's transport is trusted.
     Control(Vec<u8>),
     /// A data frame, and whether a bit of it was flipped.
     Frame { head: Bytes, payload: Bytes, corrupt: bool },
@@ -21,7 +22,7 @@ impl Parcel {
     /// Encodes a message.
     ///
     /// # Panics
-    /// If the codecs refuse it: machines must not make messages that can't be sent.
+    /// If encoding fails: state machines must not produce messages that cannot be sent.
     pub(crate) fn pack(message: &Message) -> Parcel {
         match message {
             Message::Append(_) | Message::Read(_) => {
@@ -37,7 +38,7 @@ impl Parcel {
         }
     }
 
-    /// Inverts one bit of a data frame; false if this is none.
+    /// Flips one bit of a data frame. Returns false for other parcels.
     pub(crate) fn corrupt(&mut self, draw: u64) -> bool {
         let Parcel::Frame { head, payload, corrupt } = self else { return false };
         let bit = draw % ((head.len() + payload.len()) as u64 * 8);
@@ -55,10 +56,10 @@ impl Parcel {
         true
     }
 
-    /// Decodes; `None` if the receiver must close the connection.
+    /// Decodes the message. Returns `None` if the receiver must close the connection.
     ///
     /// # Panics
-    /// If a frame with a flipped bit is taken for a message, or the codecs refuse what they made.
+    /// If a corrupted frame decodes successfully, or an intact message fails to decode.
     pub(crate) fn open(self) -> Option<Message> {
         match self {
             Parcel::Control(bytes) => Some(
@@ -79,7 +80,7 @@ impl Parcel {
     }
 }
 
-/// The number of a request to the master.
+/// Returns the request id if the message is a request to a master.
 pub(crate) fn master_request(message: &Message) -> Option<RequestId> {
     match message {
         Message::MasterRequest { request, .. } => Some(*request),

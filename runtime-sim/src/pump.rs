@@ -1,6 +1,6 @@
-//! The one task in which time goes on: what is due happens, the processes that got something work it off, and then it is the
-//! time of the next event. Only when somebody of the story is awake is the floor left to madsim's executor, until all of them
-//! sleep again; its clock follows.
+//! The simulator's main loop, and the only task that advances time. It executes the due events, runs the
+//! processes that have work, and then jumps to the next event. While a test task is runnable, it yields to
+//! madsim's executor until all of them are blocked again. madsim's clock follows the simulated one.
 
 use std::future::poll_fn;
 use std::pin::Pin;
@@ -16,16 +16,16 @@ use crate::event::Event;
 use crate::node::{Item, NodeIx, NodeState};
 use crate::world::{State, World};
 
-/// The executor's clock goes on by less than this when it has run a task.
+/// An upper bound on how far the executor's clock advances when it runs one task.
 const TURN: Duration = Duration::from_nanos(100);
 
-/// Why time does not go on.
+/// Why the pump stopped advancing time.
 enum Pause {
-    /// Somebody of the story is awake.
+    /// A test task is runnable.
     Story,
-    /// Nothing will ever happen unless the story does something.
+    /// No event is pending, so only the test can cause one.
     Idle,
-    /// The world stops.
+    /// The world is shutting down.
     End,
 }
 
@@ -34,7 +34,7 @@ pub(crate) async fn pump(world: World) {
     let zero = Instant::now() - Duration::from_nanos(world.now().0);
     let mut sleep = Box::pin(madsim::time::sleep(Duration::ZERO));
     loop {
-        // When the sleep is over somebody was run, who says so, or there is nobody to run.
+        // After the sleep, either a test task has run and set the flag again, or none was runnable.
         while world.awake().take() {
             let soon = Instant::now() + TURN;
             Sleep::reset(sleep.as_mut(), soon.max(zero + Duration::from_nanos(world.now().0)));
@@ -49,7 +49,7 @@ pub(crate) async fn pump(world: World) {
 }
 
 impl World {
-    /// Lets time go on for as long as it may.
+    /// Advances time until the pump has to pause.
     fn go_on(&self) -> Pause {
         loop {
             let mut state = self.lock();
@@ -95,7 +95,7 @@ impl World {
         .await;
     }
 
-    /// Has a process work off what it got.
+    /// Lets a process handle its pending inputs.
     fn run_process(&self, ix: NodeIx) {
         let (life, mut process) = {
             let mut state = self.lock();
@@ -107,7 +107,7 @@ impl World {
             let Some(process) = node.running.take() else { return };
             (node.life, process)
         };
-        // Whoever has something for it puts it among the ready ones.
+        // No waker is needed: new work puts the node into the ready queue.
         let ended = Pin::as_mut(&mut process).poll(&mut Context::from_waker(Waker::noop())).is_ready();
         let mut state = self.lock();
         let node = &mut state.nodes[usize::from(ix)];
@@ -196,7 +196,7 @@ impl State {
         self.make_ready(ix);
     }
 
-    /// A node's process has something to do, or to look at.
+    /// Queues a node's process to be polled.
     pub(crate) fn make_ready(&mut self, ix: NodeIx) {
         let node = &mut self.nodes[usize::from(ix)];
         if !node.is_ready {

@@ -1,5 +1,6 @@
-//! The run as linked events, kept only in [`TraceMode::Events`](crate::TraceMode): what happened to which node, and what
-//! caused it. A message's arrival names its sending, a completion its disk operation, an effect the input that led to it.
+//! A run as a graph of events, recorded only in [`TraceMode::Events`](crate::TraceMode). Each event links to
+//! its cause: an arrival to its send, a disk completion to its request, and an effect to the input that
+//! produced it.
 
 use std::collections::BTreeMap;
 use std::ops::Range;
@@ -10,172 +11,161 @@ use cairn_core::id::{CallId, OpId};
 use cairn_core::message::Message;
 use cairn_core::time::Time;
 
-/// An event's place in [`Record::happenings`].
+/// An index into [`Record::happenings`].
 pub type HappeningId = u32;
 
-/// A node's place in [`Record::nodes`].
+/// An index into [`Record::nodes`].
 pub type NodeNumber = u16;
 
-/// A whole run, linked.
+/// The recorded events of a whole run.
 #[derive(Clone, Debug, Default)]
 pub struct Record {
-    /// Names, in order of starting.
+    /// Node names, in order of first start.
     pub nodes: Vec<String>,
-    /// Events, in order of time.
+    /// Events, in time order.
     pub happenings: Vec<Happening>,
-    /// What was wrong with nodes, in order of its beginning.
+    /// Fault conditions of nodes, ordered by start time.
     pub conditions: Vec<Condition>,
 }
 
-/// One event.
+/// One recorded event.
 #[derive(Clone, Debug)]
 pub struct Happening {
-    /// True time.
+    /// The true time of the event.
     pub at: Time,
-    /// Where; `None`: in the world at large.
+    /// The node, or `None` for an event of the world.
     pub node: Option<NodeNumber>,
-    /// Without which it would not have happened.
+    /// The event that directly caused this one.
     pub cause: Option<HappeningId>,
-    /// What it was.
     pub what: What,
-    /// Its line in the text trace, in bytes; empty if it has none.
+    /// The byte range of its line in the text trace; empty if it has none.
     pub line: Range<usize>,
 }
 
-/// What an event was.
+/// The kind and details of an event.
 #[derive(Clone, Debug)]
 pub enum What {
-    /// A machine takes an input: the time that it asked for has come.
+    /// Input: a timer fired.
     Woken {
-        /// Why it had asked.
+        /// The reason for which the timer was set.
         reason: &'static str,
     },
-    /// A machine takes an input: a message.
+    /// Input: a message arrived.
     Received {
-        /// From whom; `None`: an address where nobody ever was.
+        /// The sender, or `None` for an address that never had a node.
         from: Option<NodeNumber>,
-        /// What it says, if its cause is not the sending: the network's own word for a broken call.
+        /// The message, if no send event has it: the network's own response to a broken call.
         message: Option<Box<Message>>,
     },
-    /// A machine takes an input: a disk operation ended. Its cause is the request.
+    /// Input: a disk operation completed. Its cause is the request.
     DiskEnded {
-        /// Which.
         op: OpId,
-        /// How.
         result: DiskResult,
     },
-    /// A machine takes an input: its host's call.
+    /// Input: a call from the hosting process.
     Called {
-        /// Repeated in the answer.
+        /// The call id, which the reply repeats.
         call: CallId,
-        /// A user's wish; `None`: another machine's host.
+        /// The request, or `None` if the state machine is not a client.
         request: Option<Box<ClientRequest>>,
     },
-    /// A machine takes an input: a connection ended.
+    /// Input: a connection ended.
     PeerLost {
-        /// Whose.
+        /// The node at the other end.
         other: Option<NodeNumber>,
     },
-    /// An effect: a message leaves. If no arrival names it, it never came.
+    /// Effect: a message was sent. If no arrival refers to it, it was lost.
     Sent {
-        /// To whom; `None`: nobody is there.
+        /// The receiver, or `None` if there is none.
         to: Option<NodeNumber>,
-        /// What it says.
         message: Box<Message>,
     },
-    /// An effect: a disk operation begins. If no end names it, the process died first.
+    /// Effect: a disk operation started. If no completion refers to it, the process died first.
     DiskBegun {
-        /// Which.
         op: OpId,
-        /// What.
         request: Box<DiskRequest>,
     },
-    /// An effect: a call is answered.
+    /// Effect: a call was answered.
     Replied {
-        /// The call.
         call: CallId,
-        /// Where the call came in.
+        /// The event at which the call arrived.
         called: Option<HappeningId>,
-        /// The answer; `None`: another machine's.
+        /// The response, or `None` if the state machine is not a client.
         response: Option<Box<ClientResult>>,
     },
-    /// An effect: a word to the operator, or a machine's last one.
+    /// Effect: a log message, or the reason for a halt.
     Noted {
-        /// The text.
         text: String,
     },
-    /// Something was done to the world: a fault, its end, or the story's own remark.
+    /// A fault began or ended, or the test wrote a note.
     World {
-        /// The text.
         text: String,
     },
-    /// A checker found a broken promise. Its cause is the input that was handled when it looked, if there was one.
+    /// A checker found a violation. Its cause is the input being handled at the time, if any.
     Broken {
-        /// Who found it.
+        /// The name of the checker.
         checker: String,
-        /// What was found.
+        /// A description of the violation.
         text: String,
     },
 }
 
-/// Something that is wrong with a node for a while.
+/// A fault that affects a node for some time.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Condition {
-    /// Whose.
     pub node: NodeNumber,
-    /// Where it is wrong.
+    /// The affected component.
     pub part: Part,
-    /// What is.
+    /// A description of the fault.
     pub text: String,
-    /// Since when.
     pub from: Time,
-    /// Until when; the run's end if it stays.
+    /// The end of the fault, or of the run if it never ended.
     pub until: Time,
-    /// The world's event that began it.
+    /// The world event that started it.
     pub cause: Option<HappeningId>,
 }
 
-/// Where a node can be unwell.
+/// The component of a node that a fault affects.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Part {
-    /// Its process: down, paused, halted.
+    /// The process is down, paused or halted.
     Process,
-    /// Its connections: cut.
+    /// The node is partitioned.
     Cut,
-    /// Its links: slow or lossy.
+    /// Its links are slow or lossy.
     Link,
     /// One of its disks.
     Disk(u16),
 }
 
-/// What is wrong now, as looked at when the world may have changed.
+/// The current fault conditions, sampled whenever the world may have changed.
 pub(crate) type Conditions = BTreeMap<(NodeNumber, Part), String>;
 
-/// A record being made.
+/// Builds a `Record`.
 #[derive(Debug, Default)]
 pub(crate) struct Recorder {
     record: Record,
-    /// The input whose effects are being carried out.
+    /// The input whose effects are being executed.
     current: Option<HappeningId>,
     calls: BTreeMap<CallId, HappeningId>,
-    /// Places in `record.conditions` of those that go on.
+    /// The indexes in `record.conditions` of the conditions that are still active.
     standing: BTreeMap<(NodeNumber, Part), usize>,
-    /// The world's events since conditions were looked at.
+    /// The world events since the conditions were last sampled.
     unseen: Vec<HappeningId>,
 }
 
 impl Recorder {
-    /// A node is there from now on.
+    /// Registers a node.
     pub(crate) fn node(&mut self, name: &str) {
         self.record.nodes.push(name.to_owned());
     }
 
-    /// How many events there are.
+    /// Returns the number of events.
     pub(crate) fn len(&self) -> usize {
         self.record.happenings.len()
     }
 
-    /// The input whose effects are being carried out, or `None` once they are.
+    /// Marks the effects of the current input as complete.
     pub(crate) fn settle(&mut self) {
         self.current = None;
     }
@@ -193,7 +183,7 @@ impl Recorder {
         id
     }
 
-    /// A machine takes an input.
+    /// Records an input.
     pub(crate) fn input(
         &mut self,
         at: Time,
@@ -210,12 +200,12 @@ impl Recorder {
         self.current = Some(id);
     }
 
-    /// A machine's effect.
+    /// Records an effect of the current input.
     pub(crate) fn effect(&mut self, at: Time, node: NodeNumber, what: What) -> HappeningId {
         self.push(at, Some(node), self.current, what, 0..0)
     }
 
-    /// A call is answered.
+    /// Records the reply to a call.
     pub(crate) fn reply(
         &mut self,
         at: Time,
@@ -229,7 +219,7 @@ impl Recorder {
         self.push(at, Some(node), self.current, what, line);
     }
 
-    /// A line about the world, or a node's own words.
+    /// Records a trace line of the world, or a node's log message.
     pub(crate) fn line(&mut self, at: Time, who: &str, text: String, line: Range<usize>) {
         match self.record.nodes.iter().position(|name| name == who) {
             Some(node) => {
@@ -242,18 +232,18 @@ impl Recorder {
         }
     }
 
-    /// A promise is broken.
+    /// Records a violation.
     pub(crate) fn broken(&mut self, at: Time, checker: &str, text: &str, line: Range<usize>) {
         let what = What::Broken { checker: checker.to_owned(), text: text.to_owned() };
         self.push(at, None, self.current, what, line);
     }
 
-    /// Whether the world may have changed since its conditions were looked at.
+    /// Returns whether the world may have changed since the conditions were last sampled.
     pub(crate) fn wants_conditions(&self) -> bool {
         !self.unseen.is_empty()
     }
 
-    /// Compares what is wrong with what was: changes are those of the latest world's events.
+    /// Updates the active conditions, attributing changes to the latest world events.
     pub(crate) fn conditions(&mut self, now: Conditions) {
         let unseen = std::mem::take(&mut self.unseen);
         let changed: Vec<_> = (self.standing.iter())
@@ -275,7 +265,7 @@ impl Recorder {
         }
     }
 
-    /// The latest event that speaks of the node, or the latest of all.
+    /// Returns the latest event that mentions the node, or else the latest of all.
     fn culprit(&self, unseen: &[HappeningId], node: NodeNumber) -> Option<HappeningId> {
         let name = &self.record.nodes[usize::from(node)];
         let names = |id: &HappeningId| match &self.record.happenings[*id as usize].what {
@@ -289,7 +279,7 @@ impl Recorder {
         id.map_or(Time::ZERO, |id| self.record.happenings[id as usize].at)
     }
 
-    /// The finished record.
+    /// Closes the active conditions and returns the record.
     pub(crate) fn finish(mut self, end: Time) -> Record {
         for place in self.standing.into_values() {
             self.record.conditions[place].until = end;

@@ -1,4 +1,4 @@
-//! One seed, one fresh thread, one world.
+//! Runs one simulation, from one seed, on a fresh thread.
 
 use std::cell::{Cell, RefCell};
 use std::future::Future;
@@ -20,14 +20,15 @@ thread_local! {
     static PANIC: RefCell<Option<Failure>> = const { RefCell::new(None) };
 }
 
-/// Stack of a run's thread: deep recursion in a machine should fail here as it would in a daemon.
+/// The stack size of a run's thread. Deep recursion in a state machine should fail here as it would in a
+/// daemon.
 const STACK_BYTES: usize = 8 << 20;
 
-/// Runs `story` in a new world made from `seed`, on a thread of its own (madsim seeds hash maps once for each thread), and
-/// waits for its end. A panic anywhere in the run ends it and is returned.
+/// Runs `story` in a new world created from `seed`, and waits for it. It uses a new thread, because madsim
+/// seeds hash maps once per thread. A panic anywhere in the run ends it and is returned.
 ///
 /// # Panics
-/// If no thread can be started.
+/// If the thread cannot be started.
 pub fn run<T, F, Fut>(seed: u64, options: Options, story: F) -> Outcome<T>
 where
     F: FnOnce(World) -> Fut + Send + 'static,
@@ -79,7 +80,7 @@ where
         faults: state.faults,
     };
     drop(state);
-    // A second panic, from a task that the first left half done, tells nothing new.
+    // Ignore a second panic from a task that the first one interrupted.
     let _ = catch_unwind(AssertUnwindSafe(|| runtime.block_on(world.shut_down())));
     drop(world);
     drop(runtime);
@@ -88,7 +89,7 @@ where
     outcome
 }
 
-/// Panics on simulation threads are kept for the outcome instead of being printed.
+/// Captures panics on simulation threads for the outcome, instead of printing them.
 fn keep_panics_quiet() {
     static HOOK: Once = Once::new();
     HOOK.call_once(|| {
@@ -113,7 +114,7 @@ fn keep_panics_quiet() {
     });
 }
 
-/// Processor time of this thread; the clocks would be madsim's.
+/// Returns this thread's CPU time from `/proc`, because madsim intercepts the clock functions.
 fn cpu_time() -> Duration {
     let nanos = std::fs::read_to_string("/proc/thread-self/schedstat")
         .ok()

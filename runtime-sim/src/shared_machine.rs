@@ -1,11 +1,11 @@
-//! A machine that its loop and the world's observers share.
+//! A state machine shared between its event loop and the world's observers.
 
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use cairn_core::machine::{Effects, Input, Machine, WakeReason};
 use cairn_core::time::Time;
 
-/// The machine behind a lock that is free between inputs.
+/// A state machine behind a lock that is released between inputs.
 #[derive(Debug)]
 pub(crate) struct SharedMachine<M>(pub(crate) Arc<Mutex<M>>);
 

@@ -1,11 +1,12 @@
-//! Tasks of the story. They run on madsim's executor, and time stands still while one of them is awake.
+//! Tracks whether test tasks are runnable. They run on madsim's executor, and simulated time stops while any
+//! of them is.
 
 use std::pin::pin;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::task::{Context, Wake, Waker};
 
-/// Whether a task of the story may be awake.
+/// A flag that is set when a test task may be runnable.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Awake(Arc<AtomicBool>);
 
@@ -14,18 +15,18 @@ impl Awake {
         self.0.load(Ordering::Relaxed)
     }
 
-    /// Says so.
+    /// Sets the flag.
     pub(crate) fn note(&self) {
         self.0.store(true, Ordering::Relaxed);
     }
 
-    /// Whether anybody was since the last time, or is.
+    /// Clears the flag, and returns whether it was set.
     pub(crate) fn take(&self) -> bool {
         self.0.swap(false, Ordering::Relaxed)
     }
 }
 
-/// Wakes a task, and says so.
+/// A waker that sets the flag before it wakes its task.
 struct Caller {
     awake: Awake,
     task: Waker,
@@ -42,7 +43,7 @@ impl Wake for Caller {
     }
 }
 
-/// Says that somebody is awake when it is let go.
+/// Sets the flag when dropped.
 struct Parting(Awake);
 
 impl Drop for Parting {
@@ -51,7 +52,7 @@ impl Drop for Parting {
     }
 }
 
-/// Runs a part of the story, of which nobody can wake or abort any part without its being noticed.
+/// Runs a test task so that every poll, wake-up and abort sets the flag.
 pub(crate) async fn noticed<F: Future>(awake: Awake, story: F) -> F::Output {
     let _parting = Parting(awake.clone());
     let mut story = pin!(story);

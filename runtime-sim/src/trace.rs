@@ -1,5 +1,5 @@
-//! The trace: one aligned line for each transition, and the same as linked events, if asked for; and a hash of the run.
-//! The hash is of what happened, not of how lines say it: whoever renames a type has not changed a run.
+//! The trace of a run: a hash and, on request, one aligned line per transition and the linked events. The
+//! hash covers what happened, not the wording of the lines, so renaming a type does not change it.
 
 use std::any::Any;
 use std::fmt::{self, Write};
@@ -16,25 +16,25 @@ use crate::letters::shown;
 use crate::options::TraceMode;
 use crate::record::{HappeningId, NodeNumber, Record, Recorder, What};
 
-/// Where lines go.
+/// Collects the trace of a run.
 #[derive(Debug)]
 pub(crate) struct Trace {
     mode: TraceMode,
     sink: Sink,
-    /// The events, if they are kept.
+    /// The event recorder, if events are recorded.
     pub(crate) recorder: Option<Box<Recorder>>,
 }
 
 /// Where an input came from.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Origin {
-    /// Who sent it, or whose connection it is about.
+    /// The sender, or the node at the other end of the connection.
     pub(crate) node: Option<NodeNumber>,
-    /// Its sending or its request, if events are kept.
+    /// The send event or disk request, if events are recorded.
     pub(crate) cause: Option<HappeningId>,
 }
 
-/// Hashes what happens, and keeps the lines that tell of it if asked to.
+/// Hashes the run, and optionally stores the trace lines.
 #[derive(Debug, Default)]
 struct Sink {
     hash: u64,
@@ -54,7 +54,7 @@ impl Hasher for Sink {
         self.hash = (self.hash.rotate_left(5) ^ word).wrapping_mul(0x9e37_79b9_7f4a_7c15);
     }
 
-    // Numbers by their values, not by a machine's order of bytes.
+    // Hash integers by value, so that the result does not depend on byte order.
     fn write_u8(&mut self, n: u8) {
         self.write_u64(n.into());
     }
@@ -91,24 +91,24 @@ impl Trace {
         self.sink.hash
     }
 
-    /// Takes something into the hash.
+    /// Adds a value to the hash.
     pub(crate) fn absorb(&mut self, what: &impl Hash) {
         if self.is_on() {
             what.hash(&mut self.sink);
         }
     }
 
-    /// Takes the kept lines out.
+    /// Takes the recorded lines.
     pub(crate) fn take(&mut self) -> String {
         self.sink.text.take().unwrap_or_default()
     }
 
-    /// Takes the events out, if they were kept.
+    /// Takes the recorded events, if any.
     pub(crate) fn take_record(&mut self, end: Time) -> Option<Record> {
         self.recorder.take().map(|recorder| recorder.finish(end))
     }
 
-    /// Writes a line about `who`: the world, or a node's own words.
+    /// Writes a line attributed to `who`, which is the world or a node.
     pub(crate) fn line(&mut self, now: Time, who: &str, what: fmt::Arguments<'_>) {
         let line = self.write(now, who, what);
         if let Some(recorder) = &mut self.recorder {
@@ -117,7 +117,7 @@ impl Trace {
         }
     }
 
-    /// A promise is broken.
+    /// Records a violation.
     pub(crate) fn broken(&mut self, now: Time, checker: &str, text: &str) {
         let line = self.write(now, "world", format_args!("! broken promise: {checker}: {text}"));
         if let Some(recorder) = &mut self.recorder {
@@ -125,7 +125,7 @@ impl Trace {
         }
     }
 
-    /// Writes a line and tells where it is.
+    /// Writes a line and returns its byte range.
     fn write(&mut self, now: Time, who: &str, what: fmt::Arguments<'_>) -> Range<usize> {
         let start = self.length();
         if self.is_on() {
@@ -134,19 +134,19 @@ impl Trace {
         }
         if let Some(text) = &mut self.sink.text {
             let (seconds, micros) = (now.0 / 1_000_000_000, now.0 / 1_000 % 1_000_000);
-            // A string takes everything.
+            // Writing to a `String` cannot fail.
             let _ = writeln!(text, "{seconds:>5}.{micros:06}s {who:<8} {what}");
         }
         start..self.length()
     }
 
-    /// Bytes of the kept lines.
+    /// Returns the size of the recorded lines in bytes.
     pub(crate) fn length(&self) -> usize {
         self.sink.text.as_ref().map_or(0, String::len)
     }
 }
 
-/// A machine is given an input.
+/// Traces an input, and returns the byte range of its line.
 pub(crate) fn input<Q: Hash + 'static>(
     trace: &mut Trace,
     now: Time,
@@ -182,7 +182,7 @@ pub(crate) fn input<Q: Hash + 'static>(
     }
 }
 
-/// A machine's input as an event; `why`: why it is woken, if it is.
+/// Converts an input into an event. `why` supplies the reason for a wake-up.
 pub(crate) fn event<Q: 'static>(
     origin: Origin,
     why: impl FnOnce() -> &'static str,
@@ -191,7 +191,7 @@ pub(crate) fn event<Q: 'static>(
     match input {
         Input::Wake => What::Woken { reason: why() },
         Input::Message { message, .. } => {
-            // What was sent is kept with its sending.
+            // A sent message is already stored in its send event.
             let message = origin.cause.is_none().then(|| Box::new(message.clone()));
             What::Received { from: origin.node, message }
         }
@@ -205,7 +205,7 @@ pub(crate) fn event<Q: 'static>(
     }
 }
 
-/// A machine answers a call.
+/// Traces the reply to a call.
 pub(crate) fn reply(
     trace: &mut Trace,
     now: Time,

@@ -1,4 +1,4 @@
-//! One file's bytes: cached, durable, and what lies between.
+//! The contents of one simulated file: cached bytes, durable bytes, and the unsynced changes between them.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
@@ -8,16 +8,16 @@ use cairn_core::rng::Rng;
 use super::pieces::Pieces;
 use crate::outcome::FaultCounts;
 
-/// What a disk writes as a whole or not at all.
+/// The unit of atomic writes, in bytes.
 pub(crate) const SECTOR: u64 = 512;
 
 /// A change that is in the cache and not yet durable.
 #[derive(Clone, Debug)]
 struct Change {
-    /// Its place in the volume's order of completions.
+    /// Its position in the volume's completion order.
     order: u64,
     what: What,
-    /// A failed sync marked it clean: no later sync writes it.
+    /// A failed sync marked it clean, so no later sync writes it.
     forgotten: bool,
 }
 
@@ -33,11 +33,11 @@ pub(crate) struct Inode {
     pub(crate) cached: Pieces,
     pub(crate) durable: Pieces,
     unsynced: VecDeque<Change>,
-    /// A change is in the cache, and no sync will ever write it.
+    /// The cache holds a change that no sync will ever write.
     lost: bool,
-    /// A sync of the whole volume lost some of it: the next one of this file tells.
+    /// A failed sync of the whole volume lost data of this file. The file's next sync reports the error.
     pub(crate) untold: bool,
-    /// Flipped bytes: the byte that should be there.
+    /// The original value of each corrupted byte, by offset.
     pristine: BTreeMap<u64, u8>,
     bad_sectors: BTreeSet<u64>,
 }
@@ -51,14 +51,14 @@ impl Inode {
         self.unsynced.push_back(Change { order, what: What::Write { offset, data }, forgotten: false });
     }
 
-    /// Cuts or extends in the cache.
+    /// Truncates or extends the file in the cache.
     pub(crate) fn cut(&mut self, order: u64, length: u64) {
         self.cached.resize(length);
         self.forgive(length, u64::MAX);
         self.unsynced.push_back(Change { order, what: What::Cut { length }, forgotten: false });
     }
 
-    /// Makes durable what completed up to `mark`.
+    /// Makes the changes that completed up to `mark` durable.
     pub(crate) fn sync(&mut self, mark: u64) {
         while self.unsynced.front().is_some_and(|change| change.order <= mark) {
             let change = self.unsynced.pop_front().expect("there is a front");
@@ -70,7 +70,8 @@ impl Inode {
         }
     }
 
-    /// A sync up to `mark` fails: any of its changes may be marked clean. Returns whether one was.
+    /// Fails a sync up to `mark`, marking a random subset of its changes clean. Returns whether any was
+    /// marked.
     pub(crate) fn fail_sync(&mut self, mark: u64, rng: &mut Rng) -> bool {
         let mut any = false;
         for change in self.unsynced.iter_mut().filter(|change| change.order <= mark) {
@@ -82,7 +83,7 @@ impl Inode {
         any
     }
 
-    /// The power goes.
+    /// Simulates a power cut: each unsynced change is kept, torn or lost.
     pub(crate) fn cut_power(&mut self, rng: &mut Rng, counts: &mut FaultCounts) {
         for change in std::mem::take(&mut self.unsynced) {
             if change.forgotten {
@@ -99,26 +100,26 @@ impl Inode {
             }
         }
         self.cached = self.durable.clone();
-        // Only the memory knew that it owed somebody an error.
+        // The pending error existed only in memory.
         (self.lost, self.untold) = (false, false);
         let (length, durable) = (self.durable.len(), &self.durable);
         self.pristine.retain(|at, byte| *at < length && durable.byte(*at) != *byte);
         self.bad_sectors.retain(|sector| sector * SECTOR < length);
     }
 
-    /// Makes everything durable as it is: an outside hand did it.
+    /// Makes the cached content durable, after an external edit.
     pub(crate) fn settle(&mut self) {
         self.unsynced.clear();
         self.lost = false;
         self.durable = self.cached.clone();
     }
 
-    /// Whether a power cut may take something.
+    /// Returns whether a power cut may lose data.
     pub(crate) fn is_unsynced(&self) -> bool {
         self.lost || !self.unsynced.is_empty()
     }
 
-    /// Up to where all bytes are durable: no change that is not begins before.
+    /// Returns the length of the durable prefix, which no unsynced change touches.
     pub(crate) fn synced_end(&self) -> u64 {
         let changed = self.unsynced.iter().map(|change| match change.what {
             What::Write { offset, .. } => offset,
@@ -127,13 +128,13 @@ impl Inode {
         changed.min().unwrap_or(u64::MAX).min(self.durable.len())
     }
 
-    /// Whether a read of this range fails.
+    /// Returns whether a read of this range fails.
     pub(crate) fn is_unreadable(&self, offset: u64, length: u64) -> bool {
         length > 0
             && self.bad_sectors.range(offset / SECTOR..=(offset + length - 1) / SECTOR).next().is_some()
     }
 
-    /// Whether the byte is durable and no unsynced write lies over it.
+    /// Returns whether the byte is durable and no unsynced change covers it.
     fn is_at_rest(&self, at: u64) -> bool {
         at < self.durable.len()
             && at < self.cached.len()
@@ -146,7 +147,7 @@ impl Inode {
             })
     }
 
-    /// Inverts a bit at rest; false if that byte is not at rest.
+    /// Flips a bit. Returns false if its byte is not at rest.
     pub(crate) fn flip(&mut self, bit: u64) -> bool {
         let at = bit / 8;
         if !self.is_at_rest(at) {
@@ -164,13 +165,13 @@ impl Inode {
         true
     }
 
-    /// The bytes of a whole sector, if it is at rest.
+    /// Returns the bytes of a sector, if all of them are at rest.
     pub(crate) fn sector_at_rest(&self, offset: u64) -> Option<Bytes> {
         let whole = (offset..offset + SECTOR).all(|at| self.is_at_rest(at));
         whole.then(|| self.cached.read(offset..offset + SECTOR))
     }
 
-    /// Puts other bytes over a sector at rest.
+    /// Overwrites a sector at rest with wrong bytes.
     pub(crate) fn harm_sector(&mut self, offset: u64, bytes: &[u8]) {
         for (at, byte) in (offset..).zip(bytes) {
             let was = self.cached.byte(at);
@@ -181,7 +182,7 @@ impl Inode {
         self.put_at_rest(offset, Bytes::copy_from_slice(bytes));
     }
 
-    /// Gives harmed bytes their right values back.
+    /// Restores all corrupted bytes.
     pub(crate) fn mend(&mut self) {
         for (at, right) in std::mem::take(&mut self.pristine) {
             self.put_at_rest(at, Bytes::copy_from_slice(&[right]));
@@ -194,7 +195,7 @@ impl Inode {
         self.durable.write(offset, &bytes);
     }
 
-    /// Makes a sector unreadable; false beyond the end.
+    /// Makes a sector unreadable. Returns false if `offset` is beyond the end.
     pub(crate) fn spoil(&mut self, offset: u64) -> bool {
         offset < self.cached.len() && {
             self.bad_sectors.insert(offset / SECTOR);
@@ -202,22 +203,22 @@ impl Inode {
         }
     }
 
-    /// Whether a byte is harmed, or a sector can't be read.
+    /// Returns whether the file has a corrupted byte or an unreadable sector.
     pub(crate) fn is_harmed(&self) -> bool {
         !(self.pristine.is_empty() && self.bad_sectors.is_empty())
     }
 
-    /// Offsets of harmed bytes that still stand; of a row of them, the first.
+    /// Returns the start offset of each run of bytes that are still corrupted.
     pub(crate) fn flipped(&self) -> impl Iterator<Item = u64> + '_ {
         self.pristine.keys().copied().filter(|at| *at == 0 || !self.pristine.contains_key(&(at - 1)))
     }
 
-    /// Offsets of unreadable sectors.
+    /// Returns the offsets of unreadable sectors.
     pub(crate) fn unreadable(&self) -> impl Iterator<Item = u64> + '_ {
         self.bad_sectors.iter().map(|sector| sector * SECTOR)
     }
 
-    /// New bytes lie over old harm.
+    /// Forgets the damage in a range that has been overwritten.
     fn forgive(&mut self, from: u64, to: u64) {
         if !self.pristine.is_empty() {
             self.pristine.retain(|at, _| !(from..to).contains(at));
@@ -236,7 +237,7 @@ fn apply(bytes: &mut Pieces, what: &What) {
     }
 }
 
-/// Writes some sectors and not others.
+/// Performs a torn write: each sector is written or skipped at random.
 fn tear(bytes: &mut Pieces, offset: u64, data: &[Bytes], rng: &mut Rng) {
     let whole = Bytes::from(data.concat());
     let mut at = 0;

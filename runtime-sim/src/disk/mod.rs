@@ -1,32 +1,38 @@
-//! The disks. The fault model, all of it; what machines may rely on is the contract of `cairn_core::disk`.
+//! Simulated disks. This is the complete fault model; state machines may rely only on the contract of
+//! `cairn_core::disk`.
 //!
-//! A file has cached bytes, which processes see, and durable bytes, which a power cut leaves. A name likewise.
+//! A file has cached bytes, which processes see, and durable bytes, which survive a power cut. The same holds
+//! for names.
 //!
-//! - **Time.** Each operation takes a drawn latency and is carried out when it ends, so operations under way at once are
-//!   carried out in any order, and completions are shuffled. A slow disk takes a multiple.
-//! - **Process death.** Cached bytes and names stay. Each operation under way happens or not; a write may happen in part.
-//! - **Sync** makes durable what had *completed when it was issued*, and nothing else. Syncing a file does not make its
-//!   name durable; syncing a directory does not make contents durable. A rename is durable as soon as one of its two
-//!   directories is; a name that it took away no later sync brings back. A sync of the whole volume does all of that.
-//! - **Power cut.** Each unsynced write is kept, dropped, or torn: each sector of 512 bytes is kept or not on its own, in any
-//!   order. Unsynced changes of names are kept as a prefix of their order, or as any subset; a rename happens wholly or
-//!   not at all, so its target is the old file or the new one. A name in a directory that was lost is lost.
-//! - **Failing sync.** The operation fails, and each write that it should have made durable is marked clean at random, as
-//!   kernels do: no later sync writes it.
-//! - **Bit flips** strike bytes at rest (durable, no unsynced write over them), in cache and on disk alike, until
-//!   overwritten. The pristine byte is kept beside, so that the harm still standing is known.
-//! - **Bad sectors** make every read of them fail until they are written again.
-//! - **Misdirected writes.** A sector at rest is blank, as if it had never been written, and its bytes lie over a sector of
-//!   another file or place; in cache and on disk alike, until overwritten.
-//! - **A failed sync of a volume** does not say which files it was about; the next sync of each of those fails, too.
-//! - **Stuck syncs**, all or those of directories, hang until the fault ends; nothing of theirs is durable before.
-//! - **Stuck lists** show what a directory held when they were carried out, but every other one of them, by lot, is told
+//! - **Timing.** Each operation has a random latency and takes effect when it completes, so concurrent
+//!   operations execute and complete in any order. A slow disk multiplies the latency.
+//! - **Process death.** Cached bytes and names survive. Each operation in flight may or may not take effect,
+//!   and a write may be partial.
+//! - **Sync** makes durable what had *completed when it was issued*, and nothing else. Syncing a file does
+//!   not make its name durable, and syncing a directory does not make file contents durable. A rename is
+//!   durable as soon as either of its directories is synced, and no later sync restores the old name. A sync
+//!   of the whole volume does all of this.
+//! - **Power cut.** Each unsynced write is kept, dropped or torn: each 512-byte sector survives
+//!   independently. Of the unsynced name changes, either a prefix or an arbitrary subset survives. A rename
+//!   is atomic, so its target is the old file or the new one. The names in a lost directory are lost.
+//! - **Failed sync.** The operation fails, and each write that it covered is marked clean at random, as real
+//!   kernels do. No later sync writes it.
+//! - **Bit flips** hit bytes at rest (durable, and not covered by an unsynced write), both in the cache and
+//!   on disk, until they are overwritten. The original byte is recorded, so that the remaining damage is
+//!   known.
+//! - **Bad sectors** fail every read until they are rewritten.
+//! - **Misdirected writes.** A sector at rest is zeroed, as if it had never been written, and its bytes
+//!   overwrite another sector of any file. This affects the cache and the disk, until overwritten.
+//! - **A failed volume sync** does not say which files it affected. The next sync of each of them fails too.
+//! - **Stuck syncs**, of everything or only of directories, hang until the fault ends, and make nothing
+//!   durable before then.
+//! - **Stuck listings** return what a directory held when they executed, but a random half of them complete
 //!   only when the fault ends.
-//! - **I/O errors** fail one operation without effect, by probability.
+//! - **I/O errors** fail an operation without effect, with a given probability.
 //! - **Full disk.** Writes that would exceed the capacity fail without effect.
-//! - **Wipe.** The volume comes back empty: a replaced disk.
+//! - **Wipe.** The volume comes back empty, like a replaced disk.
 //!
-//! Not modelled: phantom writes, hard links, bytes changing under a read.
+//! Not modelled: phantom writes, hard links, and bytes that change during a read.
 
 mod inode;
 mod pieces;
@@ -40,24 +46,22 @@ pub(crate) use volume::{Hands, Volume};
 
 use crate::options::DiskFaults;
 
-/// Harm done to a disk.
+/// Damage that was injected into a disk.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Damage {
-    /// When, in true time.
+    /// The true time of the injection.
     pub at: Time,
-    /// Whose disk.
+    /// The node that owns the disk.
     pub node: String,
-    /// Which volume.
     pub volume: u16,
-    /// The file's name at that time; empty for a whole volume.
+    /// The file's path at that time, or empty for a whole volume.
     pub path: String,
-    /// The first byte harmed.
+    /// The offset of the first damaged byte.
     pub offset: u64,
-    /// How.
     pub kind: DamageKind,
 }
 
-/// The kinds of harm.
+/// The kinds of disk damage.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum DamageKind {
     /// One bit was inverted.
@@ -66,7 +70,7 @@ pub enum DamageKind {
     BadSector,
     /// A sector was written to the wrong place.
     Misdirected,
-    /// A file was written, cut or removed from outside.
+    /// A file was written, truncated or removed externally.
     HandEdit,
     /// A volume was emptied.
     Wipe,
@@ -74,7 +78,7 @@ pub enum DamageKind {
     SyncFailed,
 }
 
-/// How long an operation takes.
+/// Returns a random latency for an operation.
 pub(crate) fn latency(request: &DiskRequest, faults: &DiskFaults, rng: &mut Rng) -> Span {
     let (base_us, jitter_us, bytes) = match request {
         DiskRequest::Read { length, .. } => (40, 80, u64::from(*length)),

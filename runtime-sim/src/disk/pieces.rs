@@ -1,5 +1,5 @@
-//! A file's bytes, in the pieces in which they were written: writing copies nothing that is large, and what was summed once is
-//! not summed again for as long as nobody changes it.
+//! A file's bytes, stored as the buffers in which they were written. Large writes are not copied, and block
+//! checksums are cached until the data changes.
 
 use std::ops::Range;
 use std::sync::OnceLock;
@@ -7,21 +7,21 @@ use std::sync::OnceLock;
 use bytes::Bytes;
 use cairn_core::payload::{BLOCK_BYTES, Payload, combine, pieces};
 
-/// Up to this size neighbours are joined, so that many small writes don't leave many small pieces.
+/// Adjacent pieces are merged up to this size, so that many small writes do not fragment the file.
 const JOINED_MAX: usize = 4096;
 
-/// What a file holds where nobody wrote.
+/// The content of holes.
 static ZEROS: [u8; 64 * 1024] = [0; 64 * 1024];
 
 /// A file's content. Clones share the bytes.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Pieces {
-    /// Where each begins, without gaps.
+    /// The pieces with their start offsets, in order and without gaps.
     pieces: Vec<(u64, Bytes)>,
     length: u64,
-    /// CRC32 of each block of [`BLOCK_BYTES`], once somebody asked for it.
+    /// The CRC32 of each block of [`BLOCK_BYTES`], computed lazily.
     sums: Vec<OnceLock<u32>>,
-    /// All bytes in one, once somebody read the most of them.
+    /// The whole content in one buffer, built when a read covers at least half of it.
     joined: OnceLock<Bytes>,
 }
 
@@ -38,7 +38,7 @@ impl Pieces {
         self.length
     }
 
-    /// Writes one buffer after the other, over what is there.
+    /// Writes the buffers consecutively at `offset`.
     pub(crate) fn write(&mut self, offset: u64, data: &[Bytes]) {
         self.extend_to(offset);
         let end = offset + data.iter().map(|piece| piece.len() as u64).sum::<u64>();
@@ -59,7 +59,7 @@ impl Pieces {
         self.changed(offset);
     }
 
-    /// Cuts, or extends by zeros.
+    /// Truncates, or extends with zeros.
     pub(crate) fn resize(&mut self, length: u64) {
         if length < self.length {
             let first = self.split(length);
@@ -82,7 +82,8 @@ impl Pieces {
         }
     }
 
-    /// Adds a piece at the end; a small one joins the small ones before it. Each byte is copied as often as sizes double.
+    /// Appends a piece, merging it with preceding small ones. A byte is copied about once per doubling of its
+    /// piece's size.
     fn push(&mut self, mut piece: Bytes) {
         if piece.is_empty() {
             return;
@@ -98,7 +99,7 @@ impl Pieces {
         self.pieces.push((self.length - piece.len() as u64, piece));
     }
 
-    /// The number of the piece that begins at `at`, which is cut off the one before if need be.
+    /// Returns the index of the piece that begins at `at`, splitting a piece if necessary.
     fn split(&mut self, at: u64) -> usize {
         let next = self.pieces.partition_point(|(start, _)| *start < at);
         let Some((start, piece)) = next.checked_sub(1).map(|before| &mut self.pieces[before]) else {
@@ -112,14 +113,14 @@ impl Pieces {
         next
     }
 
-    /// Something is different from there on.
+    /// Invalidates the cached data from offset `from` on.
     fn changed(&mut self, from: u64) {
         self.joined.take();
         self.sums.truncate((from / BLOCK_BYTES) as usize);
         self.sums.resize_with(self.length.div_ceil(BLOCK_BYTES) as usize, OnceLock::new);
     }
 
-    /// The bytes of a range, which must lie within.
+    /// Returns a range, which must lie within the file.
     pub(crate) fn read(&self, range: Range<u64>) -> Bytes {
         let length = range.end - range.start;
         let first = self.parts(range.clone()).next().unwrap_or_default();
@@ -138,7 +139,7 @@ impl Pieces {
         whole.slice(range.start as usize..range.end as usize)
     }
 
-    /// The bytes of a range, piece by piece.
+    /// Yields a range piece by piece.
     fn parts(&self, range: Range<u64>) -> impl Iterator<Item = Bytes> {
         let Range { start, end } = range;
         assert!(start <= end && end <= self.length, "{start}..{end} of {} bytes", self.length);
@@ -150,7 +151,7 @@ impl Pieces {
         })
     }
 
-    /// All bytes.
+    /// Returns the whole content.
     pub(crate) fn whole(&self) -> Bytes {
         self.read(0..self.length)
     }
@@ -161,7 +162,7 @@ impl Pieces {
         bytes[(at - start) as usize]
     }
 
-    /// What a disk read of a range yields.
+    /// Returns a range with its checksums, as a disk read does.
     pub(crate) fn payload(&self, range: Range<u64>) -> Payload {
         let (offset, bytes) = (range.start, self.read(range));
         let sum = |(start, length): (u64, u64)| {
@@ -178,7 +179,7 @@ impl Pieces {
         Payload { offset, bytes, crcs }
     }
 
-    /// CRC32 of the first `length` bytes, which there must be.
+    /// Returns the CRC32 of the first `length` bytes, which must exist.
     pub(crate) fn crc(&self, length: u64) -> u32 {
         pieces(0, length).fold(0, |crc, (start, size)| {
             let sum = || {
@@ -205,7 +206,7 @@ mod tests {
     }
 
     fn changes() -> impl Strategy<Value = Vec<Change>> {
-        // Small and large, at the end and anywhere, over one block's border and not.
+        // Small and large writes, appended or at any offset, within and across block boundaries.
         let length = || prop_oneof![0_usize..40, 3000_usize..5000, Just(65_536_usize)];
         let data = (length(), any::<u8>()).prop_map(|(length, first)| {
             (0..length).map(|i| first.wrapping_add((i % 251) as u8)).collect::<Vec<u8>>()

@@ -1,4 +1,4 @@
-//! One volume: names, cached and durable, and the operations of `cairn_core::disk`.
+//! One simulated volume: its cached and durable names, and the operations of `cairn_core::disk`.
 
 mod files;
 mod fork;
@@ -20,25 +20,26 @@ use super::pieces::Pieces;
 use crate::options::DiskFaults;
 use crate::outcome::FaultCounts;
 
-/// A volume's content. The file system's root is always there.
+/// The contents of a volume. The root directory always exists.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Volume {
     files: Files,
     names: Arc<Names>,
     durable: Arc<Names>,
     unsynced: VecDeque<NameChange>,
-    /// Directories with names among those, and perhaps some without: most syncs of a directory find nothing to do.
+    /// A superset of the directories with unsynced name changes. It lets most directory syncs return
+    /// immediately.
     changed: BTreeSet<Arc<str>>,
-    /// The last change in each directory, by `completed`.
+    /// The value of `completed` at the last change in each directory.
     stamps: BTreeMap<Arc<str>, u64>,
-    /// Counts completed changes; a sync covers those up to the count at its issue.
+    /// The number of completed changes. A sync covers those that had completed when it was issued.
     completed: u64,
     used: u64,
-    /// The last change of a name for which a sync was made to fail.
+    /// The last name change for which a sync failure was injected.
     refused: u64,
-    /// Errors of earlier syncs are told to nobody.
+    /// Whether the pending errors of earlier volume syncs are suppressed.
     forgives: bool,
-    /// Harm was done to one of the files, which may be gone or mended.
+    /// Whether any file was ever damaged. It may have been removed or repaired since.
     was_harmed: bool,
     pub(crate) faults: DiskFaults,
     pub(crate) medium: Option<Medium>,
@@ -48,28 +49,28 @@ fn io(text: &str) -> DiskError {
     DiskError::Io(text.into())
 }
 
-/// What an execution needs besides the volume.
+/// The context and side results of executing an operation.
 pub(crate) struct Hands<'a> {
     pub(crate) rng: &'a mut Rng,
     pub(crate) counts: &'a mut FaultCounts,
-    /// Set when a failing sync may have lost writes for good.
+    /// Set if a failed sync may have lost writes permanently.
     pub(crate) sync_lost: bool,
-    /// What an operation that was made to fail was about; a list does nothing to what it should have shown.
+    /// The path of an operation that failed by injection, unless it was a listing.
     pub(crate) failed: Option<Arc<str>>,
 }
 
 impl Volume {
-    /// An empty volume.
+    /// Creates an empty volume.
     pub(crate) fn new(faults: DiskFaults, medium: Option<Medium>) -> Volume {
         Volume { faults, medium, ..Volume::default() }
     }
 
-    /// What a sync issued now will cover.
+    /// Returns the mark up to which a sync issued now covers changes.
     pub(crate) fn mark(&self) -> u64 {
         self.completed
     }
 
-    /// Carries an operation out; `mark` was taken at its issue.
+    /// Executes an operation. `mark` was taken when it was issued.
     pub(crate) fn execute(&mut self, request: DiskRequest, mark: u64, hands: &mut Hands<'_>) -> DiskResult {
         if let Some(error) = self.draw_error(&request, mark, hands) {
             hands.counts.io_errors += 1;
@@ -152,7 +153,7 @@ impl Volume {
                 hands.sync_lost |= file.untold;
             }
         }
-        // File systems that allocate late find out then; and names need room, too.
+        // With delayed allocation, a sync can be the first to run out of space. Names need space too.
         let may_need_room =
             matches!(request, DiskRequest::Sync(_) | DiskRequest::SyncDir(_) | DiskRequest::Rename { .. });
         if may_need_room && hands.rng.chance(1, 4) {
@@ -177,7 +178,7 @@ impl Volume {
         self.files.get(file).cached.len()
     }
 
-    /// A new file, without a name.
+    /// Adds a file that has no name yet.
     fn add(&mut self, inode: Inode) -> FileId {
         let named = self.names.nodes().chain(self.durable.nodes());
         let unsynced = self.unsynced.iter().map(|change| change.what.node());
@@ -237,7 +238,7 @@ impl Volume {
         Ok(DiskOk::Stamp(Some(self.stamps.get(name).copied().unwrap_or(0))))
     }
 
-    /// The entries of a directory, in order.
+    /// Returns the entries of a directory, in order.
     fn children(&self, directory: &str) -> Vec<Entry> {
         let entry = |(own, node): (&str, Node)| Entry {
             name: own.into(),
@@ -256,7 +257,7 @@ impl Volume {
             return Err(io("bad sector"));
         }
         let mut data = file.cached.payload(start..stop);
-        // Beyond the end there is nothing at any place.
+        // Report the requested offset, even for an empty read beyond the end.
         data.offset = offset;
         Ok(DiskOk::Data(data))
     }
@@ -326,7 +327,7 @@ impl Volume {
             self.files.get_mut(file).sync(mark);
         }
         for directory in self.changed.clone() {
-            // One that was removed has nothing to keep.
+            // A removed directory has nothing to sync.
             let _ = self.sync_dir(&directory, mark);
         }
         Ok(DiskOk::Done)
@@ -355,7 +356,8 @@ impl Volume {
         if !left {
             self.changed.remove(name);
         }
-        // What gave a name that is taken away is perhaps still to become durable, with another directory: it gives it no more.
+        // The change that created a removed name may still be unsynced. Neutralize it, so that a later sync
+        // does not restore the name.
         for (order, taken, node) in over {
             let is_over =
                 |earlier: &&mut NameChange| earlier.order < order && earlier.what.gives(&taken, node);
@@ -364,7 +366,7 @@ impl Volume {
         Ok(DiskOk::Done)
     }
 
-    /// The power goes. No operation is under way any more.
+    /// Simulates a power cut. No operation may be in flight.
     pub(crate) fn cut_power(&mut self, rng: &mut Rng, counts: &mut FaultCounts) {
         if self.medium == Some(Medium::Ram) {
             *self = Volume::new(self.faults, self.medium);
@@ -397,14 +399,14 @@ impl Volume {
         self.names.nodes().filter_map(Node::file).map(|file| self.length(file)).sum()
     }
 
-    /// A write was under way when its process died: some prefix of its sectors may be there.
+    /// Applies a random prefix of the sectors of a write that was in flight when its process died.
     pub(crate) fn write_in_part(&mut self, request: DiskRequest, rng: &mut Rng) {
         let DiskRequest::Write { path, offset, data, create } = request else { return };
         let whole = data.concat();
         let sectors = rng.below(whole.len() as u64 / SECTOR + 1);
         let first = SECTOR - offset % SECTOR;
         let length = (sectors * SECTOR + first).min(whole.len() as u64) as usize;
-        // A full disk is as good a reason for nothing to be there as any.
+        // If the disk is full, nothing is written, which is also a valid outcome.
         let _ = self.write(&path.name, offset, vec![Bytes::from(whole).slice(..length)], create);
     }
 }

@@ -1,5 +1,5 @@
-//! What makes messages late, or come again. Within a connection their order holds; between two connections none does: one
-//! of them may stand still, its sender may have given it up, dialled anew, or died, and a sender may say again what it said.
+//! Late and duplicated messages. Order is preserved within a connection but not between connections: one may
+//! stall, its sender may abandon it, reconnect or die, and a sender may repeat earlier messages.
 
 use std::collections::{BTreeSet, VecDeque};
 
@@ -14,21 +14,21 @@ use crate::options::REMEMBERED_CLIENTS;
 use crate::parcel::Parcel;
 use crate::world::State;
 
-/// Conversations that are remembered, the latest ones.
+/// Number of recent chunk streams that are remembered.
 const CONVERSATIONS: usize = 32;
-/// Messages remembered of each: what opens the chunk, and its first records.
+/// Messages remembered per stream: the one that opens the chunk, and its first records.
 const MESSAGES: usize = 9;
-/// Requests to a master that are remembered.
+/// Number of requests to masters that are remembered.
 const REQUESTS: usize = 512;
 
-/// What was said, to be said again.
+/// Recorded messages, for later replay.
 #[derive(Debug, Default)]
 pub(super) struct Heard {
     conversations: VecDeque<Conversation>,
     requests: VecDeque<Request>,
 }
 
-/// How a chunk was opened and written.
+/// The messages that opened a chunk and wrote its first records.
 #[derive(Clone, Debug)]
 struct Conversation {
     from: NodeIx,
@@ -37,19 +37,19 @@ struct Conversation {
     parcels: Vec<Parcel>,
 }
 
-/// A change that a client asked a master for.
+/// A mutating request from a client to a master.
 #[derive(Clone, Debug)]
 struct Request {
     from: NodeIx,
     to: NodeIx,
-    /// Which process of `to` it was said to.
+    /// The incarnation of `to` that received it.
     life: u64,
     client: ClientId,
     request: RequestId,
     parcel: Parcel,
 }
 
-/// How often a message is put on its way.
+/// How many times a message is transmitted.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Said {
     Never,
@@ -83,7 +83,7 @@ impl Heard {
 }
 
 impl State {
-    /// Remembers what may come again. How often it is put on its way now.
+    /// Records a message for later replay, and decides how many times to transmit it now.
     pub(super) fn overhear(&mut self, link: LinkId, message: &Message, parcel: &Parcel) -> Said {
         let Some(connection) = self.network.connections.get(&link) else { return Said::Once };
         let (from, to) = (connection.ends[0].node, connection.ends[1].node);
@@ -132,7 +132,7 @@ impl State {
         .collect()
     }
 
-    /// What one node sends over the connections that it has with another stands still from now on.
+    /// Stalls everything that one node sends to another on their existing connections.
     pub(crate) fn stall(&mut self, from: NodeIx, to: NodeIx) {
         for (link, e) in self.links_from(from, to) {
             if let Some(connection) = self.network.connections.get_mut(&link) {
@@ -142,7 +142,7 @@ impl State {
         }
     }
 
-    /// Stalls from one node to another end. `None`: all of them.
+    /// Ends the stalls from one node to another, or all stalls if `only` is `None`.
     pub(crate) fn end_stalls(&mut self, only: Option<(NodeIx, NodeIx)>) {
         for connection in self.network.connections.values_mut() {
             for e in [0, 1] {
@@ -154,7 +154,7 @@ impl State {
         }
     }
 
-    /// A node loses its connections with another; what it sent over them goes on.
+    /// Makes a node lose its connections to another, while its messages on them stay in flight.
     pub(crate) fn abandon(&mut self, now: Time, from: NodeIx, to: NodeIx) {
         for (link, e) in self.links_from(from, to) {
             let Some(connection) = self.network.connections.get(&link) else { continue };
@@ -167,7 +167,7 @@ impl State {
         }
     }
 
-    /// End `e` sends nothing more; the other one is told after all that is under way.
+    /// Stops end `e` from sending. The other end sees the close after all in-flight messages.
     fn orphan(&mut self, now: Time, link: LinkId, e: usize) {
         let Some(connection) = self.network.connections.get(&link) else { return };
         self.faults.zombies += u64::from(!connection.under_way[e].is_empty());
@@ -178,7 +178,7 @@ impl State {
         }
     }
 
-    /// Whether what a killed process sent over a connection still arrives: its kernel goes on.
+    /// Decides whether the kernel of a killed process still delivers its messages on a connection.
     pub(super) fn outlives(&mut self, now: Time, link: LinkId, node: NodeIx) -> bool {
         let Some(connection) = self.network.connections.get(&link) else { return false };
         let e = usize::from(connection.ends[0].node != node);
@@ -198,8 +198,9 @@ impl State {
         self.network.connections.get(&link).is_some_and(|c| c.orphaned == Some(e as u8))
     }
 
-    /// Says to `to` again how a chunk was opened: the latest one said to it, or the `back`-th before that, or `chunk`. With
-    /// the first `records` records. The connection ends after `linger`. Returns who had said it, of which chunk.
+    /// Replays to `to` the open message and the first `records` records of a chunk: the `back`-th most recent
+    /// stream that it received, restricted to `chunk` if given. The connection closes after `linger`. Returns
+    /// the original sender, the chunk and the number of messages.
     pub(crate) fn replay(
         &mut self,
         now: Time,
@@ -220,8 +221,9 @@ impl State {
         Some((from, chunk, said))
     }
 
-    /// Asks a master again for up to `count` of the latest changes that this process of it heard, from the `back`-th on:
-    /// what was said to a dead process ended with its connections. Returns who had asked for what.
+    /// Replays up to `count` mutating requests that this master process received, starting at the `back`-th
+    /// most recent. Requests to earlier processes ended with their connections. Returns the sender and id of
+    /// each.
     pub(crate) fn repeat_requests(
         &mut self,
         now: Time,
@@ -232,7 +234,8 @@ impl State {
         let life = self.nodes[usize::from(to)].life;
         let heard = self.network.heard.requests.iter();
         let mut clients = BTreeSet::new();
-        // It obeys again those whom it has forgotten for others.
+        // Skip clients that the master may have evicted from its deduplication table: it would execute their
+        // requests again.
         let is_known = |request: &&Request| {
             clients.insert(request.client);
             clients.len() <= REMEMBERED_CLIENTS as usize

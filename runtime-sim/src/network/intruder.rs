@@ -1,4 +1,5 @@
-//! Somebody without rights who has heard what others show to chunkservers, and shows it again with changes. No answer reaches them.
+//! A simulated unauthorized peer that has seen other nodes' requests to chunkservers and resends them with
+//! changes. It receives no responses.
 
 use std::collections::VecDeque;
 use std::ops::Range;
@@ -12,16 +13,16 @@ use crate::node::NodeIx;
 use crate::parcel::Parcel;
 use crate::world::State;
 
-/// Of the first messages, and of the latest, so many are remembered.
+/// Number of earliest messages, and of latest messages, that are remembered.
 const REMEMBERED: usize = 64;
-/// How many old ones are tried.
+/// Number of old messages that are replayed.
 const OLD_ONES: usize = 8;
-/// Around so many windows everything is asked for.
+/// Number of range-limited tokens whose boundaries are probed.
 const WINDOWS: usize = 3;
-/// Far beyond what a run's catalog gives out.
+/// Far beyond any chunk id that a run allocates.
 const NOWHERE: u64 = 1 << 40;
 
-/// What opened chunks, and where it was said.
+/// Captured messages that carry tokens, with their destinations.
 #[derive(Debug, Default)]
 pub(super) struct Stolen {
     first: Vec<(NodeIx, Message)>,
@@ -29,7 +30,7 @@ pub(super) struct Stolen {
 }
 
 impl Stolen {
-    /// Takes note of a message, if it opens something.
+    /// Records a message if it carries a token.
     pub(super) fn note(&mut self, to: NodeIx, message: &Message) {
         if message.token().is_none() {
             return;
@@ -43,7 +44,7 @@ impl Stolen {
         self.latest.push_back((to, message.clone()));
     }
 
-    /// What an intruder says to `to`.
+    /// Returns the messages that the intruder sends to `to`.
     fn attempts(&self, to: NodeIx) -> Vec<Message> {
         let here = || self.latest.iter().rev().filter(|(node, _)| *node == to).map(|(_, message)| message);
         let mut attempts = Vec::new();
@@ -91,14 +92,15 @@ fn read_of(message: &Message) -> Option<ChunkId> {
     }
 }
 
-/// The same with one bit of its MAC inverted.
+/// Returns the token with one bit of its MAC flipped.
 fn flipped(token: Token) -> Option<Token> {
     let mut bytes = token.to_bytes();
     bytes[TOKEN_BYTES - 1] ^= 1;
     Tokens::from_bytes(&bytes)?.at(0)
 }
 
-/// What lies before and behind a window and in the chunk's other versions, with its token as it is, and with one that claims more.
+/// Returns reads just outside a token's byte range and of other chunk versions, with the original token and
+/// with one that claims a wider range.
 fn around(message: &Message) -> Vec<Message> {
     let Message::Read(ReadMessage::Request { read, chunk, version, token: Some(token), .. }) = *message
     else {
@@ -173,7 +175,7 @@ fn with_token(message: &Message, shown: Option<Token>) -> Option<Message> {
     Some(message)
 }
 
-/// Opens a chunk that nobody was ever granted, with the tokens of one that somebody was.
+/// Returns a message that opens a chunk that was never granted, based on another chunk's grant.
 fn changed(open: &AppendMessage, change: impl FnOnce(&mut Grant)) -> Option<Message> {
     let mut open = open.clone();
     let (AppendMessage::Open { grant, .. }
@@ -188,7 +190,8 @@ fn changed(open: &AppendMessage, change: impl FnOnce(&mut Grant)) -> Option<Mess
 }
 
 impl State {
-    /// Says all that an intruder can think of to a chunkserver, each on a connection of its own. Returns how much that was.
+    /// Sends all of the intruder's attempts to a chunkserver, each on its own connection. Returns their
+    /// number.
     pub(crate) fn intrude(&mut self, now: Time, to: NodeIx) -> usize {
         let attempts = self.network.stolen.attempts(to);
         for attempt in &attempts {

@@ -1,5 +1,6 @@
-//! What would become of a node if its process died just now, or its power failed: a new process recovers on doubles of its
-//! disks. Nothing of the run changes by it, so that a checker can ask again and again where a storm could crash once.
+//! The crash-recovery check: what would happen if a node crashed or lost power right now? A new process
+//! recovers on forks of its disks. The run itself is unaffected, so a checker can test many crash points
+//! where fault injection could test only one.
 
 use std::collections::BTreeSet;
 
@@ -14,60 +15,60 @@ use crate::disk::{Hands, Volume};
 use crate::node::Birth;
 use crate::outcome::FaultCounts;
 
-/// How a node goes down.
+/// Describes a hypothetical crash.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Crash {
-    /// The power fails: what is not synced is at risk.
+    /// Whether the power fails, which puts unsynced data at risk.
     pub power: bool,
-    /// The new process goes down after so many of its disk operations; the next one recovers.
+    /// An optional second crash during recovery, after which a third process recovers.
     pub again: Option<Again>,
 }
 
-/// How the new process goes down.
+/// Describes a second crash, during recovery.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Again {
-    /// After so many of its disk operations,
+    /// The number of disk operations before the crash.
     pub after: u64,
-    /// counted from its start, or when one of them has changed a name or cut a file.
+    /// Count them from the first rename, removal or truncation, instead of from the start.
     pub changing: bool,
-    /// The power fails.
+    /// Whether the power fails.
     pub power: bool,
-    /// A file that it can't read: a passing error.
+    /// A file whose reads fail transiently for the process that crashes.
     pub unreadable: Option<DiskPath>,
 }
 
-/// A node that came back.
+/// The state of a node after a hypothetical crash and recovery.
 #[derive(Debug)]
 pub struct Comeback<M> {
-    /// Its process, when its disks have nothing more to do. What it sends goes nowhere.
+    /// The recovered state machine, once its disks are idle. Its messages are discarded.
     pub machine: M,
-    /// Why that process ended, if it did.
+    /// The reason for which it halted, if it did.
     pub halted: Option<String>,
-    /// What it told of to somebody who can do something about it.
+    /// The alarms that it raised.
     pub alarms: Vec<String>,
     volumes: Vec<Volume>,
     at_risk: BTreeSet<DiskPath>,
 }
 
 impl<M> Comeback<M> {
-    /// Whether a file may be another one than it was when its node went down: there was something unsynced or under way.
+    /// Returns whether the crash may have changed a file, because it had unsynced or in-flight changes.
     pub fn was_at_risk(&self, volume: u16, path: &str) -> bool {
         self.at_risk.contains(&DiskPath::new(volume, path))
     }
 
-    /// Looks at a file's bytes as the process sees them.
+    /// Calls `look` with a file's bytes, as the recovered process sees them.
     pub fn with_file<R>(&self, volume: u16, path: &str, look: impl FnOnce(&[u8]) -> R) -> Option<R> {
         self.volumes.get(usize::from(volume))?.with_cached(path, look)
     }
 
-    /// Length and CRC32 of a file as the process sees it.
+    /// Returns the length and CRC32 of a file, as the recovered process sees it.
     pub fn file_sum(&self, volume: u16, path: &str) -> Option<(u64, u32)> {
         self.volumes.get(usize::from(volume))?.cached_sum(path)
     }
 }
 
 impl World {
-    /// Lets a node go down and come back, apart from the run. `make` makes its processes.
+    /// Crashes and recovers a fork of a node, without affecting the run. `make` creates its state machines.
     pub fn comeback<M: Machine>(
         &self,
         name: &str,
@@ -109,7 +110,7 @@ impl World {
     }
 }
 
-/// A node's disks beside the run, and what is under way on them.
+/// Forks of a node's volumes, and the operations in flight on them.
 struct Aftermath {
     volumes: Vec<Volume>,
     under_way: Vec<(OpId, DiskRequest, u64)>,
@@ -134,7 +135,8 @@ impl Aftermath {
         }
     }
 
-    /// Runs a new process until its disks are idle, or until it is to go down again. Why it ended, if it did.
+    /// Runs a new process until its disks are idle or its second crash is due. Returns the reason if it
+    /// halted.
     fn recover<M: Machine>(
         &mut self,
         machine: &mut M,
@@ -182,12 +184,13 @@ impl Aftermath {
     }
 }
 
-/// Whether an operation is one of those in whose order a crash must find them.
+/// Returns whether an operation is one whose order matters for crash recovery.
 fn changes(request: &DiskRequest) -> bool {
     matches!(request, DiskRequest::Rename { .. } | DiskRequest::Remove(_) | DiskRequest::Truncate { .. })
 }
 
-/// A process dies while these operations are under way: each happens or not, a write perhaps in part.
+/// Applies the operations that were in flight when a process died. Each may or may not take effect, and a
+/// write may be partial.
 pub(super) fn interrupt(
     volumes: &mut [Volume],
     mut under_way: Vec<(DiskRequest, u64)>,
@@ -201,7 +204,7 @@ pub(super) fn interrupt(
         match hands.rng.below(3) {
             0 => {}
             1 => {
-                // Nobody is there to be told how it ended.
+                // The process is dead, so the result is discarded.
                 let _ = volume.execute(request, mark, &mut hands);
             }
             _ => volume.write_in_part(request, hands.rng),

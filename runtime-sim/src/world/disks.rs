@@ -1,4 +1,4 @@
-//! Faults of the disks, and what checkers may see of them. See the header of `disk/mod.rs` for what they do.
+//! Disk fault injection, and disk inspection for checkers. The header of `disk/mod.rs` specifies the faults.
 
 use std::ops::Range;
 use std::sync::Arc;
@@ -19,7 +19,7 @@ impl State {
         node.volumes.get_mut(usize::from(volume)).unwrap_or_else(|| panic!("{name} has no volume {volume}"))
     }
 
-    /// Syncs and lists that hang end now, unless they still must hang.
+    /// Completes the stuck syncs and listings whose fault has ended.
     fn free_stuck(&mut self, now: Time, ix: NodeIx) {
         let node = &mut self.nodes[usize::from(ix)];
         for op in std::mem::take(&mut node.stuck) {
@@ -35,7 +35,7 @@ impl State {
         }
     }
 
-    /// A failing sync may have lost writes for good.
+    /// Records that a failed sync may have lost writes permanently.
     pub(crate) fn record_sync_loss(&mut self, now: Time, node: NodeIx, volume: u16) {
         let (node, kind) = (self.nodes[usize::from(node)].name.to_string(), DamageKind::SyncFailed);
         let damage = Damage { at: now, node, volume, path: String::new(), offset: 0, kind };
@@ -59,7 +59,7 @@ impl State {
 }
 
 impl World {
-    /// Does something to a file from outside; `how` says whether it could, and then it is among the harm.
+    /// Applies `how` to a volume, and records the damage if it returns true.
     fn harm(
         &self,
         (name, volume, path): (&str, u16, &str),
@@ -76,7 +76,7 @@ impl World {
         done
     }
 
-    /// Makes a volume misbehave from now on.
+    /// Sets the faults of a volume.
     pub fn set_disk_faults(&self, name: &str, volume: u16, faults: DiskFaults) {
         let mut state = self.noted(format_args!("disk {name} {volume}: {faults:?}"));
         state.volume(name, volume).faults = faults;
@@ -84,12 +84,12 @@ impl World {
         state.free_stuck(self.now(), ix);
     }
 
-    /// How a volume misbehaves.
+    /// Returns the faults of a volume.
     pub fn disk_faults(&self, name: &str, volume: u16) -> DiskFaults {
         self.lock().volume(name, volume).faults
     }
 
-    /// Makes all volumes behave as at the start, but without errors.
+    /// Resets all volumes to their initial configuration, without errors or hangs.
     pub fn clear_disk_faults(&self) {
         let mut state = self.noted("heal all disks");
         let faults = DiskFaults {
@@ -111,7 +111,7 @@ impl World {
     /// Empties a volume.
     ///
     /// # Panics
-    /// If the node's process runs: a disk can't be replaced under it.
+    /// If the node's process is running.
     pub fn wipe_volume(&self, name: &str, volume: u16) {
         let now = self.now();
         let mut state = self.lock();
@@ -122,17 +122,17 @@ impl World {
         state.record(now, name, volume, "", 0, DamageKind::Wipe);
     }
 
-    /// Paths and lengths of all files, as processes see them, in order.
+    /// Returns the paths and lengths of all files as processes see them, in order.
     pub fn files(&self, name: &str, volume: u16) -> Vec<(String, u64)> {
         self.lock().volume(name, volume).list_all()
     }
 
-    /// A file's bytes as processes see them.
+    /// Returns a file's bytes as processes see them.
     pub fn read_file(&self, name: &str, volume: u16, path: &str) -> Option<Vec<u8>> {
         self.with_file(name, volume, path, <[u8]>::to_vec)
     }
 
-    /// Looks at a file's bytes as processes see them. `look` must leave the world alone.
+    /// Calls `look` with a file's bytes as processes see them. `look` must not use the world.
     pub fn with_file<R>(
         &self,
         name: &str,
@@ -143,12 +143,13 @@ impl World {
         self.lock().volume(name, volume).with_cached(path, look)
     }
 
-    /// What the harshest power cut now would leave of a file.
+    /// Returns what a worst-case power cut would now leave of a file.
     pub fn durable_file(&self, name: &str, volume: u16, path: &str) -> Option<Vec<u8>> {
         self.with_durable(name, volume, path, <[u8]>::to_vec)
     }
 
-    /// Looks at what the harshest power cut now would leave of a file. `look` must leave the world alone.
+    /// Calls `look` with what a worst-case power cut would now leave of a file. `look` must not use the
+    /// world.
     pub fn with_durable<R>(
         &self,
         name: &str,
@@ -159,27 +160,28 @@ impl World {
         self.lock().volume(name, volume).durable(path).map(|bytes| look(&bytes))
     }
 
-    /// What there is of a range of a file as processes see it.
+    /// Returns a range of a file as processes see it, clipped to the file's length.
     pub fn file_part(&self, name: &str, volume: u16, path: &str, range: Range<u64>) -> Option<Bytes> {
         self.lock().volume(name, volume).cached_part(path, range)
     }
 
-    /// What the harshest power cut now would leave of a range of a file.
+    /// Returns what a worst-case power cut would now leave of a range of a file.
     pub fn durable_part(&self, name: &str, volume: u16, path: &str, range: Range<u64>) -> Option<Bytes> {
         self.lock().volume(name, volume).durable_part(path, range)
     }
 
-    /// Length and CRC32 of a file as processes see it.
+    /// Returns the length and CRC32 of a file as processes see it.
     pub fn file_sum(&self, name: &str, volume: u16, path: &str) -> Option<(u64, u32)> {
         self.lock().volume(name, volume).cached_sum(path)
     }
 
-    /// Length and CRC32 of a file's first `length` bytes, or fewer, that the harshest power cut now would leave.
+    /// Returns the length and CRC32 of up to the first `length` bytes that would survive a worst-case power
+    /// cut.
     pub fn durable_sum(&self, name: &str, volume: u16, path: &str, length: u64) -> Option<(u64, u32)> {
         self.lock().volume(name, volume).durable_sum(path, length)
     }
 
-    /// Puts a file there by an outside hand, durable at once, with its directories.
+    /// Creates a file and its directories externally. They are immediately durable.
     pub fn write_file(&self, name: &str, volume: u16, path: &str, bytes: &[u8]) {
         let now = self.now();
         let mut state = self.lock();
@@ -187,22 +189,24 @@ impl World {
         state.record(now, name, volume, path, 0, DamageKind::HandEdit);
     }
 
-    /// Removes a file by an outside hand; false if it is not there.
+    /// Removes a file externally. Returns false if it does not exist.
     pub fn remove_file(&self, name: &str, volume: u16, path: &str) -> bool {
         self.harm((name, volume, path), 0, DamageKind::HandEdit, |disk| disk.remove_by_hand(path))
     }
 
-    /// Cuts or extends a file by an outside hand; false if it is not there.
+    /// Truncates or extends a file externally. Returns false if it does not exist.
     pub fn truncate_file(&self, name: &str, volume: u16, path: &str, length: u64) -> bool {
         self.harm((name, volume, path), length, DamageKind::HandEdit, |disk| disk.cut_by_hand(path, length))
     }
 
-    /// Inverts bit number `bit` of a file, on disk and in cache; false if that byte is not there or not yet durable.
+    /// Flips bit number `bit` of a file, on disk and in the cache. Returns false if that byte does not exist
+    /// or is not yet durable.
     pub fn flip_bit(&self, name: &str, volume: u16, path: &str, bit: u64) -> bool {
         self.harm((name, volume, path), bit / 8, DamageKind::BitFlip, |disk| disk.flip(path, bit))
     }
 
-    /// Inverts a random bit of a random file among those whose path `choose` accepts; `None` if none could be struck.
+    /// Flips a random bit of a random file whose path `choose` accepts. Returns `None` if it finds no byte at
+    /// rest.
     pub fn flip_random_bit(
         &self,
         name: &str,
@@ -229,19 +233,18 @@ impl World {
         None
     }
 
-    /// The length that the harshest power cut now would leave of a file.
+    /// Returns the length that a file would have after a worst-case power cut.
     pub fn durable_length(&self, name: &str, volume: u16, path: &str) -> Option<u64> {
         self.lock().volume(name, volume).durable_length(path)
     }
 
-    /// Up to where all bytes of a file are on stable storage; `None` if a power cut may take its name.
+    /// Returns the length of a file's synced prefix, or `None` if a power cut may remove its name.
     pub fn synced_end(&self, name: &str, volume: u16, path: &str) -> Option<u64> {
         self.lock().volume(name, volume).synced_end(path)
     }
 
-    /// A write went to the wrong place: a sector at rest of a random file among those whose path `choose` accepts is as
-    /// before it was written, blank, and its bytes lie over a sector of another one, or of the same. `None` if none could be
-    /// struck.
+    /// Simulates a misdirected write among the files whose path `choose` accepts: a random sector at rest is
+    /// zeroed, and its bytes overwrite another one. Returns `None` if it finds no suitable sectors.
     pub fn misdirect_write(
         &self,
         name: &str,
@@ -268,7 +271,7 @@ impl World {
         None
     }
 
-    /// Gives all flipped and misdirected bytes of a node's files their right values back, as from a copy.
+    /// Restores all flipped and misdirected bytes of a node's files, as if from a backup.
     pub fn mend_files(&self, name: &str) {
         let mut state = self.noted(format_args!("the files of {name} are restored"));
         for volume in &mut state.node(name).volumes {
@@ -276,30 +279,31 @@ impl World {
         }
     }
 
-    /// Makes the sector that holds byte `offset` unreadable until it is written again; false if it is not there.
+    /// Makes the sector that holds byte `offset` unreadable until it is rewritten. Returns false if it does
+    /// not exist.
     pub fn bad_sector(&self, name: &str, volume: u16, path: &str, offset: u64) -> bool {
         self.harm((name, volume, path), offset, DamageKind::BadSector, |disk| disk.spoil(path, offset))
     }
 
-    /// All harm ever done, so that a checker can tell an alarm without cause.
+    /// Returns all damage ever injected, so that a checker can detect a false alarm.
     pub fn damage_injected(&self) -> Arc<Vec<Damage>> {
         self.lock().damage.clone()
     }
 
-    /// Whether an operation of a node other than a list was ever made to fail that was about a path on a volume for which
-    /// `is` holds.
+    /// Returns whether an injected error ever failed one of a node's operations, other than a listing, on a
+    /// volume and path for which `is` holds.
     pub fn any_failed(&self, name: &str, is: impl Fn(u16, &str) -> bool) -> bool {
         let state = self.lock();
         let ix = state.ix(name);
         state.failed_paths.iter().any(|(node, volume, path)| *node == ix && is(*volume, path))
     }
 
-    /// Flips and bad sectors that still stand: not overwritten, not removed.
+    /// Returns the corruption and bad sectors that have not been overwritten or removed.
     pub fn damage_standing(&self) -> Vec<Damage> {
         self.nodes().iter().flat_map(|node| self.damage_standing_at(node)).collect()
     }
 
-    /// Those of one node.
+    /// Like `damage_standing`, for one node.
     pub fn damage_standing_at(&self, name: &str) -> Vec<Damage> {
         let at = self.now();
         let mut state = self.lock();

@@ -1,4 +1,4 @@
-//! Nodes are born, die, lose power, freeze and come back.
+//! The lifecycle of nodes: start, kill, power cut, pause and restart.
 
 use std::any::Any;
 use std::collections::{BTreeMap, VecDeque};
@@ -33,7 +33,7 @@ impl World {
         self.start_master_that(name, config, false);
     }
 
-    /// Starts a master with a blank data directory that waits to be taken into a cluster.
+    /// Starts a master with a blank data directory, which waits to be added to a cluster.
     pub fn start_joining_master(&self, name: &str, config: MasterConfig) {
         self.start_master_that(name, config, true);
     }
@@ -53,7 +53,7 @@ impl World {
                 address: birth.address.clone(),
                 joins: joins || birth.joins,
                 masters: Vec::new(),
-                // Clients prove nothing here.
+                // Simulated clients do not authenticate to the master.
                 access: members.map(|members| Access { closed: false, private: members.private, secret }),
             })
         });
@@ -98,7 +98,7 @@ impl World {
         ClientHandle { world: self.clone(), name: name.to_string() }
     }
 
-    /// Starts any machine, with blank volumes; `make` is called again for each later process.
+    /// Starts any state machine, with blank volumes. `make` is called again at each restart.
     pub fn start_machine<M>(
         &self,
         name: &str,
@@ -190,27 +190,28 @@ impl World {
         state.make_ready(ix);
     }
 
-    /// Names of all nodes, in order of starting.
+    /// Returns the names of all nodes, in order of first start.
     pub fn nodes(&self) -> Vec<String> {
         self.lock().nodes.iter().map(|node| node.name.to_string()).collect()
     }
 
-    /// Whether a node runs.
+    /// Returns the state of a node's process.
     pub fn state(&self, name: &str) -> NodeState {
         self.lock().node(name).state.clone()
     }
 
-    /// Whether a node runs and is not frozen.
+    /// Returns whether a node is running and not paused.
     pub fn is_up(&self, name: &str) -> bool {
         self.state(name) == NodeState::Up
     }
 
-    /// The boot that a node's machine is in.
+    /// Returns a node's current boot id.
     pub fn boot(&self, name: &str) -> BootId {
         self.lock().node(name).boot
     }
 
-    /// Kills the process: memory and connections are gone, page cache and disk stay, operations under way happen or not.
+    /// Kills a process. Its memory and connections are lost, the page cache and the disk survive, and each
+    /// operation in flight may or may not take effect.
     pub fn kill(&self, name: &str) {
         self.stop(name, false);
     }
@@ -227,15 +228,15 @@ impl World {
         self.wipe_volume(name, volume);
     }
 
-    /// Cuts the power: as [`World::kill`], and what was not synced is at risk; the next boot is another one, with another
-    /// clock. Also of a machine whose process is not running.
+    /// Cuts the power. This is like [`World::kill`], but unsynced data is at risk, and the node gets a new
+    /// boot id and clock. It also works if the process is not running.
     pub fn power_cut(&self, name: &str) {
         self.stop(name, true);
     }
 
-    /// The process dies, or its machine loses power, when the `operation`-th of its disk operations from now on (1, 2, …) was
-    /// carried out and before it is told so. Forgotten if it ends before in another way. `naming`: only those count that
-    /// make a name.
+    /// Sets a crash point: the process dies, or its machine loses power, after its `operation`-th next disk
+    /// operation (1, 2, …) has executed but before it sees the result. With `naming`, only operations that
+    /// create a name count. The crash point is cancelled if the process ends first.
     pub fn crash_at_operation(&self, name: &str, operation: u64, naming: bool, power: bool) {
         let mut state = self.lock();
         let node = state.node(name);
@@ -244,7 +245,7 @@ impl World {
         }
     }
 
-    /// Ends those whose disk operation came.
+    /// Crashes the nodes that have reached their crash points.
     pub(crate) fn crash_doomed(&self) {
         let doomed = std::mem::take(&mut self.lock().doomed);
         for (ix, power) in doomed {
@@ -280,7 +281,7 @@ impl World {
         }
     }
 
-    /// Starts a node that is down or halted; nothing if it runs.
+    /// Starts a node that is down or halted. Does nothing if it is running.
     pub fn restart(&self, name: &str) {
         let ix = {
             let mut state = self.lock();
@@ -300,19 +301,20 @@ impl World {
         self.lock().node(name).rack = Some(rack.to_owned());
     }
 
-    /// Starts a master that is down with `--accept-backup`: it has the cluster go on with the log that it has, and ends.
+    /// Starts a master that is down with `--accept-backup`. It makes the cluster continue with its log, and
+    /// then exits.
     pub fn accept_backup(&self, name: &str) {
         self.lock().node(name).accepts_backup = true;
         self.restart(name);
     }
 
-    /// Whether a master's settings say from its next start on that a blank directory is to be filled from a cluster that exists; the first
-    /// master's don't at first.
+    /// Sets whether a master with a blank directory joins an existing cluster, from its next start on. This
+    /// is initially false for the first master.
     pub fn set_joins(&self, name: &str, joins: bool) {
         self.lock().node(name).joins = joins;
     }
 
-    /// Freezes a process; its kernel lives on, and its clock runs.
+    /// Pauses a process. Its kernel and its clock keep running.
     pub fn pause(&self, name: &str) {
         let now = self.now();
         let mut state = self.lock();
@@ -324,7 +326,7 @@ impl World {
         state.node(name).state = NodeState::Paused;
     }
 
-    /// Lets a frozen process go on.
+    /// Resumes a paused process.
     pub fn resume(&self, name: &str) {
         let now = self.now();
         let mut state = self.lock();
@@ -355,7 +357,7 @@ impl World {
         state.look_again(name);
     }
 
-    /// Every input of a node takes so long from now on; other things wait meanwhile.
+    /// Sets the time that a node takes for each input. Other inputs queue meanwhile.
     pub fn set_slowness(&self, name: &str, each: Span) {
         let mut state = self.noted(format_args!("each input of {name} takes {} us", each.0 / 1_000));
         if each.0 > 0 {
@@ -364,23 +366,23 @@ impl World {
         state.node(name).slowness = each;
     }
 
-    /// What a node's own clock shows.
+    /// Returns the reading of a node's clock.
     pub fn clock(&self, name: &str) -> Time {
         let now = self.now();
         self.lock().node(name).clock.read(now)
     }
 
-    /// When a node's own clock will show `reading`, if its rate stays as it is.
+    /// Returns the true time at which a node's clock will show `reading`, at its current rate.
     pub fn clock_shows(&self, name: &str, reading: Time) -> Option<Time> {
         self.lock().node(name).clock.when(reading)
     }
 
-    /// Nodes whose machines have ended as a failure so far, and why: each time.
+    /// Returns the node and the reason of each failure halt so far.
     pub fn failures(&self) -> Vec<(String, String)> {
         self.lock().failures.clone()
     }
 
-    /// A machine halted: its process ends.
+    /// Ends the process of a state machine that has halted.
     fn on_halt(&self, ix: NodeIx, life: u64, reason: String, failed: bool) {
         let now = self.now();
         if self.lock().nodes[usize::from(ix)].life != life {
@@ -399,7 +401,7 @@ impl World {
     }
 }
 
-/// A process's life.
+/// The main loop of a process.
 async fn live<M>(mut machine: SharedMachine<M>, mut env: SimEnvironment<M>)
 where
     M: Machine + Send + 'static,
@@ -412,7 +414,7 @@ where
 }
 
 impl State {
-    /// A wake that was armed by the old clock comes at the wrong time: has the process look again.
+    /// Makes a process re-arm its timer after its clock has changed.
     fn look_again(&mut self, name: &str) {
         let node = self.node(name);
         (node.wake, node.armed_at) = (None, None);
@@ -443,7 +445,7 @@ impl State {
     }
 }
 
-/// The clock of a new boot.
+/// Returns a random clock for a new boot.
 fn boot_clock(state: &State, now: Time, rng: &mut Rng) -> Clock {
     let offset = rng.between(0, state.options.clock_offset_ms_max);
     let drift = rng.between(0, 2 * u64::from(state.options.clock_drift_ppm_max));

@@ -1,4 +1,4 @@
-//! Faults of the network. See the header of `network.rs` for what they do.
+//! Network fault injection. The header of `network.rs` specifies the faults.
 
 use cairn_core::id::ChunkId;
 use cairn_core::time::Span;
@@ -44,7 +44,7 @@ impl World {
         }
     }
 
-    /// Joins both directions between each of `a` and each of `b` again.
+    /// Heals both directions between each of `a` and each of `b`.
     pub fn heal(&self, a: &[impl AsRef<str>], b: &[impl AsRef<str>]) {
         let mut state = self.noted(format_args!("heal {} <-> {}", list(a), list(b)));
         for a in state.all(a) {
@@ -77,15 +77,15 @@ impl World {
         state.reset(self.now(), a, b);
     }
 
-    /// What `from` sends over the connections that it has with `to` stands still until [`World::end_stall`]; new connections
-    /// pass.
+    /// Stalls what `from` sends to `to` on existing connections until [`World::end_stall`]. New connections
+    /// work.
     pub fn stall(&self, from: &str, to: &str) {
         let mut state = self.noted(format_args!("{from} -> {to} stands still"));
         let (from, to) = (state.ix(from), state.ix(to));
         state.stall(from, to);
     }
 
-    /// What stood still arrives.
+    /// Ends a stall and delivers the held messages.
     pub fn end_stall(&self, from: &str, to: &str) {
         let mut state = self.noted(format_args!("{from} -> {to} goes on"));
         let pair = (state.ix(from), state.ix(to));
@@ -93,16 +93,17 @@ impl World {
         state.release_held(self.now());
     }
 
-    /// `from` loses its connections with `to`; what it sent over them still arrives, and only then does `to` lose them.
+    /// Makes `from` lose its connections to `to`. Its earlier messages still arrive, and only then does `to`
+    /// lose the connections.
     pub fn abandon_connections(&self, from: &str, to: &str) {
         let mut state = self.noted(format_args!("{from} gives up its connections with {to}"));
         let (from, to) = (state.ix(from), state.ix(to));
         state.abandon(self.now(), from, to);
     }
 
-    /// Says to `to` again how a chunk was opened, with its first `records` records, over a connection of its own that ends
-    /// after `linger` and carries no answers: the chunk opened there latest, or the `back`-th before it, or `chunk`. False if
-    /// no such thing is remembered.
+    /// Replays to `to` the open message and the first `records` records of a chunk, on a new connection that
+    /// discards responses and closes after `linger`. It picks the `back`-th most recent stream, restricted to
+    /// `chunk` if given. Returns false if none is recorded.
     pub fn replay_writer(
         &self,
         to: &str,
@@ -126,7 +127,8 @@ impl World {
         true
     }
 
-    /// Somebody without rights tries to read and to open chunks at `to`, with what others showed there. Returns how often.
+    /// Makes an intruder try to read and open chunks at `to` with captured tokens. Returns the number of
+    /// attempts.
     pub fn intrude(&self, to: &str) -> usize {
         let now = self.now();
         let mut state = self.lock();
@@ -136,8 +138,8 @@ impl World {
         attempts
     }
 
-    /// Asks the master `to` again for `count` changes, from the one on that was asked for latest, or the `back`-th before
-    /// it; the answers go nowhere. Returns how many are remembered.
+    /// Replays up to `count` mutating requests to the master `to`, starting at the `back`-th most recent.
+    /// Responses are discarded. Returns the number replayed.
     pub fn repeat_requests(&self, to: &str, back: usize, count: usize) -> usize {
         let now = self.now();
         let mut state = self.lock();

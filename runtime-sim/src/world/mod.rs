@@ -1,4 +1,4 @@
-//! The world: a cheap handle for stories, checkers and the simulator's own tasks.
+//! The simulated world, and the handle to it that tests, checkers and the simulator's own tasks use.
 
 mod comeback;
 mod disks;
@@ -36,7 +36,7 @@ pub use comeback::{Again, Comeback, Crash};
 
 /// A simulated world. Clones are handles to the same one.
 ///
-/// Nodes go by their names; a name that no node has is a mistake in the story and panics.
+/// Nodes are identified by name. An unknown name is a bug in the test, and panics.
 #[derive(Clone)]
 pub struct World {
     inner: Arc<Inner>,
@@ -48,7 +48,7 @@ struct Inner {
     now: AtomicU64,
     awake: Awake,
     handle: Handle,
-    /// Where stories' own tasks run.
+    /// The madsim node on which test tasks run.
     tasks: NodeHandle,
     state: Mutex<State>,
     observers: Mutex<Observers>,
@@ -62,7 +62,7 @@ impl std::fmt::Debug for World {
     }
 }
 
-/// Everything that changes.
+/// The mutable state of the world.
 pub(crate) struct State {
     pub(crate) options: Options,
     pub(crate) nodes: Vec<Node>,
@@ -70,30 +70,30 @@ pub(crate) struct State {
     pub(crate) events: Events,
     /// Nodes whose processes have something to do.
     pub(crate) ready: VecDeque<NodeIx>,
-    /// Tasks of the story that sleep.
+    /// The wakers of sleeping test tasks.
     pub(crate) sleepers: BTreeMap<u64, Waker>,
     pub(crate) network: Network,
     pub(crate) trace: Trace,
     pub(crate) faults: FaultCounts,
     pub(crate) damage: Arc<Vec<Damage>>,
-    /// Nodes whose machines ended as a failure, and why.
+    /// The node and the reason of each failure halt.
     failures: Vec<(String, String)>,
-    /// Files and directories of which an operation, lists aside, was made to fail.
+    /// The paths on which an injected error failed an operation other than a listing.
     pub(crate) failed_paths: BTreeSet<(NodeIx, u16, Arc<str>)>,
     pub(crate) watches_messages: bool,
     pub(crate) watches_effects: bool,
     pub(crate) stopping: bool,
-    /// Nodes whose disk operation came at which they die, and whether their power goes too.
+    /// Nodes that have reached their crash points, and whether they lose power.
     pub(crate) doomed: Vec<(NodeIx, bool)>,
-    /// Inputs that all nodes' machines handled.
+    /// The number of inputs that all state machines have handled.
     pub(crate) inputs: u64,
-    /// The run ends because it grew beyond a limit.
+    /// Whether the run is ending because it exceeded a limit.
     pub(crate) outgrown: bool,
     next_call: u64,
     next_sleeper: u64,
 }
 
-/// Which volume an operation is about.
+/// Returns the volume that an operation targets.
 pub(crate) fn volume_of(request: &DiskRequest) -> u16 {
     if let DiskRequest::Rename { from, to } = request {
         assert!(from.volume == to.volume, "a rename from one volume to another: {from} to {to}");
@@ -105,7 +105,7 @@ pub(crate) fn volume_of(request: &DiskRequest) -> u16 {
 }
 
 impl State {
-    /// Which limit the run is beyond.
+    /// Describes the limit that the run has exceeded, if any.
     pub(crate) fn outgrows(&self) -> Option<String> {
         let (options, trace) = (&self.options, self.trace.length());
         if self.inputs > options.inputs_limit {
@@ -119,7 +119,8 @@ impl State {
         }
     }
 
-    /// Gives a machine a call, whose answer is for `slot`; `None` if its process is not there.
+    /// Delivers a call to a state machine, whose response goes to `slot`. Returns `None` if its process is
+    /// not running.
     fn call(
         &mut self,
         name: &str,
@@ -190,7 +191,7 @@ impl World {
         self.inner.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Tells later whether anybody still has a handle to this world, which would keep its memory.
+    /// Returns a function that reports whether any handle still keeps this world's memory alive.
     pub fn remains(&self) -> impl Fn() -> bool + Send + use<> {
         let inner = Arc::downgrade(&self.inner);
         move || inner.strong_count() > 0
@@ -204,17 +205,17 @@ impl World {
         self.inner.watched.load(Ordering::Relaxed)
     }
 
-    /// Whether events are kept.
+    /// Returns whether events are recorded.
     pub(crate) fn records(&self) -> bool {
         self.inner.records
     }
 
-    /// What the run was started from.
+    /// Returns the seed of the run.
     pub fn seed(&self) -> u64 {
         self.inner.seed
     }
 
-    /// True time since the run began.
+    /// Returns the true time since the run began.
     pub fn now(&self) -> Time {
         Time(self.inner.now.load(Ordering::Relaxed))
     }
@@ -223,12 +224,12 @@ impl World {
         self.inner.now.store(now.0, Ordering::Relaxed);
     }
 
-    /// Whether somebody of the story is awake.
+    /// Returns the flag that says whether a test task is runnable.
     pub(crate) fn awake(&self) -> &Awake {
         &self.inner.awake
     }
 
-    /// A stream of random numbers for `purpose`, independent of all others of this run.
+    /// Returns a random stream for `purpose`, independent of all others in this run.
     pub fn rng(&self, purpose: &str) -> Rng {
         Rng::stream(self.inner.seed, purpose)
     }
@@ -259,7 +260,7 @@ impl World {
         .await;
     }
 
-    /// Waits for `what`, but no longer than `span`: then it is `None`.
+    /// Waits for `what`, and returns `None` if it takes longer than `span`.
     pub async fn within<F: Future>(&self, span: Span, what: F) -> Option<F::Output> {
         let (mut what, mut over) = (pin!(what), pin!(self.sleep_exactly(span)));
         poll_fn(|context| match what.as_mut().poll(context) {
@@ -269,7 +270,7 @@ impl World {
         .await
     }
 
-    /// Waits until `condition` holds, looking every 10 ms; false if it did not `within` that time.
+    /// Polls `condition` every 10 ms until it holds. Returns false if that takes longer than `within`.
     pub async fn eventually(&self, within: Span, mut condition: impl FnMut() -> bool) -> bool {
         let deadline = self.now() + within;
         loop {
@@ -283,7 +284,7 @@ impl World {
         }
     }
 
-    /// Starts a task of the story; it ends with the run.
+    /// Spawns a test task, which ends with the run.
     pub fn spawn<F>(&self, task: F) -> madsim::task::JoinHandle<F::Output>
     where
         F: Future + Send + 'static,
@@ -298,26 +299,27 @@ impl World {
         drop(self.noted(text));
     }
 
-    /// The same, of what is about to be done to the state.
+    /// Writes a line into the trace, and returns the locked state for the change that it describes.
     fn noted(&self, text: impl Display) -> MutexGuard<'_, State> {
         let mut state = self.lock();
         state.trace.line(self.now(), "world", format_args!("! {text}"));
         state
     }
 
-    /// Writes into the trace that a promise is broken.
+    /// Writes an invariant violation into the trace.
     pub fn broken(&self, checker: &str, text: &str) {
         let now = self.now();
         self.lock().trace.broken(now, checker, text);
     }
 
-    /// How many events were kept so far: 0 unless they are.
+    /// Returns the number of events recorded so far, or 0 if recording is off.
     pub fn happenings(&self) -> usize {
         self.lock().trace.recorder.as_ref().map_or(0, |recorder| recorder.len())
     }
 
-    /// Calls the machine `name` as its hosting process would, and waits for the answer; `None` if the process is not there
-    /// or dies. `Q` and `R` are the machine's request and response types.
+    /// Calls the state machine `name` as its hosting process would, and waits for the response. Returns
+    /// `None` if the process is not running or dies. `Q` and `R` are the state machine's request and response
+    /// types.
     pub async fn call<Q: Send + 'static, R: Send + 'static>(&self, name: &str, request: Q) -> Option<R> {
         let slot = Arc::new(Mutex::new(Slot::default()));
         self.lock().call(name, Box::new(request), Some(slot.clone()))?;
@@ -335,18 +337,19 @@ impl World {
         answer.map(|answer| *answer.downcast().expect("a call expected another machine's response type"))
     }
 
-    /// What turns a node's time into the wall clock's now.
+    /// Returns the current mapping from a node's time to wall-clock time.
     pub fn wall_clock(&self, name: &str) -> WallClock {
         let now = self.now();
         self.lock().node(name).birth(now).wall
     }
 
-    /// Tells the machine `name` what has no answer, as its hosting process would; nothing if the process is not there.
+    /// Like `call`, but does not wait for a response. Does nothing if the process is not running.
     pub fn tell<Q: Send + 'static>(&self, name: &str, request: Q) {
         self.lock().call(name, Box::new(request), None);
     }
 
-    /// Ends all nodes and tasks, and lets the executor drop them: a runtime that is dropped with tasks pending leaks them.
+    /// Stops all nodes and tasks, and lets the executor drop them. A runtime that is dropped with pending
+    /// tasks leaks them.
     pub(crate) async fn shut_down(&self) {
         {
             let mut state = self.lock();

@@ -1,4 +1,5 @@
-//! Checkers' eyes: machines after each input, messages as they are handled, and a look between inputs.
+//! Observation hooks for checkers: state machines after each input, messages, disk operations, and inspection
+//! between inputs.
 
 use std::any::{Any, TypeId};
 use std::sync::atomic::Ordering;
@@ -23,7 +24,8 @@ type DiskWatch = Box<dyn FnMut(Time, &str, &DiskRequest) + Send>;
 type MessageWatch = Box<dyn FnMut(Time, &str, &str, &Message) + Send>;
 type ArrivalWatch = Box<dyn FnMut(&str, ProcessId, &Peer, &Message) + Send>;
 
-/// All observers. They may use the world, except for [`World::inspect`] of the machine they are shown.
+/// All observers. They may use the world, but must not call [`World::inspect`] on the state machine that they
+/// are given.
 #[derive(Default)]
 pub(super) struct Observers {
     machines: Vec<(TypeId, MachineWatch)>,
@@ -35,8 +37,8 @@ pub(super) struct Observers {
 }
 
 impl World {
-    /// Shows each machine of type `M` to `watch` after each of its inputs, when its effects are under way, with the true
-    /// time and the node's name.
+    /// Calls `watch` with the true time, the node name and the state machine after each input to a machine of
+    /// type `M`, once its effects have been issued.
     pub fn observe<M: 'static>(&self, mut watch: impl FnMut(Time, &str, &M) + Send + 'static) {
         let watch: MachineWatch = Box::new(move |now, name, machine| {
             watch(now, name, machine.downcast_ref().expect("it was chosen by its type"));
@@ -45,21 +47,22 @@ impl World {
         self.inner.watched.store(true, Ordering::Relaxed);
     }
 
-    /// Shows each master after each input.
+    /// Observes each master after each input.
     pub fn observe_master(&self, mut watch: impl FnMut(Time, &Master) + Send + 'static) {
         self.observe::<Master>(move |now, _, master| watch(now, master));
     }
 
-    /// Shows each chunkserver after each input.
+    /// Observes each chunkserver after each input.
     pub fn observe_chunkserver(&self, watch: impl FnMut(Time, &str, &Chunkserver) + Send + 'static) {
         self.observe::<Chunkserver>(watch);
     }
 
-    /// Shows each machine of type `M` as its process ends, killed or not, with the node's name.
+    /// Calls `watch` with the node name and the state machine whenever a process of type `M` is killed or
+    /// halts.
     pub fn observe_ends<M: Send + 'static>(&self, mut watch: impl FnMut(&str, &M) + Send + 'static) {
         let watch: EndWatch = Box::new(move |name, machine| {
             let machine = machine.downcast_ref::<Mutex<M>>();
-            // One that ends while it is shown to an observer has been shown.
+            // A state machine that ends while it is being observed is locked, and has just been seen.
             if let Some(Ok(machine)) = machine.map(Mutex::try_lock) {
                 watch(name, &machine);
             }
@@ -67,32 +70,33 @@ impl World {
         self.observers().ends.push(watch);
     }
 
-    /// Shows each message when its receiver is about to handle it: true time, sender, receiver.
+    /// Calls `watch` with the true time, the sender and the receiver just before each message is handled.
     pub fn observe_messages(&self, watch: impl FnMut(Time, &str, &str, &Message) + Send + 'static) {
         self.observers().messages.push(Box::new(watch));
         self.lock().watches_messages = true;
     }
 
-    /// Shows each message when its receiver is about to handle it, as the receiver sees it: receiver, its process, and the
-    /// connection that it came by.
+    /// Calls `watch` with the receiver, its process id and the connection just before each message is
+    /// handled.
     pub fn observe_arrivals(&self, watch: impl FnMut(&str, ProcessId, &Peer, &Message) + Send + 'static) {
         self.observers().arrivals.push(Box::new(watch));
         self.lock().watches_messages = true;
     }
 
-    /// Shows each message as it is sent, whether or not it arrives: true time, sender, its process, and to whom.
+    /// Calls `watch` with the true time, the sender, its process id and the destination of each message sent,
+    /// whether or not it arrives.
     pub fn observe_sends(&self, watch: impl FnMut(Time, &str, ProcessId, &Peer, &Message) + Send + 'static) {
         self.observers().sends.push(Box::new(watch));
         self.lock().watches_effects = true;
     }
 
-    /// Shows each disk operation as it is asked for, before it is carried out: true time, and the node's name.
+    /// Calls `watch` with the true time and the node name when each disk operation is issued.
     pub fn observe_disks(&self, watch: impl FnMut(Time, &str, &DiskRequest) + Send + 'static) {
         self.observers().disks.push(Box::new(watch));
         self.lock().watches_effects = true;
     }
 
-    /// What is wrong now, and with which node.
+    /// Returns the current fault conditions as (node, description).
     pub fn troubles(&self) -> Vec<(String, String)> {
         let state = self.lock();
         let all = conditions(&state.nodes, &state.network, &state.options);
@@ -101,7 +105,7 @@ impl World {
             .collect()
     }
 
-    /// Looks at a machine between two inputs; `None` if it does not run or is not an `M`.
+    /// Inspects a state machine between inputs. Returns `None` if it is not running or is not an `M`.
     pub fn inspect<M: Send + 'static, R>(&self, name: &str, look: impl FnOnce(&M) -> R) -> Option<R> {
         let machine: Arc<dyn Any + Send + Sync> = self.lock().node(name).machine.clone()?;
         let machine = machine.downcast::<Mutex<M>>().ok()?;
@@ -126,7 +130,7 @@ impl World {
             (node.name.clone(), node.machine.clone())
         };
         let Some(machine) = machine else { return };
-        // Whoever ends a process from within an observer has them all.
+        // If an observer ended this process, it already holds the lock.
         if let Ok(mut observers) = self.inner.observers.try_lock() {
             observers.ends.iter_mut().for_each(|watch| watch(&name, &*machine));
         }

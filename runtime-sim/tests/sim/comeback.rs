@@ -1,8 +1,8 @@
-//! Asking what a crash would leave.
+//! Tests of the crash-recovery check.
 
 use super::*;
 
-/// Adds a byte to a file, syncs it, and ends with the number of bytes.
+/// Appends a byte to a file, syncs it, and halts with the file's length as the reason.
 #[derive(Debug, Default)]
 struct Counter(u64);
 
@@ -78,7 +78,7 @@ fn a_new_process_may_go_down_again_before_one_recovers() {
             world.comeback("a", crash, &mut Rng::new(1), |_| Counter::default()).halted
         };
         assert_eq!(end(None, true).as_deref(), Some("1 bytes"));
-        // What the first one wrote the second one finds, unless the power took it.
+        // The second process finds what the first wrote, unless a power cut lost it.
         assert_eq!(end(Some(2), false).as_deref(), Some("2 bytes"));
         assert_eq!(end(Some(0), true).as_deref(), Some("1 bytes"));
     });

@@ -1,4 +1,4 @@
-//! Messages that come late or again.
+//! Tests of late and duplicated messages, and of crash points.
 
 use super::*;
 
@@ -35,13 +35,13 @@ fn data(chunk: u64, record: u64) -> Message {
     })
 }
 
-/// `a` begins a disk operation, and a second passes.
+/// Starts a disk operation on `a`, and waits one second.
 async fn begin(world: &World, request: DiskRequest) {
     tell(world, "a", Order::Begin(request)).await;
     world.sleep(SECOND).await;
 }
 
-/// How many lines of a log contain `text`.
+/// Counts the lines of a node's log that contain `text`.
 fn heard(world: &World, node: &str, text: &str) -> usize {
     log(world, node).iter().filter(|line| line.contains(text)).count()
 }

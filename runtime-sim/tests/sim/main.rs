@@ -1,4 +1,4 @@
-//! The simulator's own promises, checked with toy machines.
+//! Tests of the simulator itself, mostly with toy state machines.
 #![allow(missing_docs, unreachable_pub)]
 
 mod comeback;

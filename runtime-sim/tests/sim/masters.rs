@@ -1,4 +1,4 @@
-//! Several masters with one log: whichever dies, or loses its disk, the cluster goes on.
+//! Tests of replicated masters: the cluster stays available when any one of them dies or loses its disk.
 
 use super::*;
 use crate::smoke::passes;
@@ -24,7 +24,7 @@ async fn masters(client: &ClientHandle) -> Vec<MasterStatus> {
     }
 }
 
-/// Waits until all masters have a vote and everything.
+/// Waits until all masters are live, up-to-date voters.
 async fn until_sound(world: &World, client: &ClientHandle) {
     for _ in 0..600 {
         let masters = masters(client).await;
@@ -39,7 +39,7 @@ async fn until_sound(world: &World, client: &ClientHandle) {
     panic!("not all masters are sound: {:?}", masters(client).await);
 }
 
-/// One master makes the cluster, and takes the others in.
+/// Starts a cluster with one master, and then adds the others.
 async fn start(world: &World, config: MasterConfig) -> ClientHandle {
     let config = MasterConfig { startup_grace_ms: 2_000, min_free_bytes: 1 << 20, ..config };
     world.start_master(MASTERS[0], config.clone());
@@ -96,7 +96,7 @@ fn clients_go_on_when_the_leader_dies() {
 fn a_master_that_lost_its_log_its_vote_or_its_disk_is_made_whole_by_the_others() {
     for seed in 0..8 {
         passes(seed, async move |world| {
-            // Often there is a checkpoint, and the log before it is gone.
+            // Checkpoint often, so that the earlier log is frequently gone.
             let config =
                 MasterConfig { checkpoint_bytes: 2_000, log_segment_bytes: 1_000, ..MasterConfig::default() };
             let client = start(&world, config).await;
@@ -110,7 +110,8 @@ fn a_master_that_lost_its_log_its_vote_or_its_disk_is_made_whole_by_the_others()
                 match round % 4 {
                     0 => world.wipe_volume(name, 0),
                     1 => assert!(world.remove_file(name, 0, "master-vote")),
-                    // What it has just promised, where a crash could have cut the log short.
+                    // Corrupt the last acknowledged record, where the damage could be mistaken for a torn
+                    // write.
                     2 => {
                         let (path, length) =
                             files.iter().rfind(|(path, _)| path.ends_with(".log")).expect("a log");

@@ -1,6 +1,6 @@
 use super::*;
 
-/// A busy run with every kind of fault.
+/// Runs a busy simulation with many kinds of fault.
 pub fn storm(seed: u64, options: Options, rounds: u64) -> Outcome<u64> {
     run(seed, options, move |world| async move {
         let names = ["a", "b", "c", "d"];
@@ -168,7 +168,7 @@ fn a_story_without_end_is_ended() {
     assert_eq!(outcome.simulated, Span::from_ms(56_000));
 }
 
-/// What is woken at one moment is done before the next one begins, by whomever.
+/// All tasks that are woken at one instant finish before time advances, whatever woke them.
 #[test]
 fn time_stands_still_while_the_story_is_awake() {
     alone(4, async |world| {
@@ -194,7 +194,7 @@ fn time_stands_still_while_the_story_is_awake() {
     });
 }
 
-/// Resident memory of this process in KiB.
+/// Returns the resident memory of this process in KiB.
 fn resident_kib() -> u64 {
     let status = std::fs::read_to_string("/proc/self/status").unwrap();
     let line = status.lines().find(|line| line.starts_with("VmRSS:")).unwrap();

@@ -67,12 +67,12 @@ async fn get(client: &ClientHandle, path: &str) -> Vec<u8> {
     all
 }
 
-/// Runs a story of whole clusters, which has to end well.
+/// Runs a whole-cluster test, which must pass.
 pub(crate) fn passes(seed: u64, story: impl AsyncFnOnce(World) + Send + 'static) {
     toy::passes(seed, Options { simulated_limit: Span::from_ms(600_000), ..toy::options() }, story);
 }
 
-/// Runs a story in five worlds, each with a cluster that has had time to start.
+/// Runs a test with five seeds, each on a cluster that has had time to start.
 fn told(story: impl AsyncFnOnce(World, ClientHandle) + Clone + Send + 'static) {
     for seed in 0..5 {
         let story = story.clone();

@@ -1,23 +1,23 @@
-//! A machine that does what it is told and keeps a log of what happens to it.
+//! A toy state machine that executes the test's commands and logs its inputs.
 
 use super::*;
 
 pub const SECOND: Span = Span::from_ms(1_000);
 
-/// What a toy is told to do.
+/// A command for a toy.
 #[derive(Hash)]
 pub enum Order {
     Send(Peer, Message),
     Close(Peer),
     Disk(DiskRequest),
-    /// Only start it.
+    /// Starts a disk operation without waiting for its result.
     Begin(DiskRequest),
     WakeIn(Span),
     Halt,
     Panic,
 }
 
-/// What it answers.
+/// A toy's response to a command.
 pub enum Answer {
     Done,
     Disk(DiskResult),
@@ -25,7 +25,7 @@ pub enum Answer {
 
 #[derive(Default)]
 pub struct Toy {
-    /// Answers read requests.
+    /// Whether it answers read requests.
     pub echoes: bool,
     pub log: Vec<String>,
     pub conns: Vec<ConnId>,
@@ -113,7 +113,7 @@ pub fn options() -> Options {
     Options { trace: TraceMode::Full, ..Options::default() }
 }
 
-/// Runs a story, which has to end well.
+/// Runs a test, which must pass.
 pub fn passes<T: Send + 'static>(
     seed: u64,
     options: Options,
@@ -127,7 +127,7 @@ pub fn passes<T: Send + 'static>(
     (told, outcome.faults)
 }
 
-/// The same with a toy `a`.
+/// Like `passes`, with one toy, `a`.
 pub fn alone<T: Send + 'static>(
     seed: u64,
     story: impl AsyncFnOnce(World) -> T + Send + 'static,
@@ -138,7 +138,7 @@ pub fn alone<T: Send + 'static>(
     })
 }
 
-/// The same with an asking toy `a` and an echoing one `b`.
+/// Like `passes`, with a toy `a` and an echoing toy `b`.
 pub fn pair(seed: u64, options: Options, story: impl AsyncFnOnce(World) + Send + 'static) -> FaultCounts {
     let ((), faults) = passes(seed, options, async move |world| {
         start(&world, "a", false);
@@ -148,7 +148,7 @@ pub fn pair(seed: u64, options: Options, story: impl AsyncFnOnce(World) + Send +
     faults
 }
 
-/// `a` asks `b`, and a second passes.
+/// Sends a request from `a` to `b`, and waits one second.
 pub async fn exchange(world: &World, read: u64) {
     send(world, "a", dial("b"), ask(read)).await;
     world.sleep(SECOND).await;
@@ -185,7 +185,7 @@ pub async fn send(world: &World, from: &str, to: Peer, message: Message) {
     tell(world, from, Order::Send(to, message)).await;
 }
 
-/// Log lines of a running toy.
+/// Returns the log of a running toy.
 pub fn log(world: &World, name: &str) -> Vec<String> {
     world.inspect(name, |toy: &Toy| toy.log.clone()).expect("the toy runs")
 }

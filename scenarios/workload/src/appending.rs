@@ -1,4 +1,4 @@
-//! Users who append to the same files, and read them meanwhile.
+//! The append workload: users append records to shared files, and read them concurrently.
 
 use std::future::Future;
 use std::pin::Pin;
@@ -15,18 +15,18 @@ use crate::generate::{Habits, Step};
 use crate::operation::{Operation, Outcome, Storage};
 use crate::perform::{Answer, open, read_bytes, status, unexpected};
 
-/// How often a writer looks where a file ends before it appends wherever that is.
+/// Attempts per conditional append. The last one is unconditional.
 const LOOKS: u32 = 5;
 
-/// What the names of their files begin with.
+/// The path prefix of the shared log files.
 const PREFIX: &str = "/log";
 
-/// Whether an operation is about such a file.
+/// Returns whether an operation belongs to this workload.
 pub fn is_log(operation: &Operation) -> bool {
     matches!(operation, Operation::Append { .. } | Operation::ReadLog { .. })
 }
 
-/// The steps of writer number `writer`, whose records get numbers of their own.
+/// Generates the steps of writer number `writer`. Record numbers are unique across writers.
 pub fn steps(rng: &mut Rng, habits: &Habits, writer: usize) -> Vec<Step> {
     let files = 1 + rng.below(2);
     let storage = rng.pick(&habits.storages).copied().unwrap_or_default();
@@ -91,7 +91,7 @@ pub(crate) async fn append(
         };
         Ok(answers.into_iter().map(place).collect())
     };
-    // What became of the records is known without it.
+    // The outcome of each record is already known.
     let _ = client.call(ClientRequest::Close { handle }).await;
     match offsets {
         Ok(offsets) if alone => Outcome::AppendedAlone(start, offsets),
@@ -100,7 +100,8 @@ pub(crate) async fn append(
     }
 }
 
-/// Appends each record where the writer believes the file to end, and where it does if that was wrong: a few times.
+/// Appends each record conditionally at the expected end of the file, and retries a few times at the actual
+/// end.
 async fn append_at_end(
     client: &impl Caller,
     (path, handle): (&str, HandleId),
@@ -122,7 +123,7 @@ async fn append_at_end(
                     place = Some(offset);
                     break;
                 }
-                // It is not in the file: sent again, it must be there once.
+                // The record was not appended, so the retry must store it exactly once.
                 Err(ClientError::LengthDiffers { length, .. }) => end = length,
                 _ => break,
             }
@@ -132,7 +133,7 @@ async fn append_at_end(
     Ok(offsets)
 }
 
-/// Drives calls that were made one after the other until all have ended.
+/// Runs the calls concurrently, starting them in order, and returns all results.
 pub(crate) async fn all<T>(calls: impl Iterator<Item = impl Future<Output = T>>) -> Vec<T> {
     let mut calls: Vec<(Option<T>, Pin<Box<_>>)> = calls.map(|call| (None, Box::pin(call))).collect();
     std::future::poll_fn(|cx| {
@@ -151,13 +152,13 @@ pub(crate) async fn all<T>(calls: impl Iterator<Item = impl Future<Output = T>>)
     calls.into_iter().filter_map(|(answer, _)| answer).collect()
 }
 
-/// A file's length and its bytes, asked for in this order.
+/// Returns a file's length from `stat`, and then its bytes.
 pub async fn read_log(client: &impl Caller, path: &str) -> Answer<(u64, Vec<u8>)> {
     let stat = status(client, "Stat", MasterRequest::Stat { path: path.to_owned() }).await?;
     Ok((stat.length, read_bytes(client, path).await?))
 }
 
-/// Follows a file from its beginning for as long as the client lives, and has the ledger know what it reads.
+/// Follows a file from its start for as long as the client lives, and records the progress in the ledger.
 pub async fn follow(client: &impl Caller, path: &str, ledger: &Ledger) -> Answer<()> {
     let (handle, _) = open(client, path).await?;
     let (mut offset, mut hasher) = (0, crc32fast::Hasher::new());

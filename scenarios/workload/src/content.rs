@@ -1,4 +1,5 @@
-//! File contents that need no copy to be checked: every byte follows from the file's number and the byte's offset.
+//! Generated file contents. Every byte is a function of the content's number and length and of its offset, so
+//! checking a file needs no stored copy.
 
 use std::cell::RefCell;
 use std::collections::BTreeMap;
@@ -6,19 +7,19 @@ use std::collections::BTreeMap;
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
-/// The contents of one file. The first eight bytes spell number and length, so that whoever reads a file's beginning
-/// knows what the rest must be.
+/// The contents of one file. The first eight bytes encode the number and the length, so a reader can verify
+/// the rest from them.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Content {
     /// Unique within a run.
     pub number: u32,
-    /// Bytes.
+    /// The length in bytes.
     pub length: u32,
 }
 
 thread_local! {
-    /// Contents that were asked for: each is written, read and compared piece by piece, again and again.
+    /// A cache of generated contents, because each is written, read and compared many times.
     static MADE: RefCell<Made> = const { RefCell::new(Made { contents: BTreeMap::new(), bytes: 0 }) };
 }
 
@@ -27,13 +28,13 @@ struct Made {
     bytes: usize,
 }
 
-/// Larger contents are made anew each time.
+/// Larger contents are not cached.
 const KEPT_MAX: u32 = 1 << 20;
-/// Bytes of all that are kept.
+/// Capacity of the cache in bytes.
 const MADE_MAX: usize = 16 << 20;
 
 impl Content {
-    /// The bytes at `offset`, at most `length` of them, fewer at the end.
+    /// Returns up to `length` bytes at `offset`.
     pub fn bytes(self, offset: u64, length: u64) -> Bytes {
         let end = offset.saturating_add(length).min(u64::from(self.length));
         if offset >= end {
@@ -45,7 +46,7 @@ impl Content {
         self.make(offset, end)
     }
 
-    /// All bytes and their CRC32.
+    /// Returns all bytes and their CRC32.
     fn whole(self) -> (Bytes, u32) {
         MADE.with_borrow_mut(|made| {
             if let Some(known) = made.contents.get(&self) {
@@ -72,7 +73,7 @@ impl Content {
         Bytes::from(out).slice(skip..skip + (end - offset) as usize)
     }
 
-    /// Where `data`, read at `offset`, first differs from what it must be.
+    /// Returns the offset of the first wrong byte in `data`, which was read at `offset`.
     pub fn first_difference(self, offset: u64, data: &[u8]) -> Option<u64> {
         let expected = self.bytes(offset, data.len() as u64);
         if expected == data {
@@ -82,18 +83,18 @@ impl Content {
         Some(offset + at as u64)
     }
 
-    /// Which content a file's first eight bytes announce.
+    /// Parses the content that a file's first eight bytes identify.
     pub fn announced(beginning: &[u8]) -> Option<Content> {
         let word = u64::from_le_bytes(beginning.get(..8)?.try_into().ok()?);
         Some(Content { number: (word >> 32) as u32, length: word as u32 })
     }
 
-    /// In few characters: `#number(length)`.
+    /// Formats the content as `#number(length)`.
     pub fn brief(self) -> String {
         format!("#{}({})", self.number, self.length)
     }
 
-    /// CRC32 of the whole content.
+    /// Returns the CRC32 of the whole content.
     pub fn crc(self) -> u32 {
         if self.length <= KEPT_MAX {
             return self.whole().1;
@@ -108,7 +109,8 @@ impl Content {
         hasher.finalize()
     }
 
-    /// SplitMix64 of number and place (Steele, Lea and Flood, "Fast splittable pseudorandom number generators").
+    /// Returns SplitMix64 of the content id and the word index (Steele, Lea and Flood, "Fast splittable
+    /// pseudorandom number generators").
     fn word(self, index: u64) -> u64 {
         let id = u64::from(self.number) << 32 | u64::from(self.length);
         if index == 0 {

@@ -1,18 +1,19 @@
-//! What a file may hold that one user changes in place, judged by what that user was told.
+//! A model of a file that one user modifies in place: the set of contents that are consistent with the
+//! responses it received.
 
 use bytes::Bytes;
 
-/// So many bytes are hardly the same by chance.
+/// A match of this many bytes is unlikely to be a coincidence.
 const TELLING: usize = 8;
 
-/// A change of a file.
+/// A modification of a file.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Change {
-    /// Bytes at an offset; if the file ends before that, with zeros between.
+    /// Writes bytes at an offset, filling any gap with zeros.
     Write(u64, Bytes),
-    /// Bytes at the end.
+    /// Appends bytes.
     Add(Bytes),
-    /// Another length; what is new is zeros.
+    /// Truncates the file, or extends it with zeros.
     Length(u64),
 }
 
@@ -30,29 +31,29 @@ impl Change {
     }
 }
 
-/// All that a file may hold.
+/// All possible contents of a file.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Contents {
-    /// One if it is known, and never none.
+    /// Never empty. It has one element if the content is known.
     possible: Vec<Vec<u8>>,
-    /// One that was possible before the last changes.
+    /// One possible content from before the last changes, for diagnosing stale reads.
     before: Vec<u8>,
-    /// Changes that were asked for, in order, and of which nothing was heard yet.
+    /// Requested changes whose outcome is still pending, in order.
     asked: Vec<Change>,
 }
 
 impl Contents {
-    /// Of a new file.
+    /// Returns the model of an empty file.
     pub fn blank() -> Contents {
         Contents::of(Vec::new())
     }
 
-    /// Of a file that was stored whole.
+    /// Returns the model of a file with these bytes.
     pub fn of(bytes: Vec<u8>) -> Contents {
         Contents { possible: vec![bytes], before: Vec::new(), asked: Vec::new() }
     }
 
-    /// What it holds, unless nobody knows.
+    /// Returns the content, if it is certain.
     pub fn known(&self) -> Option<&[u8]> {
         match &self.possible[..] {
             [one] if self.asked.is_empty() => Some(one),
@@ -60,17 +61,17 @@ impl Contents {
         }
     }
 
-    /// A change is asked for.
+    /// Records a requested change.
     pub fn ask(&mut self, change: Change) {
         self.asked.push(change);
     }
 
-    /// How many changes nothing was heard of.
+    /// Returns the number of pending changes.
     pub fn asked(&self) -> usize {
         self.asked.len()
     }
 
-    /// How long the file may be at the most, with all that was asked for.
+    /// Returns the maximum length of the file after all pending changes.
     pub fn longest(&self) -> u64 {
         let longest = self.possible.iter().map(Vec::len).max().unwrap_or_default() as u64;
         self.asked.iter().fold(longest, |length, change| match change {
@@ -80,7 +81,7 @@ impl Contents {
         })
     }
 
-    /// All that was asked for is done. Returns how many changes that were.
+    /// Applies all pending changes, and returns their number.
     pub fn done(&mut self) -> u64 {
         if !self.asked.is_empty() {
             self.before = self.possible[0].clone();
@@ -91,7 +92,8 @@ impl Contents {
         self.settle()
     }
 
-    /// Nobody knows what was done of all that was asked for: any number of its first changes, each of them whole. Returns how many there are.
+    /// Records that any prefix of the pending changes may have been applied, each one atomically. Returns
+    /// their number.
     pub fn doubt(&mut self) -> u64 {
         let mut next = self.possible.clone();
         for change in &self.asked {
@@ -101,7 +103,7 @@ impl Contents {
         self.settle()
     }
 
-    /// Nobody knows whether all that was asked for was done, which is one step.
+    /// Records that either all of the pending changes were applied, or none.
     pub fn doubt_whole(&mut self) {
         let before = self.possible.clone();
         self.done();
@@ -109,7 +111,7 @@ impl Contents {
         self.settle();
     }
 
-    /// Nothing of what was asked for was sent.
+    /// Discards the pending changes, which were never sent.
     pub fn forget(&mut self) {
         self.asked.clear();
     }
@@ -120,7 +122,7 @@ impl Contents {
         std::mem::take(&mut self.asked).len() as u64
     }
 
-    /// The last change added bytes, and the user was told where: the file ended there.
+    /// Records that the last change appended `length` bytes at `offset`, which reveals the file's length.
     pub fn added_at(&mut self, offset: u64, length: u64) -> Result<(), String> {
         let ends: Vec<usize> = self.possible.iter().map(Vec::len).collect();
         self.possible.retain(|content| content.len() as u64 == offset + length);
@@ -132,14 +134,14 @@ impl Contents {
         Ok(())
     }
 
-    /// Somebody has read the whole file: it holds this, and nothing else from now on.
+    /// Checks the result of reading the whole file, which becomes the only possible content.
     pub fn see(&mut self, bytes: &[u8]) -> Result<(), String> {
         let judged = self.check(bytes);
         self.possible = vec![bytes.to_vec()];
         judged
     }
 
-    /// Whether it may hold this; if not, what a reader would say.
+    /// Checks that the file may have this content, and describes the difference if not.
     pub fn check(&self, bytes: &[u8]) -> Result<(), String> {
         if self.possible.iter().any(|content| content == bytes) {
             return Ok(());
@@ -167,7 +169,8 @@ mod tests {
         Change::Write(offset, Bytes::from_static(bytes))
     }
 
-    /// A file that holds `abcdef`, and changes of it that make `abXYef`, `abXYef\0\0Z`, `abXY` and `abXY!`.
+    /// Returns a file with `abcdef` and pending changes that make it `abXYef`, `abXYef\0\0Z`, `abXY` and
+    /// `abXY!`.
     fn asked() -> Contents {
         let mut contents = Contents::blank();
         contents.ask(Change::Add(Bytes::from_static(b"abcdef")));

@@ -1,4 +1,5 @@
-//! Draws what one user will do, up front: the plan is data and depends on its own random stream alone.
+//! Generates one user's operations in advance. The plan is plain data, and depends only on its own random
+//! stream.
 
 use cairn_core::rng::Rng;
 use serde::{Deserialize, Serialize};
@@ -7,39 +8,37 @@ use crate::content::Content;
 use crate::operation::{Operation, Storage};
 use crate::tree::{Node, Tree};
 
-/// What users are like in one run.
+/// The workload parameters of one run.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Habits {
-    /// Operations of each user.
+    /// Number of operations per user.
     pub operations: u32,
     /// Longest pause between two operations in milliseconds.
     pub pause_ms: u64,
     /// Largest file in bytes.
     pub file_bytes: u32,
-    /// Ways in which files are stored; one is drawn for each.
+    /// The storage options, one of which is chosen for each file.
     pub storages: Vec<Storage>,
-    /// Bytes of one write call.
+    /// Bytes per write call.
     pub piece: u32,
     /// Whether the trash keeps what was deleted for the whole run, so that it can be restored.
     pub restores: bool,
 }
 
-/// An operation, and how long the user thinks before it.
+/// An operation and the pause before it.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Step {
-    /// Milliseconds.
     pub pause_ms: u64,
-    /// What.
     pub operation: Operation,
 }
 
-/// The directory that belongs to one user alone.
+/// Returns a user's private directory.
 pub fn home(user: usize) -> String {
     format!("/user{user}")
 }
 
-/// The steps of user number `user` of `users`. Numbers of contents are unique over all users.
+/// Generates the steps of user number `user` out of `users`. Content numbers are unique across users.
 pub fn steps(rng: &mut Rng, habits: &Habits, user: usize, users: usize) -> Vec<Step> {
     let mut author =
         Author { rng, habits, user, users, intended: Tree::default(), contents: 0, deleted: Vec::new() };
@@ -48,7 +47,7 @@ pub fn steps(rng: &mut Rng, habits: &Habits, user: usize, users: usize) -> Vec<S
         Operation::Mkdir { path: format!("{}/d0", home(user)), parents: false },
     ];
     for operation in &operations {
-        // The author's own tree only steers the draws; it takes every operation as done.
+        // The generator's tree only guides its choices, and assumes that every operation succeeds.
         let _ = author.intended.apply(operation);
     }
     for _ in 0..habits.operations {
@@ -70,7 +69,7 @@ struct Author<'a> {
     users: usize,
     intended: Tree,
     contents: u32,
-    /// Where something was deleted lately.
+    /// The paths that were deleted, most recent last.
     deleted: Vec<String>,
 }
 
@@ -136,7 +135,7 @@ impl Author<'_> {
         Operation::Delete { path, recursive: self.rng.chance(1, 2) }
     }
 
-    /// Mostly what was deleted lately; some of it was restored before.
+    /// Usually restores a recently deleted path, which may already have been restored.
     fn restore(&mut self) -> Operation {
         let latest = self.deleted.len().saturating_sub(3);
         match self.rng.pick(&self.deleted[latest..]) {
@@ -145,7 +144,7 @@ impl Author<'_> {
         }
     }
 
-    /// Mostly a file that should be there.
+    /// Returns a path that is usually an existing file.
     fn likely_file(&mut self) -> String {
         let files: Vec<String> = self.intended.files().map(|(path, _)| path.to_owned()).collect();
         match self.rng.pick(&files) {
@@ -154,7 +153,7 @@ impl Author<'_> {
         }
     }
 
-    /// Mostly where a file can be put.
+    /// Returns a path at which a file can usually be created.
     fn new_file(&mut self) -> String {
         let directories: Vec<String> = self
             .intended
@@ -189,7 +188,7 @@ impl Author<'_> {
     fn content(&mut self) -> Content {
         self.contents += 1;
         let number = (self.user as u32 + 1) << 20 | self.contents;
-        // Lengths at every scale, edges and emptiness among them.
+        // Use lengths of every scale, including empty files and block boundaries.
         let length = match self.rng.below(12) {
             0 => self.rng.below(9),
             1 => 65_536 * (1 + self.rng.below(3)) + self.rng.below(3) - 1,

@@ -1,20 +1,20 @@
-//! The promise behind a checker's name: its number and sentence, read from `docs/internals/testing/invariants.md`, where they stand once.
+//! Maps a checker's name to the number and text of its invariant. `docs/internals/testing/invariants.md` is
+//! the single source of both.
 
 const TABLE: &str = include_str!("../../../docs/internals/testing/invariants.md");
 
-/// A row of the table.
+/// A row of the table of invariants.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Invariant {
-    /// Its number.
     pub number: u32,
     /// What must hold.
     pub sentence: String,
-    /// When it must.
+    /// When it must hold.
     pub when: String,
     checked_by: &'static str,
 }
 
-/// All of them, in the table's order.
+/// Returns all invariants, in the table's order.
 pub fn invariants() -> impl Iterator<Item = Invariant> {
     TABLE.lines().filter_map(|line| {
         let cells: Vec<&'static str> = line.split('|').map(str::trim).collect();
@@ -24,13 +24,14 @@ pub fn invariants() -> impl Iterator<Item = Invariant> {
     })
 }
 
-/// What `checker` watches over; `None` for what is not in the table, such as a machine's own assertions.
+/// Returns the invariant that `checker` checks, or `None` if it is not in the table, as for a state machine's
+/// own assertions.
 pub fn watched_by(checker: &str) -> Option<Invariant> {
     invariants().find(|invariant| checkers(invariant.checked_by).any(|name| name == checker))
 }
 
-/// Names in a cell such as `` `checker/namespace.rs` (`durability`), `workload/model.rs` ``: the one in brackets, or the
-/// file's.
+/// Extracts the checker names from a cell such as `` `checker/namespace.rs` (`durability`),
+/// `workload/model.rs` ``: the name in parentheses, or else the file's.
 fn checkers(cell: &str) -> impl Iterator<Item = String> + '_ {
     let mut parts = cell.split('`').skip(1).step_by(2).zip(cell.split('`').step_by(2).skip(1)).peekable();
     std::iter::from_fn(move || {

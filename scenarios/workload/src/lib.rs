@@ -1,9 +1,10 @@
-//! What users do to a cluster, and what must come of it. Needs no simulator: simulated clusters and real processes are
-//! stormed with the same, and checked with the same.
+//! Workloads, reference models and checkers. They do not depend on the simulator, so simulated and real
+//! clusters are tested with the same code.
 //!
-//! [`generate::steps`] draws what a user does, [`perform::perform`] does it through any [`perform::Caller`],
-//! [`model::Model`] judges each outcome, and the [`checker`]s look at what is left. What users do at the same time to
-//! [`shared`] names is judged by [`linearizability`]. Who works on files as on a mount has a [`desk`], with a model of its own.
+//! [`generate::steps`] generates a user's operations, [`perform::perform`] executes them through any
+//! [`perform::Caller`], [`model::Model`] checks each outcome, and the [`checker`]s inspect the final state.
+//! Concurrent operations on [`shared`] names are checked for [`linearizability`]. The POSIX workload,
+//! [`desk`], has its own model.
 
 pub mod appending;
 pub mod checker;

@@ -1,5 +1,5 @@
-//! The oracle: every state that a user's files may be in, given what the user was told. No state left means that a
-//! promise was broken.
+//! The reference model: every state that a user's files may be in, given the responses that it received. If
+//! no state remains, an invariant is violated.
 
 use cairn_core::error::MasterError;
 
@@ -7,17 +7,17 @@ use crate::content::Content;
 use crate::operation::{Operation, Outcome};
 use crate::tree::{Node, Refusal, Tree};
 
-/// Changes of unknown fate that one user may have at once; beyond, the user only looks.
+/// Maximum number of changes with an unknown outcome per user. At the limit, the user only reads.
 pub const PENDING_MAX: usize = 3;
 
-/// One possible state: what is there, and what may still come of requests whose answers were lost.
+/// One possible state: the tree, and the changes with lost responses that may still take effect.
 #[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 struct World {
     tree: Tree,
     pending: Vec<Operation>,
 }
 
-/// All possible states of one user's part of the namespace. The user does one thing after the other.
+/// All possible states of one user's part of the namespace. The user's operations are sequential.
 #[derive(Clone, Debug)]
 pub struct Model {
     worlds: Vec<World>,
@@ -30,12 +30,12 @@ impl Default for Model {
 }
 
 impl Model {
-    /// Whether the user has so many changes of unknown fate that it should only look.
+    /// Returns whether the user has reached `PENDING_MAX` and should only read.
     pub fn is_crowded(&self) -> bool {
         self.worlds.iter().any(|w| w.pending.len() >= PENDING_MAX)
     }
 
-    /// Files that must exist with these contents, whatever became of the rest.
+    /// Returns the files that exist with the same content in every possible state.
     pub fn certain_files(&self) -> Vec<(String, Content)> {
         let mut expanded = self.expanded();
         let Some(first) = expanded.pop() else { return Vec::new() };
@@ -49,7 +49,7 @@ impl Model {
             .collect()
     }
 
-    /// Learns what came of an operation; fails if that is possible in no state.
+    /// Records the outcome of an operation. Fails if it is impossible in every state.
     pub fn learn(&mut self, operation: &Operation, outcome: &Outcome) -> Result<(), String> {
         match outcome {
             Outcome::Broken(what) => return Err(what.clone()),
@@ -79,7 +79,8 @@ impl Model {
         Ok(())
     }
 
-    /// Compares with all that was found once nothing was under way any more; keeps the states that match.
+    /// Keeps the states that match the tree that was `found` with no operation in flight. Fails if there is
+    /// none.
     pub fn settle(&mut self, found: &[(String, Node)]) -> Result<(), String> {
         let expanded = self.expanded();
         let found: Vec<(String, Node)> = found.iter().map(|(p, n)| (p.clone(), recognisable(*n))).collect();
@@ -100,7 +101,7 @@ impl Model {
         Ok(())
     }
 
-    /// Learns that nothing is under way any more: what has not happened by now never will. After [`Model::settle`].
+    /// Discards the pending changes, which can no longer take effect. Call this after [`Model::settle`].
     pub fn nothing_under_way(&mut self) {
         let mut worlds = std::mem::take(&mut self.worlds);
         worlds.iter_mut().for_each(|world| world.pending.clear());
@@ -113,7 +114,7 @@ impl Model {
         self.worlds = worlds;
     }
 
-    /// Every state that any of the pending changes, in any order, may have led to by now.
+    /// Returns every state that any subset of the pending changes, in any order, may have produced.
     fn expanded(&self) -> Vec<World> {
         let mut all: Vec<World> = Vec::new();
         let mut open = self.worlds.clone();
@@ -133,7 +134,7 @@ impl Model {
     }
 }
 
-/// The state after `operation` ended with `outcome`; `None` if it can't have in `tree`.
+/// Returns the state after `operation` ended with `outcome`, or `None` if that is impossible in `tree`.
 pub(crate) fn after(tree: &Tree, operation: &Operation, outcome: &Outcome) -> Option<Tree> {
     if let Outcome::Refused(error) = outcome {
         return refused(tree, operation, error).then(|| tree.clone());
@@ -178,11 +179,11 @@ pub(crate) fn after(tree: &Tree, operation: &Operation, outcome: &Outcome) -> Op
     Some(next)
 }
 
-/// Whether `error` is a right answer in this state.
+/// Returns whether `error` is a correct response in this state.
 fn refused(tree: &Tree, operation: &Operation, error: &MasterError) -> bool {
     let Some(class) = Refusal::of(error) else { return false };
     let needed = match operation {
-        // Of other users' files nothing is known; an abandoned file is refused like any other.
+        // Nothing is known about other users' files. An abandoned upload is rejected like any other.
         Operation::Peek { .. } => vec![Refusal::NotFound, Refusal::NotADirectory],
         Operation::Abandon { path, .. }
         | Operation::Get { path }
@@ -202,7 +203,7 @@ fn refused(tree: &Tree, operation: &Operation, error: &MasterError) -> bool {
     needed.contains(&class)
 }
 
-/// A node as a reader sees it: files too short to announce their number are all alike.
+/// Returns a node as a reader sees it: files too short for a header have no number.
 fn recognisable(node: Node) -> Node {
     match node {
         Node::File(Content { length, .. }) if length < 8 => Node::File(Content { number: 0, length }),

@@ -1,4 +1,4 @@
-//! One thing that a user does, and what came of it.
+//! The operations of a user, and their outcomes.
 
 use cairn_core::error::{ClientError, MasterError};
 use cairn_core::id::Durability;
@@ -17,12 +17,13 @@ pub struct Storage {
     pub quorum: u8,
     /// Chunk size in bytes.
     pub chunk_bytes: u64,
-    /// Whether an acknowledged file may hang on the page caches of W machines instead of their disks.
+    /// Whether to use `async` durability, in which a write is acknowledged from the page caches of W
+    /// machines.
     pub relaxed: bool,
 }
 
 impl Storage {
-    /// The same in the protocol's words.
+    /// Converts to the protocol's storage options.
     pub fn options(self) -> cairn_core::message::StorageOptions {
         cairn_core::message::StorageOptions {
             replication: self.replication,
@@ -33,138 +34,116 @@ impl Storage {
     }
 }
 
-/// One thing that a user does. Paths are absolute.
+/// One operation of a user. Paths are absolute.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case", deny_unknown_fields)]
 pub enum Operation {
-    /// Writes a whole file; done when it is acknowledged and visible.
+    /// Writes a whole file. It is done when it is acknowledged and visible.
     Put {
-        /// Where.
         path: String,
-        /// What.
         content: Content,
-        /// Replace a file that is there.
+        /// Replace an existing file.
         replace: bool,
-        /// Bytes of one write call; every third one is much smaller.
+        /// Bytes per write call; every third call is much smaller.
         piece: u32,
-        /// How.
         storage: Storage,
     },
-    /// Writes the first half of a file, then aborts or just walks away: the file must never appear.
+    /// Writes the first half of a file, then aborts or abandons the upload. The file must never appear.
     Abandon {
-        /// Where it would have been.
         path: String,
-        /// What it would have been.
         content: Content,
-        /// Bytes of one write call; every third one is much smaller.
+        /// Bytes per write call; every third call is much smaller.
         piece: u32,
-        /// How.
         storage: Storage,
-        /// Abort properly; else leave it to the expiry.
+        /// Abort explicitly, instead of letting the upload expire.
         politely: bool,
     },
     /// Reads a whole file.
     Get {
-        /// Which.
         path: String,
     },
-    /// Reads a whole file of another user, who may be changing it.
+    /// Reads a whole file of another user, which may be changing concurrently.
     Peek {
-        /// Which.
         path: String,
     },
     /// Reads a range.
     GetRange {
-        /// Which.
         path: String,
-        /// First byte.
         offset: u64,
-        /// Bytes.
         length: u32,
     },
-    /// Asks for attributes.
+    /// Fetches attributes.
     Stat {
-        /// Of what.
         path: String,
     },
     /// Lists a directory.
     List {
-        /// Which.
         path: String,
     },
-    /// Makes a directory.
+    /// Creates a directory.
     Mkdir {
-        /// Where.
         path: String,
-        /// With parents, and fine if it exists.
+        /// Create missing parents, and succeed if the directory exists.
         parents: bool,
     },
     /// Renames a file or tree.
     Rename {
-        /// From here
         from: String,
-        /// to there.
         to: String,
-        /// Replace a file that is there.
+        /// Replace an existing file.
         replace: bool,
     },
     /// Copies a file, without moving its data.
     Copy {
-        /// From here
         from: String,
-        /// to there.
         to: String,
-        /// Replace a file that is there.
+        /// Replace an existing file.
         replace: bool,
     },
-    /// Deletes a file or tree, into the trash.
+    /// Moves a file or tree to the trash.
     Delete {
-        /// Which.
         path: String,
-        /// Also a directory with entries.
+        /// Allow a non-empty directory.
         recursive: bool,
     },
-    /// Looks at a file, and deletes it if it is still the same one.
+    /// Stats a file, and deletes it only if it has not been replaced since.
     DeleteSeen {
-        /// Which.
         path: String,
     },
-    /// Opens a file to which others append, too, appends records, and closes it.
+    /// Opens a shared log file, appends records, and closes it.
     Append {
-        /// Which; it is made if it is missing.
+        /// The file, which is created if it is missing.
         path: String,
-        /// The number of the first record; each other one has the next.
+        /// The content number of the first record. The others follow consecutively.
         first: u32,
-        /// Their lengths in bytes.
+        /// The length of each record in bytes.
         lengths: Vec<u32>,
-        /// How the file is stored if it has to be made.
+        /// The storage options if the file is created.
         storage: Storage,
-        /// Send all without waiting for answers.
+        /// Send all records without waiting for responses.
         at_once: bool,
-        /// Have the file to itself meanwhile.
+        /// Open the file exclusively.
         alone: bool,
     },
-    /// Reads such a file.
+    /// Reads a shared log file.
     ReadLog {
-        /// Which.
         path: String,
     },
-    /// Brings the last thing deleted from `path` back to where it was.
+    /// Restores what was most recently deleted from `path`.
     Restore {
-        /// Which.
         path: String,
     },
-    /// Works on a desk: only an [`Editor`](crate::desk::act::Editor) does.
+    /// An operation of the POSIX workload, which only an [`Editor`](crate::desk::act::Editor) can perform.
     Deed(Deed),
 }
 
 impl Operation {
-    /// An [`Operation::Put`].
+    /// Returns an [`Operation::Put`].
     pub fn put(path: &str, content: Content, replace: bool, piece: u32, storage: Storage) -> Operation {
         Operation::Put { path: path.to_owned(), content, replace, piece, storage }
     }
 
-    /// The paths that it names; none on desks.
+    /// Returns the paths that the operation names; none for the POSIX workload.
     pub fn paths(&self) -> Vec<&str> {
         match self {
             Operation::Rename { from, to, .. } | Operation::Copy { from, to, .. } => vec![from, to],
@@ -185,7 +164,7 @@ impl Operation {
         }
     }
 
-    /// The paths that it names, to be changed.
+    /// Like `paths`, but mutable.
     pub fn paths_mut(&mut self) -> Vec<&mut String> {
         match self {
             Operation::Rename { from, to, .. } | Operation::Copy { from, to, .. } => vec![from, to],
@@ -206,7 +185,7 @@ impl Operation {
         }
     }
 
-    /// In few words: what, where, with which content.
+    /// Returns a short description.
     pub fn brief(&self) -> String {
         match self {
             Operation::Put { path, content, replace, .. } => {
@@ -240,7 +219,7 @@ impl Operation {
         }
     }
 
-    /// Whether it changes the namespace.
+    /// Returns whether the operation changes the namespace.
     pub fn is_change(&self) -> bool {
         matches!(
             self,
@@ -255,75 +234,69 @@ impl Operation {
     }
 }
 
-/// What came of it.
+/// The outcome of an operation.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Outcome {
-    /// Acknowledged.
+    /// The operation was acknowledged.
     Done,
-    /// A file was put; the cluster says that it has this length and checksum.
+    /// A file was stored, and the cluster reported this length and checksum.
     Stored {
-        /// Bytes.
         length: u64,
         /// CRC32 of the contents.
         crc: u32,
     },
-    /// A whole file was read, and is what its beginning announces.
+    /// A whole file was read, and matches its header.
     Read {
-        /// Bytes.
         length: u64,
-        /// What it is; `None` of files too short to say so.
+        /// The content, or `None` if the file is too short for a header.
         content: Option<Content>,
         /// CRC32 of all bytes read.
         crc: u32,
     },
-    /// This file was deleted, and no other one.
+    /// A conditional delete removed the file with this length and checksum.
     Took {
-        /// Bytes.
         length: u64,
         /// CRC32 of its contents.
         crc: u32,
     },
-    /// Where each record of a session was placed; `None` of one that may be there or not.
+    /// The offset of each record of a session, or `None` if its outcome is unknown.
     Appended(Vec<Option<u64>>),
-    /// The same of a session that had the file to itself from this length on.
+    /// Like `Appended`, for a session that had exclusive access from this length on.
     AppendedAlone(u64, Vec<Option<u64>>),
-    /// A file to which others append was read.
+    /// A shared log file was read.
     Log {
-        /// The length that it was said to have before it was opened.
+        /// The length that `stat` returned before the file was opened.
         stat: u64,
-        /// The bytes.
         bytes: Vec<u8>,
     },
     /// A range was read.
     Range {
         /// The file's length when it was opened.
         length: u64,
-        /// The bytes.
         bytes: Vec<u8>,
     },
-    /// Attributes.
+    /// The result of a `stat`.
     Attributes {
-        /// Whether it is a directory.
         directory: bool,
-        /// Bytes of a file, entries of a directory.
+        /// The bytes of a file, or the entries of a directory.
         length: u64,
         /// CRC32 of a file.
         crc: u32,
     },
     /// A whole directory: `(name, is a directory, length)`.
     Names(Vec<(String, bool, u64)>),
-    /// Definitely not done, for this reason.
+    /// Rejected, and definitely not applied.
     Refused(MasterError),
-    /// May have been done, may be done yet, or never.
+    /// The operation may have taken effect, may do so later, or never will.
     Unknown(ClientError),
-    /// Something that changes nothing did not work.
+    /// The operation failed without any effect.
     Failed(ClientError),
-    /// A promise was broken before any model was asked: bytes that nobody wrote, answers of the wrong kind.
+    /// A violation that needs no model to detect, such as wrong bytes or a response of the wrong type.
     Broken(String),
 }
 
 impl Outcome {
-    /// In few words.
+    /// Returns a short description.
     pub fn brief(&self) -> String {
         match self {
             Outcome::Done => "done".to_owned(),
@@ -352,7 +325,7 @@ impl Outcome {
     }
 }
 
-/// Whether an error says that the change was definitely not made.
+/// Returns whether an error means that the change was definitely not applied.
 pub fn is_definite(error: &MasterError) -> bool {
     matches!(
         error,

@@ -1,4 +1,5 @@
-//! Carries one operation out against any client and says what came of it. The only place that knows the client's calls.
+//! Executes one operation against any client, and classifies the result as an `Outcome`. This module maps
+//! operations to client calls.
 
 use bytes::Bytes;
 pub use cairn_core::client::Caller;
@@ -15,25 +16,25 @@ use crate::content::Content;
 use crate::operation::{Operation, Outcome, Storage, is_definite};
 use crate::shared::is_shared;
 
-/// Bytes of one read call.
+/// Bytes per read call.
 const READ_BYTES: u32 = 256 * 1024;
 
-/// Entries of one page of a listing: more than users' directories have, so that what they are told is of one moment.
+/// Entries per page of a listing. It exceeds the size of users' directories, so each listing is atomic.
 pub const PAGE: u32 = 100;
 
-/// Where what is to be joined is for a moment.
+/// The directory for temporary files from which others are assembled.
 pub const PARTS: &str = "/parts";
 
-/// Chunks are cleaned of which so much is dead.
+/// Chunks with at least this percentage of dead bytes are compacted.
 const DEAD_PERCENT: u8 = 20;
 
-/// How often a user looks at a file that changes before it is deleted.
+/// Attempts of a conditional delete whose file keeps changing.
 const LOOKS: u32 = 3;
 
-/// Entries of one page of the trash.
+/// Entries per page of the trash.
 const TRASH_PAGE: u32 = 1_000;
 
-/// What a call of a client comes to.
+/// The result of a client call.
 pub type Answer<T> = Result<T, ClientError>;
 
 /// A file that is to be stored.
@@ -45,12 +46,12 @@ pub(crate) struct NewFile<'a> {
     pub(crate) storage: Storage,
 }
 
-/// Carries `operation` out.
+/// Executes `operation`.
 pub async fn perform(client: &impl Caller, operation: &Operation) -> Outcome {
     match operation {
         Operation::Put { path, content, replace, piece, storage } => {
             let file = NewFile { path, content: *content, replace: *replace, storage: *storage };
-            // Each user has a few habits that no plan has to name.
+            // The content number selects how the file is written, so plans need not specify it.
             match content.number % 8 {
                 _ if is_shared(operation) => put(client, file, *piece).await,
                 3 if content.length >= 16 => put_joined(client, file).await,
@@ -89,7 +90,7 @@ pub async fn perform(client: &impl Caller, operation: &Operation) -> Outcome {
         }
         Operation::Rename { from, to, replace } => {
             let (from, to) = (from.clone(), to.clone());
-            // What programs publish is moved by the same rules, so some of what is shared is.
+            // `Publish` has the same semantics as a rename, so use it for some of the shared renames.
             let request = if is_shared(operation) && from < to {
                 let replaces = if *replace { Replaces::Anything } else { Replaces::Nothing };
                 MasterRequest::Publish { notes: from.clone(), from, to, replaces }
@@ -108,7 +109,7 @@ pub async fn perform(client: &impl Caller, operation: &Operation) -> Outcome {
             change(master(client, request).await)
         }
         Operation::DeleteSeen { path } => delete_seen(client, path).await,
-        // What it comes to depends on what is on the desk.
+        // The result depends on the state of the user's working directory.
         Operation::Deed(_) => Outcome::Broken("only an editor can do that".into()),
         Operation::Restore { path } => {
             let request = MasterRequest::Restore { entry: None, path: path.clone(), to: None };
@@ -117,12 +118,12 @@ pub async fn perform(client: &impl Caller, operation: &Operation) -> Outcome {
     }
 }
 
-/// A whole directory, in pages of `limit` entries.
+/// Lists a whole directory, in pages of `limit` entries.
 pub async fn list(client: &impl Caller, path: &str, limit: u32) -> Answer<Vec<(String, bool, u64)>> {
     Ok(entries(client, path, limit).await?.into_iter().map(|e| (e.path, e.directory, e.length)).collect())
 }
 
-/// The same with all attributes.
+/// Like `list`, with all attributes.
 pub(crate) async fn entries(client: &impl Caller, path: &str, limit: u32) -> Answer<Vec<FileStatus>> {
     let mut all: Vec<FileStatus> = Vec::new();
     loop {
@@ -140,7 +141,7 @@ pub(crate) async fn entries(client: &impl Caller, path: &str, limit: u32) -> Ans
     }
 }
 
-/// Everything in the trash that the client may see, page by page.
+/// Lists all trash entries that the client may see.
 pub async fn trash(client: &impl Caller) -> Answer<Vec<TrashEntry>> {
     let mut all: Vec<TrashEntry> = Vec::new();
     loop {
@@ -158,7 +159,7 @@ pub async fn trash(client: &impl Caller) -> Answer<Vec<TrashEntry>> {
     }
 }
 
-/// A request to the master through the client.
+/// Sends a request to the master through the client.
 pub async fn master(client: &impl Caller, request: MasterRequest) -> Answer<MasterReply> {
     match client.call(ClientRequest::Master(request)).await? {
         ClientResponse::Master(reply) => Ok(reply),
@@ -166,7 +167,7 @@ pub async fn master(client: &impl Caller, request: MasterRequest) -> Answer<Mast
     }
 }
 
-/// The same of a request, called `what`, that is answered with attributes.
+/// Like `master`, for a request that returns attributes. `what` names it in errors.
 pub(crate) async fn status(client: &impl Caller, what: &str, request: MasterRequest) -> Answer<FileStatus> {
     match master(client, request).await? {
         MasterReply::Status(status) => Ok(status),
@@ -182,35 +183,37 @@ fn change(result: Answer<MasterReply>) -> Outcome {
     result.map_or_else(changing, |_| Outcome::Done)
 }
 
-/// What a client asks again for as long as it may: an earlier sending may have been carried out.
+/// Returns whether the error is one that a client must keep retrying, because an earlier attempt may have
+/// been applied.
 fn is_passing(refusal: &MasterError) -> bool {
     matches!(refusal, MasterError::Unavailable(_) | MasterError::Busy(_))
 }
 
-/// What an error comes to; `otherwise` if it is no refusal.
+/// Classifies an error, using `otherwise` unless it is a definite rejection.
 fn refused(error: ClientError, otherwise: fn(ClientError) -> Outcome) -> Outcome {
     match error {
         ClientError::Master(refusal) if is_passing(&refusal) => {
             Outcome::Broken(format!("the client took a refusal that passes for an answer: {refusal}"))
         }
         ClientError::Master(refusal) if is_definite(&refusal) => Outcome::Refused(refusal),
-        // Nothing of such a file may ever appear.
+        // The file must never become visible.
         ClientError::WriteRefused(_) => Outcome::Failed(error),
         error => otherwise(error),
     }
 }
 
-/// The outcome of a failed change.
+/// Returns the outcome of a failed change.
 pub(crate) fn changing(error: ClientError) -> Outcome {
     refused(error, Outcome::Unknown)
 }
 
-/// The outcome of a failed operation that can't have changed anything.
+/// Returns the outcome of a failed operation that cannot have changed anything.
 fn without_change(error: ClientError) -> Outcome {
     refused(error, Outcome::Failed)
 }
 
-/// Deletes what it has looked at, beside a file that is not there. Whoever finds another one looks again, a few times.
+/// Stats a file and deletes it conditionally, in one batch with a missing file. Retries a few times if the
+/// file was replaced.
 async fn delete_seen(client: &impl Caller, path: &str) -> Outcome {
     let mut last = MasterError::Changed(path.to_owned());
     for _ in 0..LOOKS {
@@ -252,7 +255,7 @@ async fn create(client: &impl Caller, path: &str, replace: bool, storage: Storag
 /// Writes the content's bytes up to `end`, in pieces.
 async fn write(client: &impl Caller, handle: HandleId, content: Content, end: u64, piece: u32) -> Answer<()> {
     let (mut at, piece) = (0, piece.max(1));
-    // Clients collect small writes, and send large ones as they come.
+    // Mix the sizes, because clients buffer small writes and send large ones directly.
     for size in [piece, 1 + piece / 16, piece].into_iter().cycle() {
         if at >= end {
             break;
@@ -264,10 +267,10 @@ async fn write(client: &impl Caller, handle: HandleId, content: Content, end: u6
     Ok(())
 }
 
-/// Gives a file up whose writing has failed.
+/// Aborts the upload if writing has failed.
 async fn or_abort<T>(client: &impl Caller, handle: HandleId, written: Answer<T>) -> Answer<T> {
     if written.is_err() {
-        // How the abort ends changes nothing for the user.
+        // The result of the abort does not affect the outcome.
         let _ = client.call(ClientRequest::Abort { handle }).await;
     }
     written
@@ -291,7 +294,7 @@ pub(crate) async fn put(client: &impl Caller, file: NewFile<'_>, piece: u32) -> 
     }
 }
 
-/// The same, made of two files that are joined: each half may end anywhere in a chunk.
+/// Stores a file by concatenating two temporary files, each of which may end anywhere in a chunk.
 async fn put_joined(client: &impl Caller, file: NewFile<'_>) -> Outcome {
     let NewFile { path, content, replace, storage } = file;
     let middle = u64::from(content.length / 3 + 1);
@@ -313,13 +316,14 @@ async fn put_joined(client: &impl Caller, file: NewFile<'_>) -> Outcome {
         Err(error) => changing(error),
     };
     for source in sources {
-        // The file has what it needs of them, and nobody looks there.
+        // The new file shares their chunks, and a leftover is harmless.
         let _ = master(client, MasterRequest::Delete { path: source, recursive: false }).await;
     }
     outcome
 }
 
-/// The same, written into a file that is there, in an order of its own: with bytes that are written over, and some that are cut off.
+/// Stores a file by editing a temporary one out of order, with overwrites and a truncation, and then renaming
+/// it.
 async fn put_edited(client: &impl Caller, file: NewFile<'_>) -> Outcome {
     let NewFile { path, content, replace, storage } = file;
     let draft = format!("{PARTS}/{}.draft", content.number);
@@ -332,12 +336,13 @@ async fn put_edited(client: &impl Caller, file: NewFile<'_>) -> Outcome {
         Ok(_) => Outcome::Stored { length: content.length.into(), crc: content.crc() },
         Err(error) => changing(error),
     };
-    // What was written over is dead. Whoever gives it back must change no file; how much they manage is not told to anybody.
+    // Compact the overwritten bytes. That must not change any file; the amount reclaimed is not checked.
     let _ = clean(client, DEAD_PERCENT, u64::MAX, keeps_moved(content.number)).await;
     outcome
 }
 
-/// Whether who stores the content with this number, and cleans after that, leaves what backups of the master need.
+/// Returns whether the compaction after storing this content keeps the old chunks that backups of the master
+/// need.
 pub fn keeps_moved(number: u32) -> bool {
     number % 16 < 8
 }
@@ -379,7 +384,8 @@ async fn edit_draft(client: &impl Caller, draft: &str, content: Content, storage
     }
 }
 
-/// A file's attributes and its checksum: what the master says, or if it does not know, that of all bytes.
+/// Returns a file's attributes and checksum. If the master does not know the checksum, it is computed by
+/// reading the file.
 async fn look(client: &impl Caller, path: &str) -> Result<(FileStatus, u32), Outcome> {
     let seen =
         match master(client, MasterRequest::Stat { path: path.to_owned() }).await.map_err(without_change)? {
@@ -396,7 +402,7 @@ async fn look(client: &impl Caller, path: &str) -> Result<(FileStatus, u32), Out
     }
 }
 
-/// Stores a file that nobody else knows.
+/// Stores a temporary file that is not in the model.
 async fn put_bytes(client: &impl Caller, path: &str, data: Bytes, storage: Storage) -> Answer<()> {
     let handle = create(client, path, true, storage).await?;
     let written = client.call(ClientRequest::Write { handle, data }).await;
@@ -404,7 +410,7 @@ async fn put_bytes(client: &impl Caller, path: &str, data: Bytes, storage: Stora
     client.call(ClientRequest::Close { handle }).await.map(drop)
 }
 
-/// The same, with a note that is put beside the file where it is, if it still is the one that was stored.
+/// Stores a file, and then sets its object metadata unless it has been replaced.
 async fn put_noted(client: &impl Caller, file: NewFile<'_>, piece: u32) -> Outcome {
     let NewFile { path, content, .. } = file;
     let outcome = put(client, file, piece).await;
@@ -418,7 +424,7 @@ async fn put_noted(client: &impl Caller, file: NewFile<'_>, piece: u32) -> Outco
         Ok(MasterReply::Status(noted)) if noted.id != stored.id || noted.notes != notes => {
             Outcome::Broken(format!("{path}: “{notes}” was noted with {}, answer: {noted:?}", stored.id))
         }
-        // Another of the user's changes may be carried out late, and take the file away.
+        // An earlier change of this user may take effect late and remove the file.
         _ => outcome,
     }
 }
@@ -458,12 +464,12 @@ pub(crate) async fn read(
 async fn read_whole(client: &impl Caller, path: &str) -> Answer<Outcome> {
     let (handle, length) = open(client, path).await?;
     let outcome = read_opened(client, handle, path, length).await;
-    // A handle that can't be released costs the client memory, and tells nothing about the bytes.
+    // A failed release only costs the client memory, and says nothing about the data.
     let _ = client.call(ClientRequest::Release { handle }).await;
     outcome
 }
 
-/// All bytes of a file, whatever they are.
+/// Reads a whole file without verifying it.
 pub(crate) async fn read_bytes(client: &impl Caller, path: &str) -> Answer<Vec<u8>> {
     let (handle, length) = open(client, path).await?;
     let mut bytes = Vec::with_capacity(length as usize);
@@ -475,7 +481,7 @@ pub(crate) async fn read_bytes(client: &impl Caller, path: &str) -> Answer<Vec<u
             Err(error) => result = Err(error),
         }
     }
-    // As above.
+    // A failed release does not affect the result.
     let _ = client.call(ClientRequest::Release { handle }).await;
     result.map(|()| bytes)
 }
@@ -495,7 +501,7 @@ async fn read_opened(client: &impl Caller, handle: HandleId, path: &str, length:
             return Ok(Outcome::Broken(format!("{path}: {got} of {wanted} bytes at {at}, length {length}")));
         }
         if at == 0 && length >= 8 {
-            // A file that was changed may begin with pieces of a few bytes.
+            // The header of an edited file may span several small buffers.
             let beginning: Vec<u8> = data.iter().flatten().copied().take(8).collect();
             content = Content::announced(&beginning);
             if content.is_none_or(|content| u64::from(content.length) != length) {
@@ -517,7 +523,7 @@ async fn read_opened(client: &impl Caller, handle: HandleId, path: &str, length:
     Ok(Outcome::Read { length, content, crc })
 }
 
-/// Of a file that is open nobody may say that there is none.
+/// Classifies a read error. `NotFound` on an open file is a violation.
 fn unreadable(path: &str, error: ClientError) -> Answer<Outcome> {
     match error {
         ClientError::Master(MasterError::NotFound(_)) => {
@@ -530,7 +536,7 @@ fn unreadable(path: &str, error: ClientError) -> Answer<Outcome> {
 async fn read_range(client: &impl Caller, path: &str, offset: u64, wanted: u32) -> Answer<Outcome> {
     let (handle, length) = open(client, path).await?;
     let result = read(client, handle, offset, wanted).await;
-    // As above.
+    // A failed release does not affect the result.
     let _ = client.call(ClientRequest::Release { handle }).await;
     match result {
         Ok(data) => Ok(Outcome::Range { length, bytes: data.concat() }),

@@ -1,5 +1,5 @@
-//! What users do at the same time to the same few names: short operations in bursts, so that they overlap. No user can know
-//! what to expect; what all of them saw together is judged by [`crate::linearizability`].
+//! The shared-directory workload: bursts of short, overlapping operations on the same few names. No single
+//! user can predict the results, so [`crate::linearizability`] checks the combined history.
 
 use std::collections::BTreeSet;
 
@@ -9,10 +9,10 @@ use crate::content::Content;
 use crate::generate::{Habits, Step};
 use crate::operation::{Operation, Storage};
 
-/// The directory that belongs to everybody. It exists before the first step, and nobody deletes it.
+/// The shared directory. It exists before the first step and is never deleted.
 pub const ROOT: &str = "/shared";
 
-/// Whether an operation is on what belongs to everybody.
+/// Returns whether an operation is confined to the shared directory.
 pub fn is_shared(operation: &Operation) -> bool {
     let paths = operation.paths();
     !paths.is_empty() && paths.into_iter().all(is_below)
@@ -22,12 +22,12 @@ fn is_below(path: &str) -> bool {
     path.strip_prefix(ROOT).is_some_and(|rest| rest.is_empty() || rest.starts_with('/'))
 }
 
-/// Sharing in one run.
+/// The parameters of this workload in one run.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Sharing {
-    /// Pairs of names; a rename goes from one name of a pair to the other.
+    /// Number of name pairs. A rename goes from one name of a pair to the other.
     pub pairs: u64,
-    /// Operations of each user.
+    /// Number of operations per user.
     pub operations: u32,
     /// Longest pause between two bursts in milliseconds.
     pub pause_ms: u64,
@@ -36,7 +36,7 @@ pub struct Sharing {
 }
 
 impl Sharing {
-    /// Draws how much is shared, of files in chunks of `chunk_bytes`.
+    /// Draws random parameters for a cluster with chunks of `chunk_bytes`.
     pub fn draw(rng: &mut Rng, chunk_bytes: u64) -> Sharing {
         // Some files have several chunks, so that one may be replaced while a reader is between two of them.
         let few_chunks = chunk_bytes * (2 + rng.below(3));
@@ -49,7 +49,7 @@ impl Sharing {
     }
 }
 
-/// All shared names that steps may make.
+/// Returns all shared names that the steps may create.
 pub fn names<'a>(steps: impl Iterator<Item = &'a Step>) -> Vec<String> {
     let made = steps.filter_map(|step| match &step.operation {
         Operation::Put { path, .. }
@@ -61,7 +61,7 @@ pub fn names<'a>(steps: impl Iterator<Item = &'a Step>) -> Vec<String> {
     made.cloned().collect::<BTreeSet<_>>().into_iter().collect()
 }
 
-/// What a last user looks at, once nobody changes anything any more.
+/// Returns the reads that check the final state, after all changes have ended.
 pub fn looks(names: &[String]) -> Vec<Operation> {
     let mut looks = vec![Operation::List { path: ROOT.to_owned() }];
     for path in names {
@@ -75,7 +75,7 @@ fn name(pair: u64, side: u64) -> String {
     format!("{ROOT}/{}{pair}", ["a", "b"][side as usize % 2])
 }
 
-/// The steps of user number `user`, whose contents get numbers of their own.
+/// Generates the steps of user number `user`. Content numbers are unique across users.
 pub fn steps(rng: &mut Rng, sharing: &Sharing, habits: &Habits, user: usize) -> Vec<Step> {
     let mut author = Author { rng, sharing, habits, user, contents: 0 };
     (0..sharing.operations)
@@ -132,7 +132,8 @@ impl Author<'_> {
         Operation::Abandon { path, content: self.content(), piece, storage: self.storage(), politely }
     }
 
-    /// Mostly short, since what is short overlaps more; lengths tell contents apart in listings.
+    /// Returns mostly short contents, whose operations overlap more. Their lengths distinguish them in
+    /// listings.
     fn content(&mut self) -> Content {
         self.contents += 1;
         let number = (self.user as u32 + 1) << 20 | self.contents;

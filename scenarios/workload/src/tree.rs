@@ -1,4 +1,4 @@
-//! A namespace small enough to be obviously right: paths in a sorted map, and a trash.
+//! A reference namespace that is simple enough to be obviously correct: a sorted map of paths, and a trash.
 
 use std::collections::BTreeMap;
 
@@ -7,34 +7,32 @@ use cairn_core::error::MasterError;
 use crate::content::Content;
 use crate::operation::Operation;
 
-/// What is at a path.
+/// The entry at a path.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Node {
-    /// A directory.
     Directory,
-    /// A file.
     File(Content),
 }
 
-/// Classes of refusals, for comparison without their texts.
+/// Error classes, for comparing rejections without their messages.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Refusal {
-    /// Something is not there.
+    /// A path does not exist.
     NotFound,
-    /// Something is there.
+    /// A path already exists.
     Exists,
     /// A file where a directory is needed.
     NotADirectory,
     /// A directory where a file is needed.
     IsADirectory,
-    /// A directory with entries.
+    /// A directory is not empty.
     NotEmpty,
-    /// The request makes no sense.
+    /// The request is invalid.
     Invalid,
 }
 
 impl Refusal {
-    /// The class of the master's error; `None` of those that a model does not predict.
+    /// Returns the class of a master's error, or `None` for errors that the model does not predict.
     pub fn of(error: &MasterError) -> Option<Refusal> {
         Some(match error {
             MasterError::NotFound(_) => Refusal::NotFound,
@@ -52,17 +50,17 @@ impl Refusal {
 #[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Tree {
     nodes: BTreeMap<String, Node>,
-    /// Oldest first: where it was, and everything that was below it by its path relative to there.
+    /// Oldest first: the deleted path, and its subtree by relative path.
     trash: Vec<(String, BTreeMap<String, Node>)>,
 }
 
 impl Tree {
-    /// What is at `path`.
+    /// Returns the entry at `path`.
     pub fn node(&self, path: &str) -> Option<Node> {
         if path == "/" { Some(Node::Directory) } else { self.nodes.get(path).copied() }
     }
 
-    /// All files.
+    /// Returns all files with their contents.
     pub fn files(&self) -> impl Iterator<Item = (&str, Content)> {
         self.nodes.iter().filter_map(|(path, node)| match node {
             Node::File(content) => Some((path.as_str(), *content)),
@@ -70,12 +68,12 @@ impl Tree {
         })
     }
 
-    /// Everything, in order of paths.
+    /// Returns all entries, sorted by path.
     pub fn nodes(&self) -> impl Iterator<Item = (&str, Node)> {
         self.nodes.iter().map(|(path, node)| (path.as_str(), *node))
     }
 
-    /// What is in a directory: names, whole paths, and what they lead to.
+    /// Returns the name, full path and node of each entry in a directory.
     fn entries(&self, path: &str) -> impl Iterator<Item = (&str, &str, Node)> {
         let prefix = format!("{}/", path.trim_end_matches('/'));
         let from = self.nodes.range(prefix.clone()..);
@@ -93,12 +91,12 @@ impl Tree {
         self.entries(path).map(entry).collect()
     }
 
-    /// Entries of a directory.
+    /// Returns the number of entries in a directory.
     pub fn count(&self, path: &str) -> u64 {
         self.entries(path).count() as u64
     }
 
-    /// Makes a change, or says which refusals would be right. Nothing is changed by a refused operation.
+    /// Applies a change, or returns the acceptable error classes. A rejected operation changes nothing.
     pub fn apply(&mut self, operation: &Operation) -> Result<(), Vec<Refusal>> {
         match operation {
             Operation::Put { path, content, replace, .. } => self.put(path, *content, *replace),
@@ -115,7 +113,7 @@ impl Tree {
         }
     }
 
-    /// Which refusals are right because of the directories above `path`; empty if they are as they must be.
+    /// Returns the acceptable errors caused by the ancestors of `path`, or none if they are all directories.
     fn blocked(&self, path: &str) -> Vec<Refusal> {
         for parent in parents(path) {
             match self.node(parent) {
@@ -152,7 +150,7 @@ impl Tree {
     }
 
     fn copy(&mut self, from: &str, to: &str, replace: bool) -> Result<(), Vec<Refusal>> {
-        // What is wrong with both places may be said of either.
+        // If both paths are wrong, either error is acceptable.
         let (content, mut wrong) = match self.look_up(from) {
             Ok(Node::File(content)) => (content, Vec::new()),
             Ok(Node::Directory) => (Content { number: 0, length: 0 }, vec![Refusal::IsADirectory]),
@@ -239,7 +237,7 @@ impl Tree {
         Ok(())
     }
 
-    /// Forgets what was deleted, for models of users who restore nothing.
+    /// Empties the trash, for models of users that never restore.
     pub fn empty_trash(&mut self) {
         self.trash.clear();
     }
@@ -249,7 +247,7 @@ impl Tree {
         self.trash.push((path.to_owned(), nodes));
     }
 
-    /// Takes a whole subtree out, by paths relative to `path`.
+    /// Removes a subtree and returns it, keyed by paths relative to `path`.
     fn cut(&mut self, path: &str) -> BTreeMap<String, Node> {
         let prefix = format!("{path}/");
         let keys: Vec<String> = self
@@ -266,7 +264,7 @@ impl Tree {
     }
 }
 
-/// The directories above `path`, from the root down.
+/// Returns the ancestors of `path`, from the root down.
 fn parents(path: &str) -> impl Iterator<Item = &str> {
     let cuts = path.match_indices('/').map(|(at, _)| at);
     cuts.map(move |at| if at == 0 { "/" } else { &path[..at] }).filter(move |p| *p != path)

@@ -1,4 +1,4 @@
-//! Broken promises, as checkers find them.
+//! Collects the invariant violations that checkers find.
 
 use std::fmt;
 use std::future::poll_fn;
@@ -10,12 +10,12 @@ use serde::{Deserialize, Serialize};
 
 use crate::invariant::{Invariant, watched_by};
 
-/// One broken promise.
+/// One invariant violation.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Violation {
-    /// Who found it.
+    /// The name of the checker that found it.
     pub checker: String,
-    /// What was found.
+    /// A description of the violation.
     pub text: String,
 }
 
@@ -25,16 +25,16 @@ impl fmt::Display for Violation {
             Some(Invariant { number, sentence, .. }) => {
                 write!(f, "invariant {number}, {}: {sentence}\n  {}", self.checker, self.text)
             }
-            // A machine's own assertion, for instance.
+            // For example, a state machine's own assertion.
             None => write!(f, "{}: {}", self.checker, self.text),
         }
     }
 }
 
-/// Violations kept of one run; more add nothing.
+/// Maximum number of violations recorded per run.
 const KEPT: usize = 20;
 
-/// Where checkers put what they find.
+/// The shared list to which checkers add violations.
 #[derive(Clone, Debug, Default)]
 pub struct Violations(Arc<Mutex<Found>>);
 
@@ -43,7 +43,7 @@ struct Found {
     all: Vec<Violation>,
     waker: Option<Waker>,
     listener: Option<Listener>,
-    /// Whose word counts; `None`: everybody's.
+    /// The checkers whose violations count, or `None` for all.
     heeded: Option<&'static [&'static str]>,
 }
 
@@ -56,7 +56,7 @@ impl fmt::Debug for Found {
 }
 
 impl Violations {
-    /// Adds one.
+    /// Records a violation.
     pub fn add(&self, checker: &str, text: impl Into<String>) {
         let mut found = self.lock();
         if found.heeded.is_some_and(|heeded| !heeded.contains(&checker)) {
@@ -74,36 +74,37 @@ impl Violations {
         }
     }
 
-    /// Adds what a check has found, if it has found anything.
+    /// Records a violation if `checked` is an error.
     pub fn add_err(&self, checker: &str, checked: Result<(), String>) {
         if let Err(text) = checked {
             self.add(checker, text);
         }
     }
 
-    /// Whether there is one.
+    /// Returns whether any violation has been recorded.
     pub fn any(&self) -> bool {
         !self.lock().all.is_empty()
     }
 
-    /// From now on only what these checkers find counts.
+    /// Ignores all other checkers from now on.
     pub fn heed_only(&self, checkers: &'static [&'static str]) {
         self.lock().heeded = Some(checkers);
     }
 
-    /// Tells `listener` of each one when it is found, which must not come back here.
+    /// Calls `listener` for each new violation. It must not call back into this list.
     pub fn listen(&self, listener: impl FnMut(&Violation) + Send + 'static) {
         self.lock().listener = Some(Box::new(listener));
     }
 
-    /// All of them; nobody listens any more.
+    /// Takes all violations and removes the listener.
     pub fn take(&self) -> Vec<Violation> {
         let mut found = self.lock();
         found.listener = None;
         std::mem::take(&mut found.all)
     }
 
-    /// Carries on with `story` until a promise is broken, which is `None`: what comes after that tells nothing more.
+    /// Runs `story`, and returns `None` as soon as a violation is recorded, because later events add no
+    /// information.
     pub async fn none_during<F: Future>(&self, story: F) -> Option<F::Output> {
         let mut story = pin!(story);
         poll_fn(|context| {

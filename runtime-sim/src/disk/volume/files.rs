@@ -1,23 +1,23 @@
-//! A volume's files, apart from their names: a file may have several, cached and durable, or none any more.
+//! A volume's inode table. A file may have several names, cached and durable, or none.
 
 use std::sync::Arc;
 
 use super::Inode;
 
-/// Which file. A number is used again when nothing stands for its file any more.
+/// An inode number. It is reused once no name refers to its file.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct FileId(u32);
 
-/// The files. Clones share them, each until one side changes it.
+/// The inodes. Clones share them, copy-on-write.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Files {
     inodes: Vec<Option<Arc<Inode>>>,
     free: Vec<FileId>,
-    /// With so many files it is worth looking for those that nothing stands for.
+    /// The number of files at which unreferenced ones are next collected.
     sweep_at: usize,
 }
 
-/// Files beyond those in use that are kept before anybody looks.
+/// Additional files allowed before the next collection.
 const SLACK: usize = 32;
 
 impl Files {
@@ -29,12 +29,12 @@ impl Files {
         Arc::make_mut(self.inodes[file.0 as usize].as_mut().expect("a name stands for a file"))
     }
 
-    /// How many there are.
+    /// Returns the number of allocated inodes.
     pub(super) fn count(&self) -> usize {
         self.inodes.len() - self.free.len()
     }
 
-    /// Another file. When there have come many, those are let go that are not among the `used`.
+    /// Adds a file. If the table has grown enough, first frees the files that are not in `used`.
     pub(super) fn add(&mut self, inode: Inode, used: impl Iterator<Item = FileId>) -> FileId {
         if self.count() >= self.sweep_at {
             self.keep(used);
@@ -49,7 +49,7 @@ impl Files {
         file
     }
 
-    /// Lets all files go but those.
+    /// Frees all files that are not in `used`.
     fn keep(&mut self, used: impl Iterator<Item = FileId>) {
         let mut is_used = vec![false; self.inodes.len()];
         used.for_each(|file| is_used[file.0 as usize] = true);

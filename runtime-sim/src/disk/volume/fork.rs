@@ -1,10 +1,10 @@
-//! A volume's double: what happens to it does not happen to the volume. Both share what neither changes.
+//! Copy-on-write forks of a volume. Changes to a fork do not affect the original.
 
 use super::Volume;
 use crate::options::DiskFaults;
 
 impl Volume {
-    /// A double that does what it is told: of all that may be wrong with the disk it has only the lack of room.
+    /// Returns a fork without injected faults, except for the capacity limit.
     pub(crate) fn fork(&self) -> Volume {
         let capacity_bytes = self.faults.capacity_bytes;
         let faults = DiskFaults { capacity_bytes, ..DiskFaults::default() };
@@ -39,7 +39,7 @@ mod tests {
         assert_eq!((seen(&double, "a"), seen(&double, "b")), (None, Some(b"fork".to_vec())));
         assert_eq!(seen(&volume, "a"), Some(b"late".to_vec()));
         assert_eq!(volume.durable("a").as_deref(), Some(&b"rest"[..]));
-        // The double has the same at risk: its unsynced write, not the volume's, may be lost.
+        // A power cut of the fork can lose its copy of the unsynced write.
         let mut lost = 0;
         for seed in 0..20 {
             let mut cut = volume.fork();

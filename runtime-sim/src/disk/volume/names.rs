@@ -1,4 +1,4 @@
-//! A volume's names, and changes of them that are not durable yet.
+//! A volume's namespace, and the name changes that are not yet durable.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -7,7 +7,7 @@ use rustc_hash::FxBuildHasher;
 
 use super::files::FileId;
 
-/// What a name stands for.
+/// The target of a name.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Node {
     File(FileId),
@@ -28,15 +28,15 @@ type Entries = BTreeMap<Arc<str>, Node>;
 #[allow(clippy::disallowed_types, reason = "hashed alike everywhere, and order decides nothing")]
 type Paths = std::collections::HashMap<Arc<str>, Node, FxBuildHasher>;
 
-/// All paths, and names by their directories, so that who looks into one passes over no others. Clones have paths of their own,
-/// and share a directory until one of them changes it.
+/// All names, indexed by path and by directory, so that a listing visits only its own entries. A clone copies
+/// the path index, and shares each directory copy-on-write.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Names {
     paths: Paths,
     directories: BTreeMap<Arc<str>, Arc<Entries>>,
 }
 
-/// A path's directory, and its name there.
+/// Splits a path into its directory and its last component.
 fn split(path: &str) -> (&str, &str) {
     path.rsplit_once('/').unwrap_or(("", path))
 }
@@ -72,7 +72,7 @@ impl Names {
         }
     }
 
-    /// Names in a directory, in order, and what they stand for.
+    /// Returns the entries of a directory, in order.
     pub(super) fn entries(&self, directory: &str) -> impl Iterator<Item = (&str, Node)> {
         self.directories
             .get(directory)
@@ -81,12 +81,12 @@ impl Names {
             .map(|(own, node)| (&**own, *node))
     }
 
-    /// What all names stand for.
+    /// Returns the targets of all names.
     pub(super) fn nodes(&self) -> impl Iterator<Item = Node> {
         self.directories.values().flat_map(|entries| entries.values().copied())
     }
 
-    /// Paths of those files that `choose` takes, in order, and what it makes of them.
+    /// Returns the path and the result of `choose` for each file that it accepts, sorted by path.
     pub(super) fn choose<T>(&self, choose: impl Fn(FileId) -> Option<T>) -> Vec<(String, T)> {
         let mut chosen = Vec::new();
         for (directory, entries) in &self.directories {
@@ -97,7 +97,7 @@ impl Names {
         chosen
     }
 
-    /// Takes all names from a file.
+    /// Removes all names of a file.
     pub(super) fn forget(&mut self, file: FileId) {
         self.paths.retain(|_, node| node.file() != Some(file));
         for entries in self.directories.values_mut() {
@@ -107,9 +107,9 @@ impl Names {
         }
     }
 
-    /// Names below a directory that is gone are gone.
+    /// Removes the names below directories that no longer exist.
     pub(super) fn drop_unreachable(&mut self) {
-        // In order: a directory comes before what is below it.
+        // In sorted order, a directory precedes its descendants.
         for (directory, entries) in std::mem::take(&mut self.directories) {
             if directory.is_empty() || self.get(&directory) == Some(Node::Directory) {
                 self.directories.insert(directory, entries);
@@ -122,12 +122,12 @@ impl Names {
     }
 }
 
-/// A change of names that is not yet durable.
+/// A name change that is not yet durable.
 #[derive(Clone, Debug)]
 pub(super) struct NameChange {
     pub(super) order: u64,
     pub(super) what: NameWhat,
-    /// Bits of the directories that it touches, and perhaps of others.
+    /// A one-word Bloom filter of the directories that it touches.
     bits: u64,
 }
 
@@ -137,13 +137,13 @@ impl NameChange {
         NameChange { order, what, bits }
     }
 
-    /// `bit`: the directory's.
+    /// Returns whether the change touches `directory`, whose filter bit is `bit`.
     pub(super) fn touches(&self, directory: &str, bit: u64) -> bool {
         self.bits & bit != 0 && self.what.touched().any(|touched| touched == directory)
     }
 }
 
-/// One bit for a directory: most others have another one, and need not be compared by their names.
+/// Hashes a directory to one filter bit, which avoids most string comparisons.
 pub(super) fn bit(directory: &str) -> u64 {
     1 << (directory.bytes().fold(0_u32, |sum, byte| sum.wrapping_mul(31).wrapping_add(byte.into())) % 64)
 }
@@ -156,7 +156,7 @@ pub(super) enum NameWhat {
 }
 
 impl NameWhat {
-    /// The name that it makes, or takes away.
+    /// Returns the name that the change creates or, for a removal, removes.
     pub(super) fn name(&self) -> &Arc<str> {
         match self {
             NameWhat::Make { name, .. } | NameWhat::Remove { name, .. } => name,
@@ -172,7 +172,7 @@ impl NameWhat {
         }
     }
 
-    /// The name that is not there any more.
+    /// Returns the name that the change removes, if any.
     pub(super) fn taken(&self) -> Option<&Arc<str>> {
         match self {
             NameWhat::Make { .. } => None,
@@ -180,12 +180,12 @@ impl NameWhat {
         }
     }
 
-    /// Whether a file gets a name by it that ends so.
+    /// Returns whether this is a rename to a name that ends in `suffix`.
     pub(super) fn renames_to(&self, suffix: &str) -> bool {
         matches!(self, NameWhat::Rename { to, .. } if to.ends_with(suffix))
     }
 
-    /// The directories that it makes a name in, or takes one from.
+    /// Returns the directories in which the change creates or removes a name.
     pub(super) fn touched(&self) -> impl Iterator<Item = &str> {
         self.taken().into_iter().chain([self.name()]).map(|name| parent(name))
     }

@@ -1,4 +1,4 @@
-//! What checkers see of a volume, and what outside hands do to it.
+//! External access to a volume: inspection by checkers, and edits and damage by fault injection.
 
 use std::collections::BTreeSet;
 use std::ops::Range;
@@ -14,17 +14,17 @@ fn part(bytes: &Pieces, Range { start, end }: Range<u64>) -> Bytes {
 }
 
 impl Volume {
-    /// Paths and lengths, as processes see them.
+    /// Returns the paths and lengths of all files, as processes see them.
     pub(crate) fn list_all(&self) -> Vec<(String, u64)> {
         self.names.choose(|file| Some(self.length(file)))
     }
 
-    /// Looks at a file's bytes as processes see them.
+    /// Calls `look` with a file's bytes, as processes see them.
     pub(crate) fn with_cached<R>(&self, name: &str, look: impl FnOnce(&[u8]) -> R) -> Option<R> {
         self.inode(name).ok().map(|file| look(&file.cached.whole()))
     }
 
-    /// The file of that name after any power cut.
+    /// Returns the file at `name` if its whole path is durable.
     fn surely(&self, name: &str) -> Option<&Inode> {
         let mut above = parent(name);
         while !above.is_empty() {
@@ -36,52 +36,52 @@ impl Volume {
         Some(self.files.get(self.durable.get(name)?.file()?))
     }
 
-    /// Length of what no power cut can take, of a file whose name none can take.
+    /// Returns the durable length of a file whose path is durable.
     pub(crate) fn durable_length(&self, name: &str) -> Option<u64> {
         self.surely(name).map(|file| file.durable.len())
     }
 
-    /// Up to where a file is synced, whose name no power cut can take.
+    /// Returns the length of the synced prefix of a file whose path is durable.
     pub(crate) fn synced_end(&self, name: &str) -> Option<u64> {
         self.surely(name).map(|file| file.synced_end())
     }
 
-    /// Bytes that no power cut can take, of a file whose name none can take.
+    /// Returns the durable bytes of a file whose path is durable.
     pub(crate) fn durable(&self, name: &str) -> Option<Bytes> {
         self.surely(name).map(|file| file.durable.whole())
     }
 
-    /// What there is of a range as processes see it.
+    /// Returns a range of a file as processes see it, clipped to the file's length.
     pub(crate) fn cached_part(&self, name: &str, range: Range<u64>) -> Option<Bytes> {
         self.inode(name).ok().map(|file| part(&file.cached, range))
     }
 
-    /// The same of what no power cut can take.
+    /// Like `cached_part`, for the durable bytes.
     pub(crate) fn durable_part(&self, name: &str, range: Range<u64>) -> Option<Bytes> {
         self.surely(name).map(|file| part(&file.durable, range))
     }
 
-    /// Length and CRC32 of a file as processes see it.
+    /// Returns the length and CRC32 of a file as processes see it.
     pub(crate) fn cached_sum(&self, name: &str) -> Option<(u64, u32)> {
         let file = &self.inode(name).ok()?.cached;
         Some((file.len(), file.crc(file.len())))
     }
 
-    /// The same of its first `length` bytes that no power cut can take, or of fewer if there are not so many.
+    /// Returns the length and CRC32 of up to the first `length` durable bytes of a file.
     pub(crate) fn durable_sum(&self, name: &str, length: u64) -> Option<(u64, u32)> {
         let file = &self.surely(name)?.durable;
         let length = length.min(file.len());
         Some((length, file.crc(length)))
     }
 
-    /// Names of files of which a power cut may leave something else than processes see: another name, or other bytes.
+    /// Returns the paths whose name or content a power cut may change.
     pub(crate) fn unsynced_names(&self) -> BTreeSet<Arc<str>> {
         let risky = self.names.choose(|file| self.files.get(file).is_unsynced().then_some(()));
         let risky = risky.into_iter().map(|(name, ())| Arc::from(name));
         risky.chain(self.unsynced.iter().map(|change| change.what.name().clone())).collect()
     }
 
-    /// Puts a file there, durable at once.
+    /// Creates a file that is immediately durable.
     pub(crate) fn put_by_hand(&mut self, name: &str, bytes: &[u8]) {
         let mut inode = Inode::default();
         inode.cached = Pieces::from(bytes);
@@ -104,7 +104,7 @@ impl Volume {
         self.used = self.recount();
     }
 
-    /// Removes a file, durably at once: whatever gave it its name comes to nothing.
+    /// Removes a file durably, and cancels its unsynced name changes.
     pub(crate) fn remove_by_hand(&mut self, name: &str) -> bool {
         let Ok(gone) = self.file(name) else { return false };
         Arc::make_mut(&mut self.names).remove(name);
@@ -118,7 +118,7 @@ impl Volume {
         true
     }
 
-    /// Cuts or extends a file, durably at once.
+    /// Truncates or extends a file durably.
     pub(crate) fn cut_by_hand(&mut self, name: &str, length: u64) -> bool {
         let Ok(file) = self.file(name) else { return false };
         let file = self.files.get_mut(file);
@@ -128,13 +128,14 @@ impl Volume {
         true
     }
 
-    /// Inverts a bit at rest.
+    /// Flips a bit at rest.
     pub(crate) fn flip(&mut self, name: &str, bit: u64) -> bool {
         self.was_harmed = true;
         self.file(name).is_ok_and(|file| self.files.get_mut(file).flip(bit))
     }
 
-    /// A sector was written to another file's, or to another place of its own; false if one of them is not at rest.
+    /// Simulates a write of the sector `meant` that landed on the sector `struck`. Returns false if either is
+    /// not at rest.
     pub(crate) fn misdirect(&mut self, meant: (&str, u64), struck: (&str, u64)) -> bool {
         let (Ok(from), Ok(to)) = (self.file(meant.0), self.file(struck.0)) else { return false };
         let Some(bytes) = self.files.get(from).sector_at_rest(meant.1) else { return false };
@@ -148,20 +149,20 @@ impl Volume {
         true
     }
 
-    /// Gives all flipped bytes their right values back.
+    /// Restores all corrupted bytes.
     pub(crate) fn mend(&mut self) {
         for file in self.names.nodes().filter_map(Node::file) {
             self.files.get_mut(file).mend();
         }
     }
 
-    /// Makes the sector of a byte unreadable.
+    /// Makes the sector that contains `offset` unreadable.
     pub(crate) fn spoil(&mut self, name: &str, offset: u64) -> bool {
         self.was_harmed = true;
         self.file(name).is_ok_and(|file| self.files.get_mut(file).spoil(offset))
     }
 
-    /// Files with flips or unreadable sectors: name, offset, whether flipped.
+    /// Returns the remaining damage as (path, offset, whether it is corruption rather than a bad sector).
     pub(crate) fn harm(&self) -> Vec<(String, u64, bool)> {
         if !self.was_harmed {
             return Vec::new();

@@ -42,19 +42,19 @@ fn path(name: &str) -> DiskPath {
     DiskPath::new(0, name)
 }
 
-/// A write from a file's beginning.
+/// Returns a request to write at the start of a file.
 pub(super) fn write(name: &str, bytes: &'static [u8]) -> DiskRequest {
     DiskRequest::Write { path: path(name), offset: 0, data: vec![bytes.into()], create: true }
 }
 
-/// Carries a request out at once.
+/// Executes a request immediately.
 pub(super) fn perform(volume: &mut Volume, rng: &mut Rng, request: DiskRequest) -> DiskResult {
     let mut hands = Hands { rng, counts: &mut FaultCounts::default(), sync_lost: false, failed: None };
     let mark = volume.mark();
     volume.execute(request, mark, &mut hands)
 }
 
-/// A hand may take a file away whose name is in the cache only.
+/// An external removal also works on a file whose name is not yet durable.
 #[test]
 fn what_a_hand_removed_no_sync_and_no_power_cut_brings_back() {
     for seed in 0..20 {
@@ -80,7 +80,7 @@ fn what_a_hand_removed_no_sync_and_no_power_cut_brings_back() {
     }
 }
 
-/// Two renames, and the directory between them is synced last: there is nothing in it any more.
+/// A file is renamed twice. Syncing the intermediate directory late must not restore the name there.
 #[test]
 fn a_name_that_was_passed_on_does_not_come_back_with_its_directory() {
     let rename = |from, to| DiskRequest::Rename { from: path(from), to: path(to) };
@@ -103,7 +103,7 @@ fn a_name_that_was_passed_on_does_not_come_back_with_its_directory() {
     }
 }
 
-/// One that is completed later stays at risk, and is the next one's.
+/// A change that completes later stays unsynced until the next sync.
 #[test]
 fn a_sync_of_a_directory_covers_what_was_completed_when_it_was_issued() {
     let mut rng = Rng::new(1);
@@ -142,7 +142,7 @@ fn a_file_is_let_go_when_no_name_stands_for_it_any_more() {
     assert_eq!(volume.with_cached("stays", |bytes| bytes.to_vec()), Some(b"by".to_vec()));
 }
 
-/// What a reader got is what the file was then, whoever shares its bytes.
+/// Read results share buffers with the file, but must not change with it.
 #[test]
 fn what_was_read_does_not_change_with_the_file() {
     static OLD: [u8; 8192] = [1; 8192];

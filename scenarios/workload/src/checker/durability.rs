@@ -1,4 +1,4 @@
-//! Every acknowledged file can be read and is what was written, byte for byte (invariant 1).
+//! Checks that every acknowledged file can be read and matches what was written, byte for byte (invariant 1).
 
 use super::namespace::short;
 use crate::model::Model;
@@ -8,11 +8,11 @@ use crate::violation::Violations;
 
 const NAME: &str = "durability";
 
-/// A machine that lost its power says nothing: a connection to it may stand for seconds more than one call waits. What can't be
-/// read is asked for again; what is wrong is wrong at once.
+/// A connection to a machine that lost power can outlast a call's timeout, so failed reads are retried. Wrong
+/// data is a violation immediately.
 const TRIES: usize = 3;
 
-/// Reads every file that must be there, whatever became of changes of unknown fate.
+/// Reads every file that must exist regardless of the changes with an unknown outcome.
 pub async fn check(client: &impl Caller, model: &Model, violations: &Violations) {
     for (path, content) in model.certain_files() {
         let operation = Operation::Get { path: path.clone() };

@@ -1,17 +1,18 @@
-//! The master's figures are the truth: healthy when disks are, never before (invariant 7).
+//! Checks that the master's health report is accurate: it says healthy once the disks are, and never earlier
+//! (invariant 7).
 
 use cairn_core::message::{ClusterStatus, Finding, MasterReply, MasterRequest, MasterStatus};
 
 use crate::perform::{Caller, master};
 
-/// What its violations are called.
+/// The checker name for violations.
 pub const NAME: &str = "health";
 
-/// Chunks that are looked at to name some that are not well, and how many are named.
+/// Number of chunks that are scanned for findings; `NAMED` of the findings are listed.
 const NAMED_OF: u32 = 10_000;
 const NAMED: usize = 5;
 
-/// Asks for the cluster's state as an operator would.
+/// Fetches the cluster status, as an operator would.
 pub async fn status(client: &impl Caller) -> Result<ClusterStatus, String> {
     match master(client, MasterRequest::ClusterStatus).await {
         Ok(MasterReply::Cluster(status)) => Ok(status),
@@ -20,7 +21,7 @@ pub async fn status(client: &impl Caller) -> Result<ClusterStatus, String> {
     }
 }
 
-/// The first chunks that are not as they should be, as `fsck` names them; empty if nothing can be learned.
+/// Describes the first `fsck` findings. Returns an empty string if `fsck` fails.
 pub async fn findings(client: &impl Caller) -> String {
     let Ok(MasterReply::Findings { findings, .. }) =
         master(client, MasterRequest::Fsck { after: None, limit: NAMED_OF }).await
@@ -32,7 +33,7 @@ pub async fn findings(client: &impl Caller) -> String {
     names.join(", ")
 }
 
-/// What an operator would still have to worry about.
+/// Returns an error that describes the first sign that the cluster is not healthy and idle.
 pub fn worries(status: &ClusterStatus, servers: usize) -> Result<(), String> {
     let live = status.servers.iter().filter(|s| s.live).count();
     if live != servers {

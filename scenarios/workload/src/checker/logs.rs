@@ -1,7 +1,8 @@
-//! Files to which many append (invariant 46): each record whole, in one place, exactly once if it was acknowledged, at most once if not, and
-//! in one order for all who read.
+//! Checks files with concurrent appenders (invariant 46). Each record must be complete and contiguous,
+//! present exactly once if it was acknowledged and at most once otherwise, and in the same order for all
+//! readers.
 //!
-//! A record says itself who it is ([`Content`]), so a file can be taken apart without knowing what was written.
+//! Records are self-describing ([`Content`]), so a file can be parsed without knowing what was written.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex, PoisonError};
@@ -12,26 +13,26 @@ use crate::operation::{Operation, Outcome};
 /// The checker's name.
 pub const NAME: &str = "logs";
 
-/// What users were told of the records of each file.
+/// What writers and readers have observed of each file.
 #[derive(Clone, Debug, Default)]
 pub struct Ledger(Arc<Mutex<BTreeMap<String, Log>>>);
 
 #[derive(Debug, Default)]
 struct Log {
-    /// Acknowledged records by their places.
+    /// Acknowledged records, by offset.
     placed: BTreeMap<u64, Content>,
-    /// Records of sessions, each in its order.
+    /// The records of each append session, in the order in which they were sent.
     sessions: Vec<Vec<Content>>,
-    /// Ranges that one session had to itself, and its records.
+    /// The ranges that a session wrote exclusively, with its records.
     alone: Vec<(std::ops::Range<u64>, BTreeSet<Content>)>,
-    /// How far somebody has read, with the checksum of all up to there.
+    /// The CRC32 of each prefix that a reader has seen, by length.
     read: BTreeMap<u64, u32>,
-    /// How far it was followed.
+    /// The furthest offset that a follower has reached.
     followed: u64,
 }
 
 impl Log {
-    /// Where the last acknowledged record ends.
+    /// Returns the end offset of the last acknowledged record.
     fn end(&self) -> u64 {
         self.placed.last_key_value().map_or(0, |(offset, record)| offset + u64::from(record.length))
     }
@@ -43,17 +44,18 @@ impl Ledger {
         look(files.entry(path.to_owned()).or_default())
     }
 
-    /// All files that were appended to.
+    /// Returns the paths of all known files.
     pub fn paths(&self) -> Vec<String> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner).keys().cloned().collect()
     }
 
-    /// Whether nothing was acknowledged of a file.
+    /// Returns whether no record of a file was acknowledged.
     pub fn is_blank(&self, path: &str) -> bool {
         self.with(path, |log| log.placed.is_empty())
     }
 
-    /// A file that was not read as far as it was acknowledged to be: `(path, bytes read, bytes acknowledged)`.
+    /// Finds a file whose followers have not read all acknowledged bytes: `(path, bytes read, bytes
+    /// acknowledged)`.
     pub fn lagging(&self) -> Option<(String, u64, u64)> {
         let files = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         files.iter().find_map(|(path, log)| {
@@ -61,19 +63,19 @@ impl Ledger {
         })
     }
 
-    /// How many bytes were read by whoever follows the files.
+    /// Returns the total bytes that followers have read.
     pub fn followed(&self) -> u64 {
         let files = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         files.values().map(|log| log.followed).sum()
     }
 
-    /// Whoever follows a file has read so much, all of which has this CRC32.
+    /// Records that a follower has read the first `length` bytes, with this CRC32.
     pub fn note_followed(&self, path: &str, length: u64, crc: u32) {
         self.note_read(path, length, crc);
         self.with(path, |log| log.followed = log.followed.max(length));
     }
 
-    /// Notes what is about to be done. Returns how long the file must be at least when the answer comes.
+    /// Records that an operation is starting. Returns the minimum length that it must observe.
     pub fn begin(&self, operation: &Operation) -> u64 {
         match operation {
             Operation::Append { path, first, lengths, .. } => self.with(path, |log| {
@@ -85,7 +87,7 @@ impl Ledger {
         }
     }
 
-    /// Judges what came of an operation for which `least` bytes had to be there.
+    /// Checks and records the outcome of an operation. `least` is the value that `begin` returned.
     pub fn learn(&self, operation: &Operation, outcome: &Outcome, least: u64) -> Result<(), String> {
         match (operation, outcome) {
             (
@@ -125,12 +127,12 @@ impl Ledger {
         }
     }
 
-    /// Somebody has read a file up to `length`, all of which has this CRC32.
+    /// Records that a reader has seen the first `length` bytes, with this CRC32.
     pub fn note_read(&self, path: &str, length: u64, crc: u32) {
         self.with(path, |log| log.read.insert(length, crc));
     }
 
-    /// Judges a whole file after everybody has ended. Returns how many records it has.
+    /// Checks a whole file after all users have finished, and returns its number of records.
     pub fn judge(&self, path: &str, bytes: &[u8]) -> Result<u64, String> {
         let found = take_apart(path, bytes)?;
         self.with(path, |log| {
@@ -169,7 +171,7 @@ impl Ledger {
             if let Some(stranger) = places.keys().find(|record| !sent.contains(record)) {
                 return Err(format!("{path}: nobody wrote {}", stranger.brief()));
             }
-            // In order of length, so that every byte is hashed once, however often the file was read.
+            // Go in order of length, so that each byte is hashed only once.
             let (mut hasher, mut hashed) = (crc32fast::Hasher::new(), 0);
             for (length, crc) in &log.read {
                 let more = bytes.get(hashed..*length as usize);
@@ -186,12 +188,12 @@ impl Ledger {
     }
 }
 
-/// The records of a session.
+/// Returns the records of a session.
 pub fn records(first: u32, lengths: &[u32]) -> impl Iterator<Item = Content> + '_ {
     (first..).zip(lengths).map(|(number, length)| Content { number, length: *length })
 }
 
-/// The records that a file consists of, with their places.
+/// Parses a file into its records and their offsets.
 fn take_apart(path: &str, bytes: &[u8]) -> Result<Vec<(u64, Content)>, String> {
     let (mut found, mut at) = (Vec::new(), 0);
     while at < bytes.len() {

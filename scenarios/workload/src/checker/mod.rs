@@ -1,4 +1,5 @@
-//! What must hold of a simulated cluster and of real processes alike; `docs/internals/testing/invariants.md` numbers the promises.
+//! Checkers that apply to both simulated and real clusters. `docs/internals/testing/invariants.md` numbers
+//! the invariants.
 
 pub mod durability;
 pub mod health;

@@ -1,4 +1,5 @@
-//! After healing, every user's files are in a state that the answers allowed (invariant 2).
+//! Checks that, after healing, every user's files are in a state consistent with the responses it received
+//! (invariant 2).
 
 use cairn_core::error::ClientError;
 
@@ -11,15 +12,16 @@ use crate::perform::{Caller, PAGE, list, perform};
 use crate::tree::Node;
 use crate::violation::Violations;
 
-/// What its violations are called.
+/// The checker name for violations.
 pub const NAME: &str = "namespace";
 
-/// Entries of one page when nothing changes any more: so few that most directories take several.
+/// The page size of the final listings. It is small, so that most directories need several pages.
 const FEW: u32 = 3;
 
-/// Checks what belongs to `user`. Nothing else may be under way.
+/// Checks the files of `user`. No other operation may be in flight.
 pub async fn check(client: &impl Caller, user: usize, model: &mut Model, violations: &Violations) {
-    // A file that must be there is looked for by itself first: its loss is worth more than a difference of listings.
+    // Check the required files first, so that a loss is reported as such and not as a difference between
+    // listings.
     durability::check(client, model, violations).await;
     match walk(client, &home(user)).await {
         Ok(found) => {
@@ -31,7 +33,7 @@ pub async fn check(client: &impl Caller, user: usize, model: &mut Model, violati
     }
 }
 
-/// Everything at and below `root`, files with the contents that reading them shows.
+/// Returns everything at and below `root`, reading each file to identify its content.
 async fn walk(client: &impl Caller, root: &str) -> Result<Vec<(String, Node)>, String> {
     let mut found = Vec::new();
     match list(client, root, PAGE).await {
@@ -57,7 +59,7 @@ async fn walk(client: &impl Caller, root: &str) -> Result<Vec<(String, Node)>, S
     Ok(found)
 }
 
-/// Which content a file has. Files too short to say so are told apart by the model alone, by their length.
+/// Identifies a file's content. Files too short for a header are distinguished only by their length.
 async fn identify(client: &impl Caller, path: &str, length: u64) -> Result<Content, String> {
     match perform(client, &Operation::Get { path: path.to_owned() }).await {
         Outcome::Read { content: Some(content), .. } => Ok(content),
@@ -68,7 +70,7 @@ async fn identify(client: &impl Caller, path: &str, length: u64) -> Result<Conte
     }
 }
 
-/// An outcome, in as many words as a violation takes.
+/// Formats an outcome, truncated for a violation message.
 pub fn short(outcome: &Outcome) -> String {
     let mut text = format!("{outcome:?}");
     text.truncate(text.floor_char_boundary(400));

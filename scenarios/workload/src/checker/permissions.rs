@@ -1,7 +1,8 @@
-//! Whoever lacks a permission is refused, and whoever has it is not (invariant 26).
+//! Checks that an operation is rejected exactly if the caller lacks permission (invariant 26).
 //!
-//! Everybody else in a storm is root. Here a stranger tries files and directories of all modes, owners and groups; what
-//! must come of it is POSIX's rule, told once more without a look at the master's.
+//! All other users of a run are root. Here an unprivileged user tries operations on files and directories
+//! with random modes, owners and groups. The expected result follows the POSIX rules, implemented
+//! independently of the master.
 
 use cairn_core::client::ClientRequest;
 use cairn_core::error::{ClientError, MasterError};
@@ -15,7 +16,7 @@ use crate::operation::{Operation, Outcome, Storage};
 use crate::perform::{Caller, master, perform, trash, unexpected};
 use crate::violation::Violations;
 
-/// What its violations are called.
+/// The checker name for violations.
 pub const NAME: &str = "permissions";
 
 const ROOT: &str = "/guarded";
@@ -32,10 +33,11 @@ const SET_GROUP: u16 = 0o2000;
 const SET_USER: u16 = 0o4000;
 const GROUP_EXECUTES: u16 = 0o010;
 
-/// Things tried in one run.
+/// Number of cases per run.
 const TRIED: usize = 12;
 
-/// What the stranger tries with the file `f` in the directory `d`, each in a place of its own that is open to all.
+/// An operation that the unprivileged user tries on the file `f` in the directory `d`. Each case has its own
+/// world-accessible parent directory.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Attempt {
     Stat,
@@ -46,24 +48,24 @@ enum Attempt {
     Mkdir,
     MoveOut,
     MoveIn,
-    /// A file of their own, in the place of the one there.
+    /// Replaces `f` with one of the user's own files.
     MoveOver,
     Delete,
-    /// The whole of `d`. Here `f` is a directory, with a file of root's in it.
+    /// Deletes `d` recursively. Here `f` is a directory that contains a file owned by root.
     DeleteTree,
     Chmod,
     GiveAway,
     OwnGroup,
     OtherGroup,
-    /// What programs note with it, where it is.
+    /// Sets the object metadata of `f`.
     Note,
-    /// What root is just uploading: to keep it, to write to it, to complete it, to give it up.
+    /// Renews, writes, completes or aborts one of root's uploads.
     Upload,
-    /// What its keeper deleted, by its path.
+    /// Restores the deleted `f` by its path.
     Restore,
-    /// The same by its number in the trash, which may have been told.
+    /// Restores it by its trash id, which the user may have learned.
     RestoreNumber,
-    /// A hard link to it, in a directory that is open to all.
+    /// Creates a hard link to `f` in a world-writable directory.
     Link,
 }
 
@@ -90,7 +92,7 @@ const ATTEMPTS: [Attempt; 20] = [
     Attempt::Link,
 ];
 
-/// Owner, group and mode.
+/// The owner, group and mode of a file.
 #[derive(Clone, Copy, Debug)]
 struct Guard {
     owner: &'static str,
@@ -112,7 +114,7 @@ impl Guard {
         self.owner == STRANGER
     }
 
-    /// Whether the bits of the first class that the stranger belongs to hold all that is needed.
+    /// Returns whether the first permission class that the user belongs to has all the bits in `needs`.
     fn grants(self, needs: u16) -> bool {
         let class = match (self.is_strangers(), self.group == GUESTS) {
             (true, _) => self.mode >> 6,
@@ -122,19 +124,20 @@ impl Guard {
         class & needs == needs
     }
 
-    /// Whether a program with this mode would run as its owner or group.
+    /// Returns whether the mode is set-user-ID, or set-group-ID and group-executable.
     fn sets_id(self) -> bool {
         self.mode & SET_USER != 0 || self.mode & SET_GROUP != 0 && self.mode & GROUP_EXECUTES != 0
     }
 
-    /// Whether the stranger may remove an entry of a directory with this guard; `theirs`: they own the entry.
+    /// Returns whether the user may remove an entry from this directory. `theirs` means that the user owns
+    /// the entry.
     fn removes(self, theirs: bool) -> bool {
         let sticky = self.mode & STICKY != 0;
         self.grants(WRITE | SEARCH) && (!sticky || self.is_strangers() || theirs)
     }
 }
 
-/// One attempt, and on what.
+/// An operation, and the permissions of its targets.
 #[derive(Clone, Copy, Debug)]
 struct Case {
     attempt: Attempt,
@@ -176,17 +179,17 @@ impl Case {
     }
 }
 
-/// Cases that are in place; of what was deleted, its number in the trash.
+/// The prepared cases, each with the trash id of its file if that was deleted.
 #[derive(Debug)]
 pub struct Guarded(Vec<(Case, Option<TrashId>)>);
 
-/// Who tries.
+/// Returns the identity of the unprivileged user.
 pub fn stranger() -> Identity {
     Identity { user: STRANGER.into(), groups: vec![STRANGER.into(), GUESTS.into()] }
 }
 
-/// Lays out what will be tried. `root` is root's client; the stranger's makes what is its own. `restores`: what is deleted
-/// stays in the trash for long enough.
+/// Creates the files for random cases, using root's client and, for the user's own files, the user's.
+/// `restores` means that deleted files stay in the trash long enough to be restored.
 pub async fn prepare<C: Caller>(
     root: &C,
     stranger: &C,
@@ -249,7 +252,7 @@ async fn guard<C: Caller>(root: &C, path: &str, guard: Guard) -> Result<(), Stri
     Ok(())
 }
 
-/// An empty file: permissions are the master's business alone.
+/// Returns a put of an empty file, which is enough because only the master checks permissions.
 fn put(path: &str, replace: bool) -> Operation {
     let content = Content { number: 0, length: 0 };
     Operation::Put { path: path.to_owned(), content, replace, piece: 4096, storage: Storage::default() }
@@ -262,14 +265,14 @@ fn did(outcome: Outcome) -> Result<(), String> {
     }
 }
 
-/// Has the stranger try all of it.
+/// Runs all cases as the unprivileged user.
 pub async fn check<C: Caller>(root: &C, stranger: &C, guarded: &Guarded, violations: &Violations) {
     for (i, (case, deleted)) in guarded.0.iter().enumerate() {
         let place = format!("{ROOT}/{i}");
         let refused = match attempt(root, stranger, case.attempt, (&place, *deleted)).await {
             Ok(()) => false,
             Err(ClientError::Master(MasterError::PermissionDenied { .. })) => true,
-            // What is not theirs to restore is not shown to them either.
+            // The master hides trash entries that the user may not restore.
             Err(ClientError::Master(MasterError::NotFound(_))) if case.attempt == Attempt::Restore => true,
             Err(error) => {
                 violations.add(NAME, format!("{case:?} ended with {error}"));
@@ -283,7 +286,7 @@ pub async fn check<C: Caller>(root: &C, stranger: &C, guarded: &Guarded, violati
     }
 }
 
-/// Refused if everything is that the stranger tries with an upload of root's.
+/// Tries each upload request on one of root's uploads. Returns `PermissionDenied` only if all were denied.
 async fn attempt_upload<C: Caller>(root: &C, stranger: &C, place: &str) -> Result<(), ClientError> {
     let (path, options) = (format!("{place}/upload"), StorageOptions::default());
     let begin = MasterRequest::BeginUpload { path, replace: false, mode: 0o644, options };
@@ -303,7 +306,7 @@ async fn attempt_upload<C: Caller>(root: &C, stranger: &C, place: &str) -> Resul
             break;
         }
     }
-    // Whatever became of it, nothing may be left.
+    // Clean up the upload, whatever its state.
     let _ = master(root, MasterRequest::AbortUpload { upload }).await;
     tried
 }

@@ -1,4 +1,4 @@
-//! Carries deeds out against any client, and judges what comes of them.
+//! Executes the POSIX workload's operations against any client, and checks their results against the model.
 
 use bytes::Bytes;
 use cairn_core::client::clean::{Cleaned, clean, gather};
@@ -14,38 +14,40 @@ use crate::contents::Change;
 use crate::operation::{Outcome, Storage, is_definite};
 use crate::perform::{self, Caller, NewFile, changing, master, open, put, read, read_bytes, unexpected};
 
-/// Everything is compared after so many deeds.
+/// The whole tree is compared after this many operations.
 const COMPARE_EVERY: u32 = 10;
-/// What was changed is read at once after each of so many.
+/// One in this many operations is followed by a read of what it changed.
 const READ_EVERY: u32 = 3;
-/// What was deleted for good can be used for so long by who has it open; if nobody has, only snapshots need it soon.
+/// How long a permanently deleted file stays readable while it is open. Otherwise `SOON_MS` applies, after
+/// which only snapshots retain it.
 const KEEP_MS: u64 = 600_000;
 const SOON_MS: u64 = 100;
-/// Bytes of one write call.
+/// Bytes per write call.
 const PIECE: u32 = 16 << 10;
-/// Chunks are cleaned of which so much is dead.
+/// Chunks with at least this percentage of dead bytes are compacted.
 const DEAD_PERCENT: u8 = 10;
 
-/// Somebody with a desk. If nobody knows whether a change of names was made, it may be made later: then the desk is left as it is, and a new one begun.
+/// One user of the POSIX workload, with a private working directory. A namespace change with an unknown
+/// outcome may still take effect later, so the user then abandons the directory and starts a new one.
 #[derive(Clone, Debug, Default)]
 pub struct Editor {
     home: String,
     number: u32,
     storage: Storage,
-    /// Whatever was deleted is in the trash to the end.
+    /// Whether deleted files stay in the trash for the whole run.
     keeps_trash: bool,
     has_open: bool,
-    /// What each desk begins with copies of.
+    /// The template file whose copies populate each new working directory.
     form: Option<(String, Content)>,
     is_made: bool,
     state: State,
-    /// Desks that were left, each with what may be there, in the order in which it came about.
+    /// The abandoned directories, each with its possible states in chronological order.
     left: Vec<(String, Vec<State>)>,
     deeds: u32,
 }
 
 impl Editor {
-    /// Somebody whose desks begin with `home`, and have files that are stored in one way.
+    /// Creates a user whose working directories have the prefix `home`, and whose files use `storage`.
     pub fn new(home: String, storage: Storage, keeps_trash: bool) -> Editor {
         Editor { home, storage, keeps_trash, ..Editor::default() }
     }
@@ -54,7 +56,8 @@ impl Editor {
         format!("{}-{}", self.home, self.number)
     }
 
-    /// Does something, or what comes next to it where it makes no sense. A broken promise is [`Outcome::Broken`].
+    /// Performs an operation, adapted to the current state if necessary. A violation is returned as
+    /// [`Outcome::Broken`].
     pub async fn act(&mut self, client: &impl Caller, deed: &Deed) -> Outcome {
         self.deeds += 1;
         match self.try_act(client, deed).await {
@@ -79,17 +82,17 @@ impl Editor {
             Deed::Open { file, then } => self.with_open(client, file, then).await?,
             deed => self.carry_out(client, deed).await?,
         };
-        // A desk that was just left is followed by one that is not there yet.
+        // If the directory was just abandoned, its successor does not exist yet.
         if self.is_made && self.deeds.is_multiple_of(COMPARE_EVERY) {
             self.look(client, false).await?;
         }
         Ok(outcome)
     }
 
-    /// Makes a desk with copies of a file, which take hardly any time.
+    /// Creates a working directory, populated with cheap copies of the template file.
     async fn begin(&mut self, client: &impl Caller) -> Tried<()> {
         let mkdir = |path: &str| MasterRequest::Mkdir { path: path.to_owned(), parents: true, mode: 0o755 };
-        // If that comes late, it changes nothing.
+        // This request is harmless if it takes effect late.
         master(client, mkdir(&self.desk())).await.map_err(Trouble::Failed)?;
         if self.form.is_none() {
             let (path, number) =
@@ -113,7 +116,7 @@ impl Editor {
                 (Deed::Make { path: path.into(), what: Blank::Directory }, mkdir(&to))
             };
             let mut after = self.state.clone();
-            // Nothing is there yet.
+            // This cannot fail, because the directory is new.
             let _ = after.apply(&deed);
             if let Err(error) = master(client, request).await {
                 self.leave(Some(after));
@@ -130,7 +133,7 @@ impl Editor {
             Deed::Edit { file, strokes } => self.edit(client, file, strokes).await,
             Deed::Append { file, content, mistaken } => self.append(client, file, *content, *mistaken).await,
             Deed::Clean { keep } => {
-                // How much can be moved now is not told to anybody.
+                // The amount that can be moved is not checked.
                 let _ = gather(client, None, 0, *keep, &mut Cleaned::default()).await;
                 let _ = clean(client, DEAD_PERCENT, u64::MAX, *keep).await;
                 Ok(Outcome::Done)
@@ -140,7 +143,7 @@ impl Editor {
         }
     }
 
-    /// Reads through an open file what it was, whatever has become of it meanwhile.
+    /// Opens a file, performs `then`, and checks that the handle still reads the original content.
     async fn with_open(&mut self, client: &impl Caller, file: &str, then: &[Deed]) -> Tried<Outcome> {
         let path = format!("{}{file}", self.desk());
         let Some(was) = self.known(file) else { return Ok(Outcome::Refused(MasterError::NotFound(path))) };
@@ -155,10 +158,11 @@ impl Editor {
         }
         self.has_open = false;
         let read = read(client, handle, 0, was.len() as u32 + 1).await;
-        // A handle that can't be released costs the client memory.
+        // A failed release only costs the client memory.
         let _ = client.call(ClientRequest::Release { handle }).await;
         let outcome = outcome?;
-        // While nobody can tell where a tail ends, the length is the most that it can be, and reading beyond the end fails.
+        // While the end of a tail is unknown, the reported length is an upper bound, and reading beyond the
+        // true end fails.
         if length < was.len() as u64 || length > was.len() as u64 && read.is_ok() {
             return broken(&path, format!("it was opened with {length} bytes, and has {}", was.len()));
         }
@@ -185,7 +189,7 @@ impl Editor {
         Some(self.state.node(file)?.contents()?.known()?.to_vec())
     }
 
-    /// The attributes of what is there; `None` if nothing is, as it should be.
+    /// Fetches and checks the attributes of a path. Returns `None` if it correctly does not exist.
     async fn stat(&self, client: &impl Caller, name: &str) -> Tried<Option<FileStatus>> {
         let path = format!("{}{name}", self.desk());
         let answer = master(client, MasterRequest::Stat { path: path.clone() }).await;
@@ -208,7 +212,7 @@ impl Editor {
         }
     }
 
-    /// Who knows a file by its number is now and then told the same.
+    /// Occasionally checks that a stat by file id returns the same attributes.
     async fn stat_by_number(&self, client: &impl Caller, status: &FileStatus) -> Tried<()> {
         if !self.deeds.is_multiple_of(READ_EVERY) {
             return Ok(());
@@ -216,10 +220,10 @@ impl Editor {
         let answer = perform::status(client, "StatFile", MasterRequest::StatFile { file: status.node }).await;
         let mut same = must(&status.path, answer)?;
         same.path.clone_from(&status.path);
-        // Others change classes meanwhile, and write parts together.
+        // Other clients may change storage classes and defragment files meanwhile.
         (same.replication, same.extents) = (status.replication, status.extents);
         if status.growing {
-            // Its end may have been sealed since.
+            // The tail may have been sealed since.
             (same.modified, same.growing, same.crc) = (status.modified, true, status.crc);
             (same.unsummed, same.changed) = (false, status.changed);
         }
@@ -273,7 +277,7 @@ impl Editor {
                 Outcome::Refused(refusal)
             }
             Err(error @ (ClientError::Closed | ClientError::BadHandle)) => {
-                // What a dead client has sent may still come.
+                // A dead client's request may still arrive.
                 contents.done();
                 let after = self.state.clone();
                 self.state.contents_mut(file).into_iter().for_each(|contents| *contents = before.clone());
@@ -281,7 +285,7 @@ impl Editor {
                 return Ok(Outcome::Unknown(error));
             }
             Err(error) => {
-                // It is there or not, and does not come later.
+                // The edit was either applied or not, and cannot take effect later.
                 contents.doubt_whole();
                 return Ok(Outcome::Unknown(error));
             }
@@ -291,7 +295,7 @@ impl Editor {
         Ok(outcome)
     }
 
-    /// Appends a record where the file is believed to end.
+    /// Appends a record conditionally at the expected end of the file.
     async fn append(
         &mut self,
         client: &impl Caller,
@@ -310,7 +314,7 @@ impl Editor {
         let (expected, record) = (Some(end + u64::from(mistaken)), content.bytes(0, content.length.into()));
         self.state.set_growing(file, true);
         let answer = client.call(ClientRequest::Append { handle, record: record.clone(), expected }).await;
-        // What became of the record is known without it.
+        // The outcome of the record is already known.
         let _ = client.call(ClientRequest::Close { handle }).await;
         if length != end {
             return broken(&path, format!("it has {end} bytes, and is opened for appends with {length}"));
@@ -345,7 +349,7 @@ impl Editor {
         }
     }
 
-    /// Changes names or attributes.
+    /// Performs a change of names or attributes, and checks it against the model.
     async fn change(&mut self, client: &impl Caller, deed: &Deed) -> Tried<Outcome> {
         let desk = self.desk();
         let mut after = self.state.clone();
@@ -379,12 +383,12 @@ impl Editor {
             | Deed::Concat { to, .. }
             | Deed::Move { to, .. }
             | Deed::Rename { to, .. } => to,
-            // Others read as before.
+            // The remaining snapshots must be unchanged.
             Deed::DropSnapshot { .. } | Deed::RenameSnapshot { .. } | Deed::DeleteWithSnapshots { .. } => {
                 return self.look(client, true).await.map(|()| outcome);
             }
             Deed::RestoreSnapshot { directory, name, .. } => {
-                // A directory with snapshots of its own stays, even if it was moved there.
+                // A directory with its own snapshots survives a restore, even if it was moved there later.
                 if !self.state.snapshots().any(|(path, _)| path.starts_with(&format!("{directory}/"))) {
                     or_later(compare_names(client, &format!("{desk}{directory}"), name).await)?;
                 }
@@ -393,7 +397,7 @@ impl Editor {
             _ => return Ok(outcome),
         };
         if status.as_ref().is_some_and(|status| status.growing) {
-            // The master has to ask how long it is.
+            // The length of a growing file needs a separate `stat`.
             or_later(self.stat(client, made).await.map(drop))?;
         } else if let Some(status) = status {
             let judged = self.state.judge(made, &status, false);
@@ -403,11 +407,11 @@ impl Editor {
         Ok(outcome)
     }
 
-    /// Asks for such a change. Returns the attributes that the answer has.
+    /// Sends the request for such a change. Also returns the attributes in the response, if any.
     async fn ask(&self, client: &impl Caller, deed: &Deed) -> Tried<(Outcome, Option<FileStatus>)> {
         let desk = self.desk();
         let at = |path: &str| format!("{desk}{path}");
-        // Some requests name files by their numbers, so whoever makes them has looked before.
+        // Some requests identify files by id, so look the id up first.
         let node = match deed {
             Deed::Link { file: path, .. } | Deed::Mode { path, .. } | Deed::Xattr { path, .. } => {
                 match self.stat(client, path).await? {
@@ -505,7 +509,7 @@ impl Editor {
         })
     }
 
-    /// Nobody touches this desk any more.
+    /// Abandons the working directory, which is in its current state or in `after`.
     fn leave(&mut self, after: Option<State>) {
         let desk = self.desk();
         let before = std::mem::take(&mut self.state);
@@ -514,7 +518,7 @@ impl Editor {
         self.is_made = false;
     }
 
-    /// Looks at what was just changed.
+    /// Occasionally reads back what was just changed.
     async fn read_now_and_then(&self, client: &impl Caller, name: &str) -> Tried<()> {
         if !self.deeds.is_multiple_of(READ_EVERY) {
             return Ok(());
@@ -528,13 +532,13 @@ impl Editor {
         or_later(seen)
     }
 
-    /// Compares everything, of snapshots only one unless `thoroughly`.
+    /// Compares the tree and one of its snapshots with the model, or all snapshots if `thoroughly` is set.
     async fn look(&self, client: &impl Caller, thoroughly: bool) -> Tried<()> {
         let turn = (!thoroughly).then_some(self.deeds / COMPARE_EVERY);
         or_later(compare(client, &self.desk(), &self.state, turn).await)
     }
 
-    /// Compares all desks with what may be there. Nothing may be under way.
+    /// Compares all working directories with their possible states. No operation may be in flight.
     pub async fn settle(&mut self, client: &impl Caller) -> Result<(), String> {
         if self.is_made {
             in_peace(client, &self.desk(), &self.state).await?;
@@ -552,7 +556,7 @@ impl Editor {
                 }
             }
             match found {
-                // What was done stays done.
+                // A change that has taken effect cannot be undone, so drop the earlier states.
                 Some(number) => drop(states.drain(..number)),
                 None => return first,
             }
@@ -560,7 +564,7 @@ impl Editor {
         Ok(())
     }
 
-    /// Gives all snapshots up.
+    /// Deletes all snapshots.
     pub async fn drop_snapshots(&mut self, client: &impl Caller) -> Result<(), String> {
         let desk = self.desk();
         let all =
@@ -573,13 +577,14 @@ impl Editor {
                 let request =
                     MasterRequest::DeleteSnapshot { path: format!("{desk}{directory}"), name: name.clone() };
                 match master(client, request).await {
-                    // It may be that it was never made, or that another state of the same desk had it, too.
+                    // It may never have been created, or may have been deleted for another state of the same
+                    // directory.
                     Ok(_) | Err(ClientError::Master(MasterError::NotFound(_))) => {}
                     Err(error) => {
                         return Err(format!("{desk}{directory}{SNAPSHOTS}{name} can't be deleted: {error}"));
                     }
                 }
-                // It is there.
+                // This cannot fail, because the snapshot is in the state.
                 let _ = state.apply(&Deed::DropSnapshot { directory, name });
             }
         }
@@ -587,7 +592,8 @@ impl Editor {
     }
 }
 
-/// What the client is asked for, and what the file's owner makes of it: less if something is refused.
+/// Returns the edits to send, and the corresponding model changes, which stop at the first edit that must be
+/// rejected.
 fn edits(strokes: &[Stroke], mut length: u64) -> (Vec<FileEdit>, Vec<Change>) {
     let (mut edits, mut changes, mut is_refused) = (Vec::new(), Vec::new(), false);
     let all = |content: &Content| content.bytes(0, content.length.into());

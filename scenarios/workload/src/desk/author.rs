@@ -1,4 +1,5 @@
-//! Draws what is done on a desk. What is there by then the author need not know: [`State::suit`](super::state::State::suit) does.
+//! Generates the operations of the POSIX workload. It does not track which files exist:
+//! [`State::suit`](super::state::State::suit) adapts each operation when it runs.
 
 use cairn_core::rng::Rng;
 
@@ -7,7 +8,7 @@ use crate::content::Content;
 use crate::generate::{Habits, Step};
 use crate::operation::Operation;
 
-/// The steps of user number `user`, whose contents get numbers of their own.
+/// Generates the steps of user number `user`. Content numbers are unique across users.
 pub fn steps(rng: &mut Rng, habits: &Habits, user: usize) -> Vec<Step> {
     let mut author = Author { rng, restores: habits.restores, next: (user as u32 + 1) << 20 };
     let deeds: Vec<Deed> = (0..habits.operations).map(|_| author.deed()).collect();
@@ -75,7 +76,7 @@ impl Author<'_> {
         }
     }
 
-    /// What may befall a file that is open.
+    /// Returns an operation on a file that is open.
     fn meanwhile(&mut self, file: &str) -> Deed {
         match self.rng.below(10) {
             0..3 => Deed::Edit { file: file.into(), strokes: self.strokes() },
@@ -94,7 +95,7 @@ impl Author<'_> {
     fn stroke(&mut self) -> Stroke {
         match self.rng.below(40) {
             0..19 => {
-                // Often over the beginning, and over what was written last.
+                // Often overwrite the start of the file, and so also recent writes.
                 let at = if self.rng.chance(1, 4) { 0 } else { self.rng.below(1 << 20) as u32 };
                 Stroke::Write { at, content: self.content(2_500) }
             }
@@ -174,7 +175,7 @@ impl Author<'_> {
         if self.rng.chance(1, 4) { format!("/d{}", self.rng.below(2)) } else { self.file() }
     }
 
-    /// Where something can be made or replaced.
+    /// Returns a path at which something can be created or replaced.
     fn place(&mut self) -> String {
         let directory = self.directory();
         let kind = if self.rng.chance(1, 6) { "d" } else { "f" };

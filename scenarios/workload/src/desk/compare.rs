@@ -1,4 +1,4 @@
-//! Compares what is on a desk with what must be there, by listings and by bytes.
+//! Compares a working directory of the POSIX workload with its model, using listings and reads.
 
 use cairn_core::error::ClientError;
 use cairn_core::message::{DifferenceKind, FileStatus, MasterReply, MasterRequest};
@@ -8,14 +8,14 @@ use crate::appending::all;
 use crate::operation::is_definite;
 use crate::perform::{Caller, entries, master, read_bytes, unexpected};
 
-/// Entries of one page of a listing.
+/// Entries per page of a listing.
 const PAGE: u32 = 6;
 
-/// Why something was not done.
+/// Why an operation or a comparison failed.
 pub(super) enum Trouble {
-    /// A promise is broken.
+    /// An invariant is violated.
     Broken(String),
-    /// It can't be done now.
+    /// A transient failure.
     Failed(ClientError),
 }
 
@@ -25,7 +25,7 @@ pub(super) fn broken<T>(path: &str, text: impl std::fmt::Display) -> Tried<T> {
     Err(Trouble::Broken(format!("{path}: {text}")))
 }
 
-/// What is there must be found, unless nobody can say.
+/// Classifies the result of accessing a path that must exist: a definite error is a violation.
 pub(super) fn must<T>(path: &str, result: Result<T, ClientError>) -> Tried<T> {
     match result {
         Err(error @ ClientError::Stale(_)) => broken(path, error),
@@ -36,12 +36,12 @@ pub(super) fn must<T>(path: &str, result: Result<T, ClientError>) -> Tried<T> {
     }
 }
 
-/// While things go wrong not everything can be read.
+/// Ignores transient failures, which are expected while faults are active.
 pub(super) fn or_later(seen: Tried<()>) -> Tried<()> {
     if let Err(Trouble::Failed(_)) = seen { Ok(()) } else { seen }
 }
 
-/// Compares everything, which must be possible.
+/// Compares everything after the faults have ended. Any failure is an error.
 pub(super) async fn in_peace(client: &impl Caller, desk: &str, state: &State) -> Result<(), String> {
     compare(client, desk, state, None).await.map_err(|trouble| match trouble {
         Trouble::Broken(text) => text,
@@ -49,7 +49,7 @@ pub(super) async fn in_peace(client: &impl Caller, desk: &str, state: &State) ->
     })
 }
 
-/// Compares a desk and its snapshots with a state: all of these, or the one whose turn it is.
+/// Compares a working directory with `state`, along with all its snapshots or the one that `turn` selects.
 pub(super) async fn compare(client: &impl Caller, desk: &str, state: &State, turn: Option<u32>) -> Tried<()> {
     compare_tree(client, desk, state, "").await?;
     let mut pasts = Vec::new();
@@ -71,7 +71,7 @@ pub(super) async fn compare(client: &impl Caller, desk: &str, state: &State, tur
     compared.await
 }
 
-/// Compares what is at `root` with a directory of a state.
+/// Compares the tree at `root` with the directory `top` of a state.
 async fn compare_tree(client: &impl Caller, root: &str, state: &State, top: &str) -> Tried<()> {
     let mut directories = vec![top.to_owned()];
     while let Some(directory) = directories.pop() {
@@ -97,7 +97,8 @@ async fn compare_tree(client: &impl Caller, root: &str, state: &State, top: &str
     Ok(())
 }
 
-/// The master finds the names of a snapshot in a directory that is as it was. What somebody cleans meanwhile may be called changed.
+/// Checks that the diff of a restored directory against its snapshot shows the same names. Concurrent
+/// compaction may make files appear as changed.
 pub(super) async fn compare_names(client: &impl Caller, path: &str, snapshot: &str) -> Tried<()> {
     let mut after = None;
     loop {
@@ -117,7 +118,7 @@ pub(super) async fn compare_names(client: &impl Caller, path: &str, snapshot: &s
     }
 }
 
-/// Waits for all of them. A broken promise counts more than what can't be read.
+/// Runs the checks concurrently. A violation takes precedence over a transient failure.
 async fn at_once(seen: impl Iterator<Item = impl Future<Output = Tried<()>>>) -> Tried<()> {
     let mut failed = Ok(());
     for seen in all(seen).await {
@@ -136,7 +137,7 @@ async fn compare_xattrs(
     (path, status): (&str, &FileStatus),
 ) -> Tried<()> {
     let Some(expected) = state.node(name).map(|node| &node.xattrs) else { return Ok(()) };
-    // Most have none, and each question costs time.
+    // Most files have none and each request takes time, so check only a sample of those.
     if expected.is_empty() && !status.node.0.is_multiple_of(4) {
         return Ok(());
     }
@@ -151,7 +152,7 @@ async fn compare_xattrs(
     if is_same { Ok(()) } else { broken(path, format!("it has {found:?}, and must have {expected:?}")) }
 }
 
-/// Reads a file, or through a link the one to which it leads.
+/// Reads and checks a file, or the target of a symbolic link.
 pub(super) async fn read_file(client: &impl Caller, state: &State, name: &str, path: &str) -> Tried<()> {
     let Some(node) = state.node(name) else { return Ok(()) };
     let contents = match &node.kind {

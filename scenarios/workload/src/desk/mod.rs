@@ -1,8 +1,9 @@
-//! Users who work on files as programs on a mount do: they change them in place, link, move, delete, restore and copy them, and make snapshots
-//! of their own directory, the *desk*.
+//! The POSIX workload. Its users treat files as programs on a mount do: they modify, link, move, delete,
+//! restore and copy them, and take snapshots.
 //!
-//! Everybody has a desk alone and does one thing after the other, so it is known exactly what must come of each. [`author`] draws what is done,
-//! [`state`] is the model, and [`act`] carries it out and judges the answers.
+//! Each user works sequentially in a private working directory, so the result of each operation is known
+//! exactly. [`author`] generates the operations, [`state`] is the model, and [`act`] executes them and checks
+//! the responses.
 
 pub mod act;
 pub mod author;
@@ -13,227 +14,192 @@ use serde::{Deserialize, Serialize};
 
 use crate::content::Content;
 
-/// What its violations are called.
+/// The checker name for violations.
 pub const NAME: &str = "desks";
 
-/// What the names begin with that nobody ever makes. Any other one stands for what is there, if nothing has it when its turn comes.
+/// The prefix of paths that never exist. Any other path that is missing when its operation runs is replaced
+/// by an existing one.
 pub const NOTHING: &str = "/nothing";
 
-/// One thing that is done. Paths are relative to the desk and begin with `/`; the desk itself is the empty one.
+/// One operation of the POSIX workload. Paths are relative to the working directory and begin with `/`; the
+/// empty path is the directory itself.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case", deny_unknown_fields)]
 pub enum Deed {
-    /// Changes a file in one step.
+    /// Modifies a file in one request.
     Edit {
-        /// Which.
         file: String,
-        /// How, in this order.
+        /// The modifications, in order.
         strokes: Vec<Stroke>,
     },
     /// Appends a record, if the file has the expected length.
     Append {
-        /// To which file.
         file: String,
-        /// What.
         content: Content,
-        /// Expect another length than it has: nothing may be appended.
+        /// Expect a wrong length, so that nothing may be appended.
         mistaken: bool,
     },
     /// Stores a whole file.
     Store {
-        /// Where.
         path: String,
-        /// What.
         content: Content,
-        /// Replace one that is there.
+        /// Replace an existing file.
         replace: bool,
     },
-    /// Makes something without bytes.
+    /// Creates a directory, an empty file or a symbolic link.
     Make {
-        /// Where.
         path: String,
-        /// What.
         what: Blank,
     },
-    /// Gives a file one more name.
+    /// Creates a hard link.
     Link {
-        /// Which.
         file: String,
-        /// The name.
+        /// The new name.
         to: String,
     },
-    /// Takes a name away, as `unlink` and `rmdir` do.
+    /// Removes a name, as `unlink` and `rmdir` do.
     Unlink {
-        /// The name.
         path: String,
-        /// Nobody can restore it, but who has it open goes on.
+        /// Bypass the trash, but keep the file readable through open handles.
         kept: bool,
-        /// Take a directory for a file, or the other way round.
+        /// Use `unlink` on a directory or `rmdir` on a file.
         mistaken: bool,
     },
-    /// Deletes a file or a tree, into the trash.
+    /// Moves a file or a tree to the trash.
     Delete {
-        /// Which.
         path: String,
-        /// Also a directory with entries.
+        /// Allow a non-empty directory.
         recursive: bool,
     },
-    /// Gives something another name, as `rename` of file systems does.
+    /// Renames with POSIX semantics.
     Move {
-        /// From here
         from: String,
-        /// to there.
         to: String,
-        /// Replace what is there.
+        /// Replace an existing target.
         replace: bool,
-        /// As of [`Deed::Unlink`], for what is replaced.
+        /// As in [`Deed::Unlink`], for the replaced target.
         kept: bool,
     },
-    /// The same by the rules of other clients, who replace only files.
+    /// Renames with the client library's semantics, which replace only files.
     Rename {
-        /// From here
         from: String,
-        /// to there.
         to: String,
-        /// Replace a file that is there.
+        /// Replace an existing file.
         replace: bool,
     },
-    /// Makes a file of what others have.
+    /// Concatenates files into a new one.
     Concat {
-        /// Of these.
         sources: Vec<String>,
-        /// Take the first one out of a snapshot, if there is any.
+        /// Take the first source from a snapshot, if there is one.
         past: bool,
         /// The new file.
         to: String,
-        /// Replace one that is there.
+        /// Replace an existing file.
         replace: bool,
     },
-    /// Brings back what was deleted last from a place.
+    /// Restores what was most recently deleted from a path.
     Restore {
-        /// The place.
         path: String,
     },
     /// Changes permission bits.
     Mode {
-        /// Of what.
         path: String,
-        /// The bits.
         mode: u16,
     },
-    /// Sets an extended attribute, or takes it away.
+    /// Sets or removes an extended attribute.
     Xattr {
-        /// Of what.
         path: String,
-        /// Which one.
         name: String,
-        /// What it says.
+        /// The new value, or `None` to remove the attribute.
         value: Option<String>,
-        /// Whether it has to be there, or must not be.
+        /// If given, whether the attribute must already exist.
         exists: Option<bool>,
     },
-    /// Makes a snapshot.
+    /// Creates a snapshot.
     Snapshot {
-        /// Of this directory.
         directory: String,
-        /// What it is called.
         name: String,
     },
-    /// Deletes one: the others stay.
+    /// Deletes one snapshot, which must not affect the others.
     DropSnapshot {
-        /// Of this directory.
         directory: String,
-        /// Which one.
         name: String,
     },
-    /// Gives one another name.
+    /// Renames a snapshot.
     RenameSnapshot {
-        /// Of this directory.
         directory: String,
-        /// Which one.
         name: String,
-        /// Its new name.
         to: String,
     },
-    /// Makes a directory what it was.
+    /// Restores a directory from a snapshot.
     RestoreSnapshot {
-        /// Which.
         directory: String,
-        /// In this snapshot.
+        /// The snapshot to restore.
         name: String,
-        /// What it is now gets this name.
+        /// The name of a new snapshot that preserves the current state.
         keep_as: String,
     },
-    /// Deletes a tree into the trash, and its snapshots for good.
+    /// Moves a tree to the trash, and deletes its snapshots permanently.
     DeleteWithSnapshots {
-        /// Which.
         path: String,
-        /// Also a directory with entries.
+        /// Allow a non-empty directory.
         recursive: bool,
     },
-    /// Does something while a file is open, and reads that one then.
+    /// Opens a file, performs other operations, and then reads through the handle.
     Open {
-        /// Which.
         file: String,
-        /// What is done meanwhile, none of which opens anything.
+        /// The operations to perform meanwhile. None of them is an `Open`.
         then: Vec<Deed>,
     },
-    /// Has what is dead in chunks given back, whoever writes there meanwhile.
+    /// Runs defragmentation and compaction, concurrently with any other writers.
     Clean {
         /// Keep the old chunks for a while.
         keep: bool,
     },
-    /// Compares everything.
+    /// Compares the whole tree with the model.
     Look,
 }
 
-/// What has no bytes.
+/// A node without data.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum Blank {
-    /// A directory.
     Directory,
     /// An empty file.
     File,
-    /// A symbolic link that leads here.
+    /// A symbolic link with this target.
     Link(String),
 }
 
-/// One of several changes of a file. Places count from the beginning again where a file is shorter.
+/// One modification within an edit. Offsets wrap around if the file is shorter.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case", deny_unknown_fields)]
 pub enum Stroke {
-    /// Bytes within the file or at its end.
+    /// Writes within the file or at its end.
     Write {
-        /// Where.
         at: u32,
-        /// What.
         content: Content,
     },
-    /// Bytes beyond the end, which are refused with all that comes after them.
+    /// Writes beyond the end. This and all later modifications must be rejected.
     Beyond {
-        /// What.
         content: Content,
     },
-    /// Bytes at the end.
+    /// Appends bytes.
     Append {
-        /// What.
         content: Content,
     },
-    /// So many zeros at the end.
+    /// Extends the file by `by` zeros.
     Grow {
-        /// How many.
         by: u32,
     },
-    /// Only the beginning stays.
+    /// Truncates the file to `to` bytes.
     Cut {
-        /// How long.
         to: u32,
     },
 }
 
 impl Deed {
-    /// In few words.
+    /// Returns a short description.
     pub fn brief(&self) -> String {
         let mut text = format!("{self:?}");
         text.truncate(text.floor_char_boundary(200));

@@ -1,4 +1,5 @@
-//! What is on a desk: a plain tree of names, several of which can lead to one file, a trash, and snapshots that are frozen copies of everything.
+//! The model of a working directory: a tree of names with hard links, a trash, and snapshots, which are
+//! frozen copies of the whole state.
 
 mod snapshots;
 
@@ -10,58 +11,54 @@ use cairn_core::message::{FileKind, FileStatus};
 use super::{Blank, Deed, NOTHING};
 use crate::contents::Contents;
 
-/// Below a directory its snapshots are here.
+/// The path component under which a directory's snapshots appear.
 pub const SNAPSHOTS: &str = "/.snapshot/";
 
-/// A file, a directory or a link, whatever it is called.
+/// A file, directory or symbolic link, independent of its names.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Node {
-    /// What it is.
     pub kind: Kind,
-    /// Permission bits.
     pub mode: u16,
-    /// Extended attributes.
     pub xattrs: BTreeMap<String, String>,
 }
 
-/// What a node is.
+/// The type and content of a node.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Kind {
-    /// With its snapshots by name.
+    /// A directory, with its snapshots by name.
     Directory(BTreeMap<String, Past>),
     /// A symbolic link.
     Link(String),
-    /// A file.
+    /// A regular file.
     File {
-        /// What it holds.
         contents: Contents,
-        /// It may still be open for appends, so that listings don't know its end.
+        /// Whether it may still be open for appends, in which case listings do not know its length.
         grows: bool,
     },
 }
 
-/// How everything was.
+/// A snapshot.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Past {
-    /// Where the directory was whose snapshot it is.
+    /// The directory's path when the snapshot was taken.
     pub directory: String,
-    /// All of then.
+    /// The whole state at that time.
     pub state: Arc<State>,
 }
 
-/// Everything. The desk itself is called ``.
+/// The state of a working directory, whose own path is the empty string.
 #[derive(Clone, Debug, PartialEq)]
 pub struct State {
     names: BTreeMap<String, u32>,
     nodes: BTreeMap<u32, Node>,
-    /// Oldest first: where it was, and what was at and below it by relative paths.
+    /// Oldest first: the deleted path, and its subtree by relative path.
     trash: Vec<(String, BTreeMap<String, u32>)>,
-    /// A snapshot was restored: the trash has more than is known here.
+    /// Whether a snapshot was restored, after which the real trash has entries that the model lacks.
     was_restored: bool,
     last: u32,
 }
 
-/// Why something must be refused.
+/// Why an operation must be rejected.
 pub type Why = &'static str;
 
 impl Node {
@@ -78,12 +75,11 @@ impl Node {
         Node::new(Kind::File { contents: Contents::of(bytes), grows: false })
     }
 
-    /// Whether it is one.
     pub fn is_directory(&self) -> bool {
         matches!(self.kind, Kind::Directory(_))
     }
 
-    /// What a file holds.
+    /// Returns the contents if this is a file.
     pub fn contents(&self) -> Option<&Contents> {
         if let Kind::File { contents, .. } = &self.kind { Some(contents) } else { None }
     }
@@ -102,7 +98,7 @@ impl Default for State {
 }
 
 impl State {
-    /// What is at a path.
+    /// Returns the node at a path.
     pub fn node(&self, path: &str) -> Option<&Node> {
         self.nodes.get(self.names.get(path)?)
     }
@@ -111,19 +107,19 @@ impl State {
         self.nodes.get_mut(self.names.get(path)?)
     }
 
-    /// What a file holds.
+    /// Returns the contents of the file at a path.
     pub fn contents_mut(&mut self, path: &str) -> Option<&mut Contents> {
         if let Kind::File { contents, .. } = &mut self.node_mut(path)?.kind { Some(contents) } else { None }
     }
 
-    /// Somebody appends to a file, or has ended that.
+    /// Sets whether a file may be open for appends.
     pub fn set_growing(&mut self, path: &str, now: bool) {
         if let Some(Node { kind: Kind::File { grows, .. }, .. }) = self.node_mut(path) {
             *grows = now;
         }
     }
 
-    /// A file of which nobody knows what it holds.
+    /// Returns a file whose content is uncertain, if there is one.
     pub fn in_doubt(&self) -> Option<String> {
         let is_it = |path: &&String| {
             self.node(path).and_then(Node::contents).is_some_and(|contents| contents.known().is_none())
@@ -131,13 +127,13 @@ impl State {
         self.names.keys().find(is_it).cloned()
     }
 
-    /// Names in a directory.
+    /// Returns the names in a directory.
     pub fn entries<'a>(&'a self, directory: &str) -> BTreeSet<&'a str> {
         let below = self.below(directory).filter_map(|(path, _)| path[directory.len()..].strip_prefix('/'));
         below.filter(|name| !name.contains('/')).collect()
     }
 
-    /// All directories that have snapshots, and those.
+    /// Returns each directory that has snapshots, with its snapshots.
     pub fn snapshots(&self) -> impl Iterator<Item = (&str, &BTreeMap<String, Past>)> {
         let of = |path: &String| self.node(path)?.snapshots().filter(|all| !all.is_empty());
         self.names.keys().filter_map(move |path| Some((path.as_str(), of(path)?)))
@@ -149,7 +145,8 @@ impl State {
         from.filter(move |(name, _)| is_below(name)).map(|(name, id)| (name, *id))
     }
 
-    /// What a path leads to that may go through a snapshot, with the state of then and where it was.
+    /// Resolves a path that may lead through a snapshot. Returns the state that contains it, and its path
+    /// there.
     pub fn find(&self, path: &str) -> Option<(&State, String)> {
         let Some((directory, rest)) = path.split_once(SNAPSHOTS) else {
             return self.node(path).map(|_| (self, path.to_owned()));
@@ -161,14 +158,14 @@ impl State {
         Some((&past.state, path))
     }
 
-    /// The file to which a link leads that is in the same directory.
+    /// Returns the contents of a symbolic link's target, which is in the same directory.
     pub fn led_to(&self, path: &str) -> Option<&Contents> {
         let Kind::Link(target) = &self.node(path)?.kind else { return None };
         let (directory, _) = path.rsplit_once('/')?;
         self.node(&format!("{directory}/{target}"))?.contents()
     }
 
-    /// Whether attributes are what they must be; if not, what a user would say.
+    /// Checks a file's attributes against the model, and describes the first mismatch.
     pub fn judge(&self, path: &str, status: &FileStatus, is_listed: bool) -> Result<(), String> {
         let Some(node) = self.node(path) else { return Err("it is there, and must not be".into()) };
         let id = self.names.get(path);
@@ -208,7 +205,8 @@ impl State {
         Ok(())
     }
 
-    /// Makes a change of names or attributes, or says why it must be refused. Then only a part of it may be made here.
+    /// Applies a change of names or attributes, or returns why it must be rejected. After an error, the state
+    /// may be partly modified.
     pub fn apply(&mut self, deed: &Deed) -> Result<(), Why> {
         match deed {
             Deed::Store { path, content, replace } => {
@@ -340,7 +338,7 @@ impl State {
         Ok(())
     }
 
-    /// `kept` has to be said where the rules of file systems hold.
+    /// `kept` is `Some` for POSIX semantics, and `None` for the client library's.
     fn rename(&mut self, from: &str, to: &str, replace: bool, kept: Option<bool>) -> Result<(), Why> {
         let (id, source) = (self.names.get(from).copied(), self.node(from).ok_or("there is nothing")?);
         if from == to {
@@ -378,7 +376,7 @@ impl State {
         }
     }
 
-    /// Takes a whole subtree out, by relative paths.
+    /// Removes a subtree and returns it, keyed by relative path.
     fn cut(&mut self, path: &str) -> BTreeMap<String, u32> {
         let gone: Vec<String> = self.below(path).map(|(name, _)| name.clone()).collect();
         gone.into_iter()
@@ -386,7 +384,7 @@ impl State {
             .collect()
     }
 
-    /// The deed that can be done in the place of one that was drawn without knowing what would be there: other names stand for what is missing.
+    /// Adapts a generated operation to the current state, replacing missing paths with existing ones.
     pub fn suit(&self, deed: &Deed) -> Deed {
         let is_file = |node: &Node| node.contents().is_some();
         let mut deed = deed.clone();
@@ -405,7 +403,7 @@ impl State {
             Deed::Move { from, to, .. } | Deed::Rename { from, to, .. } => {
                 self.near(from, |_| true);
                 self.place(to);
-                // Two names of one file are a case of their own.
+                // Sometimes rename onto another hard link of the same file, which is a special case.
                 let twin =
                     self.names.iter().find(|(path, id)| *path != from && self.names.get(from) == Some(id));
                 if let Some((twin, _)) = twin.filter(|_| number(to, 2) == Some(0)) {
@@ -455,7 +453,7 @@ impl State {
         }
     }
 
-    /// Where something can be made: on the desk itself if there is no such directory.
+    /// Moves a target path into the working directory if its parent does not exist.
     fn place(&self, path: &mut String) {
         if self.check_parent(path).is_err()
             && let Some((_, name)) = path.rsplit_once('/')
@@ -479,7 +477,8 @@ impl State {
     }
 }
 
-/// One of `from` that follows from `path`, which stays if there is none, or if nothing is meant.
+/// Replaces `path` with an element of `from`, chosen by its hash. Does nothing if `from` is empty or `path`
+/// is meant not to exist.
 fn choose(path: &mut String, from: &[&String]) {
     if let Some(number) = number(path, from.len()) {
         path.clone_from(from[number]);

@@ -1,25 +1,26 @@
-//! Why a history is refused: the first answer that no order explains, and what was possible just before it.
+//! Explains why a history is not linearizable: finds the first response that no order allows, and the states
+//! that were possible just before it.
 
 use std::ops::ControlFlow;
 
 use super::search::{each_end, search};
 use super::{Entry, Specification, Verdict};
 
-/// States that are told at the most.
+/// Maximum number of states reported.
 const STATES_TOLD: usize = 6;
 
-/// The shortest beginning of a history that can't be put in order.
+/// The shortest prefix of a history that is not linearizable.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Contradiction<S> {
-    /// The call whose answer contradicts all before; an index into the history.
+    /// The index of the call whose response contradicts the earlier ones.
     pub call: usize,
-    /// What belongs to the beginning: calls that began before that answer, in order of their beginnings.
+    /// The indexes of the calls that were invoked before that response, in invocation order.
     pub beginning: Vec<usize>,
-    /// States that were possible until this answer came, a few of them.
+    /// Some of the states that were possible before that response.
     pub states: Vec<S>,
 }
 
-/// Finds the first answer that can't be. `None` if the history is in order or too large to decide.
+/// Finds the first impossible response. Returns `None` if the history is linearizable or too large to decide.
 pub fn contradiction<S: Specification>(
     spec: &S,
     entries: &[Entry<S::Call>],
@@ -33,7 +34,7 @@ where
     if search(spec, entries, steps_max) != Verdict::Violated {
         return None;
     }
-    // Whatever can be put in order can be up to any earlier answer, too: the first bad answer is found by halving.
+    // Linearizability is prefix-closed, so a binary search finds the first impossible response.
     let (mut good, mut bad) = (0, answers.len());
     while bad - good > 1 {
         let middle = good + (bad - good) / 2;
@@ -60,7 +61,8 @@ where
     Some(Contradiction { call, beginning, states })
 }
 
-/// What was known when call `last` was answered: later answers had not come yet. In order of beginnings, with indices.
+/// Returns the history as of the response to call `last`, with later responses still pending. The entries are
+/// in invocation order, and come with their original indexes.
 fn beginning<C: Clone>(entries: &[Entry<C>], last: usize) -> (Vec<Entry<C>>, Vec<usize>) {
     let end = entries[last].returned.unwrap_or(u64::MAX);
     let mut indices: Vec<usize> = (0..entries.len()).filter(|i| entries[*i].invoked < end).collect();

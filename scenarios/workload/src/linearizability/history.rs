@@ -1,4 +1,4 @@
-//! What clients asked and were told, as it happened.
+//! Records the history of the clients' invocations and responses.
 
 use std::fmt;
 use std::sync::{Arc, Mutex, PoisonError};
@@ -8,20 +8,18 @@ use cairn_core::time::Time;
 use super::Entry;
 use crate::operation::{Operation, Outcome};
 
-/// A call of a client, and what came of it.
+/// A client's call and its outcome.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Call {
-    /// Who asked.
+    /// The name of the client.
     pub who: String,
-    /// What for.
     pub operation: Operation,
-    /// What came of it.
     pub outcome: Outcome,
-    /// When, for people to read.
+    /// The invocation time, for display only.
     pub asked: Time,
 }
 
-/// Notes calls of any number of users in one history.
+/// Records the calls of any number of users in one history.
 #[derive(Clone, Debug, Default)]
 pub struct Recorder(Arc<Mutex<Record>>);
 
@@ -38,12 +36,13 @@ impl Record {
     }
 }
 
-/// A call that was not answered yet.
+/// A handle to a call that is still pending.
 #[derive(Debug)]
 pub struct Asked(usize);
 
 impl Recorder {
-    /// To be called before a call is made. A call that is never answered stays of unknown fate.
+    /// Records an invocation; call this before sending it. A call that never gets a response keeps an unknown
+    /// outcome.
     pub fn ask(&self, who: &str, operation: &Operation, now: Time) -> Asked {
         let mut record = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         let invoked = record.moment();
@@ -53,7 +52,7 @@ impl Recorder {
         Asked(record.entries.len() - 1)
     }
 
-    /// To be called after it was answered.
+    /// Records the response; call this after it has arrived.
     pub fn answer(&self, asked: Asked, outcome: &Outcome) {
         let mut record = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         let moment = record.moment();
@@ -62,13 +61,13 @@ impl Recorder {
         entry.returned = (!matches!(outcome, Outcome::Unknown(_))).then_some(moment);
     }
 
-    /// All of it so far.
+    /// Returns the history so far.
     pub fn history(&self) -> Vec<Entry<Call>> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner).entries.clone()
     }
 }
 
-/// An entry as people read it: when, who, what, what came of it.
+/// Shows the time, the client, the operation and its outcome.
 impl fmt::Display for Entry<Call> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let Call { who, operation, outcome, asked } = &self.call;

@@ -1,11 +1,10 @@
-//! Could one machine, doing one thing after the other, have given all of these answers? Concurrent histories of clients are
-//! judged against a sequential model: linearizability (Herlihy and Wing, "Linearizability: a correctness condition for
-//! concurrent objects", 1990).
+//! A linearizability checker: could a single sequential machine have given all the responses in a concurrent
+//! history? (Herlihy and Wing, "Linearizability: a correctness condition for concurrent objects", 1990.)
 //!
-//! [`history`] records who asked what when, and what came of it. [`objects`] cuts a history into independent objects, since
-//! a history is linearizable exactly if it is for each object. [`search`] looks for an order, as Wing and Gong did, with
-//! Lowe's memory of what was tried ("Testing for linearizability", 2017). [`explain`] boils a refusal down to the first
-//! answer that no order explains.
+//! [`history`] records invocations and responses. [`objects`] partitions a history into independent objects,
+//! since it is linearizable exactly if each object's history is. [`search`] looks for a valid order with Wing
+//! and Gong's algorithm and Lowe's memoization ("Testing for linearizability", 2017). [`explain`] reduces a
+//! failure to the first response that no order allows.
 
 pub mod explain;
 pub mod history;
@@ -17,41 +16,44 @@ mod tests;
 
 use std::hash::Hash;
 
-/// What one machine would do: a state, and what calls make of it.
+/// A sequential specification: a state, and the effect of each call on it.
 pub trait Specification {
     /// A state of the object.
     type State: Clone + Eq + Hash;
     /// A call with its outcome.
     type Call;
 
-    /// The state before the first call.
+    /// Returns the state before the first call.
     fn initial(&self) -> Self::State;
 
-    /// The state after `call` ended as it did; `None` if it can't end so in `state`.
+    /// Returns the state after `call` completed with its outcome, or `None` if that outcome is impossible in
+    /// `state`.
     fn ended(&self, state: &Self::State, call: &Self::Call) -> Option<Self::State>;
 
-    /// The state after a call that nobody heard of again had its effect; `None` if it has none in `state`.
+    /// Returns the state after a call with an unknown outcome took effect, or `None` if it has no effect in
+    /// `state`.
     fn took_effect(&self, state: &Self::State, call: &Self::Call) -> Option<Self::State>;
 }
 
-/// A call, and when it was under way. Moments are compared only: any counter that no two events share will do.
+/// A call and its interval. Timestamps are only compared, so any counter that is unique per event works.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Entry<C> {
-    /// What was asked, and what came of it.
+    /// The call and its outcome.
     pub call: C,
-    /// The moment before it was sent.
+    /// The timestamp just before it was sent.
     pub invoked: u64,
-    /// The moment after it was answered; `None`: it may have its effect at any time from `invoked` on, or never.
+    /// The timestamp just after its response. With `None`, it may take effect at any time after `invoked`, or
+    /// never.
     pub returned: Option<u64>,
 }
 
-/// What came of the search for an order.
+/// The result of the search for a valid order.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Verdict {
-    /// There is one.
+    /// A valid order exists.
     Linearizable,
-    /// There is none.
+    /// No valid order exists.
     Violated,
-    /// The search was given up after so many steps: nothing is known.
+    /// The search exceeded its step limit, so the result is unknown.
     TooLarge,
 }

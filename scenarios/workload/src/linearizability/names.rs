@@ -1,4 +1,4 @@
-//! The sequential model of a group of names: the small namespace of [`Tree`], without what was deleted.
+//! The sequential specification of a set of names: the namespace of [`Tree`], without a trash.
 
 use super::Specification;
 use super::history::Call;
@@ -9,7 +9,6 @@ use crate::tree::Tree;
 /// Names in one directory that exists from the beginning.
 #[derive(Clone, Debug)]
 pub struct Names {
-    /// The directory.
     pub root: String,
 }
 

@@ -1,7 +1,8 @@
-//! Cuts a history into objects that can be judged alone, and judges each.
+//! Partitions a history into independent objects, and checks each.
 //!
-//! Paths that a rename couples are one object; of a listing each object sees its own names. Since that would let a listing
-//! show one name as it was before and another as it was later, the whole directory is judged once more as one object.
+//! Paths that a rename or a copy connects form one object, and each object sees only its own names in a
+//! listing. That alone would allow a listing to show two names at different times, so the whole directory is
+//! then checked as one object too.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Write as _;
@@ -14,23 +15,23 @@ use super::{Entry, Verdict};
 use crate::operation::{Operation, Outcome};
 use crate::tree::{Node, Tree};
 
-/// Calls that are told of a contradiction, the last ones before it.
+/// Maximum number of calls reported before a contradiction.
 const CALLS_TOLD: usize = 14;
 
-/// What came of judging a history.
+/// The result of checking a history.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Judgement {
-    /// Objects that were judged.
+    /// Number of objects checked.
     pub objects: usize,
-    /// Calls that were put in order.
+    /// Number of calls checked.
     pub calls: usize,
-    /// Objects whose search was given up.
+    /// Number of objects whose search exceeded the step limit.
     pub undecided: usize,
-    /// Each object that no order explains, in words.
+    /// A description of each object that is not linearizable.
     pub contradictions: Vec<String>,
 }
 
-/// Judges all calls below the directory `root`, which must exist before the first and stay.
+/// Checks all calls below the directory `root`, which must exist throughout the history.
 pub fn judge(history: &[Entry<Call>], root: &str, steps_max: u64) -> Judgement {
     let spec = Names { root: root.to_owned() };
     let relevant: Vec<Entry<Call>> = history.iter().filter(|e| tells_something(e, root)).cloned().collect();
@@ -63,13 +64,13 @@ pub fn judge(history: &[Entry<Call>], root: &str, steps_max: u64) -> Judgement {
     judgement
 }
 
-/// Whether a call says anything about the state: failures without a change, and lost reads, do not.
+/// Returns whether a call constrains the state. Failures without effect and reads without a response do not.
 fn tells_something(entry: &Entry<Call>, root: &str) -> bool {
     let Call { operation, outcome, .. } = &entry.call;
     let below = operation.paths().iter().all(|p| *p == root || is_below(p, root));
     below
         && match outcome {
-            // What was broken is a violation by itself, and no answer.
+            // `Broken` is already a violation, and is not a response.
             Outcome::Failed(_) | Outcome::Broken(_) => false,
             Outcome::Unknown(_) => operation.is_change(),
             _ => true,
@@ -80,7 +81,7 @@ fn is_below(path: &str, root: &str) -> bool {
     path.strip_prefix(root).is_some_and(|rest| rest.starts_with('/'))
 }
 
-/// The groups of paths that renames couple.
+/// Returns the sets of paths that operations on two paths connect.
 fn groups(history: &[Entry<Call>], root: &str) -> Vec<BTreeSet<String>> {
     let mut group_of: BTreeMap<String, usize> = BTreeMap::new();
     let mut groups: Vec<BTreeSet<String>> = Vec::new();
@@ -104,7 +105,7 @@ fn groups(history: &[Entry<Call>], root: &str) -> Vec<BTreeSet<String>> {
     groups
 }
 
-/// What a call says about some names; `None`: nothing.
+/// Restricts a call to `names`. Returns `None` if it does not concern them.
 fn project(entry: &Entry<Call>, root: &str, names: &BTreeSet<String>) -> Option<Entry<Call>> {
     if entry.call.operation.paths().iter().any(|p| names.contains(*p)) {
         return Some(entry.clone());

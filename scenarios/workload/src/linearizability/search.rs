@@ -1,18 +1,18 @@
-//! The search for an order of calls that explains every answer: depth first, never the same situation twice.
+//! A memoized depth-first search for an order of calls that explains every response.
 //!
-//! A situation is the set of calls that were put in order so far, and the state that they led to. Of two situations that
-//! differ only in the calls of unknown fate that they used, the one that used fewer can do all that the other can: the
-//! other is skipped. This keeps histories with many lost answers small.
+//! A situation is the set of calls linearized so far, and the resulting state. If two situations differ only
+//! in which calls with an unknown outcome they have used, the one that used a subset dominates the other,
+//! which is skipped. This keeps the search small for histories with many lost responses.
 
 use std::collections::HashMap;
 use std::ops::ControlFlow;
 
 use super::{Entry, Specification, Verdict};
 
-/// Steps after which a search is given up: a second or so.
+/// The step limit of a search, which takes about a second.
 pub const STEPS_MAX: u64 = 2_000_000;
 
-/// Whether there is an order. `steps_max` bounds how many calls are tried.
+/// Decides whether a valid order exists, trying at most `steps_max` calls.
 pub fn search<S: Specification>(spec: &S, entries: &[Entry<S::Call>], steps_max: u64) -> Verdict {
     let mut found = false;
     let finished = each_end(spec, entries, steps_max, |_| {
@@ -26,7 +26,8 @@ pub fn search<S: Specification>(spec: &S, entries: &[Entry<S::Call>], steps_max:
     }
 }
 
-/// Shows `visit` the states in which all answered calls are in order, some more than once. False if the search was given up.
+/// Calls `visit` with each state in which all completed calls are linearized, possibly more than once.
+/// Returns false if the step limit was exceeded.
 pub fn each_end<S: Specification>(
     spec: &S,
     entries: &[Entry<S::Call>],
@@ -49,7 +50,8 @@ pub fn each_end<S: Specification>(
             return true;
         }
         let (ready, before) = calls.ready(&now);
-        // What is pushed last is tried first: the call that was answered soonest; lost calls only if nothing else helps.
+        // The last push is tried first: the call that completed earliest, and calls with lost responses only
+        // as a last resort.
         for i in (0..calls.lost.len()).rev() {
             let call = calls.lost[i];
             if call.invoked >= before || now.used.has(i) {
@@ -84,7 +86,7 @@ pub fn each_end<S: Specification>(
     true
 }
 
-/// The calls in order of their beginnings, apart by whether an answer came.
+/// The calls in invocation order, split by whether they got a response.
 struct Calls<'a, C> {
     answered: Vec<&'a Entry<C>>,
     lost: Vec<&'a Entry<C>>,
@@ -98,8 +100,8 @@ impl<'a, C> Calls<'a, C> {
         Calls { answered, lost }
     }
 
-    /// Which answered calls may come next, the soonest answered last; and before which moment whatever comes next began:
-    /// when the first of those left was answered.
+    /// Returns the completed calls that may be linearized next, with the earliest response last. Also returns
+    /// the earliest remaining response time, before which the next call must have been invoked.
     fn ready<S>(&self, now: &Situation<S>) -> (Vec<usize>, u64) {
         let mut before = u64::MAX;
         let mut ready = Vec::new();
@@ -122,12 +124,12 @@ impl<'a, C> Calls<'a, C> {
 struct Situation<S> {
     state: S,
     answered: Set,
-    /// All answered calls before this one are in order.
+    /// All completed calls before this index are linearized.
     first_left: usize,
     used: Set,
 }
 
-/// Situations that were met. Looked up only, never iterated: the order of a hash map does not show.
+/// The visited situations. The map is never iterated, so its order cannot affect determinism.
 struct Tried<S>(HashMap<(Set, S), Vec<Set>>);
 
 impl<S> Default for Tried<S> {
@@ -137,7 +139,7 @@ impl<S> Default for Tried<S> {
 }
 
 impl<S: Clone + Eq + std::hash::Hash> Tried<S> {
-    /// Notes a situation; false if one that can do as much was met before.
+    /// Records a situation. Returns false if one that dominates it was already visited.
     fn admit(&mut self, now: &Situation<S>) -> bool {
         let known = self.0.entry((now.answered.clone(), now.state.clone())).or_default();
         if known.iter().any(|used| used.is_within(&now.used)) {
@@ -149,7 +151,7 @@ impl<S: Clone + Eq + std::hash::Hash> Tried<S> {
     }
 }
 
-/// A set of small numbers.
+/// A bit set.
 #[derive(Clone, PartialEq, Eq, Hash)]
 struct Set(Box<[u64]>);
 

@@ -1,4 +1,4 @@
-//! The model takes right answers, and says what is wrong with others.
+//! Tests that the model accepts correct responses and reports wrong ones.
 
 use std::cell::RefCell;
 use std::pin::pin;
@@ -9,7 +9,7 @@ use cairn_core::id::{FileId, TrashId};
 
 use super::*;
 
-/// Gives these answers, the last one first.
+/// A client that returns scripted responses, popped from the end.
 struct Scripted(RefCell<Vec<ClientResult>>);
 
 impl Caller for Scripted {
@@ -29,7 +29,7 @@ fn make(path: &str) -> Deed {
     Deed::Make { path: path.into(), what: Blank::Directory }
 }
 
-/// Somebody with a file in a directory.
+/// Returns a user with one file in one directory.
 fn editor() -> Editor {
     let mut editor = Editor::new("/desk".into(), Storage::default(), true);
     editor.is_made = true;
@@ -57,7 +57,7 @@ fn timeout() -> ClientResult {
     Err(ClientError::Timeout("master".into()))
 }
 
-/// The attributes that the file must have.
+/// Returns the expected attributes of the file.
 fn status() -> FileStatus {
     let mut status = FileStatus::default();
     (status.length, status.crc, status.mode, status.names) = (100, OLD.crc(), 0o644, 1);

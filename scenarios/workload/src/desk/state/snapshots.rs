@@ -1,4 +1,4 @@
-//! What is done with the snapshots of a desk.
+//! Snapshot operations of the POSIX workload's model.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -38,7 +38,7 @@ impl State {
         }
     }
 
-    /// Everything is made anew; directories that are where they were keep their snapshots.
+    /// Recreates all nodes from the snapshot. Directories that keep their paths keep their own snapshots.
     pub(super) fn restore_snapshot(&mut self, directory: &str, name: &str, keep_as: &str) -> Result<(), Why> {
         let past = self.snapshots_of(directory)?.get(name).ok_or("there is no such snapshot")?.clone();
         self.snapshot(directory, keep_as)?;
@@ -67,8 +67,9 @@ impl State {
         if snapshots.is_empty() { Ok(()) } else { Err("a directory with snapshots would go") }
     }
 
-    /// Whether it is known what must come of a deed. Which files a restore replaces depends on times, of which the model knows nothing: that shows in
-    /// the trash, and in names that they have elsewhere.
+    /// Returns whether the model can predict an operation's result. Which files a snapshot restore replaces
+    /// depends on timestamps, which the model lacks; that affects the trash, and hard links from outside the
+    /// directory.
     pub fn foresees(&self, deed: &Deed) -> bool {
         match deed {
             Deed::Restore { path } => !self.was_restored || self.trash.iter().any(|(was, _)| was == path),

@@ -1,10 +1,11 @@
-//! The definition itself, by force: every order of every choice of lost calls. And a random history to try it on.
+//! A brute-force linearizability check that tries every order of every subset of lost calls, and a generator
+//! of random histories.
 
 use cairn_core::rng::Rng;
 
 use super::super::{Entry, Specification};
 
-/// Whether any order of calls explains the history. Takes exponential time.
+/// Returns whether any order of calls explains the history. Takes exponential time.
 pub(super) fn is_linearizable<S: Specification>(spec: &S, entries: &[Entry<S::Call>]) -> bool {
     fn place<S: Specification>(
         spec: &S,
@@ -17,7 +18,7 @@ pub(super) fn is_linearizable<S: Specification>(spec: &S, entries: &[Entry<S::Ca
         }
         left.iter().any(|i| {
             let entry = &entries[*i];
-            // Nothing that is left was over before this began.
+            // No remaining call completed before this one began.
             let first = left.iter().all(|j| entries[*j].returned.is_none_or(|at| at > entry.invoked));
             let next = match entry.returned {
                 Some(_) => spec.ended(state, &entry.call),
@@ -31,11 +32,12 @@ pub(super) fn is_linearizable<S: Specification>(spec: &S, entries: &[Entry<S::Ca
     place(spec, entries, &all, &spec.initial())
 }
 
-/// A file that can be written, created if absent, removed and read: small enough for force, and with refusals.
+/// A register that can be written, created if absent, removed and read. It is small enough for brute force,
+/// and can reject operations.
 #[derive(Clone, Debug)]
 pub(super) struct Register;
 
-/// What is done to it.
+/// An operation on the register.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub(super) enum Op {
     Write(u8),
@@ -44,7 +46,7 @@ pub(super) enum Op {
     Read,
 }
 
-/// What came of it; 0 is absence.
+/// The result of an operation. The value 0 means absent.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub(super) enum Ret {
     Ok,
@@ -90,8 +92,8 @@ impl Specification for Register {
     }
 }
 
-/// A history that one register gave, each call answered at a moment within its interval; some answers are lost. Returned
-/// with the thread of each call: a thread whose answer was lost asks no more.
+/// Generates a linearizable history of one register, in which some responses are lost. Each call comes with
+/// its thread, and a thread stops after a lost response.
 pub(super) fn sequential(rng: &mut Rng, calls: usize, threads: usize) -> Vec<(usize, Entry<(Op, Ret)>)> {
     #[derive(Clone, Copy)]
     enum Doing {
@@ -124,7 +126,7 @@ pub(super) fn sequential(rng: &mut Rng, calls: usize, threads: usize) -> Vec<(us
                 Doing::Asked { op, invoked: moment }
             }
             Doing::Asked { op, invoked } if rng.chance(1, 12) => {
-                // The answer is lost; half of them were carried out.
+                // The response is lost; half of these calls take effect.
                 let mut after = state;
                 let ret = Register::invoke(&mut after, op);
                 if rng.chance(1, 2) {
@@ -147,7 +149,7 @@ pub(super) fn sequential(rng: &mut Rng, calls: usize, threads: usize) -> Vec<(us
     history
 }
 
-/// Changes one answer, so that the history may be impossible.
+/// Changes one response, which may make the history non-linearizable.
 pub(super) fn spoil(rng: &mut Rng, history: &mut [(usize, Entry<(Op, Ret)>)]) {
     let at = rng.below(history.len() as u64) as usize;
     let (op, ret) = &mut history[at].1.call;

@@ -1,4 +1,5 @@
-//! The checker is checked: planted contradictions, all orders tried by force, and another project's tester.
+//! Tests of the linearizability checker: hand-written violations, a brute-force check, and a cross-check
+//! against stateright.
 
 mod force;
 mod planted;

@@ -1,4 +1,4 @@
-//! Histories of files with a contradiction planted in each, beside the same without it.
+//! Hand-written file histories, each with and without a linearizability violation.
 
 use cairn_core::error::{ClientError, MasterError};
 use cairn_core::time::Time;
@@ -83,7 +83,7 @@ impl Story {
         self
     }
 
-    /// No order explains it, and the answer that shows this is the one that `what` is said of.
+    /// Asserts that the history is not linearizable, and that the reported call contains `what`.
     fn contradicts(self, what: &str) {
         let contradictions = self.judged().contradictions;
         let [text] = contradictions.as_slice() else { panic!("{contradictions:?} instead of one") };
@@ -157,7 +157,7 @@ fn another_file_deleted_than_the_one_that_was_seen() {
 
 #[test]
 fn a_read_of_what_was_not_committed() {
-    // The put was given up before its commit, or refused; somebody saw it all the same.
+    // The put failed before its commit, or was rejected, but a reader still saw it.
     let failed = Outcome::Failed(ClientError::WriteRefused("no quorum".into()));
     Story::default().add((1, 2), put(A, 1, true), failed).get((3, 4), A, 1).contradicts("Get /shared/a");
     let story = || Story::default().put((1, 2), A, 1).add((3, 4), put(A, 2, false), exists());
@@ -187,7 +187,7 @@ fn a_lost_change_happens_once_at_any_time_or_never() {
     story().get((4, 5), A, 1).get((60, 70), A, 1).fits();
     story().get((4, 5), A, 2).get((6, 7), A, 1).contradicts("Get /shared/a");
     story().get((4, 5), A, 2).delete((6, 7), A).get((8, 9), A, 2).contradicts("Get /shared/a");
-    // It can't have been done before it was asked.
+    // A call cannot take effect before its invocation.
     Story::default().get((1, 2), A, 2).lost_put(3, A, 2).contradicts("Get /shared/a");
 }
 
@@ -201,7 +201,7 @@ fn a_rename_that_copies() {
 
 #[test]
 fn a_listing_of_two_moments() {
-    // The names are independent: each by itself was there or not at some moment of the listing, but not both at one.
+    // Each name alone is consistent with some moment of the listing, but no single moment has all of them.
     let story =
         || Story::default().put((1, 2), A, 1).put((3, 4), B, 2).delete((5, 6), A).put((8, 9), "/shared/c", 3);
     story().list((4, 7), &[("a", 1), ("b", 2)]).list((4, 10), &[("b", 2), ("c", 3)]).fits();

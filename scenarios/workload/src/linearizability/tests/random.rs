@@ -1,4 +1,5 @@
-//! Random histories: those that one machine gave always pass, spoilt ones are judged as by force.
+//! Property tests with random histories: linearizable ones always pass, and corrupted ones get the same
+//! verdict as from brute force.
 
 use cairn_core::rng::Rng;
 use proptest::prelude::*;
@@ -43,7 +44,7 @@ proptest! {
         let history = entries(history);
         if let Some(found) = contradiction(&Register, &history, STEPS_MAX) {
             let end = history[found.call].returned.unwrap();
-            // What was known at that moment is impossible; what was known just before it is not.
+            // The history up to that response is not linearizable, but the history just before it is.
             let known = |end: u64| -> Vec<Entry<(Op, Ret)>> {
                 history
                     .iter()
@@ -66,7 +67,8 @@ fn a_search_that_is_too_large_says_so() {
 
 #[test]
 fn many_lost_writes_cost_little() {
-    // Forty writes of unknown fate, and reads that saw some of them: without skipping what is dominated, 2^40 situations.
+    // Forty writes with an unknown outcome, and reads that saw them. Without dominance pruning there would be
+    // 2^40 situations.
     let mut history = Vec::new();
     for i in 0..40_u64 {
         let call = (Op::Write(i as u8 + 1), Ret::Ok);
@@ -77,7 +79,7 @@ fn many_lost_writes_cost_little() {
         history.push(Entry { call, invoked: 100 + 2 * i, returned: Some(101 + 2 * i) });
     }
     assert_eq!(search(&Register, &history, 100_000), Verdict::Linearizable);
-    // One of them is seen again after another one: each happens once at the most.
+    // One value is seen again after another, but each write takes effect at most once.
     let call = (Op::Read, Ret::Value(40));
     history.push(Entry { call, invoked: 300, returned: Some(301) });
     assert_eq!(search(&Register, &history, 100_000), Verdict::Violated);

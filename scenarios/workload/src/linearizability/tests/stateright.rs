@@ -1,4 +1,4 @@
-//! Small histories get the same verdict from stateright's tester, which shares no line with ours.
+//! Checks that small histories get the same verdict from stateright's tester, which shares no code with ours.
 
 use cairn_core::rng::Rng;
 use stateright::semantics::{ConsistencyTester, LinearizabilityTester, SequentialSpec};
