@@ -82,16 +82,16 @@ fn link_words(link: &Link, normal: &Link) -> String {
         words.push(format!("{} ms", link.latency_us as f64 / 1_000.0));
     }
     if link.loss_per_million > 0 {
-        words.push(format!("{} % lost and sent again", percent(link.loss_per_million)));
+        words.push(format!("{} % retransmitted", percent(link.loss_per_million)));
     }
     if link.corrupt_per_million > 0 {
-        words.push(format!("{} % of the frames garbled", percent(link.corrupt_per_million)));
+        words.push(format!("{} % of the frames corrupted", percent(link.corrupt_per_million)));
     }
     if link.repeat_per_million > 0 {
-        words.push(format!("{} % of the records said twice", percent(link.repeat_per_million)));
+        words.push(format!("{} % of the records duplicated", percent(link.repeat_per_million)));
     }
     if link.omit_per_million > 0 {
-        words.push(format!("{} % of the records left out", percent(link.omit_per_million)));
+        words.push(format!("{} % of the records omitted", percent(link.omit_per_million)));
     }
     if words.is_empty() { format!("{link:?}") } else { words.join(", ") }
 }

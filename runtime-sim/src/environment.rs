@@ -247,7 +247,7 @@ impl State {
                 let name = self.nodes[usize::from(ix)].name.clone();
                 self.trace.line(now, &name, format_args!("! {level:?}: {text}"));
             }
-            Effect::Halt { .. } => unreachable!("the driver keeps halts"),
+            Effect::Halt { .. } => unreachable!("the driver handles halts itself"),
         }
     }
 }

@@ -265,7 +265,7 @@ impl State {
         let e = usize::from(end);
         let Some(connection) = self.network.connections.get(&link) else { return };
         let (own, other) = (connection.ends[e], connection.ends[1 - e]);
-        assert!(own.node == sender, "a node sent on a connection of another");
+        assert!(own.node == sender, "a node sent on another node's connection");
         let given_up = connection.orphaned == Some(end);
         if connection.broken || given_up || own.done || own.life != self.nodes[usize::from(sender)].life {
             self.faults.dropped_messages += 1;
@@ -280,7 +280,7 @@ impl State {
             self.faults.corrupted_frames += 1;
         }
         let arrival = self.network.arrival(now, own.node, other.node);
-        let connection = self.network.connections.get_mut(&link).expect("it was there");
+        let connection = self.network.connections.get_mut(&link).expect("the connection exists");
         let at = arrival.max(connection.last_arrival[e]);
         connection.last_arrival[e] = at;
         connection.under_way[e].push_back((parcel, sent));
@@ -297,7 +297,7 @@ impl State {
             let wait = self.network.between_ms(CONNECT_TIMEOUT_MS);
             self.break_link(now, link, [Some(wait), None]);
         } else if runs {
-            let connection = self.network.connections.get_mut(&link).expect("it was there");
+            let connection = self.network.connections.get_mut(&link).expect("the connection exists");
             connection.connected = true;
             connection.ends[1].life = life;
         } else {
@@ -316,7 +316,7 @@ impl State {
         }
         if stalled || self.network.is_cut(source.node, target.node) {
             self.faults.held_messages += 1;
-            self.network.connections.get_mut(&link).expect("it was there").owed[e] += 1;
+            self.network.connections.get_mut(&link).expect("the connection exists").owed[e] += 1;
             return;
         }
         self.hand_over(now, link, e);
@@ -324,7 +324,7 @@ impl State {
 
     fn start_giving_up(&mut self, now: Time, link: LinkId) {
         let wait = self.network.between_ms(GIVE_UP_MS);
-        let connection = self.network.connections.get_mut(&link).expect("only of known connections");
+        let connection = self.network.connections.get_mut(&link).expect("the connection exists");
         if !connection.giving_up {
             connection.giving_up = true;
             self.events.at(now + wait, Event::GiveUp { link });
@@ -353,7 +353,7 @@ impl State {
             let peer = Peer::Conn(ConnId(link));
             self.deliver(target.node, Item::Proven { peer, sender: source.node, by });
         }
-        let connection = self.network.connections.get_mut(&link).expect("it was there");
+        let connection = self.network.connections.get_mut(&link).expect("the connection exists");
         let peer = if e == 0 {
             connection.seen = true;
             Peer::Conn(ConnId(link))
@@ -394,7 +394,7 @@ impl State {
             if self.network.is_cut(source, target) {
                 return;
             }
-            self.network.connections.get_mut(&link).expect("it was there").owed[e] -= 1;
+            self.network.connections.get_mut(&link).expect("the connection exists").owed[e] -= 1;
             self.hand_over(now, link, e);
         }
     }

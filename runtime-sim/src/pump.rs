@@ -74,7 +74,7 @@ impl World {
                 if next > limit.0 {
                     state.outgrown = true;
                     drop(state);
-                    panic!("the run goes on after {} simulated seconds", limit.as_ms() / 1_000);
+                    panic!("the run did not finish within {} simulated seconds", limit.as_ms() / 1_000);
                 }
                 self.set_now(Time(next));
             } else {

@@ -61,7 +61,7 @@ impl Inode {
     /// Makes the changes that completed up to `mark` durable.
     pub(crate) fn sync(&mut self, mark: u64) {
         while self.unsynced.front().is_some_and(|change| change.order <= mark) {
-            let change = self.unsynced.pop_front().expect("there is a front");
+            let change = self.unsynced.pop_front().expect("the queue is not empty");
             if change.forgotten {
                 self.lost = true;
             } else {

@@ -115,7 +115,7 @@ impl World {
     pub fn wipe_volume(&self, name: &str, volume: u16) {
         let now = self.now();
         let mut state = self.lock();
-        assert!(!state.node(name).runs(), "{name} runs: stop it before its volume is wiped");
+        assert!(!state.node(name).runs(), "{name} is running: stop it before wiping its volume");
         let Volume { faults, medium, .. } = *state.volume(name, volume);
         *state.volume(name, volume) = Volume::new(faults, medium);
         state.faults.wipes += 1;

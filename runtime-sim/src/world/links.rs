@@ -80,7 +80,7 @@ impl World {
     /// Stalls what `from` sends to `to` on existing connections until [`World::end_stall`]. New connections
     /// work.
     pub fn stall(&self, from: &str, to: &str) {
-        let mut state = self.noted(format_args!("{from} -> {to} stands still"));
+        let mut state = self.noted(format_args!("{from} -> {to} stalls"));
         let (from, to) = (state.ix(from), state.ix(to));
         state.stall(from, to);
     }
@@ -96,7 +96,7 @@ impl World {
     /// Makes `from` lose its connections to `to`. Its earlier messages still arrive, and only then does `to`
     /// lose the connections.
     pub fn abandon_connections(&self, from: &str, to: &str) {
-        let mut state = self.noted(format_args!("{from} gives up its connections with {to}"));
+        let mut state = self.noted(format_args!("{from} abandons its connections to {to}"));
         let (from, to) = (state.ix(from), state.ix(to));
         state.abandon(self.now(), from, to);
     }
@@ -122,7 +122,7 @@ impl World {
         state.trace.line(
             now,
             "world",
-            format_args!("! {to} hears {said} messages of {from} on {chunk} again"),
+            format_args!("! {said} messages from {from} for {chunk} are replayed to {to}"),
         );
         true
     }
@@ -134,7 +134,7 @@ impl World {
         let mut state = self.lock();
         let ix = state.ix(to);
         let attempts = state.intrude(now, ix);
-        state.trace.line(now, "world", format_args!("! an intruder tries {attempts} things at {to}"));
+        state.trace.line(now, "world", format_args!("! an intruder makes {attempts} attempts at {to}"));
         attempts
     }
 
@@ -147,7 +147,7 @@ impl World {
         let asked = state.repeat_requests(now, ix, back, count);
         for (from, request) in &asked {
             let from = state.nodes[usize::from(*from)].name.clone();
-            state.trace.line(now, "world", format_args!("! {to} hears {request} of {from} again"));
+            state.trace.line(now, "world", format_args!("! {request} from {from} is replayed to {to}"));
         }
         asked.len()
     }

@@ -109,9 +109,9 @@ impl State {
     pub(crate) fn outgrows(&self) -> Option<String> {
         let (options, trace) = (&self.options, self.trace.length());
         if self.inputs > options.inputs_limit {
-            Some(format!("the run goes on after {} inputs of its machines", options.inputs_limit))
+            Some(format!("the run did not finish within {} inputs", options.inputs_limit))
         } else if self.events.len() > options.events_limit {
-            Some(format!("more than {} messages, operations and wakings are under way", options.events_limit))
+            Some(format!("more than {} messages, operations and timers are pending", options.events_limit))
         } else if trace > options.trace_limit {
             Some(format!("the trace is longer than {} bytes", options.trace_limit))
         } else {

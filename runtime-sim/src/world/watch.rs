@@ -41,7 +41,7 @@ impl World {
     /// type `M`, once its effects have been issued.
     pub fn observe<M: 'static>(&self, mut watch: impl FnMut(Time, &str, &M) + Send + 'static) {
         let watch: MachineWatch = Box::new(move |now, name, machine| {
-            watch(now, name, machine.downcast_ref().expect("it was chosen by its type"));
+            watch(now, name, machine.downcast_ref().expect("observers are selected by type"));
         });
         self.observers().machines.push((TypeId::of::<M>(), watch));
         self.inner.watched.store(true, Ordering::Relaxed);

@@ -250,7 +250,7 @@ fn directories_list_their_own_entries() {
         ok(&world, write("d/one", 0, &[1; 3])).await;
         ok(&world, write("d/sub/two", 0, &[1; 3])).await;
         let Ok(DiskOk::Entries(mut entries)) = disk(&world, "a", DiskRequest::List(path("d"))).await else {
-            panic!("the directory is there")
+            panic!("the directory must exist")
         };
         entries.sort();
         let found: Vec<_> = entries.iter().map(|e| (e.name.as_str(), e.length, e.directory)).collect();
@@ -279,7 +279,7 @@ fn a_stuck_sync_ends_with_the_fault_and_saves_nothing_before() {
         world.sleep(Span::from_ms(60_000)).await;
         assert_eq!(*told.lock().unwrap(), None);
         assert_eq!(world.durable_file("a", 0, "f").unwrap(), [1; 512]);
-        assert_eq!(read(&world, "a", "f").await.unwrap(), [2; 512], "reads and writes go on");
+        assert_eq!(read(&world, "a", "f").await.unwrap(), [2; 512], "reads and writes still work");
         world.clear_disk_faults();
         world.sleep(Span::from_ms(10)).await;
         assert_eq!(*told.lock().unwrap(), Some(Ok(DiskOk::Done)));
@@ -303,10 +303,10 @@ fn a_stuck_list_tells_late_what_there_was() {
         }
         world.sleep(Span::from_ms(60_000)).await;
         durable(&world, "f", &[1; 512]).await;
-        assert!((1..LISTS).contains(&told.lock().unwrap().len()), "some at once");
+        assert!((1..LISTS).contains(&told.lock().unwrap().len()), "some listings return immediately");
         world.clear_disk_faults();
         world.sleep(Span::from_ms(10)).await;
-        assert_eq!(*told.lock().unwrap(), vec![Ok(DiskOk::Entries(vec![])); LISTS], "f came later");
+        assert_eq!(*told.lock().unwrap(), vec![Ok(DiskOk::Entries(vec![])); LISTS], "f was created after the listings");
     });
     assert!(faults.stuck_lists > 0);
 }
@@ -325,7 +325,7 @@ fn a_misdirected_write_strikes_two_sectors_until_they_are_mended() {
         assert!(!world.damage_standing().is_empty());
         reboot(&world);
         let after = [read(&world, "a", "x").await.unwrap(), read(&world, "a", "y").await.unwrap()].concat();
-        assert_eq!(after, both, "it is on the disk");
+        assert_eq!(after, both, "the damage survives a reboot");
         world.mend_files("a");
         assert_eq!(read(&world, "a", "x").await.unwrap(), [1; 1_024]);
         assert_eq!(read(&world, "a", "y").await.unwrap(), [2; 1_024]);

@@ -60,7 +60,7 @@ fn a_stalled_connection_stands_still_while_a_new_one_passes() {
         world.end_stall("a", "b");
         world.sleep(SECOND).await;
         assert_eq!(log(&world, "b"), ["asked 1", "asked 3", "asked 2", "lost caller"]);
-        assert_eq!(count(&world, "a", "told 2"), 0, "answers to who is gone go nowhere");
+        assert_eq!(count(&world, "a", "told 2"), 0, "responses on an abandoned connection are dropped");
     });
     assert_eq!((faults.stalls, faults.zombies, faults.held_messages), (1, 1, 2));
 }
@@ -113,10 +113,10 @@ fn a_writers_words_come_again_in_order_and_to_whoever_runs_then() {
         assert_eq!((heard(&world, "b", "chunk=7"), heard(&world, "b", "lost caller")), (3, 0));
         world.sleep(SECOND).await;
         assert_eq!(heard(&world, "b", "lost caller"), 1);
-        assert!(world.replay_writer("b", None, 0, 0, SECOND), "the latest");
+        assert!(world.replay_writer("b", None, 0, 0, SECOND), "the latest stream is replayed");
         world.sleep(Span::from_ms(100)).await;
         assert_eq!(heard(&world, "b", "chunk=8"), 1);
-        assert!(!world.replay_writer("a", None, 0, 0, SECOND), "nobody said anything to a");
+        assert!(!world.replay_writer("a", None, 0, 0, SECOND), "a received nothing that could be replayed");
     });
     assert_eq!(faults.replays, 2);
 }
@@ -128,7 +128,7 @@ fn a_change_is_asked_for_again_and_its_answer_goes_nowhere() {
         send(&world, "a", dial("b"), request(9, body)).await;
         world.sleep(SECOND).await;
         let before = log(&world, "b").len();
-        assert_eq!(world.repeat_requests("b", 5, 2), 1, "no more than were asked for");
+        assert_eq!(world.repeat_requests("b", 5, 2), 1, "only recorded requests are replayed");
         world.sleep(SECOND).await;
         assert_eq!(log(&world, "b").len(), before + 1);
         assert!(log(&world, "a").is_empty());
@@ -172,7 +172,7 @@ fn a_process_dies_at_the_counted_disk_operation() {
         }
         assert!(!world.is_up("a"));
         let files: Vec<String> = world.files("a", 0).into_iter().map(|(name, _)| name).collect();
-        assert_eq!(files, ["one", "two"], "the second one is there, and the third was never begun");
+        assert_eq!(files, ["one", "two"], "the second write took effect, and the third never started");
         world.restart("a");
         begin(&world, write("four", 0, b"x")).await;
         assert!(world.is_up("a"));
@@ -186,7 +186,7 @@ fn a_process_dies_when_it_has_made_a_name() {
         begin(&world, write("one", 0, b"x")).await;
         world.crash_at_operation("a", 1, true, false);
         begin(&world, DiskRequest::Sync(path("one"))).await;
-        assert!(world.is_up("a"), "a sync makes no name");
+        assert!(world.is_up("a"), "a sync creates no name");
         begin(&world, write("two", 0, b"x")).await;
         assert!(!world.is_up("a"));
         assert_eq!(world.files("a", 0).len(), 2);

@@ -36,7 +36,7 @@ async fn until_sound(world: &World, client: &ClientHandle) {
         }
         world.sleep(Span::from_ms(100)).await;
     }
-    panic!("not all masters are sound: {:?}", masters(client).await);
+    panic!("not all masters are up-to-date voters: {:?}", masters(client).await);
 }
 
 /// Starts a cluster with one master, and then adds the others.
@@ -78,12 +78,12 @@ fn clients_go_on_when_the_leader_dies() {
             let client = start(&world, MasterConfig::default()).await;
             for round in 0..6 {
                 mkdir(&client, &format!("/before-{round}")).await;
-                let lost = leader(&world).expect("somebody leads");
+                let lost = leader(&world).expect("there is a leader");
                 let died = world.now();
                 world.kill(lost);
                 mkdir(&client, &format!("/after-{round}")).await;
                 let gap = world.now().since(died);
-                assert!(gap <= Span::from_ms(3_000), "nobody could change anything for {} ms", gap.as_ms());
+                assert!(gap <= Span::from_ms(3_000), "writes were unavailable for {} ms", gap.as_ms());
                 world.restart(lost);
                 until_sound(&world, &client).await;
             }
@@ -138,12 +138,12 @@ fn masters_come_and_go() {
     passes(1, async move |world| {
         let client = start(&world, MasterConfig::default()).await;
         for _ in 0..3 {
-            let first = Address::new(leader(&world).expect("somebody leads"));
+            let first = Address::new(leader(&world).expect("there is a leader"));
             ask(&client, MasterRequest::RemoveMaster { address: first.clone() }).await;
             let left = masters(&client).await;
             assert!(left.len() == 2 && left.iter().all(|master| master.address != first), "{left:?}");
             world.sleep(Span::from_ms(3_000)).await;
-            assert!(!world.is_up(&first.0), "a master that was removed goes on");
+            assert!(!world.is_up(&first.0), "a removed master is still running");
             world.wipe_volume(&first.0, 0);
             world.restart(&first.0);
             ask(&client, MasterRequest::AddMaster { address: first, votes: true }).await;

@@ -142,7 +142,7 @@ fn a_close_lets_what_was_sent_before_arrive() {
         tell(&world, "a", Order::Close(dial("b"))).await;
         world.sleep(SECOND).await;
         assert_eq!(log(&world, "b"), ["asked 1", "lost caller"]);
-        assert!(log(&world, "a").is_empty(), "who closes is told nothing more");
+        assert!(log(&world, "a").is_empty(), "the end that closes receives nothing more");
         exchange(&world, 2).await;
         assert_eq!(log(&world, "a"), ["told 2"]);
     });

@@ -15,7 +15,7 @@ fn every_arrival_and_completion_names_what_it_comes_from() {
     let full = storm(5, options(), 400);
     assert_eq!((outcome.trace_hash, &outcome.trace), (full.trace_hash, &full.trace));
     assert!(full.record.is_none());
-    let record = outcome.record.expect("it was asked for");
+    let record = outcome.record.expect("event recording is on");
     let (mut arrivals, mut ends, mut effects) = (0, 0, 0);
     for (id, happening) in record.happenings.iter().enumerate() {
         let cause = happening.cause.map(|cause| {
@@ -71,7 +71,7 @@ fn what_is_wrong_lasts_from_the_fault_to_its_end() {
         world.broken("test", "nothing is wrong");
         tell(&world, "b", Order::WakeIn(Span::from_ms(1))).await;
     });
-    let record = outcome.record.expect("it was asked for");
+    let record = outcome.record.expect("event recording is on");
     let said: Vec<_> = (record.conditions.iter())
         .map(|c| {
             let span = (c.until.0 - c.from.0) / 1_000_000;
@@ -87,7 +87,7 @@ fn what_is_wrong_lasts_from_the_fault_to_its_end() {
             .any(|h| matches!(&h.what, What::Broken { checker, .. } if checker == "test"))
     );
     assert!(
-        outcome.trace.contains("world    ! broken promise: test: nothing is wrong\n"),
+        outcome.trace.contains("world    ! invariant violated: test: nothing is wrong\n"),
         "{}",
         outcome.trace
     );

@@ -97,7 +97,7 @@ fn a_run_that_grows_without_bound_ends() {
     let cases = [
         (Options { inputs_limit: free.inputs, ..Options::default() }, None),
         (Options { inputs_limit: free.inputs / 2, ..Options::default() }, Some("inputs")),
-        (Options { events_limit: 3, ..Options::default() }, Some("under way")),
+        (Options { events_limit: 3, ..Options::default() }, Some("are pending")),
         (Options { trace: TraceMode::Full, trace_limit: 10_000, ..Options::default() }, Some("trace")),
     ];
     for (options, which) in cases {
@@ -116,7 +116,7 @@ fn what_is_put_can_be_got() {
         let bytes = content(3 * CHUNK as usize + 12_345);
         put(&client, "/a", &bytes).await;
         put(&client, "/empty", &[]).await;
-        assert!(get(&client, "/a").await == bytes, "other bytes came back");
+        assert!(get(&client, "/a").await == bytes, "the read returned different bytes");
         assert!(get(&client, "/empty").await.is_empty());
     });
 }
@@ -134,7 +134,7 @@ fn a_file_survives_power_cuts_of_all_machines() {
             world.restart(name);
         }
         world.sleep(Span::from_ms(20_000)).await;
-        assert!(get(&client, "/a").await == bytes, "other bytes came back");
+        assert!(get(&client, "/a").await == bytes, "the read returned different bytes");
     });
 }
 
@@ -151,6 +151,6 @@ fn a_writer_goes_on_when_a_server_dies() {
         }
         let closed = client.call(ClientRequest::Close { handle }).await;
         assert!(matches!(closed, Ok(ClientResponse::Status(_))), "{closed:?}");
-        assert!(get(&client, "/a").await == bytes, "other bytes came back");
+        assert!(get(&client, "/a").await == bytes, "the read returned different bytes");
     });
 }

@@ -91,7 +91,7 @@ impl Machine for Toy {
                 }
             }
             Input::DiskDone { op, result } => {
-                if let Some(call) = self.waiting.remove(&op).expect("only what was asked for comes back") {
+                if let Some(call) = self.waiting.remove(&op).expect("every completion matches a request") {
                     effects.reply(call, Answer::Disk(result));
                 }
             }

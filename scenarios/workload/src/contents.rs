@@ -128,7 +128,7 @@ impl Contents {
         self.possible.retain(|content| content.len() as u64 == offset + length);
         if self.possible.is_empty() {
             return Err(format!(
-                "{length} bytes were added at {offset}, but it can only have {ends:?} bytes now"
+                "{length} bytes were appended at {offset}, but the possible lengths are now {ends:?}"
             ));
         }
         Ok(())
@@ -153,9 +153,9 @@ impl Contents {
         let some = &bytes[from..bytes.len().min(from + TELLING)];
         let is_old = !some.is_empty() && self.before.get(from..).is_some_and(|old| old.starts_with(some));
         Err(format!(
-            "it has {} bytes, and from byte {from} on they are {}not what its owner's changes have made of it: {} bytes",
+            "it has {} bytes, and from byte {from} on they are {}not the expected content of {} bytes",
             bytes.len(),
-            if is_old { "what was there before the last change, and " } else { "" },
+            if is_old { "the data from before the last change, " } else { "" },
             nearest.len()
         ))
     }
@@ -195,7 +195,7 @@ mod tests {
         assert!(said.starts_with("it has 5 bytes, and from byte 2 on"), "{said}");
         let mut contents = asked();
         contents.forget();
-        assert_eq!(contents.see(b"abcdef"), Ok(()), "what was never sent is never there");
+        assert_eq!(contents.see(b"abcdef"), Ok(()), "unsent changes never apply");
     }
 
     #[test]

@@ -247,6 +247,6 @@ pub(crate) mod tests {
         numbers.sort_unstable();
         numbers.dedup();
         assert_eq!(numbers.len(), drawn);
-        assert!(refused < 250, "{refused} of 600 operations are nonsense");
+        assert!(refused < 250, "{refused} of 600 operations are invalid");
     }
 }

@@ -92,7 +92,7 @@ impl Model {
         if matching.is_empty() {
             let expected: Vec<_> = expanded.iter().map(|w| differences(&w.tree, found)).collect();
             return Err(format!(
-                "none of {} possible states was found: {}",
+                "the tree matches none of {} possible states: {}",
                 expanded.len(),
                 expected.join(" | ")
             ));

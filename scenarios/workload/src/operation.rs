@@ -207,7 +207,7 @@ impl Operation {
                 format!("Copy {from} to {to}{}", if *replace { ", replacing" } else { "" })
             }
             Operation::Delete { path, recursive } => {
-                format!("Delete {path}{}", if *recursive { ", with all in it" } else { "" })
+                format!("Delete {path}{}", if *recursive { ", recursive" } else { "" })
             }
             Operation::DeleteSeen { path } => format!("DeleteSeen {path}"),
             Operation::Append { path, first, lengths, .. } => {
@@ -301,7 +301,7 @@ impl Outcome {
         match self {
             Outcome::Done => "done".to_owned(),
             Outcome::Stored { length, crc } => format!("stored {length} bytes, crc {crc:08x}"),
-            Outcome::Took { length, crc } => format!("took {length} bytes, crc {crc:08x}"),
+            Outcome::Took { length, crc } => format!("deleted {length} bytes, crc {crc:08x}"),
             Outcome::Read { content: Some(content), .. } => format!("read {}", content.brief()),
             Outcome::Read { length, crc, .. } => format!("read {length} bytes, crc {crc:08x}"),
             Outcome::Appended(offsets) | Outcome::AppendedAlone(_, offsets) => {
@@ -318,7 +318,7 @@ impl Outcome {
                 format!("[{}]", names.iter().map(brief).collect::<Vec<_>>().join(" "))
             }
             Outcome::Refused(error) => format!("refused: {error}"),
-            Outcome::Unknown(error) => format!("fate unknown: {error}"),
+            Outcome::Unknown(error) => format!("outcome unknown: {error}"),
             Outcome::Failed(error) => format!("failed: {error}"),
             Outcome::Broken(what) => format!("broken: {what}"),
         }

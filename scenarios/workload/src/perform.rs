@@ -110,7 +110,7 @@ pub async fn perform(client: &impl Caller, operation: &Operation) -> Outcome {
         }
         Operation::DeleteSeen { path } => delete_seen(client, path).await,
         // The result depends on the state of the user's working directory.
-        Operation::Deed(_) => Outcome::Broken("only an editor can do that".into()),
+        Operation::Deed(_) => Outcome::Broken("only an `Editor` can perform a POSIX operation".into()),
         Operation::Restore { path } => {
             let request = MasterRequest::Restore { entry: None, path: path.clone(), to: None };
             change(master(client, request).await)
@@ -176,7 +176,7 @@ pub(crate) async fn status(client: &impl Caller, what: &str, request: MasterRequ
 }
 
 pub(crate) fn unexpected(what: &str, answer: &impl std::fmt::Debug) -> ClientError {
-    ClientError::Master(MasterError::Protocol(format!("{what} was answered {answer:?}")))
+    ClientError::Master(MasterError::Protocol(format!("unexpected response to {what}: {answer:?}")))
 }
 
 fn change(result: Answer<MasterReply>) -> Outcome {
@@ -193,7 +193,7 @@ fn is_passing(refusal: &MasterError) -> bool {
 fn refused(error: ClientError, otherwise: fn(ClientError) -> Outcome) -> Outcome {
     match error {
         ClientError::Master(refusal) if is_passing(&refusal) => {
-            Outcome::Broken(format!("the client took a refusal that passes for an answer: {refusal}"))
+            Outcome::Broken(format!("the client returned a transient error instead of retrying: {refusal}"))
         }
         ClientError::Master(refusal) if is_definite(&refusal) => Outcome::Refused(refusal),
         // The file must never become visible.
@@ -225,7 +225,7 @@ async fn delete_seen(client: &impl Caller, path: &str) -> Outcome {
         let files = vec![file(format!("{path}.none"), None), file(path.to_owned(), Some(seen.id))];
         let answers = match master(client, MasterRequest::DeleteFiles { files }).await {
             Ok(MasterReply::Deleted { files }) => files,
-            Ok(other) => return Outcome::Broken(format!("{path} was to be deleted, answer: {other:?}")),
+            Ok(other) => return Outcome::Broken(format!("unexpected response to deleting {path}: {other:?}")),
             Err(error) => return changing(error),
         };
         match &answers[..] {
@@ -235,9 +235,9 @@ async fn delete_seen(client: &impl Caller, path: &str) -> Outcome {
             [Deletion::NotThere, answer] => match answer.clone().at(path) {
                 Err(error @ MasterError::Changed(_)) => last = error,
                 Err(error) => return changing(ClientError::Master(error)),
-                Ok(_) => unreachable!("of files that go there is an entry in the trash"),
+                Ok(_) => unreachable!("a deleted file always has a trash entry"),
             },
-            _ => return Outcome::Broken(format!("{path} and nothing were to be deleted: {answers:?}")),
+            _ => return Outcome::Broken(format!("unexpected response to deleting a missing file and {path}: {answers:?}")),
         }
     }
     Outcome::Failed(ClientError::Master(last))
@@ -289,7 +289,7 @@ pub(crate) async fn put(client: &impl Caller, file: NewFile<'_>, piece: u32) -> 
     }
     match client.call(ClientRequest::Close { handle }).await {
         Ok(ClientResponse::Status(status)) => Outcome::Stored { length: status.length, crc: status.crc },
-        Ok(other) => Outcome::Broken(format!("Close of {path} was answered {other:?}")),
+        Ok(other) => Outcome::Broken(format!("unexpected response to Close of {path}: {other:?}")),
         Err(error) => changing(error),
     }
 }
@@ -312,7 +312,7 @@ async fn put_joined(client: &impl Caller, file: NewFile<'_>) -> Outcome {
     let join = MasterRequest::Concat { sources: sources.to_vec(), to: path.to_owned(), replace, mode: 0o644 };
     let outcome = match master(client, join).await {
         Ok(MasterReply::Status(status)) => Outcome::Stored { length: status.length, crc: status.crc },
-        Ok(other) => Outcome::Broken(format!("{path} was to be joined, answer: {other:?}")),
+        Ok(other) => Outcome::Broken(format!("unexpected response to Concat of {path}: {other:?}")),
         Err(error) => changing(error),
     };
     for source in sources {
@@ -380,7 +380,7 @@ async fn edit_draft(client: &impl Caller, draft: &str, content: Content, storage
     }
     match last == length {
         true => Ok(()),
-        false => Err(unexpected("a file was cut, and", &last)),
+        false => Err(unexpected("a truncation (wrong length)", &last)),
     }
 }
 
@@ -390,7 +390,7 @@ async fn look(client: &impl Caller, path: &str) -> Result<(FileStatus, u32), Out
     let seen =
         match master(client, MasterRequest::Stat { path: path.to_owned() }).await.map_err(without_change)? {
             MasterReply::Status(seen) => seen,
-            other => return Err(Outcome::Broken(format!("Stat {path} was answered {other:?}"))),
+            other => return Err(Outcome::Broken(format!("unexpected response to Stat {path}: {other:?}"))),
         };
     let crc = seen.crc;
     if seen.directory || !seen.growing && !seen.unsummed {
@@ -398,7 +398,7 @@ async fn look(client: &impl Caller, path: &str) -> Result<(FileStatus, u32), Out
     }
     match read_whole(client, path).await.map_err(without_change)? {
         Outcome::Read { crc, .. } => Ok((seen, crc)),
-        other => Err(without_change(unexpected("the reading of a file that was looked at", &other))),
+        other => Err(without_change(unexpected("the read after a stat", &other))),
     }
 }
 
@@ -422,7 +422,7 @@ async fn put_noted(client: &impl Caller, file: NewFile<'_>, piece: u32) -> Outco
     let note = MasterRequest::Publish { from, to, replaces: Replaces::File(stored.id), notes: notes.clone() };
     match master(client, note).await {
         Ok(MasterReply::Status(noted)) if noted.id != stored.id || noted.notes != notes => {
-            Outcome::Broken(format!("{path}: “{notes}” was noted with {}, answer: {noted:?}", stored.id))
+            Outcome::Broken(format!("{path}: set metadata “{notes}” on {}, but got {noted:?}", stored.id))
         }
         // An earlier change of this user may take effect late and remove the file.
         _ => outcome,
@@ -505,7 +505,7 @@ async fn read_opened(client: &impl Caller, handle: HandleId, path: &str, length:
             let beginning: Vec<u8> = data.iter().flatten().copied().take(8).collect();
             content = Content::announced(&beginning);
             if content.is_none_or(|content| u64::from(content.length) != length) {
-                return Ok(Outcome::Broken(format!("{path} has {length} bytes and begins like {content:?}")));
+                return Ok(Outcome::Broken(format!("{path} has {length} bytes, but its header says {content:?}")));
             }
         }
         for piece in data {
@@ -527,7 +527,7 @@ async fn read_opened(client: &impl Caller, handle: HandleId, path: &str, length:
 fn unreadable(path: &str, error: ClientError) -> Answer<Outcome> {
     match error {
         ClientError::Master(MasterError::NotFound(_)) => {
-            Ok(Outcome::Broken(format!("{path} was open, and reading it was answered with: {error}")))
+            Ok(Outcome::Broken(format!("{path} was open, but reading it failed with: {error}")))
         }
         error => Err(error),
     }

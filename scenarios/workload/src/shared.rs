@@ -169,7 +169,7 @@ mod tests {
                         assert_eq!(
                             from[ROOT.len() + 2..],
                             to[ROOT.len() + 2..],
-                            "{from} and {to} are no pair"
+                            "{from} and {to} are not a pair"
                         );
                     }
                     _ => {}

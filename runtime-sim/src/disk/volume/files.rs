@@ -22,11 +22,11 @@ const SLACK: usize = 32;
 
 impl Files {
     pub(super) fn get(&self, file: FileId) -> &Inode {
-        self.inodes[file.0 as usize].as_ref().expect("a name stands for a file")
+        self.inodes[file.0 as usize].as_ref().expect("a name refers to a live inode")
     }
 
     pub(super) fn get_mut(&mut self, file: FileId) -> &mut Inode {
-        Arc::make_mut(self.inodes[file.0 as usize].as_mut().expect("a name stands for a file"))
+        Arc::make_mut(self.inodes[file.0 as usize].as_mut().expect("a name refers to a live inode"))
     }
 
     /// Returns the number of allocated inodes.
@@ -44,7 +44,7 @@ impl Files {
             self.inodes[file.0 as usize] = Some(Arc::new(inode));
             return file;
         }
-        let file = FileId(u32::try_from(self.inodes.len()).expect("a disk of memory has fewer files"));
+        let file = FileId(u32::try_from(self.inodes.len()).expect("the number of files fits in a u32"));
         self.inodes.push(Some(Arc::new(inode)));
         file
     }

@@ -25,7 +25,7 @@ impl Node {
 
 type Entries = BTreeMap<Arc<str>, Node>;
 
-#[allow(clippy::disallowed_types, reason = "hashed alike everywhere, and order decides nothing")]
+#[allow(clippy::disallowed_types, reason = "the hasher is deterministic, and iteration order is never used")]
 type Paths = std::collections::HashMap<Arc<str>, Node, FxBuildHasher>;
 
 /// All names, indexed by path and by directory, so that a listing visits only its own entries. A clone copies
@@ -60,7 +60,7 @@ impl Names {
         if !self.directories.contains_key(directory) {
             self.directories.insert(Arc::from(directory), Arc::default());
         }
-        let entries = self.directories.get_mut(directory).expect("it was just put in");
+        let entries = self.directories.get_mut(directory).expect("it was just inserted");
         Arc::make_mut(entries).insert(Arc::from(own), node);
     }
 

@@ -153,7 +153,7 @@ fn what_was_read_does_not_change_with_the_file() {
             perform(&mut volume, &mut rng, DiskRequest::Sync(path("file"))).unwrap();
         }
         let read = DiskRequest::Read { path: path("file"), offset: 1, length: 8192 };
-        let Ok(DiskOk::Data(data)) = perform(&mut volume, &mut rng, read) else { panic!("it can be read") };
+        let Ok(DiskOk::Data(data)) = perform(&mut volume, &mut rng, read) else { panic!("the read failed") };
         perform(&mut volume, &mut rng, write("file", b"new")).unwrap();
         assert_eq!(data.bytes, OLD[1..]);
         perform(&mut volume, &mut rng, write("file", &OLD)).unwrap();

@@ -16,7 +16,7 @@ const NAMED: usize = 5;
 pub async fn status(client: &impl Caller) -> Result<ClusterStatus, String> {
     match master(client, MasterRequest::ClusterStatus).await {
         Ok(MasterReply::Cluster(status)) => Ok(status),
-        Ok(other) => Err(format!("ClusterStatus was answered {other:?}")),
+        Ok(other) => Err(format!("unexpected response to ClusterStatus: {other:?}")),
         Err(error) => Err(format!("no cluster status: {error}")),
     }
 }
@@ -44,7 +44,7 @@ pub fn worries(status: &ClusterStatus, servers: usize) -> Result<(), String> {
     }
     let is_sound = |master: &&MasterStatus| master.live && master.votes;
     if let Some(master) = status.masters.iter().find(|master| !is_sound(master)) {
-        return Err(format!("the master at {} is not what it was", master.address));
+        return Err(format!("the master at {} is not a live voter", master.address));
     }
     let figures = [
         ("under-replicated chunks", status.under_replicated),

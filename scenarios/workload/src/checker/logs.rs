@@ -103,7 +103,7 @@ impl Ledger {
                     let Some(offset) = *offset else { continue };
                     if offset < least {
                         let text = format!("{path}: {} was placed at {offset}", record.brief());
-                        return Err(format!("{text}, where {least} bytes had been before it was sent"));
+                        return Err(format!("{text}, but the file had {least} bytes before it was sent"));
                     }
                     if let Some(other) = log.placed.insert(offset, record) {
                         let (one, other) = (record.brief(), other.brief());
@@ -116,7 +116,7 @@ impl Ledger {
                 let length = (bytes.len() as u64).min(*stat);
                 if length < least {
                     return Err(format!(
-                        "{path}: {least} bytes were acknowledged; then it had {stat}, and {} could be read",
+                        "{path}: {least} bytes were acknowledged, but stat then returned {stat} and a read {}",
                         bytes.len()
                     ));
                 }
@@ -146,7 +146,7 @@ impl Ledger {
             for (offset, record) in &log.placed {
                 if places.get(record) != Some(offset) {
                     let (record, place) = (record.brief(), places.get(record));
-                    return Err(format!("{path}: {record} was placed at {offset}, and is at {place:?}"));
+                    return Err(format!("{path}: {record} was acknowledged at {offset}, but is at {place:?}"));
                 }
             }
             let mut sent: BTreeSet<Content> = BTreeSet::new();
@@ -164,12 +164,12 @@ impl Ledger {
                 if let Some((offset, record)) = other {
                     let record = record.brief();
                     return Err(format!(
-                        "{path}: {record} is at {offset}, where another writer had the file to itself"
+                        "{path}: {record} is at {offset}, where another writer had exclusive access"
                     ));
                 }
             }
             if let Some(stranger) = places.keys().find(|record| !sent.contains(record)) {
-                return Err(format!("{path}: nobody wrote {}", stranger.brief()));
+                return Err(format!("{path}: {} was never written", stranger.brief()));
             }
             // Go in order of length, so that each byte is hashed only once.
             let (mut hasher, mut hashed) = (crc32fast::Hasher::new(), 0);
@@ -179,7 +179,7 @@ impl Ledger {
                 hashed = *length as usize;
                 if more.is_none() || hasher.clone().finalize() != *crc {
                     return Err(format!(
-                        "{path}: somebody had read other {length} bytes than it begins with"
+                        "{path}: an earlier read of the first {length} bytes returned different data"
                     ));
                 }
             }
@@ -204,7 +204,7 @@ fn take_apart(path: &str, bytes: &[u8]) -> Result<Vec<(u64, Content)>, String> {
             return Err(format!("{path}: there is no whole record at {at} of {}", bytes.len()));
         };
         if let Some(place) = record.first_difference(0, body) {
-            return Err(format!("{path}: {} at {at} is wrong from its byte {place} on", record.brief()));
+            return Err(format!("{path}: {} at {at} is wrong from byte {place} on", record.brief()));
         }
         found.push((at as u64, record));
         at += record.length as usize;
@@ -269,7 +269,7 @@ mod tests {
             ledger.learn(&taken, &Outcome::AppendedAlone(30, vec![Some(30), Some(70)]), least).unwrap();
             ledger.judge(PATH, &file(records))
         };
-        assert!(judge(&[(1, 10), (2, 20), (4, 10), (3, 30), (5, 10)]).unwrap_err().contains("to itself"));
+        assert!(judge(&[(1, 10), (2, 20), (4, 10), (3, 30), (5, 10)]).unwrap_err().contains("exclusive access"));
     }
 
     #[test]

@@ -29,7 +29,7 @@ pub async fn check(client: &impl Caller, user: usize, model: &mut Model, violati
                 violations.add(NAME, format!("user {user}: {text}"));
             }
         }
-        Err(text) => violations.add(NAME, format!("user {user} can't be listed: {text}")),
+        Err(text) => violations.add(NAME, format!("cannot list the files of user {user}: {text}")),
     }
 }
 

@@ -200,7 +200,7 @@ pub async fn prepare<C: Caller>(
     match lay_out(root, stranger, &cases).await {
         Ok(deleted) => Some(Guarded(cases.into_iter().zip(deleted).collect())),
         Err(text) => {
-            violations.add(NAME, format!("what is to be guarded can't be laid out: {text}"));
+            violations.add(NAME, format!("cannot set up the permission cases: {text}"));
             None
         }
     }
@@ -224,7 +224,7 @@ async fn lay_out<C: Caller>(root: &C, stranger: &C, cases: &[Case]) -> Result<Ve
         let mut number = None;
         if matches!(case.attempt, Attempt::Restore | Attempt::RestoreNumber) {
             did(perform(root, &Operation::Delete { path: file.clone(), recursive: false }).await)?;
-            let trash = trash(root).await.map_err(|error| format!("the trash can't be listed: {error}"))?;
+            let trash = trash(root).await.map_err(|error| format!("cannot list the trash: {error}"))?;
             let entry = trash.iter().find(|entry| entry.path == file);
             number = Some(entry.ok_or_else(|| format!("{file} is not in the trash"))?.id);
         }
@@ -280,7 +280,7 @@ pub async fn check<C: Caller>(root: &C, stranger: &C, guarded: &Guarded, violati
             }
         };
         if refused == case.is_allowed() {
-            let wrong = if refused { "was refused" } else { "was allowed" };
+            let wrong = if refused { "was rejected" } else { "was allowed" };
             violations.add(NAME, format!("{:?} {wrong}: {case:?}", case.attempt));
         }
     }
@@ -292,7 +292,7 @@ async fn attempt_upload<C: Caller>(root: &C, stranger: &C, place: &str) -> Resul
     let begin = MasterRequest::BeginUpload { path, replace: false, mode: 0o644, options };
     let upload = match master(root, begin).await? {
         MasterReply::Upload { upload, .. } => upload,
-        other => return Err(unexpected("the beginning of an upload", &other)),
+        other => return Err(unexpected("BeginUpload", &other)),
     };
     let mut tried = Ok(());
     for request in [
@@ -341,7 +341,7 @@ async fn attempt<C: Caller>(
             MasterReply::Status(status) => {
                 MasterRequest::Link { file: status.node, to: format!("{place}/link") }
             }
-            other => return Err(unexpected("a request for attributes", &other)),
+            other => return Err(unexpected("Stat", &other)),
         },
         Attempt::Stat => MasterRequest::Stat { path: file },
         Attempt::List => MasterRequest::List { path: directory, after: None, limit: 10 },
@@ -392,12 +392,12 @@ mod tests {
         assert!(!case(Attempt::Delete, (keeper, 0o1703), (keeper, 0o777)), "sticky");
         assert!(case(Attempt::Delete, (keeper, 0o1703), (STRANGER, 0)), "sticky, but their own");
         assert!(case(Attempt::DeleteTree, (keeper, 0o703), (keeper, 0o703)), "all in it can be deleted");
-        assert!(!case(Attempt::DeleteTree, (STRANGER, 0o700), (keeper, 0o755)), "closed below");
-        assert!(!case(Attempt::DeleteTree, (STRANGER, 0o700), (keeper, 0o1777)), "sticky below");
-        assert!(!case(Attempt::MoveOver, (keeper, 0o1703), (keeper, 0o777)), "sticky keeps what is replaced");
+        assert!(!case(Attempt::DeleteTree, (STRANGER, 0o700), (keeper, 0o755)), "the subdirectory is not writable");
+        assert!(!case(Attempt::DeleteTree, (STRANGER, 0o700), (keeper, 0o1777)), "the subdirectory is sticky");
+        assert!(!case(Attempt::MoveOver, (keeper, 0o1703), (keeper, 0o777)), "the sticky bit protects the replaced file");
         assert!(!case(Attempt::Create, (keeper, 0o702), (keeper, 0)), "writing needs search");
         assert!(case(Attempt::Chmod, (keeper, 0o701), (STRANGER, 0)));
-        assert!(!case(Attempt::Note, (keeper, 0o755), (keeper, 0o644)), "who reads does not write notes");
+        assert!(!case(Attempt::Note, (keeper, 0o755), (keeper, 0o644)), "read permission does not allow setting metadata");
         assert!(case(Attempt::Note, (keeper, 0o755), (keeper, 0o606)));
         assert!(!case(Attempt::GiveAway, (STRANGER, 0o777), (STRANGER, 0o777)), "root only");
     }

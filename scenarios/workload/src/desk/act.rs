@@ -101,7 +101,7 @@ impl Editor {
             let file = NewFile { path: &path, content: form, replace: false, storage: self.storage };
             match put(client, file, PIECE).await {
                 Outcome::Stored { .. } => self.form = Some((path, form)),
-                outcome => return Err(Trouble::Failed(unexpected("the first file", &outcome))),
+                outcome => return Err(Trouble::Failed(unexpected("the put of the template file", &outcome))),
             }
         }
         self.is_made = true;
@@ -164,7 +164,7 @@ impl Editor {
         // While the end of a tail is unknown, the reported length is an upper bound, and reading beyond the
         // true end fails.
         if length < was.len() as u64 || length > was.len() as u64 && read.is_ok() {
-            return broken(&path, format!("it was opened with {length} bytes, and has {}", was.len()));
+            return broken(&path, format!("it was opened with {length} bytes, but has {}", was.len()));
         }
         let may_be_gone = then.iter().any(|deed| match deed {
             Deed::Edit { .. } => true,
@@ -176,10 +176,10 @@ impl Editor {
         });
         match read {
             Ok(bytes) if bytes.concat() != was => {
-                broken(&path, format!("through the open file other bytes are read after {then:?}"))
+                broken(&path, format!("the open handle read different bytes after {then:?}"))
             }
             Err(error @ ClientError::Stale(_)) if !may_be_gone => {
-                broken(&path, format!("it was open, and after {then:?}: {error}"))
+                broken(&path, format!("reading the open handle failed after {then:?}: {error}"))
             }
             _ => Ok(outcome),
         }
@@ -195,7 +195,7 @@ impl Editor {
         let answer = master(client, MasterRequest::Stat { path: path.clone() }).await;
         if self.state.node(name).is_none() {
             return match answer {
-                Ok(_) => broken(&path, "it is there, and must not be"),
+                Ok(_) => broken(&path, "it exists but should not"),
                 Err(ClientError::Master(MasterError::NotFound(_) | MasterError::NotADirectory(_))) => {
                     Ok(None)
                 }
@@ -229,7 +229,7 @@ impl Editor {
         }
         match same == *status {
             true => Ok(()),
-            false => broken(&status.path, format!("by its number it is {same:?}, and here {status:?}")),
+            false => broken(&status.path, format!("stat by id returned {same:?}, but stat by path {status:?}")),
         }
     }
 
@@ -262,17 +262,17 @@ impl Editor {
                 let ends = contents.known().unwrap_or_default().len() as u64;
                 if (offset, length) != (begins, ends) {
                     let text = format!(
-                        "a change at {begins} is said to be at {offset}, and to leave {length} bytes"
+                        "an edit at {begins} was reported at {offset} with a new length of {length}"
                     );
                     return broken(&path, format!("{text}, not {ends}"));
                 }
                 Outcome::Done
             }
-            Ok(other) => return broken(&path, format!("a change was answered with {other:?}")),
+            Ok(other) => return broken(&path, format!("unexpected response to an edit: {other:?}")),
             Err(ClientError::Master(refusal)) if is_definite(&refusal) => {
                 contents.done();
                 if !is_refused {
-                    return broken(&path, format!("a change was refused: {refusal}"));
+                    return broken(&path, format!("a valid edit was rejected: {refusal}"));
                 }
                 Outcome::Refused(refusal)
             }
@@ -317,7 +317,7 @@ impl Editor {
         // The outcome of the record is already known.
         let _ = client.call(ClientRequest::Close { handle }).await;
         if length != end {
-            return broken(&path, format!("it has {end} bytes, and is opened for appends with {length}"));
+            return broken(&path, format!("it has {end} bytes, but was opened for appending with {length}"));
         }
         match answer {
             Ok(ClientResponse::Appended { offset }) if !mistaken && offset == end => {
@@ -359,10 +359,10 @@ impl Editor {
         match (expected, &outcome) {
             (Ok(()), Outcome::Done | Outcome::Stored { .. }) => self.state = after,
             (Err(why), Outcome::Done | Outcome::Stored { .. }) => {
-                return broken(&what(), format!("it was done, and had to be refused: {why}"));
+                return broken(&what(), format!("it succeeded, but had to be rejected: {why}"));
             }
             (Ok(()), Outcome::Refused(refusal)) => {
-                return broken(&what(), format!("it was refused: {refusal}"));
+                return broken(&what(), format!("it was rejected: {refusal}"));
             }
             (Err(_), Outcome::Refused(_)) => return Ok(outcome),
             (expected, Outcome::Unknown(_)) => {
@@ -581,7 +581,7 @@ impl Editor {
                     // directory.
                     Ok(_) | Err(ClientError::Master(MasterError::NotFound(_))) => {}
                     Err(error) => {
-                        return Err(format!("{desk}{directory}{SNAPSHOTS}{name} can't be deleted: {error}"));
+                        return Err(format!("cannot delete {desk}{directory}{SNAPSHOTS}{name}: {error}"));
                     }
                 }
                 // This cannot fail, because the snapshot is in the state.

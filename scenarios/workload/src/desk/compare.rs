@@ -30,7 +30,7 @@ pub(super) fn must<T>(path: &str, result: Result<T, ClientError>) -> Tried<T> {
     match result {
         Err(error @ ClientError::Stale(_)) => broken(path, error),
         Err(ClientError::Master(refusal)) if is_definite(&refusal) => {
-            broken(path, format!("it must be there, but: {refusal}"))
+            broken(path, format!("it must exist, but: {refusal}"))
         }
         result => result.map_err(Trouble::Failed),
     }
@@ -45,7 +45,7 @@ pub(super) fn or_later(seen: Tried<()>) -> Tried<()> {
 pub(super) async fn in_peace(client: &impl Caller, desk: &str, state: &State) -> Result<(), String> {
     compare(client, desk, state, None).await.map_err(|trouble| match trouble {
         Trouble::Broken(text) => text,
-        Trouble::Failed(error) => format!("a desk can't be read: {error}"),
+        Trouble::Failed(error) => format!("cannot read a working directory: {error}"),
     })
 }
 
@@ -58,7 +58,7 @@ pub(super) async fn compare(client: &impl Caller, desk: &str, state: &State, tur
         let listed = must(&path, entries(client, &path, PAGE).await)?;
         if !listed.iter().map(|status| &status.path).eq(snapshots.keys()) {
             let listed: Vec<&String> = listed.iter().map(|status| &status.path).collect();
-            return broken(&path, format!("there are {listed:?}, and must be {:?}", snapshots.keys()));
+            return broken(&path, format!("found {listed:?}, expected {:?}", snapshots.keys()));
         }
         pasts.extend(snapshots.iter().map(|(name, past)| (format!("{path}/{name}"), past)));
     }
@@ -80,7 +80,7 @@ async fn compare_tree(client: &impl Caller, root: &str, state: &State, top: &str
         let expected = state.entries(&directory);
         if !listed.iter().map(|status| status.path.as_str()).eq(expected.iter().copied()) {
             let listed: Vec<&String> = listed.iter().map(|status| &status.path).collect();
-            return broken(&path, format!("there are {listed:?}, and must be {expected:?}"));
+            return broken(&path, format!("found {listed:?}, expected {expected:?}"));
         }
         let compared = listed.iter().map(|status| {
             let (name, path) = (format!("{directory}/{}", status.path), format!("{path}/{}", status.path));
@@ -109,7 +109,7 @@ pub(super) async fn compare_names(client: &impl Caller, path: &str, snapshot: &s
             other => return Err(Trouble::Failed(unexpected("DiffSnapshots", &other))),
         };
         if let Some(told) = differences.iter().find(|told| told.kind != DifferenceKind::Changed) {
-            return broken(path, format!("it is as in {snapshot}, but: {told:?}"));
+            return broken(path, format!("it should match {snapshot}, but the diff shows {told:?}"));
         }
         if next.is_none() {
             return Ok(());
@@ -149,7 +149,7 @@ async fn compare_xattrs(
         .iter()
         .map(|xattr| (xattr.name.as_str(), &xattr.value[..]))
         .eq(expected.iter().map(|(name, value)| (name.as_str(), value.as_bytes())));
-    if is_same { Ok(()) } else { broken(path, format!("it has {found:?}, and must have {expected:?}")) }
+    if is_same { Ok(()) } else { broken(path, format!("found extended attributes {found:?}, expected {expected:?}")) }
 }
 
 /// Reads and checks a file, or the target of a symbolic link.

@@ -167,7 +167,7 @@ impl State {
 
     /// Checks a file's attributes against the model, and describes the first mismatch.
     pub fn judge(&self, path: &str, status: &FileStatus, is_listed: bool) -> Result<(), String> {
-        let Some(node) = self.node(path) else { return Err("it is there, and must not be".into()) };
+        let Some(node) = self.node(path) else { return Err("it exists but should not".into()) };
         let id = self.names.get(path);
         let names = self.names.values().filter(|other| Some(*other) == id).count() as u64;
         let (kind, length, target) = match &node.kind {
@@ -178,17 +178,17 @@ impl State {
                 if let Some(bytes) = known.filter(|_| !status.growing && !status.unsummed)
                     && crc32fast::hash(bytes) != status.crc
                 {
-                    return Err("its checksum is not that of its bytes".into());
+                    return Err("its checksum does not match its bytes".into());
                 }
                 let length = known.filter(|_| !(is_listed && *grows)).map(|bytes| bytes.len() as u64);
                 (FileKind::Regular, length, "")
             }
         };
         let differs = |what: &str, is: &dyn std::fmt::Display, must: &dyn std::fmt::Display| {
-            Err(format!("its {what} is {is}, and must be {must}"))
+            Err(format!("its {what} is {is}, expected {must}"))
         };
         if status.directory != node.is_directory() || status.kind != kind {
-            return Err(format!("it is another kind of file: {:?}", status.kind));
+            return Err(format!("it has the wrong file type: {:?}", status.kind));
         }
         if let Some(length) = length.filter(|length| *length != status.length) {
             return differs("length", &status.length, &length);
@@ -197,7 +197,7 @@ impl State {
             return differs("mode", &format!("{:o}", status.mode), &format!("{:o}", node.mode));
         }
         if u64::from(status.names) != names {
-            return differs("number of names", &status.names, &names);
+            return differs("link count", &status.names, &names);
         }
         if status.notes != target {
             return differs("target", &status.notes, &target);
@@ -225,16 +225,16 @@ impl State {
             Deed::Link { file, to } => {
                 let id = *self.names.get(file).ok_or("there is no such file")?;
                 if self.nodes[&id].is_directory() {
-                    return Err("a directory has one name");
+                    return Err("a directory cannot be hard-linked");
                 }
                 self.check_free(to)?;
                 self.names.insert(to.clone(), id);
                 Ok(())
             }
             Deed::Unlink { path, kept, mistaken } => {
-                let is_directory = self.node(path).ok_or("there is nothing")?.is_directory();
+                let is_directory = self.node(path).ok_or("the path does not exist")?.is_directory();
                 if *mistaken {
-                    return Err("it is of the other kind");
+                    return Err("wrong file type");
                 }
                 self.check_removable(path)?;
                 if is_directory && !self.entries(path).is_empty() {
@@ -244,7 +244,7 @@ impl State {
                 Ok(())
             }
             Deed::Delete { path, recursive } => {
-                self.node(path).ok_or("there is nothing")?;
+                self.node(path).ok_or("the path does not exist")?;
                 self.check_removable(path)?;
                 if !recursive && !self.entries(path).is_empty() {
                     return Err("the directory is not empty");
@@ -257,8 +257,8 @@ impl State {
             Deed::Concat { sources, to, replace, .. } => {
                 let mut bytes = Vec::new();
                 for source in sources {
-                    let (state, path) = self.find(source).ok_or("a source is not there")?;
-                    let contents = state.node(&path).and_then(Node::contents).ok_or("a source is no file")?;
+                    let (state, path) = self.find(source).ok_or("a source does not exist")?;
+                    let contents = state.node(&path).and_then(Node::contents).ok_or("a source is not a file")?;
                     bytes.extend_from_slice(contents.known().unwrap_or_default());
                 }
                 self.put(to, Node::file(bytes), *replace)
@@ -272,13 +272,13 @@ impl State {
                 Ok(())
             }
             Deed::Mode { path, mode } => {
-                self.node_mut(path).ok_or("there is nothing")?.mode = *mode;
+                self.node_mut(path).ok_or("the path does not exist")?.mode = *mode;
                 Ok(())
             }
             Deed::Xattr { path, name, value, exists } => {
-                let xattrs = &mut self.node_mut(path).ok_or("there is nothing")?.xattrs;
+                let xattrs = &mut self.node_mut(path).ok_or("the path does not exist")?.xattrs;
                 if exists.is_some_and(|exists| exists != xattrs.contains_key(name)) {
-                    return Err("the attribute is there, or is not");
+                    return Err("the attribute's existence precondition fails");
                 }
                 match value {
                     Some(value) => xattrs.insert(name.clone(), value.clone()),
@@ -305,7 +305,7 @@ impl State {
     }
 
     fn check_parent(&self, path: &str) -> Result<(), Why> {
-        let (parent, _) = path.rsplit_once('/').ok_or("it is the desk itself")?;
+        let (parent, _) = path.rsplit_once('/').ok_or("it is the working directory itself")?;
         let is_directory = self.node(parent).is_some_and(Node::is_directory);
         if is_directory { Ok(()) } else { Err("there is no such directory") }
     }
@@ -317,7 +317,7 @@ impl State {
 
     fn check_removable(&self, path: &str) -> Result<(), Why> {
         let has_some = |id: u32| self.nodes[&id].snapshots().is_some_and(|all| !all.is_empty());
-        if self.below(path).any(|(_, id)| has_some(id)) { Err("there are snapshots of it") } else { Ok(()) }
+        if self.below(path).any(|(_, id)| has_some(id)) { Err("the tree contains snapshots") } else { Ok(()) }
     }
 
     fn add(&mut self, path: &str, node: Node) {
@@ -329,7 +329,7 @@ impl State {
     fn put(&mut self, path: &str, node: Node, replace: bool) -> Result<(), Why> {
         self.check_parent(path)?;
         match self.node(path) {
-            Some(there) if there.is_directory() => return Err("a directory has the name"),
+            Some(there) if there.is_directory() => return Err("the target is a directory"),
             Some(_) if !replace => return Err("the name is taken"),
             Some(_) => self.discard(path, false),
             None => {}
@@ -340,12 +340,12 @@ impl State {
 
     /// `kept` is `Some` for POSIX semantics, and `None` for the client library's.
     fn rename(&mut self, from: &str, to: &str, replace: bool, kept: Option<bool>) -> Result<(), Why> {
-        let (id, source) = (self.names.get(from).copied(), self.node(from).ok_or("there is nothing")?);
+        let (id, source) = (self.names.get(from).copied(), self.node(from).ok_or("the path does not exist")?);
         if from == to {
             return Ok(());
         }
         if to.strip_prefix(from).is_some_and(|rest| rest.starts_with('/')) {
-            return Err("a directory can't be in itself");
+            return Err("a directory cannot be moved into itself");
         }
         self.check_parent(to)?;
         if kept.is_some() && self.names.get(to).copied() == id {
@@ -356,10 +356,10 @@ impl State {
                 return Err("the name is taken");
             }
             if source.is_directory() != there.is_directory() {
-                return Err("it is of the other kind");
+                return Err("wrong file type");
             }
             if there.is_directory() && (kept.is_none() || !self.entries(to).is_empty()) {
-                return Err("such a directory is not replaced");
+                return Err("the target directory cannot be replaced");
             }
             self.check_removable(to)?;
             self.discard(to, kept == Some(true));

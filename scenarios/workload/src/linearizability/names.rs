@@ -19,7 +19,7 @@ impl Specification for Names {
     fn initial(&self) -> Tree {
         let mut tree = Tree::default();
         let mkdir = Operation::Mkdir { path: self.root.clone(), parents: true };
-        tree.apply(&mkdir).expect("nothing is in the way in an empty tree");
+        tree.apply(&mkdir).expect("mkdir cannot fail in an empty tree");
         tree
     }
 

@@ -124,10 +124,10 @@ fn project(entry: &Entry<Call>, root: &str, names: &BTreeSet<String>) -> Option<
 fn in_words(title: &str, entries: &[Entry<Call>], found: &Contradiction<Tree>, root: &str) -> String {
     let mut text = format!("{title}: {} fits no order.", entries[found.call]);
     let states: Vec<String> = found.states.iter().map(|tree| state(tree, root)).collect();
-    let _ = write!(text, " Until then there could have been {}.", states.join(" or "));
+    let _ = write!(text, " The possible states before it were {}.", states.join(" or "));
     let before: Vec<&usize> = found.beginning.iter().filter(|i| **i != found.call).collect();
     let told = &before[before.len().saturating_sub(CALLS_TOLD)..];
-    let _ = write!(text, " {} calls before its answer", before.len());
+    let _ = write!(text, " {} calls before its response", before.len());
     let _ = if told.len() < before.len() {
         write!(text, ", the last {} of them:", told.len())
     } else {

@@ -14,7 +14,7 @@ struct Scripted(RefCell<Vec<ClientResult>>);
 
 impl Caller for Scripted {
     async fn call(&self, request: ClientRequest) -> ClientResult {
-        self.0.borrow_mut().pop().unwrap_or_else(|| panic!("nobody expected {request:?}"))
+        self.0.borrow_mut().pop().unwrap_or_else(|| panic!("unexpected request {request:?}"))
     }
 }
 
@@ -44,8 +44,8 @@ fn act(editor: &mut Editor, deed: &Deed, answers: impl IntoIterator<Item = Clien
     answers.reverse();
     let scripted = Scripted(RefCell::new(answers));
     let outcome = pin!(editor.act(&scripted, deed)).poll(&mut Context::from_waker(Waker::noop()));
-    assert!(scripted.0.borrow().is_empty(), "not all was asked");
-    let Poll::Ready(outcome) = outcome else { panic!("it waits") };
+    assert!(scripted.0.borrow().is_empty(), "some scripted responses were not used");
+    let Poll::Ready(outcome) = outcome else { panic!("the operation is still pending") };
     outcome
 }
 
@@ -70,8 +70,8 @@ fn what_must_be_refused_must_not_be_done_nor_the_other_way_round() {
     let refusal = || Err(ClientError::Master(MasterError::NotEmpty("/desk-0/d0".into())));
     assert!(matches!(act(&mut editor(), &unlink, [refusal()]), Outcome::Refused(_)));
     let done = || replied(MasterReply::Trashed(TrashId(1)));
-    let Outcome::Broken(text) = act(&mut editor(), &unlink, [done()]) else { panic!("it is not empty") };
-    assert!(text.ends_with("had to be refused: the directory is not empty"), "{text}");
+    let Outcome::Broken(text) = act(&mut editor(), &unlink, [done()]) else { panic!("removing a non-empty directory must be a violation") };
+    assert!(text.ends_with("had to be rejected: the directory is not empty"), "{text}");
     let delete = Deed::Delete { path: "/d0".into(), recursive: true };
     assert!(matches!(act(&mut editor(), &delete, [refusal()]), Outcome::Broken(_)));
     let mut editor = editor();

@@ -24,7 +24,7 @@ impl State {
 
     fn add_snapshot(&mut self, directory: &str, name: &str, past: Past) -> Result<(), Why> {
         let taken = self.snapshots_of(directory)?.insert(name.into(), past);
-        taken.map_or(Ok(()), |_| Err("there is one of this name"))
+        taken.map_or(Ok(()), |_| Err("a snapshot with this name exists"))
     }
 
     pub(super) fn rename_snapshot(&mut self, directory: &str, name: &str, to: &str) -> Result<(), Why> {
@@ -64,7 +64,7 @@ impl State {
         }
         self.trash.retain(|(path, _)| !path.starts_with(&format!("{directory}/")));
         self.was_restored = true;
-        if snapshots.is_empty() { Ok(()) } else { Err("a directory with snapshots would go") }
+        if snapshots.is_empty() { Ok(()) } else { Err("a directory with snapshots would be removed") }
     }
 
     /// Returns whether the model can predict an operation's result. Which files a snapshot restore replaces

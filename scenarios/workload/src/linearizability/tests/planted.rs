@@ -221,8 +221,8 @@ fn what_is_told_begins_with_the_contradiction_and_names_what_was_possible() {
         text.starts_with("/shared/a: 0.000000s client2 Get /shared/a → read #7(107) [401–402]"),
         "{text}"
     );
-    assert!(text.contains("Until then there could have been {/shared/a=#39(139)}."), "{text}");
-    assert!(text.contains("40 calls before its answer, the last 14 of them:"), "{text}");
+    assert!(text.contains("The possible states before it were {/shared/a=#39(139)}."), "{text}");
+    assert!(text.contains("40 calls before its response, the last 14 of them:"), "{text}");
     assert!(!text.contains("403"), "{text}");
 }
 
