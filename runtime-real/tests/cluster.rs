@@ -28,7 +28,7 @@ impl Fixture {
         options.tuning.block_report_ms = 500;
         options.tuning.startup_grace_ms = 500;
         let master = MasterDaemon::start(options.clone()).await.unwrap();
-        // A restarted master must be found where it was.
+        // A restarted master must listen on the same address.
         options.listen = master.address().to_string();
         let mut fixture =
             Fixture { master: Some(master), master_options: options, servers: Vec::new(), directory };
@@ -133,7 +133,7 @@ async fn names_are_listed_renamed_deleted_and_restored() {
     for name in ["/d/one", "/d/two"] {
         store(cluster.create(name).replication(1), name.as_bytes()).await;
     }
-    // Dropped without close: it never was.
+    // A file that is dropped without being closed is never published.
     drop(cluster.create("/d/three").replication(1).await.unwrap());
     cluster.rename("/d/two", "/d/deux", false).await.unwrap();
     let names: Vec<String> =
@@ -149,7 +149,7 @@ async fn names_are_listed_renamed_deleted_and_restored() {
 
     let again = cluster.create("/e/one").await.err().map(|error| error.to_string());
     assert!(again.is_some_and(|error| error.contains("already exists")));
-    // The master hears of a sealed replica a moment after the writer does.
+    // The master learns of a sealed replica shortly after the writer does.
     eventually("fsck finds nothing", async || cluster.fsck().all().await.unwrap().is_empty().then_some(()))
         .await;
     assert_eq!(cluster.status().await.unwrap().files, 2);
@@ -180,7 +180,8 @@ async fn health_and_metrics_are_served() {
     }
 }
 
-/// What an unmount does to whoever uses `place`: what was there is elsewhere, and there is an empty directory.
+/// Simulates an unmount: moves the contents of `place` away and leaves an empty directory. Returns their new
+/// location.
 fn unmount(place: &Path) -> PathBuf {
     let away = place.with_extension("away");
     std::fs::rename(place, &away).unwrap();
@@ -188,7 +189,7 @@ fn unmount(place: &Path) -> PathBuf {
     away
 }
 
-/// Fails if anything was made in the empty directory.
+/// Reverses `unmount`. Panics if anything was created in the empty directory.
 fn mount(place: &Path, away: &Path) {
     std::fs::remove_dir(place).unwrap();
     std::fs::rename(away, place).unwrap();
@@ -236,7 +237,7 @@ async fn a_master_whose_directory_was_unmounted_stops() {
     drop(master);
 
     mount(&place, &away);
-    // Its tasks end in their own time, and the port is free then.
+    // The port is free only after the old master's tasks have ended.
     let started = eventually("the port is free", async || {
         match MasterDaemon::start(fixture.master_options.clone()).await {
             Err(StartError::Listen { .. }) => None,
@@ -317,7 +318,7 @@ async fn files_are_deleted_if_they_are_still_those_that_were_seen() {
     let missing = |path: &str| MasterError::NotFound(path.into());
     assert_eq!(cluster.delete_if("/none", old).await, Err(ClientError::Master(missing("/none"))));
 
-    // More than fit into one step.
+    // More files than fit into one request.
     let mut files: Vec<_> = (0..2_500).map(|n| (format!("/none-{n}"), None)).collect();
     files[7] = ("/a".into(), Some(other));
     files[1_700] = ("/a".into(), Some(new));

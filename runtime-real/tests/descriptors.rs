@@ -1,4 +1,5 @@
-//! Daemons without a free descriptor. Alone in its process, since the limit is one for all of it.
+//! Daemons that run out of file descriptors. This test has its own process, because the limit is
+//! process-wide.
 
 mod rig;
 
@@ -14,13 +15,13 @@ use tokio::time::timeout;
 
 const PATIENCE: Duration = Duration::from_secs(30);
 
-/// CPU time of this process, from `/proc/self/stat`: opened before there are no descriptors left.
+/// Returns the CPU time of this process. `stat` is `/proc/self/stat`, opened before the descriptors ran out.
 fn worked(stat: &File) -> Duration {
     let mut text = [0; 1024];
     let length = stat.read_at(&mut text, 0).unwrap();
     let text = String::from_utf8_lossy(&text[..length]);
-    // After the program's name in parentheses: its time in user and in system mode are the fields 14 and 15, in hundredths of
-    // a second.
+    // Fields 14 and 15 are the user and system time in hundredths of a second. Count from the end of the
+    // program name, which is in parentheses.
     let fields: Vec<&str> = text.rsplit_once(')').unwrap().1.split_whitespace().collect();
     let ticks: u64 = fields[11..13].iter().map(|field| field.parse::<u64>().unwrap()).sum();
     Duration::from_millis(ticks * 10)
@@ -32,10 +33,11 @@ async fn who_waits_for_a_descriptor_is_served_when_there_is_one() {
     let [master, chunkserver] = rig::start_pair(rig::master_options(home.path())).await;
     assert!(master.ready().await && chunkserver.ready().await);
     let cluster = Cluster::connect([master.address().to_string()]);
-    // What a volume writes when it joins a cluster is written.
+    // Ensure that the volume has finished the writes that it makes when it joins a cluster.
     rig::store(cluster.create("/a").replication(1).quorum(1), b"a").await;
 
-    // Those who will wait are connected by the kernel before anybody accepts them: their ends are made first.
+    // Create the client sockets first. The kernel later completes their connections before the daemons accept
+    // them.
     let stat = File::open("/proc/self/stat").unwrap();
     let limit = getrlimit(Resource::Nofile);
     let ports = [
@@ -45,7 +47,7 @@ async fn who_waits_for_a_descriptor_is_served_when_there_is_one() {
         master.address(),
     ];
     let sockets: Vec<_> = ports.iter().map(|_| tokio::net::TcpSocket::new_v4().unwrap()).collect();
-    // No number below the limit is free, whatever is closed above it.
+    // Occupy every descriptor number below the limit, so that closing higher ones frees none.
     let _low: Vec<TcpListener> = (0..32).map(|_| TcpListener::bind("127.0.0.1:0").unwrap()).collect();
     setrlimit(Resource::Nofile, Rlimit { current: Some(16), ..limit }).unwrap();
     let mut waiting = Vec::new();

@@ -1,4 +1,4 @@
-//! The suite that the crate `object_store` has for its own stores, on a whole cluster.
+//! Runs the integration suite of the `object_store` crate against a whole cluster.
 
 mod rig;
 
@@ -34,7 +34,7 @@ async fn cairn_is_an_object_store() {
     integration::list_with_offset_exclusivity(&store("/l")).await;
     let missing = integration::get_nonexistent_object(&store("/m"), None).await.unwrap_err();
     assert!(matches!(missing, object_store::Error::NotFound { .. }), "{missing}");
-    // The root of the cluster is a store, too, in which the others are directories.
+    // The cluster's root is also a store, in which the other stores are directories.
     let all = store("/").list_with_delimiter(None).await.unwrap();
     assert!(all.common_prefixes.len() > 10 && all.objects.is_empty(), "{all:?}");
 }

@@ -1,4 +1,5 @@
-//! A closed cluster in this process, on real sockets: what strangers get, and what can be seen of members.
+//! A secure cluster in this process, on real sockets: what unauthenticated peers can access, and what an
+//! eavesdropper can see.
 
 mod rig;
 
@@ -25,7 +26,7 @@ use tokio_util::io::InspectReader;
 
 const SECRET: &[u8] = b"what nobody else may read ";
 
-/// Passes a chunkserver's connections on, and keeps what it saw.
+/// A proxy in front of a chunkserver that records the bytes sent to it.
 struct Wire {
     address: String,
     seen: Arc<Mutex<Vec<u8>>>,
@@ -45,7 +46,7 @@ impl Wire {
                     let mut far = TcpStream::connect(to).await.unwrap();
                     let mut near =
                         InspectReader::new(near, |read| seen.lock().unwrap().extend_from_slice(read));
-                    // Either end may reset it.
+                    // Either side may reset the connection.
                     let _ = copy_bidirectional(&mut near, &mut far).await;
                 });
             }
@@ -54,7 +55,7 @@ impl Wire {
     }
 }
 
-/// A master and a chunkserver behind a wire that is listened to.
+/// A secure cluster with one master and one chunkserver, which is behind a recording proxy.
 struct Closed {
     master: Handle,
     _server: Handle,
@@ -102,7 +103,7 @@ impl Closed {
         client(&[self.master.address().to_string()], Membership::Member(self.root.clone()))
     }
 
-    /// Stores a file, and says where it is.
+    /// Stores a file and returns the location of its first extent.
     async fn store(&self, path: &str) -> ExtentPlan {
         let client = self.client();
         rig::store(client.create(path), &SECRET.repeat(1_000)).await;
@@ -120,13 +121,13 @@ fn client(masters: &[String], membership: Membership) -> Cluster {
     Cluster::builder().masters(masters).known_as(membership).connect()
 }
 
-/// Asks for the first bytes of a chunk.
+/// Builds a request for the first bytes of a chunk.
 fn request(extent: &ExtentPlan, token: Option<Token>) -> Message {
     let (chunk, version) = (extent.chunk.chunk, extent.chunk.version);
     ReadMessage::Request { read: 1, chunk, version, offset: 0, length: 26, token }.into()
 }
 
-/// What a chunkserver answers on this connection.
+/// Sends a read request on this connection and returns the chunkserver's response.
 async fn read(stream: Stream, extent: &ExtentPlan, token: Option<Token>) -> Result<Payload, ChunkError> {
     let (queue, waiting) = mpsc::unbounded_channel();
     queue.send(request(extent, token)).unwrap();
@@ -154,7 +155,7 @@ async fn a_recorded_token_opens_nothing_for_who_is_no_member() {
     assert!(said.contains("must not travel in the clear"), "{said}");
     let said = read(private().await, &extent, None).await.unwrap_err().to_string();
     assert!(said.contains("no token"), "{said}");
-    // That of another chunk.
+    // Use the token of another chunk.
     let other = cluster.store("/other").await;
     let said = read(private().await, &extent, other.replicas[0].token).await.unwrap_err().to_string();
     assert!(said.contains("a token for something else"), "{said}");
@@ -195,14 +196,14 @@ async fn those_who_say_nothing_can_not_take_all_places() {
     for _ in 0..64 {
         silent.push(dial().await);
     }
-    // The next one from here is turned away at once.
+    // The next connection from this address is rejected immediately.
     let turned_away = tokio::time::timeout(LIMIT, async { dial().await.read(&mut [0]).await });
     assert!(matches!(turned_away.await.expect("at once"), Ok(0) | Err(_)));
     drop(silent);
     tokio::time::timeout(LIMIT, cluster.client().stat("/")).await.unwrap().unwrap();
 }
 
-/// As a gateway does for each of its users.
+/// A gateway makes this lookup for each of its users.
 #[tokio::test(flavor = "multi_thread")]
 async fn who_is_a_member_and_since_when_can_be_asked() {
     let cluster = Closed::start(DataPlane::Plain).await;

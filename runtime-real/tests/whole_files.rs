@@ -1,4 +1,4 @@
-//! What programs do most: whole files in one call, errors in the words of the standard library, and operations that are given up.
+//! Common uses of the client library: whole-file calls, `std::io` error kinds, and cancelled operations.
 
 mod rig;
 
@@ -88,7 +88,7 @@ async fn a_dropped_appender_stores_what_it_had_gathered() {
     let mut log = cluster.append("/log").await.unwrap();
     log.write_all(b"a line\n").await.unwrap();
     drop(log);
-    // Whoever takes the log over has it sealed behind what was on its way.
+    // The dropped appender stores its buffered bytes in the background.
     let is_stored = async || (cluster.read("/log").await.unwrap() == "a line\n").then_some(());
     rig::eventually("it was lost", is_stored).await;
 }
@@ -100,7 +100,7 @@ async fn a_cluster_that_is_not_there_shows_at_once() {
     assert!(matches!(refused, ClientError::Master(MasterError::InvalidArgument(_))), "{refused}");
     assert!(refused.to_string().contains("host:port"), "{refused}");
 
-    // Nobody listens where a listener has just gone.
+    // Use the port of a listener that is already closed.
     let address = std::net::TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap().to_string();
     let away = Cluster::builder().masters([address.clone()]).timeout(Duration::from_millis(300)).connect();
     assert_eq!(away.stat("/").await.unwrap_err().kind(), ErrorKind::TimedOut);
@@ -131,7 +131,8 @@ async fn tasks_share_a_file_that_they_change() {
     let expected: Vec<u8> = (0..80_000).map(|at| (at / 1_000 % 8) as u8 + 1).collect();
     assert_eq!(cluster.read("/image").await.unwrap(), expected);
 
-    // What another one changes shows, and who has opened the old content never reads a mixture.
+    // Changes through another handle become visible, and a reader that opened the old contents never sees a
+    // mixture.
     let opened = cluster.open("/image").await.unwrap();
     let other = cluster.edit("/image").await.unwrap();
     assert_eq!(other.append("end").await.unwrap(), 80_000);
@@ -172,7 +173,8 @@ async fn bytes_are_added_once_though_somebody_else_has_cut_the_file() {
     let file = cluster.edit("/log").create(true).await.unwrap();
     file.set_len(100).await.unwrap();
     cluster.edit("/log").await.unwrap().set_len(3).await.unwrap();
-    // The file is believed to have 100 bytes: without zeros before it, the second write is refused.
+    // The handle still assumes a length of 100 bytes, so it does not pad the second write with zeros, and the
+    // master rejects that write at first.
     file.write_end("added").await.unwrap();
     file.write_at(10, "far").await.unwrap();
     file.sync().await.unwrap();

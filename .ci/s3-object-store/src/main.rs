@@ -1,4 +1,5 @@
-//! The tests that the crate `object_store` has for S3, against the store that the environment names: called by `.ci/s3-clients`.
+//! Runs the S3 integration tests of the `object_store` crate against the store that the environment
+//! specifies. Called by `.ci/s3-clients`.
 
 use object_store::aws::{AmazonS3, AmazonS3Builder, S3ConditionalPut, S3CopyIfNotExists};
 use object_store::integration::*;
@@ -11,7 +12,7 @@ fn store(bucket: &str) -> AmazonS3 {
 
 #[tokio::main]
 async fn main() {
-    // Each test wants an empty bucket.
+    // Each test needs an empty bucket.
     let buckets: Vec<String> = std::env::args().skip(1).collect();
     let mut stores = buckets.iter().map(|bucket| store(bucket));
     let mut next = || stores.next().expect("enough buckets");

@@ -1,13 +1,13 @@
-//! Clusters to test against: `cairn dev` for what the commands do, separate daemons for what kills and restarts do. Everything
-//! is in a temporary directory, on ports that the system chose, and ends with the test.
+//! Test clusters: `cairn dev` for testing commands, and separate daemons for testing kills and restarts. Each
+//! cluster lives in a temporary directory, uses ephemeral ports, and stops when the test ends.
 
 use super::*;
 
-/// Whom commands talk to, and from where.
+/// A cluster that commands connect to, and the directory in which they run.
 pub(crate) trait Target: Home {
     fn master(&self) -> &str;
 
-    /// `cairn` with these arguments, as root.
+    /// Builds a `cairn` command with these arguments that runs as the user root.
     fn cairn_command(&self, arguments: &[&str]) -> Command {
         let mut command = command(CAIRN, self.home());
         command.args(arguments).env("CAIRN_MASTER", self.master()).env("CAIRN_USER", "root");
@@ -18,14 +18,14 @@ pub(crate) trait Target: Home {
         self.cairn_command(arguments).done()
     }
 
-    /// Starts it with pipes for all three streams.
+    /// Starts `cairn` with pipes for all three standard streams.
     fn spawn(&self, arguments: &[&str]) -> Child {
         let mut command = self.cairn_command(arguments);
         command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped());
         command.spawn().expect("cairn runs")
     }
 
-    /// Runs it with `input` on standard input.
+    /// Runs `cairn` with `input` on standard input.
     fn cairn_with(&self, arguments: &[&str], input: &[u8]) -> Done {
         let mut child = self.spawn(arguments);
         let mut stdin = child.stdin.take().expect("piped");
@@ -36,30 +36,30 @@ pub(crate) trait Target: Home {
         })
     }
 
-    /// The same command, as `launcher` execs it.
+    /// Builds a `cairn` command that `launcher` executes.
     fn cairn_through(&self, launcher: &[&str], arguments: &[&str]) -> Command {
         let cairn = self.cairn_command(arguments);
         let mut outer = Command::new(launcher[0]);
-        // It is found by `PATH`, and passes nothing else of this machine on.
+        // Keep only `PATH` from the host environment, to find the launcher.
         outer.env_clear().envs(std::env::var_os("PATH").map(|path| ("PATH", path)));
         outer.args(&launcher[1..]).arg(CAIRN).args(arguments).current_dir(self.home());
         outer.envs(cairn.get_envs().filter_map(|(name, value)| Some((name, value?))));
         outer
     }
 
-    /// A file of the cluster with these bytes.
+    /// Stores a file with these bytes in the cluster.
     #[track_caller]
     fn put(&self, path: &str, bytes: &[u8]) {
         self.cairn_with(&["put", "-", path], bytes).ok();
     }
 
-    /// This file of the cluster must have these bytes.
+    /// Asserts that the file in the cluster contains exactly these bytes.
     #[track_caller]
     fn assert_has(&self, path: &str, bytes: &[u8]) {
         assert!(self.cairn(&["cat", path]).bytes() == bytes, "{path} differs");
     }
 
-    /// The chunks that these files have extents of.
+    /// Returns the chunks that the extents of these files refer to.
     fn chunks_of(&self, paths: &[String]) -> std::collections::BTreeSet<u64>
     where
         Self: Sized,
@@ -76,19 +76,19 @@ pub(crate) trait Target: Home {
         })
     }
 
-    /// What a command says in JSON: its first line.
+    /// Runs a command with `--json` and returns its first line.
     #[track_caller]
     fn json(&self, arguments: &[&str]) -> Value {
         self.cairn(&[&["--json"], arguments].concat()).json().remove(0)
     }
 
-    /// `text` without what differs from run to run.
+    /// Replaces the parts of `text` that differ between runs with placeholders.
     fn scrub(&self, text: &str) -> String {
         text.replace(self.home().to_str().expect("UTF-8"), "[home]").replace(self.master(), "[master]")
     }
 }
 
-/// Has somebody ask the cluster by the client library.
+/// Runs `question` with a client of the library that acts as `user`.
 pub(crate) fn ask<T>(cluster: &impl Target, user: &str, question: impl AsyncFnOnce(Cluster) -> T) -> T {
     tokio::runtime::Runtime::new().unwrap().block_on(async {
         let identity = Identity { user: user.into(), groups: vec![user.into()] };
@@ -101,7 +101,7 @@ pub(crate) fn ask<T>(cluster: &impl Target, user: &str, question: impl AsyncFnOn
 pub(crate) struct Dev {
     process: Killed,
     master: String,
-    /// What it said of itself.
+    /// The JSON that `cairn dev` printed at startup.
     pub(crate) greeting: Value,
     home: TempDir,
 }
@@ -111,7 +111,7 @@ impl Dev {
         Dev::start_with(tempdir().expect("temporary directory"), &[])
     }
 
-    /// On what is in `home`, with more options.
+    /// Starts a cluster on the existing contents of `home`, with additional options.
     pub(crate) fn start_with(home: TempDir, options: &[&str]) -> Dev {
         let mut command = command(CAIRN, home.path());
         command.args(["dev", "--json", "--listen", "127.0.0.1:0"]).args(options);
@@ -125,7 +125,7 @@ impl Dev {
         Dev { home, master, greeting, process }
     }
 
-    /// Ends it by a signal, such as that of Ctrl-C; returns the exit code and what is left.
+    /// Stops the cluster with a signal. Returns its exit code and its directory.
     pub(crate) fn end(mut self, signal: Signal) -> (i32, TempDir) {
         (self.process.end(signal), self.home)
     }
@@ -150,7 +150,7 @@ pub(crate) struct Daemon {
     program: &'static str,
     arguments: Vec<String>,
     listen: String,
-    /// Where it listened last.
+    /// The address that the daemon last listened on.
     address: String,
     home: PathBuf,
     process: Option<Killed>,
@@ -163,7 +163,7 @@ impl Daemon {
         Daemon { name, program, arguments, listen, address, home: home.to_owned(), process: None }
     }
 
-    /// Starts it and returns the address it listens on.
+    /// Starts the daemon and returns the address it listens on.
     pub(crate) fn start(&mut self) -> String {
         let ports = self.home.join(format!("{}.ports", self.name));
         if ports.exists() {
@@ -187,49 +187,48 @@ impl Daemon {
         self.address.clone()
     }
 
-    /// Where it listens.
     pub(crate) fn address(&self) -> &str {
         &self.address
     }
 
-    /// Adds to its command line, from its next start on.
+    /// Adds command-line arguments for all later starts.
     pub(crate) fn add_arguments(&mut self, more: &[&str]) {
         self.arguments.extend(more.iter().map(|argument| (*argument).to_owned()));
     }
 
-    /// Takes that from its command line again.
+    /// Removes a command-line argument for all later starts.
     pub(crate) fn drop_argument(&mut self, argument: &str) {
         self.arguments.retain(|given| given != argument);
     }
 
-    /// What it has logged, over all its starts.
+    /// Returns the daemon's log, across all its starts.
     pub(crate) fn log(&self) -> String {
         fs::read_to_string(self.home.join(format!("{}.log", self.name))).expect("its log")
     }
 
-    /// kill -9.
+    /// Kills the daemon with SIGKILL.
     pub(crate) fn kill(&mut self) {
         self.process = None;
     }
 
-    /// kill -9, and the next start.
+    /// Kills the daemon with SIGKILL and starts it again.
     pub(crate) fn restart(&mut self) {
         self.kill();
         self.start();
     }
 
-    /// The same with more on its command line from now on.
+    /// Restarts the daemon with additional arguments, which also apply to later starts.
     pub(crate) fn restart_with(&mut self, more: &[&str]) {
         self.add_arguments(more);
         self.restart();
     }
 
-    /// Sends it a signal after which it goes on.
+    /// Sends a signal without waiting for the daemon to exit.
     pub(crate) fn signal(&self, signal: Signal) {
         send_signal(&self.process.as_ref().expect("it runs").0, signal);
     }
 
-    /// SIGTERM; returns its exit code.
+    /// Stops the daemon with SIGTERM and returns its exit code.
     pub(crate) fn terminate(&mut self) -> i32 {
         self.process.take().expect("it runs").end(Signal::TERM)
     }
@@ -245,15 +244,16 @@ pub(crate) struct Daemons {
 }
 
 impl Daemons {
-    /// A master and `servers` chunkservers, once the master places chunks on all of them.
+    /// Starts a master and `servers` chunkservers, and waits until the master can place chunks on all of
+    /// them.
     pub(crate) fn start(servers: usize) -> Daemons {
         Daemons::start_with(servers, "dead_after_ms: 1500")
     }
 
-    /// The same with a setting of the master.
+    /// Like `start`, with an additional tuning setting for the master.
     pub(crate) fn start_with(servers: usize, setting: &str) -> Daemons {
         let home = tempdir().expect("temporary directory");
-        // Impatient: what takes seconds in production takes a fraction of one here.
+        // Short intervals: steps that take seconds in production take a fraction of a second here.
         let master = format!(
             "tuning: {{ heartbeat_ms: 200, {setting}, block_report_ms: 1000, lease_ms: 1500, startup_grace_ms: 1500, \
              repair_delay_ms: 300, min_free_bytes: 1048576, chunk_bytes: 1048576 }}\n"
@@ -263,7 +263,7 @@ impl Daemons {
         home.local("server.yaml", server.as_bytes());
         let mut master_daemon = daemon(&home, "master", MASTER, "master.yaml", &[]);
         let master = master_daemon.start();
-        // It keeps its port from now on: the others know it.
+        // Reuse this port on restarts, because the chunkservers and clients are configured with it.
         master_daemon.listen.clone_from(&master);
         let servers = (1..=servers)
             .map(|index| {
@@ -278,7 +278,8 @@ impl Daemons {
         cluster
     }
 
-    /// Two more masters, which the cluster has yet to take in. Everybody is told of all three.
+    /// Starts two more masters without adding them to the Raft group. Configures clients and chunkservers
+    /// with all three addresses.
     pub(crate) fn more_masters(&mut self) -> [Daemon; 2] {
         let masters = ["m2", "m3"].map(|name| {
             let mut master = daemon(&self.home, name, MASTER, "master.yaml", &["--join"]);
@@ -297,7 +298,7 @@ impl Daemons {
         masters
     }
 
-    /// The same, and they are taken in.
+    /// Starts two more masters and adds them to the Raft group.
     pub(crate) fn add_masters(&mut self) -> [Daemon; 2] {
         let masters = self.more_masters();
         for master in &masters {
@@ -317,7 +318,7 @@ impl Daemons {
         self.wait_settled();
     }
 
-    /// An S3 gateway, which is started.
+    /// Starts an S3 gateway.
     pub(crate) fn gateway(&self, name: &str) -> Daemon {
         self.gateway_with(name, &[])
     }
@@ -334,7 +335,7 @@ impl Daemons {
         (done.code == 0).then(|| serde_json::from_slice(&done.out).expect("JSON"))
     }
 
-    /// Waits until the master says what is wanted.
+    /// Waits until the cluster status satisfies the predicate.
     #[track_caller]
     pub(crate) fn wait_for(&self, what: &str, is_so: impl Fn(&Value) -> bool) {
         until(what, || self.status().is_some_and(|status| is_so(&status)));
@@ -350,7 +351,7 @@ impl Daemons {
         });
     }
 
-    /// Which chunkserver has most replicas, and how many.
+    /// Returns the index of the chunkserver with the most replicas, and its replica count.
     pub(crate) fn busiest(&self, status: &Value) -> Option<(usize, u64)> {
         let servers = status["servers"].as_array()?;
         let told = |daemon: &Daemon| servers.iter().find(|server| server["address"] == *daemon.address);
@@ -359,7 +360,7 @@ impl Daemons {
         counts.enumerate().max_by_key(|(_, count)| *count)
     }
 
-    /// The directory of a daemon.
+    /// Returns the data directory of a daemon.
     pub(crate) fn data(&self, name: &str) -> PathBuf {
         self.home.path().join(name)
     }
@@ -383,7 +384,7 @@ fn daemon(home: &TempDir, name: &str, program: &'static str, config: &str, more:
     Daemon::new(home.path(), name, program, &[&["--data", data, "--config", config], more].concat())
 }
 
-/// How many chunkservers are live, or are not, by what the master says.
+/// Counts the chunkservers in `status` whose liveness equals `live`.
 pub(crate) fn servers(status: &Value, live: bool) -> usize {
     status["servers"].as_array().into_iter().flatten().filter(|server| server["live"] == live).count()
 }

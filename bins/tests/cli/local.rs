@@ -1,4 +1,4 @@
-//! Files of this machine.
+//! Helpers for local files.
 
 use super::*;
 
@@ -8,12 +8,12 @@ pub(crate) const MIB: usize = 1 << 20;
 pub(crate) trait Home {
     fn home(&self) -> &Path;
 
-    /// Runs a program there.
+    /// Runs a program in this directory.
     fn run(&self, program: &str, arguments: &[&str]) -> Done {
         command(program, self.home()).args(arguments).done()
     }
 
-    /// A local file with these bytes, and the directories above it.
+    /// Writes a local file, creating its parent directories, and returns its path.
     fn local(&self, name: &str, bytes: &[u8]) -> String {
         let path = self.home().join(name);
         fs::create_dir_all(path.parent().expect("it is in the home")).expect("temporary directory");
@@ -21,7 +21,7 @@ pub(crate) trait Home {
         path.to_str().expect("UTF-8").to_owned()
     }
 
-    /// A local directory, which is made.
+    /// Creates a local directory.
     fn directory(&self, name: &str) -> PathBuf {
         let path = self.home().join(name);
         fs::create_dir_all(&path).expect("temporary directory");
@@ -35,7 +35,7 @@ impl Home for TempDir {
     }
 }
 
-/// Pseudo-random bytes.
+/// Returns pseudo-random bytes that depend only on `seed`.
 pub(crate) fn noise(seed: u64, length: usize) -> Vec<u8> {
     let mut rng = cairn_core::rng::Rng::new(seed);
     let mut bytes = vec![0; length];
@@ -46,7 +46,7 @@ pub(crate) fn noise(seed: u64, length: usize) -> Vec<u8> {
     bytes
 }
 
-/// What is in a directory, sorted.
+/// Returns the sorted names in a directory.
 pub(crate) fn names(directory: &Path) -> Vec<String> {
     let entries = fs::read_dir(directory).unwrap().map(Result::unwrap);
     let mut names: Vec<String> = entries.map(|entry| entry.file_name().into_string().unwrap()).collect();

@@ -1,4 +1,4 @@
-//! The programs as users run them: real processes, real sockets, real disks.
+//! End-to-end tests of the programs, with real processes, sockets and disks.
 
 mod cluster;
 mod commands;
@@ -10,7 +10,7 @@ mod programs;
 mod s3;
 mod trials;
 
-// What most files use: it reaches them by `use super::*`.
+// Common imports, which the test modules get through `use super::*`.
 use std::fs::{self, File};
 use std::io::{self, BufRead, BufReader, ErrorKind, Read, Write};
 use std::net::{TcpListener, TcpStream};

@@ -1,4 +1,4 @@
-//! Running the programs, waiting for them, and looking at what they did.
+//! Helpers that run the programs, wait for them, and check their results.
 
 use std::process::{ExitStatus, Output};
 
@@ -11,10 +11,10 @@ pub(crate) const MASTER: &str = env!("CARGO_BIN_EXE_cairn-master");
 pub(crate) const CHUNKSERVER: &str = env!("CARGO_BIN_EXE_cairn-chunkserver");
 pub(crate) const GATEWAY: &str = env!("CARGO_BIN_EXE_cairn-gateway");
 
-/// How long anything may take before the test gives up on it.
+/// The maximum time that a test waits for a condition.
 const PATIENCE: Duration = Duration::from_secs(90);
 
-/// A command with nothing of this machine's own settings.
+/// Builds a command that is isolated from the host's environment and configuration.
 pub(crate) fn command(program: &str, home: &Path) -> Command {
     let mut command = Command::new(program);
     command.env_clear().env("HOME", home).env("XDG_DATA_HOME", home.join("data")).current_dir(home);
@@ -23,7 +23,7 @@ pub(crate) fn command(program: &str, home: &Path) -> Command {
 }
 
 pub(crate) trait Run {
-    /// Runs it to its end.
+    /// Runs the command to completion.
     fn done(&mut self) -> Done;
 }
 
@@ -33,12 +33,12 @@ impl Run for Command {
     }
 }
 
-/// An exit code as shells count: 128 and its number for a signal.
+/// Returns the exit code as shells report it: 128 plus the signal number if a signal killed the process.
 pub(crate) fn code(status: ExitStatus) -> i32 {
     status.code().or(status.signal().map(|signal| 128 + signal)).expect("it has ended")
 }
 
-/// What a command did.
+/// The exit code and output of a command.
 #[derive(Debug)]
 pub(crate) struct Done {
     pub(crate) code: i32,
@@ -55,55 +55,55 @@ impl Done {
         }
     }
 
-    /// Waits for one that runs.
+    /// Waits for a running process to exit.
     pub(crate) fn after(child: Child) -> Done {
         Done::of(child.wait_with_output().expect("it ends"))
     }
 
-    /// Its standard output, provided that it succeeded.
+    /// Asserts success and returns standard output.
     #[track_caller]
     pub(crate) fn ok(self) -> String {
         String::from_utf8(self.bytes()).expect("text")
     }
 
-    /// Its standard output as bytes, provided that it succeeded.
+    /// Asserts success and returns standard output as bytes.
     #[track_caller]
     pub(crate) fn bytes(self) -> Vec<u8> {
         assert_eq!(self.code, 0, "{}", self.err);
         self.out
     }
 
-    /// Its JSON lines, provided that it succeeded.
+    /// Asserts success and parses each line of standard output as JSON.
     #[track_caller]
     pub(crate) fn json(self) -> Vec<Value> {
         self.ok().lines().map(|line| serde_json::from_str(line).expect("JSON")).collect()
     }
 
-    /// Its standard output, however it ended.
+    /// Returns standard output, regardless of the exit code.
     pub(crate) fn text(&self) -> String {
         String::from_utf8_lossy(&self.out).into_owned()
     }
 
-    /// Its error, provided that it failed with `code`.
+    /// Asserts the exit code and returns standard error.
     #[track_caller]
     pub(crate) fn failed(self, code: i32) -> String {
         assert_eq!(self.code, code, "stdout: {}\nstderr: {}", self.text(), self.err);
         self.err.trim_end().to_owned()
     }
 
-    /// It must have failed with `code`, and with these words in its error.
+    /// Asserts the exit code, and that standard error contains `words`.
     #[track_caller]
     pub(crate) fn refused(self, code: i32, words: &str) {
         says(&self.failed(code), words);
     }
 
-    /// It must have failed with `code`, and with just this error.
+    /// Asserts the exit code, and that standard error equals `error`.
     #[track_caller]
     pub(crate) fn refused_as(self, code: i32, error: &str) {
         assert_eq!(self.failed(code), error);
     }
 
-    /// It must have failed with `code`, and with each of these in its error.
+    /// Asserts the exit code, and that standard error contains every fragment in `all`.
     #[track_caller]
     pub(crate) fn refused_all(self, code: i32, all: &[&str]) {
         says_all(&self.failed(code), all);
@@ -122,7 +122,7 @@ pub(crate) fn says_all(text: &str, all: &[&str]) {
     }
 }
 
-/// The lines that come through a pipe of a process.
+/// Iterates over the lines from a child's pipe.
 pub(crate) fn lines(pipe: Option<impl Read>) -> impl Iterator<Item = String> {
     BufReader::new(pipe.expect("piped")).lines().map(Result::unwrap)
 }
@@ -133,7 +133,7 @@ pub(crate) fn until(what: &str, mut condition: impl FnMut() -> bool) {
     eventually(what, || condition().then_some(()));
 }
 
-/// Waits until `condition` finds something.
+/// Polls `condition` until it returns a value.
 #[track_caller]
 pub(crate) fn eventually<T>(what: &str, mut condition: impl FnMut() -> Option<T>) -> T {
     let deadline = Instant::now() + PATIENCE;
@@ -146,12 +146,12 @@ pub(crate) fn eventually<T>(what: &str, mut condition: impl FnMut() -> Option<T>
     }
 }
 
-/// A process that is killed with the test.
+/// A child process that is killed on drop.
 #[derive(Debug)]
 pub(crate) struct Killed(pub(crate) Child);
 
 impl Killed {
-    /// Ends it by a signal, and returns its exit code.
+    /// Sends a signal, waits for the process to exit, and returns its exit code.
     pub(crate) fn end(&mut self, signal: Signal) -> i32 {
         send_signal(&self.0, signal);
         code(eventually("it ends", || self.0.try_wait().expect("own child")))
@@ -160,7 +160,7 @@ impl Killed {
 
 impl Drop for Killed {
     fn drop(&mut self) {
-        // It may have ended before.
+        // The process may have exited already.
         let _ = self.0.kill();
         let _ = self.0.wait();
     }
@@ -170,7 +170,7 @@ pub(crate) fn send_signal(child: &Child, signal: Signal) {
     kill_process(Pid::from_child(child), signal).expect("a running process");
 }
 
-/// The body of a page that is served.
+/// Fetches a page over HTTP, asserts status 200, and returns the body.
 #[track_caller]
 pub(crate) fn page(address: &str, path: &str) -> String {
     let mut stream = TcpStream::connect(address).unwrap();
@@ -182,7 +182,7 @@ pub(crate) fn page(address: &str, path: &str) -> String {
     body.to_owned()
 }
 
-/// Runs a daemon that should end by itself, on free ports.
+/// Runs a daemon that is expected to exit without being stopped, on free ports.
 pub(crate) fn ends(program: &str, home: &impl Home, arguments: &[&str]) -> Done {
     let mut daemon = command(program, home.home());
     daemon.args(["--end-with-parent", &std::process::id().to_string()]).args(arguments);

@@ -1,4 +1,4 @@
-//! Daemons in the process of a test, on real disks and sockets.
+//! Helpers that run daemons inside the test process, on real disks and sockets.
 #![allow(dead_code, reason = "each test program uses a part")]
 
 use std::net::SocketAddr;
@@ -13,7 +13,7 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 pub(crate) const LIMIT: Duration = Duration::from_secs(60);
 const ANY_PORT: &str = "127.0.0.1:0";
 
-/// For a master in the directory `master`, which is made in `home`.
+/// Creates the directory `master` in `home` and returns options for a master that uses it.
 pub(crate) fn master_options(home: &Path) -> MasterOptions {
     let (data, listen, http_listen) = (home.join("master"), ANY_PORT.into(), ANY_PORT.into());
     std::fs::create_dir(&data).unwrap();
@@ -22,7 +22,7 @@ pub(crate) fn master_options(home: &Path) -> MasterOptions {
     options
 }
 
-/// For a chunkserver of the master at this address. Its `volume` is made.
+/// Creates `volume` and returns options for a chunkserver of the master at this address.
 pub(crate) fn server_options(volume: &Path, master: impl ToString) -> ChunkserverOptions {
     std::fs::create_dir_all(volume).unwrap();
     let (data, masters) = (vec![volume.to_owned()], vec![master.to_string()]);
@@ -32,7 +32,7 @@ pub(crate) fn server_options(volume: &Path, master: impl ToString) -> Chunkserve
     options
 }
 
-/// A master with these options, and one chunkserver whose volume is beside its directory.
+/// Starts a master with these options, and one chunkserver whose volume is next to the master's directory.
 pub(crate) async fn start_pair(options: MasterOptions) -> [Handle; 2] {
     let volume = options.data.with_file_name("volume");
     let master = MasterDaemon::start(options).await.unwrap();
@@ -50,7 +50,7 @@ pub(crate) async fn store(file: CreateFile, bytes: &[u8]) -> FileStatus {
     file.close().await.unwrap()
 }
 
-/// Asks again and again until there is an answer.
+/// Polls `ask` until it returns a value.
 pub(crate) async fn eventually<T>(what: &str, mut ask: impl AsyncFnMut() -> Option<T>) -> T {
     let answer = async {
         loop {
@@ -63,7 +63,7 @@ pub(crate) async fn eventually<T>(what: &str, mut ask: impl AsyncFnMut() -> Opti
     tokio::time::timeout(LIMIT, answer).await.expect(what)
 }
 
-/// One plain HTTP request; the response with its head.
+/// Sends one plain HTTP request and returns the response, including its head.
 pub(crate) async fn fetch(address: SocketAddr, path: &str) -> String {
     let mut stream = tokio::net::TcpStream::connect(address).await.unwrap();
     let request = format!("GET {path} HTTP/1.1\r\nHost: cairn\r\nConnection: close\r\n\r\n");

@@ -1,8 +1,8 @@
-//! On what files are kept, and with how many replicas.
+//! Storage classes: the medium and the number of replicas of files.
 
 use super::*;
 
-/// How many replicas each chunk of a file has, and of which media.
+/// Returns the medium of each replica of each chunk of a file.
 fn replicas(cluster: &Daemons, path: &str) -> Vec<Vec<String>> {
     let status = cluster.json(&["stat", path]);
     let of = |chunk: &Value| {

@@ -1,8 +1,8 @@
-//! Cold data: one replica of each chunk, and parity.
+//! Erasure coding of cold data: one replica of each chunk, plus parity.
 
 use super::*;
 
-/// MiB of chunks on the disks of these chunkservers, without what describes them.
+/// Returns the MiB of chunk data on these chunkservers' disks, excluding sidecars.
 fn on_disks(cluster: &Daemons, servers: impl IntoIterator<Item = usize>) -> usize {
     let list = |dir| fs::read_dir(dir).into_iter().flatten().flatten().map(|entry| entry.path());
     let volumes = servers.into_iter().map(|server| cluster.data(&format!("cs{}", server + 1)).join("chunks"));
@@ -53,7 +53,7 @@ fn cold_files_take_half_the_space_survive_two_servers_and_give_it_back() {
     let is_parity = |id| cluster.cairn(&["df", "--why", &format!("chunk-{id}")]).ok().contains("of parity");
     assert!((last + 1..last + 20).any(is_parity));
 
-    // Five are left for six members.
+    // Five chunkservers remain for six shards.
     let lost = [0, 1].map(|chunk| holder(&cluster, &chunks(&cluster, "/d/kept")[chunk]));
     lost.iter().for_each(|server| cluster.servers[*server].kill());
     assert!(files.iter().all(|(path, bytes)| cluster.cairn(&["cat", path]).bytes() == *bytes));
@@ -82,7 +82,8 @@ fn members_read_cold_files_without_a_server_and_a_drain_says_what_it_takes() {
     cluster.put("/f", &bytes);
     cluster.cairn(&["class", "set", "cold", "--wait", "--timeout", "90", "/f"]).ok();
 
-    // Long before a server is dead, root's client decodes, and a chunkserver decodes for other users.
+    // Reads work long before the server is declared dead: root's client decodes, and a chunkserver decodes
+    // for other users.
     let away = holder(&cluster, &chunks(&cluster, "/f")[1]);
     cluster.servers[away].kill();
     assert!(cluster.cairn(&["--timeout", "30", "cat", "/f"]).bytes() == bytes);

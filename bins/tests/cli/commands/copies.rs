@@ -1,4 +1,5 @@
-//! Where copies go: the same command means the same on the second day, and several sources do not get into each other's way.
+//! Copy destinations: repeating a command writes to the same place, and several sources do not overwrite each
+//! other.
 
 use super::*;
 
@@ -23,7 +24,7 @@ fn a_repeated_backup_goes_to_the_same_place() {
         dev.cairn(&["get", "-r", "-f", "/named/.", "back"]).ok();
         assert_eq!(fs::read_dir(dev.home().join("back")).unwrap().count(), 2);
     }
-    // What is a directory already is not moved into.
+    // With -T, the source is not moved into an existing directory.
     dev.cairn(&["mv", "-T", "/contents", "/named"]).failed(3);
     dev.cairn(&["mv", "-T", "/contents", "/elsewhere/"]).ok();
     let moved = dev.cairn(&["mv", "--json", "/elsewhere", "/named"]).json();
@@ -70,7 +71,7 @@ fn one_that_is_missing_does_not_stop_the_others() {
     assert_eq!((done.code, done.out.as_slice()), (2, &b"/a/x/a/y"[..]));
     assert_eq!(dev.cairn(&["get", "/a/x", "/a/none", "/a/y", "."]).code, 2);
     assert!(dev.home().join("y").is_file());
-    // Codes that differ have none in common.
+    // Failures with different exit codes result in the generic code 1.
     dev.cairn(&["rm", "/a", "/a/none"]).failed(1);
     try_all(&["rm"], 2);
     assert_eq!(dev.cairn(&["ls", "/a"]).ok(), "");
@@ -100,11 +101,11 @@ fn what_a_command_has_put_somewhere_it_does_not_replace() {
     dev.cairn(&["cp", "-f", "/one/x", "/two/x", "/dir"])
         .refused(3, "/two/x: not copied to /dir/x, where this command has put /one/x");
     assert_eq!(dev.cairn(&["cat", "/dir/x"]).ok(), "/one/x");
-    // What was there before is replaced.
+    // A file that existed before the command is replaced.
     dev.cairn(&["cp", "-f", "/two/x", "/two/x", "/dir"]).ok();
     assert_eq!(dev.cairn(&["cat", "/dir/x"]).ok(), "/two/x");
 
-    // Nor in directories that are merged, whichever of them comes first.
+    // The protection also applies inside merged directories, in any order of the sources.
     dev.cairn(&["cp", "-r", "-f", "/one/d", "/two/d", "/trees"]).failed(3);
     dev.cairn(&["cp", "-r", "-f", "/one/d/.", "/two/d/f", "/mixed"]).failed(3);
     dev.cairn(&["cp", "-r", "--at-once", "/one/d", "/two/d", "/dir"]).failed(3);

@@ -1,4 +1,4 @@
-//! Files that are changed in place, and small ones that share chunks.
+//! Files that are modified in place, and small files that share chunks.
 
 use super::*;
 
@@ -16,7 +16,7 @@ fn bytes_are_written_anywhere_and_files_cut() {
     bytes.extend([0; 10]);
     dev.assert_has("/f", &bytes);
     assert_eq!(dev.cairn(&["cat", "/new"]).bytes(), [0; 10]);
-    // Beyond the end there are zeros before it.
+    // A write beyond the end fills the gap with zeros.
     dev.cairn_with(&["write", "--at", "20", "/new"], b"end").ok();
     assert_eq!(dev.cairn(&["cat", "/new"]).bytes(), [&[0; 20][..], b"end"].concat());
     dev.cairn(&["cp", "/f", "/copy"]).ok();
@@ -50,7 +50,7 @@ fn small_files_share_chunks_that_are_cleaned() {
     dev.cairn(&[&["rm"], &most.iter().map(String::as_str).collect::<Vec<_>>()[..]].concat()).ok();
     dev.cairn(&["trash", "empty"]).ok();
     let dead = || dev.json(&["df"])["dead_bytes"].as_u64();
-    // Their pack ends a while after its writer.
+    // The pack is closed some time after its writer exits.
     eventually("some of the shared chunks is dead", || dead().filter(|dead| *dead > 500_000));
     dev.cairn(&["clean"]).ok();
     eventually("it is given back", || dead().filter(|dead| *dead < 100_000));
@@ -68,7 +68,7 @@ fn a_file_in_many_parts_is_written_together_and_its_holes_stay() {
     bytes.resize(64 << 20, 0);
     ask(&dev, "root", async |cluster| {
         let file = cluster.edit("/image").await.unwrap();
-        // Every other block of the data, the last one first; and a few in the hole.
+        // Overwrite every other block of the data in reverse order, and a few blocks in the hole.
         for at in (0..256).rev().map(|block| block * 8_192).chain((1..30).map(|block| block << 21)) {
             let block = noise(at as u64, 4_096);
             bytes[at..at + 4_096].copy_from_slice(&block);

@@ -1,4 +1,4 @@
-//! Bytes in, the same bytes out.
+//! Uploads and downloads return the bytes that were stored.
 
 use super::*;
 
@@ -16,7 +16,7 @@ fn a_file_of_several_chunks_comes_back_whole_and_in_parts() {
     assert!(fs::read(&copy).unwrap() == bytes, "the copy differs");
     dev.assert_has("/file", &bytes);
 
-    // A range over the border of two chunks, one to the end, one beyond it.
+    // Read a range across a chunk boundary, one up to the end of the file, and one beyond it.
     let range = dev.cairn(&["cat", "/file", "--offset", "1048570", "--length", "12"]).bytes();
     assert_eq!(range, bytes[MIB - 6..MIB + 6]);
     let tail = dev.cairn(&["cat", "/file", "--offset", &(3 * MIB).to_string()]).bytes();
@@ -61,7 +61,7 @@ fn standard_input_and_output() {
         assert!(dev.cairn(&["get", name, "-"]).bytes() == bytes, "{name} differs");
     }
     assert_eq!(dev.cairn(&["cat", "/one", "/empty", "/one"]).bytes().len(), 2);
-    // A reader that goes away is no failure.
+    // A closed output pipe is not a failure.
     let mut child = dev.spawn(&["cat", "/many"]);
     drop(child.stdout.take());
     assert!(child.wait().unwrap().success());
@@ -78,7 +78,7 @@ fn nothing_is_overwritten_unasked() {
     assert_eq!(dev.cairn(&["cat", "/file"]).ok(), "first");
     dev.cairn(&["put", "-f", &second, "/file"]).ok();
     assert_eq!(dev.cairn(&["cat", "/file"]).ok(), "second");
-    // What was replaced is in the trash.
+    // The replaced file is in the trash.
     dev.cairn(&["restore", "/file", "--to", "/old"]).ok();
     assert_eq!(dev.cairn(&["cat", "/old"]).ok(), "first");
 
@@ -101,7 +101,7 @@ fn trees_go_in_and_out() {
     let refused = dev.cairn(&["put", tree, "/tree"]).failed(2);
     insta::assert_snapshot!(dev.scrub(&refused), @"cairn: [home]/tree: is a directory (use -r)");
     dev.cairn(&["put", "-r", tree, "/tree"]).ok();
-    // Into a directory that is there, with and without a slash at its end.
+    // Copy into existing directories, and into new ones, with a trailing slash.
     dev.cairn(&["mkdir", "/into/"]).ok();
     dev.cairn(&["put", "-r", tree, "/into/"]).ok();
     dev.cairn(&["put", "-p", &format!("{tree}/top"), "/new/deep/"]).ok();
@@ -162,7 +162,7 @@ fn one_bad_entry_of_a_tree_does_not_stop_the_others() {
     symlink("/no/such/file", tree.join("dangling")).unwrap();
     symlink(".", tree.join("loop")).unwrap();
     symlink("a", tree.join("named")).unwrap();
-    // Links are stored as links, wherever they lead, and come back as such.
+    // Symbolic links in a tree are stored and fetched as links, whatever their target.
     dev.cairn(&["put", "-r", "tree", "/links"]).ok();
     let links = "a\ndangling\nloop\nnamed\nsub/\n";
     assert_eq!(dev.cairn(&["ls", "/links", "/links/sub"]).ok(), format!("/links:\n{links}/links/sub:\nz\n"));
@@ -171,14 +171,14 @@ fn one_bad_entry_of_a_tree_does_not_stop_the_others() {
     for (name, target) in [("dangling", "/no/such/file"), ("loop", "."), ("named", "a")] {
         assert_eq!(fs::read_link(dev.home().join("back").join(name)).unwrap().to_str(), Some(target));
     }
-    // Who names one wants what it leads to.
+    // A link that is named as an argument is followed.
     assert_eq!(dev.cairn(&["cat", "/links/named"]).ok(), "a");
     dev.cairn(&["get", "/links/named", "followed"]).ok();
     assert_eq!(fs::symlink_metadata(dev.home().join("followed")).unwrap().len(), 1);
-    // Named, they are followed.
+    // The same holds for a local link.
     dev.cairn(&["put", "tree/named", "/named"]).ok();
     assert_eq!(dev.cairn(&["cat", "/named"]).ok(), "a");
-    // `.` is the directory itself, whether it needs a name or not.
+    // `.` stands for the directory itself, also where the destination needs its name.
     let in_tree = |arguments: &[&str]| dev.cairn_command(arguments).current_dir(&tree).done();
     in_tree(&["put", "-r", ".", "/dot"]).ok();
     in_tree(&["mkdir", "/into"]).ok();
@@ -211,7 +211,7 @@ fn more_replicas_than_chunkservers_are_noted() {
     assert_eq!(enough.err, "");
     assert_eq!(enough.json()[0]["replicas_lacking"], 0);
 
-    // Nothing repairs that: waiting has an end, and the headline says what is missing.
+    // Repair is impossible, so the wait times out and the headline says what is missing.
     until("the master has started", || dev.json(&["status"])["health"] == "degraded");
     let waited = dev.cairn(&["status", "--wait", "--timeout", "1"]);
     let headline = "DEGRADED: 2 chunks below their replication factor; it takes 4 chunkservers, 3 are live";

@@ -1,8 +1,8 @@
-//! Commands that are ended in the middle leave nothing behind, here or there.
+//! Interrupted commands leave nothing behind, locally or in the cluster.
 
 use super::*;
 
-/// A `put` from a pipe that stays open, once the cluster has some of its bytes.
+/// Starts a `put` from a pipe that stays open, and waits until the cluster has some of its bytes.
 fn put_half(cluster: &impl Target, path: &str) -> (Child, std::process::ChildStdin) {
     let mut put = cluster.spawn(&["put", "--timeout", "5", "--replication", "1", "-", path]);
     let mut stdin = put.stdin.take().unwrap();
@@ -23,7 +23,7 @@ fn an_interrupted_put_gives_its_upload_up() {
         let (put, stdin) = put_half(&dev, "/file");
         send_signal(&put, signal);
         let output = put.wait_with_output().unwrap();
-        // It dies of the signal itself, as shells want it.
+        // The process must die of the signal itself, as shells expect.
         assert_eq!(output.status.signal(), Some(signal.as_raw()));
         assert_eq!(Done::of(output).err, format!("cairn: {said}\n"));
         drop(stdin);
@@ -46,7 +46,7 @@ fn what_was_started_to_survive_its_terminal_does() {
     drop(stdin);
     assert!(put.wait().unwrap().success());
     assert_eq!(dev.cairn(&["cat", "/file"]).ok(), "before and after");
-    // A cluster in one process ends in good order when its terminal goes.
+    // `cairn dev` shuts down cleanly when its terminal hangs up.
     assert_eq!(dev.end(Signal::HUP).0, 0);
 }
 
@@ -54,10 +54,10 @@ fn what_was_started_to_survive_its_terminal_does() {
 fn a_put_that_fails_gives_its_upload_up() {
     let mut cluster = Daemons::start(1);
     let (put, mut stdin) = put_half(&cluster, "/file");
-    // Nobody is left who could take the bytes.
+    // No chunkserver is left to store the bytes.
     cluster.servers[0].kill();
     let bytes = noise(2, 1024 * 1024);
-    // It may have given up before it has read everything.
+    // The command may fail before it has read all its input.
     let _ = (0..64).try_for_each(|_| stdin.write_all(&bytes));
     drop(stdin);
     Done::after(put).failed(4);

@@ -1,8 +1,8 @@
-//! Files to which many append.
+//! Files with concurrent appenders.
 
 use super::*;
 
-/// Ends the input of one, and waits for it.
+/// Closes the child's standard input and waits for it to exit.
 fn end(mut child: Child) -> Done {
     drop(child.stdin.take());
     Done::after(child)
@@ -57,7 +57,7 @@ fn a_reader_follows_what_is_appended() {
         writeln!(writer.stdin.as_mut().unwrap(), "{line}").unwrap();
         assert_eq!(read.next().unwrap(), line);
     }
-    // It goes on with the file under another name.
+    // The writer and the reader both follow the renamed file.
     dev.cairn(&["mv", "/log", "/old"]).ok();
     writeln!(writer.stdin.as_mut().unwrap(), "six").unwrap();
     assert_eq!(read.next().unwrap(), "six");
@@ -99,7 +99,7 @@ fn what_was_read_before_a_signal_is_appended() {
     let dev = Dev::start();
     let mut writer = dev.spawn(&["append", "/log"]);
     writer.stdin.as_mut().unwrap().write_all(b"first\nsecond\n").unwrap();
-    // The file is not there before its first writer is.
+    // The file does not exist until its first writer opens it.
     until("it is on its way", || dev.cairn(&["cat", "/log"]).out.ends_with(b"second\n"));
     writer.stdin.as_mut().unwrap().write_all(b"third\n").unwrap();
     send_signal(&writer, Signal::TERM);
@@ -117,7 +117,8 @@ fn a_name_is_followed_from_one_file_to_the_next() {
     let mut writer = dev.spawn(&["append", "/log"]);
     writeln!(writer.stdin.as_mut().unwrap(), "one").unwrap();
     assert_eq!(read.next().unwrap(), "one");
-    // Its writer goes on with the file that was moved, and so does its reader until there is another one.
+    // The writer keeps appending to the renamed file. The reader follows it until a new file has the old
+    // name.
     dev.cairn(&["mv", "/log", "/log.1"]).ok();
     writeln!(writer.stdin.as_mut().unwrap(), "two").unwrap();
     assert_eq!(read.next().unwrap(), "two");

@@ -1,4 +1,4 @@
-//! What users do with files and names.
+//! User commands on files and the namespace.
 
 mod classes;
 mod cold;

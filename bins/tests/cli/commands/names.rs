@@ -1,8 +1,8 @@
-//! Commands on names, what they print, and the keys that `docs/reference/json.md` promises.
+//! Namespace commands, their output, and the JSON keys that `docs/reference/json.md` documents.
 
 use super::*;
 
-/// The command's JSON keys, sorted; its first line's.
+/// Returns the sorted keys of a JSON object, separated by spaces.
 fn keys(value: &Value) -> String {
     let mut keys: Vec<&str> = value.as_object().expect("an object").keys().map(String::as_str).collect();
     keys.sort_unstable();
@@ -40,7 +40,8 @@ fn a_life_of_names() {
     assert_eq!(dev.cairn(&["restore", &number, "--to", "/e"]).ok(), "/e\n");
     assert_eq!(dev.cairn(&["cat", "/e/file"]).ok(), "12345");
 
-    // A taken name can be given way to; a directory is restored into, as `mv` does.
+    // If the original name is taken, `--to` selects another. A directory as the target is restored into, as
+    // with `mv`.
     dev.cairn(&["rm", "/e/file"]).ok();
     dev.put("/e/file", b"newer");
     let expected = "cairn: /e/file: already exists (use --to PATH to bring it back to another path)";
@@ -61,7 +62,7 @@ fn modes_are_kept_and_checked() {
     bob(&["--groups", "root", "cat", "/private/file"]).ok();
     let refused = bob(&["--groups", "root", "mkdir", "/private/mine"]).failed(3);
     insta::assert_snapshot!(refused, @"cairn: /private: permission denied (needs write and search permission)");
-    // The root directory is everyone's, its entries are their owners'.
+    // The root directory is world-writable and sticky.
     bob(&["mkdir", "/mine"]).ok();
     let expected = "cairn: /mine: permission denied (needs ownership, since its directory is sticky)";
     dev.cairn(&["--user", "eve", "rm", "-r", "/mine"]).refused_as(3, expected);

@@ -12,7 +12,8 @@ fn content(path: &str) -> Vec<u8> {
     noise(path.bytes().fold(0, |seed: u64, byte| seed.wrapping_mul(31).wrapping_add(byte.into())), LENGTH)
 }
 
-/// One client stores files with these numbers in the directories in turns, and exits without ending its packs.
+/// Stores `count` files in each directory, alternating between them, from one client that exits without
+/// closing its packs.
 fn store_in_turns(cluster: &Daemons, directories: &[&str], count: u64) {
     ask(cluster, "root", async |client| {
         for n in 0..count {
@@ -36,7 +37,7 @@ fn encoded_percent(cluster: &Daemons, path: &str) -> u64 {
     shown["coded_bytes"].as_u64().unwrap() * 100 / shown["bytes"].as_u64().unwrap()
 }
 
-/// A cluster with the code 2+2.
+/// Starts a cluster that uses the 2+2 erasure code.
 fn with_erasure_coding() -> Daemons {
     let cluster = Daemons::start_with(5, "dead_after_ms: 60000, cold_least_bytes: 65536");
     cluster.cairn(&["mkdir", "/cold", "/plain"]).ok();
@@ -105,6 +106,6 @@ fn wait_covers_the_open_pack_of_an_ended_writer_and_explains_the_rest() {
     let shown = cluster.json(&["class", "show", "/cold"]);
     let [short, unmatched] =
         ["short", "unmatched"].map(|why| shown["not_encoded_bytes"][why].as_u64().unwrap());
-    // A file in the trash holds nothing up, and no chunk is left open.
+    // A file in the trash does not block encoding, and no chunk is left open.
     assert_eq!(shown["coded_bytes"].as_u64().unwrap() + short + unmatched, 52 * LENGTH as u64, "{shown}");
 }

@@ -1,13 +1,13 @@
-//! What was private stays private, on its way in, there, and on its way back.
+//! Private files stay private during upload, in the cluster, and during download.
 
 use super::*;
 
-/// `cairn` in a shell with this umask.
+/// Runs `cairn` in a shell with this umask.
 fn masked(dev: &Dev, umask: &str, arguments: &[&str]) -> Done {
     dev.cairn_through(&["sh", "-c", &format!("umask {umask} && exec \"$@\""), "sh"], arguments).done()
 }
 
-/// Modes of all that is in a directory of the cluster, by name.
+/// Returns the name and mode of each entry of a directory in the cluster.
 fn modes(dev: &Dev, path: &str) -> Vec<String> {
     let entries = dev.cairn(&["ls", "--json", path]).json();
     let text = |entry: &Value, key: &str| entry[key].as_str().unwrap().to_owned();
@@ -51,13 +51,13 @@ fn modes_go_in_and_come_back() {
     masked(&dev, "027", &["mkdir", "-m", "755", "/told"]).ok();
     let made = ["/typed", "/made", "/asked", "/told"].map(|path| dev.cairn(&["stat", "--json", path]).json());
     assert_eq!(made.map(|stat| stat[0]["mode"].clone()), ["0600", "0750", "0750", "0755"]);
-    // The next day the sealed directories are there, and closed even to their owner.
+    // On a repeated copy the read-only directories already exist, and even their owner cannot write to them.
     dev.cairn(&["--user", "ann", "put", "-r", "-T", "-f", "tree", "/tree"]).ok();
     assert_eq!(modes(&dev, "/tree"), expected);
     dev.cairn(&["--user", "ann", "get", "-r", "-T", "-f", "/tree", "back"]).ok();
     assert_eq!(mode(&back.join("sealed")), 0o550);
     for closed in [&tree, &back] {
-        // So that whoever is not root can remove them.
+        // Make the directories writable, so that a user other than root can remove them.
         for name in ["sealed", "sealed/deep"] {
             chmod(&closed.join(name), 0o755);
         }
@@ -98,7 +98,7 @@ fn what_is_preserved_comes_back_as_it_was() {
     }
     dev.cairn(&["put", "-r", "--preserve", "tree", "/tree"]).ok();
     assert_eq!(dev.json(&["stat", "/tree/sub"])["modified_ms"], 981_173_106_123_u64);
-    // Trees keep their times anyway; without the option the umask counts.
+    // Trees always keep their times. Without `-p`, the umask applies.
     masked(&dev, "022", &["get", "-r", "/tree", "copy"]).ok();
     masked(&dev, "077", &["get", "-r", "-p", "/tree", "back"]).ok();
     let about = |name: &str| {
@@ -132,7 +132,7 @@ fn what_is_there_keeps_its_mode() {
     dev.cairn(&["get", "-r", "-T", "-f", "/tree", "local"]).ok();
     assert_eq!(fs::read(local.join("file")).unwrap(), b"new");
     assert_eq!((mode(&local), mode(&local.join("file"))), (0o700, 0o600));
-    // Nor does a private file become as public as what it replaces.
+    // A private file does not inherit the wider mode of the file that it replaces.
     dev.cairn(&["chmod", "600", "/tree/file"]).ok();
     chmod(&local.join("file"), 0o666);
     dev.cairn(&["get", "-f", "/tree/file", "local/file"]).ok();
@@ -146,7 +146,7 @@ fn sync_opens_to_nobody_what_is_private_in_the_end() {
     for name in ["tree/sub", "tree"] {
         chmod(&dev.home().join(name), 0o700);
     }
-    // While the file is on its way.
+    // Check the mode while the file is still being uploaded.
     let mut sync = dev.spawn(&["sync", "tree", "cairn:/tree"]);
     let first = eventually("the directory is there", || {
         let found = dev.cairn(&["stat", "--json", "/tree"]);
@@ -164,7 +164,7 @@ fn sync_opens_to_nobody_what_is_private_in_the_end() {
             }
         }
         assert_eq!((seen & 0o077, mode(&back[0]), mode(&back[1])), (0, 0o700, 0o700), "{seen:o}");
-        // Nor if they were open before.
+        // The second round starts with world-readable directories.
         fs::remove_file(back[1].join("file")).unwrap();
         back.iter().for_each(|path| chmod(path, 0o755));
     }

@@ -1,17 +1,17 @@
-//! Output that nobody takes: the work is done all the same, and the exit code tells of the work.
+//! Unread or unwritable output: the command still does its work, and the exit code reflects that work.
 
 use super::*;
 
 const FILES: usize = 12;
 
-/// `cairn` with a standard output of which the reader has gone.
+/// Runs `cairn` with standard output connected to a pipe without a reader.
 fn unread(dev: &Dev, arguments: &[&str]) -> Done {
     let (reader, writer) = io::pipe().unwrap();
     drop(reader);
     to(dev, arguments, writer.into())
 }
 
-/// `cairn` with a standard output that takes nothing.
+/// Runs `cairn` with standard output on `/dev/full`.
 fn full(dev: &Dev, arguments: &[&str]) -> Done {
     to(dev, arguments, File::options().write(true).open("/dev/full").unwrap().into())
 }
@@ -44,7 +44,7 @@ fn work_does_not_stop_with_the_reader_of_its_output() {
     arguments.extend(names.iter().map(String::as_str));
     unread(&dev, &arguments).ok();
     assert_eq!(stored(&dev, "/json"), 0);
-    // One that was to print and nothing else ends there, and is content, unless something was wrong before.
+    // A command that only prints stops there and succeeds, unless an earlier error occurred.
     unread(&dev, &["ls", "-l", "/plain"]).ok();
     unread(&dev, &["cat", "/plain/f01", "/plain/f02"]).ok();
     unread(&dev, &["cat", "/none", "/plain/f01"]).failed(2);
@@ -62,7 +62,7 @@ fn output_that_is_lost_is_told_when_all_is_done() {
     {
         full(&dev, arguments).failed(1);
     }
-    // Where errors can't be told, the code tells.
+    // If standard error is unwritable, the exit code still reports the failure.
     let full = File::options().write(true).open("/dev/full").unwrap();
     let status = dev.cairn_command(&["cat", "/none"]).stderr(full).status().unwrap();
     assert_eq!(status.code(), Some(2));
@@ -99,6 +99,6 @@ fn closed_streams_are_not_empty_files() {
     closed(">&-", &["cat", "/file"]).refused_as(1, "cairn: standard output is closed");
     closed(">&-", &["put", "-r", "--json", "data", "/data"]).refused(1, "3 of ");
     assert_eq!(dev.cairn(&["cat", "/file"]).ok(), "bytes");
-    // The cluster itself was in that directory.
+    // The uploaded directory contains the cluster's own data.
     assert_eq!(dev.cairn(&["ls", "/data/cairn/dev"]).ok(), "master/\n");
 }

@@ -1,4 +1,4 @@
-//! What goes wrong at the command line: one sentence that says what to do, and the documented exit code.
+//! Command-line errors: each prints one message that says what to do, and exits with the documented code.
 
 use super::*;
 
@@ -53,12 +53,12 @@ fn alone(arguments: &[&str], set: &[(&str, &str)]) -> Done {
 
 #[test]
 fn a_cluster_that_is_not_there() {
-    // The port of a listener that has gone.
+    // The port of a listener that is already closed.
     let address = TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap().to_string();
     let said = alone(&["--master", &address, "--timeout", "1", "ls"], &[]).failed(4);
     assert!(said.contains("unavailable") || said.contains("timed out"), "{said}");
     assert_eq!(said.lines().count(), 1, "{said}");
-    // Who looks how things are does not wait a minute for that.
+    // `status` has a shorter default timeout than other commands.
     alone(&["--master", &address, "status"], &[]).refused(4, "did not answer within 5000 ms");
     let said = alone(&["--master", "nonsense", "ls"], &[]).failed(2);
     insta::assert_snapshot!(said, @r#"cairn: masters: "nonsense" is not a master's address: give host:port (the port is missing)"#);
@@ -70,7 +70,7 @@ fn a_cluster_that_is_not_there() {
 
 #[test]
 fn waiting_for_a_master_is_told() {
-    // A listener that never answers.
+    // A listener that never responds.
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
     let address = listener.local_addr().unwrap().to_string();
     let said = alone(&["--master", &address, "--timeout", "3", "ls"], &[]).failed(4);

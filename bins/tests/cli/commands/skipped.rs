@@ -1,4 +1,4 @@
-//! A copy that leaves anything out says so on standard error and fails.
+//! A copy that skips an entry reports it on standard error and fails.
 
 use std::ffi::OsStr;
 use std::os::unix::ffi::OsStrExt;

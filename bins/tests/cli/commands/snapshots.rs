@@ -1,4 +1,4 @@
-//! How directories were.
+//! Directory snapshots.
 
 use super::*;
 
@@ -10,7 +10,7 @@ fn what_was_deleted_and_changed_is_in_the_snapshot() {
     cairn(&["mkdir", "-p", "/data/sub"]).ok();
     cluster.put("/data/sub/big", &bytes);
     cluster.put("/data/small", b"old");
-    // What was acknowledged is in it, though the log is open.
+    // The snapshot includes acknowledged appends, although the log's tail is still open.
     cluster.cairn_with(&["append", "/data/log"], b"a line\n").ok();
     assert_eq!(cairn(&["snapshot", "create", "/data", "first"]).ok().trim(), "/data/.snapshot/first");
     cairn(&["snapshot", "create", "/data", "first"]).refused(3, "already exists");
@@ -28,7 +28,7 @@ fn what_was_deleted_and_changed_is_in_the_snapshot() {
     cairn(&["cp", "/data/.snapshot/first/sub/big", "/data/sub/"]).ok();
     assert!(cairn(&["cat", "/data/sub/big"]).bytes() == bytes);
 
-    // Nobody changes it, and it does not go by accident.
+    // A snapshot is read-only and is not deleted by accident.
     cluster.cairn_with(&["put", "-f", "-", "/data/.snapshot/first/small"], b"x").refused(2, "nobody changes");
     cairn(&["rm", "-r", "/data"]).refused(2, "--snapshots");
     cairn(&["--user", "eve", "snapshot", "delete", "/data", "first"]).refused(3, "ownership");
@@ -105,7 +105,7 @@ fn a_directory_goes_back_to_a_snapshot_and_forth_again() {
         .ok();
     assert_eq!(cairn(&["cat", "/data/a", "/data/moved/b"]).ok(), "/data/a and more\n/data/sub/b");
 
-    // What can't be undone is not done by a command that fails.
+    // A command that fails must not delete snapshots, because that cannot be undone.
     cairn(&["rm", "--snapshots", "/data"]).failed(3);
     cairn(&["rm", "-r", "--snapshots", "/data", "/typo"]).refused(2, "nothing was deleted");
     assert_eq!(cairn(&["ls", "/data/.snapshot"]).ok().lines().count(), 5);

@@ -1,10 +1,10 @@
-//! Trees that are stored, fetched and copied again and again: only what changed moves.
+//! Repeated uploads, downloads and copies of trees: only the changes are transferred.
 
 use cairn_core::message::{FileKind, MasterRequest, StorageOptions};
 
 use super::*;
 
-/// A tree with a few files in directories, each older than a day.
+/// Creates a local tree of files that were all modified more than a day ago.
 fn tree(dev: &Dev, files: usize) -> PathBuf {
     let top = dev.home().join("tree");
     let old = SystemTime::now() - Duration::from_secs(100_000);
@@ -15,7 +15,7 @@ fn tree(dev: &Dev, files: usize) -> PathBuf {
     top
 }
 
-/// Every path below `top` with contents, mode and time of files.
+/// Lists every path below `top` with its mode and, for files, the contents and modification time.
 fn everything(top: &Path) -> Vec<(String, Vec<u8>, u32, SystemTime)> {
     let (mut found, mut due) = (Vec::new(), vec![top.to_owned()]);
     while let Some(directory) = due.pop() {
@@ -50,7 +50,7 @@ fn a_tree_goes_round_with_modes_and_times() {
     dev.cairn(&["get", "-r", "/tree", "back"]).ok();
     assert_eq!(everything(&dev.home().join("back")), everything(&top));
 
-    // The second time everything is there, which is not said forty times.
+    // The second upload finds that every file exists, but does not print forty errors.
     let said = dev.cairn(&["put", "-r", "-T", "tree", "/tree"]).failed(1);
     assert_eq!(said.matches("already exists (use -f").count(), 3, "{said}");
     says_all(&said, &["40 of them are there already", "`cairn sync`"]);
@@ -65,7 +65,7 @@ fn only_what_changed_is_copied_in_every_direction() {
     fs::write(top.join("d0/e0/f0"), b"other").unwrap();
     fs::remove_file(top.join("d1/e1/f1")).unwrap();
     fs::write(top.join("d2/scratch.tmp"), b"not this").unwrap();
-    // As long and as old as it was, but not the same: only its contents tell.
+    // Same length and modification time, but different contents: only a checksum detects the change.
     let sly = top.join("d2/e0/f2");
     let modified = fs::metadata(&sly).unwrap().modified().unwrap();
     fs::write(&sly, noise(99, 24)).unwrap();
@@ -80,7 +80,7 @@ fn only_what_changed_is_copied_in_every_direction() {
     assert_eq!(summary(dev.cairn(&[&sync[..], &["-c"]].concat())), "1 files copied (24 B), 10 unchanged");
     assert_eq!(dev.cairn(&["ls", "/new/tree/d2"]).ok(), "e0/\ne1/\n");
 
-    // Within the cluster, and out of it; what is only there goes.
+    // Sync within the cluster, then out of it. `--delete` removes entries that only the target has.
     assert_eq!(summary(dev.cairn(&["sync", "cairn:/new/tree", "cairn:/copy"])), "11 files copied (560 B)");
     dev.directory("back/more");
     let fetched = summary(dev.cairn(&["sync", "cairn:/copy", "back", "--delete"]));
@@ -95,12 +95,12 @@ fn sync_refuses_what_could_destroy() {
     let dev = Dev::start();
     tree(&dev, 1);
     dev.cairn(&["sync", "tree", "/tree"]).refused(2, "say which one is in the cluster");
-    // A source that is not there does not empty the target.
+    // A missing source does not empty the target.
     dev.cairn(&["sync", "tree", "cairn:/tree"]).ok();
     dev.cairn(&["sync", "nothing", "cairn:/tree", "--delete"]).failed(2);
     dev.cairn(&["sync", "cairn:/nothing", "tree", "--delete"]).failed(2);
     assert_eq!(dev.cairn(&["find", "/tree", "-type", "f"]).ok(), "/tree/d0/e0/f0\n");
-    // A file in the place of a directory is replaced only if that was asked for.
+    // A file replaces a directory only with `--delete`.
     fs::remove_dir_all(dev.home().join("tree/d0")).unwrap();
     fs::write(dev.home().join("tree/d0"), b"a file").unwrap();
     dev.cairn(&["sync", "tree", "cairn:/tree"])
@@ -122,21 +122,21 @@ fn what_sync_leaves_out_or_did_not_find_is_not_deleted() {
     assert_eq!((done.code, done.text().trim()), (1, "0 files copied (0 B), 8 unchanged"));
     assert_eq!(dev.cairn(&["find", "/tree/d0", "-type", "f"]).ok().lines().count(), 4);
 
-    // The disk is not mounted.
+    // The source is empty, as if its disk were not mounted.
     let mounted = dev.home().join("mounted");
     fs::rename(&top, &mounted).unwrap();
     fs::create_dir(&top).unwrap();
     dev.cairn(&sync).refused_all(3, &["is its disk mounted?", "--max-delete 12"]);
     let dry = dev.cairn(&[&sync[..], &["-n"]].concat());
     assert!(dry.err.contains("would be refused") && summary(dry).contains("3 deleted"));
-    // Most of it is somewhere else.
+    // The source is not empty, but lacks most of the target's files.
     dev.local("tree/d1/new", b"new");
     dev.cairn(&sync).refused(3, "take away 12 of the 12 files of /tree");
     assert!(dev.cairn(&["stat", "/tree/d1/new"]).code == 2, "nothing is copied either");
     dev.cairn(&[&sync[..], &["--max-delete", "11"]].concat()).failed(3);
     assert_eq!(dev.cairn(&["find", "/tree", "-type", "f"]).ok().lines().count(), 12);
 
-    // What is excluded stays, also where the directory around it goes.
+    // An excluded file is kept, even if its directory would otherwise be deleted.
     let permitted = [&sync[..], &["--max-delete", "11", "--exclude", "f4"]].concat();
     dev.cairn(&permitted).ok();
     assert_eq!(dev.cairn(&["find", "/tree", "-type", "f"]).ok(), "/tree/d1/new\n/tree/d1/e0/f4\n");
@@ -166,7 +166,7 @@ fn what_vanishes_while_sync_runs_is_left_out() {
         target.push('+');
         let sync = dev.spawn(&["sync", "spool", &format!("cairn:{target}")]);
         until("the first file is stored", || !dev.cairn(&["ls", &target]).out.is_empty());
-        // It stands still meanwhile. If it was quicker than this test, there is another try.
+        // Pause the sync while the file is deleted. If it has already copied the file, try again.
         send_signal(&sync, Signal::STOP);
         let is_in_time = dev.cairn(&["stat", &format!("{target}/299")]).code == 2;
         fs::remove_file(spool.join("299")).unwrap();
@@ -199,7 +199,7 @@ fn what_sync_cannot_copy_keeps_what_has_its_name() {
         assert_eq!(dev.home().join("local").join(name).exists(), stays, "{name}");
     }
 
-    // The other way.
+    // The same for an upload.
     dev.cairn(&["sync", "local", "cairn:/b"]).ok();
     for name in ["pipe", "sub"] {
         let path = dev.home().join("local").join(name);

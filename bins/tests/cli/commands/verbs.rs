@@ -1,4 +1,4 @@
-//! Commands as people know them from elsewhere.
+//! Commands and options that mirror the familiar Unix tools.
 
 use super::*;
 
@@ -64,7 +64,7 @@ fn what_fingers_type() {
         "ba7816bf8f01cfea414140de5dae2223b00361a396177a9cb410ff61f20015ad  /abc\n"
     );
     assert_eq!(ok("ls /logs"), "");
-    // What exists just so is no pattern.
+    // A path that exists literally is not expanded as a pattern.
     dev.put("/x*", b"star");
     dev.put("/xy", b"other");
     assert_eq!(ok("cat /x*"), "star");

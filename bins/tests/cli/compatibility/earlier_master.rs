@@ -133,7 +133,7 @@ fn released_commands_work_with_a_master_that_lacks_newer_requests() {
         cluster.run(command).ok();
     }
 
-    // A delete that is going to be rejected must not take the snapshots with it.
+    // A delete that will be rejected must not delete the snapshots first.
     cluster.run("snapshot create /d/sub kept").ok();
     cluster.run("rm --snapshots /d").refused(3, "not empty");
     cluster.run("--user eve rm -r --snapshots /d").failed(3);

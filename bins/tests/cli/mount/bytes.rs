@@ -1,4 +1,4 @@
-//! What programs take for granted of bytes, lengths and times.
+//! POSIX behaviour of file contents, lengths and times that programs rely on.
 
 use rustix::fs::{FallocateFlags, SeekFrom, fallocate, seek};
 
@@ -15,7 +15,7 @@ fn who_follows_a_log_gets_its_bytes_as_far_as_its_length_says() {
         let (file, mut at) = (File::open(mount.path("log")).unwrap(), 0);
         loop {
             let was_over = is_over.load(Ordering::Relaxed);
-            // Each opening has the mount learn the length anew.
+            // Each open makes the mount refresh the length.
             drop(File::open(mount.path("log")).unwrap());
             let (length, mut bytes) = (file.metadata().unwrap().len() as usize, [0; 16_384]);
             let read = file.read_at(&mut bytes, at as u64).unwrap();
@@ -43,7 +43,7 @@ fn what_is_written_is_seen_here_and_stored_when_it_is_synced() {
     let Some((dev, mount)) = mounted() else { return };
     for (name, flags) in [("sync", OFlags::SYNC), ("dsync", OFlags::DSYNC)] {
         let mut log = appending(&mount, name, flags);
-        // To start a program closes descriptors, which sends, too.
+        // Mount before writing: spawning a process closes its copies of the descriptors, which also flushes.
         let elsewhere = Mount::at(&dev, &format!("{name}ed"), &[]);
         log.write_all(b"line\n").unwrap();
         assert_eq!(fs::read(elsewhere.path(name)).unwrap(), b"line\n");
@@ -54,7 +54,7 @@ fn what_is_written_is_seen_here_and_stored_when_it_is_synced() {
         fs::read_dir(&mount.at).unwrap().map(Result::unwrap).find(|entry| entry.file_name() == "open");
     assert_eq!(listed.unwrap().metadata().unwrap().len(), 8);
 
-    // More than the mount holds at once.
+    // More than the mount buffers at once.
     let large = noise(3, 30 * MIB + 5);
     fs::write(mount.path("large"), &large).unwrap();
     dev.assert_has("/large", &large);
@@ -119,7 +119,8 @@ fn open_files_go_on_after_the_cluster_took_nothing() {
         eventually("the next write is taken", || file.write_all(b"next\n").ok());
         file.sync_all().unwrap();
     }
-    // Behind what has a place its program writes on, so that is kept.
+    // A failed positional write is kept, because the program's later writes follow it. A failed append is
+    // dropped.
     for (path, text) in [("/placed", "taken\nnext\n"), ("/added", "next\n"), ("/synced", "next\n")] {
         assert_eq!(cluster.cairn(&["cat", path]).ok(), text);
     }
@@ -144,7 +145,7 @@ fn holes_are_made_and_found() {
     let punch = FallocateFlags::PUNCH_HOLE | FallocateFlags::KEEP_SIZE;
     assert_eq!(fallocate(&file, punch, middle, 9), Err(Errno::OPNOTSUPP));
 
-    // What a file has twice is no hole for that.
+    // A range that a file references twice is not mistaken for a hole.
     let part = [vec![0; 8_192], vec![1]].concat();
     dev.put("/part", &part);
     dev.cairn(&["concat", "/part", "/part", "/twice"]).ok();
@@ -202,7 +203,8 @@ fn a_log_is_read_to_its_end_though_another_machine_got_there_first() {
     }
     theirs.write_all(b"a longer one\n").unwrap();
     let text = io::read_to_string(&reader).unwrap();
-    // A program that another test starts meanwhile closes the descriptor, which sends.
+    // A process that another test spawns meanwhile closes its copy of the descriptor, which flushes the
+    // append.
     assert!(["a longer one\nmine\n", "mine\n", "mine\na longer one\n"].contains(&&*text), "{text:?}");
 }
 
@@ -211,10 +213,10 @@ fn what_was_just_written_is_read_without_any_chunkserver() {
     let Some(mut cluster) = mountable_daemons() else { return };
     let here = Mount::at(&cluster, "here", &["--timeout", "5"]);
     let bytes = noise(1, 10_000);
-    // The kernel keeps nothing of what is appended.
+    // The kernel does not cache appended data.
     appending(&here, "new", OFlags::empty()).write_all(&bytes).unwrap();
     cluster.kill_servers();
-    // What the mount knows of the file is good for a second from each opening on.
+    // The mount's cached state of the file is valid for one second after each open.
     eventually("it is read", || fs::read(here.path("new")).ok().filter(|read| *read == bytes));
 }
 
@@ -224,13 +226,13 @@ fn short_reads_in_a_row_get_the_present_bytes() {
     let mut bytes = noise(1, 7 * MIB + 77);
     dev.put("/long", &bytes);
     let here = Mount::at(&dev, "here", &[]);
-    // With `O_APPEND` the kernel passes each read on as it is.
+    // With `O_APPEND`, the kernel forwards each read unchanged.
     let reader = File::options().read(true).append(true).open(here.path("long")).unwrap();
     let writer = File::options().write(true).open(here.path("long")).unwrap();
     let mut piece = vec![0; 100_003];
     for (turn, at) in (0..bytes.len()).step_by(piece.len()).enumerate() {
         if turn == 30 {
-            // It has been fetched by now.
+            // Overwrite bytes that read-ahead has already fetched.
             bytes[at + MIB..][..3].copy_from_slice(b"new");
             writer.write_all_at(b"new", (at + MIB) as u64).unwrap();
             writer.sync_all().unwrap();

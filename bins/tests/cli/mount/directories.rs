@@ -1,4 +1,4 @@
-//! A directory is what was opened, whatever its path is now; and snapshots are directories like others.
+//! An open directory keeps its identity when its path changes, and snapshots appear as ordinary directories.
 
 use rustix::fs::{AtFlags, Mode, XattrFlags, flistxattr, fsetxattr, mkdirat, openat, renameat, unlinkat};
 
@@ -31,7 +31,8 @@ fn programs_stay_in_their_directory_when_another_takes_its_name() {
     assert_eq!(dev.cairn(&["ls", "/aside/site/sub"]).ok(), "moved\n");
     assert_eq!(dev.cairn(&["ls", "/top/site"]).ok(), "data\n");
 
-    // Who names a deleted directory by its path gets the new one at once, and who is in it finds nothing.
+    // A lookup by path finds the replacement of a deleted directory immediately. A handle to the deleted one
+    // finds nothing.
     let deleted = File::open(mount.path("aside/site")).unwrap();
     let other = Mount::at(&dev, "other", &[]);
     let replace = || {
@@ -94,7 +95,7 @@ fn snapshots_are_listed_and_read_and_never_changed() {
     assert_eq!(refusal(fs::remove_dir_all(mount.path("p"))), Errno::BUSY);
 }
 
-/// As sqlite's journal does, which is rolled back by whoever can open it.
+/// This is how SQLite uses its journal: any process that can open the file rolls it back.
 #[test]
 fn a_file_that_comes_and_goes_elsewhere_is_not_opened_when_it_is_gone() {
     let Some((_dev, here, there)) = mounted_twice() else { return };
@@ -146,7 +147,7 @@ fn a_small_buffer_and_seeks_skip_no_entry_while_listed_files_are_deleted() {
     let Some((_dev, mount)) = mounted() else { return };
     fs::create_dir(mount.path("d")).unwrap();
     let directory = File::open(mount.path("d")).unwrap();
-    // More than one page of the master.
+    // More than one page of the master's listing.
     let created: Vec<String> = (0..1_020).map(|number| format!("{number:0200}")).collect();
     created.iter().for_each(|name| make(&directory, name).unwrap());
 

@@ -27,7 +27,7 @@ fn rescued(rescue: &Path) -> Option<Vec<u8>> {
     names(rescue).iter().find_map(|saved| fs::read(rescue.join(saved).join("complete/new/queued")).ok())
 }
 
-/// As `tar` and `git` do.
+/// Creates a tree the way `tar` and `git` do.
 fn unpack(top: &Path) {
     fs::create_dir_all(top.join("below")).unwrap();
     for n in 0..FILES {

@@ -1,4 +1,4 @@
-//! A cluster as a directory of this machine. Where nobody may mount, there is nothing to try.
+//! Tests of the FUSE mount. Most are skipped if the user is not permitted to mount.
 
 mod bytes;
 mod classes;
@@ -17,7 +17,7 @@ use rustix::io::Errno;
 
 use super::*;
 
-/// The bit of CAP_SYS_ADMIN, which mounting takes.
+/// The bit of CAP_SYS_ADMIN, which mounting requires.
 const ADMIN: u64 = 1 << 21;
 
 pub(crate) fn may_mount() -> bool {
@@ -33,31 +33,31 @@ pub(crate) fn may_mount() -> bool {
     may
 }
 
-/// A cluster, where it may be mounted.
+/// Starts a cluster, or returns `None` if mounting is not permitted.
 fn mountable() -> Option<Dev> {
     may_mount().then(Dev::start)
 }
 
-/// The same, and it is mounted.
+/// Starts a cluster and mounts it, if mounting is permitted.
 fn mounted() -> Option<(Dev, Mount)> {
     let dev = mountable()?;
     let mount = Mount::at(&dev, "here", &[]);
     Some((dev, mount))
 }
 
-/// The same as by two machines.
+/// Starts a cluster and mounts it twice, to simulate two machines.
 fn mounted_twice() -> Option<(Dev, Mount, Mount)> {
     let (dev, here) = mounted()?;
     let there = Mount::at(&dev, "there", &[]);
     Some((dev, here, there))
 }
 
-/// A cluster of separate processes, where it may be mounted.
+/// Starts a cluster of separate processes, if mounting is permitted.
 fn mountable_daemons() -> Option<Daemons> {
     may_mount().then(|| Daemons::start(3))
 }
 
-/// A mount that goes with the test.
+/// A mount that is unmounted on drop.
 struct Mount {
     unmount: Command,
     at: PathBuf,
@@ -81,24 +81,24 @@ impl Mount {
 
 impl Drop for Mount {
     fn drop(&mut self) {
-        // A test may have removed it.
+        // The test may have unmounted it already.
         let _ = self.unmount.output();
     }
 }
 
-/// Why a call failed.
+/// Returns the errno of a call that must have failed.
 #[track_caller]
 fn refusal<T: std::fmt::Debug>(done: io::Result<T>) -> Errno {
     Errno::from_io_error(&done.unwrap_err()).unwrap()
 }
 
-/// A file to add to, which is made if it is not there.
+/// Opens a file for appending, creating it if necessary.
 fn appending(mount: &Mount, name: &str, flags: OFlags) -> File {
     let mut options = File::options();
     options.append(true).create(true).custom_flags(flags.bits() as i32).open(mount.path(name)).unwrap()
 }
 
-/// How many records the master's log has.
+/// Returns the number of records in the master's operation log.
 fn records(dev: &Dev) -> u64 {
     dev.json(&["status"])["log_index"].as_u64().unwrap()
 }
@@ -155,7 +155,7 @@ fn what_changes_in_the_cluster_shows_and_open_files_stay() {
 
     dev.cairn_with(&["put", "-f", "-", "/file"], b"second, and longer").ok();
     dev.cairn_with(&["append", "/log"], b"two\n").ok();
-    // Whoever opens a file sees what was stored before, and an open one is what it was.
+    // A new open sees the replacement. A file that is already open keeps its old contents.
     until("the new file", || fs::read(mount.path("file")).is_ok_and(|read| read == b"second, and longer"));
     assert_eq!(io::read_to_string(&old).unwrap(), "first");
     until("it has no name any more", || old.metadata().unwrap().nlink() == 0);
@@ -164,7 +164,7 @@ fn what_changes_in_the_cluster_shows_and_open_files_stay() {
     assert_eq!(line, "one\ntwo\n");
 }
 
-/// A mount in the foreground, once it is there.
+/// Starts a mount in the foreground and waits until it is ready.
 fn in_foreground(dev: &Dev, at: &Path) -> Killed {
     served(dev.cairn_command(&["--timeout", "2", "mount", "-f", at.to_str().unwrap()]))
 }
@@ -200,7 +200,7 @@ fn a_mount_ends_in_good_order_and_what_a_killed_one_left_is_cleared() {
     dev.cairn(&["umount", place]).ok();
     assert_eq!(names(&at), [""; 0]);
 
-    // As mount(8) does, which may ask for what is there already.
+    // Invoke the helper as mount(8) does, which may request a mount that already exists.
     let helper = dev.home().join("mount.cairn");
     symlink(CAIRN, &helper).unwrap();
     let call = |path: &str, rest: &[&str]| {
@@ -222,7 +222,7 @@ fn nothing_hangs_on_a_dead_cluster() {
     let process = in_foreground(&dev, &at);
     let (_, _home) = dev.end(Signal::KILL);
     let started = Instant::now();
-    // What `df` asks.
+    // The call that `df` makes.
     assert!(rustix::fs::statvfs(&at).is_err());
     let error = fs::read(at.join("file")).unwrap_err();
     assert_eq!(error.raw_os_error(), Some(Errno::IO.raw_os_error()), "{error}");

@@ -1,4 +1,4 @@
-//! Who a process is, which signals end its calls, and when its locks end.
+//! Process credentials, signals that interrupt calls, and the lifetime of locks.
 
 use std::os::unix::fs::chown;
 use std::os::unix::process::CommandExt;
@@ -21,7 +21,7 @@ fn only_a_deadly_signal_ends_a_call() {
         said.read_line(&mut String::new()).unwrap();
         (shell, said)
     });
-    // As a timer does, for longer than a healthy cluster takes.
+    // Signal repeatedly, as a timer does, for longer than a healthy cluster needs to respond.
     let began = Instant::now();
     until("the timer has run", || {
         for (shell, _) in [&patient, &dying] {
@@ -35,7 +35,7 @@ fn only_a_deadly_signal_ends_a_call() {
     assert_eq!(io::read_to_string(&mut patient.1).unwrap(), "there\n");
 }
 
-/// Locks one byte for the open file itself.
+/// Locks one byte with an open file description (OFD) lock.
 fn lock_byte(file: &File, byte: i64) -> rustix::io::Result<()> {
     let lock = libc::flock { l_type: libc::F_WRLCK as _, l_whence: 0, l_start: byte, l_len: 1, l_pid: 0 };
     // SAFETY: the descriptor is open, and the lock outlives the call.
@@ -58,7 +58,7 @@ fn locks_of_an_open_file_end_with_its_last_descriptor() {
     eventually("the lock ends", || lock_byte(&other, 100).ok());
     assert_eq!(lock_byte(&other, 101), Err(Errno::AGAIN));
 
-    // Two who share a lock and want it alone don't wait for each other.
+    // Two holders of a shared lock that both upgrade it do not deadlock.
     for file in [&beside, &other] {
         flock(file, FlockOperation::LockShared).unwrap();
     }
@@ -87,15 +87,15 @@ fn a_process_has_the_groups_that_it_tells() {
             };
             if results == [0; 3] { Ok(()) } else { Err(io::Error::last_os_error()) }
         };
-        // SAFETY: between fork and exec it makes system calls, and nothing else.
+        // SAFETY: between fork and exec, the closure only makes system calls.
         unsafe { shell.pre_exec(become_it) };
         shell.args(["-c", &format!("cd \"$0\" && {script}")]).arg(&shared).done()
     };
     run(vec![team], "echo x > one").ok();
-    // More than masters take.
+    // More groups than the masters accept.
     run((team - 200..=team).collect(), "mkdir many").ok();
     assert!(run(vec![team - 1], "echo x > none").err.contains("Permission denied"));
-    // What takes the right to write, and not the ownership.
+    // These changes need only write permission, not ownership, and must clear the setuid and setgid bits.
     let (program, other) = (shared.join("program"), Mount::at(&dev, "there", &[]));
     let changes =
         ["touch program && echo x >> program", "echo x 1<> program", ": > program", "fallocate -l 9 program"];
@@ -104,7 +104,7 @@ fn a_process_has_the_groups_that_it_tells() {
         run(vec![team], change).ok();
         assert_eq!(mode(&program), 0o775, "{change}");
     }
-    // Nor does it run as a new owner, though this machine has not heard of the bit yet.
+    // A change of owner also clears the setuid bit, even if this mount has not yet seen that bit.
     chmod(&other.path("shared/program"), 0o4775);
     chown(&program, Some(1), None).unwrap();
     assert_eq!(mode(&program), 0o775);

@@ -1,4 +1,4 @@
-//! Programs write in a mount as on a disk.
+//! Programs write to a mount as they do to a local disk.
 
 use std::io::{Seek, SeekFrom};
 
@@ -25,7 +25,7 @@ fn what_programs_write_is_there_for_everybody() {
     dev.cairn(&["get", "/large", local.to_str().unwrap()]).ok();
     assert!(fs::read(local).unwrap() == large, "other bytes than were written");
 
-    // An editor saves: a new file takes the place of the old one.
+    // Save as an editor does: rename a new file over the old one.
     fs::write(mount.path("new"), b"saved").unwrap();
     chmod(&mount.path("new"), 0o600);
     fs::rename(mount.path("new"), &text).unwrap();

@@ -1,8 +1,8 @@
-//! A master's directory that is lost, and a cluster that goes on from its backup.
+//! Backups of a master's directory, and recovery from one after the directory is lost.
 
 use super::*;
 
-/// More than half of a log's chunk.
+/// More than half of the log file's chunk size.
 const HALF: usize = 600_000;
 
 fn store(cluster: &Daemons, name: &str, bytes: &[u8]) {
@@ -17,7 +17,7 @@ fn a_cluster_goes_on_from_a_backup_of_its_running_master() {
     store(&cluster, "/before", b"stored before");
     let lines = |letter: &str| (letter.repeat(999) + "\n").repeat(HALF / 1_000);
     cluster.cairn_with(&["append", "--chunk-size", "1MiB", "/log"], lines("a").as_bytes()).ok();
-    // Checkpoints come and go while files are copied.
+    // Checkpoints are written and deleted while the backups copy files.
     for number in 0..30 {
         cluster.cairn(&["mkdir", "-p", &format!("/a/directory/with/a/longer/name/{number}")]).ok();
         let backup = format!("backup-{number}");
@@ -26,12 +26,12 @@ fn a_cluster_goes_on_from_a_backup_of_its_running_master() {
     }
     cluster.run(MASTER, &["backup", "master", "backup-29"]).refused(2, "is there already");
     store(&cluster, "/after", b"stored after the backup");
-    // The log's chunk is full, and sealed.
+    // This fills the log file's chunk, which is then sealed.
     cluster.cairn_with(&["append", "/log"], lines("b").as_bytes()).ok();
 
     assert_eq!(cluster.master_daemon.terminate(), 0);
     fs::rename(&directory, cluster.data("lost")).unwrap();
-    // A new disk is not quite empty.
+    // A freshly formatted disk contains `lost+found`.
     fs::create_dir_all(directory.join("lost+found")).unwrap();
     says(&cluster.run(MASTER, &["restore", "backup-29", "master"]).ok(), "--accept-backup");
     cluster.master_daemon.start();
@@ -44,16 +44,16 @@ fn a_cluster_goes_on_from_a_backup_of_its_running_master() {
     cluster.wait_settled();
     assert_eq!(cluster.cairn(&["cat", "/before"]).ok(), "stored before");
     cluster.cairn(&["stat", "/after"]).failed(2);
-    // What filled the chunk since is there, and more can be appended.
+    // Records appended to that chunk after the backup survive, and appending still works.
     cluster.cairn_with(&["append", "/log"], b"after the backup\n").ok();
     let log = cluster.cairn(&["cat", "/log"]).ok();
     let since = log.strip_prefix(&lines("a")).and_then(|rest| rest.strip_suffix("after the backup\n"));
-    // How much of it was in the chunk that the backup knows depends on how fast it came.
+    // How many of those records went into the chunk that the backup knows depends on timing.
     let since = since.unwrap_or_else(|| panic!("{} bytes", log.len()));
     let length = since.len();
     assert!(lines("b").starts_with(since) && length.is_multiple_of(1_000), "{length} bytes since");
 
-    // What was stored since is kept, and can be looked at.
+    // Chunks stored after the backup are kept as strays and can be inspected.
     let strays = eventually("all three tell what the log does not know", || {
         let mut strays = cluster.cairn(&["fsck", "--strays", "--json"]).json();
         strays.retain(|stray| stray["length"] == 23);

@@ -43,7 +43,7 @@ fn an_upload_survives_the_loss_of_a_chunkserver_and_the_cluster_repairs_itself()
     let bytes = noise(7, 24 * 1024 * 1024);
     let mut put = cluster.spawn(&["put", "-", "/file"]);
     let mut stdin = put.stdin.take().unwrap();
-    // Half of it is on its way, into open chunks, when a server that has replicas goes.
+    // Kill a chunkserver that holds replicas when half of the file has been written to open chunks.
     stdin.write_all(&bytes[..bytes.len() / 2]).unwrap();
     let victim = eventually("a server has replicas", || {
         let (cs, replicas) = cluster.busiest(&cluster.status()?)?;
@@ -55,14 +55,14 @@ fn an_upload_survives_the_loss_of_a_chunkserver_and_the_cluster_repairs_itself()
     Done::after(put).ok();
     cluster.assert_has("/file", &bytes);
 
-    // Without the lost server, the others take over its replicas.
+    // The remaining chunkservers re-replicate the lost replicas.
     cluster.wait_for("the others repair", |status| is_replicated(status) && servers(status, false) > 0);
-    // Nobody has to look after the lost one any more: it is named once, without a row.
+    // The lost chunkserver is no longer needed, so the status names it once and has no table row for it.
     let text = cluster.cairn(&["status"]).ok();
     let lost = cluster.servers[victim].address();
     assert!(text.contains(&format!("3 live of 4; dead, and not needed any more: {lost}\n")), "{text}");
     assert!(!text.contains(" DEAD ") && text.matches(lost).count() == 1, "{text}");
-    // The master forgets no file over a kill, and learns again where the chunks are.
+    // After a kill, the master recovers all files and relearns the chunk locations.
     cluster.master_daemon.restart();
     cluster.servers[victim].start();
     cluster.wait_settled();

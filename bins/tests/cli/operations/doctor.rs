@@ -1,4 +1,4 @@
-//! `cairn doctor`, on settings, directories and ports of its own.
+//! `cairn doctor`, run on temporary configurations, directories and ports.
 
 use super::*;
 
@@ -7,7 +7,7 @@ fn doctor(home: &Path) -> Done {
     command(CAIRN, home).args(["--json", "doctor"]).args(settings).done()
 }
 
-/// What it finds of this state, each as `about: finding`.
+/// Returns the findings with this state, each as `about: finding`.
 fn found(done: &Done, state: &str) -> Vec<String> {
     let lines = done.text();
     let findings = lines.lines().map(|line| serde_json::from_str::<Value>(line).unwrap());
@@ -20,7 +20,7 @@ fn found(done: &Done, state: &str) -> Vec<String> {
 
 #[test]
 fn a_machine_that_lacks_something_is_told_what_to_change() {
-    // Not in memory, as temporary directories may be.
+    // Avoid the system's temporary directory, which may be a tmpfs.
     let home = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).unwrap();
     let master = TcpListener::bind("127.0.0.1:0").unwrap();
     let write = |name: &str, text: String| drop(home.local(name, text.as_bytes()));
@@ -39,7 +39,8 @@ fn a_machine_that_lacks_something_is_told_what_to_change() {
     assert_eq!((done.code, found(&done, "problem")), (0, Vec::new()), "{}", done.err);
     assert!(found(&done, "good").iter().any(|found| found.contains("can be reached")));
 
-    // Nobody listens any more, a disk is not mounted, and somebody else has the master's port.
+    // Nothing listens at the master's address, a disk is not mounted, and another process has the master's
+    // port.
     drop(master);
     let other = TcpListener::bind("127.0.0.1:0").unwrap();
     let taken = other.local_addr().unwrap();

@@ -1,4 +1,4 @@
-//! Chunkservers are emptied and taken away.
+//! Draining and removing chunkservers.
 
 use super::*;
 
@@ -20,7 +20,7 @@ fn an_emptied_chunkserver_can_be_thrown_away() {
     assert_eq!((&drained["draining"], &drained["needed_for"]), (&true.into(), &0.into()));
     assert!(cluster.cairn(&["status"]).ok().contains("can go"));
 
-    // Nothing is copied after this: what there was on it is in its place already.
+    // No repair is needed after this, because all its replicas have already been copied.
     cluster.servers[leaver].kill();
     fs::remove_dir_all(cluster.data(&format!("cs{}", leaver + 1))).unwrap();
     cluster.assert_has("/file", &bytes);

@@ -1,4 +1,4 @@
-//! A master's directory, looked at without a master.
+//! Offline inspection of a master's directory.
 
 use super::*;
 
@@ -18,7 +18,7 @@ fn checkpoints_and_logs_are_printed_and_verified() {
     let directory = cluster.data("master");
     assert!(inspect(&directory, &["log"]).ok().contains("Format"));
     cluster.cairn(&["put", &cluster.local("file", b"four"), "/kept file"]).ok();
-    // Whatever is written is in a checkpoint sooner or later, and the log before it goes.
+    // Every change eventually reaches a checkpoint, after which the older log segments are deleted.
     until("two checkpoints after the file, and a log without its beginning", || {
         cluster.cairn(&["mkdir", "-p", "/some/directory/that/is/removed"]).ok();
         cluster.cairn(&["rm", "-r", "/some"]).ok();
@@ -34,7 +34,7 @@ fn checkpoints_and_logs_are_printed_and_verified() {
     assert_eq!(cluster.master_daemon.terminate(), 0);
     flip_bit(&checkpoints(&directory).pop().unwrap(), 100);
     inspect(&directory, &["image"]).refused_all(1, &["checkpoint-", "at byte"]);
-    // The one before it and the log have everything.
+    // The previous checkpoint and the log together contain every change.
     cluster.master_daemon.start();
     cluster.wait_settled();
     assert_eq!(cluster.cairn(&["cat", "/kept file"]).ok(), "four");

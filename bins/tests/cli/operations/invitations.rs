@@ -1,8 +1,8 @@
-//! Where whoever is invited looks for the masters, and where they keep what they get.
+//! The master addresses in invitations, and where `cairn join` saves the identity.
 
 use super::*;
 
-/// The masters that an invitation names.
+/// Returns the master addresses in an invitation.
 fn masters(said: &str) -> Vec<String> {
     line(said).parse::<cairn_trust::Invitation>().expect("an invitation").masters
 }
@@ -40,6 +40,7 @@ fn an_identity_is_kept_where_commands_look_for_it_and_others_are_sent_where_mast
         |arguments: &[&str]| cluster.cairn_command(arguments).env("CAIRN_IDENTITY", "keys/root").done();
     assert!(named(&["join", line(&said)]).ok().contains("keys/root proves it"));
     assert!(home.join("keys/root").exists() && !home.join(".config").exists());
-    // Who invites knows the master by an address that means another machine elsewhere.
+    // The inviter reaches the master on a loopback address, but the invitation must contain the advertised
+    // one.
     assert_eq!(masters(&named(&["invite", "ann"]).ok()), ["m1.example:7400"]);
 }

@@ -1,8 +1,8 @@
-//! Three masters as separate processes: taken in, killed, robbed of their disks, taken out.
+//! Three masters as separate processes: adding, killing, wiping and removing them.
 
 use super::*;
 
-/// The masters that have everything and a vote, once there are `count` and no others.
+/// Waits until there are exactly `count` masters, all of them live, caught-up voters, and returns them.
 fn sound(cluster: &Daemons, count: usize) -> Vec<Value> {
     eventually("all masters have everything", || {
         let masters = cluster.status()?["masters"].as_array()?.clone();
@@ -33,7 +33,7 @@ fn whichever_master_is_lost_the_cluster_goes_on() {
         assert_eq!(said, format!("{address} has everything, and a vote.\n"));
     }
 
-    // Each time the one that leads dies; every other time it loses its disk, too.
+    // Each round kills the leader. Every other round also wipes its disk.
     for round in 0..4 {
         let lost = leader(&sound(&cluster, 3)).to_owned();
         let at = (0..3).find(|at| *nth(&mut cluster, &mut others, *at).address() == lost).unwrap();
@@ -62,13 +62,13 @@ fn a_blank_directory_becomes_a_cluster_only_if_no_other_master_is_named_or_when_
     let mut cluster = Daemons::start(1);
     let id = |cluster: &Daemons| cluster.status().map(|status| status["cluster"].clone());
     let first = id(&cluster).expect("it serves");
-    // Nothing listens on port 1. Whoever leaves the flag in a unit file has a master that starts.
+    // Nothing listens on port 1. The master must still start if `--new-cluster` is left in a unit file.
     cluster.master_daemon.restart_with(&["--masters", "127.0.0.1:1", "--new-cluster"]);
     cluster.wait_settled();
     assert_eq!(id(&cluster), Some(first.clone()));
     assert!(cluster.master_daemon.log().contains("--new-cluster changes nothing"));
 
-    // Its disk is replaced. A chunkserver would not obey another cluster.
+    // Replace the master's disk. Stop the chunkserver first, because it would reject a different cluster.
     cluster.servers[0].kill();
     cluster.master_daemon.kill();
     cluster.master_daemon.drop_argument("--new-cluster");
@@ -105,7 +105,7 @@ fn a_command_finds_masters_that_it_was_not_told_of_and_reads_while_none_leads() 
     cluster.cairn(&["--stale", "5s", "rm", "/file"]).refused(2, "only read");
     cluster.cairn(&["--stale", "soon", "ls", "/"]).refused(2, "give a time");
 
-    // The one that is left knows that /found counts once something later does.
+    // A later change ensures that the surviving master knows that /found is committed.
     cluster.cairn(&["chmod", "700", "/found"]).ok();
     others[0].kill();
     let said = eventually("it says that none leads", || {

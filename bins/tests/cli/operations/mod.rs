@@ -1,4 +1,4 @@
-//! What operators do with daemons, and what happens to these.
+//! Operator tasks, and daemon starts, stops and failures.
 
 mod backups;
 mod crashes;

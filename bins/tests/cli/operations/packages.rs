@@ -1,4 +1,4 @@
-//! What packages bring: units, scripts of the package manager, pages.
+//! Package contents: systemd units, maintainer scripts and documentation.
 
 use super::*;
 
@@ -6,7 +6,8 @@ fn source(path: &str) -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("..").join(path)
 }
 
-/// Systemd looks at the exit code of the service itself alone: what runs before it is started again for ever.
+/// systemd applies `RestartPreventExitStatus` only to the main process, so a failing `ExecStartPre` would be
+/// retried forever.
 #[test]
 fn a_daemon_with_wrong_settings_is_not_started_again() {
     let home = tempdir().unwrap();
@@ -43,7 +44,7 @@ fn a_purge_removes_the_links_of_enable() {
     assert!(wants.join("cron.service").is_symlink());
 }
 
-/// The packages are made of programs that say as much as `packaging/build` asks them.
+/// Builds the packages from stub programs that implement only what `packaging/build` calls.
 #[test]
 fn packages_have_the_pages_that_the_readme_leads_to() {
     let home = tempdir().unwrap();
@@ -61,7 +62,7 @@ fn packages_have_the_pages_that_the_readme_leads_to() {
         let (program, list) = if is_deb { ("dpkg-deb", "--contents") } else { ("tar", "-tzf") };
         listings.push(Command::new(program).arg(list).arg(&entry).done().ok());
     }
-    // Elsewhere than on Debian there is the tarball alone.
+    // Without `dpkg-deb`, only the tarball is built.
     let has_dpkg = Command::new("dpkg-deb").arg("--version").output().is_ok();
     assert_eq!((built.code == 0, listings.len()), (has_dpkg, 1 + usize::from(has_dpkg)), "{}", built.err);
     for listing in listings {

@@ -1,23 +1,24 @@
-//! A closed cluster of separate processes: who gets in, who does not, and how an open one becomes one.
+//! A secure cluster of separate processes: access control, and enabling authentication on a running cluster.
 
 use super::*;
 
-/// `cairn` as somebody with settings of their own, and nothing else.
+/// Runs `cairn` with only the configuration and identity in `home`.
 pub(crate) fn cairn(home: &Path, master: &str, arguments: &[&str]) -> Done {
     command(CAIRN, home).args(arguments).env("CAIRN_MASTER", master).done()
 }
 
-/// The invitation in what a command printed.
+/// Extracts the invitation from a command's output.
 pub(crate) fn line(said: &str) -> &str {
     said.split_whitespace().next_back().expect("a line")
 }
 
-/// Gives the master of an open cluster an authority, which counts from its next start on. Returns what is said: the line for root.
+/// Creates a certificate authority, which the master uses from its next start. Returns the output, which
+/// contains root's invitation.
 pub(crate) fn secure(cluster: &Daemons) -> String {
     cluster.run(MASTER, &["--data", "master", "--listen", cluster.master(), "secure"]).ok()
 }
 
-/// Starts all chunkservers again, as members.
+/// Restarts all chunkservers with an invitation to join.
 pub(crate) fn join_servers(cluster: &mut Daemons) {
     let invited = cluster.cairn(&["invite", "servers"]).ok();
     for server in &mut cluster.servers {
@@ -26,20 +27,20 @@ pub(crate) fn join_servers(cluster: &mut Daemons) {
     cluster.wait_settled();
 }
 
-/// Gives an open cluster members, of whom this account is root. Its master starts again with these flags.
+/// Creates the certificate authority, restarts the master with these flags, and joins as root.
 pub(crate) fn join_as_root(cluster: &mut Daemons, flags: &[&str]) {
     let said = secure(cluster);
     cluster.master_daemon.restart_with(flags);
     cluster.cairn(&["join", line(&said)]).ok();
 }
 
-/// The same, and it is closed.
+/// Makes the cluster secure: joins as root, requires authentication, and has the chunkservers join.
 pub(crate) fn close(cluster: &mut Daemons) {
     join_as_root(cluster, &["--closed"]);
     join_servers(cluster);
 }
 
-/// The home of a user who was invited with these arguments, and has joined.
+/// Invites a user with these arguments and joins as that user. Returns the user's home directory.
 pub(crate) fn member(cluster: &Daemons, invite: &[&str]) -> TempDir {
     let (home, invited) = (tempdir().unwrap(), cluster.cairn(&[&["invite"], invite].concat()).ok());
     cairn(home.path(), cluster.master(), &["join", line(&invited)]).ok();
@@ -54,7 +55,7 @@ fn an_open_cluster_is_closed_while_in_use_and_serves_its_members_alone() {
     let elsewhere = tempdir().unwrap();
     let plain = |cluster: &Daemons, arguments: &[&str]| cairn(elsewhere.path(), cluster.master(), arguments);
 
-    // Members are made. Nothing changes for the others.
+    // Principals join. Unauthenticated clients keep their access.
     let said = secure(&cluster);
     cluster.master_daemon.restart();
     assert!(plain(&cluster, &["cat", "/before"]).bytes() == bytes);
@@ -64,18 +65,18 @@ fn an_open_cluster_is_closed_while_in_use_and_serves_its_members_alone() {
     assert!(plain(&cluster, &["cat", "/before"]).bytes() == bytes);
     says(&cluster.json(&["status"])["access"]["strangers"].to_string(), "root");
 
-    // Closed, it has only its members.
+    // Once authentication is required, only principals have access.
     cluster.master_daemon.restart_with(&["--closed"]);
     cluster.wait_settled();
     cluster.assert_has("/before", &bytes);
     plain(&cluster, &["cat", "/before"]).refused_all(3, &["closed", "cairn join"]);
 
-    // Users are who they were invited as.
+    // A user has the name and groups from the invitation.
     let ann = member(&cluster, &["ann", "--groups", "staff"]);
     cluster.cairn(&["mkdir", "/ann"]).ok();
     cluster.cairn(&["chown", "ann:staff", "/ann"]).ok();
     cluster.cairn(&["chmod", "600", "/before"]).ok();
-    // A line for another key of hers changes no groups.
+    // An invitation for a second key does not change her groups.
     cluster.cairn(&["invite", "ann"]).ok();
     says(&cluster.cairn(&["members"]).ok(), "staff");
     let as_ann = |cluster: &Daemons, arguments: &[&str]| cairn(ann.path(), cluster.master(), arguments);
@@ -88,20 +89,20 @@ fn an_open_cluster_is_closed_while_in_use_and_serves_its_members_alone() {
     as_ann(&cluster, &["invite", "eve"]).failed(3);
     as_ann(&cluster, &["fsck"]).failed(3);
 
-    // Who is invited again is in the new groups at once.
+    // A new invitation with `--groups` changes the groups immediately.
     cluster.cairn(&["chown", ":audit", "/before"]).ok();
     cluster.cairn(&["chmod", "640", "/before"]).ok();
     as_ann(&cluster, &["cat", "/before"]).failed(3);
     cluster.cairn(&["invite", "ann", "--groups", "staff,audit"]).ok();
     assert!(as_ann(&cluster, &["cat", "/before"]).bytes() == bytes);
-    // Root may act for others, as the gateway does.
+    // Root may act as another user, as the gateway does.
     cluster.cairn(&["--user", "eve", "cat", "/before"]).refused(3, "permission denied");
 
-    // What lies on a chunkserver's disk opens nothing for users.
+    // The identity on a chunkserver's disk grants no access to files.
     let stolen = cluster.data("cs1").join("cairn-volume-member");
     as_ann(&cluster, &["--identity", stolen.to_str().unwrap(), "ls", "/"]).refused(3, "chunkserver");
 
-    // Whoever is out is out at once.
+    // Revocation takes effect immediately.
     cluster.cairn(&["revoke", "ann"]).ok();
     as_ann(&cluster, &["ls", "/ann"]).refused_all(3, &["revoked", "cairn join"]);
     cluster.cairn(&["revoke", "root"]).refused(3, "root");

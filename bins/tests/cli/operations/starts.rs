@@ -1,4 +1,4 @@
-//! Daemons that can't start: one clear sentence, exit code 2, nothing touched.
+//! Daemons that cannot start print one clear message, exit with code 2, and change nothing.
 
 use super::*;
 
@@ -19,18 +19,19 @@ fn settings_are_checked_without_a_start() {
     check(MASTER, &["--config", &file]).refused(2, "m.yaml: line 1");
 }
 
-/// The path of a new directory.
+/// Creates a directory and returns its path.
 fn directory(home: &TempDir, name: &str) -> String {
     home.directory(name).display().to_string()
 }
 
-/// All that a daemon says before it ends with code 2: an excerpt of a file may follow the sentence.
+/// Returns the whole output of a daemon that exits with code 2. An excerpt of a file may follow the error
+/// message.
 #[track_caller]
 fn all_said(program: &str, home: &TempDir, arguments: &[&str]) -> String {
     ends(program, home, arguments).failed(2).replace(home.path().to_str().unwrap(), "[home]")
 }
 
-/// The one sentence that it ends with. Log lines before it carry times.
+/// Returns only the final error message, because the log lines before it contain timestamps.
 #[track_caller]
 fn sentence(program: &str, home: &TempDir, arguments: &[&str]) -> String {
     all_said(program, home, arguments).lines().last().unwrap_or_default().to_owned()
@@ -50,7 +51,7 @@ fn directories_that_are_none() {
     insta::assert_snapshot!(all);
 }
 
-/// It was asked to end with its parent, which died before it could ask the kernel for that.
+/// The parent given in `--end-with-parent` exits before the daemon can register for the parent-death signal.
 #[test]
 fn a_daemon_without_its_parent() {
     let home = tempdir().unwrap();
@@ -68,7 +69,7 @@ fn directories_that_can_not_be_written() {
     let home = tempdir().unwrap();
     let closed = directory(&home, "closed");
     chmod(Path::new(&closed), 0o555);
-    // Modes do not bind root, but nobody can make files in /proc.
+    // Root ignores modes, but even root cannot create files in /proc.
     let root = rustix::process::geteuid().is_root();
     for program in [MASTER, CHUNKSERVER] {
         let said = sentence(program, &home, &["--data", if root { "/proc" } else { &closed }]);
@@ -112,7 +113,7 @@ fn directories_of_the_other_role_and_of_another_cluster() {
     insta::assert_snapshot!(all);
 }
 
-/// The last line, numbers of eight and more hexadecimal digits replaced.
+/// Returns the last line, with numbers of eight or more hexadecimal digits replaced by `[id]`.
 fn without_ids(text: &str) -> String {
     let line = text.lines().last().unwrap_or_default();
     let parts = line.as_bytes().chunk_by(|one, next| one.is_ascii_hexdigit() == next.is_ascii_hexdigit());

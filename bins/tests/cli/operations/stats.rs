@@ -1,4 +1,4 @@
-//! What went through a cluster, in the terminal, over HTTP, and in a file.
+//! Traffic statistics in the terminal, over HTTP, and in an HTML file.
 
 use rustix::pty::{OpenptFlags, grantpt, openpt, ptsname, unlockpt};
 
@@ -6,14 +6,14 @@ use super::*;
 
 const MIB: u64 = 1024 * 1024;
 
-/// The body of a page on the master's HTTP port.
+/// Fetches the body of a page from the master's HTTP port.
 fn get(cluster: &Daemons, path: &str) -> String {
     let ports = fs::read_to_string(cluster.home().join("master.ports")).unwrap();
     let address = ports.lines().find_map(|line| line.strip_prefix("http=")).unwrap();
     page(address, path)
 }
 
-/// Bytes a second, for each step of the past.
+/// Returns the bytes written per second for each step of the history.
 fn written(state: &Value) -> impl Iterator<Item = u64> {
     let steps = &state["history"]["written_bytes_per_second"];
     steps.as_array().into_iter().flatten().filter_map(Value::as_u64)
@@ -83,7 +83,7 @@ fn a_terminal_shows_one_state_after_the_other_until_ctrl_c() {
     let mut command = cluster.cairn_command(&["stats", "--interval", "1"]);
     command.stdout(File::options().read(true).write(true).open(name).unwrap());
     let mut shows = Killed(command.spawn().unwrap());
-    // The terminal's end is noticed once nobody holds it any more.
+    // Reads of the terminal end only when all descriptors of its other side are closed.
     drop(command);
 
     let mut terminal = File::from(terminal);

@@ -1,4 +1,4 @@
-//! Answers as S3 and RFC 9110 have them.
+//! Responses conform to S3 and RFC 9110.
 
 use super::*;
 
@@ -37,7 +37,7 @@ fn parts_of_objects_are_given_as_asked() {
     };
     let range = |range: &str| {
         let signed = get(&[("range", range)]);
-        // Browsers add it to a link that was signed without it.
+        // Browsers add a `Range` header to a presigned URL whose signature does not cover it.
         let link = client.bucket.get_object(Some(&ann), "k");
         let added = client.ask_unsigned(&link, &format!("Range: {range}\r\n"), b"");
         assert_eq!((signed.status, &signed.body), (added.status, &added.body), "{range}");
@@ -49,12 +49,12 @@ fn parts_of_objects_are_given_as_asked() {
     }
     let beyond = get(&[("range", "bytes=10-")]);
     assert_eq!((beyond.status, beyond.header("content-range")), (416, Some("bytes */10")));
-    // Who goes on with a download gets the rest of the same object, or all of the new one.
+    // A resumed download gets the rest of the same object, or all of its replacement.
     assert_eq!(get(&[("range", "bytes=7-"), ("if-range", etag)]).text(), "789");
     client.put("k", "", b"abcdefghij");
     let new = get(&[("range", "bytes=7-"), ("if-range", etag)]);
     assert_eq!((new.status, new.text()), (200, "abcdefghij".into()));
-    // Who has it already is told which that is.
+    // A 304 response identifies the version that the client already has.
     let has = get(&[("if-none-match", new.header("etag").unwrap())]);
     assert_eq!((has.status, has.header("etag")), (304, new.header("etag")));
     assert_eq!((has.body.len(), has.header("last-modified")), (0, new.header("last-modified")));
@@ -92,7 +92,7 @@ fn an_object_is_described_as_s3_does() {
     assert!(!client.call("GET", "/told?delimiter=", &[], b"").text().contains("Delimiter"));
     assert_eq!(client.call("PUT", "/a.-b", &[], b"").code(), "400 InvalidBucketName");
 
-    // Who asks whether others can read it is told.
+    // The ACL shows whether other users can read the object.
     client.call("PUT", "/open", &[("x-amz-acl", "authenticated-read")], b"");
     client.call("PUT", "/open/plain", &[], b"");
     client.call("PUT", "/open/private", &[("x-amz-acl", "private")], b"");
@@ -108,7 +108,7 @@ fn buckets_are_listed_by_prefix_and_page() {
     for bucket in ["apples", "pears", "plums"] {
         new_bucket(&gateway, bucket, &ann);
     }
-    // A host name that stands for no bucket: the path names none either.
+    // Use a host name that is not a bucket, so that the request names no bucket at all.
     let port = gateway.address().rsplit_once(':').unwrap().1;
     let root =
         Client::by(&gateway, &format!("http://localhost:{port}"), UrlStyle::VirtualHost, "s3", Some(&ann));

@@ -8,7 +8,7 @@ struct Row {
     name: &'static str,
     method: &'static str,
     target: &'static str,
-    /// What it needs if it is done, else its answer.
+    /// The required permission if the operation is supported, otherwise the expected error.
     said: String,
     is_done: bool,
 }
@@ -25,7 +25,8 @@ fn rows() -> Vec<Row> {
     tables.filter_map(row).collect()
 }
 
-/// Makes a call in the client's bucket, where `key` is an object that `upload` is to replace.
+/// Sends the row's request to the client's bucket. The bucket has an object `key`, and `upload` is a
+/// multipart upload to that key.
 fn make(row: &Row, client: &Client, upload: &str) -> Reply {
     if row.name == "PostObject" {
         return super::forms::post_now(client, &[("key", "key")]);
@@ -79,7 +80,7 @@ fn every_call_is_answered_as_the_manual_says() {
         assert!(is_right, "{name}: {public:?}");
         if said != "Any access key" {
             let (others, missing) = (told("own", Some(&eve)), told("missing", Some(&eve)));
-            // What is refused to all may be refused before it is known who asks.
+            // An unsupported operation may be rejected before authorization.
             let is_early = |reply: &Reply| !said.starts_with("404") && !row.is_done && reply.code() == said;
             assert!(others.status == 403 || is_early(&others), "{name} in another's bucket: {others:?}");
             let is_missing =

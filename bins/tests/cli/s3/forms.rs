@@ -1,4 +1,4 @@
-//! Forms that pages in browsers send, and bodies in chunks, as SDKs sign both.
+//! Browser form uploads and chunked request bodies, signed as the SDKs sign them.
 
 use chrono::{DateTime, TimeDelta, Utc};
 use sha2::{Digest, Sha256};
@@ -43,7 +43,8 @@ fn amz(time: DateTime<Utc>) -> String {
     time.format("%Y%m%dT%H%M%SZ").to_string()
 }
 
-/// What a program signs that sends an object in chunks, and these.
+/// Builds the signed head of a chunked PUT. `sent` is the `x-amz-content-sha256` value, and `more` holds
+/// unsigned headers.
 fn in_chunks(gateway: &Daemon, key: &Credentials, path: &str, (sent, more): (&str, &str)) -> String {
     let (host, date) = (gateway.address(), amz(Utc::now()));
     let signed = "host;x-amz-content-sha256;x-amz-date";
@@ -58,7 +59,8 @@ fn in_chunks(gateway: &Daemon, key: &Credentials, path: &str, (sent, more): (&st
     )
 }
 
-/// Sends a form with these fields, whatever their values, and a file of 1 to 9 bytes that is called `cat.jpg`.
+/// Posts a form with these fields and a file named `cat.jpg`. The policy allows any field values and a file
+/// of 1 to 9 bytes.
 fn post(
     client: &Client,
     (signed_at, ends_at): (DateTime<Utc>, DateTime<Utc>),
@@ -96,7 +98,7 @@ fn post(
     browser.call("POST", &format!("/{bucket}"), &[kind], form.as_bytes())
 }
 
-/// The same with a policy that is good now.
+/// Posts a form whose policy is currently valid.
 pub(super) fn post_now(client: &Client, fields: &[(&str, &str)]) -> Reply {
     post(client, (Utc::now(), Utc::now() + TimeDelta::hours(1)), fields, "a cat")
 }
@@ -113,7 +115,7 @@ fn a_form_is_good_for_as_long_as_its_policy() {
     assert_eq!(album.get("in/cat.jpg"), (200, b"a cat".to_vec()));
     assert_eq!(post(now - hours, now - TimeDelta::hours(1), "late").status, 403);
     assert_eq!(post(now, now + hours, "more than nine").status, 400);
-    // The object could never be read again.
+    // These fields are not valid HTTP headers, so the object could never be read.
     for field in [("content-type", "a\nb"), ("x-amz-meta-a b", "c")] {
         assert_eq!(post_now(&album, &[("key", "in/cat.jpg"), field]).code(), "400 InvalidArgument");
     }
@@ -138,18 +140,18 @@ fn an_object_in_chunks_is_stored_as_they_come() {
         let head = in_chunks(&gateway, &ann, "/chunks/one", ("STREAMING-UNSIGNED-PAYLOAD-TRAILER", &more));
         early_status(connect(gateway.address(), &[head.as_bytes(), &body].concat()))
     };
-    // What comes after the last chunk counts.
+    // The checksum in the trailer is verified.
     assert_eq!((put(7), client.get("one").0), ("HTTP/1.1 400".into(), 404));
     assert_eq!(put(crc32fast::hash(&bytes)), "HTTP/1.1 200");
     assert!(client.get("one") == (200, bytes.clone()));
 
-    // All of a signed one would have to be in memory.
+    // An oversized signed chunk is rejected, because it would have to be buffered whole.
     let more = "Content-Length: 90000000\r\nx-amz-decoded-content-length: 80000000\r\n";
     let head = in_chunks(&gateway, &ann, "/chunks/two", ("STREAMING-AWS4-HMAC-SHA256-PAYLOAD", more));
     let chunk = format!("{head}4c4b400;chunk-signature={}\r\nabc", "0".repeat(64));
     assert_eq!(early_status(connect(gateway.address(), chunk.as_bytes())), "HTTP/1.1 400");
 
-    // With HTTP/2 a client could leave its answers here for as long as it likes.
+    // HTTP/2 is not offered, because a client could make the gateway hold responses indefinitely.
     let settings = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n\0\0\0\x04\0\0\0\0\0";
     let (mut answer, mut stream) = (Vec::new(), connect(gateway.address(), settings));
     let _ = Read::take(&mut stream, 9).read_to_end(&mut answer);

@@ -1,8 +1,8 @@
-//! Connections, conditions and odd names, as RFC 9110 and S3 have them.
+//! Connection handling, conditional requests and unusual keys, as RFC 9110 and S3 specify them.
 
 use super::*;
 
-/// The next answer on a connection, without its body.
+/// Reads the next response on a connection and returns its head.
 fn next_head(connection: &mut BufReader<TcpStream>) -> String {
     let mut head = String::new();
     while !head.ends_with("\r\n\r\n") {
@@ -41,7 +41,7 @@ fn a_connection_is_told_to_go_on_or_closed() {
         assert!(head[9..].starts_with(status) && head.contains("connection: close"), "{target}: {head}");
     }
 
-    // One connection is good for all of these.
+    // The connection stays usable across all these requests.
     let (mut connection, body) = (connect(), vec![7; 3 << 20]);
     for (target, more, status) in [
         ("/site/some", expect, "200"),
@@ -114,7 +114,7 @@ fn odd_keys_and_headers_are_their_senders_fault() {
         assert_eq!(told(method, target, &[("cache-control", &long)]), "400 MetadataTooLarge", "{target}");
     }
 
-    // A copy has the key that was named for it, with a slash at its end or without.
+    // A copy gets exactly the requested key, with or without a trailing slash.
     let copy = |from, to: &str| told("PUT", to, &[("x-amz-copy-source", from)]);
     assert_eq!(copy("/site/file", "/site/marker/"), "400 InvalidArgument");
     assert_eq!(told("PUT", "/site/marker/", &[]), "200");

@@ -1,4 +1,5 @@
-//! Keys of a closed cluster are as good as their users' membership, and no secret is on a chunkserver.
+//! In a secure cluster, an access key is valid only while its user is a principal. No secret is stored on a
+//! chunkserver.
 
 use cairn_gateway::Keys;
 
@@ -11,7 +12,7 @@ fn a_key_is_as_good_as_its_users_membership() {
     cluster.put("/shared/plans", b"of the staff");
     cluster.cairn(&["chown", "root:staff", "/shared/plans"]).ok();
     cluster.cairn(&["chmod", "640", "/shared/plans"]).ok();
-    // Made while everybody was believed.
+    // Create these keys before authentication is enabled.
     let (ann, bob) = (key(&cluster, "ann"), key(&cluster, "bob"));
     close(&mut cluster);
     member(&cluster, &["ann", "--groups", "staff"]);
@@ -23,7 +24,7 @@ fn a_key_is_as_good_as_its_users_membership() {
 
     cluster.cairn(&["revoke", "ann"]).ok();
     until("ann's key is refused", || plans(&ann) == 403);
-    // Whoever comes after her under her name does not get her keys.
+    // A new user with the same name does not inherit her keys.
     member(&cluster, &["ann", "--groups", "staff"]);
     let (new, other) = (key(&cluster, "ann"), cluster.gateway("other"));
     let plans = |key: &Credentials| Client::new(&other, "shared", Some(key)).get("plans").0;
@@ -36,13 +37,13 @@ fn a_key_is_as_good_as_its_users_membership() {
     assert_eq!([&ann, &bob, &new].map(|key| is_void(key.key())), [true, true, false]);
 }
 
-/// Whether a chunkserver has these bytes in any file.
+/// Returns whether any file below `directory` contains these bytes.
 fn has_bytes(directory: &Path, wanted: &[u8]) -> bool {
     fs::read_dir(directory).unwrap().any(|entry| {
         let path = entry.unwrap().path();
         match path.is_dir() {
             true => has_bytes(&path, wanted),
-            // It may be gone by now.
+            // The file may have been deleted since it was listed.
             false => fs::read(path).is_ok_and(|all| all.windows(wanted.len()).any(|part| part == wanted)),
         }
     })
@@ -59,14 +60,14 @@ fn secrets_are_on_no_chunkserver_and_keys_of_earlier_releases_go_on() {
     let path = format!("/.s3/keys/{}", ann.key());
     cluster.cairn(&["--user", "ann", "stat", &path]).failed(3);
 
-    // As earlier releases wrote them.
+    // A key in the format of earlier releases.
     let old = Credentials::new("OLDOLDOLD", "remembered");
     let written = br#"{"secret":"remembered","user":"ann","groups":["ann"]}"#;
     cluster.put("/.s3/keys/OLDOLDOLD", written);
     cluster.cairn(&["chmod", "600", "/.s3/keys/OLDOLDOLD"]).ok();
     let reads = || Client::new(&gateway, "shared", Some(&old)).get("file").0;
     assert_eq!(reads(), 200);
-    // Once more, nothing is left to do.
+    // The second rewrite has nothing to do.
     for _ in 0..2 {
         ask(&cluster, "root", async |cluster| Keys::new(cluster, "/").rewrite().await).unwrap();
     }

@@ -1,4 +1,5 @@
-//! S3 as a client sees it: two gateways of one cluster, keys, conditions, and what is left when somebody dies.
+//! S3 from a client's point of view: two gateways of one cluster, access keys, conditions, and the state
+//! after crashes.
 
 mod answers;
 mod calls;
@@ -15,9 +16,9 @@ use rusty_s3::{Bucket, Credentials, Method, UrlStyle};
 
 use super::*;
 
-/// A user of one bucket through one gateway.
+/// An S3 client for one bucket and one gateway.
 struct Client {
-    /// Where the gateway is, whatever host name addresses have.
+    /// The gateway's socket address, regardless of the host name in URLs.
     at: String,
     bucket: Bucket,
     key: Option<Credentials>,
@@ -26,7 +27,7 @@ struct Client {
 /// A status and a body.
 type Answer = (u16, Vec<u8>);
 
-/// All that came back.
+/// A complete HTTP response.
 struct Reply {
     status: u16,
     head: String,
@@ -40,7 +41,7 @@ impl std::fmt::Debug for Reply {
 }
 
 impl Reply {
-    /// All that comes until a connection ends.
+    /// Reads a response until the connection closes.
     fn read(mut stream: TcpStream) -> Reply {
         let mut answer = Vec::new();
         stream.read_to_end(&mut answer).unwrap();
@@ -50,7 +51,7 @@ impl Reply {
         Reply { status: head[9..12].parse().unwrap(), head, body }
     }
 
-    /// The status, and the code if it is a refusal: `404 NoSuchKey`.
+    /// Returns the status, followed by the S3 error code if there is one: `404 NoSuchKey`.
     fn code(&self) -> String {
         let text = self.text();
         let code = text.split_once("<Code>").and_then(|(_, rest)| rest.split_once('<'));
@@ -67,21 +68,21 @@ impl Reply {
     }
 }
 
-/// A connection on which this was sent.
+/// Opens a connection and sends `request` on it.
 fn connect(at: &str, request: &[u8]) -> TcpStream {
     let mut stream = TcpStream::connect(at).unwrap();
     stream.write_all(request).unwrap();
     stream
 }
 
-/// Presigned, `action` is all that a request needs.
+/// Sends `action` as a presigned request and returns the connection.
 fn send<'a, A: S3Action<'a>>(at: &str, action: &A, headers: &str, body: &[u8]) -> TcpStream {
     let (method, url) = (A::METHOD, action.sign(Duration::from_secs(600)));
     let target = format!("{}?{}", url.path(), url.query().unwrap_or_default());
     let host = format!("{}:{}", url.host_str().unwrap(), url.port().unwrap());
     let head = format!("{method} {target} HTTP/1.1\r\nHost: {host}\r\nConnection: close\r\n{headers}\r\n");
     let mut stream = connect(at, head.as_bytes());
-    // Who is refused need not be heard to the end.
+    // The gateway may close the connection before it has read the body of a rejected request.
     let _ = stream.write_all(body);
     stream
 }
@@ -92,7 +93,7 @@ impl Client {
         Client::by(gateway, &endpoint, UrlStyle::Path, name, key)
     }
 
-    /// With addresses of another kind.
+    /// Creates a client with this endpoint URL and addressing style.
     fn by(gateway: &Daemon, url: &str, style: UrlStyle, name: &str, key: Option<&Credentials>) -> Client {
         let bucket = Bucket::new(url.parse().unwrap(), style, name.to_owned(), "us-east-1").unwrap();
         Client { at: gateway.address().to_owned(), bucket, key: key.cloned() }
@@ -112,7 +113,8 @@ impl Client {
         Reply::read(send(&self.at, action, headers, body))
     }
 
-    /// The first lines of any request, signed if there is a key. The query of `target` is not encoded, but its path is.
+    /// Builds the request line and headers of any request, presigned if the client has a key. The path of
+    /// `target` must be percent-encoded, and its query must not be.
     fn request_line(&self, method: &str, target: &str, headers: &[(&str, &str)]) -> String {
         let mut target = target.to_owned();
         if let Some(key) = &self.key {
@@ -142,7 +144,7 @@ impl Client {
         format!("{method} {target} HTTP/1.1\r\nHost: {}\r\n{lines}", self.at)
     }
 
-    /// Sends such a request.
+    /// Sends a request built by `request_line`.
     fn call(&self, method: &str, target: &str, headers: &[(&str, &str)], body: &[u8]) -> Reply {
         let (line, length) = (self.request_line(method, target, headers), body.len());
         let head = format!("{line}Content-Length: {length}\r\nConnection: close\r\n\r\n");
@@ -160,7 +162,7 @@ impl Client {
         (reply.status, reply.body)
     }
 
-    /// Begins an upload of parts, and returns its id.
+    /// Starts a multipart upload and returns its id.
     fn begin(&self, key: &str, headers: &[(&str, &str)]) -> String {
         let begun = self.ask(self.bucket.create_multipart_upload(self.key.as_ref(), key), headers, b"");
         assert_eq!(begun.status, 200, "{}", begun.text());
@@ -187,28 +189,28 @@ fn key(cluster: &Daemons, user: &str) -> Credentials {
     Credentials::new(key["access_key"].as_str().unwrap(), key["secret_key"].as_str().unwrap())
 }
 
-/// A cluster, a gateway to it, and a key of ann's.
+/// Starts a cluster and a gateway, and creates an access key for ann.
 fn start() -> (Daemons, Daemon, Credentials) {
     let cluster = Daemons::start(2);
     let (gateway, ann) = (cluster.gateway("gateway"), key(&cluster, "ann"));
     (cluster, gateway, ann)
 }
 
-/// The same with a new bucket, and ann as its user.
+/// Like `start`, and returns ann's client for a new bucket.
 fn start_with_bucket(name: &str) -> (Daemons, Daemon, Client) {
     let (cluster, gateway, ann) = start();
     let client = new_bucket(&gateway, name, &ann);
     (cluster, gateway, client)
 }
 
-/// The owner of a new bucket.
+/// Creates a bucket and returns its owner's client.
 fn new_bucket(gateway: &Daemon, name: &str, key: &Credentials) -> Client {
     let client = Client::new(gateway, name, Some(key));
     assert_eq!(client.call("PUT", &format!("/{name}"), &[], b"").status, 200);
     client
 }
 
-/// The same of one that root makes for ann as a directory.
+/// Creates a directory as root, gives it to ann, and returns her client for that bucket.
 fn hers(cluster: &Daemons, gateway: &Daemon, name: &str, ann: &Credentials) -> Client {
     cluster.cairn(&["mkdir", &format!("/{name}")]).ok();
     cluster.cairn(&["chown", "ann", &format!("/{name}")]).ok();
@@ -228,7 +230,7 @@ fn objects_are_files_through_any_gateway_whoever_dies() {
     cluster.put("/photos/file", b"by the other door");
     assert_eq!(there.get("file"), (200, b"by the other door".to_vec()));
 
-    // Of two that make the same lock through two gateways, one has it.
+    // When two clients create the same lock through different gateways, exactly one succeeds.
     let only_new = "If-None-Match: *\r\n";
     let won = std::thread::scope(|scope| {
         let tries = [&here, &there].map(|client| scope.spawn(|| client.put("lock", only_new, b"mine").0));
@@ -236,7 +238,7 @@ fn objects_are_files_through_any_gateway_whoever_dies() {
     });
     assert!(matches!(won, [200, 412] | [412, 200]), "{won:?}");
 
-    // Parts that came through one gateway are joined by the other; a chunkserver dies meanwhile.
+    // Parts uploaded through one gateway are completed through the other, while chunkservers restart.
     let upload = here.begin("big", &[]);
     let parts = [noise(1, 5 << 20), noise(2, 100)];
     for number in [2_u16, 1] {
@@ -250,7 +252,7 @@ fn objects_are_files_through_any_gateway_whoever_dies() {
     assert_eq!(told.status, 200, "{}", told.text());
     assert!(there.get("big") == (200, parts.concat()), "the object differs");
 
-    // Half an upload is nothing, whoever of both sides dies.
+    // A partial upload leaves no object, whether the client or the gateway dies.
     let half = here.bucket.put_object(Some(&ann), "half");
     drop(send(&here.at, &half, "Content-Length: 5000000\r\n", &bytes));
     let _half = send(&here.at, &half, "Content-Length: 5000000\r\n", &bytes);
@@ -285,7 +287,7 @@ fn a_gateway_that_may_lag_lists_while_most_masters_are_gone() {
     assert_eq!(client.put("may", "", b"roses").0, 200);
     assert_eq!(client.get("may"), (200, b"roses".to_vec()), "objects are as they are now");
 
-    // The one that is left is needed for what comes next, and so learns that the object counts.
+    // The surviving master is needed to commit the next changes, and so learns that the object is committed.
     cluster.master_daemon.kill();
     cluster.cairn(&["mkdir", "/later"]).ok();
     cluster.cairn(&["mkdir", "/last"]).ok();
@@ -330,9 +332,9 @@ fn who_makes_the_directory_of_the_keys_first_does_not_become_root() {
     let cluster = Daemons::start(2);
     let create = ["admin", "s3-key", "create", "ann"];
     cluster.cairn(&["admin", "s3-key", "create", ""]).refused(2, "a name");
-    // Who is not root can't make a key, nor leave a directory in the way.
+    // A user other than root can neither create a key nor leave a directory behind.
     cluster.cairn(&["--user", "eve", "admin", "s3-key", "create", "root"]).failed(2);
-    // Those who have no key act under this name.
+    // Anonymous clients act under this name.
     cluster.cairn(&["admin", "s3-key", "create", "nobody"]).refused(2, "without a key");
 
     cluster.cairn(&["--user", "eve", "mkdir", "-p", "/.s3/keys"]).ok();
@@ -342,7 +344,7 @@ fn who_makes_the_directory_of_the_keys_first_does_not_become_root() {
     let refused_start = || ends(GATEWAY, &cluster, &["--master", cluster.master(), "--http-listen", ""]).err;
     assert!(refused_start().contains("/.s3 belongs to eve"));
 
-    // Each part of the way counts, as does the mode.
+    // The owner of every path component is checked, and so is the mode.
     cluster.cairn(&["chown", "root", "/.s3"]).ok();
     cluster.cairn(&create).refused(2, "/.s3/keys belongs to eve");
     cluster.cairn(&["chown", "root", "/.s3/keys"]).ok();
@@ -354,7 +356,7 @@ fn who_makes_the_directory_of_the_keys_first_does_not_become_root() {
     let (gateway, ann) = (cluster.gateway("gateway"), key(&cluster, "ann"));
     assert_eq!(Client::new(&gateway, "missing", Some(&ann)).get("object").0, 404);
 
-    // What comes later is not believed either.
+    // Key files planted after the gateway has started are not trusted either.
     let eves = br#"{"secret":"known","user":"","groups":[]}"#;
     cluster.put("/.s3/keys/NAMELESSNAMELESS", eves);
     cluster.put("/.s3/keys/PLANTEDPLANTED", planted);
@@ -370,7 +372,7 @@ fn root_directory_that_other_users_can_change_is_served_with_a_warning() {
     let cluster = Daemons::start(2);
     let create =
         |user| cluster.cairn(&["--user", user, "admin", "s3-key", "create", "ann", "--root", "/srv/exports"]);
-    // Who is not root leaves nothing in the way.
+    // A failed attempt by a user other than root leaves nothing behind.
     create("eve").failed(2);
     assert_eq!(cluster.cairn(&["ls", "/"]).ok(), "");
     create("root").ok();
@@ -415,7 +417,7 @@ fn what_is_not_signed_or_not_known_is_not_done() {
     let (cluster, gateway, ann) = start();
     let notes = hers(&cluster, &gateway, "notes", &ann);
     assert_eq!(notes.put("kept", "", b"kept").0, 200);
-    // Who was given a link for an upload can't read with it.
+    // A presigned upload URL cannot be used to read through a copy.
     assert_eq!(notes.put("mine", "x-amz-copy-source: /notes/kept\r\n", b"").0, 403);
     assert_eq!(notes.get("mine").0, 404);
     assert_eq!(notes.put("kept", "x-amz-write-offset-bytes: 4\r\n", b"more").0, 501);
@@ -424,7 +426,7 @@ fn what_is_not_signed_or_not_known_is_not_done() {
     let answer = |request: &str| early_status(connect(gateway.address(), request.as_bytes()));
     let rename = "PUT /notes/kept?renameObject HTTP/1.1\r\nHost: a\r\nContent-Length: 0\r\n\r\n";
     assert_eq!(answer(rename), "HTTP/1.1 501");
-    // Nobody's form is refused when its fields are there; its file need not come.
+    // An anonymous form is rejected once its fields have arrived, without waiting for the file.
     let field = |name: &str| format!("--x\r\nContent-Disposition: form-data; name=\"{name}\"\r\n\r\n");
     let head = "Host: a\r\nContent-Type: multipart/form-data; boundary=x\r\nContent-Length: 700000000";
     let form = format!("POST /notes HTTP/1.1\r\n{head}\r\n\r\n{}a\r\n{}", field("key"), field("file"));
@@ -432,7 +434,7 @@ fn what_is_not_signed_or_not_known_is_not_done() {
     let delete = "POST /notes?delete HTTP/1.1\r\nHost: a\r\nContent-Length: 7000000\r\n\r\n<Delete>";
     assert_eq!(answer(delete), "HTTP/1.1 403");
 
-    // Nor must an object come that can't get its place.
+    // An object that cannot be stored is also rejected without waiting for its body.
     let eve = key(&cluster, "eve");
     let early = |key: &Credentials, name: &str, headers: &str| {
         let action = notes.bucket.put_object(Some(key), name);
@@ -446,7 +448,7 @@ fn what_is_not_signed_or_not_known_is_not_done() {
     assert_eq!(notes.ask(upload, &[], b"").status, 403);
 }
 
-/// The beginning of an answer that does not wait for the rest of its request.
+/// Reads the start of the status line of a response that arrives before the request is complete.
 fn early_status(mut stream: TcpStream) -> String {
     stream.set_read_timeout(Some(Duration::from_secs(30))).unwrap();
     let mut status = [0; 12];
@@ -472,10 +474,10 @@ fn only_a_bucket_without_objects_is_deleted_as_one() {
     assert_eq!(diary.put("2026/may/1", "", b"rain").0, 200);
     cluster.cairn(&["chmod", "700", "/diary/2026"]).ok();
     assert_eq!((delete("diary"), remove("2026/may/1")), (409, 204));
-    // Its owner made it private for what comes next, too.
+    // The empty directory stays, because its owner made it private for future objects too.
     assert_eq!(cluster.cairn(&["ls", "/diary/2026"]).ok(), "");
     assert_eq!((diary.put("2026/june/1", "", b"sun").0, private()), (200, "0700".into()));
-    // A directory that an object asked for goes with it.
+    // A directory that was created as an object is deleted with that object.
     let put = diary.ask(diary.bucket.put_object(Some(&root), "2027/"), &[("x-amz-acl", "private")], b"");
     assert_eq!((put.status, remove("2027/"), remove("2026/june/1")), (200, 204, 204));
     assert_eq!(cluster.cairn(&["ls", "/diary"]).ok(), "2026/\n");

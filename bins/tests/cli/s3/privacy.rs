@@ -1,4 +1,4 @@
-//! What is private stays so, on its way, too.
+//! Private buckets and objects stay private, also during an upload.
 
 use runtime_real::client::Replaces;
 
@@ -28,7 +28,7 @@ fn private_buckets_and_objects_are_their_owners_alone() {
     assert_eq!(shut.ask(shut.bucket.head_bucket(Some(&bob)), &[], b"").status, 403);
     assert_eq!((list(&shut).status, list(&seen).status), (403, 200));
 
-    // In a bucket that others may look into, however the object came there.
+    // A private object in a readable bucket stays private, however it was created.
     let put = open.ask(open.bucket.put_object(Some(&ann), "put"), &[PRIVATE], b"secret");
     let copied = [("x-amz-copy-source", "/ann-open/put")];
     let copy = open.ask(open.bucket.put_object(Some(&ann), "copy"), &copied, b"");
@@ -45,18 +45,18 @@ fn private_buckets_and_objects_are_their_owners_alone() {
         assert_eq!(seen.ask(tags, &[], b"").status, 403, "{name}");
         assert_eq!(cluster.json(&["stat", &format!("/ann-open/{name}")])["mode"], "0600", "{name}");
     }
-    // Its hash would tell whoever guesses it that they are right.
+    // The ETag would let another user confirm a guess of the contents.
     let hash = put.header("etag").unwrap().trim_matches('"').to_owned();
     assert!(!list(&seen).text().contains(&hash) && list(&seen).text().contains("<Key>put</Key>"));
     let own_list = || open.ask(open.bucket.list_objects_v2(Some(&ann)), &[], b"").text();
     assert!(own_list().contains(&hash));
-    // A private directory is left out of others' lists, and does not end them.
+    // Other users' listings skip a private directory and continue after it.
     assert_eq!(open.ask(open.bucket.put_object(Some(&ann), "diary/"), &[PRIVATE], b"").status, 200);
     assert_eq!(open.put("diary/monday", "", b"rain").0, 200);
     let others = list(&seen).text();
     assert!(others.contains("<Key>plain</Key>") && !others.contains("monday"), "{others}");
     assert!(own_list().contains("diary/monday"));
-    // What can't be kept is refused.
+    // An ACL that cannot be enforced is rejected.
     let readers = ("x-amz-acl", "authenticated-read");
     assert_eq!(own.ask(own.bucket.put_object(Some(&ann), "for-all"), &[readers], b"").status, 501);
 }
@@ -94,7 +94,8 @@ fn nothing_under_way_is_seen_and_only_its_user_ends_it() {
 #[test]
 fn only_a_buckets_owner_opens_it_to_the_world() {
     let cluster = Daemons::start(2);
-    // As earlier releases had it, whoever noted it with the directory.
+    // Earlier releases stored the public flag in the directory's object metadata, regardless of which user
+    // set it.
     let note = |user: &str, path: &'static str| {
         let public = r#"{"public":true}"#;
         let note = async |cluster: Cluster| cluster.publish(path, path, Replaces::Anything, public).await;

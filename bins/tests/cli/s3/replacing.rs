@@ -1,4 +1,4 @@
-//! Nothing is replaced or deleted that was not asked for, and "done" means done.
+//! Only the requested objects are replaced or deleted, and a success response means that the change happened.
 
 use rusty_s3::actions::ObjectIdentifier;
 
@@ -9,7 +9,8 @@ fn a_delete_of_the_old_object_leaves_the_new_one() {
     let (cluster, gateway, ann) = start();
     let client = hers(&cluster, &gateway, "race", &ann);
     let put = |bytes: &[u8]| client.ask(client.bucket.put_object(Some(&ann), "x"), &[], bytes);
-    // Each round the new object comes a little later: somewhere it comes between a look and a deletion.
+    // Each round shifts the timing, so that in some round the new object arrives between the check and the
+    // deletion.
     for round in 0..80 {
         let old = put(b"old").header("etag").unwrap().to_owned();
         let took = Instant::now();
@@ -66,7 +67,7 @@ fn an_upload_is_completed_once_however_often_it_is_asked() {
     let upload = client.begin("a b", &[]);
     let etags = [1, 2].map(|number| client.part("a b", &upload, number, &parts[usize::from(number) - 1]));
     let etags = [&*etags[0], &*etags[1]];
-    // A condition that fails leaves all as it was.
+    // A failed condition changes nothing.
     client.put("a b", "", b"in the way");
     assert_eq!(client.complete("a b", &upload, &etags, &[("if-none-match", "*")]).status, 412);
     assert_eq!(client.get("a b"), (200, b"in the way".to_vec()));
@@ -74,11 +75,11 @@ fn an_upload_is_completed_once_however_often_it_is_asked() {
     assert_eq!(first.status, 200, "{}", first.text());
     let location = format!("<Location>http://{}/backups/a%20b</Location>", gateway.address());
     assert!(first.text().contains(&location), "{}", first.text());
-    // The answer may have been lost.
+    // A client retries if the response was lost.
     let again = client.complete("a b", &upload, &etags, &[]);
     assert_eq!((again.status, again.text()), (200, first.text()));
     assert!(client.get("a b") == (200, parts.concat()));
-    // Whoever stored something else since keeps it.
+    // A retry does not overwrite an object that was stored in the meantime.
     client.put("a b", "", b"newer");
     assert_eq!(client.complete("a b", &upload, &etags, &[]).status, 200);
     assert_eq!(client.get("a b"), (200, b"newer".to_vec()));
@@ -96,13 +97,13 @@ fn a_host_name_stands_for_a_bucket_only_below_a_domain() {
         let endpoint = format!("http://{host}:{}", port(gateway));
         Client::by(gateway, &endpoint, style, bucket, Some(key))
     };
-    // A name that the gateway was not given is its own, whatever buckets there are.
+    // A host name outside `--domain` refers to the gateway, even if a bucket has that name.
     plain.put("cat.jpg", "", b"cat");
     for host in ["photos", "photos.example", "photos.s3.example"] {
         assert_eq!(by(&gateway, UrlStyle::Path, host, "photos", &ann).get("cat.jpg"), (200, b"cat".to_vec()));
         assert_eq!(by(&gateway, UrlStyle::Path, host, "other", &ann).put("dog.jpg", "", b"dog").0, 200);
     }
-    // Who means a bucket by it hears what helps.
+    // A client that uses virtual-hosted addressing anyway gets an error that says what to change.
     let in_host = by(&gateway, UrlStyle::VirtualHost, "s3.example", "photos", &ann);
     let refused = in_host.ask(in_host.bucket.put_object(Some(&ann), "2026/y.jpg"), &[], b"mine");
     assert!(refused.status == 404 && refused.text().contains("path-style"), "{refused:?}");

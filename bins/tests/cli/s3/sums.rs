@@ -1,11 +1,11 @@
-//! No checksum that a client names is passed over.
+//! Every checksum that a client supplies is verified.
 
 use super::*;
 
-/// Those of `hello`, and others.
+/// The checksum of `hello`, and a wrong one.
 const CRC32: [&str; 2] = ["NhCmhg==", "AAAAAQ=="];
 const SHA1: [&str; 2] = ["qvTGHdzF6KLavt4PO0gs2a6pQ00=", "AAAAAAAAAAAAAAAAAAAAAAAAAAA="];
-/// The SHA-1 of its SHA-1.
+/// The SHA-1 of the SHA-1 of `hello`.
 const OF_SHA1: &str = "a0+JpU4tJ+zX6NoFtKuP2dHYsRk=";
 
 #[test]
@@ -49,7 +49,7 @@ fn checksums_count_in_links_of_documents_and_for_copies() {
     let (_cluster, _gateway, client) = start_with_bucket("sums");
     let link = |sum: &str| client.call("PUT", &format!("/sums/k?x-amz-checksum-crc32={sum}"), &[], b"hello");
     assert_eq!(link(CRC32[1]).code(), "400 BadDigest");
-    // The first is of no bytes, as in links that were made before these were known.
+    // The first is the checksum of an empty body, as in URLs that were presigned before the body was known.
     assert_eq!([link("AAAAAA==").status, link(CRC32[0]).status], [200; 2]);
 
     let (zeros, delete) = ("0".repeat(64), b"<Delete><Object><Key>k</Key></Object></Delete>");

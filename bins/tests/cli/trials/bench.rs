@@ -1,9 +1,9 @@
-//! `cairn bench`: not how fast it is, but that everything is measured.
+//! `cairn bench`: checks that every measurement is taken, not how fast it is.
 
 use super::*;
 use crate::mount::may_mount;
 
-/// The figures of a run that leaves nothing.
+/// Runs a benchmark, asserts that it leaves no files, and returns its results.
 fn measured(size: &str, arguments: &[&str]) -> Vec<Value> {
     let home = tempdir().unwrap();
     let dir = home.path().join("bench");
@@ -15,7 +15,7 @@ fn measured(size: &str, arguments: &[&str]) -> Vec<Value> {
     told["figures"].as_array().unwrap().clone()
 }
 
-/// The names of the rows that have a figure beside them.
+/// Returns the names of the results that are compared with a baseline.
 fn compared(size: &str, arguments: &[&str]) -> Vec<String> {
     let figures = measured(size, arguments);
     let rows = figures.iter().filter(|row| row["ratio"].as_f64() > Some(0.0));
@@ -48,7 +48,7 @@ fn the_memory_that_files_cost_a_master_is_measured() {
         let home = tempdir().unwrap();
         let mut bench = command(CAIRN, home.path());
         bench.env("TMPDIR", home.path()).args(["bench", "metadata", "--files", "1000"]).args(packed);
-        // What comes after that line takes a minute.
+        // The rest of the benchmark takes a minute, so stop at this line.
         let mut bench = Killed(bench.stdout(Stdio::piped()).spawn().unwrap());
         let mut said = lines(bench.0.stdout.take());
         assert!(said.any(|line| line.contains("bytes of memory a file")), "{packed:?}");
@@ -60,7 +60,7 @@ fn a_mount_is_measured_beside_the_library_or_another_directory() {
     if !may_mount() {
         return;
     }
-    // Without a tree: `initdb` alone makes a thousand files.
+    // Skip the tree benchmarks: `initdb` alone creates a thousand files.
     let few = ["--mount", "--files", "0", "--entries", "20"];
     let other = tempdir().unwrap();
     for beside in [&[][..], &["--beside", other.path().to_str().unwrap()]] {

@@ -1,8 +1,9 @@
-//! `cairn dev`, started on the same directory with other options each time.
+//! `cairn dev`, restarted on the same directory with different options.
 
 use super::*;
 
-/// Starts a cluster with these options, has it show what was stored, and ends it.
+/// Starts a cluster with these options, checks that the file from the first start is readable, and stops the
+/// cluster.
 fn day(home: TempDir, options: &[&str], masters: usize, is_first: bool) -> TempDir {
     let dev = Dev::start_with(home, options);
     assert_eq!(dev.greeting["masters"].as_array().unwrap().len(), masters, "{options:?}");

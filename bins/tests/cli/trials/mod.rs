@@ -1,4 +1,4 @@
-//! Clusters to try things on.
+//! The commands that start their own cluster: `dev`, `bench` and `chaos`.
 
 mod bench;
 mod dev;

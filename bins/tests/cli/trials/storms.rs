@@ -1,4 +1,4 @@
-//! `cairn chaos`: short storms, whose end is what matters here. `.ci/run` has a longer one.
+//! `cairn chaos`: short runs that check the outcome and the cleanup. `.ci/run` has a longer run.
 
 use std::collections::BTreeSet;
 use std::ffi::OsStr;
@@ -16,7 +16,7 @@ fn skip(why: &str) {
     eprintln!("skipped: {why}");
 }
 
-/// What a storm ended with, as JSON; it must have been clean.
+/// Asserts that a chaos run found no violation, and returns its JSON report.
 #[track_caller]
 fn clean(done: Done) -> Value {
     let told = done.json().remove(0);
@@ -24,7 +24,7 @@ fn clean(done: Done) -> Value {
     told
 }
 
-/// What a storm of six seconds ends with, as JSON. `None` where its network is not permitted.
+/// Runs six seconds of chaos and returns the JSON report, or `None` if the network mode is not permitted.
 fn outcome(network: &str, faults: &str) -> Option<Value> {
     let home = tempdir().unwrap();
     let arguments = ["--json", "--minutes", "0.1", "--seed", "1", "--faults", faults, "--network", network];
@@ -55,7 +55,7 @@ fn a_storm_around_several_masters_ends_clean() {
     let arguments =
         ["--json", "--minutes", "0.2", "--masters", "3", "--faults", "kill-leader,wipe-master,kill"];
     let told = clean(storm(home.path(), &arguments).done());
-    // For how long nobody could change anything is measured only where the machine has time for it.
+    // The failover times may be empty on a slow machine.
     assert!(told["failover_ms"].is_array() && told["faults"]["kill-leader"].as_u64() > Some(0), "{told}");
 }
 
@@ -76,7 +76,7 @@ fn a_storm_in_namespaces_ends_clean() {
     assert_eq!(told["network"], "namespaces");
 }
 
-/// Those processes and namespaces of a storm in `dir` that are there.
+/// Returns the existing processes and namespaces of the chaos run in `dir`.
 fn traces(dir: &Path) -> (BTreeSet<PathBuf>, BTreeSet<PathBuf>) {
     let is_of_storm = |process: &PathBuf| {
         let line = fs::read(process.join("cmdline")).unwrap_or_default();
@@ -88,20 +88,20 @@ fn traces(dir: &Path) -> (BTreeSet<PathBuf>, BTreeSet<PathBuf>) {
     (of_storm.clone(), spaces.collect())
 }
 
-/// What is running.
+/// Returns the `/proc` directories of all running processes.
 fn processes() -> Vec<PathBuf> {
     let entries = fs::read_dir("/proc").unwrap().flatten().map(|entry| entry.path());
     let is_pid = |name: &OsStr| name.to_string_lossy().bytes().all(|byte| byte.is_ascii_digit());
     entries.filter(|path| path.file_name().is_some_and(is_pid)).collect()
 }
 
-/// Its namespaces of mounts, of the network and of users; none once it is gone.
+/// Returns the mount, network and user namespaces of a process, or none if it has exited.
 fn namespaces(process: &Path) -> BTreeSet<PathBuf> {
     let links = ["mnt", "net", "user"].map(|kind| fs::read_link(process.join("ns").join(kind)));
     links.into_iter().flatten().collect()
 }
 
-/// What a storm in `dir` has changed for everybody else on the machine.
+/// Returns the mounts and network devices of the chaos run in `dir` that are visible outside its namespaces.
 fn seen_outside(dir: &Path) -> Vec<String> {
     let text = |path: &str| fs::read_to_string(path).unwrap_or_default();
     let mounts = text("/proc/self/mountinfo");
@@ -111,14 +111,14 @@ fn seen_outside(dir: &Path) -> Vec<String> {
     mounts.chain(devices).map(String::from).collect()
 }
 
-/// However a storm ends, nothing of it goes on.
+/// Ends a chaos run with `signal` and asserts that no process, mount or namespace remains.
 fn nothing_is_left_after(signal: Signal, network: &str) {
     let home = tempdir().unwrap();
     let dir = home.path().join("storm");
     let mut storm = storm(home.path(), &["--minutes", "5", "--faults", "pause,cut", "--network", network]);
     let mut child = storm.stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().unwrap();
     let mut said = lines(child.stdout.take());
-    // Something is cut off by now, unless its network is not permitted.
+    // Wait for the first partition. There is none if the network mode is not permitted.
     if !said.any(|line| line.contains("  cut ")) {
         return skip(&Done::after(child).failed(2));
     }
@@ -127,7 +127,7 @@ fn nothing_is_left_after(signal: Signal, network: &str) {
         eventually("the storm and its four daemons run, and nothing else of it", || {
             Some(traces(&dir)).filter(|(processes, _)| processes.len() == 5)
         });
-    // Those of the mounts and of the users' network, and one for each daemon.
+    // One mount namespace, one network namespace for the clients, and one for each daemon.
     assert!(network == "proxies" || spaces.len() >= 6, "{spaces:?}");
     assert_eq!(seen_outside(&dir), [""; 0]);
     send_signal(&process.0, signal);
@@ -143,7 +143,7 @@ fn nothing_is_left_after(signal: Signal, network: &str) {
         self::processes().iter().all(|process| namespaces(process).is_disjoint(&spaces))
     });
     assert_eq!(seen_outside(&dir), [""; 0]);
-    // Something mounted in it could not be removed.
+    // This fails if anything is still mounted in the directory.
     home.close().unwrap();
 }
 
@@ -159,7 +159,8 @@ fn a_killed_storm_leaves_no_process_mount_or_namespace() {
     nothing_is_left_after(Signal::KILL, "namespaces");
 }
 
-/// The same command where no namespaces of the `kinds` can be made; `None` where that can't be brought about.
+/// Wraps `command` so that it cannot create namespaces of these `kinds`. Returns `None` if that cannot be set
+/// up.
 fn forbidden(kinds: &[&str], command: &Command) -> Option<Command> {
     let forbid: Vec<String> =
         kinds.iter().map(|kind| format!("echo 0 > /proc/sys/user/max_{kind}_namespaces && ")).collect();
