@@ -63,7 +63,7 @@ impl Fixture {
 
     async fn restart_master(&mut self) {
         let master = self.master.take().expect("running");
-        assert!(master.shutdown().await, "the master halts when asked to");
+        assert!(master.shutdown().await, "the master shuts down cleanly");
         let master = MasterDaemon::start(self.master_options.clone()).await.unwrap();
         await_ready(&master).await;
         self.master = Some(master);
@@ -205,7 +205,7 @@ async fn a_volume_that_was_unmounted_is_out_of_service_until_a_start_finds_it_ag
     let place = fixture.volume(0);
     let away = unmount(&place);
     let server = fixture.servers.remove(0);
-    eventually("it is out of service", async || {
+    eventually("the volume is out of service", async || {
         let is_ready = server.health().await.expect("running").1.is_ok();
         let is_writable = cluster.status().await.unwrap().servers[0].volumes[0].writable;
         (!is_ready && !is_writable).then_some(())

@@ -62,15 +62,15 @@ async fn who_waits_for_a_descriptor_is_served_when_there_is_one() {
     let mut answer = [0; 1];
     assert!(
         timeout(lacking, waiting[0].read(&mut answer)).await.is_err(),
-        "it was accepted without a descriptor"
+        "the connection was accepted without a descriptor"
     );
     let worked = worked(&stat) - before;
-    assert!(worked < lacking / 2, "{worked:?} of work in {lacking:?}: somebody spins");
+    assert!(worked < lacking / 2, "{worked:?} of CPU time in {lacking:?}: a task is busy-looping");
 
     setrlimit(Resource::Nofile, limit).unwrap();
     for stream in &mut waiting[..2] {
         let mut said = String::new();
-        timeout(PATIENCE, stream.read_to_string(&mut said)).await.expect("it is served").unwrap();
+        timeout(PATIENCE, stream.read_to_string(&mut said)).await.expect("the request is served").unwrap();
         assert!(said.ends_with("ok\n"), "{said}");
     }
     for port in &ports[..2] {

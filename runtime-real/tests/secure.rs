@@ -134,7 +134,7 @@ async fn read(stream: Stream, extent: &ExtentPlan, token: Option<Token>) -> Resu
     let (answer, mut answers) = mpsc::unbounded_channel();
     let deliver = Box::new(move |message| answer.send(message).unwrap());
     let served = tokio::spawn(serve(stream, waiting, Budget::unlimited(), deliver));
-    let answered = tokio::time::timeout(LIMIT, answers.recv()).await.expect("an answer in time");
+    let answered = tokio::time::timeout(LIMIT, answers.recv()).await.expect("a response in time");
     served.abort();
     match answered {
         Some(Message::Read(ReadMessage::Reply { result, .. })) => result,
@@ -171,7 +171,7 @@ async fn nothing_is_said_in_the_clear_unless_that_is_allowed() {
         let cluster = Closed::start(data_plane).await;
         cluster.store("/file").await;
         let seen = cluster.wire.seen.lock().unwrap().clone();
-        assert!(seen.len() > SECRET.len() * 1_000, "the wire was not used");
+        assert!(seen.len() > SECRET.len() * 1_000, "the data bypassed the proxy");
         assert_eq!(seen.windows(SECRET.len()).any(|part| part == SECRET), is_seen, "{data_plane:?}");
     }
 }
@@ -184,7 +184,7 @@ async fn a_chunkserver_answers_strangers_once_and_hangs_up() {
     let mut stream = TcpStream::connect(&*extent.replicas[0].address.0).await.unwrap();
     stream.write_all(&head).await.unwrap();
     let mut heard = Vec::new();
-    tokio::time::timeout(LIMIT, stream.read_to_end(&mut heard)).await.expect("the end").unwrap();
+    tokio::time::timeout(LIMIT, stream.read_to_end(&mut heard)).await.expect("the chunkserver closes the connection").unwrap();
     assert!(heard.windows(8).any(|part| part == b"no token"), "{}", String::from_utf8_lossy(&heard));
 }
 
@@ -198,7 +198,7 @@ async fn those_who_say_nothing_can_not_take_all_places() {
     }
     // The next connection from this address is rejected immediately.
     let turned_away = tokio::time::timeout(LIMIT, async { dial().await.read(&mut [0]).await });
-    assert!(matches!(turned_away.await.expect("at once"), Ok(0) | Err(_)));
+    assert!(matches!(turned_away.await.expect("an immediate rejection"), Ok(0) | Err(_)));
     drop(silent);
     tokio::time::timeout(LIMIT, cluster.client().stat("/")).await.unwrap().unwrap();
 }
@@ -215,7 +215,7 @@ async fn who_is_a_member_and_since_when_can_be_asked() {
         let known = (vec![cluster.master.address().to_string()], cluster.authority);
         let who = ("ann".to_owned(), groups.iter().map(|group| (*group).to_owned()).collect());
         let invitation = membership::invite(&client, known, Role::User, who, LIMIT).await.unwrap();
-        assert_eq!(client.member("ann").await.unwrap(), None, "invited, and not there yet");
+        assert_eq!(client.member("ann").await.unwrap(), None, "invited, but not yet joined");
         membership::join(&invitation, None).await.unwrap();
         client.member("ann").await.unwrap().expect("a member")
     };

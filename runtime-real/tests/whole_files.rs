@@ -38,7 +38,7 @@ async fn whole_files_take_one_call() {
     assert_eq!(cluster.read("/a/b/c").await.unwrap(), bytes);
     std::fs::remove_file(&local).unwrap();
     assert_eq!(cluster.upload(&local, "/a/b/c").await.unwrap_err().kind(), ErrorKind::NotFound);
-    assert_eq!(cluster.stat("/a/b/c").await.unwrap().length, 3_000_000, "as it was");
+    assert_eq!(cluster.stat("/a/b/c").await.unwrap().length, 3_000_000, "a failed upload leaves the file unchanged");
 
     let refused = cluster.remove_file("/a/b").await.unwrap_err();
     assert_eq!(refused.kind(), ErrorKind::IsADirectory);
@@ -79,7 +79,7 @@ async fn a_write_that_is_given_up_leaves_all_of_its_piece_or_nothing() {
             break;
         }
     }
-    assert!(whole > 0, "none was begun");
+    assert!(whole > 0, "no cancelled write was ever stored");
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -90,7 +90,7 @@ async fn a_dropped_appender_stores_what_it_had_gathered() {
     drop(log);
     // The dropped appender stores its buffered bytes in the background.
     let is_stored = async || (cluster.read("/log").await.unwrap() == "a line\n").then_some(());
-    rig::eventually("it was lost", is_stored).await;
+    rig::eventually("the buffered record is stored", is_stored).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -143,7 +143,7 @@ async fn tasks_share_a_file_that_they_change() {
     }
     let deadline = Instant::now() + Duration::from_secs(30);
     while file.read_at(0, 5).await.unwrap() != "begin" {
-        assert!(Instant::now() < deadline, "it never sees what others wrote");
+        assert!(Instant::now() < deadline, "the handle never sees the other handle's write");
     }
     assert_eq!(file.len().await.unwrap(), 80_003);
     file.set_len(4).await.unwrap();
@@ -164,7 +164,7 @@ async fn tasks_share_a_file_that_they_change() {
     cluster.remove_file("/moved").await.unwrap();
     file.write_at(0, "x").await.unwrap();
     assert_eq!(file.sync().await.unwrap_err().kind(), ErrorKind::NotFound);
-    assert_eq!(file.sync().await.unwrap_err().kind(), ErrorKind::NotFound, "the error stays");
+    assert_eq!(file.sync().await.unwrap_err().kind(), ErrorKind::NotFound, "the error is sticky");
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -225,12 +225,12 @@ impl Daemon {
 
     /// Sends a signal without waiting for the daemon to exit.
     pub(crate) fn signal(&self, signal: Signal) {
-        send_signal(&self.process.as_ref().expect("it runs").0, signal);
+        send_signal(&self.process.as_ref().expect("the daemon is running").0, signal);
     }
 
     /// Stops the daemon with SIGTERM and returns its exit code.
     pub(crate) fn terminate(&mut self) -> i32 {
-        self.process.take().expect("it runs").end(Signal::TERM)
+        self.process.take().expect("the daemon is running").end(Signal::TERM)
     }
 }
 
@@ -291,7 +291,7 @@ impl Daemons {
             self.master.push_str(&master.address);
         }
         for server in &mut self.servers {
-            let at = server.arguments.iter().position(|given| given == "--master").expect("it has one");
+            let at = server.arguments.iter().position(|given| given == "--master").expect("the arguments include --master");
             server.arguments[at + 1].clone_from(&self.master);
             server.restart();
         }

@@ -16,7 +16,7 @@ pub(crate) trait Home {
     /// Writes a local file, creating its parent directories, and returns its path.
     fn local(&self, name: &str, bytes: &[u8]) -> String {
         let path = self.home().join(name);
-        fs::create_dir_all(path.parent().expect("it is in the home")).expect("temporary directory");
+        fs::create_dir_all(path.parent().expect("the path has a parent")).expect("temporary directory");
         fs::write(&path, bytes).expect("temporary file");
         path.to_str().expect("UTF-8").to_owned()
     }

@@ -35,7 +35,7 @@ impl Run for Command {
 
 /// Returns the exit code as shells report it: 128 plus the signal number if a signal killed the process.
 pub(crate) fn code(status: ExitStatus) -> i32 {
-    status.code().or(status.signal().map(|signal| 128 + signal)).expect("it has ended")
+    status.code().or(status.signal().map(|signal| 128 + signal)).expect("the process has exited")
 }
 
 /// The exit code and output of a command.
@@ -57,7 +57,7 @@ impl Done {
 
     /// Waits for a running process to exit.
     pub(crate) fn after(child: Child) -> Done {
-        Done::of(child.wait_with_output().expect("it ends"))
+        Done::of(child.wait_with_output().expect("the process exits"))
     }
 
     /// Asserts success and returns standard output.
@@ -141,7 +141,7 @@ pub(crate) fn eventually<T>(what: &str, mut condition: impl FnMut() -> Option<T>
         if let Some(found) = condition() {
             return found;
         }
-        assert!(Instant::now() < deadline, "{what}: not within {PATIENCE:?}");
+        assert!(Instant::now() < deadline, "timed out waiting until {what} ({PATIENCE:?})");
         std::thread::sleep(Duration::from_millis(20));
     }
 }
@@ -154,7 +154,7 @@ impl Killed {
     /// Sends a signal, waits for the process to exit, and returns its exit code.
     pub(crate) fn end(&mut self, signal: Signal) -> i32 {
         send_signal(&self.0, signal);
-        code(eventually("it ends", || self.0.try_wait().expect("own child")))
+        code(eventually("the process exits", || self.0.try_wait().expect("own child")))
     }
 }
 
@@ -195,7 +195,7 @@ pub(crate) fn ends(program: &str, home: &impl Home, arguments: &[&str]) -> Done 
     let out = tempfile::NamedTempFile::new_in(home.home()).unwrap();
     daemon.stdout(out.reopen().unwrap()).stderr(out.reopen().unwrap());
     let mut process = Killed(daemon.spawn().unwrap());
-    let status = eventually("the daemon gives up", || process.0.try_wait().unwrap());
+    let status = eventually("the daemon exits", || process.0.try_wait().unwrap());
     let err = fs::read_to_string(out.path()).unwrap();
     Done { code: status.code().unwrap_or(-1), out: Vec::new(), err }
 }

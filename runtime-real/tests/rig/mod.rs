@@ -1,5 +1,5 @@
 //! Helpers that run daemons inside the test process, on real disks and sockets.
-#![allow(dead_code, reason = "each test program uses a part")]
+#![allow(dead_code, reason = "each test binary uses only some helpers")]
 
 use std::net::SocketAddr;
 use std::path::Path;

@@ -25,7 +25,7 @@ fn a_class_gives_files_more_or_fewer_replicas() {
     cluster.put("/d/f", &bytes);
     cluster.put("/other", &bytes);
     let shown = cluster.cairn(&["class", "show", "/d/f"]).ok();
-    assert_eq!(shown.trim(), "/d/f: standard, 3 replicas, as it was stored");
+    assert_eq!(shown.trim(), "/d/f: standard, 3 replicas, as originally stored");
 
     cluster.cairn(&["class", "set", "standard", "--replicas", "4", "--wait", "/d"]).ok();
     assert!(replicas(&cluster, "/d/f").iter().all(|chunk| chunk.len() == 4));
@@ -34,14 +34,14 @@ fn a_class_gives_files_more_or_fewer_replicas() {
     assert!(replicas(&cluster, "/other").iter().all(|chunk| chunk.len() == 3));
     cluster.assert_has("/d/f", &bytes);
     cluster.cairn_with(&["put", "--replication", "4", "-", "/d/new"], &bytes).ok();
-    assert!(replicas(&cluster, "/d/new").iter().all(|chunk| chunk.len() == 2), "the class counts more");
+    assert!(replicas(&cluster, "/d/new").iter().all(|chunk| chunk.len() == 2), "the class overrides --replication");
     let shown = cluster.cairn(&["class", "show", "/d/f", "/d"]).ok();
-    assert_eq!(shown, "/d/f: standard, 2 replicas, from /d\n/d: standard, 2 replicas, its own\n");
-    assert!(cluster.cairn(&["stat", "/d/f"]).ok().contains("class standard, 2 replicas, said of /d"));
+    assert_eq!(shown, "/d/f: standard, 2 replicas, inherited from /d\n/d: standard, 2 replicas, set on this path\n");
+    assert!(cluster.cairn(&["stat", "/d/f"]).ok().contains("class standard, 2 replicas, set on /d"));
 
     cluster.cairn(&["class", "unset", "/d"]).ok();
-    assert!(cluster.cairn(&["class", "list"]).ok().contains("Nothing has a class"));
-    until("it is as it was stored", || replicas(&cluster, "/d/f").iter().all(|chunk| chunk.len() == 3));
+    assert!(cluster.cairn(&["class", "list"]).ok().contains("No class is set on any path"));
+    until("the original replication is restored", || replicas(&cluster, "/d/f").iter().all(|chunk| chunk.len() == 3));
     let set = |arguments: &[&str]| cluster.cairn(&[&["class", "set"], arguments].concat());
     set(&["standard", "--replicas", "5", "/d"]).refused(2, "at most 4 are possible");
     set(&["hot", "/none"]).refused(2, "no such file");
@@ -79,7 +79,7 @@ fn scratch_files_are_in_memory_and_others_are_not() {
         cluster.put(&format!("/scratch/{name}"), &bytes);
         cluster.put(&format!("/{name}"), &bytes);
         until("scratch is in memory", || is_on(&cluster, &format!("/scratch/{name}"), "ram", 2));
-        until("all else is on disks", || is_on(&cluster, &format!("/{name}"), "hdd", 3));
+        until("other files are on disk", || is_on(&cluster, &format!("/{name}"), "hdd", 3));
     }
     let media = cluster.cairn(&["df"]).ok();
     says_all(&media, &["memory", "hdd"]);
@@ -87,8 +87,8 @@ fn scratch_files_are_in_memory_and_others_are_not() {
     cluster.cairn(&["mv", "/scratch/large", "/kept"]).ok();
     for path in ["/copied", "/kept"] {
         let on_disks = |chunk: &Vec<String>| chunk.iter().filter(|kind| *kind == "hdd").count() >= 2;
-        assert!(replicas(&cluster, path).iter().all(on_disks), "{path} is safe when the command returns");
+        assert!(replicas(&cluster, path).iter().all(on_disks), "{path} is on disk when the command returns");
     }
-    until("what is to last leaves memory", || is_on(&cluster, "/kept", "hdd", 3));
+    until("the file moved out of scratch leaves memory", || is_on(&cluster, "/kept", "hdd", 3));
     cluster.assert_has("/kept", &noise(6, 3 << 20));
 }

@@ -27,28 +27,28 @@ fn cold_files_take_half_the_space_survive_two_servers_and_give_it_back() {
         cluster.put(path, bytes);
     }
     for (class, age, why) in
-        [("hot", "1d", "not with `hot`"), ("scratch", "0", "not with `scratch`"), ("cold", "30", "30d")]
+        [("hot", "1d", "not `hot`"), ("scratch", "0", "not `scratch`"), ("cold", "30", "30d")]
     {
         cluster.cairn(&["class", "set", class, "--cold-after", age, "/d"]).refused(2, why);
     }
     cluster.cairn(&["class", "set", "standard", "--cold-after", "30d", "--wait", "/d"]).ok();
     assert_eq!(
         cluster.cairn(&["class", "show", "/d"]).ok(),
-        "/d: cold after 30d, 3 replicas before, its own: 0 B of 8.0 MiB coded\n"
+        "/d: cold after 30d, 3 replicas until encoded, set on this path: 0 B of 8.0 MiB erasure-coded\n"
     );
 
     let set = cluster.cairn(&["class", "set", "cold", "--wait", "--timeout", "90", "/d"]);
-    says(&set.err, "coded 4+2: it takes 1.5 times its length");
+    says(&set.err, "erasure-coded 4+2: it takes 1.5 times its length");
     set.ok();
-    says(&cluster.cairn(&["class", "show", "/d"]).ok(), "8.0 of 8.0 MiB coded");
-    until("half the space", || on_disks(&cluster, 0..7) == 12);
+    says(&cluster.cairn(&["class", "show", "/d"]).ok(), "8.0 of 8.0 MiB erasure-coded");
+    until("the files use half the space", || on_disks(&cluster, 0..7) == 12);
     says(&cluster.cairn(&["stat", "/d/kept"]).ok(), "4+2, all 6 there");
-    says(&cluster.cairn(&["status"]).ok(), "8.0 MiB coded in 2 groups, 0 not whole");
+    says(&cluster.cairn(&["status"]).ok(), "8.0 MiB erasure-coded in 2 stripes, 0 degraded");
     let df = cluster.json(&["df"]);
     let mib = ["file_bytes", "saved_bytes", "parity_bytes", "dead_member_bytes"]
         .map(|key| df[key].as_u64().unwrap() >> 20);
     assert_eq!(mib, [24, 16, 4, 0]);
-    says(&cluster.cairn(&["df", "--why", "/d/kept"]).ok(), "on 1 server and in a group (4+2");
+    says(&cluster.cairn(&["df", "--why", "/d/kept"]).ok(), "on 1 server and in a stripe (4+2");
     let last = chunks(&cluster, "/d/gone")[3]["chunk"].as_u64().unwrap();
     let is_parity = |id| cluster.cairn(&["df", "--why", &format!("chunk-{id}")]).ok().contains("of parity");
     assert!((last + 1..last + 20).any(is_parity));
@@ -58,18 +58,18 @@ fn cold_files_take_half_the_space_survive_two_servers_and_give_it_back() {
     lost.iter().for_each(|server| cluster.servers[*server].kill());
     assert!(files.iter().all(|(path, bytes)| cluster.cairn(&["cat", path]).bytes() == *bytes));
     let others = || (0..7).filter(|server| !lost.contains(server));
-    until("all is computed again", || on_disks(&cluster, others()) >= 12);
-    until("members share a server", || cluster.cairn(&["fsck"]).text().contains("shared-server"));
+    until("all lost shards are reconstructed", || on_disks(&cluster, others()) >= 12);
+    until("two shards share a server", || cluster.cairn(&["fsck"]).text().contains("shared-server"));
     says(&cluster.cairn(&["status"]).ok(), "it takes 6 chunkservers, 5 are live");
     lost.iter().for_each(|server| drop(cluster.servers[*server].start()));
-    until("all is as before", || on_disks(&cluster, 0..7) == 12 && cluster.cairn(&["fsck"]).code == 0);
+    until("the shards are spread out again", || on_disks(&cluster, 0..7) == 12 && cluster.cairn(&["fsck"]).code == 0);
 
     cluster.cairn(&["rm", "/d/gone"]).ok();
     cluster.cairn(&["trash", "empty"]).ok();
-    until("its space is back", || on_disks(&cluster, 0..7) == 6);
+    until("the deleted file's space is freed", || on_disks(&cluster, 0..7) == 6);
     cluster.cairn(&["class", "set", "standard", "--wait", "--timeout", "90", "/d"]).ok();
     assert!(chunks(&cluster, "/d/kept").iter().all(|chunk| chunk["replicas"].as_array().unwrap().len() == 3));
-    cluster.wait_for("parity goes", |status| on_disks(&cluster, 0..7) == 12 && status["cold"]["groups"] == 0);
+    cluster.wait_for("the parity is deleted", |status| on_disks(&cluster, 0..7) == 12 && status["cold"]["groups"] == 0);
     cluster.assert_has("/d/kept", &files[0].1);
 }
 
@@ -89,13 +89,13 @@ fn members_read_cold_files_without_a_server_and_a_drain_says_what_it_takes() {
     assert!(cluster.cairn(&["--timeout", "30", "cat", "/f"]).bytes() == bytes);
     assert!(cairn(ann.path(), cluster.master(), &["--timeout", "30", "cat", "/f"]).bytes() == bytes);
     cluster.servers[away].start();
-    cluster.wait_for("it is back", |status| status["health"] == "replicated");
+    cluster.wait_for("the chunkserver is back", |status| status["health"] == "replicated");
 
     let [first, second] = [0, 1].map(|server| cluster.servers[server].address());
     cluster.cairn(&["drain", first]).ok();
-    says(&cluster.cairn(&["class", "list"]).ok(), "a code takes 5 chunkservers");
+    says(&cluster.cairn(&["class", "list"]).ok(), "erasure coding needs 5 chunkservers");
     let why =
-        ["there are 3 chunkservers, and groups of cold data have up to 4 members", "up to 4.0 MiB more"];
+        ["there are 3 chunkservers, but stripes of cold data have up to 4 shards", "up to 4.0 MiB more"];
     cluster.cairn(&["drain", second]).refused_all(3, &why);
     cluster.cairn(&["drain", second, "--force", "--wait", "--timeout", "90"]).ok();
     cluster.servers[..2].iter_mut().for_each(|server| server.kill());
@@ -121,10 +121,10 @@ fn corrupt_shards_are_not_blamed_on_absent_chunkservers() {
             fs::write(&path, bytes).unwrap();
         }
     }
-    until("the reader is told", || {
+    until("the read reports the corruption", || {
         cluster.cairn(&["--timeout", "2", "cat", "/f"]).err.contains("chunk is corrupt")
     });
-    cluster.wait_for("the loss is known", |status| status["health"] == "missing");
+    cluster.wait_for("the master reports the loss", |status| status["health"] == "missing");
     let status = cluster.cairn(&["status"]).ok();
     assert!(status.contains("are corrupt") && !status.contains("chunkservers back"), "{status}");
     says(&cluster.cairn(&["fsck"]).text(), "(corrupt)");

@@ -30,7 +30,7 @@ fn a_repeated_backup_goes_to_the_same_place() {
     let moved = dev.cairn(&["mv", "--json", "/elsewhere", "/named"]).json();
     assert_eq!((&moved[0]["path"], &moved[0]["from"]), (&"/named/elsewhere".into(), &"/elsewhere".into()));
     let several = dev.cairn(&["put", "-T", "work/file", "work/sub", "/named"]).failed(2);
-    assert_eq!(several, "cairn: -T takes one source: the target is to be that one");
+    assert_eq!(several, "cairn: -T takes one source, because it names the destination itself");
 }
 
 #[test]
@@ -41,7 +41,7 @@ fn sources_of_one_name_do_not_replace_each_other() {
     }
     dev.cairn(&["mkdir", "/all", "/all/a", "/all/b"]).ok();
     dev.cairn(&["put", "-f", "a/file", "b/file", "/all"])
-        .refused(1, "b/file: not copied to /all/file, where this command has put a/file");
+        .refused(1, "b/file: not copied to /all/file, where this command has already put a/file");
     assert_eq!(dev.cairn(&["cat", "/all/file"]).ok(), "a");
     dev.cairn(&["put", "-f", "b/file", "b/file", "/all"]).ok();
     assert_eq!(dev.cairn(&["cat", "/all/file"]).ok(), "b");
@@ -88,7 +88,7 @@ fn a_link_is_followed_to_what_is_replaced() {
     assert!(dev.home().join("link").is_symlink());
     assert_eq!(fs::read(dev.home().join("real")).unwrap(), b"new");
     let said = dev.cairn(&["get", "-f", "/file", "dangling"]).failed(3);
-    assert_eq!(said, "cairn: dangling: is a symbolic link that leads nowhere");
+    assert_eq!(said, "cairn: dangling: is a dangling symbolic link");
 }
 
 #[test]
@@ -99,7 +99,7 @@ fn what_a_command_has_put_somewhere_it_does_not_replace() {
         dev.put(path, path.as_bytes());
     }
     dev.cairn(&["cp", "-f", "/one/x", "/two/x", "/dir"])
-        .refused(3, "/two/x: not copied to /dir/x, where this command has put /one/x");
+        .refused(3, "/two/x: not copied to /dir/x, where this command has already put /one/x");
     assert_eq!(dev.cairn(&["cat", "/dir/x"]).ok(), "/one/x");
     // A file that existed before the command is replaced.
     dev.cairn(&["cp", "-f", "/two/x", "/two/x", "/dir"]).ok();
@@ -116,7 +116,7 @@ fn what_a_command_has_put_somewhere_it_does_not_replace() {
     dev.cairn(&["get", "-r", "-f", "/one/d", "/two/d", "back"]).failed(3);
 
     dev.cairn(&["mv", "-f", "/one/x", "/two/x", "/moved"])
-        .refused(3, "/two/x: not moved to /moved/x, where this command has put /one/x");
+        .refused(3, "/two/x: not moved to /moved/x, where this command has already put /one/x");
     assert_eq!(dev.cairn(&["cat", "/moved/x", "/two/x"]).ok(), "/one/x/two/x");
 }
 

@@ -21,10 +21,10 @@ fn bytes_are_written_anywhere_and_files_cut() {
     assert_eq!(dev.cairn(&["cat", "/new"]).bytes(), [&[0; 20][..], b"end"].concat());
     dev.cairn(&["cp", "/f", "/copy"]).ok();
     dev.cairn_with(&["write", "--at", "0", "/f"], b"other").ok();
-    assert!(dev.cairn(&["cat", "/copy"]).bytes() == bytes, "a copy goes its own way");
+    assert!(dev.cairn(&["cat", "/copy"]).bytes() == bytes, "a copy is independent of its source");
     dev.cairn_with(&["append", "/f"], b"a record\n").ok();
     dev.cairn(&["truncate", "-s", "+0", "/f"]).ok();
-    assert!(dev.cairn(&["cat", "/f"]).bytes().ends_with(b"\0a record\n"), "what was appended counts");
+    assert!(dev.cairn(&["cat", "/f"]).bytes().ends_with(b"\0a record\n"), "truncate includes the appended bytes");
     dev.cairn(&["checksum", "--verify", "/f"]).ok();
     dev.cairn(&["truncate", "-s", "5", "/f"]).ok();
     assert_eq!(dev.cairn(&["cat", "/f"]).bytes(), b"other");
@@ -51,9 +51,9 @@ fn small_files_share_chunks_that_are_cleaned() {
     dev.cairn(&["trash", "empty"]).ok();
     let dead = || dev.json(&["df"])["dead_bytes"].as_u64();
     // The pack is closed some time after its writer exits.
-    eventually("some of the shared chunks is dead", || dead().filter(|dead| *dead > 500_000));
+    eventually("the shared chunks contain dead bytes", || dead().filter(|dead| *dead > 500_000));
     dev.cairn(&["clean"]).ok();
-    eventually("it is given back", || dead().filter(|dead| *dead < 100_000));
+    eventually("the dead bytes are reclaimed", || dead().filter(|dead| *dead < 100_000));
     for number in 280..300 {
         dev.assert_has(&format!("/many/{number}"), &small(number));
     }
@@ -79,10 +79,10 @@ fn a_file_in_many_parts_is_written_together_and_its_holes_stay() {
     let parts = || dev.json(&["stat", "/image"])["extents"].as_u64().unwrap();
     let before = parts();
     let said = dev.json(&["clean"]);
-    assert!(parts() <= before - 500, "{before} parts, then {}", parts());
+    assert!(parts() <= before - 500, "{before} extents, then {}", parts());
     assert!(said["gathered_bytes"].as_u64().unwrap() < 3 << 20, "{said}");
     dev.assert_has("/image", &bytes);
-    assert_eq!(dev.json(&["clean"])["gathered_parts"], 0, "it comes to an end");
+    assert_eq!(dev.json(&["clean"])["gathered_parts"], 0, "a second pass has nothing to defragment");
 }
 
 #[test]

@@ -33,7 +33,7 @@ fn a_file_of_several_chunks_comes_back_whole_and_in_parts() {
 
     let checksum = dev.cairn(&["checksum", "--verify", "/file"]).ok();
     assert_eq!(checksum, format!("{:08x}  /file\n", crc32fast::hash(&bytes)));
-    assert!(dev.cairn(&["fsck"]).ok().contains("as they should be"));
+    assert!(dev.cairn(&["fsck"]).ok().contains("All chunks are healthy"));
 }
 
 #[test]
@@ -148,7 +148,7 @@ fn a_file_does_not_take_the_place_of_a_directory() {
     dev.put("/file", b"bytes");
     let inner = dev.directory("target/file");
     let refused = dev.cairn(&["get", "-f", "/file", "target"]).failed(3);
-    insta::assert_snapshot!(refused, @"cairn: target/file: is a directory; a file can't take its place");
+    insta::assert_snapshot!(refused, @"cairn: target/file: is a directory; cannot replace it with a file");
     assert_eq!(fs::read_dir(inner.parent().unwrap()).unwrap().count(), 1);
 }
 
@@ -190,7 +190,7 @@ fn one_bad_entry_of_a_tree_does_not_stop_the_others() {
 
     fs::write(tree.join(std::ffi::OsStr::from_bytes(b"bad-\xff")), b"").unwrap();
     let said = dev.cairn(&["put", "-r", "tree", "/rest"]).failed(1);
-    assert!(said.contains("has no name in UTF-8"), "{said}");
+    assert!(said.contains("the name is not valid UTF-8"), "{said}");
     assert!(said.ends_with("cairn: 1 of 8 entries were not stored; see above"), "{said}");
     assert_eq!(dev.cairn(&["ls", "/rest", "/rest/sub"]).ok(), format!("/rest:\n{links}/rest/sub:\nz\n"));
     let said = dev.cairn(&["put", "tree/a", "tree/none", "tree/sub/z", "/into"]).failed(1);
@@ -203,7 +203,7 @@ fn more_replicas_than_chunkservers_are_noted() {
     let dev = Dev::start();
     let asked = &["put", "--json", "--replication", "4", "-", "/file"];
     let done = dev.cairn_with(asked, b"bytes");
-    assert!(done.err.contains("/file: 4 replicas were asked for, 3 chunkservers are live"), "{}", done.err);
+    assert!(done.err.contains("/file: 4 replicas requested, but only 3 chunkservers are live"), "{}", done.err);
     assert_eq!(done.json()[0]["replicas_lacking"], 1);
     let quiet = dev.cairn_with(&["put", "--quiet", "--replication", "4", "-", "/quiet"], b"bytes");
     assert_eq!((quiet.code, quiet.err.as_str()), (0, ""));

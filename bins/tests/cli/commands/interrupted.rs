@@ -70,7 +70,7 @@ fn an_interrupted_get_leaves_no_temporary_file() {
     dev.put("/file", &noise(3, 64 * MIB));
     let local = dev.directory("local");
     let mut get = dev.spawn(&["get", "/file", local.to_str().unwrap()]);
-    let begun = eventually("the temporary file is there, or all is done", || {
+    let begun = eventually("the download has created a file", || {
         let first = fs::read_dir(&local).unwrap().next()?;
         Some(first.unwrap().file_name() != "file" && get.try_wait().unwrap().is_none())
     });

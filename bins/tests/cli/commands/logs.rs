@@ -77,16 +77,16 @@ fn conditions_are_kept() {
     assert_eq!(append(&["--whole"], b"a\nb\n").json()[0]["offset"], 0);
     assert_eq!(append(&["--expect-length", "4"], b"c\nd\n").json()[0]["offset"], 4);
     let refused = append(&["--expect-length", "4"], b"e\n").failed(3);
-    assert_eq!(refused, "cairn: /log has 8 bytes, not as many as expected; nothing was appended");
+    assert_eq!(refused, "cairn: /log has 8 bytes, which is not the expected length; nothing was appended");
     assert_eq!(append(&["--delimiter", "\\0"], b"x\0y").json()[0]["records"], 2);
 
     let mut alone = dev.spawn(&["append", "--exclusive", "/log"]);
     writeln!(alone.stdin.as_mut().unwrap(), "mine").unwrap();
-    until("the file is taken", || dev.cairn(&["cat", "/log"]).ok().ends_with("mine\n"));
+    until("the first exclusive writer has appended", || dev.cairn(&["cat", "/log"]).ok().ends_with("mine\n"));
     append(&[], b"no\n").refused(3, "exclusive writer number 1");
     let mut next = dev.spawn(&["append", "--exclusive", "/log"]);
     writeln!(next.stdin.as_mut().unwrap(), "now mine").unwrap();
-    until("it is taken over", || dev.cairn(&["cat", "/log"]).ok().ends_with("now mine\n"));
+    until("the second exclusive writer has taken over", || dev.cairn(&["cat", "/log"]).ok().ends_with("now mine\n"));
     writeln!(alone.stdin.as_mut().unwrap(), "too late").unwrap();
     end(alone).refused(3, "exclusive writer number 2");
     end(next).ok();
@@ -100,7 +100,7 @@ fn what_was_read_before_a_signal_is_appended() {
     let mut writer = dev.spawn(&["append", "/log"]);
     writer.stdin.as_mut().unwrap().write_all(b"first\nsecond\n").unwrap();
     // The file does not exist until its first writer opens it.
-    until("it is on its way", || dev.cairn(&["cat", "/log"]).out.ends_with(b"second\n"));
+    until("the first records are appended", || dev.cairn(&["cat", "/log"]).out.ends_with(b"second\n"));
     writer.stdin.as_mut().unwrap().write_all(b"third\n").unwrap();
     send_signal(&writer, Signal::TERM);
     Done::after(writer).failed(143);
@@ -113,7 +113,7 @@ fn a_name_is_followed_from_one_file_to_the_next() {
     let dev = Dev::start();
     let mut follower = Killed(dev.spawn(&["tail", "-F", "/log"]));
     let (mut read, mut notes) = (lines(follower.0.stdout.take()), lines(follower.0.stderr.take()));
-    assert_eq!(notes.next().unwrap(), "cairn: /log: is not there yet");
+    assert_eq!(notes.next().unwrap(), "cairn: /log: does not exist yet");
     let mut writer = dev.spawn(&["append", "/log"]);
     writeln!(writer.stdin.as_mut().unwrap(), "one").unwrap();
     assert_eq!(read.next().unwrap(), "one");
@@ -139,9 +139,9 @@ fn who_loses_the_permission_is_shut_out_while_appending() {
     dev.cairn(&["chmod", "666", "/log"]).ok();
     let mut eve = dev.spawn(&["append", "--user", "eve", "/log"]);
     writeln!(eve.stdin.as_mut().unwrap(), "one").unwrap();
-    until("the line is there", || dev.cairn(&["cat", "/log"]).ok() == "one\n");
+    until("the line is appended", || dev.cairn(&["cat", "/log"]).ok() == "one\n");
     dev.cairn(&["chmod", "600", "/log"]).ok();
-    eventually("she is refused", || {
+    eventually("eve's append fails", || {
         let _ = writeln!(eve.stdin.as_mut().unwrap(), "more");
         eve.try_wait().unwrap().map(drop)
     });

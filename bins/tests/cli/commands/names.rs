@@ -44,7 +44,7 @@ fn a_life_of_names() {
     // with `mv`.
     dev.cairn(&["rm", "/e/file"]).ok();
     dev.put("/e/file", b"newer");
-    let expected = "cairn: /e/file: already exists (use --to PATH to bring it back to another path)";
+    let expected = "cairn: /e/file: already exists (use --to PATH to restore to another path)";
     dev.cairn(&["restore", "/e/file"]).refused_as(3, expected);
     assert_eq!(dev.cairn(&["restore", "/e/file", "--to", "/moved/"]).ok(), "/moved/file\n");
     let number = dev.json(&["rm", "/moved/file"])["trash"].to_string();
@@ -189,9 +189,9 @@ fn what_was_deleted_with_its_directory_can_be_found() {
     dev.put("/a/b/together", b"2");
     dev.cairn(&["rm", "/a/b/alone"]).ok();
     dev.cairn(&["rm", "-r", "/a"]).ok();
-    dev.cairn(&["restore", "/a/b/alone"]).refused(2, "/a, where it was, is gone: use --to PATH");
+    dev.cairn(&["restore", "/a/b/alone"]).refused(2, "/a, the original parent directory, no longer exists: use --to PATH");
     dev.cairn(&["restore", "/a/b/together"])
-        .refused(2, "was deleted with all of /a; `cairn restore /a` brings that back");
+        .refused(2, "was deleted as part of /a; restore that with `cairn restore /a`");
     assert_eq!(dev.cairn(&["restore", "/a/b/alone", "--to", "/"]).ok(), "/alone\n");
     dev.cairn(&["restore", "/a"]).ok();
     assert_eq!(dev.cairn(&["cat", "/a/b/together"]).ok(), "2");
@@ -202,7 +202,7 @@ fn cp_names_the_command_for_what_is_on_this_machine() {
     let dev = Dev::start();
     let local = dev.local("here", b"bytes");
     dev.cairn(&["cp", &local, "cairn:/x"])
-        .refused(2, &format!("in the cluster; `cairn put {local} /x` stores"));
+        .refused(2, &format!("in the cluster; `cairn put {local} /x` uploads"));
     dev.cairn(&["put", &local, "/x"]).ok();
     let target = format!("{}/back", dev.home().display());
     dev.cairn(&["cp", "cairn:/x", &target])

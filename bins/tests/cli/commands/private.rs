@@ -148,7 +148,7 @@ fn sync_opens_to_nobody_what_is_private_in_the_end() {
     }
     // Check the mode while the file is still being uploaded.
     let mut sync = dev.spawn(&["sync", "tree", "cairn:/tree"]);
-    let first = eventually("the directory is there", || {
+    let first = eventually("the directory exists", || {
         let found = dev.cairn(&["stat", "--json", "/tree"]);
         (found.code == 0).then(|| found.json()[0]["mode"].clone())
     });

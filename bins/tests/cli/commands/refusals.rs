@@ -59,11 +59,11 @@ fn a_cluster_that_is_not_there() {
     assert!(said.contains("unavailable") || said.contains("timed out"), "{said}");
     assert_eq!(said.lines().count(), 1, "{said}");
     // `status` has a shorter default timeout than other commands.
-    alone(&["--master", &address, "status"], &[]).refused(4, "did not answer within 5000 ms");
+    alone(&["--master", &address, "status"], &[]).refused(4, "did not respond within 5000 ms");
     let said = alone(&["--master", "nonsense", "ls"], &[]).failed(2);
-    insta::assert_snapshot!(said, @r#"cairn: masters: "nonsense" is not a master's address: give host:port (the port is missing)"#);
+    insta::assert_snapshot!(said, @r#"cairn: masters: "nonsense" is not a master's address: use host:port (the port is missing)"#);
     for address in ["http://127.0.0.1:7400", "127.0.0.1:70000"] {
-        alone(&["--master", address, "ls"], &[]).refused(2, "is not a master's address: give host:port");
+        alone(&["--master", address, "ls"], &[]).refused(2, "is not a master's address: use host:port");
     }
     alone(&["--timeout", "0", "ls"], &[]).failed(2);
 }
@@ -74,7 +74,7 @@ fn waiting_for_a_master_is_told() {
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
     let address = listener.local_addr().unwrap().to_string();
     let said = alone(&["--master", &address, "--timeout", "3", "ls"], &[]).failed(4);
-    let note = format!("cairn: waiting for the master at {address}: no answer\n");
+    let note = format!("cairn: waiting for the master at {address}: no response\n");
     assert!(said.starts_with(&note), "{said}");
     assert_eq!(said.lines().count(), 2, "{said}");
     let said = alone(&["--master", &address, "--timeout", "3", "--quiet", "ls"], &[]).failed(4);
@@ -134,7 +134,7 @@ fn dev_refuses_a_directory_of_something_else() {
     let home = tempdir().unwrap();
     fs::write(home.path().join("photograph"), "").unwrap();
     alone(&["dev", "--dir", home.path().to_str().unwrap()], &[])
-        .refused_all(2, &["photograph", "name an empty directory"]);
+        .refused_all(2, &["photograph", "use an empty directory"]);
     assert_eq!(fs::read_dir(home.path()).unwrap().count(), 1);
 }
 
@@ -143,7 +143,7 @@ fn a_second_dev_on_a_directory_is_told_so() {
     let dev = Dev::start();
     let dir = dev.greeting["dir"].as_str().unwrap();
     let said = alone(&["dev", "--dir", dir, "--listen", "127.0.0.1:0"], &[]).failed(2);
-    says_all(&said, &["in use by another process", "give --dir or --ephemeral"]);
+    says_all(&said, &["in use by another process", "use --dir or --ephemeral"]);
     assert!(!said.contains("--listen"), "{said}");
 }
 

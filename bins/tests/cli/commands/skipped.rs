@@ -32,14 +32,14 @@ fn skipped_entries_fail_every_tree_copy_in_every_output_mode() {
         {
             let target = format!("{prefix}copy{number}{mode}");
             let line = format!("{mode} {command} {source} {target}");
-            dev.cairn(&line.split(' ').collect::<Vec<_>>()).refused_all(1, &["tree/pipe: left out", "1 of"]);
+            dev.cairn(&line.split(' ').collect::<Vec<_>>()).refused_all(1, &["tree/pipe: skipped", "1 of"]);
             match prefix {
                 "./" => assert_eq!(names(&dev.home().join(target)), ["file"]),
                 _ => assert_eq!(dev.cairn(&["ls", &target]).ok(), "file\n"),
             }
         }
     }
-    dev.cairn(&["cp", "-r", "--at-once", "/tree", "/whole"]).refused(1, "/whole: was not made");
+    dev.cairn(&["cp", "-r", "--at-once", "/tree", "/whole"]).refused(1, "/whole: was not created");
 }
 
 #[test]
@@ -52,7 +52,7 @@ fn sync_fails_for_names_it_cannot_store_unless_they_are_excluded() {
     dev.cairn(&["mkdir", "-p", "/backup/photos"]).ok();
     let sync = ["--quiet", "sync", "tree", "cairn:/backup"];
     dev.cairn(&sync)
-        .refused_all(1, &["tree/caf", "tree/latest: left out", "tree/photos: left out", "3 of 3"]);
+        .refused_all(1, &["tree/caf", "tree/latest: skipped", "tree/photos: skipped", "3 of 3"]);
     let excluded = ["--exclude", "caf*/", "--exclude", "latest", "--exclude", "photos"];
     let done = dev.cairn(&[&sync[..], &excluded].concat());
     assert_eq!((done.code, done.err.as_str()), (0, ""));

@@ -35,9 +35,9 @@ fn what_was_deleted_and_changed_is_in_the_snapshot() {
     cairn(&["rm", "/data/sub/big"]).ok();
     cairn(&["trash", "empty"]).ok();
     let kept = || cairn(&["df", "--json"]).json()[0]["snapshot_bytes"].as_u64().unwrap_or_default();
-    until("df tells what only the snapshot has", || kept() >= 9 << 20);
+    until("df reports the snapshot-only bytes", || kept() >= 9 << 20);
     cairn(&["rm", "-r", "--snapshots", "/data"]).ok();
-    until("its space comes back", || kept() == 0);
+    until("the snapshot's space is freed", || kept() == 0);
 }
 
 #[test]
@@ -55,7 +55,7 @@ fn a_tree_is_copied_as_of_one_moment() {
     assert_eq!(cairn(&["find", "/", "-name", "*copying*"]).ok(), "");
 
     cairn(&["snapshot", "keep", "/a", "--hourly", "2"]).ok();
-    until("one is made by itself", || cairn(&["snapshot", "list", "/a"]).ok().contains("hourly-"));
+    until("a scheduled snapshot is created", || cairn(&["snapshot", "list", "/a"]).ok().contains("hourly-"));
     cairn(&["snapshot", "keep", "/a"]).ok();
 }
 
@@ -72,7 +72,7 @@ fn a_copy_of_one_moment_is_whole_or_not_there() {
     dev.cairn(&["chown", "ann", "/open/a/secret"]).ok();
     dev.cairn(&["chmod", "600", "/open/a/secret"]).ok();
     let copy = ["--user", "bob", "cp", "-r", "-p", "--at-once", "/open/a", "/open/b"];
-    dev.cairn(&copy).refused(3, "/open/b: was not made: 1 of 5 entries were not copied");
+    dev.cairn(&copy).refused(3, "/open/b: was not created: 1 of 5 entries were not copied");
     assert_eq!(dev.cairn(&["ls", "/open"]).ok(), "a/\n");
     assert_eq!(dev.cairn(&["snapshot", "list"]).ok(), "There are no snapshots.\n");
     assert_eq!(dev.cairn(&["trash"]).ok(), "The trash is empty.\n");

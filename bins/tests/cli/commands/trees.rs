@@ -53,7 +53,7 @@ fn a_tree_goes_round_with_modes_and_times() {
     // The second upload finds that every file exists, but does not print forty errors.
     let said = dev.cairn(&["put", "-r", "-T", "tree", "/tree"]).failed(1);
     assert_eq!(said.matches("already exists (use -f").count(), 3, "{said}");
-    says_all(&said, &["40 of them are there already", "`cairn sync`"]);
+    says_all(&said, &["40 of them already exist", "`cairn sync`"]);
     assert_eq!(summary(dev.cairn(&["sync", "tree", "cairn:/tree"])), "0 files copied (0 B), 40 unchanged");
 }
 
@@ -74,7 +74,7 @@ fn only_what_changed_is_copied_in_every_direction() {
     let sync = ["sync", "tree", "cairn:/new/tree", "--exclude", "*.tmp", "--delete"];
     let dry = dev.cairn(&[&sync[..], &["-n"]].concat()).ok();
     says_all(&dry, &["copy    /new/tree/d0/e0/f0", "delete  /new/tree/d1/e1/f1"]);
-    let planned = "not done, since this is a dry run: 1 files copied (5 B), 1 deleted, 10 unchanged";
+    let planned = "dry run, nothing was changed: 1 files copied (5 B), 1 deleted, 10 unchanged";
     assert_eq!((dry.lines().count(), dry.lines().last()), (3, Some(planned)));
     assert_eq!(summary(dev.cairn(&sync)), "1 files copied (5 B), 1 deleted, 10 unchanged");
     assert_eq!(summary(dev.cairn(&[&sync[..], &["-c"]].concat())), "1 files copied (24 B), 10 unchanged");
@@ -94,7 +94,7 @@ fn only_what_changed_is_copied_in_every_direction() {
 fn sync_refuses_what_could_destroy() {
     let dev = Dev::start();
     tree(&dev, 1);
-    dev.cairn(&["sync", "tree", "/tree"]).refused(2, "say which one is in the cluster");
+    dev.cairn(&["sync", "tree", "/tree"]).refused(2, "specify which directory is in the cluster");
     // A missing source does not empty the target.
     dev.cairn(&["sync", "tree", "cairn:/tree"]).ok();
     dev.cairn(&["sync", "nothing", "cairn:/tree", "--delete"]).failed(2);
@@ -104,7 +104,7 @@ fn sync_refuses_what_could_destroy() {
     fs::remove_dir_all(dev.home().join("tree/d0")).unwrap();
     fs::write(dev.home().join("tree/d0"), b"a file").unwrap();
     dev.cairn(&["sync", "tree", "cairn:/tree"])
-        .refused(3, "/tree/d0: is a directory there; --delete replaces it");
+        .refused(3, "/tree/d0: is a directory in the target; --delete replaces it");
     dev.cairn(&["sync", "tree", "cairn:/tree", "--delete"]).ok();
     assert_eq!(dev.cairn(&["cat", "/tree/d0"]).ok(), "a file");
 }
@@ -131,7 +131,7 @@ fn what_sync_leaves_out_or_did_not_find_is_not_deleted() {
     assert!(dry.err.contains("would be refused") && summary(dry).contains("3 deleted"));
     // The source is not empty, but lacks most of the target's files.
     dev.local("tree/d1/new", b"new");
-    dev.cairn(&sync).refused(3, "take away 12 of the 12 files of /tree");
+    dev.cairn(&sync).refused(3, "would delete 12 of the 12 files of /tree");
     assert!(dev.cairn(&["stat", "/tree/d1/new"]).code == 2, "nothing is copied either");
     dev.cairn(&[&sync[..], &["--max-delete", "11"]].concat()).failed(3);
     assert_eq!(dev.cairn(&["find", "/tree", "-type", "f"]).ok().lines().count(), 12);
@@ -159,7 +159,7 @@ fn what_vanishes_while_sync_runs_is_left_out() {
     let dev = Dev::start();
     let spool = dev.directory("spool");
     let mut target = String::from("/spool");
-    let said = eventually("a file goes that was found and not copied yet", || {
+    let said = eventually("a file is deleted after it was listed and before it is copied", || {
         for n in 0..300 {
             fs::write(spool.join(format!("{n:03}")), b"mail").unwrap();
         }
@@ -174,7 +174,7 @@ fn what_vanishes_while_sync_runs_is_left_out() {
         let said = Done::after(sync).ok();
         (is_in_time && !said.contains("300 files copied")).then_some(said)
     });
-    says_all(&said, &["299 files copied", "1 vanished meanwhile"]);
+    says_all(&said, &["299 files copied", "1 vanished during the sync"]);
 }
 
 #[test]
@@ -193,7 +193,7 @@ fn what_sync_cannot_copy_keeps_what_has_its_name() {
         dev.local(&format!("local/{name}"), b"the only copy");
     }
     let done = dev.cairn(&["sync", "cairn:/a", "local", "--delete"]);
-    assert!(done.err.contains("/a/pipe: left out, not a file or directory"), "{}", done.err);
+    assert!(done.err.contains("/a/pipe: skipped, not a file or directory"), "{}", done.err);
     assert_eq!((done.code, done.text().trim()), (1, "0 files copied (0 B), 1 deleted"));
     for (name, stays) in [("pipe", true), ("socket", true), ("sub/file", true), ("other", false)] {
         assert_eq!(dev.home().join("local").join(name).exists(), stays, "{name}");

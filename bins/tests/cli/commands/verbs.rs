@@ -20,7 +20,7 @@ fn copies_share_their_data_and_go_their_own_ways() {
     dev.assert_has("/joined", &bytes.repeat(2));
     dev.cairn(&["checksum", "--verify", "/joined"]).ok();
     dev.cairn(&["status", "--wait"]).ok();
-    assert!(dev.cairn(&["fsck"]).ok().contains("as they should be"));
+    assert!(dev.cairn(&["fsck"]).ok().contains("All chunks are healthy"));
 
     let said = dev.cairn(&["cp", "/joined", "/e/a"]).failed(3);
     assert_eq!(said, "cairn: /e/a: already exists (use -f to replace a file)");

@@ -89,7 +89,7 @@ fn a_write_keeps_the_time_at_which_it_was_made() {
         file.write_all(b"bytes").unwrap();
         let written = file.metadata().unwrap();
         let is_later = |time: SystemTime| time.elapsed().is_ok_and(|since| since.as_millis() > 5);
-        until("the clock goes on", || is_later(written.modified().unwrap()));
+        until("the clock advances", || is_later(written.modified().unwrap()));
         drop(file);
         for mount in [&here, &there] {
             assert_eq!(times(fs::metadata(mount.path(name)).unwrap()), times(written.clone()), "{name}");
@@ -116,7 +116,7 @@ fn open_files_go_on_after_the_cluster_took_nothing() {
 
     cluster.start_servers();
     for file in [&mut placed, &mut added, &mut synced] {
-        eventually("the next write is taken", || file.write_all(b"next\n").ok());
+        eventually("the next write succeeds", || file.write_all(b"next\n").ok());
         file.sync_all().unwrap();
     }
     // A failed positional write is kept, because the program's later writes follow it. A failed append is
@@ -217,7 +217,7 @@ fn what_was_just_written_is_read_without_any_chunkserver() {
     appending(&here, "new", OFlags::empty()).write_all(&bytes).unwrap();
     cluster.kill_servers();
     // The mount's cached state of the file is valid for one second after each open.
-    eventually("it is read", || fs::read(here.path("new")).ok().filter(|read| *read == bytes));
+    eventually("the file is read", || fs::read(here.path("new")).ok().filter(|read| *read == bytes));
 }
 
 #[test]

@@ -47,7 +47,7 @@ fn programs_stay_in_their_directory_when_another_takes_its_name() {
     assert_eq!(make(&deleted, "lost"), Err(Errno::NOENT));
     assert_eq!(mkdirat(&deleted, "lost", Mode::RWXU), Err(Errno::NOENT));
     assert_eq!(unlinkat(&deleted, "theirs", AtFlags::REMOVEDIR), Err(Errno::NOENT));
-    until("it has no name", || deleted.metadata().unwrap().nlink() == 0);
+    until("the directory's link count is 0", || deleted.metadata().unwrap().nlink() == 0);
     assert_eq!(names(&mount.path("aside/site")), ["again", "theirs"]);
 }
 

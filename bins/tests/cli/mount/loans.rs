@@ -50,7 +50,7 @@ fn another_machine_sees_all_of_a_new_tree_at_once() {
     let between = records(&dev);
     unpack(&one.path("fast"));
     assert!(between - before >= 4 * FILES, "`-o noloans` took {} records", between - before);
-    assert!(records(&dev) - between < 4 * FILES, "loans took {} records", records(&dev) - between);
+    assert!(records(&dev) - between < 4 * FILES, "delegations took {} records", records(&dev) - between);
     fs::create_dir(one.path("fresh")).unwrap();
     fs::write(one.path("fresh/file"), b"closed").unwrap();
     assert_eq!(fs::read(other.path("fresh/file")).unwrap(), b"closed");
@@ -89,7 +89,7 @@ fn what_was_synced_outlives_a_mount_and_others_hear_for_whom_they_wait() {
     file.sync_all().unwrap();
     drop(process);
     let _waits = Killed(dev.cairn_command(&["ls", "/new"]).stdout(Stdio::null()).spawn().unwrap());
-    let recall = eventually("somebody waits", || dev.json(&["status"])["recalls"].get(0).cloned());
+    let recall = eventually("a client waits for the recall", || dev.json(&["status"])["recalls"].get(0).cloned());
     assert!(recall["host"].as_str().is_some_and(|host| !host.is_empty()), "{recall}");
     assert_eq!(dev.cairn(&["cat", "/new/synced"]).ok(), "synced");
     assert_eq!(dev.cairn(&["cat", "/new/before"]).ok(), "closed before");

@@ -28,7 +28,7 @@ pub(crate) fn may_mount() -> bool {
         .is_some_and(|bits| bits & ADMIN != 0);
     let may = is_admin && File::options().read(true).write(true).open("/dev/fuse").is_ok();
     if !may {
-        let _ = writeln!(io::stderr(), "left out: this machine lets this user mount nothing");
+        let _ = writeln!(io::stderr(), "skipped: this user is not permitted to mount on this machine");
     }
     may
 }
@@ -123,7 +123,7 @@ fn any_program_reads_what_is_there() {
     assert_eq!(listed, many);
 
     let path = mount.path("dir/größer als ein Paket");
-    assert!(fs::read(&path).unwrap() == large, "other bytes than were stored");
+    assert!(fs::read(&path).unwrap() == large, "the bytes read differ from those stored");
     assert_eq!(fs::read(mount.path("dir/empty")).unwrap(), b"");
     let file = File::open(&path).unwrap();
     for offset in [2_000_000_u64, 3, 1_048_570, large.len() as u64 - 5, large.len() as u64 + 9] {
@@ -158,7 +158,7 @@ fn what_changes_in_the_cluster_shows_and_open_files_stay() {
     // A new open sees the replacement. A file that is already open keeps its old contents.
     until("the new file", || fs::read(mount.path("file")).is_ok_and(|read| read == b"second, and longer"));
     assert_eq!(io::read_to_string(&old).unwrap(), "first");
-    until("it has no name any more", || old.metadata().unwrap().nlink() == 0);
+    until("the old file's link count is 0", || old.metadata().unwrap().nlink() == 0);
     assert_eq!(fs::read_to_string(mount.path("log")).unwrap(), "one\ntwo\n");
     until("the next line", || log.read_line(&mut line).unwrap() > 0);
     assert_eq!(line, "one\ntwo\n");
@@ -238,8 +238,8 @@ fn what_cannot_be_kept_is_refused() {
     let dev = Dev::start();
     let at = dev.local("file", b"x");
     let directory = dev.home().to_str().unwrap();
-    dev.cairn(&["mount", directory, "-o", "big"]).refused(2, "no such option");
-    dev.cairn(&["mount", &at]).refused(2, "is no directory");
+    dev.cairn(&["mount", directory, "-o", "big"]).refused(2, "unknown mount option");
+    dev.cairn(&["mount", &at]).refused(2, "is not a directory");
     dev.cairn(&["mount", directory, "--path", "/nowhere"]).refused(2, "/nowhere");
     dev.cairn(&["mount", directory, "--log", "no/such/log"]).refused(2, "no/such/log");
     assert!(fs::metadata(directory).is_ok());

@@ -23,7 +23,7 @@ fn what_programs_write_is_there_for_everybody() {
     fs::write(mount.path("large"), &large).unwrap();
     let local = dev.home().join("copy");
     dev.cairn(&["get", "/large", local.to_str().unwrap()]).ok();
-    assert!(fs::read(local).unwrap() == large, "other bytes than were written");
+    assert!(fs::read(local).unwrap() == large, "the bytes read differ from those written");
 
     // Save as an editor does: rename a new file over the old one.
     fs::write(mount.path("new"), b"saved").unwrap();
@@ -58,7 +58,7 @@ fn names_come_and_go_under_open_files() {
     open.seek(SeekFrom::Start(0)).unwrap();
     let text = io::read_to_string(&open).unwrap();
     assert_eq!((&*text, open.metadata().unwrap().nlink()), ("before and after", 0));
-    assert_eq!(dev.cairn(&["--json", "trash"]).json().len(), 0, "nobody is to find it there");
+    assert_eq!(dev.cairn(&["--json", "trash"]).json().len(), 0, "unlinked files do not go to the trash");
 
     let exists = File::create_new(mount.path("one")).and_then(|_| File::create_new(mount.path("one")));
     assert_eq!(exists.unwrap_err().kind(), ErrorKind::AlreadyExists);
@@ -84,10 +84,10 @@ fn two_machines_lock_and_add_to_one_file() {
     one.write_all(b"here\n").unwrap();
     flock(&one, FlockOperation::Unlock).unwrap();
     flock(&other, FlockOperation::LockExclusive).unwrap();
-    assert_eq!(fs::read(there.path("log")).unwrap(), b"here\n", "what was written under the lock");
+    assert_eq!(fs::read(there.path("log")).unwrap(), b"here\n", "writes under the lock are visible");
     other.write_all(b"there\n").unwrap();
     drop(other);
-    eventually("whoever closes a file lets go of it", || {
+    eventually("closing the file releases its lock", || {
         flock(&one, FlockOperation::NonBlockingLockShared).ok()
     });
     one.write_all(b"here again\n").unwrap();

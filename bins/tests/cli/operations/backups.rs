@@ -24,7 +24,7 @@ fn a_cluster_goes_on_from_a_backup_of_its_running_master() {
         let said = cluster.run(MASTER, &["backup", "master", &backup]).ok();
         assert!(said.contains("2 files") && said.contains(&format!("{} directories", number + 7)), "{said}");
     }
-    cluster.run(MASTER, &["backup", "master", "backup-29"]).refused(2, "is there already");
+    cluster.run(MASTER, &["backup", "master", "backup-29"]).refused(2, "already exists");
     store(&cluster, "/after", b"stored after the backup");
     // This fills the log file's chunk, which is then sealed.
     cluster.cairn_with(&["append", "/log"], lines("b").as_bytes()).ok();
@@ -36,7 +36,7 @@ fn a_cluster_goes_on_from_a_backup_of_its_running_master() {
     says(&cluster.run(MASTER, &["restore", "backup-29", "master"]).ok(), "--accept-backup");
     cluster.master_daemon.start();
     let status = || cluster.cairn(&["status", "--timeout", "2"]).text();
-    until("the chunkservers say that the log was longer", || status().contains("OUTDATED"));
+    until("the chunkservers report that the master's log is outdated", || status().contains("OUTDATED"));
     assert_eq!(cluster.master_daemon.terminate(), 0);
     let ports = ["--listen", "127.0.0.1:0", "--http-listen", "127.0.0.1:0"];
     cluster.run(MASTER, &[&["--data", "master", "--accept-backup"][..], &ports].concat()).ok();
@@ -54,7 +54,7 @@ fn a_cluster_goes_on_from_a_backup_of_its_running_master() {
     assert!(lines("b").starts_with(since) && length.is_multiple_of(1_000), "{length} bytes since");
 
     // Chunks stored after the backup are kept as strays and can be inspected.
-    let strays = eventually("all three tell what the log does not know", || {
+    let strays = eventually("all three chunkservers report the stray chunk", || {
         let mut strays = cluster.cairn(&["fsck", "--strays", "--json"]).json();
         strays.retain(|stray| stray["length"] == 23);
         (strays.len() == 3).then_some(strays)
@@ -70,7 +70,7 @@ fn damaged_backups_are_named_and_not_restored() {
     flip_bit(&cluster.data(&format!("backup/master-{:020}.log", 1)), 70);
     cluster.run(MASTER, &["restore", "backup", "again"]).refused_all(1, &["master-0", "byte"]);
     assert!(!cluster.data("again/cairn-master").exists(), "no master must start on it");
-    cluster.run(MASTER, &["restore", "file", "again"]).refused(2, "name the directory of a master");
+    cluster.run(MASTER, &["restore", "file", "again"]).refused(2, "specify the directory of a master");
 }
 
 #[test]
@@ -82,7 +82,7 @@ fn a_backup_of_a_closed_cluster_has_its_authority() {
     let backup = cluster.data("backup/cairn-master-authority");
     assert!(fs::read(&backup).unwrap() == fs::read(cluster.data("master/cairn-master-authority")).unwrap());
     assert_eq!(mode(&backup) & 0o777, 0o600);
-    assert!(!cluster.data("backup/cairn-master-invitation").exists(), "it may have been used since");
+    assert!(!cluster.data("backup/cairn-master-invitation").exists(), "the invitation may have been used since the backup");
 
     fs::rename(cluster.data("master"), cluster.data("lost")).unwrap();
     let said = cluster.run(MASTER, &["restore", "backup", "master"]).ok();

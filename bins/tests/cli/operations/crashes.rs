@@ -56,11 +56,11 @@ fn an_upload_survives_the_loss_of_a_chunkserver_and_the_cluster_repairs_itself()
     cluster.assert_has("/file", &bytes);
 
     // The remaining chunkservers re-replicate the lost replicas.
-    cluster.wait_for("the others repair", |status| is_replicated(status) && servers(status, false) > 0);
+    cluster.wait_for("the other chunkservers repair the chunks", |status| is_replicated(status) && servers(status, false) > 0);
     // The lost chunkserver is no longer needed, so the status names it once and has no table row for it.
     let text = cluster.cairn(&["status"]).ok();
     let lost = cluster.servers[victim].address();
-    assert!(text.contains(&format!("3 live of 4; dead, and not needed any more: {lost}\n")), "{text}");
+    assert!(text.contains(&format!("3 live of 4; dead and no longer needed: {lost}\n")), "{text}");
     assert!(!text.contains(" DEAD ") && text.matches(lost).count() == 1, "{text}");
     // After a kill, the master recovers all files and relearns the chunk locations.
     cluster.master_daemon.restart();
@@ -74,7 +74,7 @@ fn a_client_that_dies_leaves_no_file() {
     let cluster = Daemons::start(3);
     let mut put = cluster.spawn(&["put", "-", "/file"]);
     put.stdin.as_mut().unwrap().write_all(&noise(8, 3 * 1024 * 1024)).unwrap();
-    cluster.wait_for("the upload is under way", |status| status["uploads"] == 1);
+    cluster.wait_for("the upload has started", |status| status["uploads"] == 1);
     drop(Killed(put));
     cluster.cairn(&["stat", "/file"]).failed(2);
     cluster.put("/file", b"the name is free");
@@ -100,7 +100,7 @@ fn too_few_chunkservers_refuse_the_write() {
     let mut cluster = Daemons::start(3);
     cluster.servers[0].kill();
     cluster.servers[1].kill();
-    cluster.wait_for("the master misses them", |status| servers(status, true) == 1);
+    cluster.wait_for("the master declares both dead", |status| servers(status, true) == 1);
     let put = cluster.cairn_with(&["put", "--timeout", "2", "-", "/file"], b"bytes");
     put.refused(4, "not enough chunkservers");
     cluster.cairn(&["stat", "/file"]).failed(2);

@@ -52,9 +52,9 @@ fn a_machine_that_lacks_something_is_told_what_to_change() {
     assert_eq!(done.code, 1, "{problems:?}");
     let expected = [
         format!("master: listen {taken}: "),
-        format!("master: the master at {address} can't"),
+        format!("master: the master at {address} is unreachable"),
         "chunkserver: missing: ".into(),
-        format!("chunkserver: the master at {address} can't"),
+        format!("chunkserver: the master at {address} is unreachable"),
     ];
     assert_eq!(problems.len(), expected.len(), "{problems:?}");
     for expected in &expected {

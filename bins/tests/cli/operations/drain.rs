@@ -24,7 +24,7 @@ fn an_emptied_chunkserver_can_be_thrown_away() {
     cluster.servers[leaver].kill();
     fs::remove_dir_all(cluster.data(&format!("cs{}", leaver + 1))).unwrap();
     cluster.assert_has("/file", &bytes);
-    eventually("nobody misses it", || {
+    eventually("the chunkserver is removed from the status", || {
         let status = cluster.status()?;
         assert_eq!((&status["under_replicated"], &status["missing"]), (&0.into(), &0.into()));
         (status["servers"].as_array()?.len() == 3).then_some(())

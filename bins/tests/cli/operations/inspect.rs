@@ -19,7 +19,7 @@ fn checkpoints_and_logs_are_printed_and_verified() {
     assert!(inspect(&directory, &["log"]).ok().contains("Format"));
     cluster.cairn(&["put", &cluster.local("file", b"four"), "/kept file"]).ok();
     // Every change eventually reaches a checkpoint, after which the older log segments are deleted.
-    until("two checkpoints after the file, and a log without its beginning", || {
+    until("two checkpoints exist and the first log segment is deleted", || {
         cluster.cairn(&["mkdir", "-p", "/some/directory/that/is/removed"]).ok();
         cluster.cairn(&["rm", "-r", "/some"]).ok();
         let begins = directory.join(format!("master-{:020}.log", 1)).exists();

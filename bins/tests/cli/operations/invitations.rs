@@ -16,15 +16,15 @@ fn a_master_that_serves_others_does_not_invite_them_to_their_own_machines() {
         home.run(MASTER, &[&["--config", "m.yaml", "secure"], more].concat())
     };
     let said = home.run(MASTER, &["--data", "data", "secure"]);
-    says_all(&said.err, &["Only members on this machine", "--config"]);
+    says_all(&said.err, &["works only on this machine", "--config"]);
     assert_eq!(masters(&said.ok()), ["127.0.0.1:7400"]);
 
     let advertised = "advertise: m1.example:7400\n";
     let said = secure_with(advertised, &[]);
-    assert!(!said.err.contains("Only members"), "{}", said.err);
+    assert!(!said.err.contains("only on this machine"), "{}", said.err);
     assert_eq!(masters(&said.ok()), ["m1.example:7400"]);
     let local = secure_with(advertised, &["--address", "127.0.0.1:7400"]);
-    local.refused(2, "means another machine to each member");
+    local.refused(2, "is a loopback address, but this master serves other machines");
     secure_with("advertise: localhost:7400\n", &[]).failed(2);
     let said = secure_with(&format!("{advertised}masters: [m1.example:7400, m2.example:7400]\n"), &[]).ok();
     assert_eq!(masters(&said), ["m1.example:7400", "m2.example:7400"]);
@@ -38,7 +38,7 @@ fn an_identity_is_kept_where_commands_look_for_it_and_others_are_sent_where_mast
     cluster.master_daemon.restart_with(&["--advertise", "m1.example:7400"]);
     let named =
         |arguments: &[&str]| cluster.cairn_command(arguments).env("CAIRN_IDENTITY", "keys/root").done();
-    assert!(named(&["join", line(&said)]).ok().contains("keys/root proves it"));
+    assert!(named(&["join", line(&said)]).ok().contains("your identity is saved in keys/root"));
     assert!(home.join("keys/root").exists() && !home.join(".config").exists());
     // The inviter reaches the master on a loopback address, but the invitation must contain the advertised
     // one.

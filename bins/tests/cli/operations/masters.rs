@@ -4,7 +4,7 @@ use super::*;
 
 /// Waits until there are exactly `count` masters, all of them live, caught-up voters, and returns them.
 fn sound(cluster: &Daemons, count: usize) -> Vec<Value> {
-    eventually("all masters have everything", || {
+    eventually("all masters have caught up", || {
         let masters = cluster.status()?["masters"].as_array()?.clone();
         let is_sound =
             |master: &Value| master["votes"] == true && master["live"] == true && master["behind"] == 0;
@@ -30,7 +30,7 @@ fn whichever_master_is_lost_the_cluster_goes_on() {
     cluster.cairn(&["--user", "somebody", "admin", "masters", "add", &addresses[0]]).failed(3);
     for address in &addresses {
         let said = cluster.cairn(&["admin", "masters", "add", address]).ok();
-        assert_eq!(said, format!("{address} has everything, and a vote.\n"));
+        assert_eq!(said, format!("{address} has caught up and is a voter.\n"));
     }
 
     // Each round kills the leader. Every other round also wipes its disk.
@@ -53,7 +53,7 @@ fn whichever_master_is_lost_the_cluster_goes_on() {
     let first = leader(&masters).to_owned();
     cluster.cairn(&["admin", "masters", "remove", &first]).ok();
     assert!(sound(&cluster, 2).iter().all(|master| master["address"] != *first));
-    cluster.cairn(&["admin", "masters", "remove", &first]).refused(2, "is none of the masters");
+    cluster.cairn(&["admin", "masters", "remove", &first]).refused(2, "is not one of the masters");
     cluster.cairn(&["mkdir", "/after"]).ok();
 }
 
@@ -61,7 +61,7 @@ fn whichever_master_is_lost_the_cluster_goes_on() {
 fn a_blank_directory_becomes_a_cluster_only_if_no_other_master_is_named_or_when_told() {
     let mut cluster = Daemons::start(1);
     let id = |cluster: &Daemons| cluster.status().map(|status| status["cluster"].clone());
-    let first = id(&cluster).expect("it serves");
+    let first = id(&cluster).expect("the master is serving");
     // Nothing listens on port 1. The master must still start if `--new-cluster` is left in a unit file.
     cluster.master_daemon.restart_with(&["--masters", "127.0.0.1:1", "--new-cluster"]);
     cluster.wait_settled();
@@ -77,13 +77,13 @@ fn a_blank_directory_becomes_a_cluster_only_if_no_other_master_is_named_or_when_
     fs::create_dir(&data).unwrap();
     cluster.master_daemon.start();
     let waits = "this master waits to be taken into a cluster";
-    until("it says that it waits", || cluster.master_daemon.log().contains(waits));
+    until("the master logs that it is waiting", || cluster.master_daemon.log().contains(waits));
     assert!(cluster.cairn(&["--timeout", "1", "status"]).failed(4).contains(waits));
     assert!(cluster.master_daemon.log().contains("start it once with --new-cluster"));
     assert!(!data.join("cairn-master").exists());
 
     cluster.master_daemon.restart_with(&["--new-cluster"]);
-    until("a new cluster is made", || data.join("cairn-master").exists());
+    until("a new cluster is created", || data.join("cairn-master").exists());
 
     cluster.master_daemon.kill();
     fs::remove_dir_all(&data).unwrap();
@@ -103,17 +103,17 @@ fn a_command_finds_masters_that_it_was_not_told_of_and_reads_while_none_leads() 
     cluster.master_daemon.kill();
     cluster.cairn(&["--master", &first, "mkdir", "/found"]).ok();
     cluster.cairn(&["--stale", "5s", "rm", "/file"]).refused(2, "only read");
-    cluster.cairn(&["--stale", "soon", "ls", "/"]).refused(2, "give a time");
+    cluster.cairn(&["--stale", "soon", "ls", "/"]).refused(2, "specify a time");
 
     // A later change ensures that the surviving master knows that /found is committed.
     cluster.cairn(&["chmod", "700", "/found"]).ok();
     others[0].kill();
-    let said = eventually("it says that none leads", || {
+    let said = eventually("the command reports that there is no leader", || {
         let listed = cluster.cairn(&["--stale", "1s", "ls", "/"]);
         assert_eq!(listed.text(), "file\nfound/\n");
-        listed.err.contains("no master leads").then_some(listed.err)
+        listed.err.contains("no leader").then_some(listed.err)
     });
-    says(&said, "this is how things were up to");
+    says(&said, "these results may be up to");
     assert!(cluster.cairn(&["--quiet", "--stale", "1s", "cat", "/file"]).bytes() == bytes);
     cluster.cairn(&["--timeout", "1", "ls", "/"]).failed(4);
 }

@@ -9,7 +9,7 @@ pub(crate) fn cairn(home: &Path, master: &str, arguments: &[&str]) -> Done {
 
 /// Extracts the invitation from a command's output.
 pub(crate) fn line(said: &str) -> &str {
-    said.split_whitespace().next_back().expect("a line")
+    said.split_whitespace().next_back().expect("an invitation")
 }
 
 /// Creates a certificate authority, which the master uses from its next start. Returns the output, which
@@ -127,7 +127,7 @@ fn a_closed_cluster_needs_members_first() {
     let second = master(&["secure", "--address", "m1.example:7400"]).ok();
     assert!(first != second && first.starts_with("cairn join cairn1-"), "{first}");
     for wrong in ["cairn1-", "nonsense", &first.trim()[..60]] {
-        cairn(home.path(), "127.0.0.1:1", &["join", wrong]).refused(2, "no invitation");
+        cairn(home.path(), "127.0.0.1:1", &["join", wrong]).refused(2, "invalid invitation");
     }
 }
 
@@ -152,8 +152,8 @@ fn small_files_of_members_share_chunks_which_the_master_cleans() {
     ann(&["trash", "empty"]).ok();
     let part = || ann(&["stat", "--json", "/many/199"]).json()[0]["chunks"][0].clone();
     let before = part();
-    assert_eq!(before["crc32"], "00000000", "the checksum of the chunk is of its neighbours, too");
-    until("what is left has moved", || {
+    assert_eq!(before["crc32"], "00000000", "the chunk's checksum also covers other files, so it is hidden");
+    until("compaction has moved the remaining files", || {
         assert_eq!(ann(&["clean", "--json"]).json()[0]["asked"], true);
         part()["chunk"] != before["chunk"]
     });

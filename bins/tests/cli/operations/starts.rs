@@ -12,7 +12,7 @@ fn settings_are_checked_without_a_start() {
     let check = |program, arguments: &[&str]| ends(program, &home, &[&["--check"], arguments].concat());
     for program in [MASTER, CHUNKSERVER] {
         let done = check(program, &["--data", "/not/there"]);
-        assert!(done.code == 0 && done.err.ends_with("The settings can be used.\n"), "{done:?}");
+        assert!(done.code == 0 && done.err.ends_with("The configuration is valid.\n"), "{done:?}");
         check(program, &["--listen", "0.0.0.0:0"]).refused(2, "insecure_any_interface");
     }
     let file = home.local("m.yaml", b"undelete: 5\n");
@@ -59,7 +59,7 @@ fn a_daemon_without_its_parent() {
     for program in [MASTER, CHUNKSERVER] {
         let said =
             home.run(program, &["--data", &data, "--end-with-parent", &i32::MAX.to_string()]).failed(2);
-        assert!(said.ends_with("process 2147483647, which started this one, has ended"), "{said}");
+        assert!(said.ends_with("the parent process 2147483647 has ended"), "{said}");
     }
     assert!(fs::read_dir(&data).unwrap().next().is_none());
 }
@@ -128,7 +128,7 @@ fn blank_directories_where_formatted_ones_are_required() {
     for program in [MASTER, CHUNKSERVER] {
         let blank = directory(&home, name_of(program));
         let said = sentence(program, &home, &["--data", &blank, "--require-formatted"]);
-        assert!(said.contains("mount what belongs there"), "{said}");
+        assert!(said.contains("mount the correct disk"), "{said}");
         assert_eq!(fs::read_dir(&blank).unwrap().count(), 0);
     }
 }
@@ -146,15 +146,15 @@ fn settings_out_of_range() {
     insta::assert_snapshot!(said, @"cairn-chunkserver: [home]/server.yaml: line 1: tuning.append_window_bytes is 4096; it must be at least twice the largest frame of a client, which is 1048576");
     for (bad, why) in [
         ("localhost", "the port is missing"),
-        ("http://localhost:7400", "a host stands alone, without `http://`"),
+        ("http://localhost:7400", "write the host without `http://`"),
     ] {
         let said = sentence(CHUNKSERVER, &home, &["--data", &data, "--master", bad]);
-        let expected = format!("masters: {bad:?} is not a master's address: give host:port ({why})");
+        let expected = format!("masters: {bad:?} is not a master's address: use host:port ({why})");
         assert_eq!(said, format!("cairn-chunkserver: {expected}"));
     }
     for program in [MASTER, CHUNKSERVER] {
         let said = sentence(program, &home, &["--data", &data, "--log-filter", "((("]);
-        assert!(said.contains("log_filter: \"(((\" is no filter"), "{said}");
+        assert!(said.contains("log_filter: \"(((\" is not a valid filter"), "{said}");
     }
     assert_eq!(fs::read_dir(&data).unwrap().count(), 0);
 }
@@ -229,17 +229,17 @@ fn a_chunkserver_waits_for_its_master_and_ends_when_told() {
     daemon.args(["--master", "127.0.0.1:1", "--ports-file"]).arg(&ports);
     daemon.stderr(File::create(home.path().join("log")).unwrap());
     let mut process = Killed(daemon.spawn().unwrap());
-    until("it binds its ports", || ports.exists());
+    until("the chunkserver binds its ports", || ports.exists());
     assert!(process.0.try_wait().unwrap().is_none());
     let log = || fs::read_to_string(home.path().join("log")).unwrap();
     let unreachable = "no session with the master at 127.0.0.1:1: ";
-    until("it says that nobody is there", || log().contains(unreachable));
+    until("the chunkserver logs that the master is unreachable", || log().contains(unreachable));
     let started = Instant::now();
     assert_eq!(process.end(Signal::TERM), 0, "{}", log());
     let bound = fs::read_to_string(&ports).unwrap();
     let bound = bound.trim().strip_prefix("listen=").unwrap();
     let told =
-        [format!("data is served on {bound}, /health and /metrics nowhere; volumes: 1"), "SIGTERM".into()];
+        [format!("data is served on {bound}, /health and /metrics are disabled; volumes: 1"), "SIGTERM".into()];
     for said in told.iter().map(String::as_str).chain([unreachable]) {
         assert_eq!(log().matches(said).count(), 1, "{said}: {}", log());
     }
@@ -257,11 +257,11 @@ fn a_daemon_reads_its_settings_again_and_goes_on() {
         cluster.master_daemon.signal(Signal::HUP);
         until(expected, || cluster.master_daemon.log().contains(expected));
     };
-    said(&before, "SIGHUP: log_filter and log_format were read again\n");
-    said(&format!("{before}log_format: json\ndisk_threads: 3\n"), "needs a restart: disk_threads\"");
-    said("log_filter: (((\n", "everything stays as it is\"");
+    said(&before, "SIGHUP: reloaded log_filter and log_format\n");
+    said(&format!("{before}log_format: json\ndisk_threads: 3\n"), "need a restart: disk_threads\"");
+    said("log_filter: (((\n", "the configuration is unchanged\"");
     cluster.servers[0].signal(Signal::HUP);
-    until("chunkservers, too", || cluster.servers[0].log().contains("read again"));
+    until("the chunkserver reloads its configuration", || cluster.servers[0].log().contains("SIGHUP: reloaded"));
     cluster.cairn(&["mkdir", "/after"]).ok();
     assert_eq!((cluster.master_daemon.terminate(), cluster.servers[0].terminate()), (0, 0));
 }
@@ -272,7 +272,7 @@ fn a_directory_that_is_not_named_is_not_made_up() {
     fs::write(home.path().join("m.yaml"), "data:\n#  - /srv/cairn\nlisten: 127.0.0.1:0\n").unwrap();
     for program in [MASTER, CHUNKSERVER] {
         let said = home.run(program, &["--config", "m.yaml", "--check"]).failed(2);
-        let why = "data: no directory is named; name it, or leave the line out for the default";
+        let why = "data: no directory is named; specify one, or remove the line to use the default";
         assert!(said.ends_with(&format!("m.yaml: line 1: {why}")), "{said}");
     }
 }
@@ -283,14 +283,14 @@ fn a_closed_cluster_is_not_told_to_close_itself() {
     let check = |program, more: &[&str]| home.run(program, &[&["--check", "--data", "."], more].concat());
     let monitored = ["--closed", "--listen", "0.0.0.0:7400", "--http-listen", "0.0.0.0:7401"];
     let said = check(MASTER, &monitored).failed(2);
-    says_all(&said, &["http_listen: 0.0.0.0:7401", "the cluster stays closed"]);
-    assert!(!said.contains("this cluster is open"), "{said}");
+    says_all(&said, &["http_listen: 0.0.0.0:7401", "the cluster stays secure"]);
+    assert!(!said.contains("this cluster is insecure"), "{said}");
     check(MASTER, &[&monitored[..], &["--insecure-any-interface"]].concat()).ok();
 
     let reached = ["--listen", "0.0.0.0:7410", "--advertise", "s1.example:7410"];
-    check(CHUNKSERVER, &reached).refused_all(2, &["has not joined a closed cluster", "cairn invite servers"]);
+    check(CHUNKSERVER, &reached).refused_all(2, &["has not joined a secure cluster", "cairn invite servers"]);
     fs::write(home.path().join("cairn-volume-member"), "").unwrap();
     check(CHUNKSERVER, &reached).ok();
     let said = check(CHUNKSERVER, &[&reached[..], &["--http-listen", "0.0.0.0:7411"]].concat()).failed(2);
-    assert!(said.contains("http_listen: 0.0.0.0:7411") && !said.contains("this cluster is open"), "{said}");
+    assert!(said.contains("http_listen: 0.0.0.0:7411") && !said.contains("this cluster is insecure"), "{said}");
 }

@@ -22,20 +22,20 @@ fn written(state: &Value) -> impl Iterator<Item = u64> {
 #[test]
 fn everybody_is_told_the_same_of_what_went_through() {
     let mut cluster = Daemons::start(3);
-    until("the master has looked once, from when on it counts", || {
+    until("the master has taken its first sample", || {
         written(&cluster.json(&["stats"])).count() > 0
     });
     let bytes = noise(5, 3 * MIB as usize);
     cluster.put("/file", &bytes);
     cluster.assert_has("/file", &bytes);
-    let status = eventually("heartbeats tell of it", || {
+    let status = eventually("heartbeats report the traffic", || {
         let status = cluster.status()?;
         let sum = |key: &str| -> u64 {
             status["servers"].as_array().unwrap().iter().filter_map(|server| server[key].as_u64()).sum()
         };
         (sum("written_bytes") >= 9 * MIB && sum("read_bytes") >= 3 * MIB).then(|| status.clone())
     });
-    let state = eventually("it is in the past", || {
+    let state = eventually("the traffic appears in the history", || {
         let state = cluster.json(&["stats"]);
         (written(&state).sum::<u64>() * 5 + 100 >= 9 * MIB).then_some(state)
     });
@@ -58,13 +58,13 @@ fn everybody_is_told_the_same_of_what_went_through() {
     let html = fs::read_to_string(cluster.home().join("page.html")).unwrap();
     assert!(html.contains(r#""headline":"fully replicated""#) && html.contains(r#""minutes":1440"#));
     let refused = cluster.cairn(&["stats", "--html", "page.html"]).failed(3);
-    assert_eq!(refused, "cairn: page.html exists already (-f replaces it)");
+    assert_eq!(refused, "cairn: page.html exists already (use -f to overwrite)");
     cluster.cairn(&["stats", "--html", "page.html", "-f"]).ok();
     assert!(cluster.cairn(&["stats", "--html", "-"]).ok().ends_with("</html>\n"));
     cluster.cairn(&["stats", "--minutes", "16"]).failed(2);
 
     cluster.servers[0].kill();
-    eventually("who is missed is named", || {
+    eventually("the lost chunkserver is shown", || {
         let text = cluster.cairn(&["stats"]).ok();
         let row = text.lines().find(|line| line.starts_with(cluster.servers[0].address()))?;
         (row.contains("LOST") || row.contains("DEAD")).then_some(())
@@ -96,12 +96,12 @@ fn a_terminal_shows_one_state_after_the_other_until_ctrl_c() {
     };
     let begun = b"\x1b[H";
     while shown.windows(begun.len()).filter(|part| part == begun).count() < 3 {
-        assert!(more(&mut shown), "it ended: {}", String::from_utf8_lossy(&shown));
+        assert!(more(&mut shown), "the command exited early: {}", String::from_utf8_lossy(&shown));
     }
     send_signal(&shows.0, Signal::INT);
     while more(&mut shown) {}
     assert_eq!(shows.0.wait().unwrap().signal(), Some(Signal::INT.as_raw()));
     let shown = String::from_utf8(shown).unwrap();
-    let last = shown.rsplit_once("\x1b[?7h\x1b[?25h\x1b[?1049l").expect("the terminal is as it was").1;
+    let last = shown.rsplit_once("\x1b[?7h\x1b[?25h\x1b[?1049l").expect("the terminal is restored").1;
     assert!(last.contains("LAST 15 MINUTES") && last.contains(cluster.servers[0].address()), "{last}");
 }

@@ -137,12 +137,12 @@ fn an_operator_finds_what_a_user_complains_about() {
     let mut action = client.bucket.get_object(Some(&ann), "report");
     action.query_mut().insert("response-content-type", "text/plain");
     let reply = client.ask(action, &[], b"");
-    let id = reply.header("x-amz-request-id").expect("a number to complain with").to_owned();
+    let id = reply.header("x-amz-request-id").expect("a request id").to_owned();
     assert!(reply.text().contains(&format!("<RequestId>{id}</RequestId>")), "{}", reply.text());
     let log = gateway.log();
     let line = log.lines().find(|line| line.contains(&id)).unwrap_or_else(|| panic!("{id} is not in {log}"));
     says_all(line, &["\"ann\"", "/missing/report", "response-content-type=text", "404", "NoSuchBucket"]);
-    assert!(!log.contains("X-Amz-Signature"), "whoever reads the log could use links in it");
+    assert!(!log.contains("X-Amz-Signature"), "presigned URLs must not be usable from the log");
     assert!(client.ask(client.bucket.head_bucket(Some(&ann)), &[], b"").header("x-amz-request-id").is_some());
 }
 

@@ -82,10 +82,10 @@ fn every_call_is_answered_as_the_manual_says() {
             let (others, missing) = (told("own", Some(&eve)), told("missing", Some(&eve)));
             // An unsupported operation may be rejected before authorization.
             let is_early = |reply: &Reply| !said.starts_with("404") && !row.is_done && reply.code() == said;
-            assert!(others.status == 403 || is_early(&others), "{name} in another's bucket: {others:?}");
+            assert!(others.status == 403 || is_early(&others), "{name} in another user's bucket: {others:?}");
             let is_missing =
                 missing.code() == "404 NoSuchBucket" || row.method == "HEAD" && missing.status == 404;
-            assert!(is_missing || is_early(&missing), "{name} in no bucket: {missing:?}");
+            assert!(is_missing || is_early(&missing), "{name} in a missing bucket: {missing:?}");
         }
         if row.is_done && said != "Any access key" {
             // Access to the bucket is enough for reads, but not for changes.

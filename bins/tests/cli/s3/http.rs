@@ -6,7 +6,7 @@ use super::*;
 fn next_head(connection: &mut BufReader<TcpStream>) -> String {
     let mut head = String::new();
     while !head.ends_with("\r\n\r\n") {
-        assert!(connection.read_line(&mut head).unwrap() > 0, "it ends after {head:?}");
+        assert!(connection.read_line(&mut head).unwrap() > 0, "the connection closed after {head:?}");
     }
     let length = head.lines().find_map(|line| line.strip_prefix("content-length: "));
     let mut body = vec![0; length.map_or(0, |length| length.parse().unwrap())];

@@ -285,7 +285,7 @@ fn a_gateway_that_may_lag_lists_while_most_masters_are_gone() {
     let (gateway, ann) = (cluster.gateway_with("gateway", &["--stale", "5s"]), key(&cluster, "ann"));
     let client = new_bucket(&gateway, "photos", &ann);
     assert_eq!(client.put("may", "", b"roses").0, 200);
-    assert_eq!(client.get("may"), (200, b"roses".to_vec()), "objects are as they are now");
+    assert_eq!(client.get("may"), (200, b"roses".to_vec()), "object reads are not stale");
 
     // The surviving master is needed to commit the next changes, and so learns that the object is committed.
     cluster.master_daemon.kill();
@@ -331,11 +331,11 @@ fn nobody_gets_more_than_their_key_allows() {
 fn who_makes_the_directory_of_the_keys_first_does_not_become_root() {
     let cluster = Daemons::start(2);
     let create = ["admin", "s3-key", "create", "ann"];
-    cluster.cairn(&["admin", "s3-key", "create", ""]).refused(2, "a name");
+    cluster.cairn(&["admin", "s3-key", "create", ""]).refused(2, "the user name and group names must not be empty");
     // A user other than root can neither create a key nor leave a directory behind.
     cluster.cairn(&["--user", "eve", "admin", "s3-key", "create", "root"]).failed(2);
     // Anonymous clients act under this name.
-    cluster.cairn(&["admin", "s3-key", "create", "nobody"]).refused(2, "without a key");
+    cluster.cairn(&["admin", "s3-key", "create", "nobody"]).refused(2, "reserved for anonymous reads");
 
     cluster.cairn(&["--user", "eve", "mkdir", "-p", "/.s3/keys"]).ok();
     let planted = br#"{"secret":"known","user":"root","groups":["root"]}"#;
@@ -452,7 +452,7 @@ fn what_is_not_signed_or_not_known_is_not_done() {
 fn early_status(mut stream: TcpStream) -> String {
     stream.set_read_timeout(Some(Duration::from_secs(30))).unwrap();
     let mut status = [0; 12];
-    stream.read_exact(&mut status).expect("an answer before the rest of the body");
+    stream.read_exact(&mut status).expect("a response before the rest of the body");
     String::from_utf8_lossy(&status).into_owned()
 }
 

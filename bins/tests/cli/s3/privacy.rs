@@ -73,7 +73,7 @@ fn nothing_under_way_is_seen_and_only_its_user_ends_it() {
     let part = hers.part("merger", &upload, 1, &noise(1, 1000));
     for directory in cluster.cairn(&["ls", "/.s3"]).ok().lines() {
         let seen = cluster.cairn(&["--user", "bob", "ls", &format!("/.s3/{directory}")]);
-        assert_eq!(seen.code, 3, "bob sees what is in {directory}: {}", String::from_utf8_lossy(&seen.out));
+        assert_eq!(seen.code, 3, "bob can list {directory}: {}", String::from_utf8_lossy(&seen.out));
     }
     let uploads = |client: &Client, key| {
         let mut action = client.bucket.list_objects_v2(Some(key));
@@ -123,5 +123,5 @@ fn only_a_buckets_owner_opens_it_to_the_world() {
     public("ann", &["--off"]).ok();
     assert_eq!(nobody(), 403);
     let status = cluster.json(&["stat", "/photos"]);
-    assert_eq!(status["mode"], "0700", "it is closed to those with keys again, too");
+    assert_eq!(status["mode"], "0700", "other users with keys lose access too");
 }

@@ -24,7 +24,7 @@ fn a_delete_of_the_old_object_leaves_the_new_one() {
             delete.status
         });
         let now = client.get("x");
-        assert_eq!(now, (200, b"new".to_vec()), "round {round}, where the delete was told {told}");
+        assert_eq!(now, (200, b"new".to_vec()), "round {round}, in which the delete returned {told}");
     }
 }
 
@@ -48,7 +48,7 @@ fn many_are_deleted_in_one_step_each_only_if_it_is_meant() {
     let took = records() - before;
     assert_eq!(told.matches("<Deleted>").count(), 300, "{told}");
     assert!(took < 30, "{took} records for one request");
-    assert_eq!(cluster.cairn(&["ls", "/many"]).ok(), "kept\n", "the directory that is empty goes, too");
+    assert_eq!(cluster.cairn(&["ls", "/many"]).ok(), "kept\n", "the empty directory is deleted too");
 
     let etag = kept.header("etag").unwrap().replace('"', "&quot;");
     let one = |more: &str| delete(&format!("<Delete><Object><Key>kept</Key>{more}</Object></Delete>"));

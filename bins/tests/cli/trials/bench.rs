@@ -51,7 +51,7 @@ fn the_memory_that_files_cost_a_master_is_measured() {
         // The rest of the benchmark takes a minute, so stop at this line.
         let mut bench = Killed(bench.stdout(Stdio::piped()).spawn().unwrap());
         let mut said = lines(bench.0.stdout.take());
-        assert!(said.any(|line| line.contains("bytes of memory a file")), "{packed:?}");
+        assert!(said.any(|line| line.contains("bytes of memory per file")), "{packed:?}");
     }
 }
 

@@ -42,7 +42,7 @@ fn its_greeting_leads_to_a_page_and_to_python() {
     let mut dev = Killed(dev.spawn().unwrap());
     let lines = lines(dev.0.stdout.take());
     let greeting: Vec<String> = lines.take_while(|line| !line.starts_with("Ctrl-C")).collect();
-    let link = greeting.iter().find_map(|line| line.strip_prefix("How it does is shown at http://"));
+    let link = greeting.iter().find_map(|line| line.strip_prefix("Status page: http://"));
     let address = link.unwrap().split('/').next().unwrap();
     says(&page(address, "/"), "</html>");
     let is_python = |line: &String| line.trim_start().starts_with("python3 -c 'import pandas");

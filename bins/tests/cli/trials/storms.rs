@@ -11,7 +11,7 @@ fn storm(home: &Path, arguments: &[&str]) -> Command {
     command
 }
 
-#[expect(clippy::print_stderr, reason = "whoever runs the tests is to know what they did not prove")]
+#[expect(clippy::print_stderr, reason = "a skipped test must be visible to the developer")]
 fn skip(why: &str) {
     eprintln!("skipped: {why}");
 }
@@ -124,7 +124,7 @@ fn nothing_is_left_after(signal: Signal, network: &str) {
     }
     let mut process = Killed(child);
     let (processes, spaces) =
-        eventually("the storm and its four daemons run, and nothing else of it", || {
+        eventually("only the chaos process and its four daemons are running", || {
             Some(traces(&dir)).filter(|(processes, _)| processes.len() == 5)
         });
     // One mount namespace, one network namespace for the clients, and one for each daemon.
@@ -138,8 +138,8 @@ fn nothing_is_left_after(signal: Signal, network: &str) {
         assert!(names(&dir).is_empty());
         assert!(processes.iter().all(|process| !process.exists()), "{processes:?}");
     }
-    until("every process of the storm is gone", || processes.iter().all(|process| !process.exists()));
-    until("nobody else is in its namespaces", || {
+    until("every process of the chaos run has exited", || processes.iter().all(|process| !process.exists()));
+    until("no process remains in the run's namespaces", || {
         self::processes().iter().all(|process| namespaces(process).is_disjoint(&spaces))
     });
     assert_eq!(seen_outside(&dir), [""; 0]);
@@ -186,7 +186,7 @@ fn without_the_right_to_namespaces_a_storm_is_refused_or_does_without() {
     let Some(mut refused) = forbidden(&["net"], &refused) else { return };
     let said = refused.done().failed(2);
     assert!(said.starts_with("cairn: network namespaces are not permitted here (unshare: "), "{said}");
-    assert!(said.contains("take --network proxies"), "{said}");
+    assert!(said.contains("use --network proxies"), "{said}");
     assert!(!home.path().join("storm").exists());
 
     let arguments = ["--minutes", "0.1", "--seed", "1", "--faults", "kill,full-disk,unmount"];
