@@ -42,7 +42,7 @@ fn cold_files_take_half_the_space_survive_two_servers_and_give_it_back() {
     set.ok();
     says(&cluster.cairn(&["class", "show", "/d"]).ok(), "8.0 of 8.0 MiB erasure-coded");
     until("the files use half the space", || on_disks(&cluster, 0..7) == 12);
-    says(&cluster.cairn(&["stat", "/d/kept"]).ok(), "4+2, all 6 there");
+    says(&cluster.cairn(&["stat", "/d/kept"]).ok(), "4+2, all 6 available");
     says(&cluster.cairn(&["status"]).ok(), "8.0 MiB erasure-coded in 2 stripes, 0 degraded");
     let df = cluster.json(&["df"]);
     let mib = ["file_bytes", "saved_bytes", "parity_bytes", "dead_member_bytes"]

@@ -31,7 +31,7 @@ fn commands_on_file_contents_follow_named_links() {
     assert_eq!(dev.cairn(&["ls", "/t/current"]).ok(), "both\nf\nlatest\nnew\n");
     assert_eq!(dev.cairn(&["cat", "/t/v1/latest"]).ok(), "One\ntwo");
     assert_eq!(dev.json(&["stat", "/t/v1/f"])["mode"], "0600");
-    dev.cairn(&["cat", "/t/circle"]).refused(2, "circle");
+    dev.cairn(&["cat", "/t/circle"]).refused(2, "or a cycle");
     assert_eq!(dev.cairn(&["ls", "/t/circle"]).ok(), "circle\n");
 
     dev.cairn(&["cp", "-r", "/t", "/copy"]).ok();
