@@ -1,4 +1,5 @@
-//! `cairn-master audit`: who changed what, and who was let in or refused, in the order of time.
+//! `cairn-master audit`: prints namespace changes with their users, merged in time order with the master's
+//! record of admitted and rejected peers.
 
 use std::io::Write;
 use std::iter::Peekable;
@@ -14,17 +15,17 @@ use serde_json::{Value, json};
 
 use crate::inspect::{cluster, read_log, tell};
 
-/// An event of the trail.
+/// One entry of the audit output.
 struct Event {
     at: u64,
-    /// Who changed something; nobody in particular if somebody was let in or refused.
+    /// The user that made the change. `None` for admissions and rejections.
     user: Option<String>,
-    /// Through whom, if not by themselves: a gateway acts as root for its users.
+    /// The intermediary, if any. A gateway authenticates as root and acts for its users.
     through: Option<&'static str>,
     what: Value,
 }
 
-/// Prints what the master in `dir` knows.
+/// Prints the audit events stored in the master directory `dir`.
 pub(crate) fn audit(out: &mut impl Write, dir: &Path, json: bool) -> Result<()> {
     let cluster = cluster(dir)?;
     let mut trail = read_trail(dir)?.into_iter().peekable();
@@ -36,7 +37,8 @@ pub(crate) fn audit(out: &mut impl Write, dir: &Path, json: bool) -> Result<()> 
     print_before(out, &mut trail, u64::MAX, json)?;
     if let Some((first, _)) = segments.first().filter(|(first, _)| *first > 1) {
         tell(&format!(
-            "changes before record {first} are in a checkpoint, which does not say whose they were"
+            "changes before record {first} are not shown: they are in a checkpoint, which does not \
+            record users"
         ));
     }
     Ok(())
@@ -51,7 +53,7 @@ fn read_trail(dir: &Path) -> Result<Vec<Event>> {
             read => read.map_err(|error| usage(format!("{}: {error}", path.display())))?,
         };
         let lines = text.split(|byte| *byte == b'\n').filter(|line| !line.is_empty());
-        // A crash may have cut a line short.
+        // Skip lines that a crash truncated.
         let parsed = lines.filter_map(|line| serde_json::from_slice::<Value>(line).ok());
         events.extend(parsed.map(|line| Event {
             at: line["at"].as_u64().unwrap_or(0),
@@ -63,7 +65,8 @@ fn read_trail(dir: &Path) -> Result<Vec<Event>> {
     Ok(events)
 }
 
-/// Who made a change, if somebody did: the cluster makes others by itself.
+/// Returns the audit event for a change made by a user, or `None` for a change that the cluster made
+/// automatically.
 fn change(command: &Command) -> Result<Option<Event>> {
     let change = serde_json::to_value(redacted(command.change.clone()))?;
     let Some((name, fields)) = change.as_object().and_then(|change| change.iter().next()) else {
@@ -107,7 +110,7 @@ fn print(out: &mut impl Write, event: &Event, json: bool) -> Result<()> {
     let at = i64::try_from(event.at).ok().and_then(chrono::DateTime::from_timestamp_millis);
     let at = at.map_or_else(|| event.at.to_string(), |at| at.format("%Y-%m-%d %H:%M:%S%.3f").to_string());
     let what = event.what.as_str().map_or_else(|| event.what.to_string(), str::to_owned);
-    let through = event.through.map_or_else(String::new, |through| format!(" through {through}"));
+    let through = event.through.map_or_else(String::new, |through| format!(" via {through}"));
     let user = event.user.as_deref().map_or_else(String::new, |user| format!("{}{through}: ", escaped(user)));
     Ok(writeln!(out, "{at} {user}{}", escaped(&what))?)
 }

@@ -1,4 +1,5 @@
-//! `cairn-master secure` gives a cluster members.
+//! `cairn-master secure`: creates or imports the cluster's certificate authority, and prints the invitation
+//! with which root joins.
 
 use std::io::{Read, Write};
 use std::path::Path;
@@ -14,29 +15,30 @@ use runtime_real::daemon::{AUTHORITY, ROOT_INVITATION};
 
 use crate::inspect::tell;
 
-/// No invitation is longer.
+/// Maximum length of an invitation read from standard input, in bytes.
 const MAX_LINE: u64 = 64 * 1024;
-/// Where packages put a master's settings.
+/// The master's configuration file in a packaged installation.
 const PACKAGED: &str = "/etc/cairn/master.yaml";
-/// For so long root can join with what was printed.
+/// How long root's invitation stays valid.
 const VALID: Duration = Duration::from_secs(24 * 60 * 60);
 
-/// How a cluster gets members.
+/// Options of `cairn-master secure`.
 #[derive(Debug, clap::Args)]
 pub struct SecureArgs {
-    /// A line of `cairn invite masters`: take the authority over from the other masters.
+    /// An invitation from `cairn invite masters`, to import the certificate authority from the other masters.
     #[arg(value_name = "LINE")]
     line: Vec<String>,
-    /// Where members reach the masters, all of them [default: as the settings have it: `masters`, else `advertise`, else `listen`].
+    /// Addresses at which users and servers reach all masters [default: the first that is configured of
+    /// `masters`, `advertise` and `listen`].
     #[arg(long, value_name = "HOST:PORT[,HOST:PORT…]", value_delimiter = ',')]
     address: Vec<String>,
-    /// Make another authority in the place of the one that there is: everybody has to join again.
+    /// Replace the existing certificate authority. All users and servers must join again.
     #[arg(long, conflicts_with = "line")]
     new_authority: bool,
 }
 
-/// The invitation in words of a command line, where people paste all that they were sent; `-` for standard input, which other users of the
-/// machine can't see.
+/// Extracts the invitation from command-line words, skipping any text pasted before it. `-` reads standard
+/// input, which other users of the machine cannot see.
 pub fn pasted(words: &[String]) -> Result<String> {
     let mut typed = String::new();
     if words == ["-"] {
@@ -50,12 +52,13 @@ pub fn pasted(words: &[String]) -> Result<String> {
     Ok(words[from..].concat())
 }
 
-/// Makes the authority, or takes it over, and prints root's invitation.
+/// Creates the certificate authority if needed and prints root's invitation. Given an invitation, imports the
+/// authority instead.
 pub(crate) fn secure(out: &mut impl Write, options: &MasterOptions, args: &SecureArgs) -> Result<()> {
     let directory = &options.data;
     if !directory.is_dir() {
         let text =
-            format!("{} is no directory; name the master's with --data or --config", directory.display());
+            format!("{} is not a directory; specify the master's with --data or --config", directory.display());
         return Err(usage(text));
     }
     let path = directory.join(AUTHORITY);
@@ -69,7 +72,7 @@ pub(crate) fn secure(out: &mut impl Write, options: &MasterOptions, args: &Secur
         None => {
             let made = Authority::create()?;
             made.save(&path)?;
-            tell("This cluster has an authority now. Start the master again, and join as root:");
+            tell("Created the cluster's certificate authority. Restart the master, then join as root:");
             made
         }
     };
@@ -85,23 +88,23 @@ fn take_over(path: &Path, there: Option<&Authority>, line: &[String]) -> Result<
     let invitation: Invitation = pasted(line)?.parse().map_err(usage)?;
     if there.is_some_and(|there| there.digest() != invitation.authority) {
         let text =
-            format!("{} is the authority of another cluster; remove it if that one is gone", path.display());
+            format!("{} is the certificate authority of another cluster; remove it if that cluster is gone", path.display());
         return Err(Exit::Refused.because(text));
     }
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
     let admission = runtime.block_on(membership::join(&invitation, None))?;
     let Some(authority) = admission.authority() else {
-        return Err(usage("this invitation is not for a master; `cairn invite masters` makes one"));
+        return Err(usage("this invitation is not for a master; create one with `cairn invite masters`"));
     };
     if admission.proof.role != Role::Master || authority.digest() != invitation.authority {
-        bail!("the masters sent another authority than the one that invited");
+        bail!("the masters sent a certificate authority that does not match the invitation");
     }
     authority.save(path)?;
-    tell("This master has the cluster's authority. Start it, or start it again.");
+    tell("Imported the cluster's certificate authority. Start or restart this master.");
     Ok(())
 }
 
-/// Where members are told to dial.
+/// Returns the master addresses to put into the invitation.
 fn addresses(options: &MasterOptions, args: &SecureArgs) -> Result<Vec<String>> {
     for address in &args.address {
         check_address(address, false).map_err(|why| usage(format!("--address {address}: {why}")))?;
@@ -120,19 +123,20 @@ fn addresses(options: &MasterOptions, args: &SecureArgs) -> Result<Vec<String>> 
         || [own].into_iter().chain(all.iter().map(String::as_str)).any(|address| !is_loopback(address));
     if serves_others {
         let text = format!(
-            "{here} means another machine to each member, and this master serves others than its own: name the address under which they reach \
-             it, as `advertise` in its settings or with --address HOST:PORT"
+            "{here} is a loopback address, but this master serves other machines: set the address at which they reach \
+            it, as `advertise` in its configuration or with --address HOST:PORT"
         );
         return Err(usage(text));
     }
     tell(&format!(
-        "Only members on this machine can use this line, which has {here}. For others run this with the master's settings (--config FILE), or with \
-         --address HOST:PORT"
+        "This invitation contains {here}, so it works only on this machine. For other machines, run this command \
+            with the master's configuration (--config FILE) or with --address HOST:PORT"
     ));
     Ok(all)
 }
 
-/// The settings that the package's master has, if this is its directory and the command line says nothing of addresses.
+/// Returns the packaged master's configuration, if it uses the same data directory and no other options were
+/// given.
 fn packaged(options: &MasterOptions) -> Option<MasterOptions> {
     let plain = MasterOptions { data: options.data.clone(), ..MasterOptions::default() };
     let settings = MasterOptions::load(Path::new(PACKAGED)).ok().filter(|_| *options == plain)?;
@@ -140,18 +144,19 @@ fn packaged(options: &MasterOptions) -> Option<MasterOptions> {
     is_same.then_some(settings)
 }
 
-/// The address of the master that listens on `bound`.
+/// Returns the address at which peers can reach a master that listens on `bound`.
 fn dialled(bound: &str) -> Result<String> {
     let (_, port) = bound.rsplit_once(':').unwrap_or((bound, "7400"));
     if port == "0" {
-        return Err(usage("this master takes any free port; say with --address where members will reach it"));
+        return Err(usage("this master listens on any free port; specify its address with --address"));
     }
     if !is_any(bound) {
         return Ok(bound.to_owned());
     }
     let name = rustix::system::uname().nodename().to_string_lossy().into_owned();
     tell(&format!(
-        "Members will reach this master as {name}:{port}; if not, run this again with --address HOST:{port}"
+        "Clients and servers will reach this master at {name}:{port}; if that is wrong, run this command \
+            again with --address HOST:{port}"
     ));
     Ok(format!("{name}:{port}"))
 }

@@ -1,5 +1,5 @@
-//! What storms make use of, over all runs of this process: which requests somebody sends, which records masters write, and which marks are
-//! reached. What nobody uses, nobody checks.
+//! Coverage of all simulation runs in this process: which requests are sent, which log records the masters
+//! write, and which coverage marks are reached. Code that no run uses is not checked.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::Ordering;
@@ -12,37 +12,37 @@ use cairn_core::message::{MasterRequest, Message};
 use crate::cluster::Cluster;
 use crate::profile::Profile;
 
-/// The storms of CI: which, from which seed on, and how many.
+/// The sweeps that CI runs: profile, first seed and number of seeds.
 pub const CI: &[(Profile, u64, u64)] =
     &[(Profile::All, 1_000, 24), (Profile::Short, 1, 100), (Profile::Kept, 1, 100), (Profile::Cold, 1, 12)];
 
-/// Requests and records that no storm of CI has, and why that may be.
+/// Requests and log records that CI's runs need not reach, each with the reason.
 pub const UNREACHED: &[(&str, &str)] = &[
-    ("record.Adopt", "earlier releases wrote it; `catalog::tests` has it"),
+    ("record.Adopt", "only earlier releases wrote it; covered by `catalog::tests`"),
     ("record.BorrowSnapshot", BORROWED),
-    ("record.ForgetServer", "a server has to be away for days; `master::tests::service` has it"),
+    ("record.ForgetServer", "a server must be offline for days; covered by `master::tests::service`"),
     ("record.Invite", MEMBERS),
     ("record.Join", MEMBERS),
     ("record.Revoke", MEMBERS),
-    ("record.SetMemoryOnly", "each simulated chunkserver has a disk; `master::tests::classes` has it"),
-    ("record.SetModified", "programs use SetAttributes; `catalog::tests` has it"),
-    ("record.SkipChunkIds", "needs `--accept-backup` during a partition; `directed::split_brain` has it"),
-    ("record.Tell", "a clock has to be right for an hour; `catalog::tests::members` has it"),
-    ("request.AddMaster", "every storm with several masters begins with it, before anything is counted"),
-    ("request.AskCleaning", "only daemons heed it; `cli::secure` has it"),
+    ("record.SetMemoryOnly", "every simulated chunkserver has a disk; covered by `master::tests::classes`"),
+    ("record.SetModified", "clients use SetAttributes; covered by `catalog::tests`"),
+    ("record.SkipChunkIds", "needs `--accept-backup` during a partition; covered by `directed::split_brain`"),
+    ("record.Tell", "a clock must be correct for an hour; covered by `catalog::tests::members`"),
+    ("request.AddMaster", "sent at the start of every run with several masters, before counting begins"),
+    ("request.AskCleaning", "only the daemons act on it; covered by `cli::secure`"),
     ("request.BorrowSnapshot", BORROWED),
-    ("request.CheckClass", "the checker of classes looks at the disks; `master::tests::classes` has it"),
+    ("request.CheckClass", "the storage class checker inspects the disks; covered by `master::tests::classes`"),
     ("request.Invite", MEMBERS),
     ("request.Join", MEMBERS),
-    ("request.ListClasses", "the checker of classes asks the catalog itself"),
+    ("request.ListClasses", "the storage class checker reads the catalog directly"),
     ("request.ListMembers", MEMBERS),
-    ("request.RemoveMaster", "lost masters are taken out in storms of old disks, of which CI has a few"),
+    ("request.RemoveMaster", "lost masters are removed in outdated-disk runs, of which CI has only a few"),
     ("request.Revoke", MEMBERS),
-    ("request.SetModified", "programs use SetAttributes; `catalog::tests` has it"),
+    ("request.SetModified", "clients use SetAttributes; covered by `catalog::tests`"),
 ];
 const BORROWED: &str =
-    "only `cairn cp --at-once` asks; `catalog::tests::restores` and `cli::snapshots` have it";
-const MEMBERS: &str = "members of simulated clusters have joined before; `cli::invitations` has others join";
+    "only `cairn cp --at-once` sends it; covered by `catalog::tests::restores` and `cli::snapshots`";
+const MEMBERS: &str = "simulated principals have already joined; covered by `cli::invitations`";
 
 static USED: Mutex<BTreeMap<(&str, &str), u64>> = Mutex::new(BTreeMap::new());
 
@@ -50,7 +50,7 @@ fn count(what: &'static str, name: &'static str) {
     *USED.lock().unwrap_or_else(PoisonError::into_inner).entry((what, name)).or_default() += 1;
 }
 
-/// Counts the requests that masters are sent.
+/// Counts the requests that are sent to masters.
 pub(crate) fn watch(cluster: &Cluster) {
     cluster.world.observe_messages(|_, _, _, message| {
         if let Message::MasterRequest { body, .. } = message {
@@ -66,7 +66,7 @@ pub(crate) fn record(op: u8) {
     }
 }
 
-/// All requests, records and marks by name, and how often each was used.
+/// Returns the use count of every request, record and coverage mark, by name.
 pub fn all() -> BTreeMap<String, u64> {
     let used = USED.lock().unwrap_or_else(PoisonError::into_inner);
     let kinds = [("request", MasterRequest::NAMES), ("record", Command::NAMES)];
@@ -77,7 +77,7 @@ pub fn all() -> BTreeMap<String, u64> {
     counts.chain(marks).collect()
 }
 
-/// What of all that was never used, and has no test of its own either.
+/// Returns the names in `all` that were never used and have no directed test.
 pub fn missed(all: &BTreeMap<String, u64>) -> Vec<&str> {
     let is_missed =
         |(name, count): &(&String, &u64)| **count == 0 && !mark::DIRECTED.contains(&name.as_str());

@@ -1,4 +1,4 @@
-//! What commands print: tables for people, JSON for programs.
+//! Command output: text and tables for people, JSON for programs.
 
 use std::io::{ErrorKind, IsTerminal, Write};
 use std::sync::OnceLock;
@@ -16,10 +16,11 @@ use crate::exit::{Exit, NobodyReads};
 use crate::streams::stdout_closed;
 use crate::text::{escaped, escaped_lines};
 
-/// Why standard output, of which a process has one, did not take something, while the command had other things to do.
+/// The first error from writing to standard output in a command that continued its work. It is reported at
+/// the end.
 static LOST: OnceLock<std::io::Error> = OnceLock::new();
 
-/// How to talk.
+/// The output mode of a command.
 #[derive(Clone, Copy, Debug)]
 pub struct Output {
     /// Print JSON instead of text.
@@ -83,7 +84,7 @@ impl Output {
             }
             Err(error) if self.only_prints => Err(error.into()),
             Err(error) if error.kind() != ErrorKind::BrokenPipe => {
-                // The first reason is told at the end.
+                // The first error is reported at the end.
                 let _ = LOST.set(error);
                 Ok(())
             }
@@ -95,7 +96,7 @@ impl Output {
     pub fn end(result: Result<()>) -> Result<()> {
         match LOST.get() {
             Some(error) if result.is_ok() => {
-                let text = format!("all was done, but not all could be written to standard output: {error}");
+                let text = format!("the command succeeded, but not all of its output could be written to standard output: {error}");
                 Err(Exit::Failed.because(text))
             }
             _ => result,
@@ -201,7 +202,7 @@ pub fn status_json(status: &FileStatus) -> Value {
         "id": status.id.0,
         "type": type_of(status),
         "length": status.length,
-        // Of a directory the set-user-id bit is no permission: S3 gateways keep there that a bucket is public.
+        // On a directory, the setuid bit is not a permission: S3 gateways use it to mark a public bucket.
         "mode": format!("{:04o}", if status.directory { status.mode & !0o4000 } else { status.mode }),
         "owner": status.owner,
         "group": status.group,
@@ -213,7 +214,7 @@ pub fn status_json(status: &FileStatus) -> Value {
         "crc32": status.known_crc().map(|crc| format!("{crc:08x}")),
     });
     if status.kind != FileKind::Regular {
-        // Where a link leads, or which device it is.
+        // The target of a link, or the device number.
         value["target"] = status.notes.as_str().into();
     }
     value

@@ -1,4 +1,5 @@
-//! `cairn dev`: a whole cluster in this process, on real sockets and real disks, to play with.
+//! `cairn dev`: runs a whole cluster in this process, on real sockets and disks, for experiments and
+//! development.
 
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
@@ -22,11 +23,11 @@ use tokio::signal::unix::{SignalKind, signal};
 use crate::args::DevArgs;
 use crate::closed::{self, Entry, Founded};
 
-/// The file with the addresses of several masters.
+/// The file that lists the master addresses, if there are several masters.
 const MASTERS: &str = "masters";
-/// That with what proves that one is root, if the cluster is closed.
+/// The file with root's identity, if the cluster is secure.
 const IDENTITY: &str = "identity";
-/// A directory that is in use is waited for so long.
+/// How long to wait for a locked data directory.
 const LETS_GO_WITHIN: Duration = Duration::from_secs(3);
 
 /// Starts a master and its compactor in this process. The caller supplies it, so that this crate compiles in parallel with the daemons' library.
@@ -65,7 +66,7 @@ pub(crate) async fn run(out: Output, args: DevArgs, launch: Launcher) -> Result<
         }
         let is_alone = masters.len() == 1;
         for master in masters {
-            // Of several, each would look for another one to lead.
+            // With several masters, a clean shutdown would make each try to transfer leadership.
             if is_alone {
                 master.shutdown().await;
             } else {
@@ -115,7 +116,8 @@ async fn bring_up(cluster: &mut Running, dir: &Path, args: &DevArgs, launch: Lau
     if let Some(first) = known.first_mut().filter(|_| !args.listen.ends_with(":0")) {
         first.clone_from(&args.listen);
     }
-    // What is there has a part of what was stored, whatever is asked for today.
+    // Start all daemons that already have a directory, even if fewer were requested: they hold part of the
+    // data.
     let count = args.masters.max(u16::try_from(known.len()).unwrap_or(u16::MAX));
     let chunkservers =
         (1..).take_while(|index| *index <= args.chunkservers || chunkserver(dir, *index).exists());
@@ -123,7 +125,7 @@ async fn bring_up(cluster: &mut Running, dir: &Path, args: &DevArgs, launch: Lau
     let directories: Vec<PathBuf> = (0..count).map(|index| dir.join(master_name(index))).collect();
     let founded = args.closed.then(|| Founded::new(&directories)).transpose()?;
     for index in 0..count {
-        // Where the others look for it.
+        // Reuse the address at which the other masters expect it.
         let listen = known.get(usize::from(index)).map(String::as_str);
         let listen = listen.unwrap_or(if index == 0 { &args.listen } else { "127.0.0.1:0" });
         let started = start_master(dir, args, (index, &known), chunkservers.len(), listen, launch).await?;
@@ -131,7 +133,7 @@ async fn bring_up(cluster: &mut Running, dir: &Path, args: &DevArgs, launch: Lau
     }
     let masters = cluster.addresses();
     let entry = match founded {
-        // Another identity of this account is for another cluster.
+        // Ignore this account's identity file, which belongs to another cluster.
         None => Entry::open(masters.clone()),
         Some(founded) => {
             let file = dir.join(IDENTITY);
@@ -149,14 +151,15 @@ async fn bring_up(cluster: &mut Running, dir: &Path, args: &DevArgs, launch: Lau
     };
     let client = entry.client().connect();
     let line = if args.closed { Some(closed::invite_servers(&entry).await?) } else { None };
-    // Before masters are taken in: one that was here before changes nothing until chunkservers say that it has everything.
+    // Start the chunkservers before adding masters: a restarted master accepts no changes until chunkservers
+    // have confirmed its log.
     for index in chunkservers {
         cluster.servers.push(start_chunkserver(dir, index, &masters, line.clone()).await?);
     }
     unless_failed(cluster, unite(&client, &masters)).await?;
     if masters.len() > 1 {
         std::fs::write(dir.join(MASTERS), masters.join("\n"))
-            .context("writing down where the masters are")?;
+            .context("cannot save the master addresses")?;
     }
     for daemon in cluster.all() {
         wait_ready(daemon).await?;
@@ -202,7 +205,8 @@ async fn serve_s3(cluster: Cluster, listen: &str) -> Result<(Gateway, AccessKey)
     Ok((gateway, key))
 }
 
-/// Where the masters of a cluster are that was here before: each knows the others by these addresses.
+/// Returns the master addresses of an existing cluster. They must not change, because the masters find each
+/// other by them.
 fn known_masters(dir: &Path) -> Result<Vec<String>> {
     match std::fs::read_to_string(dir.join(MASTERS)) {
         Ok(text) => Ok(text.lines().map(str::to_owned).collect()),
@@ -211,7 +215,7 @@ fn known_masters(dir: &Path) -> Result<Vec<String>> {
     }
 }
 
-/// Makes one cluster of masters that were started each on a directory of its own.
+/// Adds the other masters to the first one's Raft group, and waits until all are voters.
 async fn unite(client: &Cluster, masters: &[String]) -> Result<()> {
     for master in &masters[1..] {
         if !client.status().await?.masters.iter().any(|there| *there.address.0 == **master) {
@@ -231,10 +235,10 @@ fn default_dir() -> Result<PathBuf> {
     set("XDG_DATA_HOME")
         .or_else(|| set("HOME").map(|home| home.join(".local/share")))
         .map(|data| data.join("cairn/dev"))
-        .ok_or_else(|| usage("neither XDG_DATA_HOME nor HOME is set; give --dir or --ephemeral"))
+        .ok_or_else(|| usage("neither XDG_DATA_HOME nor HOME is set; use --dir or --ephemeral"))
 }
 
-/// Refuses a directory with anything in it that `cairn dev` does not make.
+/// Rejects a directory that contains anything that `cairn dev` did not create.
 fn check_dir(dir: &Path) -> Result<()> {
     let fault = |what: String| usage(format!("{}: {what}", dir.display()));
     let entries = match std::fs::read_dir(dir) {
@@ -249,7 +253,7 @@ fn check_dir(dir: &Path) -> Result<()> {
             || name.starts_with("master-")
             || name.starts_with("chunkserver-");
         if name != "master" && name != "lost+found" && !is_own {
-            let what = format!("has {name:?} in it, which is not of `cairn dev`; name an empty directory");
+            let what = format!("contains {name:?}, which `cairn dev` did not create; use an empty directory");
             return Err(fault(what));
         }
     }
@@ -269,7 +273,8 @@ fn chunkserver(dir: &Path, index: u16) -> PathBuf {
     dir.join(format!("chunkserver-{index}"))
 }
 
-/// Starts a daemon. A process that was just killed may still be letting its directory go.
+/// Starts a daemon, retrying while its directory is locked: a process that was just killed may still hold the
+/// lock.
 async fn patiently<F>(mut start: impl FnMut() -> F) -> Result<Handle, StartError>
 where
     F: Future<Output = Result<Handle, StartError>>,
@@ -295,18 +300,18 @@ async fn start_master(
 ) -> Result<Handle> {
     let options = MasterOptions {
         data: make(dir.join(master_name(index)))?,
-        // Only the first one makes a cluster, and only once.
+        // Only the first master creates a cluster, and only once.
         join: index > 0 || !known.is_empty(),
         masters: known.to_vec(),
         listen: listen.to_owned(),
         closed: args.closed,
         http_listen: "127.0.0.1:0".into(),
-        // A playground restarts often and should be usable at once.
+        // A development cluster restarts often and should be usable immediately.
         tuning: MasterConfig {
             startup_grace_ms: 3_000,
             block_report_ms: 10_000,
             min_free_bytes: 64 * 1024 * 1024,
-            // No more replicas than there will ever be chunkservers to hold them.
+            // Do not require more replicas than there are chunkservers.
             replication: MasterConfig::default()
                 .replication
                 .min(u8::try_from(chunkservers).unwrap_or(u8::MAX)),
@@ -317,9 +322,9 @@ async fn start_master(
     patiently(|| launch(options.clone())).await.map_err(|error| {
         let hint = match error {
             StartError::Listen { .. } => {
-                " (if another cluster runs there, give --listen 127.0.0.1:0 for a free port)"
+                " (if another cluster uses that address, use --listen 127.0.0.1:0 for a free port)"
             }
-            StartError::Locked { .. } => " (if another `cairn dev` runs there, give --dir or --ephemeral)",
+            StartError::Locked { .. } => " (if another `cairn dev` is running there, use --dir or --ephemeral)",
             _ => "",
         };
         usage(format!("master: {error}{hint}"))
@@ -361,7 +366,7 @@ async fn wait_ready(daemon: &Handle) -> Result<()> {
     Err(usage(failed))
 }
 
-/// Waits for `work` as long as all daemons run.
+/// Waits for `work`, and fails early if a daemon fails.
 async fn unless_failed(cluster: &Running, work: impl Future<Output = Result<()>>) -> Result<()> {
     tokio::select! {
         biased;
@@ -399,10 +404,10 @@ fn greet(out: Output, dir: &Path, args: &DevArgs, cluster: &Running) -> Result<(
             http(server)
         ));
     }
-    let program = std::env::current_exe().context("own path")?;
+    let program = std::env::current_exe().context("cannot find the path of this executable")?;
     let program =
         if std::env::var_os("CARGO").is_some() { program.display().to_string() } else { "cairn".into() };
-    // An identity of this account is for another cluster, which commands would go to.
+    // If this account has an identity file, commands would go to that identity's cluster by default.
     let is_elsewhere = ClientOptions::default().identity_file().is_some();
     let mut export = String::new();
     if address != "127.0.0.1:7400" || is_elsewhere {
@@ -413,7 +418,7 @@ fn greet(out: Output, dir: &Path, args: &DevArgs, cluster: &Running) -> Result<(
     } else if is_elsewhere {
         export.push_str("  export CAIRN_IDENTITY=none\n");
     }
-    let after = if args.ephemeral { "what was stored goes with it" } else { "what was stored stays" };
+    let after = if args.ephemeral { "the data is then deleted" } else { "the data is kept" };
     if let Some((gateway, key)) = s3 {
         let (endpoint, id, secret) = (format!("http://{}", gateway.address()), &key.id, &key.secret);
         text.push_str(&format!(
@@ -428,13 +433,15 @@ fn greet(out: Output, dir: &Path, args: &DevArgs, cluster: &Running) -> Result<(
     }
     if let Some((at, _)) = mount {
         text.push_str(&format!(
-            "\nAny program works with it at {}, for example `ls -l {0}`.\n",
+            "\nThe file system is mounted at {}; try `ls -l {0}`.\n",
             at.display()
         ));
     }
     let page = http(master);
     text.push_str(&format!(
-        "\nHow it does is shown at http://{page}/ in a browser.\nIn another terminal:\n{export}  {program} put README.md /hello\n  {program} ls -l /\n  {program} cat /hello\n  {program} status\n\nCtrl-C ends it; {after}."
+        "\nStatus page: http://{page}/\nIn another terminal:\n{export}  {program} put README.md /hello\n  \
+            {program} ls -l /\n  {program} cat /hello\n  {program} status\n\n\
+            Ctrl-C stops the cluster; {after}."
     ));
     let of_servers: Vec<String> = servers.iter().map(|server| server.address().to_string()).collect();
     let value = json!({

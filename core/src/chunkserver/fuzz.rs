@@ -1,4 +1,4 @@
-//! Entries of [`crate::fuzz`] for what a volume holds.
+//! Fuzz targets ([`crate::fuzz`]) for the files on a volume.
 
 use alloc::vec::Vec;
 
@@ -10,14 +10,15 @@ use crate::codec;
 use crate::id::BootId;
 use crate::payload::BLOCK_BYTES;
 
-/// A journal's records in order: `length (2) | payload` each. The snapshot that replaces them must add up to the same.
+/// Replays journal records, each encoded as `length (2) | payload`, and checks that a snapshot of the result
+/// replays to the same state.
 pub fn journal(mut input: &[u8]) {
     let mut replay = Replay::default();
     while let Some((length, rest)) = input.split_first_chunk::<2>() {
         let (payload, rest) = rest.split_at(usize::from(u16::from_le_bytes(*length)).min(rest.len()));
         input = rest;
         if let Ok(record) = Record::decode(payload) {
-            assert_eq!(record.encode().1, payload, "one record has one encoding");
+            assert_eq!(record.encode().1, payload, "record encoding is not canonical");
             replay.apply(record);
         }
     }
@@ -26,10 +27,12 @@ pub fn journal(mut input: &[u8]) {
     for record in records.iter().chain(&records).cloned() {
         again.apply(record);
     }
-    assert_eq!(again.records(), records, "a snapshot adds up to what it was taken of, twice over too");
+    assert_eq!(again.records(), records, "replaying a snapshot twice must reproduce the state it was taken from");
 }
 
-/// A sidecar, a volume's identity, a position in the master's log or the masters' addresses: as it is, with its checksum put right, or made of the input's numbers.
+/// Decodes the input as a sidecar, a volume identity, a master log position and a list of master addresses.
+/// The first byte selects whether the input is used as is, gets a valid header and checksum, or is turned
+/// into a consistent sidecar.
 pub fn volume_files(input: &[u8]) {
     let Some((&mode, bytes)) = input.split_first() else { return };
     let mut bytes = bytes.to_vec();
@@ -46,23 +49,23 @@ pub fn volume_files(input: &[u8]) {
             if let Ok(sidecar) = codec::decode::<Sidecar, 65_536>(&body) {
                 let unsynced = (mode >= 128).then_some(BootId(u64::from(mode)));
                 bytes = Sidecar { unsynced, ..sound(sidecar) }.encode();
-                assert!(Sidecar::decode(&bytes).is_ok(), "a sound sidecar is accepted");
+                assert!(Sidecar::decode(&bytes).is_ok(), "a consistent sidecar must be accepted");
             }
         }
         4 if bytes.len() >= 24 => put_right(&mut bytes, b"CAIRNSUM", 2),
         _ => return,
     }
     if let Ok(sidecar) = Sidecar::decode(&bytes) {
-        assert_eq!(sidecar.encode(), bytes, "one sidecar has one encoding");
+        assert_eq!(sidecar.encode(), bytes, "sidecar encoding is not canonical");
     }
     if let Ok(identity) = Identity::decode(&bytes) {
-        assert_eq!(identity.encode(), bytes, "one identity has one encoding");
+        assert_eq!(identity.encode(), bytes, "identity encoding is not canonical");
     }
     if let Some((number, masters)) = known::decode(&bytes) {
-        assert_eq!(known::encode(number, &masters), bytes, "one list of masters has one encoding");
+        assert_eq!(known::encode(number, &masters), bytes, "master list encoding is not canonical");
     }
     if let Some((position, lineage)) = obeyed::decode(&bytes) {
-        assert_eq!(obeyed::encode(position, lineage), bytes, "one position has one encoding");
+        assert_eq!(obeyed::encode(position, lineage), bytes, "log position encoding is not canonical");
     }
 }
 
@@ -74,7 +77,7 @@ fn put_right(bytes: &mut [u8], magic: &[u8; 8], version: u32) {
     bytes[end..].copy_from_slice(&crc.to_le_bytes());
 }
 
-/// With the length and the checksum that its blocks have.
+/// Adjusts the sidecar's length and checksum to match its blocks.
 fn sound(sidecar: Sidecar) -> Sidecar {
     let mut sound = sidecar;
     let blocks: Vec<u32> = sound.blocks.iter().copied().take(64).collect();

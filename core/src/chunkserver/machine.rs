@@ -1,4 +1,4 @@
-//! Dispatch: each input goes to the mechanism that it is for.
+//! The chunkserver's state machine entry point: routes each input to the component that handles it.
 
 use alloc::vec::Vec;
 
@@ -13,7 +13,8 @@ use crate::machine::{Effect, Effects, Input, Level, Machine, WakeReason};
 use crate::message::{AppendMessage, Grant, Message, ReadMessage};
 use crate::time::{Span, Time};
 
-/// How often things without a time of their own are looked at: expired reads of copies, the quarantine, idle journals.
+/// The interval of periodic tasks that have no timer of their own, such as expiring copy reads, purging the
+/// quarantine and marking idle journals.
 const HOUSEKEEPING: Span = Span::from_ms(1_000);
 
 impl Machine for Chunkserver {
@@ -102,7 +103,7 @@ impl Chunkserver {
                 }
             }
             Message::Read(ReadMessage::Next { read, chunk, version, offset, length, token }) => {
-                // What is served is what is judged.
+                // At least one byte is served, so check the token against that range.
                 let length = length.max(1);
                 match self.guard.admit_reader(cx, &from, token, (chunk, version), (offset, length)) {
                     Ok(()) => {
@@ -172,7 +173,7 @@ impl Chunkserver {
             AppendMessage::Committed { chunk, version, end, .. } => {
                 pipeline::on_committed_above(cx, store, &from, chunk, version, end);
             }
-            // Only writers hear these.
+            // These are sent only to writers.
             AppendMessage::Placed { .. } | AppendMessage::Declined { .. } => {}
         }
     }
@@ -268,7 +269,7 @@ impl Chunkserver {
         }
     }
 
-    /// Accepts no more chunks and makes the journals durable; open replicas are fenced by the next start.
+    /// Stops accepting chunks and syncs the journals. The next startup fences the open replicas.
     fn on_shutdown(&mut self) {
         if self.cx.stopping {
             return;

@@ -1,4 +1,4 @@
-//! The chunkserver's figures.
+//! Collects the chunkserver's metrics.
 
 use alloc::string::ToString;
 
@@ -23,13 +23,13 @@ impl Chunkserver {
             (gauge, "cairn_chunkserver_replicas_open", "Replicas open for appends.", of(Open)),
             (gauge, "cairn_chunkserver_replicas_fenced", "Replicas waiting for their seal.", of(Fenced)),
             (gauge, "cairn_chunkserver_replicas_sealed", "Sealed replicas.", of(Sealed)),
-            (gauge, "cairn_chunkserver_replicas_damaged", "Replicas known to be bad.", of(Damaged)),
+            (gauge, "cairn_chunkserver_replicas_damaged", "Replicas known to be damaged.", of(Damaged)),
             (gauge, "cairn_chunkserver_chunk_bytes", "Bytes of all replicas.", bytes),
-            (gauge, "cairn_chunkserver_reads", "Reads under way.", self.reads.len() as u64),
+            (gauge, "cairn_chunkserver_reads", "Reads in flight.", self.reads.len() as u64),
             (
                 gauge,
                 "cairn_chunkserver_degraded_reads",
-                "Degraded reads that are being decoded or wait for their turn.",
+                "Degraded reads that are being decoded or are queued.",
                 self.decodes.len() as u64,
             ),
             (
@@ -44,16 +44,16 @@ impl Chunkserver {
                 "Degraded reads that found too few shards or timed out in the queue.",
                 self.decodes.failures(),
             ),
-            (gauge, "cairn_chunkserver_jobs", "Orders of the master under way.", jobs),
+            (gauge, "cairn_chunkserver_jobs", "Orders from the master being executed.", jobs),
             (gauge, "cairn_chunkserver_quarantine_files", "Files waiting to be purged.", purges),
-            (counter, "cairn_chunkserver_damage_found_total", "Replicas found to be bad.", damage_found),
+            (counter, "cairn_chunkserver_damage_found_total", "Replicas found to be damaged.", damage_found),
             (
                 counter,
                 "cairn_chunkserver_damaged_journals_total",
                 "Journals found damaged.",
                 damaged_journals,
             ),
-            (counter, "cairn_chunkserver_scrubbed_bytes_total", "Bytes read by checks.", scrubs.bytes()),
+            (counter, "cairn_chunkserver_scrubbed_bytes_total", "Bytes verified by scrubbing.", scrubs.bytes()),
             (counter, "cairn_chunkserver_flushed_total", "Replicas made durable after their seal.", flushed),
             (
                 counter,
@@ -64,22 +64,22 @@ impl Chunkserver {
             (
                 gauge,
                 "cairn_chunkserver_answer_us",
-                "Microseconds from when a heartbeat is due until its answer is there, lately.",
+                "Recent median time from a heartbeat being due to its response, in microseconds.",
                 answer_us,
             ),
             (
                 gauge,
                 "cairn_chunkserver_sync_us",
-                "Microseconds that a sync of a journal takes, lately.",
+                "Recent median duration of a journal sync, in microseconds.",
                 sync_us,
             ),
             (
                 counter,
                 "cairn_chunkserver_read_bytes_total",
-                "Bytes sent to readers, other chunkservers among them.",
+                "Bytes sent to readers, including other chunkservers.",
                 read_bytes,
             ),
-            (counter, "cairn_chunkserver_written_bytes_total", "Bytes taken from writers.", written_bytes),
+            (counter, "cairn_chunkserver_written_bytes_total", "Bytes received from writers.", written_bytes),
             (
                 counter,
                 "cairn_chunkserver_copied_bytes_total",
@@ -95,29 +95,29 @@ impl Chunkserver {
             let condition = self.store.condition(&self.cx, index);
             let is = |wanted| u64::from(condition == wanted);
             for (name, kind, help, value) in [
-                ("cairn_volume_ready", gauge, "1 if the volume is used.", u64::from(volume.is_ready())),
+                ("cairn_volume_ready", gauge, "1 if the volume is in service.", u64::from(volume.is_ready())),
                 (
                     "cairn_volume_full",
                     gauge,
-                    "1 if only its reserve of space is left.",
+                    "1 if only the reserved space is left.",
                     is(VolumeCondition::Full),
                 ),
                 (
                     "cairn_volume_no_inodes",
                     gauge,
-                    "1 if its file system can't take another file.",
+                    "1 if the file system is out of inodes.",
                     is(VolumeCondition::NoInodes),
                 ),
                 (
                     "cairn_volume_read_only",
                     gauge,
-                    "1 if its file system takes no writes.",
+                    "1 if the file system is read-only.",
                     is(VolumeCondition::ReadOnly),
                 ),
                 (
                     "cairn_volume_missing",
                     gauge,
-                    "1 if its directory is not there.",
+                    "1 if the volume's directory is missing.",
                     is(VolumeCondition::Missing),
                 ),
                 (

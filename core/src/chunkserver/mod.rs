@@ -1,4 +1,5 @@
-//! The chunkserver: replicas on volumes, the pipeline, copies, scrubbing, reports. It knows chunks, never files.
+//! The chunkserver state machine. It stores replicas on volumes, takes part in write pipelines, serves reads,
+//! executes the master's orders, scrubs its data and sends block reports. It knows only chunks, never files.
 //!
 //! [`Chunkserver`] only routes: `machine` passes inputs to components, and `routing` passes events between them. A component owns its
 //! state. Its methods take the [`Context`] and the lower components that they need, and they reach higher ones only by emitting an
@@ -67,57 +68,53 @@ use crate::message::Medium;
 use crate::stats::Metrics;
 use crate::time::Time;
 
-/// What a chunkserver is built from. The rest it reads from its volumes.
+/// The parameters of a chunkserver. All other state is read from its volumes.
 #[derive(Clone, Debug)]
 pub struct ChunkserverSetup {
-    /// Settings.
     pub config: ChunkserverConfig,
-    /// For everything random: the ids of a blank server and of blank volumes, pauses.
+    /// Seeds all random choices: the ids of a new server and of blank volumes, and delays.
     pub seed: u64,
-    /// This boot of the machine.
+    /// Identifies the current boot of the machine.
     pub boot: BootId,
-    /// This process.
+    /// Identifies the current process.
     pub process: ProcessId,
-    /// Where others can dial this server.
+    /// The address at which other nodes reach this server.
     pub address: Address,
-    /// Its rack.
     pub rack: String,
-    /// The masters.
+    /// The configured master addresses.
     pub masters: Vec<Address>,
     /// Number of data directories.
     pub volumes: u16,
-    /// Where these are, for people; empty if nobody needs to know.
+    /// The paths of the data directories, for display only. May be empty.
     pub paths: Vec<String>,
-    /// What each of them is made of, as far as that is known.
+    /// The storage medium of each data directory, if known.
     pub media: Vec<Option<Medium>>,
-    /// The id that the cluster's authority certified, for blank volumes to take on.
+    /// The server id in this server's certificate. Blank volumes are formatted with it.
     pub certified: Option<ServerId>,
-    /// Serve only who brings a token of the master, whatever that one says of others.
+    /// Require access tokens even if the master does not.
     pub closed: bool,
 }
 
-/// What the hosting process asks of a chunkserver.
+/// A call from the hosting process.
 #[derive(Clone, Debug, PartialEq, Hash, serde::Serialize, serde::Deserialize)]
 pub enum ChunkserverCall {
-    /// → [`ChunkserverCallReply::Metrics`]
+    /// Returns [`ChunkserverCallReply::Metrics`].
     Metrics,
-    /// Fence nothing, sync the journals, then halt without failure. → none
+    /// Syncs the journals and halts cleanly, without fencing any replica. Has no reply.
     Shutdown,
 }
 
-/// Its answers.
+/// The reply to a [`ChunkserverCall`].
 #[derive(Clone, Debug, PartialEq, serde::Serialize, serde::Deserialize)]
 pub enum ChunkserverCallReply {
-    /// Figures.
     Metrics {
-        /// Figures.
         metrics: Metrics,
-        /// Whether it is registered and serves; else why not.
+        /// `Ok` if the server is registered and serving, otherwise the reason why it is not.
         ready: Result<(), String>,
     },
 }
 
-/// The machine.
+/// The chunkserver state machine.
 #[derive(Clone, Debug)]
 pub struct Chunkserver {
     cx: Context,
@@ -137,7 +134,7 @@ pub struct Chunkserver {
 }
 
 impl Chunkserver {
-    /// A chunkserver that will recover from its volumes, starting at its first wake.
+    /// Creates a chunkserver, which starts recovering its volumes on its first input.
     pub fn new(setup: ChunkserverSetup) -> Chunkserver {
         Chunkserver {
             started: false,

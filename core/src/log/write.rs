@@ -1,10 +1,10 @@
-//! Building one group commit.
+//! Builds one batch of log records for a group commit.
 
 use alloc::vec::Vec;
 
 use super::{GroupHeader, MAX_RECORD, OP_GROUP, RECORD_OVERHEAD, record_crc};
 
-/// Collects the records of one group; they are written with one write and made durable with one sync.
+/// Collects the records of one batch, which the caller stores with one write and one sync.
 #[derive(Clone, Debug, Hash)]
 pub struct GroupWriter {
     start: u64,
@@ -14,20 +14,20 @@ pub struct GroupWriter {
 }
 
 impl GroupWriter {
-    /// A group that begins at file offset `start`, whose first record has `first_index`; everything below `durable_end`
-    /// is on stable storage.
+    /// Starts a batch at file offset `start` whose first record has `first_index`. Everything below
+    /// `durable_end` must be on stable storage.
     pub fn new(start: u64, durable_end: u64, first_index: u64) -> GroupWriter {
         Self::begin(start, GroupHeader { durable_end, first_index, decided: None })
     }
 
-    /// The same in a file of version [`DECIDES`](super::DECIDES), which also says up to which record was decided.
+    /// Starts a batch that also records the commit index, for a file of version [`DECIDES`](super::DECIDES).
     pub fn deciding(start: u64, durable_end: u64, first_index: u64, decided: u64) -> GroupWriter {
         Self::begin(start, GroupHeader { durable_end, first_index, decided: Some(decided) })
     }
 
     fn begin(start: u64, header: GroupHeader) -> GroupWriter {
         let GroupHeader { durable_end, first_index, .. } = header;
-        assert!(durable_end <= start, "durable end {durable_end} beyond the group's start {start}");
+        assert!(durable_end <= start, "durable end {durable_end} is beyond the batch's start {start}");
         let mut group = GroupWriter { start, first_index, records: 0, bytes: Vec::new() };
         group.put(OP_GROUP, &header.encode());
         group
@@ -38,19 +38,19 @@ impl GroupWriter {
     /// # Panics
     /// If `op` is [`OP_GROUP`] or the payload is longer than [`MAX_RECORD`]: callers bound their records.
     pub fn push(&mut self, op: u8, payload: &[u8]) -> u64 {
-        assert!(op != OP_GROUP, "op 0 is the group header's");
+        assert!(op != OP_GROUP, "op 0 is reserved for batch headers");
         assert!(payload.len() <= MAX_RECORD, "record of {} bytes", payload.len());
         self.put(op, payload);
         self.records += 1;
         self.first_index + self.records - 1
     }
 
-    /// Records so far.
+    /// Returns the number of records in the batch.
     pub fn records(&self) -> u64 {
         self.records
     }
 
-    /// Bytes so far.
+    /// Returns the size of the batch in bytes.
     pub fn len(&self) -> usize {
         self.bytes.len()
     }
@@ -60,7 +60,7 @@ impl GroupWriter {
         self.records == 0
     }
 
-    /// Where the group begins in the file.
+    /// Returns the file offset of the batch.
     pub fn start(&self) -> u64 {
         self.start
     }

@@ -1,4 +1,5 @@
-//! What the leader tells of storage classes: whether one can be, and how far files are from theirs.
+//! Storage class queries on the leader: whether the cluster can provide a class, and how far files are from
+//! being stored in theirs.
 
 use alloc::collections::BTreeSet;
 
@@ -16,7 +17,7 @@ use crate::master::seal::Seals;
 use crate::master::stripes::{Stripes, shards};
 use crate::message::{ClassProgress, Identity, MasterReply, Medium, StorageClass};
 
-/// Names and chunks that are looked at for one page.
+/// The number of names and chunks that are examined for one page of results.
 const LOOKS: usize = 2_000;
 
 /// Open chunks with cold data that a client waits for. A writer that has ended leaves its last chunk open until a timeout, and only sealed chunks are encoded.

@@ -1,5 +1,7 @@
-//! A slow walk through all files finds those that are not kept as their storage class says. It begins with the tree of which something was said
-//! last, and goes on for good: files move between directories, too. So there is no list of work that a new leader would need.
+//! A background scan that finds files that are not stored as their storage class requires.
+//!
+//! The scan starts with the subtree whose class was set last. It then cycles through all files indefinitely,
+//! because files also move between directories. A new leader therefore needs no persistent work list.
 
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::string::String;
@@ -16,7 +18,7 @@ use crate::message::{FileToDelete, Keeping, StorageClass};
 use crate::reached;
 use crate::time::{Span, Time, UnixMs};
 
-/// Trees that are gone through before all the others.
+/// The maximum number of subtrees that are queued for priority scanning.
 const MAX_DUE: usize = 1_000;
 /// The pause between steps, as long as there is anything to find. Later it goes on with the other background steps.
 const BREATH: Span = Span::from_ms(20);
@@ -25,19 +27,22 @@ const MAX_DOUBTFUL: usize = 100_000;
 /// A file that was lost with the memory that it was in keeps its name for so long, so that its owner can find out.
 const LOST_FOR: Span = Span::from_ms(24 * 60 * 60 * 1000);
 
-/// Chunks that are kept better than their files need, and are older than a snapshot.
+/// Chunks that are stored better than their files require, but predate a snapshot that may still need them
+/// that way.
 #[derive(Clone, Debug, Default, Hash)]
 struct Older {
-    /// Nobody has looked yet whether a snapshot has these.
+    /// Chunks that have not been searched for in the snapshots yet.
     doubtful: BTreeMap<ChunkId, ChunkGoal>,
-    /// One has these,
+    /// Chunks that a snapshot is known to reference.
     held: BTreeSet<ChunkId>,
-    /// as long as no more snapshots than so many were given up.
+    /// The number of deleted snapshots when `held` was computed. `held` is valid only while this number is
+    /// unchanged.
     dropped: u64,
 }
 
 impl Older {
-    /// Whether something may come of it.
+    /// Queues a chunk for the snapshot search. Returns `false` if a snapshot is known to reference it, so
+    /// that it cannot be downgraded.
     fn note(&mut self, goal: ChunkGoal) -> bool {
         let is_open = !self.held.contains(&goal.chunk);
         if is_open && self.doubtful.len() < MAX_DOUBTFUL {
@@ -56,30 +61,31 @@ pub(in crate::master) enum Conflict {
     Replicated,
 }
 
-/// Where it is, and what it has seen.
+/// The position and findings of the scan.
 #[derive(Clone, Debug, Default, Hash)]
 pub(in crate::master) struct ClassScan {
     /// Directories to go through first, each from a name on.
     due: Vec<(FileId, String)>,
-    /// Where the walk through all files goes on.
+    /// The cursor of the scan over all files.
     next: FileId,
-    /// What files demand of chunks that they share, in this round.
+    /// What files require of the chunks that they share, collected in this round.
     demands: BTreeMap<ChunkId, SharedDemand>,
-    /// As of the last whole round.
+    /// The conflicts found in the last complete round.
     conflicts: BTreeMap<ChunkId, Conflict>,
-    /// Shared chunks that were kept better than anybody demanded in the last round, and how many bytes of them files had.
+    /// Shared chunks that were stored better than any file required in the last round, each with the lower
+    /// requirement and its referenced bytes.
     spare: BTreeMap<ChunkId, (Keeping, u64)>,
     older: Older,
-    /// Files that were lost with their memory, and since when that is known.
+    /// Files whose in-memory data is lost, with the time at which that was detected.
     lost: BTreeMap<FileId, Time>,
     next_step: Time,
-    /// What was found is on its way into the log.
+    /// Whether a `SetGoals` record is proposed but not yet applied.
     ordering: bool,
     /// Nothing was found in the last whole round.
     is_over: bool,
     /// Something was, in this one.
     found: bool,
-    /// Classes changed since this round began: who demanded less of a chunk may demand more by now.
+    /// Whether a class changed during this round. If so, `demands` may understate what files require.
     is_spoilt: bool,
 }
 
@@ -93,7 +99,7 @@ impl ClassScan {
         ]
     }
 
-    /// Something was said of a file or directory.
+    /// Scans a file or directory first, because its storage class was set.
     pub(in crate::master) fn begin_at(&mut self, id: FileId) {
         self.hurry(id);
         self.is_spoilt = true;
@@ -101,7 +107,7 @@ impl ClassScan {
         self.conflicts.clear();
     }
 
-    /// Compaction moved an extent out of a chunk, so what is known of the chunk's files is out of date.
+    /// Marks the demands on a chunk as out of date, because compaction moved an extent out of it.
     pub(in crate::master) fn on_moved_from(&mut self, chunk: ChunkId) {
         self.demands.entry(chunk).and_modify(|demand| demand.is_stale = true);
         if self.conflicts.remove(&chunk).is_some() {
@@ -123,21 +129,21 @@ impl ClassScan {
         self.conflicts.iter().filter(|(_, it)| **it == Conflict::Mixed).map(|(chunk, _)| *chunk)
     }
 
-    /// Somebody waits for a file or directory.
+    /// Scans a file or directory first, because a client is waiting for it.
     pub(in crate::master) fn hurry(&mut self, id: FileId) {
-        // The rest is found in the next round.
+        // If the queue is full, the next round covers it.
         if self.due.len() < MAX_DUE && !self.due.iter().any(|(due, from)| *due == id && from.is_empty()) {
             self.due.push((id, String::new()));
         }
         self.wake();
     }
 
-    /// Chunks that would be kept less well, if no snapshot has them.
+    /// Returns the chunks that can be downgraded if no snapshot references them.
     pub(in crate::master) fn doubtful(&self) -> &BTreeMap<ChunkId, ChunkGoal> {
         &self.older.doubtful
     }
 
-    /// Those were looked for.
+    /// Records the result of searching the snapshots for those chunks.
     pub(in crate::master) fn on_searched(&mut self, Holders { free, held, dropped, .. }: Holders) {
         self.older.doubtful.retain(|chunk, _| !free.contains_key(chunk) && !held.contains(chunk));
         if dropped == self.older.dropped {
@@ -145,12 +151,12 @@ impl ClassScan {
         }
     }
 
-    /// Whether a snapshot is known to keep a chunk better than its files need.
+    /// Returns whether a snapshot is known to prevent downgrading a chunk.
     pub(in crate::master) fn is_held(&self, chunk: ChunkId) -> bool {
         self.older.held.contains(&chunk)
     }
 
-    /// A step is made now.
+    /// Schedules the next step, one interval after `now`.
     pub(in crate::master) fn rest(&mut self, now: Time) {
         self.next_step = now + BREATH;
     }
@@ -159,7 +165,8 @@ impl ClassScan {
         self.ordering = false;
     }
 
-    /// Files that are due, as long as it takes no more than `budget` looks.
+    /// Examines up to `budget` entries. Returns the files whose storage must change and, at the end of a
+    /// round, the shared chunks to downgrade.
     fn step(
         &mut self,
         catalog: &Catalog,
@@ -174,7 +181,7 @@ impl ClassScan {
         while looks < budget && files.len() < MAX_GOALS {
             let id = match self.next_due(catalog) {
                 Some(Some(id)) => id,
-                // A directory, or a name that is gone.
+                // A directory, or a name that no longer exists.
                 Some(None) => {
                     looks += 1;
                     continue;
@@ -190,7 +197,7 @@ impl ClassScan {
             let (is_right, parts) =
                 catalog.is_kept_right(id, at, &mut self.demands, |goal| self.found |= self.older.note(goal));
             looks += parts;
-            // What is lost stays known as what it was: nobody can bring it back.
+            // A lost file cannot be recovered, so it keeps its class and stays recognizable as lost.
             if is_lost.as_ref().is_some_and(|is_lost| catalog.has_chunk(id, is_lost)) {
                 self.lost.entry(id).or_insert(now);
             } else if !is_right {
@@ -200,7 +207,8 @@ impl ClassScan {
         (files, Vec::new())
     }
 
-    /// The next file of the directories that come first.
+    /// Advances the priority queue. Returns `None` if it is empty, and `Some(None)` if this step yielded no
+    /// file.
     fn next_due(&mut self, catalog: &Catalog) -> Option<Option<FileId>> {
         let (directory, from) = self.due.pop()?;
         if !catalog.is_directory(directory) {
@@ -215,7 +223,8 @@ impl ClassScan {
         Some(None)
     }
 
-    /// All files were looked at: nobody needs what nobody demanded twice.
+    /// Ends a round. Returns the shared chunks to downgrade: those for which two consecutive rounds found the
+    /// same lower requirement.
     fn end_round(&mut self, catalog: &Catalog) -> Vec<ChunkGoal> {
         (self.next, self.is_over) = (FileId(0), !take(&mut self.found));
         let (before, is_spoilt) = (take(&mut self.spare), take(&mut self.is_spoilt));

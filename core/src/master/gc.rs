@@ -1,4 +1,8 @@
-//! What of chunks is still needed: the leader goes through all files when that may have changed, frees what no snapshot needs any more, and answers who asks.
+//! Garbage collection, and queries that need a scan of all files.
+//!
+//! Whenever references may have changed, the leader scans all files and snapshots in bounded steps, and frees
+//! the chunks that nothing refers to any more. The same job runner finds the extents to compact and the users
+//! of a chunk, and estimates the space that deleting snapshots would free.
 
 use alloc::collections::{BTreeMap, VecDeque};
 use alloc::vec::Vec;
@@ -19,37 +23,39 @@ use crate::message::{ChunkUsers, Identity, LivePart, MasterReply, PartPlace};
 use crate::reached;
 use crate::time::{Span, Time};
 
-/// A survey goes through so many entries for each that a background step looks at: they take much less time.
+/// The number of entries that one step scans, as a multiple of `step_budget`. Entries are much cheaper than
+/// other background work.
 const ENTRIES: usize = 16;
 const LEAST_ENTRIES: usize = 200;
-/// The pause between its steps.
+/// The interval between steps.
 const BREATH: Span = Span::from_ms(10);
-/// After one there is none for so many times as long as it took, if there may be chunks to free.
+/// If there may be chunks to free, the pause after a pass is this multiple of its duration.
 const REST: u64 = 4;
-/// The same if only the figures may be others.
+/// The multiple that applies if only the space statistics may have changed.
 const LONG_REST: u64 = 20;
 const LEAST_REST: Span = Span::from_ms(500);
-/// Parts of files that are listed for one cleaning.
+/// The maximum number of extents listed for one compaction.
 const MOST_PARTS: usize = 200_000;
-/// The same if storage classes are in use: planning looks up the class of each extent's file in one step.
+/// The limit if storage classes are in use. It is lower because planning looks up the class of each extent's
+/// file in one step.
 const MAX_PLANNED_PARTS: usize = 50_000;
-/// A compactor that waits for its next step gets an empty page after this time, and asks again.
+/// A compactor that waits for its next step gets an empty page after this time, and requests again.
 const POLL_TIMEOUT: Span = Span::from_ms(1_000);
-/// A list of which nobody has asked for more for so long is forgotten.
+/// The list of extents is discarded if no page was requested for this long.
 const FORGOTTEN: Span = Span::from_ms(60_000);
-/// Questions that wait.
+/// The maximum number of queued queries.
 const MOST_QUESTIONS: usize = 100;
-/// Behind the last part, if there are more than were listed.
+/// The cursor offset that follows the last page of a truncated list. It requests a new list.
 const MORE: u64 = u64::MAX;
 
-/// When a survey is due.
+/// The catalog's change counters. A pass is due when they differ from those of the last one.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
 struct State {
     kept: (u64, u64),
     parts: u64,
 }
 
-/// Whoever waits for an answer that takes a look at all files.
+/// A client request that needs a scan of all files.
 #[derive(Clone, Debug, Hash)]
 struct Question {
     from: Peer,
@@ -58,14 +64,14 @@ struct Question {
     about: About,
 }
 
-/// What is asked.
+/// The subject of such a request.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub(super) enum About {
-    /// What lives in chunks of which so much is dead.
+    /// The live extents of chunks that are at least `dead_percent` dead.
     Parts { dead_percent: u8, limit: usize },
-    /// Who has parts of a chunk.
+    /// The files and snapshots that have extents in a chunk.
     Users(ChunkId),
-    /// What goes with these snapshots.
+    /// The space that deleting these snapshots would free.
     Snapshots(Vec<u16>),
 }
 
@@ -77,17 +83,18 @@ enum Job {
     Hold(Holders),
 }
 
-/// Parts to move, in order, as of the record after which they were searched for.
+/// The extents to move, in order, as of log record `since`.
 #[derive(Clone, Debug, Default, Hash)]
 struct List {
     since: u64,
     parts: Vec<LivePart>,
     is_cut: bool,
-    /// Bytes of those that nobody was told of yet.
+    /// The bytes of the extents that were not sent to a compactor yet.
     left: u64,
-    /// The number of leading parts that a compactor may have now.
+    /// The number of leading extents that a compactor may have now.
     released: usize,
-    /// The steps behind those; `None` if there is nothing to wait for, not even the encoding of the last step.
+    /// The steps that follow those. `None` if there is nothing to wait for, not even the encoding of the last
+    /// step.
     steps: Option<VecDeque<Step>>,
 }
 
@@ -101,13 +108,13 @@ struct PageRequest {
     limit: usize,
 }
 
-/// All that is known.
+/// The state of garbage collection and compaction.
 #[derive(Clone, Debug, Default, Hash)]
 pub(super) struct GarbageCollector {
     job: Option<Job>,
     questions: VecDeque<Question>,
     next_step: Time,
-    /// The last survey: as of what, since when, until when.
+    /// The catalog state that the last pass saw. `began` and `ended` are its start and end times.
     surveyed: Option<State>,
     began: Time,
     ended: Time,
@@ -115,9 +122,9 @@ pub(super) struct GarbageCollector {
     /// What each snapshot would give back alone.
     frees: BTreeMap<u16, u64>,
     list: List,
-    /// When a part was asked for last.
+    /// When a compactor last requested extents.
     listed: Time,
-    /// Bytes of all parts that were.
+    /// The total bytes of all extents sent to compactors.
     handed_out: u64,
     /// See [`crate::message::ClusterStatus::cleanings_asked`].
     asked: u64,
@@ -152,15 +159,15 @@ impl GarbageCollector {
             Some(Job::Hold(holders)) => holders.free.len() + holders.held.len(),
             None => 0,
         };
-        [("parts of chunks that are looked for", job + self.list.parts.len() + self.questions.len())]
+        [("extents and queries of garbage collection", job + self.list.parts.len() + self.questions.len())]
     }
 
-    /// Bytes that the cleaner has yet to ask for, and that it has.
+    /// Returns the bytes that compactors have yet to fetch, and the bytes that they have fetched so far.
     pub(super) fn cleaning(&self) -> (u64, u64) {
         (self.list.left, self.handed_out)
     }
 
-    /// Whether what only snapshots kept may be about to go.
+    /// Returns whether a garbage collection pass is running, which may free snapshot-only chunks.
     pub(super) fn is_under_way(&self) -> bool {
         matches!(self.job, Some(Job::Survey(_)))
     }
@@ -183,7 +190,7 @@ impl GarbageCollector {
         }
     }
 
-    /// Answers once all files were gone through.
+    /// Queues a query, which is answered after a scan of all files.
     pub(super) fn on_question(
         &mut self,
         cx: &Context,
@@ -205,7 +212,7 @@ impl GarbageCollector {
         }
     }
 
-    /// [`crate::message::MasterRequest::ListParts`].
+    /// Handles [`crate::message::MasterRequest::ListParts`].
     pub(super) fn on_list_parts(
         &mut self,
         cx: &Context,
@@ -374,7 +381,7 @@ impl GarbageCollector {
             {
                 return None;
             }
-            // What was there when somebody asked is known.
+            // The last pass is current, or began after the request arrived.
             Some(Question { about: About::Parts { dead_percent, .. }, at, .. })
                 if is_known || began >= at =>
             {

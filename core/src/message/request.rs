@@ -32,11 +32,11 @@ use crate::time::UnixMs;
 requests! { $
     /// Makes a directory. → [`MasterReply::Done`]
     Mkdir {
-        /// The directory.
+        /// The path of the directory.
         path: String,
-        /// Also make missing parents, and succeed if it exists.
+        /// Also create missing parents, and succeed if the directory exists.
         parents: bool,
-        /// Permission bits.
+        /// The POSIX permission bits.
         mode: u16,
     } => {
         rpc: Mkdir(MkdirRequest) -> MkdirReply, mkdir_reply { Done },
@@ -46,11 +46,11 @@ requests! { $
     }
     /// One page of a directory, in name order; of a file, the file itself. → [`MasterReply::Entries`]
     List {
-        /// The directory.
+        /// The path of the directory.
         path: String,
         /// Only names after this one.
         after: Option<String>,
-        /// At most so many; capped at 1,000.
+        /// The maximum number of results, capped at 1,000.
         limit: u32,
     } => {
         rpc: List(ListRequest) -> ListReply, list_reply { Entries },
@@ -60,7 +60,7 @@ requests! { $
     }
     /// A file's or directory's attributes. → [`MasterReply::Status`]
     Stat {
-        /// The path.
+        /// The path of the file or directory.
         path: String,
     } => {
         rpc: Stat(StatRequest) -> StatReply, stat_reply { Status },
@@ -70,7 +70,7 @@ requests! { $
     }
     /// Changes permission bits (owner only). → [`MasterReply::Done`]
     Chmod {
-        /// The path.
+        /// The path of the file or directory.
         path: String,
         /// The new bits.
         mode: u16,
@@ -82,11 +82,11 @@ requests! { $
     }
     /// Changes owner (root only) or group (owner, to a group of theirs). → [`MasterReply::Done`]
     Chown {
-        /// The path.
+        /// The path of the file or directory.
         path: String,
-        /// New owner.
+        /// The new owner.
         owner: Option<String>,
-        /// New group.
+        /// The new group.
         group: Option<String>,
     } => {
         rpc: Chown(ChownRequest) -> ChownReply, chown_reply { Done },
@@ -96,9 +96,9 @@ requests! { $
     }
     /// Sets the time of the last change (owner only). → [`MasterReply::Done`]
     SetModified {
-        /// The path.
+        /// The path of the file or directory.
         path: String,
-        /// The new time.
+        /// The new modification time.
         modified: UnixMs,
     } => {
         rpc: SetModified(SetModifiedRequest) -> SetModifiedReply, set_modified_reply { Done },
@@ -108,9 +108,9 @@ requests! { $
     }
     /// Renames a file or tree. → [`MasterReply::Done`]
     Rename {
-        /// From this path,
+        /// The source path.
         from: String,
-        /// to this one.
+        /// The destination path.
         to: String,
         /// Replace an existing file (never a directory).
         replace: bool,
@@ -122,13 +122,13 @@ requests! { $
     }
     /// Makes a file of what others have, in their order; no data moves. → [`MasterReply::Status`]
     Concat {
-        /// Files, at most 1,000, all with the same number of replicas. They stay as they are.
+        /// At most 1,000 files, all with the same replication factor. They are not modified.
         sources: Vec<String>,
-        /// The new file.
+        /// The path of the new file.
         to: String,
-        /// Replace an existing one, even one of `sources`.
+        /// Replace an existing file, even one of `sources`.
         replace: bool,
-        /// Permission bits.
+        /// The POSIX permission bits.
         mode: u16,
     } => {
         rpc: Concat(ConcatRequest) -> ConcatReply, concat_reply { Status },
@@ -138,9 +138,9 @@ requests! { $
     }
     /// Moves a file or tree to the trash. → [`MasterReply::Trashed`]
     Delete {
-        /// The path.
+        /// The path of the file or directory.
         path: String,
-        /// Also directories that are not empty.
+        /// Also delete a directory that is not empty.
         recursive: bool,
     } => {
         rpc: Delete(DeleteRequest) -> DeleteReply, delete_reply { Trashed },
@@ -150,7 +150,7 @@ requests! { $
     }
     /// Moves files to the trash in one step, in this order, each only if it is the one that is meant. → [`MasterReply::Deleted`]
     DeleteFiles {
-        /// At most 1,000.
+        /// At most 1,000 files.
         files: Vec<FileToDelete>,
     } => {
         rpc: DeleteFiles(DeleteFilesRequest) -> DeleteFilesReply, delete_files_reply { Deleted },
@@ -162,7 +162,7 @@ requests! { $
     ListTrash {
         /// Only entries after this one.
         after: Option<TrashId>,
-        /// At most so many; capped at 1,000.
+        /// The maximum number of results, capped at 1,000.
         limit: u32,
     } => {
         rpc: ListTrash(ListTrashRequest) -> ListTrashReply, list_trash_reply { Trash },
@@ -173,7 +173,7 @@ requests! { $
     /// Gives entries of the trash up for good, and their space back at once; those that are gone already are passed over.
     /// → [`MasterReply::Done`]
     PurgeTrash {
-        /// At most 1,000.
+        /// At most 1,000 entries.
         entries: Vec<TrashId>,
     } => {
         rpc: PurgeTrash(PurgeTrashRequest) -> PurgeTrashReply, purge_trash_reply { Done },
@@ -183,11 +183,11 @@ requests! { $
     }
     /// Brings back what was deleted. → [`MasterReply::Restored`]
     Restore {
-        /// Which entry; `None`: the latest that was deleted from `path`.
+        /// The entry to restore, or `None` for the most recent one deleted from `path`.
         entry: Option<TrashId>,
         /// The original path, when `entry` is `None`.
         path: String,
-        /// Where to; `None`: where it was.
+        /// The destination, or `None` for the original path.
         to: Option<String>,
     } => {
         rpc: Restore(RestoreRequest) -> RestoreReply, restore_reply { Restored },
@@ -197,13 +197,13 @@ requests! { $
     }
     /// Starts an upload; the file appears at [`MasterRequest::CompleteUpload`]. → [`MasterReply::Upload`]
     BeginUpload {
-        /// The file to be.
+        /// The path of the new file.
         path: String,
         /// Replace an existing file at completion.
         replace: bool,
-        /// Permission bits.
+        /// The POSIX permission bits.
         mode: u16,
-        /// How it is stored.
+        /// The storage options for the data.
         options: StorageOptions,
     } => {
         rpc: BeginUpload(BeginUploadRequest) -> BeginUploadReply, begin_upload_reply { Upload },
@@ -214,7 +214,7 @@ requests! { $
     /// Opens the upload's chunk number `ordinal` for writing; the same grant again while it is open.
     /// → [`MasterReply::Grant`], or [`MasterReply::Sealed`] if that chunk is sealed already
     OpenChunk {
-        /// The upload.
+        /// The id of the upload.
         upload: UploadId,
         /// 0, 1, 2, … without gaps, in the file's order.
         ordinal: u32,
@@ -228,13 +228,13 @@ requests! { $
     }
     /// Fences the chunk and settles its length: it contains everything committed. → [`MasterReply::Sealed`]
     SealChunk {
-        /// The upload.
+        /// The id of the upload.
         upload: UploadId,
-        /// The chunk.
+        /// The chunk to seal.
         chunk: ChunkId,
         /// The version that was granted.
         version: ChunkVersion,
-        /// Its length, if all that was written into it is committed.
+        /// The chunk's length, if everything written to it is committed.
         length: Option<u64>,
     } => {
         rpc: SealChunk(SealChunkRequest) -> SealChunkReply, seal_chunk_reply { Sealed },
@@ -244,7 +244,7 @@ requests! { $
     }
     /// Tells that the client is alive. → [`MasterReply::Done`]
     KeepUpload {
-        /// The upload.
+        /// The id of the upload.
         upload: UploadId,
     } => {
         rpc: KeepUpload(KeepUploadRequest) -> KeepUploadReply, keep_upload_reply { Done },
@@ -255,7 +255,7 @@ requests! { $
     }
     /// Makes the file visible: its chunks in order, all sealed. → [`MasterReply::Status`]
     CompleteUpload {
-        /// The upload.
+        /// The id of the upload.
         upload: UploadId,
         /// The file's length in bytes, which must be the sum of its chunks'.
         length: u64,
@@ -267,7 +267,7 @@ requests! { $
     }
     /// Gives up. → [`MasterReply::Done`]
     AbortUpload {
-        /// The upload.
+        /// The id of the upload.
         upload: UploadId,
     } => {
         rpc: AbortUpload(AbortUploadRequest) -> AbortUploadReply, abort_upload_reply { Done },
@@ -277,11 +277,11 @@ requests! { $
     }
     /// Where bytes of a file are. → [`MasterReply::Located`]
     Locate {
-        /// The file.
+        /// The path of the file.
         path: String,
         /// First byte of interest.
         offset: u64,
-        /// Bytes of interest; the answer may cover fewer, at the most 1,000 extents.
+        /// The length of the range. The response may cover less, because it has at most 1,000 extents.
         length: u64,
     } => {
         rpc: GetChunkLocation(GetChunkLocationRequest) -> GetChunkLocationReply, get_chunk_location_reply { Located },
@@ -292,11 +292,11 @@ requests! { $
     /// The same for a file that was located before, wherever it is now: moved, replaced or in the trash.
     /// → [`MasterReply::Located`]
     LocateFile {
-        /// The file.
+        /// The id of the file.
         file: FileId,
         /// First byte of interest.
         offset: u64,
-        /// Bytes of interest, as above.
+        /// The length of the range, as in `Locate`.
         length: u64,
     } => {
         rpc: LocateFile(LocateFileRequest) -> LocateFileReply, locate_file_reply { Located },
@@ -306,11 +306,11 @@ requests! { $
     }
     /// Makes an empty file, unless there is one already. → [`MasterReply::Status`]
     CreateFile {
-        /// The file.
+        /// The path of the new file.
         path: String,
-        /// Permission bits.
+        /// The POSIX permission bits.
         mode: u16,
-        /// How it is stored.
+        /// The storage options for the data.
         options: StorageOptions,
     } => {
         rpc: CreateFile(CreateFileRequest) -> CreateFileReply, create_file_reply { Status },
@@ -320,9 +320,9 @@ requests! { $
     }
     /// Opens a file's tail for appends; the same grant again while it is open. → [`MasterReply::Tail`]
     OpenTail {
-        /// The file, wherever it is now.
+        /// The id of the file.
         file: FileId,
-        /// As which exclusive writer ([`MasterRequest::TakeTail`]); 0: as one of many.
+        /// The exclusive writer number from [`MasterRequest::TakeTail`], or 0 for a shared append.
         term: ExclusiveWriter,
         /// Servers the client had trouble with; avoided while others can serve.
         avoid: Vec<ServerId>,
@@ -334,13 +334,13 @@ requests! { $
     }
     /// Settles the length of a file's tail. → [`MasterReply::TailEnd`]
     SealTail {
-        /// The file.
+        /// The id of the file.
         file: FileId,
-        /// The tail.
+        /// The tail chunk.
         chunk: ChunkId,
         /// The version under which it was open.
         version: ChunkVersion,
-        /// Who asks what became of its last batch.
+        /// The writer whose last batch the response should report.
         writer: WriterId,
     } => {
         rpc: SealTail(SealTailRequest) -> SealTailReply, seal_tail_reply { TailEnd },
@@ -351,7 +351,7 @@ requests! { $
     /// Takes a file for one writer: whoever appended to it before is shut out, and so is everybody else until it is released or taken
     /// again. → [`MasterReply::Taken`]
     TakeTail {
-        /// The file.
+        /// The id of the file.
         file: FileId,
     } => {
         rpc: TakeTail(TakeTailRequest) -> TakeTailReply, take_tail_reply { Taken },
@@ -361,7 +361,7 @@ requests! { $
     }
     /// Lets everybody append again. Does nothing if somebody else has taken the file since. → [`MasterReply::Done`]
     ReleaseTail {
-        /// The file.
+        /// The id of the file.
         file: FileId,
         /// The number that the writer was given.
         term: ExclusiveWriter,
@@ -373,11 +373,11 @@ requests! { $
     }
     /// A replica could not be read as it should: the master has it checked and repaired. → [`MasterReply::Done`]
     ReportBadReplica {
-        /// The chunk.
+        /// The id of the chunk.
         chunk: ChunkId,
-        /// Its version.
+        /// The version that was read.
         version: ChunkVersion,
-        /// Whose replica.
+        /// The chunkserver that holds the replica.
         server: ServerId,
     } => {
         rpc: ReportBadReplica(ReportBadReplicaRequest) -> ReportBadReplicaReply, report_bad_replica_reply { Done },
@@ -388,9 +388,9 @@ requests! { $
     /// Has a chunkserver emptied so that it can be taken away, or keeps it after all (root only): it gets no new replicas, and
     /// copies elsewhere take the place of those that it has, which stay. → [`MasterReply::Done`]
     Drain {
-        /// The server.
+        /// The id of the chunkserver.
         server: ServerId,
-        /// Whether it is to go.
+        /// True to start draining, false to cancel.
         draining: bool,
     } => {
         rpc: Drain(DrainRequest) -> DrainReply, drain_reply { Done },
@@ -410,7 +410,7 @@ requests! { $
     Fsck {
         /// Where the last page ended.
         after: Option<ChunkId>,
-        /// Chunks to look at; capped at 500.
+        /// The number of chunks to examine, capped at 500.
         limit: u32,
     } => {
         rpc: Fsck(FsckRequest) -> FsckReply, fsck_reply { Findings },
@@ -423,7 +423,7 @@ requests! { $
     ListStrays {
         /// Only chunks after this one.
         after: Option<ChunkId>,
-        /// Chunks to look at; capped at 500.
+        /// The number of chunks to examine, capped at 500.
         limit: u32,
     } => {
         rpc: ListStrays(ListStraysRequest) -> ListStraysReply, list_strays_reply { Strays },
@@ -434,13 +434,13 @@ requests! { $
     /// Gives a finished file its place, and notes with it that Cairn does not read, in one step. With the same path twice only the notes
     /// change. → [`MasterReply::Status`]
     Publish {
-        /// Where it is,
+        /// The source path.
         from: String,
-        /// and where it is to be.
+        /// The destination path.
         to: String,
-        /// What may be there.
+        /// The precondition on the destination.
         replaces: Replaces,
-        /// At most 8 KiB.
+        /// The object metadata, at most 8 KiB.
         notes: String,
     } => {
         rpc: Publish(PublishRequest) -> PublishReply, publish_reply { Status },
@@ -450,9 +450,9 @@ requests! { $
     }
     /// A master is to belong to the cluster (root only). It waits there with a blank directory. → [`MasterReply::Done`]
     AddMaster {
-        /// Where it is dialled.
+        /// The address of the new master.
         address: Address,
-        /// Whether it gets a vote once it has everything; else it only has a copy.
+        /// Whether it becomes a voter once it has caught up. Otherwise it stays a learner.
         votes: bool,
     } => {
         rpc: AddMaster(AddMasterRequest) -> AddMasterReply, add_master_reply { Done },
@@ -473,15 +473,15 @@ requests! { $
     /// Whoever shows a secret may join (root only): as a user once, as a chunkserver or master any number of times.
     /// → [`MasterReply::Done`]
     Invite {
-        /// SHA-256 of the secret, which the master is not told before somebody joins.
+        /// The SHA-256 of the secret. The master does not learn the secret until the invitation is used.
         hash: [u8; 32],
-        /// As what.
+        /// The role of the invited principal.
         role: Role,
-        /// The name of a user; empty for chunkservers and masters, which bring theirs.
+        /// The user name. Empty for chunkservers and masters, which supply their own.
         name: String,
-        /// The user's groups; the first owns what the user creates.
+        /// The user's groups. The first one is the group of new files.
         groups: Vec<String>,
-        /// For so long, at most 30 days.
+        /// How long the invitation is valid, at most 30 days.
         valid_ms: u64,
     } => {
         rpc: Invite(InviteRequest) -> InviteReply, invite_reply { Done },
@@ -491,11 +491,11 @@ requests! { $
     }
     /// Whoever was invited joins, with a key of their own. Strangers may ask this. → [`MasterReply::Joined`]
     Join {
-        /// The invitation's.
+        /// The secret of the invitation.
         secret: Secret,
-        /// SHA-256 of the joiner's public key: asked again with the same one, the answer is the same.
+        /// The SHA-256 of the caller's public key. A retry with the same key gets the same response.
         key: [u8; 32],
-        /// Of a chunkserver its id.
+        /// The caller's id, if it is a chunkserver.
         server: Option<ServerId>,
         /// The public key, if the master is to certify it: a point on the curve P-256, uncompressed (65 bytes).
         public_key: Vec<u8>,
@@ -507,7 +507,7 @@ requests! { $
     }
     /// A member is one no more, from its next request on, and all its keys are void (root only). → [`MasterReply::Done`]
     Revoke {
-        /// Its name, as [`MasterRequest::ListMembers`] has it.
+        /// The principal's name, as listed by [`MasterRequest::ListMembers`].
         name: String,
     } => {
         rpc: Revoke(RevokeRequest) -> RevokeReply, revoke_reply { Done },
@@ -520,7 +520,7 @@ requests! { $
     ListMembers {
         /// Only names after this one.
         after: Option<String>,
-        /// At most so many; capped at 1,000.
+        /// The maximum number of results, capped at 1,000.
         limit: u32,
     } => {
         rpc: ListMembers(ListMembersRequest) -> ListMembersReply, list_members_reply { Members },
@@ -537,7 +537,8 @@ requests! { $
     }
     /// Begins a pack, to which only the asker may append. → [`MasterReply::Pack`]
     BeginPack {
-        /// How it is stored: files get parts of it that have no more replicas.
+        /// The pack's storage options. A file can use the pack only if it needs no more replicas than the
+        /// pack has.
         options: StorageOptions,
     } => {
         rpc: BeginPack(BeginPackRequest) -> BeginPackReply, begin_pack_reply { Pack },
@@ -547,9 +548,9 @@ requests! { $
     }
     /// Changes files, each edit whole or not at all. → [`MasterReply::Edited`]
     Edit {
-        /// Where the bytes are; 0 if there are none.
+        /// The pack that holds the data, or 0 if there is no data.
         pack: FileId,
-        /// At most 1,000.
+        /// At most 1,000 edits.
         edits: Vec<Edit>,
     } => {
         rpc: Edit(EditRequest) -> EditReply, edit_reply { Edited },
@@ -559,7 +560,7 @@ requests! { $
     }
     /// No more edits come from a pack. What files have of it stays. → [`MasterReply::Done`]
     EndPack {
-        /// The pack.
+        /// The id of the pack.
         pack: FileId,
     } => {
         rpc: EndPack(EndPackRequest) -> EndPackReply, end_pack_reply { Done },
@@ -569,11 +570,11 @@ requests! { $
     }
     /// Whether the asker could create a file now. → [`MasterReply::Done`]
     CheckCreate {
-        /// The file.
+        /// The path of the file.
         path: String,
-        /// Whether one that is there may be replaced.
+        /// Whether an existing file may be replaced.
         replace: bool,
-        /// Permission bits.
+        /// The POSIX permission bits.
         mode: u16,
     } => {
         rpc: CheckCreate(CheckCreateRequest) -> CheckCreateReply, check_create_reply { Done, Classes },
@@ -583,11 +584,11 @@ requests! { $
     }
     /// One page of what files have of chunks that are mostly dead (root only). → [`MasterReply::Parts`]
     ListParts {
-        /// Only what comes after this place.
+        /// Only extents after this position.
         after: Option<PartPlace>,
-        /// At most so many; capped at 1,000.
+        /// The maximum number of results, capped at 1,000.
         limit: u32,
-        /// Only of chunks of which so much is dead.
+        /// Only chunks of which at least this percentage is dead.
         dead_percent: u8,
     } => {
         rpc: ListParts(ListPartsRequest) -> ListPartsReply, list_parts_reply { Parts },
@@ -604,9 +605,9 @@ requests! { $
     }
     /// The next stretches of files that consist of many small parts (root only). → [`MasterReply::Parts`], which has a stretch for a part
     ListScattered {
-        /// Where the last answer said to go on.
+        /// The continuation position from the previous response.
         from: Option<PartPlace>,
-        /// Of a file that was changed less than so long ago, only the worst.
+        /// For files modified more recently than this, list only the most fragmented ranges.
         rest_ms: u64,
     } => {
         rpc: ListScattered(ListScatteredRequest) -> ListPartsReply, list_parts_reply { Parts },
@@ -616,7 +617,7 @@ requests! { $
     }
     /// The attributes of a file that was looked at before, without a path. → [`MasterReply::Status`]
     StatFile {
-        /// Its [`FileStatus::node`](super::FileStatus::node).
+        /// The file's [`FileStatus::node`](super::FileStatus::node) id.
         file: FileId,
     } => {
         rpc: StatFile(StatFileRequest) -> StatFileReply, stat_file_reply { Status },
@@ -626,15 +627,15 @@ requests! { $
     }
     /// Makes an empty file where nothing is. → [`MasterReply::Status`]
     MakeNode {
-        /// Where.
+        /// The path of the new file.
         path: String,
-        /// Permission bits.
+        /// The POSIX permission bits.
         mode: u16,
-        /// What it is.
+        /// The type of the file.
         kind: FileKind,
-        /// Where a link leads, or which device it is; else empty.
+        /// The link target or device number. Empty for other types.
         target: String,
-        /// How the bytes of a regular file are stored.
+        /// The storage options for the data.
         options: StorageOptions,
     } => {
         rpc: MakeNode(MakeNodeRequest) -> MakeNodeReply, make_node_reply { Status },
@@ -644,11 +645,12 @@ requests! { $
     }
     /// Takes a name away. → [`MasterReply::Trashed`]
     Unlink {
-        /// The name.
+        /// The path to remove.
         path: String,
-        /// Whether it is that of an empty directory, or of something else.
+        /// True to remove an empty directory, false to remove any other type.
         directory: bool,
-        /// `None`: it goes to the trash. Else nobody can restore it, but who has it open can use it for so long.
+        /// `None` moves the file to the trash. Otherwise it can't be restored, but clients that have it open
+        /// can use it for this long.
         keep_ms: Option<u64>,
     } => {
         rpc: Unlink(UnlinkRequest) -> UnlinkReply, unlink_reply { Trashed },
@@ -659,13 +661,13 @@ requests! { $
     /// Gives something another name, as `rename` of file systems does: an empty directory can be replaced by another one.
     /// → [`MasterReply::Trashed`], 0 if nothing was replaced
     Move {
-        /// Where it is,
+        /// The source path.
         from: String,
-        /// and where it is to be.
+        /// The destination path.
         to: String,
-        /// Whether what is there may be replaced.
+        /// Whether an existing destination may be replaced.
         replace: bool,
-        /// What becomes of that: see [`MasterRequest::Unlink`].
+        /// Applies to the replaced file: see [`MasterRequest::Unlink`].
         keep_ms: Option<u64>,
     } => {
         rpc: Move(MoveRequest) -> MoveReply, move_reply { Trashed },
@@ -675,15 +677,15 @@ requests! { $
     }
     /// Changes attributes of a file or directory that was looked at before. → [`MasterReply::Status`]
     SetAttributes {
-        /// Its [`FileStatus::node`](super::FileStatus::node).
+        /// The file's [`FileStatus::node`](super::FileStatus::node) id.
         file: FileId,
         /// New permission bits.
         mode: Option<u16>,
-        /// New owner.
+        /// The new owner.
         owner: Option<String>,
-        /// New group.
+        /// The new group.
         group: Option<String>,
-        /// When it was last changed.
+        /// The new modification time.
         modified: Option<UnixMs>,
     } => {
         rpc: SetAttributes(SetAttributesRequest) -> SetAttributesReply, set_attributes_reply { Status },
@@ -696,9 +698,9 @@ requests! { $
     }
     /// Gives a file one more name, where nothing is. → [`MasterReply::Status`]
     Link {
-        /// Its [`FileStatus::node`](super::FileStatus::node).
+        /// The file's [`FileStatus::node`](super::FileStatus::node) id.
         file: FileId,
-        /// The name.
+        /// The path of the new link.
         to: String,
     } => {
         rpc: Link(LinkRequest) -> LinkReply, link_reply { Status },
@@ -710,11 +712,11 @@ requests! { $
     SetXattr {
         /// The file's or directory's [`FileStatus::node`](super::FileStatus::node).
         file: FileId,
-        /// Which one.
+        /// The name of the attribute.
         name: String,
-        /// What it says; `None`: it goes.
+        /// The new value, or `None` to remove the attribute.
         value: Option<Vec<u8>>,
-        /// Whether it has to be there, or must not be; `None`: whatever was.
+        /// If set, requires the attribute to exist (`true`) or not to exist (`false`).
         exists: Option<bool>,
     } => {
         rpc: SetXattr(SetXattrRequest) -> SetXattrReply, set_xattr_reply { Done },
@@ -724,7 +726,7 @@ requests! { $
     }
     /// All extended attributes. → [`MasterReply::Xattrs`]
     Xattrs {
-        /// As above.
+        /// The file's or directory's [`FileStatus::node`](super::FileStatus::node).
         file: FileId,
     } => {
         rpc: Xattrs(XattrsRequest) -> XattrsReply, xattrs_reply { Xattrs },
@@ -734,11 +736,11 @@ requests! { $
     }
     /// Says how a file, or a directory with all that is below it, is kept. → [`MasterReply::Done`]
     SetClass {
-        /// Which one.
+        /// The path of the file or directory.
         path: String,
-        /// On what; `None`: as what is above it.
+        /// The class, or `None` to inherit it from the parent.
         class: Option<StorageClass>,
-        /// How many replicas; 0: as many as the class has.
+        /// The number of replicas, or 0 for the default of the class.
         replicas: u8,
     } => {
         rpc: SetClass(SetClassRequest) -> SetClassReply, set_class_reply { Done },
@@ -748,7 +750,7 @@ requests! { $
     }
     /// What was said so. → [`MasterReply::Classes`]
     ListClasses {
-        /// What holds for this file or directory; `None`: all that was said.
+        /// Return only the setting that applies to this path. `None` returns all settings.
         path: Option<String>,
     } => {
         rpc: ListClasses(ListClassesRequest) -> ListClassesReply, list_classes_reply { Classes },
@@ -758,9 +760,9 @@ requests! { $
     }
     /// Keeps how a directory is now, with all below it; it can be read at `.snapshot/NAME` there. → [`MasterReply::Done`]
     CreateSnapshot {
-        /// The directory.
+        /// The path of the directory.
         path: String,
-        /// What the snapshot is called.
+        /// The name of the snapshot.
         name: String,
     } => {
         rpc: CreateSnapshot(CreateSnapshotRequest) -> CreateSnapshotReply, create_snapshot_reply { Done },
@@ -770,9 +772,9 @@ requests! { $
     }
     /// Gives a snapshot up. → [`MasterReply::Done`]
     DeleteSnapshot {
-        /// The directory.
+        /// The path of the directory.
         path: String,
-        /// What the snapshot is called.
+        /// The name of the snapshot.
         name: String,
     } => {
         rpc: DeleteSnapshot(DeleteSnapshotRequest) -> DeleteSnapshotReply, delete_snapshot_reply { Done },
@@ -782,7 +784,7 @@ requests! { $
     }
     /// Which ones there are. → [`MasterReply::Snapshots`]
     ListSnapshots {
-        /// Of this directory; `None`: of all that the asker may find.
+        /// The directory, or `None` for all directories that the caller can see.
         path: Option<String>,
     } => {
         rpc: ListSnapshots(ListSnapshotsRequest) -> ListSnapshotsReply, list_snapshots_reply { Snapshots },
@@ -792,9 +794,9 @@ requests! { $
     }
     /// Has the master make snapshots of a directory by itself, and remove them. → [`MasterReply::Done`]
     KeepSnapshots {
-        /// The directory.
+        /// The path of the directory.
         path: String,
-        /// How many are kept; none: no more are made, and those that were stay.
+        /// How many snapshots to retain. All zeros stop the schedule and leave the existing snapshots.
         schedule: Schedule,
     } => {
         rpc: KeepSnapshots(KeepSnapshotsRequest) -> KeepSnapshotsReply, keep_snapshots_reply { Done },
@@ -804,11 +806,13 @@ requests! { $
     }
     /// Locks a file for a program, or lets it go. → [`MasterReply::Lock`]
     SetLock {
-        /// A pack of the asker's. It tells of itself with each request that names it, and with the pack its locks end.
+        /// A pack of the caller, which acts as the session for its locks. Each request that names the pack
+        /// renews it, and the locks are released when it ends.
         holder: FileId,
         /// The file's [`FileStatus::node`](super::FileStatus::node).
         file: FileId,
-        /// The lock. [`MasterError::Taken`](crate::error::MasterError::Taken) if somebody else's is in its way.
+        /// The lock to set. The request fails with [`MasterError::Taken`](crate::error::MasterError::Taken)
+        /// if another owner's lock conflicts.
         lock: Lock,
     } => {
         rpc: SetLock(SetLockRequest) -> SetLockReply, set_lock_reply { Lock },
@@ -818,11 +822,11 @@ requests! { $
     }
     /// Which lock is in the way of this one. → [`MasterReply::Lock`], with [`LockKind::Free`](super::LockKind::Free) if there is none
     TestLock {
-        /// As above.
+        /// A pack of the caller, as in `SetLock`.
         holder: FileId,
-        /// The file.
+        /// The id of the file.
         file: FileId,
-        /// The lock.
+        /// The lock to test.
         lock: Lock,
     } => {
         rpc: TestLock(TestLockRequest) -> TestLockReply, test_lock_reply { Lock },
@@ -832,7 +836,7 @@ requests! { $
     }
     /// Who needs a chunk, and for what. The answer takes a look at all files. → [`MasterReply::Users`]
     FindUsers {
-        /// The chunk.
+        /// The id of the chunk.
         chunk: ChunkId,
     } => {
         rpc: FindUsers(FindUsersRequest) -> FindUsersReply, find_users_reply { Users },
@@ -842,9 +846,9 @@ requests! { $
     }
     /// What would be given back without some snapshots of a directory. The answer takes a look at all files. → [`MasterReply::Weight`]
     WeighSnapshots {
-        /// The directory.
+        /// The path of the directory.
         path: String,
-        /// They.
+        /// The names of the snapshots.
         names: Vec<String>,
     } => {
         rpc: WeighSnapshots(WeighSnapshotsRequest) -> WeighSnapshotsReply, weigh_snapshots_reply { Weight },
@@ -854,11 +858,11 @@ requests! { $
     }
     /// Makes a directory what it was, in one step. What is replaced or was not there goes to the trash. → [`MasterReply::Done`]
     RestoreSnapshot {
-        /// The directory.
+        /// The path of the directory.
         path: String,
-        /// The snapshot.
+        /// The name of the snapshot.
         name: String,
-        /// What the directory is now becomes a snapshot of this name.
+        /// The name of a new snapshot that preserves the directory's current state.
         keep_as: String,
     } => {
         rpc: RestoreSnapshot(RestoreSnapshotRequest) -> RestoreSnapshotReply, restore_snapshot_reply { Done },
@@ -868,11 +872,11 @@ requests! { $
     }
     /// Gives a snapshot another name. No schedule removes it any more. → [`MasterReply::Done`]
     RenameSnapshot {
-        /// The directory.
+        /// The path of the directory.
         path: String,
-        /// Its name,
+        /// The current name.
         from: String,
-        /// and the new one.
+        /// The new name.
         to: String,
     } => {
         rpc: RenameSnapshot(RenameSnapshotRequest) -> RenameSnapshotReply, rename_snapshot_reply { Done },
@@ -882,13 +886,15 @@ requests! { $
     }
     /// What became of a directory since a snapshot. → [`MasterReply::Differences`]
     DiffSnapshots {
-        /// The directory.
+        /// The path of the directory.
         path: String,
         /// The older snapshot.
         from: String,
-        /// The newer one; `None`: how it is when the first page is asked for.
+        /// The newer snapshot, or `None` for the state at the time of the first page.
         to: Option<String>,
-        /// Where the last page ended. [`MasterError::Changed`](crate::error::MasterError::Changed) if the master knows that no more.
+        /// Where the last page ended. The request fails with
+        /// [`MasterError::Changed`](crate::error::MasterError::Changed) if the master has discarded that
+        /// diff.
         after: Option<DiffPlace>,
     } => {
         rpc: DiffSnapshots(DiffSnapshotsRequest) -> DiffSnapshotsReply, diff_snapshots_reply { Differences },
@@ -901,11 +907,11 @@ requests! { $
     }
     /// As [`MasterRequest::Delete`], and the snapshots of the directory and below it go for good: all or nothing. → [`MasterReply::Trashed`]
     DeleteWithSnapshots {
-        /// The directory.
+        /// The path of the directory.
         path: String,
-        /// Also one that is not empty.
+        /// Also delete a directory that is not empty.
         recursive: bool,
-        /// Change nothing, but refuse what would be refused.
+        /// Only check whether the request would succeed.
         dry_run: bool,
     } => {
         rpc: DeleteWithSnapshots(DeleteWithSnapshotsRequest) -> DeleteWithSnapshotsReply, delete_with_snapshots_reply { Trashed },
@@ -915,13 +921,14 @@ requests! { $
     }
     /// Makes a snapshot to copy from, of which nothing is left if whoever copies dies. → [`MasterReply::Done`]
     BorrowSnapshot {
-        /// The directory.
+        /// The path of the directory.
         path: String,
-        /// What it is called.
+        /// The name of the snapshot.
         name: String,
-        /// A pack of the asker's. The snapshot goes when that ends.
+        /// A pack of the caller. The snapshot is deleted when the pack ends.
         pack: FileId,
-        /// So does what was made at this path meanwhile, and is still there.
+        /// The path of the partial copy. Anything created there in the meantime is deleted along with the
+        /// snapshot.
         copy: String,
     } => {
         rpc: BorrowSnapshot(BorrowSnapshotRequest) -> BorrowSnapshotReply, borrow_snapshot_reply { Done },
@@ -931,7 +938,7 @@ requests! { $
     }
     /// How far a file, or those below a directory, are from their class. → [`MasterReply::ClassProgress`]
     CheckClass {
-        /// The file or directory.
+        /// The path of the file or directory.
         path: String,
         /// Where the last page ended.
         after: Option<FileId>,
@@ -943,11 +950,11 @@ requests! { $
     }
     /// As `SetClass` with [`StorageClass::Cold`], for data of another age than the cluster's. → [`MasterReply::Done`]
     SetColdAfter {
-        /// Which file or directory.
+        /// The path of the file or directory.
         path: String,
-        /// How many replicas there are until then; 0: the cluster's default.
+        /// The number of replicas before erasure coding, or 0 for the cluster's default.
         replicas: u8,
-        /// How old chunks are when they are coded.
+        /// The age at which chunks are erasure-coded.
         after_ms: u64,
     } => {
         rpc: SetColdAfter(SetColdAfterRequest) -> SetClassReply, set_class_reply { Done },
@@ -958,15 +965,16 @@ requests! { $
     /// What programs have done in directories on loan, in order, up to the first step that is refused. → [`MasterReply::Changed`], or
     /// [`MasterReply::Status`] of a directory that was made and not lent
     Changes {
-        /// The pack with which the loans end; 0 for the first one. [`MasterRequest::EndPack`] gives all of them back.
+        /// The pack whose lifetime bounds the delegations, or 0 when requesting the first one.
+        /// [`MasterRequest::EndPack`] returns all of them.
         holder: FileId,
-        /// The pack that has the bytes, if there are any.
+        /// The pack that holds the data, or 0 if there is no data.
         pack: FileId,
-        /// How many steps of the holder's come before these. Those that were carried out are passed over.
+        /// The number of the holder's steps that precede these. Steps that were already applied are skipped.
         first: u64,
-        /// At most 1,000.
+        /// At most 1,000 steps.
         steps: Vec<super::Step>,
-        /// How new files are stored.
+        /// The storage options for the data.
         options: StorageOptions,
     } => {
         rpc: Changes(ChangesRequest) -> ChangesReply, changes_reply { Changed, Status },
@@ -979,7 +987,7 @@ requests! { $
     }
     /// Tells that a holder of loans lives, and asks whether somebody waits. → [`MasterReply::Renewed`]
     Renew {
-        /// As above.
+        /// The holder's pack, as in `Changes`.
         holder: FileId,
     } => {
         rpc: Renew(RenewRequest) -> RenewReply, renew_reply { Renewed },

@@ -1,4 +1,4 @@
-//! What a request may ask for: limits, tags, and nothing that would be promised and not kept.
+//! Validation of request parameters: limits, tags, and features that the gateway cannot provide.
 
 use std::collections::BTreeMap;
 
@@ -7,20 +7,20 @@ use s3s::{S3Result, s3_error};
 
 use crate::answers::ONLY_VERSION;
 
-/// The most entries of one page.
+/// The maximum number of entries in one page of a listing.
 pub(crate) const MOST_KEYS: i32 = 1_000;
-/// The most tags of an object, and the most bytes of what users note with one.
+/// The maximum number of tags on an object, and the maximum size of its user metadata in bytes.
 const MOST_TAGS: usize = 10;
 const MOST_METADATA: usize = 2 * 1024;
 
-/// Refuses what would be promised and not kept.
+/// Rejects a request for encryption or object locking, which the gateway cannot provide.
 macro_rules! refuse_promises {
     ($input:expr) => {
         let encrypts = $input.sse_customer_algorithm.is_some() || $input.ssekms_key_id.is_some();
         let encrypts = encrypts || $input.server_side_encryption.is_some();
         let locks = $input.object_lock_mode.is_some() || $input.object_lock_legal_hold_status.is_some();
         if encrypts || locks {
-            return Err(s3_error!(NotImplemented, "objects can't be encrypted or locked by this store"));
+            return Err(s3_error!(NotImplemented, "server-side encryption and object locking are not supported"));
         }
     };
 }
@@ -29,7 +29,7 @@ pub(crate) use refuse_promises;
 pub(crate) fn metadata(given: Option<Metadata>) -> S3Result<BTreeMap<String, String>> {
     let metadata: BTreeMap<String, String> = given.into_iter().flatten().collect();
     if metadata.iter().map(|(name, value)| name.len() + value.len()).sum::<usize>() > MOST_METADATA {
-        return Err(s3_error!(MetadataTooLarge, "user metadata has {MOST_METADATA} bytes at the most"));
+        return Err(s3_error!(MetadataTooLarge, "user metadata must not exceed {MOST_METADATA} bytes"));
     }
     Ok(metadata)
 }
@@ -42,13 +42,14 @@ pub(crate) fn check_tags(tags: Vec<(String, String)>) -> S3Result<Vec<(String, S
     if tags.len() > MOST_TAGS || !tags.iter().all(is_valid) || (0..tags.len()).any(is_double) {
         return Err(s3_error!(
             InvalidTag,
-            "an object has up to {MOST_TAGS} tags, each with a key of its own"
+            "an object can have at most {MOST_TAGS} tags, with unique keys of 1 to 128 characters \
+            and values of at most 256"
         ));
     }
     Ok(tags)
 }
 
-/// Text of an address, as it was before its bytes were written as `%20` and the like.
+/// Percent-decodes part of a URL.
 pub(crate) fn decoded(text: &str) -> String {
     let (mut bytes, mut rest) = (Vec::new(), text.as_bytes());
     while let Some((first, more)) = rest.split_first() {
@@ -63,7 +64,7 @@ pub(crate) fn decoded(text: &str) -> String {
     String::from_utf8_lossy(&bytes).into_owned()
 }
 
-/// Names and values, as queries and the header for tags have them.
+/// Parses the URL-encoded `name=value` pairs of a query or of the tagging header.
 pub(crate) fn pairs(text: &str) -> Vec<(String, String)> {
     let decode = |text: &str| decoded(&text.replace('+', " "));
     let pairs = text.split('&').filter(|pair| !pair.is_empty());
@@ -71,22 +72,22 @@ pub(crate) fn pairs(text: &str) -> Vec<(String, String)> {
     pairs.map(|(name, value)| (decode(name), decode(value))).collect()
 }
 
-/// Tags as a header has them.
+/// Parses and validates the `x-amz-tagging` header.
 pub(crate) fn tags_of(header: Option<&str>) -> S3Result<Vec<(String, String)>> {
     check_tags(pairs(header.unwrap_or_default()))
 }
 
 pub(crate) fn limit(asked: Option<i32>) -> S3Result<i32> {
     match asked {
-        Some(..0) => Err(s3_error!(InvalidArgument, "a page can't have fewer than 0 entries")),
+        Some(..0) => Err(s3_error!(InvalidArgument, "the page size must not be negative")),
         asked => Ok(asked.unwrap_or(MOST_KEYS).min(MOST_KEYS)),
     }
 }
 
-/// There is one version of each object.
+/// Rejects any version id but `null`, because buckets are unversioned.
 pub(crate) fn check_version(asked: Option<&str>) -> S3Result<()> {
     match asked {
         None | Some(ONLY_VERSION) => Ok(()),
-        Some(_) => Err(s3_error!(NoSuchVersion, "there are no versions")),
+        Some(_) => Err(s3_error!(NoSuchVersion, "no such version: versioning is not supported")),
     }
 }

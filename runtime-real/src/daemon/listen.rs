@@ -1,4 +1,4 @@
-//! Binding a daemon's ports.
+//! Resolves and binds a daemon's listen addresses. Non-loopback addresses must be allowed explicitly.
 
 use std::net::SocketAddr;
 use std::time::Duration;
@@ -8,19 +8,19 @@ use tokio::net::TcpListener;
 use super::StartError;
 use crate::config::{ConfigError, check_address};
 
-/// How long a name server may take at the start.
+/// The timeout for resolving a listen address.
 const NAMED_WITHIN: Duration = Duration::from_secs(20);
 
-/// Binds `listen`, given under the key `key`; other interfaces than loopback only if `any`.
+/// Binds `listen`, the value of the setting `key`. Non-loopback addresses are allowed only if `any` is set.
 pub(super) async fn bind(
     key: &'static str,
     listen: &str,
     any: bool,
 ) -> Result<(TcpListener, SocketAddr), StartError> {
     let mut refused = None;
-    // A name may mean an address that this machine does not have: `localhost` where there is no IPv6.
+    // A name may resolve to an address that this host lacks, such as `::1` for `localhost` without IPv6.
     for wanted in listen_addresses(key, listen, any).await? {
-        // tokio sets SO_REUSEADDR: a restarted daemon gets its port back although old connections linger.
+        // tokio sets SO_REUSEADDR, so a restarted daemon can bind its port while old connections linger.
         let bound = TcpListener::bind(wanted).await;
         match bound.and_then(|listener| listener.local_addr().map(|address| (listener, address))) {
             Ok(bound) => return Ok(bound),
@@ -34,12 +34,12 @@ pub(super) async fn bind(
         }
     }
     Err(refused.unwrap_or_else(|| {
-        let what = format!("{listen:?} has no address");
+        let what = format!("{listen:?} does not resolve to an address");
         StartError::Config(ConfigError::Value { key, what })
     }))
 }
 
-/// Whether a daemon could be told to listen there.
+/// Checks that the listen addresses resolve and are allowed.
 pub(super) async fn check_listen(
     (listen, anywhere): (&str, bool),
     (http_listen, any): (&str, bool),
@@ -51,7 +51,7 @@ pub(super) async fn check_listen(
     Ok(())
 }
 
-/// The same for an address that may be left empty, for none.
+/// Like `bind`, but an empty address disables the listener.
 pub(super) async fn bind_optional(
     key: &'static str,
     listen: &str,
@@ -60,8 +60,8 @@ pub(super) async fn bind_optional(
     if listen.trim().is_empty() { Ok(None) } else { bind(key, listen, any).await.map(Some) }
 }
 
-/// Finds the addresses that `listen` means, in the order in which to try them. Interfaces other than loopback are refused,
-/// unless they are allowed.
+/// Resolves `listen` to the addresses to try, in order. Non-loopback addresses are rejected unless `any` is
+/// set.
 async fn listen_addresses(
     key: &'static str,
     listen: &str,
@@ -73,7 +73,8 @@ async fn listen_addresses(
         && port.parse::<u16>().is_ok()
     {
         return Err(fault(format!(
-            "{listen:?} names no host; write 127.0.0.1:{port} for this machine alone, 0.0.0.0:{port} for all interfaces"
+            "{listen:?} has no host; use 127.0.0.1:{port} for this machine only, \
+            or 0.0.0.0:{port} for all interfaces"
         )));
     }
     check_address(listen, true).map_err(|why| fault(format!("{listen:?} is not host:port ({why})")))?;
@@ -82,23 +83,24 @@ async fn listen_addresses(
         Ok(Ok(found)) => found.collect(),
         Ok(Err(error)) => {
             return Err(fault(format!(
-                "{listen:?} has no address ({error}); give a number, or a name that this machine knows"
+                "cannot resolve {listen:?} ({error}); use an IP address or a known host name"
             )));
         }
         Err(_) => {
             return Err(fault(format!(
-                "no name server answered for {listen:?}; give the address as a number"
+                "the DNS lookup of {listen:?} timed out; use an IP address"
             )));
         }
     };
-    // A name of this machine may mean both kinds.
+    // A name may resolve to both loopback and other addresses.
     let permitted: Vec<SocketAddr> =
         found.iter().copied().filter(|address| any || address.ip().is_loopback()).collect();
     if permitted.is_empty() {
         return Err(fault(format!(
-            "{listen} is not a loopback address, and this cluster is open: whoever reached it could read and write everything. \
-             Close it (`cairn-master secure`, then closed: true; chunkservers with --join), or allow that with \
-             insecure_any_interface: true (--insecure-any-interface)"
+            "{listen} is not a loopback address, and this cluster is insecure: any client that can \
+            reach it could read and write everything. Enable authentication (`cairn-master secure`, \
+            then secure: true; start chunkservers with --join), or accept the risk with \
+            insecure_any_interface: true (--insecure-any-interface)"
         )));
     }
     Ok(permitted)

@@ -1,4 +1,5 @@
-//! A closed cluster in this process, on real sockets: what strangers get, and what can be seen of members.
+//! A secure cluster in this process, on real sockets: what unauthenticated peers can access, and what an
+//! eavesdropper can see.
 
 use std::sync::{Arc, Mutex};
 
@@ -24,7 +25,7 @@ use crate::rig::{self, LIMIT, await_ready, eventually};
 
 const SECRET: &[u8] = b"what nobody else may read ";
 
-/// Passes a chunkserver's connections on, and keeps what it saw.
+/// A proxy in front of a chunkserver that records the bytes sent to it.
 struct Wire {
     address: String,
     seen: Arc<Mutex<Vec<u8>>>,
@@ -44,7 +45,7 @@ impl Wire {
                     let mut far = TcpStream::connect(to).await.unwrap();
                     let mut near =
                         InspectReader::new(near, |read| seen.lock().unwrap().extend_from_slice(read));
-                    // Either end may reset it.
+                    // Either side may reset the connection.
                     let _ = copy_bidirectional(&mut near, &mut far).await;
                 });
             }
@@ -53,7 +54,7 @@ impl Wire {
     }
 }
 
-/// A master and a chunkserver behind a wire that is listened to.
+/// A secure cluster with one master and one chunkserver, which is behind a recording proxy.
 struct Closed {
     master: Handle,
     _server: Handle,
@@ -101,7 +102,7 @@ impl Closed {
         client(&[self.master.address().to_string()], Membership::Member(self.root.clone()))
     }
 
-    /// Stores a file, and says where it is.
+    /// Stores a file and returns the location of its first extent.
     async fn store(&self, path: &str) -> ExtentPlan {
         let client = self.client();
         rig::store(client.create(path), &SECRET.repeat(1_000)).await;
@@ -119,20 +120,20 @@ fn client(masters: &[String], membership: Membership) -> Cluster {
     Cluster::builder().masters(masters).known_as(membership).connect()
 }
 
-/// Asks for the first bytes of a chunk.
+/// Builds a request for the first bytes of a chunk.
 fn request(extent: &ExtentPlan, token: Option<Token>) -> Message {
     let (chunk, version) = (extent.chunk.chunk, extent.chunk.version);
     ReadMessage::Request { read: 1, chunk, version, offset: 0, length: 26, token }.into()
 }
 
-/// What a chunkserver answers on this connection.
+/// Sends a read request on this connection and returns the chunkserver's response.
 async fn read(stream: Stream, extent: &ExtentPlan, token: Option<Token>) -> Result<Payload, ChunkError> {
     let (queue, waiting) = mpsc::unbounded_channel();
     queue.send(request(extent, token)).unwrap();
     let (answer, mut answers) = mpsc::unbounded_channel();
     let deliver = Box::new(move |message| answer.send(message).unwrap());
     let served = tokio::spawn(serve(stream, waiting, Budget::unlimited(), deliver));
-    let answered = tokio::time::timeout(LIMIT, answers.recv()).await.expect("an answer in time");
+    let answered = tokio::time::timeout(LIMIT, answers.recv()).await.expect("a response in time");
     served.abort();
     match answered {
         Some(Message::Read(ReadMessage::Reply { result, .. })) => result,
@@ -153,7 +154,7 @@ async fn a_recorded_token_opens_nothing_for_who_is_no_member() {
     assert!(said.contains("must not travel in the clear"), "{said}");
     let said = read(private().await, &extent, None).await.unwrap_err().to_string();
     assert!(said.contains("no token"), "{said}");
-    // That of another chunk.
+    // Use the token of another chunk.
     let other = cluster.store("/other").await;
     let said = read(private().await, &extent, other.replicas[0].token).await.unwrap_err().to_string();
     assert!(said.contains("a token for something else"), "{said}");
@@ -169,7 +170,7 @@ async fn nothing_is_said_in_the_clear_unless_that_is_allowed() {
         let cluster = Closed::start(data_plane).await;
         cluster.store("/file").await;
         let seen = cluster.wire.seen.lock().unwrap().clone();
-        assert!(seen.len() > SECRET.len() * 1_000, "the wire was not used");
+        assert!(seen.len() > SECRET.len() * 1_000, "the data bypassed the proxy");
         assert_eq!(seen.windows(SECRET.len()).any(|part| part == SECRET), is_seen, "{data_plane:?}");
     }
 }
@@ -182,7 +183,7 @@ async fn a_chunkserver_answers_strangers_once_and_hangs_up() {
     let mut stream = TcpStream::connect(&*extent.replicas[0].address.0).await.unwrap();
     stream.write_all(&head).await.unwrap();
     let mut heard = Vec::new();
-    tokio::time::timeout(LIMIT, stream.read_to_end(&mut heard)).await.expect("the end").unwrap();
+    tokio::time::timeout(LIMIT, stream.read_to_end(&mut heard)).await.expect("the chunkserver closes the connection").unwrap();
     assert!(heard.windows(8).any(|part| part == b"no token"), "{}", String::from_utf8_lossy(&heard));
 }
 
@@ -194,14 +195,14 @@ async fn those_who_say_nothing_can_not_take_all_places() {
     for _ in 0..64 {
         silent.push(dial().await);
     }
-    // The next one from here is turned away at once.
+    // The next connection from this address is rejected immediately.
     let turned_away = tokio::time::timeout(LIMIT, async { dial().await.read(&mut [0]).await });
-    assert!(matches!(turned_away.await.expect("at once"), Ok(0) | Err(_)));
+    assert!(matches!(turned_away.await.expect("an immediate rejection"), Ok(0) | Err(_)));
     drop(silent);
     tokio::time::timeout(LIMIT, cluster.client().stat("/")).await.unwrap().unwrap();
 }
 
-/// As a gateway does for each of its users.
+/// A gateway makes this lookup for each of its users.
 #[tokio::test(flavor = "multi_thread")]
 async fn who_is_a_member_and_since_when_can_be_asked() {
     let cluster = Closed::start(DataPlane::Plain).await;
@@ -213,7 +214,7 @@ async fn who_is_a_member_and_since_when_can_be_asked() {
         let known = (vec![cluster.master.address().to_string()], cluster.authority);
         let who = ("ann".to_owned(), groups.iter().map(|group| (*group).to_owned()).collect());
         let invitation = membership::invite(&client, known, Role::User, who, LIMIT).await.unwrap();
-        assert_eq!(client.member("ann").await.unwrap(), None, "invited, and not there yet");
+        assert_eq!(client.member("ann").await.unwrap(), None, "invited, but not yet joined");
         membership::join(&invitation, None).await.unwrap();
         client.member("ann").await.unwrap().expect("a member")
     };

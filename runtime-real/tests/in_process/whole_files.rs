@@ -1,4 +1,4 @@
-//! What programs do most: whole files in one call, errors in the words of the standard library, and operations that are given up.
+//! Common uses of the client library: whole-file calls, `std::io` error kinds, and cancelled operations.
 
 use std::io::{ErrorKind, SeekFrom};
 use std::sync::Arc;
@@ -38,7 +38,7 @@ async fn whole_files_take_one_call() {
     assert_eq!(cluster.read("/a/b/c").await.unwrap(), bytes);
     std::fs::remove_file(&local).unwrap();
     assert_eq!(cluster.upload(&local, "/a/b/c").await.unwrap_err().kind(), ErrorKind::NotFound);
-    assert_eq!(cluster.stat("/a/b/c").await.unwrap().length, 3_000_000, "as it was");
+    assert_eq!(cluster.stat("/a/b/c").await.unwrap().length, 3_000_000, "a failed upload leaves the file unchanged");
 
     let refused = cluster.remove_file("/a/b").await.unwrap_err();
     assert_eq!(refused.kind(), ErrorKind::IsADirectory);
@@ -79,7 +79,7 @@ async fn a_write_that_is_given_up_leaves_all_of_its_piece_or_nothing() {
             break;
         }
     }
-    assert!(whole > 0, "none was begun");
+    assert!(whole > 0, "no cancelled write was ever stored");
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -88,9 +88,9 @@ async fn a_dropped_appender_stores_what_it_had_gathered() {
     let mut log = cluster.append("/log").await.unwrap();
     log.write_all(b"a line\n").await.unwrap();
     drop(log);
-    // Whoever takes the log over has it sealed behind what was on its way.
+    // The dropped appender stores its buffered bytes in the background.
     let is_stored = async || (cluster.read("/log").await.unwrap() == "a line\n").then_some(());
-    rig::eventually("it was lost", is_stored).await;
+    rig::eventually("the buffered record is stored", is_stored).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -100,7 +100,7 @@ async fn a_cluster_that_is_not_there_shows_at_once() {
     assert!(matches!(refused, ClientError::Master(MasterError::InvalidArgument(_))), "{refused}");
     assert!(refused.to_string().contains("host:port"), "{refused}");
 
-    // Nobody listens where a listener has just gone.
+    // Use the port of a listener that is already closed.
     let address = std::net::TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap().to_string();
     let away = Cluster::builder().masters([address.clone()]).timeout(Duration::from_millis(300)).connect();
     assert_eq!(away.stat("/").await.unwrap_err().kind(), ErrorKind::TimedOut);
@@ -131,7 +131,8 @@ async fn tasks_share_a_file_that_they_change() {
     let expected: Vec<u8> = (0..80_000).map(|at| (at / 1_000 % 8) as u8 + 1).collect();
     assert_eq!(cluster.read("/image").await.unwrap(), expected);
 
-    // What another one changes shows, and who has opened the old content never reads a mixture.
+    // Changes through another handle become visible, and a reader that opened the old contents never sees a
+    // mixture.
     let opened = cluster.open("/image").await.unwrap();
     let other = cluster.edit("/image").await.unwrap();
     assert_eq!(other.append("end").await.unwrap(), 80_000);
@@ -142,7 +143,7 @@ async fn tasks_share_a_file_that_they_change() {
     }
     let deadline = Instant::now() + Duration::from_secs(30);
     while file.read_at(0, 5).await.unwrap() != "begin" {
-        assert!(Instant::now() < deadline, "it never sees what others wrote");
+        assert!(Instant::now() < deadline, "the handle never sees the other handle's write");
     }
     assert_eq!(file.len().await.unwrap(), 80_003);
     file.set_len(4).await.unwrap();
@@ -163,7 +164,7 @@ async fn tasks_share_a_file_that_they_change() {
     cluster.remove_file("/moved").await.unwrap();
     file.write_at(0, "x").await.unwrap();
     assert_eq!(file.sync().await.unwrap_err().kind(), ErrorKind::NotFound);
-    assert_eq!(file.sync().await.unwrap_err().kind(), ErrorKind::NotFound, "the error stays");
+    assert_eq!(file.sync().await.unwrap_err().kind(), ErrorKind::NotFound, "the error is sticky");
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -172,7 +173,8 @@ async fn bytes_are_added_once_though_somebody_else_has_cut_the_file() {
     let file = cluster.edit("/log").create(true).await.unwrap();
     file.set_len(100).await.unwrap();
     cluster.edit("/log").await.unwrap().set_len(3).await.unwrap();
-    // The file is believed to have 100 bytes: without zeros before it, the second write is refused.
+    // The handle still assumes a length of 100 bytes, so it does not pad the second write with zeros, and the
+    // master rejects that write at first.
     file.write_end("added").await.unwrap();
     file.write_at(10, "far").await.unwrap();
     file.sync().await.unwrap();

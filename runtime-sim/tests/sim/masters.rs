@@ -1,4 +1,4 @@
-//! Several masters with one log: whichever dies, or loses its disk, the cluster goes on.
+//! Tests of replicated masters: the cluster stays available when any one of them dies or loses its disk.
 
 use super::*;
 use crate::smoke::passes;
@@ -24,7 +24,7 @@ async fn masters(client: &ClientHandle) -> Vec<MasterStatus> {
     }
 }
 
-/// Waits until all masters have a vote and everything.
+/// Waits until all masters are live, up-to-date voters.
 async fn until_sound(world: &World, client: &ClientHandle) {
     for _ in 0..600 {
         let masters = masters(client).await;
@@ -36,10 +36,10 @@ async fn until_sound(world: &World, client: &ClientHandle) {
         }
         world.sleep(Span::from_ms(100)).await;
     }
-    panic!("not all masters are sound: {:?}", masters(client).await);
+    panic!("not all masters are up-to-date voters: {:?}", masters(client).await);
 }
 
-/// One master makes the cluster, and takes the others in.
+/// Starts a cluster with one master, and then adds the others.
 async fn start(world: &World, config: MasterConfig) -> ClientHandle {
     let config = MasterConfig { startup_grace_ms: 2_000, min_free_bytes: 1 << 20, ..config };
     world.start_master(MASTERS[0], config.clone());
@@ -78,12 +78,12 @@ fn clients_go_on_when_the_leader_dies() {
             let client = start(&world, MasterConfig::default()).await;
             for round in 0..6 {
                 mkdir(&client, &format!("/before-{round}")).await;
-                let lost = leader(&world).expect("somebody leads");
+                let lost = leader(&world).expect("there is a leader");
                 let died = world.now();
                 world.kill(lost);
                 mkdir(&client, &format!("/after-{round}")).await;
                 let gap = world.now().since(died);
-                assert!(gap <= Span::from_ms(3_000), "nobody could change anything for {} ms", gap.as_ms());
+                assert!(gap <= Span::from_ms(3_000), "writes were unavailable for {} ms", gap.as_ms());
                 world.restart(lost);
                 until_sound(&world, &client).await;
             }
@@ -96,7 +96,7 @@ fn clients_go_on_when_the_leader_dies() {
 fn a_master_that_lost_its_log_its_vote_or_its_disk_is_made_whole_by_the_others() {
     for seed in 0..8 {
         passes(seed, async move |world| {
-            // Often there is a checkpoint, and the log before it is gone.
+            // Checkpoint often, so that the earlier log is frequently gone.
             let config =
                 MasterConfig { checkpoint_bytes: 2_000, log_segment_bytes: 1_000, ..MasterConfig::default() };
             let client = start(&world, config).await;
@@ -110,7 +110,8 @@ fn a_master_that_lost_its_log_its_vote_or_its_disk_is_made_whole_by_the_others()
                 match round % 4 {
                     0 => world.wipe_volume(name, 0),
                     1 => assert!(world.remove_file(name, 0, "master-vote")),
-                    // What it has just promised, where a crash could have cut the log short.
+                    // Corrupt the last acknowledged record, where the damage could be mistaken for a torn
+                    // write.
                     2 => {
                         let (path, length) =
                             files.iter().rfind(|(path, _)| path.ends_with(".log")).expect("a log");
@@ -137,12 +138,12 @@ fn masters_come_and_go() {
     passes(1, async move |world| {
         let client = start(&world, MasterConfig::default()).await;
         for _ in 0..3 {
-            let first = Address::new(leader(&world).expect("somebody leads"));
+            let first = Address::new(leader(&world).expect("there is a leader"));
             ask(&client, MasterRequest::RemoveMaster { address: first.clone() }).await;
             let left = masters(&client).await;
             assert!(left.len() == 2 && left.iter().all(|master| master.address != first), "{left:?}");
             world.sleep(Span::from_ms(3_000)).await;
-            assert!(!world.is_up(&first.0), "a master that was removed goes on");
+            assert!(!world.is_up(&first.0), "a removed master is still running");
             world.wipe_volume(&first.0, 0);
             world.restart(&first.0);
             ask(&client, MasterRequest::AddMaster { address: first, votes: true }).await;

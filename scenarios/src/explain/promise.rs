@@ -1,8 +1,9 @@
-//! The promise behind a checker's name, as the page tells it.
+//! Looks up the invariant behind a checker's name, for display on the page.
 
 use crate::workload::invariant::{Invariant, invariants, watched_by};
 
-/// What `checker` watches over; `None` for what is not in the table, such as panics. A promise about others says them.
+/// Returns the invariant that `checker` verifies, or `None` if the table has none, as for panics. An
+/// invariant that refers to others is expanded with their text.
 pub fn promise(checker: &str) -> Option<Invariant> {
     let mut found = watched_by(checker)?;
     let mut words = found.sentence.split(' ');
@@ -25,7 +26,7 @@ mod tests {
 
     #[test]
     fn a_promise_about_others_says_them() {
-        let about_others = promise("convergence").expect("it has a row").sentence;
+        let about_others = promise("convergence").expect("the table lists this checker").sentence;
         assert!(about_others.contains("Every sealed chunk meets its replication target"), "{about_others}");
         assert_eq!(promise("panic"), None);
     }

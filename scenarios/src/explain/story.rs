@@ -1,5 +1,6 @@
-//! What happened to one chunk, step by step, in sentences. Steps that look wrong by themselves are marked: an
-//! acknowledgement that too few replicas hold, a read of harmed bytes, a seal below what was acknowledged.
+//! Narrates what happened to one chunk, step by step. Steps that are suspicious in themselves are
+//! highlighted: an acknowledgement without a quorum, a read of corrupt bytes, or a seal below the
+//! acknowledged length.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -20,43 +21,42 @@ use super::words::{shorten, words};
 use crate::cluster::SIDECAR;
 use crate::masters::is_master;
 
-/// Steps kept of a long story: so many of its beginning and of its end.
+/// The number of steps to keep from the start and from the end of a long narrative.
 const KEPT: (usize, usize) = (40, 120);
 
-/// What was sent so shortly before the end may have been under way still.
+/// A message sent this close to the end of the run may still have been in flight.
 const UNDER_WAY: Span = Span::from_ms(1_000);
 
-/// Names listed in one step.
+/// Maximum number of names listed in one step.
 const NAMES: usize = 6;
 
 /// How a step is shown.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "lowercase")]
 pub enum Tone {
-    /// As it should be.
+    /// Normal behavior.
     Plain,
-    /// Something goes wrong from outside.
+    /// An injected fault or its direct effect.
     Fault,
-    /// This looks like the mistake.
+    /// Probably the bug.
     Odd,
-    /// The promise is found broken.
+    /// The invariant violation.
     Broken,
 }
 
-/// One step.
+/// One step of the narrative.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 pub struct Step {
-    /// Its event.
+    /// The step's event.
     pub id: HappeningId,
-    /// How it is shown.
     pub tone: Tone,
-    /// A sentence.
     pub text: String,
-    /// What the replicas hold then; empty where it adds nothing.
+    /// The state of the replicas at this step; empty if it is not relevant.
     pub holds: String,
 }
 
-/// The story of the focus: of its chunk, or else of what the user asked who found the promise broken.
+/// Returns the narrative for the focus: the history of its chunk or, without a chunk, the calls of the user
+/// that detected the violation.
 pub fn story(record: &Record, subjects: &Subjects, chronicle: &Chronicle, focus: &Focus) -> Vec<Step> {
     let mut teller = Teller::new(record, subjects, chronicle);
     let asked = asked(record, subjects, focus);
@@ -71,7 +71,7 @@ pub fn story(record: &Record, subjects: &Subjects, chronicle: &Chronicle, focus:
         }
         if let What::Broken { text, checker } = &happening.what {
             teller.flush();
-            let text = format!("The checker “{checker}” finds the promise broken: {text}");
+            let text = format!("The checker “{checker}” reports a violation: {text}");
             teller.push(id, Tone::Broken, text);
             teller.holds(focus.chunk);
         }
@@ -87,7 +87,7 @@ pub fn story(record: &Record, subjects: &Subjects, chronicle: &Chronicle, focus:
     steps
 }
 
-/// Records on their way, told in one step.
+/// A writer's consecutive records, summarized in one step.
 #[derive(Clone, Debug)]
 struct Stream {
     id: HappeningId,
@@ -97,7 +97,7 @@ struct Stream {
     acknowledged: u64,
 }
 
-/// Steps of one kind, told in one sentence.
+/// Similar steps, summarized in one sentence.
 #[derive(Clone, Debug)]
 struct List {
     id: HappeningId,
@@ -107,7 +107,7 @@ struct List {
     after: String,
 }
 
-/// A number with its noun.
+/// Formats a number with its noun in singular or plural.
 pub(super) fn count(number: u64, noun: &str) -> String {
     format!("{number} {noun}{}", if number == 1 { "" } else { "s" })
 }
@@ -120,13 +120,13 @@ struct Teller<'a> {
     stream: Option<Stream>,
     list: Option<List>,
     grant: Option<Grant>,
-    /// Nodes that have to do with the chunk.
+    /// Nodes involved with the chunk.
     nodes: BTreeSet<NodeNumber>,
-    /// Bytes of the chunk that were flipped at rest, and where.
+    /// The node and offset of each byte of the chunk that was corrupted at rest.
     harmed: BTreeSet<(NodeNumber, u64)>,
-    /// What writers were told is committed.
+    /// The length that was acknowledged to writers as committed.
     acknowledged: u64,
-    /// The most that each node promised.
+    /// The greatest length that each node acknowledged.
     promised: BTreeMap<NodeNumber, u64>,
     sealed: Option<u64>,
     short: bool,
@@ -163,7 +163,7 @@ impl<'a> Teller<'a> {
         self.steps.push(Step { id, tone, text, holds: String::new() });
     }
 
-    /// Says at the last step what the replicas hold then.
+    /// Adds the current state of the replicas to the last step.
     fn holds(&mut self, chunk: Option<ChunkId>) {
         let (Some(chunk), Some(step)) = (chunk, self.steps.last_mut()) else { return };
         let said = self.chronicle.holders(chunk, step.id).into_iter().map(|(server, r)| {
@@ -173,15 +173,15 @@ impl<'a> Teller<'a> {
         step.holds = said.collect::<Vec<_>>().join("; ");
     }
 
-    /// Ends what was being gathered.
+    /// Emits the pending summary steps.
     fn flush(&mut self) {
         if let Some(stream) = self.stream.take() {
             let Stream { id, writer, records, sent, acknowledged } = stream;
             let sends = format!("{writer} sends {}, up to byte {sent}", count(records, "record"));
             let told = match (records, acknowledged) {
-                (0, end) => format!("{writer} hears that bytes up to {end} are committed."),
+                (0, end) => format!("{writer} learns that bytes up to {end} are committed."),
                 (_, 0) => format!("{sends}; none is acknowledged yet."),
-                (_, end) => format!("{sends}, and hears that those up to {end} are committed."),
+                (_, end) => format!("{sends}, and learns that those up to {end} are committed."),
             };
             self.push(id, Tone::Plain, told);
         }
@@ -193,13 +193,13 @@ impl<'a> Teller<'a> {
         }
     }
 
-    /// Tells a step at once.
+    /// Emits a step immediately.
     fn step(&mut self, id: HappeningId, tone: Tone, text: String) {
         self.flush();
         self.push(id, tone, text);
     }
 
-    /// Tells a step together with those before it that read the same.
+    /// Adds a step, merging it with the preceding steps that have the same wording.
     fn item(&mut self, id: HappeningId, tone: Tone, before: &str, name: String, after: &str) {
         if let Some(list) = &mut self.list
             && (list.tone, list.before.as_str(), list.after.as_str()) == (tone, before, after)
@@ -225,10 +225,10 @@ impl<'a> Teller<'a> {
     fn tell(&mut self, id: HappeningId, happening: &Happening, chunk: ChunkId) {
         let about = self.subjects.about[id as usize];
         match &happening.what {
-            // Several masters: who decides from here on.
+            // With several masters, show each change of leader.
             What::Noted { text } if text.contains("serving cluster-") && self.masters() > 1 => {
                 let name = self.name(happening.node).to_owned();
-                self.step(id, Tone::Plain, format!("{name} leads."));
+                self.step(id, Tone::Plain, format!("{name} becomes the leader."));
             }
             What::World { .. } if about.chunk.is_some_and(|other| other != chunk) => {}
             What::World { text } => self.world(id, text, about.chunk == Some(chunk)),
@@ -241,7 +241,7 @@ impl<'a> Teller<'a> {
                     self.received(id, happening, message);
                 }
             }
-            // To remove what is not there is no trouble.
+            // Removing a file that does not exist is not a failure.
             What::DiskEnded { result: Err(error), .. } if *error != DiskError::NotFound => {
                 let what = happening.cause.map(|cause| &self.record.happenings[cause as usize]);
                 let what = what.map_or_else(String::new, |what| words(self.record, self.subjects, what));
@@ -252,14 +252,14 @@ impl<'a> Teller<'a> {
                 let text = words(self.record, self.subjects, happening);
                 if text.starts_with("Alarm") || text.starts_with("Warn") {
                     let name = self.name(happening.node).to_owned();
-                    self.step(id, Tone::Plain, format!("{name} notes: {text}"));
+                    self.step(id, Tone::Plain, format!("{name} logs: {text}"));
                 }
             }
             _ => {}
         }
     }
 
-    /// A fault that strikes someone concerned.
+    /// Narrates a fault that affects a node involved with the chunk.
     fn world(&mut self, id: HappeningId, text: &str, harms: bool) {
         let struck: Vec<_> = (self.nodes.iter().copied())
             .filter(|node| {
@@ -273,11 +273,12 @@ impl<'a> Teller<'a> {
         {
             self.harmed.extend(struck.iter().map(|node| (*node, byte)));
         }
-        // A strike as planned names roles; what it did to whom follows in words.
+        // Skip the line for the planned fault, which names roles. A later line describes the effect on each
+        // node.
         if (harms || !struck.is_empty()) && !text.contains('{') {
             let text = shorten(text, |_| None);
             let (text, tone) = match text.split_once(" starts under ") {
-                Some((name, _)) => (format!("{name} starts again."), Tone::Plain),
+                Some((name, _)) => (format!("{name} restarts."), Tone::Plain),
                 None if text.ends_with("goes on") || text.starts_with("heal ") => {
                     (format!("{text}."), Tone::Plain)
                 }
@@ -320,29 +321,29 @@ impl<'a> Teller<'a> {
                 self.item(
                     id,
                     Tone::Plain,
-                    &format!("The master answers that the chunk is sealed with {} bytes: to ", sealed.length),
+                    &format!("The master reports the chunk as sealed at {} bytes to ", sealed.length),
                     other,
                     ".",
                 );
             }
             Message::MasterReply { result: Err(error), .. } => {
-                self.step(id, Tone::Plain, format!("The master refuses {other}: {error}."));
+                self.step(id, Tone::Plain, format!("The master rejects a request from {other}: {error}."));
             }
             Message::ToServer(order) => self.ordered(id, other, order),
             Message::Read(ReadMessage::Reply { result: Err(error), .. }) => {
-                self.item(id, Tone::Plain, "Reads are refused: ", format!("{own} to {other} ({error})"), ".");
+                self.item(id, Tone::Plain, "Reads are rejected: ", format!("{own} to {other} ({error})"), ".");
             }
             Message::Read(ReadMessage::Reply { result: Ok(payload), .. }) => {
                 let range = payload.offset..payload.end();
                 if self.harmed.iter().any(|(node, byte)| Some(*node) == from && range.contains(byte)) {
                     let text = format!(
-                        "{own} answers {other} with bytes {} to {}, in which a bit was flipped at rest.",
+                        "{own} returns to {other} bytes {} to {}, in which a bit was flipped at rest.",
                         payload.offset,
                         payload.end()
                     );
                     self.step(id, Tone::Odd, text);
                 } else {
-                    self.item(id, Tone::Plain, "Reads are answered: ", format!("{own} to {other}"), ".");
+                    self.item(id, Tone::Plain, "Reads succeed: ", format!("{own} to {other}"), ".");
                 }
             }
             _ => {}
@@ -352,18 +353,18 @@ impl<'a> Teller<'a> {
     fn ordered(&mut self, id: HappeningId, other: String, order: &ToServer) {
         let (verb, what) = match order {
             ToServer::Fence { version, .. } => {
-                ("asks", format!("to take no more bytes under version {} and to vote (fence)", version.0))
+                ("asks", format!("to stop accepting writes under version {} and to vote (fence)", version.0))
             }
             ToServer::Complete { length, .. } => {
-                ("asks", format!("to fetch what is missing up to byte {length} (complete)"))
+                ("asks", format!("to fetch the missing bytes up to {length} (complete)"))
             }
             ToServer::Seal { sealed, .. } => {
                 self.sealed(id, sealed.length, sealed.version.0);
                 ("tells", format!("that the chunk is sealed with {} bytes", sealed.length))
             }
             ToServer::Copy { sealed, .. } => ("asks", format!("to copy the chunk ({} bytes)", sealed.length)),
-            ToServer::Derive { .. } => ("asks", "to make the chunk out of its group".into()),
-            ToServer::Verify { .. } => ("asks", "to check its replica".into()),
+            ToServer::Derive { .. } => ("asks", "to reconstruct the chunk from its stripe".into()),
+            ToServer::Verify { .. } => ("asks", "to verify its replica".into()),
             ToServer::Drop { reason, .. } => {
                 ("tells", format!("to drop its replica ({reason:?})").to_lowercase())
             }
@@ -372,7 +373,7 @@ impl<'a> Teller<'a> {
         self.item(id, Tone::Plain, &format!("The master {verb} "), other, &format!(" {what}."));
     }
 
-    /// An acknowledgement: do enough members hold it?
+    /// Narrates an acknowledgement, and highlights it if no quorum holds the bytes.
     fn committed(&mut self, id: HappeningId, own: &str, other: &str, end: u64, chunk: ChunkId) {
         if let Some(grant) = &self.grant {
             let held = |replica: &super::chronicle::Replica| match grant.durability {
@@ -388,7 +389,8 @@ impl<'a> Teller<'a> {
             if holding < needed && !self.short && self.sealed.is_none() {
                 self.short = true;
                 let text = format!(
-                    "{own} tells {other} that bytes up to {end} are committed, but then {few} of the members held them; {needed} must."
+                    "{own} tells {other} that bytes up to {end} are committed, but {few} of the \
+            replicas held them; the quorum is {needed}."
                 );
                 self.step(id, Tone::Odd, text);
                 self.holds(Some(chunk));
@@ -399,7 +401,7 @@ impl<'a> Teller<'a> {
         stream.acknowledged = stream.acknowledged.max(end);
     }
 
-    /// A seal: does it keep what was acknowledged?
+    /// Narrates a seal, and highlights it if it loses acknowledged bytes.
     fn sealed(&mut self, id: HappeningId, length: u64, version: u32) {
         if self.sealed.is_none() {
             let seals = format!("The master seals the chunk with {length} bytes (version {version})");
@@ -415,7 +417,7 @@ impl<'a> Teller<'a> {
         }
     }
 
-    /// Leave to write; the same again tells nothing.
+    /// Narrates a grant, unless it repeats the previous one.
     fn granted(&mut self, id: HappeningId, own: &str, grant: &Grant) {
         if self.grant.as_ref().is_some_and(|known| known.version == grant.version) {
             return;
@@ -424,7 +426,8 @@ impl<'a> Teller<'a> {
         let (first, rest) = places.split_first().unwrap_or((&"nobody", &[]));
         let rest = if rest.is_empty() { String::new() } else { format!(", {}", rest.join(", ")) };
         let text = format!(
-            "The master lets {own} write {} under version {} on {first} (primary){rest}: {} of them must hold a record before it is acknowledged ({}).",
+            "The master lets {own} write {} under version {} on {first} (primary){rest}, \
+            with a write quorum of {} ({}).",
             grant.chunk, grant.version.0, grant.quorum, grant.durability
         );
         self.step(id, Tone::Plain, text);
@@ -461,14 +464,14 @@ impl<'a> Teller<'a> {
                     Vote::Absent => format!("{sender} never had it"),
                     Vote::Damaged => format!("{sender} is damaged and does not count"),
                     Vote::Superseded { version } => format!("{sender} is at version {} already", version.0),
-                    Vote::OtherIncarnation => format!("{sender} is not the one that was asked"),
+                    Vote::OtherIncarnation => format!("{sender} is a different incarnation"),
                 };
                 match vote {
                     Vote::Prefix { length, .. } if *length < promised => {
                         self.step(
                             id,
                             Tone::Odd,
-                            format!("{said}, says its vote, but it had promised {promised}."),
+                            format!("{said} according to its vote, but it had acknowledged {promised}."),
                         );
                     }
                     _ => self.item(id, Tone::Plain, "Votes reach the master: ", said, "."),
@@ -476,9 +479,9 @@ impl<'a> Teller<'a> {
             }
             Message::FromServer(FromServer::CopyDone { error, .. }) => match error {
                 None => {
-                    // What was harmed there went to quarantine.
+                    // The corrupt replica on that node was quarantined.
                     self.harmed.retain(|(node, _)| Some(*node) != from);
-                    self.item(id, Tone::Plain, "Copies are done on ", sender, ".");
+                    self.item(id, Tone::Plain, "Copies complete on ", sender, ".");
                 }
                 Some(error) => self.step(id, Tone::Plain, format!("{sender} could not copy: {error}.")),
             },

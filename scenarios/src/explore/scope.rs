@@ -1,32 +1,32 @@
-//! What is explored to the end: small clusters, short scripts, and how much may go wrong.
+//! The models that are checked exhaustively: small clusters, short scripts and a budget of faults.
 
 use cairn_core::id::Durability;
 
 use super::state::Budget;
 use super::writer::Script;
 
-/// One scope.
+/// One model.
 #[derive(Clone, Copy, Debug)]
 pub struct Scope {
-    /// Its name on the command line.
+    /// The name used on the command line.
     pub name: &'static str,
-    /// In one sentence.
+    /// A one-line description.
     pub about: &'static str,
     pub(super) replication: u8,
-    /// Servers that are not members of the chunk.
+    /// The number of servers that are not in the chunk's grant.
     pub(super) spares: u8,
     pub(super) quorum: u8,
     pub(super) durability: Durability,
     pub(super) writers: &'static [Script],
     pub(super) budget: Budget,
-    /// Restarts may be cut short by another death.
+    /// Whether another crash may interrupt a restart.
     pub(super) die_in_recovery: bool,
-    /// The master waits for votes beyond the needed ones, until a long time passes.
+    /// Whether the master waits for more votes than it needs, until its next tick.
     pub(super) patient: bool,
     /// Restarted servers send heartbeats, which give them a lease.
     pub(super) heartbeats: bool,
-    /// Disk operations end, in the order in which they were asked for, before anything else happens to their node, but for as
-    /// many slow ones as the budget has. Deaths at every place within are explored.
+    /// Whether disk operations complete, in issue order, before their node receives any other input, except
+    /// for the slow ones that the budget allows. Crashes are explored at every point in between.
     pub(super) prompt: bool,
 }
 
@@ -55,7 +55,7 @@ const ALONE: Scope = Scope { replication: 1, quorum: 1, ..BASE };
 const PAIR: Scope = Scope { replication: 2, ..BASE };
 const TRIO: Scope = Scope { prompt: true, ..BASE };
 
-/// All scopes, smallest first.
+/// All models, smallest first.
 pub const SCOPES: &[Scope] = &[
     Scope {
         name: "alone-kill",
@@ -67,7 +67,7 @@ pub const SCOPES: &[Scope] = &[
     },
     Scope {
         name: "spare",
-        about: "N=1 W=1, and a server that is no member: one record, nothing goes wrong, the seal at any time",
+        about: "N=1 W=1 and a spare server: one record, no faults, the seal at any time",
         spares: 1,
         ..ALONE
     },
@@ -79,12 +79,12 @@ pub const SCOPES: &[Scope] = &[
     },
     Scope {
         name: "pair-calm",
-        about: "N=2 W=2: one record, nothing goes wrong, the seal at any time",
+        about: "N=2 W=2: one record, no faults, the seal at any time",
         ..PAIR
     },
     Scope {
         name: "pair-one",
-        about: "N=2 W=1: one record, nothing goes wrong, the seal at any time",
+        about: "N=2 W=1: one record, no faults, the seal at any time",
         quorum: 1,
         ..PAIR
     },
@@ -110,7 +110,8 @@ pub const SCOPES: &[Scope] = &[
     },
     Scope {
         name: "pair-disk",
-        about: "N=2 W=2: one record, one server dies, its disk comes back whole, blank, or with a rotten chunk or journal",
+        about: "N=2 W=2: one record, one crash; the disk returns intact, blank, or with a corrupt \
+            chunk or journal",
         budget: Budget { kills: 1, losses: 1, ..NOTHING },
         ..PAIR
     },
@@ -122,7 +123,7 @@ pub const SCOPES: &[Scope] = &[
         heartbeats: true,
         ..ALONE
     },
-    Scope { name: "calm", about: "N=3 W=2: one record, nothing goes wrong, the seal at any time", ..BASE },
+    Scope { name: "calm", about: "N=3 W=2: one record, no faults, the seal at any time", ..BASE },
     Scope {
         name: "pair-cut",
         about: "N=2 W=1: one record, one power cut of a server",
@@ -171,7 +172,7 @@ pub const SCOPES: &[Scope] = &[
     },
     Scope {
         name: "trio-calm",
-        about: "N=3 W=2, prompt disks: one record, nothing goes wrong, the seal at any time",
+        about: "N=3 W=2, prompt disks: one record, no faults, the seal at any time",
         ..TRIO
     },
     Scope {
@@ -189,7 +190,7 @@ pub const SCOPES: &[Scope] = &[
     },
     Scope {
         name: "trio-loss",
-        about: "N=3 W=2, prompt disks: one record, one server is killed, its disk comes back whole, blank or rotten",
+        about: "N=3 W=2, prompt disks: one record, one kill; the disk returns intact, blank or corrupt",
         budget: Budget { kills: 1, losses: 1, ..NOTHING },
         ..TRIO
     },
@@ -208,7 +209,8 @@ pub const SCOPES: &[Scope] = &[
     },
     Scope {
         name: "trio",
-        about: "N=3 W=2, prompt disks: two writers, one record each, one server is killed, its disk comes back whole, blank or rotten",
+        about: "N=3 W=2, prompt disks: two writers, one record each, one kill; the disk returns \
+            intact, blank or corrupt",
         writers: &[ONE, RIVAL],
         budget: Budget { kills: 1, losses: 1, ..NOTHING },
         ..TRIO
@@ -216,7 +218,7 @@ pub const SCOPES: &[Scope] = &[
 ];
 
 impl Scope {
-    /// The scope called `name`.
+    /// Looks up a model by name.
     pub fn by_name(name: &str) -> Option<&'static Scope> {
         SCOPES.iter().find(|scope| scope.name == name)
     }

@@ -25,7 +25,8 @@ struct Seen {
     troubled_until: BTreeMap<String, Time>,
     /// The number of the judge's next call.
     call: usize,
-    /// Hosts that have replayed changes since the judge last heard, and the calls during which they were revoked.
+    /// Hosts that have replayed changes since the last call of `take_replays`, and the calls during which
+    /// they were revoked.
     replays: Vec<(String, usize)>,
 }
 
@@ -80,7 +81,7 @@ impl Revocations {
                 };
                 let seen = lock(&seen);
                 if !seen.holders.values().any(|holder| holder.host == to && holder.revoked_at.is_some()) {
-                    found.add(super::NAME, format!("a step of {to} was done, and is refused: {refusal}"));
+                    found.add(super::NAME, format!("an acknowledged change of {to} is rejected: {refusal}"));
                 }
             }
             _ => {}

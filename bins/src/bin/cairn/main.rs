@@ -1,4 +1,5 @@
-//! `cairn`: the command line, and clusters to try it on.
+//! The `cairn` command-line client: parses arguments, connects to the cluster, and dispatches to the
+//! commands.
 
 mod args;
 mod complete;
@@ -33,7 +34,7 @@ use crate::logs::{append, tail};
 use crate::names::{attributes, class, edit, find, links, list, show, snapshot, trash};
 use crate::operate::{doctor, drain, health, keys, masters, members, stats};
 
-/// A master may take so long to answer before the user is told.
+/// How long a master may be unresponsive before the user is notified.
 const PATIENCE: Duration = Duration::from_secs(2);
 
 fn main() -> ExitCode {
@@ -59,7 +60,7 @@ fn main() -> ExitCode {
         }
     };
     if matches!(cli.command, Command::Dev(_) | Command::Daemon(_)) {
-        // What users made private must not be readable in the daemons' own files.
+        // The daemons' own files hold users' private data, so only their owner may read them.
         rustix::process::umask(Mode::RWXG | Mode::RWXO);
     }
     let result = match cli.command {
@@ -85,7 +86,7 @@ fn main() -> ExitCode {
     finish("cairn", result)
 }
 
-/// Prints help, the version, or what is wrong with the command line.
+/// Prints help, the version, or a usage error.
 fn tell(said: &clap::Error) -> ExitCode {
     let printed = said.print().and_then(|()| std::io::stdout().flush());
     if said.use_stderr() {
@@ -98,7 +99,7 @@ fn tell(said: &clap::Error) -> ExitCode {
 fn run(global: Global, command: Command) -> Result<()> {
     let runtime = tokio::runtime::Runtime::new()?;
     let result = runtime.block_on(perform(global, command));
-    // A read of standard input can't be taken back: the end of the process must not wait for it.
+    // A read of standard input cannot be cancelled, so do not wait for it on exit.
     runtime.shutdown_background();
     Output::end(result)
 }
@@ -156,14 +157,14 @@ async fn perform(global: Global, mut command: Command) -> Result<()> {
     };
     if let Some(age) = cluster.oldest_answer().await {
         let age = Duration::from_secs(age.as_secs() + 1);
-        out.note(&format!("no master leads: this is how things were up to {} ago", HumanDuration(age)))?;
+        out.note(&format!("no leader: these results may be up to {} out of date", HumanDuration(age)))?;
     } else if result.is_ok() {
         connect::remember_masters(&cluster, &options.masters).await;
     }
     result
 }
 
-/// Says what work under way has to wait for, each thing once, and what to do about it.
+/// Reports each reason for which the command is blocked once, with a hint.
 async fn tell_of_waits(cluster: &Cluster, out: Output, stores: bool) -> Result<()> {
     let mut told = BTreeSet::new();
     loop {
@@ -171,12 +172,12 @@ async fn tell_of_waits(cluster: &Cluster, out: Output, stores: bool) -> Result<(
         let Some(what) = cluster.waits_for().filter(|what| !told.contains(what)) else { continue };
         let hint = match cluster.status().await {
             Ok(status) if stores => match health::usable(&status) {
-                live @ 1..=2 => format!("; `--replication {live}` stores it on what is there"),
+                live @ 1..=2 => format!("; use `--replication {live}` to store it on the available chunkservers"),
                 _ => String::new(),
             },
             Ok(status) => match health::away(&status) {
                 away if away.is_empty() => String::new(),
-                away => format!("; not here are {}", away.join(", ")),
+                away => format!("; unavailable: {}", away.join(", ")),
             },
             Err(_) => String::new(),
         };
@@ -185,7 +186,7 @@ async fn tell_of_waits(cluster: &Cluster, out: Output, stores: bool) -> Result<(
     }
 }
 
-/// Whether a command does nothing but print.
+/// Returns whether a command has no effect other than its output.
 fn only_prints(command: &Command) -> bool {
     match command {
         Command::Cat(_)
@@ -206,7 +207,7 @@ fn only_prints(command: &Command) -> bool {
     }
 }
 
-/// Says once that the master does not answer, and why.
+/// Reports once that the master is not responding, and why.
 async fn tell_of_silence(cluster: &Cluster, out: Output) -> Result<()> {
     let (master, reason) = loop {
         tokio::time::sleep(Duration::from_millis(100)).await;

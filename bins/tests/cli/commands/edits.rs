@@ -1,4 +1,4 @@
-//! Files that are changed in place, and small ones that share chunks.
+//! Files that are modified in place, and small files that share chunks.
 
 use super::*;
 
@@ -16,15 +16,15 @@ fn bytes_are_written_anywhere_and_files_cut() {
     bytes.extend([0; 10]);
     dev.assert_has("/f", &bytes);
     assert_eq!(dev.cairn(&["cat", "/new"]).bytes(), [0; 10]);
-    // Beyond the end there are zeros before it.
+    // A write beyond the end fills the gap with zeros.
     dev.cairn_with(&["write", "--at", "20", "/new"], b"end").ok();
     assert_eq!(dev.cairn(&["cat", "/new"]).bytes(), [&[0; 20][..], b"end"].concat());
     dev.cairn(&["cp", "/f", "/copy"]).ok();
     dev.cairn_with(&["write", "--at", "0", "/f"], b"other").ok();
-    assert!(dev.cairn(&["cat", "/copy"]).bytes() == bytes, "a copy goes its own way");
+    assert!(dev.cairn(&["cat", "/copy"]).bytes() == bytes, "a copy is independent of its source");
     dev.cairn_with(&["append", "/f"], b"a record\n").ok();
     dev.cairn(&["truncate", "-s", "+0", "/f"]).ok();
-    assert!(dev.cairn(&["cat", "/f"]).bytes().ends_with(b"\0a record\n"), "what was appended counts");
+    assert!(dev.cairn(&["cat", "/f"]).bytes().ends_with(b"\0a record\n"), "truncate includes the appended bytes");
     dev.cairn(&["checksum", "--verify", "/f"]).ok();
     dev.cairn(&["truncate", "-s", "5", "/f"]).ok();
     assert_eq!(dev.cairn(&["cat", "/f"]).bytes(), b"other");
@@ -50,10 +50,10 @@ fn small_files_share_chunks_that_are_cleaned() {
     dev.cairn(&[&["rm"], &most.iter().map(String::as_str).collect::<Vec<_>>()[..]].concat()).ok();
     dev.cairn(&["trash", "empty"]).ok();
     let dead = || dev.json(&["df"])["dead_bytes"].as_u64();
-    // Their pack ends a while after its writer.
-    eventually("some of the shared chunks is dead", || dead().filter(|dead| *dead > 500_000));
+    // The pack is closed some time after its writer exits.
+    eventually("the shared chunks contain dead bytes", || dead().filter(|dead| *dead > 500_000));
     dev.cairn(&["clean"]).ok();
-    eventually("it is given back", || dead().filter(|dead| *dead < 100_000));
+    eventually("the dead bytes are reclaimed", || dead().filter(|dead| *dead < 100_000));
     for number in 280..300 {
         dev.assert_has(&format!("/many/{number}"), &small(number));
     }
@@ -68,7 +68,7 @@ fn a_file_in_many_parts_is_written_together_and_its_holes_stay() {
     bytes.resize(64 << 20, 0);
     ask(&dev, "root", async |cluster| {
         let file = cluster.edit("/image").await.unwrap();
-        // Every other block of the data, the last one first; and a few in the hole.
+        // Overwrite every other block of the data in reverse order, and a few blocks in the hole.
         for at in (0..256).rev().map(|block| block * 8_192).chain((1..30).map(|block| block << 21)) {
             let block = noise(at as u64, 4_096);
             bytes[at..at + 4_096].copy_from_slice(&block);
@@ -79,10 +79,10 @@ fn a_file_in_many_parts_is_written_together_and_its_holes_stay() {
     let parts = || dev.json(&["stat", "/image"])["extents"].as_u64().unwrap();
     let before = parts();
     let said = dev.json(&["clean"]);
-    assert!(parts() <= before - 500, "{before} parts, then {}", parts());
+    assert!(parts() <= before - 500, "{before} extents, then {}", parts());
     assert!(said["gathered_bytes"].as_u64().unwrap() < 3 << 20, "{said}");
     dev.assert_has("/image", &bytes);
-    assert_eq!(dev.json(&["clean"])["gathered_parts"], 0, "it comes to an end");
+    assert_eq!(dev.json(&["clean"])["gathered_parts"], 0, "a second pass has nothing to defragment");
 }
 
 #[test]

@@ -1,8 +1,8 @@
-//! Commands on names, what they print, and the keys that `docs/reference/json.md` promises.
+//! Namespace commands, their output, and the JSON keys that `docs/reference/json.md` documents.
 
 use super::*;
 
-/// The command's JSON keys, sorted; its first line's.
+/// Returns the sorted keys of a JSON object, separated by spaces.
 fn keys(value: &Value) -> String {
     let mut keys: Vec<&str> = value.as_object().expect("an object").keys().map(String::as_str).collect();
     keys.sort_unstable();
@@ -40,10 +40,11 @@ fn a_life_of_names() {
     assert_eq!(dev.cairn(&["restore", &number, "--to", "/e"]).ok(), "/e\n");
     assert_eq!(dev.cairn(&["cat", "/e/file"]).ok(), "12345");
 
-    // A taken name can be given way to; a directory is restored into, as `mv` does.
+    // If the original name is taken, `--to` selects another. A directory as the target is restored into, as
+    // with `mv`.
     dev.cairn(&["rm", "/e/file"]).ok();
     dev.put("/e/file", b"newer");
-    let expected = "cairn: /e/file: already exists (use --to PATH to bring it back to another path)";
+    let expected = "cairn: /e/file: already exists (use --to PATH to restore to another path)";
     dev.cairn(&["restore", "/e/file"]).refused_as(3, expected);
     assert_eq!(dev.cairn(&["restore", "/e/file", "--to", "/moved/"]).ok(), "/moved/file\n");
     let number = dev.json(&["rm", "/moved/file"])["trash"].to_string();
@@ -61,7 +62,7 @@ fn modes_are_kept_and_checked() {
     bob(&["--groups", "root", "cat", "/private/file"]).ok();
     let refused = bob(&["--groups", "root", "mkdir", "/private/mine"]).failed(3);
     insta::assert_snapshot!(refused, @"cairn: /private: permission denied (needs write and search permission)");
-    // The root directory is everyone's, its entries are their owners'.
+    // The root directory is world-writable and sticky.
     bob(&["mkdir", "/mine"]).ok();
     let expected = "cairn: /mine: permission denied (needs ownership, since its directory is sticky)";
     dev.cairn(&["--user", "eve", "rm", "-r", "/mine"]).refused_as(3, expected);
@@ -188,9 +189,9 @@ fn what_was_deleted_with_its_directory_can_be_found() {
     dev.put("/a/b/together", b"2");
     dev.cairn(&["rm", "/a/b/alone"]).ok();
     dev.cairn(&["rm", "-r", "/a"]).ok();
-    dev.cairn(&["restore", "/a/b/alone"]).refused(2, "/a, where it was, is gone: use --to PATH");
+    dev.cairn(&["restore", "/a/b/alone"]).refused(2, "/a, the original parent directory, no longer exists: use --to PATH");
     dev.cairn(&["restore", "/a/b/together"])
-        .refused(2, "was deleted with all of /a; `cairn restore /a` brings that back");
+        .refused(2, "was deleted as part of /a; restore that with `cairn restore /a`");
     assert_eq!(dev.cairn(&["restore", "/a/b/alone", "--to", "/"]).ok(), "/alone\n");
     dev.cairn(&["restore", "/a"]).ok();
     assert_eq!(dev.cairn(&["cat", "/a/b/together"]).ok(), "2");
@@ -201,7 +202,7 @@ fn cp_names_the_command_for_what_is_on_this_machine() {
     let dev = Dev::start();
     let local = dev.local("here", b"bytes");
     dev.cairn(&["cp", &local, "cairn:/x"])
-        .refused(2, &format!("in the cluster; `cairn put {local} /x` stores"));
+        .refused(2, &format!("in the cluster; `cairn put {local} /x` uploads"));
     dev.cairn(&["put", &local, "/x"]).ok();
     let target = format!("{}/back", dev.home().display());
     dev.cairn(&["cp", "cairn:/x", &target])

@@ -1,4 +1,4 @@
-//! Commands as people know them from elsewhere.
+//! Commands and options that mirror the familiar Unix tools.
 
 use super::*;
 
@@ -20,7 +20,7 @@ fn copies_share_their_data_and_go_their_own_ways() {
     dev.assert_has("/joined", &bytes.repeat(2));
     dev.cairn(&["checksum", "--verify", "/joined"]).ok();
     dev.cairn(&["status", "--wait"]).ok();
-    assert!(dev.cairn(&["fsck"]).ok().contains("as they should be"));
+    assert!(dev.cairn(&["fsck"]).ok().contains("All chunks are healthy"));
 
     let said = dev.cairn(&["cp", "/joined", "/e/a"]).failed(3);
     assert_eq!(said, "cairn: /e/a: already exists (use -f to replace a file)");
@@ -64,7 +64,7 @@ fn what_fingers_type() {
         "ba7816bf8f01cfea414140de5dae2223b00361a396177a9cb410ff61f20015ad  /abc\n"
     );
     assert_eq!(ok("ls /logs"), "");
-    // What exists just so is no pattern.
+    // A path that exists literally is not expanded as a pattern.
     dev.put("/x*", b"star");
     dev.put("/xy", b"other");
     assert_eq!(ok("cat /x*"), "star");

@@ -43,7 +43,7 @@ fn an_upload_survives_the_loss_of_a_chunkserver_and_the_cluster_repairs_itself()
     let bytes = noise(7, 24 * 1024 * 1024);
     let mut put = cluster.spawn(&["put", "-", "/file"]);
     let mut stdin = put.stdin.take().unwrap();
-    // Half of it is on its way, into open chunks, when a server that has replicas goes.
+    // Kill a chunkserver that holds replicas when half of the file has been written to open chunks.
     stdin.write_all(&bytes[..bytes.len() / 2]).unwrap();
     let victim = eventually("a server has replicas", || {
         let (cs, replicas) = cluster.busiest(&cluster.status()?)?;
@@ -55,14 +55,14 @@ fn an_upload_survives_the_loss_of_a_chunkserver_and_the_cluster_repairs_itself()
     Done::after(put).ok();
     cluster.assert_has("/file", &bytes);
 
-    // Without the lost server, the others take over its replicas.
-    cluster.wait_for("the others repair", |status| is_replicated(status) && servers(status, false) > 0);
-    // Nobody has to look after the lost one any more: it is named once, without a row.
+    // The remaining chunkservers re-replicate the lost replicas.
+    cluster.wait_for("the other chunkservers repair the chunks", |status| is_replicated(status) && servers(status, false) > 0);
+    // The lost chunkserver is no longer needed, so the status names it once and has no table row for it.
     let text = cluster.cairn(&["status"]).ok();
     let lost = cluster.servers[victim].address();
-    assert!(text.contains(&format!("3 live of 4; dead, and not needed any more: {lost}\n")), "{text}");
+    assert!(text.contains(&format!("3 live of 4; dead and no longer needed: {lost}\n")), "{text}");
     assert!(!text.contains(" DEAD ") && text.matches(lost).count() == 1, "{text}");
-    // The master forgets no file over a kill, and learns again where the chunks are.
+    // After a kill, the master recovers all files and relearns the chunk locations.
     cluster.master_daemon.restart();
     cluster.servers[victim].start();
     cluster.wait_settled();
@@ -74,7 +74,7 @@ fn a_client_that_dies_leaves_no_file() {
     let cluster = Daemons::start(3);
     let mut put = cluster.spawn(&["put", "-", "/file"]);
     put.stdin.as_mut().unwrap().write_all(&noise(8, 3 * 1024 * 1024)).unwrap();
-    cluster.wait_for("the upload is under way", |status| status["uploads"] == 1);
+    cluster.wait_for("the upload has started", |status| status["uploads"] == 1);
     drop(Killed(put));
     cluster.cairn(&["stat", "/file"]).failed(2);
     cluster.put("/file", b"the name is free");
@@ -100,7 +100,7 @@ fn too_few_chunkservers_refuse_the_write() {
     let mut cluster = Daemons::start(3);
     cluster.servers[0].kill();
     cluster.servers[1].kill();
-    cluster.wait_for("the master misses them", |status| servers(status, true) == 1);
+    cluster.wait_for("the master declares both dead", |status| servers(status, true) == 1);
     let put = cluster.cairn_with(&["put", "--timeout", "2", "-", "/file"], b"bytes");
     put.refused(4, "not enough chunkservers");
     cluster.cairn(&["stat", "/file"]).failed(2);

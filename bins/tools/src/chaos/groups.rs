@@ -1,4 +1,5 @@
-//! What must hold of a group of cold chunks on the disks. Parity is computed here in another way than the daemons do, so that a fault of theirs shows.
+//! Verifies erasure-coded stripes on disk. Parity is computed independently of the daemons' implementation,
+//! so that a bug there is detected.
 
 use std::collections::BTreeSet;
 use std::path::PathBuf;
@@ -7,7 +8,8 @@ use cairn_core::chunkserver::chunk_path;
 use cairn_core::id::ClusterId;
 use cairn_core::message::{GroupMember, GroupPlan, ReplicaPlace, SealedChunk};
 
-/// Reads every member from the disks: each is what the master knows, has a server of its own, and the parity is that of the data.
+/// Reads every shard from disk. Checks that each matches the master's record and has its own server, and that
+/// the parity matches the data.
 pub(super) fn compare(
     cluster: ClusterId,
     volumes: &[(String, PathBuf)],
@@ -15,10 +17,10 @@ pub(super) fn compare(
 ) -> Result<(), String> {
     let GroupPlan { code, members, .. } = group;
     if members.len() != code.width() {
-        return Err(format!("the master names {} members of a group of {code}", members.len()));
+        return Err(format!("the master lists {} shards for a {code} stripe", members.len()));
     }
     if !can_spread(members, code.parity.into(), &mut Vec::new()) {
-        return Err(format!("members share a server, or too many of them a rack: {members:?}"));
+        return Err(format!("shards share a server, or too many share a rack: {members:?}"));
     }
     let bytes = members.iter().map(|member| read(cluster, volumes, member)).collect::<Result<Vec<_>, _>>()?;
     let (data, parity) = bytes.split_at(code.data.into());
@@ -26,20 +28,20 @@ pub(super) fn compare(
     let (sealed, names) = sealed.split_at(data.len());
     for (number, bytes) in parity.iter().enumerate() {
         if *bytes != [parity_of(data, number), code.trailer(names[0].chunk, number as u8, sealed)].concat() {
-            return Err(format!("{} is not parity number {number} of its group", names[number].chunk));
+            return Err(format!("{} is not the correct parity shard {number} of its stripe", names[number].chunk));
         }
     }
     Ok(())
 }
 
-/// A member, which must be on the very servers that the master names.
+/// Reads a shard, which must be on exactly the servers that the master lists.
 fn read(cluster: ClusterId, volumes: &[(String, PathBuf)], member: &GroupMember) -> Result<Vec<u8>, String> {
     let SealedChunk { chunk, length, crc, .. } = member.chunk;
     let (mut holders, mut found) = (BTreeSet::new(), Vec::new());
     for (address, volume) in volumes {
         let Ok(bytes) = std::fs::read(volume.join(chunk_path(cluster, chunk))) else { continue };
         if (bytes.len() as u64, crc32fast::hash(&bytes)) != (length, crc) {
-            return Err(format!("the member {chunk} in {} is not what was sealed", volume.display()));
+            return Err(format!("shard {chunk} in {} differs from the sealed chunk", volume.display()));
         }
         holders.insert(address.as_str());
         found = bytes;
@@ -48,12 +50,13 @@ fn read(cluster: ClusterId, volumes: &[(String, PathBuf)], member: &GroupMember)
     match holders == named {
         true => Ok(found),
         false => {
-            Err(format!("the master names {named:?} for the member {chunk}, disks of {holders:?} have it"))
+            Err(format!("the master lists {named:?} for shard {chunk}, but it is on {holders:?}"))
         }
     }
 }
 
-/// Whether each of these has a replica on a server that is not `taken`, with at most `per_rack` in a rack.
+/// Returns whether each shard has a replica on a distinct server that is not in `taken`, with at most
+/// `per_rack` in any rack.
 fn can_spread<'a>(members: &'a [GroupMember], per_rack: usize, taken: &mut Vec<&'a ReplicaPlace>) -> bool {
     let Some((first, others)) = members.split_first() else { return true };
     first.replicas.iter().any(|place| {
@@ -68,7 +71,7 @@ fn can_spread<'a>(members: &'a [GroupMember], per_rack: usize, taken: &mut Vec<&
     })
 }
 
-/// The sum of (2^number)^i · chunk i by Horner's rule, eight bytes at a time.
+/// Computes the sum of (2^number)^i · chunk i in GF(2^8) by Horner's rule, eight bytes at a time.
 fn parity_of(data: &[Vec<u8>], number: usize) -> Vec<u8> {
     const LOWEST: u64 = 0x0101_0101_0101_0101;
     let double = |word: u64| ((word << 1) & !LOWEST) ^ (((word >> 7) & LOWEST) * 0x1d);

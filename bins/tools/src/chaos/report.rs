@@ -1,4 +1,4 @@
-//! What a storm came to, in words and as JSON.
+//! The result of a chaos run, as text and as JSON.
 
 use std::time::Duration;
 
@@ -13,32 +13,32 @@ use super::workloads::editors::Edits;
 use super::workloads::users::Figures;
 use super::workloads::writers::Records;
 
-/// Bytes shown of one violation: those of the model list everything that might be.
+/// Maximum bytes printed per violation. The model's violations list every possible state and can be long.
 const SHOWN: usize = 600;
 
-/// The sum of a run.
+/// The totals of a run.
 #[derive(Debug, Default)]
 pub(super) struct Report {
-    /// What carried packets, as the argument `--network` calls it.
+    /// The network mode, as `--network` names it.
     pub(super) network: &'static str,
     pub(super) rounds: usize,
     pub(super) figures: Figures,
     pub(super) records: Records,
     pub(super) edits: Edits,
     pub(super) cold: Option<Cold>,
-    /// Sums over all checks, and the longest time until everything was whole.
+    /// Totals over all checks, and the longest convergence time.
     pub(super) checked: Checked,
-    /// Calls on shared names whose answers were put in order.
+    /// Number of calls on shared names that were checked for linearizability.
     pub(super) ordered: usize,
     pub(super) violations: Vec<Violation>,
-    /// For how long nothing could be changed after each death of a leader, the shortest first.
+    /// How long writes were unavailable after each kill of the leader, in ascending order.
     pub(super) failovers: Vec<Duration>,
-    /// The same each time that a leader's machine vanished.
+    /// The same, for each time that the leader's machine vanished.
     pub(super) vanished: Vec<Duration>,
 }
 
 impl Report {
-    /// A run that stored and checked nothing proves nothing.
+    /// Returns whether the run passed. A run that checked no replica does not.
     pub(super) fn is_clean(&self) -> bool {
         self.violations.is_empty() && self.checked.replicas > 0
     }
@@ -51,11 +51,11 @@ impl Report {
             log.strikes().iter().map(|(kind, count)| format!("{count} {kind}")).collect();
         let mut text = format!(
             "chaos: {:.0} s, {} rounds, network: {}; faults: {}\n  \
-             operations: {done} done, {refused} rightly refused, {failed} failed, {unknown} of unknown fate; {} stored, {} read\n  \
-             checked afterwards: {} files ({}), {} replicas of chunks on disks; whole again at most {:.1} s after a storm\n  \
-             {} calls on shared names put in order\n  \
-             records appended to shared files: {acknowledged} acknowledged, {doubtful} of unknown fate; {} followed; {found} found afterwards\n  \
-             changes of files in place: {synced} synced, {} of unknown fate; {} files compared afterwards",
+             operations: {done} done, {refused} correctly rejected, {failed} failed, {unknown} with unknown outcome; {} stored, {} read\n  \
+             checked afterwards: {} files ({}), {} replicas of chunks on disks; converged at most {:.1} s after healing\n  \
+             {} calls on shared names checked for linearizability\n  \
+             records appended to shared files: {acknowledged} acknowledged, {doubtful} with unknown outcome; {} followed; {found} found afterwards\n  \
+             overwrites: {synced} synced, {} with unknown outcome; {} files compared afterwards",
             log.seconds(),
             self.rounds,
             self.network,
@@ -74,19 +74,19 @@ impl Report {
         if self.checked.groups > 0 {
             let (coded, groups) = (output::size(self.checked.coded_bytes), self.checked.groups);
             text.push_str(&format!(
-                "\n  cold files: {coded} found coded afterwards, and the parity of {groups} groups compared"
+                "\n  cold files: {coded} erasure-coded, parity of {groups} stripes verified"
             ));
         }
         if let Some(Cold { read_around, derived }) = self.cold {
-            text.push_str(&format!("\n  {read_around} cold files read with a member away; at least {derived} lost members computed again"));
+            text.push_str(&format!("\n  {read_around} degraded reads of cold files; at least {derived} shards reconstructed"));
         }
         for (gaps, what) in [
-            (&self.failovers, "deaths of the master that led"),
-            (&self.vanished, "times its machine vanished"),
+            (&self.failovers, "leader kills"),
+            (&self.vanished, "times the leader's machine vanished"),
         ] {
             let Some(longest) = gaps.last() else { continue };
             text.push_str(&format!(
-                "\n  {} {what}: nothing could be changed for {} ms (median), {} ms at most",
+                "\n  {} {what}: writes unavailable for {} ms (median), {} ms at most",
                 gaps.len(),
                 gaps[gaps.len() / 2].as_millis(),
                 longest.as_millis()
@@ -96,13 +96,13 @@ impl Report {
             let mut line = violation.to_string();
             if line.len() > SHOWN {
                 line.truncate(line.floor_char_boundary(SHOWN));
-                line.push_str("… (whole in events.log)");
+                line.push_str("… (see events.log for the rest)");
             }
             text.push_str(&format!("\n  VIOLATION {line}"));
         }
         text.push_str(match (self.is_clean(), self.violations.is_empty()) {
             (true, _) => "\nclean",
-            (false, true) => "\nFAILED: nothing was stored, so nothing was proven",
+            (false, true) => "\nFAILED: nothing was stored, so nothing was tested",
             (false, false) => "\nFAILED",
         });
         text

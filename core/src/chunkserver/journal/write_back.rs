@@ -1,4 +1,4 @@
-//! Settling: small writes are durable in the journal first, and in the files behind it.
+//! Write-back of small writes: they become durable in the journal first, and in the chunk files later.
 //!
 //! Syncing a chunk file for every small record, and its name and its sidecar for every small file, would cost a dozen syncs.
 //! Instead the journal's record of what is READY carries the bytes. They are in the chunk file, too, and a seal writes the sidecar,
@@ -6,8 +6,9 @@
 //! sealed → … → one sync of the whole volume → the journal forgets it. A crash before the last step leaves bytes, name and sidecar in the journal: the next start writes them
 //! again (`recovery/redo.rs`).
 //!
-//! A sync of the volume that fails does not say which files it was about. What was sealed is then synced on its own
-//! (`orders/flush.rs`), which tells; what was open takes no more records, and its bytes are written again before it is sealed.
+//! A failed volume sync does not identify the affected files. Each sealed replica is then flushed
+//! individually, which does. Each open replica accepts no more records, and its data is rewritten before it
+//! is sealed.
 
 use alloc::collections::BTreeSet;
 use alloc::vec::Vec;
@@ -25,19 +26,19 @@ pub(in crate::chunkserver) struct Covered {
     pub(in crate::chunkserver) length: u64,
 }
 
-/// One volume's replicas that the journal has and the files have not, for certain.
+/// The replicas of one volume that are durable in the journal but possibly not in their files.
 #[derive(Clone, Debug, Default, Hash)]
 pub(in crate::chunkserver) struct WriteBack {
     chunks: BTreeSet<ChunkId>,
-    /// How many of their bytes the journal has.
+    /// The number of journaled bytes that await write-back.
     bytes: u64,
     due: Option<Time>,
-    /// What the sync under way covers, and how many bytes.
+    /// The replicas and the number of bytes that the in-flight sync covers.
     under_way: Option<(Vec<Covered>, u64)>,
 }
 
 impl WriteBack {
-    /// When the next sync of the volume may start.
+    /// Returns when the next volume sync may start.
     pub(in crate::chunkserver) fn wake(&self) -> Option<Time> {
         self.due.filter(|_| self.under_way.is_none())
     }

@@ -1,10 +1,12 @@
-//! Group commit: one journal write and one sync for whatever collected meanwhile.
+//! Group commit for the journal: one write and one sync cover all records that accumulated during the
+//! previous batch.
 //!
-//! Crash safety: a waiter goes on only after its group's write (async) or sync (sync) succeeded. A failed write or sync
-//! is never retried: the volume is out of use, because what the file holds is then unknown. Only a write that found no
-//! space is tried again: nothing of it was ever read or promised. A rewritten journal is
-//! complete and synced before it takes its name, and the old one is removed only after that name is durable, so at each
-//! moment the journal with the highest number is whole.
+//! Crash safety: a waiter resumes only after its batch was written (`async`) or synced (`sync`). A failed
+//! write or sync is never retried. The file's contents are then unknown, so the volume is taken out of
+//! service. The exception is a write that failed for lack of space, because none of it was ever read or
+//! acknowledged. A rewritten journal is complete and synced before it is renamed into place, and the old one
+//! is removed only once that rename is durable. The journal with the highest number is therefore always
+//! complete.
 
 use alloc::format;
 
@@ -141,7 +143,7 @@ impl Journals {
         match script.check(&result) {
             Ok(()) => self.step_rewrite(cx, index),
             Err(error) if switched.is_none() || script.will_rename() => {
-                // The new file has no name yet: it is removed, and the old one goes on.
+                // The new file has not been renamed yet, so remove it and continue with the old one.
                 reached!("chunkserver.journal_kept");
                 let mut cleaning = Script::default();
                 if switched.take().is_some() {

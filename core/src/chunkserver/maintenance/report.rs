@@ -1,7 +1,9 @@
-//! Block reports: all replicas that the server knows, once a list of the directories has shown which of their files are missing.
+//! Block reports: the server scans its directories for missing files, and then reports all its replicas to
+//! the master.
 //!
-//! A directory whose names have not changed since all in it was found whole is not listed again: with a million chunks that would take half a
-//! core. A file that is cut short without its name changing is found by whoever reads it, or by a scrub.
+//! A directory is not listed again if it is unchanged since a scan found all its replicas complete. With a
+//! million chunks, listing everything would take half a core. A truncation does not change the directory, so
+//! it is found by a read or a scrub instead.
 
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::vec::Vec;
@@ -20,35 +22,35 @@ use crate::limits::REPORT_PART;
 use crate::message::{FromServer, ReplicaReport, ReplicaState};
 use crate::reached;
 
-/// A scan of all volumes under way.
+/// A running scan of all volumes.
 #[derive(Clone, Debug, Default, Hash)]
 struct Scan {
     id: u64,
-    /// Replicas that changed after this are not judged.
+    /// The change counter when the scan started. Replicas that changed later are not checked.
     started: u64,
     under_way: u32,
-    /// Volumes whose lists failed: their replicas are reported as known.
+    /// Volumes that could not be listed. Their replicas are reported unchecked.
     blind: BTreeSet<u16>,
     /// Length of the data file, and whether there is a sidecar.
     found: BTreeMap<(u16, ChunkId), (Option<u64>, bool)>,
-    /// Directories that are as they were when all in them was found whole.
+    /// Directories that are unchanged since a scan found them complete.
     unchanged: BTreeSet<(u16, u8)>,
-    /// What those were last changed that are listed.
+    /// The change stamps of the directories that this scan lists.
     stamps: BTreeMap<(u16, u8), u64>,
 }
 
 impl Scan {
-    /// Whether a change was made before the scan began.
+    /// Returns whether a change was made before the scan started.
     fn is_before(&self, change: u64) -> bool {
         change <= self.started
     }
 }
 
-/// What reports are made of.
+/// The state of block reporting.
 #[derive(Clone, Debug, Default)]
 pub(in crate::chunkserver) struct Reports {
     scan: Option<Scan>,
-    /// The last one of this session.
+    /// The number of the last report in this session.
     number: u64,
 
     /// When directories had changed last, of those in which all was found whole.
@@ -56,7 +58,7 @@ pub(in crate::chunkserver) struct Reports {
 }
 
 impl Reports {
-    /// A session has begun: its master has heard of nothing.
+    /// Restarts the numbering of reports for a new session.
     pub(in crate::chunkserver) fn start_anew(&mut self) {
         self.number = 0;
     }
@@ -133,7 +135,7 @@ impl Reports {
                     }
                 }
             }
-            // A directory that is not there holds nothing.
+            // A missing directory counts as empty.
             (Err(DiskError::NotFound), _) => {}
             _ => {
                 scan.blind.insert(volume);
@@ -218,11 +220,11 @@ impl Reports {
             let why = match (r.state, found) {
                 (ReplicaState::Sealed, (None, _)) => Some("its file is gone"),
                 (ReplicaState::Sealed, (Some(length), _)) if length != r.length => {
-                    Some("its file has another length")
+                    Some("its file has the wrong length")
                 }
                 (ReplicaState::Sealed, (_, false)) => Some("its sidecar is gone"),
                 (ReplicaState::Open | ReplicaState::Fenced, (found, _)) if r.length > found.unwrap_or(0) => {
-                    Some("its file is gone or shorter than what was promised")
+                    Some("its file is gone or shorter than the acknowledged length")
                 }
                 _ => None,
             };
@@ -245,7 +247,7 @@ impl Reports {
     }
 }
 
-/// Where the chunks are whose ids end so.
+/// Returns the directory of the chunks whose ids have `dir` as their lowest byte.
 fn directory(volume: u16, dir: u8) -> DiskPath {
     DiskPath::new(volume, &alloc::format!("chunks/{dir:02x}"))
 }

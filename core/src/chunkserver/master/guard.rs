@@ -1,7 +1,8 @@
-//! Who is let at a chunk: whoever brings a token that the master signed for it and for this server (`core/src/access/token.rs`).
+//! Chunk access control: a request needs a token that the master signed for that chunk and this server
+//! (`core/src/access/token.rs`).
 //!
-//! Tokens come with what opens a chunk and with each read. Records, and all that is said about them, need none: they are taken only on
-//! the connections of those that opened the chunk, or were opened for it.
+//! A token accompanies each read, and each request that opens or joins a chunk. Data records and their
+//! acknowledgements need none, because they are accepted only on the connections of the chunk's pipeline.
 
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::format;
@@ -18,30 +19,30 @@ use crate::message::{FromServer, Grant};
 use crate::reached;
 use crate::time::{Span, Time};
 
-/// The master is told of so many refusals in each round; of the others, how many there were.
+/// The maximum number of rejections reported individually to the master per interval. The rest are only
+/// counted.
 const TOLD_MAX: u32 = 5;
-/// A round.
 const ROUND: Span = Span::from_ms(60_000);
 /// Why a token is refused that is good on another connection.
 const IN_THE_CLEAR: &str = "a token that must not travel in the clear";
 
-/// What is known of the master's tokens and of those who show them.
+/// Token keys, and the authentication state of connections.
 #[derive(Clone, Debug, Default, Hash)]
 pub(in crate::chunkserver) struct Guard {
-    /// By number, each with the time when it runs out.
+    /// The keys by number, each with its expiry time.
     keys: BTreeMap<u64, (Secret, Time)>,
-    /// Whether the master says that nobody is to be served without a token; `None` before it has said anything.
+    /// Whether the master requires tokens. `None` until it has sent keys.
     is_closed: Option<bool>,
-    /// Whether the present master hears of refusals.
+    /// Whether the current master understands rejection reports.
     hears: bool,
-    /// Connections whose diallers have proven who they are, or have shown a token that was good.
+    /// Authenticated connections. `known` holds the unauthenticated ones that presented a valid token.
     proven: BTreeSet<Peer>,
     known: BTreeSet<Peer>,
-    /// Who is to be hung up on, once they were answered.
+    /// Connections to close once their response has been sent.
     leaving: Vec<Peer>,
-    /// When the present round began, and how many refusals the master was told of in it.
+    /// The start of the current reporting interval, and the number of rejections reported in it.
     round: (Time, u32),
-    /// The last one that it was not told of, and how many there are.
+    /// The latest unreported rejection, and the number of unreported ones.
     untold: Option<(Refusal, u64)>,
 }
 

@@ -1,8 +1,9 @@
-//! Where the masters are, as the one that this server obeys has told it. Settings name some of them, and may be as old as the cluster: a
-//! server that is started after all of those were replaced finds the others by this.
+//! Persists the master addresses that the leader reported. The configuration may list only some masters and
+//! may be out of date, so a chunkserver needs this file if all of those have been replaced.
 //!
-//! `master-addresses` on each volume: `magic (8) | version (4) | number (8) | addresses, each followed by a line feed | crc32 (4)`,
-//! little-endian, replaced by write, sync, rename, directory sync. The one with the highest number counts.
+//! `master-addresses` on each volume: `magic (8) | version (4) | number (8) | addresses, each followed by a
+//! line feed | crc32 (4)`, little-endian. It is replaced atomically (write, sync, rename, directory sync).
+//! The copy with the highest number wins.
 
 use alloc::vec::Vec;
 
@@ -16,24 +17,24 @@ use crate::masters::{MASTERS_MAX, Masters};
 use crate::reached;
 use crate::time::{Span, Time};
 
-/// The file.
 pub(in crate::chunkserver) const FILE: &str = "master-addresses";
 const FILE_NEW: &str = "master-addresses.new";
 const MAGIC: &[u8; 8] = b"CAIRNMAS";
 const VERSION: u32 = 1;
 const HEAD_BYTES: usize = 20;
-/// The longest file that is read.
+/// The maximum file size.
 pub(in crate::chunkserver) const BYTES_MAX: usize = 4_096;
-/// A disk that takes nothing is tried again after so long.
+/// The minimum time between two writes of the file.
 const EVERY: Span = Span::from_ms(10_000);
 
-/// What the volumes have of it.
+/// The persisted master addresses and the progress of updating them.
 #[derive(Clone, Debug, Default, Hash)]
 pub(super) struct Known {
     number: u64,
     written: Vec<Address>,
     next_write: Time,
-    /// Volumes that are still to get it, the last one first, and the steps of writing it to the one before them.
+    /// The volumes still to be updated, last one first. `writing` has the remaining steps for the current
+    /// volume.
     left: Vec<u16>,
     writing: Option<Script>,
 }
@@ -53,7 +54,7 @@ pub(crate) fn encode(number: u64, masters: &[Address]) -> Vec<u8> {
     bytes
 }
 
-/// `None` for anything else: the settings still name masters.
+/// Returns `None` for an invalid file. The configured masters are still available in that case.
 pub(crate) fn decode(bytes: &[u8]) -> Option<(u64, Vec<Address>)> {
     let (content, crc) = bytes.split_at_checked(bytes.len().checked_sub(4)?)?;
     let (head, addresses) = content.split_at_checked(HEAD_BYTES)?;
@@ -106,7 +107,7 @@ impl Known {
         let Some(volume) = self.left.pop() else { return };
         let bytes = encode(self.number, &self.written);
         let mut script = Script::default();
-        // A longer one may have been left behind.
+        // A crash may have left a longer temporary file.
         script.attempt(DiskRequest::Remove(DiskPath::new(volume, FILE_NEW)));
         script.replace(volume, (FILE_NEW, FILE), bytes);
         self.writing = Some(script);

@@ -1,5 +1,5 @@
-//! The master as this server knows it: the session with it, the keys of the tokens that it gives out, and what is remembered of it on the
-//! volumes.
+//! The chunkserver's link to the master: the session, the token keys, and the master addresses and log
+//! position stored on the volumes.
 
 pub(super) mod guard;
 pub(super) mod known;

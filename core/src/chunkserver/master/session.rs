@@ -1,7 +1,8 @@
-//! The conversation with the master: registration, heartbeats, the lease.
+//! The session with the master: registration, heartbeats and the lease.
 //!
-//! A master whose machine is gone says nothing, and another one leads within a second. So one that is silent is not left, but the others
-//! are asked beside it, and the first that takes this server in is the master from then on.
+//! A master whose machine has failed just goes silent, and another one becomes leader within a second. The
+//! chunkserver therefore keeps its session with a silent master while it tries the others in parallel, and
+//! switches to the first one that accepts its registration.
 
 use alloc::boxed::Box;
 use alloc::collections::VecDeque;
@@ -28,41 +29,43 @@ use crate::message::{
 use crate::reached;
 use crate::time::{Span, Time};
 
-/// Heartbeats without an answer after which the connection counts as lost.
+/// The connection counts as lost after this many heartbeat intervals without a message from the master.
 const SILENT_HEARTBEATS: u64 = 5;
-/// A master that owes an answer for so many hundredths of `reconnect_ms` is silent (0.7 s).
+/// A master counts as silent once a response has been outstanding for this long, in percent of `reconnect_ms`
+/// (0.7 s by default).
 const QUIET: u64 = 70;
-/// Another master that is asked beside a silent one has so much time for its answer (a second), and after its refusal the next one is asked so
-/// soon (0.2 s).
+/// The time that a candidate master has to respond (1 s by default), and the delay before the next candidate
+/// is tried after a rejection (0.2 s), both in percent of `reconnect_ms`.
 const SCOUTED_WITHIN: u64 = 100;
 const TURN: u64 = 20;
-/// For so long after a master's last answer the others are tried in short turns (10 s).
+/// Reconnection attempts are faster for this long after the last response from a master, in percent of
+/// `reconnect_ms` (10 s by default).
 const HURRY: u64 = 1_000;
-/// The share of the lease that is used: the rest is for clocks that drift.
+/// The share of the lease that the chunkserver uses, in tenths. The rest allows for clock drift.
 const LEASE_TENTHS: u64 = 9;
 /// The time between two probes of the other masters. A master remembers a probe for more than twice as long.
 const PROBE_INTERVAL: Span = Span::from_ms(1_000);
 
-/// Where the conversation is.
+/// The state of the session.
 #[derive(Clone, Debug, Default, Hash)]
 enum Phase {
-    /// Recovery is not done.
+    /// Recovery has not finished.
     #[default]
     Closed,
     /// Register at this time.
     Idle(Time),
-    /// Registered at this time, no answer yet.
+    /// The registration was sent at this time and awaits a response.
     Asked(Time),
     Open(SessionId),
 }
 
-/// Another master, beside one that is silent.
+/// Another master that is tried while the current one is silent.
 #[derive(Clone, Debug, Hash)]
 struct Scout {
     master: Address,
-    /// When it was asked; `None` once it has refused.
+    /// When the registration was sent. `None` once it was rejected.
     asked: Option<Time>,
-    /// When the next one gets its turn.
+    /// When to try the next master.
     until: Time,
 }
 
@@ -72,7 +75,6 @@ impl Scout {
     }
 }
 
-/// The session.
 #[derive(Clone, Debug, Default, Hash)]
 pub(in crate::chunkserver) struct Session {
     phase: Phase,
@@ -86,22 +88,22 @@ pub(in crate::chunkserver) struct Session {
     next_report: Time,
     next_probe: Time,
     sequence: u64,
-    /// When unanswered heartbeats were sent.
+    /// The sequence number and send time of each unacknowledged heartbeat.
     sent: VecDeque<(u64, Time)>,
     last_heard: Time,
-    /// When the latest message was sent that the master has answered.
+    /// The send time of the latest message that the master responded to.
     answered: Time,
 
     /// Why the master declined the latest registration, if it did.
     declined: Option<String>,
-    /// How many times masters have refused this server since it was registered last.
+    /// The number of rejected registrations since the last successful one.
     refusals: u32,
     known: Known,
     obeyed: Obeyed,
     pacing: Pacing,
 }
 
-/// Whoever is refused so often by masters of which none takes it ends.
+/// The chunkserver exits after this many rejected registrations without a successful one.
 const MOST_REFUSALS: u32 = 10;
 
 impl Session {
@@ -109,7 +111,7 @@ impl Session {
         Session { masters: Masters::new(masters), ..Session::default() }
     }
 
-    /// Since when the master owes an answer, and has said nothing.
+    /// Returns the time since which a response is outstanding and the master has sent nothing.
     fn quiet_since(&self) -> Option<Time> {
         match self.phase {
             Phase::Asked(at) => Some(at),
@@ -118,7 +120,7 @@ impl Session {
         }
     }
 
-    /// When another master is to be asked, unless this one answers.
+    /// Returns when to try another master if the current one stays silent.
     fn next_scout(&self, quiet: Span) -> Option<Time> {
         let quiet = self.quiet_since().filter(|_| self.masters.len() > 1)? + quiet;
         Some(self.scout.as_ref().map_or(quiet, |scout| scout.until.max(quiet)))
@@ -522,8 +524,8 @@ impl Session {
     }
 }
 
-/// How long after heartbeat `number` the next one is due. It is never the same twice in a row: what stops a process at regular intervals would
-/// else be in step with it, and not show.
+/// Returns the delay after heartbeat `number`. Consecutive delays always differ, so that periodic stalls of
+/// the process cannot stay in phase with the heartbeats and go undetected.
 fn until_next(heartbeat: Span, number: u64) -> Span {
     let longest = heartbeat.min(BEAT).0;
     Span(longest - longest / 100 * (number * 7 % 25))

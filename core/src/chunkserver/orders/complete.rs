@@ -1,7 +1,9 @@
-//! Completing a fenced, shorter member (chunk protocol, rules 7 and 9): the missing bytes come from a longer one.
+//! Completion of a fenced replica that is too short (chunk protocol, rules 7 and 9): it fetches the missing
+//! bytes from a longer one.
 //!
-//! The bytes are written beyond the promised prefix, so a crash during the pull leaves the old, shorter vote standing;
-//! the longer length enters the journal only after the whole prefix matched its checksum and was synced.
+//! The bytes are written beyond the acknowledged prefix, so the old, shorter vote stays valid after a crash
+//! during the fetch. The new length is journaled only after the whole prefix has matched its checksum and has
+//! been synced.
 
 use alloc::vec;
 use alloc::vec::Vec;
@@ -19,30 +21,30 @@ use crate::id::{Address, ChunkId, ChunkVersion, Durability, WriterId};
 use crate::message::{Grant, Member, ReplicaState, Vote, WriterMark};
 use crate::reached;
 
-/// A shorter member on its way to the length of a longer one.
+/// A job that extends a replica to the length of a longer one.
 #[derive(Clone, Debug, Hash)]
 pub(super) struct Completing {
     pub(super) job: Job,
     granted: Granted,
-    /// The length to reach.
+    /// The target length.
     length: u64,
-    /// Of the whole prefix.
+    /// The checksum of the first `length` bytes.
     crc: u32,
     sources: (Vec<Address>, Tokens),
-    /// Of a file's tail: who wrote last into the prefix to reach.
+    /// For a file's tail: the writer sequence numbers at the target length.
     marks: Vec<WriterMark>,
     phase: Phase,
 }
 
 #[derive(Clone, Debug, Hash)]
 enum Phase {
-    /// An empty member gets its file.
+    /// Creating the file of an empty replica, or writing back journaled data.
     Preparing,
-    /// The missing bytes come from another server.
+    /// Fetching the missing bytes from another server.
     Pulling(Pull),
-    /// The chunk file is being synced; it has these block checksums.
+    /// Syncing the chunk file, which has these block checksums.
     Syncing(Vec<u32>),
-    /// The new length is on its way into the journal.
+    /// Journaling the new length.
     Logging,
 }
 
@@ -135,7 +137,8 @@ impl Completing {
             reached!("complete.other_incarnation");
             return granted.vote(env, Vote::OtherIncarnation);
         }
-        // Only a fenced replica is completed: one that still accepts appends would mix two sources.
+        // Only a fenced replica can be completed. One that still accepts appends would mix data from two
+        // sources.
         if replica.state != ReplicaState::Fenced
             || unsealed.fence != Some(version)
             || unsealed.stream.is_some()

@@ -1,10 +1,10 @@
 //! Copying a sealed chunk from other servers (chunk protocol, rule 16).
 //!
-//! The copy is made in `staging/`: pulled, compared with the sealed checksum, synced, read back. Only then is an old
-//! replica moved to the quarantine, and only when that is durable does the journal forget it; both before the new data
-//! file takes its name, which is durable before the sidecar takes its own. So neither a sidecar nor the journal's note of
-//! damage ever stands beside bytes that it does not describe: after a crash there is the old replica, or none (a data
-//! file without sidecar promised nothing), or the whole new one.
+//! The copy is built in `staging/`: fetched, verified against the sealed checksum, synced and read back. Only
+//! then is an old replica moved to the quarantine, and only when that is durable does the journal forget it.
+//! Both happen before the new data file is renamed into place, and that rename is durable before the
+//! sidecar's. A sidecar or a journaled damage record therefore never refers to the wrong data file. A crash
+//! leaves the old replica, the complete new one, or none (a data file without a sidecar is not a replica).
 
 use alloc::format;
 use alloc::string::{String, ToString};
@@ -27,55 +27,56 @@ use crate::message::{FromServer, ReplicaState, SealedChunk};
 use crate::payload::BLOCK_BYTES;
 use crate::reached;
 
-/// A replica that is made from another server's.
+/// A job that creates a sealed replica from data on other servers.
 #[derive(Clone, Debug, Hash)]
 pub(super) struct Copying {
     pub(super) job: Job,
     sealed: SealedChunk,
     origin: Origin,
-    /// Block checksums of what has arrived.
+    /// The block checksums of the received data.
     table: Vec<u32>,
     phase: Phase,
-    /// The server has a replica, which is to be on another volume.
+    /// The order moves an existing replica to another volume of this server.
     moves: bool,
-    /// That one goes only when this one has its names.
+    /// The old replica is removed only after the new files are in place.
     keeps_old: bool,
 }
 
-/// Where its bytes come from.
+/// The source of a new replica's data.
 #[derive(Clone, Debug, Hash)]
 pub(super) enum Origin {
-    /// Who has them, and what opens them there.
+    /// The servers that hold the chunk, and the read tokens for them.
     Replicas(Vec<Address>, Tokens),
-    /// Other chunks; of a new one the checksum is what it turns out to be.
+    /// Computed from other shards of a stripe. With `is_new` (new parity) there is no expected checksum, and
+    /// the computed one is reported.
     Sum { sum: Sum, is_new: bool },
 }
 
 #[derive(Clone, Debug, Hash)]
 enum Phase {
-    /// Staging is being prepared.
+    /// Creating the staging file.
     Preparing,
-    /// The bytes come from another server.
+    /// Fetching the data from another server.
     Pulling(Pull),
-    /// Or they are added up.
+    /// Computing the data from other shards.
     Summing,
-    /// They are being synced,
+    /// Syncing the staging file.
     Syncing,
-    /// and read again.
+    /// Reading the staging file back to verify it.
     ReadingBack { offset: u64 },
-    /// The sidecar is being staged.
+    /// Writing the sidecar to staging.
     Describing,
-    /// Operations of the stream of what the copy replaces have to end first.
+    /// Waiting for the in-flight disk operations of the old replica's stream.
     Quieting,
-    /// An unsealed replica that the copy replaces is being forgotten by its journal.
+    /// Waiting for the journal of an old, unsealed replica to forget it.
     Releasing,
-    /// What the copy replaces is being moved to the quarantine,
+    /// Moving the old replica to the quarantine.
     Clearing,
-    /// forgotten by the journal.
+    /// Waiting for the target volume's journal to forget the chunk.
     Forgetting,
-    /// The copy is taking its names.
+    /// Renaming the new files into place.
     Finishing,
-    /// What a failed copy left in staging is being removed.
+    /// Removing the staging files of a failed copy.
     Cleaning,
 }
 

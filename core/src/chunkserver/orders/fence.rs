@@ -1,8 +1,9 @@
 //! Fencing and voting (chunk protocol, rules 2 to 6).
 //!
-//! A fence takes effect in memory at once. The vote leaves only after the staged bytes are synced, then length and fence
-//! are in the journal, so a crash between any two steps has told nobody anything: the replica comes back fenced by its
-//! restart, with at least what it called READY. A chunk that is not here leaves a tombstone in the same way.
+//! A fence takes effect in memory at once. The vote is sent only after the staged data is synced and then the
+//! length and the fence are journaled. A crash between any two steps has therefore reported nothing: the
+//! restart fences the replica, which has at least its READY length. Fencing an absent chunk journals a
+//! tombstone before the vote in the same way.
 
 use alloc::vec;
 use alloc::vec::Vec;
@@ -16,7 +17,7 @@ use crate::message::{FromServer, ReplicaState, Vote};
 use crate::reached;
 use crate::time::{Span, Time};
 
-/// What is voted on: a version of a chunk, as it was granted to one incarnation of a volume.
+/// The subject of a vote: a chunk version, as granted to one incarnation of a volume.
 #[derive(Clone, Copy, Debug, Hash)]
 pub(super) struct Granted {
     pub(super) chunk: ChunkId,
@@ -24,30 +25,30 @@ pub(super) struct Granted {
     pub(super) incarnation: Incarnation,
 }
 
-/// A fence that takes effect, and then a vote.
+/// A job that fences a replica and then votes.
 #[derive(Clone, Debug, Hash)]
 pub(super) struct Fencing {
     pub(super) job: Job,
     granted: Granted,
     durability: Durability,
     phase: Phase,
-    /// What its writer knows to be committed, and until when that is waited for.
+    /// The length that the writer knows to be committed. The job waits for it until `until`.
     awaits: u64,
     until: Time,
 }
 
-/// So long a replica takes what it lacks of what is committed. Then it votes, and the rest is copied.
+/// How long a lagging replica keeps accepting committed data before it votes. The rest is then copied.
 const FOLLOWS: Span = Span::from_ms(3_000);
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 enum Phase {
-    /// The rest of what is committed is on its way down the pipeline.
+    /// Waiting for the remaining committed data to arrive through the pipeline.
     Following,
-    /// Operations of the chunk's stream have to end first.
+    /// Waiting for the stream's in-flight disk operations.
     Quieting,
-    /// The chunk file is being synced.
+    /// Syncing the chunk file.
     Syncing,
-    /// The fence is on its way into the journal.
+    /// Journaling the fence.
     Logging,
 }
 

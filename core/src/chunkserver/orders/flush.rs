@@ -1,16 +1,18 @@
-//! Flushing: a chunk written under `async` is sealed in the page cache at once and made durable some seconds later, one
-//! chunk at a time on each volume.
+//! Flushing: a chunk written with `async` durability is sealed in the page cache at once and made durable a
+//! few seconds later, one chunk at a time on each volume.
 //!
-//! Its first sidecar is provisional: it names the boot whose page cache holds what it describes. Order: chunk file synced →
-//! final sidecar written, synced, renamed over the provisional one, directory synced. So a final sidecar never stands
-//! beside bytes that a power cut can take. A crash before the rename leaves the provisional one: after the death of the
-//! process its boot goes on, the page cache is there and the chunk is flushed again; after a power cut the boot is another
-//! one, and recovery reads every byte before the replica counts.
+//! Its first sidecar is provisional and names the boot whose page cache holds the data. The flush syncs the
+//! chunk file, writes and syncs the final sidecar, renames it over the provisional one, and syncs the
+//! directory. A final sidecar therefore never describes data that a power loss could destroy. A crash before
+//! the rename leaves the provisional sidecar. If only the process died, the page cache is intact and the
+//! chunk is flushed again. After a power loss the boot differs, and recovery verifies every byte before it
+//! accepts the replica.
 //!
-//! A replica that was taken for damaged while it was in the page cache only may be the last good one. A sync of it may have
-//! failed, though, after which the kernel calls clean what the disk never got, and another sync would promise nothing. So
-//! its bytes are read, verified and written again where they are, which makes them dirty anew, before they are synced. So is
-//! whatever an earlier process of this boot left in the page cache: a sync of that may have failed, and the note of it been lost.
+//! A replica that was marked damaged while it was only in the page cache may be the last good one. But after
+//! a failed sync, the kernel marks pages as clean although they never reached the disk, so another sync would
+//! guarantee nothing. The flush therefore reads, verifies and rewrites the data in place, which dirties the
+//! pages again, before it syncs. It does the same for data that an earlier process of this boot left in the
+//! page cache, because a sync of it may have failed without a surviving record.
 
 use alloc::format;
 use alloc::string::ToString;
@@ -47,22 +49,22 @@ pub(super) struct Flushing {
     sealed: SealedChunk,
     /// Block checksums, from the provisional sidecar.
     table: Vec<u32>,
-    /// Every byte was read and written again.
+    /// Whether every byte was read, verified and rewritten.
     verified: bool,
     phase: Phase,
 }
 
 #[derive(Clone, Copy, Debug, Hash)]
 enum Phase {
-    /// The provisional sidecar is being read,
+    /// Reading the provisional sidecar.
     Reading,
-    /// a doubtful chunk file read
+    /// Reading a piece of a chunk file whose earlier sync may have failed.
     ReadingAgain { offset: u64 },
-    /// and written again, up to here,
+    /// Rewriting that piece, which ends at `offset`.
     WritingAgain { offset: u64 },
-    /// the chunk file synced,
+    /// Syncing the chunk file.
     Syncing,
-    /// the final sidecar put in its place.
+    /// Installing the final sidecar.
     Finishing,
 }
 
@@ -79,7 +81,7 @@ impl Work for Flushing {
             Phase::Syncing => match result {
                 Ok(_) => self.flush_sidecar(env),
                 Err(error) => {
-                    // The page cache may call clean what the disk never got: no read can tell.
+                    // Pages that never reached the disk may now be marked clean, and no read can detect that.
                     reached!("flush.sync_failed");
                     env.store.mark_damaged(
                         env.cx,
@@ -132,7 +134,7 @@ impl Jobs {
         }
         let (version, length, crc) = (replica.version, replica.length, replica.crc);
         let base = ChunkVersion(version.0.saturating_sub(1));
-        // The second half of the seal that the master ordered.
+        // A flush is the second half of the master's seal order.
         let sealed = SealedChunk { chunk, version, length, crc };
         let path = names::meta(index, cx.cluster, chunk);
         self.start_job(cx, store, quarantine, chunk, ToServer::Seal { base, sealed }, |env, mut job| {

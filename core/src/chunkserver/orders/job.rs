@@ -1,8 +1,8 @@
-//! What takes several disk operations about one chunk: one job at a time for each chunk, further orders wait in line.
+//! Jobs: operations on one chunk that take several disk operations. Each chunk runs one job at a time, and
+//! further orders for it are queued.
 //!
-//! Each kind of job has a state of its own, in the file of its mechanism; here is what they have in common. When the volume
-//! fails under a job, its order is simply looked at again: it then finds the volume or the replica unusable and answers
-//! accordingly.
+//! This module has what all kinds of jobs share. If a volume fails during a job, the job's order is
+//! restarted. It then finds the volume or the replica unusable and responds accordingly.
 
 use alloc::vec::Vec;
 use core::ops::{Deref, DerefMut};
@@ -138,7 +138,7 @@ pub(super) struct JobContext<'a> {
     pub(super) pulls: &'a mut Pulls,
 }
 
-/// What a job waited for.
+/// An event that resumes a job.
 #[derive(Clone, Debug, Hash)]
 pub(in crate::chunkserver) enum JobEvent {
     Quiet,
@@ -146,7 +146,7 @@ pub(in crate::chunkserver) enum JobEvent {
     Disk {
         result: DiskResult,
     },
-    /// The pull got on, or a source failed.
+    /// A fetch made progress, or one of its sources failed.
     Pull,
 }
 
@@ -158,32 +158,32 @@ pub(super) trait Work {
     /// Takes the next step.
     fn on_event(&mut self, env: &mut JobContext, event: JobEvent) -> Option<Waits>;
 
-    /// Whether operations of the chunk's stream have to end first.
+    /// Returns whether the job is waiting for the chunk's stream to become idle.
     fn is_quieting(&self) -> bool {
         false
     }
 
-    /// Until when it waits for what is on its way down the pipeline, if it does.
+    /// Returns the deadline if the job is waiting for committed data from the pipeline.
     fn follows_until(&self) -> Option<Time> {
         None
     }
 
-    /// The bytes that come from other servers now.
+    /// Returns the job's active fetches from other servers.
     fn pulls(&mut self) -> &mut [Pull] {
         &mut []
     }
 
-    /// Bytes of a copy that is on its way to the job's volume.
+    /// Returns the size of the copy that the job is writing to its volume.
     fn copied_bytes(&self) -> u64 {
         0
     }
 
-    /// Whether the files of the replica are being replaced or moved away.
+    /// Returns whether the replica's files are being replaced or moved to the quarantine.
     fn is_moving(&self) -> bool {
         false
     }
 
-    /// Whether the replica is to be dropped: nobody may count on it any more.
+    /// Returns whether the replica is being dropped, and so must no longer be relied on.
     fn is_leaving(&self) -> bool {
         false
     }
@@ -193,7 +193,8 @@ pub(super) trait Work {
         false
     }
 
-    /// Whether it waits for the journal of the volume that has the replica now, which need not be the job's.
+    /// Returns whether the job is waiting for the journal of the replica's current volume, which may differ
+    /// from the job's.
     fn is_releasing(&self) -> bool {
         false
     }
@@ -201,7 +202,7 @@ pub(super) trait Work {
 
 macro_rules! tasks {
     ($($task:ident),*) => {
-        /// A job with its own state.
+        /// A job together with the state of its kind.
         #[derive(Clone, Debug, Hash)]
         pub(super) enum Task {
             $($task($task)),*

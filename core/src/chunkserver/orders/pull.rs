@@ -1,4 +1,5 @@
-//! Pulling a range of a chunk from other servers, several reads at a time, with fail-over between sources.
+//! Fetches a byte range of a chunk from other servers, with several reads in flight and failover between the
+//! sources.
 
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::vec::Vec;
@@ -20,18 +21,18 @@ use crate::payload::{BLOCK_BYTES, Payload, combine, pieces};
 use crate::reached;
 use crate::time::{Span, Time};
 
-/// Failures for each source before the whole pull fails.
+/// A pull fails once its failures exceed this number times the number of sources.
 const FAILURES_EACH: u32 = 4;
 
 /// Where pulled bytes go.
 #[derive(Clone, Debug, Hash)]
 pub(super) enum Sink {
     File(DiskPath),
-    /// A piece waits here until it is taken; the next one is asked for then.
+    /// Holds one piece until the consumer takes it. Only then is the next piece requested.
     Memory(Option<Bytes>),
 }
 
-/// A range on its way from other servers.
+/// The fetch of one byte range from other servers.
 #[derive(Clone, Debug, Hash)]
 pub(super) struct Pull {
     sink: Sink,
@@ -42,13 +43,13 @@ pub(super) struct Pull {
     step: u64,
     width: usize,
     timeout: Span,
-    /// Each with what opens the chunk there.
+    /// The address of each source, with its read token.
     sources: Vec<(Address, Option<Token>)>,
     source: usize,
     failures: u32,
     asked: BTreeMap<u64, Asked>,
     again: Vec<(u64, u64)>,
-    /// No source has room: nothing is asked until the next housekeeping.
+    /// The source is busy, so no read is sent until the next housekeeping.
     waits: bool,
     /// Writes of pulled bytes under way, or the piece that waits.
     pub(super) writing: u32,
@@ -65,7 +66,7 @@ struct Asked {
 }
 
 impl Pull {
-    /// Pulls the first `end` bytes of a chunk for somebody who takes one piece after the other.
+    /// Creates a pull of a chunk's first `end` bytes for a consumer that takes one piece at a time.
     pub(super) fn one_by_one(
         config: &crate::config::ChunkserverConfig,
         what: (ChunkId, ChunkVersion),
@@ -116,23 +117,22 @@ impl Pull {
         matches!(self.sink, Sink::Memory(Some(_)))
     }
 
-    /// The piece that waits; no bytes if none does.
+    /// Takes the piece held in memory. Returns no bytes if there is none.
     pub(super) fn take_piece(&mut self) -> Bytes {
         self.writing = 0;
         if let Sink::Memory(piece) = &mut self.sink { piece.take().unwrap_or_default() } else { Bytes::new() }
     }
 
-    /// Everything has arrived and is written.
+    /// Returns whether all data has arrived and has been written.
     pub(super) fn is_done(&self) -> bool {
         self.next == self.end && self.asked.is_empty() && self.again.is_empty() && self.writing == 0
     }
 
-    /// It failed, and no write is under way that could still touch the file.
+    /// Returns whether the pull has failed and no in-flight write can still touch the file.
     pub(super) fn is_over(&self) -> bool {
         self.has_failed() && self.writing == 0
     }
 
-    /// Gives up.
     pub(super) fn give_up(&mut self) {
         self.sources.clear();
         self.asked.clear();
@@ -149,7 +149,7 @@ impl Pull {
             let (offset, length) = match self.again.pop() {
                 Some(range) => range,
                 None if self.next < self.end => {
-                    // Reads end where blocks do, so that their checksums are the blocks'.
+                    // End reads on block boundaries, so that their checksums are block checksums.
                     let stop = (self.next / self.step + 1) * self.step;
                     let range = (self.next, stop.min(self.end) - self.next);
                     self.next += range.1;
@@ -169,7 +169,7 @@ impl Pull {
         requests
     }
 
-    /// An answer: the bytes if they are what was asked for.
+    /// Handles a response, and returns the data if it matches the request.
     fn on_reply(&mut self, read: u64, result: Result<Payload, ChunkError>) -> Option<Payload> {
         let asked = self.asked.remove(&read)?;
         match result {
@@ -192,8 +192,8 @@ impl Pull {
         }
     }
 
-    /// A source that has too many reads under way is not broken: no more are sent at once than were admitted. If none was,
-    /// others have the room: waiting for it counts as a failure, so that every pull ends.
+    /// Handles a `Busy` response by limiting concurrency to the number of reads that the source admitted. If
+    /// it admitted none, the pull pauses. That counts as a failure, so that every pull terminates.
     fn on_busy(&mut self, read: u64) {
         let Some(asked) = self.asked.remove(&read) else { return };
         reached!("pull.source_busy");
@@ -207,7 +207,7 @@ impl Pull {
         }
     }
 
-    /// Goes on if it waited for room.
+    /// Resumes a paused pull, and returns whether it was paused.
     fn resume(&mut self) -> bool {
         core::mem::take(&mut self.waits)
     }
@@ -218,7 +218,7 @@ impl Pull {
         self.ask_again(asked);
     }
 
-    /// The range is asked for once more, elsewhere.
+    /// Queues the range for a retry at the next source.
     fn ask_again(&mut self, asked: Asked) {
         if self.sources.is_empty() {
             return;
@@ -313,7 +313,7 @@ impl Jobs {
                 Sink::Memory(piece) => *piece = Some(payload.bytes),
                 Sink::File(path) => {
                     let (path, offset, data) = (path.clone(), payload.offset, alloc::vec![payload.bytes]);
-                    // The file is there; a new one would have a hole where the rest was.
+                    // Never create the file here: a new one would have a hole in place of the earlier data.
                     let request = crate::disk::DiskRequest::Write { path, offset, data, create: false };
                     cx.out.disk(request, Then::Job { chunk, job: id });
                 }

@@ -1,10 +1,14 @@
-//! Sealing (chunk protocol, rules 8 and 9): an unsealed replica becomes an immutable one.
+//! Sealing (chunk protocol, rules 8 and 9): makes an unsealed replica immutable.
 //!
-//! Order under `sync`: bytes synced → sidecar written, synced, renamed into place, directory synced → surplus truncated and synced →
-//! journal forgets. The sidecar decides: before its name is durable the replica is the unsealed one that voted, and
-//! nothing of it was cut; after that it is the sealed one, and recovery cuts what the sidecar does not cover. Under `async`
-//! the same steps are taken without the syncs, the sidecar is provisional, and `flush` makes both durable later. A replica whose
-//! bytes the journal has is sealed without syncs, too, and the journal forgets it when its files are durable (`journal/write_back.rs`).
+//! With `sync` durability the order is: data synced → sidecar written, synced and renamed into place,
+//! directory synced → surplus bytes truncated and synced → the journal forgets the replica. The sidecar's
+//! rename is the commit point. Until it is durable, the replica is the unsealed one that voted, and nothing
+//! has been truncated. Afterwards the replica is sealed, and recovery truncates what the sidecar does not
+//! cover.
+//!
+//! With `async` durability the same steps run without syncs, the sidecar is provisional, and a later flush
+//! makes both files durable. A replica whose data is in the journal is also sealed without syncing its files,
+//! and the journal forgets it once a volume sync has made them durable.
 
 use alloc::boxed::Box;
 use alloc::format;
@@ -26,14 +30,14 @@ use crate::message::{ReplicaState, SealedChunk};
 use crate::payload::BLOCK_BYTES;
 use crate::reached;
 
-/// A replica on its way to being sealed.
+/// A job that seals a replica.
 #[derive(Clone, Debug, Hash)]
 pub(super) struct Sealing {
     pub(super) job: Job,
     sealed: SealedChunk,
-    /// It is made durable later.
+    /// The replica is sealed in the page cache and flushed later.
     lazy: bool,
-    /// The journal has all of it until then.
+    /// The journal holds the replica's data and seal until its files are durable.
     logged: bool,
     /// Block checksums of the sidecar.
     table: Vec<u32>,
@@ -42,15 +46,15 @@ pub(super) struct Sealing {
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 enum Phase {
-    /// Operations of the chunk's stream have to end first.
+    /// Waiting for the stream's in-flight disk operations.
     Quieting,
-    /// The chunk file is being synced, if it must be.
+    /// Syncing the chunk file, if needed.
     Syncing,
-    /// The cut block is being read.
+    /// Reading the block that the seal truncates, to compute its checksum.
     ReadingCut,
-    /// The sidecar is written and the file cut.
+    /// Writing the sidecar and truncating the file.
     Finishing,
-    /// The seal is on its way into the journal, which has all the rest.
+    /// Journaling the seal of a replica whose data is in the journal.
     Logging,
 }
 
@@ -105,7 +109,8 @@ impl Sealing {
             || replica.state == ReplicaState::Damaged
             || !env.store.volumes[job.volume].is_ready()
         {
-            // Sealed before (the same or not), beyond the order, or beyond hope: the report says which.
+            // The replica is already sealed (perhaps differently), newer than the order, or unusable. The
+            // report says which.
             reached!("seal.not_at_base");
             env.store.tell_changed(env.cx, chunk);
             return None;
@@ -128,7 +133,7 @@ impl Sealing {
         self.lazy = relaxed
             && (env.store.replicas.is_inherited(chunk) || env.store.may_flush_later(env.cx, volume, length));
         if length == 0 {
-            // It may have been fenced before its file was made.
+            // The replica may have been fenced before its file was created.
             reached!("seal.empty");
             self.job.empty_file(env, !self.lazy);
         }
@@ -228,7 +233,7 @@ impl Sealing {
         let sidecar = Sidecar { cluster, sealed, blocks, unsynced, journaled: logged };
         let path = names::data(volume, cluster, chunk);
         if logged {
-            // The journal has all that a torn one would have said.
+            // Write the sidecar in place: the journal can restore a torn one.
             let (path, data) =
                 (names::meta(volume, cluster, chunk), alloc::vec![Bytes::from(sidecar.encode())]);
             script.step(DiskRequest::Write { path, offset: 0, data, create: true });

@@ -1,6 +1,9 @@
-//! Of two replicas that a start found on two volumes one stays; the files of the other go into the quarantine, one chunk after
-//! the other and in the order that survives a crash: as with a drop, what the journal promises is forgotten before its file goes.
-//! None goes as long as a power cut may take the one that stays.
+//! Removes duplicate replicas. If recovery finds a chunk on two volumes, one replica stays and the other is
+//! moved to the quarantine.
+//!
+//! Duplicates are moved one at a time, in a crash-safe order: as with a drop, the journal forgets an unsealed
+//! replica before its file is moved. No duplicate is moved while a power loss could still destroy the replica
+//! that stays.
 
 use alloc::collections::VecDeque;
 use core::hash::{Hash, Hasher};
@@ -17,14 +20,14 @@ use crate::id::ChunkId;
 use crate::message::ReplicaState;
 use crate::reached;
 
-/// A replica that lost.
+/// A replica to be quarantined in favor of one on another volume.
 #[derive(Clone, Debug, Hash)]
 struct Duplicate {
     chunk: ChunkId,
     volume: u16,
-    /// Its journal is to forget what it promises before its files go; else it does so when they are gone.
+    /// Whether the journal must forget the replica before its files are moved, instead of afterwards.
     forgets_first: bool,
-    /// A power cut may still take the one that stays.
+    /// The replica that stays is not durable yet.
     is_needed: bool,
     phase: Phase,
     script: Script,
@@ -33,16 +36,16 @@ struct Duplicate {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 enum Phase {
     Waiting,
-    /// The journal is forgetting what it promises.
+    /// Waiting for the journal to forget the replica.
     Forgetting,
     Moving,
 }
 
-/// All that are still to go.
+/// The queue of duplicates to quarantine.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Duplicates {
     waiting: VecDeque<Duplicate>,
-    /// How many there were.
+    /// The number of duplicates found since startup.
     found: u64,
 }
 
@@ -56,7 +59,7 @@ impl Duplicates {
     }
 }
 
-/// How many there were decides nothing.
+/// Omits the counter, which does not affect behavior.
 impl Hash for Duplicates {
     fn hash<H: Hasher>(&self, state: &mut H) {
         self.waiting.hash(state);
@@ -67,7 +70,8 @@ impl Quarantine {
     /// Nothing is done to it before [`Quarantine::start_duplicates`]: the journal may be written anew from the replicas that are in
     /// their places.
     ///
-    /// `keep`: it is not to be purged.
+    /// Nothing happens until [`Chunkserver::start_duplicates`], because logging may trigger a journal
+    /// rewrite, which needs all replicas to be installed.
     pub(in crate::chunkserver) fn quarantine_duplicate(
         &mut self,
         cx: &Context,
@@ -115,7 +119,7 @@ impl Quarantine {
         if let Some(duplicate) = self.duplicates.waiting.front_mut()
             && duplicate.script.check(result).is_err()
         {
-            // What could not be moved the next start finds again.
+            // The next startup finds the duplicate again.
             reached!("duplicates.not_moved");
             duplicate.script = Script::default();
         }

@@ -1,4 +1,5 @@
-//! What a start makes of a volume's journal: it is read, and a new one of the same records takes over.
+//! Journal recovery at startup: replays a volume's journal, and replaces it with a new file that holds the
+//! same state.
 
 use alloc::format;
 use alloc::string::ToString;
@@ -23,7 +24,7 @@ use crate::machine::Level;
 use crate::reached;
 
 impl Recovery {
-    /// Has a journal take over from the one that was read.
+    /// Adds the steps that install a new journal in place of the one that was read.
     fn replace_journal(&mut self, index: u16, (pieces, end): (Vec<Bytes>, End)) {
         let number = self.journal.unwrap_or(0) + 1;
         self.script.append(journal::install(index, number, pieces));
@@ -31,9 +32,12 @@ impl Recovery {
         self.journal_end = Some(end);
     }
 
-    /// A sealed replica's drop does not wait for the journal, which may be without space: a promise from before the seal is
-    /// over all the same, and as soon as the sidecar is moved away, since a seal may have cut what was promised. No unsealed
-    /// replica ever follows a sealed one; once chunks can be reopened, versions have to decide.
+    /// Discards the journal state of replicas that were sealed and then dropped. Dropping a sealed replica
+    /// does not wait for the journal, which may be out of space. The length acknowledged before the seal is
+    /// void as soon as the sidecar is quarantined, since the seal may have truncated the file.
+    ///
+    /// This relies on an unsealed replica never succeeding a sealed one. If chunks could be reopened,
+    /// versions would have to decide.
     fn forget_dropped(&mut self) {
         for chunk in &self.dropped {
             let gone = self.files.get(chunk).is_none_or(|found| !found.meta);
@@ -45,8 +49,8 @@ impl Recovery {
         }
     }
 
-    /// What was found damaged before anything of it was promised is not there any more, and its note must not be held against
-    /// what comes in its place.
+    /// Discards damage records that have no replica, as when the damage was found before anything was
+    /// acknowledged. They must not apply to a later replica of the chunk.
     fn forget_notes_of_nothing(&mut self) {
         let (replicas, files) = (&self.replay.replicas, &self.files);
         let is_there = |chunk: &ChunkId| {
@@ -61,7 +65,8 @@ impl Recovery {
         }
     }
 
-    /// Whether the journal that was read can go on: it is sound, and the new one has not taken its name yet.
+    /// Returns whether the old journal can stay in use: it is intact, and the new one has not been renamed
+    /// into place.
     pub(super) fn may_keep_journal(&self) -> bool {
         self.phase == Phase::Installing && self.sound.is_some() && self.script.will_rename()
     }
@@ -190,7 +195,8 @@ impl Recovery {
         let volume = VolumeId(cx.rng.u64() | 1);
         let identity = Identity { volume, ..old };
         let text = format!(
-            "volume {index}: its journal is damaged ({why}); it goes on as {}, its unsealed replicas are damaged",
+            "volume {index}: its journal is damaged ({why}); it continues as {}, and its unsealed \
+            replicas are marked as damaged",
             identity.volume
         );
         cx.out.note(Level::Alarm, text);
@@ -244,8 +250,8 @@ impl Recovery {
         let Some((number, end)) = self.sound.take() else { return };
         reached!("recovery.journal_kept");
         let text = format!(
-            "volume {index} is full: there is no room for a new journal, so the old one goes on; what is here can be read, \
-             writing waits until there is space"
+            "volume {index} is full: there is no room for a new journal, so the old one stays in \
+            use; reads work, but writes wait until there is space"
         );
         cx.out.note(Level::Warn, text);
         self.stale_journals.retain(|stale| *stale != number);
@@ -254,7 +260,8 @@ impl Recovery {
         recovery_disk(cx, index, 0, DiskRequest::Remove(names::journal_new(index)));
     }
 
-    /// Reads a piece of the journal, writes it where it was, and so on to the end of what counts.
+    /// Runs the next step of rewriting the journal in place: each piece is read and written back, up to the
+    /// end of the valid records.
     pub(super) fn rewrite_in_place(
         &mut self,
         cx: &mut Context,
@@ -289,10 +296,10 @@ impl Recovery {
                 self.phase = Phase::Installing;
                 self.recovery_script(cx, store, quarantine, index);
             }
-            // File systems that copy on write need space even for this. What is sealed can be read all the same.
+            // Copy-on-write file systems need space even to overwrite. Sealed replicas can still be read.
             Err(DiskError::NoSpace) => {
                 let why =
-                    "no space is left to write its journal anew; free some and start the chunkserver again";
+                    "no space is left to rewrite its journal; free some space and restart the chunkserver";
                 return Err(DiskError::ReadOnly(why.into()));
             }
             Err(error) => return Err(error),

@@ -1,4 +1,5 @@
-//! All replicas of a server, and a count of changes: whoever looks at them again and again can tell that there is nothing new.
+//! The table of a server's replicas, with a change counter that lets an observer skip the table if nothing
+//! has changed.
 
 use alloc::collections::{BTreeMap, BTreeSet};
 use core::hash::{Hash, Hasher};
@@ -11,7 +12,7 @@ use crate::chunkserver::stream::gate::Gate;
 use crate::id::{ChunkId, ChunkVersion, Durability};
 use crate::message::{ReplicaState, SealedChunk};
 
-/// Read as a map; changed in three ways only.
+/// Dereferences to a map for reading. Every mutation goes through a method that counts it.
 #[derive(Clone, Debug, Default)]
 pub(in crate::chunkserver) struct Replicas {
     all: BTreeMap<ChunkId, Replica>,
@@ -139,7 +140,7 @@ impl Replicas {
     }
 }
 
-/// How they came to be what they are decides nothing.
+/// Omits the change counter, which does not affect behavior.
 impl Hash for Replicas {
     fn hash<H: Hasher>(&self, state: &mut H) {
         (&self.all, &self.open).hash(state);

@@ -1,8 +1,10 @@
-//! The gate of a file's tail: many writers send batches of records to the primary, which puts them into one order.
+//! The gate of a file's tail: the primary receives batches of records from many writers and puts them into
+//! one order.
 //!
-//! Batches wait at the gate while two merged ones are on their way to the disks. What collects meanwhile goes on together: many small
-//! batches share messages, writes and syncs, and a lone one does not wait. A batch is taken in whole and in one place; READY, votes and
-//! commits end where a batch ends. A writer is told of its batch once that is committed, also if it asks again (chunk protocol, rule 10).
+//! Batches wait at the gate while two merged records are uncommitted, and are then merged. Many small batches
+//! thus share messages, writes and syncs, while a lone batch does not wait. A batch is appended whole and
+//! contiguously, and READY lengths, votes and commits end on batch boundaries. A batch is acknowledged to its
+//! writer only once it is committed, also on a retry (chunk protocol, rule 10).
 
 use alloc::collections::{BTreeMap, VecDeque};
 use alloc::format;
@@ -19,23 +21,25 @@ use crate::time::Time;
 
 /// Batches merged into one, so that their marks fit into a message's header.
 const MERGED_MAX: usize = 1_000;
-/// Readers that may wait for one tail to grow.
+/// The maximum number of readers that may wait for one tail to grow.
 const FOLLOWERS_MAX: usize = 10_000;
 
-/// What the primary of a file's tail has besides its stream.
+/// The state that the primary of a file's tail keeps in addition to the stream.
 #[derive(Clone, Debug, Default, Hash)]
 pub(in crate::chunkserver) struct Gate {
-    /// Where each writer that joined hears of its batches.
+    /// The connection of each writer that has joined.
     writers: BTreeMap<WriterId, Peer>,
     arriving: BTreeMap<WriterId, Arriving>,
     waiting: VecDeque<Batch>,
-    /// Bytes that arrive or wait.
+    /// The number of bytes in `arriving` and `waiting`.
     held: u64,
-    /// The last batch of each writer that is not READY here yet: its number, and its end once it has a place.
+    /// Each writer's last batch that is not READY here yet: its sequence number, and its end offset once
+    /// assigned.
     taken: BTreeMap<WriterId, (u64, Option<u64>)>,
-    /// Batches that have their place and are not committed, in order.
+    /// Batches that have an offset but are not committed, in order.
     placed: VecDeque<WriterMark>,
-    /// Batches that were to go elsewhere. Their writers hear of it when what stands there instead is committed.
+    /// Batches that expected a different offset: the actual end, the writer and the sequence number. The
+    /// writer is notified once the data up to that end is committed.
     declined: VecDeque<(u64, WriterId, u64)>,
     followers: Vec<Follower>,
     /// When something was last added or asked.
@@ -61,7 +65,7 @@ pub(in crate::chunkserver) struct Merged {
     pub(in crate::chunkserver) end: u64,
 }
 
-/// A batch in several parts.
+/// A batch that has arrived only in part.
 #[derive(Clone, Debug, Hash)]
 struct Arriving {
     number: u64,
@@ -79,7 +83,7 @@ struct Batch {
     length: u64,
 }
 
-/// A reader that waits for what comes next.
+/// A reader that waits for new committed data.
 #[derive(Clone, Debug, Hash)]
 pub(in crate::chunkserver) struct Follower {
     pub(in crate::chunkserver) peer: Peer,
@@ -300,7 +304,8 @@ impl Gate {
         self.followers.retain(|follower| follower.peer != *peer);
     }
 
-    /// Batches became READY here: from now on the replica remembers them.
+    /// Forgets batches that were added to the acknowledged prefix, because the replica tracks them from now
+    /// on.
     pub(in crate::chunkserver) fn absorbed(&mut self, marks: &[WriterMark]) {
         for mark in marks {
             if self.taken.get(&mark.writer).is_some_and(|(number, _)| *number == mark.number) {

@@ -18,7 +18,7 @@ const FILE: Range<u32> = 70_000..140_000;
 struct Stripe {
     world: World,
     lost: Vec<u8>,
-    /// Unencrypted.
+    /// The ticket before encryption.
     ticket: Ticket,
 }
 
@@ -128,7 +128,7 @@ fn changed_ticket_is_rejected() {
         let ReadMessage::Decode { ticket, .. } = &mut request else { unreachable!() };
         lie(ticket);
         let result = stripe.world.ask(0, request);
-        assert!(matches!(result, Err(ChunkError::Busy(_))), "lie {number}: {result:?}");
+        assert!(matches!(result, Err(ChunkError::Busy(_))), "change {number}: {result:?}");
     }
 }
 

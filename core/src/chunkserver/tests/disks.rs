@@ -1,4 +1,4 @@
-//! Disks that are good for less than before: read-only, without inodes, gone.
+//! Tests of disks that are read-only, out of inodes or missing, and of freeing and moving data.
 
 use super::*;
 
@@ -6,7 +6,7 @@ fn read_only() -> DiskError {
     DiskError::ReadOnly("read-only file system".into())
 }
 
-/// What the server said last of its first volume.
+/// Returns the condition that server 0 last reported for its first volume.
 fn condition(world: &World) -> Option<VolumeCondition> {
     world.volumes_told()[0].condition
 }
@@ -21,7 +21,7 @@ fn a_disk_that_turns_read_only_goes_on_serving_what_is_sealed() {
     assert_eq!(condition(&world), Some(VolumeCondition::ReadOnly));
     assert_eq!(world.read(0, 5, V2, 0, 4).unwrap().bytes, &b"kept"[..]);
     assert_eq!(world.state(0, 5), Some(ReplicaState::Sealed));
-    assert_eq!(world.state(0, 6), Some(ReplicaState::Damaged), "what it promised it can't hold to");
+    assert_eq!(world.state(0, 6), Some(ReplicaState::Damaged), "an open replica on a read-only volume is damaged");
     let why = world.nodes[0].machine.readiness().unwrap_err();
     assert!(why.contains("read-only file system") && why.contains("still served"), "{why}");
 }
@@ -35,12 +35,12 @@ fn a_disk_that_is_read_only_at_the_start_serves_what_is_sealed() {
     world.pass(3_100);
     assert_eq!(condition(&world), Some(VolumeCondition::ReadOnly));
     assert_eq!(world.read(0, 5, V2, 0, 4).unwrap().bytes, &b"kept"[..]);
-    assert_eq!(world.state(0, 6), None, "nobody hears of what was not settled");
+    assert_eq!(world.state(0, 6), None, "an unsealed replica is not reported");
     world.nodes[0].disk.failing = None;
     world.restart(0, false);
     world.pass(3_100);
     assert_eq!(condition(&world), Some(VolumeCondition::Good));
-    assert_eq!(world.state(0, 6), Some(ReplicaState::Fenced), "it was there all the time");
+    assert_eq!(world.state(0, 6), Some(ReplicaState::Fenced), "the unsealed replica was preserved");
 }
 
 #[test]
@@ -79,7 +79,7 @@ fn space_that_is_needed_is_not_kept_in_the_quarantine() {
         world.drop_replica(chunk, V2, reason);
     }
     world.pass(3_000);
-    assert_eq!(world.nodes[0].disk.find("quarantine/").len(), 2, "one of them waits for its time");
+    assert_eq!(world.nodes[0].disk.find("quarantine/").len(), 2, "only the replica dropped for space is purged at once");
     world.order(0, ToServer::EmptyQuarantine);
     world.pass(3_000);
     assert_eq!(world.nodes[0].disk.find("quarantine/").len(), 0);
@@ -101,7 +101,7 @@ fn a_replica_that_moves_to_another_disk_is_there_all_the_time() {
         for power in [false, true] {
             let mut world = World::with_two_volumes();
             let sealed = world.store(&[0, 1], 5, &bytes);
-            // Until then what it has may be in the journal alone.
+            // Before that, its data may be durable only in the journal.
             world.pass(12_000);
             world.nodes[0].stuck = Some(stuck).filter(|stuck| !stuck.is_empty());
             world.copy_to(1, sealed, true);

@@ -1,4 +1,5 @@
-//! Disks that fail for a while: what was promised must neither be lost nor be given up.
+//! Tests of transient disk faults and invalid requests: acknowledged data must be neither lost nor needlessly
+//! discarded.
 
 use super::*;
 use crate::chunkserver::{Chunkserver, ChunkserverSetup};
@@ -30,13 +31,13 @@ fn a_lost_cut_of_what_the_journal_never_knew_is_made_again() {
     world.begin(5, Durability::Sync);
     world.nodes[0].disk.failing = Some((DATA_SYNC, DiskError::NoSpace));
     world.append(5, 1, 0, &pattern(17_000));
-    // The disk writes it all the same; that the file is cut it never hears.
+    // The data reaches the disk anyway, but the truncation does not.
     world.nodes[0].disk.keep(|_| true);
     world.seal(&[0], 5, &[]);
     world.nodes[0].disk.failing = None;
     world.restart(0, true);
     assert_eq!(world.state(0, 5), Some(ReplicaState::Sealed));
-    assert_eq!(world.contents(0, "chunks/05/").len(), 0, "what is beyond takes space for nothing");
+    assert_eq!(world.contents(0, "chunks/05/").len(), 0, "the surplus bytes are truncated");
 }
 
 #[test]
@@ -89,7 +90,7 @@ fn a_server_that_starts_on_a_full_disk_serves_what_it_has_and_keeps_its_promises
 
 #[test]
 fn a_new_volume_on_a_full_disk_takes_chunks_when_there_is_space() {
-    /// `CLUSTER` in an identity, as a request shows it.
+    /// `CLUSTER` in an identity file, as it appears in the debug output of a disk request.
     const ITS_CLUSTER: &str = r"\xab\x89gE#\x01\0\0";
     let mut world = World::new();
     world.nodes[0].disk = MemoryDisk::new();
@@ -110,10 +111,10 @@ fn a_drop_on_a_full_disk_is_not_taken_for_damage_by_the_next_process() {
     world.nodes[0].disk.failing = Some((JOURNAL_WRITE, DiskError::NoSpace));
     world.seal(&[0], 5, b"gone");
     world.drop_replica(5, V2, DropReason::Reclaimed);
-    assert_eq!(world.state(0, 5), None, "space is given back, although the journal has none");
+    assert_eq!(world.state(0, 5), None, "the drop frees space although the journal cannot be written");
     for _ in 0..2 {
         world.pass(3_000);
-        assert_eq!(world.nodes[0].disk.find("quarantine/").len(), 1, "what shows that it was sealed");
+        assert_eq!(world.nodes[0].disk.find("quarantine/").len(), 1, "the sidecar stays as evidence of the seal");
         world.nodes[0].disk.failing = None;
         world.nodes[0].disk.full = true;
         world.restart(0, false);
@@ -126,8 +127,8 @@ fn a_drop_on_a_full_disk_is_not_taken_for_damage_by_the_next_process() {
     assert!(world.state(0, 5).is_none() && world.nodes[0].alarms.is_empty(), "{:?}", world.nodes[0].alarms);
 }
 
-/// A chunk was sealed at less than was promised and dropped, and the process died between its sidecar's move and its bytes',
-/// and before the journal forgot the promise.
+/// The chunk is sealed below its acknowledged length and dropped. The process dies between the moves of the
+/// sidecar and the data file, before the journal has forgotten the unsealed replica.
 #[test]
 fn half_a_drop_is_carried_on_by_the_next_process() {
     let (mut world, _) = World::with_written(&pattern(10_000));
@@ -166,7 +167,7 @@ fn a_sealed_replica_with_a_passing_read_error_is_taken_back_by_the_scrubber() {
     assert_eq!(world.read(0, 5, V2, 0, 5).unwrap().bytes, &b"sound"[..]);
     let told =
         world.told(0).any(|m| matches!(m, FromServer::ReplicaChanged(r) if r.state == ReplicaState::Sealed));
-    assert!(told, "the master learns that it counts again");
+    assert!(told, "the master learns that the replica is intact");
     world.restart(0, true);
     assert_eq!(world.state(0, 5), Some(ReplicaState::Sealed));
 }
@@ -233,7 +234,8 @@ fn a_file_removed_while_it_is_written_is_damage_and_never_gets_a_hole() {
     assert_eq!(world.state(2, 5), Some(ReplicaState::Damaged));
     assert_eq!(world.fence(2, &grant), Vote::Damaged);
 
-    // Here the file goes when the stream is over: what is missing is not written behind a hole.
+    // Here the file is removed after the stream has ended. Completion must not write the missing bytes after
+    // a hole.
     let grant = world.write(6, &bytes[..10_000]);
     world.lose(1, World::dial(2));
     world.append(6, 2, 10_000, &bytes[10_000..]);
@@ -307,7 +309,7 @@ fn a_chunk_id_that_would_share_a_file_with_another_chunk_is_refused() {
     for node in 0..3 {
         assert_eq!(world.read(node, 5, V2, 0, 1_000).unwrap().bytes, bytes);
     }
-    // Nor does the highest version make a server stumble.
+    // The highest version must not cause an overflow either.
     grant = world.grant(6, Durability::Sync);
     grant.version = ChunkVersion(u32::MAX);
     world.open(&grant);

@@ -1,4 +1,5 @@
-//! Chunks of `async` files: sealed in the page cache, durable a little later, and never believed after a power cut unread.
+//! Tests of `async` chunks: they are sealed in the page cache, flushed later, and verified after a power
+//! loss.
 
 use super::*;
 use crate::payload::MAX_PAYLOAD;
@@ -12,7 +13,7 @@ fn write(world: &mut World, chunk: u64, bytes: &[u8]) -> Grant {
     grant
 }
 
-/// A chunk 5 of these bytes, sealed on server 0.
+/// Returns a world in which server 0 has sealed chunk 5 with these bytes.
 fn sealed_in_the_page_cache(bytes: &[u8]) -> World {
     sealed_in(World::new(), bytes)
 }
@@ -32,7 +33,7 @@ fn is_data(name: &str) -> bool {
     name.starts_with("chunks/05/chunk-") && !is_meta(name)
 }
 
-/// The power goes; of what was never synced these files are there all the same.
+/// Cuts the power of server 0. Unsynced files survive only if `kept` matches them.
 fn power_cut(world: &mut World, kept: impl Fn(&str) -> bool) {
     world.nodes[0].disk.keep(kept);
     world.to_master.clear();
@@ -57,7 +58,7 @@ fn a_list_that_leaves_out_a_name_that_is_being_replaced_condemns_nothing() {
     world.obey(0, ToServer::RequestReport);
     world.nodes[0].disk.unlisted = None;
     world.pass(2_000);
-    assert_eq!(world.nodes[0].machine.flushed(), 1, "the final sidecar took the provisional one's place");
+    assert_eq!(world.nodes[0].machine.flushed(), 1, "the final sidecar replaced the provisional one");
     world.answer_late(0);
     world.run();
     assert_eq!(world.state(0, 5), Some(ReplicaState::Sealed));
@@ -86,14 +87,14 @@ fn a_seal_syncs_nothing_and_a_while_later_a_power_cut_takes_nothing() {
 #[test]
 fn after_a_power_cut_a_seal_counts_only_if_every_byte_is_there() {
     let bytes = pattern(150_000);
-    // What survived, and what becomes of it.
+    // Each case keeps a different set of unsynced files.
     let mut world = sealed_in_the_page_cache(&bytes);
     power_cut(&mut world, |_| false);
     assert_eq!(world.state(0, 5), None, "nothing survived");
 
     let mut world = sealed_in_the_page_cache(&bytes);
     power_cut(&mut world, is_data);
-    assert_eq!(world.state(0, 5), None, "bytes that nobody describes are put aside");
+    assert_eq!(world.state(0, 5), None, "a data file without a sidecar is quarantined");
 
     let mut world = sealed_in_the_page_cache(&bytes);
     power_cut(&mut world, is_meta);
@@ -105,7 +106,7 @@ fn after_a_power_cut_a_seal_counts_only_if_every_byte_is_there() {
     assert_eq!(world.state(0, 5), Some(ReplicaState::Sealed), "all survived");
     assert_eq!(world.read(0, 5, V2, 0, 150_000).unwrap().bytes, bytes);
     assert!(world.nodes[0].alarms.is_empty());
-    // It is made durable as any other.
+    // The recovered replica is flushed like any other.
     world.pass(6_000);
     power_cut(&mut world, |_| false);
     assert_eq!(world.read(0, 5, V2, 0, 150_000).unwrap().bytes, bytes);
@@ -123,7 +124,7 @@ fn a_torn_replica_is_damaged_after_a_power_cut_and_stays_so() {
         world.restart(0, true);
         assert_eq!(world.state(0, 5), Some(ReplicaState::Damaged), "{torn:?}");
         world.pass(20_000);
-        assert_eq!(world.state(0, 5), Some(ReplicaState::Damaged), "{torn:?}: for the scrubber too");
+        assert_eq!(world.state(0, 5), Some(ReplicaState::Damaged), "{torn:?}: still damaged after a scrub");
         assert!(claims(&world).iter().all(|state| *state == ReplicaState::Damaged), "{torn:?}");
         assert!(world.read(0, 5, V2, 0, 10).is_err());
     }
@@ -195,7 +196,7 @@ fn a_crash_at_every_step_of_a_flush_claims_nothing_that_is_not_there() {
         assert_eq!(world.read(0, 5, V2, 0, 150_000).unwrap().bytes, bytes, "{stuck}: the process died");
         world.pass(6_000);
         power_cut(&mut world, |_| false);
-        assert_eq!(world.read(0, 5, V2, 0, 150_000).unwrap().bytes, bytes, "{stuck}: and was flushed later");
+        assert_eq!(world.read(0, 5, V2, 0, 150_000).unwrap().bytes, bytes, "{stuck}: flushed after the restart");
 
         let survivors: [fn(&str) -> bool; 4] =
             [|_| false, is_data, is_meta, |name| is_data(name) || is_meta(name)];
@@ -242,7 +243,7 @@ fn what_a_process_left_in_the_page_cache_is_written_again_by_the_next_one() {
     world.nodes[0].disk.failing = Some((DATA_SYNC, DiskError::Io("EIO".into())));
     world.nodes[0].stuck = Some("journal-");
     world.pass(6_000);
-    assert_eq!(world.state(0, 5), Some(ReplicaState::Damaged), "and its journal never gets the note");
+    assert_eq!(world.state(0, 5), Some(ReplicaState::Damaged), "damaged in memory, but not in the journal");
     world.nodes[0].disk.failing = None;
     world.restart(0, false);
     assert_eq!(world.state(0, 5), Some(ReplicaState::Sealed), "it can be read");
@@ -332,15 +333,15 @@ fn more_than_may_wait_is_synced_as_it_is_sealed() {
     power_cut(&mut world, |_| false);
     assert_eq!(world.state(0, 5), None);
     assert_eq!(world.read(0, 6, V2, 0, 5).unwrap().bytes, &b"bytes"[..]);
-    // What waited is gone, and so is its share.
+    // The queued flush is gone, and no longer counts against the limit.
     write(&mut world, 7, b"bytes");
     let syncs = world.nodes[0].disk.syncs;
     world.seal(&[0], 7, b"bytes");
     assert_eq!(world.nodes[0].disk.syncs, syncs);
 }
 
-/// Server 0 has chunk 5 in the page cache of one volume, and durably on the other, which it was not told. Returns the volume in
-/// whose page cache it is, too.
+/// Gives server 0 chunk 5 in the page cache of one volume, and a durable copy that it does not know about on
+/// the other. Also returns the first volume.
 fn about_to_find_two() -> (World, u16) {
     let bytes = pattern(10_000);
     let mut world = World::with_two_volumes();
@@ -354,7 +355,7 @@ fn about_to_find_two() -> (World, u16) {
     (world, cached.volume_index)
 }
 
-/// Server 0 starts with both, and can't read the sidecar of what is durable if it is not `readable` for a while.
+/// Restarts server 0 with both replicas. Unless `readable`, the durable one cannot be read during recovery.
 fn cached_and_durable(readable: bool) -> (World, u16) {
     let (mut world, cached) = about_to_find_two();
     world.nodes[0].disk.failing = (!readable).then(|| (reads_of_5(1 - cached), io()));
@@ -363,7 +364,7 @@ fn cached_and_durable(readable: bool) -> (World, u16) {
     (world, cached)
 }
 
-/// The volume with the durable one is ready long after the other.
+/// The volume with the durable replica recovers long after the other one.
 #[test]
 fn nothing_is_flushed_before_all_volumes_are_looked_at() {
     let (mut world, cached) = about_to_find_two();
@@ -390,7 +391,7 @@ fn put_aside(world: &World) -> usize {
 #[test]
 fn of_two_equal_replicas_the_durable_one_stays() {
     let (mut world, cached) = cached_and_durable(true);
-    assert_eq!(put_aside(&world), 2, "one of the two was moved away");
+    assert_eq!(put_aside(&world), 2, "the duplicate was quarantined");
     assert_ne!(world.view(0, 5).unwrap().volume_index, cached);
     power_cut(&mut world, |_| false);
     assert_eq!(world.state(0, 5), Some(ReplicaState::Sealed));

@@ -1,4 +1,4 @@
-//! One chunkserver and several masters, of which one leads.
+//! Tests of one chunkserver with several masters, one of which is the leader.
 
 use alloc::collections::VecDeque;
 
@@ -10,15 +10,15 @@ struct Masters {
     disk: MemoryDisk,
     now: Time,
     queue: VecDeque<Input<crate::chunkserver::ChunkserverCall>>,
-    /// All others but the silent ones hang up on who registers.
+    /// The other masters close the connection on a registration, unless they are silent.
     leader: &'static str,
     silent: Vec<&'static str>,
-    /// What the leader says of all of them.
+    /// The master addresses that the leader reports.
     told: Vec<Address>,
-    /// Who was asked to take the server in, in order.
+    /// The masters that received a registration, in order.
     registered: Vec<Address>,
     process: u64,
-    /// A master with the directory of another cluster.
+    /// A master that runs on another cluster's directory.
     foreign: Option<&'static str>,
 }
 
@@ -50,7 +50,8 @@ impl Masters {
         self.queue.push_back(Input::Wake);
     }
 
-    /// Milliseconds until the leader has the server; at most `ms`.
+    /// Runs until the server has registered with the leader, for at most `ms`. Returns the elapsed
+    /// milliseconds.
     fn until_led(&mut self, ms: u64) -> u64 {
         self.registered.clear();
         let leads = |registered: &Vec<Address>, leader| registered.last() == Some(&Address::new(leader));
@@ -135,7 +136,7 @@ fn a_master_on_another_clusters_directory_ends_nobody_whom_another_one_takes() {
     }
     masters.leader = "none";
     let ends = std::panic::catch_unwind(core::panic::AssertUnwindSafe(|| masters.pass(120_000)));
-    assert!(ends.is_err(), "nobody else takes it");
+    assert!(ends.is_err(), "the server exits if no other master accepts it");
 }
 
 #[test]
@@ -146,10 +147,10 @@ fn a_leader_that_vanishes_is_left_as_soon_as_another_one_leads() {
     masters.registered.clear();
     masters.silent.push("m1");
     masters.pass(5_000);
-    assert!(!masters.registered.contains(&Address::new("m1")), "it may come back, and has this server");
+    assert!(!masters.registered.contains(&Address::new("m1")), "the session with the silent master is kept");
     assert!(
         (10..30).contains(&masters.registered.len()),
-        "others are asked in turns: {}",
+        "the other masters are tried in turn: {}",
         masters.registered.len()
     );
     masters.leader = "m3";
@@ -157,7 +158,7 @@ fn a_leader_that_vanishes_is_left_as_soon_as_another_one_leads() {
     assert!(waited <= 500, "{waited} ms");
     masters.registered.clear();
     masters.pass(20_000);
-    assert_eq!(masters.registered, [], "it stays");
+    assert_eq!(masters.registered, [], "the server stays with the new leader");
 }
 
 #[test]
@@ -191,7 +192,7 @@ fn masters_that_were_added_are_found_after_a_restart_though_no_setting_names_the
     let mut masters = Masters::new();
     masters.told = addresses(&["m4", "m1"]);
     masters.pass(10_000);
-    assert_eq!(masters.registered, addresses(&["m1"]), "the news is no reason to leave");
+    assert_eq!(masters.registered, addresses(&["m1"]), "a new master list does not end the session");
     masters.leader = "m4";
     masters.silent = Vec::from(["m1", "m2", "m3"]);
     masters.restart();

@@ -1,4 +1,4 @@
-//! A volume: whose it is, whether it can be used, and how much room it has.
+//! A volume (one data directory): its identity, its state and the accounting of its free space.
 
 pub(super) mod identity;
 pub(super) mod names;
@@ -56,18 +56,19 @@ pub(super) type Volumes = PerVolume<Volume>;
 /// Whether a volume can be used.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub(super) enum VolumeState {
-    /// Its recovery is under way.
+    /// Recovery is in progress.
     Starting,
     Ready,
-    /// It takes no writes any more: what was sealed durably is served, all else is out of use until the process restarts.
+    /// The file system is read-only. Durable sealed replicas are served, and the rest is out of service until
+    /// the process restarts.
     ReadOnly(String),
-    /// Nothing on it is used until the process restarts.
+    /// Out of service until the process restarts.
     Failed(String),
 }
 
 /// With no more files left than these a volume counts as full: what is being written needs some.
 const LEAST_FILES: u64 = 32;
-/// What a new chunk may need: its directory, its bytes, its sidecar, and one of these while it takes its name.
+/// The inodes that a new chunk may need: its directory, data file and sidecar, and one temporary file.
 const FILES_OF_CHUNK: u64 = 4;
 
 /// One data directory.
@@ -193,12 +194,12 @@ impl Volume {
         self.state == VolumeState::Starting
     }
 
-    /// Whether what is sealed on it can be read.
+    /// Returns whether the volume's sealed replicas can be read.
     pub(super) fn serves(&self) -> bool {
         matches!(self.state, VolumeState::Ready | VolumeState::ReadOnly(_))
     }
 
-    /// Whether its file system has no place for another chunk's files.
+    /// Returns whether the file system has too few free inodes for another chunk.
     fn lacks_files(&self) -> bool {
         self.files.saturating_sub(self.made) < LEAST_FILES
     }
@@ -215,7 +216,7 @@ impl Volume {
         }
     }
 
-    /// Ready and part of a cluster.
+    /// Returns whether the volume accepts chunks: it is ready and belongs to a cluster.
     pub(super) fn accepts(&self) -> bool {
         self.is_ready() && self.identity.cluster.0 != 0
     }
@@ -225,7 +226,7 @@ impl Volume {
 pub(super) fn data_of(result: DiskResult) -> Result<Payload, DiskError> {
     match result {
         Ok(DiskOk::Data(payload)) => Ok(payload),
-        Ok(_) => Err(DiskError::Io("the read yielded no data".into())),
+        Ok(_) => Err(DiskError::Io("unexpected result of a disk read".into())),
         Err(error) => Err(error),
     }
 }

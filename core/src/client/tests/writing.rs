@@ -1,4 +1,4 @@
-//! Stories of writers.
+//! Tests of uploads.
 
 use bytes::Bytes;
 
@@ -11,7 +11,7 @@ fn closed_with(answer: ClientResult, length: u64) {
     }
 }
 
-/// Whether a chunk was asked for that is to be elsewhere than on this server.
+/// Returns whether the client requested a chunk that avoids this server.
 fn avoids(cluster: &Cluster, server: u64) -> bool {
     let asks = |avoid: &[ServerId]| avoid == [ServerId(server)];
     cluster.count(|m| matches!(body(m), Some(MasterRequest::OpenChunk { avoid, .. }) if asks(avoid))) > 0
@@ -64,7 +64,7 @@ fn a_lost_primary_is_avoided_and_the_writer_goes_on_at_the_sealed_length() {
         });
         cluster.seal_keeps = keeps;
         closed_with(cluster.put("/a", &data, 64), 250);
-        assert_eq!(cluster.stored("/a"), data, "a seal that keeps {keeps} % of what was in doubt");
+        assert_eq!(cluster.stored("/a"), data, "a seal that retains {keeps} % of the uncommitted bytes");
         assert!(avoids(&cluster, 1));
     }
 }
@@ -192,7 +192,7 @@ fn a_grant_that_never_works_ends_in_a_refusal() {
     let refused = cluster.put("/a", &bytes(10), 10);
     assert!(matches!(refused, Err(ClientError::WriteRefused(_))), "{refused:?}");
     let opens = cluster.count(|m| matches!(body(m), Some(MasterRequest::OpenChunk { .. })));
-    assert!(opens < 200, "{opens} chunks were opened for nothing");
+    assert!(opens < 200, "{opens} chunks were opened in vain");
 }
 
 #[test]
@@ -241,7 +241,8 @@ fn an_abort_ends_everything() {
     assert_eq!(cluster.ask(ClientRequest::Close { handle }), Err(ClientError::BadHandle));
 }
 
-/// A master remembers the outcomes of the latest 64 changes of a client: of more at once it could not tell any more which were done.
+/// A master remembers the outcomes of a client's latest 64 changes, so it could not deduplicate more than
+/// that in flight.
 #[test]
 fn no_more_changes_are_under_way_than_a_master_remembers() {
     let mkdir = |n: u64| {
@@ -256,7 +257,7 @@ fn no_more_changes_are_under_way_than_a_master_remembers() {
     let calls: Vec<_> = (0..200).map(|n| cluster.call(mkdir(n))).collect();
     let asked = |m: &Message| matches!(body(m), Some(MasterRequest::Mkdir { .. }));
     cluster.drain();
-    assert_eq!(cluster.count(asked), 48, "as long as none of them has its answer");
+    assert_eq!(cluster.count(asked), 48, "while none of them has completed");
     for call in calls {
         let answer = cluster.settle(call);
         assert!(matches!(answer, Ok(ClientResponse::Master(_))), "{answer:?}");

@@ -1,6 +1,8 @@
-//! The rule of racks: a chunk is in as many as there are, up to one for each replica. Placement, repairs, moves, drops, `fsck` and `status` ask it here.
+//! The rack rule: a chunk's replicas are spread over as many racks as possible. Placement, repair, moves,
+//! drops, `fsck` and `status` all use this definition.
 //!
-//! Racks are added, and servers move into others. So a slow look at all chunks finds those that break the rule, and the mover mends them.
+//! Racks can be added and servers can change racks. A background scan therefore finds chunks that violate the
+//! rule, and rebalancing moves their replicas.
 
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::string::String;

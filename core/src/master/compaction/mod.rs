@@ -28,31 +28,31 @@ const MAX_STRIPES_IN_PROGRESS: usize = 4;
 /// A chunk that is still mixed after this many compactions is left alone for [`SEPARATION_RETRY_INTERVAL`].
 const MAX_SEPARATION_ATTEMPTS: u8 = 3;
 const SEPARATION_RETRY_INTERVAL: Span = Span::from_ms(600_000);
-/// Another compactor waits this long for one that is in the middle of a step and does not ask for more.
+/// How long other compactors wait for one that is in the middle of a step but has stopped requesting extents.
 const WRITER_TIMEOUT: Span = Span::from_ms(20_000);
 /// Freed space shows in the reports of chunkservers after this many heartbeats.
 const SETTLING_HEARTBEATS: u64 = 4;
 
-/// Volatile state.
+/// The leader's volatile state for compaction.
 #[derive(Clone, Debug, Default, Hash)]
 pub(super) struct Compaction {
     targets: Targets,
     /// The chunks whose extents are being searched for: those with enough dead bytes, and those that are mixed.
     sparse: BTreeSet<ChunkId>,
     mixed: BTreeSet<ChunkId>,
-    /// How often each mixed chunk was compacted in vain, and when last.
+    /// The number of unsuccessful compactions of each mixed chunk, and the time of the last one.
     attempts: BTreeMap<ChunkId, (u8, Time)>,
     /// The compactor that is writing a step, and when it last got extents.
     writer: Option<(ClientId, Time)>,
     next_stripe: u64,
     /// Whether the cluster was nearly full when the current plan was made.
     was_nearly_full: bool,
-    /// Until then the space of the last shards may still be freed.
+    /// Until this time, the space of the last shards may still be freed.
     settled_at: Time,
     next_purge: Time,
 }
 
-/// What a compactor is told at the end of a step.
+/// The response to a compactor at the end of a step.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Pace {
     Continue,
@@ -62,7 +62,7 @@ pub(super) enum Pace {
     Stop,
 }
 
-/// Bytes on the chunkservers that can be reached.
+/// Space on the reachable chunkservers, in bytes.
 struct Capacity {
     free: u64,
     /// The part of `free` that writers may use.
@@ -87,7 +87,7 @@ impl Compaction {
         self.attempts.get(&chunk).is_none_or(|(attempts, _)| *attempts < MAX_SEPARATION_ATTEMPTS)
     }
 
-    /// A class was set, so what could not be separated may be separable now.
+    /// Resets the attempts after a class was set, since mixed chunks may be separable now.
     pub(super) fn on_class_set(&mut self) {
         self.attempts.clear();
     }
@@ -97,7 +97,7 @@ impl Compaction {
         self.writer.is_some_and(|(writer, heard)| writer != client && now < heard + WRITER_TIMEOUT)
     }
 
-    /// A compactor gets these extents.
+    /// Records that these extents were sent to a compactor.
     pub(super) fn on_listed(&mut self, now: Time, parts: &[LivePart]) {
         if let Some((_, heard)) = &mut self.writer {
             *heard = now;

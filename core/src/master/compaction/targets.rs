@@ -37,7 +37,7 @@ enum Stage {
     Cooling { proposals: u8, next: Time },
     /// It is cold, and has no parity yet, or still has surplus replicas.
     Encoding,
-    /// It has this length, and should have been encoded by now.
+    /// It has this length, and was not encoded in time.
     Failed(u64),
 }
 
@@ -66,7 +66,7 @@ impl Targets {
         self.0.get(&chunk).is_some_and(Target::is_in_progress)
     }
 
-    /// Shards that are on their way into stripes.
+    /// Returns the shards that are waiting to be encoded.
     pub(super) fn shards_in_progress(&self) -> impl Iterator<Item = ChunkId> {
         self.0.iter().filter(|(_, it)| it.is_shard && it.is_in_progress()).map(|(chunk, _)| *chunk)
     }

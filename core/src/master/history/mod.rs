@@ -1,9 +1,11 @@
-//! Whether this log is the one that the cluster obeyed last. A master that was started on an older copy of its directory (a
-//! snapshot that was rolled back, a wrong path) knows nothing of what was stored since, and must not judge it.
+//! Verifies that this master's log is the one that the cluster followed last. A master that starts from an
+//! older copy of its directory (a rolled-back disk snapshot, a wrong path) knows nothing of the data stored
+//! since, and must not act on it.
 //!
-//! Each chunkserver remembers how far the log was that it obeyed. One that obeyed a log with which this one has nothing in common
-//! from some point on speaks against it, one that obeyed this log speaks for it; with more voices against it than for it, this
-//! master gives no orders and serves nobody. A single chunkserver that comes from a copied cluster stops no master.
+//! Each chunkserver remembers the log position of its last known leader. A server that followed this log
+//! votes for it, and one that followed a diverging log votes against it. With more votes against than for,
+//! this master sends no orders and serves no requests. A single chunkserver from a cloned cluster therefore
+//! cannot stop a master.
 
 pub(super) mod hold;
 mod readiness;
@@ -26,49 +28,50 @@ use crate::master::raft::Group;
 use crate::message::LogPosition;
 use crate::reached;
 
-/// Clocks that differ by more are wrong.
+/// A clock that is further ahead than this is certainly wrong.
 const AHEAD_MS: u64 = 10 * 60 * 1000;
 
-/// What chunkservers say of this log.
+/// The chunkservers' votes on whether this log is authoritative.
 #[derive(Clone, Debug, Default, Hash)]
 pub(in crate::master) struct Witnesses {
-    /// Whether each of them speaks for it. Who never obeyed anybody says nothing.
+    /// Whether each server votes for this log. A server that never followed a leader abstains until its block
+    /// report is complete.
     voices: BTreeMap<ServerId, bool>,
-    /// Why this master serves nobody, if it does not.
+    /// If this log is considered outdated, the reason. The master then serves no requests.
     outdated: Option<String>,
-    /// When this master started, the cluster had chunkservers, and none of them has registered yet.
+    /// Whether the cluster had chunkservers when this master started, and none has registered yet.
     awaited: bool,
-    /// Whether a chunkserver obeyed this log since the process began.
+    /// Whether a chunkserver has followed this log since the process started.
     was_obeyed: bool,
-    /// Another cluster, whose chunkservers have asked for this master.
+    /// Another cluster whose chunkservers have tried to register here.
     foreign: Option<ClusterId>,
-    /// The newest chunk that another log gave out in whose place this one was accepted.
+    /// The highest chunk id issued by a log that this accepted one replaced.
     outranked: ChunkId,
     returned: Returned,
 }
 
 impl Witnesses {
-    /// Why this master serves nobody, if it does not.
+    /// Returns the reason why this log is considered outdated, if it is.
     pub(in crate::master) fn outdated(&self) -> Option<&str> {
         self.outdated.as_deref()
     }
 
-    /// Whether a chunkserver speaks against this log.
+    /// Returns whether a chunkserver votes against this log.
     pub(in crate::master) fn is_against(&self, server: ServerId) -> bool {
         self.voices.get(&server) == Some(&false)
     }
 
-    /// Whether a chunkserver obeyed this log since the process began.
+    /// Returns whether a chunkserver has followed this log since the process started.
     pub(in crate::master) fn was_obeyed(&self) -> bool {
         self.was_obeyed
     }
 
-    /// Another cluster, whose chunkservers have asked for this master.
+    /// Returns another cluster whose chunkservers have tried to register here.
     pub(in crate::master) fn foreign(&self) -> Option<ClusterId> {
         self.foreign
     }
 
-    /// A chunkserver of another cluster asked for this master.
+    /// Records that a chunkserver of another cluster tried to register.
     pub(in crate::master) fn on_foreign(&mut self, cluster: ClusterId) {
         self.foreign = Some(cluster);
     }
@@ -77,22 +80,24 @@ impl Witnesses {
         self.voices.len()
     }
 
-    /// A master begins to lead. `has_witnesses`: its log knows of chunkservers. `is_agreed`: other masters have the same log.
+    /// Starts a leadership term. `has_witnesses` means that the log lists chunkservers, and `is_agreed` that
+    /// other masters have the same log.
     pub(in crate::master) fn begin(&mut self, has_witnesses: bool, is_agreed: bool) {
         self.awaited = has_witnesses && !is_agreed && !self.was_obeyed;
     }
 
-    /// Another master leads.
+    /// Resets the votes when this master steps down.
     pub(in crate::master) fn end(&mut self) {
         *self = Witnesses { was_obeyed: self.was_obeyed, ..Witnesses::default() };
     }
 
-    /// Who is gone has no say any more; who is not obeyed by this master never was here.
+    /// Discards the supporting votes of removed servers. Opposing votes stay, because their servers may never
+    /// have been admitted.
     pub(in crate::master) fn forget_gone(&mut self, is_here: impl Fn(ServerId) -> bool) {
         self.voices.retain(|server, speaks_for| !*speaks_for || is_here(*server));
     }
 
-    /// A chunkserver was admitted, whatever it remembers.
+    /// Records that a chunkserver was admitted, whichever log it followed.
     pub(in crate::master) fn on_admitted(&mut self) {
         (self.awaited, self.was_obeyed) = (false, true);
     }
@@ -114,7 +119,7 @@ impl Witnesses {
         let knows = cx.catalog.has_come_by(obeyed) || was_ahead(cx, obeyed);
         let what = match knows {
             true => String::new(),
-            false => format!("{server} at {address} has obeyed it up to record {}", obeyed.index),
+            false => format!("{server} at {address} has followed it up to record {}", obeyed.index),
         };
         self.weigh(server, knows, &what, out);
         if knows {
@@ -123,8 +128,9 @@ impl Witnesses {
         reached!("witnesses.another_log");
         if self.outdated().is_none() {
             let text = format!(
-                "{server} at {address} obeyed a master with another log of this cluster, up to record {}: was its directory or the \
-                 master's copied? What it has is compared with this log; what this log does not know is left alone",
+                "{server} at {address} followed a master with another log of this cluster, up to \
+            record {}: was its directory or the master's copied? Its replicas are compared \
+            with this log; those that this log does not know are left alone",
                 obeyed.index
             );
             out.note(Level::Alarm, text);
@@ -206,9 +212,10 @@ impl Witnesses {
         let are_against = self.are_against();
         if are_against && self.outdated.is_none() {
             let reason = format!(
-                "this master's directory is an older copy (a backup, a snapshot, a wrong path): the cluster's log was longer, {what}. \
-                 Nothing was changed. Stop this master and start it with the right directory; to go on with this one all the \
-                 same, and without what was stored since, start it once with --accept-backup"
+                "this master's directory is an older copy (a backup, a snapshot, a wrong path): the \
+            cluster's log was longer, {what}. Nothing was changed. Stop this master and start \
+            it with the right directory; to continue with this one anyway, and lose what was \
+            stored since, start it once with --accept-backup"
             );
             out.note(Level::Alarm, reason.clone());
             self.outdated = Some(reason);

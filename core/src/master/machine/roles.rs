@@ -1,5 +1,5 @@
-//! What a master is among others, from the reading of its log on: it waits, follows, or leads, and may serve or not. `raft/` says what is to be
-//! done for that, and here all parts of the master do it.
+//! A master's role in the Raft group (waiting, following or leading), and whether it may serve requests. The
+//! Raft component returns actions, which this module executes on the rest of the master.
 
 use alloc::string::String;
 use alloc::vec::Vec;
@@ -28,7 +28,7 @@ use crate::reached;
 use crate::time::{Time, UnixMs};
 
 impl Master {
-    /// Who decides on records, as far as this master knows.
+    /// Returns the Raft term and leader as far as this master knows.
     pub fn standing(&self) -> Standing {
         self.group.consensus.standing()
     }
@@ -40,7 +40,7 @@ impl Master {
         step(&mut self.group, View { now, at, may_serve, config, catalog, log })
     }
 
-    /// Has the group take a step, and does what it wants done.
+    /// Runs a step of the Raft group and executes its actions.
     pub(super) fn drive<R>(
         &mut self,
         now: Time,
@@ -101,7 +101,7 @@ impl Master {
         self.begin_to_lead(now);
     }
 
-    /// Counts the moments of the masters, and goes on with whatever is under way among them.
+    /// Runs a Raft tick if one is due, and advances the pending work of the Raft group.
     pub(super) fn count_raft_ticks(&mut self, now: Time, fx: &mut Fx) {
         if self.group.next_raft_tick().is_none_or(|at| now < at) {
             return;
@@ -123,7 +123,7 @@ impl Master {
         }
     }
 
-    /// Does what the group wants, applies what counts now, and starts to write what is left.
+    /// Executes the Raft group's actions, applies committed records, and starts writing new ones.
     pub(super) fn advance_group(&mut self, now: Time, fx: &mut Fx) {
         // A question to the others is to leave at once.
         while self.cx.phase != Phase::Halted && self.advance_once(now, fx) {}
@@ -149,7 +149,8 @@ impl Master {
         self.drive(now, fx, Group::release_held)
     }
 
-    /// Tells the group what is durable, and applies what counts thereby. Returns whether there was anything.
+    /// Reports durable records to the Raft group and applies those that are committed. Returns whether there
+    /// was any progress.
     fn finish_work(&mut self, now: Time, fx: &mut Fx) -> bool {
         let any = self.drive(now, fx, Group::finish_work);
         let was_member = self.group.is_seated(&self.cx.catalog);
@@ -179,7 +180,7 @@ impl Master {
         any || count > 0
     }
 
-    /// Applies what another master has decided, or this one as a leader before.
+    /// Applies a committed record that was proposed by another leader, or by this master in an earlier term.
     fn follow(&mut self, now: Time, entry: &Entry) -> Result<(), String> {
         if entry.op != 0 {
             self.cx.catalog.apply(&read_record(entry.index, entry.op, &entry.payload)?);
@@ -189,14 +190,15 @@ impl Master {
         self.cx.catalog.apply(&Command { origin: None, at: UnixMs(0), change });
         let standing = self.group.consensus.standing();
         if standing.leads && standing.term == entry.term {
-            // Everything that earlier leaders decided on was applied.
+            // All records of earlier leaders have been applied.
             reached!("group.leads");
             self.begin_to_lead(now);
         }
         Ok(())
     }
 
-    /// What only a leader knows is forgotten. Whoever waits for this one, `askers` among them, asks another.
+    /// Discards all leader-only state. Disconnects every waiting peer, including `askers`, so that it retries
+    /// at the new leader.
     fn forget_all_but_log(&mut self, askers: Vec<Peer>, fx: &mut Fx) {
         let sessions = self.cluster.servers.iter().filter_map(|(_, server)| server.peer.clone());
         let waiting = self.clients.waiting_peers();

@@ -1,4 +1,5 @@
-//! What people are told when masters can't agree: who knows what, and what to do. Whoever does what it says gets back all that still exists.
+//! Explains to operators why no master is serving, and what to do. Following the advice recovers all data
+//! that still exists.
 
 use alloc::format;
 use alloc::string::{String, ToString};
@@ -11,16 +12,16 @@ use crate::error::MasterError;
 use crate::id::Address;
 use crate::time::UnixMs;
 
-/// What to do about two histories.
+/// The remedy for a split brain.
 const COMPARE: &str = "nothing was removed. Compare the logs with cairn-master log, start the one to keep once with --accept-backup, and the \
                        others on empty directories";
 
-/// An operator had another master go on without this one.
+/// Returns the message for a master that was replaced by another one started with `--accept-backup`.
 pub(super) fn given_up(other: &Address, adopted: Option<UnixMs>) -> String {
     let when = adopted.map_or_else(String::new, |at| format!(", {at}"));
     format!(
-        "the cluster went on without this master (--accept-backup on {other}{when}): start it on an empty directory to have it back. \
-         Nothing was removed here"
+        "the cluster went on without this master (--accept-backup on {other}{when}): start it on an \
+            empty directory to rejoin. Nothing was removed here"
     )
 }
 
@@ -33,7 +34,7 @@ fn list(names: &[String]) -> String {
 }
 
 impl Group {
-    /// Who leads, for people, or why nobody does.
+    /// Returns a message that names the leader, or explains why there is none.
     pub(in crate::master) fn leader_name(&self, view: View<'_>) -> String {
         match view.catalog.masters().get(&self.consensus.standing().leader) {
             Some(seat) => crate::error::redirect(&seat.address),
@@ -41,12 +42,13 @@ impl Group {
         }
     }
 
-    /// Whether users are served.
+    /// Returns whether this master is serving clients.
     pub(super) fn serves(&self, view: View<'_>) -> bool {
         view.may_serve && self.may_lead(view).is_ok()
     }
 
-    /// Whether this master, which leads, may serve: nobody else knows better, and enough know of it.
+    /// Checks that this leader may serve: no other master knows of records that it lacks, and enough
+    /// chunkservers have recorded it as their leader.
     pub(in crate::master) fn may_lead(&self, view: View<'_>) -> Result<(), MasterError> {
         if let Some(why) = self.rivalry(view) {
             return Err(MasterError::Outdated(why));
@@ -74,39 +76,40 @@ impl Group {
         Ok(())
     }
 
-    /// Why nobody leads, as far as this master can tell, and what to do.
+    /// Explains why there is no leader, as far as this master can tell, and what to do.
     pub(in crate::master) fn why_nobody_leads(&self, view: View<'_>) -> String {
         if let Some(why) = self.why_superseded(view) {
             return why;
         }
         if let Some(Parted { same, .. }) = self.consensus.standing().parted {
             return format!(
-                "after record {same} this master's log and the one of the others differ, and both were decided: {COMPARE}"
+                "after record {same} this master's log differs from the other masters', and both were \
+            committed: {COMPARE}"
             );
         }
         let silent: Vec<String> = self.silent_masters(view).map(|address| address.to_string()).collect();
         if let Some(known) = self.newest_known(view) {
             let switch_on = match silent.is_empty() {
                 true => "start the master that has the rest".to_string(),
-                false => format!("switch {} on", list(&silent)),
+                false => format!("start {}", list(&silent)),
             };
             return format!(
-                "the masters that are here have older copies (this one up to record {}; the cluster was at {known}): {switch_on}. If it is \
-                 lost, start the newest once with --accept-backup",
+                "the reachable masters have older copies of the log (this one up to record {}; the cluster \
+            was at {known}): {switch_on}. If it is lost, start the newest once with --accept-backup",
                 self.log_end(view)
             );
         }
         let (here, all) = (self.voters_here(view), view.catalog.voters());
-        let away = "if they have other addresses now, name them in the setting `masters`; if they are lost for good, go on with one: see \
-                    --accept-backup";
+        let away = "if their addresses have changed, list them in the setting `masters`; if they are lost \
+            permanently, continue with one master: see --accept-backup";
         if here * 2 <= all {
             return match silent.is_empty() {
-                true => "the masters are choosing who leads".to_string(),
-                false => format!("no master leads: nothing is heard of {}; {away}", list(&silent)),
+                true => "the masters are electing a leader".to_string(),
+                false => format!("no master leads: no response from {}; {away}", list(&silent)),
             };
         }
         if self.consensus.standing().vouched || here == all && all > 1 {
-            return "the masters are choosing who leads".to_string();
+            return "the masters are electing a leader".to_string();
         }
         let (servers, words) = self.words(view);
         let more = (enough_of(servers as usize) as u32).saturating_sub(words).max(1);

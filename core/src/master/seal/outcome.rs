@@ -1,4 +1,4 @@
-//! The end of a seal: the decision goes into the log, and everyone who waits for it is told.
+//! Completes a seal: logs the decision and responds to the waiting requests.
 
 use alloc::format;
 use alloc::vec::Vec;
@@ -74,7 +74,7 @@ impl Seals {
             reached!("seal.conflict");
             out.note(
                 Level::Alarm,
-                format!("replicas of {chunk} differ within their first {length} bytes: it is not sealed"),
+                format!("replicas of {chunk} differ within their first {length} bytes: it cannot be sealed"),
             );
         }
     }

@@ -1,4 +1,5 @@
-//! Comparisons of snapshots that clients read page by page. Each request has one go on for a step, so nothing is done for who has left.
+//! Snapshot diffs, which clients read page by page. Each request advances the comparison by one step, so no
+//! work is done for a client that has left.
 
 use alloc::collections::BTreeMap;
 use alloc::format;
@@ -11,32 +12,33 @@ use crate::master::context::{Context, MAX_PAGE};
 use crate::message::{DiffPlace, Difference, Identity, MasterReply};
 use crate::time::{Span, Time};
 
-/// A step goes through so many entries for each that a background step looks at.
+/// The number of entries that one step compares, as a multiple of `step_budget`.
 const ENTRIES: usize = 16;
 const LEAST_ENTRIES: usize = 1_000;
-/// Comparisons that are remembered, and the differences of all of them.
+/// The maximum number of cached diffs. `MOST_LINES` limits their total number of differences.
 const MOST: usize = 32;
 const MOST_LINES: usize = 4_000_000;
-/// Bytes of paths in one page.
+/// The maximum bytes of paths in one page.
 const PAGE_BYTES: usize = 512 * 1024;
-/// One of which nobody has asked for more is forgotten after so long: a person may be reading the first lines.
+/// How long an unfinished diff is cached after its last request. A person may still be reading the first
+/// lines.
 const FORGOTTEN: Span = Span::from_ms(600_000);
-/// And after so long if its place is needed, or all of it was told.
+/// The shorter lifetime that applies if the cache is full or the diff was sent completely.
 const IDLE: Span = Span::from_ms(20_000);
 
 #[derive(Clone, Debug, Hash)]
 struct Reading {
-    /// What may be told depends on who asks.
+    /// The caller, whose permissions determine the result.
     identity: Identity,
     asked: Time,
-    /// Until it is over.
+    /// The running comparison. `None` once it has finished.
     diff: Option<Diff>,
     lines: Vec<Difference>,
-    /// The last page was sent, and may have been lost.
+    /// Whether the last page was sent. It may have been lost, so the diff stays cached.
     is_told: bool,
 }
 
-/// All that are remembered.
+/// The cache of diffs that clients are reading.
 #[derive(Clone, Debug, Default, Hash)]
 pub(in crate::master) struct Diffs {
     all: BTreeMap<u64, Reading>,
@@ -52,7 +54,8 @@ impl Diffs {
         self.all.values().map(|reading| reading.diff.as_ref().map_or(reading.lines.len(), Diff::len)).sum()
     }
 
-    /// Forgets those that nobody seems to need, if there is too much. Whether there is room then.
+    /// Evicts finished and idle diffs if the cache is over its limits. Returns whether it is within them
+    /// afterwards.
     fn make_room(&mut self, now: Time, most: usize) -> bool {
         let fits = |diffs: &Diffs| diffs.all.len() <= most && diffs.lines() <= MOST_LINES;
         if !fits(self) {
@@ -94,7 +97,7 @@ impl Diffs {
         let is_own = self.all.get(&number).is_some_and(|reading| reading.identity == *identity);
         let Some(mut reading) = is_own.then(|| self.all.remove(&number)).flatten() else {
             return Err(MasterError::Changed(format!(
-                "the comparison of {path}, which the master has forgotten"
+                "the comparison of {path}, which has expired on the master"
             )));
         };
         let budget = (cx.config.step_budget as usize).saturating_mul(ENTRIES).max(LEAST_ENTRIES);
@@ -116,14 +119,15 @@ impl Diffs {
             (cx.now, reading.diff.is_none() && differences.len() == rest.len());
         let next =
             (!reading.is_told).then(|| DiffPlace { diff: number, line: line + differences.len() as u64 });
-        // Who has missed the only page asks from the beginning again.
+        // A single page need not be cached: a client that misses it starts over.
         if after.is_some() || next.is_some() {
             self.all.insert(number, reading);
         }
         if next.is_some() && !self.make_room(cx.now, MOST) {
             self.all.remove(&number);
             return Err(MasterError::InvalidArgument(format!(
-                "the master holds no more than {MOST_LINES} differences; compare snapshots of {path} that are closer to each other"
+                "the master holds at most {MOST_LINES} differences; compare snapshots of {path} that \
+            are closer in time"
             )));
         }
         Ok(MasterReply::Differences { differences, next })

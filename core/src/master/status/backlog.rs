@@ -1,4 +1,4 @@
-//! How much is left of each kind of work in the background, and how fast it has gone lately.
+//! Tracks the backlog of each kind of background work and the rate at which it has recently been processed.
 
 use alloc::vec::Vec;
 
@@ -6,11 +6,11 @@ use super::Report;
 use crate::message::{Backlog, Chore};
 use crate::time::{Span, Time};
 
-/// A rate is of at least so long, once there has been work for that time, and of at most twice as long.
+/// A rate is measured over one to two such windows, or over less if the work started more recently.
 const WINDOW: Span = Span::from_ms(30_000);
 const MINUTE_MS: u64 = 60_000;
 
-/// How much of one kind was done by two moments, since there has been something to do.
+/// Two samples of the completed count of one kind of work, both taken since its backlog was last empty.
 #[derive(Clone, Copy, Debug, Default, Hash)]
 struct Meter(Option<[(Time, u64); 2]>);
 
@@ -79,9 +79,9 @@ mod tests {
         let mut meter = Meter::default();
         (0..=100).for_each(|second| meter.read(at(second), 0, 7));
         (101..=110).for_each(|second| meter.read(at(second), 5, 7 + (second - 100) * 2));
-        assert_eq!(meter.per_minute(at(110), 27), 120, "the time without work does not count");
+        assert_eq!(meter.per_minute(at(110), 27), 120, "idle time does not count");
         (111..=200).for_each(|second| meter.read(at(second), 5, 27));
-        assert_eq!(meter.per_minute(at(200), 27), 0, "it is stuck");
+        assert_eq!(meter.per_minute(at(200), 27), 0, "stalled work has a rate of zero");
         let backlog = |per_minute| Backlog { chore: Chore::Drops, left: 5, per_minute }.seconds();
         assert_eq!((backlog(120), backlog(0)), (Some(3), None));
     }

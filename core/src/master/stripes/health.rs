@@ -1,4 +1,5 @@
-//! Which groups need something: an index, brought up to date whenever anything is heard of a member. A lost member that can be derived is not missing.
+//! The index of stripes that need attention. A stripe is assessed again whenever the state of one of its
+//! shards changes. A lost shard that can be reconstructed does not count as missing.
 
 use alloc::boxed::Box;
 use alloc::collections::{BTreeMap, BTreeSet};
@@ -18,31 +19,31 @@ use crate::master::repair::Repair;
 use crate::message::{ColdStatus, FaultTolerance, GroupProblem};
 use crate::time::Time;
 
-/// The turn of groups for which nothing can be derived, and that share no server.
+/// The repair priority of stripes that are not urgent, or that have already lost data. It sorts last.
 const LATER: FaultTolerance = FaultTolerance { servers: u8::MAX, racks: u8::MAX };
-/// Groups that are seen to in one step: so many of the most endangered, and as many others in turn.
+/// One repair step handles this many of the most endangered stripes, and as many others in rotation.
 const ROUND: usize = 32;
-/// Somebody waits for so many chunks at the most.
+/// The maximum number of shards that are queued for reconstruction on behalf of readers.
 const MOST_ASKED: usize = 256;
 
-/// What is wrong with groups, in members; of one, or of all.
+/// Counts of the problems of one stripe, or their sum over all stripes.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
 pub(in crate::master) struct Harm {
-    /// Nobody has them.
+    /// Shards without a readable copy.
     pub(super) lost: u64,
-    /// Those of them by which no file has lost anything.
+    /// Lost shards that cause no data loss: they can be reconstructed, or no file needs them.
     pub(in crate::master) spared: u64,
-    /// They are on the server of another one.
+    /// Shards that share a server with another shard.
     pub(in crate::master) shared: u64,
-    /// The same if what is to go were gone.
+    /// Shards without a server of their own, if draining servers and read-only disks are not counted.
     pub(in crate::master) homeless: u64,
-    /// Groups that have too many in one rack, and could be spread.
+    /// Stripes that have too many shards in one rack.
     pub(in crate::master) few_racks: u64,
-    /// Groups that have lost some, or share a server.
+    /// Degraded stripes: they have lost shards, or their shards share a server.
     pub(super) hurt: u64,
-    /// Groups that only wait for replicas to end.
+    /// Stripes that end as soon as their data chunks have their replicas.
     ending: u64,
-    /// Those of them that were dissolved, and of which something is still to be copied.
+    /// Dissolved stripes that still have chunks to copy.
     pub(super) dissolving: u64,
     /// Stripes below their guaranteed fault tolerance, and the bytes of their data.
     pub(super) at_risk: u64,
@@ -77,20 +78,20 @@ impl Harm {
     }
 }
 
-/// A group that needs something.
+/// The assessment of a stripe.
 #[derive(Clone, Copy, Debug, Hash)]
 pub(super) struct Needy {
     pub(super) harm: Harm,
     pub(super) tolerance: FaultTolerance,
     /// Its place in the repair order: its tolerance, or [`LATER`].
     turn: FaultTolerance,
-    /// It was dissolved, and nothing is left to copy.
+    /// Whether it was dissolved and nothing is left to copy.
     is_finished: bool,
-    /// Since when.
+    /// When the stripe became degraded, or otherwise when it was last assessed.
     pub(super) since: Time,
 }
 
-/// The index.
+/// The index of stripes that need attention, in repair order.
 #[derive(Clone, Debug, Default, Hash)]
 pub(super) struct Health {
     pub(super) needy: BTreeMap<ChunkId, Needy>,
@@ -105,18 +106,18 @@ pub(super) struct Health {
     /// Where the next look at the less endangered ones begins, and the slow one at all groups.
     cursor: (FaultTolerance, ChunkId),
     slow_cursor: ChunkId,
-    /// Members that somebody wants to read, and can't.
+    /// Unavailable shards that readers are waiting for.
     pub(super) asked: BTreeSet<ChunkId>,
-    /// All groups were looked at once since this master leads.
+    /// Whether every stripe has been assessed once since this master became the leader.
     pub(super) was_judged: bool,
 }
 
 impl Health {
     pub(in crate::master) fn table_sizes(&self) -> [(&'static str, usize); 2] {
-        [("groups that need something", self.needy.len()), ("members that are asked for", self.asked.len())]
+        [("stripes that need attention", self.needy.len()), ("shards that readers wait for", self.asked.len())]
     }
 
-    /// Somebody wants to read a member whose server is away.
+    /// Records that a reader needs a shard whose server is unreachable.
     pub(in crate::master) fn ask_for(&mut self, chunk: ChunkId) {
         if self.asked.len() < MOST_ASKED {
             self.asked.insert(chunk);
@@ -141,7 +142,8 @@ impl Health {
         self.harm = self.harm.with(found.harm, u64::saturating_add);
     }
 
-    /// The stripes for one repair step, each with the number of server failures that it survives, the most endangered last.
+    /// Returns the stripes for one repair step, each with the number of server failures that it survives. The
+    /// most endangered comes last.
     pub(in crate::master) fn round(&mut self) -> Vec<(u8, ChunkId)> {
         let later: Vec<_> =
             self.order.range((Bound::Excluded(self.cursor), Bound::Unbounded)).take(ROUND).collect();
@@ -199,7 +201,8 @@ impl Stripes {
         page.into_iter().for_each(|name| cluster.locations.touch_group(name));
     }
 
-    /// What is wrong with a member that is there, and whether it is one too many in its rack.
+    /// Returns the problem of a shard that is present, if any, and whether its rack holds too many shards of
+    /// the stripe.
     pub(in crate::master) fn member_problem(
         &self,
         cx: &Context,

@@ -1,4 +1,4 @@
-//! The fault tolerance of all stripes, kept as an index, and what operators are told about it.
+//! An index of all stripes by fault tolerance, and the summary of it that operators see.
 
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::string::String;

@@ -1,5 +1,8 @@
-//! Which chunks become a group. The leader goes through the chunk table in rounds, so neighbours come together, which are deleted together. What it
-//! meets waits in a pool until there are k of similar length: cold chunks, and the living members of groups that are to be replaced.
+//! Selects the chunks for new stripes.
+//!
+//! The leader scans the chunk table in rounds, so that neighbouring chunks, which tend to be deleted
+//! together, share a stripe. Candidates wait in a pool until there are k of similar length. They are cold
+//! chunks, and the live shards of stripes that are to be replaced.
 
 use alloc::collections::VecDeque;
 use alloc::format;
@@ -25,32 +28,34 @@ use crate::message::StorageClass;
 use crate::reached;
 use crate::time::{Span, Time};
 
-/// Parity is a little longer than the longest member, and a chunk too.
+/// The maximum length of a data shard. A parity shard is slightly longer than the longest data shard and must
+/// also fit in a chunk.
 const LONGEST: u64 = MAX_CHUNK_BYTES / 2;
-/// The code of a cluster that has none: nothing fits it.
+/// The placeholder code of a cluster that cannot use erasure coding. No chunk fits it.
 const NONE: Code = Code { data: 0, parity: 0 };
-/// Enough for all lengths that don't fit each other.
+/// The pool's capacity: enough for all mutually incompatible lengths.
 const POOL: usize = 256;
-/// So many of them are tried as partners of one.
+/// The maximum number of pool entries that are tried as partners for one unit.
 const TRIES: usize = 24;
-/// Looking for partners takes as long as looking at so many rows.
+/// The cost of a search for partners, in chunk table rows of the step budget.
 const LOOKS_FOR_PARTNERS: usize = 16;
-/// The pause between steps, as long as there may be something to find.
+/// The interval between steps while the scan may find work.
 const BREATH: Span = Span::from_ms(20);
 
-/// Chunks that go into a group together or not at all.
+/// Chunks that join a new stripe together or not at all.
 #[derive(Clone, Debug)]
 struct Unit {
-    /// The chunk, or the group that they are in now.
+    /// The id of the chunk, or of the stripe that the chunks are in now.
     name: ChunkId,
     parts: Vec<Part>,
-    /// That group keeps too much that nobody needs: a narrow one is better.
+    /// Whether that stripe holds so much dead data that even a narrow replacement is better.
     is_due: bool,
-    /// So are replicas: they take no more space, or what was deleted has been there for too long.
+    /// Whether even plain replicas are better: they take no more space, or deleted data has been retained for
+    /// too long.
     may_dissolve: bool,
 }
 
-/// What was met, as far as it tells who fits whom.
+/// The summary of a unit in the pool, sufficient to decide which units are compatible.
 #[derive(Clone, Copy, Debug, Hash)]
 struct Met {
     name: ChunkId,
@@ -68,7 +73,8 @@ impl Met {
         Met { name: unit.name, is_stripe, count: unit.parts.len(), shortest, longest }
     }
 
-    /// Both together, if a group can have them: the shortest has three quarters of the longest one's length.
+    /// Combines two entries if they fit in one stripe. The shortest chunk must be at least three quarters as
+    /// long as the longest.
     fn with(self, other: Met, code: Code) -> Option<Met> {
         let (shortest, longest) = (self.shortest.min(other.shortest), self.longest.max(other.longest));
         let both = Met { count: self.count + other.count, shortest, longest, ..self };
@@ -76,21 +82,23 @@ impl Met {
     }
 }
 
-/// Where a round is.
+/// The state of one scan of the chunk table.
 #[derive(Clone, Debug, Default, Hash)]
 pub(super) struct Round {
     /// The last row that was looked at.
     cursor: ChunkId,
     pool: VecDeque<Met>,
-    /// The table is at its end, and the pool is being emptied.
+    /// Whether the scan has reached the end of the table and is draining the pool.
     is_ending: bool,
-    /// The last round began no group, and nothing has changed since it began.
+    /// Whether the last round started no stripe and nothing has changed since it began.
     is_at_rest: bool,
-    /// In this one something did.
+    /// Whether this round has started a stripe or seen a change.
     found: bool,
-    /// This round began while room was wanted, and no chunk has died or changed its goal since.
+    /// Whether this round began while space was short, and no chunk has died or changed its replication
+    /// target since.
     is_last_hope: bool,
-    /// The last one ended so: no room comes of groups.
+    /// Whether the last round ended with `is_last_hope` set, so that rewriting stripes cannot free more
+    /// space.
     was_in_vain: bool,
     /// No chunks were on their way between stripes when this round began, so none are about to fill the gaps that it finds.
     may_merge: bool,
@@ -98,7 +106,7 @@ pub(super) struct Round {
 }
 
 impl Round {
-    /// There may be something to do.
+    /// Notes that there may be new work.
     pub(super) fn stir(&mut self) {
         (self.is_at_rest, self.found) = (false, true);
     }
@@ -121,11 +129,11 @@ impl Round {
     }
 }
 
-/// A group that could be made.
+/// The plan for a new stripe.
 pub(super) struct Choice {
     pub(super) code: Code,
     pub(super) data: Vec<Part>,
-    /// Where each member is to be, and on which volume if it is not there yet.
+    /// The server of each shard, and the target volume if the shard is not there yet.
     pub(super) homes: Vec<(ServerId, Option<VolumeId>)>,
 }
 
@@ -212,7 +220,7 @@ impl Stripes {
         }
     }
 
-    /// Whether chunks of dissolved stripes are on their way to new ones.
+    /// Returns whether chunks of dissolved stripes are still waiting to join new ones.
     fn has_chunks_in_transit(&self) -> bool {
         let (coder, health) = (&self.coder, &self.health);
         health.harm.dissolving > 0
@@ -380,7 +388,8 @@ impl Stripes {
         unit.parts.iter().all(is_free).then_some(unit)
     }
 
-    /// What is coded in a group that had better be replaced: a third of it is not needed any more, or some of it for long or in a full cluster. Or it is
+    /// Returns the encoded data shards of a stripe that should be replaced. That is the case if a third of
+    /// its data shards are dead, if any has been dead for long or space is short, or if the stripe is
     /// narrower than the cluster allows.
     fn replaceable(
         &self,

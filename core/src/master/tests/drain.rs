@@ -1,4 +1,4 @@
-//! Servers are emptied, taken away, or kept after all.
+//! Tests of draining and removing chunkservers, and of cancelling a drain.
 
 use super::service::file_on_three;
 use super::*;
@@ -11,7 +11,7 @@ fn drain(rig: &mut Rig, n: u64, draining: bool) -> Answer {
 
 fn shown(rig: &mut Rig, n: u64) -> ServerStatus {
     let status = rig.status();
-    assert_eq!(status.under_replicated, 0, "nothing is in danger");
+    assert_eq!(status.under_replicated, 0, "no chunk is under-replicated");
     status.servers.into_iter().find(|server| server.server == ServerId(n)).expect("the server")
 }
 
@@ -19,7 +19,7 @@ fn drops(rig: &mut Rig) -> usize {
     ALL.iter().map(|n| rig.drops(*n).len()).sum()
 }
 
-/// Server 1 is to go, and the three others have what it has.
+/// Returns a rig in which server 1 is draining and the three others hold all its chunks.
 fn one_that_can_go() -> Rig {
     let (mut rig, sealed) = file_on_three(4);
     rig.pass(6_000, &ALL);
@@ -40,7 +40,7 @@ fn a_server_can_go_once_others_have_what_it_has() {
     assert_eq!(drain(&mut rig, 1, true), Ok(MasterReply::Done));
     assert_eq!((shown(&mut rig, 1).needed_for, shown(&mut rig, 2).draining), (None, false));
     for n in ALL {
-        assert_eq!(shown(&mut rig, 1).needed_for, None, "{n} has not told what it has");
+        assert_eq!(shown(&mut rig, 1).needed_for, None, "{n} has not sent its block report");
         rig.report(n, 1, (n < 4).then_some(sealed).as_slice());
     }
     assert_eq!(shown(&mut rig, 1).needed_for, Some(1));
@@ -49,10 +49,10 @@ fn a_server_can_go_once_others_have_what_it_has() {
     rig.copied_to(4, sealed);
     assert_eq!(shown(&mut rig, 1).needed_for, Some(0));
     rig.pass(30_000, &ALL);
-    assert_eq!((drops(&mut rig), rig.master.good_replicas(sealed.chunk)), (0, 4), "it serves until it goes");
+    assert_eq!((drops(&mut rig), rig.master.good_replicas(sealed.chunk)), (0, 4), "its replica counts until the server is removed");
     drain(&mut rig, 1, false).unwrap();
     rig.pass(30_000, &ALL);
-    assert_eq!((drops(&mut rig), rig.master.good_replicas(sealed.chunk)), (1, 3), "one is too many now");
+    assert_eq!((drops(&mut rig), rig.master.good_replicas(sealed.chunk)), (1, 3), "one replica is now surplus");
 }
 
 #[test]
@@ -84,7 +84,7 @@ fn a_server_that_dies_with_others_may_be_needed_after_all() {
     let status = rig.status();
     assert!(
         status.servers.iter().any(|server| server.server == ServerId(1)),
-        "it has one of two that are left"
+        "it holds one of the two remaining replicas"
     );
 }
 
@@ -94,7 +94,7 @@ fn no_server_can_go_while_a_chunk_is_missing() {
     rig.pass(6_000, &[1, 2, 3]);
     drain(&mut rig, 1, true).unwrap();
     rig.pass(20_000, &[1]);
-    // It comes back without the volume where the only replica is.
+    // The server returns without the volume that holds the only replica.
     let volumes = Vec::from([VolumeStatus { volume: VolumeId(99), ..volumes(1)[0] }]);
     rig.admit(Server { volumes, ..Server::new(1, 1) });
     rig.report(1, 1, &[]);
@@ -119,7 +119,7 @@ fn a_master_that_starts_remembers_who_is_to_go() {
         rig.register(n, n);
         rig.report(n, 1, (n < 4).then_some(sealed).as_slice());
     }
-    assert_eq!(shown(&mut rig, 1).needed_for, None, "others may still come");
+    assert_eq!(shown(&mut rig, 1).needed_for, None, "other servers may still register");
     rig.pass(3_000, &ALL);
     assert_eq!(shown(&mut rig, 1).needed_for, Some(1));
 }
@@ -130,7 +130,7 @@ fn a_server_that_is_being_emptied_gets_nothing_new() {
     drain(&mut rig, 1, true).unwrap();
     let (upload, grant) = rig.open_chunk("/f", 2);
     assert!(grant.members.iter().all(|member| member.server != ServerId(1)));
-    // It is decided where a chunk goes while the order to empty a server is on its way into the log.
+    // A chunk is placed while the drain command is still being written to the log.
     let leaver = grant.members[0].server;
     rig.disk_held = true;
     let drained = rig.ask(MasterRequest::Drain { server: leaver, draining: true });

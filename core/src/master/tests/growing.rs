@@ -1,8 +1,9 @@
-//! Files that grow: whom the master asks how long they are, and what it does about tails whose servers are lost.
+//! Tests of files with an open tail: how the master finds their length, and how it seals tails whose servers
+//! are lost.
 
 use super::*;
 
-/// Answers the question that the primary was asked last.
+/// Responds to the latest length request that was sent to the primary.
 fn measure(rig: &mut Rig, grant: &Grant, committed: u64) {
     let primary = grant.members[0].server.0;
     let orders = rig.orders(primary);
@@ -10,13 +11,13 @@ fn measure(rig: &mut Rig, grant: &Grant, committed: u64) {
         ToServer::Measure { question, .. } => Some(*question),
         _ => None,
     });
-    let question = question.expect("a question for the length");
+    let question = question.expect("a length request");
     let (chunk, version) = (grant.chunk, grant.version);
     let told = FromServer::Measured { chunk, version, question, committed: Some(committed), idle_ms: 0 };
     rig.message(conn(primary), told);
 }
 
-/// What a server was first asked to vote on since the last look.
+/// Returns the first fence order that a server received since its orders were last read.
 fn fenced(rig: &mut Rig, server: u64) -> Option<(ChunkId, ChunkVersion, Incarnation)> {
     rig.orders(server).into_iter().find_map(|order| match order {
         ToServer::Fence { chunk, version, incarnation, .. } => Some((chunk, version, incarnation)),
@@ -57,13 +58,13 @@ fn another_server_stands_in_when_only_one_holder_is_left() {
     while !rig.orders(kept).iter().any(is_fence) {
         rig.pass(1_000, &[kept, 3]);
         waited += 1;
-        assert!(waited < 100, "nobody writes, and still the loss is noticed");
+        assert!(waited < 100, "the loss is detected even without a writer");
     }
     rig.vote(&grant, kept, prefix(9));
     rig.pass(1_000, &[kept, 3]);
     assert!(!rig.orders(3).iter().any(is_fence), "the other may come back");
     rig.pass(60_000, &[kept, 3]);
-    let (chunk, version, incarnation) = fenced(&mut rig, 3).expect("a server that stands in");
+    let (chunk, version, incarnation) = fenced(&mut rig, 3).expect("a substitute server");
     let mut vote = |vote| {
         rig.message(conn(3), FromServer::Vote { chunk, version, incarnation, vote, marks: Vec::new() });
         rig.orders(3)
@@ -90,7 +91,7 @@ fn another_one_stands_in_for_a_stand_in_that_is_lost() {
             rig.vote(&grant, kept, prefix(9));
             asked = asked.or(fenced(&mut rig, stand_in));
         }
-        let (chunk, version, incarnation) = asked.expect("a server that stands in");
+        let (chunk, version, incarnation) = asked.expect("a substitute server");
         let vote = FromServer::Vote { chunk, version, incarnation, vote: Vote::Absent, marks: Vec::new() };
         rig.message(conn(stand_in), vote);
         assert!(
@@ -100,7 +101,7 @@ fn another_one_stands_in_for_a_stand_in_that_is_lost() {
     }
 }
 
-/// A master that starts anew does not know on which volume of a server its predecessor's stand-in has the bytes.
+/// A restarted master does not know on which volume its predecessor's substitute server stored the bytes.
 #[test]
 fn a_stand_in_is_asked_for_each_of_its_volumes() {
     let (mut rig, _, grant) = Rig::with_log(2);
@@ -154,7 +155,7 @@ fn an_unknown_length_is_no_length_but_lists_and_sealed_bytes_go_on() {
     );
 }
 
-/// The master is another one, or starts again, and all chunkservers but the tail's primary have come.
+/// Restarts the master and registers all of the tail's servers except the primary. Returns those servers.
 fn without_primary(grant: &Grant, rig: &mut Rig) -> Vec<u64> {
     let others: Vec<u64> = grant.members[1..].iter().map(|member| member.server.0).collect();
     rig.restart_with(&others);

@@ -1,4 +1,5 @@
-//! Directories on loan: a mount's machine beside a master, with no chunkserver that takes its bytes.
+//! Tests of directory delegations: a mount's state machine talks to a master, and no chunkserver stores its
+//! data.
 
 mod full;
 mod revocation;
@@ -17,7 +18,7 @@ use crate::mount::{Lent, LoanCall, Out, QueueReport, numbered};
 const SERVERS: &[u64] = &[1, 2, 3];
 const HOST: u64 = 77;
 
-/// A mount, whose calls reach the master when it says so.
+/// A mount whose requests reach the master only when the test delivers them.
 struct Host {
     rig: Rig,
     lent: Lent,
@@ -31,7 +32,7 @@ struct Host {
 }
 
 impl Host {
-    /// With `/above/top` on loan.
+    /// Returns a mount that holds a delegation on `/above/top`, and that directory.
     fn new(user: &str) -> (Host, FileId) {
         let (mut host, above) = Host::without_loans(user);
         let call = host.call(make(above, "top/", 0o2755));
@@ -40,7 +41,7 @@ impl Host {
         (host, top)
     }
 
-    /// And `/above`.
+    /// Returns a mount without delegations, and the directory `/above`.
     fn without_loans(user: &str) -> (Host, FileId) {
         let mut rig = Rig::with_servers(3);
         rig.call(MasterRequest::Mkdir { path: "/above".into(), parents: false, mode: 0o777 }).unwrap();
@@ -58,7 +59,7 @@ impl Host {
         CallId(self.calls)
     }
 
-    /// The answer that a call has before anything is sent.
+    /// Makes a call, and returns its result if the mount completes it without sending anything.
     fn at_once(&mut self, request: impl Into<Asked>) -> Option<ClientResult> {
         let call = self.call(request);
         self.answers.remove(&call)
@@ -80,7 +81,7 @@ impl Host {
     }
 
     fn send(&mut self) {
-        // Steps gather for less.
+        // Wait longer than the mount's batching delay.
         self.rig.pass(30 * u64::from(self.lent.unsent().0 > 0), SERVERS);
         self.lent.go_on(self.rig.now);
         self.collect();
@@ -133,7 +134,7 @@ impl Host {
         self.answers.remove(&call)
     }
 
-    /// Whether somebody else is turned away.
+    /// Returns whether another client's request is rejected because of a delegation.
     fn waits(&mut self, request: MasterRequest) -> bool {
         self.rig.call(request) == Err(on_loan())
     }
@@ -179,7 +180,7 @@ fn one_step(holder: FileId, first: u64, number: FileId, change: LentChange) -> M
     MasterRequest::Changes { holder, pack: FileId(0), first, steps, options }
 }
 
-/// The step by which somebody becomes a holder.
+/// Returns the request with which a client acquires its first delegation.
 fn borrow(change: LentChange) -> MasterRequest {
     one_step(FileId(0), 0, FileId(0), change)
 }
@@ -316,7 +317,7 @@ fn what_was_on_its_way_when_a_directory_was_lent_is_turned_away_and_comes_again(
     let borrow = rig.ask(borrow(change));
     let late = rig.ask(mkdir("/top/mine"));
     rig.release_disk();
-    let Some(Ok(MasterReply::Changed(changed))) = rig.answer(borrow) else { panic!("no loan") };
+    let Some(Ok(MasterReply::Changed(changed))) = rig.answer(borrow) else { panic!("no delegation was granted") };
     assert_eq!(rig.answer(late), Some(Err(on_loan())));
     rig.call(MasterRequest::EndPack { pack: changed.loan.unwrap().holder }).unwrap();
     rig.ask_as(late, mkdir("/top/mine"));
@@ -332,7 +333,7 @@ fn a_silent_holder_goes_on_without_loss_if_nobody_waits() {
     let read = Catalog::from_image(catalog.image(), catalog.image_version()).unwrap();
     assert!(read.digest() == catalog.digest() && read.is_holder(host.holder().unwrap()));
     let late = host.call(make(top, "late", 0o644));
-    assert!(!host.answers.contains_key(&late), "it can't know that it still has the loan");
+    assert!(!host.answers.contains_key(&late), "the mount cannot know that it still holds the delegation");
     let synced = host.call(LoanCall::Settle(Some(file)));
     host.send();
     assert_eq!(host.answers.remove(&synced), Some(Ok(ClientResponse::Done)));
@@ -395,7 +396,7 @@ fn steps_are_carried_out_once_in_order_with_the_holders_numbers_and_in_its_direc
     assert_eq!(steps(0, own, top, "good"), Some((1, false)));
     assert_eq!(steps(0, own, top, "good"), Some((1, false)));
     assert_eq!(steps(1, own, top, "again"), Some((1, true)));
-    assert!(host.rig.call(MasterRequest::Renew { holder }).is_err(), "it is another client's");
+    assert!(host.rig.call(MasterRequest::Renew { holder }).is_err(), "the delegation belongs to another client");
 }
 
 #[test]

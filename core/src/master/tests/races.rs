@@ -1,16 +1,16 @@
-//! Late, repeated and contradicting messages of chunkservers and clients.
+//! Tests of late, duplicated and contradictory messages from chunkservers and clients.
 
 use super::service::file_on_three;
 use super::*;
 
-/// The server whose replica, one too many, is ordered to go.
+/// Returns the server that is ordered to drop its surplus replica.
 fn ordered_to_drop(rig: &mut Rig, servers: &[u64]) -> u64 {
     let mut victim = None;
     for _ in 0..30 {
         rig.pass(1_000, servers);
         victim = servers.iter().find(|n| !rig.drops(**n).is_empty()).or(victim);
     }
-    *victim.expect("one of four replicas goes")
+    *victim.expect("one of four replicas is dropped")
 }
 
 #[test]
@@ -19,7 +19,7 @@ fn a_report_from_before_a_drop_does_not_bring_the_replica_back() {
     let all = [1, 2, 3, 4];
     rig.sealed_on(4, sealed);
     let victim = ordered_to_drop(&mut rig, &all);
-    // What it sent before the order arrived.
+    // The server sent this report before the order arrived.
     rig.report(victim, 9, &[sealed]);
     let (chunk, version) = (sealed.chunk, sealed.version);
     rig.message(conn(victim), FromServer::DropDone { chunk, version, dropped: true });
@@ -34,14 +34,14 @@ fn a_replica_counts_no_more_from_the_order_to_drop_it_to_the_answer() {
     let all = [1, 2, 3, 4, 5];
     rig.sealed_on(4, sealed);
     let victim = ordered_to_drop(&mut rig, &all);
-    // Its disk is slow: what it reports after the order came is still there.
+    // The server's disk is slow, so reports after the order still list the replica.
     for report in 9..12 {
         rig.report(victim, report, &[sealed]);
         assert_eq!(rig.master.good_replicas(sealed.chunk), 3);
         rig.pass(10_000, &all);
     }
     assert!(all.into_iter().all(|n| rig.drops(n).is_empty()), "the others are needed");
-    // It refused: the replica is there and counts again.
+    // The server declined to drop the replica, so it counts again.
     let (chunk, version) = (sealed.chunk, sealed.version);
     rig.message(conn(victim), FromServer::DropDone { chunk, version, dropped: false });
     rig.report(victim, 12, &[sealed]);
@@ -69,7 +69,7 @@ fn a_dead_server_that_speaks_once_and_dies_again_counts_no_more() {
 
 #[test]
 fn a_dead_server_whose_place_was_taken_is_not_heard_before_it_registers() {
-    // Another one registers at its address before it is taken for dead, or after.
+    // Another server registers at its address, before or after it is declared dead.
     for replaced_first in [true, false] {
         let (mut rig, sealed) = file_on_three(4);
         let takes_place = Server { address: Address::new("cs3"), ..Server::new(5, 5) };
@@ -83,7 +83,7 @@ fn a_dead_server_whose_place_was_taken_is_not_heard_before_it_registers() {
         }
         assert_eq!(rig.closed, [conn(3)]);
         rig.report(3, 9, &[sealed]);
-        assert_eq!(rig.master.good_replicas(sealed.chunk), 2, "it would never be buried");
+        assert_eq!(rig.master.good_replicas(sealed.chunk), 2, "the server would never be declared dead again");
         rig.sealed_on(3, sealed);
         assert_eq!(rig.master.good_replicas(sealed.chunk), 2);
         rig.register(3, 3);
@@ -194,7 +194,7 @@ fn a_grant_asked_for_again_after_a_restart_waits_for_its_servers_to_register() {
     rig.register(2, 1);
     assert!(matches!(rig.call(again()), Err(MasterError::Unavailable(_))), "the third may come yet");
     rig.pass(rig.config.startup_grace_ms, &[1, 2]);
-    let Ok(MasterReply::Grant(late)) = rig.call(again()) else { panic!("the third has had its time") };
+    let Ok(MasterReply::Grant(late)) = rig.call(again()) else { panic!("the grace period for the third is over") };
     assert_eq!(late.members, grant.members);
     let known = |g: &Grant| g.addresses.iter().filter(|a| grant.addresses.contains(a)).count();
     assert_eq!(known(&late), 2);
@@ -211,7 +211,7 @@ fn a_chunk_is_opened_and_sealed_however_much_later_its_client_asks_again() {
     let opens = rig.ask(open.clone());
     let opened = rig.answer(opens);
     assert!(matches!(opened, Some(Ok(MasterReply::Grant(_)))), "{opened:?}");
-    // Enough to push everything older out of the table of outcomes.
+    // Enough requests to evict all older outcomes from the deduplication table.
     for n in 0..66 {
         rig.mkdir(&format!("/{n}")).unwrap();
     }
@@ -229,13 +229,13 @@ fn a_refused_request_that_comes_again_is_refused_again() {
     rig.settle();
     let delete = MasterRequest::Delete { path: "/d".into(), recursive: true };
     let refused = rig.ask(delete.clone());
-    let first = rig.answer(refused).expect("an answer at once");
+    let first = rig.answer(refused).expect("an immediate response");
     assert!(matches!(first, Err(MasterError::NotFound(_))), "{first:?}");
     rig.mkdir("/d").unwrap();
     rig.ask_as(refused, delete.clone());
     assert_eq!(rig.answer(refused), Some(first));
     assert!(rig.exists("/d"), "its client was told that nothing was removed");
-    // What another 64 refusals have pushed out can't be told any more, but is not carried out either.
+    // After 64 more rejections the outcome is forgotten, but the request is still not executed.
     for n in 0..65 {
         assert!(rig.call(MasterRequest::Delete { path: format!("/no{n}"), recursive: false }).is_err());
     }

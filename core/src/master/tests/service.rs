@@ -1,4 +1,4 @@
-//! Registration, grants, repair, collection: the master's dealings with chunkservers.
+//! Tests of how the master manages chunkservers: registration, grants, repair and reclaiming space.
 
 use super::*;
 use crate::master::Master;
@@ -102,7 +102,8 @@ fn a_new_cluster_serves_nobody_before_its_first_chunkserver() {
     let refusal = |answer: Answer| -> String { answer.unwrap_err().to_string() };
     assert!(refusal(rig.told(60, "root", mkdir("/d"))).contains("waiting for its first chunkserver"));
     assert!(rig.told(60, "root", MasterRequest::ClusterStatus).is_ok());
-    // Its disk may not be mounted: chunkservers of the cluster that was here must outlast that.
+    // The master's disk may be unmounted by accident, so the previous cluster's chunkservers are only
+    // declined, and keep retrying.
     rig.register_on(1, 1, 1, Some(ClusterId(3)));
     assert!(matches!(rig.orders(1)[..], [ToServer::Declined { .. }]));
     assert!(refusal(rig.told(60, "root", mkdir("/d"))).contains("not mounted?"));
@@ -247,7 +248,7 @@ fn a_finished_copy_counts_by_what_its_server_says_of_it() {
         ToServer::Copy { volume, .. } => Some(volume),
         _ => None,
     });
-    // It was there already, and on another volume.
+    // The server already had the replica, on another volume.
     let elsewhere = VolumeId(41);
     assert!(ordered_to.is_some_and(|volume| volume != elsewhere));
     let report = ReplicaReport { volume: elsewhere, ..replica(4, sealed, ReplicaState::Sealed) };
@@ -255,7 +256,7 @@ fn a_finished_copy_counts_by_what_its_server_says_of_it() {
     rig.message(conn(4), FromServer::CopyDone { target: sealed, error: None });
     assert_eq!(rig.master.good_replicas(sealed.chunk), 3);
     rig.message(conn(4), FromServer::ReplicaChanged(ReplicaReport { state: ReplicaState::Gone, ..report }));
-    assert_eq!(rig.master.good_replicas(sealed.chunk), 2, "there was one only");
+    assert_eq!(rig.master.good_replicas(sealed.chunk), 2, "the server had only one replica");
 }
 
 #[test]
@@ -302,7 +303,7 @@ fn orphans_are_dropped() {
     let orphan = SealedChunk { chunk: grant.chunk, version: grant.version, length: 3, crc: 0 };
     let report = [replica(1, orphan, ReplicaState::Open)].to_vec();
     rig.message(conn(1), FromServer::BlockReport { report: 1, replicas: report, last: true });
-    assert!(rig.orders(1).is_empty(), "not before the grace is over");
+    assert!(rig.orders(1).is_empty(), "not before the grace period is over");
     rig.pass(3_000, &[1, 2, 3]);
     assert_eq!(rig.drops(1), [(grant.chunk, DropReason::Reclaimed)]);
 }
@@ -385,7 +386,7 @@ fn fsck_calls_nothing_missing_that_can_be_read() {
     let request = rig.ask(seal(upload, &grant));
     rig.three_vote(&grant, prefix(9));
     assert!(matches!(rig.answer(request), Some(Ok(MasterReply::Sealed(_)))));
-    // The voters serve what the chunk was sealed as before they have told that they sealed it.
+    // The replicas that voted serve the sealed chunk before they have reported the seal.
     let (findings, _) = rig.fsck(None, 100);
     let told: Vec<_> = findings.iter().map(|f| (f.problem, f.good)).collect();
     assert_eq!(told, [(Problem::UnderReplicated, 0)]);

@@ -1,5 +1,6 @@
-//! Forms with a file, as pages in browsers send them. `s3s` would have the whole file in memory before it looks at who sends it. So it gets
-//! the form without the file, and checks signature and policy of that; the file is stored as it comes, like any other upload.
+//! Browser form uploads (`PostObject`). `s3s` would buffer the whole file before authenticating the sender.
+//! It therefore receives the form without the file's content, and checks the signature and policy on that.
+//! The file is streamed to the cluster like any other upload.
 
 use std::convert::Infallible;
 use std::pin::pin;
@@ -21,20 +22,21 @@ use super::unsupported::is_promise;
 use crate::answers::Encoding;
 use crate::ids::draw_name;
 
-/// What may come before the file: S3 allows 20 KB.
+/// The maximum size of the fields before the file. S3 allows 20 KB.
 const MOST_BEFORE: usize = 64 * 1024;
 /// The parser searches a part's headers from their start for every piece that arrives, so this bounds the work that tiny pieces can cause.
 const MAX_PART_HEADERS: usize = 4 * 1024;
 /// Stands for a file of the least size that a policy allows.
 static ZEROS: [u8; 1 << 20] = [0; 1 << 20];
 
-/// The file of a form that `s3s` has checked, for who stores it.
+/// Carries the file of a form, in the request's extensions, to the handler that stores it once `s3s` has
+/// checked the form.
 #[derive(Clone)]
 pub(crate) struct Form(Arc<Mutex<Option<Posted>>>);
 
 pub(crate) struct Posted {
     pub(crate) file: StreamingBlob,
-    /// As the header for tags has them.
+    /// In the format of the `x-amz-tagging` header.
     pub(crate) tagging: Option<String>,
     pub(crate) acl: Option<String>,
 }
@@ -45,7 +47,7 @@ impl Form {
     }
 }
 
-/// Whatever `s3s` might take for a form.
+/// Whether `s3s` might treat the request as a form upload.
 pub(crate) fn is_form(head: &Parts) -> bool {
     let kind = head.headers.get(CONTENT_TYPE).map(|kind| kind.as_bytes().to_ascii_lowercase());
     let kind = kind.map(|kind| String::from_utf8_lossy(&kind).into_owned()).unwrap_or_default();
@@ -53,10 +55,11 @@ pub(crate) fn is_form(head: &Parts) -> bool {
 }
 
 fn malformed() -> S3Error {
-    s3_error!(MalformedPOSTRequest, "this is no form with a file at its end")
+    s3_error!(MalformedPOSTRequest, "the body must be a multipart form whose last field is the file")
 }
 
-/// Reads a form up to its file. What comes back is the form for `s3s`; the file waits in the extensions of the request.
+/// Reads a form up to its file. Returns the form to pass to `s3s`, and puts the file's stream into the
+/// request's extensions.
 pub(crate) async fn take(head: &mut Parts, body: Body) -> S3Result<Body> {
     let kind = head.headers.get(CONTENT_TYPE).and_then(|kind| kind.to_str().ok()).unwrap_or_default();
     let boundary = kind.split(';').find_map(|part| part.trim().strip_prefix("boundary="));
@@ -79,16 +82,16 @@ pub(crate) async fn take(head: &mut Parts, body: Body) -> S3Result<Body> {
     fields.iter_mut().for_each(|(_, value)| *value = value.replace("${filename}", &file_name));
     let field = |wanted: &str| fields.iter().find(|(name, _)| name == wanted).map(|(_, value)| &**value);
     if field("signature").is_some() {
-        return Err(s3_error!(InvalidRequest, "forms are signed with AWS4-HMAC-SHA256, and not otherwise"));
+        return Err(s3_error!(InvalidRequest, "forms must be signed with AWS4-HMAC-SHA256"));
     }
     let (Some(_), Some(policy)) = (field("x-amz-signature"), field("policy")) else {
         return Err(s3_error!(
             AccessDenied,
-            "a form is stored only with a policy that was signed with a key"
+            "a form upload requires a policy that is signed with an access key"
         ));
     };
     if let Some((name, _)) = fields.iter().find(|(name, value)| is_promise(name, value)) {
-        return Err(s3_error!(NotImplemented, "the field {name} asks for what this store does not do"));
+        return Err(s3_error!(NotImplemented, "the form field {name} requests an unsupported feature"));
     }
     let tagging = field("tagging").map(tags_of_form).transpose()?;
     let acl = match (field("acl"), field("x-amz-acl")) {
@@ -97,7 +100,7 @@ pub(crate) async fn take(head: &mut Parts, body: Body) -> S3Result<Body> {
         }
         (one, other) => one.or(other).map(str::to_owned),
     };
-    // A policy that can't be read is refused with the form.
+    // If the policy is invalid, `s3s` rejects the form later.
     let conditions = PostPolicy::from_base64(policy).map(|policy| policy.conditions).unwrap_or_default();
     let (least, most) = conditions.iter().fold((0, u64::MAX), |(least, most), condition| match condition {
         PostPolicyCondition::ContentLengthRange { min, max } => (least.max(*min), most.min(*max)),
@@ -116,17 +119,18 @@ pub(crate) async fn take(head: &mut Parts, body: Body) -> S3Result<Body> {
     Ok(StreamingBlob::wrap(stream::iter(parts.map(Ok::<_, Infallible>))).into())
 }
 
-/// A form as `s3s` reads it, which takes other texts for the end of a field than this module, and one field of several with the same name.
+/// The form, serialized again for `s3s`. The original cannot be passed on, because `s3s` recognizes other
+/// field terminators than this module, and uses only one of several fields with the same name.
 struct Written {
     kind: HeaderValue,
-    /// All before the bytes of the file.
+    /// Everything before the file's content.
     start: Bytes,
     end: Bytes,
 }
 
 impl Written {
     fn new(fields: &[(String, String)]) -> S3Result<Written> {
-        // Nobody can have it in a field.
+        // A random boundary, which no client can have put into a field.
         let boundary = draw_name()?.to_ascii_lowercase();
         let begin =
             |name: &str| format!("--{boundary}\r\nContent-Disposition: form-data; name=\"{name}\"\r\n\r\n");
@@ -140,12 +144,12 @@ impl Written {
     }
 }
 
-/// Forms have tags as XML.
+/// Converts the XML tags of a form to the format of the tagging header.
 fn tags_of_form(xml: &str) -> S3Result<String> {
     let xml = super::xml::normalize(xml.as_bytes())?;
     let mut document = Deserializer::new(xml.as_bytes());
     let tagging = Tagging::deserialize(&mut document).and_then(|tags| document.expect_eof().map(|()| tags));
-    let tagging = tagging.map_err(|_| s3_error!(MalformedXML, "the field tagging has no tags"))?;
+    let tagging = tagging.map_err(|_| s3_error!(MalformedXML, "the tagging field is not a valid Tagging document"))?;
     let url = Encoding(Some(EncodingType::from_static(EncodingType::URL)));
     let encoded = |text: Option<String>| url.of(&text.unwrap_or_default());
     let pair = |tag: Tag| format!("{}={}", encoded(tag.key), encoded(tag.value));
@@ -209,17 +213,17 @@ fn named(part: &Field<'_>) -> S3Result<(String, String)> {
     let name = part.name().filter(|name| !name.is_empty()).ok_or_else(malformed)?.to_ascii_lowercase();
     let path = part.file_name().unwrap_or_default();
     if name.contains(char::is_control) || path.contains(char::is_control) {
-        return Err(s3_error!(InvalidArgument, "a name in the form has a control character"));
+        return Err(s3_error!(InvalidArgument, "a field name or file name in the form contains a control character"));
     }
     Ok((name, path.rsplit(['/', '\\']).next().unwrap_or_default().to_owned()))
 }
 
-/// The bytes of the file, up to what ends it.
+/// Streams the file's content, up to the closing delimiter.
 struct File {
     feed: Feed,
     part: Field<'static>,
     length: u64,
-    /// What the policy allows.
+    /// The size range that the policy allows.
     least: u64,
     most: u64,
 }
@@ -258,7 +262,7 @@ mod tests {
         form.into_bytes()
     }
 
-    /// What `s3s` gets and what is stored, of a form that comes in pieces.
+    /// Feeds a form in pieces. Returns what `s3s` receives and the file to be stored.
     async fn taken(form: &[u8], piece: usize) -> S3Result<(String, Result<Vec<u8>, String>)> {
         let kind = ("content-type", "multipart/form-data; boundary=xyz");
         let mut head = crate::tests::request("POST", "/b", &[kind]);
@@ -275,7 +279,7 @@ mod tests {
                 (file, Err(error)) => {
                     *file = Err(error.downcast::<S3Error>().unwrap().code().as_str().to_owned())
                 }
-                (Err(_), Ok(_)) => panic!("it goes on after an error"),
+                (Err(_), Ok(_)) => panic!("the stream continued after an error"),
             }
         }
         Ok((String::from_utf8_lossy(&left).into_owned(), file))
@@ -363,7 +367,7 @@ mod tests {
         };
         let invalid = Some("InvalidArgument".to_owned());
         assert_eq!(refusal(&[("acl", "private"), ("x-amz-acl", "private")], "").await, None);
-        // Of two, the policy may be held against one, and the other be done.
+        // With duplicate fields, the policy could be checked against one while the other takes effect.
         assert_eq!(refusal(&[("acl", "private"), ("ACL", "authenticated-read")], "").await, invalid);
         assert_eq!(refusal(&[("acl", "private"), ("x-amz-acl", "authenticated-read")], "").await, invalid);
         assert_eq!(refusal(&[("Policy", "c")], "").await, invalid);
@@ -373,7 +377,7 @@ mod tests {
             Some("NotImplemented")
         );
 
-        // A name of a file does not end a field, whatever is before it.
+        // A substituted file name cannot complete a boundary and end a field.
         let text = form(&[&signed[..], &[("key", "a\r\n--${filename}")]].concat(), "\r\n--xyz--");
         let text = String::from_utf8(text).unwrap().replace("a;b.jpg", "xyz");
         let (left, _) = taken(text.as_bytes(), 7).await.unwrap();

@@ -1,4 +1,4 @@
-//! Objects made of others. No data moves.
+//! `CopyObject`. A copy shares the chunks of its source, so no data is moved.
 
 use cairn_client::{FileStatus, Replaces};
 use cairn_core::message::PackKey;
@@ -17,27 +17,27 @@ use crate::store::{ATTEMPTS, Content, DIRECTORY_MODE, Store};
 use crate::sums::tell;
 
 impl Store {
-    /// What a copy is made of.
+    /// Resolves the source of a copy.
     pub(crate) fn source(&self, source: &CopySource) -> S3Result<Place> {
         match source {
             CopySource::Bucket { bucket, key, version_id } => {
                 check_version(version_id.as_deref())?;
                 self.root.place(bucket, key)
             }
-            _ => Err(s3_error!(NotImplemented, "there are no access points")),
+            _ => Err(s3_error!(NotImplemented, "access points are not supported")),
         }
     }
 }
 
 impl User {
-    /// Notes something else with an object.
+    /// Replaces an object's metadata.
     pub(crate) async fn put_notes(
         &self,
         place: &Place,
         notes: &Notes,
         is: &FileStatus,
     ) -> S3Result<FileStatus> {
-        // Another object that is there meanwhile keeps its own.
+        // Conditional on the file id, so that an object stored here concurrently keeps its own metadata.
         let done = self
             .cluster
             .publish(&place.path, &place.path, Replaces::File(is.id), notes.checked_text()?)
@@ -46,12 +46,12 @@ impl User {
     }
 }
 
-/// Whether a copy gets what the request has in place of what its source has.
+/// Parses a directive: whether the copy takes its metadata or tags from the request instead of the source.
 fn replaces(directive: Option<&str>) -> S3Result<bool> {
     match directive {
         None | Some("COPY") => Ok(false),
         Some("REPLACE") => Ok(true),
-        Some(other) => Err(s3_error!(InvalidArgument, "a directive is COPY or REPLACE, and not {other:?}")),
+        Some(other) => Err(s3_error!(InvalidArgument, "the directive must be COPY or REPLACE, not {other:?}")),
     }
 }
 
@@ -67,7 +67,7 @@ pub(crate) async fn copy(store: &Store, req: S3Request<CopyObjectInput>) -> Answ
     let new_notes = replaces(input.metadata_directive.as_ref().map(MetadataDirective::as_str))?;
     let new_tags = replaces(input.tagging_directive.as_ref().map(TaggingDirective::as_str))?;
     if from == to && !new_notes {
-        return Err(s3_error!(InvalidRequest, "a copy to itself changes nothing without other metadata"));
+        return Err(s3_error!(InvalidRequest, "copying an object onto itself requires new metadata"));
     }
     let given =
         (headers!(input, &req.extensions), metadata(input.metadata)?, tags_of(input.tagging.as_deref())?);
@@ -78,11 +78,11 @@ pub(crate) async fn copy(store: &Store, req: S3Request<CopyObjectInput>) -> Answ
         if !conditions.are_none() && (to.is_directory || from == to) {
             return Err(s3_error!(
                 NotImplemented,
-                "this copy is made without conditions on what it replaces"
+                "destination preconditions are not supported for a self-copy or a directory marker"
             ));
         }
         if to.is_directory && bytes(&status) > 0 {
-            return Err(s3_error!(InvalidArgument, "an object whose key ends with a slash can't have bytes"));
+            return Err(s3_error!(InvalidArgument, "an object whose key ends with a slash must be empty"));
         }
         let mut notes = Notes { public: false, marker: false, asked: None, ..old };
         if new_notes {
@@ -93,10 +93,10 @@ pub(crate) async fn copy(store: &Store, req: S3Request<CopyObjectInput>) -> Answ
         }
         if let Some(algorithm) = algorithm.filter(|asked| *asked != notes.sums.algorithm && !status.directory)
         {
-            // If this is another object's by now, that is found out below.
+            // If the source has been replaced in the meantime, that is detected below.
             (notes.sums, notes.length) = (user.sum_of(&from.path, algorithm).await?, status.length);
         }
-        // Nobody else gets to read a copy who may not read what it is of.
+        // By default, the copy gets the source's mode, so that it is no more widely readable.
         let mode = asked_mode.unwrap_or(status.mode & 0o777);
         let copied = if to.is_directory {
             let is_usual = asked_mode.is_none() && of_marker(mode) == DIRECTORY_MODE;
@@ -113,7 +113,7 @@ pub(crate) async fn copy(store: &Store, req: S3Request<CopyObjectInput>) -> Answ
             let path = user.own_path()?;
             let copy = || user.cluster.concat([&*from.path], &*path, true, mode);
             let copied = user.at_home(copy).await.map_err(|error| refused(error, &from.bucket))?;
-            // Another object may have come there since it was looked at, which has other hashes.
+            // The source may have been replaced since it was read, in which case the hashes do not match.
             if !status.growing && (copied.length, copied.crc) != (status.length, status.crc) {
                 user.discard(&path, false).await;
                 continue;
@@ -129,5 +129,5 @@ pub(crate) async fn copy(store: &Store, req: S3Request<CopyObjectInput>) -> Answ
         tell!(notes.sums, result);
         return answer(CopyObjectOutput { copy_object_result: Some(result), ..CopyObjectOutput::default() });
     }
-    Err(s3_error!(SlowDown, "the source is replaced as fast as it is copied"))
+    Err(s3_error!(SlowDown, "the source keeps being replaced during the copy; retry later"))
 }

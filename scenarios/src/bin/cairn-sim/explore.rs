@@ -1,4 +1,4 @@
-//! `cairn-sim explore`: every order of events of a small scope.
+//! `cairn-sim explore`: checks every order of events in small models.
 
 use std::io::Write as _;
 
@@ -9,24 +9,24 @@ use crate::shared;
 
 #[derive(clap::Args)]
 pub(crate) struct Arguments {
-    /// Only this scope [default: all].
+    /// Check only this model [default: all].
     #[arg(long)]
     scope: Option<String>,
-    /// End a scope after so many different states.
+    /// Stop checking a model after this many distinct states.
     #[arg(long, default_value_t = 100_000_000)]
     states: u64,
-    /// Plant this defect: a counterexample is then what is expected.
+    /// Enable this mutant; the command then succeeds only if it finds a counterexample.
     #[arg(long)]
     defect: Option<String>,
     /// Print the outcomes as JSON.
     #[arg(long)]
     json: bool,
-    /// List the scopes and what is in them.
+    /// List the models with their descriptions.
     #[arg(long)]
     list: bool,
 }
 
-/// Whether all went as it must: no promise broken, or with a planted defect one that is.
+/// Returns whether the outcome is as expected: no counterexample without a mutant, and one with a mutant.
 pub(crate) fn execute(a: Arguments) -> anyhow::Result<bool> {
     if a.list {
         for scope in SCOPES {
@@ -37,7 +37,7 @@ pub(crate) fn execute(a: Arguments) -> anyhow::Result<bool> {
     let scopes: Vec<&Scope> = match &a.scope {
         Some(name) => vec![Scope::by_name(name).with_context(|| {
             let names: Vec<_> = SCOPES.iter().map(|scope| scope.name).collect();
-            format!("no scope {name}; there are {}", names.join(", "))
+            format!("unknown model {name}; choose one of {}", names.join(", "))
         })?],
         None => SCOPES.iter().collect(),
     };
@@ -77,16 +77,16 @@ fn print(o: &Outcome) -> anyhow::Result<()> {
         o.node_states,
         o.states as f64 / seconds.max(1e-3),
         match (&o.counterexample, o.exhausted) {
-            (Some(_), _) => "a promise is broken",
-            (None, true) => "exhausted, all promises held",
-            (None, false) => "NOT exhausted, all promises held so far",
+            (Some(_), _) => "invariant violated",
+            (None, true) => "exhausted, all invariants held",
+            (None, false) => "NOT exhausted, all invariants held so far",
         }
     )?;
     if let Some(counterexample) = &o.counterexample {
         for (i, step) in counterexample.steps.iter().enumerate() {
             writeln!(out, "{:>4}. {step}", i + 1)?;
         }
-        writeln!(out, "broken: {}: {}", counterexample.broken.invariant, counterexample.broken.text)?;
+        writeln!(out, "violation: {}: {}", counterexample.broken.invariant, counterexample.broken.text)?;
     }
     Ok(())
 }

@@ -1,4 +1,4 @@
-//! `cairn-sim mistakes`: whether anybody would notice if a line were wrong.
+//! `cairn-sim mistakes`: mutation testing with generated one-line mutants.
 
 use std::collections::BTreeMap;
 use std::io::Write as _;
@@ -11,43 +11,43 @@ use crate::shared;
 
 #[derive(clap::Args)]
 pub(crate) struct Arguments {
-    /// Sources and folders in which lines are to be wrong, such as core/src/client.
+    /// Source files and folders to mutate, such as core/src/client.
     #[arg(required = true)]
     places: Vec<PathBuf>,
-    /// How many mistakes.
+    /// Number of mutants.
     #[arg(long, default_value_t = 100)]
     count: usize,
-    /// Another draw of mistakes.
+    /// Seed that selects the sample of mutants.
     #[arg(long, default_value_t = 1)]
     draw: u64,
-    /// Storms for each mistake at the most.
+    /// Maximum number of simulation runs per mutant.
     #[arg(long, default_value_t = 16)]
     seeds: u64,
     /// The first seed.
     #[arg(long, default_value_t = 1)]
     first: u64,
-    /// Which storm [default: that of several masters for what they decide on, `cold` for parity, else the general one].
+    /// The fault profile [default: `masters` for consensus code, `cold` for erasure coding, otherwise `all`].
     #[arg(long)]
     profile: Option<Profile>,
-    /// Mistakes tried at once [default: one for each processor].
+    /// Number of mutants to test in parallel [default: one per CPU].
     #[arg(long)]
     jobs: Option<usize>,
     /// Print the verdicts as JSON.
     #[arg(long)]
     json: bool,
-    /// Only list the mistakes.
+    /// Only list the mutants.
     #[arg(long)]
     list: bool,
 }
 
-/// Always true: how many are noticed is a figure.
+/// Always returns true, because the detection rate is a measurement.
 pub(crate) fn execute(a: Arguments) -> anyhow::Result<bool> {
-    // Some will not compile.
+    // Draw extra mutants, because some will not compile.
     let mistakes = draw(&a.places, a.count.saturating_mul(3).div_ceil(2), a.draw)?;
     let mut out = std::io::stdout();
     if a.list {
         for mistake in mistakes.iter().take(a.count) {
-            let new = mistake.new.as_deref().unwrap_or("(left out)");
+            let new = mistake.new.as_deref().unwrap_or("(removed)");
             writeln!(out, "{}:{}: {}\n    {new}", mistake.file, mistake.line, mistake.old)?;
         }
         return Ok(true);
@@ -57,7 +57,7 @@ pub(crate) fn execute(a: Arguments) -> anyhow::Result<bool> {
     let trial = Trial { first: a.first, seeds: a.seeds, profile: a.profile, jobs: shared::jobs(a.jobs) };
     let verdicts = trial.of(&copy, |verdict| {
         if !a.json {
-            // A closed pipe shows when the table is printed.
+            // A closed pipe is reported when the table is printed.
             let _ = print_verdict(verdict);
         }
     })?;
@@ -74,13 +74,13 @@ fn print_verdict(verdict: &Verdict) -> std::io::Result<()> {
     let mut out = std::io::stdout().lock();
     let noticed = match (test, storm) {
         (None, None) if *differed == 0 => "no difference".to_owned(),
-        (None, None) => "NOT NOTICED".to_owned(),
+        (None, None) => "NOT DETECTED".to_owned(),
         (test, storm) => {
             let storm = storm.as_ref().map(|(seed, broken)| format!("seed {seed}: {broken}"));
             test.iter().cloned().chain(storm).collect::<Vec<_>>().join(", ")
         }
     };
-    writeln!(out, "{}:{}: {noticed}; {differed} of {runs} storms differed", mistake.file, mistake.line)?;
+    writeln!(out, "{}:{}: {noticed}; {differed} of {runs} runs differed", mistake.file, mistake.line)?;
     writeln!(out, "    - {}", mistake.old)?;
     if let Some(new) = &mistake.new {
         writeln!(out, "    + {new}")?;
@@ -99,7 +99,7 @@ fn print_table(places: &[PathBuf], verdicts: &[Verdict]) -> std::io::Result<()> 
     writeln!(
         out,
         "\n{:36} {:>8} {:>7} {:>8} {:>8} {:>8}",
-        "folder", "mistakes", "matter", "by tests", "by storms", "noticed"
+        "folder", "mistakes", "matter", "by tests", "by sim", "noticed"
     )?;
     let all = verdicts.iter().collect();
     for (folder, verdicts) in folders.into_iter().chain([(Path::new("all"), all)]) {

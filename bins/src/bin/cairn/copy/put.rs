@@ -1,4 +1,4 @@
-//! `cairn put`: local files and trees into the cluster.
+//! `cairn put`: uploads local files and trees. Unfinished uploads are aborted on failure or interruption.
 
 use std::fs::Metadata;
 use std::path::Path;
@@ -40,7 +40,7 @@ async fn sources(copier: &Copier<'_>, args: &PutArgs) -> Result<()> {
     let PutArgs { sources, target, .. } = args;
     let several = sources.len() > 1;
     if several && args.no_target_directory {
-        return Err(usage("-T takes one source: the target is to be that one"));
+        return Err(usage("-T takes one source, because it names the destination itself"));
     }
     if args.parents {
         let itself = several || (target.ends_with('/') && !args.no_target_directory);
@@ -51,13 +51,13 @@ async fn sources(copier: &Copier<'_>, args: &PutArgs) -> Result<()> {
     }
     let is_directory = is_directory(copier.cluster, target).await?;
     if several && !is_directory {
-        return Err(usage(format!("{target}: not a directory; several sources need one")));
+        return Err(usage(format!("{target}: not a directory; multiple sources need a target directory")));
     }
     if args.no_target_directory {
         return source(copier, args, &sources[0], false).await;
     }
     if !is_directory && target.ends_with('/') {
-        return Err(usage(format!("{target}: no such directory (use -p to make it)")));
+        return Err(usage(format!("{target}: no such directory (use -p to create it)")));
     }
     if !several {
         return source(copier, args, &sources[0], is_directory).await;
@@ -67,13 +67,13 @@ async fn sources(copier: &Copier<'_>, args: &PutArgs) -> Result<()> {
     walk(sources.iter().collect(), store, |ended| copier.count(ended)).await
 }
 
-/// Stores a source at the target, or `into` it under its own name.
+/// Uploads a source to the target or, with `into`, into it under its own name.
 async fn source(copier: &Copier<'_>, args: &PutArgs, source: &str, into: bool) -> Result<()> {
     copier.tally.add();
     let target = without_slash(&args.target);
     if source == "-" {
         if into {
-            return Err(usage("standard input has no name: give the target's path"));
+            return Err(usage("standard input has no name: specify the full target path"));
         }
         let stored = copier.stream(Source::standard_input().await?, "-", target, masked(0o644)).await?;
         return copier.tell(&stored).await;
@@ -90,7 +90,7 @@ async fn source(copier: &Copier<'_>, args: &PutArgs, source: &str, into: bool) -
     }
     if !metadata.is_dir() {
         if args.target.ends_with('/') && !into {
-            return Err(usage(format!("{}: is not a directory, as {target}/ is to be", shown(local))));
+            return Err(usage(format!("{}: is not a directory, but the target {target}/ ends with a slash", shown(local))));
         }
         copier.progress.expect(metadata.len());
         let _place = copier.places.acquire_many(places(metadata.len())).await?;
@@ -105,7 +105,8 @@ async fn source(copier: &Copier<'_>, args: &PutArgs, source: &str, into: bool) -
 }
 
 impl Copier<'_> {
-    /// Stores a file that was found in a directory, when its turn comes: large ones take the place of several.
+    /// Uploads a file found in a directory, once the concurrency limit allows. A large file takes several
+    /// permits.
     pub(super) async fn store(&self, from: &Path, to: &str) -> Result<()> {
         let length = std::fs::symlink_metadata(from).map_err(|error| local_error(from, &error))?.len();
         let _place = self.places.acquire_many(places(length)).await?;
@@ -113,7 +114,7 @@ impl Copier<'_> {
         self.store_source(source, &metadata, from, to).await
     }
 
-    /// Stores an open source with its attributes, and tells of it.
+    /// Uploads an open source with its attributes, and reports the result.
     async fn store_source(&self, source: Source, metadata: &Metadata, from: &Path, to: &str) -> Result<()> {
         let mut stored = self.stream(source, &shown(from), to, self.keep.first_mode(metadata)).await?;
         if self.keep.is_unfinished(metadata) {
@@ -126,14 +127,15 @@ impl Copier<'_> {
         self.tell(&stored).await
     }
 
-    /// Puts in order what is left when all else has ended with `stored`.
+    /// Cleans up after a copy that ended with the result `stored`.
     pub(super) async fn end(&self, stored: Result<()>) -> Result<()> {
         let finish = || self.finish(|ended| self.count(ended));
         if stored.is_ok() {
             finish().await?;
         } else {
-            // What was sent must not stay until the uploads expire, and what is there already not more private than it was meant to
-            // be. The error that matters is the first.
+            // Abort open uploads, so that their data does not linger until they expire, and finish the
+            // directories, so that they do not stay more private than intended. Report only the original
+            // error.
             let uploads = self.open.take();
             let abort = join_all(uploads.into_iter().map(|upload| self.cluster.abort_upload(upload)));
             let _ = tokio::time::timeout(GRACE, async { (abort.await, finish().await) }).await;
@@ -142,7 +144,8 @@ impl Copier<'_> {
         stored
     }
 
-    /// Whether the cluster keeps chunks in this directory: storing them would make more of them, without an end.
+    /// Returns whether the directory is a volume of this cluster. Uploading its chunks would create more
+    /// chunks without end.
     pub(super) async fn is_own_volume(&self, place: &Place) -> Result<bool> {
         let Place::Local(local) = place else { return Ok(false) };
         // See docs/internals/on-disk-format.md: magic, version, cluster.
@@ -156,7 +159,7 @@ impl Copier<'_> {
         Ok(identity[12..20] == cluster.0.to_le_bytes())
     }
 
-    /// Runs `work` until it ends or the command is told to.
+    /// Runs `work` until it completes or a termination signal arrives.
     pub(super) async fn unless_told<T>(&self, work: impl Future<Output = Result<T>>) -> Result<T> {
         match &self.stop {
             Some(stop) => stop.or(work).await,
@@ -164,7 +167,7 @@ impl Copier<'_> {
         }
     }
 
-    /// Stores all that a source has, and gives its upload up if that fails.
+    /// Uploads the whole source, and aborts the upload on failure.
     pub(super) async fn stream(
         &self,
         mut source: Source,
@@ -184,13 +187,14 @@ impl Copier<'_> {
                 self.open.borrow_mut().remove(&upload);
                 drop(bar);
                 if source.grew() {
-                    let text = "grew while it was read; what it had at the beginning is stored";
+                    let text = "grew while it was read; stored only up to its original length";
                     self.out.note(&format!("{name}: {text}"))?;
                 }
                 Ok(status)
             }
             Err(error) => {
-                // What was sent so far must not stay behind until the upload expires. The error that matters is the first.
+                // Abort, so that the data does not linger until the upload expires. Report only the original
+                // error.
                 let _ = tokio::time::timeout(GRACE, self.cluster.abort_upload(upload)).await;
                 self.open.borrow_mut().remove(&upload);
                 Err(error)
@@ -198,7 +202,7 @@ impl Copier<'_> {
         }
     }
 
-    /// Tells of a file that is stored, and of replicas that it lacks.
+    /// Reports a stored file, and warns once if there are too few chunkservers for its replicas.
     pub(super) async fn tell(&self, status: &FileStatus) -> Result<()> {
         let wanted = if status.length == 0 { 0 } else { usize::from(status.replication) };
         let ask = || async { self.cluster.status().await.ok().map(|status| health::usable(&status)) };
@@ -206,7 +210,8 @@ impl Copier<'_> {
         let lacking = wanted.saturating_sub(servers);
         if lacking > 0 && !self.noted.replace(true) {
             self.out.note(&format!(
-                "{}: {wanted} replicas were asked for, {servers} chunkservers are live; the others are made when more come",
+                "{}: {wanted} replicas requested, but only {servers} chunkservers are live; the rest are created \
+            when more join",
                 status.path
             ))?;
         }

@@ -13,7 +13,7 @@ use serde_json::json;
 /// The largest extended attribute that Linux passes on.
 const MAX_ATTRIBUTE_BYTES: usize = 64 << 10;
 
-/// What the mount at `at` has lost and where it saved that, if a loss is not acknowledged yet.
+/// Returns what the mount at `at` lost and where it saved the data, if there is an unacknowledged loss.
 pub(super) fn describe(at: &Path) -> Result<Option<String>, Errno> {
     let mut text = vec![0; MAX_ATTRIBUTE_BYTES];
     match rustix::fs::getxattr(at, LOSS_ATTRIBUTE, &mut text[..]) {
@@ -30,7 +30,7 @@ pub(crate) fn acknowledge(out: Output, at: &Path) -> Result<()> {
     }
     let loss = describe(&at).map_err(|error| match error {
         Errno::PERM | Errno::ACCESS => Exit::Refused.because(format!(
-            "{}: only root or the user who mounted it can acknowledge a loss",
+            "{}: only root or the mounting user can acknowledge a loss",
             at.display()
         )),
         error => Exit::Failed.because(format!("{}: {error}", at.display())),

@@ -13,7 +13,8 @@ const FLAGS: [&str; 9] =
     ["allow_other", "loans", "nodeleg", "noexec", "noloans", "ro", "sync", "trash", "writeback"];
 const RESCUE: &str = "rescue=";
 
-/// Options of mount(8) that say when to mount, what is so anyway, or what this file system does not have.
+/// Options of mount(8) that are accepted and ignored: they control when to mount, restate a default, or do
+/// not apply to this file system.
 const NO_MATTER: [&str; 23] = [
     "rw",
     "defaults",
@@ -48,7 +49,7 @@ pub(super) fn is_known(option: &str) -> bool {
 
 pub(super) fn parse(args: &MountArgs, masters: &[String], at: &Path) -> Result<MountOptions> {
     if let Some(other) = args.options.iter().find(|option| !option.is_empty() && !is_known(option)) {
-        return Err(usage(format!("-o {other}: there is no such option")));
+        return Err(usage(format!("-o {other}: unknown mount option")));
     }
     let has = |wanted: &str| args.options.iter().any(|option| option == wanted);
     let mode = commit_mode(has).map_err(usage)?;

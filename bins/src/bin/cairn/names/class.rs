@@ -1,4 +1,4 @@
-//! `class`: on what files are kept, and with how many replicas.
+//! `cairn class`: sets and shows storage classes, and waits for data to move accordingly.
 
 use std::time::{Duration, Instant};
 
@@ -68,7 +68,7 @@ fn age(text: &str) -> Result<u64, String> {
     age.ok_or_else(|| "give a time with its unit, such as 12h or 30d".to_owned())
 }
 
-/// Between two looks at how far files are.
+/// Interval between progress checks.
 const PAUSE: Duration = Duration::from_millis(100);
 
 impl From<ClassArg> for StorageClass {
@@ -95,7 +95,7 @@ pub(crate) async fn class(
                 (StorageClass::Standard | StorageClass::Cold, Some(_)) => StorageClass::Cold,
                 (class, Some(_)) => {
                     let text =
-                        format!("--cold-after goes with `cold` or `standard`, not with `{}`", class.name());
+                        format!("--cold-after requires `cold` or `standard`, not `{}`", class.name());
                     return Err(usage(text));
                 }
             };
@@ -137,15 +137,15 @@ pub(crate) async fn class(
             let show = async |path: &String| {
                 let status = cluster.class_of(path).await?;
                 let from = match &status.from {
-                    from if from.is_empty() => "as it was stored".to_owned(),
-                    from if from == path => "its own".to_owned(),
-                    from => format!("from {}", escaped(from)),
+                    from if from.is_empty() => "as originally stored".to_owned(),
+                    from if from == path => "set on this path".to_owned(),
+                    from => format!("inherited from {}", escaped(from)),
                 };
                 let mut text = format!("{}: {}, {from}", escaped(path), kept(&status));
                 let mut value = class_json(path, &status);
                 if status.keeping.class == StorageClass::Cold {
                     let all = follow(cluster, path, async |_| Ok(true)).await?;
-                    text.push_str(&format!(": {} coded", share(all.coded_bytes, all.bytes)));
+                    text.push_str(&format!(": {} erasure-coded", share(all.coded_bytes, all.bytes)));
                     (value["bytes"], value["coded_bytes"]) = (all.bytes.into(), all.coded_bytes.into());
                     value["not_encoded_bytes"] =
                         reasons(&all).into_iter().map(|(key, bytes, _)| (key, bytes)).collect();
@@ -168,11 +168,12 @@ async fn note_missing_servers(cluster: &Cluster, out: Output, replicas: u8) -> R
         return Ok(());
     }
     out.note(&format!(
-        "the class asks for {replicas} replicas, but only {live} chunkservers are live; it takes full effect when the others are back"
+        "the class requires {replicas} replicas, but only {live} chunkservers are live; it takes full \
+            effect when the others are back"
     ))
 }
 
-/// `1.2 of 3.4 TiB`.
+/// Formats a fraction of a size, such as `1.2 of 3.4 TiB`.
 fn share(part: u64, whole: u64) -> String {
     let (part, whole) = (output::size(part), output::size(whole));
     match part.split_once(' ') {
@@ -181,14 +182,14 @@ fn share(part: u64, whole: u64) -> String {
     }
 }
 
-/// `standard, 3 replicas`.
+/// Formats a class with its replica count, such as `standard, 3 replicas`.
 pub(super) fn kept(status: &ClassStatus) -> String {
     let replicas = status.keeping.replicas;
     let name = status.keeping.class.name();
     match (replicas, status.cold_after_ms) {
-        (_, Some(0)) => format!("{name} at once, {replicas} replicas before"),
-        (_, Some(ms)) => format!("{name} after {}, {replicas} replicas before", as_time(ms)),
-        // A directory of which nothing was said.
+        (_, Some(0)) => format!("{name} immediately, {replicas} replicas until encoded"),
+        (_, Some(ms)) => format!("{name} after {}, {replicas} replicas until encoded", as_time(ms)),
+        // A directory on which no replica count was set.
         (0, _) => name.to_owned(),
         (1, _) => format!("{name}, 1 replica"),
         _ => format!("{name}, {replicas} replicas"),
@@ -200,15 +201,15 @@ pub(super) fn class_json(path: &str, status: &ClassStatus) -> Value {
         "path": path, "class": status.keeping.class.name(), "replicas": status.keeping.replicas,
         "from": Some(&status.from).filter(|from| !from.is_empty()),
     });
-    // Programs compare the objects of the other classes whole.
+    // Add the key only when it applies, because programs compare the whole object for other classes.
     if let Some(ms) = status.cold_after_ms {
         value["cold_after_ms"] = ms.into();
     }
     value
 }
 
-/// Goes through the files at and below a path, and stays with each page of them until `is_over` says so. Returns the sums of what is missing,
-/// held and coded.
+/// Pages through the files at and below `path`, polling each page until `is_over` accepts it. Returns the
+/// totals of all pages.
 async fn follow(
     cluster: &Cluster,
     path: &str,
@@ -254,10 +255,10 @@ fn reasons(all: &ClassProgress) -> [(&'static str, u64, &'static str); 5] {
     ]
 }
 
-/// How much is erasure-coded at and below a path, and how much is not and why.
+/// Describes how much data at and below `path` is erasure-coded, and why the rest is not.
 async fn coded(cluster: &Cluster, path: &str) -> Result<String> {
     let all = follow(cluster, path, async |_| Ok(true)).await?;
-    let text = format!("{}: {} coded", escaped(path), share(all.coded_bytes, all.bytes));
+    let text = format!("{}: {} erasure-coded", escaped(path), share(all.coded_bytes, all.bytes));
     let rest = all.bytes.saturating_sub(all.coded_bytes);
     if rest == 0 {
         return Ok(text);
@@ -275,7 +276,7 @@ async fn coded(cluster: &Cluster, path: &str) -> Result<String> {
     Ok(format!("{text}; {} cannot be erasure-coded now, and keeps its replicas{why}", output::size(rest)))
 }
 
-/// Waits until the files at and below a path are kept as their class says.
+/// Waits until the files at and below `path` are stored according to their class.
 async fn settle(cluster: &Cluster, out: Output, path: &str, until: Option<Instant>) -> Result<()> {
     let is_over = async |page: &ClassProgress| {
         if page.pending == 0 {
@@ -286,12 +287,12 @@ async fn settle(cluster: &Cluster, out: Output, path: &str, until: Option<Instan
             && cluster.class_of(path).await?.keeping.replicas >= goal
         {
             return Err(Exit::Unavailable.because(format!(
-                "the class is set, but {path} needs {goal} chunkservers with room; start more"
+                "the class is set, but {path} needs {goal} chunkservers with free space; start more"
             )));
         }
         if until.is_some_and(|until| Instant::now() >= until) {
             return Err(Exit::Unavailable.because(format!(
-                "the class is set, and data of {path} still moves: at least {} chunks",
+                "the class is set, but data of {path} is still moving: at least {} chunks remain",
                 page.pending
             )));
         }
@@ -303,31 +304,32 @@ async fn settle(cluster: &Cluster, out: Output, path: &str, until: Option<Instan
     }
     if held > 0 {
         out.note(&format!(
-            "{}: what snapshots have of it stays as well kept as it was, until they are deleted",
+            "{}: data that snapshots use keeps its previous redundancy until they are deleted",
             escaped(path)
         ))?;
     }
     match missing {
         0 => Ok(()),
         _ => Err(Exit::Unavailable.because(format!(
-            "the class is set, but {missing} chunks of {path} are on no chunkserver that is here; see `cairn fsck`"
+            "the class is set, but {missing} chunks of {path} are on no live chunkserver; see `cairn fsck`"
         ))),
     }
 }
 
-/// Where files are in memory alone. What comes from there to another place has to be on disks before anybody is told that it is there.
+/// The paths with the class `scratch`, whose data is only in memory. Data that is moved or copied out of them
+/// must reach disk before the command reports success.
 pub(crate) struct Scratch<'a> {
     cluster: &'a Cluster,
     out: Output,
-    /// With slashes at their ends.
+    /// Each has a trailing slash.
     paths: Vec<String>,
 }
 
 impl Scratch<'_> {
-    /// As it is before anything is moved.
+    /// Fetches the scratch paths. Call this before moving anything.
     pub(crate) async fn find(cluster: &Cluster, out: Output) -> Result<Scratch<'_>> {
         let classes = match cluster.classes().await {
-            // A master that knows no classes.
+            // The master predates storage classes.
             Err(ClientError::Master(MasterError::Protocol(_))) => Vec::new(),
             classes => classes?,
         };
@@ -335,7 +337,8 @@ impl Scratch<'_> {
         Ok(Scratch { cluster, out, paths: scratch.map(|said| join(&said.from, "")).collect() })
     }
 
-    /// Waits until no power cut takes what came from one path to another, for as long as that gets on.
+    /// Waits until data that came from `from` to `to` would survive a power loss. Fails if the copy to disk
+    /// stops making progress.
     pub(crate) async fn secure(&self, from: &str, to: &str) -> Result<()> {
         let from = join(from, "");
         if !self.paths.iter().any(|path| path.starts_with(&from) || from.starts_with(path)) {
@@ -349,7 +352,7 @@ impl Scratch<'_> {
             }
             if page.in_memory > 0 && last.1.elapsed() >= patience {
                 return Err(Exit::Unavailable
-                    .because("it is still in memory alone; `cairn status` says why nothing is copied"));
+                    .because("it is still only in memory; run `cairn status` to see why it is not being copied"));
             }
             Ok(page.in_memory == 0)
         };
@@ -358,18 +361,18 @@ impl Scratch<'_> {
             return class_fallback::warn_unconfirmed(self.out, to);
         }
         match followed
-            .map_err(|error| error.context(format!("{to}: is there, but not safe from a power cut yet")))?
+            .map_err(|error| error.context(format!("{to}: exists, but is not yet safe from power loss")))?
             .missing
         {
             0 => Ok(()),
             missing => Err(Exit::Unavailable.because(format!(
-                "{to}: is there, but {missing} chunks of it are on no chunkserver that is here; see `cairn fsck`"
+                "{to}: exists, but {missing} of its chunks are on no live chunkserver; see `cairn fsck`"
             ))),
         }
     }
 }
 
-/// What a class wants its replicas on, if not any disk will do.
+/// Returns the medium that a class requires, or `None` if any disk will do.
 fn medium_of(class: StorageClass) -> Option<Medium> {
     match class {
         StorageClass::Hot => Some(Medium::Ssd),
@@ -383,14 +386,14 @@ fn servers_with(status: &ClusterStatus, medium: Medium) -> usize {
     status.servers.iter().filter(|server| server.live && server.volumes.iter().any(has)).count()
 }
 
-/// What the class of a medium means in this cluster.
+/// Describes the class that uses `medium`, with the number of chunkservers that offer it.
 fn about(status: &ClusterStatus, medium: Medium) -> String {
     let (place, what) = match medium {
-        Medium::Ram => ("in memory, until all machines that have it lose power", "any for it"),
+        Medium::Ram => ("in memory, lost if all machines with a replica lose power", "memory for it"),
         _ => ("on SSDs", "any"),
     };
     match servers_with(status, medium) {
-        0 => format!("{place}: no chunkserver has {what}, so it is kept as `standard`"),
+        0 => format!("{place}: no chunkserver has {what}, so it is stored as `standard`"),
         1 => format!("{place}: 1 chunkserver has {what}"),
         count => format!("{place}: {count} chunkservers have {what}"),
     }
@@ -407,10 +410,10 @@ async fn list(cluster: &Cluster, out: Output) -> Result<()> {
     ];
     let mut text: String = about.iter().map(|(name, about)| format!("{name:<9} {about}\n")).collect();
     if classes.is_empty() {
-        text.push_str("Nothing has a class: files are kept as they were stored.");
+        text.push_str("No class is set on any path: files stay as originally stored.");
     } else {
         let rows = classes.iter().map(|class| vec![escaped(&class.from).into_owned(), kept(class)]);
-        text.push_str(&output::table(&["PATH", "IS KEPT"], rows.collect(), &[]));
+        text.push_str(&output::table(&["PATH", "CLASS"], rows.collect(), &[]));
     }
     let said: Vec<Value> = classes.iter().map(|class| class_json(&class.from, class)).collect();
     let cold = cold_json(&status);

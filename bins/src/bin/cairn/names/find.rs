@@ -1,4 +1,4 @@
-//! `cairn find`: what is below a path and is as asked for.
+//! `cairn find`: lists the entries below a path that match all given conditions.
 
 use std::str::FromStr;
 
@@ -15,10 +15,10 @@ use super::{base_name, now_ms, pattern};
 use crate::args::{FindArgs, KindArg};
 use crate::copy::results::{Tally, each};
 
-/// A number as it is.
+/// A number without a unit.
 pub(crate) type Amount = f64;
 
-/// More (`+`), less (`-`) or just so much.
+/// A comparison with a value: greater (`+`), less (`-`) or equal.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Compared<T> {
     order: Option<std::cmp::Ordering>,
@@ -36,7 +36,7 @@ impl<T: FromStr> FromStr for Compared<T> {
             _ => (None, text),
         };
         let than =
-            number.parse().map_err(|_| format!("{text:?} is no amount; give one such as 10, +10 or -10"))?;
+            number.parse().map_err(|_| format!("{text:?} is not a valid amount; use a form such as 10, +10 or -10"))?;
         Ok(Compared { order, than })
     }
 }
@@ -49,7 +49,7 @@ impl Compared<ByteSize> {
 }
 
 impl Compared<Amount> {
-    /// Whether so much has passed: without a sign, in whole units.
+    /// Compares an elapsed time. Without a sign, only whole units are compared.
     fn has_passed(&self, amount: f64) -> bool {
         match self.order {
             Some(std::cmp::Ordering::Greater) => amount > self.than,

@@ -1,4 +1,5 @@
-//! Commands on names: here mkdir, mv, rm and restore, and what all of them know of paths.
+//! Namespace commands. This module has `mkdir`, `mv`, `rm` and `restore`, and the path helpers that all
+//! commands share.
 
 pub(crate) mod attributes;
 pub(crate) mod class;
@@ -43,7 +44,7 @@ pub(crate) async fn mkdir(cluster: &Cluster, out: Output, args: MkdirArgs) -> Re
     each(out, &args.paths.all, "made", make).await
 }
 
-/// `base` itself, or `name` inside of it if it is a directory.
+/// Returns `base/name` if `base` is a directory, and otherwise `base`.
 pub(crate) async fn into_directory(cluster: &Cluster, base: &str, name: &str) -> Result<String> {
     match if_there(cluster, without_slash(base)).await? {
         Some(status) if status.directory => Ok(join(base, name)),
@@ -51,16 +52,16 @@ pub(crate) async fn into_directory(cluster: &Cluster, base: &str, name: &str) ->
         Some(_) => {
             Err(ClientError::Master(MasterError::NotADirectory(without_slash(base).to_owned())).into())
         }
-        None => Err(usage(format!("{base}: no such directory; make it with `cairn mkdir -p` first"))),
+        None => Err(usage(format!("{base}: no such directory; create it with `cairn mkdir -p` first"))),
     }
 }
 
-/// `directory/name`.
+/// Returns `directory/name`.
 pub(crate) fn join(directory: &str, name: &str) -> String {
     format!("{}/{name}", directory.trim_end_matches('/'))
 }
 
-/// The directory whose contents `path` means: `data` for `data/.`, as `cp` has it.
+/// Returns the directory if `path` means its contents, as `data/.` does for cp(1).
 pub(crate) fn contents_of(path: &str) -> Option<&str> {
     path.trim_end_matches('/').strip_suffix("/.").map(|directory| match directory.trim_end_matches('/') {
         "" => "/",
@@ -74,12 +75,12 @@ pub(crate) fn base_name(path: &str) -> Result<&str> {
         .rsplit('/')
         .next()
         .filter(|name| !name.is_empty())
-        .ok_or_else(|| usage(format!("{path:?} names no file")))
+        .ok_or_else(|| usage(format!("{path:?} has no file name")))
 }
 
 pub(crate) async fn mv(cluster: &Cluster, out: Output, args: MvArgs) -> Result<()> {
     check_target(cluster, args.from.len(), &args.to, args.no_target_directory).await?;
-    // `-f` replaces what was there before, not what this command has put there.
+    // `-f` replaces only files that existed before, not those that this command moved.
     let mut moved = HashMap::new();
     let scratch = Scratch::find(cluster, out).await?;
     let rename = async |from: &String| {
@@ -89,7 +90,7 @@ pub(crate) async fn mv(cluster: &Cluster, out: Output, args: MvArgs) -> Result<(
             into_directory(cluster, &args.to, base_name(from)?).await?
         };
         if let Some(first) = moved.get(&to) {
-            let text = format!("{from}: not moved to {to}, where this command has put {first}");
+            let text = format!("{from}: not moved to {to}, where this command has already put {first}");
             return Err(Exit::Refused.because(text));
         }
         let done = cluster.rename(from, &to, args.force).await;
@@ -99,13 +100,13 @@ pub(crate) async fn mv(cluster: &Cluster, out: Output, args: MvArgs) -> Result<(
         told
     };
     let done = each(out, &args.from, "moved", rename).await;
-    // All go to disks at the same time.
+    // Wait only after all renames, so that scratch data is copied to disk concurrently.
     let moved: Vec<(String, String)> = moved.into_iter().collect();
-    each(out, &moved, "made safe", async |(to, from)| scratch.secure(from, to).await).await?;
+    each(out, &moved, "made durable", async |(to, from)| scratch.secure(from, to).await).await?;
     done
 }
 
-/// Refuses several sources for a target that is no directory, or is not to be taken for one.
+/// Rejects multiple sources if the target is not a directory, or if `-T` was given.
 pub(crate) async fn check_target(
     cluster: &Cluster,
     sources: usize,
@@ -116,10 +117,10 @@ pub(crate) async fn check_target(
         return Ok(());
     }
     if itself {
-        return Err(usage("-T takes one source: the target is to be that one"));
+        return Err(usage("-T takes one source, because it names the destination itself"));
     }
     if !is_directory(cluster, target).await? {
-        return Err(usage(format!("{target}: not a directory; several sources need one")));
+        return Err(usage(format!("{target}: not a directory; multiple sources need a target directory")));
     }
     Ok(())
 }
@@ -129,7 +130,7 @@ pub(crate) async fn is_directory(cluster: &Cluster, path: &str) -> Result<bool> 
     Ok(if_there(cluster, without_slash(path)).await?.is_some_and(|status| status.directory))
 }
 
-/// What is at `path`, if anything.
+/// Returns the status of `path`, or `None` if it does not exist.
 pub(crate) async fn if_there(cluster: &Cluster, path: &str) -> Result<Option<FileStatus>> {
     match cluster.stat(path).await {
         Ok(status) => Ok(Some(status)),
@@ -173,25 +174,27 @@ pub(crate) async fn restore(cluster: &Cluster, out: Output, args: RestoreArgs) -
         Ok(restored) => restored,
     };
     out.result(&restored, &json!({ "path": restored }))?;
-    // Who names an entry by its number does not say where it was.
+    // The original path is unknown if the entry was named by its number, so assume that it may have been
+    // scratch.
     Scratch::find(cluster, out).await?.secure(if path.is_empty() { "/" } else { &path }, &restored).await
 }
 
-/// What to do about something that can't be brought back. `path` is empty if its number was given.
+/// Adds a remedy to the error of a failed restore. `path` is empty if the entry was named by its number.
 async fn unrestored(cluster: &Cluster, path: &str, is_elsewhere: bool, error: ClientError) -> anyhow::Error {
     let is_not_in_trash = error.reason() == Some(cairn_core::error::Reason::NotInTrash);
     match error {
         ClientError::Master(MasterError::AlreadyExists(path)) => {
-            let text = format!("{path}: already exists (use --to PATH to bring it back to another path)");
+            let text = format!("{path}: already exists (use --to PATH to restore to another path)");
             Exit::Refused.because(text)
         }
-        // What is not in the trash is called so; a path alone is that of a directory that it needs.
+        // The error for a missing trash entry ends with " in the trash". A bare path is a missing parent
+        // directory.
         ClientError::Master(MasterError::NotFound(gone))
             if !is_elsewhere && gone.starts_with('/') && !is_not_in_trash =>
         {
             usage(format!(
-                "{gone}, where it was, is gone: use --to PATH to bring it back to another path, or have that directory again with `cairn mkdir \
-                 -p` or `cairn restore {gone}`"
+                "{gone}, the original parent directory, no longer exists: use --to PATH to restore to another path, \
+            or recreate it with `cairn mkdir -p` or `cairn restore {gone}`"
             ))
         }
         _ if is_not_in_trash => match deleted_with(cluster, path).await {
@@ -204,19 +207,19 @@ async fn unrestored(cluster: &Cluster, path: &str, is_elsewhere: bool, error: Cl
     }
 }
 
-/// The directory in the trash with which something went.
+/// Returns the directory in the trash that contained `path`.
 async fn deleted_with(cluster: &Cluster, path: &str) -> Option<String> {
     let mut listing = cluster.trash();
     let mut found = None;
     while let Ok(Some(entries)) = listing.next_page().await {
-        // Of several the latest one comes last.
+        // The most recent entry comes last.
         let above = entries.into_iter().rfind(|entry| path.starts_with(&join(&entry.path, "")));
         found = above.map(|entry| entry.path).or(found);
     }
     found
 }
 
-/// `to` itself, or in it under its old name if it is a directory.
+/// Returns the restore destination: `to`, or the entry's original name inside `to` if that is a directory.
 async fn restored_to(cluster: &Cluster, to: &str, entry: Option<TrashId>, path: &str) -> Result<String> {
     let Some(id) = entry else { return into_directory(cluster, to, base_name(path)?).await };
     let mut listing = cluster.trash();
@@ -259,7 +262,7 @@ pub(crate) async fn list_trash(cluster: &Cluster, out: Output) -> Result<()> {
     if rows.is_empty() {
         return out.say("The trash is empty.");
     }
-    let header = ["NUMBER", "DELETED", "GONE FOR GOOD AT", "ON DISKS", "BY", "PATH"];
+    let header = ["NUMBER", "DELETED", "EXPIRES", "ON DISK", "BY", "PATH"];
     out.result(&output::table(&header, rows, &[0, 3]), &Value::Null)
 }
 

@@ -1,4 +1,4 @@
-//! What there is to know of a file: `stat`, `checksum`, `sha256sum`.
+//! Commands that inspect files: `stat`, `checksum`, `sha256sum`.
 
 use std::cell::Cell;
 
@@ -29,7 +29,7 @@ pub(crate) async fn stat(cluster: &Cluster, out: Output, args: Paths) -> Result<
         } else {
             extents(cluster, path, status.length).await?
         };
-        // Masters of earlier releases know of no classes.
+        // Masters of earlier releases do not support storage classes.
         let class = cluster.class_of(path).await.ok().filter(|class| !class.from.is_empty());
         let mut value = status_json(&status);
         value["class"] = class.as_ref().map(|class| class::class_json(path, class)).into();
@@ -67,15 +67,15 @@ fn stat_text(
     let content = if status.directory {
         format!("{} entries", status.length)
     } else if status.kind == FileKind::Link {
-        format!("leads to {}", status.notes)
+        format!("link to {}", status.notes)
     } else if status.kind != FileKind::Regular {
-        format!("a device, a pipe or a socket {}", status.notes).trim_end().to_owned()
+        format!("device, pipe or socket {}", status.notes).trim_end().to_owned()
     } else if status.growing {
         format!("{} bytes, open for appends", status.length)
     } else if let Some(crc) = status.known_crc() {
         format!("{} bytes, crc32 {crc:08x}", status.length)
     } else {
-        format!("{} bytes, checksum not known", status.length)
+        format!("{} bytes, checksum unknown", status.length)
     };
     let mut text = format!(
         "{}\n  {}  {}:{}  {content}  modified {}",
@@ -90,7 +90,7 @@ fn stat_text(
         text.push_str(&format!("\n  replication {}, chunks of {chunk}", status.replication));
     }
     if let Some(class) = class {
-        text.push_str(&format!("\n  class {}, said of {}", class::kept(class), escaped(&class.from)));
+        text.push_str(&format!("\n  class {}, set on {}", class::kept(class), escaped(&class.from)));
     }
     if !extents.is_empty() {
         let rows = extents.iter().map(|extent| {
@@ -107,7 +107,7 @@ fn stat_text(
                 extent.chunk.version.to_string(),
                 match &extent.group {
                     _ if !places.is_empty() => places.join(" "),
-                    Some(group) if group.there >= group.code.data => "none, but its group".into(),
+                    Some(group) if group.there >= group.code.data => "none; readable from its stripe".into(),
                     _ => "NONE LIVE".into(),
                 },
                 extent.group.as_deref().map(cold::group_text).unwrap_or_default(),
@@ -125,7 +125,8 @@ pub(crate) async fn checksum(cluster: &Cluster, out: Output, args: ChecksumArgs)
     let different = Cell::new(0);
     let sum = async |path: &String| {
         let status = file_at(cluster, path).await?;
-        // Nobody keeps a sum of what is not over yet, and only who may read a file is told the one that is kept.
+        // The master has no checksum for a file that is still growing, and reveals one only to users that may
+        // read the file.
         let (kept, mut read) = (status.known_crc(), None);
         if kept.is_none() || args.verify {
             let bar = out.progress(path, Some(status.length));
@@ -145,21 +146,21 @@ pub(crate) async fn checksum(cluster: &Cluster, out: Output, args: ChecksumArgs)
     match different.get() {
         0 => summed,
         different => {
-            // What could not be read was told; what is wrong weighs more.
-            Err(Exit::Failed.because(format!("{different} files differ from their checksums")))
+            // Read errors were already reported. A mismatch is more serious, so it determines the result.
+            Err(Exit::Failed.because(format!("{different} files do not match their checksums")))
         }
     }
 }
 
-/// What a path leads to, which must be no directory.
+/// Returns the status of a file, following links. Fails for a directory.
 async fn file_at(cluster: &Cluster, path: &str) -> Result<FileStatus> {
     match cluster.stat_target(path).await? {
-        status if status.directory => Err(usage(format!("{path}: is a directory; name files"))),
+        status if status.directory => Err(usage(format!("{path}: is a directory; specify files"))),
         status => Ok(status),
     }
 }
 
-/// Reads a whole file and sums it.
+/// Reads a whole file and returns its CRC32.
 pub(crate) async fn read_crc(cluster: &Cluster, path: &str, bar: &indicatif::ProgressBar) -> Result<u32> {
     let mut reader = cluster.open(path).await?;
     let mut hasher = crc32fast::Hasher::new();

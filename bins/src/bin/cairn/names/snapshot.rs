@@ -1,4 +1,4 @@
-//! `snapshot`: how directories were.
+//! `cairn snapshot`: creates, lists, compares, restores and schedules directory snapshots.
 
 use anyhow::Result;
 use cairn_common::exit::Exit;
@@ -91,10 +91,11 @@ pub(crate) enum SnapshotCommand {
     },
 }
 
-/// Where they are, below a directory.
+/// The name under which a directory's snapshots appear in it.
 pub(crate) const DIRECTORY: &str = ".snapshot";
 
-/// So many snapshots of one second get a name: a directory has no more.
+/// The highest suffix for snapshots created within one second. A directory cannot have more snapshots than
+/// this.
 const NAMES: u32 = 256;
 
 pub(crate) async fn snapshot(cluster: &Cluster, out: Output, command: SnapshotCommand) -> Result<()> {
@@ -108,7 +109,7 @@ pub(crate) async fn snapshot(cluster: &Cluster, out: Output, command: SnapshotCo
         SnapshotCommand::Delete { path, names, dry_run: true } => {
             let bytes = cluster.weigh_snapshots(&path, &names).await?;
             let text = format!(
-                "{} would be given back, all replicas counted. Nothing was deleted.",
+                "{} would be freed, counting all replicas. Nothing was deleted.",
                 output::size(bytes)
             );
             out.result(&text, &json!({ "path": path, "names": names, "frees_bytes": bytes, "dry_run": true }))
@@ -126,7 +127,7 @@ pub(crate) async fn snapshot(cluster: &Cluster, out: Output, command: SnapshotCo
             let kept = named(keep_as, "before-restore-", restore).await?;
             let at = join(&join(&path, DIRECTORY), &kept);
             out.say(&format!(
-                "{} is as it was in {}. What was there is in {}.",
+                "Restored {} to snapshot {}. Its previous state is in {}.",
                 escaped(&path),
                 escaped(&name),
                 escaped(&at)
@@ -139,7 +140,7 @@ pub(crate) async fn snapshot(cluster: &Cluster, out: Output, command: SnapshotCo
             cluster.rename_snapshot(&path, &from, &to).await?;
             if before.iter().any(|snapshot| snapshot.name == from && snapshot.by_schedule) {
                 out.note(&format!(
-                    "{}: stays until somebody deletes it; the schedule counts it no more",
+                    "{}: is no longer part of the schedule, and stays until it is deleted",
                     escaped(&to)
                 ))?;
             }
@@ -175,7 +176,8 @@ fn tell(out: Output, Difference { kind, path, from, .. }: &Difference) -> Result
     }
 }
 
-/// Has `make` make a snapshot, and returns its name. Without one it gets the time, and a number if there are several in one second.
+/// Calls `make` to create a snapshot, and returns its name. The default name is the time, with a numeric
+/// suffix if that is taken.
 async fn named(
     name: Option<String>,
     prefix: &str,
@@ -194,7 +196,7 @@ async fn named(
     }
 }
 
-/// What a snapshot is called that nobody names: the time, without what shells take apart.
+/// Returns the default snapshot name: the current time, without spaces or colons.
 fn now() -> String {
     output::time(UnixMs(now_ms())).replace(' ', "T").replace(':', "-")
 }
@@ -214,7 +216,7 @@ async fn list(cluster: &Cluster, out: Output, path: Option<String>) -> Result<()
     for of in &schedules {
         let Schedule { hourly, daily, weekly } = of.schedule;
         text.push_str(&format!(
-            "\nOf {} there are always the last {hourly} hours, {daily} days and {weekly} weeks.",
+            "\nSchedule of {}: keep {hourly} hourly, {daily} daily and {weekly} weekly snapshots.",
             escaped(&of.path)
         ));
     }
@@ -232,7 +234,7 @@ async fn list(cluster: &Cluster, out: Output, path: Option<String>) -> Result<()
     out.result(&text, &json!({ "snapshots": made.collect::<Vec<_>>(), "kept": kept.collect::<Vec<_>>() }))
 }
 
-/// `rm --snapshots`. Nothing brings them back, so nothing is deleted unless all can be.
+/// `rm --snapshots`. Deleted snapshots cannot be restored, so all paths are checked before any is deleted.
 pub(crate) async fn rm(cluster: &Cluster, out: Output, args: RmArgs) -> Result<()> {
     let is_spared =
         |error: &ClientError| args.force && matches!(error, ClientError::Master(MasterError::NotFound(_)));
@@ -266,7 +268,8 @@ pub(crate) async fn rm(cluster: &Cluster, out: Output, args: RmArgs) -> Result<(
     each(out, &args.paths.all, "deleted", remove).await
 }
 
-/// Runs `copy` for how a directory is now: it gets the path of a snapshot, which goes in the end. If this process is killed, so does what is at `hidden`.
+/// Runs `copy` with the path of a temporary snapshot of `path`, and then deletes the snapshot. If this
+/// process is killed, the master also deletes `hidden`.
 pub(crate) async fn frozen(
     cluster: &Cluster,
     path: &str,
@@ -280,7 +283,7 @@ pub(crate) async fn frozen(
     copied?;
     ended.map_err(|error| {
         let text = format!(
-            "the copy is made, but snapshot {name} of {path} may be there for another minute: {error}"
+            "the copy is complete, but snapshot {name} of {path} may remain for another minute: {error}"
         );
         Exit::Unavailable.because(text)
     })

@@ -1,4 +1,4 @@
-//! `cairn doctor`: whether this machine can run its daemons well, and what to change.
+//! `cairn doctor`: checks whether this machine is fit to run its daemons, and suggests fixes.
 
 use std::fmt::Display;
 use std::fs::File;
@@ -19,24 +19,24 @@ use serde_json::json;
 
 use crate::args::DoctorArgs;
 
-/// Where packages put the daemons' settings.
+/// The daemons' configuration files in a packaged installation.
 const MASTER: &str = "/etc/cairn/master.yaml";
 const CHUNKSERVER: &str = "/etc/cairn/chunkserver.yaml";
-/// A disk that takes longer to sync a small write slows down every change. Spinning disks take about ten.
+/// A disk that takes longer to sync a small write slows down every change. Spinning disks take about 10 ms.
 const SLOW_SYNC: Duration = Duration::from_millis(30);
 const SYNCS: usize = 9;
-/// Daemons with fewer open files and connections refuse clients.
+/// With a lower file descriptor limit, daemons may have to reject clients.
 const FEW_FILES: u64 = 8_192;
 const CONNECTS_WITHIN: Duration = Duration::from_secs(3);
-/// Files from so far in the future were written by a clock that was right, or this one is wrong.
+/// Files dated further in the future indicate that the clock is wrong.
 const AHEAD: Duration = Duration::from_secs(300);
-/// File systems whose files are gone after a restart, or may be, or are not on this machine.
+/// File systems that lose, or may lose, their files on a restart, or that are not local.
 const UNFIT: [(i64, &str); 5] = [
-    (0x0102_1994, "tmpfs, which is memory"),
-    (0x8584_58f6, "ramfs, which is memory"),
-    (0x794c_7630, "overlayfs, which goes with its container"),
-    (0x6969, "NFS, which may lose what was synced"),
-    (0xff53_4d42, "CIFS, which may lose what was synced"),
+    (0x0102_1994, "tmpfs, which is in memory"),
+    (0x8584_58f6, "ramfs, which is in memory"),
+    (0x794c_7630, "overlayfs, which is deleted with its container"),
+    (0x6969, "NFS, which may lose synced data"),
+    (0xff53_4d42, "CIFS, which may lose synced data"),
 ];
 
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -79,7 +79,8 @@ impl Doctor {
         self.tell(about, State::Advice, finding, remedy)
     }
 
-    /// A data directory, of which `reserve` bytes stay free. Returns the process that has it.
+    /// Checks a data directory in which `reserve` bytes must stay free. Returns the ID of the process that
+    /// has locked it.
     fn directory(&mut self, about: &str, path: &Path, reserve: u64) -> Result<Option<u32>> {
         let shown = path.display();
         let metadata = match std::fs::metadata(path) {
@@ -87,14 +88,14 @@ impl Doctor {
             Ok(_) => {
                 self.problem(
                     about,
-                    format!("{shown} is no directory"),
-                    "name an empty directory in the settings",
+                    format!("{shown} is not a directory"),
+                    "set an empty directory in the configuration",
                 )?;
                 return Ok(None);
             }
             Err(error) => {
                 let remedy =
-                    "mount its disk, or make the directory and give it to the user that the daemon runs as";
+                    "mount its disk, or create the directory and make the daemon's user its owner";
                 self.problem(about, format!("{shown}: {error}"), remedy)?;
                 return Ok(None);
             }
@@ -104,7 +105,7 @@ impl Doctor {
             self.problem(
                 about,
                 format!("{shown} is mounted read-only"),
-                "look for errors of the disk with `dmesg`",
+                "check `dmesg` for disk errors",
             )?;
         }
         if let Some((_, what)) = UNFIT.iter().find(|(magic, _)| *magic == kind) {
@@ -114,14 +115,14 @@ impl Doctor {
         match free < reserve.saturating_mul(2) {
             true => self.problem(
                 about,
-                format!("{shown} has {} free, and {} of that stay free", size(free), size(reserve)),
-                "free space, or use a larger disk",
+                format!("{shown} has {} free, of which {} is reserved", size(free), size(reserve)),
+                "free some space, or use a larger disk",
             )?,
             false => self.good(about, format!("{shown} has {} free", size(free)))?,
         }
         if space.f_files > 0 && space.f_ffree < 100_000 {
-            let finding = format!("{shown} has room for {} more files only", space.f_ffree);
-            self.advise(about, finding, "each chunk takes two; make the file system anew with more inodes")?;
+            let finding = format!("{shown} has only {} free inodes", space.f_ffree);
+            self.advise(about, finding, "each chunk needs two; recreate the file system with more inodes")?;
         }
         self.clock_of(about, path)?;
         match sync_time(path) {
@@ -130,7 +131,7 @@ impl Doctor {
                 self.advise(
                     about,
                     finding,
-                    "every change waits for that; use a disk with a protected cache, or an SSD",
+                    "every change waits for a sync; use an SSD, or a disk with a power-protected cache",
                 )?;
             }
             Ok(median) => {
@@ -140,14 +141,15 @@ impl Doctor {
                 )?;
             }
             Err(error) => {
-                let remedy = "run this as the daemon's user, such as `sudo -u cairn cairn doctor`, or give it the directory";
+                let remedy = "run this as the daemon's user (`sudo -u cairn cairn doctor`), or make that user the owner";
                 self.problem(about, format!("{shown} can't be written: {error}"), remedy)?;
             }
         }
         Ok(holder(&metadata))
     }
 
-    /// A clock that was set back makes new files older than old ones.
+    /// Checks for files dated in the future. A clock that was set back makes new files look older than old
+    /// ones.
     fn clock_of(&mut self, about: &str, path: &Path) -> Result<()> {
         let files = std::fs::read_dir(path).into_iter().flatten().flatten();
         let youngest = files.filter_map(|file| file.metadata().ok()?.modified().ok()).max();
@@ -155,25 +157,26 @@ impl Doctor {
         match ahead.filter(|ahead| *ahead > AHEAD) {
             Some(ahead) => {
                 let finding =
-                    format!("{} has files from {} s in the future", path.display(), ahead.as_secs());
+                    format!("{} has files dated {} s in the future", path.display(), ahead.as_secs());
                 self.problem(
                     about,
                     finding,
-                    "this machine's clock is wrong: have chrony or systemd-timesyncd set it",
+                    "this machine's clock is wrong: synchronize it with chrony or systemd-timesyncd",
                 )
             }
             None => Ok(()),
         }
     }
 
-    /// An address to listen on. `held`: the daemon runs, so that it is right if its port is taken.
+    /// Checks a listen address. `held` means that the daemon is running, so its port is expected to be in
+    /// use.
     fn listen(&mut self, about: &str, key: &str, address: &str, held: bool) -> Result<()> {
         let Some(found) = resolve(address) else { return Ok(()) };
         match TcpListener::bind(found) {
-            Err(_) if held => self.good(about, format!("{key} {address} is served"))?,
+            Err(_) if held => self.good(about, format!("{key} {address} is in use by the daemon"))?,
             Err(error) => {
                 let remedy = format!(
-                    "choose another port, or see who has it with `ss -ltnp sport = :{}`",
+                    "choose another port, or find the process that uses it with `ss -ltnp sport = :{}`",
                     found.port()
                 );
                 self.problem(about, format!("{key} {address}: {error}"), &remedy)?;
@@ -182,12 +185,12 @@ impl Doctor {
         }
         if found.ip().is_loopback() && key == "listen" {
             let remedy = format!(
-                "for a cluster of several machines close it (`cairn-master secure`, `cairn-chunkserver join`), and set listen: 0.0.0.0:{0} and \
-                 advertise: HOST:{0}; an open one also needs insecure_any_interface: true, and a network where everyone may read and write \
-                 everything",
+                "for a multi-machine cluster, enable authentication (`cairn-master secure`, `cairn-chunkserver join`), \
+            and set listen: 0.0.0.0:{0} and advertise: HOST:{0}; an insecure cluster also needs \
+            insecure_any_interface: true, and gives full access to the whole network",
                 found.port()
             );
-            self.advise(about, format!("only this machine reaches {address}"), &remedy)?;
+            self.advise(about, format!("{address} is reachable only from this machine"), &remedy)?;
         }
         Ok(())
     }
@@ -197,31 +200,31 @@ impl Doctor {
             Some(found) => {
                 TcpStream::connect_timeout(&found, CONNECTS_WITHIN).map_err(|error| error.to_string())
             }
-            None => Err("the name has no address".to_owned()),
+            None => Err("the host name does not resolve".to_owned()),
         };
         match connected {
             Ok(_) => self.good(about, format!("the master at {address} can be reached")),
             Err(error) => {
-                let remedy = "start the master, or correct `masters`; firewalls must let its port through";
-                self.problem(about, format!("the master at {address} can't be reached: {error}"), remedy)
+                let remedy = "start the master, correct `masters`, or open its port in the firewall";
+                self.problem(about, format!("the master at {address} is unreachable: {error}"), remedy)
             }
         }
     }
 
-    /// Open files of the running daemon, else of what this shell starts.
+    /// Checks the file descriptor limit of the running daemon, or else of this process.
     fn limits(&mut self, about: &str, process: Option<u32>) -> Result<()> {
         let of = process.map_or("self".to_owned(), |process| process.to_string());
         let Ok(limits) = std::fs::read_to_string(format!("/proc/{of}/limits")) else { return Ok(()) };
         let line = limits.lines().find_map(|line| line.strip_prefix("Max open files"));
-        // The soft limit, then the hard one, up to which daemons go by themselves.
+        // The line has the soft limit and then the hard one. Daemons raise their soft limit to the hard one.
         let hard = line.and_then(|line| line.split_whitespace().nth(1)).and_then(|word| word.parse().ok());
         match hard.filter(|hard: &u64| *hard < FEW_FILES) {
             Some(hard) => self.advise(
                 about,
-                format!("{hard} open files and connections are permitted"),
+                format!("the limit on open files and connections is only {hard}"),
                 "raise LimitNOFILE in its systemd unit, or `ulimit -n`",
             ),
-            None => self.good(about, "enough open files are permitted"),
+            None => self.good(about, "the limit on open files is sufficient"),
         }
     }
 
@@ -229,11 +232,11 @@ impl Doctor {
         let asked =
             Command::new("timedatectl").args(["show", "--property=NTPSynchronized", "--value"]).output();
         let told = asked.map(|output| String::from_utf8_lossy(&output.stdout).trim().to_owned());
-        let remedy = "have chrony or systemd-timesyncd set it: users see its time on files";
+        let remedy = "synchronize it with chrony or systemd-timesyncd, because file times come from it";
         match told.as_deref() {
-            Ok("yes") => self.good("clock", "it is kept right"),
-            Ok("no") => self.advise("clock", "nothing keeps it right", remedy),
-            _ => self.advise("clock", "whether something keeps it right is not known", remedy),
+            Ok("yes") => self.good("clock", "synchronized"),
+            Ok("no") => self.advise("clock", "not synchronized", remedy),
+            _ => self.advise("clock", "cannot tell whether it is synchronized", remedy),
         }
     }
 }
@@ -242,7 +245,7 @@ fn resolve(address: &str) -> Option<SocketAddr> {
     address.trim().to_socket_addrs().ok()?.next()
 }
 
-/// The process that has locked a directory, as daemons do.
+/// Returns the ID of the process that holds a `flock` on the directory, as a running daemon does.
 fn holder(directory: &std::fs::Metadata) -> Option<u32> {
     let locks = std::fs::read_to_string("/proc/locks").ok()?;
     let inode = format!(":{}", directory.ino());
@@ -254,7 +257,7 @@ fn holder(directory: &std::fs::Metadata) -> Option<u32> {
     lock.split_whitespace().nth(4)?.parse().ok()
 }
 
-/// How long a small write takes until it is durable: the median of several.
+/// Returns the median time to sync a small write.
 fn sync_time(directory: &Path) -> std::io::Result<Duration> {
     let mut file: File = tempfile::tempfile_in(directory)?;
     let mut times = Vec::with_capacity(SYNCS);
@@ -268,7 +271,7 @@ fn sync_time(directory: &Path) -> std::io::Result<Duration> {
     Ok(times[SYNCS / 2])
 }
 
-/// The settings that were named, else those of the package, if it is installed.
+/// Returns the configuration file that was named, or else the packaged one if it exists.
 fn settings(named: Option<PathBuf>, packaged: &str) -> Option<PathBuf> {
     named.or_else(|| Some(PathBuf::from(packaged)).filter(|file| file.exists()))
 }
@@ -279,7 +282,8 @@ pub(crate) async fn doctor(out: Output, args: DoctorArgs) -> Result<()> {
     let chunkserver = settings(args.chunkserver_settings, CHUNKSERVER);
     if master.is_none() && chunkserver.is_none() {
         let text = format!(
-            "there are no settings at {MASTER} and {CHUNKSERVER}; name them with --master-settings and --chunkserver-settings"
+            "no configuration found at {MASTER} or {CHUNKSERVER}; specify it with --master-settings or \
+            --chunkserver-settings"
         );
         return Err(usage(text));
     }
@@ -301,11 +305,11 @@ async fn examine_master(doctor: &mut Doctor, file: &Path) -> Result<()> {
     let about = "master";
     let options = match MasterOptions::load(file) {
         Ok(options) => options,
-        Err(error) => return doctor.problem(about, error, "correct the settings"),
+        Err(error) => return doctor.problem(about, error, "correct the configuration"),
     };
     match MasterDaemon::check(&options).await {
-        Ok(()) => doctor.good(about, format!("the settings in {} can be used", file.display()))?,
-        Err(error) => doctor.problem(about, error, "correct the settings")?,
+        Ok(()) => doctor.good(about, format!("the configuration in {} is valid", file.display()))?,
+        Err(error) => doctor.problem(about, error, "correct the configuration")?,
     }
     let process =
         doctor.directory(about, &options.data, options.tuning.log_segment_bytes.saturating_mul(2))?;
@@ -313,8 +317,8 @@ async fn examine_master(doctor: &mut Doctor, file: &Path) -> Result<()> {
     doctor.listen(about, "http_listen", &options.http_listen, process.is_some())?;
     let own = options.own_address();
     if !options.masters.is_empty() && !options.masters.iter().any(|master| master == own) {
-        let remedy = "write it there as in `advertise`, so that everybody has the same list";
-        doctor.advise(about, format!("`masters` does not name this master, {own}"), remedy)?;
+        let remedy = "list it exactly as in `advertise`, so that all nodes have the same list";
+        doctor.advise(about, format!("`masters` does not include this master, {own}"), remedy)?;
     }
     for master in options.other_masters(own) {
         doctor.master_reachable(about, master)?;
@@ -326,11 +330,11 @@ async fn examine_chunkserver(doctor: &mut Doctor, file: &Path) -> Result<()> {
     let about = "chunkserver";
     let options = match ChunkserverOptions::load(file) {
         Ok(options) => options,
-        Err(error) => return doctor.problem(about, error, "correct the settings"),
+        Err(error) => return doctor.problem(about, error, "correct the configuration"),
     };
     match bins::check_chunkserver(&options).await {
-        Ok(()) => doctor.good(about, format!("the settings in {} can be used", file.display()))?,
-        Err(error) => doctor.problem(about, error, "correct the settings")?,
+        Ok(()) => doctor.good(about, format!("the configuration in {} is valid", file.display()))?,
+        Err(error) => doctor.problem(about, error, "correct the configuration")?,
     }
     // Devices of the chunkserver's directories.
     let (mut process, mut disks) = (None, Vec::<(u64, PathBuf)>::new());
@@ -338,8 +342,8 @@ async fn examine_chunkserver(doctor: &mut Doctor, file: &Path) -> Result<()> {
         process = doctor.directory(about, path, options.tuning.reserve_bytes)?.or(process);
         let Ok(metadata) = std::fs::metadata(path) else { continue };
         if let Some((_, other)) = disks.iter().find(|(device, _)| *device == metadata.dev()) {
-            let finding = format!("{} and {} are on one disk", path.display(), other.display());
-            doctor.advise(about, finding, "give each disk one directory: they fail together")?;
+            let finding = format!("{} and {} are on the same disk", path.display(), other.display());
+            doctor.advise(about, finding, "use one directory per disk, because these would fail together")?;
         }
         disks.push((metadata.dev(), path.clone()));
     }

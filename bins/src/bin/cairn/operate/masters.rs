@@ -1,4 +1,4 @@
-//! `cairn admin masters`: which masters there are, and which there are to be.
+//! `cairn admin masters`: lists, adds and removes masters.
 
 use std::time::{Duration, Instant};
 
@@ -51,29 +51,29 @@ pub(crate) async fn masters(
                 let named = status.masters.iter().find(|master| *master.address.0 == *address);
                 Ok(match named {
                     Some(master) => is_complete(status, master, !copy_only),
-                    // It calls itself otherwise.
+                    // The new master advertises a different address, so wait for all masters.
                     None => status.masters.iter().all(|master| is_complete(status, master, false)),
                 })
             };
             if !health::wait_until(cluster, timeout, is_over).await?.1 {
                 let text = format!(
-                    "{address} belongs to the cluster, and does not have everything after {} s",
+                    "{address} was added, but has not caught up after {} s",
                     begin.elapsed().as_secs()
                 );
                 return Err(Exit::Unavailable.because(text));
             }
-            let what = if copy_only { "has a copy of everything" } else { "has everything, and a vote" };
+            let what = if copy_only { "has caught up and is a non-voting learner" } else { "has caught up and is a voter" };
             out.result(&format!("{address} {what}."), &json!({ "address": address, "votes": !copy_only }))
         }
         MastersCommand::Remove { address } => {
             let is_there =
                 |status: &ClusterStatus| status.masters.iter().any(|master| *master.address.0 == *address);
             if !is_there(&cluster.status().await?) {
-                let text = format!("{address} is none of the masters that `cairn admin masters` lists");
+                let text = format!("{address} is not one of the masters that `cairn admin masters` lists");
                 return Err(usage(text));
             }
             cluster.remove_master(address.clone()).await?;
-            let text = format!("{address} belongs to the cluster no more, and ends.");
+            let text = format!("{address} was removed from the cluster and will exit.");
             out.result(&text, &json!({ "address": address, "removed": true }))
         }
     }
@@ -86,7 +86,7 @@ fn is_complete(status: &ClusterStatus, master: &MasterStatus, votes: bool) -> bo
         && master.log_index + 1_000 >= status.log_index
 }
 
-/// The masters, for people.
+/// Formats the table of masters.
 pub(crate) fn table(status: &ClusterStatus) -> String {
     let rows = status.masters.iter().map(|master| {
         let state = match master {

@@ -1,4 +1,4 @@
-//! `cairn join`, `invite`, `members` and `revoke`: who belongs to a closed cluster.
+//! `cairn join`, `invite`, `members` and `revoke`: manage the principals of a secure cluster.
 
 use std::ffi::OsStr;
 use std::path::PathBuf;
@@ -17,10 +17,11 @@ use serde_json::json;
 
 use crate::args::{InviteArgs, JoinArgs, RevokeArgs};
 
-/// Members asked for at a time.
+/// Number of principals to request per page.
 const PAGE: u32 = 1_000;
 
-/// Where commands of this account will look for what proves who it is. `named`: by `--identity` or `$CAIRN_IDENTITY`.
+/// Returns the identity file that this account's commands will use. `named` comes from `--identity` or
+/// `$CAIRN_IDENTITY`.
 fn place(named: Option<&OsStr>) -> Result<PathBuf> {
     let is_file = |file: &PathBuf| !matches!(file.as_os_str().as_encoded_bytes(), b"" | b"none");
     if let Some(file) = named.map(PathBuf::from).filter(is_file) {
@@ -28,10 +29,10 @@ fn place(named: Option<&OsStr>) -> Result<PathBuf> {
     }
     let settings = ClientOptions::find().map_err(usage)?;
     let file = Some(settings.identity).filter(is_file).or_else(ClientOptions::identity_home);
-    file.ok_or_else(|| usage("HOME is not set; give --save FILE"))
+    file.ok_or_else(|| usage("HOME is not set; use --save FILE"))
 }
 
-/// Makes this account a member.
+/// Joins a secure cluster and saves the identity for this account.
 pub(crate) async fn join(out: Output, args: JoinArgs, named: Option<&OsStr>) -> Result<()> {
     let invitation: Invitation = bins::pasted(&args.line)?.parse().map_err(usage)?;
     let file = args.save.map_or_else(|| place(named), Ok)?;
@@ -40,8 +41,8 @@ pub(crate) async fn join(out: Output, args: JoinArgs, named: Option<&OsStr>) -> 
     match found {
         Ok(Some(there)) if there.authority_digest() != invitation.authority && !args.force => {
             let text = format!(
-                "{} belongs to the cluster of {}; keep both with --save FILE (and `--identity FILE` later), or give that one up \
-                 with --force",
+                "{} is an identity for the cluster at {}; keep both with --save FILE (and `--identity FILE` later), \
+            or replace it with --force",
                 file.display(),
                 there.masters.join(",")
             );
@@ -57,21 +58,22 @@ pub(crate) async fn join(out: Output, args: JoinArgs, named: Option<&OsStr>) -> 
     let admission = membership::join(&invitation, None).await?;
     if admission.proof.role != Role::User {
         let text = format!(
-            "this invitation is for a {}; `cairn invite NAME` makes one for a user",
+            "this invitation is for a {}; create one for a user with `cairn invite NAME`",
             admission.proof.role
         );
         return Err(usage(text));
     }
     let identity = admission.identity(&invitation);
     let name = escaped(&admission.proof.name);
-    // The line may have been pasted where it was made: whoever is here keeps what they are.
+    // The invitation may have been pasted into the inviter's own account. Keep that identity, and save the
+    // new one next to it.
     let other = before.filter(|before| before.name != admission.proof.name && !args.force);
     let kept = other.map(|other| {
         let word: String =
             admission.proof.name.chars().map(|c| if c.is_alphanumeric() { c } else { '_' }).collect();
         let beside = file.with_file_name(format!("identity-{word}"));
         let hint = format!(
-            " {} stays {}'s: name the other one with --identity.",
+            " {} is still the identity of {}: select the new one with --identity.",
             file.display(),
             escaped(&other.name)
         );
@@ -80,14 +82,14 @@ pub(crate) async fn join(out: Output, args: JoinArgs, named: Option<&OsStr>) -> 
     let (file, hint) = kept.unwrap_or((file, String::new()));
     identity.save(&file).map_err(usage)?;
     let text = format!(
-        "You are {name} in the cluster of {} now; {} proves it.{hint}",
+        "You are {name} in the cluster at {}; your identity is saved in {}.{hint}",
         identity.masters.join(","),
         file.display()
     );
     out.result(&text, &json!({ "name": admission.proof.name, "identity": file, "masters": identity.masters }))
 }
 
-/// Prints a line that lets somebody join.
+/// Creates an invitation, and prints the command that uses it.
 pub(crate) async fn invite(
     cluster: &Cluster,
     options: &ClientOptions,
@@ -95,12 +97,12 @@ pub(crate) async fn invite(
     args: InviteArgs,
 ) -> Result<()> {
     let Some(identity) = membership::identity(options).map_err(usage)? else {
-        let text = "nobody can be invited to an open cluster; `cairn-master secure` on the master's machine gives it members";
+        let text = "cannot invite to an insecure cluster; run `cairn-master secure` on the master's machine first";
         return Err(Exit::Refused.because(text));
     };
     if args.whom == "nobody" {
         return Err(usage(
-            "\"nobody\" stands for whoever comes to an S3 gateway without a key; take another name",
+            "\"nobody\" is reserved for anonymous S3 requests; choose another name",
         ));
     }
     let (role, command) = match args.whom.as_str() {
@@ -109,9 +111,9 @@ pub(crate) async fn invite(
         _ => (Role::User, "cairn join"),
     };
     let valid = Duration::from_secs(args.valid.saturating_mul(3_600));
-    // Another key for somebody who is a member is no reason to change the groups.
+    // Inviting an existing user again, for another key, keeps that user's groups.
     let known = match role {
-        // Who may not invite is told so below.
+        // Ignore errors: a caller without permission is rejected below.
         Role::User if args.of_groups.is_empty() => cluster.member(&args.whom).await.unwrap_or(None),
         _ => None,
     };
@@ -121,13 +123,13 @@ pub(crate) async fn invite(
     let known = (masters, identity.authority_digest());
     let line = membership::invite(cluster, known, role, who, valid).await?.to_string();
     let times = if role == Role::User { "once, " } else { "" };
-    out.note(&format!("good {times}within {} h, for whoever has it:", args.valid))?;
+    out.note(&format!("valid {times}within {} h; keep it secret, because anyone can use it:", args.valid))?;
     let value = json!({ "invitation": line, "command": format!("{command} {line}"), "role": role.to_string(), "valid_ms": valid.as_millis() as u64 });
     out.result(&format!("{command} {line}"), &value)
 }
 
-/// Where whoever is invited finds the masters. Who invites may be on the machine of one, and know it by an address that means another machine
-/// elsewhere; then it is as the masters call themselves.
+/// Returns the master addresses to put into an invitation. The inviter may reach a master through a loopback
+/// address, which is useless on other machines. The masters' advertised addresses are used then.
 fn masters_for_others(status: &ClusterStatus, known: &[String]) -> Result<Vec<String>> {
     let own: Vec<String> = status.masters.iter().map(|master| master.address.to_string()).collect();
     let is_for_others =
@@ -137,8 +139,8 @@ fn masters_for_others(status: &ClusterStatus, known: &[String]) -> Result<Vec<St
     }
     if let Some(server) = status.servers.iter().find(|server| !is_loopback(&server.address.0)) {
         let text = format!(
-            "whoever is invited would look for the masters at {}, on their own machine, and {} is on another one: set `advertise` of each \
-             master to its address for others, and start it again, or name the masters with --master HOST:PORT",
+            "the invitation would contain the local master address {}, but {} is on another machine: set \
+            `advertise` on each master and restart it, or specify the masters with --master HOST:PORT",
             known.join(","),
             server.address
         );
@@ -147,13 +149,13 @@ fn masters_for_others(status: &ClusterStatus, known: &[String]) -> Result<Vec<St
     Ok(known.to_vec())
 }
 
-/// Lists members and invitations.
+/// Lists principals and pending invitations.
 pub(crate) async fn members(cluster: &Cluster, out: Output) -> Result<()> {
     let (mut all, mut invited, mut after) = (Vec::new(), Vec::new(), None);
     loop {
         let request = MasterRequest::ListMembers { after: after.take(), limit: PAGE };
         let MasterReply::Members { members, more, invitations } = cluster.master(request).await? else {
-            return Err(ClientError::Master(MasterError::Protocol("an odd answer".into())).into());
+            return Err(ClientError::Master(MasterError::Protocol("unexpected response".into())).into());
         };
         after = members.last().map(|member| member.name.clone());
         all.extend(members);
@@ -184,12 +186,12 @@ pub(crate) async fn members(cluster: &Cluster, out: Output) -> Result<()> {
     out.result(&output::table(&["NAME", "ROLE", "GROUPS", "STATE"], rows, &[]), &value)
 }
 
-/// Ends a membership.
+/// Revokes a principal.
 pub(crate) async fn revoke(cluster: &Cluster, out: Output, args: RevokeArgs) -> Result<()> {
     cluster.master(MasterRequest::Revoke { name: args.name.clone() }).await?;
     let text = match args.name.as_str() {
-        "root" => "Of root's keys the one that joined last is good, and no other.".to_owned(),
-        name => format!("{} is refused from now on.", escaped(name)),
+        "root" => "Revoked all of root's keys except the one that joined last.".to_owned(),
+        name => format!("Revoked {}.", escaped(name)),
     };
     out.result(&text, &json!({ "name": args.name, "revoked": true }))
 }

@@ -1,7 +1,8 @@
-//! What files cost a master: memory, the time of a start, and what others notice while much happens to many of them.
+//! `cairn bench metadata`: measures a master's memory use, startup time and request latency during bulk
+//! operations on a large catalog.
 //!
-//! The files are made by the master's own catalog, without a log and a network. A master of its own then starts on a checkpoint of it, and
-//! meets chunkservers that have all chunks, but no disks.
+//! The files are created directly in a `Catalog`, without a log or a network. A private master then starts
+//! from a checkpoint of that catalog, and mock chunkservers report replicas of all its chunks.
 
 mod calls;
 mod maker;
@@ -26,45 +27,45 @@ use self::maker::{LARGE, Maker, SERVERS, TREE, path};
 use self::server::Server;
 use crate::processes::{Daemon, processor_time, resident_memory};
 
-/// However many files there are.
+/// Generous enough for any number of files.
 const PATIENCE: Duration = Duration::from_secs(600);
-/// Entries of one page of a listing.
+/// Entries per page of a listing.
 const PAGE: u32 = 1_000;
 
-/// Makes a request of a number.
+/// Builds a request from a unique number.
 type Request = fn(u64) -> MasterRequest;
 
-/// What was measured, told as soon as it is known.
+/// Collects the results, and prints each as soon as it is known.
 struct Report {
     out: Output,
     figures: Map<String, Value>,
 }
 
 impl Report {
-    /// Tells a figure with so many decimals, and behind it what it is.
+    /// Records `value` under `key`, and prints it followed by its description.
     fn say(&mut self, key: &str, value: f64, decimals: usize, text: &str) -> Result<()> {
         self.figures.insert(key.into(), json!(value));
         self.out.say(&format!("{value:8.decimals$} {text}"))
     }
 
-    /// Tells how long something took that has just ended.
+    /// Records and prints the time elapsed since `started`.
     fn took(&mut self, key: &str, started: Instant, text: &str) -> Result<()> {
         self.say(&format!("{key}_seconds"), started.elapsed().as_secs_f64(), 2, &format!("s     {text}"))
     }
 
     fn wait(&mut self, key: &str, waited: Duration, while_what: &str) -> Result<()> {
         let ms = waited.as_secs_f64() * 1e3;
-        self.say(key, ms, 1, &format!("ms    the longest that a `stat` waited while {while_what}"))
+        self.say(key, ms, 1, &format!("ms    maximum `stat` latency while {while_what}"))
     }
 }
 
 fn memory(master: &Daemon) -> Result<u64> {
-    master.pid().and_then(resident_memory).context("the memory of the master is not told")
+    master.pid().and_then(resident_memory).context("cannot read the master's memory usage")
 }
 
 pub(crate) async fn measure(out: Output, dir: &Path, stock: Stock) -> Result<()> {
     let Stock { files, packed, snapshots, copies } = stock;
-    ensure!(files >= 10, "there is nothing to measure with fewer than 10 files");
+    ensure!(files >= 10, "the benchmark needs at least 10 files");
     let identity = Identity { user: "ann".into(), groups: vec!["staff".into()] };
     let mut report = Report { out, figures: Map::new() };
     report.figures.insert("files".into(), json!(files));
@@ -73,13 +74,14 @@ pub(crate) async fn measure(out: Output, dir: &Path, stock: Stock) -> Result<()>
     report.figures.insert("copies".into(), json!(copies));
 
     let config = dir.join("master.yaml");
-    // Reports of many millions of replicas take longer than a heartbeat may be late, and nobody has an hour for a checkpoint.
+    // Block reports of many millions of replicas take longer than the default heartbeat timeout. A low
+    // checkpoint threshold avoids a long wait for a checkpoint.
     let tuning = json!({ "dead_after_ms": 20_000, "checkpoint_bytes": 8 * 1024 * 1024 });
     std::fs::write(&config, json!({ "tuning": tuning }).to_string())?;
     let mut master = Daemon::master(dir, "master", Some(&config))?;
     let calls = Calls::new(master.listen(), &identity)?;
     master.start().await?;
-    // The first question that a master answers: others wait for a chunkserver that knows the master's log.
+    // A new master answers this request first. Others wait until a chunkserver has confirmed its log.
     calls.wait(&MasterRequest::ClusterStatus, PATIENCE).await?;
     let empty = memory(&master)?;
     master.kill().await?;
@@ -89,14 +91,14 @@ pub(crate) async fn measure(out: Output, dir: &Path, stock: Stock) -> Result<()>
     let into = dir.join("master");
     let maker = identity.clone();
     let (rate, names) = tokio::task::spawn_blocking(move || make(&into, &maker, stock)).await??;
-    let changes = if packed { "a thousand with each change" } else { "four changes each" };
-    report.say("files_per_second", rate, 0, &format!("files/s made: {changes}, without log and network"))?;
+    let changes = if packed { "a thousand per change" } else { "four changes per file" };
+    report.say("files_per_second", rate, 0, &format!("files/s created ({changes}, without log or network)"))?;
 
     let started = Instant::now();
     master.start().await?;
     calls.wait(&MasterRequest::ClusterStatus, PATIENCE).await?;
     let seconds = started.elapsed().as_secs_f64();
-    report.say("start_seconds", seconds, 1, "s     until a master that starts with them serves")?;
+    report.say("start_seconds", seconds, 1, "s     for a master to start with this catalog")?;
     let each = |bytes: u64| bytes.saturating_sub(empty) as f64 / files as f64;
     let alone = each(memory(&master)?);
 
@@ -108,12 +110,12 @@ pub(crate) async fn measure(out: Output, dir: &Path, stock: Stock) -> Result<()>
     }
     let replicas = (stock.chunks() * servers.len() as u64) as f64;
     let rate = replicas / started.elapsed().as_secs_f64();
-    report.say("replicas_per_second", rate, 0, "replicas/s reported for the first time")?;
-    // Of a few chunks it can't be measured.
+    report.say("replicas_per_second", rate, 0, "replicas/s in the first block report")?;
+    // Packed files have too few chunks to measure this.
     if !packed {
-        // What was told after the first report need not be in the second one; from then on it goes without saying.
+        // Measure a repeated report of unchanged replicas, which is the steady state.
         let busy =
-            || master.pid().and_then(processor_time).context("the master's processor time is not told");
+            || master.pid().and_then(processor_time).context("cannot read the master's CPU time");
         let before = busy()?;
         servers[0].report(stock).await?;
         let share = (busy()? - before).as_secs_f64() / files as f64 * 100_000.0 / 30.0 * 100.0;
@@ -125,9 +127,10 @@ pub(crate) async fn measure(out: Output, dir: &Path, stock: Stock) -> Result<()>
         )?;
     }
     let bytes = each(memory(&master)?);
-    let chunk = if packed { "its part of a chunk" } else { "its chunk" };
+    let chunk = if packed { "its extent" } else { "its chunk" };
     let text = format!(
-        "bytes of memory a file: with its name of {names:.0} bytes, {chunk}, and the places of three replicas; {alone:.0} without these"
+        "bytes of memory per file, with a name of {names:.0} bytes, {chunk} and three replica \
+            locations; {alone:.0} without the locations"
     );
     report.say("bytes_each", bytes, 0, &text)?;
 
@@ -135,12 +138,13 @@ pub(crate) async fn measure(out: Output, dir: &Path, stock: Stock) -> Result<()>
     rates(&calls, &mut report, files).await?;
     look_at_all(&calls, &mut report, snapshots).await?;
     waits(&calls, &mut report, &dir.join("master"), stock.chunks(), servers).await?;
-    ensure!(master.is_running(), "the master ended by itself: {}", master.last_words()?);
+    ensure!(master.is_running(), "the master exited unexpectedly: {}", master.last_words()?);
     master.kill().await?;
     out.done(&Value::Object(report.figures))
 }
 
-/// Writes a master's directory with so many files. Returns how many were made in a second, and how long their names are.
+/// Writes a master's data directory with the generated catalog. Returns the files created per second and
+/// their average name length.
 fn make(dir: &Path, identity: &Identity, stock: Stock) -> Result<(f64, f64)> {
     let mut maker = Maker::new(identity, stock)?;
     let started = Instant::now();
@@ -154,7 +158,7 @@ fn make(dir: &Path, identity: &Identity, stock: Stock) -> Result<(f64, f64)> {
 
 async fn rates(calls: &Calls, report: &mut Report, files: u64) -> Result<()> {
     let empty = calls.empty_rate().await?;
-    report.say("empty_calls", empty, 0, "calls/s that do nothing")?;
+    report.say("empty_calls", empty, 0, "no-op calls/s")?;
     let mkdir =
         |number| MasterRequest::Mkdir { path: format!("/made-{number}"), parents: false, mode: 0o755 };
     let create = |number| MasterRequest::CreateFile {
@@ -167,7 +171,7 @@ async fn rates(calls: &Calls, report: &mut Report, files: u64) -> Result<()> {
     for (name, request) in kinds {
         let rate = calls.rate_of(request).await.with_context(|| name.to_owned())?;
         let share = rate / empty * 100.0;
-        report.say(name, rate, 0, &format!("{name}/s, {share:.0} % of that"))?;
+        report.say(name, rate, 0, &format!("{name}/s, {share:.0} % of the no-op rate"))?;
     }
     let (mut entries, mut after, started) = (0, None, Instant::now());
     loop {
@@ -179,37 +183,38 @@ async fn rates(calls: &Calls, report: &mut Report, files: u64) -> Result<()> {
             break;
         }
     }
-    ensure!(entries as u64 == files / 10, "{entries} entries were listed");
+    ensure!(entries as u64 == files / 10, "the listing returned an unexpected number of entries: {entries}");
     let rate = entries as f64 / started.elapsed().as_secs_f64();
-    report.say("listed", rate, 0, &format!("entries/s listed, of a directory with {entries}"))
+    report.say("listed", rate, 0, &format!("entries/s listed, in a directory of {entries}"))
 }
 
-/// The name of the last checkpoint in a master's directory.
+/// Returns the name of the newest checkpoint in a master's directory.
 fn newest_checkpoint(dir: &Path) -> Result<Option<OsString>> {
     let names = std::fs::read_dir(dir)?.map(|entry| Ok(entry?.file_name())).collect::<Result<Vec<_>>>()?;
     Ok(names.into_iter().filter(|name| name.to_str().and_then(checkpoint::index).is_some()).max())
 }
 
-/// What takes a look at all files and snapshots: how long that is, and what others notice.
+/// Measures the operations that scan all files and snapshots: their duration, and their effect on other
+/// clients' latency.
 async fn look_at_all(calls: &Calls, report: &mut Report, snapshots: u64) -> Result<()> {
     let root = calls.as_root();
     let mut looks = vec![
         (
             "parts",
             MasterRequest::ListParts { after: None, limit: 1_000, dead_percent: 1 },
-            "what can be moved out of chunks",
+            "extents to compact",
         ),
-        ("users", MasterRequest::FindUsers { chunk: ChunkId(1) }, "who needs a chunk"),
+        ("users", MasterRequest::FindUsers { chunk: ChunkId(1) }, "the files that use a chunk"),
     ];
     if snapshots > 0 {
         let request = MasterRequest::WeighSnapshots { path: TREE.into(), names: vec!["0".into()] };
-        looks.push(("weight", request, "what a snapshot keeps"));
+        looks.push(("weight", request, "the reclaimable space of a snapshot"));
     }
     for (key, request, what) in looks {
         let started = Instant::now();
         let (_, waited) = calls.longest_wait(root.ask(request)).await?;
         report.took(key, started, &format!("to find {what}"))?;
-        report.wait(&format!("wait_{key}"), waited, "that was looked for")?;
+        report.wait(&format!("wait_{key}"), waited, "that scan ran")?;
     }
     if snapshots == 0 {
         return Ok(());
@@ -223,14 +228,14 @@ async fn look_at_all(calls: &Calls, report: &mut Report, snapshots: u64) -> Resu
         until(calls, |status| status.snapshot_bytes == 0).await
     };
     let ((), waited) = calls.longest_wait(forget).await?;
-    report.took("forget", started, "until all snapshots are deleted, and what they kept")?;
-    report.wait("wait_forget", waited, "that was done")
+    report.took("forget", started, "to delete all snapshots and free their chunks")?;
+    report.wait("wait_forget", waited, "they were deleted")
 }
 
-/// The snapshots that [`go_back`] leaves.
+/// The snapshots that [`go_back`] creates.
 const BEFORE: [&str; 2] = ["deleted", "tenth"];
 
-/// Compares with the first snapshot and restores it; then again without a tenth of all files.
+/// Diffs against the first snapshot and restores it, then deletes a tenth of all files and restores it again.
 async fn go_back(calls: &Calls, report: &mut Report) -> Result<()> {
     let (started, mut lines) = (Instant::now(), 0);
     let diff = async {
@@ -247,9 +252,9 @@ async fn go_back(calls: &Calls, report: &mut Report) -> Result<()> {
         Ok(())
     };
     let ((), waited) = calls.longest_wait(diff).await?;
-    report.took("diff", started, &format!("to tell {lines} differences from the first snapshot"))?;
-    report.wait("wait_diff", waited, "they were looked for")?;
-    for (keep_as, what) in BEFORE.into_iter().zip(["these are", "a tenth of all files is"]) {
+    report.took("diff", started, &format!("to list {lines} differences from the first snapshot"))?;
+    report.wait("wait_diff", waited, "the diff ran")?;
+    for (keep_as, what) in BEFORE.into_iter().zip(["those files are", "a tenth of all files is"]) {
         if keep_as == BEFORE[1] {
             calls.ask(MasterRequest::Delete { path: LARGE.into(), recursive: true }).await?;
         }
@@ -258,12 +263,12 @@ async fn go_back(calls: &Calls, report: &mut Report) -> Result<()> {
         let started = Instant::now();
         let (_, waited) = calls.longest_wait(calls.ask(request)).await?;
         report.took(&format!("restore_{keep_as}"), started, &format!("until {what} restored"))?;
-        report.wait(&format!("wait_restore_{keep_as}"), waited, "that was done")?;
+        report.wait(&format!("wait_restore_{keep_as}"), waited, "the restore ran")?;
     }
     Ok(())
 }
 
-/// Waits for a state of the cluster.
+/// Waits until the cluster status satisfies a condition.
 async fn until(calls: &Calls, is_so: impl Fn(&ClusterStatus) -> bool) -> Result<()> {
     loop {
         match calls.ask(MasterRequest::ClusterStatus).await? {
@@ -274,7 +279,7 @@ async fn until(calls: &Calls, is_so: impl Fn(&ClusterStatus) -> bool) -> Result<
     }
 }
 
-/// What others notice while something happens to everything.
+/// Measures the `stat` latency that other clients see during bulk operations.
 async fn waits(
     calls: &Calls,
     report: &mut Report,
@@ -288,7 +293,7 @@ async fn waits(
         Ok(())
     };
     let ((), waited) = calls.longest_wait(nothing).await?;
-    report.wait("wait_idle", waited, "nothing else happened")?;
+    report.wait("wait_idle", waited, "the master was idle")?;
     let checkpoint = async {
         let before = newest_checkpoint(dir)?;
         let mkdir = |number| MasterRequest::Mkdir {
@@ -302,7 +307,7 @@ async fn waits(
         anyhow::Ok(())
     };
     let ((), waited) = calls.longest_wait(checkpoint).await?;
-    report.wait("wait_checkpoint", waited, "64 others made directories and a checkpoint was written")?;
+    report.wait("wait_checkpoint", waited, "64 clients created directories and a checkpoint was written")?;
     let delete = MasterRequest::Delete { path: tree(), recursive: true };
     let (reply, waited) = calls.longest_wait(calls.ask(delete)).await?;
     report.wait("wait_delete", waited, "all files were deleted as one tree")?;
@@ -319,7 +324,7 @@ async fn waits(
         until(calls, |status| status.servers.iter().any(|server| server.needed_for == Some(chunks))).await
     };
     let ((), waited) = calls.longest_wait(drain).await?;
-    report.wait("wait_drain", waited, "a chunkserver with all chunks was to be emptied")?;
+    report.wait("wait_drain", waited, "a chunkserver with all chunks began to drain")?;
     drop(servers.pop());
     let is_dead = |status: &ClusterStatus| {
         status.under_replicated >= chunks && status.servers.iter().any(|server| !server.live)

@@ -1,4 +1,4 @@
-//! System calls in a directory, many of one kind.
+//! Repeats one kind of system call in a directory and times it.
 
 use std::fs::{self, File};
 use std::io::{self, Read, Write};
@@ -13,10 +13,10 @@ use crate::bench::work::PATTERN;
 use crate::bench::{Figure, PARALLEL, SMALL};
 
 const PIECE: usize = 1 << 20;
-/// So often each file is asked for.
+/// Number of `stat` calls per file.
 const STATS: u64 = 10;
 
-/// What is done. Those that read follow those that make.
+/// The operation to time. Reads need the files that an earlier write or create has made.
 #[derive(Clone, Copy, Debug, PartialEq, ValueEnum)]
 pub(crate) enum Call {
     Write,
@@ -35,7 +35,7 @@ impl Call {
     pub(super) fn figure(self, value: f64) -> Figure {
         let (name, unit) = match self {
             Call::Write => ("write a large file, and fsync".into(), "B/s"),
-            Call::Read => ("hot read of it, past the kernel's pages".into(), "B/s"),
+            Call::Read => ("hot read of it, bypassing the mount's page cache".into(), "B/s"),
             Call::Create => (format!("create 4 KiB files, {PARALLEL} at once"), "files/s"),
             Call::CreateSynced => ("the same, with fsync".into(), "files/s"),
             Call::Stat => (format!("stat, {PARALLEL} at once"), "files/s"),
@@ -44,7 +44,7 @@ impl Call {
         Figure { name, value, unit, ceiling: None }
     }
 
-    /// How much it does with so many bytes, files or directories.
+    /// Returns the units of work performed for `amount` bytes, files or directories.
     pub(super) fn done(self, amount: u64) -> u64 {
         if self == Call::Stat { amount * STATS } else { amount }
     }
@@ -82,7 +82,7 @@ fn write(path: &Path, piece: &[u8], length: u64, is_synced: bool) -> io::Result<
     if is_synced {
         file.sync_all()?;
     }
-    // Dropping it would hide an error.
+    // Close explicitly: dropping the file would hide an error.
     Ok(nix::unistd::close(file)?)
 }
 

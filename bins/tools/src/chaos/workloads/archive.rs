@@ -1,4 +1,5 @@
-//! The user who has cold files: stores, reads, copies and deletes them, keeps a snapshot, and has some get their replicas back and be coded again.
+//! The erasure coding workload. It stores, reads, copies and deletes cold files, keeps a snapshot, and
+//! switches some files between replication and erasure coding.
 
 use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
@@ -16,24 +17,24 @@ use crate::chaos::check::{self, Checked};
 use crate::chaos::cluster::{Processes, client_within};
 use crate::closed::Entry;
 
-/// Of the promises that are checked here.
+/// The checker name for violations.
 const NAME: &str = "cold";
 const HOME: &str = "/archive";
-/// Directories that are always cold, and by turns.
+/// This directory is always cold; `FICKLE` alternates between cold and standard.
 const COLD: &str = "/archive/cold";
 const FICKLE: &str = "/archive/fickle";
 const CHUNK_BYTES: u64 = 256 * 1024;
-/// Shorter files would share their chunks.
+/// Shorter files would be packed into shared chunks.
 const LEAST_BYTES: u64 = 1 << 20;
-/// So many files are there before the first fault, and at the most.
+/// Number of files that are stored before the first fault.
 const FIRST_FILES: usize = 6;
 const MOST_FILES: usize = 16;
-/// An operation waits so long for progress.
+/// An operation fails after this long without progress.
 const GIVES_UP_MS: u64 = 4_000;
-/// Between two operations.
+/// Pause between operations.
 const PAUSE: Duration = Duration::from_millis(150);
 
-/// What came of cold files.
+/// Statistics of the cold-file workload.
 #[derive(Clone, Copy, Debug, Default)]
 pub(in crate::chaos) struct Cold {
     /// Reads that got the right bytes of a file though the server of one of its chunks was away.
@@ -47,7 +48,7 @@ pub(in crate::chaos) struct Archive {
     entry: Entry,
     rng: Rng,
     own: Belongings,
-    /// What the master said last that it had derived.
+    /// The master's last reported count of reconstructed shards.
     derived: u64,
     pub(in crate::chaos) figures: Cold,
 }
@@ -82,10 +83,10 @@ impl Archive {
     pub(in crate::chaos) async fn in_a_storm(mut self, end: Instant, violations: Violations) -> Archive {
         // Its uploads that have failed end with it.
         let client = client_within(&self.entry, GIVES_UP_MS);
-        // In a closed cluster nobody else may add chunks up.
+        // In a secure cluster, only root is guaranteed to decode on the client.
         let root = client.with_identity(Identity { user: "root".into(), groups: Vec::new() });
         while Instant::now() < end {
-            // What fails is not counted on.
+            // The model does not rely on failed operations.
             let _ = match self.rng.below(40) {
                 0 => self.turn_class(&client).await,
                 1 => self.keep_snapshot(&client).await,
@@ -110,7 +111,7 @@ impl Archive {
     ) -> Checked {
         let client = cluster.client();
         if let Err(error) = self.own.throw_away(&client).await {
-            violations.add("progress", format!("cold files can't be deleted in peace: {error}"));
+            violations.add("progress", format!("cannot delete cold files with no fault active: {error}"));
         }
         if let Err(text) = check::until(start, || self.is_as_its_class_says(&client)).await {
             violations.add(NAME, text);
@@ -152,7 +153,7 @@ impl Archive {
             let code = client.status().await?.cold.and_then(|cold| cold.code);
             anyhow::ensure!(
                 code.is_some_and(|code| left.len() < code.data.into()),
-                "{left:?} are not coded, with the code {code:?}"
+                "{left:?} are not erasure-coded; the cluster's code is {code:?}"
             );
             Ok(())
         };
@@ -179,7 +180,7 @@ impl Archive {
         Ok(self.own.learn((path, content), done)?)
     }
 
-    /// Within its directory, so that what is always cold shares no chunk with what is not.
+    /// Copies a file within its directory, so that always-cold files share no chunk with the others.
     async fn copy(&mut self, client: &Cluster) -> Result<()> {
         let Some((from, content)) = self.rng.pick(&self.own.files).cloned() else { return Ok(()) };
         let path = format!("{}/{}", if from.starts_with(COLD) { COLD } else { FICKLE }, self.own.name());
@@ -197,7 +198,7 @@ impl Archive {
         if client.read(path).await? == content.bytes(0, u64::MAX) {
             self.figures.read_around += u64::from(lacks);
         } else {
-            violations.add(NAME, format!("{path} was read with other bytes than were written"));
+            violations.add(NAME, format!("reading {path} returned different bytes than were written"));
         }
         Ok(())
     }
@@ -207,10 +208,10 @@ impl Archive {
         Ok(client.set_class(FICKLE, is_cold.then_some(StorageClass::Standard), 0).await?)
     }
 
-    /// In place of the last one.
+    /// Replaces the previous snapshot with a new one.
     async fn keep_snapshot(&mut self, client: &Cluster) -> Result<()> {
         self.own.give_up_snapshots();
-        // One that may not have been made goes, too.
+        // If this fails, the snapshot may still exist, and is deleted too.
         let _ = self.own.snapshot(client).await;
         Ok(self.own.throw_away(client).await?)
     }

@@ -1,5 +1,5 @@
-//! Users who meet in one directory while things go wrong: what all of them saw must be what a single machine could have shown
-//! (invariant 18). The simulator's steps and the simulator's judge.
+//! The shared-directory workload: several users operate on the same names while faults are injected, and the
+//! history must be linearizable (invariant 18). It uses the simulator's steps and checker.
 
 use std::time::Instant;
 
@@ -18,7 +18,7 @@ use super::team::{Round, Team};
 use super::users::USERS;
 use crate::chaos::cluster::client;
 
-/// How many meet.
+/// Number of users in this workload.
 const GUESTS: usize = 3;
 
 /// Users at work on the same names.
@@ -27,7 +27,7 @@ pub(in crate::chaos) struct Meeting {
     record: Record,
 }
 
-/// What was asked and answered, to be judged when all is well again.
+/// The history of requests and responses, which is checked after the faults are healed.
 #[derive(Clone)]
 pub(in crate::chaos) struct Record {
     recorder: Recorder,
@@ -56,7 +56,7 @@ impl Record {
         let all = Operation::Delete { path: ROOT.to_owned(), recursive: true };
         let outcome = perform(client, &all).await;
         if let Outcome::Refused(_) | Outcome::Failed(_) | Outcome::Unknown(_) = outcome {
-            violations.add("progress", format!("{ROOT} can't be deleted in peace: {}", outcome.brief()));
+            violations.add("progress", format!("cannot delete {ROOT} with no fault active: {}", outcome.brief()));
         }
         judgement.calls
     }

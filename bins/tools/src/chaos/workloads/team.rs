@@ -1,4 +1,4 @@
-//! What all who work during one round have in common: how they are sent off, struck, and called back.
+//! Task management shared by the workloads: starting users, killing their clients, and stopping them.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -15,7 +15,7 @@ use workload::violation::Violations;
 use crate::chaos::cluster::client;
 use crate::closed::Entry;
 
-/// How long an operation may go on after everything is well again.
+/// Time allowed for an operation to finish after the faults are healed.
 const END_WITHIN: Duration = Duration::from_secs(60);
 
 /// What users are sent off with.
@@ -32,12 +32,12 @@ impl Round<'_> {
         Rng::stream(self.seed, stream)
     }
 
-    /// Makes a directory, which must not be there, before anything goes wrong.
+    /// Creates a directory, which must not exist, before faults are injected.
     pub(super) async fn mkdir(&self, dir: &str) {
         let mkdir = Operation::Mkdir { path: dir.to_owned(), parents: false };
         let outcome = perform(&client(&self.entry), &mkdir).await;
         if outcome != Outcome::Done {
-            self.violations.add("progress", format!("{dir} can't be made in peace: {}", outcome.brief()));
+            self.violations.add("progress", format!("cannot create {dir} with no fault active: {}", outcome.brief()));
         }
     }
 }
@@ -50,7 +50,7 @@ pub(in crate::chaos) struct Team<T> {
     stop: watch::Sender<bool>,
 }
 
-/// One of them.
+/// The context of one user task.
 pub(super) struct Worker {
     pub(super) entry: Entry,
     pub(super) killed: Arc<Notify>,
@@ -63,7 +63,7 @@ impl<T: Send + 'static> Team<T> {
         Team { tasks: JoinSet::new(), killers: Vec::new(), stop: watch::Sender::new(false) }
     }
 
-    /// Sends one more off.
+    /// Spawns a user task.
     pub(super) fn send<F>(&mut self, round: &Round<'_>, life: impl FnOnce(Worker) -> F)
     where
         F: Future<Output = T> + Send + 'static,
@@ -74,7 +74,7 @@ impl<T: Send + 'static> Team<T> {
         self.tasks.spawn(life(worker));
     }
 
-    /// Tells everybody to end, which they must be able to, and returns what they come back with.
+    /// Stops all users and returns their results. A user that does not finish in time is a violation.
     pub(super) async fn stop(&mut self, violations: &Violations) -> Vec<T> {
         self.stop.send_replace(true);
         let mut results = Vec::new();
@@ -82,32 +82,33 @@ impl<T: Send + 'static> Team<T> {
             while let Some(ended) = self.tasks.join_next().await {
                 match ended {
                     Ok(result) => results.push(result),
-                    Err(error) => violations.add("user", format!("a user's task ended: {error}")),
+                    Err(error) => violations.add("user", format!("a user task failed: {error}")),
                 }
             }
         };
         if tokio::time::timeout(END_WITHIN, all).await.is_err() {
             let seconds = END_WITHIN.as_secs();
             violations
-                .add("progress", format!("an operation did not end within {seconds} s of the storm's end"));
+                .add("progress", format!("an operation did not finish within {seconds} s after the faults ended"));
         }
         results
     }
 }
 
 impl Worker {
-    /// Waits before a step. Whether the storm, or its task, is over meanwhile.
+    /// Pauses before a step, and returns whether the user was told to stop.
     pub(super) async fn is_over(&mut self, pause_ms: u64) -> bool {
         let pause = Duration::from_millis(pause_ms);
         tokio::time::timeout(pause, self.stopped.wait_for(|stop| *stop)).await.is_ok()
     }
 
-    /// Waits likewise. Whether there is a next step: not after a broken promise either.
+    /// Pauses before a step, and returns whether to take it: not after a stop request or a violation.
     pub(super) async fn goes_on(&mut self, pause_ms: u64) -> bool {
         !self.is_over(pause_ms).await && !self.violations.any()
     }
 
-    /// `None` if the client's process ended first; `process` is a new one then.
+    /// Performs an operation. If the client is killed first, replaces `process` with a new client and returns
+    /// `None`.
     pub(super) async fn attempt(&self, process: &mut Cluster, operation: &Operation) -> Option<Outcome> {
         tokio::select! {
             biased;

@@ -1,4 +1,5 @@
-//! The users of a storm: the simulator's steps, done by clients on real sockets, judged by the simulator's model.
+//! The file and namespace workload: the simulator's steps, performed by real clients and checked against the
+//! simulator's model.
 
 use cairn_core::error::ClientError;
 use cairn_core::rng::Rng;
@@ -13,7 +14,7 @@ use crate::chaos::cluster::client;
 /// Users at once.
 pub(in crate::chaos) const USERS: usize = 4;
 
-/// How operations ended.
+/// Counts of operation outcomes.
 #[derive(Clone, Copy, Debug, Default)]
 pub(in crate::chaos) struct Figures {
     pub(in crate::chaos) done: u64,
@@ -65,7 +66,7 @@ pub(in crate::chaos) fn habits(seed: u64, servers: u16, restores: bool) -> Habit
     let storages = (0..3)
         .map(|_| {
             let replication = (2 + rng.below(3) as u8).min(servers as u8);
-            // One holder alone could be the one that loses its disk.
+            // The quorum is at least two, because a single replica could be on the disk that is wiped.
             let quorum = if rng.chance(1, 4) { replication } else { replication / 2 + 1 };
             let chunk_bytes = 65_536 * (1 + rng.below(32));
             Storage { replication, quorum, chunk_bytes, relaxed: rng.chance(1, 3) }
@@ -131,7 +132,7 @@ async fn live(mut worker: Worker, number: usize, steps: Vec<Step>) -> (User, Fig
     (user, figures)
 }
 
-/// What a user knows of an operation during which the client died.
+/// Returns the outcome of an operation during which the client died.
 fn cut_short(operation: &Operation) -> Outcome {
     if operation.is_change() {
         Outcome::Unknown(ClientError::Closed)

@@ -1,5 +1,5 @@
-//! Users who append to the same few files while things go wrong, and others who follow these files (invariant 46). The simulator's steps and
-//! the simulator's ledger.
+//! The append workload: users append to a few shared files while followers read them and faults are injected
+//! (invariant 46). It uses the simulator's steps and ledger.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -24,10 +24,10 @@ use crate::chaos::cluster::{Processes, client};
 pub(in crate::chaos) const WRITERS: usize = 3;
 /// Within this time after healing a follower has read all that was acknowledged: it asks anew after 30 s at a server that tells nothing.
 const FOLLOWED_WITHIN: Duration = Duration::from_secs(40);
-/// How often a follower looks for a file that is not there yet, and how often it is asked how far it is.
+/// Interval at which a follower retries a missing file, and at which its progress is polled.
 const LOOK_EVERY: Duration = Duration::from_millis(100);
 
-/// What became of records.
+/// Statistics of the append workload.
 #[derive(Clone, Copy, Debug, Default)]
 pub(in crate::chaos) struct Records {
     /// Those whose writers were told where they are.
@@ -73,7 +73,7 @@ impl Writers {
             let rng = &mut round.rng(&format!("writer{writer} of round {}", round.number));
             let mut steps = steps(rng, round.habits, writer);
             for path in steps.iter_mut().flat_map(|step| step.operation.paths_mut()) {
-                // Each round has files of its own, so that none grows for as long as the storm.
+                // Each round has its own files, so that no file grows for the whole run.
                 path.push_str(&format!("-{}", round.number));
                 paths.insert(path.clone());
             }
@@ -83,7 +83,8 @@ impl Writers {
             let (client, ledger) = (client(&round.entry), ledger.clone());
             followers.spawn(async move {
                 loop {
-                    // The file is not there yet, or could not be reached for too long: the follower begins anew.
+                    // If the file does not exist yet or was unreachable for too long, the follower starts
+                    // again.
                     let _ = follow(&client, &path, &ledger).await;
                     tokio::time::sleep(LOOK_EVERY).await;
                 }
@@ -127,7 +128,7 @@ async fn live(mut worker: Worker, ledger: Ledger, steps: Vec<Step>) -> Records {
         let operation = step.operation;
         let least = ledger.begin(&operation);
         let Some(outcome) = worker.attempt(&mut client, &operation).await else {
-            // The ledger knows what was begun: it may be there or not.
+            // The ledger already treats the begun operation as possibly applied.
             continue;
         };
         records.count(&outcome);
@@ -164,9 +165,9 @@ impl Logs {
                     files.push((path, Bytes::from(bytes)));
                     judged
                 }
-                // Nobody may have got so far as to make it.
+                // The file may never have been created.
                 Err(_) if self.ledger.is_blank(&path) => Ok(0),
-                Err(error) => Err(format!("{path} can't be read: {error}")),
+                Err(error) => Err(format!("cannot read {path}: {error}")),
             };
             match judged {
                 Ok(found) => records += found,
@@ -181,7 +182,7 @@ impl Logs {
         for path in self.ledger.paths() {
             let outcome = perform(client, &Operation::Delete { path, recursive: false }).await;
             if let Outcome::Failed(error) | Outcome::Unknown(error) = outcome {
-                violations.add("progress", format!("a log can't be deleted in peace: {error}"));
+                violations.add("progress", format!("cannot delete a log with no fault active: {error}"));
             }
         }
     }

@@ -1,5 +1,5 @@
-//! New files of chunks that exist: copies of files, and several joined. No data moves; a chunk lives for as long as anything
-//! refers to it (chunk protocol, rule 19).
+//! Creates files from existing chunks, for copies and concatenations. No data moves; a chunk lives as long as
+//! anything refers to it (chunk protocol, rule 19).
 
 use alloc::format;
 use alloc::string::String;
@@ -18,10 +18,11 @@ use crate::master::catalog::{Catalog, Event};
 use crate::message::{Identity, MasterReply, StorageOptions};
 use crate::time::UnixMs;
 
-/// The most chunks of a file that is made so: 12.8 TB in chunks of 64 MiB. All of them are taken in one step.
+/// The maximum number of extents in such a file, since one command references them all: 12.8 TB in chunks of
+/// 64 MiB.
 const MAX_EXTENTS: usize = 200_000;
 
-/// A file to make of others.
+/// A file to create from other files.
 pub(in crate::master::catalog) struct Concat<'a> {
     identity: &'a Identity,
     sources: Vec<FileId>,
@@ -53,7 +54,7 @@ impl Catalog {
             let first = options.get_or_insert(file.options);
             if first.replication != file.options.replication && !self.has_classes() {
                 return Err(MasterError::InvalidArgument(format!(
-                    "{source} has {} replicas and {} has {}; store one of them anew, with as many as the other",
+                    "{source} has {} replicas and {} has {}; rewrite one so that the counts match",
                     file.options.replication, sources[0], first.replication
                 )));
             }
@@ -64,10 +65,10 @@ impl Catalog {
             found.push(self.marked(snapshot, id));
         }
         let options =
-            options.ok_or_else(|| MasterError::InvalidArgument("there is no file to make it of".into()))?;
+            options.ok_or_else(|| MasterError::InvalidArgument("no source file was given".into()))?;
         if extents > MAX_EXTENTS {
             return Err(MasterError::InvalidArgument(format!(
-                "{to} would have {extents} chunks; at most {MAX_EXTENTS} are taken over from other files"
+                "{to} would have {extents} chunks; at most {MAX_EXTENTS} can be shared with other files"
             )));
         }
         let path = Path::parse(to)?;
@@ -111,7 +112,7 @@ impl Catalog {
             self.inherit_class(replaced.node, id);
         }
         self.raise_goals(id, &shared, events);
-        let node = self.namespace.node(id).expect("the file was just made");
+        let node = self.namespace.node(id).expect("the file was just created");
         MasterReply::Status(self.namespace.status(id, &node, &plan.path))
     }
 }

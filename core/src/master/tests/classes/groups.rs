@@ -1,4 +1,5 @@
-//! Cold data: what the master waits for before a replica goes, and whom it tells of other members.
+//! Tests of erasure coding: what the master waits for before it drops replicas, and which clients learn a
+//! stripe's other shards.
 
 use super::super::space::file;
 use super::*;
@@ -22,7 +23,8 @@ fn cold(is_guarded: bool, knows: u32) -> (Rig, [SealedChunk; 2]) {
     (rig, chunks)
 }
 
-/// For some seconds servers do as they are told, but for what `fails`. Returns the orders.
+/// For `seconds`, servers execute every order successfully, except those for which `fails` is true. Returns
+/// the orders.
 fn serve(rig: &mut Rig, seconds: u64, fails: impl Fn(&ToServer) -> bool) -> Vec<ToServer> {
     let (mut all, servers) =
         (Vec::new(), Vec::from_iter(1..=rig.master.cluster.servers.iter().count() as u64));
@@ -54,7 +56,7 @@ fn serve(rig: &mut Rig, seconds: u64, fails: impl Fn(&ToServer) -> bool) -> Vec<
 
 fn status(rig: &mut Rig) -> (ClusterStatus, ColdStatus) {
     let status = rig.status();
-    (status.clone(), *status.cold.expect("figures of cold data"))
+    (status.clone(), *status.cold.expect("the status of cold data"))
 }
 
 fn dropped(orders: &[ToServer]) -> Vec<ChunkId> {
@@ -139,7 +141,7 @@ fn where_there_are_members_only_root_is_told_of_the_other_chunks_of_a_group() {
         let body = MasterRequest::Locate { path: "/a".into(), offset: 0, length: 5 };
         rig.send(CLIENT, (ClientId(2), RequestId(999)), named(user), body);
         let Some(Ok(MasterReply::Located(plan))) = rig.answer(999) else { panic!("a plan") };
-        let group = plan.extents[0].group.as_ref().expect("a group");
+        let group = plan.extents[0].group.as_ref().expect("a stripe");
         assert_eq!((group.there, group.members.len()), (4, members), "{user}");
     }
 }

@@ -1,8 +1,9 @@
-//! Loans of directories that are there.
+//! Tests of delegations on existing directory trees.
 
 use super::*;
 
-/// `/above/old` with the directories `0` and `1`, and twenty files in each, which the mount knows nothing of.
+/// Creates `/above/old` with the directories `0` and `1` and twenty files in each, without the mount's
+/// knowledge.
 fn with_tree(user: &str) -> (Host, FileId, [FileId; 2]) {
     let (mut host, above) = Host::without_loans(user);
     let old = status_in(host.master(make(above, "old/", 0o755))).node;
@@ -14,7 +15,7 @@ fn with_tree(user: &str) -> (Host, FileId, [FileId; 2]) {
 }
 
 impl Host {
-    /// Has a call carried out. Returns whether it was answered from memory.
+    /// Executes a call. Returns whether it was completed from memory.
     fn is_quick(&mut self, request: MasterRequest) -> bool {
         let call = self.call(request);
         let is_quick = self.answers.contains_key(&call);
@@ -23,7 +24,7 @@ impl Host {
         is_quick
     }
 
-    /// Changes names in a directory until the next change asks for it.
+    /// Makes enough changes in a directory that the next one requests a delegation.
     fn warm_up(&mut self, directory: FileId) {
         for name in ["x", "y"] {
             assert!(!self.is_quick(make(directory, name, 0o644)));
@@ -67,7 +68,7 @@ fn a_holder_tells_of_a_tree_what_the_master_would() {
         let believed = host.at_once(list(directory));
         assert_eq!(believed, Some(Ok(ClientResponse::Master(host.master(list(directory)).unwrap()))));
     }
-    assert_eq!(host.at_once(edit(file, [write(0, 1)])), None, "the master knows its parts");
+    assert_eq!(host.at_once(edit(file, [write(0, 1)])), None, "only the master knows the file's extents");
 }
 
 #[test]
@@ -98,7 +99,7 @@ fn a_tree_is_not_lent_while_something_in_it_needs_the_master() {
     }
     let (mut host, _) = Host::without_loans("root");
     host.warm_up(FileId(1));
-    assert!(!host.is_quick(make(FileId(1), "z", 0o644)) && host.holder().is_none(), "the root is nobody's");
+    assert!(!host.is_quick(make(FileId(1), "z", 0o644)) && host.holder().is_none(), "the root is never delegated");
 }
 
 #[test]
@@ -110,7 +111,7 @@ fn a_tree_whose_names_are_missing_goes_back() {
         panic!("no call")
     };
     host.master(borrow.clone()).unwrap();
-    // The answer is lost, and the request comes again.
+    // The response is lost, and the request is retried.
     host.calls -= 1;
     let again = host.master(borrow).unwrap();
     assert!(

@@ -1,5 +1,6 @@
-//! Groups of cold chunks (invariants 70 to 72): parity is what its data adds up to, byte for byte; each member has a server of its own; nothing is kept that
-//! nobody needs; and no group ends before its chunks have replicas again. Whether a replica may be dropped is judged in `beliefs`.
+//! Checks erasure-coded stripes (invariants 70 to 72): parity matches the data byte for byte, each shard has
+//! its own server, no unneeded shard is retained, and no stripe is dissolved before its chunks are replicated
+//! again. `beliefs` checks whether a replica may be dropped.
 
 pub mod losses;
 pub mod shrinking;
@@ -16,10 +17,10 @@ use cairn_core::message::{ClusterStatus, FromServer, Message, ReplicaState, Stor
 use crate::cluster::{Cluster, Place, lock};
 use crate::violation::Violations;
 
-/// What its violations are called.
+/// The checker's name.
 pub const NAME: &str = "groups";
 
-/// Whether each member can have a server of its own among those that have it.
+/// Returns whether each shard can be assigned a distinct server from among those that hold it.
 pub(super) fn is_whole<T: PartialEq + Clone>(members: &[Vec<T>], taken: &[T]) -> bool {
     let Some((last, others)) = members.split_last() else { return true };
     let mut free = last.iter().filter(|server| !taken.contains(server));
@@ -30,7 +31,8 @@ fn all(catalog: &Catalog) -> BTreeMap<ChunkId, Group> {
     catalog.groups_after(ChunkId(0)).filter_map(|name| Some((name, catalog.group(name)?))).collect()
 }
 
-/// Looks at the chunks of each group that ends. What was lost counts as if it were there: the master may not know yet.
+/// Checks the chunks of each stripe that is dissolved. Lost replicas still count, because the master may not
+/// know of the loss yet.
 pub fn watch(cluster: &Cluster, violations: &Violations) {
     let holders: Arc<Mutex<BTreeMap<ChunkId, BTreeSet<String>>>> = Arc::default();
     let told = holders.clone();
@@ -63,13 +65,13 @@ pub fn watch(cluster: &Cluster, violations: &Violations) {
         {
             let have = lock(&holders).get(&chunk).map_or(0, BTreeSet::len);
             if catalog.chunk(chunk).is_some_and(|entry| entry.group.is_none()) && have < 2 {
-                violations.add(NAME, format!("the group {name} ends while {chunk} has {have} replicas"));
+                violations.add(NAME, format!("stripe {name} is dissolved while {chunk} has {have} replicas"));
             }
         }
     });
 }
 
-/// Says what is not as it must be in a cluster that has come to rest.
+/// Returns the first violation in a cluster that has converged.
 pub fn check(cluster: &Cluster, status: &ClusterStatus) -> Result<(), String> {
     let read = |catalog: &Catalog| {
         let chunks = catalog.chunks_after(None);
@@ -78,7 +80,7 @@ pub fn check(cluster: &Cluster, status: &ClusterStatus) -> Result<(), String> {
     let Some((groups, chunks)) = cluster.catalog(read).flatten() else { return Ok(()) };
     let cold = status.cold.clone().unwrap_or_default();
     if cold.hurt > 0 || cold.making > 0 {
-        return Err(format!("{} groups are hurt, {} are being made", cold.hurt, cold.making));
+        return Err(format!("{} stripes are degraded, {} are being encoded", cold.hurt, cold.making));
     }
     if cold.too_wide > 0 || cold.risk.is_some() || cold.assessing {
         return Err(format!(
@@ -95,7 +97,7 @@ pub fn check(cluster: &Cluster, status: &ClusterStatus) -> Result<(), String> {
     if let Some(chunk) =
         [role(GroupRole::Dead), role(GroupRole::Leaving)].concat().first().filter(|_| cold.code.is_some())
     {
-        return Err(format!("{chunk} is still kept with its group: {:?}", chunks[chunk]));
+        return Err(format!("{chunk} is still retained in its stripe: {:?}", chunks[chunk]));
     }
     let coded = those(&Chunk::is_coded);
     let saved = coded.iter().map(|id| length(id) * u64::from(chunks[id].goal - 1)).sum();
@@ -110,7 +112,8 @@ pub fn check(cluster: &Cluster, status: &ClusterStatus) -> Result<(), String> {
     let shown = (cold.groups, cold.coded_bytes, cold.saved_bytes, cold.parity_bytes, cold.dead_bytes);
     if shown != counted {
         return Err(format!(
-            "groups, coded, saved, parity and dead bytes are shown as {shown:?}, and are {counted:?}"
+            "stripes and encoded, saved, parity and dead bytes are reported as {shown:?}, \
+            but are {counted:?}"
         ));
     }
     let left = those(&|chunk| chunk.class == StorageClass::Cold && chunk.group.is_none() && chunk.goal > 1);
@@ -118,7 +121,7 @@ pub fn check(cluster: &Cluster, status: &ClusterStatus) -> Result<(), String> {
         left.iter().map(length).max().filter(|longest| *longest >= cluster.shape.master.cold_least_bytes);
     let alike = left.iter().filter(|id| Some(length(id)) == longest).count();
     if cold.code.is_some_and(|code| alike >= code.data.into()) {
-        return Err(format!("{alike} cold chunks of one length are not coded"));
+        return Err(format!("{alike} cold chunks of equal length are not encoded"));
     }
     let files = cluster.places();
     for (name, group) in &groups {
@@ -126,19 +129,19 @@ pub fn check(cluster: &Cluster, status: &ClusterStatus) -> Result<(), String> {
             group.members(*name).map(|id| files.get(&id).map_or(&[][..], Vec::as_slice)).collect();
         let warm = group.data.iter().filter(|id| !coded.contains(id)).count();
         if warm == group.data.len() || cold.code.is_some() && warm * 3 >= group.data.len() {
-            return Err(format!("{warm} of the chunks of {name} need it no more"));
+            return Err(format!("{warm} chunks of stripe {name} no longer need it"));
         }
-        check_group(cluster, group, &members).map_err(|text| format!("the group {name}: {text}"))?;
+        check_group(cluster, group, &members).map_err(|text| format!("stripe {name}: {text}"))?;
     }
     tolerance::check_reported(cluster, &tolerance::racks_of_servers(cluster))
 }
 
-/// `members`: the files of each.
+/// Checks a stripe's placement and parity. `members` lists the files of each shard.
 fn check_group(cluster: &Cluster, group: &Group, members: &[&[Place]]) -> Result<(), String> {
     let servers: Vec<Vec<&str>> =
         members.iter().map(|files| files.iter().map(|(server, ..)| &**server).collect()).collect();
     if !is_whole(&servers, &[]) {
-        return Err(format!("its members are on {servers:?}"));
+        return Err(format!("its shards are on {servers:?}"));
     }
     let racks = cluster.shape.racks();
     for rack in racks.iter().filter(|_| racks.len() > 1) {
@@ -148,7 +151,7 @@ fn check_group(cluster: &Cluster, group: &Group, members: &[&[Place]]) -> Result
             .filter(|of| of.iter().all(|server| here.iter().any(|name| name == server)))
             .count();
         if lost > group.parity.into() {
-            return Err(format!("it would lose {lost} members with {rack}"));
+            return Err(format!("it would lose {lost} shards with {rack}"));
         }
     }
     let read = |files: &&[Place]| {
@@ -166,13 +169,14 @@ fn check_group(cluster: &Cluster, group: &Group, members: &[&[Place]]) -> Result
             trailer.get(20 + 24 * i..28 + 24 * i) == Some(&chunk.0.to_le_bytes())
         };
         if found != sum || trailer.get(11) != Some(&(j as u8)) || !group.data.iter().enumerate().all(names) {
-            return Err(format!("parity {j} is not what its data adds up to"));
+            return Err(format!("parity shard {j} does not match the data"));
         }
     }
     Ok(())
 }
 
-/// Parity number `j` by doubling alone, as no daemon computes it.
+/// Computes parity shard `j` by Horner's rule, with doubling only, which is independent of the daemons'
+/// implementation.
 fn horner(data: &[Vec<u8>], j: usize) -> Vec<u8> {
     let doubled: Vec<u8> = (0..=255)
         .map(|byte| (0..j).fold(byte, |byte: u8, _| (byte << 1) ^ if byte > 127 { 0x1d } else { 0 }))

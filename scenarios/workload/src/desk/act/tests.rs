@@ -1,4 +1,4 @@
-//! The model takes right answers, and says what is wrong with others.
+//! Tests that the model accepts correct responses and reports wrong ones.
 
 use std::cell::RefCell;
 use std::pin::pin;
@@ -9,12 +9,12 @@ use cairn_core::id::{FileId, TrashId};
 
 use super::*;
 
-/// Gives these answers, the last one first.
+/// A client that returns scripted responses, popped from the end.
 struct Scripted(RefCell<Vec<ClientResult>>);
 
 impl Caller for Scripted {
     async fn call(&self, request: ClientRequest) -> ClientResult {
-        self.0.borrow_mut().pop().unwrap_or_else(|| panic!("nobody expected {request:?}"))
+        self.0.borrow_mut().pop().unwrap_or_else(|| panic!("unexpected request {request:?}"))
     }
 }
 
@@ -29,7 +29,7 @@ fn make(path: &str) -> Deed {
     Deed::Make { path: path.into(), what: Blank::Directory }
 }
 
-/// Somebody with a file in a directory.
+/// Returns a user with one file in one directory.
 fn editor() -> Editor {
     let mut editor = Editor::new("/desk".into(), Storage::default(), true);
     editor.is_made = true;
@@ -44,8 +44,8 @@ fn act(editor: &mut Editor, deed: &Deed, answers: impl IntoIterator<Item = Clien
     answers.reverse();
     let scripted = Scripted(RefCell::new(answers));
     let outcome = pin!(editor.act(&scripted, deed)).poll(&mut Context::from_waker(Waker::noop()));
-    assert!(scripted.0.borrow().is_empty(), "not all was asked");
-    let Poll::Ready(outcome) = outcome else { panic!("it waits") };
+    assert!(scripted.0.borrow().is_empty(), "some scripted responses were not used");
+    let Poll::Ready(outcome) = outcome else { panic!("the operation is still pending") };
     outcome
 }
 
@@ -57,7 +57,7 @@ fn timeout() -> ClientResult {
     Err(ClientError::Timeout("master".into()))
 }
 
-/// The attributes that the file must have.
+/// Returns the expected attributes of the file.
 fn status() -> FileStatus {
     let mut status = FileStatus::default();
     (status.length, status.crc, status.mode, status.names) = (100, OLD.crc(), 0o644, 1);
@@ -70,8 +70,8 @@ fn what_must_be_refused_must_not_be_done_nor_the_other_way_round() {
     let refusal = || Err(ClientError::Master(MasterError::NotEmpty("/desk-0/d0".into())));
     assert!(matches!(act(&mut editor(), &unlink, [refusal()]), Outcome::Refused(_)));
     let done = || replied(MasterReply::Trashed(TrashId(1)));
-    let Outcome::Broken(text) = act(&mut editor(), &unlink, [done()]) else { panic!("it is not empty") };
-    assert!(text.ends_with("had to be refused: the directory is not empty"), "{text}");
+    let Outcome::Broken(text) = act(&mut editor(), &unlink, [done()]) else { panic!("removing a non-empty directory must be a violation") };
+    assert!(text.ends_with("had to be rejected: the directory is not empty"), "{text}");
     let delete = Deed::Delete { path: "/d0".into(), recursive: true };
     assert!(matches!(act(&mut editor(), &delete, [refusal()]), Outcome::Broken(_)));
     let mut editor = editor();

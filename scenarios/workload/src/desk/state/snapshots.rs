@@ -1,4 +1,4 @@
-//! What is done with the snapshots of a desk.
+//! Snapshot operations of the POSIX workload's model.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -24,7 +24,7 @@ impl State {
 
     fn add_snapshot(&mut self, directory: &str, name: &str, past: Past) -> Result<(), Why> {
         let taken = self.snapshots_of(directory)?.insert(name.into(), past);
-        taken.map_or(Ok(()), |_| Err("there is one of this name"))
+        taken.map_or(Ok(()), |_| Err("a snapshot with this name exists"))
     }
 
     pub(super) fn rename_snapshot(&mut self, directory: &str, name: &str, to: &str) -> Result<(), Why> {
@@ -38,7 +38,7 @@ impl State {
         }
     }
 
-    /// Everything is made anew; directories that are where they were keep their snapshots.
+    /// Recreates all nodes from the snapshot. Directories that keep their paths keep their own snapshots.
     pub(super) fn restore_snapshot(&mut self, directory: &str, name: &str, keep_as: &str) -> Result<(), Why> {
         let past = self.snapshots_of(directory)?.get(name).ok_or("there is no such snapshot")?.clone();
         self.snapshot(directory, keep_as)?;
@@ -64,11 +64,12 @@ impl State {
         }
         self.trash.retain(|(path, _)| !path.starts_with(&format!("{directory}/")));
         self.was_restored = true;
-        if snapshots.is_empty() { Ok(()) } else { Err("a directory with snapshots would go") }
+        if snapshots.is_empty() { Ok(()) } else { Err("a directory with snapshots would be removed") }
     }
 
-    /// Whether it is known what must come of a deed. Which files a restore replaces depends on times, of which the model knows nothing: that shows in
-    /// the trash, and in names that they have elsewhere.
+    /// Returns whether the model can predict an operation's result. Which files a snapshot restore replaces
+    /// depends on timestamps, which the model lacks; that affects the trash, and hard links from outside the
+    /// directory.
     pub fn foresees(&self, deed: &Deed) -> bool {
         match deed {
             Deed::Restore { path } => !self.was_restored || self.trash.iter().any(|(was, _)| was == path),

@@ -1,4 +1,4 @@
-//! Small histories get the same verdict from stateright's tester, which shares no line with ours.
+//! Checks that small histories get the same verdict from stateright's tester, which shares no code with ours.
 
 use cairn_core::rng::Rng;
 use stateright::semantics::{ConsistencyTester, LinearizabilityTester, SequentialSpec};
@@ -59,5 +59,5 @@ fn thousands_of_small_histories_get_the_same_verdict() {
         assert_eq!(ours == Verdict::Linearizable, theirs(&history), "round {round}: {history:?}");
         refused += usize::from(ours == Verdict::Violated);
     }
-    assert!((500..4_500).contains(&refused), "{refused} of 5,000 were refused: one verdict was hardly tried");
+    assert!((500..4_500).contains(&refused), "{refused} of 5,000 were rejected: one verdict is barely covered");
 }
