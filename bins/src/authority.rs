@@ -57,8 +57,10 @@ pub fn pasted(words: &[String]) -> Result<String> {
 pub(crate) fn secure(out: &mut impl Write, options: &MasterOptions, args: &SecureArgs) -> Result<()> {
     let directory = &options.data;
     if !directory.is_dir() {
-        let text =
-            format!("{} is not a directory; specify the master's with --data or --config", directory.display());
+        let text = format!(
+            "{} is not a directory; specify the master's with --data or --config",
+            directory.display()
+        );
         return Err(usage(text));
     }
     let path = directory.join(AUTHORITY);
@@ -87,8 +89,10 @@ pub(crate) fn secure(out: &mut impl Write, options: &MasterOptions, args: &Secur
 fn take_over(path: &Path, there: Option<&Authority>, line: &[String]) -> Result<()> {
     let invitation: Invitation = pasted(line)?.parse().map_err(usage)?;
     if there.is_some_and(|there| there.digest() != invitation.authority) {
-        let text =
-            format!("{} is the certificate authority of another cluster; remove it if that cluster is gone", path.display());
+        let text = format!(
+            "{} is the certificate authority of another cluster; remove it if that cluster is gone",
+            path.display()
+        );
         return Err(Exit::Refused.because(text));
     }
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;

@@ -127,11 +127,7 @@ pub(crate) fn copy(from: &Path, to: &Path) -> Result<Copied> {
     }
     let known = catalog.applied();
     let needed = segments.iter().rposition(|segment| segment.number <= known + 1).ok_or_else(|| {
-        anyhow!(
-            "{}: the operation log is unusable because record {} is missing",
-            from.display(),
-            known + 1
-        )
+        anyhow!("{}: the operation log is unusable because record {} is missing", from.display(), known + 1)
     })?;
     let last = segments.len() - 1;
     let mut records: Vec<(u64, u8, Vec<u8>)> = Vec::new();

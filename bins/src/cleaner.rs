@@ -17,7 +17,7 @@ const REST: Duration = Duration::from_secs(120);
 const MOST_BYTES: u64 = 1 << 30;
 /// The disk space that one moved byte takes: three replicas, and parity while it is encoded again.
 const MOVE_COST: u64 = 4;
-/// With room enough less is not worth the work.
+/// While there is enough free space, less dead data than this is not worth compacting.
 const LEAST_BYTES: u64 = 256 << 20;
 /// Dead-percentage thresholds, tried in order. The emptiest chunks free the most space per byte moved.
 const FULL: &[u8] = &[80, 50, 20];

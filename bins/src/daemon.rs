@@ -109,7 +109,8 @@ pub struct MasterArgs {
     /// the first start of the first master.
     #[arg(long, conflicts_with = "accept_backup")]
     new_cluster: bool,
-    /// Serve the cluster's members alone, on any interface; `cairn-master secure` comes first.
+    /// Run a secure cluster: require mutual TLS, and allow listening on any interface. Run `cairn-master
+    /// secure` first.
     #[arg(long = "secure", visible_alias = "closed")]
     closed: bool,
     /// Accept the directory as a restored backup, giving up all later changes, and exit. Then start the
@@ -203,7 +204,10 @@ pub fn commands() -> [Command; 3] {
             "The Cairn chunkserver: stores chunk replicas on this machine's disks",
         )))
         .subcommand_required(false),
-        GatewayArgs::augment_args(about("cairn-gateway", "The Cairn S3 gateway: serves a cluster's files through the S3 API")),
+        GatewayArgs::augment_args(about(
+            "cairn-gateway",
+            "The Cairn S3 gateway: serves a cluster's files through the S3 API",
+        )),
     ]
 }
 

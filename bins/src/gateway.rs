@@ -16,7 +16,8 @@ use tokio::net::TcpListener;
 
 use crate::process::{asked_to_end, end_with, write_ports};
 
-/// The command line of `cairn-gateway`.
+/// Entry point of `cairn-gateway`: parses its flags, and serves S3 and the monitoring endpoints until a
+/// signal arrives.
 #[derive(Debug, Args)]
 pub struct GatewayArgs {
     /// Address to serve S3 on. Requests are signed but not encrypted, so use a TLS proxy on untrusted
@@ -60,7 +61,9 @@ pub struct GatewayArgs {
 
 fn bucket_mode(text: &str) -> Result<u16, String> {
     let mode = u16::from_str_radix(text, 8).ok().filter(|mode| *mode <= 0o777 && mode & 0o700 == 0o700);
-    mode.ok_or_else(|| "specify three octal digits that give the owner full access, such as 700, 750 or 755".into())
+    mode.ok_or_else(|| {
+        "specify three octal digits that give the owner full access, such as 700, 750 or 755".into()
+    })
 }
 
 /// Memory limit per upload. Dozens run concurrently, and each waits for its slowest chunkserver.

@@ -156,7 +156,9 @@ fn image(out: &mut impl Write, what: &Inspected) -> Result<()> {
     let Some((index, path)) = files(&what.dir, checkpoint::index)?.pop() else {
         bail!("{} has no checkpoint yet; `cairn-master log` prints everything", what.dir.display());
     };
-    let damaged = |why: String| anyhow!("{} is damaged: {why}; at startup, the master uses the previous checkpoint", path.display());
+    let damaged = |why: String| {
+        anyhow!("{} is damaged: {why}; at startup, the master uses the previous checkpoint", path.display())
+    };
     let loaded = File::open(&path).and_then(|mut file| load(&mut file, cluster, index));
     let catalog = loaded.with_context(|| path.display().to_string())?.map_err(damaged)?;
     let root = Identity { user: "root".into(), groups: Vec::new() };
@@ -267,7 +269,10 @@ pub(crate) fn read_segment(
     if end.torn > 0 && !is_last {
         bail!("{name} is damaged at byte {}; restore it from a backup", end.valid_end);
     } else if end.torn > 0 {
-        tell(&format!("{name}: the last {} bytes are still being written, or were truncated by a crash", end.torn));
+        tell(&format!(
+            "{name}: the last {} bytes are still being written, or were truncated by a crash",
+            end.torn
+        ));
     }
     Ok(end.valid_end as usize)
 }

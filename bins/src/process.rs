@@ -8,7 +8,7 @@ use cairn_common::exit::usage;
 use rustix::process::{Pid, Signal, getppid, set_parent_process_death_signal};
 use tokio::signal::unix::{SignalKind, signal};
 
-/// Has the kernel end this process with the one that started it.
+/// Makes the kernel kill this process when its parent exits.
 pub(crate) fn end_with(parent: i32) -> Result<()> {
     set_parent_process_death_signal(Some(Signal::KILL)).context("setting the parent-death signal")?;
     // The parent may have exited before the signal was set.

@@ -121,7 +121,7 @@ fn taken(term: u64) -> String {
     }
 }
 
-/// Why a chunkserver refused a request.
+/// An error with which a chunkserver rejects a request.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize, thiserror::Error)]
 pub enum ChunkError {
     /// The server has no such chunk.

@@ -53,7 +53,11 @@ fn write(path: &Path, lines: &Receiver<(u64, String)>) {
         if let Err(error) = &done
             && !failed
         {
-            tracing::error!(alarm = true, "{}: {error}; audit events are recorded only in this log", path.display());
+            tracing::error!(
+                alarm = true,
+                "{}: {error}; audit events are recorded only in this log",
+                path.display()
+            );
         }
         failed = done.is_err();
     }

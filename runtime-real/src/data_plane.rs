@@ -30,9 +30,7 @@ pub(crate) async fn accept(
     let (crowded, nonsense) = (Trouble::default(), Arc::new(Trouble::default()));
     loop {
         if places.available_permits() == 0 && crowded.is_news() {
-            tracing::warn!(
-                "{most} connections are open, the limit set by `connections`; new ones must wait"
-            );
+            tracing::warn!("{most} connections are open, the limit set by `connections`; new ones must wait");
         }
         let Ok(place) = places.clone().acquire_owned().await else { return };
         while connections.try_join_next().is_some() {}

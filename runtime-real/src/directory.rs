@@ -141,9 +141,7 @@ impl DataDir {
 
     fn gone(&self, what: &str) -> io::Error {
         let path = self.path.display();
-        io::Error::other(format!(
-            "{path} was unmounted or replaced ({what}); restore the original directory"
-        ))
+        io::Error::other(format!("{path} was unmounted or replaced ({what}); restore the original directory"))
     }
 }
 

@@ -103,8 +103,7 @@ async fn health(State(hosted): State<Arc<dyn Hosted>>) -> (StatusCode, String) {
 /// Fails if the master's log is full. Such a master still serves reads, so it is ready but not healthy.
 fn has_space(figures: &Metrics) -> Result<(), String> {
     let is_full = figures.iter().any(|figure| figure.name == LOG_FULL && figure.value > 0.0);
-    let reason =
-        "no space for the operation log, so this master is read-only; free some on its disk";
+    let reason = "no space for the operation log, so this master is read-only; free some on its disk";
     if is_full { Err(reason.to_owned()) } else { Ok(()) }
 }
 

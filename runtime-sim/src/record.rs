@@ -58,10 +58,7 @@ pub enum What {
         message: Option<Box<Message>>,
     },
     /// Input: a disk operation completed. Its cause is the request.
-    DiskEnded {
-        op: OpId,
-        result: DiskResult,
-    },
+    DiskEnded { op: OpId, result: DiskResult },
     /// Input: a call from the hosting process.
     Called {
         /// The call id, which the reply repeats.
@@ -81,10 +78,7 @@ pub enum What {
         message: Box<Message>,
     },
     /// Effect: a disk operation started. If no completion refers to it, the process died first.
-    DiskBegun {
-        op: OpId,
-        request: Box<DiskRequest>,
-    },
+    DiskBegun { op: OpId, request: Box<DiskRequest> },
     /// Effect: a call was answered.
     Replied {
         call: CallId,
@@ -94,13 +88,9 @@ pub enum What {
         response: Option<Box<ClientResult>>,
     },
     /// Effect: a log message, or the reason for a halt.
-    Noted {
-        text: String,
-    },
+    Noted { text: String },
     /// A fault began or ended, or the test wrote a note.
-    World {
-        text: String,
-    },
+    World { text: String },
     /// A checker found a violation. Its cause is the input being handled at the time, if any.
     Broken {
         /// The name of the checker.

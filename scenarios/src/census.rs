@@ -31,7 +31,10 @@ pub const UNREACHED: &[(&str, &str)] = &[
     ("request.AddMaster", "sent at the start of every run with several masters, before counting begins"),
     ("request.AskCleaning", "only the daemons act on it; covered by `cli::secure`"),
     ("request.BorrowSnapshot", BORROWED),
-    ("request.CheckClass", "the storage class checker inspects the disks; covered by `master::tests::classes`"),
+    (
+        "request.CheckClass",
+        "the storage class checker inspects the disks; covered by `master::tests::classes`",
+    ),
     ("request.Invite", MEMBERS),
     ("request.Join", MEMBERS),
     ("request.ListClasses", "the storage class checker reads the catalog directly"),

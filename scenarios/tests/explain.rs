@@ -72,8 +72,7 @@ fn a_broken_promise_leads_back_to_the_step_that_broke_it() {
     assert!(broken.id >= 0 && data.events.kind.as_bytes()[broken.id as usize] == b':');
     assert!(run.focus.chunk.is_some() && run.focus.file.is_some(), "{:?}", run.focus);
     assert_eq!(data.story.last().map(|step| step.tone), Some(Tone::Broken));
-    let odd =
-        data.story.iter().find(|step| step.tone == Tone::Odd).expect("the faulty step is highlighted");
+    let odd = data.story.iter().find(|step| step.tone == Tone::Odd).expect("the faulty step is highlighted");
     assert!(odd.text.contains("are committed, but none"), "{odd:?}");
     let mut at = run.focus.event;
     let mut chain = Vec::new();
@@ -83,7 +82,10 @@ fn a_broken_promise_leads_back_to_the_step_that_broke_it() {
     }
     let sent = chain.iter().filter(|what| matches!(what, What::Sent { .. })).count();
     let ends = chain.iter().filter(|what| matches!(what, What::DiskEnded { .. })).count();
-    assert!(sent >= 2 && ends >= 1, "the causes lead from the acknowledgement back through a disk: {chain:?}");
+    assert!(
+        sent >= 2 && ends >= 1,
+        "the causes lead from the acknowledgement back through a disk: {chain:?}"
+    );
     assert!(matches!(chain.last(), Some(What::Called { .. } | What::Woken { .. })), "{chain:?}");
 }
 

@@ -10,7 +10,7 @@ pub mod text;
 
 use cairn_client::Identity;
 
-/// As whom a gateway asks for what is its own.
+/// Returns root's identity, which a gateway uses for its own requests.
 pub fn root() -> Identity {
     Identity { user: "root".into(), groups: vec!["root".into()] }
 }

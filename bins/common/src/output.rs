@@ -27,28 +27,28 @@ pub struct Output {
     pub json: bool,
     /// Suppress progress bars and notes.
     pub quiet: bool,
-    /// Whether printing is all that the command does: it ends when nobody reads any more. Other commands go on with their work.
+    /// Whether output is the command's only effect. Such a command ends when its output pipe is closed;
+    /// others continue.
     pub only_prints: bool,
 }
 
 impl Output {
-    /// A line for people on standard output; nothing under `--json` and `--quiet`.
+    /// Prints a line to standard output, except with `--json` or `--quiet`.
     pub fn say(self, text: &str) -> Result<()> {
         if self.json || self.quiet { Ok(()) } else { self.line(text) }
     }
 
-    /// A result: `text` for people (also under `--quiet`), `value` for programs.
+    /// Prints a result: `value` with `--json`, and otherwise `text`, even with `--quiet`.
     pub fn result(self, text: &str, value: &Value) -> Result<()> {
         if self.json { self.line(&value.to_string()) } else { self.line(text) }
     }
 
-    /// What a command did, where people take no news for good news: for programs alone.
+    /// Prints `value` with `--json`. In text mode, success is silent.
     pub fn done(self, value: &Value) -> Result<()> {
         if self.json { self.line(&value.to_string()) } else { Ok(()) }
     }
 
-    /// Something that the user should know though all is well; on standard error, nothing under `--quiet`. That it reaches nobody
-    /// is no reason to end.
+    /// Prints a notice to standard error, except with `--quiet`. A failure to print it is ignored.
     pub fn note(self, text: &str) -> Result<()> {
         if !self.quiet {
             self.complain(text);
@@ -56,13 +56,13 @@ impl Output {
         Ok(())
     }
 
-    /// An error that does not end the command.
+    /// Prints an error that does not end the command.
     pub fn complain(self, text: &str) {
-        // Nobody is left who could be told of a failure to tell; the exit code remains.
+        // A failure to write to standard error cannot be reported. The exit code still shows the error.
         let _ = writeln!(std::io::stderr(), "cairn: {}", escaped_lines(text));
     }
 
-    /// Bytes for another program, as they are.
+    /// Writes raw bytes to standard output.
     pub fn raw(self, bytes: &[u8]) -> Result<()> {
         self.written(std::io::stdout().lock().write_all(bytes))
     }
@@ -73,7 +73,7 @@ impl Output {
         self.written(writeln!(out, "{text}"))
     }
 
-    /// What it means for the command that a write to standard output ended so.
+    /// Decides whether the result of a write to standard output ends the command.
     pub fn written(self, written: std::io::Result<()>) -> Result<()> {
         match written {
             Ok(()) if self.only_prints && stdout_closed() => {
@@ -92,18 +92,20 @@ impl Output {
         }
     }
 
-    /// The end of a command whose work ended with `result`: output that could not be written is a failure, too.
+    /// Returns the final result of a command. Output that could not be written turns success into failure.
     pub fn end(result: Result<()>) -> Result<()> {
         match LOST.get() {
             Some(error) if result.is_ok() => {
-                let text = format!("the command succeeded, but not all of its output could be written to standard output: {error}");
+                let text = format!(
+                    "the command succeeded, but not all of its output could be written to standard output: {error}"
+                );
                 Err(Exit::Failed.because(text))
             }
             _ => result,
         }
     }
 
-    /// A progress bar over `total` bytes on a terminal, hidden otherwise. It clears itself when dropped.
+    /// Returns a progress bar over `total` bytes, hidden unless on a terminal. It clears itself when dropped.
     pub fn progress(self, name: &str, total: Option<u64>) -> ProgressBar {
         if self.json || self.quiet || !std::io::stderr().is_terminal() {
             return ProgressBar::hidden();
@@ -123,7 +125,7 @@ impl Output {
     }
 }
 
-/// A table without borders; `right` names the columns that hold numbers.
+/// Formats a table without borders. `right` lists the columns to right-align.
 pub fn table(header: &[&str], rows: Vec<Vec<String>>, right: &[usize]) -> String {
     let mut table = Table::new();
     table.load_style(presets::NOTHING);
@@ -144,12 +146,12 @@ pub fn table(header: &[&str], rows: Vec<Vec<String>>, right: &[usize]) -> String
     table.lines().map(|line| line.trim_end().to_owned()).collect::<Vec<_>>().join("\n")
 }
 
-/// `1.5 GiB`.
+/// Formats a size, such as `1.5 GiB`.
 pub fn size(bytes: u64) -> String {
     ByteSize(bytes).display().iec().to_string()
 }
 
-/// `drwxr-xr-x`.
+/// Formats the type and mode, such as `drwxr-xr-x`.
 pub fn mode_in(status: &FileStatus) -> String {
     let kind = match status.kind {
         _ if status.directory => 'd',
@@ -178,7 +180,7 @@ fn mode_of(kind: char, mode: u16) -> String {
     text
 }
 
-/// `2026-11-20 09:30:00` where the user is, as `TZ` or the system says.
+/// Formats a time in the local time zone, such as `2026-11-20 09:30:00`.
 pub fn time(at: UnixMs) -> String {
     let time = i64::try_from(at.0).ok().and_then(|at| Local.timestamp_millis_opt(at).single());
     time.map_or_else(|| format!("{} ms", at.0), |time| time.format("%Y-%m-%d %H:%M:%S").to_string())
@@ -195,7 +197,7 @@ fn type_of(status: &FileStatus) -> &'static str {
     }
 }
 
-/// A file's or directory's attributes as JSON.
+/// Returns the attributes of a file or directory as JSON.
 pub fn status_json(status: &FileStatus) -> Value {
     let mut value = json!({
         "path": status.path,

@@ -12,7 +12,7 @@ pub async fn locate(cluster: &Cluster, path: &str, offset: u64, length: u64) -> 
     }
 }
 
-/// All extents of a file, plan by plan.
+/// Returns all extents of a file, fetching as many plans as needed.
 pub async fn extents(cluster: &Cluster, path: &str, length: u64) -> Result<Vec<ExtentPlan>> {
     let mut extents = Vec::new();
     let mut at = 0;

@@ -8,22 +8,23 @@ use clap::{Args, ValueEnum};
 
 #[derive(Clone, Copy, Debug, Default, Args)]
 pub struct StorageArgs {
-    /// Replicas [default: the master's].
+    /// Number of replicas [default: the master's setting].
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u8).range(1..=8))]
     pub replication: Option<u8>,
-    /// Replicas that must hold a record before it is acknowledged [default: the majority].
+    /// Number of replicas that must store a write before it is acknowledged [default: a majority].
     #[arg(long, value_name = "W", value_parser = clap::value_parser!(u8).range(1..=8))]
     pub quorum: Option<u8>,
-    /// Chunk size, such as 128MiB [default: the master's].
+    /// Chunk size, such as 128MiB [default: the master's setting].
     #[arg(long, value_name = "SIZE")]
     pub chunk_size: Option<ByteSize>,
-    /// What an acknowledgement survives: `sync` power loss, `async` the death of every process.
+    /// Durability of acknowledged writes: `sync` survives power loss, `async` survives a crash of all
+    /// processes.
     #[arg(long, value_name = "WORD")]
     pub durability: Option<DurabilityArg>,
 }
 
 impl StorageArgs {
-    /// Sets what was given; the rest is the client's configuration.
+    /// Applies the options that were given. The rest come from the client configuration.
     pub fn apply(self, mut create: CreateFile) -> CreateFile {
         if let Some(replication) = self.replication {
             create = create.replication(replication);
@@ -42,7 +43,7 @@ impl StorageArgs {
 }
 
 impl StorageArgs {
-    /// The same for a file that is appended to, in case that it has to be made.
+    /// Applies the options to an append, for use if the file has to be created.
     pub fn apply_to_log(self, mut open: OpenAppend) -> OpenAppend {
         if let Some(replication) = self.replication {
             open = open.replication(replication);

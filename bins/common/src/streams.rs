@@ -10,12 +10,12 @@ use rustix::io::{Errno, fcntl_getfd};
 static STDIN_CLOSED: AtomicBool = AtomicBool::new(false);
 static STDOUT_CLOSED: AtomicBool = AtomicBool::new(false);
 
-/// Whether there was no standard input.
+/// Returns whether standard input was closed at startup.
 pub fn stdin_closed() -> bool {
     STDIN_CLOSED.load(Ordering::Relaxed)
 }
 
-/// Whether there was no standard output.
+/// Returns whether standard output was closed at startup.
 pub fn stdout_closed() -> bool {
     STDOUT_CLOSED.load(Ordering::Relaxed)
 }

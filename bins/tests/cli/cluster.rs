@@ -291,7 +291,11 @@ impl Daemons {
             self.master.push_str(&master.address);
         }
         for server in &mut self.servers {
-            let at = server.arguments.iter().position(|given| given == "--master").expect("the arguments include --master");
+            let at = server
+                .arguments
+                .iter()
+                .position(|given| given == "--master")
+                .expect("the arguments include --master");
             server.arguments[at + 1].clone_from(&self.master);
             server.restart();
         }

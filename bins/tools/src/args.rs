@@ -1,4 +1,4 @@
-//! Options of clusters to try things on: `dev`, `bench`, `chaos`.
+//! Arguments of the commands that run their own cluster: `dev`, `bench`, `chaos`.
 #![expect(missing_docs, reason = "clap would print doc comments on these structs in the help")]
 
 use std::path::PathBuf;
@@ -12,7 +12,7 @@ use crate::chaos::{Kind, NetworkArg, Reentry};
 
 #[derive(Debug, Args)]
 pub struct DevArgs {
-    /// Where to keep the cluster [default: $XDG_DATA_HOME/cairn/dev].
+    /// Data directory of the cluster [default: $XDG_DATA_HOME/cairn/dev].
     #[arg(long, value_name = "DIR", conflicts_with = "ephemeral")]
     pub(crate) dir: Option<PathBuf>,
     /// Number of chunkservers.
@@ -27,7 +27,7 @@ pub struct DevArgs {
     /// Use a temporary directory, and remove it on exit.
     #[arg(long)]
     pub(crate) ephemeral: bool,
-    /// Serve members alone, as `closed: true` does: you join as root.
+    /// Run a secure cluster (mutual TLS), and join it as root.
     #[arg(long = "secure", visible_alias = "closed")]
     pub(crate) closed: bool,
     /// Also run an S3 gateway, at ADDR or on a free port of 127.0.0.1.
@@ -105,7 +105,7 @@ pub struct BenchArgs {
     /// Mount with `-o writeback` for these measurements.
     #[arg(long, requires = "mount")]
     pub(crate) writeback: bool,
-    /// Measure the mount beside this directory of another file system.
+    /// Compare the mount with this directory on another file system.
     #[arg(long = "compare", visible_alias = "beside", value_name = "DIR", requires = "mount")]
     pub(crate) beside: Option<PathBuf>,
     /// Directory for the temporary cluster.
@@ -117,7 +117,7 @@ pub struct BenchArgs {
 
 #[derive(Debug, Args)]
 pub struct ChaosArgs {
-    /// How long new faults come; checking what is left adds a minute or two.
+    /// How long to inject faults. Final verification adds a minute or two.
     #[arg(long, default_value_t = 3.0)]
     pub(crate) minutes: f64,
     /// Random seed for faults, files and workloads.
@@ -126,7 +126,7 @@ pub struct ChaosArgs {
     /// Number of masters: 1, 3 or 5.
     #[arg(long, default_value_t = 1, value_parser = clap::value_parser!(u16).range(1..=5))]
     pub(crate) masters: u16,
-    /// In a closed cluster, which encrypts everything and serves its members alone.
+    /// Run a secure cluster (mutual TLS).
     #[arg(long = "secure", visible_alias = "closed")]
     pub(crate) closed: bool,
     /// Number of chunkservers.

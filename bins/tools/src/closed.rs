@@ -77,7 +77,8 @@ pub(crate) fn entry(masters: Vec<String>, identity: Identity) -> Result<Entry> {
 
 /// Returns an invitation for chunkservers.
 pub(crate) async fn invite_servers(entry: &Entry) -> Result<String> {
-    let identity = entry.membership.credentials().context("an insecure cluster has no invitations")?.identity();
+    let identity =
+        entry.membership.credentials().context("an insecure cluster has no invitations")?.identity();
     let cluster = (entry.masters.clone(), identity.authority_digest());
     let client = entry.client().connect();
     Ok(membership::invite(&client, cluster, Role::Server, Default::default(), VALID).await?.to_string())

@@ -95,7 +95,7 @@ impl Running {
     }
 }
 
-/// Starts a cluster, says so, and returns why it failed, if it does.
+/// Starts a cluster and prints how to use it. Returns only if the cluster fails.
 async fn serve(
     out: Output,
     dir: &Path,
@@ -110,7 +110,7 @@ async fn serve(
     }
 }
 
-/// Starts masters and chunkservers, and waits until chunks can be placed on all of these.
+/// Starts the masters and chunkservers, and waits until every chunkserver can accept chunks.
 async fn bring_up(cluster: &mut Running, dir: &Path, args: &DevArgs, launch: Launcher) -> Result<()> {
     let mut known = known_masters(dir)?;
     if let Some(first) = known.first_mut().filter(|_| !args.listen.ends_with(":0")) {
@@ -158,8 +158,7 @@ async fn bring_up(cluster: &mut Running, dir: &Path, args: &DevArgs, launch: Lau
     }
     unless_failed(cluster, unite(&client, &masters)).await?;
     if masters.len() > 1 {
-        std::fs::write(dir.join(MASTERS), masters.join("\n"))
-            .context("cannot save the master addresses")?;
+        std::fs::write(dir.join(MASTERS), masters.join("\n")).context("cannot save the master addresses")?;
     }
     for daemon in cluster.all() {
         wait_ready(daemon).await?;
@@ -182,7 +181,7 @@ async fn bring_up(cluster: &mut Running, dir: &Path, args: &DevArgs, launch: Lau
     Ok(())
 }
 
-/// Mounts all of a cluster that was just made. Returns where, too.
+/// Mounts the root of a `cairn dev` cluster, and also returns the resolved mount point.
 async fn mount_cluster(cluster: &Cluster, at: &Path) -> Result<(PathBuf, Mounted)> {
     let at = place(at)?;
     let options = MountOptions { source: "dev/".to_owned(), ..MountOptions::default() };
@@ -190,7 +189,7 @@ async fn mount_cluster(cluster: &Cluster, at: &Path) -> Result<(PathBuf, Mounted
     Ok((at, mounted))
 }
 
-/// Serves S3, with a key that was drawn when this was done for the first time.
+/// Starts the S3 gateway. The access key is created on the first start and then reused.
 async fn serve_s3(cluster: Cluster, listen: &str) -> Result<(Gateway, AccessKey)> {
     let refused = |error| usage(format!("--s3 {listen}: {error}"));
     let listener = TcpListener::bind(listen).await.map_err(refused)?;
@@ -324,7 +323,9 @@ async fn start_master(
             StartError::Listen { .. } => {
                 " (if another cluster uses that address, use --listen 127.0.0.1:0 for a free port)"
             }
-            StartError::Locked { .. } => " (if another `cairn dev` is running there, use --dir or --ephemeral)",
+            StartError::Locked { .. } => {
+                " (if another `cairn dev` is running there, use --dir or --ephemeral)"
+            }
             _ => "",
         };
         usage(format!("master: {error}{hint}"))
@@ -432,10 +433,7 @@ fn greet(out: Output, dir: &Path, args: &DevArgs, cluster: &Running) -> Result<(
         ));
     }
     if let Some((at, _)) = mount {
-        text.push_str(&format!(
-            "\nThe file system is mounted at {}; try `ls -l {0}`.\n",
-            at.display()
-        ));
+        text.push_str(&format!("\nThe file system is mounted at {}; try `ls -l {0}`.\n", at.display()));
     }
     let page = http(master);
     text.push_str(&format!(

@@ -21,15 +21,9 @@ use self::group::Group;
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Promise {
     /// The sender votes for master `vote` in `term`.
-    Vote {
-        term: u64,
-        vote: u64,
-    },
+    Vote { term: u64, vote: u64 },
     /// In `term`, the sender has all entries up to `index`.
-    Records {
-        term: u64,
-        index: u64,
-    },
+    Records { term: u64, index: u64 },
 }
 
 /// Returns the state that a message claims to be durable, if any, so that a checker can verify it.

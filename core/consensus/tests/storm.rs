@@ -240,7 +240,11 @@ impl World {
         if standing.leads {
             let leader = *self.leaders.entry(standing.term).or_insert(at as u64 + 1);
             if leader != at as u64 + 1 {
-                return Err(format!("masters {leader} and {} are both leaders in term {}", at + 1, standing.term));
+                return Err(format!(
+                    "masters {leader} and {} are both leaders in term {}",
+                    at + 1,
+                    standing.term
+                ));
             }
             if self.changes && (calm || self.rng.chance(1, 60)) {
                 let id = 1 + self.rng.below(self.count);

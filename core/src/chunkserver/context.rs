@@ -37,7 +37,7 @@ pub(super) struct Context {
     pub(super) out: Out,
     /// 0 until the volumes' identities are read.
     pub(super) server: ServerId,
-    /// 0 until a volume or the master has told.
+    /// 0 until learned from a volume or from the master.
     pub(super) cluster: ClusterId,
     pub(super) counters: Counters,
     /// The open session and its master. Only the session component sets this and the lease.
@@ -51,7 +51,8 @@ pub(super) struct Context {
 
 impl Context {
     pub(super) fn new(setup: ChunkserverSetup) -> Context {
-        // A restarted process must not draw the ids of the one before it: the seed alone may be the same.
+        // The seed may be the same after a restart, so mix in the process id to avoid generating the same ids
+        // again.
         let rng = Rng::stream(setup.seed ^ setup.process.0.rotate_left(17), "chunkserver");
         Context {
             setup,
@@ -115,12 +116,13 @@ impl Context {
         self.lease = self.lease.max(Some(until));
     }
 
-    /// Whether it may commit now.
+    /// Returns whether this server may commit now.
     pub(super) fn is_leased(&self) -> bool {
         self.lease.is_some_and(|until| self.now < until)
     }
 
-    /// Sends within a session; without one the message is void, since the next registration reports everything.
+    /// Sends a message to the master. Without a session the message is dropped, since the next registration
+    /// reports the full state.
     pub(super) fn tell_master(&mut self, message: FromServer) {
         if let Some((_, master)) = &self.session {
             self.out.send(master.clone(), message);
@@ -132,7 +134,7 @@ impl Context {
         self.out.send(to, AppendMessage::Failed { chunk, version, server, error });
     }
 
-    /// Whether a volume is memory.
+    /// Returns whether a volume is backed by RAM.
     pub(super) fn is_memory(&self, index: u16) -> bool {
         self.setup.media.get(usize::from(index)) == Some(&Some(Medium::Ram))
     }

@@ -48,15 +48,21 @@ pub(super) enum Event {
     Order(Box<ToServer>),
 }
 
-/// Who waits for records to be down.
+/// The action to resume once a record is written or synced.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub(super) enum Waiter {
-    /// Nobody.
     Nobody,
-    /// A replica may call everything below `end` READY.
-    Ready { chunk: ChunkId, generation: u64, end: u64 },
-    /// The chunk's job goes on.
-    Job { chunk: ChunkId, job: u64 },
-    /// The files of the first of the duplicates may be moved away.
+    /// Report READY for the bytes below `end`.
+    Ready {
+        chunk: ChunkId,
+        generation: u64,
+        end: u64,
+    },
+    /// Resume the chunk's job.
+    Job {
+        chunk: ChunkId,
+        job: u64,
+    },
+    /// Move the files of the first queued duplicate replica to the quarantine.
     Duplicate,
 }

@@ -1,5 +1,6 @@
-//! What of a chunkserver decides how it goes on. States with the same hash behave alike, up to the names that they will give
-//! to operations, jobs, generations and reads: numbers that only grow, so that no future one meets one that is in use.
+//! Hashes the state that determines a chunkserver's behavior, for model checking. States with equal hashes
+//! behave alike, except for the ids that they will assign to operations, jobs, generations and reads. Those
+//! counters only grow, so a future id never collides with one in use.
 
 use core::hash::{Hash, Hasher};
 

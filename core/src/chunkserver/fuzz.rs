@@ -27,7 +27,11 @@ pub fn journal(mut input: &[u8]) {
     for record in records.iter().chain(&records).cloned() {
         again.apply(record);
     }
-    assert_eq!(again.records(), records, "replaying a snapshot twice must reproduce the state it was taken from");
+    assert_eq!(
+        again.records(),
+        records,
+        "replaying a snapshot twice must reproduce the state it was taken from"
+    );
 }
 
 /// Decodes the input as a sidecar, a volume identity, a master log position and a list of master addresses.

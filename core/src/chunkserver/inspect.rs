@@ -11,107 +11,102 @@ use crate::id::{ChunkId, ChunkVersion, ClusterId, Durability, Incarnation, Serve
 use crate::message::ReplicaState;
 use crate::time::Time;
 
-/// One replica, for checkers.
+/// The state of one replica, for checkers.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub struct ReplicaView {
-    /// The chunk.
     pub chunk: ChunkId,
-    /// The replica's version.
     pub version: ChunkVersion,
-    /// Its state.
     pub state: ReplicaState,
-    /// Bytes that arrived.
+    /// The number of bytes received.
     pub staged: u64,
-    /// Bytes promised: READY, or sealed.
+    /// The acknowledged (READY) length, or the sealed length.
     pub ready: u64,
-    /// Bytes known to be committed; of a sealed replica all.
+    /// The length known to be committed. For a sealed replica, its full length.
     pub committed: u64,
-    /// Bytes of which others may have been told that they are here; of a sealed replica all, of an unsealed one none while an
-    /// order about it is being carried out.
+    /// The length that may have been reported to other nodes. For a sealed replica, its full length. It is 0
+    /// for an unsealed replica without a stream while a job for the chunk is running.
     pub promised: u64,
-    /// The fence under which it voted.
+    /// The fenced version at which the replica voted.
     pub fence: Option<ChunkVersion>,
-    /// Whether a power cut takes nothing of what is promised.
+    /// Whether the acknowledged bytes would survive a power loss.
     pub is_durable: bool,
-    /// Whether its files are being replaced or moved away.
+    /// Whether the replica's files are being replaced or moved to the quarantine.
     pub is_moving: bool,
     /// CRC32 of a sealed replica.
     pub crc: u32,
     /// The volume that holds it.
     pub volume: VolumeId,
-    /// The volume's number on this server.
+    /// The volume's index on this server.
     pub volume_index: u16,
 }
 
-/// A replica with a stream, for checkers that look at it after each change.
+/// A replica that has a stream, for checkers that run after every change.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct OpenReplica {
-    /// The chunk.
     pub chunk: ChunkId,
-    /// The replica's version.
     pub version: ChunkVersion,
-    /// Its state.
     pub state: ReplicaState,
-    /// Bytes known to be committed.
+    /// The length known to be committed.
     pub committed: u64,
 }
 
-/// As long as this stays the same, so do each replica's version, state, lengths and volume, which volumes are out of use, the
-/// lease, and whether the server serves. What is under way with a replica may change, and so may the session's number.
+/// While this summary is unchanged, so are each replica's version, state, lengths and volume, the set of
+/// failed volumes, the lease, and whether the server is ready. A replica's in-flight operations and the
+/// session id may still change.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Glance {
     /// 0 before the volumes' identities are read.
     pub server: ServerId,
-    /// All volumes are recovered or failed.
+    /// Every volume has either recovered or failed.
     pub has_recovered: bool,
-    /// It serves, on all its volumes.
+    /// The server is registered and all its volumes are ready.
     pub is_ready: bool,
-    /// Nothing is on its way into its journals.
+    /// No journal has queued or in-flight records.
     pub is_journaled: bool,
-    /// Until when it believes to have a lease.
+    /// The end of the lease, by the server's own clock.
     pub lease_until: Option<Time>,
-    /// Volumes out of use.
+    /// The number of failed volumes.
     pub failed_volumes: usize,
     /// How often damage was found.
     pub damage_found: u64,
-    /// Journals that were found damaged.
+    /// The number of journals found damaged.
     pub damaged_journals: u64,
-    /// How often a replica may have changed.
+    /// Increases whenever a replica may have changed.
     pub touched: u64,
 }
 
 impl Chunkserver {
-    /// Whether it recovered and is registered with a master.
+    /// Returns whether all volumes are ready and the server is registered with a master.
     pub fn is_ready(&self) -> bool {
         self.store.volumes.iter().all(Volume::is_ready) && self.cx.session_id().is_some()
     }
 
-    /// Whether all its volumes are recovered or failed.
+    /// Returns whether every volume has either recovered or failed.
     pub fn has_recovered(&self) -> bool {
         self.started && self.recoveries.has_recovered()
     }
 
-    /// The cluster that its volumes belong to; 0 before that is known.
+    /// Returns the cluster that the volumes belong to, or 0 if that is not known yet.
     pub fn cluster(&self) -> ClusterId {
         self.cx.cluster
     }
 
-    /// Its id; 0 before the volumes' identities are read.
+    /// Returns the server id, or 0 before the volumes' identities are read.
     pub fn server(&self) -> ServerId {
         self.cx.server
     }
 
-    /// Its replicas, in order of chunk ids.
+    /// Returns all replicas, ordered by chunk id.
     pub fn replicas(&self) -> impl Iterator<Item = ReplicaView> + '_ {
         self.store.replicas.iter().map(|(chunk, replica)| self.view(*chunk, replica))
     }
 
-    /// Its replica of a chunk.
+    /// Returns this server's replica of a chunk.
     pub fn replica(&self, chunk: ChunkId) -> Option<ReplicaView> {
         Some(self.view(chunk, self.store.replicas.get(&chunk)?))
     }
 
-    /// Those with a stream: few, however many there are in all.
+    /// Returns the replicas that have a stream. The cost does not depend on the total number of replicas.
     pub fn open_replicas(&self) -> impl Iterator<Item = OpenReplica> + '_ {
         self.store.replicas.open().iter().filter_map(|chunk| {
             let replica = self.store.replicas.get(chunk)?;
@@ -125,7 +120,7 @@ impl Chunkserver {
         let stream = r.unsealed.as_ref().and_then(|u| u.stream.as_ref());
         let committed = if r.unsealed.is_none() { r.length } else { stream.map_or(0, |s| s.committed) };
         let fence = r.unsealed.as_ref().filter(|u| u.fence_logged).and_then(|u| u.fence);
-        // While an order is being carried out, what it took in last may not be promised yet.
+        // While a job is running, the latest bytes that it added may not be acknowledged yet.
         let settling = r.unsealed.is_some() && self.jobs.is_running(chunk);
         let promised = match (stream, &r.unsealed) {
             (Some(stream), Some(unsealed)) => stream.ends[usize::from(unsealed.position)],
@@ -152,37 +147,38 @@ impl Chunkserver {
         }
     }
 
-    /// How often damage was found since the start.
+    /// Returns how often damage was found since startup.
     pub fn damage_found(&self) -> u64 {
         self.cx.counters.damage_found
     }
 
-    /// Which volumes are out of use, and why.
+    /// Returns the index of each failed volume and the reason for its failure.
     pub fn failed_volumes(&self) -> impl Iterator<Item = (u16, &str)> {
         self.store.volumes.failures()
     }
 
-    /// How many journals were found damaged at the start of this process.
+    /// Returns the number of journals found damaged at startup.
     pub fn damaged_journals(&self) -> u64 {
         self.cx.counters.damaged_journals
     }
 
-    /// How many replicas were made durable after they had been sealed in the page cache.
+    /// Returns the number of replicas made durable after being sealed in the page cache.
     pub fn flushed(&self) -> u64 {
         self.cx.counters.flushed
     }
 
-    /// How many replicas were moved away because a start found a better one, or an equal one, on another volume.
+    /// Returns the number of replicas quarantined because another volume held an equal or better one.
     pub fn second_replicas(&self) -> u64 {
         self.quarantine.duplicates_found()
     }
 
-    /// Whether nothing is on its way into its journals: what had to be on stable storage is.
+    /// Returns whether no journal has queued or in-flight records, so that every requested sync has
+    /// completed.
     pub fn is_journaled(&self) -> bool {
         self.store.journals.iter().all(Journal::is_quiet)
     }
 
-    /// Entries of its tables: what must be bounded by what there is.
+    /// Returns the size of each in-memory table, so that tests can check that none grows without bound.
     pub fn table_sizes(&self) -> Vec<(&'static str, usize)> {
         let mut sizes = Vec::from([
             ("replicas", self.store.replicas.len()),
@@ -205,27 +201,27 @@ impl Chunkserver {
         sizes
     }
 
-    /// What this server's promises on a volume hang on now.
+    /// Returns a volume's current incarnation, on which the validity of its grants and votes depends.
     pub fn incarnation(&self, index: u16) -> Incarnation {
         self.store.volumes.incarnation(&self.cx, index)
     }
 
-    /// Chunks that scrubbers are looking at.
+    /// Returns the chunks that are being scrubbed.
     pub fn scrubbed(&self) -> impl Iterator<Item = ChunkId> {
         self.scrubs.scrubbed()
     }
 
-    /// Whether a chunk's names on some volume are still those of a replica that lost.
+    /// Returns whether a duplicate of the chunk still awaits its move to the quarantine.
     pub fn is_losing(&self, chunk: ChunkId) -> bool {
         self.quarantine.is_losing(chunk)
     }
 
-    /// Until when this server may commit as a primary.
+    /// Returns the end of the lease, until which this server may commit as a primary.
     pub fn lease_until(&self) -> Option<Time> {
         self.cx.lease()
     }
 
-    /// Cheap enough for every input.
+    /// Returns the summary. It is cheap enough to call after every input.
     pub fn glance(&self) -> Glance {
         let is_failed = |volume: &&Volume| matches!(volume.state(), VolumeState::Failed(_));
         Glance {
@@ -241,7 +237,7 @@ impl Chunkserver {
         }
     }
 
-    /// Why this server does not serve, if it does not.
+    /// Returns `Ok` if the server is ready, and otherwise the reason why it is not.
     pub(super) fn readiness(&self) -> Result<(), alloc::string::String> {
         if self.is_ready() {
             return Ok(());

@@ -239,7 +239,7 @@ impl Chunkserver {
         }
     }
 
-    /// Closes a connection. Nobody hears of its end afterwards.
+    /// Closes a connection and cleans up at once, since no `PeerLost` input follows.
     fn hang_up_on(&mut self, peer: &Peer) {
         self.cx.out.push(Effect::Close { peer: peer.clone() });
         self.on_peer_lost(peer);
@@ -282,7 +282,7 @@ impl Chunkserver {
         self.end_if_closed();
     }
 
-    /// Ends once every journal has been synced, or is out of use.
+    /// Halts a stopping chunkserver once every journal is synced or its volume is out of service.
     pub(super) fn end_if_closed(&mut self) {
         let is_closed =
             |index| self.store.journals[index].is_closed() || !self.store.volumes[index].is_ready();
@@ -291,15 +291,16 @@ impl Chunkserver {
         }
     }
 
-    /// Closes the connections of those who were answered and have to go.
+    /// Closes the connections that were scheduled for closing, after their responses were sent.
     fn close_door(&mut self) {
         for peer in self.guard.take_leaving() {
             self.hang_up_on(&peer);
         }
     }
 
-    /// When the next chunk may be made durable. Not while a volume is still being looked at, where a better replica may be: the
-    /// one under way would be put aside, and the error laid to the other's charge.
+    /// Returns when the next flush may start. No flush starts while a volume is still recovering: that volume
+    /// may hold a better replica, in which case the one being flushed would be quarantined and the resulting
+    /// error attributed to the better one.
     fn flush_wake(&self) -> Option<Time> {
         if !self.has_recovered() {
             return None;

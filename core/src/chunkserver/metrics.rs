@@ -53,7 +53,12 @@ impl Chunkserver {
                 "Journals found damaged.",
                 damaged_journals,
             ),
-            (counter, "cairn_chunkserver_scrubbed_bytes_total", "Bytes verified by scrubbing.", scrubs.bytes()),
+            (
+                counter,
+                "cairn_chunkserver_scrubbed_bytes_total",
+                "Bytes verified by scrubbing.",
+                scrubs.bytes(),
+            ),
             (counter, "cairn_chunkserver_flushed_total", "Replicas made durable after their seal.", flushed),
             (
                 counter,

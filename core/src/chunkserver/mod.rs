@@ -154,7 +154,7 @@ impl Chunkserver {
         }
     }
 
-    /// The same, with a quicker way to add chunks up.
+    /// Uses a faster Galois field kernel for degraded reads.
     pub fn with_adder(mut self, adder: Adder) -> Chunkserver {
         self.cx.adder = adder;
         self

@@ -112,8 +112,8 @@ impl Chunkserver {
         self.recoveries.check_recovered(&mut self.cx, &self.store);
     }
 
-    /// Tells everyone that waited before anything is logged for one of them: a rewrite would take a snapshot of what the others
-    /// are about to change.
+    /// Resumes all waiters before the next batch or rewrite may start. Otherwise a rewrite could snapshot
+    /// state that the remaining waiters are about to change.
     fn wake_waiters(&mut self, index: u16, waiters: Vec<Waiter>) {
         self.store.journals[index].set_waking(true);
         for waiter in waiters {

@@ -299,7 +299,8 @@ impl Appender {
         if cx.now >= self.progress + cx.patience()
             && let Some(why) = self.trouble.take()
         {
-            return self.fail(cx, ClientError::WriteRefused(format!("no chunkserver accepts the append: {why}")));
+            return self
+                .fail(cx, ClientError::WriteRefused(format!("no chunkserver accepts the append: {why}")));
         }
         if let Some(before) = self.fruitless.checked_sub(1) {
             let due = cx.now + pause(before, cx.config.retry_ms, cx.rng);
@@ -358,7 +359,9 @@ impl Appender {
         match self.batch.as_ref().is_some_and(|batch| batch.sent)
             || matches!(self.phase, Phase::Ending { .. })
         {
-            true => ClientError::Timeout(format!("the last records may or may not have been appended: {why}")),
+            true => {
+                ClientError::Timeout(format!("the last records may or may not have been appended: {why}"))
+            }
             false => ClientError::WriteRefused(why),
         }
     }
@@ -442,10 +445,7 @@ impl Appender {
             self.avoid.push((server, cx.now + cx.patience()));
         }
         if self.batch.is_some() {
-            cx.note(
-                Level::Debug,
-                format!("{}: sealing tail {}: {why}", self.target.path, grant.chunk),
-            );
+            cx.note(Level::Debug, format!("{}: sealing tail {}: {why}", self.target.path, grant.chunk));
             self.trouble = Some(why);
             self.phase = Phase::Ending { grant, due: cx.now, asked: false };
         }

@@ -141,7 +141,10 @@ async fn move_part<C: Caller>(caller: &C, part: &LivePart, keep: bool) -> Result
     caller.call(ClientRequest::Release { handle }).await?;
     let data = joined(read?)?;
     if data.len() != length as usize {
-        let text = alloc::format!("read {} of {length} bytes at offset {offset} of a file of {ends} bytes", data.len());
+        let text = alloc::format!(
+            "read {} of {length} bytes at offset {offset} of a file of {ends} bytes",
+            data.len()
+        );
         return Err(ClientError::Master(MasterError::Changed(text)));
     }
     let edits = Vec::from([FileEdit::Move { offset, chunk, at, data, keep, shares: true }]);

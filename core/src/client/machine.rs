@@ -645,7 +645,8 @@ impl Machine for Client {
             Sleeper::Follower(_) => (at, "a follower is due"),
             Sleeper::Pack(_) => (at, "a pack is due"),
         });
-        let loans = self.lent.as_ref().and_then(|lent| lent.next_wake()).map(|at| (at, "a delegation is due"));
+        let loans =
+            self.lent.as_ref().and_then(|lent| lent.next_wake()).map(|at| (at, "a delegation is due"));
         request.into_iter().chain(sleeper).chain(loans).min()
     }
 }

@@ -228,7 +228,8 @@ impl ReadCall {
                 self.done.insert(piece.at, payload.bytes);
             }
             Ok(payload) => {
-                let text = format!("{from} unexpectedly sent {} bytes at offset {}", payload.len(), payload.offset);
+                let text =
+                    format!("{from} unexpectedly sent {} bytes at offset {}", payload.len(), payload.offset);
                 self.fail_over(cx, sources, (index, read), text, true);
             }
             Err(error) if is_decode => {
@@ -503,8 +504,10 @@ impl ReadCall {
         sources.cache.forget(self.file, piece.extent.file_offset);
         if piece.extent.replicas.is_empty() {
             if !matches!(self.trouble, Some(ClientError::NoReplica(_))) {
-                let text =
-                    format!("{}: no chunkserver that holds {} is available", self.path, piece.extent.chunk.chunk);
+                let text = format!(
+                    "{}: no chunkserver that holds {} is available",
+                    self.path, piece.extent.chunk.chunk
+                );
                 cx.note(Level::Info, text);
             }
             self.trouble = Some(ClientError::NoReplica(piece.extent.chunk.chunk));

@@ -268,7 +268,7 @@ impl Requests {
 
     fn on_refused(&mut self, cx: &mut Context<'_>, from: &Peer, request: RequestId, error: MasterError) {
         let leader = error.leader();
-        // One that is about to lead has said so itself.
+        // A master that is about to become leader names itself.
         let leads = leader.as_ref().is_some_and(|leader| *from == Peer::Dial(leader.clone()));
         let rotate =
             matches!(error, MasterError::Unavailable(_) | MasterError::Outdated(_) | MasterError::Behind(_))
@@ -326,8 +326,10 @@ impl Requests {
         let mut given_up = Vec::new();
         // The queue is ordered by arrival, so the oldest entries expire first.
         while let Some(late) = self.queue.pop_front_if(|queued| queued.deadline <= cx.now) {
-            let text =
-                format!("not started within {} ms: queued behind other changes", cx.config.operation_deadline_ms);
+            let text = format!(
+                "not started within {} ms: queued behind other changes",
+                cx.config.operation_deadline_ms
+            );
             given_up.push((late.then, Err(ClientError::Timeout(text))));
         }
         while let Some(&(at, request)) = self.timers.first() {
@@ -371,8 +373,10 @@ impl Requests {
             Some(error) => error.to_string(),
             None => String::from("no response"),
         };
-        let text =
-            format!("master did not respond within {} ms, last error: {why}", cx.config.operation_deadline_ms);
+        let text = format!(
+            "master did not respond within {} ms, last error: {why}",
+            cx.config.operation_deadline_ms
+        );
         Some((pending.then, Err(ClientError::Timeout(text))))
     }
 

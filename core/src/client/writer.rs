@@ -395,7 +395,7 @@ impl Writer {
         self.recoveries += 1;
         let stream = &self.streams[index];
         if stream.base.unwrap_or(0) + stream.committed == self.buffer.end() && self.buffer.held() == 0 {
-            // Trouble after everything was safe is not a failure to make progress.
+            // A failure after all data was committed does not count as a lack of progress.
             self.progress = cx.now;
         }
         if cx.now >= self.progress + cx.patience() {

@@ -52,7 +52,7 @@ impl ProgressCheck<'_> {
         if self.cluster.awaits_reports(self.cx) {
             return Err(self.cx.awaiting_reports());
         }
-        // If the last one has gone meanwhile, nobody knows what came after it.
+        // If the cursor's entry has been removed, its successor is unknown, so start over.
         let mut next = match after.filter(|after| self.cx.catalog.is_below(*after, top)) {
             Some(after) => self.cx.catalog.next_below(top, after),
             None => Some(top),
@@ -69,7 +69,7 @@ impl ProgressCheck<'_> {
         Ok(MasterReply::ClassProgress(progress))
     }
 
-    /// Returns how many chunks it has.
+    /// Adds a file to `progress`, and returns its number of chunks.
     fn count_file(&mut self, file: FileId, progress: &mut ClassProgress) -> usize {
         if self
             .cx
@@ -97,7 +97,7 @@ impl ProgressCheck<'_> {
                 continue;
             }
             let is_held = asked != goal && self.scan.is_held(*id);
-            // Of one that is used in parts nobody knows yet what other files need.
+            // For a shared chunk, it is not yet known what the other files require.
             let changes = *goal != chunk.keeping() || asked != goal && !is_held && !chunk.in_parts;
             let (good, replicas) = (locations.good(*id, expected), locations.replicas(*id, expected));
             let mut media = replicas.iter().map(|(_, replica)| locations.medium(replica));
@@ -111,7 +111,7 @@ impl ProgressCheck<'_> {
             let cools = asked.class == StorageClass::Cold
                 && !chunk.is_coded()
                 && match chunk.class {
-                    // One that leaves a group gets its chance when that has ended.
+                    // A chunk that is leaving a stripe becomes a candidate again when that stripe has ended.
                     StorageClass::Cold => !self.stripes.is_at_rest() || chunk.group.is_some(),
                     _ if !chunk.in_parts || is_held => false,
                     _ => match self.scan.conflict(*id) {

@@ -20,11 +20,13 @@ use crate::time::{Span, Time, UnixMs};
 
 /// The maximum number of subtrees that are queued for priority scanning.
 const MAX_DUE: usize = 1_000;
-/// The pause between steps, as long as there is anything to find. Later it goes on with the other background steps.
+/// The interval between steps while the scan is finding work. Afterwards it runs with the other background
+/// steps.
 const BREATH: Span = Span::from_ms(20);
-/// Chunks that are looked for in snapshots at once.
+/// The maximum number of chunks in one search through the snapshots.
 const MAX_DOUBTFUL: usize = 100_000;
-/// A file that was lost with the memory that it was in keeps its name for so long, so that its owner can find out.
+/// How long a `scratch` file whose in-memory data was lost keeps its name, so that its owner can notice the
+/// loss.
 const LOST_FOR: Span = Span::from_ms(24 * 60 * 60 * 1000);
 
 /// Chunks that are stored better than their files require, but predate a snapshot that may still need them
@@ -64,7 +66,7 @@ pub(in crate::master) enum Conflict {
 /// The position and findings of the scan.
 #[derive(Clone, Debug, Default, Hash)]
 pub(in crate::master) struct ClassScan {
-    /// Directories to go through first, each from a name on.
+    /// Directories to scan first, each with the name at which to resume.
     due: Vec<(FileId, String)>,
     /// The cursor of the scan over all files.
     next: FileId,
@@ -81,9 +83,9 @@ pub(in crate::master) struct ClassScan {
     next_step: Time,
     /// Whether a `SetGoals` record is proposed but not yet applied.
     ordering: bool,
-    /// Nothing was found in the last whole round.
+    /// Whether the last complete round found nothing.
     is_over: bool,
-    /// Something was, in this one.
+    /// Whether the current round has found anything.
     found: bool,
     /// Whether a class changed during this round. If so, `demands` may understate what files require.
     is_spoilt: bool,
@@ -273,13 +275,13 @@ impl ClassScan {
         self.is_over
     }
 
-    /// When the walk goes on that has something to find.
+    /// Returns the time of the next step, if the scan is still finding work.
     pub(super) fn next_walk_step(&self, cx: &Context) -> Option<Time> {
         let ClassScan { is_over, ordering, next_step, .. } = *self;
         (cx.catalog.has_classes() && !is_over && !ordering && !cx.log.is_full()).then_some(next_step)
     }
 
-    /// One step of the walk, if any class was ever set.
+    /// Runs one step of the scan, if a storage class was ever set.
     pub(super) fn step_walk(&mut self, cx: &Context, cluster: &Cluster, out: &mut Outbox) {
         if !cx.catalog.has_classes() || self.ordering || cx.log.is_full() {
             return;
@@ -297,7 +299,8 @@ impl ClassScan {
         out.propose(Change::SetGoals { files, chunks });
     }
 
-    /// Has `scratch` files deleted that were lost a day ago. They are looked for only while the walk is at rest: there may be many.
+    /// Deletes `scratch` files that have been lost for a day. There may be many, so this runs only while the
+    /// scan is idle.
     fn delete_lost(&mut self, cx: &Context, cluster: &Cluster, out: &mut Outbox) {
         if !self.is_over || self.lost.is_empty() {
             return;

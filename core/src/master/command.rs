@@ -116,10 +116,7 @@ pub enum CommandError {
     UnknownOp(u8),
     /// The payload does not fit the op code.
     #[error("log record with op code {op} can't be read: {error}")]
-    Malformed {
-        op: u8,
-        error: DecodeError,
-    },
+    Malformed { op: u8, error: DecodeError },
 }
 
 /// A replica that the master orders to be dropped, as logged before the order (chunk protocol, rule 14).

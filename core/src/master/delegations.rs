@@ -27,11 +27,12 @@ use crate::message::{
 use crate::reached;
 use crate::time::{Span, Time};
 
-/// A holder that lives has so long to give back, while there are chunkservers for its bytes.
+/// How long a responsive holder has to return a recalled delegation, counted while chunkservers can take its
+/// writes.
 const PATIENCE: Span = Span::from_ms(25_000);
-/// Loans that nobody wants end when their holder has been silent for so long.
+/// Delegations that no client has recalled end after their holder has been silent for this long.
 const ABANDONED: Span = Span::from_ms(24 * 3_600_000);
-/// Who waits asks again within this time.
+/// A waiting client retries within this time.
 const ASKS_AGAIN: Span = Span::from_ms(5_000);
 /// In a full cluster a holder cannot flush until a client deletes something, which its delegations may block.
 const FULL_CLUSTER_TIMEOUT: Span = Span::from_ms(3_000);
@@ -40,17 +41,17 @@ const GAP_MARGIN: Span = Span::from_ms(2_000);
 const MAX_GAP: Span = Span::from_ms(5_000);
 /// Delegations need free space for this many chunks, in addition to what the holders may queue.
 const ROOM_FOR: u64 = 4;
-/// So many recalls are told of.
+/// The maximum number of recalls that `status` lists.
 const TOLD: usize = 100;
 
-/// Holders whose loans somebody has wanted. None of them is renewed any more.
+/// The holders whose delegations have been recalled. These are no longer renewed.
 type Recalls = BTreeMap<FileId, Wanted>;
 
 #[derive(Clone, Debug, Hash)]
 struct Wanted {
     since: Time,
     last: Time,
-    /// Since when its holder could have stored what it has.
+    /// Since when the holder has been able to flush its changes.
     could_since: Time,
     by: String,
     is_ending: bool,
@@ -62,7 +63,7 @@ struct Availability {
     last_message: Time,
     /// Messages have arrived without a gap since then.
     reachable_since: Time,
-    /// When a holder was last allowed to answer from memory.
+    /// When a holder was last allowed to serve requests from memory.
     last_lease: Time,
     /// The applied index at the last background step, if records were waiting for the log then.
     waiting_at: Option<u64>,
@@ -100,7 +101,7 @@ impl Delegations {
         self.recalls.remove(&holder);
     }
 
-    /// A message from a chunkserver or a user has arrived.
+    /// Records that a message from a chunkserver or a client has arrived.
     pub(super) fn note_contact(&mut self, cx: &Context) {
         if self.is_in_gap(cx) {
             self.availability.reachable_since = cx.now;
@@ -112,7 +113,7 @@ impl Delegations {
         cx.now > self.availability.last_message + MAX_GAP.min(ms(cx.config.heartbeat_ms) + GAP_MARGIN)
     }
 
-    /// [`MasterRequest::Changes`].
+    /// Handles [`MasterRequest::Changes`].
     pub(super) fn on_steps(
         &mut self,
         cx: &Context,
@@ -154,7 +155,8 @@ impl Delegations {
         out.submit(from, asked, change);
     }
 
-    /// [`MasterRequest::Renew`]. [`MasterError::NotEnoughServers`] tells the holder that the cluster is full.
+    /// Handles [`MasterRequest::Renew`]. [`MasterError::NotEnoughServers`] tells the holder that the cluster
+    /// is full.
     pub(super) fn renew(
         &mut self,
         cx: &Context,
@@ -176,7 +178,7 @@ impl Delegations {
         Ok(MasterReply::Renewed { back, clock: cx.wall.at(cx.now) })
     }
 
-    /// Wants the loans of these holders back. Returns what to tell who waits, if there are any.
+    /// Recalls the delegations of these holders. If there are any, returns the error for the waiting client.
     pub(super) fn recall_loans(
         &mut self,
         cx: &Context,
@@ -203,7 +205,8 @@ impl Delegations {
         if holders.is_empty() { Ok(()) } else { Err(on_loan()) }
     }
 
-    /// Why a recalled holder's time is up, if it is. Each rule waits until the holder has stopped answering from memory.
+    /// Returns the reason to revoke a recalled holder's delegations, if its time is up. Each rule waits until
+    /// the holder has stopped serving from memory.
     fn reason_to_revoke(
         &self,
         cx: &Context,
@@ -252,7 +255,7 @@ impl Delegations {
         }
     }
 
-    /// Who holds whom up.
+    /// Returns the recalls for which a client is currently waiting, for `status`.
     pub(super) fn recalls(&self, cx: &Context) -> Vec<Recall> {
         let waits = self.recalls.iter().filter(|(_, wanted)| cx.now < wanted.last + ASKS_AGAIN);
         let told = waits.filter_map(|(holder, wanted)| {

@@ -1,5 +1,7 @@
-//! Removing what is not needed: orphans, stale and excess replicas, expired trash. Every order is logged with its reason
-//! before it is sent (chunk protocol, rule 14), is checked once more when the log has it, and ends in the server's quarantine.
+//! Drops orphaned, stale and surplus replicas, and frees expired trash.
+//!
+//! Every drop is logged with its reason before it is sent (chunk protocol, rule 14), and is validated again
+//! once the record is applied. The chunkserver moves the replica to its quarantine.
 
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::vec::Vec;
@@ -20,26 +22,26 @@ use crate::message::{DropReason, ReplicaReport, ReplicaState, ToServer};
 use crate::reached;
 use crate::time::Time;
 
-/// Replicas named in one logged order.
+/// The maximum number of replicas in one `DropReplicas` record.
 const BATCH: usize = 256;
-/// Entries of the trash that are freed with one sync of the log.
+/// The maximum number of trash entries that are freed with one log sync.
 const RECLAIMED: usize = 64;
 
-/// What is to go.
+/// The replicas that are waiting to be dropped.
 #[derive(Clone, Debug, Default, Hash)]
 pub(in crate::master) struct ReplicaDeletion {
     queue: BTreeMap<(ChunkId, ServerId, VolumeId), ReplicaDrop>,
-    /// Since when a chunk has had more good replicas than its goal.
+    /// Since when each chunk has been over-replicated.
     crowded: BTreeMap<ChunkId, Time>,
-    /// Where the next look at them begins.
+    /// The cursor of the scan over over-replicated chunks.
     crowded_cursor: ChunkId,
-    /// Where the next look at untidy chunks begins.
+    /// The cursor of the scan over chunks with stale or duplicate replicas.
     cursor: ChunkId,
-    /// An order is on its way into the log.
+    /// Whether a `DropReplicas` record is proposed and its orders are not yet sent.
     ordering: bool,
-    /// It is there, and nothing was sent yet.
+    /// Drops that are logged but not yet sent.
     ordered: Option<Vec<ReplicaDrop>>,
-    /// Steps of freeing trash that are on their way into the log.
+    /// The number of `ReclaimTrash` records that are proposed but not yet applied.
     reclaiming: usize,
     dropped: u64,
 }
@@ -49,22 +51,22 @@ impl ReplicaDeletion {
         [("queued drops", self.queue.len()), ("crowded chunks", self.crowded.len())]
     }
 
-    /// Whether something is on its way out that will make room.
+    /// Returns whether pending drops or trash reclamation will free space.
     pub(in crate::master) fn is_freeing(&self) -> bool {
         self.reclaiming > 0 || self.ordering || !self.queue.is_empty()
     }
 
-    /// Replicas that wait for their turn.
+    /// Returns the number of queued drops.
     pub(super) fn queued(&self) -> u64 {
         self.queue.len() as u64
     }
 
-    /// These drops are in the log.
+    /// Records that these drops are logged.
     pub(in crate::master) fn on_ordered(&mut self, drops: Vec<ReplicaDrop>) {
         self.ordered.get_or_insert_default().extend(drops);
     }
 
-    /// Notes a reported replica for dropping.
+    /// Queues a reported replica to be dropped.
     pub(in crate::master) fn queue(&mut self, server: ServerId, replica: &ReplicaReport, reason: DropReason) {
         let drop = ReplicaDrop {
             chunk: replica.chunk,
@@ -81,7 +83,8 @@ impl ReplicaDeletion {
         self.dropped
     }
 
-    /// One bounded step. With a full log, what has to be logged waits, and orders to seal go on.
+    /// Runs one bounded step. If the log is full, work that must be logged waits, but seal orders are still
+    /// sent.
     pub(super) fn step_drops(
         &mut self,
         cx: &Context,
@@ -99,7 +102,8 @@ impl ReplicaDeletion {
         self.order_drops(cx, cluster, repair, stripes, out);
     }
 
-    /// Has the next drops logged. When they are, others follow at once: there may be a million.
+    /// Proposes the next batch of drops. There may be millions, so the following batch is proposed as soon as
+    /// this one is applied.
     pub(super) fn order_drops(
         &mut self,
         cx: &Context,
@@ -124,7 +128,8 @@ impl ReplicaDeletion {
         }
     }
 
-    /// A step of freeing trash is in the log. The next ones follow at once: users delete faster than background steps come.
+    /// Handles an applied `ReclaimTrash` record. The next ones are proposed at once, because users can delete
+    /// faster than background steps run.
     pub(super) fn on_trash_reclaimed(&mut self, cx: &Context, out: &mut Outbox) {
         self.reclaiming -= 1;
         if cx.is_ready() {
@@ -142,14 +147,14 @@ impl ReplicaDeletion {
         }
     }
 
-    /// Has a step of freeing an entry of the trash logged.
+    /// Proposes one step of freeing a trash entry.
     pub(super) fn reclaim(&mut self, cx: &Context, entry: TrashId, out: &mut Outbox) {
         self.reclaiming += 1;
         out.propose(Change::ReclaimTrash { entry, budget: cx.config.step_budget });
     }
 
-    /// Chunks that kept more good replicas than wanted for a while lose one: of the most crowded rack, then of the fullest
-    /// server. A server that comes and goes does not cause this.
+    /// Queues one replica of each chunk that has been over-replicated for a while: from the rack with the
+    /// most replicas, then from the fullest server. The delay keeps a flapping server from causing drops.
     fn queue_excess(&mut self, cx: &Context, cluster: &Cluster, repair: &Repair, stripes: &Stripes) {
         let patience = ms(cx.config.dead_after_ms);
         let budget = cx.config.step_budget as usize;
@@ -178,7 +183,7 @@ impl ReplicaDeletion {
                 .collect();
             let good: Vec<_> = good.into_iter().filter(|(r, _)| Some(r.server) != home).collect();
             if goal.only_group().is_some() {
-                // All go at once, if the group is whole.
+                // If the stripe is complete, drop all surplus copies of the shard at once.
                 for (replica, _) in good.iter().filter(|_| home.is_some()) {
                     self.queue(replica.server, &replica.report, DropReason::Excess);
                 }
@@ -200,8 +205,9 @@ impl ReplicaDeletion {
         }
     }
 
-    /// Replicas that are not as logged go once their chunk is at its goal without them; unsealed ones are asked again to
-    /// become what was logged.
+    /// Queues the replicas that do not match the log. They are dropped only once the chunk meets its
+    /// replication target without them. Unsealed replicas of the right version are sent the seal order again
+    /// instead.
     fn queue_stale(&mut self, cx: &Context, cluster: &mut Cluster, repair: &Repair, out: &mut Outbox) {
         let budget = cx.config.step_budget as usize;
         let untidy: Vec<ChunkId> = cluster.locations.index().untidy_after(self.cursor).take(budget).collect();
@@ -214,7 +220,7 @@ impl ReplicaDeletion {
                 let report = replica.report;
                 let unsealed = matches!(report.state, ReplicaState::Open | ReplicaState::Fenced);
                 if quality == Quality::Good {
-                    // Nobody needs it in memory any more.
+                    // The chunk has enough durable replicas, so the one in memory is surplus.
                     if is_whole && !cluster.locations.lasts(&replica, goal) {
                         self.queue(replica.server, &report, DropReason::Excess);
                     }
@@ -282,7 +288,7 @@ impl ReplicaDeletion {
     }
 }
 
-/// Whether an order may be given, as things stand now.
+/// Returns whether `drop` is safe in the current state.
 pub(super) fn may_drop(
     cx: &Context,
     cluster: &Cluster,
@@ -316,7 +322,7 @@ pub(super) fn may_drop(
                 .map(|(_, r)| r.server)
                 .collect();
             let enough = others.len() >= usize::from(goal.replicas);
-            // What was stale may have become good since.
+            // A stale replica may have become good since it was queued.
             let lasts = |replica| cluster.locations.lasts(replica, goal);
             let is_good = good.iter().any(|(_, r)| r.server == drop.server && lasts(r));
             enough && !(is_good && would_bare_a_rack(cx, cluster, chunk, drop.server))
@@ -324,8 +330,9 @@ pub(super) fn may_drop(
     }
 }
 
-/// Whether a replica is alone in its rack while another rack has several. It was not when it was chosen, or not known to
-/// be: the order may have been long on its way into the log.
+/// Returns whether a replica is the only one in its rack while another rack has several. This is checked
+/// again before a drop is sent, because placement, or the master's knowledge of it, may have changed while
+/// the record was being committed.
 pub(super) fn would_bare_a_rack(cx: &Context, cluster: &Cluster, chunk: ChunkId, server: ServerId) -> bool {
     !cluster.may_leave(server, cluster.good_places(cx, chunk).into_iter().map(|(id, _)| id))
 }

@@ -1,5 +1,6 @@
-//! Emptying a server so that it can be taken away: nothing new goes to it, what it has is copied elsewhere, and an operator is
-//! told when nothing needs it any more. Its own replicas stay until then, and if it is to stay after all.
+//! Drains a chunkserver so that it can be removed. It gets no new chunks, its replicas are copied elsewhere,
+//! and `status` reports when it is no longer needed. Its own replicas are not dropped meanwhile, so the drain
+//! can be cancelled.
 
 use alloc::format;
 
@@ -14,8 +15,8 @@ use crate::master::servers::Server;
 use crate::master::stripes::Stripes;
 use crate::reached;
 
-/// For how many chunks a server that is to go is still needed. `None` if it stays or is dead, or as long as that can't be known:
-/// one that is just being started again may have a disk back that it could not read before.
+/// Returns the number of chunks that still need a draining server. Returns `None` if it is not draining or is
+/// dead, or while the number is unknown: a restarting server may regain a disk that it could not read before.
 pub(super) fn needed_for(
     cx: &Context,
     cluster: &Cluster,
@@ -27,19 +28,20 @@ pub(super) fn needed_for(
     last_needed_for(cx, cluster, stripes, server)
 }
 
-/// Whether a server that just died was to go, and nothing needed it.
+/// Returns whether a server that has just died was completely drained.
 pub(super) fn is_emptied(cx: &Context, cluster: &Cluster, stripes: &Stripes, server: ServerId) -> bool {
     last_needed_for(cx, cluster, stripes, server) == Some(0)
 }
 
-/// A server that has not told of all that it has may lack what it is counted for, or have what nobody knows of.
+/// Like `needed_for`, but also for a server that has just died. Requires complete block reports: without one,
+/// a server may lack replicas that are counted, or hold unknown ones.
 fn last_needed_for(cx: &Context, cluster: &Cluster, stripes: &Stripes, server: ServerId) -> Option<u64> {
     if cluster.stays(server) || !cx.grace_is_over() {
         return None;
     }
     let is_known = |id| cluster.servers.vouches(id) && cluster.locations.has_told_all(id);
     let mut others = cluster.servers.iter().filter(|(id, other)| *id != server && other.live);
-    // While chunks are looked at again, the index may not know yet what a dead server had.
+    // While chunks are being reindexed, the index may not reflect a dead server's losses yet.
     let all_told = !stripes.has_stripes_to_assess(cluster)
         && cluster.locations.is_judged()
         && cluster.locations.has_told_all(server)
@@ -49,17 +51,19 @@ fn last_needed_for(cx: &Context, cluster: &Cluster, stripes: &Stripes, server: S
         return None;
     }
     let standing = cluster.locations.index();
-    // What is missing may be on a disk of this server that it can't read now; so may a replica be of what has too few.
+    // Missing chunks may be on a disk that this server cannot read now. If it has such a disk, so may
+    // replicas of under-replicated chunks.
     let (below, missing, ..) = stripes.class_counts(cx, cluster);
     let unseen =
         if cluster.servers.by_id(server).is_some_and(Server::has_disk_out) { below } else { missing };
-    // A member may have a replica that stays, and be of no use to its group there.
+    // A shard may have a copy on a remaining server where it adds no fault tolerance to its stripe.
     let harm = stripes.harm();
     let unseen = unseen + harm.homeless.max(harm.needs_leaver).saturating_sub(standing.needed_for(server));
     Some(standing.needed_for(server) + unseen + cx.catalog.open_on(server))
 }
 
-/// Who is to go and is away is forgotten once nothing can be on its disks that is nowhere else.
+/// Removes an absent draining server once no chunk is under-replicated, so that its disks cannot hold
+/// anything that is still needed.
 pub(super) fn drained_absentee(
     cx: &Context,
     raft: &Group,
@@ -78,7 +82,7 @@ pub(super) fn drained_absentee(
     cx.catalog.places().map(|(server, _)| server).find(leaves)
 }
 
-/// Nothing needs a server that was to go.
+/// Removes a completely drained server from the cluster.
 pub(super) fn let_leave(cluster: &mut Cluster, server: ServerId, out: &mut Outbox) {
     cluster.servers.mark_emptied(server);
     out.propose(Change::ForgetServer { server });

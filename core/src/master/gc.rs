@@ -119,7 +119,7 @@ pub(super) struct GarbageCollector {
     began: Time,
     ended: Time,
     uses: Uses,
-    /// What each snapshot would give back alone.
+    /// The bytes that deleting each snapshot alone would free.
     frees: BTreeMap<u16, u64>,
     list: List,
     /// When a compactor last requested extents.
@@ -172,13 +172,13 @@ impl GarbageCollector {
         matches!(self.job, Some(Job::Survey(_)))
     }
 
-    /// When the look at all files goes on.
+    /// Returns the time of the next step, if a job is running or a query is waiting.
     pub(super) fn next_survey_step(&self) -> Option<Time> {
         let GarbageCollector { job, questions, next_step, .. } = self;
         (job.is_some() || !questions.is_empty()).then_some(*next_step)
     }
 
-    /// What there is on disks, each byte once.
+    /// Returns the space in use by category, counting each byte once.
     pub(super) fn space(&self, cx: &Context) -> Space {
         let (space, uses) = (cx.catalog.space(), &self.uses);
         let with = |bytes: u64, more: i64| bytes.saturating_add_signed(more);
@@ -200,7 +200,7 @@ impl GarbageCollector {
         out: &mut Outbox,
     ) {
         let questions = &mut self.questions;
-        // Who got no answer in time asks anew: the search that is under way is for them.
+        // A client that timed out sends a new request, which takes over the scan in progress.
         let same = |question: &&mut Question| question.asked.0 == asked.0 && question.about == about;
         if let Some(question) = questions.iter_mut().find(same) {
             (question.from, question.asked) = (from, asked);
@@ -243,7 +243,7 @@ impl GarbageCollector {
         }
     }
 
-    /// Answers with the next page. At the end of a step that waits until the new stripes allow another one.
+    /// Responds with the next page. At the end of a step, this waits until the new stripes allow another one.
     fn serve_page(
         &mut self,
         cx: &Context,
@@ -294,7 +294,7 @@ impl GarbageCollector {
         }
     }
 
-    /// A page of [`About::Parts`].
+    /// Returns a page of the result of [`About::Parts`].
     fn next_parts(
         &mut self,
         cx: &Context,
@@ -321,7 +321,8 @@ impl GarbageCollector {
         MasterReply::Parts { parts, next }
     }
 
-    /// Goes on. A step takes some milliseconds, and there is a pause after each.
+    /// Runs one step of the current job, or starts the next job. A step takes a few milliseconds and is
+    /// followed by a pause.
     pub(super) fn survey(
         &mut self,
         cx: &Context,
@@ -424,7 +425,7 @@ impl GarbageCollector {
         }
     }
 
-    /// What comes of a search for parts.
+    /// Builds the response from a finished search for extents.
     fn found(
         &mut self,
         cx: &Context,
@@ -463,9 +464,9 @@ fn is_survey_due(cx: &Context, may_free: bool, (began, ended): (Time, Time)) -> 
     }
 }
 
-/// What no snapshot has is kept no better than its files need.
+/// Downgrades the chunks that no snapshot references to what their files require.
 fn end_holders(scan: &mut ClassScan, holders: Holders, out: &mut Outbox) {
-    // Classes may have changed while it was searched.
+    // Classes may have changed during the search.
     let doubtful = scan.doubtful();
     let is_wanted = |goal: &ChunkGoal| doubtful.get(&goal.chunk) == Some(goal);
     let free: Vec<ChunkGoal> = holders.free.values().copied().filter(is_wanted).collect();

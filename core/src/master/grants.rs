@@ -1,4 +1,5 @@
-//! Opening an upload's next chunk, or the tail of a file: which servers get it, and the logged grant (chunk protocol, rule 1).
+//! Opens the next chunk of an upload or the tail of a file: chooses the servers and logs the grant (chunk
+//! protocol, rule 1).
 
 use alloc::vec::Vec;
 
@@ -41,7 +42,7 @@ pub(super) fn on_open_chunk(
     if let Err(error) = cx.catalog.check(&change) {
         return out.reply(from, asked.1, Err(error));
     }
-    // Asking again for the same ordinal answers with the same chunk (rule 17): no need to remember the outcome.
+    // A retry for the same ordinal returns the same chunk (rule 17), so the outcome need not be remembered.
     out.push(ComponentEvent::ProposeGrant(from, asked, change));
 }
 
@@ -83,7 +84,7 @@ fn plan_grant(
     }))
 }
 
-/// Opens a file's tail, or tells who has it.
+/// Returns the grant of a file's tail, opening a new tail if there is none.
 #[expect(clippy::too_many_arguments, reason = "the request's fields")]
 pub(super) fn on_open_tail(
     cx: &Context,
@@ -106,7 +107,7 @@ pub(super) fn on_open_tail(
         let open = cx.catalog.open_chunk(chunk);
         let is_anothers = term != ExclusiveWriter::NONE && open.is_some_and(|open| open.term != term);
         if seals.is_sealing(chunk) || is_anothers {
-            // It takes nothing more; the next one can be opened when its length is known.
+            // This tail accepts no more data. The next one can be opened once its length is known.
             reached!("grants.tail_after_seal");
             let body = MasterRequest::OpenTail { file, term, avoid };
             return out.after_seal((from, asked, identity.clone(), body), chunk);
@@ -132,19 +133,21 @@ pub(super) fn on_open_tail(
     }
 }
 
-/// The grant of an open chunk, if its members can be reached.
+/// Returns the grant of an open chunk. Fails while a new leader is still waiting for one of its servers to
+/// register.
 fn known_grant(cx: &Context, cluster: &Cluster, chunk: ChunkId) -> Result<Grant, MasterError> {
     let grant = cx.catalog.grant(chunk).ok_or(MasterError::ChunkNotOpen(chunk))?;
     let unknown = |m: &Member| cluster.servers.by_id(m.server).is_none();
     if cx.is_new(ARRIVED_WITHIN) && grant.members.iter().any(unknown) {
-        // Without its address the writer could only give the chunk up.
+        // Without that server's address, the writer could only abandon the chunk.
         reached!("grants.members_unknown_yet");
         return Err(cx.awaiting_reports());
     }
     Ok(grant)
 }
 
-/// Servers for a new chunk, the primary first. Beside it `floor` bytes stay free.
+/// Chooses the servers for a new chunk, primary first. Each volume must have room for the chunk plus `floor`
+/// bytes.
 fn choose_members(
     cx: &Context,
     cluster: &mut Cluster,
@@ -156,12 +159,13 @@ fn choose_members(
     cluster.servers.note_demand(cx.now, options.quorum);
     let floor = floor.saturating_add(options.chunk_bytes);
     let mut candidates = cluster.candidates_with(floor, class, avoid, |_| true);
-    // What was reserved for other chunks spreads them, but nobody is refused for it: most take less.
+    // Reservations spread chunks over servers, but must not cause a rejection: most chunks use less than was
+    // reserved.
     if candidates.len() < usize::from(options.replication) && cluster.servers.release_reserved(floor) {
         candidates = cluster.candidates_with(floor, class, avoid, |_| true);
     }
-    // Nothing new should have fewer replicas since some chunkservers still try the master before this one. Too few for any are waited
-    // for until the others are dead.
+    // Do not create an under-replicated chunk just because some chunkservers are still contacting the
+    // previous leader. If not even a quorum is available, wait until the absent servers count as dead.
     let patience = match candidates.len() < usize::from(options.quorum) {
         true => ms(cx.config.dead_after_ms),
         false => ARRIVED_WITHIN,
@@ -176,7 +180,8 @@ fn choose_members(
         cluster.want_room(cx, options.chunk_bytes, options.replication, true);
         return Err(MasterError::NotEnoughServers { needed: options.quorum, live: chosen.len() as u8 });
     }
-    // The first ones are the quorum, if all goes well. Behind who can't be reached nobody is.
+    // The first replicas normally form the quorum, and an unreachable one cuts off all that follow it in the
+    // pipeline. So put suspect and slow servers last.
     sort_few(&mut chosen, |candidate| (candidate.avoid, candidate.slow));
     if chosen.len() < usize::from(options.replication) {
         reached!("grants.fewer_than_wanted");

@@ -152,7 +152,7 @@ pub struct Master {
     checkpoints: Checkpoints,
     group: Group,
     cluster: Cluster,
-    /// Registrations that came before the log was read.
+    /// Registrations that arrived before the log was recovered.
     early: Vec<Registration>,
     clients: Clients,
     witnesses: Witnesses,
@@ -241,17 +241,18 @@ impl Master {
         self.cluster.good_replicas(&self.cx, chunk)
     }
 
-    /// Where a sealed chunk has good replicas that stay, each with its rack.
+    /// Returns the servers and racks of a sealed chunk's good replicas, excluding those that are due to be
+    /// removed.
     pub fn good_places(&self, chunk: ChunkId) -> Vec<(ServerId, &str)> {
         self.cluster.good_places(&self.cx, chunk)
     }
 
-    /// Where a sealed chunk is or is on its way to, and who else could take a copy of it now, each with its rack.
+    /// Returns the servers that have or are receiving a sealed chunk, and those that could take a copy now.
     pub fn copy_places(&self, chunk: ChunkId) -> CopyPlaces<'_> {
         copy_places(&self.cx, &self.cluster, &self.repair, chunk)
     }
 
-    /// The rack of a server that is registered.
+    /// Returns the rack of a registered server.
     pub fn rack_of(&self, server: ServerId) -> Option<&str> {
         self.cluster.rack_of(server)
     }
@@ -321,7 +322,8 @@ impl Master {
     }
 }
 
-/// What of a master decides how it goes on: states with the same hash behave alike, but for random choices of servers.
+/// Hashes the state that determines a master's behaviour. States with equal hashes behave alike, except for
+/// random choices of servers.
 impl Hash for Master {
     fn hash<H: Hasher>(&self, state: &mut H) {
         let Master {

@@ -1,6 +1,8 @@
-//! Room for new chunks in a full cluster: when a write would be refused for lack of space, what was deleted gives way. First
-//! goes what waits in quarantines, then what nobody can restore, then the trash, the oldest first, no more of it than is needed, and
-//! in the end the oldest snapshot that a schedule made.
+//! Makes room for new chunks in a full cluster.
+//!
+//! When a write would fail for lack of space, deleted data is purged early, and no more of it than needed.
+//! The order is: quarantined replicas, data that cannot be restored, the trash (oldest first), and finally
+//! the oldest scheduled snapshot.
 
 use alloc::format;
 
@@ -17,18 +19,18 @@ use crate::master::gc::GarbageCollector;
 use crate::master::stripes::Stripes;
 use crate::time::{Span, Time, UnixMs};
 
-/// In a full cluster a deleted file that somebody may have open elsewhere is kept for so long.
+/// How long a full cluster retains a deleted file that another client may have open.
 const ELSEWHERE: Span = Span::from_ms(15_000);
 
 /// Frees space for writers, one measure at a time.
 #[derive(Clone, Debug, Default, Hash)]
 pub(in crate::master) struct SpaceReclaimer {
-    /// What was done last shows in heartbeats from this time on.
+    /// The time from which heartbeats reflect the last action.
     next: Time,
 }
 
 impl SpaceReclaimer {
-    /// One step, if room is wanted.
+    /// Runs one step of reclaiming space, if a writer is waiting for it.
     pub(super) fn make_room(
         &mut self,
         cx: &Context,
@@ -69,10 +71,10 @@ impl SpaceReclaimer {
     }
 }
 
-/// In a full cluster, gives up the oldest snapshot that a schedule made. Whether there was one.
+/// Deletes the oldest scheduled snapshot to free space in a full cluster. Returns whether one was deleted.
 fn give_up_snapshot(cx: &Context, gc: &GarbageCollector, out: &mut Outbox) -> bool {
     if !cx.config.snapshots_yield || gc.is_under_way() {
-        // What the last one has freed shows after that.
+        // The space of the previously deleted snapshot is freed only when garbage collection finishes.
         return false;
     }
     let Some(change) = cx.catalog.oldest_scheduled() else { return false };

@@ -1,8 +1,10 @@
-//! How long files are that grow. Only the primary of a file's tail knows, so every answer that tells a length asks it first.
+//! Tracks the lengths of files that have an open tail. Only the tail's primary knows the committed length, so
+//! the master queries it before every response that contains the length.
 //!
-//! A primary that does not answer may go on committing for as long as its lease runs, so its word can't be done without: the tail is sealed,
-//! after which the log knows the length. If too many servers are lost for that, nobody knows it, and who must know it is told so: an
-//! answer that is too short would pass for the whole. Lists go on, with the last word, and what was sealed can be read.
+//! A silent primary may keep committing until its lease expires, so its last report is not enough. The master
+//! then seals the tail, which records the length in the log. If too many servers are lost to seal it,
+//! requests that need the length fail, because a length that is too short would pass for the whole file.
+//! Listings still succeed with the last known length, and the sealed part stays readable.
 
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::vec::Vec;
@@ -19,17 +21,17 @@ use crate::message::{
 use crate::reached;
 use crate::time::{Span, Time, UnixMs};
 
-/// A primary whose connection is gone is waited for no longer: it may be on its way back, or to the master that leads now.
+/// How long to wait for a disconnected primary, which may be reconnecting or switching to the new leader.
 const AWAY: Span = Span::from_ms(1_000);
 
-/// What a primary told last of a tail.
+/// The primary's latest report about a tail.
 #[derive(Clone, Copy, Debug, Hash)]
 struct Known {
     committed: u64,
     modified: UnixMs,
 }
 
-/// A question of a client that waits for primaries.
+/// A client request that is waiting for primaries to report lengths.
 #[derive(Clone, Debug, Hash)]
 struct Question {
     from: Peer,
@@ -40,23 +42,26 @@ struct Question {
     awaits: BTreeSet<ChunkId>,
 }
 
-/// All that is known and asked.
+/// The known tail lengths, the waiting requests, and the state of the background scan over tails.
 #[derive(Clone, Debug, Default, Hash)]
 pub(in crate::master) struct OpenTails {
     known: BTreeMap<ChunkId, Known>,
     questions: BTreeMap<u64, Question>,
     last: u64,
-    /// Where the next look at tails begins.
+    /// The cursor of the scan over tails.
     cursor: FileId,
-    /// When the next look begins that asks all primaries, and what chunks this one asks for: they are older than the last.
+    /// When the next round of polling primaries starts. It polls the tails below `asks_below`, which were
+    /// opened before the previous round started.
     next_round: Time,
     asks_below: ChunkId,
     next_below: ChunkId,
-    /// Tails before this chunk are sealed with the next round: somebody who appends may have lost the right to.
+    /// Tails below this chunk id are sealed in the next scan, because an appender may have lost its access.
     seals_below: ChunkId,
-    /// Tails before this chunk are sealed with the next round if the permissions on their path may have changed.
+    /// Tails below this chunk id are sealed in the next scan if the permissions on their path may have
+    /// changed.
     rechecks_below: ChunkId,
-    /// Tails before this chunk go on without a server that was found to be slow since.
+    /// Tails below this chunk id are sealed if they are held up by a server that was found to be slow after
+    /// they were opened.
     slow_below: ChunkId,
 }
 
@@ -67,27 +72,27 @@ impl Question {
 }
 
 impl OpenTails {
-    /// Entries of its tables.
+    /// Returns the sizes of its tables.
     pub(in crate::master) fn table_sizes(&self) -> [(&'static str, usize); 2] {
         [("lengths of tails", self.known.len()), ("questions for lengths", self.questions.len())]
     }
 
-    /// When a tail of this length was last written to, if its primary has told since.
+    /// Returns the time of the last write to a tail, if the primary has reported exactly this length.
     pub(in crate::master) fn modified(&self, chunk: ChunkId, length: u64) -> Option<UnixMs> {
         self.known.get(&chunk).filter(|known| known.committed == length).map(|known| known.modified)
     }
 
-    /// A server is slow: tails before `next` are not to go through it.
+    /// Notes that a server has become slow, so that tails below `next` stop using it.
     pub(in crate::master) fn leave_slow(&mut self, next: ChunkId) {
         self.slow_below = next;
     }
 
-    /// Everyone who waits for a length.
+    /// Returns the peers that are waiting for a length.
     pub(in crate::master) fn askers(&self) -> impl Iterator<Item = Peer> {
         self.questions.values().map(|question| question.from.clone())
     }
 
-    /// Whoever asked is gone.
+    /// Discards the requests of a disconnected peer.
     pub(in crate::master) fn on_peer_lost(&mut self, peer: &Peer) {
         self.questions.retain(|_, question| question.from != *peer);
     }
@@ -101,7 +106,7 @@ impl OpenTails {
         open: BTreeSet<ChunkId>,
         out: &mut Outbox,
     ) {
-        // Asked again, it has waited since it came first.
+        // A retry keeps the arrival time of the original request.
         let first = self.questions.iter().find(|(_, question)| question.asked == asked);
         let (old, since) = first.map_or((0, cx.now), |(number, question)| (*number, question.since));
         self.questions.remove(&old);
@@ -114,7 +119,7 @@ impl OpenTails {
         self.questions.insert(number, question);
     }
 
-    /// A chunkserver has registered: questions that came before it did may wait for it.
+    /// Sends the pending length queries to a chunkserver that has just registered.
     pub(super) fn ask_lengths_of(&self, cx: &Context, cluster: &Cluster, server: ServerId, out: &mut Outbox) {
         for (number, question) in &self.questions {
             let of_server = question.awaits.iter().filter(|chunk| primary_of(cx, **chunk) == Some(server));
@@ -122,7 +127,7 @@ impl OpenTails {
         }
     }
 
-    /// [`crate::message::FromServer::Measured`].
+    /// Handles [`crate::message::FromServer::Measured`].
     pub(super) fn on_measured(
         &mut self,
         cx: &Context,
@@ -154,13 +159,13 @@ impl OpenTails {
         }
     }
 
-    /// A tail has its final length, or is gone: the log tells the rest.
+    /// Handles a tail that was sealed or removed. The catalog has its length from now on.
     pub(super) fn on_tail_sealed(&mut self, chunk: ChunkId, out: &mut Outbox) {
         self.known.remove(&chunk);
         self.let_go(chunk, out);
     }
 
-    /// Questions that waited for this tail wait for it no longer.
+    /// Stops waiting for this tail, and responds to the requests that wait for nothing else.
     fn let_go(&mut self, chunk: ChunkId, out: &mut Outbox) {
         let mut ready = Vec::new();
         for (number, question) in &mut self.questions {
@@ -173,7 +178,8 @@ impl OpenTails {
         }
     }
 
-    /// Nobody can tell a tail's length now.
+    /// Fails the requests that need a tail's length when it cannot be determined. Listings and reads of the
+    /// sealed part still succeed.
     pub(super) fn tell_lost(&mut self, error: &MasterError, chunk: ChunkId, out: &mut Outbox) {
         let lists = |body: &MasterRequest| matches!(body, MasterRequest::List { .. });
         let asks = |question: &Question| question.awaits.contains(&chunk) && !lists(&question.body);
@@ -189,7 +195,8 @@ impl OpenTails {
         out.push(ComponentEvent::AnswerRead(question.into_request(), None));
     }
 
-    /// Puts in what is known of tails. One that was opened while others were measured counts with what it had then: nothing.
+    /// Adds the known tail lengths to a response. A tail that was opened while others were being queried
+    /// counts as empty, which it was at that time.
     pub(super) fn fill_lengths(&self, cx: &Context, result: &mut Result<MasterReply, MasterError>) {
         match result {
             Ok(MasterReply::Status(status)) => self.fill_status(cx, status),
@@ -213,7 +220,7 @@ impl OpenTails {
         }
     }
 
-    /// Puts the tail into the plan of a file that grows, for somebody who wants the bytes from `wanted` on.
+    /// Adds the open tail to a file's read plan. `wanted` is the offset from which the client reads.
     pub(super) fn fill_plan(&self, cx: &Context, cluster: &Cluster, plan: &mut FilePlan, wanted: u64) {
         let Some((chunk, version, file_offset)) = cx.catalog.tail(plan.file) else { return };
         let length = self.known.get(&chunk).map_or(0, |known| known.committed);
@@ -258,20 +265,21 @@ impl OpenTails {
         }
     }
 
-    /// Has the background step seal each open tail whose permissions may have changed since it was opened.
+    /// Makes the background step seal each open tail whose permissions may have changed since it was opened.
     pub(super) fn recheck_tails(&mut self, cx: &Context) {
         self.rechecks_below = cx.catalog.next_chunk();
     }
 
-    /// The same of all files, some at a time: somebody is no member any more.
+    /// Makes the background step seal all open tails, because a principal was removed.
     pub(super) fn seal_all_tails(&mut self, cx: &Context) {
         self.seals_below = cx.catalog.next_chunk();
     }
 
-    /// Looks after tails: one bounded step.
+    /// Runs one bounded step of the scan that seals or polls open tails.
     pub(super) fn step_growing(&mut self, cx: &Context, cluster: &Cluster, out: &mut Outbox) {
         let budget = cx.config.step_budget as usize;
-        // Before, who is absent may be on its way. Who is slow is there.
+        // During the grace period an absent server may still arrive. A slow server is present, so that case
+        // need not wait.
         let have_come = cx.grace_is_over();
         let tails: Vec<(FileId, ChunkId)> = cx.catalog.tails_after(self.cursor).take(budget).collect();
         self.cursor = if tails.len() < budget { FileId(0) } else { tails[tails.len() - 1].0 };
@@ -284,7 +292,8 @@ impl OpenTails {
             if have_come && is_over || chunk < self.slow_below && is_held_up(cx, cluster, chunk) {
                 out.want_seal(chunk);
             } else if have_come && chunk < self.asks_below {
-                // Whoever asked for the tail may never have opened it: then its primary knows nothing of it, and nobody else would tell.
+                // The client that requested the tail may never have opened it. Only this query reveals that
+                // the primary does not know the chunk.
                 ask_length(cx, cluster, chunk, 0, out);
             }
         }
@@ -311,11 +320,11 @@ fn ask_length(cx: &Context, cluster: &Cluster, chunk: ChunkId, question: u64, ou
     }
 }
 
-/// The open tails whose lengths a reply tells.
+/// Returns the open tails whose lengths `reply` contains.
 pub(super) fn tails_in(cx: &Context, body: &MasterRequest, reply: &MasterReply) -> BTreeSet<ChunkId> {
     let tail = |file: FileId| cx.catalog.tail(file).map(|(chunk, ..)| chunk);
     match reply {
-        // Whoever reads the file knows how far, and is still below the tail.
+        // The reader already knows the file's length and has not reached the tail.
         MasterReply::Located(plan) if is_sealed_at(cx, body, plan.file) => BTreeSet::new(),
         MasterReply::Status(status) => tail(status.id).into_iter().collect(),
         MasterReply::Entries { entries, .. } => entries.iter().filter_map(|entry| tail(entry.id)).collect(),
@@ -324,14 +333,15 @@ pub(super) fn tails_in(cx: &Context, body: &MasterRequest, reply: &MasterReply) 
     }
 }
 
-/// Whether somebody who has opened a file asks for bytes below its tail.
+/// Returns whether `body` requests bytes of an already opened file that lie before its tail.
 fn is_sealed_at(cx: &Context, body: &MasterRequest, file: FileId) -> bool {
     let start = cx.catalog.tail(file).map(|(.., start)| start);
     matches!(body, MasterRequest::LocateFile { offset, .. } if start.is_some_and(|start| *offset < start))
 }
 
-/// Where a file's sealed bytes are whose end nobody knows. Its length is the most that it can have: whoever reads so far is told why he
-/// can't, or, if the end is known by then, that he does not have all.
+/// Restricts a read plan to the sealed part of a file whose length is unknown. The plan reports the maximum
+/// possible length. A reader that reaches the tail therefore gets an error that explains why, or, if the
+/// length is known by then, learns that its plan was incomplete.
 pub(super) fn without_end(cx: &Context, reply: MasterReply) -> Option<MasterReply> {
     let MasterReply::Located(mut plan) = reply else { return None };
     let (chunk, _, start) = cx.catalog.tail(plan.file)?;
@@ -341,8 +351,9 @@ pub(super) fn without_end(cx: &Context, reply: MasterReply) -> Option<MasterRepl
     (!plan.extents.is_empty()).then_some(MasterReply::Located(plan))
 }
 
-/// Whether a slow server is felt: all that is appended goes through it before it is at a quick one, or there would be others enough, so that the
-/// quorum is not always the same ones.
+/// Returns whether a slow server holds up this tail: it is the primary or precedes a fast server in the
+/// pipeline, or there are enough fast servers to replace it, so that the quorum need not always be the same
+/// replicas.
 fn is_held_up(cx: &Context, cluster: &Cluster, chunk: ChunkId) -> bool {
     let Some(open) = cx.catalog.open_chunk(chunk) else { return false };
     let slow: Vec<bool> = open.members.iter().map(|member| cluster.servers.is_slow(member.server)).collect();
@@ -352,7 +363,8 @@ fn is_held_up(cx: &Context, cluster: &Cluster, chunk: ChunkId) -> bool {
         || slow.contains(&true) && quick >= slow.len()
 }
 
-/// Whether a member of an open chunk is dead, was started anew, has another disk, or is to go: nobody else notices if nobody writes.
+/// Returns whether a server of an open chunk is dead, has restarted, has lost the volume, or is draining.
+/// Without writes, nothing else would detect this.
 fn misses_member(cx: &Context, cluster: &Cluster, chunk: ChunkId) -> bool {
     let Some(open) = cx.catalog.open_chunk(chunk) else { return false };
     open.members.iter().any(|member| {

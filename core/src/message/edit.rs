@@ -122,7 +122,7 @@ impl Edit {
         }
     }
 
-    /// The file that it changes, if it is there already.
+    /// Returns the file that the edit changes, or `None` if it creates one.
     pub fn file(&self) -> Option<FileId> {
         match self {
             Edit::Write { file, .. }

@@ -30,7 +30,7 @@ use crate::requests::{CHANGE, Early, READ, REPEATABLE, Rules, Source, Stale, Tel
 use crate::time::UnixMs;
 
 requests! { $
-    /// Makes a directory. → [`MasterReply::Done`]
+    /// Creates a directory. → [`MasterReply::Done`]
     Mkdir {
         /// The path of the directory.
         path: String,
@@ -44,7 +44,8 @@ requests! { $
         rules: CHANGE,
         paths: [path],
     }
-    /// One page of a directory, in name order; of a file, the file itself. → [`MasterReply::Entries`]
+    /// Lists one page of a directory in name order. For a file, returns the file itself. →
+    /// [`MasterReply::Entries`]
     List {
         /// The path of the directory.
         path: String,
@@ -58,7 +59,7 @@ requests! { $
         rules: Rules { stale: Stale::Yes, tells: Tells::Path(path), ..READ },
         paths: [path],
     }
-    /// A file's or directory's attributes. → [`MasterReply::Status`]
+    /// Returns the attributes of a file or directory. → [`MasterReply::Status`]
     Stat {
         /// The path of the file or directory.
         path: String,
@@ -80,7 +81,8 @@ requests! { $
         rules: CHANGE,
         paths: [path],
     }
-    /// Changes owner (root only) or group (owner, to a group of theirs). → [`MasterReply::Done`]
+    /// Changes the owner (root only) or the group (the owner, to one of their groups). →
+    /// [`MasterReply::Done`]
     Chown {
         /// The path of the file or directory.
         path: String,
@@ -94,7 +96,7 @@ requests! { $
         rules: CHANGE,
         paths: [path],
     }
-    /// Sets the time of the last change (owner only). → [`MasterReply::Done`]
+    /// Sets the modification time (owner only). → [`MasterReply::Done`]
     SetModified {
         /// The path of the file or directory.
         path: String,
@@ -120,7 +122,7 @@ requests! { $
         rules: CHANGE,
         paths: [from, to],
     }
-    /// Makes a file of what others have, in their order; no data moves. → [`MasterReply::Status`]
+    /// Creates a file by concatenating others, without copying data. → [`MasterReply::Status`]
     Concat {
         /// At most 1,000 files, all with the same replication factor. They are not modified.
         sources: Vec<String>,
@@ -148,7 +150,8 @@ requests! { $
         rules: CHANGE,
         paths: [path],
     }
-    /// Moves files to the trash in one step, in this order, each only if it is the one that is meant. → [`MasterReply::Deleted`]
+    /// Moves files to the trash in one step and in order, each optionally conditional on its id. →
+    /// [`MasterReply::Deleted`]
     DeleteFiles {
         /// At most 1,000 files.
         files: Vec<FileToDelete>,
@@ -158,7 +161,7 @@ requests! { $
         rules: CHANGE,
         paths: files.iter().map(|file| &file.path),
     }
-    /// One page of the trash, oldest first. → [`MasterReply::Trash`]
+    /// Lists one page of the trash, oldest first. → [`MasterReply::Trash`]
     ListTrash {
         /// Only entries after this one.
         after: Option<TrashId>,
@@ -170,8 +173,8 @@ requests! { $
         rules: Rules { stale: Stale::Yes, ..READ },
         paths: [],
     }
-    /// Gives entries of the trash up for good, and their space back at once; those that are gone already are passed over.
-    /// → [`MasterReply::Done`]
+    /// Permanently deletes trash entries and frees their space immediately. Entries that no longer exist are
+    /// skipped. → [`MasterReply::Done`]
     PurgeTrash {
         /// At most 1,000 entries.
         entries: Vec<TrashId>,
@@ -181,7 +184,7 @@ requests! { $
         rules: CHANGE,
         paths: [],
     }
-    /// Brings back what was deleted. → [`MasterReply::Restored`]
+    /// Restores a trash entry. → [`MasterReply::Restored`]
     Restore {
         /// The entry to restore, or `None` for the most recent one deleted from `path`.
         entry: Option<TrashId>,
@@ -211,8 +214,8 @@ requests! { $
         rules: CHANGE,
         paths: [path],
     }
-    /// Opens the upload's chunk number `ordinal` for writing; the same grant again while it is open.
-    /// → [`MasterReply::Grant`], or [`MasterReply::Sealed`] if that chunk is sealed already
+    /// Opens the upload's chunk number `ordinal` for writing. Returns the same grant while the chunk is open.
+    /// → [`MasterReply::Grant`], or [`MasterReply::Sealed`] if the chunk is already sealed
     OpenChunk {
         /// The id of the upload.
         upload: UploadId,
@@ -226,7 +229,7 @@ requests! { $
         rules: Rules { upload: Some(*upload), ..REPEATABLE },
         paths: [],
     }
-    /// Fences the chunk and settles its length: it contains everything committed. → [`MasterReply::Sealed`]
+    /// Fences and seals a chunk. The sealed chunk contains every committed byte. → [`MasterReply::Sealed`]
     SealChunk {
         /// The id of the upload.
         upload: UploadId,
@@ -242,14 +245,14 @@ requests! { $
         rules: Rules { upload: Some(*upload), ..REPEATABLE },
         paths: [],
     }
-    /// Tells that the client is alive. → [`MasterReply::Done`]
+    /// Renews an upload, so that it does not expire. → [`MasterReply::Done`]
     KeepUpload {
         /// The id of the upload.
         upload: UploadId,
     } => {
         rpc: KeepUpload(KeepUploadRequest) -> KeepUploadReply, keep_upload_reply { Done },
         line: ("KeepUpload upload={}", upload.0),
-        // A pack's writer whose bytes take long says so in the same way as an upload's.
+        // The writer of a pack also uses this request to renew the pack during a slow write.
         rules: Rules { pack: Some(FileId(upload.0)), upload: Some(*upload), ..READ },
         paths: [],
     }
@@ -265,7 +268,7 @@ requests! { $
         rules: Rules { upload: Some(*upload), source: Source::Upload(*upload), ..CHANGE },
         paths: [],
     }
-    /// Gives up. → [`MasterReply::Done`]
+    /// Aborts an upload. → [`MasterReply::Done`]
     AbortUpload {
         /// The id of the upload.
         upload: UploadId,
@@ -275,7 +278,7 @@ requests! { $
         rules: CHANGE,
         paths: [],
     }
-    /// Where bytes of a file are. → [`MasterReply::Located`]
+    /// Returns the locations of a byte range of a file. → [`MasterReply::Located`]
     Locate {
         /// The path of the file.
         path: String,
@@ -289,8 +292,8 @@ requests! { $
         rules: Rules { stale: Stale::WithoutLeader, tells: Tells::Target(path), ..READ },
         paths: [path],
     }
-    /// The same for a file that was located before, wherever it is now: moved, replaced or in the trash.
-    /// → [`MasterReply::Located`]
+    /// Like `Locate`, but by id, so that it also finds a file that was moved, replaced or put in the trash. →
+    /// [`MasterReply::Located`]
     LocateFile {
         /// The id of the file.
         file: FileId,
@@ -304,7 +307,7 @@ requests! { $
         rules: Rules { stale: Stale::WithoutLeader, tells: Tells::File(*file), ..READ },
         paths: [],
     }
-    /// Makes an empty file, unless there is one already. → [`MasterReply::Status`]
+    /// Creates an empty file unless the file already exists. → [`MasterReply::Status`]
     CreateFile {
         /// The path of the new file.
         path: String,
@@ -318,7 +321,8 @@ requests! { $
         rules: CHANGE,
         paths: [path],
     }
-    /// Opens a file's tail for appends; the same grant again while it is open. → [`MasterReply::Tail`]
+    /// Opens a file's tail for appends. Returns the same grant while the tail is open. →
+    /// [`MasterReply::Tail`]
     OpenTail {
         /// The id of the file.
         file: FileId,
@@ -332,7 +336,7 @@ requests! { $
         rules: Rules { pack: Some(*file), ..REPEATABLE },
         paths: [],
     }
-    /// Settles the length of a file's tail. → [`MasterReply::TailEnd`]
+    /// Seals a file's tail. → [`MasterReply::TailEnd`]
     SealTail {
         /// The id of the file.
         file: FileId,
@@ -348,8 +352,8 @@ requests! { $
         rules: Rules { pack: Some(*file), ..REPEATABLE },
         paths: [],
     }
-    /// Takes a file for one writer: whoever appended to it before is shut out, and so is everybody else until it is released or taken
-    /// again. → [`MasterReply::Taken`]
+    /// Makes the caller the file's exclusive writer. All other writers, including current ones, are fenced
+    /// until the file is released or taken over. → [`MasterReply::Taken`]
     TakeTail {
         /// The id of the file.
         file: FileId,
@@ -359,7 +363,8 @@ requests! { $
         rules: CHANGE,
         paths: [],
     }
-    /// Lets everybody append again. Does nothing if somebody else has taken the file since. → [`MasterReply::Done`]
+    /// Ends exclusive writing, so that all writers may append again. Does nothing if another writer has taken
+    /// over the file. → [`MasterReply::Done`]
     ReleaseTail {
         /// The id of the file.
         file: FileId,
@@ -371,7 +376,8 @@ requests! { $
         rules: CHANGE,
         paths: [],
     }
-    /// A replica could not be read as it should: the master has it checked and repaired. → [`MasterReply::Done`]
+    /// Reports a failed read of a replica. The master has the replica verified and repaired. →
+    /// [`MasterReply::Done`]
     ReportBadReplica {
         /// The id of the chunk.
         chunk: ChunkId,
@@ -385,8 +391,8 @@ requests! { $
         rules: READ,
         paths: [],
     }
-    /// Has a chunkserver emptied so that it can be taken away, or keeps it after all (root only): it gets no new replicas, and
-    /// copies elsewhere take the place of those that it has, which stay. → [`MasterReply::Done`]
+    /// Starts or cancels draining a chunkserver (root only). A draining server gets no new replicas. Its
+    /// existing replicas are copied elsewhere, but not deleted. → [`MasterReply::Done`]
     Drain {
         /// The id of the chunkserver.
         server: ServerId,
@@ -398,15 +404,15 @@ requests! { $
         rules: CHANGE,
         paths: [],
     }
-    /// The cluster's state. → [`MasterReply::Cluster`]
+    /// Returns the state of the cluster. → [`MasterReply::Cluster`]
     ClusterStatus => {
         rpc: GetClusterStatus(GetClusterStatusRequest) -> GetClusterStatusReply, get_cluster_status_reply { Cluster },
         line: ("ClusterStatus"),
         rules: Rules { early: Early::Yes, ..READ },
         paths: [],
     }
-    /// One page of all chunks that are not as they should be, and then of files that lack bytes of a chunk which they share.
-    /// → [`MasterReply::Findings`]
+    /// Lists one page of unhealthy chunks, followed by the files that are missing data of a shared chunk. →
+    /// [`MasterReply::Findings`]
     Fsck {
         /// Where the last page ended.
         after: Option<ChunkId>,
@@ -418,8 +424,8 @@ requests! { $
         rules: Rules { who: Who::Root, early: Early::Yes, ..READ },
         paths: [],
     }
-    /// One page of what chunkservers have and this log does not know: it was stored after the backup from which the log goes on.
-    /// → [`MasterReply::Strays`]
+    /// Lists one page of replicas that the log does not know, because they were written after the backup from
+    /// which the master was restored. → [`MasterReply::Strays`]
     ListStrays {
         /// Only chunks after this one.
         after: Option<ChunkId>,
@@ -431,8 +437,8 @@ requests! { $
         rules: Rules { who: Who::Root, early: Early::Yes, ..READ },
         paths: [],
     }
-    /// Gives a finished file its place, and notes with it that Cairn does not read, in one step. With the same path twice only the notes
-    /// change. → [`MasterReply::Status`]
+    /// Atomically renames a finished file and sets its object metadata, which Cairn does not interpret. If
+    /// both paths are equal, only the metadata changes. → [`MasterReply::Status`]
     Publish {
         /// The source path.
         from: String,
@@ -448,7 +454,8 @@ requests! { $
         rules: CHANGE,
         paths: [from, to],
     }
-    /// A master is to belong to the cluster (root only). It waits there with a blank directory. → [`MasterReply::Done`]
+    /// Adds a master to the cluster (root only). The new master must be running with an empty directory. →
+    /// [`MasterReply::Done`]
     AddMaster {
         /// The address of the new master.
         address: Address,
@@ -460,7 +467,7 @@ requests! { $
         rules: Rules { early: Early::WithoutServers, ..REPEATABLE },
         paths: [],
     }
-    /// A master is to belong to the cluster no more (root only). → [`MasterReply::Done`]
+    /// Removes a master from the cluster (root only). → [`MasterReply::Done`]
     RemoveMaster {
         /// Its address, as the cluster's status shows it.
         address: Address,
@@ -470,8 +477,8 @@ requests! { $
         rules: Rules { early: Early::WithoutServers, ..REPEATABLE },
         paths: [],
     }
-    /// Whoever shows a secret may join (root only): as a user once, as a chunkserver or master any number of times.
-    /// → [`MasterReply::Done`]
+    /// Creates an invitation (root only). A user's invitation can be used once; one for chunkservers or
+    /// masters any number of times. → [`MasterReply::Done`]
     Invite {
         /// The SHA-256 of the secret. The master does not learn the secret until the invitation is used.
         hash: [u8; 32],
@@ -489,7 +496,8 @@ requests! { $
         rules: Rules { who: Who::Members, early: Early::UnlessOutdated, ..CHANGE },
         paths: [],
     }
-    /// Whoever was invited joins, with a key of their own. Strangers may ask this. → [`MasterReply::Joined`]
+    /// Redeems an invitation and registers the caller's key. Unauthenticated peers may send this. →
+    /// [`MasterReply::Joined`]
     Join {
         /// The secret of the invitation.
         secret: Secret,
@@ -505,7 +513,8 @@ requests! { $
         rules: Rules { early: Early::UnlessOutdated, ..REPEATABLE },
         paths: [],
     }
-    /// A member is one no more, from its next request on, and all its keys are void (root only). → [`MasterReply::Done`]
+    /// Revokes a principal and all its keys, effective from its next request (root only). →
+    /// [`MasterReply::Done`]
     Revoke {
         /// The principal's name, as listed by [`MasterRequest::ListMembers`].
         name: String,
@@ -515,8 +524,8 @@ requests! { $
         rules: Rules { who: Who::Members, ..CHANGE },
         paths: [],
     }
-    /// One page of the members, by name, and with the first one the invitations that still hold: root sees all, others themselves.
-    /// → [`MasterReply::Members`]
+    /// Lists one page of principals in name order. The first page includes the valid invitations. Root sees
+    /// all principals, and other users only themselves. → [`MasterReply::Members`]
     ListMembers {
         /// Only names after this one.
         after: Option<String>,
@@ -528,14 +537,14 @@ requests! { $
         rules: Rules { early: Early::UnlessOutdated, stale: Stale::Yes, ..READ },
         paths: [],
     }
-    /// Where the masters are. → [`MasterReply::Masters`]
+    /// Returns the addresses of the masters. → [`MasterReply::Masters`]
     Masters => {
         rpc: GetMasters(GetMastersRequest) -> GetMastersReply, get_masters_reply { Masters },
         line: ("Masters"),
         rules: Rules { stale: Stale::Yes, ..READ },
         paths: [],
     }
-    /// Begins a pack, to which only the asker may append. → [`MasterReply::Pack`]
+    /// Creates a pack to which only the caller may append. → [`MasterReply::Pack`]
     BeginPack {
         /// The pack's storage options. A file can use the pack only if it needs no more replicas than the
         /// pack has.
@@ -546,7 +555,7 @@ requests! { $
         rules: CHANGE,
         paths: [],
     }
-    /// Changes files, each edit whole or not at all. → [`MasterReply::Edited`]
+    /// Applies edits to files. Each edit is atomic. → [`MasterReply::Edited`]
     Edit {
         /// The pack that holds the data, or 0 if there is no data.
         pack: FileId,
@@ -558,7 +567,7 @@ requests! { $
         rules: Rules { pack: Some(*pack), source: Source::Edits(edits), ..CHANGE },
         paths: edits.iter().filter_map(Edit::created_path),
     }
-    /// No more edits come from a pack. What files have of it stays. → [`MasterReply::Done`]
+    /// Closes a pack to further edits. Data that files reference is retained. → [`MasterReply::Done`]
     EndPack {
         /// The id of the pack.
         pack: FileId,
@@ -568,7 +577,7 @@ requests! { $
         rules: CHANGE,
         paths: [],
     }
-    /// Whether the asker could create a file now. → [`MasterReply::Done`]
+    /// Checks whether the caller could create a file now. → [`MasterReply::Done`]
     CheckCreate {
         /// The path of the file.
         path: String,
@@ -582,7 +591,8 @@ requests! { $
         rules: Rules { tells: Tells::Path(path), ..READ },
         paths: [path],
     }
-    /// One page of what files have of chunks that are mostly dead (root only). → [`MasterReply::Parts`]
+    /// Lists one page of the live extents in mostly dead chunks, for compaction (root only). →
+    /// [`MasterReply::Parts`]
     ListParts {
         /// Only extents after this position.
         after: Option<PartPlace>,
@@ -596,14 +606,15 @@ requests! { $
         rules: Rules { who: Who::Root, ..READ },
         paths: [],
     }
-    /// Has the master clean soon, as root would. → [`MasterReply::Done`]
+    /// Requests that compaction run soon, for callers that may not run it themselves. → [`MasterReply::Done`]
     AskCleaning => {
         rpc: AskCleaning(AskCleaningRequest) -> EndPackReply, end_pack_reply { Done },
         line: ("AskCleaning"),
         rules: READ,
         paths: [],
     }
-    /// The next stretches of files that consist of many small parts (root only). → [`MasterReply::Parts`], which has a stretch for a part
+    /// Lists the next fragmented file ranges, which consist of many small extents (root only). →
+    /// [`MasterReply::Parts`], with one entry per range
     ListScattered {
         /// The continuation position from the previous response.
         from: Option<PartPlace>,
@@ -615,7 +626,7 @@ requests! { $
         rules: Rules { who: Who::Root, ..READ },
         paths: [],
     }
-    /// The attributes of a file that was looked at before, without a path. → [`MasterReply::Status`]
+    /// Returns the attributes of a file by id, without its path. → [`MasterReply::Status`]
     StatFile {
         /// The file's [`FileStatus::node`](super::FileStatus::node) id.
         file: FileId,
@@ -625,7 +636,7 @@ requests! { $
         rules: Rules { stale: Stale::Yes, tells: Tells::File(*file), ..READ },
         paths: [],
     }
-    /// Makes an empty file where nothing is. → [`MasterReply::Status`]
+    /// Creates an empty file at a path that must not exist. → [`MasterReply::Status`]
     MakeNode {
         /// The path of the new file.
         path: String,
@@ -643,7 +654,7 @@ requests! { $
         rules: CHANGE,
         paths: [path],
     }
-    /// Takes a name away. → [`MasterReply::Trashed`]
+    /// Removes a name. → [`MasterReply::Trashed`]
     Unlink {
         /// The path to remove.
         path: String,
@@ -658,8 +669,8 @@ requests! { $
         rules: CHANGE,
         paths: [path],
     }
-    /// Gives something another name, as `rename` of file systems does: an empty directory can be replaced by another one.
-    /// → [`MasterReply::Trashed`], 0 if nothing was replaced
+    /// Renames with POSIX semantics, under which a directory can replace an empty directory. →
+    /// [`MasterReply::Trashed`], with 0 if nothing was replaced
     Move {
         /// The source path.
         from: String,
@@ -675,7 +686,7 @@ requests! { $
         rules: CHANGE,
         paths: [from, to],
     }
-    /// Changes attributes of a file or directory that was looked at before. → [`MasterReply::Status`]
+    /// Changes the attributes of a file or directory by id. → [`MasterReply::Status`]
     SetAttributes {
         /// The file's [`FileStatus::node`](super::FileStatus::node) id.
         file: FileId,
@@ -696,7 +707,7 @@ requests! { $
         rules: CHANGE,
         paths: [],
     }
-    /// Gives a file one more name, where nothing is. → [`MasterReply::Status`]
+    /// Creates a hard link at a path that must not exist. → [`MasterReply::Status`]
     Link {
         /// The file's [`FileStatus::node`](super::FileStatus::node) id.
         file: FileId,
@@ -708,7 +719,7 @@ requests! { $
         rules: CHANGE,
         paths: [to],
     }
-    /// Sets an extended attribute, or takes it away. → [`MasterReply::Done`]
+    /// Sets or removes an extended attribute. → [`MasterReply::Done`]
     SetXattr {
         /// The file's or directory's [`FileStatus::node`](super::FileStatus::node).
         file: FileId,
@@ -724,7 +735,7 @@ requests! { $
         rules: CHANGE,
         paths: [],
     }
-    /// All extended attributes. → [`MasterReply::Xattrs`]
+    /// Returns all extended attributes of a file or directory. → [`MasterReply::Xattrs`]
     Xattrs {
         /// The file's or directory's [`FileStatus::node`](super::FileStatus::node).
         file: FileId,
@@ -734,7 +745,7 @@ requests! { $
         rules: Rules { stale: Stale::Yes, tells: Tells::File(*file), ..READ },
         paths: [],
     }
-    /// Says how a file, or a directory with all that is below it, is kept. → [`MasterReply::Done`]
+    /// Sets the storage class of a file or directory tree. → [`MasterReply::Done`]
     SetClass {
         /// The path of the file or directory.
         path: String,
@@ -748,7 +759,7 @@ requests! { $
         rules: CHANGE,
         paths: [path],
     }
-    /// What was said so. → [`MasterReply::Classes`]
+    /// Lists storage class settings. → [`MasterReply::Classes`]
     ListClasses {
         /// Return only the setting that applies to this path. `None` returns all settings.
         path: Option<String>,
@@ -758,7 +769,8 @@ requests! { $
         rules: Rules { stale: Stale::Yes, ..READ },
         paths: path,
     }
-    /// Keeps how a directory is now, with all below it; it can be read at `.snapshot/NAME` there. → [`MasterReply::Done`]
+    /// Creates a snapshot of a directory tree, readable at `.snapshot/NAME` in the directory. →
+    /// [`MasterReply::Done`]
     CreateSnapshot {
         /// The path of the directory.
         path: String,
@@ -770,7 +782,7 @@ requests! { $
         rules: CHANGE,
         paths: [path],
     }
-    /// Gives a snapshot up. → [`MasterReply::Done`]
+    /// Deletes a snapshot. → [`MasterReply::Done`]
     DeleteSnapshot {
         /// The path of the directory.
         path: String,
@@ -782,7 +794,7 @@ requests! { $
         rules: CHANGE,
         paths: [path],
     }
-    /// Which ones there are. → [`MasterReply::Snapshots`]
+    /// Lists snapshots and their schedules. → [`MasterReply::Snapshots`]
     ListSnapshots {
         /// The directory, or `None` for all directories that the caller can see.
         path: Option<String>,
@@ -792,7 +804,8 @@ requests! { $
         rules: READ,
         paths: path,
     }
-    /// Has the master make snapshots of a directory by itself, and remove them. → [`MasterReply::Done`]
+    /// Sets the schedule by which the master creates and deletes snapshots of a directory. →
+    /// [`MasterReply::Done`]
     KeepSnapshots {
         /// The path of the directory.
         path: String,
@@ -804,7 +817,7 @@ requests! { $
         rules: CHANGE,
         paths: [path],
     }
-    /// Locks a file for a program, or lets it go. → [`MasterReply::Lock`]
+    /// Acquires or releases an advisory lock. → [`MasterReply::Lock`]
     SetLock {
         /// A pack of the caller, which acts as the session for its locks. Each request that names the pack
         /// renews it, and the locks are released when it ends.
@@ -820,7 +833,8 @@ requests! { $
         rules: Rules { pack: Some(*holder), ..CHANGE },
         paths: [],
     }
-    /// Which lock is in the way of this one. → [`MasterReply::Lock`], with [`LockKind::Free`](super::LockKind::Free) if there is none
+    /// Returns a lock that conflicts with the given one. → [`MasterReply::Lock`], with
+    /// [`LockKind::Free`](super::LockKind::Free) if there is none
     TestLock {
         /// A pack of the caller, as in `SetLock`.
         holder: FileId,
@@ -834,7 +848,7 @@ requests! { $
         rules: Rules { pack: Some(*holder), ..READ },
         paths: [],
     }
-    /// Who needs a chunk, and for what. The answer takes a look at all files. → [`MasterReply::Users`]
+    /// Finds everything that references a chunk. This scans all files. → [`MasterReply::Users`]
     FindUsers {
         /// The id of the chunk.
         chunk: ChunkId,
@@ -844,7 +858,8 @@ requests! { $
         rules: Rules { who: Who::Root, ..READ },
         paths: [],
     }
-    /// What would be given back without some snapshots of a directory. The answer takes a look at all files. → [`MasterReply::Weight`]
+    /// Estimates the space that deleting some snapshots of a directory would free. This scans all files. →
+    /// [`MasterReply::Weight`]
     WeighSnapshots {
         /// The path of the directory.
         path: String,
@@ -856,7 +871,8 @@ requests! { $
         rules: READ,
         paths: [path],
     }
-    /// Makes a directory what it was, in one step. What is replaced or was not there goes to the trash. → [`MasterReply::Done`]
+    /// Atomically restores a directory from a snapshot. Entries that are replaced or absent from the snapshot
+    /// go to the trash. → [`MasterReply::Done`]
     RestoreSnapshot {
         /// The path of the directory.
         path: String,
@@ -870,7 +886,7 @@ requests! { $
         rules: CHANGE,
         paths: [path],
     }
-    /// Gives a snapshot another name. No schedule removes it any more. → [`MasterReply::Done`]
+    /// Renames a snapshot. A schedule no longer deletes it afterwards. → [`MasterReply::Done`]
     RenameSnapshot {
         /// The path of the directory.
         path: String,
@@ -884,7 +900,7 @@ requests! { $
         rules: CHANGE,
         paths: [path],
     }
-    /// What became of a directory since a snapshot. → [`MasterReply::Differences`]
+    /// Lists one page of the changes to a directory since a snapshot. → [`MasterReply::Differences`]
     DiffSnapshots {
         /// The path of the directory.
         path: String,
@@ -905,7 +921,8 @@ requests! { $
         rules: if to.is_none() { Rules { tells: Tells::Tree(path), ..READ } } else { READ },
         paths: [path],
     }
-    /// As [`MasterRequest::Delete`], and the snapshots of the directory and below it go for good: all or nothing. → [`MasterReply::Trashed`]
+    /// Like [`MasterRequest::Delete`], but also permanently deletes all snapshots of and below the directory,
+    /// atomically. → [`MasterReply::Trashed`]
     DeleteWithSnapshots {
         /// The path of the directory.
         path: String,
@@ -919,7 +936,8 @@ requests! { $
         rules: Rules { changes: !dry_run, ..READ },
         paths: [path],
     }
-    /// Makes a snapshot to copy from, of which nothing is left if whoever copies dies. → [`MasterReply::Done`]
+    /// Creates a temporary snapshot to copy from, which is cleaned up if the copying client dies. →
+    /// [`MasterReply::Done`]
     BorrowSnapshot {
         /// The path of the directory.
         path: String,
@@ -936,7 +954,8 @@ requests! { $
         rules: Rules { pack: Some(*pack), ..CHANGE },
         paths: [path, copy],
     }
-    /// How far a file, or those below a directory, are from their class. → [`MasterReply::ClassProgress`]
+    /// Reports the progress of moving a file or directory tree to its storage class. →
+    /// [`MasterReply::ClassProgress`]
     CheckClass {
         /// The path of the file or directory.
         path: String,
@@ -948,7 +967,8 @@ requests! { $
         rules: Rules { tells: Tells::Tree(path), ..READ },
         paths: [path],
     }
-    /// As `SetClass` with [`StorageClass::Cold`], for data of another age than the cluster's. → [`MasterReply::Done`]
+    /// Like `SetClass` with [`StorageClass::Cold`], but overrides the cluster's age threshold. →
+    /// [`MasterReply::Done`]
     SetColdAfter {
         /// The path of the file or directory.
         path: String,
@@ -962,8 +982,8 @@ requests! { $
         rules: CHANGE,
         paths: [path],
     }
-    /// What programs have done in directories on loan, in order, up to the first step that is refused. → [`MasterReply::Changed`], or
-    /// [`MasterReply::Status`] of a directory that was made and not lent
+    /// Applies a holder's changes in delegated directories in order, stopping at the first rejected step. →
+    /// [`MasterReply::Changed`], or [`MasterReply::Status`] if a directory was created but not delegated
     Changes {
         /// The pack whose lifetime bounds the delegations, or 0 when requesting the first one.
         /// [`MasterRequest::EndPack`] returns all of them.
@@ -985,7 +1005,7 @@ requests! { $
         rules: Rules { pack: Some(*pack), ..CHANGE },
         paths: [],
     }
-    /// Tells that a holder of loans lives, and asks whether somebody waits. → [`MasterReply::Renewed`]
+    /// Renews a holder's delegations and checks for a recall. → [`MasterReply::Renewed`]
     Renew {
         /// The holder's pack, as in `Changes`.
         holder: FileId,
@@ -1001,7 +1021,7 @@ fn collect_paths<'a>(paths: impl IntoIterator<Item = &'a String>) -> Vec<&'a str
     paths.into_iter().map(String::as_str).collect()
 }
 
-/// The first of a list that has any.
+/// Formats the first element of a list, if there is one.
 struct First<T>(Option<T>);
 
 impl<T: Debug> Display for First<T> {

@@ -85,7 +85,11 @@ mod tests {
         let mut cached = Cached::new((first, 10));
         assert_eq!(cached.outdated((first, 10), true), None);
         assert_eq!(cached.outdated((first, 15), false), Some(10));
-        assert_eq!(cached.outdated((first, 15), false), Some(10), "still outdated until the pages are dropped");
+        assert_eq!(
+            cached.outdated((first, 15), false),
+            Some(10),
+            "still outdated until the pages are dropped"
+        );
         cached.dropped(10, (first, 15));
         cached.written(15..20);
         cached.written(30..40);

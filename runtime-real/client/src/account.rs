@@ -78,7 +78,8 @@ mod tests {
         let root = names(Uid::from_raw(0), Gid::from_raw(0)).expect("the lookup succeeds");
         assert_eq!((root.user.as_str(), root.groups[0].as_str()), ("root", "root"));
         // No real account has these ids.
-        let nobody = names(Uid::from_raw(3_987_654_321), Gid::from_raw(3_987_654_320)).expect("the lookup succeeds");
+        let nobody =
+            names(Uid::from_raw(3_987_654_321), Gid::from_raw(3_987_654_320)).expect("the lookup succeeds");
         assert_eq!((nobody.user.as_str(), nobody.groups[0].as_str()), ("3987654321", "3987654320"));
     }
 }

@@ -244,7 +244,8 @@ impl File {
     pub async fn write_at(&self, offset: u64, bytes: impl Into<Bytes>) -> Result<()> {
         let bytes = bytes.into();
         if offset.checked_add(bytes.len() as u64).is_none() {
-            let text = format!("writing {} bytes at offset {offset} exceeds the maximum file size", bytes.len());
+            let text =
+                format!("writing {} bytes at offset {offset} exceeds the maximum file size", bytes.len());
             return Err(ClientError::Master(MasterError::InvalidArgument(text)));
         }
         self.write(|held| held.write(Some(offset), &bytes)).await

@@ -42,7 +42,9 @@ impl FileFollower {
             let (handle, offset) = (self.reader.handle, self.position);
             let request = ClientRequest::Follow { handle, offset, length: STEP_BYTES };
             let answer = self.reader.cluster.call(request).await?;
-            let ClientResponse::Data(parts) = answer else { unreachable!("unexpected response to Follow: {answer:?}") };
+            let ClientResponse::Data(parts) = answer else {
+                unreachable!("unexpected response to Follow: {answer:?}")
+            };
             self.ready.extend(parts.into_iter().filter(|part| !part.is_empty()));
         }
         let bytes = self.ready.pop_front().unwrap_or_default();

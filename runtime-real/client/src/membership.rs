@@ -123,6 +123,8 @@ pub async fn join(invitation: &Invitation, server: Option<ServerId>) -> Result<A
         MasterReply::Joined { proof, certificate, authority, .. } => {
             Ok(Admission { proof, key, certificate, authority })
         }
-        other => Err(ClientError::Master(MasterError::Protocol(format!("unexpected response to Join: {other:?}")))),
+        other => {
+            Err(ClientError::Master(MasterError::Protocol(format!("unexpected response to Join: {other:?}"))))
+        }
     }
 }

@@ -247,8 +247,9 @@ impl AsyncSeek for FileReader {
             SeekFrom::End(by) => self.length.checked_add_signed(by),
             SeekFrom::Current(by) => self.position.checked_add_signed(by),
         };
-        let target = target
-            .ok_or_else(|| io::Error::new(io::ErrorKind::InvalidInput, "cannot seek before the start of the file"))?;
+        let target = target.ok_or_else(|| {
+            io::Error::new(io::ErrorKind::InvalidInput, "cannot seek before the start of the file")
+        })?;
         self.seek_to(target);
         Ok(())
     }

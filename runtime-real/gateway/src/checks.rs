@@ -20,7 +20,10 @@ macro_rules! refuse_promises {
         let encrypts = encrypts || $input.server_side_encryption.is_some();
         let locks = $input.object_lock_mode.is_some() || $input.object_lock_legal_hold_status.is_some();
         if encrypts || locks {
-            return Err(s3_error!(NotImplemented, "server-side encryption and object locking are not supported"));
+            return Err(s3_error!(
+                NotImplemented,
+                "server-side encryption and object locking are not supported"
+            ));
         }
     };
 }

@@ -76,7 +76,8 @@ impl Conditions {
             list
         };
         let mut list = |name: &str| {
-            etags(&take(name)).ok_or_else(|| s3_error!(InvalidArgument, "{prefix}{name} is not a valid list of ETags"))
+            etags(&take(name))
+                .ok_or_else(|| s3_error!(InvalidArgument, "{prefix}{name} is not a valid list of ETags"))
         };
         Ok(Conditions {
             if_match: list("if-match")?,

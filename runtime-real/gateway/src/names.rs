@@ -83,8 +83,7 @@ pub(crate) fn can_begin_keys(directories: &str) -> bool {
 }
 
 fn check(key: &str) -> S3Result<()> {
-    let refuse =
-        |why: &str| -> S3Result<()> { Err(s3_error!(InvalidArgument, "invalid key: {why}")) };
+    let refuse = |why: &str| -> S3Result<()> { Err(s3_error!(InvalidArgument, "invalid key: {why}")) };
     let names = key.strip_suffix('/').unwrap_or(key);
     if names.is_empty() || names.split('/').any(str::is_empty) {
         return refuse("it starts with a slash or has an empty path component");

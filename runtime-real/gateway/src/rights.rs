@@ -76,7 +76,8 @@ impl User {
             Some(ObjectCannedACL::PRIVATE) => Ok(Some(0o600)),
             Some(ObjectCannedACL::AUTHENTICATED_READ) => {
                 if self.bucket(bucket).await?.mode & SEARCH == 0 {
-                    let why = "other users cannot access this bucket: store the object without authenticated-read";
+                    let why =
+                        "other users cannot access this bucket: store the object without authenticated-read";
                     return Err(s3_error!(NotImplemented, "{why}"));
                 }
                 Ok(Some(0o644))

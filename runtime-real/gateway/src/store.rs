@@ -186,7 +186,10 @@ impl User {
             }
         }
         if length.is_some_and(|length| length as u64 != stored) {
-            return Err(s3_error!(IncompleteBody, "the body has {stored} bytes, which is not the declared length"));
+            return Err(s3_error!(
+                IncompleteBody,
+                "the body has {stored} bytes, which is not the declared length"
+            ));
         }
         let (etag, sums) = hashing.finish(trailers.as_ref())?;
         file.close().await.map_err(of_cairn)?;

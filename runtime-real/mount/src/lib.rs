@@ -248,7 +248,8 @@ impl Mounted {
             let mut ended =
                 asked.map_err(|end| end.to_string()).and_then(|done| done.map_err(|error| error.to_string()));
             if ended.is_ok() {
-                let in_use = || Err("the mount is still in use; programs that use it lose access now".to_owned());
+                let in_use =
+                    || Err("the mount is still in use; programs that use it lose access now".to_owned());
                 ended = tokio::time::timeout(IN_USE, self.unmounted()).await.unwrap_or_else(|_| in_use());
             }
             self.flush().await.and(ended)

@@ -447,6 +447,10 @@ mod tests {
                 done.send(answered).unwrap();
             });
         });
-        assert_eq!(is_done.recv_timeout(Duration::from_secs(30)), Ok(true), "the state machine starved the other tasks");
+        assert_eq!(
+            is_done.recv_timeout(Duration::from_secs(30)),
+            Ok(true),
+            "the state machine starved the other tasks"
+        );
     }
 }

@@ -71,7 +71,8 @@ impl Membership {
 
 async fn in_time(address: &str, proving: impl Future<Output = io::Result<Stream>>) -> io::Result<Stream> {
     timeout(PROVEN_WITHIN, proving).await.unwrap_or_else(|_| {
-        let text = format!("{address} did not complete the TLS handshake within {} s", PROVEN_WITHIN.as_secs());
+        let text =
+            format!("{address} did not complete the TLS handshake within {} s", PROVEN_WITHIN.as_secs());
         Err(io::Error::new(io::ErrorKind::TimedOut, text))
     })
 }

@@ -109,7 +109,9 @@ impl<I: Inbox> Outgoing<I> {
             }
             Message::FromServer(message) => self.tell(address, message),
             Message::Masters(letter) => self.post.write(address, letter),
-            message => tracing::error!("cannot send this kind of message on an outgoing connection: {message}"),
+            message => {
+                tracing::error!("cannot send this kind of message on an outgoing connection: {message}")
+            }
         }
     }
 
@@ -317,7 +319,8 @@ async fn converse(
         if reach.over().is_some() {
             tracing::info!("the master at {address} is back");
         }
-        let refused = |why: String| Status::invalid_argument(format!("invalid message from the master: {why}"));
+        let refused =
+            |why: String| Status::invalid_argument(format!("invalid message from the master: {why}"));
         let message = proto::ToServer::decode(message).map_err(|error| refused(error.to_string()))?;
         let message = control::to_server_from_proto(message).map_err(|error| refused(error.to_string()))?;
         inbox.message(Peer::Dial(address.clone()), Message::ToServer(message));

@@ -39,7 +39,7 @@ impl Silence {
         match result {
             Err(error @ (MasterError::Unavailable(reason) | MasterError::Busy(reason))) => {
                 if let Some(pending) = pending {
-                    // What is waited for is the word of the one that leads, not of whoever knows of it.
+                    // After a redirect, the wait is for the leader, not for the master that named it.
                     (pending.address, pending.reason) = match error.leader() {
                         Some(leader) if leader != *address => (leader, "no answer".into()),
                         _ => (address.clone(), reason.clone()),

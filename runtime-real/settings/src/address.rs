@@ -13,7 +13,9 @@ pub fn check(address: &str, zero: bool) -> Result<(), String> {
         return Err("write the host without `http://`".into());
     }
     if address.parse::<Ipv6Addr>().is_ok() {
-        return Err(format!("write an IPv6 address in brackets, with a port after it, as in [{address}]:7400"));
+        return Err(format!(
+            "write an IPv6 address in brackets, with a port after it, as in [{address}]:7400"
+        ));
     }
     let Some((host, port)) =
         address.rsplit_once(':').filter(|(host, _)| !host.starts_with('[') || host.ends_with(']'))

@@ -68,7 +68,8 @@ fn without_repeated_alias(root: &Node) -> Result<Option<Rc<Node>>, Fault> {
     Node::new(root.line, Content::Section(others)).map(Some)
 }
 
-/// A number that its type can't hold. The machine was given the nearest that it can, and may have named narrower limits.
+/// Builds the error for a number that does not fit its type. Validation saw the clamped value, and may have
+/// reported narrower limits.
 fn out_of_range(out: &OutOfRange, checked: Option<SettingError>) -> Fault {
     let key = out.key.rsplit('.').next().unwrap_or(&out.key);
     let permitted = match checked {

@@ -69,7 +69,8 @@ pub struct MasterOptions {
     pub join: bool,
     /// Address for `/health` and `/metrics`; empty to disable.
     pub http_listen: String,
-    /// Serve the cluster's members alone; `cairn-master secure` comes first. Such a master may listen on any interface.
+    /// Run a secure cluster, which serves only authenticated peers and may listen on any interface. Run
+    /// `cairn-master secure` first.
     #[serde(alias = "secure")]
     pub closed: bool,
     /// How chunk data is transported in a secure cluster.
@@ -355,8 +356,7 @@ impl ChunkserverOptions {
         }
         if self.media.len() > 1 && self.media.len() != self.data.len() {
             let (media, data) = (self.media.len(), self.data.len());
-            let what =
-                format!("{media} values for {data} directories; specify one for each, or one for all");
+            let what = format!("{media} values for {data} directories; specify one for each, or one for all");
             return Err(fault("media", what));
         }
         address::check_masters(&self.masters)?;

@@ -66,7 +66,7 @@ pub(super) fn flag(entry: &Entry) -> Result<bool, Fault> {
     serde::Deserialize::deserialize(value)
 }
 
-/// The keys of a file of settings `T`, and of its sections.
+/// Returns the valid keys of the configuration `T` and its sections.
 pub(super) fn keys<T: DeserializeOwned>() -> Vec<(String, &'static [&'static str])> {
     let notes = Notes::default();
     // An error would only mean that fewer keys are known.
@@ -97,7 +97,9 @@ impl Value<'_> {
             Content::Text(text) => Ok(text),
             Content::Empty => Ok(""),
             Content::List(_) => Err(self.refuse(format_args!("a list is not allowed here; {wanted}"))),
-            Content::Section(_) => Err(self.refuse(format_args!("nested settings are not allowed here; {wanted}"))),
+            Content::Section(_) => {
+                Err(self.refuse(format_args!("nested settings are not allowed here; {wanted}")))
+            }
         }
     }
 
@@ -157,9 +159,9 @@ impl Value<'_> {
                 }
             }
             Content::Section(_) => {
-                return Err(self.refuse(
-                    "nested settings are not allowed here; write one entry per line, after `- `",
-                ));
+                return Err(
+                    self.refuse("nested settings are not allowed here; write one entry per line, after `- `")
+                );
             }
         }
         Ok(all)
@@ -300,8 +302,9 @@ impl<'de> MapAccess<'de> for Entries<'_> {
                 break;
             }
             if entry.key == PATHS {
-                let what =
-                    format!("{PATHS}: no directory is named; specify one, or remove the line to use the default");
+                let what = format!(
+                    "{PATHS}: no directory is named; specify one, or remove the line to use the default"
+                );
                 return Err(fault(entry.line, what));
             }
         }

@@ -47,7 +47,9 @@ fn of_line(line: &str) -> Option<String> {
         return Some("this is a Markdown code fence; remove the line".into());
     }
     if content.contains('\u{a0}') {
-        return Some("the line has a no-break space, as copied from a web page; replace it with a space".into());
+        return Some(
+            "the line has a no-break space, as copied from a web page; replace it with a space".into(),
+        );
     }
     let item = content.strip_prefix("- ").unwrap_or(content);
     let (key, value) = match item.split_once(": ") {
@@ -123,7 +125,9 @@ fn of_kind(kind: &ErrorKind) -> String {
         }
         K::UnexpectedEofFlowMapping
         | K::UnexpectedEofImplicitFlowMapping
-        | K::ExpectedFlowMappingSeparator => "a section in braces is not closed, or lacks a comma: { a: 1, b: 2 }".into(),
+        | K::ExpectedFlowMappingSeparator => {
+            "a section in braces is not closed, or lacks a comma: { a: 1, b: 2 }".into()
+        }
         K::MisplacedFlowCollectionEnd => "a bracket is closed here that was never opened".into(),
         kind if is_tab(kind) => "there is a tab where YAML forbids one; use spaces".into(),
         K::UnknownAnchor => "`*` refers to an anchor (`&name`) that is not defined above".into(),

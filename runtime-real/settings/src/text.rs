@@ -29,7 +29,9 @@ pub(super) fn read(file: &Path) -> io::Result<Vec<u8>> {
     let mut bytes = Vec::new();
     opened.take(MOST_BYTES + 1).read_to_end(&mut bytes)?;
     if bytes.len() as u64 > MOST_BYTES {
-        return Err(io::Error::other("it is longer than 1 MiB, too large for a configuration; specify another file"));
+        return Err(io::Error::other(
+            "it is longer than 1 MiB, too large for a configuration; specify another file",
+        ));
     }
     Ok(bytes)
 }

@@ -87,9 +87,7 @@ async fn listen_addresses(
             )));
         }
         Err(_) => {
-            return Err(fault(format!(
-                "the DNS lookup of {listen:?} timed out; use an IP address"
-            )));
+            return Err(fault(format!("the DNS lookup of {listen:?} timed out; use an IP address")));
         }
     };
     // A name may resolve to both loopback and other addresses.

@@ -119,7 +119,9 @@ fn with_disks<M: Machine<Request: Send, Response: Send> + 'static>(
 
 /// Describes where `/health` and `/metrics` are served, for the log.
 fn serving(http: Option<SocketAddr>) -> String {
-    http.map_or("/health and /metrics are disabled".into(), |address| format!("/health and /metrics on {address}"))
+    http.map_or("/health and /metrics are disabled".into(), |address| {
+        format!("/health and /metrics on {address}")
+    })
 }
 
 /// Waits for a state machine's task, and reports a panic as a failure.

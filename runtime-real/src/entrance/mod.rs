@@ -107,9 +107,7 @@ pub(crate) fn open(listener: TcpListener, door: Option<Door>, serves: &'static s
             while handshakes.try_join_next().is_some() {}
             let Some(place) = crowd.try_enter(from.ip()) else {
                 if crowded.is_news() {
-                    tracing::warn!(
-                        "{serves}: too many unauthenticated connections; rejected {from}"
-                    );
+                    tracing::warn!("{serves}: too many unauthenticated connections; rejected {from}");
                 }
                 continue;
             };
@@ -144,7 +142,9 @@ async fn find_out(
         Ok(admitted) => admitted,
         Err(error) => {
             if unproven.is_news() {
-                tracing::warn!("{from} failed to authenticate: {error}; similar warnings are suppressed for a minute");
+                tracing::warn!(
+                    "{from} failed to authenticate: {error}; similar warnings are suppressed for a minute"
+                );
             }
             return None;
         }

@@ -34,9 +34,7 @@ pub enum RemoteError {
         reason: String,
     },
     /// The master's release does not serve `/status.json`.
-    #[error(
-        "the master at {master} runs a release that keeps no history; use `cairn status`"
-    )]
+    #[error("the master at {master} runs a release that keeps no history; use `cairn status`")]
     Older {
         /// The master's address.
         master: String,

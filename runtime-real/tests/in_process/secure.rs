@@ -183,7 +183,10 @@ async fn a_chunkserver_answers_strangers_once_and_hangs_up() {
     let mut stream = TcpStream::connect(&*extent.replicas[0].address.0).await.unwrap();
     stream.write_all(&head).await.unwrap();
     let mut heard = Vec::new();
-    tokio::time::timeout(LIMIT, stream.read_to_end(&mut heard)).await.expect("the chunkserver closes the connection").unwrap();
+    tokio::time::timeout(LIMIT, stream.read_to_end(&mut heard))
+        .await
+        .expect("the chunkserver closes the connection")
+        .unwrap();
     assert!(heard.windows(8).any(|part| part == b"no token"), "{}", String::from_utf8_lossy(&heard));
 }
 

@@ -38,7 +38,11 @@ async fn whole_files_take_one_call() {
     assert_eq!(cluster.read("/a/b/c").await.unwrap(), bytes);
     std::fs::remove_file(&local).unwrap();
     assert_eq!(cluster.upload(&local, "/a/b/c").await.unwrap_err().kind(), ErrorKind::NotFound);
-    assert_eq!(cluster.stat("/a/b/c").await.unwrap().length, 3_000_000, "a failed upload leaves the file unchanged");
+    assert_eq!(
+        cluster.stat("/a/b/c").await.unwrap().length,
+        3_000_000,
+        "a failed upload leaves the file unchanged"
+    );
 
     let refused = cluster.remove_file("/a/b").await.unwrap_err();
     assert_eq!(refused.kind(), ErrorKind::IsADirectory);

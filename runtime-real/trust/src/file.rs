@@ -19,10 +19,7 @@ const VERSION: u32 = 1;
 pub enum FileError {
     /// An I/O error.
     #[error("{}: {error}", path.display())]
-    Io {
-        path: PathBuf,
-        error: io::Error,
-    },
+    Io { path: PathBuf, error: io::Error },
     /// The file is corrupt or of another kind.
     #[error("{}: {what}; {cure}", path.display())]
     Content {
@@ -34,10 +31,7 @@ pub enum FileError {
     },
     /// Other users have access to the key.
     #[error("{}: others may read this key (mode {mode:o}); `chmod 600` it, and join again if it was exposed", path.display())]
-    Open {
-        path: PathBuf,
-        mode: u32,
-    },
+    Open { path: PathBuf, mode: u32 },
 }
 
 /// Adds the format version to a file's content.

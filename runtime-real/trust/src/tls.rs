@@ -108,9 +108,7 @@ fn explained(error: &io::Error) -> io::Error {
         Some(rustls::Error::InvalidCertificate(CertificateError::ApplicationVerificationFailure)) => {
             "it is not the master that invited you; the invitation was not sent to it"
         }
-        Some(rustls::Error::InvalidMessage(_)) => {
-            "it does not speak TLS; has it joined the secure cluster?"
-        }
+        Some(rustls::Error::InvalidMessage(_)) => "it does not speak TLS; has it joined the secure cluster?",
         None if error.kind() == io::ErrorKind::UnexpectedEof => {
             "it hung up on TLS; has it joined the secure cluster?"
         }

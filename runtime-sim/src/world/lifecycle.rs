@@ -176,7 +176,8 @@ impl World {
             let birth = Birth { seed: node.rng.u64(), process: ProcessId(node.rng.u64()), ..node.birth(now) };
             node.process = birth.process;
             node.accepts_backup = false;
-            let (spawn, life) = (node.spawn.take().expect("the spawn function is kept between starts"), node.life);
+            let (spawn, life) =
+                (node.spawn.take().expect("the spawn function is kept between starts"), node.life);
             let name = node.name.clone();
             state.trace.line(now, "world", format_args!("! {name} starts under {}", birth.boot));
             (spawn, life, birth)

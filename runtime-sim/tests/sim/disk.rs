@@ -306,7 +306,11 @@ fn a_stuck_list_tells_late_what_there_was() {
         assert!((1..LISTS).contains(&told.lock().unwrap().len()), "some listings return immediately");
         world.clear_disk_faults();
         world.sleep(Span::from_ms(10)).await;
-        assert_eq!(*told.lock().unwrap(), vec![Ok(DiskOk::Entries(vec![])); LISTS], "f was created after the listings");
+        assert_eq!(
+            *told.lock().unwrap(),
+            vec![Ok(DiskOk::Entries(vec![])); LISTS],
+            "f was created after the listings"
+        );
     });
     assert!(faults.stuck_lists > 0);
 }

@@ -138,7 +138,10 @@ pub fn compile(copy: &str, sources: &BTreeMap<&str, Planted>, arguments: &[&str]
 fn build(arguments: &[&str]) -> anyhow::Result<Built> {
     let (_, changes) = changes();
     let Ok(sources) = planted(&changes) else {
-        bail!("some mutants do not apply to the sources; update their definitions:\n{}", complaints().join("\n"));
+        bail!(
+            "some mutants do not apply to the sources; update their definitions:\n{}",
+            complaints().join("\n")
+        );
     };
     let built = compile(DEFECTS, &sources, arguments)?;
     let mut err = std::io::stderr().lock();

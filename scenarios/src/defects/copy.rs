@@ -73,7 +73,9 @@ pub fn planted<'a>(changes: &[Change<'a>]) -> Result<BTreeMap<&'a str, Planted>,
         let own: Vec<Change<'_>> = places.iter().map(|i| changes[*i]).collect();
         let result = match fs::read_to_string(workspace().join(file)) {
             Ok(source) => plant(&source, switch, &own),
-            Err(error) => Err(vec![(0, format!("cannot read the file ({error}); name an existing source file"))]),
+            Err(error) => {
+                Err(vec![(0, format!("cannot read the file ({error}); name an existing source file"))])
+            }
         };
         match result {
             Ok(source) => drop(planted.insert(file, source)),

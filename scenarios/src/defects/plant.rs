@@ -106,9 +106,7 @@ fn find<'a>(lines: &[&str], change: &Change<'a>) -> Result<Edit<'a>, String> {
             let missing = old.iter().find(|line| !there.iter().any(|(_, there)| there == *line));
             return Err(match missing {
                 Some(line) => format!("there is no line `{line}`; quote the current source"),
-                None => {
-                    "its lines are not consecutive; quote the current source".into()
-                }
+                None => "its lines are not consecutive; quote the current source".into(),
             });
         }
         several => {
@@ -144,10 +142,7 @@ fn body(lines: &[&str], changed: &Range<usize>) -> Result<Body, String> {
         is_around.then_some((first, open, close))
     });
     let Some((first, open, close)) = around else {
-        return Err(format!(
-            "line {} is in no function body; choose another place",
-            changed.start + 1
-        ));
+        return Err(format!("line {} is in no function body; choose another place", changed.start + 1));
     };
     let head = lines[first..=open].join(" ");
     let returns_hidden = head.rsplit_once("-> ").is_some_and(|(_, returned)| returned.contains("impl "));

@@ -38,9 +38,8 @@ pub fn asked(record: &Record, subjects: &Subjects, focus: &Focus) -> Vec<(Happen
                 let call = words(record, subjects, &record.happenings[called as usize]);
                 let answer = words(record, subjects, happening);
                 let dull = focus.chunk.is_none() && OF_BYTES.iter().any(|verb| call.starts_with(verb));
-                (!dull && call != "ClusterStatus").then(|| {
-                    (id as HappeningId, format!("A user calls {name}: {call} — result: {answer}."))
-                })
+                (!dull && call != "ClusterStatus")
+                    .then(|| (id as HappeningId, format!("A user calls {name}: {call} — result: {answer}.")))
             }
             _ => None,
         })

@@ -284,12 +284,7 @@ fn entry_words(run: &Run, entry: Option<&super::chronicle::Entry>) -> String {
                     None => member.to_string(),
                 })
                 .collect();
-            format!(
-                "open v{} on {} · write quorum {}{file}",
-                entry.version,
-                names.join(", "),
-                entry.quorum
-            )
+            format!("open v{} on {} · write quorum {}{file}", entry.version, names.join(", "), entry.quorum)
         }
     }
 }

@@ -331,7 +331,13 @@ impl<'a> Teller<'a> {
             }
             Message::ToServer(order) => self.ordered(id, other, order),
             Message::Read(ReadMessage::Reply { result: Err(error), .. }) => {
-                self.item(id, Tone::Plain, "Reads are rejected: ", format!("{own} to {other} ({error})"), ".");
+                self.item(
+                    id,
+                    Tone::Plain,
+                    "Reads are rejected: ",
+                    format!("{own} to {other} ({error})"),
+                    ".",
+                );
             }
             Message::Read(ReadMessage::Reply { result: Ok(payload), .. }) => {
                 let range = payload.offset..payload.end();

@@ -116,7 +116,9 @@ impl Explorer {
             for request in after.under_way().map(ToString::to_string) {
                 match old.iter().position(|known| *known == request) {
                     Some(known) => drop(old.remove(known)),
-                    None => drop(write!(text, "\n        {} issues the disk operation {request}", self.name(at))),
+                    None => {
+                        drop(write!(text, "\n        {} issues the disk operation {request}", self.name(at)))
+                    }
                 }
             }
         }

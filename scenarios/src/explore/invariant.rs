@@ -89,8 +89,9 @@ impl Explorer {
             let held = self.holders(holdings, state, holds);
             let wanted = self.scope.quorum.saturating_sub(state.lost);
             if held < wanted {
-                let text =
-                    format!("{end} bytes were acknowledged; {held} replicas hold them durably, {wanted} must");
+                let text = format!(
+                    "{end} bytes were acknowledged; {held} replicas hold them durably, {wanted} must"
+                );
                 return broken("acknowledged bytes are durable on W replicas (3)", text);
             }
         }
@@ -114,7 +115,8 @@ impl Explorer {
     fn check_seal(&self, holdings: &mut Holdings, state: &State) -> Option<Broken> {
         let first = state.sealed;
         if first.is_some() && !self.world.node(state.nodes[MASTER]).is_down() && self.logged(state) != first {
-            let text = format!("it was first sealed as {first:?}, but the log now says {:?}", self.logged(state));
+            let text =
+                format!("it was first sealed as {first:?}, but the log now says {:?}", self.logged(state));
             return broken("a chunk's seal never changes (4)", text);
         }
         for number in &state.nodes[self.servers() + 1..] {
@@ -147,7 +149,8 @@ impl Explorer {
         let same = |held: &[u8]| held.get(..length as usize).is_some_and(|held| crc32fast::hash(held) == crc);
         let held = self.holders(holdings, state, same);
         if held < wanted {
-            let text = format!("{length} bytes were sealed; {held} replicas hold them durably, {wanted} must");
+            let text =
+                format!("{length} bytes were sealed; {held} replicas hold them durably, {wanted} must");
             return broken("sealed bytes are durable on min(W, 2) replicas (5)", text);
         }
         None

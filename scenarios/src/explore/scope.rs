@@ -77,11 +77,7 @@ pub const SCOPES: &[Scope] = &[
         writers: &[Script { resends: 1, backwards: true, ..TWO }],
         ..ALONE
     },
-    Scope {
-        name: "pair-calm",
-        about: "N=2 W=2: one record, no faults, the seal at any time",
-        ..PAIR
-    },
+    Scope { name: "pair-calm", about: "N=2 W=2: one record, no faults, the seal at any time", ..PAIR },
     Scope {
         name: "pair-one",
         about: "N=2 W=1: one record, no faults, the seal at any time",

@@ -58,10 +58,7 @@ pub fn draw(places: &[PathBuf], count: usize, seed: u64) -> anyhow::Result<Vec<M
         let before = all.len();
         read(place, &mut all)?;
         if all.len() == before {
-            bail!(
-                "{}: nothing to mutate; name source files, or folders that contain some",
-                place.display()
-            );
+            bail!("{}: nothing to mutate; name source files, or folders that contain some", place.display());
         }
     }
     let mut rng = Rng::stream(seed, "mistakes");
@@ -157,11 +154,7 @@ impl Copy {
                     blamed
                 }
             };
-            told(&format!(
-                "skipping {} of {} mutants, which do not compile",
-                refused.len(),
-                mistakes.len()
-            ));
+            told(&format!("skipping {} of {} mutants, which do not compile", refused.len(), mistakes.len()));
             let mut place = 0..;
             mistakes.retain(|_| !refused.contains(&place.next().unwrap_or_default()));
         }

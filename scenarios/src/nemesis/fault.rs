@@ -9,21 +9,13 @@ use super::Target;
 #[serde(rename_all = "kebab-case", deny_unknown_fields)]
 pub enum Fault {
     /// The process crashes, and restarts at the end.
-    Kill {
-        target: Target,
-    },
+    Kill { target: Target },
     /// A master shuts down gracefully, and restarts at the end.
-    Stop {
-        target: Target,
-    },
+    Stop { target: Target },
     /// The machine loses power, and restarts at the end.
-    PowerCut {
-        target: Target,
-    },
+    PowerCut { target: Target },
     /// The process freezes.
-    Pause {
-        target: Target,
-    },
+    Pause { target: Target },
     /// The clock's rate changes permanently.
     Drift {
         target: Target,
@@ -31,10 +23,7 @@ pub enum Fault {
         ppm: i32,
     },
     /// The clock jumps ahead. Instantaneous.
-    Jump {
-        target: Target,
-        ahead_ms: u64,
-    },
+    Jump { target: Target, ahead_ms: u64 },
     /// The process is slow: each input takes time.
     SlowNode {
         target: Target,
@@ -49,9 +38,7 @@ pub enum Fault {
         one_way: bool,
     },
     /// A node is cut off.
-    Isolate {
-        target: Target,
-    },
+    Isolate { target: Target },
     /// Two nodes cannot reach each other, but all other nodes reach both.
     Cut {
         target: Target,
@@ -60,10 +47,7 @@ pub enum Fault {
         one_way: bool,
     },
     /// The connections between two nodes are reset. Instantaneous.
-    Reset {
-        target: Target,
-        other: Target,
-    },
+    Reset { target: Target, other: Target },
     /// All links of a node are slow and lossy.
     BadLink {
         target: Target,
@@ -110,9 +94,7 @@ pub enum Fault {
     },
     /// An unauthorized peer tries to read and open chunks, with tokens that others presented there and with
     /// forged ones.
-    Intruder {
-        target: Target,
-    },
+    Intruder { target: Target },
     /// Earlier change requests are sent to the master again, in order. The responses are ignored.
     RepeatCall {
         /// How many requests before the most recent one to start.
@@ -122,9 +104,7 @@ pub enum Fault {
         count: usize,
     },
     /// A client reports as corrupt the replica that a server is scrubbing, whatever its state.
-    Complaint {
-        target: Target,
-    },
+    Complaint { target: Target },
     /// Records to and from a node are duplicated.
     Repeats {
         target: Target,
@@ -169,13 +149,9 @@ pub enum Fault {
         journals: bool,
     },
     /// An operator removes a chunk file or its sidecar while the server is running. Instantaneous.
-    Remove {
-        target: Target,
-    },
+    Remove { target: Target },
     /// A sector of a chunk file or sidecar becomes unreadable.
-    BadSector {
-        target: Target,
-    },
+    BadSector { target: Target },
     /// The process crashes and a volume is erased. The process restarts at the end.
     Wipe {
         target: Target,
@@ -186,9 +162,7 @@ pub enum Fault {
         power: bool,
     },
     /// A sector of a chunk file, sidecar or journal is written to the wrong place. Instantaneous.
-    Misdirect {
-        target: Target,
-    },
+    Misdirect { target: Target },
     /// The master crashes, a bit of its log flips, and it is restarted. It must refuse to start. At the end
     /// the log is restored from a backup.
     LogRot,
@@ -197,9 +171,7 @@ pub enum Fault {
     CheckpointRot,
     /// One of several masters crashes, and a bit of its log, a checkpoint or its vote flips. It restarts at
     /// the end, and the others have what it lost.
-    MasterRot {
-        target: Target,
-    },
+    MasterRot { target: Target },
     /// Masters restart on outdated disks. The disks are copied now and restored at the end. Everything
     /// acknowledged in between is on another master's disk.
     OldDisks {
@@ -218,22 +190,14 @@ pub enum Fault {
     /// cluster. The others restart at the end.
     BlankFounder,
     /// A client makes many small metadata changes.
-    Busy {
-        changes: usize,
-    },
+    Busy { changes: usize },
     /// A master's sync of a checkpoint that it receives from another master hangs.
-    StuckCopy {
-        target: Target,
-    },
+    StuckCopy { target: Target },
     /// The first sync of the name that a master gives to a received checkpoint fails. The master restarts at
     /// the end.
-    UnnamedCopy {
-        target: Target,
-    },
+    UnnamedCopy { target: Target },
     /// A new server with blank volumes joins permanently.
-    AddServer {
-        rack: String,
-    },
+    AddServer { rack: String },
     /// An operator changes the storage class or replication target of files.
     SetClass {
         /// A file, or a directory with all its files. If absent, all files.
@@ -258,23 +222,15 @@ pub enum Fault {
     Snapshot,
     /// An operator sets a snapshot retention schedule for everything, with the number of snapshots to retain
     /// per period.
-    KeepSnapshots {
-        hourly: u8,
-        daily: u8,
-        weekly: u8,
-    },
+    KeepSnapshots { hourly: u8, daily: u8, weekly: u8 },
     /// The wall clocks of all masters are wrong.
-    WrongTime {
-        ahead_hours: i64,
-    },
+    WrongTime { ahead_hours: i64 },
     /// A client competes with others for file locks: see [`crate::checker::locks`].
     Locks,
     /// Applications use mounts on several hosts: see [`crate::hosts`].
     Hosts,
     /// An operator drains a server, and cancels the drain at the end.
-    Drain {
-        target: Target,
-    },
+    Drain { target: Target },
     /// Disk syncs hang.
     StuckSync {
         target: Target,
@@ -283,9 +239,7 @@ pub enum Fault {
         names: bool,
     },
     /// The result of every second directory listing is delayed.
-    StuckList {
-        target: Target,
-    },
+    StuckList { target: Target },
     /// Disk operations fail.
     DiskErrors {
         target: Target,
@@ -297,17 +251,11 @@ pub enum Fault {
         chunks_only: bool,
     },
     /// The process restarts, and every read fails on the volume that holds the cue's chunk.
-    VolumeAway {
-        target: Target,
-    },
+    VolumeAway { target: Target },
     /// The disks are full.
-    FullDisk {
-        target: Target,
-    },
+    FullDisk { target: Target },
     /// Syncs of whole volumes fail, while syncs of single files succeed.
-    FailedVolumeSync {
-        target: Target,
-    },
+    FailedVolumeSync { target: Target },
     /// The disks are slow.
     SlowDisk {
         target: Target,

@@ -42,16 +42,10 @@ pub struct PlanFile {
 pub enum PlanError {
     /// The file can't be read.
     #[error("{}: {reason}; name a file that `cairn-sim plan` or `cairn-sim shrink` wrote", path.display())]
-    Unreadable {
-        path: PathBuf,
-        reason: std::io::Error,
-    },
+    Unreadable { path: PathBuf, reason: std::io::Error },
     /// The file is not a valid plan. The reason gives the line and column.
     #[error("{}: {reason}; compare with what `cairn-sim plan --seed 1` prints", path.display())]
-    Malformed {
-        path: PathBuf,
-        reason: serde_json::Error,
-    },
+    Malformed { path: PathBuf, reason: serde_json::Error },
     /// The file has an unsupported format version.
     #[error(
         "{}: line {line}: version {found}, but this program reads version {VERSION}; draw or shrink the plan again",

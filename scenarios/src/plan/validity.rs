@@ -35,7 +35,10 @@ impl Plan {
         let mut last = 0;
         for (i, strike) in self.strikes.iter().enumerate() {
             if strike.at_ms < last {
-                let reason = format!("{} ms is earlier than the previous fault; order the faults by time", strike.at_ms);
+                let reason = format!(
+                    "{} ms is earlier than the previous fault; order the faults by time",
+                    strike.at_ms
+                );
                 return no(&format!("strikes[{i}].at_ms"), reason);
             }
             last = strike.at_ms;

@@ -87,10 +87,7 @@ mod tests {
                 .starts_with("cluster   1 master, 3 chunkservers with 3 volumes, 1 rack; 1 client, 1 user\n"),
             "{words}"
         );
-        assert!(
-            words.contains("faults    calm, 2 s: none\nusers     5 operations\n"),
-            "{words}"
-        );
+        assert!(words.contains("faults    calm, 2 s: none\nusers     5 operations\n"), "{words}");
         assert_eq!(Fault::PowerCut { target: Target::Master }.kind(), "power-cut");
     }
 }

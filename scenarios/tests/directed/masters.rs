@@ -239,7 +239,11 @@ fn an_answer_is_as_young_as_was_asked_for_or_its_age_is_told() {
         let mut made = Vec::new();
         for number in 0..120 {
             if number == 40 {
-                assert_eq!(oldest_ms(&reader).await, None, "seed {seed}: a connected follower is fresh enough");
+                assert_eq!(
+                    oldest_ms(&reader).await,
+                    None,
+                    "seed {seed}: a connected follower is fresh enough"
+                );
                 world.partition(&[follower.as_str()], &others);
             }
             mkdir(&cluster.clients[0], &format!("/{number}")).await.expect("the majority serves");
@@ -290,7 +294,10 @@ fn files_are_read_while_most_masters_are_gone() {
         let reader = reader(&stage, &masters);
         let read = perform(&reader, &Operation::Get { path: "/f".into() }).await;
         assert!(matches!(read, Outcome::Read { crc, .. } if crc == file.crc()), "seed {seed}: {read:?}");
-        assert!((20_000..25_000).contains(&oldest_ms(&reader).await.expect("there is no leader")), "seed {seed}");
+        assert!(
+            (20_000..25_000).contains(&oldest_ms(&reader).await.expect("there is no leader")),
+            "seed {seed}"
+        );
         gone.iter().for_each(|name| world.restart(name));
     });
 }

@@ -237,7 +237,10 @@ impl Stage {
 
     /// Waits until `condition` holds, and panics after 60 simulated seconds.
     pub(crate) async fn until(&self, what: &str, condition: impl FnMut() -> bool) {
-        assert!(self.world.eventually(Span::from_ms(60_000), condition).await, "timed out waiting for: {what}");
+        assert!(
+            self.world.eventually(Span::from_ms(60_000), condition).await,
+            "timed out waiting for: {what}"
+        );
     }
 
     /// Waits until the cluster has converged, according to both the disks and the master.

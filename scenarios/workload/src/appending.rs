@@ -67,7 +67,9 @@ pub(crate) async fn append(
     let mode = AppendMode { create: Some((0o644, storage.options())), exclusive: alone };
     let (handle, start) = match client.call(ClientRequest::OpenAppend { path: path.to_owned(), mode }).await {
         Ok(ClientResponse::Appending { handle, length, .. }) => (handle, length),
-        Ok(other) => return Outcome::Broken(format!("unexpected response to OpenAppend of {path}: {other:?}")),
+        Ok(other) => {
+            return Outcome::Broken(format!("unexpected response to OpenAppend of {path}: {other:?}"));
+        }
         Err(error) => return Outcome::Failed(error),
     };
     let offsets = if !at_once && first % 3 == 0 {

@@ -59,27 +59,15 @@ pub enum Operation {
         politely: bool,
     },
     /// Reads a whole file.
-    Get {
-        path: String,
-    },
+    Get { path: String },
     /// Reads a whole file of another user, which may be changing concurrently.
-    Peek {
-        path: String,
-    },
+    Peek { path: String },
     /// Reads a range.
-    GetRange {
-        path: String,
-        offset: u64,
-        length: u32,
-    },
+    GetRange { path: String, offset: u64, length: u32 },
     /// Fetches attributes.
-    Stat {
-        path: String,
-    },
+    Stat { path: String },
     /// Lists a directory.
-    List {
-        path: String,
-    },
+    List { path: String },
     /// Creates a directory.
     Mkdir {
         path: String,
@@ -107,9 +95,7 @@ pub enum Operation {
         recursive: bool,
     },
     /// Stats a file, and deletes it only if it has not been replaced since.
-    DeleteSeen {
-        path: String,
-    },
+    DeleteSeen { path: String },
     /// Opens a shared log file, appends records, and closes it.
     Append {
         /// The file, which is created if it is missing.
@@ -126,13 +112,9 @@ pub enum Operation {
         alone: bool,
     },
     /// Reads a shared log file.
-    ReadLog {
-        path: String,
-    },
+    ReadLog { path: String },
     /// Restores what was most recently deleted from `path`.
-    Restore {
-        path: String,
-    },
+    Restore { path: String },
     /// An operation of the POSIX workload, which only an [`Editor`](crate::desk::act::Editor) can perform.
     Deed(Deed),
 }

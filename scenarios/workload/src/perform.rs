@@ -225,7 +225,9 @@ async fn delete_seen(client: &impl Caller, path: &str) -> Outcome {
         let files = vec![file(format!("{path}.none"), None), file(path.to_owned(), Some(seen.id))];
         let answers = match master(client, MasterRequest::DeleteFiles { files }).await {
             Ok(MasterReply::Deleted { files }) => files,
-            Ok(other) => return Outcome::Broken(format!("unexpected response to deleting {path}: {other:?}")),
+            Ok(other) => {
+                return Outcome::Broken(format!("unexpected response to deleting {path}: {other:?}"));
+            }
             Err(error) => return changing(error),
         };
         match &answers[..] {
@@ -237,7 +239,11 @@ async fn delete_seen(client: &impl Caller, path: &str) -> Outcome {
                 Err(error) => return changing(ClientError::Master(error)),
                 Ok(_) => unreachable!("a deleted file always has a trash entry"),
             },
-            _ => return Outcome::Broken(format!("unexpected response to deleting a missing file and {path}: {answers:?}")),
+            _ => {
+                return Outcome::Broken(format!(
+                    "unexpected response to deleting a missing file and {path}: {answers:?}"
+                ));
+            }
         }
     }
     Outcome::Failed(ClientError::Master(last))
@@ -505,7 +511,9 @@ async fn read_opened(client: &impl Caller, handle: HandleId, path: &str, length:
             let beginning: Vec<u8> = data.iter().flatten().copied().take(8).collect();
             content = Content::announced(&beginning);
             if content.is_none_or(|content| u64::from(content.length) != length) {
-                return Ok(Outcome::Broken(format!("{path} has {length} bytes, but its header says {content:?}")));
+                return Ok(Outcome::Broken(format!(
+                    "{path} has {length} bytes, but its header says {content:?}"
+                )));
             }
         }
         for piece in data {

@@ -18,7 +18,7 @@ pub fn place(at: &Path) -> Result<PathBuf> {
     table::place(at).map_err(|error| usage(format!("{}: {error}", at.display())))
 }
 
-/// Mounts at a place that was made by [`place`].
+/// Mounts at a path returned by [`place`].
 pub async fn mount_at(cluster: &Cluster, at: &Path, options: MountOptions) -> Result<Mounted> {
     clear(at)?;
     if !at.is_dir() {
@@ -35,7 +35,7 @@ fn refused(error: MountError) -> anyhow::Error {
     }
 }
 
-/// Removes a mount whose process was killed. One that is served is not to be hidden by another one.
+/// Removes a dead mount whose process was killed. Fails if a live mount is there, which must not be hidden.
 fn clear(at: &Path) -> Result<()> {
     if table::at(at)?.is_none() {
         return Ok(());
@@ -60,7 +60,7 @@ pub fn take_down(at: &Path, lazy: bool) -> Result<()> {
     match rustix::mount::unmount(at, flags) {
         Ok(()) => return Ok(()),
         Err(Errno::BUSY) => return Err(busy()),
-        // Other users have a program that may do it for them.
+        // Users other than root unmount through a setuid helper.
         Err(Errno::PERM) => {}
         Err(error) => return Err(error).with_context(|| at.display().to_string()),
     }

@@ -14,11 +14,11 @@ pub struct Entry {
     pub at: PathBuf,
     /// The masters and the mounted directory.
     pub source: String,
-    /// By which the kernel tells it from others, at this place and elsewhere.
+    /// The device number, which distinguishes this mount from any other, including at the same mount point.
     pub device: String,
 }
 
-/// The mount that is seen at a place.
+/// Returns the most recent Cairn mount at `place`.
 pub fn at(place: &Path) -> io::Result<Option<Entry>> {
     let table = std::fs::read("/proc/self/mountinfo")?;
     Ok(parse(&table).into_iter().rfind(|entry| entry.at == place))

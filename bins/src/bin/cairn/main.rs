@@ -172,7 +172,9 @@ async fn tell_of_waits(cluster: &Cluster, out: Output, stores: bool) -> Result<(
         let Some(what) = cluster.waits_for().filter(|what| !told.contains(what)) else { continue };
         let hint = match cluster.status().await {
             Ok(status) if stores => match health::usable(&status) {
-                live @ 1..=2 => format!("; use `--replication {live}` to store it on the available chunkservers"),
+                live @ 1..=2 => {
+                    format!("; use `--replication {live}` to store it on the available chunkservers")
+                }
                 _ => String::new(),
             },
             Ok(status) => match health::away(&status) {

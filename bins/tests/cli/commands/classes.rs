@@ -34,14 +34,22 @@ fn a_class_gives_files_more_or_fewer_replicas() {
     assert!(replicas(&cluster, "/other").iter().all(|chunk| chunk.len() == 3));
     cluster.assert_has("/d/f", &bytes);
     cluster.cairn_with(&["put", "--replication", "4", "-", "/d/new"], &bytes).ok();
-    assert!(replicas(&cluster, "/d/new").iter().all(|chunk| chunk.len() == 2), "the class overrides --replication");
+    assert!(
+        replicas(&cluster, "/d/new").iter().all(|chunk| chunk.len() == 2),
+        "the class overrides --replication"
+    );
     let shown = cluster.cairn(&["class", "show", "/d/f", "/d"]).ok();
-    assert_eq!(shown, "/d/f: standard, 2 replicas, inherited from /d\n/d: standard, 2 replicas, set on this path\n");
+    assert_eq!(
+        shown,
+        "/d/f: standard, 2 replicas, inherited from /d\n/d: standard, 2 replicas, set on this path\n"
+    );
     assert!(cluster.cairn(&["stat", "/d/f"]).ok().contains("class standard, 2 replicas, set on /d"));
 
     cluster.cairn(&["class", "unset", "/d"]).ok();
     assert!(cluster.cairn(&["class", "list"]).ok().contains("No class is set on any path"));
-    until("the original replication is restored", || replicas(&cluster, "/d/f").iter().all(|chunk| chunk.len() == 3));
+    until("the original replication is restored", || {
+        replicas(&cluster, "/d/f").iter().all(|chunk| chunk.len() == 3)
+    });
     let set = |arguments: &[&str]| cluster.cairn(&[&["class", "set"], arguments].concat());
     set(&["standard", "--replicas", "5", "/d"]).refused(2, "at most 4 are possible");
     set(&["hot", "/none"]).refused(2, "no such file");

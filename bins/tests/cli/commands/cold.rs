@@ -62,14 +62,18 @@ fn cold_files_take_half_the_space_survive_two_servers_and_give_it_back() {
     until("two shards share a server", || cluster.cairn(&["fsck"]).text().contains("shared-server"));
     says(&cluster.cairn(&["status"]).ok(), "it takes 6 chunkservers, 5 are live");
     lost.iter().for_each(|server| drop(cluster.servers[*server].start()));
-    until("the shards are spread out again", || on_disks(&cluster, 0..7) == 12 && cluster.cairn(&["fsck"]).code == 0);
+    until("the shards are spread out again", || {
+        on_disks(&cluster, 0..7) == 12 && cluster.cairn(&["fsck"]).code == 0
+    });
 
     cluster.cairn(&["rm", "/d/gone"]).ok();
     cluster.cairn(&["trash", "empty"]).ok();
     until("the deleted file's space is freed", || on_disks(&cluster, 0..7) == 6);
     cluster.cairn(&["class", "set", "standard", "--wait", "--timeout", "90", "/d"]).ok();
     assert!(chunks(&cluster, "/d/kept").iter().all(|chunk| chunk["replicas"].as_array().unwrap().len() == 3));
-    cluster.wait_for("the parity is deleted", |status| on_disks(&cluster, 0..7) == 12 && status["cold"]["groups"] == 0);
+    cluster.wait_for("the parity is deleted", |status| {
+        on_disks(&cluster, 0..7) == 12 && status["cold"]["groups"] == 0
+    });
     cluster.assert_has("/d/kept", &files[0].1);
 }
 

@@ -24,7 +24,10 @@ fn bytes_are_written_anywhere_and_files_cut() {
     assert!(dev.cairn(&["cat", "/copy"]).bytes() == bytes, "a copy is independent of its source");
     dev.cairn_with(&["append", "/f"], b"a record\n").ok();
     dev.cairn(&["truncate", "-s", "+0", "/f"]).ok();
-    assert!(dev.cairn(&["cat", "/f"]).bytes().ends_with(b"\0a record\n"), "truncate includes the appended bytes");
+    assert!(
+        dev.cairn(&["cat", "/f"]).bytes().ends_with(b"\0a record\n"),
+        "truncate includes the appended bytes"
+    );
     dev.cairn(&["checksum", "--verify", "/f"]).ok();
     dev.cairn(&["truncate", "-s", "5", "/f"]).ok();
     assert_eq!(dev.cairn(&["cat", "/f"]).bytes(), b"other");

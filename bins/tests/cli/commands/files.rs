@@ -203,7 +203,11 @@ fn more_replicas_than_chunkservers_are_noted() {
     let dev = Dev::start();
     let asked = &["put", "--json", "--replication", "4", "-", "/file"];
     let done = dev.cairn_with(asked, b"bytes");
-    assert!(done.err.contains("/file: 4 replicas requested, but only 3 chunkservers are live"), "{}", done.err);
+    assert!(
+        done.err.contains("/file: 4 replicas requested, but only 3 chunkservers are live"),
+        "{}",
+        done.err
+    );
     assert_eq!(done.json()[0]["replicas_lacking"], 1);
     let quiet = dev.cairn_with(&["put", "--quiet", "--replication", "4", "-", "/quiet"], b"bytes");
     assert_eq!((quiet.code, quiet.err.as_str()), (0, ""));

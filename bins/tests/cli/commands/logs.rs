@@ -86,7 +86,9 @@ fn conditions_are_kept() {
     append(&[], b"no\n").refused(3, "exclusive writer number 1");
     let mut next = dev.spawn(&["append", "--exclusive", "/log"]);
     writeln!(next.stdin.as_mut().unwrap(), "now mine").unwrap();
-    until("the second exclusive writer has taken over", || dev.cairn(&["cat", "/log"]).ok().ends_with("now mine\n"));
+    until("the second exclusive writer has taken over", || {
+        dev.cairn(&["cat", "/log"]).ok().ends_with("now mine\n")
+    });
     writeln!(alone.stdin.as_mut().unwrap(), "too late").unwrap();
     end(alone).refused(3, "exclusive writer number 2");
     end(next).ok();

@@ -189,7 +189,8 @@ fn what_was_deleted_with_its_directory_can_be_found() {
     dev.put("/a/b/together", b"2");
     dev.cairn(&["rm", "/a/b/alone"]).ok();
     dev.cairn(&["rm", "-r", "/a"]).ok();
-    dev.cairn(&["restore", "/a/b/alone"]).refused(2, "/a, the original parent directory, no longer exists: use --to PATH");
+    dev.cairn(&["restore", "/a/b/alone"])
+        .refused(2, "/a, the original parent directory, no longer exists: use --to PATH");
     dev.cairn(&["restore", "/a/b/together"])
         .refused(2, "was deleted as part of /a; restore that with `cairn restore /a`");
     assert_eq!(dev.cairn(&["restore", "/a/b/alone", "--to", "/"]).ok(), "/alone\n");

@@ -55,8 +55,13 @@ fn output_that_is_lost_is_told_when_all_is_done() {
     let dev = Dev::start();
     tree(&dev);
     let said = full(&dev, &["put", "-r", "--json", "tree", "/tree"]).failed(1);
-    assert!(said.ends_with("the command succeeded, but not all of its output could be written to standard output: \
-            No space left on device (os error 28)"), "{said}");
+    assert!(
+        said.ends_with(
+            "the command succeeded, but not all of its output could be written to standard output: \
+            No space left on device (os error 28)"
+        ),
+        "{said}"
+    );
     assert_eq!(stored(&dev, "/tree"), FILES);
     for arguments in
         [&["ls", "/tree"][..], &["cat", "/tree/f00"], &["get", "/tree/f00", "-"], &["status"], &["--help"]]

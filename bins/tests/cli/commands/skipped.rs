@@ -51,8 +51,7 @@ fn sync_fails_for_names_it_cannot_store_unless_they_are_excluded() {
     symlink("elsewhere", tree.join("photos")).unwrap();
     dev.cairn(&["mkdir", "-p", "/backup/photos"]).ok();
     let sync = ["--quiet", "sync", "tree", "cairn:/backup"];
-    dev.cairn(&sync)
-        .refused_all(1, &["tree/caf", "tree/latest: skipped", "tree/photos: skipped", "3 of 3"]);
+    dev.cairn(&sync).refused_all(1, &["tree/caf", "tree/latest: skipped", "tree/photos: skipped", "3 of 3"]);
     let excluded = ["--exclude", "caf*/", "--exclude", "latest", "--exclude", "photos"];
     let done = dev.cairn(&[&sync[..], &excluded].concat());
     assert_eq!((done.code, done.err.as_str()), (0, ""));

@@ -89,7 +89,8 @@ fn what_was_synced_outlives_a_mount_and_others_hear_for_whom_they_wait() {
     file.sync_all().unwrap();
     drop(process);
     let _waits = Killed(dev.cairn_command(&["ls", "/new"]).stdout(Stdio::null()).spawn().unwrap());
-    let recall = eventually("a client waits for the recall", || dev.json(&["status"])["recalls"].get(0).cloned());
+    let recall =
+        eventually("a client waits for the recall", || dev.json(&["status"])["recalls"].get(0).cloned());
     assert!(recall["host"].as_str().is_some_and(|host| !host.is_empty()), "{recall}");
     assert_eq!(dev.cairn(&["cat", "/new/synced"]).ok(), "synced");
     assert_eq!(dev.cairn(&["cat", "/new/before"]).ok(), "closed before");

@@ -82,7 +82,10 @@ fn a_backup_of_a_closed_cluster_has_its_authority() {
     let backup = cluster.data("backup/cairn-master-authority");
     assert!(fs::read(&backup).unwrap() == fs::read(cluster.data("master/cairn-master-authority")).unwrap());
     assert_eq!(mode(&backup) & 0o777, 0o600);
-    assert!(!cluster.data("backup/cairn-master-invitation").exists(), "the invitation may have been used since the backup");
+    assert!(
+        !cluster.data("backup/cairn-master-invitation").exists(),
+        "the invitation may have been used since the backup"
+    );
 
     fs::rename(cluster.data("master"), cluster.data("lost")).unwrap();
     let said = cluster.run(MASTER, &["restore", "backup", "master"]).ok();

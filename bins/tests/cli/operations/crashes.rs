@@ -56,7 +56,9 @@ fn an_upload_survives_the_loss_of_a_chunkserver_and_the_cluster_repairs_itself()
     cluster.assert_has("/file", &bytes);
 
     // The remaining chunkservers re-replicate the lost replicas.
-    cluster.wait_for("the other chunkservers repair the chunks", |status| is_replicated(status) && servers(status, false) > 0);
+    cluster.wait_for("the other chunkservers repair the chunks", |status| {
+        is_replicated(status) && servers(status, false) > 0
+    });
     // The lost chunkserver is no longer needed, so the status names it once and has no table row for it.
     let text = cluster.cairn(&["status"]).ok();
     let lost = cluster.servers[victim].address();

@@ -144,10 +144,9 @@ fn settings_out_of_range() {
     let said =
         sentence(CHUNKSERVER, &home, &["--config", &server, "--data", &data, "--listen", "127.0.0.1:0"]);
     insta::assert_snapshot!(said, @"cairn-chunkserver: [home]/server.yaml: line 1: tuning.append_window_bytes is 4096; it must be at least twice the largest frame of a client, which is 1048576");
-    for (bad, why) in [
-        ("localhost", "the port is missing"),
-        ("http://localhost:7400", "write the host without `http://`"),
-    ] {
+    for (bad, why) in
+        [("localhost", "the port is missing"), ("http://localhost:7400", "write the host without `http://`")]
+    {
         let said = sentence(CHUNKSERVER, &home, &["--data", &data, "--master", bad]);
         let expected = format!("masters: {bad:?} is not a master's address: use host:port ({why})");
         assert_eq!(said, format!("cairn-chunkserver: {expected}"));
@@ -238,8 +237,10 @@ fn a_chunkserver_waits_for_its_master_and_ends_when_told() {
     assert_eq!(process.end(Signal::TERM), 0, "{}", log());
     let bound = fs::read_to_string(&ports).unwrap();
     let bound = bound.trim().strip_prefix("listen=").unwrap();
-    let told =
-        [format!("data is served on {bound}, /health and /metrics are disabled; volumes: 1"), "SIGTERM".into()];
+    let told = [
+        format!("data is served on {bound}, /health and /metrics are disabled; volumes: 1"),
+        "SIGTERM".into(),
+    ];
     for said in told.iter().map(String::as_str).chain([unreachable]) {
         assert_eq!(log().matches(said).count(), 1, "{said}: {}", log());
     }
@@ -261,7 +262,9 @@ fn a_daemon_reads_its_settings_again_and_goes_on() {
     said(&format!("{before}log_format: json\ndisk_threads: 3\n"), "need a restart: disk_threads\"");
     said("log_filter: (((\n", "the configuration is unchanged\"");
     cluster.servers[0].signal(Signal::HUP);
-    until("the chunkserver reloads its configuration", || cluster.servers[0].log().contains("SIGHUP: reloaded"));
+    until("the chunkserver reloads its configuration", || {
+        cluster.servers[0].log().contains("SIGHUP: reloaded")
+    });
     cluster.cairn(&["mkdir", "/after"]).ok();
     assert_eq!((cluster.master_daemon.terminate(), cluster.servers[0].terminate()), (0, 0));
 }
@@ -292,5 +295,8 @@ fn a_closed_cluster_is_not_told_to_close_itself() {
     fs::write(home.path().join("cairn-volume-member"), "").unwrap();
     check(CHUNKSERVER, &reached).ok();
     let said = check(CHUNKSERVER, &[&reached[..], &["--http-listen", "0.0.0.0:7411"]].concat()).failed(2);
-    assert!(said.contains("http_listen: 0.0.0.0:7411") && !said.contains("this cluster is insecure"), "{said}");
+    assert!(
+        said.contains("http_listen: 0.0.0.0:7411") && !said.contains("this cluster is insecure"),
+        "{said}"
+    );
 }

@@ -22,9 +22,7 @@ fn written(state: &Value) -> impl Iterator<Item = u64> {
 #[test]
 fn everybody_is_told_the_same_of_what_went_through() {
     let mut cluster = Daemons::start(3);
-    until("the master has taken its first sample", || {
-        written(&cluster.json(&["stats"])).count() > 0
-    });
+    until("the master has taken its first sample", || written(&cluster.json(&["stats"])).count() > 0);
     let bytes = noise(5, 3 * MIB as usize);
     cluster.put("/file", &bytes);
     cluster.assert_has("/file", &bytes);

@@ -18,7 +18,11 @@ fn a_key_is_as_good_as_its_users_membership() {
     member(&cluster, &["ann", "--groups", "staff"]);
     let gateway = cluster.gateway("gateway");
     let plans = |key: &Credentials| Client::new(&gateway, "shared", Some(key)).get("plans").0;
-    assert_eq!((plans(&ann), plans(&bob)), (200, 403), "a key has its principal's groups, and bob has not joined");
+    assert_eq!(
+        (plans(&ann), plans(&bob)),
+        (200, 403),
+        "a key has its principal's groups, and bob has not joined"
+    );
     cluster.cairn(&["admin", "s3-key", "create", "eve"]).refused(2, "cairn invite eve");
     cluster.cairn(&["admin", "s3-key", "create", "ann", "--group", "root"]).refused(2, "cairn invite ann");
 

@@ -331,7 +331,9 @@ fn nobody_gets_more_than_their_key_allows() {
 fn who_makes_the_directory_of_the_keys_first_does_not_become_root() {
     let cluster = Daemons::start(2);
     let create = ["admin", "s3-key", "create", "ann"];
-    cluster.cairn(&["admin", "s3-key", "create", ""]).refused(2, "the user name and group names must not be empty");
+    cluster
+        .cairn(&["admin", "s3-key", "create", ""])
+        .refused(2, "the user name and group names must not be empty");
     // A user other than root can neither create a key nor leave a directory behind.
     cluster.cairn(&["--user", "eve", "admin", "s3-key", "create", "root"]).failed(2);
     // Anonymous clients act under this name.

@@ -123,10 +123,9 @@ fn nothing_is_left_after(signal: Signal, network: &str) {
         return skip(&Done::after(child).failed(2));
     }
     let mut process = Killed(child);
-    let (processes, spaces) =
-        eventually("only the chaos process and its four daemons are running", || {
-            Some(traces(&dir)).filter(|(processes, _)| processes.len() == 5)
-        });
+    let (processes, spaces) = eventually("only the chaos process and its four daemons are running", || {
+        Some(traces(&dir)).filter(|(processes, _)| processes.len() == 5)
+    });
     // One mount namespace, one network namespace for the clients, and one for each daemon.
     assert!(network == "proxies" || spaces.len() >= 6, "{spaces:?}");
     assert_eq!(seen_outside(&dir), [""; 0]);

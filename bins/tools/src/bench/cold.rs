@@ -71,7 +71,10 @@ pub(super) async fn measure(out: Output, dir: &Path, size: u64) -> Result<()> {
         all.iter().filter(|extent| extent.replicas.iter().any(|r| r.address == *at)).collect()
     };
     let servers = cluster.status().await?.servers;
-    let busiest = servers.iter().max_by_key(|server| on(&server.address).len()).context("the cluster has no chunkserver")?;
+    let busiest = servers
+        .iter()
+        .max_by_key(|server| on(&server.address).len())
+        .context("the cluster has no chunkserver")?;
     let victim = daemons.iter_mut().find(|daemon| daemon.is_at(&busiest.address));
     let victim = victim.context("cannot find the chunkserver's process")?;
     // Asking the master for an unavailable chunk triggers its repair, so this reader fetches all locations
@@ -102,12 +105,18 @@ pub(super) async fn measure(out: Output, dir: &Path, size: u64) -> Result<()> {
         members == status.chunks
             && status.under_replicated + status.missing + status.over_replicated + status.repairs == 0
     };
-    until(&cluster, "the chunkserver to return", |status| usable(status) == usize::from(SERVERS) && is_whole(status))
-        .await?;
+    until(&cluster, "the chunkserver to return", |status| {
+        usable(status) == usize::from(SERVERS) && is_whole(status)
+    })
+    .await?;
     let servers = cluster.status().await?.servers;
-    let fullest = servers.iter().max_by_key(|server| server.replicas).context("the cluster has no chunkserver")?;
+    let fullest =
+        servers.iter().max_by_key(|server| server.replicas).context("the cluster has no chunkserver")?;
     let is_it = |daemon: &Daemon| daemon.is_at(&fullest.address);
-    daemons.remove(daemons.iter().position(is_it).context("cannot find the chunkserver's process")?).kill().await?;
+    daemons
+        .remove(daemons.iter().position(is_it).context("cannot find the chunkserver's process")?)
+        .kill()
+        .await?;
     let is_dead = |status: &ClusterStatus| {
         !status.servers.iter().any(|server| server.server == fullest.server && server.live)
     };
@@ -189,7 +198,11 @@ pub(super) async fn until(
 ) -> Result<Instant> {
     let start = Instant::now();
     while !has_come(&cluster.status().await?) {
-        anyhow::ensure!(start.elapsed() < WITHIN, "timed out waiting for {what} after {} s", WITHIN.as_secs());
+        anyhow::ensure!(
+            start.elapsed() < WITHIN,
+            "timed out waiting for {what} after {} s",
+            WITHIN.as_secs()
+        );
         tokio::time::sleep(Duration::from_millis(10)).await;
     }
     Ok(Instant::now())

@@ -49,9 +49,12 @@ pub(super) async fn measure(out: Output, dir: &Path, size: u64) -> Result<()> {
     // The master reconstructs a shard when a client asks for its location, so both readers get the locations before the failure.
     let mut readers = [user.open(PATH).await?, root.open(PATH).await?];
     let all = extents(&root, PATH, size).await?;
-    let holder = &all.first().and_then(|extent| extent.replicas.first()).context("the file has no replica")?.address;
-    let victim =
-        daemons.iter().position(|daemon| daemon.is_at(holder)).context("cannot find the chunkserver's process")?;
+    let holder =
+        &all.first().and_then(|extent| extent.replicas.first()).context("the file has no replica")?.address;
+    let victim = daemons
+        .iter()
+        .position(|daemon| daemon.is_at(holder))
+        .context("cannot find the chunkserver's process")?;
     daemons.remove(victim).kill().await?;
 
     // The readers take turns, so that both see the same noise.

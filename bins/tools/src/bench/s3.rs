@@ -81,7 +81,9 @@ pub(super) async fn measure(
     gateway.start().await?;
     let root = cluster.with_identity(cairn_common::root());
     let key = Keys::new(root, "/").create("bench", &["bench".into()]).await?;
-    let mut client = Client::connect(&gateway.address()?.to_string(), &key).await.context("cannot connect to the gateway")?;
+    let mut client = Client::connect(&gateway.address()?.to_string(), &key)
+        .await
+        .context("cannot connect to the gateway")?;
     cluster.mkdir("/bench", true, 0o755).await?;
 
     let put = |path: &str, length| store(storage.apply(cluster.create(path)), length);

@@ -203,7 +203,9 @@ fn compare(
     named.sort_unstable();
     holders.sort_unstable();
     if holders != named || holders.len() != goal {
-        return Err(format!("the master lists {named:?}, replicas are on {holders:?}, and the target is {goal}"));
+        return Err(format!(
+            "the master lists {named:?}, replicas are on {holders:?}, and the target is {goal}"
+        ));
     }
     Ok(holders.len())
 }

@@ -160,7 +160,10 @@ fn outside() -> Result<String> {
 /// Returns a command that runs this executable in new namespaces.
 fn again(flags: &[&str]) -> Result<Command> {
     let mut command = tool("unshare");
-    command.args(flags).arg("--").arg(std::env::current_exe().context("cannot find the path of this executable")?);
+    command
+        .args(flags)
+        .arg("--")
+        .arg(std::env::current_exe().context("cannot find the path of this executable")?);
     Ok(command)
 }
 
@@ -202,8 +205,8 @@ pub(super) mod tests {
     /// Set for a test that has been re-executed in private namespaces.
     const INSIDE: &str = "CAIRN_TEST_INSIDE";
 
-    /// Whether this process may mount what it likes and change its network. If not, the `test` of this name runs once more in
-    /// one that may, where that is permitted.
+    /// Returns whether this process is in private mount and network namespaces. If not, it first reruns the
+    /// named `test` in such namespaces, where that is permitted.
     pub(in crate::chaos) fn in_namespaces(test: &str) -> bool {
         if std::env::var_os(INSIDE).is_some() {
             return true;

@@ -28,7 +28,10 @@ pub(super) fn compare(
     let (sealed, names) = sealed.split_at(data.len());
     for (number, bytes) in parity.iter().enumerate() {
         if *bytes != [parity_of(data, number), code.trailer(names[0].chunk, number as u8, sealed)].concat() {
-            return Err(format!("{} is not the correct parity shard {number} of its stripe", names[number].chunk));
+            return Err(format!(
+                "{} is not the correct parity shard {number} of its stripe",
+                names[number].chunk
+            ));
         }
     }
     Ok(())
@@ -49,9 +52,7 @@ fn read(cluster: ClusterId, volumes: &[(String, PathBuf)], member: &GroupMember)
     let named: BTreeSet<&str> = member.replicas.iter().map(|replica| &*replica.address.0).collect();
     match holders == named {
         true => Ok(found),
-        false => {
-            Err(format!("the master lists {named:?} for shard {chunk}, but it is on {holders:?}"))
-        }
+        false => Err(format!("the master lists {named:?} for shard {chunk}, but it is on {holders:?}")),
     }
 }
 

@@ -381,8 +381,7 @@ impl Storm<'_> {
             self.log.say(&work.judge(&cluster.client()).await)?;
         }
         for party in self.striker.trusting(cluster) {
-            self.violations
-                .add("journals", format!("{party} read a corrupt journal and did not detect it"));
+            self.violations.add("journals", format!("{party} read a corrupt journal and did not detect it"));
         }
         if cluster.masters() > 1 && !self.violations.any() {
             let last = histories::check(cluster, &self.violations).await?;

@@ -313,7 +313,7 @@ async fn pump(
 pub(super) mod tests {
     use super::*;
 
-    /// Says back what it hears, on every connection.
+    /// Runs an echo server.
     pub(in crate::chaos) async fn echo(listener: TcpListener) {
         while let Ok((mut stream, _)) = listener.accept().await {
             tokio::spawn(async move {

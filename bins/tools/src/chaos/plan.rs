@@ -390,7 +390,8 @@ mod tests {
         use Kind::{Client, FullDisk, Kill, KillLeader, Vanish};
         let named = [Client, Vanish, Kill, KillLeader, FullDisk, Kill];
         let few = "skipping --faults kill-leader,vanish: needs --masters 3 or more";
-        let full = "skipping --faults full-disk,client: --fill-up replaces the other workloads and fills all disks";
+        let full =
+            "skipping --faults full-disk,client: --fill-up replaces the other workloads and fills all disks";
         assert_eq!(kinds(&named, 3, false), (vec![Kill, KillLeader, Vanish, FullDisk, Client], vec![]));
         assert_eq!(kinds(&named, 2, false), (vec![Kill, FullDisk, Client], vec![few.to_owned()]));
         assert_eq!(kinds(&named, 1, true), (vec![Kill], vec![few.to_owned(), full.to_owned()]));

@@ -78,12 +78,13 @@ impl Report {
             ));
         }
         if let Some(Cold { read_around, derived }) = self.cold {
-            text.push_str(&format!("\n  {read_around} degraded reads of cold files; at least {derived} shards reconstructed"));
+            text.push_str(&format!(
+                "\n  {read_around} degraded reads of cold files; at least {derived} shards reconstructed"
+            ));
         }
-        for (gaps, what) in [
-            (&self.failovers, "leader kills"),
-            (&self.vanished, "times the leader's machine vanished"),
-        ] {
+        for (gaps, what) in
+            [(&self.failovers, "leader kills"), (&self.vanished, "times the leader's machine vanished")]
+        {
             let Some(longest) = gaps.last() else { continue };
             text.push_str(&format!(
                 "\n  {} {what}: writes unavailable for {} ms (median), {} ms at most",

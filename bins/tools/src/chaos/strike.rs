@@ -459,7 +459,9 @@ impl Striker {
                 cluster.signal(party, Signal::CONT)?;
                 cluster.network.end(cut).await?;
             }
-            Undo::FreeLog(master) => damage::free(self.disks.get(master).context("the master has no small disk")?)?,
+            Undo::FreeLog(master) => {
+                damage::free(self.disks.get(master).context("the master has no small disk")?)?
+            }
             Undo::EndTrouble(number) => cluster.network.end(number).await?,
             Undo::Mount(server) => {
                 let strange = cluster.volume(server).put_back()?;

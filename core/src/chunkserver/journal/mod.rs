@@ -27,7 +27,7 @@ use crate::message::{Grant, SealedChunk, WriterMark};
 /// The journals of all volumes.
 pub(super) type Journals = PerVolume<Journal>;
 
-/// Where a volume's journal is on its way to the process's end.
+/// The progress of a journal's final sync at shutdown.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
 enum Closing {
     #[default]
@@ -37,10 +37,10 @@ enum Closing {
     Done,
 }
 
-/// A rewritten journal's number, and where it goes on.
+/// The number and append position of a rewritten journal.
 type Successor = (u64, End);
 
-/// One fact.
+/// A journal record.
 #[derive(Clone, Debug, PartialEq, Hash, Serialize, Deserialize)]
 pub(super) enum Record {
     /// A replica was created. Logged with its first READY or fence.
@@ -131,7 +131,7 @@ pub(super) struct End {
 #[derive(Clone, Debug, Default, Hash)]
 pub(super) struct Journal {
     number: u64,
-    /// Where the next group goes.
+    /// The offset of the next batch.
     end: u64,
     durable_end: u64,
     next_index: u64,
@@ -141,14 +141,16 @@ pub(super) struct Journal {
     blocked: bool,
     /// Whether the file ends with an end marker, which states that everything before it is durable.
     marked: bool,
-    /// A new file is being written: groups wait.
+    /// A replacement file is being written, so no batch may start.
     rewriting: bool,
-    /// A group has landed, and not everyone who waited for it has been told: what is in memory says less than it.
+    /// A batch has completed but not all of its waiters have been resumed, so the in-memory state lags behind
+    /// the journal.
     waking: bool,
-    /// Rewrite beyond this size.
+    /// The file size above which the journal is rewritten.
     rewrite_at: u64,
     syncs: u64,
-    /// Steps of rewriting the journal, and what the journal is afterwards; `None` if the old one goes on.
+    /// The remaining steps of a journal rewrite, and the new journal. The latter is `None` if the rewrite
+    /// failed and the old journal stays.
     switch: Option<(Script, Option<Successor>)>,
     closing: Closing,
 }
@@ -210,7 +212,7 @@ impl Journal {
         self.flying.is_none() && !self.rewriting && !self.waking
     }
 
-    /// Whether a group is being written or synced.
+    /// Returns whether a batch is being written or synced.
     fn is_syncing(&self) -> bool {
         self.flying.is_some() && !self.blocked
     }
@@ -233,7 +235,7 @@ impl Journal {
         !self.pending.is_empty()
     }
 
-    /// Bytes of the next group and where they go.
+    /// Starts the next batch, if possible, and returns its offset and bytes.
     fn next_group(&mut self) -> Option<(u64, Bytes)> {
         if !self.is_idle() || self.pending.is_empty() {
             return None;
@@ -252,7 +254,8 @@ impl Journal {
         Some(self.launch(group, waiters, sync))
     }
 
-    /// An empty group after an idle time: from then on, damage in the group before it can be told from a tear.
+    /// Starts an end marker, an empty batch written when the journal is idle. It lets recovery distinguish
+    /// corruption in the preceding batch from a torn write.
     fn mark(&mut self) -> Option<(u64, Bytes)> {
         if self.marked || !self.is_idle() || self.durable_end != self.end {
             return None;
@@ -273,18 +276,19 @@ impl Journal {
         (start, bytes)
     }
 
-    /// There was no space for the group. Writing it again at the same place is safe: nothing of it counts yet.
+    /// Records that the disk had no space for the batch. A retry at the same offset is safe because none of
+    /// the batch has been acknowledged.
     fn on_no_space(&mut self) {
         self.blocked = true;
     }
 
-    /// The group that found no space, to be tried again.
+    /// Returns the batch that failed for lack of space, to be retried.
     fn unblock(&mut self) -> Option<(u64, Bytes)> {
         let blocked = core::mem::take(&mut self.blocked);
         self.flying.as_ref().filter(|_| blocked).map(|flying| (flying.start, flying.bytes.clone()))
     }
 
-    /// The group is written: who may go on, and whether a sync must follow.
+    /// Completes the write of the batch. Returns the waiters to resume, and whether a sync must follow.
     fn on_written(&mut self) -> (Vec<Waiter>, bool) {
         let Some(flying) = self.flying.as_mut() else { return (Vec::new(), false) };
         let mut told = Vec::new();
@@ -301,7 +305,7 @@ impl Journal {
         (told, sync)
     }
 
-    /// The group is durable: who may go on.
+    /// Completes the sync of the batch and returns the waiters to resume.
     fn on_synced(&mut self) -> Vec<Waiter> {
         self.syncs += 1;
         let Some(flying) = self.land() else { return Vec::new() };
@@ -316,7 +320,7 @@ impl Journal {
         Some(flying)
     }
 
-    /// The rewritten file took over.
+    /// Switches to the rewritten file.
     fn switch(&mut self, number: u64, end: End, journal_bytes: u64) {
         self.number = number;
         self.end = end.offset;
@@ -327,7 +331,8 @@ impl Journal {
         self.rewrite_at = journal_bytes.max(end.offset * 2);
     }
 
-    /// The rewrite failed before the new file took over: this one goes on, and is rewritten when it has grown further.
+    /// Continues with the current file after a failed rewrite. The next attempt is made once the file has
+    /// grown further.
     fn keep(&mut self, journal_bytes: u64) {
         self.rewriting = false;
         self.rewrite_at = self.end.saturating_add(journal_bytes.max(1));
@@ -387,7 +392,7 @@ pub(super) fn install(volume: u16, number: u64, pieces: Vec<Bytes>) -> Script {
     script
 }
 
-/// The record of who wrote last into a replica, if it is one of a file's tail.
+/// Returns the record of a replica's writer sequence numbers. Only a file's tail has any.
 pub(super) fn marks_record(chunk: ChunkId, marks: &Marks) -> Option<Record> {
     let marks = marks.all();
     (!marks.is_empty()).then_some(Record::Marks { chunk, marks })

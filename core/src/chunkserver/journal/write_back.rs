@@ -18,7 +18,7 @@ use crate::config::ms;
 use crate::id::ChunkId;
 use crate::time::Time;
 
-/// A replica as it was when a sync of its volume began.
+/// The state of a replica when a volume sync started.
 #[derive(Clone, Copy, Debug, Hash)]
 pub(in crate::chunkserver) struct Covered {
     pub(in crate::chunkserver) chunk: ChunkId,

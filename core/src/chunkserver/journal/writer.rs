@@ -28,7 +28,7 @@ impl Journals {
         }
     }
 
-    /// Called when a volume has been quiet.
+    /// Retries batches that failed for lack of space, and writes an end marker to each idle journal.
     pub(in crate::chunkserver) fn mark_journals(&mut self, cx: &mut Context, volumes: &Volumes) {
         for index in 0..cx.setup.volumes {
             if let Some((offset, bytes)) = self[index].unblock() {
@@ -160,8 +160,8 @@ impl Journals {
         }
     }
 
-    /// The last sync of a journal begins when no other one runs: the system tells a failure to one of them only, and it must not be
-    /// this one, on which nothing hangs.
+    /// Starts a journal's final sync once no other sync of it is in flight. The kernel reports a failure to
+    /// only one of several concurrent syncs, and it must reach the one that has waiters.
     pub(in crate::chunkserver) fn close_journal(&mut self, cx: &mut Context, volumes: &Volumes, index: u16) {
         let journal = &mut self[index];
         if volumes[index].is_ready() && journal.closing == Closing::Wanted && !journal.is_syncing() {

@@ -53,7 +53,7 @@ pub(in crate::chunkserver) struct Reports {
     /// The number of the last report in this session.
     number: u64,
 
-    /// When directories had changed last, of those in which all was found whole.
+    /// The change stamp of each directory that a scan found complete.
     whole: BTreeMap<(u16, u8), u64>,
 }
 
@@ -63,12 +63,13 @@ impl Reports {
         self.number = 0;
     }
 
-    /// Whether the master was told of everything just once.
+    /// Returns whether exactly one report has been sent in this session.
     fn has_first(&self) -> bool {
         self.number == 1
     }
 
-    /// Of changes it counts only whether a scan that is under way may judge them.
+    /// Hashes only whether each change precedes the running scan, because the counter values do not affect
+    /// behavior.
     pub(in crate::chunkserver) fn fingerprint<H: Hasher>(&self, changes: &Changes, state: &mut H) {
         (self.number, &self.scan, &self.whole).hash(state);
         if let Some(scan) = &self.scan {
@@ -76,7 +77,7 @@ impl Reports {
         }
     }
 
-    /// Starts a scan, unless one is under way.
+    /// Starts a scan, unless one is running.
     pub(in crate::chunkserver) fn start_report(&mut self, cx: &mut Context, store: &mut Store) {
         if self.scan.is_some() {
             return;
@@ -199,7 +200,7 @@ impl Reports {
         self.on_reported(cx);
     }
 
-    /// Marks what is not as it should be.
+    /// Marks the replicas whose files are missing or have the wrong length as damaged.
     fn judge(&mut self, cx: &mut Context, store: &mut Store, mut scan: Scan) {
         let mut bad = Vec::new();
         for (chunk, r) in store.replicas.iter() {
@@ -208,11 +209,12 @@ impl Reports {
             if scan.unchanged.contains(&place) || scan.blind.contains(&r.volume) {
                 continue;
             }
-            // A file that is still written to changes without its directory, and nothing else looks at it.
+            // A file that is still being written changes without changing its directory, and nothing else
+            // checks it, so list the directory again next time.
             if changed || store.locks.is_locked(*chunk) || r.unsealed.is_some() {
                 scan.stamps.remove(&place);
             }
-            // The next report judges them.
+            // The next report checks this replica.
             if changed || store.locks.is_locked(*chunk) {
                 continue;
             }
@@ -239,7 +241,8 @@ impl Reports {
         whole.extend(scan.stamps.into_iter().filter(|((volume, _), _)| !scan.blind.contains(volume)));
     }
 
-    /// The master has been told all that is here. Its answer to this heartbeat says which run to write down.
+    /// Sends a heartbeat after the first block report of a session. The master's response names the run to
+    /// persist.
     fn on_reported(&mut self, cx: &mut Context) {
         if self.has_first() {
             cx.emit(Event::HeartbeatDue);

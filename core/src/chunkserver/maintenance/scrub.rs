@@ -1,4 +1,5 @@
-//! Scrubbing: every sealed replica is read again and again, slowly, volume by volume; and checks that the master orders.
+//! Scrubbing: each volume continuously verifies its sealed replicas at a limited rate. Also runs the
+//! verifications that the master orders.
 
 use alloc::collections::BTreeMap;
 use alloc::format;
@@ -20,7 +21,8 @@ use crate::message::ReplicaState;
 use crate::reached;
 use crate::time::{Span, Time};
 
-/// Each read costs the scrubber at least so many bytes of its budget, so that tiny chunks don't make it spin.
+/// The minimum cost of a read against the rate limit, in bytes, so that tiny chunks cannot make the scrubber
+/// spin.
 const READ_COST_MIN: u64 = 512 * 1024;
 /// Pause between two passes over a volume.
 const PASS_PAUSE: Span = Span::from_ms(10_000);
@@ -28,11 +30,11 @@ const PASS_PAUSE: Span = Span::from_ms(10_000);
 /// One volume's scrubber.
 #[derive(Clone, Debug, Default, Hash)]
 struct Scrubber {
-    /// The chunk that was looked at last.
+    /// The chunk that was visited last.
     cursor: ChunkId,
-    /// When the next read may start; `None` while one is under way.
+    /// When the next read may start. `None` while one is in flight.
     next: Option<Time>,
-    /// The chunk under way.
+    /// The chunk that is being verified.
     current: Option<ChunkId>,
 }
 
@@ -43,17 +45,17 @@ struct Check {
     volume: u16,
     offset: u64,
     table: Option<Arc<Vec<u32>>>,
-    /// The master waits for the outcome: unthrottled.
+    /// The master is waiting for the result, so the check is not throttled.
     ordered: bool,
 }
 
-/// All scrubbers, and the checks under way.
+/// All scrubbers and running checks.
 #[derive(Clone, Debug, Default)]
 pub(in crate::chunkserver) struct Scrubs {
     /// One for each volume.
     scrubbers: Vec<Scrubber>,
     checks: BTreeMap<ChunkId, Check>,
-    /// How much was read.
+    /// The number of bytes verified.
     bytes: u64,
 }
 
@@ -63,12 +65,12 @@ impl Scrubs {
         Scrubs { scrubbers, checks: BTreeMap::new(), bytes: 0 }
     }
 
-    /// When the next read may start.
+    /// Returns when the next read may start.
     pub(in crate::chunkserver) fn wake(&self) -> Option<Time> {
         self.scrubbers.iter().filter_map(|s| s.next).min()
     }
 
-    /// Checks under way.
+    /// Returns the number of running checks.
     pub(in crate::chunkserver) fn checks(&self) -> usize {
         self.checks.len()
     }
@@ -77,7 +79,7 @@ impl Scrubs {
         self.bytes
     }
 
-    /// A volume is ready to be scrubbed.
+    /// Starts scrubbing a volume after a random delay, if scrubbing is enabled.
     pub(in crate::chunkserver) fn start_scrubbing(&mut self, cx: &mut Context, volume: u16) {
         if cx.setup.config.scrub_bytes_per_second > 0 {
             let pause = Span::from_ms(cx.rng.between(1_000, 5_000));
@@ -85,7 +87,7 @@ impl Scrubs {
         }
     }
 
-    /// Whatever is due.
+    /// Advances the scrubbers that are due.
     pub(in crate::chunkserver) fn scrub_due(&mut self, cx: &mut Context, store: &mut Store) {
         for index in 0..cx.setup.volumes {
             let scrubber = &mut self.scrubbers[usize::from(index)];
@@ -98,12 +100,13 @@ impl Scrubs {
         }
     }
 
-    /// Scrubbers that wait for a check that is over: they would stand still for ever.
+    /// Returns the number of scrubbers that wait for a check that has ended. They would stall forever, so
+    /// this must be 0.
     pub(in crate::chunkserver) fn ended_scrubs(&self) -> usize {
         self.scrubbed().filter(|chunk| !self.checks.contains_key(chunk)).count()
     }
 
-    /// Chunks that scrubbers are looking at.
+    /// Returns the chunks that are being scrubbed.
     pub(in crate::chunkserver) fn scrubbed(&self) -> impl Iterator<Item = ChunkId> {
         self.scrubbers.iter().filter_map(|scrubber| scrubber.current)
     }
@@ -130,7 +133,8 @@ impl Scrubs {
             }
             Some((chunk, sealed)) => {
                 scrubber.cursor = chunk;
-                // Damaged ones too: what was a passing error of the disk may be sound, and it may be the last replica.
+                // Damaged sealed replicas are scrubbed too: the error may have been transient, and this may
+                // be the last replica.
                 if !sealed || self.checks.contains_key(&chunk) || store.locks.is_locked(chunk) {
                     scrubber.next = Some(now + Span::from_ms(1));
                 } else {
@@ -141,7 +145,7 @@ impl Scrubs {
         }
     }
 
-    /// [`crate::message::ToServer::Verify`].
+    /// Handles [`crate::message::ToServer::Verify`].
     pub(in crate::chunkserver) fn on_verify(
         &mut self,
         cx: &mut Context,
@@ -169,7 +173,7 @@ impl Scrubs {
         let Some(replica) = store.replicas.get(&chunk) else { return };
         let (generation, volume) = (replica.generation, replica.volume);
         let unsealed = replica.unsealed.is_some();
-        // What is in memory says nothing about the sidecar on the disk.
+        // Bypass the checksum cache for a sealed replica, so that the sidecar on disk is verified too.
         let table = if unsealed { store.table_of(chunk) } else { None };
         let known = table.is_some();
         self.checks.insert(chunk, Check { generation, volume, offset: 0, table, ordered });
@@ -188,7 +192,7 @@ impl Scrubs {
         let Some(replica) = store.replicas.get(&chunk).filter(same) else {
             return self.end_check(cx, store, chunk, None);
         };
-        // An empty chunk has a file too: it is looked at all the same.
+        // An empty chunk is read once too, to check that its file exists.
         if offset >= replica.length && offset > 0 {
             return self.end_check(cx, store, chunk, Some(Ok(())));
         }
@@ -263,7 +267,8 @@ impl Scrubs {
         }
     }
 
-    /// `None`: the replica changed meanwhile, which says nothing about it.
+    /// Ends a check. A `verdict` of `None` means that the replica changed during the check, which is then
+    /// inconclusive.
     fn end_check(
         &mut self,
         cx: &mut Context,
@@ -290,14 +295,14 @@ impl Scrubs {
     }
 }
 
-/// How much was read decides nothing.
+/// Omits the byte counter, which does not affect behavior.
 impl Hash for Scrubs {
     fn hash<H: Hasher>(&self, state: &mut H) {
         (&self.scrubbers, &self.checks).hash(state);
     }
 }
 
-/// A sidecar that could not be read when the process started may be readable now: it tells what the replica is.
+/// Fills in a replica's version, length and checksum from a sidecar that was unreadable at startup.
 fn learn_identity(cx: &Context, store: &mut Store, chunk: ChunkId, result: &DiskResult) {
     let Ok(DiskOk::Data(payload)) = result else { return };
     let Ok(sidecar) = Sidecar::decode(&payload.bytes) else { return };
@@ -307,7 +312,8 @@ fn learn_identity(cx: &Context, store: &mut Store, chunk: ChunkId, result: &Disk
         reached!("scrub.sidecar_readable_again");
         let sealed = sidecar.sealed;
         (replica.version, replica.length, replica.crc) = (sealed.version, sealed.length, sealed.crc);
-        // What the journal still tells of may be in the page cache only, or in the journal alone: then the next start writes it.
+        // A replica that still has journal records may be only in the page cache, or only in the journal,
+        // from which the next startup restores it.
         replica.unread = replica.logged.is_some() && sidecar.unsynced.is_some();
         replica.stored = if replica.unread { Stored::Inherited } else { stored };
         replica.logged = replica.logged.take().filter(|_| replica.unread);
@@ -315,7 +321,8 @@ fn learn_identity(cx: &Context, store: &mut Store, chunk: ChunkId, result: &Disk
     }
 }
 
-/// Every byte of a replica is good. Whether it was taken for damaged: a passing disk error.
+/// Handles a replica that verified in full. Returns true if it was marked as damaged by a transient error and
+/// is now reinstated.
 fn found_sound(cx: &mut Context, store: &mut Store, chunk: ChunkId) -> bool {
     let running = store.locks.is_locked(chunk);
     let Some(replica) = store.replicas.get_mut(&chunk).filter(|_| !running) else { return false };
@@ -323,11 +330,12 @@ fn found_sound(cx: &mut Context, store: &mut Store, chunk: ChunkId) -> bool {
         return false;
     }
     if !store.volumes[replica.volume].is_ready() {
-        // It went out of use while its bytes were read.
+        // The volume failed during the check.
         return false;
     }
     if replica.stored.is_at_risk() {
-        // A sync of it may have failed: the page cache is no witness of the disk. It is written again first.
+        // A sync may have failed, so reading the page cache proves nothing about the disk. Rewrite the data
+        // first.
         reached!("scrub.only_cached");
         store.flush_later(cx, chunk);
         return false;

@@ -23,7 +23,7 @@ use crate::time::{Span, Time};
 /// counted.
 const TOLD_MAX: u32 = 5;
 const ROUND: Span = Span::from_ms(60_000);
-/// Why a token is refused that is good on another connection.
+/// The reason for rejecting a private token on an unauthenticated connection.
 const IN_THE_CLEAR: &str = "a token that must not travel in the clear";
 
 /// Token keys, and the authentication state of connections.
@@ -68,7 +68,7 @@ impl Guard {
         core::mem::take(&mut self.leaving)
     }
 
-    /// A session ended; the next master may be of an earlier release.
+    /// Suspends rejection reports when a session ends, because the next master may be an older release.
     pub(super) fn session_lost(&mut self) {
         self.hears = false;
     }
@@ -77,8 +77,9 @@ impl Guard {
         [("keys", self.keys.len()), ("proven connections", self.proven.len())]
     }
 
-    /// [`crate::message::ToServer::Keys`]. As with leases, their time counts from when something was sent that the master has answered
-    /// since: no key is good for longer than the master thinks.
+    /// Handles [`crate::message::ToServer::Keys`]. As with leases, a key's lifetime is measured from the
+    /// sending of the last message that the master responded to, so no key stays valid longer than the master
+    /// assumes.
     pub(super) fn on_keys(&mut self, keys: Vec<TokenKey>, closed: bool, since: Time) {
         for TokenKey { number, secret, left_ms } in keys {
             let until = since + ms(left_ms);
@@ -88,7 +89,7 @@ impl Guard {
         (self.is_closed, self.hears) = (Some(closed), true);
     }
 
-    /// Whether so many bytes of a chunk may be read on this connection, from `offset` on.
+    /// Checks that this connection may read `length` bytes of the chunk at `offset`.
     pub(in crate::chunkserver) fn admit_reader(
         &mut self,
         cx: &mut Context,
@@ -100,7 +101,7 @@ impl Guard {
         if !self.asks_for_tokens(cx) {
             return Ok(());
         }
-        // Outside of its window a token is judged as one for the whole chunk, which it is not.
+        // For a read outside its byte range, the token is verified as a whole-chunk token, which fails.
         let window = window_around(token, (offset, length));
         let right = window
             .map_or_else(|| Right::read(chunk, version), |window| Right::read_within(chunk, version, window));
@@ -130,7 +131,7 @@ impl Guard {
         Ok(())
     }
 
-    /// Whether a chunk may be opened on this connection as this grant says.
+    /// Checks that this connection may open the chunk with this grant.
     pub(in crate::chunkserver) fn admit_writer(
         &mut self,
         cx: &mut Context,
@@ -146,7 +147,7 @@ impl Guard {
     }
 
     fn asks_for_tokens(&self, cx: &Context) -> bool {
-        // A member that has just started does not know yet whether its cluster is closed.
+        // A server with a certificate requires tokens until the master says whether the cluster is secure.
         let is_closed = self.is_closed.unwrap_or(cx.setup.certified.is_some());
         cx.setup.closed || is_closed
     }
@@ -173,17 +174,18 @@ impl Guard {
         reached!("guard.turned_away");
         self.tell_of(cx, Refusal { peer: from.to_string(), chunk, reason });
         if reason == IN_THE_CLEAR {
-            // Dialled before there was a token that says so: the next connection will be encrypted.
+            // The client connected before it had a private token. Its next connection will be encrypted.
             self.known.remove(from);
         }
         self.show_out(from);
-        // Clients of every release try other replicas then, and ask the master again.
+        // On `Busy`, clients of every release try other replicas and then query the master again.
         Err(ChunkError::Busy(format!(
             "{chunk} was asked for with {reason}; ask the master for its place again"
         )))
     }
 
-    /// Has a connection closed on which nobody has shown anything good: strangers must not keep places from members.
+    /// Schedules a connection for closing if it has neither authenticated nor presented a valid token.
+    /// Unauthenticated peers must not use up the connection limit.
     fn show_out(&mut self, from: &Peer) {
         if !self.proven.contains(from) && !self.known.contains(from) {
             self.leaving.push(from.clone());
@@ -216,7 +218,8 @@ impl Guard {
         Ok(())
     }
 
-    /// Tells the master at once, or, when it has heard of many, how many more there were.
+    /// Reports a rejection to the master at once, or only counts it if this interval's limit is reached or no
+    /// master can take the report.
     fn tell_of(&mut self, cx: &mut Context, refusal: Refusal) {
         let others = self.untold.take().map_or(0, |(_, others)| others);
         let (began, told) = self.round;
@@ -230,7 +233,7 @@ impl Guard {
         cx.tell_master(FromServer::TurnedAway { peer, chunk, reason: reason.into(), others });
     }
 
-    /// Forgets keys that have run out, and tells the master of refusals that had to wait.
+    /// Removes expired keys and reports deferred rejections to the master.
     pub(in crate::chunkserver) fn tend_guard(&mut self, cx: &mut Context) {
         let now = cx.now;
         self.keys.retain(|_, (_, until)| now < *until);

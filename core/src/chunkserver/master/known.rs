@@ -70,7 +70,7 @@ pub(crate) fn decode(bytes: &[u8]) -> Option<(u64, Vec<Address>)> {
 }
 
 impl Known {
-    /// Takes what a volume says after a start.
+    /// Loads the file found on a volume at startup, if it is the newest so far.
     pub(super) fn found_masters(&mut self, list: &mut Masters, bytes: &[u8]) {
         let Some((number, masters)) = decode(bytes).filter(|(number, _)| *number > self.number) else {
             return;
@@ -80,7 +80,7 @@ impl Known {
         list.learn(masters);
     }
 
-    /// The master that is obeyed told where all of them are.
+    /// Handles the list of masters from the leader, and persists it if it has changed.
     pub(super) fn on_masters_told(
         &mut self,
         cx: &mut Context,
@@ -102,7 +102,7 @@ impl Known {
         self.write_masters(cx);
     }
 
-    /// Begins with the next volume. One that fails leaves it to the others.
+    /// Starts writing the file to the next volume. A volume that fails is skipped.
     fn write_masters(&mut self, cx: &mut Context) {
         let Some(volume) = self.left.pop() else { return };
         let bytes = encode(self.number, &self.written);
@@ -114,7 +114,7 @@ impl Known {
         self.masters_step(cx, None);
     }
 
-    /// Steps of writing them down.
+    /// Runs the next step of writing the file.
     pub(super) fn masters_step(&mut self, cx: &mut Context, result: Option<DiskResult>) {
         let Some(script) = &mut self.writing else { return };
         let failed = result.is_some_and(|result| script.check(&result).is_err());

@@ -69,18 +69,18 @@ impl Obeyed {
         }
     }
 
-    /// What is durable of it: nothing, once its volume is lost.
+    /// Returns the durably recorded position, or `None` if its volume has failed.
     fn written_position(&self, volumes: &Volumes) -> Option<LogPosition> {
         let written = self.written.filter(|written| volumes[written.volume].serves())?;
         Some(written.position)
     }
 
-    /// The run that a disk durably names as the one obeyed last.
+    /// Returns the run that is durably recorded as that of the last known leader.
     pub(super) fn written_run(&self, volumes: &Volumes) -> Option<u64> {
         self.written_position(volumes).map(|position| position.run)
     }
 
-    /// The master that gives orders told how far its log is.
+    /// Handles a log position that the leader reported.
     pub(super) fn on_position(
         &mut self,
         cx: &mut Context,
@@ -114,7 +114,7 @@ impl Obeyed {
         let lineage = self.lineage.unwrap_or(Lineage { accepted: None, changed: UnixMs(0) });
         script.replace(volume, (FILE_NEW, FILE), encode(position, Some(lineage)));
         if is_new_run {
-            // Until the last step is done, the disk may name either.
+            // Until the last step completes, the disk may hold either run.
             self.written = None;
         }
         self.next_write = cx.now + EVERY;
@@ -122,7 +122,8 @@ impl Obeyed {
         self.position_step(cx, None);
     }
 
-    /// Steps of writing the position. If one fails, what the master says next is written to the next volume.
+    /// Runs the next step of writing the position. After a failure, the next reported position goes to the
+    /// next volume.
     pub(super) fn position_step(&mut self, cx: &mut Context, result: Option<DiskResult>) {
         let Some((script, written)) = &mut self.writing else { return };
         let written = *written;
@@ -139,7 +140,7 @@ impl Obeyed {
         if is_new_run {
             confirm_run(cx);
         }
-        // Meanwhile another master may have begun to lead.
+        // Another master may have become leader in the meantime.
         cx.emit(Event::PositionWritten);
     }
 }
@@ -175,7 +176,7 @@ pub(crate) fn decode(bytes: &[u8]) -> Option<(LogPosition, Option<Lineage>)> {
     Some((LogPosition { run: number(12), began: UnixMs(number(20)), index: number(28) }, lineage))
 }
 
-/// The run that this server obeys is written down: whoever leads in it may wait for that.
+/// Reports at once that the leader's run is persisted, because the leader may be waiting for that.
 fn confirm_run(cx: &mut Context) {
     if cx.session_id().is_some() {
         cx.emit(Event::HeartbeatDue);
@@ -223,7 +224,11 @@ mod tests {
             let mut obeyed = Obeyed::default();
             order.into_iter().for_each(|position| obeyed.found(&encode(position, None)));
             obeyed.found(b"something else");
-            assert_eq!(obeyed.position(), Some(young), "the most recent run wins, although a restored log may be shorter");
+            assert_eq!(
+                obeyed.position(),
+                Some(young),
+                "the most recent run wins, although a restored log may be shorter"
+            );
         }
     }
 }

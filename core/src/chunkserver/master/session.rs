@@ -79,7 +79,7 @@ impl Scout {
 pub(in crate::chunkserver) struct Session {
     phase: Phase,
     masters: Masters,
-    /// Which of them; `None` before the first is asked.
+    /// The current master. `None` before the first registration.
     master: Option<Address>,
     scout: Option<Scout>,
     heartbeat: Span,
@@ -141,7 +141,7 @@ impl Session {
         self.pacing.synced(volume, took);
     }
 
-    /// When something is due.
+    /// Returns when the next session timer fires.
     fn wake(&self, timeout: Span, quiet: Span) -> Option<Time> {
         let due = match self.phase {
             Phase::Closed => None,
@@ -152,7 +152,7 @@ impl Session {
         due.into_iter().chain(self.next_scout(quiet)).min()
     }
 
-    /// When the latest message was sent that the master has answered.
+    /// Returns the send time of the latest message that the master responded to.
     fn session_answered(&self) -> Time {
         self.answered
     }
@@ -174,7 +174,7 @@ impl Session {
 
     /// Restores what a file on a volume records about the masters.
     pub(in crate::chunkserver) fn restore(&mut self, bytes: &[u8]) {
-        // Each knows its own by how they begin.
+        // Each decoder recognizes its own file by the magic.
         self.obeyed.found(bytes);
         self.known.found_masters(&mut self.masters, bytes);
     }
@@ -194,7 +194,7 @@ impl Session {
         self.obeyed.write_position(cx, &store.volumes);
     }
 
-    /// Recovery is done: start to talk.
+    /// Starts registering with a master. Called when recovery has finished.
     pub(in crate::chunkserver) fn open_session(
         &mut self,
         cx: &mut Context,
@@ -237,7 +237,7 @@ impl Session {
     fn register(&mut self, cx: &mut Context, store: &Store) {
         let Some(Peer::Dial(master)) = self.master_peer() else { return };
         self.set_phase(cx, Phase::Asked(cx.now));
-        // It stays this one, whatever is learned of others.
+        // Pin the choice, so that it does not change when the list of masters does.
         self.master = Some(master.clone());
         self.register_with(cx, store, Peer::Dial(master), 0);
     }
@@ -274,7 +274,7 @@ impl Session {
         }
     }
 
-    /// Asks the next one of the other masters, if this one has been silent for long enough.
+    /// Tries to register with the next master if the current one has been silent for long enough.
     pub(in crate::chunkserver) fn ask_another(&mut self, cx: &mut Context, store: &Store, guard: &mut Guard) {
         let now = cx.now;
         if self.next_scout(patience(cx, QUIET)).is_none_or(|at| now < at) {
@@ -300,7 +300,7 @@ impl Session {
         }
     }
 
-    /// Another master does not lead, or does not want this server.
+    /// Handles a candidate master that is not the leader or rejects this server.
     fn on_scout_refused(&mut self, cx: &Context) {
         let next_turn = cx.now + patience(cx, TURN);
         if let Some(scout) = &mut self.scout {
@@ -308,7 +308,7 @@ impl Session {
         }
     }
 
-    /// Another master is the one to talk with from now on.
+    /// Makes the candidate the current master.
     fn turn_to_scout(&mut self, cx: &mut Context, guard: &mut Guard) {
         let Some(Scout { master, asked: Some(asked), .. }) = self.scout.take() else { return };
         self.master = Some(master);
@@ -317,7 +317,7 @@ impl Session {
         guard.session_lost();
     }
 
-    /// Gives the connection up and tries the next master after a pause.
+    /// Closes the connection and tries the next master after a delay.
     fn hang_up(&mut self, cx: &mut Context, guard: &mut Guard) {
         if let Some(peer) = self.master_peer() {
             close_master(cx, guard, peer);
@@ -333,13 +333,14 @@ impl Session {
             return self.turn_to_scout(cx, guard);
         }
         self.scout = None;
-        // One of the others may lead: the pause is for a whole round. At first it is short, for a new leader is there soon.
+        // Another master may be the leader, so the delay is divided among all of them. It is shorter at
+        // first, because an election is quick.
         let others = self.masters.len().saturating_sub(1) as u64;
         let hurries = others > 0 && cx.now < self.answered + patience(cx, HURRY);
         let round = ms(cx.setup.config.reconnect_ms).0 / if hurries { 2 } else { 1 };
         let pause = Span(round / (others + 1));
         let jitter = Span(cx.rng.below(pause.0 / 2 + 1));
-        // The lease stays: it was given by time, and a master that went away keeps its word.
+        // Keep the lease: it is time-based, and stays valid although the master is gone.
         self.set_phase(cx, Phase::Idle(cx.now + pause + jitter));
         if let Some(Peer::Dial(left)) = self.master_peer() {
             self.master = self.masters.after(&left).cloned();
@@ -363,7 +364,7 @@ impl Session {
         }
     }
 
-    /// Dispatches what the master says. Others have no say.
+    /// Dispatches a message from the master. Messages from other peers are ignored.
     pub(in crate::chunkserver) fn on_to_server(
         &mut self,
         cx: &mut Context,
@@ -375,7 +376,7 @@ impl Session {
         if self.scout.as_ref().is_some_and(|scout| scout.is_at(from)) {
             let ours = |cluster: ClusterId| cx.cluster.0 == 0 || cx.cluster == cluster;
             if !matches!(message, ToServer::Registered { cluster, .. } if ours(cluster)) {
-                // Whatever is wrong between the two: the present master may yet answer.
+                // Whatever the candidate's objection, the current master may still respond.
                 close_master(cx, guard, from.clone());
                 return self.on_scout_refused(cx);
             }
@@ -413,7 +414,8 @@ impl Session {
         }
     }
 
-    /// A master wants this server to end. One of several may stand on the directory of another cluster: then the others are asked first.
+    /// Handles a master's permanent rejection by exiting. One of several masters may be running on another
+    /// cluster's directory, so the others are tried first.
     fn on_refused(&mut self, cx: &mut Context, guard: &mut Guard, from: &Peer, reason: String) {
         self.refusals += 1;
         let has_others = self.masters.len() > 1 && self.refusals < MOST_REFUSALS;
@@ -423,7 +425,8 @@ impl Session {
         cx.out.halt(format!("the master at {from} refused this chunkserver: {reason}"), true);
     }
 
-    /// Nothing is done for this master, and all is kept: it, or another one, may take this server later.
+    /// Handles a declined registration. The chunkserver takes no orders from this master and keeps all data,
+    /// since this master or another one may accept it later.
     fn on_declined(&mut self, cx: &mut Context, guard: &mut Guard, from: &Peer, reason: String) {
         if !matches!(self.phase, Phase::Asked(_)) {
             return;
@@ -450,8 +453,9 @@ impl Session {
                 self.sequence = 0;
                 asked
             }
-            // It was asked twice, and the answers took so long that the first one came after the second question: the later session counts. Its
-            // heartbeats are counted on, since answers to the earlier ones are still to come.
+            // The registration was repeated before the first response arrived, so the later session wins.
+            // Heartbeat numbering continues, because acknowledgements of earlier heartbeats are still to
+            // come.
             Phase::Open(earlier) if session > earlier && cluster == cx.cluster => {
                 reached!("session.registered_twice");
                 self.answered
@@ -507,7 +511,7 @@ impl Session {
         cx.tell_master(FromServer::Heartbeat { sequence, acked, volumes, load, traffic, written, pace });
         let least = Span(self.heartbeat.0 / 1_000 * LEAST_SYNC);
         if let Some(volume) = self.pacing.untried(least).filter(|volume| store.volumes[*volume].is_ready()) {
-            // No chunk has this number.
+            // Measure the volume's sync time with a no-op record. No chunk has id 0.
             store.log(cx, volume, alloc::vec![Record::Forget { chunk: ChunkId(0) }], Waiter::Nobody, true);
         }
     }
@@ -531,7 +535,7 @@ fn until_next(heartbeat: Span, number: u64) -> Span {
     Span(longest - longest / 100 * (number * 7 % 25))
 }
 
-/// Hundredths of `reconnect_ms`.
+/// Returns the given percentage of `reconnect_ms`.
 fn patience(cx: &Context, hundredths: u64) -> Span {
     Span(ms(cx.setup.config.reconnect_ms).0 / 100 * hundredths)
 }

@@ -59,10 +59,11 @@ impl Work for Completing {
                         reached!("complete.write_failed");
                         pull.give_up();
                         if error == DiskError::NotFound {
-                            // A new file would have a hole where the promised prefix was.
+                            // A new file would have a hole in place of the acknowledged prefix.
                             env.store.mark_damaged(env.cx, self.job.chunk, "its file is gone");
                         } else {
-                            // Only bytes beyond the promised prefix were touched: the shorter vote still holds.
+                            // Only bytes beyond the acknowledged prefix were touched, so the shorter vote is
+                            // still valid.
                             self.job.note_job_error(env, "can't be completed", &error);
                         }
                     }
@@ -153,7 +154,7 @@ impl Completing {
         if replica.length == 0 {
             job.empty_file(env, true);
         }
-        // The journal is told a length that counts on the file alone.
+        // The new length will be journaled without data, so the file must hold all of it durably.
         job.write_back_alone(env);
         let mut completion =
             Completing { job, granted, length, crc, sources, marks, phase: Phase::Preparing };
@@ -185,7 +186,7 @@ impl Completing {
         }
     }
 
-    /// Everything has arrived: compares it with what was voted for.
+    /// Verifies the fetched data against the voted checksum, and then syncs it.
     fn complete_pulled(&mut self, env: &mut JobContext, table: Vec<u32>) -> Option<Waits> {
         let (chunk, volume) = (self.job.chunk, self.job.volume);
         if whole_crc(&table, self.length) != Some(self.crc) {
@@ -199,7 +200,7 @@ impl Completing {
     fn log_completed(&mut self, env: &mut JobContext, table: Vec<u32>) -> Option<Waits> {
         let Granted { chunk, version, .. } = self.granted;
         let marks = core::mem::take(&mut self.marks);
-        // Reads that began before would be measured by the new length.
+        // Invalidate in-flight reads, which would otherwise be verified against the new length.
         env.store.renew(chunk);
         let replica = env.store.replicas.get_mut(&chunk)?;
         let volume = replica.volume;
@@ -218,7 +219,8 @@ impl Completing {
     }
 }
 
-/// A member that voted "absent" becomes an empty, fenced replica, so that it can hold what the others have.
+/// Creates an empty, fenced replica on a server that voted "absent", so that it can be completed from the
+/// others.
 fn adopt_absent(env: &mut JobContext, chunk: ChunkId, version: ChunkVersion, volume: u16, capacity: u64) {
     let now = env.store.volumes.incarnation(env.cx, volume);
     let member = Member {

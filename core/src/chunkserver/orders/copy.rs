@@ -139,7 +139,7 @@ impl Work for Copying {
     fn is_forgotten(&self, is_unsealed: bool) -> bool {
         match self.phase {
             Phase::Releasing | Phase::Clearing | Phase::Forgetting => is_unsealed,
-            // A good one that is moved is what it was until then.
+            // An intact replica that is being moved stays valid until the move completes.
             Phase::Finishing => !self.keeps_old,
             _ => false,
         }
@@ -164,7 +164,7 @@ impl Copying {
             .get(&sealed.chunk)
             .map(|replica| env.store.volumes[replica.volume].identity().volume);
         if env.store.replicas.has_good(&sealed) && (!moves || here == Some(volume)) {
-            // On which volume, the master may not know.
+            // The master may not know which volume holds it.
             reached!("copy.here_already");
             env.store.tell_changed(env.cx, sealed.chunk);
             copy_done(env, &sealed, None);
@@ -178,7 +178,7 @@ impl Copying {
             return None;
         }
         if env.quarantine.is_losing(sealed.chunk) {
-            // It may be where the copy is to go, and must not be moved away with it.
+            // The duplicate may be on the target volume, and the new copy must not be quarantined with it.
             reached!("copy.refused");
             copy_done(env, &sealed, Some("another replica that was here is still being put aside".into()));
             return None;
@@ -222,8 +222,10 @@ impl Copying {
                 Phase::Preparing => self.pull_copy(env),
                 Phase::Syncing => self.next_read_back(env, 0),
                 Phase::Describing => self.copy_is_whole(env),
-                // Earlier, a crash would bring back a damaged replica as a sound one; later, the note of damage would condemn
-                // the new one. A note may be there even if no replica is: a sealed one's drop does not wait for the journal.
+                // The journal must forget the chunk exactly here. Any earlier, a crash would bring back a
+                // damaged replica as an intact one. Any later, the damage record would apply to the new
+                // replica. Such a record may exist without a replica, because dropping a sealed replica does
+                // not wait for the journal.
                 Phase::Clearing => {
                     self.phase = Phase::Forgetting;
                     self.job.forget_first(env, self.job.volume)
@@ -265,7 +267,7 @@ impl Copying {
         }
     }
 
-    /// Everything has arrived and is written.
+    /// Verifies the received data against the sealed checksum, and then syncs it.
     fn copy_pulled(&mut self, env: &mut JobContext) -> Option<Waits> {
         let sealed = self.sealed;
         if whole_crc(&self.table, sealed.length) != Some(sealed.crc) {
@@ -316,7 +318,8 @@ impl Copying {
         self.copy_script(env, None)
     }
 
-    /// The copy is complete in staging: an old replica's operations have to end before its names are taken.
+    /// Continues once the copy is complete in staging. An old replica's disk operations must finish before
+    /// its files are replaced.
     fn copy_is_whole(&mut self, env: &mut JobContext) -> Option<Waits> {
         let chunk = self.job.chunk;
         env.store.volumes.spend(self.job.volume, self.sealed.length);
@@ -325,7 +328,8 @@ impl Copying {
             && env.store.replicas.has_good(&self.sealed)
             && env.store.replicas.get(&chunk).is_some_and(is_elsewhere)
         {
-            // Names on another volume are in nobody's way: until the new ones are durable, the old replica stays what it is.
+            // The new files go to another volume, so the old replica can stay in service until they are
+            // durable.
             reached!("copy.moves");
             self.keeps_old = true;
             return self.name_copy(env);
@@ -340,14 +344,15 @@ impl Copying {
 
     fn adopt_copy(&mut self, env: &mut JobContext) -> Option<Waits> {
         let old = env.store.replicas.get_mut(&self.job.chunk).map(|replica| {
-            // Reads of the old files that are still under way must not be taken for the new ones.
+            // In-flight reads of the old files must not be mistaken for reads of the new ones.
             replica.state = ReplicaState::Damaged;
             (replica.volume, replica.unsealed.is_some())
         });
         if let Some((old, true)) = old
             && env.store.volumes[old].is_ready()
         {
-            // A promise that came back without its file would be taken for damage. A file without its promise is put aside.
+            // Forget first: recovery treats an acknowledged length without a file as damage, but simply
+            // quarantines a file without journal records.
             self.phase = Phase::Releasing;
             return self.job.forget_first(env, old);
         }
@@ -387,7 +392,7 @@ impl Copying {
         let old = env.store.replicas.get(&chunk).map(|r| r.volume).filter(|old| *old != volume);
         if let Some(old) = old.filter(|old| env.store.volumes[*old].is_ready()) {
             match self.keeps_old {
-                // As of two that a start finds, one stays.
+                // Treat the old replica like a duplicate found at startup.
                 true => env.quarantine.quarantine_duplicate(env.cx, env.store, chunk, old, false, false),
                 false => env.store.forget_in_journal(env.cx, old, chunk),
             }
@@ -407,7 +412,8 @@ impl Copying {
         None
     }
 
-    /// The job ends only when staging is clean: the chunk's next order may use the same names.
+    /// Reports a failed copy. The job ends only after staging is cleaned up, because the chunk's next order
+    /// may use the same file names.
     fn copy_failed(&mut self, env: &mut JobContext, error: String) -> Option<Waits> {
         let Job { chunk, volume, .. } = self.job;
         env.cx.out.note(Level::Warn, format!("{chunk} could not be copied: {error}"));
@@ -428,7 +434,7 @@ impl Copying {
 fn volume_for_copy(env: &JobContext, wanted: VolumeId, length: u64) -> Option<u16> {
     let fits = |index: &u16| env.store.volumes[*index].accepts() && env.store.room(env.cx, *index) > length;
     let wanted = env.store.volumes.volume_index(wanted).filter(fits);
-    // What was to be on a disk is of no use in memory.
+    // Prefer disks: a memory volume is no substitute for the requested one.
     let rank = |index: &u16| (!env.cx.is_memory(*index), env.store.room(env.cx, *index));
     wanted.or_else(|| (0..env.cx.setup.volumes).filter(fits).max_by_key(rank))
 }

@@ -10,7 +10,7 @@ use crate::machine::Level;
 use crate::message::{DropReason, FromServer};
 use crate::reached;
 
-/// A replica on its way to the quarantine.
+/// A job that moves a replica to the quarantine.
 #[derive(Clone, Debug, Hash)]
 pub(super) struct Dropping {
     pub(super) job: Job,
@@ -22,11 +22,11 @@ pub(super) struct Dropping {
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 enum Phase {
-    /// Operations of the chunk's stream have to end first.
+    /// Waiting for the stream's in-flight disk operations.
     Quieting,
-    /// An unsealed replica is being forgotten by the journal.
+    /// Waiting for the journal to forget an unsealed replica.
     Forgetting,
-    /// The files are being moved.
+    /// Moving the files.
     Finishing,
 }
 
@@ -70,7 +70,8 @@ impl Dropping {
     ) -> Option<Dropping> {
         let chunk = job.chunk;
         if reason == DropReason::Unknown {
-            // Only masters of earlier releases say so, also when it is they who are wrong.
+            // Only masters of earlier releases send this reason, and they do so even when it is their own log
+            // that is wrong.
             return drop_done(env, chunk, version, false);
         }
         let Some(replica) = env.store.replicas.get(&chunk) else {
@@ -78,7 +79,7 @@ impl Dropping {
             return drop_done(env, chunk, version, true);
         };
         job.volume = replica.volume;
-        // Rule 14: the order was given for a replica that it names; what is here may have advanced since.
+        // Rule 14: the order names a version and a volume, and the replica may have advanced since.
         let here = &env.store.volumes[job.volume];
         let other = here.identity().volume != volume || replica.version > version;
         if !here.is_ready() || other {
@@ -101,7 +102,7 @@ impl Dropping {
         env.store.renew(chunk);
         self.job.script = quarantine_steps(env.cx, env.store, chunk, volume, false);
         if env.store.replicas.get(&chunk).is_some_and(|replica| replica.unsealed.is_some()) {
-            // A promise that came back without its file would be taken for damage.
+            // Forget first: recovery treats an acknowledged length without a file as damage.
             self.phase = Phase::Forgetting;
             return self.job.forget_first(env, volume);
         }
@@ -137,7 +138,7 @@ impl Dropping {
     }
 }
 
-/// Answers the master. Always ends the job.
+/// Responds to the master and ends the job.
 fn drop_done<T>(env: &mut JobContext, chunk: ChunkId, version: ChunkVersion, dropped: bool) -> Option<T> {
     env.cx.tell_master(FromServer::DropDone { chunk, version, dropped });
     None

@@ -116,8 +116,9 @@ impl Fencing {
         Some(fence)
     }
 
-    /// A member that lacks something of what is committed takes it, as long as it comes, before it votes. The fence takes effect later then, as
-    /// if the order had been under way for so long. A vote before that would cut it short, and all of it would have to be copied anew.
+    /// Lets a lagging replica receive the remaining committed data before it is fenced. This is equivalent to
+    /// the order arriving later. An earlier vote would leave the replica short, and the whole chunk would
+    /// have to be copied.
     fn follow(&mut self, env: &mut JobContext) -> Option<Waits> {
         let Granted { chunk, version, .. } = self.granted;
         if let Some(replica) = env.store.replicas.get_mut(&chunk).filter(|replica| replica.version == version)
@@ -187,7 +188,7 @@ impl Fencing {
 }
 
 impl Granted {
-    /// A vote that needs no work.
+    /// Returns the vote if it is already determined without any disk operation.
     pub(super) fn foregone_vote(self, env: &JobContext, volume: u16) -> Option<Vote> {
         let Granted { chunk, version, .. } = self;
         let replica = env.store.replicas.get(&chunk)?;
@@ -209,7 +210,7 @@ impl Granted {
         None
     }
 
-    /// Votes with the promised prefix.
+    /// Votes with the acknowledged prefix.
     pub(super) fn vote_as_it_is<T>(self, env: &mut JobContext, volume: u16) -> Option<T> {
         if let Some(vote) = self.foregone_vote(env, volume) {
             return self.vote(env, vote);
@@ -235,7 +236,7 @@ impl Granted {
     }
 }
 
-/// The volume on which what was granted to `incarnation` still stands.
+/// Returns the index of the volume if `incarnation` is still valid for it.
 fn standing_volume(env: &JobContext, incarnation: Incarnation, durability: Durability) -> Option<u16> {
     let volume = env.store.volumes.volume_index(incarnation.volume)?;
     incarnation.stands(durability, env.store.volumes.incarnation(env.cx, volume)).then_some(volume)

@@ -38,11 +38,11 @@ use crate::payload::MAX_PAYLOAD;
 use crate::reached;
 use crate::time::Span;
 
-/// When a chunk is looked at again whose flush was put off.
+/// The delay before a postponed flush is retried.
 const AGAIN: Span = Span::from_ms(1_000);
 const AGAIN_IF_DAMAGED: Span = Span::from_ms(10_000);
 
-/// A sealed replica that is being made durable.
+/// A job that makes a sealed replica durable.
 #[derive(Clone, Debug, Hash)]
 pub(super) struct Flushing {
     pub(super) job: Job,
@@ -97,7 +97,7 @@ impl Work for Flushing {
 }
 
 impl Jobs {
-    /// Whatever is due.
+    /// Starts the flushes that are due.
     pub(in crate::chunkserver) fn flush_due(
         &mut self,
         cx: &mut Context,
@@ -125,7 +125,7 @@ impl Jobs {
     ) {
         let replica = store.replicas.get(&chunk).filter(|r| r.volume == index && r.stored.is_flushed_alone());
         let Some(replica) = replica.filter(|r| r.unsealed.is_none()) else {
-            // It was dropped or replaced meanwhile.
+            // The replica was dropped or replaced in the meantime.
             return store.flushers[index].end(None);
         };
         if store.locks.is_locked(chunk) {
@@ -173,7 +173,8 @@ impl Flushing {
         self.flush_sync(env)
     }
 
-    /// Reads the next piece of a doubtful replica; behind the last one everything is synced.
+    /// Reads the next piece of a replica that must be rewritten. After the last piece, truncates and syncs
+    /// the file.
     fn flush_read_again(&mut self, env: &mut JobContext, offset: u64) -> Option<Waits> {
         let Job { chunk, volume, .. } = self.job;
         let length = env.store.replicas.get(&chunk)?.length;
@@ -186,7 +187,7 @@ impl Flushing {
         if self.verified {
             return self.flush_sync(env);
         }
-        // A cut may be lost like any other change.
+        // The truncation may have been lost like any other write.
         self.verified = true;
         self.phase = Phase::WritingAgain { offset };
         self.job.job_disk(env, DiskRequest::Truncate { path, length })
@@ -200,7 +201,7 @@ impl Flushing {
         };
         let expected = u64::from(FILE_PIECE).min(env.store.replicas.get(&chunk)?.length - offset);
         if first_bad_block(&payload, expected, &self.table).is_some() {
-            // It was taken for damaged, and is; or nobody knew.
+            // The replica is corrupt, whether or not it was marked as damaged before.
             env.store.mark_damaged(
                 env.cx,
                 chunk,
@@ -252,7 +253,7 @@ impl Flushing {
                     );
                 }
                 env.cx.counters.flushed += 1;
-                // Some file systems leave a name that is being replaced out of their lists.
+                // Some file systems omit a name from a directory listing while it is being replaced.
                 env.store.changes.touch(chunk);
                 if self.verified && damaged {
                     reached!("flush.written_again");
@@ -266,17 +267,17 @@ impl Flushing {
     }
 }
 
-/// Bytes that were synced stay so: only the rest is done again.
+/// Postpones a flush after a disk error. Data that was synced stays durable.
 fn flush_put_off(env: &mut JobContext, job: &Job, why: &str) -> Option<Waits> {
     reached!("flush.put_off");
     env.cx.out.note(Level::Warn, format!("{} can't be made durable yet: {why}", job.chunk));
     end_flush(env, job, true)
 }
 
-/// Always ends the job.
+/// Ends the job, and queues a retry if `again` is set.
 fn end_flush(env: &mut JobContext, job: &Job, again: bool) -> Option<Waits> {
     let sealed = env.store.replicas.get(&job.chunk).is_some_and(|r| r.state == ReplicaState::Sealed);
-    // One that was found damaged can only count again once it is durable.
+    // A damaged replica is retried too, because it can return to service only once it is durable.
     let again = again.then_some(env.cx.now + if sealed { AGAIN } else { AGAIN_IF_DAMAGED });
     env.store.flushers[job.volume].end(again);
     None

@@ -31,20 +31,20 @@ use crate::message::ToServer;
 use crate::reached;
 use crate::time::Time;
 
-/// What all kinds of jobs have.
+/// The state common to all kinds of jobs.
 #[derive(Clone, Debug, Hash)]
 pub(super) struct Job {
     pub(super) id: u64,
     pub(super) chunk: ChunkId,
-    /// Looked at again when the volume fails; the same order is not taken twice.
+    /// Kept to restart the job if the volume fails, and to ignore duplicates of the order.
     pub(super) order: ToServer,
-    /// The volume that it works on.
+    /// The index of the volume that the job works on.
     pub(super) volume: u16,
     pub(super) script: Script,
 }
 
 impl Job {
-    /// For the journal: the job goes on when it has what was logged.
+    /// Returns a journal waiter that resumes this job.
     pub(super) fn waiter(&self) -> Waiter {
         Waiter::Job { chunk: self.chunk, job: self.id }
     }
@@ -55,14 +55,16 @@ impl Job {
         Some(Waits)
     }
 
-    /// Goes on with the script. `Ok(true)` at its end.
+    /// Checks `result` and starts the next step of the job's script. Returns `Ok(true)` when the script is
+    /// finished.
     pub(super) fn run_script(
         &mut self,
         env: &mut JobContext,
         result: Option<DiskResult>,
     ) -> Result<bool, DiskError> {
         if let Some(Err(error)) = result.map(|result| self.script.check(&result)) {
-            // What a failed sync was about may be marked as clean, so that no later one writes it: the journal must keep it.
+            // A failed sync may leave pages marked clean, so that no later sync writes them. The journal must
+            // keep the data.
             env.store.doubt(env.cx, self.volume, self.chunk, &alloc::format!("{error}"));
             return Err(error);
         }
@@ -72,18 +74,19 @@ impl Job {
         Ok(false)
     }
 
-    /// A disk failed a job in a way that has no other answer.
+    /// Logs a job's disk error that is not reported in any other way.
     pub(super) fn note_job_error(&self, env: &mut JobContext, what: &str, error: &DiskError) {
         env.cx.out.note(Level::Warn, alloc::format!("{}: {what}: {error}", self.chunk));
     }
 
-    /// The job goes on when a volume's journal has durably forgotten its chunk.
+    /// Logs that a volume's journal forgets the job's chunk, and resumes the job once that is durable.
     pub(super) fn forget_first(&self, env: &mut JobContext, volume: u16) -> Option<Waits> {
         env.store.log(env.cx, volume, alloc::vec![Record::Forget { chunk: self.chunk }], self.waiter(), true);
         Some(Waits)
     }
 
-    /// Adds the steps that make durable in the file what is written and not promised yet. False if there is nothing.
+    /// Adds the steps that make written but unacknowledged data durable in the chunk file. Returns false if
+    /// none are needed.
     pub(super) fn secure_written(&mut self, env: &mut JobContext) -> bool {
         let (chunk, cluster) = (self.chunk, env.cx.cluster);
         let Some(replica) = env.store.replicas.get_mut(&chunk) else { return false };
@@ -101,7 +104,7 @@ impl Job {
         true
     }
 
-    /// Adds the steps that make an empty chunk file.
+    /// Adds the steps that create an empty chunk file.
     pub(super) fn empty_file(&mut self, env: &JobContext, sync: bool) {
         let Job { chunk, volume, ref mut script, .. } = *self;
         script.step(DiskRequest::MakeDir(names::dir(volume, chunk)));
@@ -109,12 +112,12 @@ impl Job {
         let path = names::data(volume, env.cx.cluster, chunk);
         script.step(DiskRequest::Write { path, offset: 0, data: Vec::new(), create: true });
         if sync {
-            // A sidecar without its file would be damage.
+            // Recovery would treat a sidecar without its data file as damage.
             script.step(DiskRequest::SyncDir(names::dir(volume, chunk)));
         }
     }
 
-    /// Adds the steps that put into the file, and on the disk, what only the journal has of an unsealed replica.
+    /// Adds the steps that write an unsealed replica's journaled data to its chunk file and sync it.
     pub(super) fn write_back_alone(&mut self, env: &JobContext) {
         let Job { chunk, volume, ref mut script, .. } = *self;
         let logged = env.store.replicas.get(&chunk).and_then(|replica| replica.logged.as_deref());
@@ -150,12 +153,12 @@ pub(in crate::chunkserver) enum JobEvent {
     Pull,
 }
 
-/// The job has started something and goes on when that has happened. Steps return `None` where the job ends.
+/// Signals that a job is waiting for an event. A step returns `None` instead when the job ends.
 pub(super) struct Waits;
 
-/// What a kind of job does, and what it tells others about itself.
+/// The behavior of one kind of job.
 pub(super) trait Work {
-    /// Takes the next step.
+    /// Runs the next step.
     fn on_event(&mut self, env: &mut JobContext, event: JobEvent) -> Option<Waits>;
 
     /// Returns whether the job is waiting for the chunk's stream to become idle.
@@ -188,7 +191,7 @@ pub(super) trait Work {
         false
     }
 
-    /// Whether the journal has nothing to say about the replica any more, or is about to forget it.
+    /// Returns whether the journal has forgotten the replica or is about to.
     fn is_forgotten(&self, _is_unsealed: bool) -> bool {
         false
     }

@@ -32,21 +32,22 @@ use crate::id::ChunkId;
 use crate::message::{FromServer, ToServer};
 use crate::time::Time;
 
-/// Orders that wait behind one chunk's job; more are dropped, the master repeats what it still wants.
+/// The maximum number of queued orders per chunk. Further orders are dropped, and the master repeats those
+/// that it still needs.
 const WAITING_MAX: usize = 16;
 
-/// All jobs.
+/// The running job and the queued orders of each chunk.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Jobs {
     /// `None` while the job's event is being handled.
     running: BTreeMap<ChunkId, Option<Task>>,
     waiting: BTreeMap<ChunkId, VecDeque<ToServer>>,
-    /// The number of the last one.
+    /// The id of the most recent job.
     last: u64,
     pulls: Pulls,
 }
 
-/// What the next one is called decides nothing.
+/// Omits the id counter, which does not affect behavior.
 impl Hash for Jobs {
     fn hash<H: Hasher>(&self, state: &mut H) {
         (&self.running, &self.waiting, &self.pulls).hash(state);
@@ -70,17 +71,17 @@ impl Jobs {
         self.running.values_mut().flatten()
     }
 
-    /// The chunk's job, unless its event is being handled.
+    /// Returns the chunk's job, unless its event is being handled.
     fn get(&self, chunk: ChunkId) -> Option<&Task> {
         self.running.get(&chunk)?.as_ref()
     }
 
-    /// Whether a chunk's fence waits for what is still to come.
+    /// Returns whether the chunk's fence job is waiting for committed data from the pipeline.
     pub(super) fn follows(&self, chunk: ChunkId) -> bool {
         self.get(chunk).is_some_and(|task| task.follows_until().is_some())
     }
 
-    /// Chunks whose job has waited for long enough for what is on its way to them.
+    /// Returns the chunks whose wait for committed data has timed out.
     fn followers(&self, now: Time) -> Vec<ChunkId> {
         let is_over = |task: &&Task| task.follows_until().is_some_and(|until| until <= now);
         self.iter().filter(is_over).map(|task| task.job().chunk).collect()
@@ -113,7 +114,7 @@ impl Jobs {
         );
     }
 
-    /// An order about one chunk.
+    /// Starts an order, or queues it if a job for its chunk is running.
     pub(super) fn on_order(
         &mut self,
         cx: &mut Context,
@@ -137,19 +138,20 @@ impl Jobs {
                 | ToServer::Derive { .. }
                 | ToServer::Try { .. }
         ) {
-            // Tokens run out while they wait: in a queue that is never empty every order would fail.
+            // Keep only the newest order of this kind. Tokens expire in the queue, so if it never drained,
+            // every order would fail.
             waiting.retain(|older| core::mem::discriminant(older) != core::mem::discriminant(&order));
         }
         if waiting.len() < WAITING_MAX {
             waiting.push_back(order);
             self.publish(&mut store.locks, chunk);
         } else if let ToServer::Drop { chunk, version, .. } = order {
-            // The master does not count the replica until it is answered.
+            // The master does not count the replica until it gets a response.
             cx.tell_master(FromServer::DropDone { chunk, version, dropped: false });
         }
     }
 
-    /// Takes an order apart, once: jobs keep what they need of it.
+    /// Starts the job for an order.
     fn start_order(
         &mut self,
         cx: &mut Context,
@@ -188,7 +190,7 @@ impl Jobs {
         });
     }
 
-    /// Makes a job; `start` takes its first step.
+    /// Creates a job. `start` runs its first step.
     fn start_job(
         &mut self,
         cx: &mut Context,
@@ -207,7 +209,7 @@ impl Jobs {
         self.put_back(cx, store, quarantine, chunk, task);
     }
 
-    /// Something that the chunk's job waited for has happened. Events of earlier jobs are ignored.
+    /// Resumes the chunk's job with an event. Events of earlier jobs are ignored.
     pub(super) fn on_job_event(
         &mut self,
         cx: &mut Context,
@@ -249,7 +251,7 @@ impl Jobs {
         }
     }
 
-    /// The chunk's stream has no operation under way any more.
+    /// Resumes a job that was waiting for the chunk's stream to become idle.
     pub(super) fn on_quiet(
         &mut self,
         cx: &mut Context,
@@ -262,7 +264,7 @@ impl Jobs {
         }
     }
 
-    /// The volume failed: the order is looked at again.
+    /// Restarts the chunk's order if its job depends on the failed `volume`.
     pub(super) fn abort_job_on(
         &mut self,
         cx: &mut Context,
@@ -277,7 +279,7 @@ impl Jobs {
         }
     }
 
-    /// The same for jobs whose chunk has no replica there (copies, tombstones).
+    /// Restarts all jobs on a failed volume, including those without a replica on it (copies, tombstones).
     pub(super) fn abort_jobs_of_volume(
         &mut self,
         cx: &mut Context,
@@ -292,7 +294,7 @@ impl Jobs {
         }
     }
 
-    /// Ends the waiting for what does not come any more.
+    /// Resumes the fence jobs whose wait for committed data has timed out.
     pub(super) fn tend_followers(
         &mut self,
         cx: &mut Context,
@@ -305,7 +307,7 @@ impl Jobs {
     }
 }
 
-/// The chunk that an order is about.
+/// Returns the chunk that an order applies to.
 fn subject(order: &ToServer) -> Option<ChunkId> {
     match order {
         ToServer::Fence { chunk, .. } | ToServer::Complete { chunk, .. } | ToServer::Drop { chunk, .. } => {

@@ -51,9 +51,9 @@ pub(super) struct Pull {
     again: Vec<(u64, u64)>,
     /// The source is busy, so no read is sent until the next housekeeping.
     waits: bool,
-    /// Writes of pulled bytes under way, or the piece that waits.
+    /// The number of in-flight writes of fetched data, or 1 while a piece is held in memory.
     pub(super) writing: u32,
-    /// CRC32 and length of each piece, by its offset.
+    /// The length and CRC32 of each piece, by offset.
     pieces: BTreeMap<u64, (u64, u32)>,
 }
 
@@ -142,7 +142,7 @@ impl Pull {
         self.sources.is_empty() || self.failures > FAILURES_EACH * self.sources.len() as u32
     }
 
-    /// The reads to send now.
+    /// Returns the reads to send now.
     fn requests(&mut self, now: Time, mut next_read: impl FnMut() -> u64) -> Vec<(Peer, ReadMessage)> {
         let mut requests = Vec::new();
         while !self.waits && !self.has_failed() && self.asked.len() + (self.writing as usize) < self.width {
@@ -246,7 +246,7 @@ impl Pull {
         !reads.is_empty()
     }
 
-    /// The block checksums of the whole, given those of what lies before the pulled range.
+    /// Appends the checksums of the fetched range to `table`, the block checksums of the data before it.
     pub(super) fn join(&self, mut table: Vec<u32>) -> Vec<u32> {
         for (offset, (length, crc)) in &self.pieces {
             match table.last_mut() {
@@ -258,10 +258,10 @@ impl Pull {
     }
 }
 
-/// Our own reads of other servers.
+/// The reads that this server has sent to other servers.
 #[derive(Clone, Debug, Default, Hash)]
 pub(super) struct Pulls {
-    /// For which chunk's job each is.
+    /// The chunk whose job each read belongs to.
     under_way: BTreeMap<u64, ChunkId>,
 }
 
@@ -271,7 +271,7 @@ impl Pulls {
     }
 }
 
-/// Sends what a pull of a chunk's job wants to read next.
+/// Sends the next reads of a pull that belongs to the job of `chunk`.
 pub(super) fn drive_pull(env: &mut JobContext, chunk: ChunkId, pull: &mut Pull) {
     let now = env.cx.now;
     for (to, message) in pull.requests(now, || env.cx.next_read()) {
@@ -283,7 +283,7 @@ pub(super) fn drive_pull(env: &mut JobContext, chunk: ChunkId, pull: &mut Pull) 
 }
 
 impl Jobs {
-    /// [`ReadMessage::Reply`] to one of our own reads.
+    /// Handles a [`ReadMessage::Reply`] to a read of a pull.
     pub(in crate::chunkserver) fn on_pull_reply(
         &mut self,
         cx: &mut Context,
@@ -322,7 +322,7 @@ impl Jobs {
         self.on_job_event(cx, store, quarantine, chunk, id, JobEvent::Pull);
     }
 
-    /// Reads without an answer for too long are tried elsewhere; pulls that waited for room go on.
+    /// Retries timed-out reads at another source, and resumes paused pulls.
     pub(in crate::chunkserver) fn expire_pulls(
         &mut self,
         cx: &mut Context,
@@ -334,7 +334,7 @@ impl Jobs {
         self.change_pulls(cx, store, quarantine, Pull::resume);
     }
 
-    /// Jobs go on of whose pulls one is changed.
+    /// Applies `change` to all pulls, and resumes each job for which it returned true.
     fn change_pulls(
         &mut self,
         cx: &mut Context,
@@ -351,7 +351,7 @@ impl Jobs {
         }
     }
 
-    /// The connection to a source is lost.
+    /// Fails over the reads that were sent on a lost connection.
     pub(in crate::chunkserver) fn on_pull_peer_lost(
         &mut self,
         cx: &mut Context,

@@ -128,7 +128,8 @@ impl Sealing {
     fn sync_sealed(&mut self, env: &mut JobContext) -> Option<Waits> {
         let (chunk, volume, length) = (self.job.chunk, self.job.volume, self.sealed.length);
         self.phase = Phase::Syncing;
-        // What was promised under `sync` is durable: another sync could only fail.
+        // Data acknowledged with `sync` durability is already durable, so another sync would only add a
+        // chance to fail.
         let relaxed = env.store.replicas.is_async(chunk);
         self.lazy = relaxed
             && (env.store.replicas.is_inherited(chunk) || env.store.may_flush_later(env.cx, volume, length));
@@ -160,7 +161,8 @@ impl Sealing {
                 Some(Waits)
             }
             Ok(true) => self.finish_seal(env),
-            // Asked again it would fail again, and keep every report from looking.
+            // A retry would fail again, and the running job would keep every block report from checking the
+            // file.
             Err(DiskError::NotFound)
                 if self.job.script.is_about(&names::data(volume, env.cx.cluster, chunk)) =>
             {
@@ -177,7 +179,8 @@ impl Sealing {
         }
     }
 
-    /// The sidecar may be in place and the file cut: what is beyond the sealed length is not there any more.
+    /// Shortens the replica after a failed seal. The sidecar may be in place and the file truncated, so bytes
+    /// beyond the sealed length may be gone.
     fn cut_to_sealed(&mut self, env: &mut JobContext) {
         let replica = env.store.replicas.get_mut(&self.job.chunk);
         let Some(replica) = replica.filter(|_| self.phase == Phase::Finishing) else { return };
@@ -187,13 +190,14 @@ impl Sealing {
         }
     }
 
-    /// Everything written is durable: compares it with what was sealed.
+    /// Continues after any required sync by comparing the replica with the sealed length.
     fn seal_synced(&mut self, env: &mut JobContext) -> Option<Waits> {
         let (chunk, volume, sealed) = (self.job.chunk, self.job.volume, self.sealed);
         if !self.logged {
             env.store.replicas.written_back_alone(chunk);
         }
-        // Nobody waits for the records: the sidecar is about to decide. But it may fail to be written.
+        // The sidecar is about to supersede these records, so nothing waits for them. They are logged in case
+        // writing the sidecar fails.
         let records = env.store.end_stream(env.cx, chunk);
         env.store.log(env.cx, volume, records, Waiter::Nobody, false);
         let replica = env.store.replicas.get(&chunk)?;
@@ -287,7 +291,7 @@ impl Sealing {
             env.store.write_back_later(env.cx, volume, chunk, 0);
             return None;
         }
-        // The sidecar already overrules what the journal says about the unsealed replica.
+        // No sync is needed: the sidecar already supersedes the journal's records of the unsealed replica.
         env.store.log(env.cx, volume, alloc::vec![Record::Forget { chunk }], Waiter::Nobody, false);
         None
     }
@@ -298,14 +302,14 @@ fn seal_failed(env: &mut JobContext, chunk: ChunkId, why: &str) -> Option<Waits>
     None
 }
 
-/// Somebody removed the file under the running server.
+/// Marks the replica as damaged because its file was removed from outside while the server was running.
 fn seal_file_gone(env: &mut JobContext, chunk: ChunkId) -> Option<Waits> {
     reached!("seal.file_gone");
     seal_failed(env, chunk, "its file is gone")
 }
 
-/// The disk refused a step. What was promised is as good as before, so the replica stays fenced and the master asks
-/// again; bytes beyond the promise are in doubt and are let go.
+/// Abandons the seal after a disk error. The acknowledged data is unaffected, so the replica stays fenced and
+/// the master repeats the order. Unacknowledged data may be lost and is discarded.
 fn seal_later(env: &mut JobContext, chunk: ChunkId, why: &str) -> Option<Waits> {
     reached!("seal.put_off");
     if let Some(stream) = env.store.replicas.get_mut(&chunk).and_then(|r| r.stream())
@@ -316,7 +320,7 @@ fn seal_later(env: &mut JobContext, chunk: ChunkId, why: &str) -> Option<Waits> 
     }
     env.store.end_stream(env.cx, chunk);
     if let Some(replica) = env.store.replicas.get_mut(&chunk).filter(|r| r.logged.is_some()) {
-        // After a failed sync a later one of the volume would find nothing to write, and say that all is well.
+        // After a failed sync, a later volume sync would find no dirty pages and falsely succeed.
         replica.stored = Stored::Cached;
     }
     env.cx.out.note(Level::Warn, format!("{chunk} can't be sealed yet: {why}"));

@@ -1,9 +1,11 @@
-//! The way down: a chunk is opened, records arrive, are passed on and written.
+//! The downstream half of the write pipeline: opens a chunk, and forwards and writes its records.
 //!
-//! Order under `sync`: the file's name durable and the bytes written → file synced → journal record written → journal
-//! synced → READY. A crash before the last step promised nothing; after it, the journal has the length and the checksums
-//! and the bytes were durable before them. Of small writes the journal has the bytes, too, and no file is synced (`journal/write_back.rs`). Under `async` the syncs are left out: the page cache holds both.
-//! Records are staged in order, so what is READY is always a whole number of records.
+//! With `sync` durability the order is: directory entry durable and data written → file synced → journal
+//! record written → journal synced → READY. A crash before the last step has acknowledged nothing. After it,
+//! the journal has the length and the checksums, and the data was durable before them. For small writes the
+//! journal holds the data too, and the chunk file is not synced. With `async` durability there are no syncs,
+//! and both files stay in the page cache. Records are staged in order, so the READY length always ends on a
+//! record boundary.
 
 use alloc::format;
 use alloc::string::ToString;
@@ -24,20 +26,23 @@ use crate::message::{AppendMessage, WriterMark};
 use crate::payload::{MAX_PAYLOAD, Payload, pieces};
 use crate::reached;
 
-/// Records of one chunk under way: tiny ones would take far more memory than the window's bytes.
+/// The maximum number of in-flight records per chunk. Without it, tiny records would use far more memory than
+/// the window allows in bytes.
 const STAGED_MAX: usize = 16 * 1024;
 
-/// A record on its way into a chunk.
+/// A record to be appended to a chunk.
 #[derive(Debug)]
 pub(in crate::chunkserver) struct Incoming {
     pub(in crate::chunkserver) writer: WriterId,
     pub(in crate::chunkserver) record: u64,
-    /// Of a file's tail: the batches that end with it; without any, the next record goes on with the same batch.
+    /// For a file's tail: the batches that end with this record. If the list is empty, the next record
+    /// continues the same batch.
     pub(in crate::chunkserver) marks: Option<Vec<WriterMark>>,
     pub(in crate::chunkserver) payload: Payload,
 }
 
-/// Steps of making the file: its directory, that one's name, the file, its name.
+/// Runs one step of creating the chunk file: create its directory (0), sync the parent (1), create the file
+/// (2), sync the directory (3).
 pub(super) fn create_step(cx: &mut Context, store: &mut Store, chunk: ChunkId, generation: u64, step: u8) {
     let Some(replica) = store.replicas.get(&chunk) else { return };
     let volume = replica.volume;
@@ -97,7 +102,7 @@ pub(in crate::chunkserver) fn on_created(
     note_quiet(cx, store, chunk);
 }
 
-/// Makes the file's name durable, once.
+/// Syncs the file's directory entry, unless that has been started already.
 fn name_file(cx: &mut Context, store: &mut Store, chunk: ChunkId, generation: u64) {
     if let Some(stream) = store.replicas.stream(chunk, generation).filter(|s| !s.naming) {
         stream.naming = true;
@@ -129,7 +134,7 @@ pub(in crate::chunkserver) fn on_data(
         let error = ChunkError::Fenced { chunk, version };
         return cx.send_failed(from.clone(), chunk, version, error);
     };
-    // The primary knows by itself what is committed, whatever a writer claims.
+    // The primary determines the committed length itself, and ignores the writer's claim.
     if unsealed.position > 0 {
         stream.committed = stream.committed.max(committed.min(stream.staged_end));
     }
@@ -140,7 +145,7 @@ pub(in crate::chunkserver) fn on_data(
     take_record(cx, store, chunk, incoming);
 }
 
-/// Takes the next record in: it is staged, passed on and written.
+/// Validates the next record, and then stages, forwards and writes it.
 pub(super) fn take_record(cx: &mut Context, store: &mut Store, chunk: ChunkId, incoming: Incoming) {
     let window = cx.setup.config.append_window_bytes;
     let small = cx.setup.config.small_write_bytes;
@@ -151,7 +156,7 @@ pub(super) fn take_record(cx: &mut Context, store: &mut Store, chunk: ChunkId, i
     let capacity = unsealed.grant.capacity;
     let Some(stream) = unsealed.stream.as_mut().filter(|stream| !stream.stopped) else { return };
     let expected = stream.next_record;
-    // A batch of a file's tail may be longer than the window: then it has it for itself.
+    // A batch of a file's tail may exceed the window, in which case it has the window to itself.
     let window_from = if marks.is_some() { stream.whole_end } else { payload.end() };
     let shaped = !payload.is_empty()
         && payload.len() <= u64::from(MAX_PAYLOAD)
@@ -187,7 +192,7 @@ pub(super) fn take_record(cx: &mut Context, store: &mut Store, chunk: ChunkId, i
     start_writes(cx, store, chunk, generation);
 }
 
-/// Starts the writes of all records that wait for the file to be there.
+/// Starts writing the staged records, if the file has been created.
 fn start_writes(cx: &mut Context, store: &mut Store, chunk: ChunkId, generation: u64) {
     let Some(replica) = store.replicas.get_mut(&chunk).filter(|r| r.generation == generation) else {
         return;
@@ -228,7 +233,7 @@ pub(in crate::chunkserver) fn on_appended(
     note_quiet(cx, store, chunk);
 }
 
-/// Takes what is written one step nearer to READY.
+/// Starts the next step toward READY for the written data: a sync or a journal record.
 fn advance(cx: &mut Context, store: &mut Store, chunk: ChunkId, generation: u64) {
     let is_logged = store.may_log(cx, chunk);
     let Some(replica) = store.replicas.get_mut(&chunk).filter(|r| r.generation == generation) else {
@@ -291,7 +296,8 @@ pub(in crate::chunkserver) fn on_append_synced(
     note_quiet(cx, store, chunk);
 }
 
-/// Counts a stream's disk operation as ended. False if the replica is no longer the one it was for, or it failed.
+/// Accounts for a completed disk operation of a stream. Returns false if it failed or the replica has changed
+/// since.
 fn op_ended(
     cx: &mut Context,
     store: &mut Store,
@@ -304,28 +310,32 @@ fn op_ended(
     stream.busy -= 1;
     let Err(error) = result else { return true };
     if error == DiskError::NoSpace {
-        // What was promised is untouched: the replica can still vote. A later sync would not save what this one lost.
+        // The acknowledged data is untouched, so the replica can still vote. A later sync would not recover
+        // what a failed one lost.
         reached!("append.disk_full");
         if sync {
             stream.queue.clear();
         }
         store.fail_stream(cx, chunk, ChunkError::NoSpace);
         if let Some(volume) = store.replicas.get(&chunk).map(|replica| replica.volume).filter(|_| sync) {
-            // It may have lost small writes, too, which were promised on the journal's word: that must keep them.
+            // The failed sync may also have lost small writes that were acknowledged from the journal, so the
+            // journal must keep them.
             store.doubt(cx, volume, chunk, &error.to_string());
         }
     } else {
         store.fail_stream(cx, chunk, ChunkError::Disk { chunk, error: error.to_string() });
         if error == DiskError::NotFound {
-            // Somebody removed the file, and what was promised with it.
+            // The file was removed from outside, and the acknowledged data with it.
             reached!("append.file_gone");
             store.mark_damaged(cx, chunk, "its file is gone");
         } else if sync {
-            // Nobody knows what the disk got, of the promised prefix's last block too. It is never tried again.
+            // The state on disk is unknown, including the last block of the acknowledged prefix. A failed
+            // sync is never retried.
             reached!("append.sync_error");
             store.mark_damaged(cx, chunk, &error.to_string());
         } else {
-            // The write was for bytes beyond the promise, which is as good as before and can be voted.
+            // The write was beyond the acknowledged prefix, which is unaffected, so the replica can still
+            // vote.
             reached!("append.disk_error");
         }
     }
@@ -333,7 +343,7 @@ fn op_ended(
     false
 }
 
-/// A job that waits for a stopped stream's operations goes on when the last one ended.
+/// Resumes a job that waits for a stopped stream, if the stream's last disk operation has completed.
 fn note_quiet(cx: &mut Context, store: &mut Store, chunk: ChunkId) {
     let quiet = |s: &mut Stream| s.stopped && s.busy == 0;
     if store.replicas.get_mut(&chunk).and_then(|r| r.stream()).is_none_or(quiet) {

@@ -33,7 +33,7 @@ use crate::reached;
 /// Opens write streams.
 #[derive(Clone, Debug, Default, Hash)]
 pub(super) struct Pipelines {
-    /// Files' tails that were opened here, and in which session: none is opened twice.
+    /// The tails that were opened here, each with its session, so that none is opened twice.
     tails: BTreeMap<ChunkId, SessionId>,
 }
 
@@ -54,7 +54,7 @@ impl Pipelines {
         }
     }
 
-    /// [`AppendMessage::Join`].
+    /// Handles [`AppendMessage::Join`].
     pub(super) fn on_join(
         &mut self,
         cx: &mut Context,
@@ -81,7 +81,8 @@ impl Pipelines {
         }
     }
 
-    /// Whether this incarnation of the server is the one that was granted, and can take the chunk.
+    /// Checks that the grant names this incarnation of the server and that the chunk can be opened. Returns
+    /// the volume's index.
     fn check_open(
         &self,
         cx: &Context,
@@ -116,8 +117,8 @@ impl Pipelines {
             return Err(ChunkError::Fenced { chunk, version: asked });
         }
         if self.tails.contains_key(&chunk) && !store.replicas.contains_key(&chunk) {
-            // It was sealed and dropped since. An upload's writer would find out when it completes; whoever appends to a file would be told
-            // that his record is in it.
+            // The tail was opened here before, and has since been sealed and dropped. An upload's writer
+            // would notice that on completion, but an appender would be told that its record is in the file.
             reached!("append.tail_gone");
             return Err(ChunkError::Fenced { chunk, version: asked });
         }
@@ -159,7 +160,7 @@ impl Pipelines {
         if let Some(session) = cx.session_id().filter(|_| writer == WriterId::MANY) {
             self.tails.insert(chunk, session);
         }
-        // They have opened what they were for.
+        // The tokens are no longer needed.
         let grant = Grant { tokens: Tokens::default(), ..grant };
         let generation = store.replicas.next_generation();
         let stream = Stream::new(from, downstream, grant.members.len());

@@ -1,4 +1,5 @@
-//! The way up: READY flows towards the primary, which commits what W members hold and its lease allows.
+//! The upstream half of the write pipeline: READY flows toward the primary, which commits the bytes that W
+//! replicas hold, provided that it has a lease.
 
 use alloc::vec::Vec;
 
@@ -12,7 +13,7 @@ use crate::id::{ChunkId, ChunkVersion, Peer, ServerId};
 use crate::message::{AppendMessage, FromServer};
 use crate::reached;
 
-/// Everything below `end` is as durable here as the grant demands.
+/// Reports READY once the bytes below `end` are as durable on this server as the grant requires.
 pub(in crate::chunkserver) fn on_ready(
     cx: &mut Context,
     store: &mut Store,
@@ -32,7 +33,7 @@ pub(in crate::chunkserver) fn on_ready(
     cx.emit(Event::StreamAdvanced { chunk });
 }
 
-/// [`AppendMessage::Ready`] from the next member.
+/// Handles [`AppendMessage::Ready`] from the next replica.
 pub(in crate::chunkserver) fn on_ready_below(
     cx: &mut Context,
     store: &mut Store,
@@ -46,7 +47,7 @@ pub(in crate::chunkserver) fn on_ready_below(
     let Some(unsealed) = replica.unsealed.as_mut() else { return };
     let below = usize::from(unsealed.position) + 1;
     let Some(stream) = unsealed.stream.as_mut() else { return };
-    // A member that is in trouble itself still passes on what others hold.
+    // A failed replica other than the primary still relays the READY lengths of those after it.
     if (stream.stopped && below == 1) || stream.downstream.as_ref() != Some(from) {
         return;
     }
@@ -77,8 +78,8 @@ fn pass_ready(cx: &mut Context, store: &mut Store, reads: &mut Reads, chunk: Chu
     let mut ends: Vec<u64> = stream.ends.clone();
     ends.sort_unstable_by(|a, b| b.cmp(a));
     let mut end = ends[quorum - 1];
-    // Pacing: the writer's window opens only as far as the slowest member can follow, so that none is overrun while all
-    // are well. With trouble below, the quorum alone counts.
+    // Pacing: while all replicas are healthy, the writer's window advances only as far as the slowest one can
+    // follow, so that none is overrun. After a downstream failure, only the quorum counts.
     let paced = ends[ends.len() - 1].saturating_add(window / 2);
     let is_tail = stream.gate.is_some();
     if !stream.trouble_below && paced < end && !is_tail {
@@ -86,10 +87,11 @@ fn pass_ready(cx: &mut Context, store: &mut Store, reads: &mut Reads, chunk: Chu
         end = whole.map_or(stream.committed, |(_, at)| *at);
     }
     let everywhere = ends[ends.len() - 1].min(end.max(stream.committed));
-    // A writer with `settle_ms` waits for the slowest member before it has a chunk sealed, so that none is cut short.
+    // A writer with `settle_ms` waits for the slowest replica before it requests a seal, so that none ends up
+    // short.
     let caught_up = everywhere == stream.committed && everywhere > stream.everywhere && !is_tail;
     if end <= stream.committed && !caught_up {
-        // Its own disk may have been the last one.
+        // The committed data may only now have become readable on this server.
         return answer_gate(cx, store, reads, chunk, version);
     }
     if !leased {
@@ -110,7 +112,8 @@ fn pass_ready(cx: &mut Context, store: &mut Store, reads: &mut Reads, chunk: Chu
     }
     answer_gate(cx, store, reads, chunk, version);
     admit(cx, store, reads, chunk, version);
-    // What was just passed on has told the others; else they hear of it now, so that any of them can say what was committed.
+    // A record that was just forwarded carries the committed length. Otherwise send it now, so that every
+    // replica knows it.
     let stream = store.replicas.get_mut(&chunk).and_then(|replica| replica.stream());
     if let Some(stream) = stream.filter(|stream| stream.uncommitted.is_empty() && stream.passing)
         && let Some(next) = stream.downstream.clone()
@@ -119,7 +122,8 @@ fn pass_ready(cx: &mut Context, store: &mut Store, reads: &mut Reads, chunk: Chu
     }
 }
 
-/// [`AppendMessage::Committed`] from the member before: of a file's tail.
+/// Handles [`AppendMessage::Committed`] from the previous replica. It is sent downstream only for a file's
+/// tail.
 pub(in crate::chunkserver) fn on_committed_above(
     cx: &mut Context,
     store: &mut Store,
@@ -140,7 +144,7 @@ pub(in crate::chunkserver) fn on_committed_above(
     }
 }
 
-/// A record came again: what is committed is said again, and no more than that (rule 10).
+/// Responds to a duplicate record by repeating the current acknowledgement, and no more than that (rule 10).
 pub(super) fn acknowledge_again(cx: &mut Context, store: &mut Store, chunk: ChunkId) {
     let Some(replica) = store.replicas.get_mut(&chunk) else { return };
     let version = replica.version;
@@ -162,7 +166,8 @@ pub(super) fn acknowledge_again(cx: &mut Context, store: &mut Store, chunk: Chun
     cx.out.send(to, message);
 }
 
-/// [`AppendMessage::Failed`] from the next member: the writer has to know. Others go on towards the quorum.
+/// Handles [`AppendMessage::Failed`] from the next replica by notifying the writer, or the master for a tail.
+/// The other replicas can still form a quorum.
 pub(in crate::chunkserver) fn on_failed_below(
     cx: &mut Context,
     store: &mut Store,
@@ -184,14 +189,15 @@ pub(in crate::chunkserver) fn on_failed_below(
     stream.trouble_below = true;
     let (upstream, is_tail) = (stream.upstream.clone(), stream.gate.is_some());
     match is_tail {
-        // The quorum goes on; a new tail gets a whole set of members.
+        // The quorum continues. Request a seal, so that the next tail gets a full set of replicas.
         true => cx.tell_master(FromServer::Retire { chunk, version }),
         false => cx.out.send(upstream, AppendMessage::Failed { chunk, version, server, error }),
     }
     pass_ready(cx, store, reads, chunk);
 }
 
-/// A connection of the data plane ended: streams from it stop, streams to it go on without it.
+/// Handles a lost data connection: streams that it fed stop, and streams that forwarded to it continue
+/// without it.
 pub(in crate::chunkserver) fn on_stream_peer_lost(
     cx: &mut Context,
     store: &mut Store,

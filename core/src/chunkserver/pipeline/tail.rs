@@ -16,10 +16,10 @@ use crate::message::{FromServer, ReadMessage};
 use crate::payload::{MAX_PAYLOAD, Payload};
 use crate::reached;
 
-/// Merged batches on their way to the disks before others wait for them.
+/// The number of uncommitted merged records at which further batches wait.
 const UNDER_WAY: usize = 2;
 
-/// [`AppendMessage::Batch`]; the arguments are its fields.
+/// Handles [`AppendMessage::Batch`].
 pub(in crate::chunkserver) fn on_batch(
     cx: &mut Context,
     store: &mut Store,
@@ -41,7 +41,7 @@ pub(in crate::chunkserver) fn on_batch(
     }
 }
 
-/// Gives waiting batches their places, as many as may be under way.
+/// Assigns offsets to waiting batches and appends them, up to the in-flight limit.
 pub(super) fn admit(
     cx: &mut Context,
     store: &mut Store,
@@ -77,7 +77,7 @@ pub(super) fn admit(
     }
 }
 
-/// Tells writers and followers what was committed since.
+/// Responds to the writers and waiting readers that newly committed data concerns.
 pub(super) fn answer_gate(
     cx: &mut Context,
     store: &mut Store,
@@ -135,7 +135,7 @@ pub(in crate::chunkserver) fn on_measure(
     cx.tell_master(FromServer::Measured { chunk, version, question, committed, idle_ms });
 }
 
-/// A connection ended on which writers or readers of tails may have been.
+/// Removes the writers and readers of a lost connection from all gates.
 pub(in crate::chunkserver) fn leave_gates(store: &mut Store, peer: &Peer) {
     for chunk in store.replicas.open().iter().copied().collect::<Vec<ChunkId>>() {
         let stream = store.replicas.get_mut(&chunk).and_then(|replica| replica.stream());
@@ -145,7 +145,8 @@ pub(in crate::chunkserver) fn leave_gates(store: &mut Store, peer: &Peer) {
     }
 }
 
-/// Has tails sealed to which nobody has written for long, and sends their readers on if this server may not know what is committed.
+/// Requests a seal of each idle tail. Also fails waiting readers if the lease has expired, since this server
+/// may then not know the committed length.
 pub(in crate::chunkserver) fn tend_gates(cx: &mut Context, store: &mut Store) {
     let (now, is_leased) = (cx.now, cx.is_leased());
     let patience = ms(cx.setup.config.tail_idle_ms);
@@ -166,7 +167,7 @@ pub(in crate::chunkserver) fn tend_gates(cx: &mut Context, store: &mut Store) {
     }
 }
 
-/// The bytes of merged batches, cut into payloads.
+/// Splits the data of merged batches into payloads.
 fn pieces_of(parts: Vec<Bytes>, length: u64) -> Vec<Bytes> {
     let most = MAX_PAYLOAD as usize;
     if parts.len() == 1 && length as usize <= most {

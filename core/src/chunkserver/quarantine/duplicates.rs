@@ -94,12 +94,12 @@ impl Quarantine {
         });
     }
 
-    /// Whether a chunk's names on some volume are still those of a replica that lost.
+    /// Returns whether a duplicate of the chunk still awaits its move to the quarantine.
     pub(in crate::chunkserver) fn is_losing(&self, chunk: ChunkId) -> bool {
         self.duplicates.waiting.iter().any(|duplicate| duplicate.chunk == chunk)
     }
 
-    /// The first of them goes, unless one is under way.
+    /// Starts on the next duplicate, unless one is in progress.
     pub(in crate::chunkserver) fn start_duplicates(&mut self, cx: &mut Context, store: &mut Store) {
         if self.is_duplicate_waiting() {
             self.step_duplicates(cx, store);
@@ -133,7 +133,8 @@ impl Quarantine {
         self.step_duplicates(cx, store);
     }
 
-    /// A volume is out of use: its journal answers nobody any more. Disk operations that are under way will still be answered.
+    /// Drops the queued duplicates of a failed volume, whose journal resumes no more waiters. One that is
+    /// being moved stays queued, because its disk operation will still complete.
     pub(in crate::chunkserver) fn abandon_duplicates(
         &mut self,
         cx: &mut Context,
@@ -146,8 +147,9 @@ impl Quarantine {
         self.start_duplicates(cx, store);
     }
 
-    /// The next one to go comes to the front, unless one is under way; false if there is none, or all that are left are needed. If
-    /// the one that stayed turned out to be damaged before it was durable, this one is left where it is: the next start takes it.
+    /// Moves the next removable duplicate to the front, unless one is in progress. Returns false if none is
+    /// left or all are still needed. If the preferred replica was found damaged before it became durable, its
+    /// duplicate stays on disk for the next startup to use.
     fn choose_duplicate(&mut self, store: &Store) -> bool {
         if !self.is_duplicate_waiting() {
             return !self.duplicates.waiting.is_empty();

@@ -1,8 +1,10 @@
-//! Dropped and replaced replicas are renamed into `quarantine/` and purged later, or as soon as somebody needs the space.
+//! Dropped and replaced replicas are renamed into `quarantine/`, and purged after a delay or as soon as the
+//! space is needed.
 //!
-//! The sidecar goes first, durably: a power cut after it leaves a data file without one, which recovery quarantines too.
-//! The other way round, a sidecar without its data would be taken for damage. A purge clock starts anew with each
-//! process, so a file may stay longer than set. Names with `.keep` stay for good.
+//! The sidecar is moved first, durably. A power loss after that leaves a data file without a sidecar, which
+//! recovery quarantines too. In the other order, a sidecar without its data would look like damage. The delay
+//! restarts with each process, so a file may stay longer than configured. Files that end in `.keep` are never
+//! purged.
 
 mod duplicates;
 
@@ -21,14 +23,14 @@ use crate::id::ChunkId;
 use crate::reached;
 use crate::time::{Span, Time};
 
-/// Files purged in one step. No fewer than one order of the master can bring: what is dropped must not come faster than it
-/// goes, or the quarantine takes the space that was to be freed.
+/// The maximum number of files purged in one step. It must cover everything that the master drops at once: if
+/// purging fell behind, the quarantine would hold the space that was meant to be freed.
 const PURGE_BATCH: usize = 512;
 
-/// A sidecar that is still needed is looked at again after so long.
+/// The delay before a postponed or failed purge is retried.
 const PURGE_AGAIN: Span = Span::from_ms(1_000);
 
-/// A file in the quarantine that waits for its time.
+/// A quarantined file that awaits purging.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub(super) struct Purge {
     pub(super) due: Time,
@@ -60,7 +62,8 @@ impl Quarantine {
         self.duplicates.len()
     }
 
-    /// A file's time in quarantine runs from the moment at which it is moved there, whatever that had to wait for.
+    /// Schedules a purge if `request` moves a file to the quarantine. The delay thus starts with the move
+    /// itself, however long that was held up.
     pub(super) fn schedule_purge(&mut self, cx: &Context, store: &mut Store, request: &DiskRequest) {
         if let DiskRequest::Rename { to, .. } = request
             && names::is_purged(to)
@@ -72,23 +75,23 @@ impl Quarantine {
         }
     }
 
-    /// A file is in the quarantine, or is about to be.
+    /// Queues the purge of a file that is in the quarantine or is being moved there.
     pub(super) fn put_aside(&mut self, store: &mut Store, purge: Purge) {
         store.volumes[purge.path.volume].add_quarantined(purge.bytes);
         self.purges.push_back(purge);
     }
 
-    /// The space is needed: nothing waits for its time any more.
+    /// Makes all quarantined files due for purging now, because the space is needed.
     pub(super) fn empty_quarantine(&mut self, cx: &mut Context, store: &mut Store) {
         let now = cx.now;
         self.purges.iter_mut().for_each(|purge| purge.due = now);
         self.purge(cx, store);
     }
 
-    /// The same for what was just dropped of one chunk.
+    /// Makes the just-dropped files of one chunk due for purging now.
     pub(super) fn purge_now(&mut self, cx: &Context, chunk: ChunkId) {
         let is_its = |purge: &Purge| names::quarantined_chunk(&purge.path).is_some_and(|(id, _)| id == chunk);
-        // Both files came last, or nearly so.
+        // Both files are at or near the back of the queue.
         for _ in 0..2 {
             let Some(at) = self.purges.iter().rposition(|purge| is_its(purge) && purge.due > cx.now) else {
                 return;
@@ -99,7 +102,7 @@ impl Quarantine {
         }
     }
 
-    /// Removes what was long enough in quarantine, a bounded number of files at a time.
+    /// Removes the quarantined files that are due, a bounded number at a time.
     pub(super) fn purge(&mut self, cx: &mut Context, store: &mut Store) {
         let now = cx.now;
         let mut due = Vec::new();
@@ -115,9 +118,9 @@ impl Quarantine {
                 self.purges.push_back(again);
                 continue;
             }
-            // Until the journal has durably forgotten the chunk, its sidecar shows that there is nothing to forget, and while
-            // files are being moved the journal is not even told. A replica that came since has a sidecar of its own, and may
-            // have a note of damage that must stay.
+            // Until the journal has durably forgotten the chunk, the quarantined sidecar is the only evidence
+            // of the drop, and while files are being moved, the `Forget` is not even logged yet. If a new
+            // replica has arrived since, it has its own sidecar, and may have a damage record that must stay.
             let is_moving = |chunk: ChunkId| store.locks.is_locked(chunk);
             let needed = |chunk: ChunkId| {
                 is_moving(chunk) || !(journal.is_durable() || store.replicas.contains_key(&chunk))
@@ -136,7 +139,7 @@ impl Quarantine {
         }
     }
 
-    /// What could not be removed is tried again, as long as its volume is in use.
+    /// Handles the result of a purge. A failed one is retried for as long as the volume is in service.
     pub(super) fn on_purged(
         &mut self,
         cx: &Context,
@@ -145,7 +148,7 @@ impl Quarantine {
         bytes: u64,
         result: &DiskResult,
     ) {
-        // After a leap of the clock it may be due before it has been moved.
+        // After a clock jump, the purge may be due before the file has been moved.
         let is_moving =
             || names::quarantined_chunk(&path).is_some_and(|(chunk, _)| store.locks.is_locked(chunk));
         let is_left = result.as_ref().is_err_and(|error| *error != DiskError::NotFound || is_moving());
@@ -158,7 +161,7 @@ impl Quarantine {
     }
 }
 
-/// The steps that move a chunk's files on `volume` into the quarantine.
+/// Returns the steps that move a chunk's files on `volume` to the quarantine.
 pub(super) fn quarantine_steps(
     cx: &Context,
     store: &mut Store,
@@ -182,7 +185,7 @@ pub(super) fn quarantine_steps(
     script
 }
 
-/// When what comes into quarantine now is purged.
+/// Returns the purge time for a file that is quarantined now.
 pub(super) fn purge_due(cx: &Context) -> Time {
     cx.now + crate::config::ms(cx.setup.config.quarantine_ms)
 }

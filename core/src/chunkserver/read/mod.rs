@@ -1,6 +1,8 @@
-//! Reads: whole blocks are read, compared with their checksums, and only then cut to what was asked for.
+//! Serves reads. Whole blocks are read and verified against their checksums, and only then trimmed to the
+//! requested range.
 //!
-//! A mismatch is never served: the reader gets `DataCorrupt`, the replica is damaged, the master is told.
+//! Corrupt data is never served: the reader gets `DataCorrupt`, and the replica is marked as damaged and
+//! reported to the master.
 
 use alloc::collections::BTreeMap;
 use alloc::string::ToString;
@@ -22,7 +24,7 @@ use crate::message::{ReadMessage, ReplicaState};
 use crate::payload::{BLOCK_BYTES, MAX_PAYLOAD, Payload};
 use crate::reached;
 
-/// A read under way.
+/// A read in flight.
 #[derive(Clone, Debug, Hash)]
 struct Read {
     /// `None` if a degraded read on this chunkserver needs the bytes.
@@ -32,17 +34,17 @@ struct Read {
     generation: u64,
     offset: u64,
     length: u64,
-    /// How long the replica was: an open one may grow meanwhile.
+    /// The replica's length when the read started. An open replica may grow during the read.
     limit: u64,
     table: Arc<Vec<u32>>,
     parts: Vec<Option<Payload>>,
 }
 
-/// All of them.
+/// All reads in flight.
 #[derive(Clone, Debug, Default, Hash)]
 pub(super) struct Reads {
     under_way: BTreeMap<u64, Read>,
-    /// How many each connection has.
+    /// The number of reads in flight on each connection.
     of: BTreeMap<Peer, u32>,
 }
 
@@ -55,7 +57,7 @@ impl Reads {
         self.of.len()
     }
 
-    /// [`ReadMessage::Request`].
+    /// Handles [`ReadMessage::Request`].
     pub(super) fn on_read(
         &mut self,
         cx: &mut Context,
@@ -134,7 +136,7 @@ impl Reads {
         }
     }
 
-    /// Reads the blocks that the range touches, in as many operations as their size takes.
+    /// Reads the blocks that overlap the range, split into disk operations of bounded size.
     fn start_parts(&mut self, cx: &mut Context, store: &Store, key: u64, table: Arc<Vec<u32>>) {
         let Some(read) = self.under_way.get_mut(&key) else { return };
         let Some(replica) = store.replicas.get(&read.chunk) else { return };
@@ -176,7 +178,7 @@ impl Reads {
         let expected = (end - start).min(u64::from(FILE_PIECE));
         if let Some(offset) = first_bad_block(&payload, expected, &read.table) {
             reached!("read.corrupt");
-            // A seal or a copy may be cutting or moving the file just now.
+            // A seal or a copy may be truncating or moving the file right now.
             if store.locks.is_locked(chunk) {
                 return self.read_moved(cx, key);
             }
@@ -192,7 +194,7 @@ impl Reads {
         }
     }
 
-    /// The replica changed under the read; asking again finds what it is now.
+    /// Fails a read with `Busy` because the replica changed during it. A retry sees the new state.
     fn read_moved(&mut self, cx: &mut Context, key: u64) {
         reached!("read.moved");
         self.answer_read(cx, key, Err(ChunkError::Busy("the replica is being changed".into())));
@@ -205,7 +207,8 @@ impl Reads {
             return self.read_moved(cx, key);
         }
         self.answer_read(cx, key, Err(ChunkError::Disk { chunk, error: error.to_string() }));
-        // A sealed replica is looked at again by the scrubber, an unsealed one would stay damaged for a passing error.
+        // The scrubber rechecks a sealed replica, but an unsealed one would stay damaged after a transient
+        // error.
         if store.replicas.get(&chunk).is_some_and(|r| r.unsealed.is_none()) {
             cx.emit(Event::ReadFoundDamage { chunk, why: error.to_string() });
         }
@@ -224,7 +227,7 @@ impl Reads {
         cx.out.send(peer, ReadMessage::Reply { read: read.read, result });
     }
 
-    /// The asker is gone: its answers would go nowhere.
+    /// Cancels the reads of a lost connection.
     pub(super) fn on_reader_lost(&mut self, peer: &Peer) {
         if self.of.remove(peer).is_some() {
             self.under_way.retain(|_, read| read.peer.as_ref() != Some(peer));
@@ -232,7 +235,7 @@ impl Reads {
     }
 }
 
-/// Neighbouring parts as one payload.
+/// Concatenates adjacent parts into one payload.
 fn join(mut parts: Vec<Payload>) -> Payload {
     if parts.len() == 1 {
         return parts.swap_remove(0);
@@ -247,7 +250,7 @@ fn join(mut parts: Vec<Payload>) -> Payload {
     Payload { offset, bytes: bytes.freeze(), crcs }
 }
 
-/// Whether a replica can serve the range under that version. Yields its generation.
+/// Checks that the replica can serve the range at that version, and returns its generation.
 fn check_read(
     store: &Store,
     chunk: ChunkId,
@@ -258,7 +261,7 @@ fn check_read(
     let replica = store.replicas.get(&chunk).ok_or(ChunkError::UnknownChunk(chunk))?;
     let have = replica.version;
     let serves = match replica.state {
-        // Who follows a file knows its tail by the version under which it grew.
+        // A reader that follows a file knows its tail by the version before the seal.
         ReplicaState::Sealed => have == asked || have == asked.next(),
         ReplicaState::Fenced => have == asked || have.next() == asked,
         ReplicaState::Damaged => return Err(ChunkError::DataCorrupt { chunk, offset }),

@@ -148,7 +148,7 @@ impl Recovery {
         Ok(())
     }
 
-    /// Everything that the journal says is known, and what only the journal had is in its files.
+    /// Prepares a new journal, once the old one is replayed and its data is written back to the chunk files.
     pub(super) fn renew_journal(
         &mut self,
         cx: &mut Context,
@@ -157,11 +157,12 @@ impl Recovery {
         index: u16,
         end: &ScanEnd,
     ) {
-        // What was read may be in the page cache only, marked as clean by a sync that failed: another sync of
-        // the same file would promise nothing. A new file is written for good.
+        // The old journal may be only in the page cache, marked clean by a failed sync, so syncing it again
+        // would guarantee nothing. Only a new file is certain to be durable.
         let (offset, next_index, marked) = (end.valid_end, end.next_index, end.ends_with_mark);
         self.sound = self.journal.map(|number| (number, End { offset, next_index, marked }));
-        // What is over is forgotten later: that the files are gone may be in the page cache only, and they may come back.
+        // Keep obsolete records in the new journal and forget them later. The removal of their files may be
+        // only in the page cache, so the files could reappear.
         let records = self.replay.records();
         self.forget_dropped();
         self.forget_notes_of_nothing();
@@ -171,15 +172,17 @@ impl Recovery {
         self.next_tail(cx, store, quarantine, index);
     }
 
-    /// Whether a journal's end is not a torn write: its beginning was durable before it had a name, and a process that dies makes no
-    /// holes.
+    /// Returns whether invalid bytes at the end of a journal are corruption rather than a torn write. The
+    /// first record was durable before the file was renamed into place, and a process crash without a reboot
+    /// leaves no holes.
     fn is_rotten(&self, cx: &Context, end: &ScanEnd) -> bool {
         let unbroken = self.replay.begun.is_none_or(|boot| boot == cx.setup.boot && end.holed);
         end.torn > 0 && unbroken
     }
 
-    /// What was promised below the damage is not known any more, so every promise of the volume is void: it becomes
-    /// another volume (rule 2), its unsealed replicas are damaged. Sealed ones have their sidecars.
+    /// Handles a damaged journal. The acknowledged lengths are no longer known, so the volume gets a new id
+    /// (rule 2) and its unsealed replicas are marked as damaged. Sealed replicas are still described by their
+    /// sidecars.
     pub(super) fn journal_damaged(
         &mut self,
         cx: &mut Context,
@@ -202,7 +205,8 @@ impl Recovery {
         cx.out.note(Level::Alarm, text);
         let (replicas, mut damaged) = (self.replay.replicas.clone(), self.replay.damaged.clone());
         for (chunk, replayed) in &replicas {
-            // For a sealed one the sidecar speaks; a note from before the seal would speak against it.
+            // A sealed replica is described by its sidecar, which a damage record for the unsealed version
+            // would override.
             let sealed = self.files.get(chunk).is_some_and(|found| is_sealed(found, Some(replayed)));
             if sealed {
                 reached!("recovery.sealed_since");
@@ -212,12 +216,14 @@ impl Recovery {
             }
         }
         let records = Replay { replicas, damaged, ..Replay::default() }.records();
-        // The identity first: the old journal's promises must never be read under the new journal's silence.
+        // Write the identity first: the new journal, which lacks the lost records, must never be read under
+        // the old volume id.
         let dir = DiskPath::new(index, "quarantine");
         self.script.step(DiskRequest::MakeDir(dir.clone()));
         self.script.append(identity.write(index));
         self.distrust_journaled(cx, store, index);
-        // Then what only the old journal could have told of: the new one's silence would make nothing of it.
+        // Then quarantine the files that only the lost records may have described. With the new journal in
+        // place, they would look like ordinary orphans and be purged.
         self.put_orphans_aside(store, index);
         self.script.step(DiskRequest::SyncDir(dir));
         self.sync_dirs(index);
@@ -227,8 +233,9 @@ impl Recovery {
         self.next_tail(cx, store, quarantine, index);
     }
 
-    /// What was sealed while the journal had all of it may have been in the page cache only. Its sidecar has to say so before there is
-    /// a new journal, whose silence would mean that it was synced.
+    /// Makes journaled sidecars provisional, because their replicas may have been only in the page cache.
+    /// This must precede the new journal, in which the absence of their records would imply that they were
+    /// synced.
     fn distrust_journaled(&mut self, cx: &Context, store: &Store, index: u16) {
         let cluster = store.volumes[index].identity().cluster;
         for (chunk, found) in &mut self.files {
@@ -244,8 +251,9 @@ impl Recovery {
         self.sync_dirs(index);
     }
 
-    /// A full disk must not take away what is on it. Overwriting needs no room, and makes what may be in the page cache
-    /// only as durable as a new file would be.
+    /// Continues with the old journal if there is no space for a new one, so that a full disk still serves
+    /// its data. Overwriting the journal in place needs no space, and makes it as durable as a new file even
+    /// if it was only in the page cache.
     pub(super) fn keep_journal(&mut self, cx: &mut Context, index: u16) {
         let Some((number, end)) = self.sound.take() else { return };
         reached!("recovery.journal_kept");
@@ -283,7 +291,7 @@ impl Recovery {
                 self.journal_at += whole;
                 recovery_disk(cx, index, 0, DiskRequest::Write { path, offset, data, create: false });
             }
-            // Of the new file there may be nothing to remove.
+            // `NotFound` comes from removing a new journal file that was never created.
             Ok(_) | Err(DiskError::NotFound) if self.journal_at < end => {
                 let request = DiskRequest::Read { path, offset: self.journal_at, length: LOG_PIECE };
                 recovery_disk(cx, index, 0, request);

@@ -1,4 +1,5 @@
-//! What a start makes of the volumes, from their identities to the last byte of each unsealed replica.
+//! Recovery at startup: rebuilds the chunkserver's state from its volumes, from their identities to the data
+//! of each unsealed replica.
 
 mod journal;
 mod redo;
@@ -40,12 +41,12 @@ pub(super) enum RecoveryEnd {
 }
 
 impl Recoveries {
-    /// Whether all volumes are recovered or failed.
+    /// Returns whether every volume has either recovered or failed.
     pub(super) fn has_recovered(&self) -> bool {
         self.volumes.is_empty()
     }
 
-    /// First wake: reads all identities.
+    /// Starts recovery by reading the identity of every volume.
     pub(super) fn start_recovery(&mut self, cx: &mut Context) {
         for volume in 0..cx.setup.volumes {
             self.volumes.insert(volume, Box::default());
@@ -86,7 +87,8 @@ impl Recoveries {
         }
     }
 
-    /// When every volume's identity is known: all must be one server's; blank ones are formatted as this server's.
+    /// Continues once every volume's identity is known. Checks that all volumes belong to the same server,
+    /// and formats the blank ones.
     pub(super) fn pass_barrier(&mut self, cx: &mut Context, store: &mut Store, quarantine: &mut Quarantine) {
         if self.volumes.is_empty() || self.volumes.values().any(|r| r.phase != Phase::Waiting) {
             return;
@@ -152,7 +154,7 @@ impl Recoveries {
         }
     }
 
-    /// When the last volume is ready or failed, the server starts to talk.
+    /// Starts the session with the master once every volume has either recovered or failed.
     pub(super) fn check_recovered(&mut self, cx: &mut Context, store: &Store) {
         if !self.volumes.is_empty() || store.volumes.iter().any(Volume::is_starting) {
             return;

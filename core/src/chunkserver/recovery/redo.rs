@@ -90,7 +90,7 @@ impl Recovery {
         script
     }
 
-    /// The journal is read: what its files may lack goes into them before anybody looks.
+    /// Starts the redo, after the journal has been replayed and before any chunk file is verified.
     pub(super) fn start_redo(
         &mut self,
         cx: &mut Context,
@@ -184,14 +184,14 @@ impl Recovery {
         self.next_redo(cx, store, quarantine, index);
     }
 
-    /// The journal goes on being the only one that has the bytes for certain.
+    /// Handles a failed redo: the journal remains the only durable copy of the data.
     fn leave_logged(&mut self, cx: &mut Context, index: u16, chunk: ChunkId, error: &DiskError) {
         let text = alloc::format!("volume {index}: {chunk} could not be written from the journal: {error}");
         cx.out.note(Level::Warn, text);
         if let Some(found) = self.files.get_mut(&chunk) {
             found.sidecar = None;
         }
-        // If the file lacks them now, the next start may do better.
+        // Do not persist damage for this replica, because the next startup's redo may succeed.
         self.unread.insert(chunk);
     }
 }

@@ -11,7 +11,7 @@ use crate::chunkserver::volume::names;
 use crate::disk::{DiskPath, DiskRequest};
 
 impl Recovery {
-    /// The steps for all of them whose place is free.
+    /// Adds the steps that restore each such replica, unless the volume has a data file for the chunk.
     pub(super) fn plan_returns(&mut self, store: &Store, index: u16) {
         let cluster = store.volumes[index].identity().cluster;
         let set_aside = core::mem::take(&mut self.set_aside);

@@ -1,10 +1,12 @@
-//! What a volume's files say after a start: identity, lists, sidecars, journal, then the tails of unsealed replicas.
+//! Drives the recovery of each volume: it reads the identity, the directories, the sidecars and the journal,
+//! and then verifies the data of unsealed replicas.
 //!
-//! Nothing is believed before it is durable: what was only in the page cache of a process that died is synced again
-//! (journal, directories) before the volume is used. A replica that was open comes back fenced (chunk protocol, rule 4), with
-//! exactly the prefix that the journal promised; bytes beyond it were never promised and are cut. Bytes missing or wrong
-//! below it make the replica damaged, never shorter (rule 6). A replica that was sealed in the page cache of another boot
-//! counts only if each of its bytes is there.
+//! Recovery relies only on durable state. A dead process may have left the journal and directories in the
+//! page cache, so they are made durable before the volume is used. A replica that was open comes back fenced
+//! (chunk protocol, rule 4), with exactly the acknowledged length in the journal, and any bytes beyond that
+//! are truncated. Missing or corrupt bytes below that length make the replica damaged, never shorter (rule
+//! 6). A replica that was sealed in the page cache of an earlier boot is accepted only if every byte
+//! verifies.
 
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::format;
@@ -31,49 +33,49 @@ use crate::machine::Level;
 use crate::payload::MAX_PAYLOAD;
 use crate::reached;
 
-/// Directory lists and sidecar reads under way at once.
+/// The maximum number of directory listings or sidecar reads in flight.
 const WIDTH: usize = 16;
 
-/// Where a volume's recovery is.
+/// The phase of a volume's recovery.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
 pub(super) enum Phase {
     #[default]
     Identity,
-    /// No identity: whether there are chunks all the same.
+    /// The identity file is missing: checking that the volume has no chunks.
     BlankCheck,
-    /// The other volumes' identities are being read.
+    /// Waiting for the other volumes' identities.
     Waiting,
     Formatting,
     Root,
-    /// What the last master told.
+    /// Reading the stored master addresses and log position.
     Memories,
     Staging,
     Quarantine,
     Chunks,
     Dirs,
-    /// What was kept in the quarantine takes its old names again.
+    /// Restoring replicas that were quarantined permanently.
     Returning,
     Sidecars,
     Journal,
-    /// What only the journal has is being written into files.
+    /// Writing journaled data back to the chunk files.
     Redoing,
     Tails,
-    /// The new journal takes over.
+    /// Installing the new journal.
     Installing,
-    /// There was no room for it: the old one is written again in its place.
+    /// Rewriting the old journal in place, because there was no space for a new one.
     Rewriting,
     Repairs,
     Space,
 }
 
-/// A chunk's files.
+/// The files found for one chunk.
 #[derive(Clone, Debug, Default, Hash)]
 pub(super) struct Found {
     /// Length of the data file.
     pub(super) data: Option<u64>,
     pub(super) meta: bool,
     pub(super) sidecar: Option<Sidecar>,
-    /// The disk would not read the sidecar, and may do so again.
+    /// Reading the sidecar failed with an error that may be transient.
     pub(super) unreadable: bool,
 }
 
@@ -96,50 +98,50 @@ pub(in crate::chunkserver) struct Recovery {
     queue: Vec<u64>,
     pub(super) files: BTreeMap<ChunkId, Found>,
     pub(super) dirs: BTreeSet<u8>,
-    /// Highest journal and the others.
+    /// The highest journal number found. `stale_journals` has the others.
     pub(super) journal: Option<u64>,
     pub(super) stale_journals: Vec<u64>,
-    /// Files with what the last master told that are still to be read.
+    /// The files with master addresses or the log position that are still to be read.
     memories: Vec<&'static str>,
     pub(super) scan: Option<Scan>,
     pub(super) journal_at: u64,
-    /// Number of the journal that was read, if it is sound, and where it ends.
+    /// The number and end of the journal that was read, if it is intact.
     pub(super) sound: Option<(u64, journal::End)>,
-    /// Where the journal is to go on.
+    /// The append position of the journal after recovery.
     pub(super) journal_end: Option<journal::End>,
     pub(super) replay: Replay,
     pub(super) redo: Redo,
-    /// What lies in the quarantine for good.
+    /// Permanently quarantined files.
     pub(super) set_aside: Vec<SetAside>,
-    /// Chunks whose sealed replicas were moved to the quarantine not long ago.
+    /// Chunks that have a sidecar in the quarantine, because a sealed replica was dropped recently.
     pub(super) dropped: BTreeSet<ChunkId>,
-    /// Those of them of which the journal that goes on still tells.
+    /// Chunks with obsolete journal records, which are forgotten once the volume is in service.
     pub(super) forgotten: Vec<ChunkId>,
-    /// The journal was damaged: what it does not know of may have been promised all the same.
+    /// The journal was damaged, so files that it does not mention may still hold acknowledged data.
     pub(super) distrusted: bool,
     pub(super) tail: Option<super::tail::Tail>,
-    /// Sealed replicas that a power cut found in the page cache: what there is of them must be read.
+    /// Replicas that were sealed only in the page cache of an earlier boot. Their data must be verified.
     pub(super) unverified: BTreeSet<ChunkId>,
-    /// Replicas whose promise is not kept, and why.
+    /// Replicas that do not hold their acknowledged data, each with the reason.
     pub(super) broken: BTreeMap<ChunkId, String>,
-    /// Those of them that the disk would not read.
+    /// Replicas that could not be checked or restored because of a disk error.
     pub(super) unread: BTreeSet<ChunkId>,
 }
 
 impl Recovery {
-    /// Whether all that the volume has is known, and only writing is left.
+    /// Returns whether everything has been read, so that only writes remain.
     pub(super) fn has_read_all(&self) -> bool {
         matches!(self.phase, Phase::Installing | Phase::Rewriting | Phase::Repairs)
     }
 
-    /// Makes the names in all directories of chunks durable.
+    /// Adds the steps that sync all chunk directories.
     pub(super) fn sync_dirs(&mut self, index: u16) {
         for dir in &self.dirs {
             self.script.step(DiskRequest::SyncDir(DiskPath::new(index, &format!("chunks/{dir:02x}"))));
         }
     }
 
-    /// True when the volume's recovery is complete.
+    /// Handles one disk result. Returns true when the volume's recovery is complete.
     pub(super) fn recovery_step(
         &mut self,
         cx: &mut Context,
@@ -268,7 +270,8 @@ impl Recovery {
         recovery_disk(cx, index, 0, DiskRequest::List(DiskPath::new(index, "")));
     }
 
-    /// The identity comes last, so a crash before it leaves a blank volume again.
+    /// Formats a blank volume. The identity is written last, so the volume is still blank after a crash
+    /// before that.
     pub(super) fn format(
         &mut self,
         cx: &mut Context,
@@ -291,7 +294,7 @@ impl Recovery {
         self.recovery_script(cx, store, quarantine, index);
     }
 
-    /// A script's next step, or what follows.
+    /// Starts the script's next step, or the next phase if the script is finished.
     pub(super) fn recovery_script(
         &mut self,
         cx: &mut Context,
@@ -431,7 +434,7 @@ impl Recovery {
         Ok(())
     }
 
-    /// Starts more lists or sidecar reads, or the next phase when all are done.
+    /// Starts more directory listings or sidecar reads, or the next phase when all are done.
     fn recovery_pump(
         &mut self,
         cx: &mut Context,
@@ -465,7 +468,7 @@ impl Recovery {
         }
     }
 
-    /// Everything is read: the new journal comes first.
+    /// Starts the repairs once everything has been read. The new journal is installed first.
     pub(super) fn start_repairs(
         &mut self,
         cx: &mut Context,
@@ -477,7 +480,7 @@ impl Recovery {
         self.recovery_script(cx, store, quarantine, index);
     }
 
-    /// Mends what a crash left behind, and makes durable what was only in the page cache.
+    /// Cleans up after a crash, and makes directory changes durable that may be only in the page cache.
     fn repair(&mut self, cx: &mut Context, store: &mut Store, quarantine: &mut Quarantine, index: u16) {
         self.phase = Phase::Repairs;
         for number in core::mem::take(&mut self.stale_journals) {
@@ -511,13 +514,15 @@ impl Recovery {
         store.volumes[index].set_ready();
         let forgotten = core::mem::take(&mut self.forgotten);
         self.install_recovered(cx, store, quarantine, index);
-        // Not before every replica is in its place: a group may have the journal rewritten from what is in memory.
+        // Log only after all replicas are installed, because logging may trigger a journal rewrite from the
+        // in-memory state.
         for chunk in forgotten {
             store.forget_in_journal(cx, index, chunk);
         }
     }
 
-    /// A volume that takes no writes: what was sealed on it durably, and is whole, is served. Nobody hears of the rest.
+    /// Puts a read-only volume into service with its durable, intact sealed replicas. The others are not
+    /// reported to the master.
     pub(super) fn serve_sealed(&mut self, cx: &mut Context, store: &mut Store, index: u16, why: &str) {
         let marked = core::mem::take(&mut self.replay).damaged;
         let unverified = core::mem::take(&mut self.unverified);
@@ -544,7 +549,7 @@ impl Recovery {
     }
 }
 
-/// A directory's entries; none if it is not there.
+/// Returns the entries of a directory listing. A missing directory counts as empty.
 fn entries_or_none(result: DiskResult) -> Result<Vec<Entry>, DiskError> {
     match result {
         Ok(DiskOk::Entries(entries)) => Ok(entries),

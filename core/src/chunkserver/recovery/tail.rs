@@ -1,5 +1,6 @@
-//! The end of recovery: each unsealed replica's bytes against what the journal promised, those of replicas sealed in a page
-//! cache that is gone against their sidecars, and what each file becomes.
+//! The last phase of recovery: verifies unsealed replicas against the journal, verifies replicas that were
+//! sealed in the page cache of an earlier boot against their sidecars, and determines the state of each
+//! replica.
 
 use alloc::boxed::Box;
 use alloc::format;
@@ -26,22 +27,23 @@ use crate::machine::Level;
 use crate::message::{ReplicaState, SealedChunk};
 use crate::reached;
 
-/// The replica whose bytes are being read.
+/// The replica that is being verified, and the offset reached.
 #[derive(Clone, Copy, Debug, Hash)]
 pub(super) struct Tail {
     chunk: ChunkId,
     offset: u64,
 }
 
-/// Whether a chunk's sidecar makes it a sealed one in spite of what the journal says. One that the disk would not read may: by the
-/// journal's word its bytes would be cut to less than was sealed.
+/// Returns whether a chunk's sidecar makes it sealed despite the journal's records. An unreadable sidecar
+/// counts too: going by the journal could truncate the file below its sealed length.
 pub(super) fn is_sealed(found: &Found, replayed: Option<&Replayed>) -> bool {
     let version = found.sidecar.as_ref().map(|s| s.sealed.version);
     found.unreadable || version.is_some_and(|v| replayed.is_none_or(|r| v > r.grant.version))
 }
 
 impl Recovery {
-    /// Length and block checksums of what must be there of a replica; `None` if nobody doubts it.
+    /// Returns the length and block checksums that a replica must have, or `None` if it needs no
+    /// verification.
     fn promise(&self, chunk: ChunkId) -> Option<(u64, &[u32])> {
         let replayed = self.replay.replicas.get(&chunk);
         match self.files.get(&chunk) {
@@ -53,7 +55,7 @@ impl Recovery {
         }
     }
 
-    /// The next replica that may have to be read.
+    /// Returns the next replica that may need verification.
     fn doubtful_after(&self, chunk: Option<ChunkId>) -> Option<ChunkId> {
         let from = (chunk.map_or(Bound::Unbounded, Bound::Excluded), Bound::Unbounded);
         let unsealed = self.replay.replicas.range(from).next().map(|(chunk, _)| *chunk);
@@ -61,7 +63,7 @@ impl Recovery {
         unsealed.into_iter().chain(unverified).min()
     }
 
-    /// Looks at the next replica that may not be what was promised.
+    /// Starts verifying the next replica, or starts the repairs if none is left.
     pub(super) fn next_tail(
         &mut self,
         cx: &mut Context,
@@ -132,37 +134,41 @@ impl Recovery {
         }
     }
 
-    /// Steps that cut what was never promised.
+    /// Adds the steps that truncate each file to its acknowledged or sealed length.
     pub(super) fn plan_cuts(&mut self, store: &Store, index: u16) {
         let cluster = store.volumes[index].identity().cluster;
         for (chunk, found) in &self.files {
             let replayed = self.replay.replicas.get(chunk);
             let sealed = is_sealed(found, replayed);
-            // Of what is known to be damaged every byte may be wanted by somebody who looks into it.
+            // Keep every byte of a damaged replica for investigation.
             let damaged = self.broken.contains_key(chunk) || self.replay.damaged.contains_key(chunk);
             let length = match (sealed, &found.sidecar, replayed) {
-                // Whatever the journal knows: of what was never promised it was never told.
+                // Truncate even if the journal has no record of the surplus: unacknowledged bytes are never
+                // journaled.
                 (true, Some(sidecar), _) => sidecar.sealed.length,
                 (false, _, Some(replayed)) if !damaged => replayed.length,
                 _ => continue,
             };
-            // A file that somebody removes meanwhile is missed later, and must not cost the whole volume.
+            // The file may be removed from outside in the meantime. That is detected later, and must not fail
+            // the whole volume.
             let path = names::data(index, cluster, *chunk);
             if found.data.is_some_and(|data| data > length) {
                 reached!("recovery.cut_unpromised");
-                // The seal's name may be in the page cache only: were it lost, the cut would be damage to what the journal promised.
+                // The sidecar's directory entry may be only in the page cache. If it were lost, the truncated
+                // file would be shorter than the journal's acknowledged length.
                 if sealed {
                     reached!("recovery.cut_to_seal");
                     self.script.step(DiskRequest::SyncDir(names::dir(index, *chunk)));
                 }
                 self.script.attempt(DiskRequest::Truncate { path: path.clone(), length });
-                // It may tell of a sync of the volume that failed under an earlier process. A cut that is lost the next start makes again.
+                // Ignore errors: this sync may report a failed volume sync of an earlier process, and the
+                // next startup repeats a lost truncation.
                 self.script.hope(DiskRequest::Sync(path));
             }
         }
     }
 
-    /// Steps that put aside what promised nothing: bytes that neither a sidecar nor the journal describes.
+    /// Adds the steps that quarantine orphans: data files that neither a sidecar nor the journal describes.
     pub(super) fn put_orphans_aside(&mut self, store: &mut Store, index: u16) {
         let cluster = store.volumes[index].identity().cluster;
         let is_orphan =
@@ -177,15 +183,15 @@ impl Recovery {
             reached!("recovery.orphan");
             self.files.remove(&chunk);
             let number = store.volumes[index].next_quarantine_number();
-            // A move of its sidecar may be in the page cache only: if that came back, and this move did not, it would look
-            // like a sealed replica without its bytes.
+            // The move of the sidecar may be only in the page cache. If that move were lost and this one were
+            // not, the chunk would look like a sealed replica without its data.
             self.script.step(DiskRequest::SyncDir(names::dir(index, chunk)));
             let to = names::quarantined(index, &names::file_name(cluster, chunk), number, self.distrusted);
             self.script.attempt(DiskRequest::Rename { from: names::data(index, cluster, chunk), to });
         }
     }
 
-    /// Takes a volume's replicas and tombstones into service.
+    /// Puts a volume's replicas and tombstones into service.
     pub(super) fn install_recovered(
         self,
         cx: &mut Context,
@@ -207,11 +213,12 @@ impl Recovery {
             let replica = match unsealed {
                 Some(unsealed) if !is_sealed(&found, Some(&unsealed)) => {
                     let broken = self.broken.get(&chunk);
-                    // It may have been sealed when it was found out.
+                    // The damage may have been recorded under the sealed version.
                     let known = marked.is_some_and(|version| version >= unsealed.grant.version);
                     if let Some(why) = broken.filter(|_| !known) {
                         let text = format!("volume {index}: {chunk} does not keep its promise: {why}");
-                        // What the journal still has is not lost: a start that finds room for it writes it.
+                        // Data that is still in the journal is not lost: a later startup writes it back once
+                        // there is space.
                         let is_lost = unsealed.pieces.is_empty();
                         cx.out.note(if is_lost { Level::Alarm } else { Level::Warn }, text);
                         cx.counters.damage_found += u64::from(is_lost);
@@ -223,11 +230,12 @@ impl Recovery {
                 unsealed => {
                     let why = self.broken.get(&chunk).map(String::as_str);
                     let mut replica = recovered_sealed(cx, store, index, chunk, &found, marked, why);
-                    // Its sidecar stays provisional, so the next start reads its bytes again.
+                    // The sidecar stays provisional, so the next startup verifies the data again.
                     let is_unverified = replica.stored == Stored::Recovered && self.unread.contains(&chunk);
                     replica.unread |= is_unverified && marked.is_none();
                     if let Some(unsealed) = unsealed.filter(|_| found.unreadable) {
-                        // Until somebody has read what was sealed, it is all that is known, and a new journal has to say it, too.
+                        // Until the sidecar can be read, these records are all that is known, so a rewritten
+                        // journal must keep them.
                         reached!("recovery.seal_unreadable");
                         let promise = || Box::new(Logged::Sealed(unsealed.records()));
                         replica.logged = replica.unread.then(promise);
@@ -248,7 +256,7 @@ impl Recovery {
             }
         }
         for chunk in forgets {
-            // Whether it is damaged is all that the journal is to know of the replica from now on.
+            // From now on the journal only needs to record whether the replica is damaged.
             let replica = store.replicas.get(&chunk).filter(|replica| replica.volume == index);
             let known = replica.into_iter().flat_map(|replica| replica.snapshot(chunk));
             let records = [Record::Forget { chunk }].into_iter().chain(known).collect();
@@ -277,7 +285,7 @@ fn fenced_by_restart(store: &mut Store, volume: u16, replayed: Replayed, damaged
     let generation = store.replicas.next_generation();
     let stored = match unsealed.grant.durability {
         Durability::Async => Stored::Inherited,
-        // What could not be written again is in the journal alone.
+        // Data that could not be written back is durable only in the journal.
         Durability::Sync if !replayed.pieces.is_empty() => Stored::Cached,
         Durability::Sync => Stored::Durable,
     };
@@ -300,13 +308,13 @@ fn recovered_sealed(
     let generation = store.replicas.next_generation();
     let unsynced = found.sidecar.as_ref().and_then(|s| s.unsynced);
     let stored = Stored::after_restart(cx.setup.boot, unsynced);
-    // Of what was known to be damaged that stays known, whatever can't be read now.
+    // Damage that was already recorded stays recorded, even if the sidecar is unreadable now.
     let unread = found.unreadable && marked.is_none();
     let mut replica = Replica { unread, ..Replica::sealed(index, generation, &sealed, stored) };
-    // The cut of what lies beyond may have been lost.
+    // The file may be longer, because its truncation may have been lost.
     let fits = found.data.is_some_and(|data| data >= sealed.length);
     if stored == Stored::Recovered && (broken.is_some() || !fits) {
-        // What an `async` file risks.
+        // This is the accepted risk of `async` durability, so it raises no alarm.
         reached!("recovery.unsynced_seal_lost");
         let why = broken.unwrap_or("its file is gone");
         let text = format!("volume {index}: {chunk} was not synced when the power failed: {why}");
@@ -322,9 +330,10 @@ fn recovered_sealed(
     replica
 }
 
-/// One replica of a chunk on each server: of two, after a copy that a crash interrupted, the better one stays. Of equals it is
-/// the one that a power cut can't take, and then the one on a disk: the other may be of a volume that was out of use while the chunk was copied. One whose
-/// sidecar the disk would not read may be as good as any: only one that is known to be sound goes before it.
+/// Installs a recovered replica. A server keeps one replica per chunk, so of two, as left by an interrupted
+/// copy, the better one stays. Between equals, the durable one is preferred, and then the one that is not on
+/// a memory volume. (Equals arise if a volume was out of service while the chunk was copied.) A replica with
+/// an unreadable sidecar may be intact, so only one that is known to be intact ranks above it.
 fn install(cx: &Context, store: &mut Store, quarantine: &mut Quarantine, chunk: ChunkId, replica: Replica) {
     let rank = |r: &Replica| {
         let is_safe = !r.stored.is_at_risk();

@@ -2,12 +2,12 @@
 
 use crate::payload::{BLOCK_BYTES, MAX_PAYLOAD, Payload};
 
-/// A read's size: whole blocks, at least one, at most what one read may have.
+/// Rounds a read size down to whole blocks, between one block and the maximum payload.
 pub(in crate::chunkserver) fn read_step(bytes: u32) -> u64 {
     (u64::from(bytes.min(MAX_PAYLOAD)) / BLOCK_BYTES).max(1) * BLOCK_BYTES
 }
 
-/// The offset of the first block that is missing or fails its checksum.
+/// Returns the offset of the first block that is missing or fails its checksum.
 pub(in crate::chunkserver) fn first_bad_block(
     payload: &Payload,
     expected: u64,

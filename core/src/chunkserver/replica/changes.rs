@@ -4,7 +4,7 @@ use alloc::collections::BTreeMap;
 
 use crate::id::ChunkId;
 
-/// Counts changes of replicas; the last one of each chunk since the last report.
+/// Counts changes of replicas. `changed_at` has the last change of each chunk since the last report.
 #[derive(Clone, Debug, Default)]
 pub(in crate::chunkserver) struct Changes {
     count: u64,
@@ -12,7 +12,7 @@ pub(in crate::chunkserver) struct Changes {
 }
 
 impl Changes {
-    /// A scan that is under way must not judge this chunk.
+    /// Records that a replica changed, so that a running scan does not check it.
     pub(in crate::chunkserver) fn touch(&mut self, chunk: ChunkId) {
         self.count += 1;
         self.changed_at.insert(chunk, self.count);
@@ -33,7 +33,7 @@ impl Changes {
         self.changed_at.iter().map(|(chunk, at)| (*chunk, *at))
     }
 
-    /// Chunks that changed since the last report.
+    /// Returns the number of chunks that changed since the last report.
     pub(in crate::chunkserver) fn len(&self) -> usize {
         self.changed_at.len()
     }

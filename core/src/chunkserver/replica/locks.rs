@@ -41,7 +41,7 @@ impl Locks {
         self.held.contains_key(&chunk)
     }
 
-    /// Whether the replica of a chunk is to be dropped, now or when its turn comes.
+    /// Returns whether a drop of the chunk's replica is running or queued.
     pub(in crate::chunkserver) fn is_leaving(&self, chunk: ChunkId) -> bool {
         self.held.get(&chunk).is_some_and(|lock| lock.is_leaving)
     }
@@ -54,7 +54,7 @@ impl Locks {
         self.held.get(&chunk).is_some_and(forgets)
     }
 
-    /// Bytes of the copies that are on their way to a volume.
+    /// Returns the total size of the copies being written to a volume.
     pub(in crate::chunkserver) fn copying_to(&self, volume: u16) -> u64 {
         let copies = self.held.values().filter_map(|lock| lock.incoming).filter(|(to, _)| *to == volume);
         copies.map(|(_, bytes)| bytes).fold(0, u64::saturating_add)

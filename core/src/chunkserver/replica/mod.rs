@@ -63,7 +63,7 @@ pub(super) enum Stored {
 }
 
 impl Stored {
-    /// How files are kept that a start found, and whose sidecar says this.
+    /// Returns the durability of a replica found at startup, given the boot in its sidecar.
     pub(super) fn after_restart(current: BootId, unsynced: Option<BootId>) -> Stored {
         match unsynced {
             Some(boot) if boot == current => Stored::Inherited,
@@ -72,7 +72,7 @@ impl Stored {
         }
     }
 
-    /// Whether a power cut may take them.
+    /// Returns whether a power loss could destroy the files.
     pub(super) fn is_at_risk(self) -> bool {
         matches!(self, Stored::Cached | Stored::Inherited)
     }
@@ -108,7 +108,7 @@ pub(super) struct Unsealed {
 }
 
 impl Replica {
-    /// A new, open replica.
+    /// Creates an empty, open replica.
     pub(super) fn open(volume: u16, generation: u64, unsealed: Unsealed) -> Replica {
         Replica {
             volume,
@@ -128,7 +128,6 @@ impl Replica {
         self.unsealed.as_mut()?.stream.as_mut()
     }
 
-    /// A sealed replica.
     pub(super) fn sealed(volume: u16, generation: u64, sealed: &SealedChunk, stored: Stored) -> Replica {
         Replica {
             volume,
@@ -172,7 +171,7 @@ impl Replica {
 }
 
 impl Unsealed {
-    /// Of a replica that has no bytes yet, and of which the journal knows nothing.
+    /// Creates the state of an empty replica that has no journal records yet.
     pub(super) fn new(grant: Grant, position: u8, writer: WriterId, stream: Option<Stream>) -> Unsealed {
         Unsealed {
             grant,

@@ -10,12 +10,12 @@ use crate::chunkserver::journal::{Record, marks_record};
 use crate::id::ChunkId;
 use crate::message::ReplicaState;
 
-/// What only the journal has on stable storage.
+/// Replica state that is durable only in the journal.
 #[derive(Clone, Debug, Hash)]
 pub(in crate::chunkserver) enum Logged {
-    /// Of an unsealed replica: bytes with their places, in order.
+    /// The data of an unsealed replica, as offsets and bytes in ascending order.
     Pieces(Vec<(u64, Bytes)>),
-    /// Of a sealed one: all that the journal says of it.
+    /// All journal records of a sealed replica.
     Sealed(Vec<Record>),
 }
 
@@ -105,7 +105,7 @@ impl Replica {
         records
     }
 
-    /// Takes bytes into the journal's care.
+    /// Retains journaled data until it is durable in the chunk file.
     fn keep_logged(&mut self, offset: u64, bytes: Bytes) {
         match self.logged.as_deref_mut() {
             Some(Logged::Pieces(pieces)) => pieces.push((offset, bytes)),
@@ -113,7 +113,7 @@ impl Replica {
         }
     }
 
-    /// The bytes below `end`, and the file's name, are on stable storage.
+    /// Releases the journaled data below `end`. That data and the file's directory entry must be durable.
     pub(in crate::chunkserver) fn durable_to(&mut self, end: u64) {
         if let Some(Logged::Pieces(pieces)) = self.logged.as_deref_mut() {
             pieces.retain(|(offset, bytes)| offset + bytes.len() as u64 > end);
@@ -123,7 +123,7 @@ impl Replica {
         }
     }
 
-    /// What the journal must be told again of the bytes in its care.
+    /// Returns the records of the retained data, for a rewritten journal.
     fn logged_records(&self, chunk: ChunkId) -> Vec<Record> {
         let Some(Logged::Pieces(pieces)) = self.logged.as_deref() else { return Vec::new() };
         let record = |(offset, bytes): &(u64, Bytes)| {

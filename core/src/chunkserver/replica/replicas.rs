@@ -17,7 +17,7 @@ use crate::message::{ReplicaState, SealedChunk};
 pub(in crate::chunkserver) struct Replicas {
     all: BTreeMap<ChunkId, Replica>,
     touched: u64,
-    /// Those whose replica has a stream.
+    /// Chunks whose replica has a stream.
     open: BTreeSet<ChunkId>,
     /// The last generation that was allocated.
     generation: u64,
@@ -66,12 +66,12 @@ impl Replicas {
         self.generation
     }
 
-    /// How often one of them may have changed.
+    /// Returns a counter that increases whenever a replica may have changed.
     pub(in crate::chunkserver) fn touched(&self) -> u64 {
         self.touched
     }
 
-    /// The stream of exactly this replica.
+    /// Returns the replica's stream if its generation matches.
     pub(in crate::chunkserver) fn stream(&mut self, chunk: ChunkId, generation: u64) -> Option<&mut Stream> {
         self.get_mut(&chunk).filter(|r| r.generation == generation)?.stream()
     }
@@ -85,7 +85,7 @@ impl Replicas {
         replica.stream().filter(|stream| !stream.stopped)
     }
 
-    /// The gate of a tail of which this server is the primary, and which takes appends.
+    /// Returns the gate of a tail that accepts appends and has this server as its primary.
     pub(in crate::chunkserver) fn gate(
         &mut self,
         chunk: ChunkId,
@@ -94,7 +94,7 @@ impl Replicas {
         self.open_stream(chunk, version)?.gate.as_deref_mut()
     }
 
-    /// Whether a replica accepts appends.
+    /// Returns whether a replica accepts appends.
     pub(in crate::chunkserver) fn is_open(&self, chunk: ChunkId) -> bool {
         self.get(&chunk).is_some_and(|r| r.state == ReplicaState::Open)
     }
@@ -112,14 +112,16 @@ impl Replicas {
         })
     }
 
-    /// Whether the journal has, for certain, all that a start would need to seal the replica at this length again.
+    /// Returns whether the journal durably holds everything that recovery would need to redo a seal at this
+    /// length.
     pub(in crate::chunkserver) fn is_all_logged(&self, chunk: ChunkId, length: u64) -> bool {
         let Some(replica) = self.get(&chunk) else { return false };
         let is_fenced = replica.unsealed.as_ref().is_some_and(|u| u.stream.is_none() && u.fence_logged);
         replica.logged.is_some() && replica.stored == Stored::Durable && is_fenced && replica.length == length
     }
 
-    /// Whether a sync of its bytes would prove nothing: they have to be written again.
+    /// Returns whether an earlier process left the data in the page cache. A sync then guarantees nothing
+    /// unless the data is rewritten.
     pub(in crate::chunkserver) fn is_inherited(&self, chunk: ChunkId) -> bool {
         self.get(&chunk).is_some_and(|r| r.stored == Stored::Inherited)
     }
@@ -129,7 +131,7 @@ impl Replicas {
         unsealed.is_some_and(|u| u.grant.durability == Durability::Async)
     }
 
-    /// Those steps were taken.
+    /// Releases the replica's journaled data after the steps of `write_back_alone` have succeeded.
     pub(in crate::chunkserver) fn written_back_alone(&mut self, chunk: ChunkId) {
         if let Some(replica) = self.get_mut(&chunk)
             && let Some(Logged::Pieces(_)) = replica.logged.as_deref()

@@ -5,18 +5,18 @@ use core::ops::Deref;
 
 use crate::id::{ChunkId, ChunkVersion, SessionId};
 
-/// A chunk version that is refused although it was never here (rule 3).
+/// A chunk version that was fenced while absent, and so must not be opened (rule 3).
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub(in crate::chunkserver) struct Tombstone {
     pub(in crate::chunkserver) version: ChunkVersion,
     pub(in crate::chunkserver) session: SessionId,
-    /// Whose journal has it.
+    /// The volume whose journal records the tombstone.
     pub(in crate::chunkserver) volume: u16,
-    /// It is in the journal.
+    /// Whether that record has been synced.
     pub(in crate::chunkserver) is_durable: bool,
 }
 
-/// Versions that are refused although they were never here.
+/// Chunk versions that were fenced while absent.
 #[derive(Clone, Debug, Default, Hash)]
 pub(in crate::chunkserver) struct Tombstones {
     all: BTreeMap<ChunkId, Tombstone>,

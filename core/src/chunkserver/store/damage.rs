@@ -1,4 +1,4 @@
-//! What is bad is written off: a replica, or all that a volume had.
+//! Marks replicas as damaged, and takes failed volumes out of service.
 
 use alloc::format;
 use alloc::string::ToString;
@@ -52,7 +52,7 @@ impl Store {
         self.mark_damaged_unlogged(cx, chunk);
     }
 
-    /// Notes damage in memory, in the journal and at the master.
+    /// Marks a replica as damaged in memory and in the journal, and reports it to the master.
     pub(in crate::chunkserver) fn mark_damaged(&mut self, cx: &mut Context, chunk: ChunkId, why: &str) {
         let Some(replica) = self.replicas.get(&chunk).filter(|r| r.state != ReplicaState::Damaged) else {
             return;
@@ -63,8 +63,8 @@ impl Store {
         self.write_off(cx, chunk, volume, version);
     }
 
-    /// The chunk was sealed by the others beyond what this replica has. Nothing promised is lost, so nobody needs to look;
-    /// but it is of no use any more than a damaged one.
+    /// Marks a replica as damaged because the chunk was sealed at a greater length. No acknowledged data is
+    /// lost, so this raises no alarm.
     pub(in crate::chunkserver) fn mark_behind(&mut self, cx: &mut Context, chunk: ChunkId, sealed: u64) {
         let Some(replica) = self.replicas.get(&chunk).filter(|r| r.state != ReplicaState::Damaged) else {
             return;
@@ -93,7 +93,7 @@ impl Store {
         }
     }
 
-    /// A replica that was taken for damaged counts again.
+    /// Returns a replica that was marked as damaged to service.
     pub(in crate::chunkserver) fn take_back(&mut self, cx: &mut Context, chunk: ChunkId) {
         let Some(replica) = self.replicas.get_mut(&chunk) else { return };
         (replica.state, replica.unread) = (ReplicaState::Sealed, false);

@@ -9,7 +9,7 @@ use crate::id::ChunkId;
 use crate::reached;
 use crate::time::Time;
 
-/// Each chunk counts at least so much, so that tiny ones don't make the queue long.
+/// The minimum cost of a chunk in bytes, so that tiny chunks cannot make the queue long.
 const COST_MIN: u64 = 1024 * 1024;
 
 #[derive(Clone, Copy, Debug, Hash)]
@@ -19,12 +19,12 @@ struct Waiting {
     cost: u64,
 }
 
-/// One volume's chunks that wait to be made durable.
+/// The flush queue of one volume.
 #[derive(Clone, Debug, Default, Hash)]
 pub(in crate::chunkserver) struct Flusher {
     queue: VecDeque<Waiting>,
     under_way: Option<Waiting>,
-    /// Of all that wait or are under way.
+    /// The total cost of the queued and in-flight chunks.
     cost: u64,
 }
 
@@ -34,7 +34,7 @@ impl Flusher {
         self.queue.push_back(waiting);
     }
 
-    /// When the next one may start.
+    /// Returns when the next flush may start.
     pub(in crate::chunkserver) fn wake(&self) -> Option<Time> {
         self.queue.front().filter(|_| self.under_way.is_none()).map(|waiting| waiting.due)
     }
@@ -51,7 +51,7 @@ impl Flusher {
         self.queue.iter().chain(&self.under_way).any(|waiting| waiting.chunk == chunk)
     }
 
-    /// What was under way is done with, or is looked at again at `again`.
+    /// Ends the in-flight flush. If `again` is set, queues it for a retry at that time.
     pub(in crate::chunkserver) fn end(&mut self, again: Option<Time>) {
         let Some(waiting) = self.under_way.take() else { return };
         match again {
@@ -60,7 +60,7 @@ impl Flusher {
         }
     }
 
-    /// Bytes that wait, tiny chunks counting more than they have.
+    /// Returns the number of bytes awaiting a flush, with tiny chunks rounded up.
     pub(in crate::chunkserver) fn cost(&self) -> u64 {
         self.cost
     }
@@ -71,7 +71,8 @@ fn cost_of(length: u64) -> u64 {
 }
 
 impl Store {
-    /// Whether a chunk of this length may be sealed in the page cache: what a power cut would leave to be read stays bounded.
+    /// Returns whether a chunk of this length may be sealed in the page cache. The limit bounds the data that
+    /// recovery must verify after a power loss.
     pub(in crate::chunkserver) fn may_flush_later(&self, cx: &Context, volume: u16, length: u64) -> bool {
         let config = &cx.setup.config;
         let waits = self.flushers[volume].cost();
@@ -82,7 +83,8 @@ impl Store {
         config.lazy_sync_ms > 0
     }
 
-    /// The replica is sealed in the page cache, or came back from a power cut: its files are made durable later.
+    /// Queues a flush if the replica is sealed only in the page cache, or was recovered with a provisional
+    /// sidecar.
     pub(in crate::chunkserver) fn flush_later(&mut self, cx: &Context, chunk: ChunkId) {
         let Some(replica) = self.replicas.get(&chunk).filter(|r| r.stored.is_flushed_alone()) else { return };
         let due = cx.now + ms(cx.setup.config.lazy_sync_ms);

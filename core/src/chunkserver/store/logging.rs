@@ -11,7 +11,7 @@ use crate::id::ChunkId;
 use crate::reached;
 
 impl Store {
-    /// Puts records into a volume's journal; the waiter waits for the last of them.
+    /// Appends records to a volume's journal. `waiter` resumes after the last of them.
     pub(in crate::chunkserver) fn log(
         &mut self,
         cx: &mut Context,
@@ -29,7 +29,7 @@ impl Store {
         self.pump_journal(cx, volume);
     }
 
-    /// Durably, in its own time.
+    /// Logs durably that a volume's journal forgets a chunk, without waiting for it.
     pub(in crate::chunkserver) fn forget_in_journal(
         &mut self,
         cx: &mut Context,
@@ -39,7 +39,7 @@ impl Store {
         self.log(cx, volume, alloc::vec![Record::Forget { chunk }], Waiter::Nobody, true);
     }
 
-    /// Starts the next group if none is under way.
+    /// Starts the next batch, unless one is in flight.
     pub(in crate::chunkserver) fn pump_journal(&mut self, cx: &mut Context, index: u16) {
         if !self.volumes[index].is_ready() {
             return;
@@ -53,7 +53,7 @@ impl Store {
         self.journals.write_next_batch(cx, index);
     }
 
-    /// All that the volume's journal must say now.
+    /// Returns the records that a rewritten journal of the volume must hold.
     fn journal_snapshot(&self, index: u16) -> Vec<Record> {
         let mut records = Vec::new();
         let kept = |(chunk, replica): &(&ChunkId, &Replica)| {
@@ -73,7 +73,8 @@ impl Store {
     fn start_rewrite(&mut self, cx: &mut Context, index: u16) {
         reached!("chunkserver.journal_rewritten");
         let session = cx.session_id();
-        // A tombstone binds until its session ends: an Open of an earlier session is refused for that alone.
+        // A tombstone is needed only until its session ends: an `Open` from an earlier session is rejected
+        // anyway.
         self.tombstones.expire(index, session);
         let records = self.journal_snapshot(index);
         self.journals.rewrite(cx, &self.volumes, index, &records);

@@ -80,7 +80,8 @@ impl Store {
         }
     }
 
-    /// The replica's files are about to change.
+    /// Gives a replica a new generation before its files change, which invalidates in-flight disk operations
+    /// on it.
     pub(super) fn renew(&mut self, chunk: ChunkId) {
         let generation = self.replicas.next_generation();
         if let Some(replica) = self.replicas.get_mut(&chunk) {
@@ -89,7 +90,7 @@ impl Store {
         self.changes.touch(chunk);
     }
 
-    /// The chunk's files are in place.
+    /// Registers a sealed replica whose files are in place, and reports it to the master.
     pub(super) fn become_sealed(
         &mut self,
         cx: &mut Context,
@@ -108,7 +109,7 @@ impl Store {
         self.tell_changed(cx, chunk);
     }
 
-    /// A replica's block checksums, if they are in memory.
+    /// Returns a replica's block checksums if they are in memory.
     pub(super) fn table_of(&mut self, chunk: ChunkId) -> Option<Arc<Vec<u32>>> {
         match &self.replicas.get(&chunk)?.unsealed {
             Some(unsealed) => Some(Arc::new(unsealed.crcs.clone())),
@@ -122,7 +123,7 @@ impl Store {
         cx.out.disk(DiskRequest::Read { path, offset: 0, length: MAX_PAYLOAD }, then);
     }
 
-    /// Takes a sidecar's checksums into memory, if it is the one that the replica must have.
+    /// Verifies that a sidecar matches the replica, and caches its block checksums.
     pub(super) fn take_sidecar(
         &mut self,
         chunk: ChunkId,

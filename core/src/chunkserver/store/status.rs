@@ -11,8 +11,8 @@ use crate::message::{FromServer, ReplicaReport, ReplicaState, SealedChunk, Volum
 use crate::reached;
 
 impl Store {
-    /// Bytes that a new chunk may take: free, less the reserve, what was written since the free space was measured, and
-    /// what open chunks and copies under way were promised.
+    /// Returns the bytes available for a new chunk: the measured free space, less the reserve, the bytes
+    /// written since the measurement, and the space set aside for open chunks and running copies.
     pub(in crate::chunkserver) fn room(&self, cx: &Context, index: u16) -> u64 {
         let Some(free) = self.volumes[index].usable_bytes() else {
             return 0;
@@ -29,12 +29,12 @@ impl Store {
         free.saturating_sub(promised).saturating_sub(taken).saturating_sub(cx.setup.config.reserve_bytes)
     }
 
-    /// What a volume is good for now.
+    /// Returns a volume's current condition.
     pub(in crate::chunkserver) fn condition(&self, cx: &Context, index: u16) -> VolumeCondition {
         self.volumes[index].condition(self.room(cx, index))
     }
 
-    /// The volumes as the master sees them. One that could not be read has no id.
+    /// Returns the status of each volume for the master. A volume whose identity could not be read has no id.
     pub(in crate::chunkserver) fn volume_statuses(&self, cx: &Context) -> Vec<VolumeStatus> {
         (0..cx.setup.volumes)
             .map(|index| {
@@ -53,7 +53,7 @@ impl Store {
             .collect()
     }
 
-    /// Tells the master a replica's state.
+    /// Reports a replica's current state to the master.
     pub(in crate::chunkserver) fn tell_changed(&mut self, cx: &mut Context, chunk: ChunkId) {
         let leaving = self.locks.is_leaving(chunk);
         self.changes.touch(chunk);
@@ -68,7 +68,7 @@ impl Store {
         }
     }
 
-    /// The replica is not here.
+    /// Reports to the master that this server does not have the replica.
     pub(in crate::chunkserver) fn tell_gone(
         &mut self,
         cx: &mut Context,
@@ -82,7 +82,7 @@ impl Store {
         cx.tell_master(FromServer::ReplicaChanged(report));
     }
 
-    /// [`crate::message::ToServer::Confirm`].
+    /// Handles [`crate::message::ToServer::Confirm`]: reports whether this server holds the shard durably.
     pub(in crate::chunkserver) fn on_confirm(
         &mut self,
         cx: &mut Context,
@@ -99,7 +99,7 @@ impl Store {
     }
 }
 
-/// How a replica is reported.
+/// Builds the report entry for a replica.
 pub(in crate::chunkserver) fn describe(chunk: ChunkId, replica: &Replica, volume: VolumeId) -> ReplicaReport {
     let sealed = replica.unsealed.is_none();
     ReplicaReport {

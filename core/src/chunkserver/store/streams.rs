@@ -12,7 +12,8 @@ use crate::machine::Level;
 use crate::message::ReplicaState;
 
 impl Store {
-    /// Takes a replica's written records up to `end` into its promised prefix.
+    /// Extends a replica's acknowledged prefix by the written records up to `end`, and returns the journal
+    /// records for that.
     pub(in crate::chunkserver) fn absorb(
         &mut self,
         cx: &Context,
@@ -31,12 +32,13 @@ impl Store {
         records
     }
 
-    /// A list that was made before the file grew shows less than what is promised from here on.
+    /// Excludes the chunk from a running block report scan, whose listing may show less than the new
+    /// acknowledged length.
     pub(in crate::chunkserver) fn note_growth(&mut self, chunk: ChunkId) {
         self.changes.touch(chunk);
     }
 
-    /// The stream is in trouble: it accepts nothing more and the writer is told.
+    /// Stops the stream and reports the error to its writers.
     pub(in crate::chunkserver) fn fail_stream(
         &mut self,
         cx: &mut Context,
@@ -55,7 +57,7 @@ impl Store {
         }
     }
 
-    /// Fences in memory. True when nothing of the stream is under way.
+    /// Fences the replica in memory. Returns true if its stream has no disk operation in flight.
     pub(in crate::chunkserver) fn stop_for_good(
         &mut self,
         cx: &mut Context,
@@ -79,7 +81,8 @@ impl Store {
         is_quiet
     }
 
-    /// Everything written is synced, or goes into the journal: takes it into the promised prefix and ends the stream.
+    /// Ends the stream and adds its written data to the acknowledged prefix. That data must be synced
+    /// already, or small enough to be journaled. Returns the records to log.
     pub(in crate::chunkserver) fn end_stream(
         &mut self,
         cx: &Context,

@@ -17,7 +17,8 @@ use crate::machine::Level;
 use crate::reached;
 
 impl Store {
-    /// Whether the journal can take what is written of a replica and not promised yet, instead of a sync of its file.
+    /// Returns whether a replica's written but unacknowledged data may be journaled instead of syncing the
+    /// chunk file.
     pub(in crate::chunkserver) fn may_log(&self, cx: &Context, chunk: ChunkId) -> bool {
         let Some(replica) = self.replicas.get(&chunk).filter(|r| r.stored == Stored::Durable) else {
             return false;
@@ -31,7 +32,7 @@ impl Store {
             && waiting + bytes <= cx.setup.config.journal_bytes / 2
     }
 
-    /// The journal was given `bytes` of a replica, or the promise of a seal.
+    /// Schedules a volume sync after `bytes` of a replica, or its seal, were journaled.
     pub(in crate::chunkserver) fn write_back_later(
         &mut self,
         cx: &Context,
@@ -57,7 +58,7 @@ impl Store {
         let covered = |chunk: &ChunkId| {
             let replica = self.replicas.get(chunk).filter(|r| r.volume == index && r.logged.is_some())?;
             let (generation, length) = (replica.generation, replica.length);
-            // After a failed sync another one of all promises nothing.
+            // After a failed sync, another volume sync guarantees nothing for this replica.
             let is_sure = matches!(replica.stored, Stored::Durable | Stored::Logged);
             is_sure.then_some(Covered { chunk: *chunk, generation, length })
         };
@@ -86,7 +87,7 @@ impl Store {
                     "volume {index} could not be synced: {error}; its files are synced one by one"
                 );
                 cx.out.note(Level::Warn, text);
-                // Of what was written since it began, too, nobody knows whether it was about that.
+                // The failure may also concern data that was written after the sync started.
                 let since = self.write_back[index].take_chunks();
                 for chunk in covered.into_iter().map(|covered| covered.chunk).chain(since) {
                     self.doubt(cx, index, chunk, &error.to_string());
@@ -100,7 +101,7 @@ impl Store {
         for Covered { chunk, generation, length } in covered {
             let Some(replica) = self.replicas.get_mut(chunk) else { continue };
             if replica.volume != index || replica.generation != *generation {
-                // It was sealed or moved meanwhile, after the sync began.
+                // The replica was sealed or moved after the sync started.
                 reached!("write_back.changed_meanwhile");
                 self.write_back_later(cx, index, *chunk, 0);
                 continue;
@@ -118,7 +119,7 @@ impl Store {
             } else if replica.stored == Stored::Logged {
                 replica.stored = Stored::Durable;
                 replica.logged = None;
-                // Whether it is damaged the journal is still to know.
+                // If the replica is damaged, that must stay in the journal.
                 let known = replica.snapshot(*chunk);
                 cx.counters.flushed += 1;
                 let records = [Record::Forget { chunk: *chunk }].into_iter().chain(known).collect();
@@ -127,7 +128,8 @@ impl Store {
         }
     }
 
-    /// What the disk has of a replica is not known any more; the journal has it.
+    /// Records that a replica's files may not be durable after a failed sync, so the journal must keep its
+    /// data.
     pub(in crate::chunkserver) fn doubt(
         &mut self,
         cx: &mut Context,
@@ -141,7 +143,7 @@ impl Store {
         }
         replica.stored = Stored::Cached;
         if let Some(stream) = replica.stream() {
-            // Bytes that are not promised yet may be lost, too.
+            // Unacknowledged data may be lost too.
             stream.queue.clear();
             self.fail_stream(cx, chunk, ChunkError::Disk { chunk, error: error.into() });
         } else {

@@ -19,7 +19,8 @@ use crate::payload::{MAX_BATCH, MAX_PAYLOAD, Payload};
 use crate::reached;
 use crate::time::Time;
 
-/// Batches merged into one, so that their marks fit into a message's header.
+/// The maximum number of batches in one merged record, so that their sequence numbers fit into a message
+/// header.
 const MERGED_MAX: usize = 1_000;
 /// The maximum number of readers that may wait for one tail to grow.
 const FOLLOWERS_MAX: usize = 10_000;
@@ -42,7 +43,7 @@ pub(in crate::chunkserver) struct Gate {
     /// writer is notified once the data up to that end is committed.
     declined: VecDeque<(u64, WriterId, u64)>,
     followers: Vec<Follower>,
-    /// When something was last added or asked.
+    /// When a batch was last appended, or else when the gate was created.
     quiet_since: Time,
 }
 
@@ -128,7 +129,7 @@ impl Gate {
         let BatchPart { writer, number, length, expected, payload: ref part } = *part;
         let held_max = cx.setup.config.append_window_bytes.saturating_mul(2).max(MAX_BATCH);
         if self.writers.get(&writer) != Some(&from) {
-            // Only who joined on this connection was admitted.
+            // Only a writer that joined on this connection has passed the token check.
             cx.send_failed(from, chunk, version, ChunkError::Fenced { chunk, version });
             return false;
         }
@@ -138,7 +139,7 @@ impl Gate {
         };
         if let Some((last, end)) = last.filter(|(last, _)| *last >= number) {
             reached!("gate.batch_again");
-            // What is not committed yet is told when it is.
+            // An uncommitted batch is acknowledged later, when it is committed.
             let end = end.filter(|end| last == number && *end <= committed);
             if let Some(end) = end {
                 let mark = WriterMark { writer, number, end };
@@ -227,7 +228,7 @@ impl Gate {
             let declined = AppendMessage::Declined { chunk, version, writer, number, error };
             answers.extend(self.writers.get(&writer).cloned().map(|peer| (peer, declined)));
         }
-        // What the others have may be committed before it is safe here.
+        // The other replicas may form a quorum before this one has the data.
         let readable = committed.min(ready);
         let (mut due, rest): (Vec<Follower>, _) =
             core::mem::take(&mut self.followers).into_iter().partition(|f: &Follower| f.offset < readable);
@@ -241,7 +242,8 @@ impl Gate {
         due
     }
 
-    /// The stream of a tail ended: everybody has to ask the master.
+    /// Sends an error to all writers and waiting readers of a tail whose stream has ended, so that they turn
+    /// to the master.
     pub(in crate::chunkserver) fn close(
         &self,
         cx: &mut Context,
@@ -266,7 +268,7 @@ impl Gate {
         }
     }
 
-    /// Takes a part of a batch. Yields the batch when it is whole.
+    /// Adds a part of a batch, and returns the batch once it is complete.
     fn arrive(&mut self, batch: Batch, part: &Payload) -> Option<Batch> {
         let Batch { writer, number, length, .. } = batch;
         if part.offset == 0 {
@@ -294,7 +296,7 @@ impl Gate {
         }
     }
 
-    /// A connection ended: whoever spoke on it will come again, or not.
+    /// Removes the writers and readers of a lost connection.
     pub(in crate::chunkserver) fn leave(&mut self, peer: &Peer) {
         let gone: Vec<WriterId> = self.writers.iter().filter(|(_, p)| *p == peer).map(|(w, _)| *w).collect();
         for writer in gone {

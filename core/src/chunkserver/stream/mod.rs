@@ -15,7 +15,7 @@ use crate::id::Peer;
 use crate::message::WriterMark;
 use crate::payload::{BLOCK_BYTES, Payload, combine, pieces};
 
-/// The moving part of an open replica.
+/// The pipeline state of an open replica.
 #[derive(Clone, Debug, Hash)]
 pub(super) struct Stream {
     pub(super) upstream: Peer,
@@ -43,7 +43,7 @@ pub(super) struct Stream {
     pub(super) staged_end: u64,
     /// For a file's tail: the end of the last complete batch.
     pub(super) whole_end: u64,
-    /// Checksum of the started block at `staged_end`.
+    /// The checksum of the partial block that ends at `staged_end`.
     pub(super) tail: u32,
     pub(super) queue: VecDeque<Staged>,
     /// The number of disk operations in flight.

@@ -21,7 +21,11 @@ fn a_disk_that_turns_read_only_goes_on_serving_what_is_sealed() {
     assert_eq!(condition(&world), Some(VolumeCondition::ReadOnly));
     assert_eq!(world.read(0, 5, V2, 0, 4).unwrap().bytes, &b"kept"[..]);
     assert_eq!(world.state(0, 5), Some(ReplicaState::Sealed));
-    assert_eq!(world.state(0, 6), Some(ReplicaState::Damaged), "an open replica on a read-only volume is damaged");
+    assert_eq!(
+        world.state(0, 6),
+        Some(ReplicaState::Damaged),
+        "an open replica on a read-only volume is damaged"
+    );
     let why = world.nodes[0].machine.readiness().unwrap_err();
     assert!(why.contains("read-only file system") && why.contains("still served"), "{why}");
 }
@@ -79,7 +83,11 @@ fn space_that_is_needed_is_not_kept_in_the_quarantine() {
         world.drop_replica(chunk, V2, reason);
     }
     world.pass(3_000);
-    assert_eq!(world.nodes[0].disk.find("quarantine/").len(), 2, "only the replica dropped for space is purged at once");
+    assert_eq!(
+        world.nodes[0].disk.find("quarantine/").len(),
+        2,
+        "only the replica dropped for space is purged at once"
+    );
     world.order(0, ToServer::EmptyQuarantine);
     world.pass(3_000);
     assert_eq!(world.nodes[0].disk.find("quarantine/").len(), 0);

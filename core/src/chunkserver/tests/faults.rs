@@ -114,7 +114,11 @@ fn a_drop_on_a_full_disk_is_not_taken_for_damage_by_the_next_process() {
     assert_eq!(world.state(0, 5), None, "the drop frees space although the journal cannot be written");
     for _ in 0..2 {
         world.pass(3_000);
-        assert_eq!(world.nodes[0].disk.find("quarantine/").len(), 1, "the sidecar stays as evidence of the seal");
+        assert_eq!(
+            world.nodes[0].disk.find("quarantine/").len(),
+            1,
+            "the sidecar stays as evidence of the seal"
+        );
         world.nodes[0].disk.failing = None;
         world.nodes[0].disk.full = true;
         world.restart(0, false);
@@ -292,7 +296,7 @@ fn tombstones_end_with_their_session() {
         assert_eq!(world.fence(0, &grant), Vote::Absent);
     }
     assert_eq!(world.nodes[0].machine.store.tombstones.len(), 80);
-    // What they kept out is kept out by its session.
+    // A grant whose tombstone is gone is rejected because of its old session.
     world.open(&first);
     assert_eq!(world.failure(), Some(ChunkError::WrongIncarnation(ChunkId(1))));
 }

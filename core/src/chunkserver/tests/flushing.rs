@@ -196,7 +196,11 @@ fn a_crash_at_every_step_of_a_flush_claims_nothing_that_is_not_there() {
         assert_eq!(world.read(0, 5, V2, 0, 150_000).unwrap().bytes, bytes, "{stuck}: the process died");
         world.pass(6_000);
         power_cut(&mut world, |_| false);
-        assert_eq!(world.read(0, 5, V2, 0, 150_000).unwrap().bytes, bytes, "{stuck}: flushed after the restart");
+        assert_eq!(
+            world.read(0, 5, V2, 0, 150_000).unwrap().bytes,
+            bytes,
+            "{stuck}: flushed after the restart"
+        );
 
         let survivors: [fn(&str) -> bool; 4] =
             [|_| false, is_data, is_meta, |name| is_data(name) || is_meta(name)];

@@ -231,5 +231,8 @@ fn a_journal_that_a_full_disk_kept_is_marked_when_there_is_room() {
     let journal = world.contents(0, "journal-");
     let mut scan = Scan::new(FileHeader::decode(&journal).unwrap().first_index);
     scan.feed(&journal[HEADER_BYTES as usize..]);
-    assert!(scan.finish().unwrap().ends_with_mark, "corruption in the last batch must not look like a torn write");
+    assert!(
+        scan.finish().unwrap().ends_with_mark,
+        "corruption in the last batch must not look like a torn write"
+    );
 }

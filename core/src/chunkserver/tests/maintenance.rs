@@ -481,7 +481,7 @@ fn of_two_answers_to_a_registration_the_later_session_counts() {
     let mut world = World::new();
     let asked = |world: &World| world.nodes[0].machine.cx.session_id().unwrap();
     let (first, heartbeat_ms, block_report_ms) = (asked(&world), 1_000, 5_000);
-    // The master took the first question for lost, or it was so late that it was repeated.
+    // The registration was repeated because the first one seemed lost or its response was late.
     let (cluster, later) = (world.nodes[0].machine.cluster(), SessionId(first.0 + 1));
     world.obey(0, ToServer::Registered { cluster, session: later, heartbeat_ms, block_report_ms });
     assert_eq!(asked(&world), later);

@@ -76,7 +76,11 @@ fn the_sidecar_of_a_drop_that_hangs_stays_while_a_quiet_journal_has_the_replica(
     world.order(0, ToServer::Drop { chunk, version: V2, volume, reason: DropReason::Reclaimed });
     world.pass(5_000);
     assert!(world.has_late_answers(0));
-    assert_eq!(world.nodes[0].disk.find("quarantine/").len(), 1, "the sidecar is the only evidence of the drop");
+    assert_eq!(
+        world.nodes[0].disk.find("quarantine/").len(),
+        1,
+        "the sidecar is the only evidence of the drop"
+    );
     world.nodes[0].late = &[];
     world.answer_all(0);
     world.pass(5_000);

@@ -66,7 +66,7 @@ pub(super) enum VolumeState {
     Failed(String),
 }
 
-/// With no more files left than these a volume counts as full: what is being written needs some.
+/// A volume with fewer free inodes than this counts as full, because writes in progress still need some.
 const LEAST_FILES: u64 = 32;
 /// The inodes that a new chunk may need: its directory, data file and sidecar, and one temporary file.
 const FILES_OF_CHUNK: u64 = 4;
@@ -77,24 +77,26 @@ pub(super) struct Volume {
     identity: Identity,
     state: VolumeState,
 
-    /// Steps of writing the cluster into the identity.
+    /// The remaining steps of writing the cluster id to the identity file.
     adopting: Option<Script>,
-    /// Why it is out of use, in a word.
+    /// The condition to report once the volume has failed.
     fault: VolumeCondition,
     /// Total and free bytes of the file system, once known.
     space: Option<(u64, u64)>,
-    /// How many more files it takes, and how many may have been made since that was known, and since it was last asked for.
+    /// Free inodes at the last measurement. `made` estimates the inodes used since, and `made_at_poll` is its
+    /// value when the in-flight measurement started.
     files: u64,
     made: u64,
     made_at_poll: u64,
-    /// Bytes written since that was measured, and how many of them when a measurement under way was asked for.
+    /// Bytes written since the last measurement. `written_at_poll` is its value when the in-flight
+    /// measurement started.
     written: u64,
     written_at_poll: u64,
     /// Chunk directories that exist durably.
     dirs: BTreeSet<u8>,
-    /// Bytes in the quarantine that wait for their time.
+    /// Quarantined bytes that await purging.
     quarantined: u64,
-    /// The next number in the quarantine.
+    /// The number for the next quarantined file name.
     quarantine_number: u64,
 }
 
@@ -204,7 +206,7 @@ impl Volume {
         self.files.saturating_sub(self.made) < LEAST_FILES
     }
 
-    /// What it is good for now.
+    /// Returns the condition to report, given `room` available bytes.
     pub(super) fn condition(&self, room: u64) -> VolumeCondition {
         match self.state {
             VolumeState::Starting => VolumeCondition::Starting,
@@ -222,7 +224,7 @@ impl Volume {
     }
 }
 
-/// The bytes of a read, or why there are none.
+/// Extracts the data from the result of a disk read.
 pub(super) fn data_of(result: DiskResult) -> Result<Payload, DiskError> {
     match result {
         Ok(DiskOk::Data(payload)) => Ok(payload),
@@ -232,28 +234,28 @@ pub(super) fn data_of(result: DiskResult) -> Result<Payload, DiskError> {
 }
 
 impl Volumes {
-    /// The index of a volume that is ready.
+    /// Returns the index of the volume with this id, if it is ready.
     pub(super) fn volume_index(&self, id: VolumeId) -> Option<u16> {
         self.iter().position(|v| v.is_ready() && v.identity.volume == id).map(|i| i as u16)
     }
 
-    /// What this server's promises on a volume hang on now.
+    /// Returns a volume's current incarnation, on which the validity of its grants and votes depends.
     pub(super) fn incarnation(&self, cx: &Context, index: u16) -> Incarnation {
         Incarnation { volume: self[index].identity.volume, boot: cx.setup.boot, process: cx.setup.process }
     }
 
-    /// `bytes` were written since the free space was measured.
+    /// Accounts for `bytes` written since the free space was measured.
     pub(super) fn spend(&mut self, index: u16, bytes: u64) {
         let volume = &mut self[index];
         volume.written = volume.written.saturating_add(bytes);
     }
 
-    /// The files of another chunk are made.
+    /// Accounts for the inodes of a new chunk.
     pub(super) fn spend_files(&mut self, index: u16) {
         self[index].made += FILES_OF_CHUNK;
     }
 
-    /// Asks for the space of every usable volume.
+    /// Starts measuring the free space of every usable volume.
     pub(super) fn poll_space(&mut self, cx: &mut Context) {
         for volume in 0..cx.setup.volumes {
             if self[volume].serves() {
@@ -325,7 +327,7 @@ impl Volumes {
         Some(serves_on)
     }
 
-    /// Volumes that were formatted before this server knew its cluster become part of it.
+    /// Writes the cluster id to volumes that were formatted before this server knew its cluster.
     pub(super) fn adopt_volumes(&mut self, cx: &mut Context) {
         let cluster = cx.cluster;
         for index in 0..cx.setup.volumes {
@@ -337,7 +339,8 @@ impl Volumes {
         }
     }
 
-    /// Steps of writing the cluster's id into a volume's identity; chunks are taken only afterwards.
+    /// Runs the next step of writing the cluster id to a volume's identity. The volume accepts chunks only
+    /// afterwards.
     pub(super) fn adopt_step(&mut self, cx: &mut Context, index: u16, result: Option<DiskResult>) {
         let cluster = cx.cluster;
         let volume = &mut self[index];

@@ -208,5 +208,7 @@ fn refuse(asked: Vec<Asked>, error: &ClientError, fx: &mut Fx) {
 
 /// Returns the error for a small file that can no longer be packed because authentication was enabled.
 pub(super) fn was_closed() -> ClientError {
-    ClientError::Master(MasterError::Busy("authentication was just enabled on the cluster; store the file again".into()))
+    ClientError::Master(MasterError::Busy(
+        "authentication was just enabled on the cluster; store the file again".into(),
+    ))
 }

@@ -117,7 +117,10 @@ fn a_leader_that_vanishes_costs_no_more_than_its_successors_election() {
     let calls: Vec<CallId> = (0..50).map(|_| masters.start()).collect();
     masters.pass(1_500);
     let copies = masters.asked.len() - 51;
-    assert!((1..6).contains(&copies), "the other masters are probed one at a time, however many calls wait: {copies}");
+    assert!(
+        (1..6).contains(&copies),
+        "the other masters are probed one at a time, however many calls wait: {copies}"
+    );
     (masters.leader, masters.believed) = ("m3", "m3");
     let longest = calls.into_iter().map(|call| masters.finish(call)).max().unwrap();
     assert!(longest <= 600, "{longest} ms after the new leader took over");

@@ -94,9 +94,10 @@ impl Access {
             self.on_stranger(Role::User, &asserted.user, at);
             return match body {
                 _ if self.is_closed() => denied("this cluster", CLOSED),
-                _ if body.rules().who == Who::Members => {
-                    refused("only a principal that has joined can manage principals: run `cairn join` first".to_string())
-                }
+                _ if body.rules().who == Who::Members => refused(
+                    "only a principal that has joined can manage principals: run `cairn join` first"
+                        .to_string(),
+                ),
                 _ => Ok((client, asserted)),
             };
         };

@@ -111,7 +111,8 @@ impl Access {
             (Change::Revoke { name, .. }, _) => format!("revoked {name:?}"),
             _ => return None,
         };
-        let who = from().map_or_else(|| "a client that has disconnected".to_string(), |from| self.name_of(from));
+        let who =
+            from().map_or_else(|| "a client that has disconnected".to_string(), |from| self.name_of(from));
         Some(line(&format!("{who} {what}")))
     }
 

@@ -1,7 +1,8 @@
-//! Moving what is well kept to where it is kept better: to a rack that has nothing of it, to the medium of its class, and from full disks to emptier ones of the same medium.
+//! Rebalancing: moves replicas of healthy chunks to a rack that has none, to the medium of their storage
+//! class, and from full disks to emptier disks of the same medium.
 //!
-//! First the new place, then the old one goes: a move is a copy beyond the goal, and the collection of surplus replicas ends it. Nothing of
-//! this begins while a chunk below its goal could be copied.
+//! A move first creates a copy beyond the replication target. The old replica is then dropped as surplus. No
+//! move starts while an under-replicated chunk could be repaired.
 
 mod racks;
 
@@ -23,46 +24,48 @@ use crate::master::stripes::{Stripes, shards};
 use crate::message::{Medium, SealedChunk, StorageClass, VolumeCondition, VolumeStatus};
 use crate::reached;
 
-/// Disks of one medium may differ in use by so much, in thousandths.
+/// The tolerated difference in utilization between disks of one medium, in thousandths.
 const UNEVEN: u64 = 100;
-/// After so many looks in vain the rest is taken to stay where it is: each of its chunks is on all emptier servers, too.
+/// After this many fruitless passes, the remaining imbalance is assumed to be permanent: every chunk that
+/// could move is already on all emptier servers.
 const IDLE: u32 = 50;
-/// So many of the fullest disks are compared with as many of the emptiest ones.
+/// The number of fullest disks, and of emptiest disks, that are considered in one pass.
 const TRIES: usize = 8;
 
 /// Where the search for the next moves continues.
 #[derive(Clone, Debug, Default, Hash)]
 pub(in crate::master) struct Balancer {
     racks: FewRacks,
-    /// Where the next look at chunks on the wrong medium begins.
+    /// The cursor of the scan for chunks on the wrong medium.
     cursor: ChunkId,
-    /// The same for chunks of full disks.
+    /// Per volume, the cursor of the scan for chunks to move off it.
     cursors: BTreeMap<VolumeId, ChunkId>,
-    /// In the last whole round of those looks nothing was found that could be kept on a better medium.
+    /// Whether the last full scan found no chunk that could move to a better medium.
     is_settled: bool,
     found: bool,
-    /// In so many looks in a row nothing was found that could leave a full disk.
+    /// The number of consecutive passes that found nothing to move off a full disk.
     idle: u32,
 }
 
-/// A disk, and how full it is.
+/// A volume and its utilization.
 struct Disk {
     server: ServerId,
     volume: VolumeId,
     used: u64,
-    /// How much of that moves, or has left and may not have been told of. Nothing new comes in its place before the disk says that it is gone.
+    /// The part of `used` that is being moved away, or is gone but may not be reported yet. This space is not
+    /// reused until the disk reports it as free.
     leaving: u64,
     total: u64,
     writable: bool,
 }
 
 impl Disk {
-    /// The same without what leaves it.
+    /// Returns the utilization without the bytes that are leaving, in thousandths.
     fn rest(&self) -> u64 {
         self.used.saturating_sub(self.leaving).saturating_mul(1_000) / self.total.max(1)
     }
 
-    /// In thousandths; with so many bytes more.
+    /// Returns the utilization after adding `bytes`, in thousandths.
     fn use_with(&self, bytes: u64) -> u64 {
         (self.used.saturating_add(bytes)).saturating_mul(1_000) / self.total.max(1)
     }
@@ -73,12 +76,12 @@ impl Balancer {
         self.racks.len()
     }
 
-    /// A class was set.
+    /// Restarts the search for chunks on the wrong medium, after a storage class was set.
     pub(in crate::master) fn begin(&mut self) {
         (self.is_settled, self.found) = (false, true);
     }
 
-    /// Begins moves, as many as may be.
+    /// Starts moves, up to the concurrency limit.
     pub(super) fn step_moves(
         &mut self,
         cx: &Context,
@@ -107,12 +110,12 @@ impl Balancer {
         self.idle = if is_resting || goes { 0 } else { self.idle.saturating_add(1) };
     }
 
-    /// Whether replicas may still go to the media of their classes.
+    /// Returns whether replicas may still have to move to the medium of their storage class.
     pub(super) fn moves_to_media(&self, cx: &Context) -> bool {
         cx.catalog.has_classes() && !self.is_settled && cx.config.background_bytes_per_second > 0
     }
 
-    /// Looks at some chunks whose class wants a certain medium.
+    /// Scans one page of chunks, and moves those that are not on the medium that their class prefers.
     fn move_to_medium(
         &mut self,
         cx: &Context,
@@ -151,7 +154,7 @@ impl Balancer {
         let rank = |medium| tier(medium, goal.class, false).unwrap_or(u8::MAX);
         let mut misplaced = holders.clone();
         misplaced.retain(|r| rank(cluster.locations.medium(r)) > 0);
-        // One may have nowhere to go, and the next one an SSD beside it.
+        // Try each replica: one may have no target while the next has an SSD on its own server.
         let found = misplaced
             .iter()
             .find_map(|from| Some((from, better_place(cx, cluster, sealed, goal, &holders, from)?)));
@@ -162,7 +165,8 @@ impl Balancer {
         }
     }
 
-    /// Takes chunks from the fullest disks of each medium to the emptiest ones, where they differ by too much. Whether any goes.
+    /// Moves chunks from the fullest to the emptiest disks of each medium, if they differ by more than
+    /// `UNEVEN`. Returns whether any move started.
     fn balance(
         &mut self,
         cx: &Context,
@@ -175,7 +179,8 @@ impl Balancer {
         for is_ssd in [false, true] {
             let mut disks = self::disks(cluster, repair, is_ssd);
             disks.sort_by_key(|disk| disk.use_with(0));
-            // What is on the fullest one may be on all others already, or not at rest.
+            // Try several disks: the chunks of the fullest one may already be on all other servers, or be
+            // busy.
             let mut fullest: Vec<usize> =
                 (0..disks.len()).filter(|disk| !repair.is_resting(cx, disks[*disk].server)).collect();
             fullest.sort_by_key(|disk| Reverse(disks[*disk].rest()));
@@ -193,7 +198,8 @@ impl Balancer {
         goes
     }
 
-    /// Has a chunk of a full disk moved to one of the emptiest. Returns the place of that one, and how many bytes it gets.
+    /// Starts moving one chunk from `full` to one of the emptiest disks. Returns the target's index in
+    /// `disks` and the chunk's length.
     fn take_from(
         &mut self,
         cx: &Context,
@@ -217,7 +223,7 @@ impl Balancer {
         repair.begin_move(cx, cluster, sealed, &from, to, out).then_some((place, sealed.length))
     }
 
-    /// A chunk of a full disk that one of the others may take, and does not become fuller by.
+    /// Finds a chunk on `full` that one of the `empty` disks may take without becoming as full as the source.
     fn find_to_move(
         &mut self,
         cx: &Context,
@@ -259,7 +265,7 @@ impl Balancer {
         found
     }
 
-    /// Moves under way, and how many bytes are still to go from disks that are fuller than others.
+    /// Returns the number of moves in flight, and the bytes that still have to leave overfull disks.
     pub(super) fn to_move(&self, cluster: &Cluster, repair: &Repair) -> (u64, u64) {
         if self.idle > IDLE {
             return (repair.moves().count() as u64, 0);
@@ -285,7 +291,7 @@ impl Balancer {
     }
 }
 
-/// Has a replica go from the rack that has most to one that has none.
+/// Moves one replica from the rack that has the most to a rack that has none.
 fn move_to_rack(
     cx: &Context,
     cluster: &mut Cluster,
@@ -310,7 +316,7 @@ fn move_to_rack(
     }
 }
 
-/// Where a replica can go that is not on the medium of its class.
+/// Returns a target on the preferred medium for a replica that is on another medium.
 fn better_place(
     cx: &Context,
     cluster: &mut Cluster,
@@ -328,7 +334,8 @@ fn better_place(
     Some((to.server, to.volume))
 }
 
-/// A sealed chunk that is exactly at its goal, and its replicas.
+/// Returns a chunk and its replicas if it is sealed, exactly at its replication target, and not being copied
+/// or encoded.
 fn movable(
     cx: &Context,
     cluster: &Cluster,
@@ -349,12 +356,12 @@ fn movable(
         .then_some((sealed, goal, holders))
 }
 
-/// Whether a replica can go when its chunk has another one elsewhere, without leaving a rack bare.
+/// Returns whether moving a replica from `from` to `to` preserves the chunk's spread over racks.
 fn racks_allow(cluster: &Cluster, holders: &[Replica], from: ServerId, to: ServerId) -> bool {
     from == to || cluster.may_leave(from, holders.iter().map(|r| r.server).chain([to]))
 }
 
-/// Disks that count, but for memory.
+/// Returns the SSDs or the spinning disks that take part in balancing. RAM volumes never do.
 fn disks(cluster: &Cluster, repair: &Repair, is_ssd: bool) -> Vec<Disk> {
     use VolumeCondition::{Full, Good, NoInodes};
     let of = |volume: &VolumeStatus| {
@@ -373,7 +380,7 @@ fn disks(cluster: &Cluster, repair: &Repair, is_ssd: bool) -> Vec<Disk> {
             known.volumes.iter().filter(|volume| of(volume)).map(move |volume| Disk {
                 server,
                 volume: volume.volume,
-                // What waits in the quarantine goes by itself.
+                // Quarantined replicas are deleted automatically, so they do not count as used.
                 used: volume
                     .total_bytes
                     .saturating_sub(volume.free_bytes)

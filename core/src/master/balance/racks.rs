@@ -13,7 +13,7 @@ use crate::master::context::Context;
 #[derive(Clone, Debug, Default, Hash)]
 pub(super) struct FewRacks {
     chunks: BTreeSet<ChunkId>,
-    /// Where the look at all chunks goes on, and the one at those that were found.
+    /// The cursor of the scan over all chunks. `turn` is that of the scan over `chunks`.
     cursor: ChunkId,
     turn: ChunkId,
 }
@@ -25,7 +25,8 @@ impl FewRacks {
 }
 
 impl Balancer {
-    /// Looks at some chunks, and again at some that were found before. Returns those of them that are still in too few racks.
+    /// Scans one page of all chunks and rechecks one page of known violations. Returns those of the latter
+    /// that are still in too few racks.
     pub(super) fn find_few_racks(&mut self, cx: &Context, cluster: &Cluster) -> Vec<ChunkId> {
         let budget = cx.config.step_budget as usize;
         if cluster.servers.usable().map(|(_, server)| &server.rack).collect::<BTreeSet<_>>().len() < 2 {

@@ -281,9 +281,9 @@ impl Catalog {
             Change::Raise { level, clients } if *level >= self.rules.level && *clients > 0 => {
                 Ok(Plan::Raise(Rules { level: *level, clients: *clients }))
             }
-            Change::Raise { .. } => {
-                Err(MasterError::Protocol("the log's feature level cannot be lowered, nor its client limit set to 0".into()))
-            }
+            Change::Raise { .. } => Err(MasterError::Protocol(
+                "the log's feature level cannot be lowered, nor its client limit set to 0".into(),
+            )),
             Change::SealChunk { chunk, version, length, crc } => {
                 self.prepare_seal(*chunk, *version, *length, *crc)
             }

@@ -297,7 +297,9 @@ impl Catalog {
         }
         let (id, node) = self.find_own(identity, path)?;
         if matches!(node.kind, Kind::Special(..)) {
-            return Err(MasterError::InvalidArgument(format!("{path} has no data, so it cannot have a storage class")));
+            return Err(MasterError::InvalidArgument(format!(
+                "{path} has no data, so it cannot have a storage class"
+            )));
         }
         Ok(Plan::SetClass(id, keeping, age))
     }

@@ -136,7 +136,10 @@ mod tests {
         history.adopt(UnixMs(4_000));
         assert_eq!(history.parted_at(), None, "no run has begun since the log was accepted");
         assert!(history.contains(at(81, 3_000, 500), 82));
-        assert!(!history.contains(at(81, 4_001, 500), 82), "the longer log was started again after the acceptance");
+        assert!(
+            !history.contains(at(81, 4_001, 500), 82),
+            "the longer log was started again after the acceptance"
+        );
         history.begin(83, UnixMs(4_002));
         history.begin(90, UnixMs(4_003));
         assert_eq!(history.parted_at(), Some((82, UnixMs(4_000))));

@@ -207,7 +207,9 @@ impl Catalog {
     pub(super) fn prepare_steps<'a>(&self, plan: Steps<'a>) -> Result<Plan<'a>, MasterError> {
         if let [Step { change: borrow @ LentChange::Borrow { path, .. }, .. }] = plan.steps {
             if self.start_of(path).is_none() || !path.ends_with('/') {
-                return Err(MasterError::InvalidArgument("this step can only delegate a new directory".into()));
+                return Err(MasterError::InvalidArgument(
+                    "this step can only delegate a new directory".into(),
+                ));
             }
             return self.check(&plan.change(borrow)?).map(|()| Plan::Steps(plan));
         }
@@ -216,9 +218,10 @@ impl Catalog {
         }
         self.check_holder((plan.identity, plan.client), plan.holder)?;
         match self.loans.holders.get(&plan.holder).map_or(0, |holder| holder.done) {
-            done if plan.first > done => {
-                Err(MasterError::InvalidArgument(format!("step {} is out of order: only {done} steps are applied", plan.first)))
-            }
+            done if plan.first > done => Err(MasterError::InvalidArgument(format!(
+                "step {} is out of order: only {done} steps are applied",
+                plan.first
+            ))),
             _ => Ok(Plan::Steps(plan)),
         }
     }
@@ -240,7 +243,8 @@ impl Catalog {
             };
         }
         if let [Step { change: LentChange::BorrowTree { directory, host }, .. }] = plan.steps {
-            let status = self.stat(plan.identity, &numbered(*directory)).expect("the plan has found the directory");
+            let status =
+                self.stat(plan.identity, &numbered(*directory)).expect("the plan has found the directory");
             return self.lend(plan, host, status, at, events);
         }
         let done = self.loans.holders.get(&plan.holder).map_or(0, |holder| holder.done);

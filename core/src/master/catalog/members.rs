@@ -190,7 +190,9 @@ impl Catalog {
         }
         let invalid = |text: String| Err(MasterError::InvalidArgument(text));
         if !(1..=MAX_VALID_MS).contains(&valid_ms) {
-            return invalid(format!("invalid invitation lifetime of {valid_ms} ms; it must be from 1 ms to 30 days"));
+            return invalid(format!(
+                "invalid invitation lifetime of {valid_ms} ms; it must be from 1 ms to 30 days"
+            ));
         }
         match role {
             Role::User if is_reserved(name) => {

@@ -218,7 +218,9 @@ impl Catalog {
             };
             path = next;
         }
-        Err(MasterError::InvalidArgument(format!("{path}: too many links to follow; the symbolic links may form a loop")))
+        Err(MasterError::InvalidArgument(format!(
+            "{path}: too many links to follow; the symbolic links may form a loop"
+        )))
     }
 
     /// Like `plan`, for a file that is named by its content id. The file may have been moved since, or be in

@@ -87,8 +87,10 @@ impl Catalog {
         let others = self.xattrs_of(file).into_iter().filter(|other| other.name != name);
         let all: usize = others.map(|other| other.name.len() + other.value.len()).sum();
         if value.is_some() && all + name.len() + length > Xattr::MAX_ALL {
-            let text =
-                format!("{file} has {all} bytes of extended attributes; at most {} are allowed", Xattr::MAX_ALL);
+            let text = format!(
+                "{file} has {all} bytes of extended attributes; at most {} are allowed",
+                Xattr::MAX_ALL
+            );
             return Err(MasterError::InvalidArgument(text));
         }
         Ok(Plan::SetXattr(file, name, value))

@@ -21,7 +21,8 @@ impl Cluster {
         })
     }
 
-    /// Servers that stay and could take `bytes` more of a class, each with one of the volumes that suit it best, drawn by free space.
+    /// Returns the non-draining servers that have room for `bytes` of `class`. For each, one of the
+    /// best-suited volumes is drawn at random, weighted by free space.
     pub(in crate::master) fn candidates(
         &mut self,
         cx: &Context,
@@ -33,7 +34,7 @@ impl Cluster {
         self.candidates_with(cx.config.min_free_bytes.saturating_add(bytes), class, avoid, wanted)
     }
 
-    /// The same, on volumes with `floor` bytes free.
+    /// Like `candidates`, but requires `floor` free bytes on the volume.
     pub(in crate::master) fn candidates_with(
         &mut self,
         floor: u64,
@@ -64,7 +65,7 @@ impl Cluster {
         self.servers.usable().filter(could).filter_map(candidate).collect()
     }
 
-    /// Whether a server that can be reached would take a chunk if it had more space.
+    /// Returns whether a reachable server could take a chunk if only it had more space.
     pub(super) fn is_any_full(&self, cx: &Context, bytes: u64) -> bool {
         use VolumeCondition::{Full, Good, NoInodes};
         let memory_must_do = self.locations.memory_must_do();
@@ -78,7 +79,7 @@ impl Cluster {
         })
     }
 
-    /// Volumes of a server that could take `bytes` more of a class.
+    /// Returns the volumes of a server that have room for `bytes` of `class`.
     pub(in crate::master) fn fitting_volumes<'a>(
         &self,
         cx: &Context,
@@ -91,7 +92,7 @@ impl Cluster {
             .filter(move |volume| tier(volume.medium, class, memory_must_do).is_some())
     }
 
-    /// Whether so many servers would take a chunk of `bytes` now.
+    /// Returns whether `replicas` servers could take a chunk of `bytes` now.
     pub(in crate::master) fn could_place(&self, cx: &Context, bytes: u64, replicas: u8) -> bool {
         let takes = |(id, server): &(ServerId, &Server)| {
             self.stays(*id)
@@ -101,7 +102,7 @@ impl Cluster {
     }
 }
 
-/// How well a medium suits a class, the best with 0; `None`: not at all.
+/// Ranks a medium for a storage class. 0 is best, and `None` means unsuitable.
 pub(in crate::master) fn tier(
     medium: Option<Medium>,
     class: StorageClass,

@@ -10,7 +10,8 @@ use crate::master::raft::Group;
 use crate::master::servers::Registration;
 
 impl Cluster {
-    /// In a cluster with members, files share chunks as soon as all chunkservers can keep their readers apart.
+    /// In a secure cluster, enables chunk sharing between files once all chunkservers enforce the byte ranges
+    /// of tokens.
     pub(in crate::master) fn open_windows(&self, cx: &Context, raft: &Group, out: &mut Outbox) {
         let is_due = cx.access.has_members()
             && !cx.catalog.has_windows()
@@ -25,8 +26,8 @@ impl Cluster {
         }
     }
 
-    /// If the cluster has nothing but memory, that has to do for durable files. Who is away may have disks, unless the log
-    /// says that nobody has.
+    /// Lets replicas in memory count as durable if the cluster has no disks. An absent server may have disks,
+    /// unless the log records that the cluster has none.
     pub(in crate::master) fn compare_media(&mut self, cx: &Context) {
         let has_disk = self.servers.iter().any(|(_, server)| server.has_disk());
         let is_replaced =
@@ -37,7 +38,8 @@ impl Cluster {
         self.locations.set_memory_must_do(must_do);
     }
 
-    /// Has that logged when it changes: the next leader may not meet all chunkservers.
+    /// Logs whether the cluster is memory-only when that changes, because the next leader may not see all
+    /// chunkservers.
     pub(in crate::master) fn note_media(&self, cx: &Context, raft: &Group, out: &mut Outbox) {
         let is_so = self.locations.memory_must_do();
         let has_disk = self.servers.iter().any(|(_, server)| server.has_disk());
@@ -52,7 +54,8 @@ impl Cluster {
     }
 }
 
-/// Why a chunkserver that can't keep readers apart is of no use here, if it is such a one.
+/// Returns the reason to decline a chunkserver that does not enforce byte ranges, if this cluster requires
+/// that.
 pub(in crate::master) fn lacks_windows(
     cx: &Context,
     raft: &Group,

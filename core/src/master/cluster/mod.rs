@@ -54,7 +54,7 @@ impl Cluster {
         self.room.reset();
     }
 
-    /// Somebody calls a replica bad.
+    /// Orders a server to verify a replica that a client has reported as bad.
     pub(super) fn verify_replica(
         &self,
         chunk: ChunkId,
@@ -68,17 +68,18 @@ impl Cluster {
         }
     }
 
-    /// Chunkservers of the cluster that have not been heard of since the master's start.
+    /// Returns the cluster's chunkservers that have not registered since the master started.
     pub(super) fn absent<'a>(&'a self, cx: &'a Context) -> impl Iterator<Item = (ServerId, &'a Place)> {
         cx.catalog.places().filter(|(server, _)| self.servers.by_id(*server).is_none())
     }
 
-    /// Whether all chunkservers that the log knows have told everything that they have: there is nothing more to wait for.
+    /// Returns whether every chunkserver in the catalog has sent a complete block report.
     pub(super) fn has_heard_all(&self, cx: &Context) -> bool {
         cx.is_ready() && cx.catalog.places().all(|(server, _)| self.locations.has_told_all(server))
     }
 
-    /// Whether chunkservers are on their way to this master, or about to tell it what they have: what is missing may be there in a moment.
+    /// Returns whether chunkservers are still registering or reporting, so that a missing chunk may appear in
+    /// a moment.
     pub(super) fn awaits_reports(&self, cx: &Context) -> bool {
         let Phase::Ready { since } = cx.phase else { return false };
         let may_come = cx.now < since + ARRIVED_WITHIN;
@@ -88,18 +89,19 @@ impl Cluster {
         })
     }
 
-    /// Whether a server is there to stay: what it has counts.
+    /// Returns whether a server is not draining, so that its replicas count.
     pub(super) fn stays(&self, server: ServerId) -> bool {
         !self.locations.index().is_draining(server)
     }
 
-    /// Whether a replica is there to stay: its server does, its disk takes writes, and no power cut may take what is to be durable.
+    /// Returns whether a replica counts towards its chunk's target: its server is not draining, its disk is
+    /// writable, and its medium is as durable as the class requires.
     pub(super) fn stays_with(&self, replica: &Replica, goal: Goal) -> bool {
         let locations = &self.locations;
         self.stays(replica.server) && !locations.ails(replica) && locations.lasts(replica, goal)
     }
 
-    /// Only a server that the master has met can be emptied: a mistyped one would never be.
+    /// Rejects the drain of an unknown server. A drain of a mistyped id would never finish.
     pub(super) fn check_leaver(&self, cx: &Context, change: &Change) -> Result<(), MasterError> {
         match change {
             Change::Drain { server, draining: true, .. }
@@ -113,7 +115,8 @@ impl Cluster {
         }
     }
 
-    /// Puts in where each member can be dialled now; one that is not known since the master's start has no address.
+    /// Fills in the current address of each replica. A server that has not registered since this master
+    /// started gets a placeholder.
     pub(super) fn fill_addresses(&self, grant: &mut Grant) {
         let known: BTreeMap<ServerId, Address> =
             self.servers.iter().map(|(id, server)| (id, server.address.clone())).collect();
@@ -122,12 +125,12 @@ impl Cluster {
         grant.addresses = grant.members.iter().map(address).collect();
     }
 
-    /// The rack of a server that is registered.
+    /// Returns the rack of a registered server.
     pub(super) fn rack_of(&self, server: ServerId) -> Option<&str> {
         self.servers.by_id(server).map(|server| server.rack.as_str())
     }
 
-    /// Has quarantines emptied. Whether there was anything in them.
+    /// Orders the chunkservers to empty their quarantines. Returns whether any was not empty.
     pub(super) fn empty_quarantines(&self, out: &mut Outbox) -> bool {
         let holds = |id: ServerId| {
             let volumes = self.servers.by_id(id).into_iter().flat_map(|server| &server.volumes);

@@ -25,22 +25,25 @@ impl<'a> FromIterator<&'a str> for Spread<'a> {
 }
 
 impl<'a> Spread<'a> {
-    /// One more replica is there.
+    /// Counts one more replica in `rack`.
     pub(in crate::master) fn add(&mut self, rack: &'a str) {
         *self.0.entry(rack).or_default() += 1;
     }
 
-    /// How many a rack has: a new replica goes where this is least, and one too many leaves where it is most.
+    /// Returns the number of replicas in `rack`. New replicas go where this is lowest, and surplus ones are
+    /// dropped where it is highest.
     pub(in crate::master) fn crowd(&self, rack: &str) -> usize {
         self.0.get(rack).copied().unwrap_or(0)
     }
 
-    /// Whether a replica in this rack may go: not if it is alone there while another rack has several.
+    /// Returns whether a replica in `rack` may be dropped. It may not if it is alone there while another rack
+    /// has several.
     pub(in crate::master) fn may_lose(&self, rack: &str) -> bool {
         self.crowd(rack) > 1 || self.0.values().all(|crowd| *crowd <= 1)
     }
 
-    /// In how many more racks `replicas` could be, if there is room in these.
+    /// Returns how many more racks a chunk with this number of replicas could span, given the racks that have
+    /// room.
     pub(in crate::master) fn lacks<'b>(
         &self,
         replicas: usize,
@@ -55,12 +58,12 @@ impl<'a> Spread<'a> {
 }
 
 impl Cluster {
-    /// The racks of these servers, one for each.
+    /// Returns the rack of each of these servers.
     pub(in crate::master) fn racks_of(&self, servers: impl Iterator<Item = ServerId>) -> Vec<String> {
         servers.filter_map(|id| self.rack_of(id)).map(String::from).collect()
     }
 
-    /// Whether one of a chunk's servers may lose it, if `others` have it.
+    /// Returns whether the rack rule allows dropping the replica on `server`, if `others` also have one.
     pub(in crate::master) fn may_leave(
         &self,
         server: ServerId,
@@ -71,7 +74,7 @@ impl Cluster {
         spread.may_lose(self.rack_of(server).unwrap_or_default())
     }
 
-    /// In how many more racks a sealed chunk could be that has all its replicas.
+    /// Returns how many more racks a fully replicated sealed chunk could span.
     pub(in crate::master) fn lacks_racks(&self, cx: &Context, chunk: ChunkId) -> u8 {
         let Some((sealed, goal)) = cx.expected(chunk) else { return 0 };
         let good = self.good_places(cx, chunk);

@@ -11,7 +11,8 @@ use crate::master::locations::{Quality, Replica};
 use crate::message::{Medium, Member, ReplicaPlace, ReplicaState, StorageClass};
 
 impl Cluster {
-    /// Who can serve a chunk: good replicas in a random order, so that readers spread, then those not yet sealed.
+    /// Returns the servers that can serve a chunk: good replicas in random order, to spread readers, and then
+    /// those not yet sealed.
     pub(in crate::master) fn places(&mut self, cx: &Context, chunk: ChunkId) -> Vec<ReplicaPlace> {
         let mut replicas = self.locations.replicas(chunk, cx.expected(chunk));
         self.rng.shuffle(&mut replicas);
@@ -53,12 +54,13 @@ impl Cluster {
         self.locations.class_counts(counts.chunks - counts.open_chunks, counts.scratch_chunks)
     }
 
-    /// Servers that have a replica of a sealed chunk as it was logged.
+    /// Returns the number of servers with a replica that matches a sealed chunk's log entry.
     pub(in crate::master) fn good_replicas(&self, cx: &Context, chunk: ChunkId) -> u8 {
         self.locations.good(chunk, cx.expected(chunk))
     }
 
-    /// Whether a chunk was in memory alone, and is gone with it: who is away may still have it.
+    /// Returns whether a `scratch` chunk is known to be lost. This requires all servers to be connected,
+    /// since an absent one may still have it.
     pub(in crate::master) fn is_lost_scratch(&self, cx: &Context, chunk: ChunkId) -> bool {
         let is_scratch = |entry: &Chunk| entry.class == StorageClass::Scratch && entry.open().is_none();
         cx.catalog.chunk(chunk).as_ref().is_some_and(is_scratch)
@@ -68,7 +70,7 @@ impl Cluster {
             && self.locations.good(chunk, cx.expected(chunk)) == 0
     }
 
-    /// Who has an open chunk, its primary first.
+    /// Returns the live servers of an open chunk, primary first.
     pub(in crate::master) fn members_of(&self, cx: &Context, chunk: ChunkId) -> Vec<ReplicaPlace> {
         let open = cx.catalog.open_chunk(chunk);
         let place = |member: &Member| {
@@ -81,7 +83,8 @@ impl Cluster {
         open.into_iter().flat_map(|open| &open.members).filter_map(place).collect()
     }
 
-    /// Whether a tail is in memory alone though its file is to last: its class was changed, or the cluster has got disks.
+    /// Returns whether a tail is in memory or of class `scratch` although its file must be durable. This
+    /// happens if the file's class changed or the cluster gained disks.
     pub(in crate::master) fn must_leave_memory(&self, cx: &Context, file: FileId, chunk: ChunkId) -> bool {
         let Some(open) = cx.catalog.open_chunk(chunk) else { return false };
         let is_in_memory = |member: &Member| {
@@ -93,7 +96,8 @@ impl Cluster {
         (!lasts || is_scratch()) && cx.catalog.class_of(file) != StorageClass::Scratch
     }
 
-    /// Where a sealed chunk has good replicas that stay, each with its rack.
+    /// Returns the servers and racks of a sealed chunk's good replicas, excluding those that are due to be
+    /// removed.
     pub(in crate::master) fn good_places(&self, cx: &Context, chunk: ChunkId) -> Vec<(ServerId, &str)> {
         let expected = cx.expected(chunk);
         let Some((_, goal)) = expected else { return Vec::new() };
@@ -104,7 +108,7 @@ impl Cluster {
     }
 }
 
-/// What is said of a file that was in memory alone.
+/// Returns the error for data that was stored only in memory and is lost.
 pub(in crate::master) fn lost(what: &str) -> MasterError {
     MasterError::invalid(Reason::ScratchDataLost, what)
 }

@@ -7,30 +7,30 @@ use crate::id::ClientId;
 use crate::master::context::Context;
 use crate::time::{Span, Time};
 
-/// A writer that was refused asks again within this time.
+/// How long a demand for space stays active. A rejected writer retries within this time.
 const WANTED: Span = Span::from_ms(10_000);
-/// Who has asked for parts to move them counts as a cleaner for so long.
+/// How long a client counts as a compactor after it has requested extents to move.
 const CLEANS: Span = Span::from_ms(60_000);
 
-/// Somebody waits for room.
+/// A writer's unmet demand for space.
 #[derive(Clone, Copy, Debug, Hash)]
 pub(in crate::master) struct Wanted {
     until: Time,
-    /// What a chunk of theirs takes, and on how many servers.
+    /// The size of the writer's chunk, needed on each of `replicas` servers.
     pub(in crate::master) bytes: u64,
     pub(in crate::master) replicas: u8,
-    /// Their write was refused; else it only has fewer replicas than it should, for which nothing is given up that can be restored: the
-    /// trash may take no space where it is lacking.
+    /// Whether the write was rejected. Otherwise it is only under-replicated, and nothing restorable is
+    /// purged for it: the trash may not be on the servers that lack space.
     pub(in crate::master) refused: bool,
 }
 
-/// What is being done to make room.
+/// The state of emergency space reclamation.
 #[derive(Clone, Debug, Default, Hash)]
 pub(super) struct Room {
     wanted: Option<Wanted>,
     /// Shards are in progress in a nearly full cluster, so erasure coding may use the space that writers leave free.
     needs_reserve: bool,
-    /// Who empties chunks that are mostly dead, and until when that counts.
+    /// The clients that count as compactors, and until when.
     cleaners: BTreeMap<ClientId, Time>,
 }
 
@@ -42,26 +42,28 @@ impl Room {
 }
 
 impl Cluster {
-    /// A client moves parts of files, so that chunks can go.
+    /// Records that a client is compacting.
     pub(in crate::master) fn note_cleaner(&mut self, cx: &Context, client: ClientId) {
         self.room.cleaners.retain(|_, until| cx.now < *until);
         self.room.cleaners.insert(client, cx.now + CLEANS);
     }
 
-    /// How much has to stay free on a volume that gets a chunk of a client's. What frees space may use what others must leave.
+    /// Returns the bytes that must stay free on a volume that gets a chunk of this client. A compactor frees
+    /// space, so it may use the reserve.
     pub(in crate::master) fn floor_for(&self, cx: &Context, client: ClientId) -> u64 {
         let cleans = self.room.cleaners.get(&client).is_some_and(|until| cx.now < *until);
         if cleans { 0 } else { cx.config.min_free_bytes }
     }
 
-    /// A chunk of `bytes` could not be placed on `replicas` servers: room is wanted if volumes are full. `refused`: not even on a quorum.
+    /// Records a demand for space if a chunk of `bytes` could not be placed on `replicas` servers and some
+    /// volumes are full. `refused` means that not even a quorum had room.
     pub(in crate::master) fn want_room(&mut self, cx: &Context, bytes: u64, replicas: u8, refused: bool) {
         if cx.config.trash_yields && self.is_any_full(cx, bytes) {
             self.room.wanted = Some(Wanted { until: cx.now + WANTED, bytes, replicas, refused });
         }
     }
 
-    /// Whether somebody waits for room.
+    /// Returns whether a writer or compaction is waiting for space.
     pub(in crate::master) fn is_room_wanted(&self) -> bool {
         self.room.wanted.is_some() || self.room.needs_reserve
     }

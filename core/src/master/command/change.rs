@@ -125,8 +125,8 @@ changes! {
         /// Storage options, with defaults resolved.
         options: StorageOptions,
     } => { level: FIRST, user: Some(identity), paths: [path, ""], limits: [], touches: [Touch::Path(path)] }
-    /// Allots the upload's next chunk, open at version 1 (chunk protocol, rule 1). Naming an ordinal that has its chunk
-    /// already changes nothing and answers with that chunk (rule 17).
+    /// Allocates the upload's next chunk, open at version 1 (chunk protocol, rule 1). If the ordinal already
+    /// has a chunk, changes nothing and returns that chunk (rule 17).
     10 = GrantChunk {
         upload: UploadId,
         /// The chunk's position in the file.
@@ -181,7 +181,8 @@ changes! {
         identity: Identity,
         upload: UploadId,
     } => { level: FIRST, user: Some(identity), paths: ["", ""], limits: [], touches: [] }
-    /// Gives up an upload whose client fell silent; its chunks are doomed (chunk protocol, rule 19).
+    /// Abandons an upload whose client has stopped renewing it. Its chunks will be dropped (chunk protocol,
+    /// rule 19).
     14 = ExpireUpload {
         upload: UploadId,
     } => { level: FIRST, user: None, paths: ["", ""], limits: [], touches: [] }
@@ -191,7 +192,7 @@ changes! {
         /// Maximum number of files, directories and extents to free.
         budget: u32,
     } => { level: FIRST, user: None, paths: ["", ""], limits: [], touches: [] }
-    /// Tells why replicas are about to be dropped; the catalog itself does not change (chunk protocol, rule 14).
+    /// Records why replicas are about to be dropped. The catalog does not change (chunk protocol, rule 14).
     16 = DropReplicas {
         /// At most [`MAX_DROPS`](super::MAX_DROPS).
         drops: Vec<ReplicaDrop>,
@@ -213,7 +214,7 @@ changes! {
         /// Whether to start or cancel draining.
         draining: bool,
     } => { level: FIRST, user: Some(identity), paths: ["", ""], limits: [], touches: [] }
-    /// As [`Change::Accept`], in logs of earlier releases.
+    /// The form of [`Change::Accept`] in logs of earlier releases.
     18 = Adopt {} => { level: FIRST, user: None, paths: ["", ""], limits: [], touches: [] }
     /// See [`crate::message::MasterRequest::SetModified`].
     19 = SetModified {
@@ -245,15 +246,15 @@ changes! {
         /// The size of the jump.
         by_ms: u64,
     } => { level: FIRST, user: None, paths: ["", ""], limits: [], touches: [] }
-    /// Only the time: a start finds out from it how long no master ran.
+    /// Records only the time. At startup, the master uses it to compute how long no master was running.
     22 = Tell {} => { level: FIRST, user: None, paths: ["", ""], limits: [], touches: [] }
-    /// Where a chunkserver is, so that a master that starts knows whom to miss.
+    /// Records a chunkserver's address and rack, so that a starting master knows which servers to expect.
     23 = SetServer {
         server: ServerId,
         address: Address,
         rack: String,
     } => { level: FIRST, user: None, paths: ["", ""], limits: [], touches: [] }
-    /// A chunkserver was taken away.
+    /// Records that a chunkserver was removed from the cluster.
     24 = ForgetServer {
         server: ServerId,
     } => { level: FIRST, user: None, paths: ["", ""], limits: [], touches: [] }
@@ -289,7 +290,8 @@ changes! {
         /// Storage options, with defaults resolved.
         options: StorageOptions,
     } => { level: FIRST, user: Some(identity), paths: [path, ""], limits: [], touches: [Touch::Path(path)] }
-    /// Allots a file's tail, open at version 1 (chunk protocol, rule 1). A file that has one already keeps it (rule 17).
+    /// Allocates a file's tail, open at version 1 (chunk protocol, rule 1). A file that already has a tail
+    /// keeps it (rule 17).
     27 = GrantTail {
         identity: Identity,
         file: FileId,
@@ -343,19 +345,19 @@ changes! {
         /// The number of the writer that releases it.
         term: ExclusiveWriter,
     } => { level: FIRST, user: Some(identity), paths: ["", ""], limits: [], touches: [] }
-    /// By which rules the records after this one are applied. Those before it stay what they were.
+    /// Sets the feature level under which later records are applied. Earlier records keep their meaning.
     31 = Raise {
         /// One of [`levels`]. Never less than before.
         level: u32,
         /// The number of clients whose request outcomes are remembered.
         clients: u32,
     } => { level: FIRST, user: None, paths: ["", ""], limits: [], touches: [] }
-    /// The first record of a leader's term. Nothing changes by it.
+    /// The first record of a leader's term. It changes no metadata.
     32 = Lead {
         term: u64,
     } => { level: FIRST, user: None, paths: ["", ""], limits: [], touches: [] }
-    /// A master belongs to the cluster from now on, or its address or role is another one. The first such record makes a group of a
-    /// master that was alone.
+    /// Adds a master to the Raft group, or changes its address or role. The first such record turns a single
+    /// master into a Raft group.
     33 = SeatMaster {
         /// The master's id: chosen at random when its directory was empty, and never reused.
         master: u64,
@@ -363,7 +365,7 @@ changes! {
         address: Address,
         role: Role,
     } => { level: FIRST, user: None, paths: ["", ""], limits: [], touches: [] }
-    /// A master belongs to the cluster no more.
+    /// Removes a master from the Raft group.
     34 = UnseatMaster {
         master: u64,
     } => { level: FIRST, user: None, paths: ["", ""], limits: [], touches: [] }
@@ -542,7 +544,7 @@ changes! {
         path: String,
         name: String,
     } => { level: MOUNTS, user: Some(identity), paths: [path, ""], limits: [Limit::Text(name)], touches: [] }
-    /// Frees chunks to which nothing refers, and which no snapshot needs.
+    /// Frees chunks that no file references and no snapshot needs.
     48 = FreeKept {
         /// At most [`MAX_FREED`](super::MAX_FREED).
         chunks: Vec<ChunkId>,
@@ -601,7 +603,7 @@ changes! {
         user: Some(identity),
         paths: ["", ""],
         limits: [Limit::Steps(steps)],
-        // Other steps are carried out in their holder's directories only.
+        // Other steps are applied only inside their holder's directories.
         touches: match steps.first().map(|step| &step.change) {
             Some(LentChange::Borrow { path, .. }) => Some(Touch::Path(path)),
             _ => None,
@@ -685,11 +687,12 @@ changes! {
         /// CRC32 of each parity chunk.
         crcs: Vec<u32>,
     } => { level: JOINED, user: None, paths: ["", ""], limits: [], touches: [] }
-    /// Gives a group up that was only begun, or on which no chunk depends any more.
+    /// Removes a stripe that was never sealed, or on which no chunk depends any more.
     58 = EndGroup {
         group: ChunkId,
     } => { level: JOINED, user: None, paths: ["", ""], limits: [], touches: [] }
-    /// An operator has this log go on, though chunkservers obeyed a longer one: a backup was restored.
+    /// Records that an operator accepted this log as a restored backup, although chunkservers followed a
+    /// longer one.
     59 = Accept {
         /// A random number, so that no other log restored from the same backup allocates the same ids.
         drawn: u64,
@@ -795,9 +798,10 @@ changes! {
     70 = SetMemoryOnly {
         is_so: bool,
     } => { level: JOINED, user: None, paths: ["", ""], limits: [], touches: [] }
-    /// All chunkservers know tokens for windows of chunks, and no other is let in any more.
+    /// Records that all chunkservers support tokens for byte ranges. Servers that do not are rejected from
+    /// now on.
     75 = Windows {} => { level: JOINED, user: None, paths: ["", ""], limits: [], touches: [] }
-    /// As [`Change::SetClass`], of the class `cold`.
+    /// Like [`Change::SetClass`], for the class `cold`.
     76 = SetCold {
         identity: Identity,
         /// A directory or file.
@@ -820,8 +824,9 @@ changes! {
     77 = DissolveGroup {
         group: ChunkId,
     } => { level: JOINED, user: None, paths: ["", ""], limits: [], touches: [] }
-    /// Skips the chunk ids that a master gave out after it was started with `--accept-backup` by mistake. Replicas with these ids are left
-    /// alone, and the seals that this master made of open chunks are taken over.
+    /// Skips the chunk ids that a master allocated after it was started with `--accept-backup` by mistake.
+    /// Replicas with these ids are left alone, and the seals that this master made of open chunks are
+    /// adopted.
     79 = SkipChunkIds {
         /// How far to skip, as in [`Change::Accept`].
         drawn: u64,

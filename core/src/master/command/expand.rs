@@ -69,10 +69,10 @@ macro_rules! changes {
             /// Every op code in use.
             pub const OPS: &'static [u8] = &[$($op),*];
 
-            /// Every kind of record, as [`Change`] calls it, in the same order.
+            /// The names of the [`Change`] variants, in the same order.
             pub const NAMES: &'static [&'static str] = &[$(stringify!($name)),*];
 
-            /// The log record: op code and payload.
+            /// Encodes the command as a log record: op code and payload.
             pub fn encode(&self) -> (u8, Vec<u8>) {
                 match &self.change {
                     $(Change::$name { $($field),* } => {
@@ -81,7 +81,7 @@ macro_rules! changes {
                 }
             }
 
-            /// Reads a log record.
+            /// Decodes a log record.
             pub fn decode(op: u8, payload: &[u8]) -> Result<Command, CommandError> {
                 match op {
                     $($op => {

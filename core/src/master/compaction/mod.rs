@@ -114,14 +114,15 @@ impl Compaction {
         self.attempts.extend(deferred.map(|chunk| (chunk, (MAX_SEPARATION_ATTEMPTS, now))));
     }
 
-    /// The code that compacted data would get now. There is none while a chunkserver is away, or after a stripe's worth of shards was left unencoded.
+    /// Returns the code that compacted data would get now. There is none while a chunkserver is unreachable,
+    /// or after a stripe's worth of shards was left unencoded.
     fn compaction_code(&self, cx: &Context, cluster: &Cluster) -> Option<Code> {
         let is_any_away = cluster.servers.iter().any(|(_, server)| server.live && !server.is_usable());
         let targets = &self.targets;
         code(cx, cluster).ok().filter(|code| !is_any_away && !targets.has_failed_stripe(code.data.into()))
     }
 
-    /// Mixed chunks that wait for a compactor.
+    /// Returns the number of mixed chunks that are waiting for a compactor.
     pub(super) fn mixed_chunks(&self, cx: &Context, scan: &ClassScan) -> u64 {
         let Compaction { writer, targets, .. } = self;
         let is_writing = writer.is_some_and(|(_, heard)| cx.now < heard + WRITER_TIMEOUT);
@@ -131,7 +132,8 @@ impl Compaction {
         scan.mixed().filter(|chunk| self.will_separate(*chunk)).count() as u64
     }
 
-    /// The chunks to compact, each with its turn: those first that free most for each byte that moves.
+    /// Returns the chunks to compact, each with its priority. Lower values come first, and free more space
+    /// per byte moved.
     pub(super) fn select_for_compaction(
         &mut self,
         cx: &Context,
@@ -199,7 +201,8 @@ impl Compaction {
         })
     }
 
-    /// A compactor has moved all extents that it was given, and asks for the `next` step, or for the end.
+    /// Handles a compactor that has moved all its extents and requests the `next` step, or the end of the
+    /// plan.
     pub(super) fn pace_compaction(
         &mut self,
         cx: &Context,
@@ -235,7 +238,7 @@ impl Compaction {
         if has_list_request {
             return Pace::Wait;
         }
-        // Replicas, and parity that takes at most as much as the data.
+        // Space for the replicas, and for parity, which is at most as large as the data.
         let needed = step.bytes.saturating_mul(u64::from(cx.config.replication) + 1);
         if stripes > 0 {
             let fits = needed.saturating_mul(stripes as u64 + 1) <= capacity.spare / 2;
@@ -282,7 +285,8 @@ fn capacity(cx: &Context, cluster: &Cluster) -> Capacity {
     Capacity { free, spare: free.saturating_sub(reserve), total }
 }
 
-/// The erasure-coded data shards of a stripe that files share, and how many percent of the stripe's data are dead.
+/// Returns the erasure-coded data shards of a stripe that files share, and the percentage of the stripe's
+/// data that is dead.
 fn packed_shards(cx: &Context, name: ChunkId, uses: &Uses) -> (Vec<ChunkId>, u8) {
     let data = cx.catalog.group(name).map_or_else(Vec::new, |group| group.data);
     let percent = |id: &ChunkId| match cx.catalog.chunk(*id).is_some_and(|chunk| chunk.is_living()) {

@@ -181,7 +181,7 @@ impl Compaction {
     }
 }
 
-/// `None`: the target can be forgotten.
+/// Returns the target's next stage, or `None` if it can be forgotten.
 fn next_stage(
     cx: &Context,
     cluster: &Cluster,

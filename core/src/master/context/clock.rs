@@ -1,21 +1,23 @@
-//! The wall clock as it is set: followed at once, and kept from ending the time of what lies in the trash.
+//! Tracks the wall clock. The master follows a clock step at once, and logs it so that it does not expire
+//! trash entries early.
 
 use crate::master::catalog::Catalog;
 use crate::master::command::Change;
 use crate::time::{Time, UnixMs, WallClock};
 
-/// What a clock gains or loses without anybody having set it.
+/// A clock change up to this size is treated as drift and is not logged.
 const DRIFT_MS: u64 = 2_000;
-/// Of the time in which no master ran so much counts for what lies in the trash: nobody could restore anything.
+/// At most this much downtime counts towards trash expiry, because nothing can be restored while no master
+/// runs.
 const DOWNTIME_MS: u64 = 60 * 60 * 1000;
-/// With something in the trash, the log has the time at least so often.
+/// While the trash is not empty, the time is logged at least this often.
 const TOLD_EVERY_MS: u64 = 30 * 60 * 1000;
 
-/// The wall clock, and steps of it that the log does not have yet.
+/// The wall clock, and the number of its steps that are not logged yet.
 #[derive(Clone, Copy, Debug, Default, Hash)]
 pub(in crate::master) struct Wall {
     clock: WallClock,
-    /// On their way into the log: until they are there, the trash's time is not known.
+    /// Proposed `StepClock` records. Until they are applied, the age of trash entries is unknown.
     steps: u32,
 }
 
@@ -49,7 +51,8 @@ impl Wall {
         self.step_clock(catalog?, before.at(now), clock.at(now))
     }
 
-    /// Before the first record of a run: since the last one was written no master ran, or the clock was set.
+    /// Logs a clock step before a leader's first record, if the clock went back or downtime exceeded its
+    /// limit since the last record.
     pub(in crate::master) fn compare_clock(&mut self, now: Time, catalog: &Catalog) -> Option<Change> {
         let (latest, here) = (catalog.latest(), self.at(now));
         let expected = UnixMs(here.0.clamp(latest.0, latest.0.saturating_add(DOWNTIME_MS)));
@@ -66,7 +69,7 @@ impl Wall {
         None
     }
 
-    /// A start must be able to tell a pause of the users from one of the master.
+    /// Logs the time periodically, so that the next start can distinguish an idle period from downtime.
     pub(in crate::master) fn must_log_time(&self, now: Time, catalog: &Catalog) -> bool {
         let due = catalog.latest().0.saturating_add(TOLD_EVERY_MS);
         catalog.counts().trash > 0 && self.at(now).0 >= due

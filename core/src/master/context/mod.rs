@@ -17,28 +17,28 @@ use crate::master::locations::{Expected, Goal};
 use crate::master::log::oplog::Oplog;
 use crate::time::{Span, Time};
 
-/// The most entries of one page.
+/// The maximum number of entries in one page.
 pub(super) const MAX_PAGE: u32 = 1_000;
-/// The most extents of one answer.
+/// The maximum number of extents in one response.
 pub(super) const MAX_EXTENTS: usize = 1_000;
-/// Why nothing changes, and what to do.
+/// The error text for a full log disk.
 pub(super) const NO_SPACE: &str = "no space for the operation log; free some on the master's disk";
-/// Chunkservers find a master that begins to lead, or starts again, within this time.
+/// Chunkservers reconnect to a new or restarted leader within this time.
 pub(super) const ARRIVED_WITHIN: Span = Span::from_ms(2_000);
 
-/// Where a master is in its life.
+/// The lifecycle phase of a master.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub(super) enum Phase {
-    /// Reading the log, then logging the start.
+    /// Recovering the log, and then logging the start.
     Starting,
-    /// Serving.
+    /// Serving requests.
     Ready {
-        /// Since when.
+        /// When serving began.
         since: Time,
     },
-    /// Making the log durable before the end.
+    /// Making the log durable before halting.
     Closing,
-    /// Ended; every input is ignored.
+    /// Halted: every input is ignored.
     Halted,
 }
 
@@ -65,18 +65,19 @@ impl Context {
         matches!(self.phase, Phase::Ready { .. })
     }
 
-    /// What the catalog says of a sealed chunk.
+    /// Returns the catalog's identity and replication target of a sealed chunk.
     pub(in crate::master) fn expected(&self, chunk: ChunkId) -> Expected {
         let entry = self.catalog.chunk(chunk)?;
         Some((entry.sealed(chunk)?, Goal::of(&entry)))
     }
 
-    /// The pause between background steps.
+    /// Returns the interval between background steps.
     pub(super) fn tick(&self) -> Span {
         ms((self.config.heartbeat_ms / 4).clamp(20, 1_000))
     }
 
-    /// Whether servers had the time to report since the start: before, absence means nothing.
+    /// Returns whether the startup grace period is over. Until then, a server that has not reported may just
+    /// be late.
     pub(super) fn grace_is_over(&self) -> bool {
         matches!(self.phase, Phase::Ready { since } if self.now >= since + ms(self.config.startup_grace_ms))
     }
@@ -85,18 +86,18 @@ impl Context {
         self.started.map_or(Span::ZERO, |started| self.now.since(started))
     }
 
-    /// Where all masters are; nowhere if there never were several.
+    /// Returns the addresses of all masters. The list is empty if the cluster has only ever had one.
     pub(super) fn master_addresses(&self) -> Vec<Address> {
         self.catalog.masters().values().map(|seat| seat.address.clone()).collect()
     }
 
-    /// What whoever waits for that reads.
+    /// Returns the error for requests that must wait for those reports.
     pub(super) fn awaiting_reports(&self) -> MasterError {
         let master = if self.catalog.voters() > 1 { "new leader" } else { "master" };
         MasterError::Unavailable(format!("waiting for chunkservers to report to the {master}"))
     }
 
-    /// Whether this master has led for less than `time`.
+    /// Returns whether this master has been the leader for less than `time`.
     pub(super) fn is_new(&self, time: Span) -> bool {
         matches!(self.phase, Phase::Ready { since } if self.now < since + time)
     }

@@ -20,7 +20,8 @@ pub(in crate::master) fn holds_older_replicas(cx: &Context) -> bool {
     hold_ends(cx).is_some()
 }
 
-/// Whether no replica of a chunk may be deleted, because the masters that were given up may still need it.
+/// Returns whether all replicas of a chunk must be retained, because the masters that were declared lost may
+/// still need them.
 pub(in crate::master) fn is_held(cx: &Context, chunk: ChunkId) -> bool {
     holds_older_replicas(cx) && cx.catalog.is_of_backup(chunk)
 }

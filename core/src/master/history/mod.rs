@@ -107,7 +107,7 @@ impl Witnesses {
         against * 2 > self.voices.len()
     }
 
-    /// Takes a chunkserver's word when it registers. Returns why its registration is declined, if it is.
+    /// Counts the vote of a registering chunkserver. Returns the reason to decline it, if there is one.
     fn hear_witness(
         &mut self,
         cx: &Context,
@@ -138,7 +138,8 @@ impl Witnesses {
         self.outdated.clone()
     }
 
-    /// A chunkserver has a chunk that only another log can have given out. One in whose place this one was accepted: it goes on behind that.
+    /// Handles a reported chunk whose id only another log can have issued. If this log was just accepted in
+    /// place of that one, it skips past the id.
     pub(super) fn hear_of_later(
         &mut self,
         cx: &Context,
@@ -155,7 +156,7 @@ impl Witnesses {
         self.leap_behind_outranked(cx, raft, cluster, out);
     }
 
-    /// No id may be given out that another log has.
+    /// Skips past the chunk ids that the replaced log issued, so that none is reused.
     pub(super) fn leap_behind_outranked(
         &self,
         cx: &Context,
@@ -171,7 +172,8 @@ impl Witnesses {
         }
     }
 
-    /// Once most chunkservers have told what they have, no other log is one that was there before this one was accepted: it speaks against it.
+    /// Finalizes `--accept-backup` once a majority of the chunkservers has reported. From then on, evidence
+    /// of another log counts as a vote against this one.
     pub(super) fn settle_acceptance(&self, cx: &Context, raft: &Group, cluster: &Cluster, out: &mut Outbox) {
         let Phase::Ready { since } = cx.phase else { return };
         if !cx.catalog.is_newly_accepted() || self.may_lead_alone(cx, raft).is_err() {
@@ -189,7 +191,8 @@ impl Witnesses {
         }
     }
 
-    /// A chunkserver has what only a longer log can have given out.
+    /// Counts a vote against this log, because a chunkserver has a replica that only a longer log can
+    /// explain.
     pub(super) fn hear_of_unknown(&mut self, server: ServerId, what: &str, out: &mut Outbox) {
         if self.voices.get(&server) != Some(&false) {
             out.note(
@@ -200,7 +203,8 @@ impl Witnesses {
         }
     }
 
-    /// A chunkserver has told all that it has. Who has nothing unknown speaks for this log, unless it obeyed another one.
+    /// Handles a complete block report. A server without unknown replicas votes for this log, unless it
+    /// followed another one.
     pub(super) fn hear_of_all(&mut self, server: ServerId, out: &mut Outbox) {
         if !self.voices.contains_key(&server) {
             self.weigh(server, true, "", out);
@@ -225,8 +229,9 @@ impl Witnesses {
     }
 }
 
-/// Whether a position is of a longer log in whose place an operator has this one go on, though it seems to have begun since: its master's
-/// clock was ahead. Once users are served, only if that is plain, and the clock of this one is not behind its own log.
+/// Returns whether a position belongs to a longer log that this accepted one replaced, although it seems to
+/// have started later because its master's clock was ahead. Once clients are being served, this is assumed
+/// only if the skew is obvious and this master's clock is not behind its own log.
 fn was_ahead(cx: &Context, obeyed: LogPosition) -> bool {
     let wall = cx.wall.at(cx.now);
     let is_accepted = cx.catalog.adopted().is_some_and(|at| at <= wall);

@@ -13,18 +13,19 @@ use crate::requests::Early;
 use crate::time::Time;
 
 impl Witnesses {
-    /// Whether this master may order what can't be taken back: as far as it knows, its log is the right one.
+    /// Returns whether this master may order irreversible actions: as far as it knows, its log is the
+    /// authoritative one.
     pub(in crate::master) fn is_trusted(&self, cx: &Context, raft: &Group) -> bool {
         self.outdated().is_none() && self.may_lead_alone(cx, raft).is_ok()
     }
 
-    /// What the group sees of the other parts.
+    /// Returns the Raft group's read-only view of the rest of the master.
     pub(in crate::master) fn view<'a>(&self, cx: &'a Context) -> View<'a> {
         let (at, may_serve) = (cx.wall.at(cx.now), self.may_serve(cx));
         View { now: cx.now, at, may_serve, config: &cx.config, catalog: &cx.catalog, log: &cx.log }
     }
 
-    /// Whether requests are served, else the error for those that come.
+    /// Returns `Ok` if requests are being served, otherwise the error to respond with.
     pub(in crate::master) fn readiness(&self, cx: &Context, raft: &Group) -> Result<(), MasterError> {
         match cx.phase {
             Phase::Ready { since } => match self.outdated() {
@@ -51,14 +52,15 @@ impl Witnesses {
         }
     }
 
-    /// Whether nothing but the other masters can keep this one from serving.
+    /// Returns whether this master is ready to serve, apart from what depends on the other masters.
     pub(in crate::master) fn may_serve(&self, cx: &Context) -> bool {
         let Phase::Ready { since } = cx.phase else { return false };
         let is_trusted = self.outdated().is_none() && !self.awaits_witness(cx, since);
         is_trusted && !self.awaits_first_server(cx)
     }
 
-    /// Whether this master, which leads, may serve as far as the other masters and the first chunkserver have a say.
+    /// Checks the conditions for a leader to serve that depend on the other masters and on the first
+    /// chunkserver.
     pub(super) fn may_lead_alone(&self, cx: &Context, raft: &Group) -> Result<(), MasterError> {
         raft.may_lead(self.view(cx))?;
         if self.awaits_first_server(cx) {
@@ -72,12 +74,13 @@ impl Witnesses {
         Ok(())
     }
 
-    /// Whether no chunkserver has ever belonged to this cluster.
+    /// Returns whether no chunkserver has ever belonged to this cluster.
     pub(in crate::master) fn awaits_first_server(&self, cx: &Context) -> bool {
         !self.was_obeyed() && cx.catalog.places().next().is_none()
     }
 
-    /// Why what this master has may not be what the cluster had, if that is so.
+    /// Returns the reason to suspect that this master's metadata is not the cluster's latest, if there is
+    /// one.
     pub(in crate::master) fn why_outdated(&self, cx: &Context, raft: &Group) -> Option<String> {
         match self.readiness(cx, raft) {
             Err(MasterError::Outdated(reason)) => Some(reason),
@@ -86,12 +89,13 @@ impl Witnesses {
         }
     }
 
-    /// Whether all is well with this master: it serves requests, or follows one that does.
+    /// Returns `Ok` if this master serves requests or follows a leader that does.
     pub(in crate::master) fn health(&self, cx: &Context, raft: &Group) -> Result<(), MasterError> {
         if raft.follows(cx.now) { Ok(()) } else { self.readiness(cx, raft) }
     }
 
-    /// What a request is told that comes while the masters settle who leads; `None` at other times.
+    /// Returns the error for a request that arrives during a leader election or takeover, and `None` at other
+    /// times.
     pub(in crate::master) fn who_leads(&self, cx: &Context, raft: &Group) -> Option<MasterError> {
         let may_lead =
             cx.catalog.has_masters() && raft.membership.trouble().is_none() && !cx.log.is_recovering();
@@ -108,13 +112,13 @@ impl Witnesses {
         is_choosing.then(|| MasterError::Unavailable(raft.why_nobody_leads(self.view(cx))))
     }
 
-    /// Whether this log may still turn out to be an older copy: what it would be asked to change, or tell, could be wrong. Chunkservers
-    /// that belong to the cluster are waited for no longer than until they would count as dead.
+    /// Returns whether this log may still turn out to be an older copy, in which case responses and changes
+    /// could be wrong. The master waits for a chunkserver for at most `dead_after_ms`.
     fn awaits_witness(&self, cx: &Context, since: Time) -> bool {
         self.awaited && cx.now < since + ms(cx.config.dead_after_ms)
     }
 
-    /// Whether a request is answered before a chunkserver has confirmed that the log is the right one.
+    /// Returns whether a request may be served before a chunkserver has confirmed this log.
     pub(in crate::master) fn is_served_early(&self, cx: &Context, body: &MasterRequest) -> bool {
         match body.rules().early {
             Early::No => false,

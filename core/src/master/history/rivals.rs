@@ -61,8 +61,8 @@ impl Witnesses {
             .or_else(|| self.hear_witness(cx, (asked.server, &asked.address), asked.obeyed, out))
     }
 
-    /// A chunkserver has a replica that this log cannot explain. Returns whether the server came back from a mistaken history, whose ids
-    /// the log then skips.
+    /// Handles a replica that this log cannot explain. Returns whether its server came back from a mistaken
+    /// history, whose ids the log then skips.
     pub(in crate::master) fn skip_if_of_mistaken_history(
         &mut self,
         cx: &Context,
@@ -92,7 +92,8 @@ impl Witnesses {
         }
     }
 
-    /// The log has skipped ids. Once it is past all of them, the returned chunkservers report again, so that their seals are taken over.
+    /// Handles an applied `SkipChunkIds` record. Once the log is past all foreign ids, the returned
+    /// chunkservers report again, so that their seals are adopted.
     pub(in crate::master) fn on_ids_skipped(
         &mut self,
         cx: &Context,
@@ -116,7 +117,8 @@ impl Witnesses {
     }
 }
 
-/// The reason to decline a chunkserver whose masters served clients after an operator gave them up.
+/// Returns the reason to decline a chunkserver whose masters served clients after an operator declared them
+/// lost.
 fn belongs_to_surviving_group(cx: &Context, asked: &Registration) -> Option<String> {
     let (accepted, theirs) = (cx.catalog.left_group_at()?, asked.lineage?);
     // A change that lies in the future, or that this log has too, only shows that the old leader's clock was ahead.

@@ -1,7 +1,7 @@
 //! A small sort for the few replicas or shards of a chunk. The standard library's sort generates a lot of
 //! code for each key type.
 
-/// As `sort_by_key`: equal ones keep their order. The time is quadratic.
+/// Sorts stably, like `sort_by_key`, in quadratic time.
 pub(in crate::master) fn sort_few<T, K: Ord>(items: &mut [T], key: impl Fn(&T) -> K) {
     for next in 1..items.len() {
         let own = key(&items[next]);

@@ -39,7 +39,7 @@ impl ChunkSet {
         self.0 |= &other.0;
     }
 
-    /// Those from `first` on.
+    /// Returns the chunks from `first` on.
     pub(in crate::master) fn from(&self, first: ChunkId) -> impl Iterator<Item = ChunkId> {
         let mut chunks = self.0.iter();
         chunks.advance_to(first.0);

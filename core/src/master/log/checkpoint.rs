@@ -181,10 +181,10 @@ pub(in crate::master) struct Checkpoints {
     covers: u64,
     /// The format version of the checkpoint being written.
     version: u32,
-    /// Those that are there, the newest last, and the newest one that is known to be sound.
+    /// The checkpoints on disk, oldest first, and the newest one that is known to be valid.
     there: Vec<u64>,
     newest: Option<u64>,
-    /// How long the last one was that this process wrote.
+    /// The size of the last checkpoint that this process wrote.
     bytes: u64,
     retry_at: Option<Time>,
     operations: u64,
@@ -233,7 +233,7 @@ impl Checkpoints {
         self.newest = Some(index);
     }
 
-    /// Begins a checkpoint if a start would have to read much of the log.
+    /// Starts a checkpoint if startup would have to replay too much of the log.
     pub(in crate::master) fn start_if_due(
         &mut self,
         now: Time,
@@ -242,7 +242,7 @@ impl Checkpoints {
         log: &Oplog,
         fx: &mut Fx,
     ) {
-        // Of a large catalog one is written less often: it would keep the disk busy.
+        // Checkpoint a large catalog less often, so that it does not keep the disk busy.
         let enough = config.checkpoint_bytes.max(self.bytes / 8);
         let is_due = log.grown() >= enough && self.retry_at.is_none_or(|at| now >= at);
         if !matches!(self.state, State::Idle) || !is_due || config.checkpoint_bytes == 0 || log.is_full() {

@@ -88,7 +88,7 @@ impl Master {
         Ok(())
     }
 
-    /// Applies a durable command, tells the volatile side, and answers.
+    /// Applies a committed command, updates the volatile state, and responds to the client.
     pub(super) fn apply(&mut self, now: Time, proposal: Proposal, fx: &mut Fx) {
         let Proposal { command, asked, one_by_one } = proposal;
         if let Change::Edit { identity, pack, edits, .. } = &command.change {
@@ -189,7 +189,8 @@ impl Master {
                     let expected = self.cx.expected(chunk);
                     self.cluster.locations.refresh(chunk, expected);
                     if self.is_ready() && self.cx.catalog.open_chunk(chunk).is_some() {
-                        // As many as have it now are those that it was granted to.
+                        // An open chunk has only the replicas in its grant, so it must be sealed before its
+                        // new target can apply.
                         self.want_seal(chunk, fx);
                     }
                 }
@@ -199,9 +200,9 @@ impl Master {
         }
     }
 
-    /// A member is one no more: a chunkserver's session ends, and it is not let in again.
+    /// Handles a revoked principal. If it is a chunkserver, its session ends and it cannot register again.
     fn on_revoked(&mut self, now: Time, name: &str, fx: &mut Fx) {
-        // Tokens are good for a day or two, and must not be for writing.
+        // Tokens stay valid for a day or two, and must not allow further writes.
         self.tails.seal_all_tails(&self.cx);
         let revoked = self.cluster.servers.iter().find(|(id, _)| id.to_string() == name);
         if let Some(peer) = revoked.and_then(|(_, server)| server.peer.clone()) {
@@ -249,7 +250,7 @@ impl Master {
         }
     }
 
-    /// Chunks left the catalog: whatever replicas are known are orphans.
+    /// Handles chunks that were removed from the catalog: all their known replicas are orphans.
     fn on_chunks_removed(&mut self, chunks: &[ChunkId], at_once: bool, fx: &mut Fx) {
         let reason = if at_once { DropReason::SpaceNeeded } else { DropReason::Reclaimed };
         for &chunk in chunks {

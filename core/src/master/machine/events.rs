@@ -13,12 +13,13 @@ use crate::message::{MasterReply, Message};
 use crate::time::Time;
 
 impl Master {
-    /// Puts a command into the log.
+    /// Proposes a command to the log.
     pub(in crate::master) fn propose(&mut self, now: Time, change: Change) {
         self.propose_for(now, change, None, None);
     }
 
-    /// Puts a command into the log for a request. `origin` makes its outcome remembered for retries.
+    /// Proposes a command on behalf of the request `asked`. With `origin`, its outcome is remembered for
+    /// retries.
     pub(super) fn propose_for(
         &mut self,
         now: Time,
@@ -29,7 +30,7 @@ impl Master {
         self.group.propose_for(self.cx.wall.at(now), change, asked, origin);
     }
 
-    /// Another master is about to lead: whoever asked for a change asks again.
+    /// Fails the changes that were not accepted because leadership is moving, so that their clients retry.
     pub(super) fn answer_not_taken(&mut self, fx: &mut Fx) {
         for asked in core::mem::take(&mut self.group.not_taken) {
             let error = MasterError::Unavailable("the masters are choosing who leads".to_string());
@@ -37,13 +38,13 @@ impl Master {
         }
     }
 
-    /// Closes a connection. Nobody hears of its end afterwards.
+    /// Closes a connection. No `PeerLost` input follows.
     pub(super) fn hang_up(&mut self, peer: Peer, fx: &mut Fx) {
         self.cx.access.lost(&peer);
         fx.push(Effect::Close { peer });
     }
 
-    /// Answers everyone who waits for the outcome of a request: it is in the log, or nothing came of it.
+    /// Responds to all peers that are waiting for a request, once it is applied or has failed.
     pub(super) fn answer(
         &mut self,
         asked: (ClientId, RequestId),
@@ -60,7 +61,7 @@ impl Master {
         }
     }
 
-    /// Answers a request with what this master knows.
+    /// Responds to a request from this master's current state, and audits the response.
     pub(super) fn reply(
         &mut self,
         to: Peer,
@@ -85,7 +86,7 @@ impl Master {
         }
     }
 
-    /// Only the volatile side knows where replicas are.
+    /// Completes a response with replica addresses, tokens and pack keys, which the log does not record.
     fn with_addresses(
         &self,
         mut result: Result<MasterReply, MasterError>,
@@ -140,7 +141,7 @@ impl Master {
         }
     }
 
-    /// Refuses a change for good, also if it comes again late.
+    /// Rejects a change and remembers that, so that a late duplicate is rejected too.
     pub(super) fn refuse(
         &mut self,
         from: Peer,
@@ -153,7 +154,7 @@ impl Master {
     }
 }
 
-/// Writes into the audit trail what there is to write.
+/// Writes `lines` to the audit log.
 pub(super) fn audit(lines: impl IntoIterator<Item = String>, fx: &mut Fx) {
     lines.into_iter().for_each(|line| fx.note(Level::Audit, line));
 }

@@ -1,4 +1,5 @@
-//! The root: inputs to handlers, log steps to effects, and when to be woken.
+//! The master's top-level state machine: routes inputs to handlers, turns log outcomes into effects, and
+//! schedules wake-ups.
 
 mod apply;
 mod events;
@@ -90,7 +91,7 @@ impl Machine for Master {
         let ready = self.is_ready();
         let dead_after = ms(self.cx.config.dead_after_ms);
         [
-            // A log whose place another one is about to take goes no further.
+            // A log that is about to be replaced does not advance.
             self.cx.log.next_wake().filter(|_| !self.group.transfer.takes_over()).map(|at| (at, "the log")),
             self.group.next_raft_tick().map(|at| (at, "masters")),
             self.seals.next_wake().map(|at| (at, "seal")),
@@ -163,7 +164,7 @@ impl Master {
             self.admit_contenders(now, fx);
             self.run(fx, |m, out| m.witnesses.settle_acceptance(&m.cx, &m.group, &m.cluster, out));
             if self.run(fx, |m, out| m.cluster.servers.compare_servers(&m.cx, out)) {
-                // Whoever appends through it goes on without it.
+                // Move appenders off this server.
                 self.tails.leave_slow(self.cx.catalog.next_chunk());
             }
             self.cluster.compare_media(&self.cx);
@@ -176,7 +177,7 @@ impl Master {
             }
             self.group.leaders_key = self.cx.access.key();
             self.delegations.suspend_recalls(&self.cx, &self.group, &self.cluster);
-            // Only what has to be logged waits for a full disk: copies do not.
+            // A full log disk blocks only work that must be logged. Copies continue.
             let is_trusted = self.is_trusted();
             if !self.cx.log.is_full() && is_trusted {
                 self.run(fx, |m, out| m.clients.expire_uploads(&m.cx, out));
@@ -200,7 +201,7 @@ impl Master {
                 self.run(fx, |m, out| m.cluster.note_media(&m.cx, &m.group, out));
                 self.run(fx, |m, out| m.scan.step_walk(&m.cx, &m.cluster, out));
                 self.step_snapshots(now, fx);
-                // Giving up the trash frees no space while replicas are held.
+                // Purging the trash frees no space while replicas are held.
                 if !holds_older_replicas(&self.cx) {
                     self.run(fx, |m, out| {
                         m.space.make_room(&m.cx, &mut m.cluster, &m.stripes, &mut m.deletion, &m.gc, out)
@@ -226,7 +227,7 @@ impl Master {
         }
     }
 
-    /// What was taken becomes durable, then this master ends.
+    /// Makes all accepted records durable, and then halts.
     fn close_log(&mut self) {
         self.cx.phase = Phase::Closing;
         self.cx.log.close();
@@ -260,7 +261,7 @@ impl Master {
 
     fn on_checkpoint_disk(&mut self, now: Time, result: DiskResult, fx: &mut Fx) {
         let kept = self.checkpoints.on_disk(now, result, self.cx.catalog.cluster(), &mut self.cx.log, fx);
-        // Who is being given a checkpoint goes on from there.
+        // Keep the entries that a follower needs after the checkpoint that it is receiving.
         if let Some(kept) = kept {
             self.group
                 .consensus
@@ -275,7 +276,7 @@ impl Master {
         }
     }
 
-    /// One background step.
+    /// Runs one background step.
     fn step_compaction(&mut self, fx: &mut Fx) {
         if !self.cx.catalog.has_classes() {
             return;
@@ -291,7 +292,7 @@ impl Master {
         self.run(fx, |m, out| m.gc.answer_waiting_compactor(&m.cx, &m.cluster, &mut m.compaction, out));
     }
 
-    /// One bounded step.
+    /// Runs one bounded step of snapshot schedules and garbage collection.
     fn step_snapshots(&mut self, now: Time, fx: &mut Fx) {
         self.snapshots.expire_holds(now);
         self.diffs.forget(now);
@@ -301,8 +302,8 @@ impl Master {
         }
     }
 
-    /// Has tails sealed whose lengths somebody waits for in vain. Also where a master has just begun to lead, and absence means nothing
-    /// yet: nobody loses anything by a seal.
+    /// Seals the tails whose primaries have not answered a length query in time. This also runs on a new
+    /// leader, where absence means nothing yet, because sealing loses no data.
     fn step_questions(&mut self, fx: &mut Fx) {
         for chunk in self.tails.unanswered(&self.cx, &self.cluster) {
             reached!("growing.primary_silent");
@@ -316,7 +317,7 @@ impl Master {
         }
     }
 
-    /// Starts as many copies as may be under way.
+    /// Starts repairs, up to the concurrency limit.
     fn step_repairs(&mut self, fx: &mut Fx) {
         self.run(fx, |m, out| m.repair.expire_copies(&m.cx, out));
         let limit = self.cx.config.repair_streams as usize;
@@ -324,7 +325,8 @@ impl Master {
         self.run(fx, |m, out| m.stripes.derive_asked(&m.cx, &mut m.cluster, &mut m.repair, out));
         let mut groups = self.stripes.repair_round();
         for chunk in self.repair.round(&self.cluster.locations, budget.max(limit)) {
-            // Whatever survives fewer losses goes first, be it by replicas or by parity.
+            // Interleave stripes and replicated chunks, so that the data that survives the fewest failures is
+            // repaired first.
             while let Some((_, group)) =
                 groups.pop_if(|(survives, _)| *survives < self.cluster.good_replicas(&self.cx, chunk))
             {
@@ -335,7 +337,7 @@ impl Master {
             }
             let stripe = self.cx.expected(chunk).and_then(|(_, goal)| goal.only_group());
             if stripe.is_some_and(|group| shards::is_needed_group(&self.cx, group)) {
-                // Where it may go depends on the other members.
+                // The placement of a shard depends on the other shards, so stripe repair handles it.
                 continue;
             }
             self.run(fx, |m, out| m.repair.repair_chunk(&m.cx, &mut m.cluster, chunk, out));

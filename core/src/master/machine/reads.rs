@@ -1,4 +1,4 @@
-//! Requests that change nothing, and their answers.
+//! Handles read-only requests.
 
 use alloc::collections::BTreeSet;
 use alloc::format;
@@ -86,7 +86,8 @@ impl Master {
             }
             MasterRequest::CheckCreate { path, replace, mode } => {
                 self.cx.catalog.check_create(identity, &path, replace, mode)?;
-                // What shares chunks with others is on disks, and has as many replicas as others.
+                // Packs are on disks and have the default number of replicas, so files of other classes must
+                // be stored apart.
                 let apart = self.cx.catalog.keeping_at(&path).filter(|keeping| {
                     keeping.class == StorageClass::Scratch || keeping.replicas > self.cx.config.replication
                 });
@@ -153,7 +154,7 @@ impl Master {
         }
     }
 
-    /// That word.
+    /// Serves a stale read, or fails if this master's metadata is older than `stale_ms`.
     pub(super) fn read_stale(
         &mut self,
         now: Time,
@@ -162,7 +163,7 @@ impl Master {
         body: MasterRequest,
     ) -> Result<MasterReply, MasterError> {
         let age_ms = self.group.age(now).map(|age| age.as_ms());
-        // Since its start it has heard of no leader: the last change that it knows of was the cluster's last at that time.
+        // If this master has not heard from a leader since it started, report the age of its last record.
         let by_the_wall = self.cx.wall.at(now).0.saturating_sub(self.cx.catalog.latest().0);
         let behind = MasterError::Behind(age_ms.unwrap_or(by_the_wall));
         if age_ms.unwrap_or(ANY_AGE) > stale_ms {
@@ -199,7 +200,8 @@ impl Master {
         }
     }
 
-    /// Answers a read, after asking for the lengths that it tells.
+    /// Responds to a read, after querying the primaries of all open tails whose lengths the response
+    /// contains.
     pub(super) fn answer_read(
         &mut self,
         now: Time,

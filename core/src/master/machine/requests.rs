@@ -1,4 +1,5 @@
-//! Clients' requests: reads are answered from the applied state, changes go recall → check → propose.
+//! Handles client requests. Reads are served from the applied state. Changes go through recall → check →
+//! propose.
 
 use alloc::format;
 use alloc::string::ToString;
@@ -31,7 +32,8 @@ impl Master {
         self.clients.count_request();
         let is_stale = stale::answers_stale(&self.cx, &self.group, &self.witnesses, stale_ms, &body);
         if !is_stale {
-            // Daemons ask these of the leader all the time, from its own machine too: that does not show that users reach it.
+            // Daemons send these to the leader all the time, also from its own machine, so they do not show
+            // that users can reach it.
             let is_upkeep = matches!(
                 body,
                 MasterRequest::ClusterStatus
@@ -75,7 +77,8 @@ impl Master {
         self.carry_out(now, from, asked, &identity, body, ChunkId(u64::MAX), fx);
     }
 
-    /// Does what a request asks for. Files' tails from `before` on were opened after it came.
+    /// Executes a request. Tails from chunk `before` on were opened after it arrived, and it does not wait
+    /// for them.
     pub(super) fn carry_out(
         &mut self,
         now: Time,
@@ -93,7 +96,7 @@ impl Master {
             return self.reply(from, asked.1, Err(error), fx);
         }
         if let Some(chunk) = sources::growing_source(&self.cx, identity, &body, before) {
-            // What is appended and not sealed yet could not be shared.
+            // Appended data cannot be shared until it is sealed.
             reached!("requests.copy_after_seal");
             return self.run(fx, |m, out| {
                 m.seals.after_seal(
@@ -319,7 +322,7 @@ impl Master {
         }
     }
 
-    /// Answers a request, or has whoever asks wait for what was begun.
+    /// Sends `answer`, or if there is none, registers the caller as waiting for the proposed change.
     fn reply_or_wait(
         &mut self,
         from: Peer,
@@ -345,7 +348,7 @@ impl Master {
     ) {
         let holders = self.cx.catalog.lent_against(Some(asked.0), &change);
         if !holders.is_empty() {
-            // With changes under way it may be about to get the right.
+            // While changes are in flight, the caller may be about to gain the permission.
             if let Some(error) = self.cx.catalog.denied_anyway(&change).filter(|_| self.group.backlog() == 0)
             {
                 return self.refuse(from, asked, error, fx);
@@ -363,7 +366,8 @@ impl Master {
                 return self.reply(from, asked.1, Err(error), fx);
             }
         }
-        // With changes under way the refusal could rest on a state that is about to change: the log decides then.
+        // While changes are in flight, a rejection could be based on state that is about to change. The check
+        // is then left to apply time.
         let settled = self.group.backlog() == 0;
         let checked = if settled { self.cx.catalog.check(&change) } else { Catalog::check_bounds(&change) };
         let checked = checked
@@ -374,7 +378,7 @@ impl Master {
             return self.refuse(from, asked, error, fx);
         }
         if self.clients.add_waiter(asked, from) > 1 {
-            // It had waited for a seal, and was sent again over another connection.
+            // The request waited for a seal and was retried over another connection.
             return;
         }
         self.propose_for(now, change, Some(asked), Some(asked));

@@ -33,7 +33,7 @@ impl Master {
         self.group.consensus.standing()
     }
 
-    /// Has the group change something that concerns nobody else yet.
+    /// Runs a step of the Raft group that produces no actions.
     pub(super) fn with_group<R>(&mut self, now: Time, step: impl FnOnce(&mut Group, View<'_>) -> R) -> R {
         let (at, may_serve) = (self.cx.wall.at(now), self.witnesses.may_serve(&self.cx));
         let Context { config, catalog, log, .. } = &self.cx;
@@ -78,7 +78,7 @@ impl Master {
         }
     }
 
-    /// Takes a record that was read back where others have a say.
+    /// Recovers a record from a log that is replicated with Raft.
     pub(super) fn restore(&mut self, index: u64, op: u8, payload: Vec<u8>) -> Result<(), String> {
         match self.group.restore(&self.cx.catalog, index, op, payload)? {
             true => self.apply_restored(),
@@ -125,7 +125,7 @@ impl Master {
 
     /// Executes the Raft group's actions, applies committed records, and starts writing new ones.
     pub(super) fn advance_group(&mut self, now: Time, fx: &mut Fx) {
-        // A question to the others is to leave at once.
+        // Loop, so that a new request to the other masters is sent at once.
         while self.cx.phase != Phase::Halted && self.advance_once(now, fx) {}
     }
 
@@ -167,7 +167,8 @@ impl Master {
                 }
             }
             if self.cx.catalog.has_masters() && !self.group.takes_part() && !self.group.adopts {
-                // With this record the master is one of a group, which decides anew on what came after it: nobody was told of that.
+                // This record makes the master part of a Raft group, which must commit the later records
+                // anew. No client has seen their outcome.
                 reached!("group.founded");
                 self.drive(now, fx, Group::take_part);
                 return true;
@@ -223,7 +224,7 @@ impl Master {
         self.witnesses.end();
     }
 
-    /// From here on this master decides what the log has.
+    /// Takes over as the leader.
     fn begin_to_lead(&mut self, now: Time) {
         self.group.leads_in = Some(self.group.consensus.standing().term);
         self.with_group(now, Group::begin_run);
@@ -231,7 +232,8 @@ impl Master {
             self.propose(now, step);
         }
         if self.group.adopts {
-            // What the longer log gave out is told by rules that a backup may not have yet.
+            // Determining which ids the longer log may have issued needs rules that the backup may not have
+            // yet.
             self.with_group(now, Group::propose_rules);
             let drawn = self.cluster.rng.u64();
             return self.propose(now, Change::Accept { drawn });

@@ -1,4 +1,4 @@
-//! Talking with chunkservers: registration, heartbeats, reports.
+//! Handles messages from chunkservers: registrations, heartbeats and block reports.
 
 use alloc::format;
 use alloc::string::String;
@@ -23,7 +23,7 @@ use crate::message::{
 use crate::reached;
 use crate::time::Time;
 
-/// More volumes than a chunkserver can have need no paths.
+/// The maximum number of volume paths stored per server, which is more than a chunkserver can have.
 const MAX_PATHS: usize = 1_000;
 
 impl Master {
@@ -133,7 +133,8 @@ impl Master {
                 if is_reconstruction {
                     self.stripes.count_reconstruction(error.is_none());
                 }
-                // It counts by what the server says it is, and where: one that was there already may be on another volume.
+                // The replica counts through the server's own report of it, because one that already existed
+                // may be on another volume.
                 if self.run(fx, |m, out| m.repair.on_copy_done(&m.cx, server, target.chunk, error, out))
                     && self.cx.grace_is_over()
                 {
@@ -177,7 +178,7 @@ impl Master {
             && self.group.leads_in.is_none()
             && (self.cx.catalog.has_masters() || self.group.membership.awaits().is_some())
         {
-            // It tries the next master.
+            // This master is not the leader, so the chunkserver tries the next one.
             if asked.cluster == Some(self.cx.catalog.cluster()) && self.cx.catalog.has_masters() {
                 let is_returning = self.witnesses.comes_from_mistaken_history(&self.cx, &self.group, &asked);
                 let obeyed = if is_returning { self.cx.catalog.position() } else { asked.obeyed };
@@ -205,7 +206,8 @@ impl Master {
         if let Some(cluster) = asked.cluster.filter(|cluster| {
             *cluster != self.cx.log.cluster() && self.witnesses.awaits_first_server(&self.cx)
         }) {
-            // Its disk may not be mounted: who belongs to another cluster must outlast that.
+            // This master's disk may not be mounted. Decline only temporarily, so that the other cluster's
+            // chunkservers keep running.
             self.witnesses.on_foreign(cluster);
             let reason = format!(
                 "it has no chunkserver yet, and this one belongs to {cluster}: is its disk not mounted?"
@@ -268,7 +270,7 @@ impl Master {
         }
     }
 
-    /// Admits servers that were restarted: their old process was not heard of again.
+    /// Admits restarted servers whose old process has not been heard from again.
     pub(super) fn admit_contenders(&mut self, now: Time, fx: &mut Fx) {
         if !self.cluster.servers.has_contenders() {
             return;
@@ -309,7 +311,8 @@ impl Master {
             fx.note(Level::Alarm, reason.clone());
             fx.send(peer, ToServer::Refused { reason });
         }
-        // Who has what this log does not know must not take it for the right one.
+        // Send this log's position only once it is verified, so that a server with data unknown to this log
+        // does not adopt it as authoritative.
         let is_trusted = self.cluster.locations.has_told_all(server)
             && self.witnesses.outdated().is_none()
             && !self.witnesses.awaits_skipped_ids(server)
@@ -324,7 +327,7 @@ impl Master {
         fx.send(from, ToServer::HeartbeatAck { sequence, lease_ms, position, masters, lineage, probe });
     }
 
-    /// A server that was taken for dead speaks on its old connection.
+    /// Handles a message on the old connection of a server that was declared dead.
     fn on_revived(&mut self, server: ServerId, fx: &mut Fx) {
         reached!("servers.revived");
         fx.note(Level::Info, format!("{server} is heard of again"));
@@ -342,7 +345,8 @@ impl Master {
             return;
         }
         if replica.state == ReplicaState::Damaged {
-            // Of a chunk that was sealed without it, a replica may just have fallen behind: nothing is wrong with its disk.
+            // If the chunk was sealed without this replica, it may simply have fallen behind, and its disk is
+            // fine.
             let left_behind = expected.is_some_and(|(sealed, _)| replica.version < sealed.version);
             let (level, what) = match left_behind {
                 true => (Level::Info, "of no use any more, as its own log says"),
@@ -354,7 +358,8 @@ impl Master {
         self.judge_replica(server, replica, fx);
     }
 
-    /// Orders what a reported replica needs: to be sealed, or to go because its chunk is gone.
+    /// Acts on a reported replica: orders it sealed, queues it for dropping if its chunk is gone, or treats
+    /// it as evidence of another log.
     fn judge_replica(&mut self, server: ServerId, replica: &ReplicaReport, fx: &mut Fx) {
         let chunk = replica.chunk;
         if replica.state == ReplicaState::Damaged {
@@ -395,7 +400,7 @@ impl Master {
             Some(_) => {}
             None if replica.state == ReplicaState::Sealed || replica.version > entry.version => {
                 if is_accepted(&self.cx, chunk) {
-                    // Another log may still turn out to be the right one.
+                    // Another log may still turn out to be the authoritative one.
                     if self.witnesses.outdated().is_none() {
                         self.run(fx, |m, out| {
                             m.seals.take_seal_over(&m.cx, &mut m.cluster, &m.tails, chunk, out)
@@ -440,7 +445,8 @@ impl Master {
 
     pub(super) fn bury_silent_servers(&mut self, now: Time, fx: &mut Fx) {
         let mut dead = self.cluster.servers.bury(now, ms(self.cx.config.dead_after_ms));
-        // What others had that are dead, too, must not count when one that was to go is judged.
+        // Process draining servers last, so that replicas on the other dead servers no longer count when
+        // their drain is evaluated.
         dead.sort_by_key(|server| !self.cluster.stays(*server));
         for &server in &dead {
             reached!("servers.dead");
@@ -456,7 +462,8 @@ impl Master {
             if is_emptied {
                 self.cluster.locations.set_draining(server, false);
             }
-            // Where servers have few replicas, the next one that died is judged at once.
+            // With few replicas per server, this finishes reindexing before the next dead server is
+            // evaluated.
             self.assessment.hurry(now);
             self.judge_replicas();
             self.repair.copies_lost_with(&self.cx, server);
@@ -476,7 +483,7 @@ impl Master {
         }
     }
 
-    /// Whose directory was replaced under its address has another server's identity now, and nobody misses one that was emptied.
+    /// Forgets all state about servers that were drained, or replaced by another server at the same address.
     fn forget_gone_servers(&mut self, fx: &mut Fx) {
         for peer in self.cluster.servers.forget_gone() {
             self.hang_up(peer, fx);
@@ -487,7 +494,7 @@ impl Master {
         self.cluster.locations.forget_leavers(|server| servers.by_id(server).is_none());
     }
 
-    /// Why a chunkserver is not let in, if it is not.
+    /// Returns the reason to reject a chunkserver's registration, if there is one.
     fn turns_away(&mut self, now: Time, asked: &Registration, fx: &mut Fx) -> Option<String> {
         let catalog = (self.cx.phase != Phase::Starting).then_some(&self.cx.catalog);
         let who = (&asked.peer, asked.server, &asked.address);
@@ -497,7 +504,8 @@ impl Master {
         Some(reason)
     }
 
-    /// A chunkserver that has a session with the leader shows that it also reaches this master.
+    /// Handles a probe, by which a chunkserver that has a session with the leader shows that it also reaches
+    /// this master.
     fn on_probe(&mut self, now: Time, from: Peer, server: ServerId, cluster: Option<ClusterId>, fx: &mut Fx) {
         // The leader is probed by servers that know it under another address, and counts them as connected already.
         if self.group.leads_in.is_none() && cluster == Some(self.cx.catalog.cluster()) {

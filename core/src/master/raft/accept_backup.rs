@@ -96,5 +96,6 @@ impl Group {
 /// Returns the message with which a removed master stops.
 pub(super) fn gone() -> String {
     "this master was removed from the cluster and takes no more part in it; its directory is no \
-            longer needed".to_string()
+            longer needed"
+        .to_string()
 }

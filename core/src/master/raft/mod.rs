@@ -235,12 +235,12 @@ pub(super) struct View<'a> {
 }
 
 impl Group {
-    /// Changes that were proposed and don't count yet.
+    /// Returns the number of changes that are proposed but not yet applied.
     pub(super) fn backlog(&self) -> usize {
         self.proposals.len() + self.put_off.len()
     }
 
-    /// Puts a command into the log.
+    /// Proposes one of the master's own changes.
     fn propose(&mut self, view: View<'_>, change: Change) {
         self.propose_for(view.at, change, None, None);
     }
@@ -348,7 +348,8 @@ impl Group {
             (None, Err(_)) if self.adopts => self.ask_before_adopting(view.now),
             (None, Err(why)) => {
                 reached!("group.vote_lost");
-                let reason = format!("master-vote: {why}, and a master that has lost its vote must not vote again");
+                let reason =
+                    format!("master-vote: {why}, and a master that has lost its vote must not vote again");
                 out.push(Action::AwaitCopy(reason));
             }
             (Some(reason), Ok(_)) => out.push(Action::AwaitCopy(reason)),

@@ -7,15 +7,15 @@ use crate::id::{ClientId, RequestId};
 use crate::master::command::Command;
 use crate::message::{FileToDelete, Identity};
 
-/// A command on its way through the log.
+/// A command that is proposed but not yet applied.
 #[derive(Clone, Debug, Hash)]
 pub(in crate::master) struct Proposal {
     pub(in crate::master) command: Command,
-    /// The request that waits for it, if one does.
+    /// The request that is waiting for it, if any.
     pub(in crate::master) asked: Option<(ClientId, RequestId)>,
-    /// All that this request deletes, if this is the last of its records.
+    /// If this is the last record of a bulk deletion, all files of that request.
     pub(in crate::master) one_by_one: Option<OneByOne>,
 }
 
-/// Files that get a record each, and who deletes them.
+/// The caller and the files of a bulk deletion that is logged as one record per file.
 pub(in crate::master) type OneByOne = Box<(Identity, Vec<FileToDelete>)>;

@@ -309,7 +309,10 @@ impl Group {
                 if matches!(step, Step::Renaming | Step::SyncingName) {
                     self.remove_copy(index, out);
                 }
-                out.note(Level::Alarm, format!("the checkpoint received from the leader can't be written: {error}"));
+                out.note(
+                    Level::Alarm,
+                    format!("the checkpoint received from the leader can't be written: {error}"),
+                );
             }
             (Step::Writing(length), Ok(_)) => {
                 taking.offset += length;

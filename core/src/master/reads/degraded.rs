@@ -1,4 +1,5 @@
-//! Plans for degraded reads in which a chunkserver decodes for the reader. The master's `access` folder adds the tokens.
+//! Plans degraded reads in which a chunkserver decodes for the reader. The access control layer adds the
+//! tokens.
 
 use alloc::boxed::Box;
 use alloc::vec::Vec;

@@ -12,7 +12,7 @@ use crate::master::tails::OpenTails;
 use crate::message::{ExtentPlan, FilePlan, Identity, MasterReply};
 use crate::reached;
 
-/// A plan with who can serve each extent, of a file that is wanted from `offset` on.
+/// Completes a file's read plan, for a read from `offset`, with the servers that can serve each extent.
 pub(super) fn located(
     cx: &Context,
     cluster: &mut Cluster,
@@ -23,7 +23,7 @@ pub(super) fn located(
     offset: u64,
 ) -> Result<MasterReply, MasterError> {
     for extent in &mut plan.extents {
-        // Who still takes more of it may not have told of it.
+        // The servers of an open chunk may not have reported it yet.
         extent.replicas = match cx.catalog.open_chunk(extent.chunk.chunk) {
             Some(_) => cluster.members_of(cx, extent.chunk.chunk),
             None => cluster.places(cx, extent.chunk.chunk),
@@ -32,7 +32,7 @@ pub(super) fn located(
             extent.corrupt = cluster.corrupt_replicas(cx, extent.chunk.chunk);
         }
         if cx.catalog.has_cold() {
-            // The other members are other people's files.
+            // The other shards contain other users' files.
             let reads_all = !cx.access.has_members() || cx.catalog.require_root(identity).is_ok();
             extent.group = shards::group_plan(cx, cluster, extent.chunk.chunk, reads_all);
             if !reads_all {

@@ -1,7 +1,8 @@
-//! Reads that a master answers which does not lead, for clients that take an answer of some age.
+//! Stale reads: requests that a follower serves for clients that accept bounded staleness.
 //!
-//! It has the log, and knows neither where replicas are nor how long logs have grown. While a master leads, who needs that is sent there. While
-//! none does, readers get what there is.
+//! A follower has the catalog, but knows neither replica locations nor the lengths of open tails. While there
+//! is a leader, requests that need those are redirected to it. Without a leader, the follower responds with
+//! what it has.
 
 use alloc::vec::Vec;
 
@@ -14,11 +15,11 @@ use crate::master::tails::OpenTails;
 use crate::message::{ANY_AGE, FilePlan, MasterReply, MasterRequest, ReplicaPlace};
 use crate::requests::Stale;
 
-/// Chunkservers that are named for one extent, and for all of an answer.
+/// The maximum number of chunkservers listed for one extent. `MOST_PLACES` is the limit for a whole response.
 const MOST_SERVERS: usize = 1_024;
 pub(in crate::master) const MOST_PLACES: usize = 10_000;
 
-/// Whether this master, which does not lead, has a word of its own for a request.
+/// Returns whether this master handles a request as a stale read.
 pub(in crate::master) fn answers_stale(
     cx: &Context,
     raft: &Group,
@@ -34,7 +35,7 @@ pub(in crate::master) fn answers_stale(
     if !raft.has_a_past(view) {
         return false;
     }
-    // Whoever takes any age has not found the leader, and is told of it.
+    // A client that accepts any age has failed to find the leader, and is redirected if there is one.
     let is_young = stale_ms != ANY_AGE && raft.age(cx.now).is_some_and(|age| age.as_ms() <= stale_ms);
     !raft.is_served(view) || is_young && stale == Stale::Yes
 }
@@ -49,7 +50,8 @@ pub(in crate::master) fn with_lengths(
     result
 }
 
-/// A plan by which readers ask all chunkservers, until one has the chunk at its version.
+/// Completes a read plan by listing every chunkserver, so that the reader tries them until one has the right
+/// version of the chunk.
 pub(in crate::master) fn anywhere(
     cx: &Context,
     raft: &Group,

@@ -1,8 +1,8 @@
-//! Bringing sealed chunks back to their replication factor by copies, the most endangered first, throttled. Replicas on
-//! servers that are to go are copied from, and don't count.
+//! Re-replicates sealed chunks, most endangered first and throttled. Replicas on draining servers serve as
+//! sources but do not count.
 //!
-//! A copy counts only when its target reported that it was synced and read back (chunk protocol, rule 16); a copy that fails or
-//! stays without an answer is tried again with other partners.
+//! A copy counts only after its target reports that it was synced and read back (chunk protocol, rule 16). A
+//! copy that fails or times out is retried with other servers.
 
 mod moves;
 
@@ -27,30 +27,29 @@ use crate::message::{SealedChunk, ToServer};
 use crate::reached;
 use crate::time::{Span, Time};
 
-/// The pause before a chunk is tried again after a failed copy.
+/// The delay before a chunk is retried after a failed copy.
 const RETRY: Span = Span::from_ms(1_000);
 /// How long a server that failed to make a copy is avoided for that chunk.
 const AVOID: Span = Span::from_ms(30_000);
 
 #[derive(Clone, Debug, Hash)]
 struct Copy {
-    /// The replica that is read first; of a member of a group that is derived, k others.
+    /// The preferred source of a copy, or the k sources of a reconstruction.
     sources: Servers,
     deadline: Time,
-    /// Nothing is lacking: another replica is to go.
+    /// Whether this is a move rather than a repair: the copy replaces another replica.
     moves: bool,
 }
 
-/// A few servers.
 type Servers = SmallVec<[ServerId; 8]>;
 
-/// Copies under way, and chunks that must wait.
+/// The copies in flight, and the chunks and servers that are backing off after a failure.
 #[derive(Clone, Debug, Default, Hash)]
 pub(in crate::master) struct Repair {
     copies: BTreeMap<(ChunkId, ServerId), Copy>,
     delayed: BTreeMap<ChunkId, Time>,
     failed: BTreeMap<(ChunkId, ServerId), Time>,
-    /// Where the next look at the less endangered chunks begins.
+    /// The cursor of the rotation through the less endangered chunks.
     cursor: (u8, ChunkId),
     moves: Moves,
     done: u64,
@@ -58,8 +57,8 @@ pub(in crate::master) struct Repair {
 }
 
 impl Repair {
-    /// Chunks to look at in this round: the most endangered ones, and as many others in turn, so that those that can't
-    /// be repaired now don't keep the rest waiting.
+    /// Returns the chunks for this step: the most endangered ones, and as many others in rotation, so that
+    /// chunks that cannot be repaired now do not starve the rest.
     pub(in crate::master) fn round(&mut self, locations: &Locations, budget: usize) -> Vec<ChunkId> {
         let mut due: Vec<ChunkId> = locations.index().endangered().take(budget).collect();
         let turn: Vec<(u8, ChunkId)> = locations.index().endangered_after(self.cursor).take(budget).collect();
@@ -69,7 +68,7 @@ impl Repair {
         due
     }
 
-    /// The chunk is not looked at before `until`.
+    /// Postpones the repair of a chunk until `until`.
     pub(in crate::master) fn delay(&mut self, chunk: ChunkId, until: Time) {
         self.delayed.insert(chunk, until);
     }
@@ -82,17 +81,17 @@ impl Repair {
         ]
     }
 
-    /// Copies under way of what is below its goal.
+    /// Returns the number of repairs in flight, excluding moves.
     pub(in crate::master) fn under_way(&self) -> usize {
         self.copies.values().filter(|copy| !copy.moves).count()
     }
 
-    /// Targets of copies of a chunk.
+    /// Returns the targets of a chunk's copies in flight.
     pub(in crate::master) fn targets(&self, chunk: ChunkId) -> impl Iterator<Item = ServerId> {
         self.copies.range((chunk, ServerId(0))..=(chunk, ServerId(u64::MAX))).map(|((_, target), _)| *target)
     }
 
-    /// A chunk is gone.
+    /// Forgets a chunk that was deleted.
     pub(in crate::master) fn forget(&mut self, chunk: ChunkId) {
         self.delayed.remove(&chunk);
         let targets: Vec<ServerId> = self.targets(chunk).collect();
@@ -101,7 +100,7 @@ impl Repair {
         }
     }
 
-    /// Servers that failed to make a copy of a chunk a short while ago.
+    /// Returns the servers that recently failed to copy a chunk.
     pub(super) fn failed_for(&self, chunk: ChunkId) -> impl Iterator<Item = ServerId> {
         self.failed.range((chunk, ServerId(0))..=(chunk, ServerId(u64::MAX))).map(|((_, server), _)| *server)
     }
@@ -110,7 +109,7 @@ impl Repair {
         self.delayed.contains_key(&chunk)
     }
 
-    /// A server derives a member of a group.
+    /// Records that a server has started to reconstruct a shard.
     pub(super) fn begin_sum(&mut self, of: (ChunkId, ServerId), sources: Vec<ServerId>, deadline: Time) {
         self.copies.insert(of, Copy { sources: sources.into(), deadline, moves: false });
     }
@@ -185,14 +184,15 @@ impl Repair {
                 holders.push(replica.server);
             }
         }
-        // Who takes its replica to another volume has one already.
+        // A server that is moving its replica to another volume is already counted as a holder.
         let counts = |id: &ServerId| cluster.stays(*id) && !holders.contains(id);
         let targets: Servers = self.targets(chunk).filter(counts).collect();
         let wanted = usize::from(goal.replicas).saturating_sub(holders.len() + targets.len());
         if wanted == 0 {
             return;
         }
-        // Whose disk takes no writes has the chunk, and would say so. What is in memory can go to one of its server's disks once it is sealed there.
+        // A server with the chunk on a read-only disk is no target: it would report that it already has it. A
+        // replica in memory can be copied to a disk of the same server once it is sealed.
         let locations = &cluster.locations;
         let has = |id: &ServerId| {
             let here = |(quality, r): &(Quality, Replica)| *quality != Quality::Bad && r.server == *id;
@@ -206,7 +206,7 @@ impl Repair {
         let could =
             |id: &ServerId| cluster.stays(*id) && !has(id) && !is_target(id) && !self.is_busy(cx, *id);
         let takers: Servers = cluster.servers.usable().map(|(id, _)| id).filter(could).collect();
-        // While servers are away there may be many such chunks, and nobody to take a copy of any.
+        // Return early: while servers are down, there may be many such chunks and no target for any of them.
         if takers.is_empty() {
             return;
         }
@@ -247,7 +247,7 @@ impl Repair {
         }
     }
 
-    /// Whether a server has as many copies under way as it may.
+    /// Returns whether a server has reached its limit of concurrent copies.
     pub(super) fn is_busy(&self, cx: &Context, id: ServerId) -> bool {
         self.streams(id) >= cx.config.repair_streams_per_server as usize
     }
@@ -274,7 +274,7 @@ impl Repair {
         true
     }
 
-    /// A server's connection, session or life ended: copies to it will not be answered.
+    /// Fails all copies to a server that has disconnected, started a new session or died.
     pub(super) fn copies_lost_with(&mut self, cx: &Context, server: ServerId) {
         let lost: Vec<(ChunkId, ServerId)> =
             self.copies.keys().filter(|(_, target)| *target == server).copied().collect();

@@ -14,12 +14,13 @@ use crate::master::locations::{Quality, Replica};
 use crate::message::{SealedChunk, ToServer};
 use crate::time::{Span, Time};
 
-/// The most moves under way. What counts is their bytes: small chunks go many at a time.
+/// The maximum number of moves in flight. The main limit is on their bytes, which lets many small chunks move
+/// at once.
 const MOST: usize = 256;
-/// Heartbeats after which disks say that a chunk has left them.
+/// The number of heartbeats after which a disk's reported usage reflects a dropped replica.
 const TOLD: u64 = 2;
 
-/// A replica that goes once another one is there.
+/// A replica to be dropped once its replacement exists.
 #[derive(Clone, Debug, Hash)]
 struct Move {
     from: ServerId,
@@ -32,11 +33,12 @@ struct Move {
 #[derive(Clone, Debug, Default, Hash)]
 pub(in crate::master) struct Moves {
     moves: BTreeMap<ChunkId, Move>,
-    /// Until when servers have enough to do with the bytes of their last moves.
+    /// Until when each server's background bandwidth is used up.
     busy: BTreeMap<ServerId, Time>,
-    /// What has left a disk that may not have said so yet.
+    /// Bytes that have left a volume but may not be reflected in its reported usage yet, with the time at
+    /// which the entry expires.
     left: Vec<(Time, VolumeId, u64)>,
-    /// Bytes that were ordered to move.
+    /// Total bytes for which moves were ordered.
     pub(super) moved: u64,
 }
 
@@ -54,12 +56,13 @@ impl Moves {
         !self.busy.is_empty()
     }
 
-    /// The chunk lacks a replica: nothing of it goes because of a move.
+    /// Cancels the move of a chunk that has become under-replicated, so that the source replica is not
+    /// dropped.
     pub(super) fn forget(&mut self, chunk: ChunkId) {
         self.moves.remove(&chunk);
     }
 
-    /// Which replica of a chunk goes since another one took its place.
+    /// Returns the replica that a move of `chunk` replaces.
     pub(in crate::master) fn source(&self, chunk: ChunkId) -> Option<(ServerId, VolumeId)> {
         self.moves.get(&chunk).map(|planned| (planned.from, planned.volume))
     }
@@ -97,7 +100,8 @@ impl Repair {
         mover.busy.retain(|_, until| cx.now < *until);
     }
 
-    /// Whether more moves may begin: a few of any size, or as many as have the bytes of a second.
+    /// Returns whether another move may start. A few moves of any size are allowed, and more while their
+    /// total is below one second of background bandwidth.
     pub(in crate::master) fn has_room_for_moves(&self, cx: &Context) -> bool {
         let moves = &self.moves.moves;
         let bytes = moves.values().map(|planned| planned.bytes).fold(0, u64::saturating_add);
@@ -120,7 +124,7 @@ impl Repair {
         {
             return false;
         }
-        // Both ends pay for the bytes.
+        // Charge the bandwidth of both servers.
         [from.server, to].into_iter().for_each(|end| self.pay(cx, end, sealed.length));
         let mover = &mut self.moves;
         mover.moved = mover.moved.saturating_add(sealed.length);
@@ -130,7 +134,7 @@ impl Repair {
         true
     }
 
-    /// A server reads or writes so much in the background, which takes its time.
+    /// Charges `bytes` of background I/O to a server, which throttles it for the corresponding time.
     pub(in crate::master) fn pay(&mut self, cx: &Context, server: ServerId, bytes: u64) {
         let rate = cx.config.background_bytes_per_second;
         let cost = Span(bytes.saturating_mul(1_000_000).checked_div(rate).unwrap_or(0).saturating_mul(1_000));
@@ -138,12 +142,13 @@ impl Repair {
         *until = cx.now.max(*until) + cost;
     }
 
-    /// Whether a server has enough to do with its last moves until the next ones are looked for.
+    /// Returns whether a server's background bandwidth is used up beyond the next background step.
     pub(in crate::master) fn is_resting(&self, cx: &Context, server: ServerId) -> bool {
         self.moves.busy.get(&server).is_some_and(|until| *until > cx.now + cx.tick())
     }
 
-    /// Has a server make a replica of a chunk that lacks none, or take its own to another volume. Whether it was asked to.
+    /// Orders a server to copy a chunk that is not under-replicated, or to move its own replica to another
+    /// volume. Returns whether the order was sent.
     pub(in crate::master) fn order_move(
         &mut self,
         cx: &Context,
@@ -157,12 +162,13 @@ impl Repair {
         let replicas = cluster.locations.replicas(chunk, cx.expected(chunk));
         let good = replicas.iter().filter(|(quality, _)| *quality == Quality::Good).map(|(_, r)| r.server);
         let mut holders: Vec<ServerId> = good.filter(|id| cluster.servers.peer(*id).is_some()).collect();
-        // The others have the time: this one has to write.
+        // Prefer other sources, because the target also has to write.
         sort_few(&mut holders, |id| (*id == target, self.streams(*id)));
         let (Some(&source), Some(peer)) = (holders.first(), cluster.servers.peer(target)) else {
             return false;
         };
-        // A new group needs all of its copies at once, and they may have one source. It has paid for them.
+        // A new stripe needs all its copies at once, and they may share a source. Their bandwidth is already
+        // charged.
         if (self.is_busy(cx, target) || self.is_busy(cx, source)) && !is_for_new_group {
             return false;
         }

@@ -7,10 +7,10 @@ use crate::master::command::Change;
 use crate::master::levels;
 use crate::message::{Identity, Keeping, MasterRequest, StorageClass, StorageOptions};
 
-/// Replicas of what is in memory alone: it need not last.
+/// The default number of replicas for class `scratch`, which need not be durable.
 pub(in crate::master) const SCRATCH_REPLICAS: u8 = 2;
 
-/// How a pack is stored.
+/// Returns the storage options of a new pack.
 fn pack_options(catalog: &Catalog, config: &MasterConfig, asked: StorageOptions) -> StorageOptions {
     let mut options = resolve_options(asked, config);
     if catalog.has_classes() {
@@ -175,7 +175,7 @@ pub(in crate::master) fn to_change(
     })
 }
 
-/// How a new file is stored.
+/// Returns the storage options of a new file at `path`.
 fn options_at(catalog: &Catalog, config: &MasterConfig, path: &str, asked: StorageOptions) -> StorageOptions {
     catalog.options_at(path, resolve_options(asked, config))
 }

@@ -1,5 +1,5 @@
-//! Many files deleted by one request: see [`Change::DeleteFiles`]. While a master of an earlier release is among the others, which could not read
-//! that record, each file gets one of its own.
+//! Bulk deletion of files: see [`Change::DeleteFiles`]. While the log's feature level is too low for that
+//! record, each file gets a record of its own.
 
 use alloc::boxed::Box;
 use alloc::collections::BTreeSet;
@@ -45,7 +45,7 @@ pub(in crate::master) fn on_delete_files(
         && cx.catalog.lent_against(Some(asked.0), &change).is_empty()
         && let Some(stay) = all_stay(cx, identity, files)
     {
-        // As with any change that is refused, the log need not hear of it.
+        // Like any rejected change, this need not be logged.
         clients.remember(asked, Ok(stay.clone()));
         return out.reply(from, asked.1, Ok(stay));
     }
@@ -56,13 +56,13 @@ pub(in crate::master) fn on_delete_files(
     delete_one_by_one(cx, raft, asked, Box::new((identity.clone(), files.clone())));
 }
 
-/// The answer if none of these files would go.
+/// Returns the response if none of these files would be deleted.
 fn all_stay(cx: &Context, identity: &Identity, files: &[FileToDelete]) -> Option<MasterReply> {
     let stay: Option<Vec<Deletion>> = cx.catalog.judge_deletes(identity, files).into_iter().collect();
     stay.map(|files| MasterReply::Deleted { files })
 }
 
-/// Whether a change on its way into the log may put something else in the place of one of these files, or change who may delete it.
+/// Returns whether a proposed change may replace one of these files or change the permission to delete it.
 fn is_about_to_change(cx: &Context, raft: &Group, files: &[FileToDelete]) -> bool {
     let paths: BTreeSet<&str> = files.iter().map(|file| &*file.path).collect();
     let concerns = |path: &str| {
@@ -81,14 +81,14 @@ fn is_about_to_change(cx: &Context, raft: &Group, files: &[FileToDelete]) -> boo
         Change::CompleteUpload { upload, .. } => {
             cx.catalog.upload(*upload).is_some_and(|upload| concerns(&upload.path))
         }
-        // Where something is restored to is known when it is there.
+        // The destination of a restore is not known until it is applied.
         Change::Restore { .. } => true,
         _ => false,
     })
 }
 
-/// A record for each, of a kind that every release can read. They are proposed together, so none comes between them, and what they rest on
-/// can't change before.
+/// Proposes one `Delete` record per file, which every release can read. They are proposed together, so no
+/// other record comes between them and their preconditions cannot change.
 fn delete_one_by_one(cx: &Context, raft: &mut Group, asked: (ClientId, RequestId), all: OneByOne) {
     let judged = cx.catalog.judge_deletes(&all.0, &all.1);
     let go = all.1.iter().zip(judged).filter(|(_, stays)| stays.is_none());
@@ -97,7 +97,7 @@ fn delete_one_by_one(cx: &Context, raft: &mut Group, asked: (ClientId, RequestId
     for (n, path) in paths.into_iter().enumerate() {
         let (identity, undelete_ms) = (all.0.clone(), cx.config.undelete_ms);
         let change = Change::Delete { identity, path, recursive: false, undelete_ms };
-        // What a retry finds is the outcome of the first, from which those of the others can be told.
+        // A retry finds the outcome of the first record, from which the other outcomes can be derived.
         raft.propose_for(cx.wall.at(cx.now), change, (n == last).then_some(asked), (n == 0).then_some(asked));
     }
     if let Some((.., proposal)) = raft.proposals.back_mut().filter(|(.., last)| last.asked == Some(asked)) {
@@ -105,7 +105,7 @@ fn delete_one_by_one(cx: &Context, raft: &mut Group, asked: (ClientId, RequestId
     }
 }
 
-/// The answer to a request whose last record was applied.
+/// Returns the response to a bulk deletion whose last record was applied.
 pub(in crate::master) fn all_deleted(
     cx: &Context,
     asked: Option<(ClientId, RequestId)>,
@@ -116,7 +116,7 @@ pub(in crate::master) fn all_deleted(
     of_all_deleted(cx, &all.0, &all.1, first.unwrap_or_else(|| Err(lost())))
 }
 
-/// The answer to a request whose first record had this outcome, or that has this one itself.
+/// Returns the response to a bulk deletion, given the outcome of its first or only record.
 pub(super) fn of_all_deleted(
     cx: &Context,
     identity: &Identity,

@@ -25,21 +25,21 @@ use crate::reached;
 use crate::requests::Rules;
 use crate::time::Time;
 
-/// Changes that may wait for the log at once.
+/// The maximum number of changes that are waiting for the log.
 const MAX_BACKLOG: usize = 10_000;
 
-/// Who waits for what, and who was heard of.
+/// Volatile state about clients: waiting requests and liveness.
 #[derive(Clone, Debug)]
 pub(super) struct Clients {
-    /// When each upload was last named by its client.
+    /// When a client last referred to each upload.
     uploads: BTreeMap<UploadId, Time>,
-    /// The same of packs.
+    /// When a client last referred to each pack.
     packs: BTreeMap<FileId, Time>,
-    /// Who waits for the outcome of a proposed change.
+    /// The peers that are waiting for the outcome of each proposed change.
     waiters: BTreeMap<(ClientId, RequestId), Vec<Peer>>,
-    /// Refusals that did not go through the log.
+    /// Rejections that were not logged, remembered for retries.
     refused: Dedup,
-    /// How many requests there were.
+    /// The number of requests received.
     requests: u64,
 }
 
@@ -144,7 +144,8 @@ impl Clients {
         &self.packs
     }
 
-    /// Whether a change may go on: not one that was done already, is under way, or finds the queue full.
+    /// Returns whether a change may proceed. It may not if it was already executed, is in flight, or finds
+    /// the log or its queue full.
     pub(super) fn admit_change(
         &mut self,
         cx: &Context,
@@ -155,7 +156,8 @@ impl Clients {
         body: &MasterRequest,
         out: &mut Outbox,
     ) -> bool {
-        // The chunk table has the answer to these (chunk protocol, rules 8 and 17): no retry is too old.
+        // Repeatable requests are answered from the chunk table (chunk protocol, rules 8 and 17), so no retry
+        // is too old.
         if !body.rules().repeatable
             && let Some(outcome) = self.outcome_of(cx, asked)
         {
@@ -185,7 +187,7 @@ impl Clients {
         false
     }
 
-    /// What became of a request that was carried out or refused before.
+    /// Returns the outcome of a request that was executed or rejected earlier.
     fn outcome_of(&self, cx: &Context, asked: (ClientId, RequestId)) -> Option<Outcome> {
         let logged = cx.catalog.outcome_of(asked.0, asked.1);
         let refused = self.refused.outcome_of(asked.0, asked.1);
@@ -193,13 +195,13 @@ impl Clients {
             reached!("requests.refusal_recalled");
         }
         match (&logged, &refused) {
-            // Each table may have forgotten what the other one knows.
+            // Each table may have evicted an entry that the other still has.
             (Some(Err(MasterError::Unavailable(_))), Some(_)) | (None, _) => refused,
             _ => logged,
         }
     }
 
-    /// An upload or pack that is named lives on.
+    /// Renews the upload or pack that a request refers to.
     pub(super) fn touch_upload(&mut self, cx: &Context, identity: &Identity, body: &MasterRequest) {
         let Rules { pack, upload, .. } = body.rules();
         if let Some(seen) = pack.and_then(|pack| self.packs.get_mut(&pack)) {
@@ -212,7 +214,7 @@ impl Clients {
         }
     }
 
-    /// Gives up uploads whose clients fell silent.
+    /// Expires the uploads and packs of clients that have gone silent.
     pub(super) fn expire_uploads(&mut self, cx: &Context, out: &mut Outbox) {
         let expiry = ms(cx.config.upload_expiry_ms);
         let silent: Vec<UploadId> = self
@@ -227,7 +229,7 @@ impl Clients {
             self.uploads.insert(upload, cx.now);
             out.propose(Change::ExpireUpload { upload });
         }
-        // Clients end packs that they don't use long before.
+        // Clients end their idle packs long before this timeout.
         let silence = expiry.min(PACK_SILENCE);
         let packs = self
             .packs

@@ -12,7 +12,7 @@ use crate::master::context::Context;
 use crate::message::{Edit, Identity, MasterRequest};
 use crate::requests::Source;
 
-/// The chunk that has to be sealed before an upload can become a file.
+/// Returns the chunk that must be sealed before an upload can complete.
 pub(in crate::master) fn last_open(
     cx: &Context,
     identity: &Identity,
@@ -26,7 +26,8 @@ pub(in crate::master) fn last_open(
     })
 }
 
-/// How long the last chunk of an upload is, if the others are sealed and the writer is right.
+/// Returns the length of an upload's last chunk according to the writer's total, if all other chunks are
+/// sealed.
 pub(in crate::master) fn rest_of_upload(cx: &Context, body: &MasterRequest, last: ChunkId) -> Option<u64> {
     let MasterRequest::CompleteUpload { upload, length } = body else { return None };
     let others = cx.catalog.upload(*upload)?.chunks.iter().filter(|chunk| **chunk != last);
@@ -34,7 +35,7 @@ pub(in crate::master) fn rest_of_upload(cx: &Context, body: &MasterRequest, last
     length.checked_sub(lengths?.iter().sum())
 }
 
-/// The open tail of a file that is to be copied.
+/// Returns an open tail that must be sealed before the request can copy or edit its file.
 pub(in crate::master) fn growing_source(
     cx: &Context,
     identity: &Identity,
@@ -43,7 +44,7 @@ pub(in crate::master) fn growing_source(
 ) -> Option<ChunkId> {
     let tail = |file| cx.catalog.tail(file).map(|(chunk, ..)| chunk).filter(|chunk| *chunk < before);
     match body.rules().source {
-        // The end of a file to which somebody appends is not known.
+        // The length of a file is unknown while a client is appending to it.
         Source::Edits(edits) => {
             let files = edits.iter().filter_map(Edit::file);
             let mut may_write =
@@ -51,7 +52,7 @@ pub(in crate::master) fn growing_source(
             may_write.find_map(tail)
         }
         Source::Files(sources) => {
-            // Who may not read a file is about to be refused, and has no seal of it.
+            // A caller that may not read a file is about to be rejected, and must not cause a seal.
             let may_read =
                 |path: &&String| !cx.access.is_closed() || cx.catalog.plan(identity, path, 0, 0, 1).is_ok();
             sources.iter().filter(may_read).find_map(|source| tail(cx.catalog.file_at(source)?))
@@ -60,7 +61,7 @@ pub(in crate::master) fn growing_source(
     }
 }
 
-/// Refuses what needs bytes that were in memory alone, and are gone with it.
+/// Rejects a request that needs `scratch` data that is lost.
 pub(in crate::master) fn check_in_memory(
     cx: &Context,
     cluster: &Cluster,

@@ -1,8 +1,9 @@
-//! Chunks that were open in a backup. Until an operator accepted this log a longer one went on with them. It may have sealed them, and
-//! then only their replicas know how long they are.
+//! Seals chunks that were open in a restored backup. Before an operator accepted this log, a longer log
+//! continued to use these chunks. If that log sealed one, only its replicas know the length.
 //!
-//! Any one of these is believed: whatever log had it sealed, it has all that was committed. Votes are not, before everybody has told what
-//! is there: the members may have voted for that seal, and passed their replicas on to others since.
+//! Any sealed replica is trusted: whichever log sealed it, it holds all committed data. Votes are not trusted
+//! until every server has sent a block report, because the granted replicas may have voted for that seal and
+//! since moved to other servers.
 
 use super::ballot::Decision;
 use super::{SealTask, Seals};
@@ -17,7 +18,7 @@ use crate::message::{ReplicaReport, ReplicaState};
 use crate::reached;
 
 impl Seals {
-    /// A replica of such a chunk is sealed, or further: the log is to know it, too.
+    /// Starts logging the seal of such a chunk, after a replica was reported as sealed or newer.
     pub(in crate::master) fn take_seal_over(
         &mut self,
         cx: &Context,
@@ -32,7 +33,7 @@ impl Seals {
         self.advance_seal(cx, cluster, tails, chunk, out);
     }
 
-    /// Whether such a chunk can't be sealed with what the chunkservers have that are here.
+    /// Returns whether such a chunk cannot be sealed with the chunkservers that are present.
     pub(in crate::master) fn awaits_replica_of_backup(
         &self,
         cx: &Context,
@@ -43,12 +44,13 @@ impl Seals {
     }
 }
 
-/// Whether what became of an open chunk may be the work of the longer log in whose place an operator has this one go on.
+/// Returns whether an open chunk may have been changed under the longer log that this accepted backup
+/// replaced.
 pub(in crate::master) fn is_accepted(cx: &Context, chunk: ChunkId) -> bool {
     cx.catalog.is_of_backup(chunk)
 }
 
-/// The longest replica of an open chunk that a longer log has sealed.
+/// Returns the longest replica of an open chunk that was sealed under the longer log.
 pub(super) fn sealed_since_backup(cx: &Context, cluster: &Cluster, chunk: ChunkId) -> Option<ReplicaReport> {
     if !is_accepted(cx, chunk) {
         return None;
@@ -64,14 +66,15 @@ pub(super) fn sealed_since_backup(cx: &Context, cluster: &Cluster, chunk: ChunkI
     sealed.max_by_key(|report| report.length)
 }
 
-/// Whether members of such a chunk that have nothing of it must have had something: files have parts of it, and two members had each of them.
-/// The longer log has moved them on. Who has them now may be a server of which this log does not know, and which comes late.
+/// Returns whether granted servers that report no data must have had some: files have extents in the chunk,
+/// and each extent was on two replicas. The longer log has then moved the replicas, possibly to a server that
+/// this log does not know and that registers late.
 pub(super) fn was_moved_on(cx: &Context, chunk: ChunkId) -> bool {
     let has_parts = |chunk: Chunk| chunk.in_parts && chunk.refs > 0;
     is_accepted(cx, chunk) && cx.catalog.chunk(chunk).is_some_and(has_parts)
 }
 
-/// Whether somebody may still come who has such a replica.
+/// Returns whether a server may yet report a sealed replica of such a chunk.
 pub(super) fn awaits_seal_since_backup(cx: &Context, cluster: &Cluster, chunk: ChunkId) -> bool {
     let Phase::Ready { since } = cx.phase else { return false };
     if !is_accepted(cx, chunk) {
@@ -81,7 +84,7 @@ pub(super) fn awaits_seal_since_backup(cx: &Context, cluster: &Cluster, chunk: C
     is_away || cluster.servers.iter().any(|(id, server)| server.live && !cluster.locations.has_told_all(id))
 }
 
-/// What to do until then: nothing is settled.
+/// Returns the decision to keep waiting until all servers have reported.
 pub(super) fn wait_for_all(task: &SealTask) -> Decision {
     reached!("seal.awaits_backup");
     let answered = task.votes.iter().flatten().count() as u8;

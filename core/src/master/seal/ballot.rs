@@ -154,13 +154,19 @@ mod tests {
             assert!(matches!(decide(text, 2, Patience::GraceOver), Decision::Wait { .. }), "{text}");
             assert_eq!(decide(text, 2, Patience::Over), Decision::StandIn { length: 9 }, "{text}");
         }
-        assert!(matches!(decide("9 x ?", 2, Patience::Over), Decision::Wait { .. }), "the stand-in has yet to vote");
+        assert!(
+            matches!(decide("9 x ?", 2, Patience::Over), Decision::Wait { .. }),
+            "the stand-in has yet to vote"
+        );
         let complete =
             Decision::Complete { length: 9, crc: 9, holders: alloc::vec![0], short: alloc::vec![2] };
         assert_eq!(decide("9 x 0", 2, Patience::Over), complete, "the stand-in has no data yet");
         let sealed = Decision::Seal { length: 9, crc: 9, holders: alloc::vec![0, 2] };
         assert_eq!(decide("9 x 9", 2, Patience::Over), sealed);
-        assert!(matches!(decide("9 x x 9", 3, Patience::Over), Decision::Wait { .. }), "a stand-in cannot attest the length");
+        assert!(
+            matches!(decide("9 x x 9", 3, Patience::Over), Decision::Wait { .. }),
+            "a stand-in cannot attest the length"
+        );
     }
 
     proptest! {

@@ -1,7 +1,9 @@
-//! Settling an open chunk's length: fence, votes, completion, the logged decision (chunk protocol, rules 1 to 9, 16, 20).
+//! Seals an open chunk: fences its replicas, collects their votes, extends short replicas, and logs the
+//! length (chunk protocol, rules 1 to 9, 16, 20).
 //!
-//! The decision itself is pure, in `ballot.rs`. A task lives while someone waits for it, or the master wants the chunk closed; votes are durable promises of the
-//! voters, so one vote in a task's life is enough. Nothing here truncates or deletes: it only asks.
+//! The decision itself is the pure function `decide`. A task lives while a client waits for it or the master
+//! wants the chunk sealed. A vote is durable on its chunkserver, so each replica needs to vote only once per
+//! task. This module never truncates or deletes data.
 
 pub(super) mod backup;
 mod ballot;
@@ -25,12 +27,12 @@ use crate::message::{Identity, MasterReply, MasterRequest, Member, WriterMark};
 use crate::reached;
 use crate::time::{Span, Time};
 
-/// Orders without an answer are repeated after so long.
+/// Unanswered orders are resent after this interval.
 const REPEAT: Span = Span::from_ms(2_000);
-/// The vote of a member that has nothing of the chunk.
+/// The vote of a server that has no data of the chunk.
 const ABSENT: Ballot = Ballot::Prefix { length: 0, crc: 0 };
 
-/// Someone who asked for the seal.
+/// A client request that is waiting for a seal.
 #[derive(Clone, Debug, Hash)]
 struct Waiter {
     peer: Peer,
@@ -39,14 +41,14 @@ struct Waiter {
     wants: Wants,
 }
 
-/// What somebody wants to hear of a chunk that was sealed.
+/// What a waiting request needs once the chunk is sealed.
 #[derive(Clone, Debug, Hash)]
 enum Wants {
-    /// Its length.
+    /// The chunk's length.
     Length,
-    /// Of a file's tail: what became of this writer's last batch, too.
+    /// The length of a file's tail, and the outcome of this writer's last batch.
     End(Identity, WriterId),
-    /// Nothing: this request goes on then. Tails that were opened since it came don't concern it.
+    /// The request resumes. It ignores tails from `before` on, which were opened after it arrived.
     Next { identity: Identity, body: MasterRequest, before: ChunkId },
 }
 
@@ -54,33 +56,34 @@ enum Wants {
 #[derive(Clone, Debug, Default, Hash)]
 struct SealTask {
     version: ChunkVersion,
-    /// With those that stand in for lost members.
+    /// The grant, extended by the stand-ins for lost replicas.
     grant: OpenChunk,
-    /// How many members were granted; stand-ins come after them.
+    /// The number of granted replicas. Stand-ins follow them in `grant`.
     members: usize,
     started: Time,
-    /// What its writer knows to be committed, if that is all.
+    /// The final committed length, if the writer has reported it.
     awaits: Option<u64>,
-    /// Until when votes are waited for that are not needed.
+    /// Once enough votes have arrived, until when to wait for the remaining ones.
     enough_at: Option<Time>,
-    /// What each member answered, in the grant's order.
+    /// Each replica's vote, in grant order.
     votes: Vec<Option<Ballot>>,
-    /// When each member was last asked for something.
+    /// When each order was last sent. The key is the replica's index for a fence, and that plus the number of
+    /// replicas for a completion.
     asked: BTreeMap<usize, Time>,
-    /// The decision is on its way into the log, with these holders.
+    /// Set once the seal is proposed to the log, with the replicas that hold the full length.
     proposed: Option<Vec<usize>>,
     conflict: bool,
-    /// It goes on whether or not somebody waits.
+    /// Whether the seal proceeds even if no client is waiting.
     is_wanted: bool,
-    /// Of a file's tail: who wrote last into each prefix that was voted for, by their lengths.
+    /// For a file's tail: the writer sequence numbers of each voted prefix, by its length.
     marks: BTreeMap<u64, Vec<WriterMark>>,
     waiters: Vec<Waiter>,
-    /// When to look at it again.
+    /// When to advance the task next.
     wake: Time,
 }
 
 impl SealTask {
-    /// Whatever a server was asked, it is asked again.
+    /// Makes all orders to this server due for resending.
     fn forget_asked(&mut self, server: ServerId) {
         let members = &self.grant.members;
         self.asked.retain(|&i, _| members[i % members.len()].server != server);
@@ -142,7 +145,7 @@ impl Seals {
         task.awaits = length.or(task.awaits);
     }
 
-    /// The task of sealing an open chunk, begun if it is not under way.
+    /// Returns the seal task of an open chunk, creating it if necessary.
     fn seal_task(
         &mut self,
         now: Time,
@@ -201,14 +204,15 @@ impl Seals {
     ) {
         let latest = cx.now + ms(cx.config.seal_timeout_ms);
         let Some(task) = self.tasks.get_mut(&chunk) else { return };
-        // Sent again, a request waits no longer than when it came first: else it would never be told that the quorum is lost.
+        // A retry keeps its original deadline. Otherwise the client would never learn that the quorum is
+        // lost.
         let deadline = task.waiters.iter().filter(|w| w.asked == asked).map(|w| w.deadline).min();
         task.waiters.retain(|w| w.peer != peer || w.asked != asked);
         task.waiters.push(Waiter { peer, asked, deadline: deadline.unwrap_or(latest), wants });
         self.advance_seal(cx, cluster, tails, chunk, out);
     }
 
-    /// Has a file's tail sealed though nobody waits for it.
+    /// Seals an open chunk even if no client is waiting for it.
     pub(super) fn want_seal(
         &mut self,
         cx: &Context,
@@ -225,7 +229,8 @@ impl Seals {
         }
     }
 
-    /// Whether a member of an open chunk is away, or its seal has been under way for longer than `quick`.
+    /// Returns whether a server of an open chunk is disconnected, or its seal has been running for longer
+    /// than `quick`.
     pub(super) fn is_slow_to_seal(
         &self,
         cx: &Context,
@@ -238,7 +243,7 @@ impl Seals {
             || self.tasks.get(&chunk).is_some_and(|task| cx.now >= task.started + quick)
     }
 
-    /// Carries a request out once a file's tail is sealed.
+    /// Seals a file's tail and then resumes a request.
     pub(super) fn after_seal(
         &mut self,
         cx: &Context,
@@ -252,7 +257,7 @@ impl Seals {
         self.wait_with(cx, cluster, tails, held, chunk, out);
     }
 
-    /// The same of a chunk whose seal nobody needs but who asks.
+    /// Like `after_seal`, but for an existing task that is abandoned when no request waits for it any more.
     pub(super) fn wait_with(
         &mut self,
         cx: &Context,
@@ -267,7 +272,7 @@ impl Seals {
         self.wait_for_seal(cx, cluster, tails, chunk, (peer, asked), wants, out);
     }
 
-    /// [`MasterRequest::SealTail`].
+    /// Handles [`MasterRequest::SealTail`].
     #[expect(clippy::too_many_arguments, reason = "the request's fields")]
     pub(super) fn on_seal_tail(
         &mut self,
@@ -324,7 +329,7 @@ impl Seals {
         }
     }
 
-    /// A member's server came or went.
+    /// Advances the seals that involve a server that has connected or disconnected.
     pub(super) fn advance_seals_of(
         &mut self,
         cx: &Context,
@@ -338,7 +343,7 @@ impl Seals {
         }
     }
 
-    /// A server is there again: what it was asked before may be lost.
+    /// Resends the seal orders to a server that has registered again, since earlier ones may have been lost.
     pub(super) fn fence_again(
         &mut self,
         cx: &Context,
@@ -351,7 +356,8 @@ impl Seals {
             if let Some(task) = self.tasks.get_mut(&chunk) {
                 task.forget_asked(server);
                 let Some(known) = cluster.servers.by_id(server) else { continue };
-                // What did not count may have been for a while only: a failed volume, a disk that was not mounted.
+                // Discard void votes, whose cause may have been temporary, such as a failed volume or an
+                // unmounted disk.
                 for (vote, member) in task.votes.iter_mut().zip(&task.grant.members) {
                     let stands = known.stands(member, task.grant.durability);
                     if member.server == server && !(stands && matches!(vote, Some(Ballot::Prefix { .. }))) {
@@ -391,7 +397,8 @@ impl Seals {
         let grace_end = self::grace_end(cx, cluster, task, &ballots);
         let patience = match cx.now {
             _ if cx.now < grace_end => Patience::Waiting,
-            // Of an upload its writer has the bytes, too, and is told; a file's tail may be all that there is.
+            // Only wanted seals use stand-ins. An upload's writer still has the data and gets an error, but a
+            // tail may be the only copy.
             _ if task.is_wanted && cx.now >= patience_end(cx, task) => Patience::Over,
             _ => Patience::GraceOver,
         };
@@ -407,7 +414,7 @@ impl Seals {
             }
             Decision::Complete { length, crc, holders, short } => {
                 reached!("seal.complete_short_voter");
-                // All that is missing are durable holders of the longest prefix.
+                // The length is known, but too few replicas hold the longest prefix durably.
                 self.ask_to_complete(cx, cluster, chunk, (length, crc), &holders, &short, out);
                 (2, holders.len() as u8)
             }
@@ -431,7 +438,8 @@ impl Seals {
         task.wake = deadlines.chain(later).chain([cx.now + REPEAT]).min().unwrap_or(cx.now + REPEAT);
     }
 
-    /// Whether a tail can't be sealed before servers come back that are dead: how many votes that needs, and how many there are.
+    /// If a tail cannot be sealed until dead servers return, returns the number of votes needed and the
+    /// number received.
     pub(super) fn is_stuck(&self, cx: &Context, cluster: &Cluster, chunk: ChunkId) -> Option<(u8, u8)> {
         let task = self.tasks.get(&chunk).filter(|task| task.proposed.is_none())?;
         let ballots = votes::ballots(cx, cluster, chunk, task);
@@ -450,8 +458,9 @@ impl Seals {
     }
 }
 
-/// Until when members are waited for whose votes are not needed. Not at all if all that is committed is in those that there are. Else for as long again as the needed ones took, and not at all if only slow
-/// ones are missing. Without enough votes `seal_grace_ms` counts.
+/// Returns until when to wait for votes that are not required. There is no wait if the votes so far cover the
+/// writer's committed length, or if only slow servers are missing. Otherwise the wait is as long again as the
+/// required votes took. Without enough votes, it lasts for `seal_grace_ms`.
 fn grace_end(cx: &Context, cluster: &Cluster, task: &SealTask, ballots: &[Ballot]) -> Time {
     let grace = ms(cx.config.seal_grace_ms);
     let latest = task.started + grace;
@@ -462,7 +471,7 @@ fn grace_end(cx: &Context, cluster: &Cluster, task: &SealTask, ballots: &[Ballot
     if matches!(decision, Decision::Wait { .. }) || cx.now >= latest {
         return latest;
     }
-    // The others take what is on its way to them, and are told.
+    // The other replicas still receive the data in flight, and then get the seal order.
     if matches!(decision, Decision::Seal { length, .. } if task.awaits.is_some_and(|awaits| length >= awaits))
     {
         return cx.now;
@@ -471,11 +480,11 @@ fn grace_end(cx: &Context, cluster: &Cluster, task: &SealTask, ballots: &[Ballot
     if missing.into_iter().all(|(member, _)| cluster.servers.is_slow(member.server)) {
         return cx.now;
     }
-    // A hundredth is next to nothing, and more than messages that are on their way need.
+    // A hundredth of the grace period is negligible, but enough for messages in flight.
     latest.min(cx.now + cx.now.since(task.started) + Span(grace.0 / 100))
 }
 
-/// When a server that has not come back by then is as good as lost.
+/// Returns the time after which an absent server is presumed lost.
 fn patience_end(cx: &Context, task: &SealTask) -> Time {
     task.started + ms(cx.config.dead_after_ms.max(cx.config.seal_timeout_ms))
 }

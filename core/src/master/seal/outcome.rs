@@ -47,7 +47,8 @@ impl Seals {
         out.propose(change);
     }
 
-    /// An upload whose last chunk is being sealed becomes a file with the same group of the log.
+    /// Proposes `CompleteUpload` right behind the seal of an upload's last chunk, so that both share a log
+    /// batch.
     pub(super) fn complete_with_seal(&mut self, cx: &Context, chunk: ChunkId, out: &mut Outbox) {
         let Some(task) = self.tasks.get_mut(&chunk) else { return };
         let catalog = &cx.catalog;
@@ -101,7 +102,8 @@ impl Seals {
         }
     }
 
-    /// The decision is in the log: everyone is told, and the holders count as readable until they report.
+    /// Handles an applied seal: notifies the chunkservers and the waiting clients. The holders count as
+    /// readable until they report.
     pub(in crate::master) fn on_chunk_sealed(
         &mut self,
         cx: &Context,
@@ -117,7 +119,8 @@ impl Seals {
         for (i, member) in task.grant.members.iter().enumerate() {
             cluster.servers.spend(member.server, member.volume, chunk, sealed.length);
             let holds = holders.contains(&i);
-            // A server that is to go may have it too, and can't go before it has told.
+            // A draining server may have a replica too, and must not count as drained before it has reported
+            // it.
             if !holds && cluster.stays(member.server) {
                 continue;
             }
@@ -152,7 +155,7 @@ impl Seals {
         }
     }
 
-    /// The log refused the seal, or the chunk is gone.
+    /// Fails the waiting requests, because the seal record was rejected or the chunk was removed.
     pub(in crate::master) fn fail_seal(&mut self, chunk: ChunkId, error: &MasterError, out: &mut Outbox) {
         for waiter in self.tasks.remove(&chunk).map(|task| task.waiters).unwrap_or_default() {
             reached!("seal.chunk_gone");
@@ -161,7 +164,8 @@ impl Seals {
     }
 }
 
-/// Another sending of a request that was held up must not be carried out when nobody expects it any more.
+/// Remembers the rejection of a parked request, so that a delayed duplicate is not executed after the client
+/// has given up.
 fn fail_waiter(waiter: Waiter, error: MasterError, out: &mut Outbox) {
     match waiter.wants {
         Wants::Next { .. } => out.push(ComponentEvent::Reject(waiter.peer, waiter.asked, error)),

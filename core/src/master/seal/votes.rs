@@ -32,14 +32,14 @@ impl Seals {
         let granted = task.grant.members[i].incarnation();
         let stands = granted.stands(task.grant.durability, incarnation);
         if stands && vote == Vote::OtherIncarnation && task.votes[i] == Some(ABSENT) {
-            // It voted for a chunk that it had not, registered anew, and has forgotten the vote with its journal.
+            // The server voted that it has no data, registered again, and lost that vote with its journal.
             reached!("seal.vote_forgotten");
             task.votes[i] = None;
             task.forget_asked(server);
             return self.advance_seal(cx, cluster, tails, chunk, out);
         }
         if stands && vote == Vote::OtherIncarnation && i >= task.members {
-            // A master before this one had called it, and named another of its volumes.
+            // A previous leader chose this server as a stand-in on a different volume. Try the next volume.
             let volumes = cluster.servers.by_id(server).map_or(&[][..], |server| &server.volumes);
             let had = volumes.iter().position(|v| v.volume == task.grant.members[i].volume);
             if let Some(next) = volumes.iter().cycle().nth(had.map_or(0, |had| had + 1)) {
@@ -68,13 +68,13 @@ impl Seals {
                 Ballot::Void
             }
         };
-        // A later answer never takes back a longer prefix that is already promised.
+        // A later vote never shortens a prefix that was already acknowledged.
         let shrinks = match (task.votes[i], ballot) {
             (Some(Ballot::Prefix { length: had, .. }), Ballot::Prefix { length, .. }) => length < had,
             _ => false,
         };
         if let Ballot::Prefix { length, .. } = ballot {
-            // A member that was completed has them from here.
+            // A replica that is extended to this length gets its writer sequence numbers from here.
             task.marks.entry(length).or_insert(marks);
         }
         if shrinks {
@@ -85,7 +85,8 @@ impl Seals {
         self.advance_seal(cx, cluster, tails, chunk, out);
     }
 
-    /// What a server voted for is damaged now: nobody could take the rest from it.
+    /// Voids a server's vote because its replica turned out to be corrupt, so that other replicas cannot copy
+    /// from it.
     pub(in crate::master) fn take_vote_back(&mut self, server: ServerId, chunk: ChunkId) {
         let Some(task) = self.tasks.get_mut(&chunk).filter(|task| task.proposed.is_none()) else {
             return;
@@ -99,8 +100,8 @@ impl Seals {
         }
     }
 
-    /// Asks a server that was not granted the chunk to hold what only one member has that is left: a seal that one disk can undo
-    /// would lose what others still have.
+    /// Adds a server outside the grant to hold the prefix that only one surviving replica has. If the seal
+    /// depended on a single disk, its failure would also lose data that other replicas still have.
     pub(super) fn call_stand_in(
         &mut self,
         cx: &Context,
@@ -120,7 +121,7 @@ impl Seals {
         let Some(task) = self.tasks.get_mut(&chunk) else { return };
         task.grant.members.push(member);
         task.votes.push(None);
-        // What was asked is numbered by how many there are.
+        // The keys of `asked` depend on the number of replicas.
         task.asked.clear();
         let ballots = alloc::vec![Ballot::Void; task.votes.len() - 1];
         self.ask_for_votes(cx, cluster, chunk, &[&ballots[..], &[Ballot::Waiting]].concat(), out);
@@ -174,7 +175,7 @@ impl Seals {
         let Some(task) = self.tasks.get_mut(&chunk) else { return };
         let members = &task.grant.members;
         for &i in short {
-            // Voters are numbered apart from those asked to vote, so that the order follows the vote at once.
+            // Completion orders have their own keys, so that one can follow the vote immediately.
             let key = members.len() + i;
             let due = task.asked.get(&key).is_none_or(|at| cx.now >= *at + REPEAT);
             let Some(peer) = cluster.servers.peer(members[i].server).filter(|_| due && !sources.is_empty())
@@ -197,7 +198,7 @@ impl Seals {
     }
 }
 
-/// What is known of each member now.
+/// Returns the current ballot of each replica.
 pub(super) fn ballots(cx: &Context, cluster: &Cluster, chunk: ChunkId, task: &SealTask) -> Vec<Ballot> {
     let was_moved = was_moved_on(cx, chunk);
     let ballot = |(member, vote): (&Member, &Option<Ballot>)| {
@@ -214,8 +215,9 @@ pub(super) fn ballots(cx: &Context, cluster: &Cluster, chunk: ChunkId, task: &Se
     task.grant.members.iter().zip(&task.votes).map(ballot).collect()
 }
 
-/// What the votes allow. Dead voters can't take the rest of the longest prefix: then another server has to. Nor can anybody take it from
-/// dead ones: then it is decided without them, as if they had not voted. What was committed is in others, too, or those are too few.
+/// Decides, taking dead servers into account. If all short voters are dead, a stand-in is needed. If all
+/// holders of the longest prefix are dead, their votes are ignored. That is safe: either the other votes
+/// contain all committed data, or they are too few to decide.
 pub(super) fn decision(
     cluster: &Cluster,
     task: &SealTask,

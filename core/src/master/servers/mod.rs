@@ -216,7 +216,7 @@ impl Servers {
         self.map.get(&server).filter(|s| s.is_usable()).and_then(|s| s.peer.clone())
     }
 
-    /// Sends to a server, if it can be reached.
+    /// Sends a message to a server, if it is reachable.
     pub(super) fn send(&self, server: ServerId, message: ToServer, out: &mut Outbox) {
         if let Some(peer) = self.peer(server) {
             out.send(peer, message);

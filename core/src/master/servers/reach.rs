@@ -26,7 +26,8 @@ impl Servers {
         self.demand.0.insert(quorum, now);
     }
 
-    /// Tells the group how many chunkservers are connected, and how many a leader must reach if these are too few for some write.
+    /// Reports to the Raft group how many chunkservers are connected and, if they are too few for some write,
+    /// how many a leader must reach.
     pub(in crate::master) fn count_reach(&self, cx: &Context, raft: &mut Group) {
         let heartbeat = cx.config.heartbeat_ms;
         let lately = ms(heartbeat + (heartbeat * 2).min(LATE_MS));

@@ -64,7 +64,7 @@ impl Diffs {
         fits(self)
     }
 
-    /// [`crate::message::MasterRequest::DiffSnapshots`].
+    /// Handles [`crate::message::MasterRequest::DiffSnapshots`].
     pub(in crate::master) fn diff_page(
         &mut self,
         cx: &Context,
@@ -80,7 +80,7 @@ impl Diffs {
                 if !self.make_room(cx.now, MOST - 1) {
                     return Err(MasterError::Busy("too many compare snapshots at once".into()));
                 }
-                // No other leader gives out the same number.
+                // The epoch makes the number unique across leaders.
                 self.last = self.last.wrapping_add(1);
                 let number = u64::from(cx.catalog.epoch()) << 32 | u64::from(self.last);
                 let reading = Reading {

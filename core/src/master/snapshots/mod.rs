@@ -1,4 +1,5 @@
-//! What the leader does for snapshots: tails are sealed before one is made, and those of schedules are made and removed.
+//! The leader's work for snapshots: seals open tails before a snapshot is taken, and creates and deletes
+//! scheduled snapshots.
 
 pub(super) mod diffs;
 
@@ -19,44 +20,44 @@ use crate::master::seal::Seals;
 use crate::reached;
 use crate::time::{Span, Time, UnixMs};
 
-/// Schedules are looked at so often.
+/// The interval between checks of the schedules.
 const PAUSE: Span = Span::from_ms(10_000);
-/// Snapshots of schedules that are made or removed at once.
+/// The maximum number of scheduled snapshots that are created or deleted at once.
 const MAX_DUE: usize = 100;
-/// Appenders are held up until no tail was sealed for so long,
+/// Appenders are blocked until no tail has been sealed for this long.
 const HOLD: Span = Span::from_ms(1_000);
-/// and no longer than this, however many tails there are.
+/// The longest time for which appenders are blocked, however many tails there are.
 const LONGEST_HOLD: Span = Span::from_ms(4_000);
-/// After a hold that came to nothing they are left alone for so long.
+/// After a hold that timed out, appenders are not blocked again for this long.
 const TURN: Span = Span::from_ms(4_000);
-/// Operators are told of a snapshot that waits for a log for longer.
+/// A scheduled snapshot that waits longer than this for a tail is reported to operators.
 const LATE: Span = Span::from_ms(2_000);
 
-/// No tail is opened below a directory of which a snapshot is about to be made.
+/// Blocks new tails below a directory that is about to be snapshotted.
 #[derive(Clone, Debug, Hash)]
 struct Hold {
-    /// Those that are being sealed.
+    /// The tails that are being sealed.
     open: BTreeSet<ChunkId>,
     began: Time,
     until: Time,
 }
 
-/// What has to happen before a snapshot is made.
+/// What a snapshot is waiting for.
 enum Wait {
-    /// This tail is sealed.
+    /// The seal of this tail.
     Seal(ChunkId),
-    /// Appenders have their turn: this one was not sealed in time, or was opened since.
+    /// The end of the appenders' turn. This tail was not sealed in time, or was opened since.
     Turn(ChunkId),
 }
 
-/// What is being done for them.
+/// The leader's volatile state for snapshots.
 #[derive(Clone, Debug, Default, Hash)]
 pub(super) struct SnapshotJobs {
     holds: BTreeMap<FileId, Hold>,
     next_due: Time,
-    /// Since when one that a schedule asks for is not made.
+    /// Since when a scheduled snapshot has been overdue.
     late: Option<Time>,
-    /// Why, and since when by the wall clock.
+    /// The reason why it is overdue, and the wall-clock time since when.
     trouble: Option<(String, UnixMs)>,
 }
 
@@ -70,7 +71,7 @@ impl SnapshotJobs {
         self.trouble.clone()
     }
 
-    /// A request whose `change` makes a snapshot.
+    /// Handles a request whose `change` creates a snapshot.
     pub(super) fn on_snapshot(
         &mut self,
         cx: &Context,
@@ -82,7 +83,7 @@ impl SnapshotJobs {
         out: &mut Outbox,
     ) {
         let directory = directory_of(cx, &change);
-        // Who may not make one has nothing sealed for it.
+        // A request that would be rejected must not cause seals.
         let closes =
             |id: &FileId| cx.catalog.tails_below(*id).is_empty() || cx.catalog.check(&change).is_ok();
         let why = match directory
@@ -93,7 +94,7 @@ impl SnapshotJobs {
             Some(Wait::Turn(_)) => {
                 "logs below the directory take too long to be sealed, and their writers go on first"
             }
-            // What is appended there before the restore counts would be in neither state.
+            // Data appended to that tail before the restore is applied would be in neither state.
             None if matches!(change, Change::RestoreSnapshot { .. })
                 && directory.is_some_and(|id| opens_tail_below(cx, raft, id)) =>
             {
@@ -104,8 +105,9 @@ impl SnapshotJobs {
         out.reply(held.0, held.1.1, Err(MasterError::Busy(why.into())));
     }
 
-    /// Has the tails of logs below a directory sealed, and opens none there until a snapshot is in the log: whoever sees in it what was
-    /// appended last to one log sees in it what was appended before to others.
+    /// Seals the tails below a directory, and blocks new ones until the snapshot is logged. The snapshot is
+    /// then consistent across files: if it contains an append to one file, it also contains all earlier
+    /// appends to the others.
     fn close_tails(
         &mut self,
         cx: &Context,
@@ -122,7 +124,7 @@ impl SnapshotJobs {
         reached!("snapshots.tails_sealed");
         let until = self.holds.get(&directory).map(|hold| hold.until);
         if until.is_none_or(|until| cx.now >= until) {
-            // Nobody else waits for those that may take long: they go first.
+            // Seal slow tails first and without a hold, so that they do not block other appenders.
             let slow: Vec<ChunkId> = open
                 .iter()
                 .copied()
@@ -141,7 +143,8 @@ impl SnapshotJobs {
         Some(Wait::Seal(open[0]))
     }
 
-    /// A tail is sealed: others may follow, or it was the last one that a schedule waited for.
+    /// Handles a sealed tail: extends its hold, and runs the schedules if it was the last tail that they
+    /// waited for.
     pub(super) fn on_tail_closed(
         &mut self,
         cx: &Context,
@@ -162,7 +165,7 @@ impl SnapshotJobs {
         }
     }
 
-    /// Whether a snapshot is about to be made of what is above a file.
+    /// Returns whether a directory that contains `file` is about to be snapshotted.
     pub(super) fn is_closing(&self, cx: &Context, file: FileId) -> bool {
         let mut holds = self.holds.iter().filter(|(_, hold)| cx.now < hold.until);
         holds.any(|(directory, _)| cx.catalog.is_below(file, *directory))
@@ -220,7 +223,7 @@ impl SnapshotJobs {
     }
 }
 
-/// Of which directory a change makes a snapshot.
+/// Returns the directory of which `change` creates a snapshot.
 fn directory_of(cx: &Context, change: &Change) -> Option<FileId> {
     match change {
         Change::ScheduledSnapshot { directory, .. } => Some(*directory),

@@ -37,7 +37,7 @@ impl Meter {
 pub(in crate::master) struct Meters([Meter; 4]);
 
 impl Meters {
-    /// Notes how far everything is.
+    /// Samples the progress of all background work.
     pub(in crate::master) fn measure(&mut self, now: Time, chores: [(Chore, u64, u64); 4]) {
         for (meter, (_, left, done)) in self.0.iter_mut().zip(chores) {
             meter.read(now, left, done);
@@ -46,7 +46,7 @@ impl Meters {
 }
 
 impl Report<'_> {
-    /// Each kind with what is left of it, and what was done so far.
+    /// Returns each kind of work with the amount remaining and the amount completed so far.
     pub(in crate::master) fn chores(&self) -> [(Chore, u64, u64); 4] {
         let (to_clean, cleaned) = self.gc.cleaning();
         [
@@ -57,7 +57,7 @@ impl Report<'_> {
         ]
     }
 
-    /// What operators are told.
+    /// Returns the non-empty backlogs and their rates, for `status`.
     pub(super) fn left_to_do(&self) -> Vec<Backlog> {
         let all = self.meters.0.iter().zip(self.chores()).filter(|(_, (_, left, _))| *left > 0);
         all.map(|(meter, (chore, left, done))| Backlog {

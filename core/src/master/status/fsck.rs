@@ -10,9 +10,11 @@ use crate::master::locations::Replica;
 use crate::master::stripes::shards;
 use crate::message::{Finding, GroupProblem, Keeping, MasterReply, Member, Problem, ReplicaReport, Stray};
 
-/// Chunks looked at in one page of findings, each of which may need the path of its file: others wait meanwhile.
+/// The maximum number of chunks examined for one page of findings. Each may need a path lookup, and other
+/// requests wait meanwhile.
 pub(super) const MAX_FSCK: u32 = 500;
-/// Once all chunks were looked at, files are. A page of them is asked for with their number and this: no chunk has such a one.
+/// `fsck` checks files after all chunks. Its cursor is then a file id plus this value, which no chunk id
+/// reaches.
 const OF_FILES: u64 = 1 << 63;
 
 impl Report<'_> {
@@ -52,7 +54,7 @@ impl Report<'_> {
         MasterReply::Findings { findings, next: next.map(|file| ChunkId(OF_FILES + file.0)) }
     }
 
-    /// Replicas of chunks whose ids this log did not give out.
+    /// Returns a page of replicas whose chunk ids this log did not issue.
     pub(in crate::master) fn strays(&self, after: Option<ChunkId>, limit: u32) -> MasterReply {
         let limit = limit.clamp(1, MAX_FSCK) as usize;
         let chunks: Vec<ChunkId> = self.cluster.locations.chunks_after(after).take(limit).collect();
@@ -68,8 +70,9 @@ impl Report<'_> {
         MasterReply::Strays { strays: strays.collect(), next }
     }
 
-    /// Whether so many members of an open chunk have lost what they promised that nobody can tell what was committed: under `async` after a
-    /// power cut of all of them, or when their disks are gone.
+    /// Returns whether a quorum of an open chunk's replicas has lost acknowledged data, so that the committed
+    /// length cannot be determined. This happens after a power failure in `async` mode, or when their disks
+    /// are gone.
     pub(super) fn is_lost(&self, open: &OpenChunk) -> bool {
         let has_lost = |member: &&Member| {
             let server = self.cluster.servers.by_id(member.server).filter(|server| server.is_usable());
@@ -78,7 +81,7 @@ impl Report<'_> {
         open.members.iter().filter(has_lost).count() >= usize::from(open.quorum)
     }
 
-    /// Whether anybody who is there has a chunk.
+    /// Returns whether a chunk's data is available from the live servers.
     fn is_there(&self, chunk: ChunkId, entry: &Chunk) -> bool {
         match entry.open() {
             Some(open) => {
@@ -116,7 +119,7 @@ impl Report<'_> {
                     good = 0;
                     Problem::Missing
                 }
-                // Whoever is lost is replaced with the next seal.
+                // Lost replicas are replaced after the next seal.
                 Owner::File(_) => {
                     let live =
                         |m: &&Member| self.cluster.servers.by_id(m.server).is_some_and(|server| server.live);
@@ -132,7 +135,7 @@ impl Report<'_> {
                 (lacks_racks > 0).then_some(Problem::UnderReplicated)?
             }
         };
-        // Earlier releases know no class `cold`.
+        // Earlier releases do not know the class `cold`.
         let (path, class) = (self.cx.catalog.chunk_path(chunk), Some(entry.class.while_young()));
         let corrupt = self.cluster.corrupt_replicas(self.cx, chunk) > 0;
         let tolerance =

@@ -5,7 +5,7 @@ use super::risk::put_risk_metrics;
 use crate::message::Medium;
 use crate::stats::{MetricKind, Metrics, put};
 
-/// How many of the figures a master knows that follows another one: they come first.
+/// The number of metrics at the start of the list that a follower can also report.
 const KNOWN_TO_ALL: usize = 17;
 
 impl Report<'_> {
@@ -169,7 +169,7 @@ impl Report<'_> {
             (Gauge, "cairn_master_silent_masters", "Masters that this one does not hear of.", silent),
         ];
         let mut metrics = Metrics::new();
-        // Only who leads knows of chunkservers, of replicas, and of all masters.
+        // Only the leader knows the state of chunkservers, replicas and the other masters.
         let (figures, of_group) = match self.group.follows(self.cx.now) {
             true => (&figures[..KNOWN_TO_ALL], &of_group[..3]),
             false => (&figures[..], &of_group[..]),

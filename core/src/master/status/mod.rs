@@ -1,4 +1,4 @@
-//! What operators see: the cluster's state, chunks that are not as they should be, figures.
+//! Reports for operators: cluster status, `fsck` findings and metrics.
 
 pub(super) mod backlog;
 mod fsck;
@@ -141,7 +141,8 @@ impl Report<'_> {
         }
     }
 
-    /// Those heard of since the start, and those that belong to the cluster and have not come back yet.
+    /// Returns the status of every registered server, and of the cluster's servers that have not registered
+    /// yet.
     fn server_statuses(&self) -> Vec<ServerStatus> {
         let met = self.cluster.servers.iter().map(|(id, server)| self.server_status(id, server));
         let silence = self.cx.uptime().as_ms();
@@ -187,7 +188,8 @@ impl Report<'_> {
         }
     }
 
-    /// A disk as users find it: full if it gets no new chunk, though others may still write to it.
+    /// Returns a volume's status as users experience it: full if it gets no new chunks, even if it still
+    /// accepts other writes.
     fn as_granted(&self, server: &Server, volume: &VolumeStatus) -> VolumeStatus {
         let floor = self.cx.config.min_free_bytes.saturating_add(self.cx.config.chunk_bytes);
         let is_full = volume.writable
@@ -199,7 +201,8 @@ impl Report<'_> {
         }
     }
 
-    /// Refuses a class with more replicas than there are chunkservers. The cluster's own default is its operator's affair.
+    /// Rejects a class with more replicas than there are chunkservers. The cluster's default is left to the
+    /// operator.
     pub(super) fn check_replicas(&self, body: &MasterRequest) -> Result<(), MasterError> {
         let replicas = match body {
             MasterRequest::SetClass { class: Some(StorageClass::Scratch), replicas: 0, .. } => {

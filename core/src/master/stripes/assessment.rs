@@ -8,15 +8,16 @@ use crate::master::context::Context;
 use crate::master::repair::Repair;
 use crate::time::{Span, Time};
 
-/// Between two looks at chunks of a server to which something happened: others are answered meanwhile.
+/// The interval between reindexing steps after an event that affected a whole server. Other requests are
+/// served in between.
 const JUDGING_PAUSE: Span = Span::from_ms(2);
 
 /// When the next steps of the reassessment are due.
 #[derive(Clone, Debug, Default, Hash)]
 pub(in crate::master) struct Assessment {
-    /// When more of what happened to whole servers is looked at.
+    /// When to reindex the next batch of chunks after an event that affected a whole server.
     next_judging: Time,
-    /// The same for groups, if any are left.
+    /// When to assess the next batch of stripes, if any are queued.
     next_groups: Option<Time>,
 }
 
@@ -34,7 +35,8 @@ impl Assessment {
         self.next_judging = now;
     }
 
-    /// Looks again at some of the chunks to whose servers something happened. Others are answered between these steps.
+    /// Reindexes a batch of chunks after an event that affected a whole server, and assesses the affected
+    /// stripes. Other requests are served between batches.
     pub(in crate::master) fn judge_replicas(
         &mut self,
         cx: &Context,
@@ -47,7 +49,7 @@ impl Assessment {
             return;
         }
         if !cluster.locations.is_judged() && cx.now >= self.next_judging {
-            // A lost member counts as missing until its group was looked at, so that has to keep up.
+            // A lost shard counts as missing until its stripe is assessed, so assessment must keep up.
             let has_groups = !cx.catalog.group_codes().is_empty();
             let budget = if has_groups { health::groups_a_step(cx) } else { cx.config.step_budget as usize };
             cluster.locations.judge_some(budget, |chunk| cx.expected(chunk));

@@ -12,18 +12,18 @@ use crate::master::repair::Repair;
 use crate::master::servers::Server;
 use crate::message::SealedChunk;
 
-/// Servers and their racks, for checkers.
+/// The placement options of a chunk, as servers with their racks. Used by the simulator's checkers.
 #[derive(Debug)]
 pub struct CopyPlaces<'a> {
-    /// Those with a replica that counts, or with one on its way.
+    /// Servers that have a replica that counts, or are receiving one.
     pub taken: Vec<(ServerId, &'a str)>,
-    /// Others that could take one.
+    /// Other servers that could take a replica.
     pub free: Vec<(ServerId, &'a str)>,
-    /// Which one goes when the one on its way is there, if nothing is lacking.
+    /// If the chunk is being moved, the server whose replica is dropped afterwards.
     pub leaves: Option<ServerId>,
 }
 
-/// Whether a chunk below its goal is being copied, or could be.
+/// Returns whether an under-replicated chunk is being copied or could be.
 pub(in crate::master) fn could_repair(cx: &Context, cluster: &Cluster, repair: &Repair) -> bool {
     let budget = cx.config.step_budget as usize;
     let endangered: Vec<ChunkId> = cluster.locations.index().endangered().take(budget).collect();
@@ -32,7 +32,7 @@ pub(in crate::master) fn could_repair(cx: &Context, cluster: &Cluster, repair: &
         || endangered.into_iter().any(|chunk| !copy_places(cx, cluster, repair, chunk).free.is_empty())
 }
 
-/// Where a sealed chunk is or is on its way to, and who else could take a copy of it now, each with its rack.
+/// Returns the servers that have or are receiving a sealed chunk, and those that could take a copy now.
 pub(in crate::master) fn copy_places<'a>(
     cx: &Context,
     cluster: &'a Cluster,

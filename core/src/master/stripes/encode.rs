@@ -1,10 +1,13 @@
-//! The life of a new group. After a crash at any arrow there are all replicas, or a whole group:
+//! Encodes a new stripe. After a crash at any arrow, the data has either all its replicas or a complete
+//! stripe:
 //!
 //! ```text
-//! log BeginGroup ─▶ all replicas confirm that they are synced ─▶ Derive, for each parity chunk ─▶ Try: all of them give a data chunk
-//!  ─▶ log SealGroup: the goal of the data is one replica ─▶ surplus replicas are dropped
+//! log BeginGroup ─▶ all replicas confirm that they are synced ─▶ Derive each parity shard
+//!  ─▶ Try: verify the parity by decoding a data shard
+//!  ─▶ log SealGroup: the data's replication target becomes 1 ─▶ surplus replicas are dropped
 //! ```
-//! Whatever goes wrong ends it, and a later round begins another one.
+//!
+//! Any failure aborts the stripe, and a later round starts a new one.
 
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::format;
@@ -36,17 +39,17 @@ enum Phase {
     Sealing,
 }
 
-/// A group that is being made.
+/// A stripe that is being encoded.
 #[derive(Clone, Debug, Hash)]
 pub(super) struct Making {
-    /// Known once it is begun.
+    /// The stripe's id, known once `BeginGroup` is applied.
     name: ChunkId,
     code: Code,
-    /// The data, and from [`Phase::Deriving`] on the parity.
+    /// The data shards, followed by the parity shards from [`Phase::Deriving`] on.
     parts: Vec<Part>,
     homes: Vec<(ServerId, Option<VolumeId>)>,
     phase: Phase,
-    /// Whose answers are due, about which chunk, and until when.
+    /// The responses that are due by `deadline`, by server and chunk.
     awaited: BTreeSet<(ServerId, ChunkId)>,
     deadline: Time,
 }
@@ -56,24 +59,24 @@ impl Making {
         &self.parts[..self.code.data.into()]
     }
 
-    /// Groups whose place it takes.
+    /// Returns the stripes that this one replaces.
     fn replaces(&self) -> impl Iterator<Item = ChunkId> {
         self.data().iter().filter_map(|part| part.goal.group)
     }
 }
 
-/// All that are, by their first chunks.
+/// The state of erasure coding. Stripes that are being encoded are keyed by their first data chunk.
 #[derive(Clone, Debug, Default, Hash)]
 pub(super) struct Coder {
     pub(super) making: BTreeMap<ChunkId, Making>,
-    /// Groups whose end is on its way into the log, or the first step to it.
+    /// Stripes for which an `EndGroup` or `DissolveGroup` record is proposed but not yet applied.
     pub(super) ending: BTreeSet<ChunkId>,
     /// Chunks of dissolved stripes that have their replicas, and have not been offered to a new stripe yet.
     pub(super) to_encode: BTreeSet<ChunkId>,
     pub(super) round: Round,
-    /// Lost members that were made again.
+    /// The number of lost shards that were reconstructed.
     pub(super) derived: u64,
-    /// Sums and trials that failed, repairs included.
+    /// The number of failed encodings, parity verifications and reconstructions.
     pub(super) errors: u64,
 }
 
@@ -86,29 +89,30 @@ impl Coder {
         self.making.len()
     }
 
-    /// Whether a chunk is to be in one of them: its replicas stay where they are meanwhile.
+    /// Returns whether a chunk belongs to a stripe that is being encoded. Its replicas must not be moved or
+    /// dropped meanwhile.
     pub(super) fn has(&self, chunk: ChunkId) -> bool {
         self.making.values().any(|making| making.parts.iter().any(|part| part.id() == chunk))
     }
 
-    /// Whether a record that ends a group is on its way into the log.
+    /// Returns whether a record that ends or dissolves this stripe is proposed but not yet applied.
     pub(super) fn may_end(&self, name: ChunkId) -> bool {
         let replaces =
             |making: &Making| making.phase == Phase::Sealing && making.replaces().any(|old| old == name);
         self.ending.contains(&name) || self.making.values().any(replaces)
     }
 
-    /// Whether one of them takes the place of another group.
+    /// Returns whether a stripe that is being encoded replaces an existing one.
     pub(super) fn replaces_any(&self) -> bool {
         self.making.values().any(|making| making.replaces().next().is_some())
     }
 
-    /// The record that ends or dissolves a group is applied.
+    /// Notes that the record that ends or dissolves a stripe was applied.
     pub(super) fn on_ended(&mut self, name: ChunkId) {
         self.ending.remove(&name);
     }
 
-    /// The record that seals a group is applied, or was refused.
+    /// Notes that the record that seals a stripe was applied or rejected.
     pub(super) fn on_sealed(&mut self, name: ChunkId) {
         self.making.retain(|_, making| making.name != name);
         self.round.stir();
@@ -134,7 +138,7 @@ impl Stripes {
     ) {
         let longest = data.iter().map(|part| part.sealed.length).max().unwrap_or(0);
         for (member, (server, volume)) in homes.iter().enumerate() {
-            // A data chunk is read for each parity chunk and for the trial.
+            // Each data shard is read once per parity shard, and once for parity verification.
             let pieces = if member < data.len() { code.parity + 1 } else { code.data };
             repair.pay(cx, *server, longest * u64::from(pieces));
             if let Some(volume) = volume.filter(|_| member >= data.len()) {
@@ -155,7 +159,7 @@ impl Stripes {
         out.propose(Change::BeginGroup { data: ids, parity: code.parity });
     }
 
-    /// [`Change::BeginGroup`] is applied, or was refused.
+    /// Continues after [`Change::BeginGroup`] was applied or rejected.
     pub(in crate::master) fn on_group_begun(
         &mut self,
         cx: &Context,
@@ -174,7 +178,7 @@ impl Stripes {
         self.advance_making(cx, cluster, repair, first, out);
     }
 
-    /// A server has made a chunk, or could not.
+    /// Handles a server's report that it has created a shard, or has failed to.
     pub(in crate::master) fn on_member_made(
         &mut self,
         cx: &Context,
@@ -198,7 +202,7 @@ impl Stripes {
         }
     }
 
-    /// [`crate::message::FromServer::Checked`].
+    /// Handles [`crate::message::FromServer::Checked`].
     pub(in crate::master) fn on_checked(
         &mut self,
         cx: &Context,
@@ -237,14 +241,14 @@ impl Stripes {
         }
     }
 
-    /// A server will not answer.
+    /// Aborts the encodings that are waiting for a server that will not respond.
     pub(in crate::master) fn makings_lost_with(&mut self, cx: &Context, server: ServerId, out: &mut Outbox) {
         for first in self.coder.awaiting(|making| making.awaited.iter().any(|(of, _)| *of == server)) {
             self.give_up_making(cx, first, &format!("{server} is gone"), out);
         }
     }
 
-    /// Gives up what takes too long, and ends groups that nobody goes on with.
+    /// Aborts encodings that have timed out, and ends begun stripes that this master is not encoding.
     pub(in crate::master) fn tend_makings(&mut self, cx: &Context, out: &mut Outbox) {
         for first in self.coder.awaiting(|making| cx.now >= making.deadline) {
             self.give_up_making(cx, first, "there was no answer", out);
@@ -258,7 +262,7 @@ impl Stripes {
     fn give_up_making(&mut self, cx: &Context, first: ChunkId, why: &str, out: &mut Outbox) {
         let Some(making) = self.coder.making.remove(&first) else { return };
         reached!("groups.given_up");
-        // What was just written is not synced yet, as a rule.
+        // A failed confirmation is normal: recently written data is usually not synced yet.
         let has_failed = making.phase != Phase::Confirming;
         self.coder.errors += u64::from(has_failed);
         let level = if has_failed { Level::Warn } else { Level::Info };
@@ -267,7 +271,7 @@ impl Stripes {
         self.end_group(cx, making.name, out);
     }
 
-    /// All answers are there: the next phase begins.
+    /// Starts the next phase, once all responses have arrived.
     fn advance_making(
         &mut self,
         cx: &Context,
@@ -304,7 +308,7 @@ fn ask(
     Ok(())
 }
 
-/// Any replica may be the one that stays.
+/// Requests a sync confirmation from every replica, because any of them may be the one that is retained.
 fn ask_to_confirm(
     cluster: &Cluster,
     repair: &Repair,
@@ -361,7 +365,8 @@ fn order_parity(
     Ok(())
 }
 
-/// The longest data chunk is made of all parity and k − m others. None of their factors is 0, so each byte of the parity has to be right.
+/// Orders parity verification: the longest data shard is decoded from all parity shards and k − m other data
+/// shards. No coefficient is 0, so every byte of the parity must be correct.
 fn order_trial(
     cx: &Context,
     cluster: &Cluster,
@@ -380,7 +385,8 @@ fn order_trial(
     ask(cluster, making, (server, sealed.chunk), ToServer::Try { group: making.name, sealed, terms }, out)
 }
 
-/// With this record the groups end that it replaces, so it has to be whole, and what it leaves behind has to have its replicas.
+/// Proposes `SealGroup`. That record also ends the stripes that this one replaces. The new stripe must
+/// therefore be complete, and live chunks that it does not take over must have all their replicas.
 fn seal_group(
     cx: &Context,
     cluster: &Cluster,

@@ -103,7 +103,8 @@ pub(super) struct Health {
     /// The stripes after this one have not been assessed since the layout changed.
     pub(super) rescan: Option<ChunkId>,
     pub(super) harm: Harm,
-    /// Where the next look at the less endangered ones begins, and the slow one at all groups.
+    /// The cursor of the rotation through the less endangered stripes. `slow_cursor` is that of the
+    /// background scan over all stripes.
     cursor: (FaultTolerance, ChunkId),
     slow_cursor: ChunkId,
     /// Unavailable shards that readers are waiting for.
@@ -114,7 +115,10 @@ pub(super) struct Health {
 
 impl Health {
     pub(in crate::master) fn table_sizes(&self) -> [(&'static str, usize); 2] {
-        [("stripes that need attention", self.needy.len()), ("shards that readers wait for", self.asked.len())]
+        [
+            ("stripes that need attention", self.needy.len()),
+            ("shards that readers wait for", self.asked.len()),
+        ]
     }
 
     /// Records that a reader needs a shard whose server is unreachable.
@@ -158,7 +162,8 @@ impl Health {
 }
 
 impl Stripes {
-    /// Whether there are groups to look at. While chunkservers are still arriving, each would be looked at for each of them.
+    /// Returns whether stripes should be assessed now. This waits while chunkservers are still registering,
+    /// because every stripe would be assessed again for each of them.
     pub(super) fn has_groups_to_judge(&self, cx: &Context, cluster: &Cluster) -> bool {
         self.has_stripes_to_assess(cluster)
             && (self.health.was_judged || cx.grace_is_over() || cluster.has_heard_all(cx))
@@ -168,12 +173,13 @@ impl Stripes {
         cluster.locations.has_touched_groups() || self.health.rescan.is_some()
     }
 
-    /// Whether it is known which lost chunks are missing.
+    /// Returns whether stripes have been assessed, so that it is known which lost chunks cannot be
+    /// reconstructed.
     pub(in crate::master) fn knows_groups(&self, cluster: &Cluster) -> bool {
         self.health.was_judged || !self.has_stripes_to_assess(cluster)
     }
 
-    /// Looks at some groups of whose members something was heard.
+    /// Assesses a batch of the stripes whose shards or layout have changed.
     pub(super) fn judge_groups(&mut self, cx: &Context, cluster: &mut Cluster, repair: &Repair) {
         if !self.has_groups_to_judge(cx, cluster) {
             return;
@@ -193,7 +199,8 @@ impl Stripes {
         self.health.was_judged |= !self.has_stripes_to_assess(cluster);
     }
 
-    /// Has some groups looked at of which nothing was heard: all their members may be away, or the racks be others.
+    /// Queues a batch of stripes for assessment although no change was reported: all their shards may be
+    /// absent, or the racks may have changed.
     pub(in crate::master) fn touch_some_groups(&mut self, cx: &Context, cluster: &mut Cluster) {
         let count = groups_a_step(cx);
         let page: Vec<ChunkId> = cx.catalog.groups_after(self.health.slow_cursor).take(count).collect();
@@ -221,7 +228,7 @@ impl Stripes {
         let shares = needy.harm.shared > 0 && is_left_out(Counting::There, usize::MAX);
         let crowds =
             needy.harm.few_racks > 0 && is_left_out(Counting::Staying, shards::per_rack(cluster, code));
-        // With lost shards, those are the finding; the others are where they belong.
+        // If shards are lost, report only those: the remaining ones are placed correctly.
         let is_exposed = needy.harm.rack_risk > 0
             && needy.harm.lost == 0
             && is_in_fatal_rack(cluster, repair, code, &parts, chunk);
@@ -237,7 +244,7 @@ impl Stripes {
         })
     }
 
-    /// How many servers it takes for the most endangered groups that share one.
+    /// Returns the number of servers needed by the most endangered stripes whose shards share a server.
     pub(in crate::master) fn wanted_by_groups(&self, cx: &Context) -> Option<u8> {
         let Health { order, needy, .. } = &self.health;
         let shares =
@@ -279,7 +286,8 @@ impl Stripes {
         })
     }
 
-    /// Sealed chunks below their goal, the missing ones included; missing; above their goal; lost with the memory that they were in.
+    /// Returns the numbers of sealed chunks that are under-replicated (including missing), missing,
+    /// over-replicated, and lost from memory.
     pub(in crate::master) fn class_counts(&self, cx: &Context, cluster: &Cluster) -> (u64, u64, u64, u64) {
         let (under, missing, over, lost) = cluster.replica_counts(cx);
         let harm = self.health.harm;
@@ -287,7 +295,7 @@ impl Stripes {
     }
 }
 
-/// How many groups are looked at in one step.
+/// Returns the number of stripes that are assessed in one step.
 pub(super) fn groups_a_step(cx: &Context) -> usize {
     cx.config.step_budget as usize / Code::MOST.width() + 1
 }

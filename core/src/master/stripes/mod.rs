@@ -23,16 +23,16 @@ use crate::master::catalog::{Chunk, GroupRole};
 use crate::master::locations::Goal;
 use crate::message::SealedChunk;
 
-/// A member of a group, or one that is to be.
+/// A shard of a stripe, or a chunk that is about to become one.
 #[derive(Clone, Copy, Debug, Hash)]
 struct Part {
     sealed: SealedChunk,
     goal: Goal,
-    /// Files or snapshots may refer to it.
+    /// Whether files or snapshots may refer to it.
     is_living: bool,
-    /// Besides, it has parity in place of replicas.
+    /// Whether it is live and protected by parity instead of replicas.
     is_coded: bool,
-    /// Or its group is dissolved.
+    /// Whether its stripe is dissolved, so that it returns to replicas.
     is_leaving: bool,
 }
 
@@ -52,14 +52,15 @@ impl Part {
     }
 }
 
-/// Which replicas count.
+/// Which replicas of a shard to count. Each variant is a subset of the previous one.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Counting {
-    /// Good ones on disks.
+    /// Good replicas on durable media.
     There,
-    /// Of these, those that are to stay.
+    /// Only those that are not on a draining server or a read-only disk.
     Staying,
-    /// Of these, those that their servers vouch for in their present sessions: others may be dropped because of them.
+    /// Only those that their server has confirmed in its current session. Only these can justify dropping
+    /// another replica.
     Sure,
 }
 

@@ -1,5 +1,8 @@
-//! Making groups whole again: a lost member is derived, one that is on the wrong server is copied to a better one, and the collection of surplus replicas
-//! does the rest. A group that can't be whole again is dissolved: its chunks get their replicas, and only then its parity goes.
+//! Repairs stripes. A lost shard is reconstructed. A misplaced shard is copied to a better server, and the
+//! old copy is then dropped as surplus.
+//!
+//! A stripe that cannot be made complete is dissolved: its chunks get their replicas back, and only then is
+//! its parity deleted.
 
 use alloc::string::String;
 use alloc::vec::Vec;
@@ -22,21 +25,22 @@ use crate::master::servers::Server;
 use crate::message::{SealedChunk, StorageClass, ToServer};
 use crate::reached;
 
-/// What will do as a member's server.
+/// The requirement on a shard's target server.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Need {
-    /// Any: nobody has it.
+    /// Any server, because the shard is lost.
     Any,
-    /// One without another member.
+    /// A server that holds no other shard of the stripe.
     Own,
-    /// That, in a rack that has room for one more.
+    /// Like `Own`, and in a rack that is below its shard limit.
     Rack,
     /// One that holds fewer shards than this.
     Fewer(usize),
 }
 
 impl Stripes {
-    /// Has those members derived for which readers wait, though their servers are not dead yet.
+    /// Reconstructs the shards that readers are waiting for, even though their servers are not yet declared
+    /// dead.
     pub(in crate::master) fn derive_asked(
         &mut self,
         cx: &Context,
@@ -57,7 +61,7 @@ impl Stripes {
         }
     }
 
-    /// Begins what a group needs, as far as servers have the time.
+    /// Starts the repairs that a stripe needs, as far as the throttles allow.
     pub(in crate::master) fn mend_group(
         &mut self,
         cx: &Context,
@@ -76,7 +80,8 @@ impl Stripes {
         let waits = restore::awaits_servers_until(cx, cluster, since).is_some();
         if harm.lost > harm.spared {
             reached!("groups.broken");
-            // What is left has one replica, and nothing else. But a long outage must not fill the cluster.
+            // The surviving shards have one copy each and no parity protection, so replicate them. But a long
+            // outage must not fill the cluster.
             let space = |of: fn(&Server) -> u64| shards::hosts(cluster).map(of).fold(0, u64::saturating_add);
             if !waits && space(Server::free_bytes) > space(Server::total_bytes) / 4 {
                 self.dissolve(cx, name, &parts, out);
@@ -123,7 +128,8 @@ impl Stripes {
         }
     }
 
-    /// Has the chunks of a group get their replicas back. Few groups at a time: they are repaired as if they had lost two.
+    /// Dissolves a stripe, so that its chunks get their replicas back. Only a few stripes are dissolved at a
+    /// time, because their chunks are repaired as if they had lost two replicas.
     pub(super) fn dissolve(&mut self, cx: &Context, name: ChunkId, parts: &[Part], out: &mut Outbox) {
         let ending = self.health.harm.dissolving as usize + self.coder.ending.len();
         if parts.iter().any(|part| part.is_coded)
@@ -140,7 +146,7 @@ impl Stripes {
         }
     }
 
-    /// Has a group ended on which nothing depends.
+    /// Proposes to end a stripe on which no chunk depends.
     pub(super) fn end_group(&mut self, cx: &Context, name: ChunkId, out: &mut Outbox) {
         if !cx.log.is_full() && self.coder.ending.insert(name) {
             out.propose(Change::EndGroup { group: name });
@@ -170,7 +176,8 @@ fn even_out(
     }
 }
 
-/// Where a member is to go, unless it is on its way or has to wait.
+/// Chooses the target for a shard. Returns `None` if there is none, or if the shard is already being copied
+/// or has to wait.
 fn taker(
     cx: &Context,
     cluster: &mut Cluster,
@@ -199,7 +206,7 @@ fn taker(
             members_on(to.server) == 0 && taken.iter().filter(|(_, rack)| *rack == to.rack).count() < per_rack
         }
     });
-    // Where it has just failed it may fail for ever.
+    // A server that has just failed for this chunk may keep failing.
     let rank = |to: &placement::Candidate| (to.avoid, members_on(to.server));
     let best = candidates.iter().map(rank).min()?;
     candidates.retain(|to| rank(to) == best);
@@ -231,7 +238,7 @@ fn derive_member(
     };
     let mut sources: Vec<(usize, ServerId)> =
         (0..parts.len()).filter(|other| *other != member).filter_map(least_busy).collect();
-    // One may not answer, or be damaged without anybody knowing: the next try has others.
+    // A source may be unresponsive or silently corrupt, so each attempt draws different ones.
     cluster.rng.shuffle(&mut sources);
     sources.truncate(code.data.into());
     let (from, servers): (Vec<usize>, Vec<ServerId>) = sources.into_iter().unzip();

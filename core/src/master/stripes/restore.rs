@@ -32,9 +32,9 @@ pub(super) enum Remedy {
     Repair,
     /// Its data returns to replicas now.
     Dissolve,
-    /// The same at this time, unless the cluster recovers.
+    /// Its data returns to replicas at this time, unless the cluster recovers first.
     DissolveAt(Time),
-    /// It cannot, for this reason.
+    /// It cannot be restored, for this reason.
     Blocked(&'static str),
 }
 
@@ -46,7 +46,8 @@ struct Demand<'a> {
 }
 
 impl Stripes {
-    /// Decides for the repair step and for `status` alike, so that `status` says what will happen.
+    /// Decides how to restore a stripe. Both the repair step and `status` use this, so that `status` predicts
+    /// what will happen.
     pub(super) fn remedy(
         &self,
         cx: &Context,

@@ -57,7 +57,8 @@ pub(super) struct Layout {
 }
 
 impl Stripes {
-    /// Has all stripes assessed again if a server changed its rack, or if the racks now allow a different spread.
+    /// Schedules all stripes for reassessment if a server changed its rack, or if the racks now allow a
+    /// different spread.
     pub(in crate::master) fn compare_layout(&mut self, cx: &Context, cluster: &Cluster) {
         if !cx.is_ready() || !cx.catalog.has_cold() {
             return;

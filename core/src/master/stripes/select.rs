@@ -85,7 +85,7 @@ impl Met {
 /// The state of one scan of the chunk table.
 #[derive(Clone, Debug, Default, Hash)]
 pub(super) struct Round {
-    /// The last row that was looked at.
+    /// The last chunk that was examined.
     cursor: ChunkId,
     pool: VecDeque<Met>,
     /// Whether the scan has reached the end of the table and is draining the pool.
@@ -111,7 +111,7 @@ impl Round {
         (self.is_at_rest, self.found) = (false, true);
     }
 
-    /// Chunks have died, or have other goals.
+    /// Notes that chunks have died or changed their replication target.
     pub(super) fn on_change(&mut self) {
         self.stir();
         (self.is_last_hope, self.was_in_vain) = (false, false);
@@ -123,7 +123,7 @@ impl Round {
         }
     }
 
-    /// Whether all is coded that can be.
+    /// Returns whether everything that can be encoded has been.
     pub(super) fn is_at_rest(&self) -> bool {
         self.is_at_rest
     }
@@ -138,19 +138,20 @@ pub(super) struct Choice {
 }
 
 impl Stripes {
-    /// When the round goes on that may have something to find.
+    /// Returns the time of the next step, if the scan may find work.
     pub(in crate::master) fn next_coding_step(&self, cx: &Context) -> Option<Time> {
         let round = &self.coder.round;
         (cx.catalog.has_cold() && !round.is_at_rest).then_some(round.next_step)
     }
 
-    /// Whether so many bytes may soon be free without anything being given up for them.
+    /// Returns whether rewriting stripes with dead shards may soon free `bytes`, so that nothing else has to
+    /// be deleted.
     pub(in crate::master) fn may_free_dead_members(&self, cx: &Context, bytes: u64) -> bool {
         let coder = &self.coder;
         coder.replaces_any() || cx.catalog.group_bytes().dead >= bytes && !coder.round.was_in_vain
     }
 
-    /// Begins as many groups as may be under way.
+    /// Starts encoding stripes, up to the concurrency limit.
     pub(in crate::master) fn step_coding(
         &mut self,
         cx: &Context,
@@ -171,12 +172,12 @@ impl Stripes {
             self.coder.to_encode.clear();
             return;
         }
-        // Without one, groups can still be dissolved.
+        // Even without a code, stripes can still be dissolved.
         let code = self::code(cx, cluster).unwrap_or(NONE);
         if cluster.is_room_wanted() && cx.catalog.group_bytes().dead > 0 {
             self.coder.round.is_at_rest = false;
         }
-        // Without a server that is just away, groups would be narrower for good.
+        // Wait for a server that is only briefly unreachable: stripes encoded without it would stay narrow.
         if shards::hosts(cluster).any(|server| !server.is_usable()) || !cluster.locations.is_judged() {
             return;
         }
@@ -266,7 +267,8 @@ impl Stripes {
         true
     }
 
-    /// Looks at the next row, or gives the oldest of the pool its last chance. How long that took; `None`: this is enough for now.
+    /// Examines the next chunk, or gives the oldest pool entry its last chance. Returns the budget used, or
+    /// `None` to end this step.
     fn look_on(
         &mut self,
         cx: &Context,
@@ -364,7 +366,8 @@ impl Stripes {
         self.unit(cx, cluster, repair, code, name, &cx.catalog.chunk(name)?)
     }
 
-    /// What a row brings for a new group: a cold chunk itself, the first parity chunk what is coded in its group.
+    /// Returns what a row of the chunk table offers to a new stripe. A cold chunk offers itself. The first
+    /// parity chunk of a stripe offers that stripe's encoded data shards.
     fn unit(
         &self,
         cx: &Context,
@@ -402,9 +405,10 @@ impl Stripes {
         let (dead_since, (old, parts)) = (cx.catalog.group(name)?.dead_since, shards::parts(cx, name)?);
         let (coded, others): (Vec<Part>, Vec<Part>) =
             parts[..old.data.into()].iter().copied().partition(|part| part.is_coded);
-        // A clock that was ahead must not keep it for ever.
+        // Use the absolute difference, so that a timestamp from a clock that ran ahead does not pin the
+        // stripe forever.
         let dead_for = dead_since.map(|since| cx.wall.at(cx.now).0.abs_diff(since.0));
-        // Who deletes a directory is not done yet.
+        // Wait briefly: a client that is deleting a directory may not have finished.
         let has_settled = dead_for.is_none_or(|time| ms(time) >= ms(cx.config.heartbeat_ms));
         let is_overdue = dead_for.is_some_and(|time| time >= cx.config.cold_dead_ms);
         let is_due = is_overdue
@@ -428,8 +432,8 @@ impl Stripes {
         })
     }
 
-    /// A group with a unit, and partners from the pool. At its last chance chunks may be copied to other servers for it, and one that is due gets a
-    /// narrower code.
+    /// Plans a stripe from `unit` and partners from the pool. On the unit's last chance (`is_last`), chunks
+    /// may be copied to other servers, and a unit that is due may get a narrower code.
     fn choose(
         &self,
         cx: &Context,
@@ -459,7 +463,7 @@ impl Stripes {
         }
         // Single chunks fill any gap, so whole stripes go first.
         fitting.sort_by_key(|met| Reverse(met.count));
-        // What frees space may use what others must leave.
+        // Encoding frees space, so it may use the reserve when space is short.
         let floor = if cluster.is_room_wanted() { 0 } else { cx.config.min_free_bytes };
         let longest = fitting.iter().map(|met| met.longest).fold(all.longest, u64::max);
         let candidates =
@@ -501,7 +505,7 @@ impl Stripes {
     }
 }
 
-/// The code that new groups get, or why there are none.
+/// Returns the code for new stripes, or the reason why erasure coding is unavailable.
 pub(in crate::master) fn code(cx: &Context, cluster: &Cluster) -> Result<Code, String> {
     let (racks, old) =
         (shards::hosts_by_rack(cluster), shards::hosts(cluster).filter(|server| !server.derives).count());
@@ -523,7 +527,8 @@ pub(in crate::master) fn code(cx: &Context, cluster: &Cluster) -> Result<Code, S
     }
 }
 
-/// A server for each of some data chunks, then for each parity chunk. Data stays where it is, unless it `may_move` and has to.
+/// Chooses a server for each data shard and then for each parity shard. Data shards stay where they are,
+/// unless they must move and `may_move` is set.
 fn place_group(
     cluster: &Cluster,
     repair: &Repair,

@@ -20,7 +20,8 @@ use crate::message::{GroupMember, GroupPlan, Term};
 use crate::time::Span;
 
 impl Stripes {
-    /// Whether a group can do without one server's replica of a member: it is whole without it, and in racks as well as with it.
+    /// Returns whether the copy of a shard on `server` can be dropped: without it the stripe is still
+    /// complete, and no worse spread over racks.
     pub(in crate::master) fn group_spares(
         &self,
         cx: &Context,
@@ -36,7 +37,7 @@ impl Stripes {
             return true;
         }
         if self.coder.may_end(name) {
-            // Then the chunk's replicas are all that it has.
+            // The stripe may be about to end, which leaves the chunk with only its replicas.
             return false;
         }
         let mut places = places_of(cluster, repair, &parts, Counting::Sure);
@@ -51,24 +52,24 @@ pub(super) fn part(cx: &Context, id: ChunkId) -> Option<Part> {
     Part::of(id, &cx.catalog.chunk(id)?)
 }
 
-/// The members of a sealed group, in the order of its code.
+/// Returns the code and the shards of a sealed stripe, data first and then parity.
 pub(super) fn parts(cx: &Context, name: ChunkId) -> Option<(Code, Vec<Part>)> {
     let group = cx.catalog.group(name)?;
     Some((group.code(), group.members(name).map(|id| part(cx, id)).collect::<Option<_>>()?))
 }
 
-/// Replicas that can be read, the good ones first.
+/// Returns the readable replicas of a shard, good ones first.
 pub(super) fn readable(cluster: &Cluster, part: &Part) -> impl Iterator<Item = (Quality, Replica)> + use<> {
     let replicas = cluster.locations.replicas(part.id(), Some((part.sealed, part.goal)));
     replicas.into_iter().filter(|(quality, _)| *quality != Quality::Bad)
 }
 
-/// Servers that have a member, and can be reached.
+/// Returns the connected servers that have a readable replica of a shard.
 pub(super) fn sources(cluster: &Cluster, part: &Part) -> Vec<ServerId> {
     readable(cluster, part).map(|(_, r)| r.server).filter(|id| cluster.servers.peer(*id).is_some()).collect()
 }
 
-/// Where each member is. The emptiest servers come first, and the one that a member is being moved from last.
+/// Returns the locations of each shard. The emptiest servers come first, and the source of a move comes last.
 pub(super) fn places_of<'a>(
     cluster: &'a Cluster,
     repair: &Repair,
@@ -93,7 +94,7 @@ pub(super) fn places_of<'a>(
     parts.iter().map(of).collect()
 }
 
-/// Servers that new members could be on.
+/// Returns the servers that can host new shards.
 pub(super) fn hosts(cluster: &Cluster) -> impl Iterator<Item = &Server> {
     hosts_with_ids(cluster).map(|(_, server)| server)
 }
@@ -102,21 +103,22 @@ pub(super) fn hosts_with_ids(cluster: &Cluster) -> impl Iterator<Item = (ServerI
     cluster.servers.iter().filter(|(id, server)| server.live && cluster.stays(*id) && server.has_disk())
 }
 
-/// How many of them each rack has.
+/// Returns the number of hosts in each rack.
 pub(super) fn hosts_by_rack(cluster: &Cluster) -> Vec<usize> {
     let mut racks: BTreeMap<&str, usize> = BTreeMap::new();
     hosts(cluster).for_each(|server| *racks.entry(&server.rack).or_default() += 1);
     racks.into_values().collect()
 }
 
-/// How many members of a group one rack may have.
+/// Returns the maximum number of shards of one stripe in a rack.
 pub(super) fn per_rack(cluster: &Cluster, code: Code) -> usize {
     let mut racks = hosts(cluster).map(|server| &server.rack);
     let first = racks.next();
     if racks.any(|rack| Some(rack) != first) { rack_limit(code, &hosts_by_rack(cluster)) } else { usize::MAX }
 }
 
-/// A server of its own for as many members as can have one, and whether each has one and no rack has too many.
+/// Assigns as many shards as possible to distinct servers. Also returns whether all are assigned within the
+/// rack limit.
 pub(super) fn best_homes<'a>(
     cluster: &Cluster,
     code: Code,
@@ -128,18 +130,18 @@ pub(super) fn best_homes<'a>(
     }
 }
 
-/// Whether a member has all of its replicas, so that it needs no group.
+/// Returns whether a chunk has all its replicas and so does not depend on its stripe.
 pub(super) fn stands_alone(cluster: &Cluster, repair: &Repair, part: &Part) -> bool {
     let sure = places_of(cluster, repair, &[*part], Counting::Sure).concat();
     !part.is_coded && sure.into_iter().collect::<BTreeSet<_>>().len() >= part.goal.replicas.into()
 }
 
-/// Whether any chunk has one replica because of a group.
+/// Returns whether any chunk relies on this stripe instead of replicas.
 pub(in crate::master) fn is_needed_group(cx: &Context, name: ChunkId) -> bool {
     self::parts(cx, name).is_some_and(|(_, parts)| parts.iter().any(|part| part.is_coded))
 }
 
-/// The server on which a member counts for its group, if that is whole.
+/// Returns the server to which a shard is assigned, if its stripe is complete.
 pub(in crate::master) fn home_of(
     cx: &Context,
     cluster: &Cluster,
@@ -153,7 +155,7 @@ pub(in crate::master) fn home_of(
     homes[member].filter(|_| is_whole(&homes)).map(|(server, _)| server)
 }
 
-/// Where the other members count, or are on their way to.
+/// Returns the servers to which the other shards are assigned or are being copied.
 pub(super) fn others<'a>(
     cluster: &'a Cluster,
     repair: &Repair,
@@ -168,7 +170,8 @@ pub(super) fn others<'a>(
     homes.into_iter().flatten().chain(coming.filter_map(|id| Some((id, cluster.rack_of(id)?)))).collect()
 }
 
-/// Servers that are no place for a chunk that is a member of a group: another member is there, or as many as may be are in their rack.
+/// Returns a predicate for the servers that must not receive this shard: they hold another shard of the
+/// stripe, or their rack is at its limit.
 pub(in crate::master) fn barred_for(
     cx: &Context,
     cluster: &Cluster,
@@ -186,7 +189,8 @@ pub(in crate::master) fn barred_for(
     }
 }
 
-/// What a server adds up to get a member out of these k others.
+/// Returns the coefficients and sources from which server `adder` computes shard `wanted` out of the k shards
+/// in `from`.
 pub(super) fn terms(
     cx: &Context,
     cluster: &Cluster,
@@ -207,7 +211,8 @@ pub(super) fn terms(
     code.factors(wanted, from)?.into_iter().zip(from).map(term).collect()
 }
 
-/// What a reader is told of a chunk's group. `with_members`: who may read all files gets the places of the others.
+/// Returns the description of a chunk's stripe for a reader. With `with_members`, for callers that may read
+/// all files, it includes the locations of all shards.
 pub(in crate::master) fn group_plan(
     cx: &Context,
     cluster: &mut Cluster,
@@ -226,7 +231,7 @@ pub(in crate::master) fn group_plan(
     Some(Box::new(GroupPlan { code, place, there, members }))
 }
 
-/// A sum has k times as much to read as a copy.
+/// Returns the timeout for computing a shard, which reads k times as much as a copy.
 pub(super) fn time_for_sum(cx: &Context, code: Code) -> Span {
     ms(cx.config.repair_timeout_ms * u64::from(code.data))
 }
@@ -235,7 +240,7 @@ pub(super) fn is_lost_part(cluster: &Cluster, part: &Part) -> bool {
     readable(cluster, part).next().is_none()
 }
 
-/// Whether a chunk that nobody has can be derived, or is needed by no file.
+/// Returns whether a lost chunk is a shard that can be reconstructed or that no file needs.
 pub(in crate::master) fn is_spared(cx: &Context, cluster: &Cluster, chunk: ChunkId) -> bool {
     let Some(entry) = cx.catalog.chunk(chunk) else { return false };
     let Some((code, parts)) = entry.group.and_then(|(name, _)| self::parts(cx, name)) else { return false };

@@ -49,10 +49,18 @@ fn a_server_can_go_once_others_have_what_it_has() {
     rig.copied_to(4, sealed);
     assert_eq!(shown(&mut rig, 1).needed_for, Some(0));
     rig.pass(30_000, &ALL);
-    assert_eq!((drops(&mut rig), rig.master.good_replicas(sealed.chunk)), (0, 4), "its replica counts until the server is removed");
+    assert_eq!(
+        (drops(&mut rig), rig.master.good_replicas(sealed.chunk)),
+        (0, 4),
+        "its replica counts until the server is removed"
+    );
     drain(&mut rig, 1, false).unwrap();
     rig.pass(30_000, &ALL);
-    assert_eq!((drops(&mut rig), rig.master.good_replicas(sealed.chunk)), (1, 3), "one replica is now surplus");
+    assert_eq!(
+        (drops(&mut rig), rig.master.good_replicas(sealed.chunk)),
+        (1, 3),
+        "one replica is now surplus"
+    );
 }
 
 #[test]

@@ -317,7 +317,9 @@ fn what_was_on_its_way_when_a_directory_was_lent_is_turned_away_and_comes_again(
     let borrow = rig.ask(borrow(change));
     let late = rig.ask(mkdir("/top/mine"));
     rig.release_disk();
-    let Some(Ok(MasterReply::Changed(changed))) = rig.answer(borrow) else { panic!("no delegation was granted") };
+    let Some(Ok(MasterReply::Changed(changed))) = rig.answer(borrow) else {
+        panic!("no delegation was granted")
+    };
     assert_eq!(rig.answer(late), Some(Err(on_loan())));
     rig.call(MasterRequest::EndPack { pack: changed.loan.unwrap().holder }).unwrap();
     rig.ask_as(late, mkdir("/top/mine"));
@@ -396,7 +398,10 @@ fn steps_are_carried_out_once_in_order_with_the_holders_numbers_and_in_its_direc
     assert_eq!(steps(0, own, top, "good"), Some((1, false)));
     assert_eq!(steps(0, own, top, "good"), Some((1, false)));
     assert_eq!(steps(1, own, top, "again"), Some((1, true)));
-    assert!(host.rig.call(MasterRequest::Renew { holder }).is_err(), "the delegation belongs to another client");
+    assert!(
+        host.rig.call(MasterRequest::Renew { holder }).is_err(),
+        "the delegation belongs to another client"
+    );
 }
 
 #[test]

@@ -284,7 +284,10 @@ fn a_full_disk_holds_changes_up_and_nothing_else() {
     rig.disk_held = false;
     rig.power_loss(0);
     assert!(rig.halted.is_none() && !rig.exists("/refused"));
-    assert!((0..8).all(|round| rig.exists(&format!("/{round}"))), "the delayed changes were eventually written");
+    assert!(
+        (0..8).all(|round| rig.exists(&format!("/{round}"))),
+        "the delayed changes were eventually written"
+    );
 }
 
 #[test]

@@ -182,7 +182,10 @@ fn a_chunkserver_registers_as_itself_until_it_is_revoked() {
     rig.prove(13, Proof { role: Role::Server, name: "server-11".into(), joined: joined - 2 });
     rig.register_on(13, 11, 1, None);
     assert!(declined(&mut rig, 13).contains("revoked"));
-    assert!(text(rig.told(14, "", join(2, 11, Some(11)))).contains("no invitation"), "the revoked server knew this secret");
+    assert!(
+        text(rig.told(14, "", join(2, 11, Some(11)))).contains("no invitation"),
+        "the revoked server knew this secret"
+    );
 }
 
 #[test]

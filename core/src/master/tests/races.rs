@@ -83,7 +83,11 @@ fn a_dead_server_whose_place_was_taken_is_not_heard_before_it_registers() {
         }
         assert_eq!(rig.closed, [conn(3)]);
         rig.report(3, 9, &[sealed]);
-        assert_eq!(rig.master.good_replicas(sealed.chunk), 2, "the server would never be declared dead again");
+        assert_eq!(
+            rig.master.good_replicas(sealed.chunk),
+            2,
+            "the server would never be declared dead again"
+        );
         rig.sealed_on(3, sealed);
         assert_eq!(rig.master.good_replicas(sealed.chunk), 2);
         rig.register(3, 3);
@@ -194,7 +198,9 @@ fn a_grant_asked_for_again_after_a_restart_waits_for_its_servers_to_register() {
     rig.register(2, 1);
     assert!(matches!(rig.call(again()), Err(MasterError::Unavailable(_))), "the third may come yet");
     rig.pass(rig.config.startup_grace_ms, &[1, 2]);
-    let Ok(MasterReply::Grant(late)) = rig.call(again()) else { panic!("the grace period for the third is over") };
+    let Ok(MasterReply::Grant(late)) = rig.call(again()) else {
+        panic!("the grace period for the third is over")
+    };
     assert_eq!(late.members, grant.members);
     let known = |g: &Grant| g.addresses.iter().filter(|a| grant.addresses.contains(a)).count();
     assert_eq!(known(&late), 2);

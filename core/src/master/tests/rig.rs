@@ -186,7 +186,7 @@ impl Rig {
     /// Completes disk operations until there are none.
     pub(super) fn settle(&mut self) {
         self.complete();
-        // Most tests need no chunkserver, without which a new cluster serves nobody.
+        // A new cluster serves no client without a chunkserver, but most tests need none.
         let is_new = self.master.is_ready() && self.master.witnesses.awaits_first_server(&self.master.cx);
         if is_new && !self.awaits_first {
             self.master.witnesses.on_admitted();
@@ -405,7 +405,8 @@ impl Rig {
     }
 
     pub(super) fn vote(&mut self, grant: &Grant, server: u64, vote: Vote) {
-        let member = grant.members.iter().find(|m| m.server == ServerId(server)).expect("a replica of the grant");
+        let member =
+            grant.members.iter().find(|m| m.server == ServerId(server)).expect("a replica of the grant");
         self.vote_as(server, grant, member.incarnation(), vote);
     }
 

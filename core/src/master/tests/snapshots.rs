@@ -20,7 +20,9 @@ fn a_log_that_is_not_sealed_holds_others_up_for_a_second_and_once() {
     rig.three_vote(&tail, prefix(5));
     assert!(matches!(rig.call(tail_of(log)), Err(MasterError::Busy(_))));
     rig.pass(1_000, &ALL);
-    let Ok(MasterReply::Tail { grant: tail, .. }) = rig.call(tail_of(log)) else { panic!("appends continue") };
+    let Ok(MasterReply::Tail { grant: tail, .. }) = rig.call(tail_of(log)) else {
+        panic!("appends continue")
+    };
 
     let schedule = Schedule { hourly: 1, ..Schedule::default() };
     rig.call(MasterRequest::KeepSnapshots { path: "/d".into(), schedule }).unwrap();

@@ -94,5 +94,8 @@ fn a_chunk_that_the_log_never_gave_out_is_left_alone() {
     for n in [2, 3] {
         rig.changed(n, known, ReplicaState::Sealed);
     }
-    assert!(matches!(rig.mkdir("/e"), Err(MasterError::Outdated(_))), "a majority of servers shows that the log is outdated");
+    assert!(
+        matches!(rig.mkdir("/e"), Err(MasterError::Outdated(_))),
+        "a majority of servers shows that the log is outdated"
+    );
 }

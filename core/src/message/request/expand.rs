@@ -10,7 +10,7 @@ macro_rules! requests {
             paths: $paths:expr,
         }
     )*) => {
-        /// What a client asks of the master. Paths are absolute.
+        /// A request from a client to the master. Paths are absolute.
         #[derive(Clone, Debug, PartialEq, Hash, Serialize, Deserialize)]
         pub enum MasterRequest {
             $($(#[$doc])* $name $({ $($(#[$field_doc])* $field: $type,)* })?,)*
@@ -18,17 +18,17 @@ macro_rules! requests {
 
         #[allow(unused_variables, reason = "an entry uses only some of its fields")]
         impl MasterRequest {
-            /// Every kind of request.
+            /// The names of all request variants.
             pub const NAMES: &'static [&'static str] = &[$(stringify!($name)),*];
 
-            /// Its kind.
+            /// Returns the name of the request's variant.
             pub fn name(&self) -> &'static str {
                 match self {
                     $(MasterRequest::$name { .. } => stringify!($name),)*
                 }
             }
 
-            /// All that is decided by its kind.
+            /// Returns the properties of this request.
             pub fn rules(&self) -> Rules<'_> {
                 match self {
                     $(MasterRequest::$name { $($($field),*)? } => $rules,)*

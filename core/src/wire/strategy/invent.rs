@@ -91,7 +91,10 @@ impl<'de> Deserializer<'de> for &mut Inventor {
     }
 
     fn deserialize_any<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, Error> {
-        Err(de::Error::invalid_type(de::Unexpected::Other("a type that the generator does not support"), &visitor))
+        Err(de::Error::invalid_type(
+            de::Unexpected::Other("a type that the generator does not support"),
+            &visitor,
+        ))
     }
 
     serde::forward_to_deserialize_any! {

@@ -138,9 +138,13 @@ impl Needs {
     fn check(self, user: &User, bucket: &FileStatus) -> S3Result<()> {
         let (has, why) = match self {
             Needs::Key => return Ok(()),
-            Needs::Entry | Needs::Passage => (user.may_enter(bucket), "you do not have access to this bucket"),
+            Needs::Entry | Needs::Passage => {
+                (user.may_enter(bucket), "you do not have access to this bucket")
+            }
             Needs::Listing => (user.may(bucket, READ), "you do not have permission to list this bucket"),
-            Needs::Ownership => (user.name == "root" || user.name == bucket.owner, "you do not own this bucket"),
+            Needs::Ownership => {
+                (user.name == "root" || user.name == bucket.owner, "you do not own this bucket")
+            }
         };
         if has { Ok(()) } else { Err(s3_error!(AccessDenied, "{why}")) }
     }
@@ -180,7 +184,9 @@ impl S3Access for Admission {
         };
         match call {
             Call::Done(_) | Call::Public(_) => drop(request.extensions_mut().insert(user)),
-            Call::Without(code) => return Err(custom(code, StatusCode::NOT_FOUND, "this configuration does not exist")),
+            Call::Without(code) => {
+                return Err(custom(code, StatusCode::NOT_FOUND, "this configuration does not exist"));
+            }
             Call::Refused => return Err(s3_error!(NotImplemented, "{name} is not supported")),
         }
         Ok(())

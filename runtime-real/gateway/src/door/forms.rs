@@ -26,7 +26,7 @@ use crate::ids::draw_name;
 const MOST_BEFORE: usize = 64 * 1024;
 /// The parser searches a part's headers from their start for every piece that arrives, so this bounds the work that tiny pieces can cause.
 const MAX_PART_HEADERS: usize = 4 * 1024;
-/// Stands for a file of the least size that a policy allows.
+/// Padding for the placeholder file that `s3s` receives, which has the minimum size that the policy allows.
 static ZEROS: [u8; 1 << 20] = [0; 1 << 20];
 
 /// Carries the file of a form, in the request's extensions, to the handler that stores it once `s3s` has
@@ -78,7 +78,7 @@ pub(crate) async fn take(head: &mut Parts, body: Body) -> S3Result<Body> {
         let value = feed.drive(part.bytes(), MOST_BEFORE).await?;
         fields.push((name, String::from_utf8(value.into()).map_err(|_| malformed())?));
     };
-    // What is looked at here is what `s3s` gets.
+    // Substitute first, so that the checks below see the same values as `s3s`.
     fields.iter_mut().for_each(|(_, value)| *value = value.replace("${filename}", &file_name));
     let field = |wanted: &str| fields.iter().find(|(name, _)| name == wanted).map(|(_, value)| &**value);
     if field("signature").is_some() {
@@ -149,7 +149,8 @@ fn tags_of_form(xml: &str) -> S3Result<String> {
     let xml = super::xml::normalize(xml.as_bytes())?;
     let mut document = Deserializer::new(xml.as_bytes());
     let tagging = Tagging::deserialize(&mut document).and_then(|tags| document.expect_eof().map(|()| tags));
-    let tagging = tagging.map_err(|_| s3_error!(MalformedXML, "the tagging field is not a valid Tagging document"))?;
+    let tagging =
+        tagging.map_err(|_| s3_error!(MalformedXML, "the tagging field is not a valid Tagging document"))?;
     let url = Encoding(Some(EncodingType::from_static(EncodingType::URL)));
     let encoded = |text: Option<String>| url.of(&text.unwrap_or_default());
     let pair = |tag: Tag| format!("{}={}", encoded(tag.key), encoded(tag.value));
@@ -204,7 +205,7 @@ impl Feed {
     }
 }
 
-/// The name of a part, in lower case, and that of the file that it is, from its headers.
+/// Parses a part's headers. Returns its field name in lower case, and its file name without directories.
 fn named(part: &Field<'_>) -> S3Result<(String, String)> {
     // The parser would report a file name that is not UTF-8 as absent.
     if part.headers().values().any(|value| std::str::from_utf8(value.as_bytes()).is_err()) {
@@ -213,7 +214,10 @@ fn named(part: &Field<'_>) -> S3Result<(String, String)> {
     let name = part.name().filter(|name| !name.is_empty()).ok_or_else(malformed)?.to_ascii_lowercase();
     let path = part.file_name().unwrap_or_default();
     if name.contains(char::is_control) || path.contains(char::is_control) {
-        return Err(s3_error!(InvalidArgument, "a field name or file name in the form contains a control character"));
+        return Err(s3_error!(
+            InvalidArgument,
+            "a field name or file name in the form contains a control character"
+        ));
     }
     Ok((name, path.rsplit(['/', '\\']).next().unwrap_or_default().to_owned()))
 }

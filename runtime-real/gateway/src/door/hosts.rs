@@ -76,9 +76,10 @@ impl Hosts {
     /// bucket.
     pub(crate) fn check_new(&self, bucket: &str) -> S3Result<()> {
         match self.0.iter().map(|domain| format!("{bucket}.{domain}")).find(|host| self.0.contains(host)) {
-            Some(host) => {
-                Err(s3_error!(InvalidBucketName, "{host} is a domain of this gateway: choose another bucket name"))
-            }
+            Some(host) => Err(s3_error!(
+                InvalidBucketName,
+                "{host} is a domain of this gateway: choose another bucket name"
+            )),
             None => Ok(()),
         }
     }

@@ -119,7 +119,8 @@ impl Door {
                 if !told.has_key() && answer.status().as_u16() < 400 {
                     taken = place.take();
                     if taken.is_none() {
-                        answer = refusal(s3_error!(SlowDown, "too many concurrent anonymous reads; retry later"))?;
+                        answer =
+                            refusal(s3_error!(SlowDown, "too many concurrent anonymous reads; retry later"))?;
                     }
                 }
                 answer.headers_mut().extend(headers);

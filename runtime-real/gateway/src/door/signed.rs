@@ -109,10 +109,6 @@ mod tests {
         let page = "response-content-type=text%2Fhtml";
         assert_eq!(refused(&format!("/b/k?{page}"), &[]), Some(S3ErrorCode::InvalidRequest));
         assert_eq!(refused(&format!("{}&{page}", link("600", "host")), &[]), None);
-        assert_eq!(
-            refused("/b/k", &[copies]),
-            None,
-            "anonymous requests are rejected later, by admission"
-        );
+        assert_eq!(refused("/b/k", &[copies]), None, "anonymous requests are rejected later, by admission");
     }
 }

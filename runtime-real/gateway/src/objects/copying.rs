@@ -51,7 +51,9 @@ fn replaces(directive: Option<&str>) -> S3Result<bool> {
     match directive {
         None | Some("COPY") => Ok(false),
         Some("REPLACE") => Ok(true),
-        Some(other) => Err(s3_error!(InvalidArgument, "the directive must be COPY or REPLACE, not {other:?}")),
+        Some(other) => {
+            Err(s3_error!(InvalidArgument, "the directive must be COPY or REPLACE, not {other:?}"))
+        }
     }
 }
 

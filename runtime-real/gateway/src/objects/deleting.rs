@@ -117,7 +117,10 @@ impl User {
         let looked = async {
             check_version(meant.version_id.as_deref())?;
             if meant.last_modified_time.is_some() || meant.size.is_some() {
-                return Err(s3_error!(NotImplemented, "deletes conditional on size or modification time are not supported; use the ETag"));
+                return Err(s3_error!(
+                    NotImplemented,
+                    "deletes conditional on size or modification time are not supported; use the ETag"
+                ));
             }
             let only = |etag: &ETag| Conditions {
                 if_match: vec![ETagCondition::ETag(etag.clone())],

@@ -113,8 +113,11 @@ impl Span {
             }
             (start, before) = (start + count * length, before - count);
         }
-        let error =
-            custom("InvalidPartNumber", StatusCode::RANGE_NOT_SATISFIABLE, "the part number exceeds the object's number of parts");
+        let error = custom(
+            "InvalidPartNumber",
+            StatusCode::RANGE_NOT_SATISFIABLE,
+            "the part number exceeds the object's number of parts",
+        );
         Err(beyond(error, length))
     }
 

@@ -29,13 +29,20 @@ impl Whole {
     /// are deleted.
     pub(crate) fn check_noted(&self, notes: &Notes) -> S3Result<()> {
         if self.length.is_some_and(|length| u64::try_from(length) != Ok(notes.length)) {
-            return Err(s3_error!(InvalidRequest, "the declared size does not match the parts, which total {} bytes", notes.length));
+            return Err(s3_error!(
+                InvalidRequest,
+                "the declared size does not match the parts, which total {} bytes",
+                notes.length
+            ));
         }
         let sums = &notes.sums;
         if !sums.value.is_empty()
             && self.kind.as_ref().is_some_and(|kind| *kind != checksum_type(sums.is_full))
         {
-            return Err(s3_error!(BadDigest, "the checksum type differs from the one that the upload was created with"));
+            return Err(s3_error!(
+                BadDigest,
+                "the checksum type differs from the one that the upload was created with"
+            ));
         }
         match named(&self.sums).find(|(algorithm, _)| *algorithm == sums.algorithm) {
             Some((algorithm, claimed)) if !is_same(claimed, &sums.value) => Err(of_other_parts(algorithm)),
@@ -67,7 +74,10 @@ impl User {
             for (algorithm, claimed) in named(&values) {
                 if self.summed(part, path, algorithm).await?.sums.value != claimed {
                     let number = said.part_number.unwrap_or_default();
-                    return Err(s3_error!(InvalidPart, "the {algorithm} checksum of part {number} does not match"));
+                    return Err(s3_error!(
+                        InvalidPart,
+                        "the {algorithm} checksum of part {number} does not match"
+                    ));
                 }
             }
         }

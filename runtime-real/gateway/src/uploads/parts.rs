@@ -114,7 +114,8 @@ impl User {
         let status = self.status_at(&path).await?.ok_or_else(gone)?;
         let notes = Notes::of(&status);
         let upload = notes.upload.clone().filter(|upload| (&*upload.bucket, &*upload.key) == (bucket, key));
-        let upload = upload.ok_or_else(|| s3_error!(NoSuchUpload, "the upload belongs to a different bucket or key"))?;
+        let upload = upload
+            .ok_or_else(|| s3_error!(NoSuchUpload, "the upload belongs to a different bucket or key"))?;
         let is_over = self.is_over(&path, &notes, &upload).await?;
         Ok(Under { path, is_old: is_name(id), notes, upload, is_over, pack_key: PackKey::default() })
     }
@@ -308,7 +309,10 @@ impl User {
             return Err(s3_error!(MalformedXML, "the request lists no parts"));
         }
         if !named.is_sorted_by(|a, b| a.part_number < b.part_number) {
-            return Err(s3_error!(InvalidPartOrder, "parts must be listed in ascending order of part number"));
+            return Err(s3_error!(
+                InvalidPartOrder,
+                "parts must be listed in ascending order of part number"
+            ));
         }
         let (there, directory) = (self.parts(under).await?, under.parts());
         let (mut sources, mut parts) = (Vec::new(), Vec::new());

@@ -28,11 +28,20 @@ pub(crate) fn execute(a: Arguments) -> anyhow::Result<bool> {
         missed.iter().partition(|name| name.starts_with("request.") || name.starts_with("record."));
     let reason = |name: &str| UNREACHED.iter().find(|(excused, _)| *excused == name).map(|(_, why)| *why);
     let mut out = std::io::stdout().lock();
-    writeln!(out, "{} of {} requests, records and coverage marks reached", used.len() - missed.len(), used.len())?;
+    writeln!(
+        out,
+        "{} of {} requests, records and coverage marks reached",
+        used.len() - missed.len(),
+        used.len()
+    )?;
     for name in &kinds {
         writeln!(out, "  not reached: {name}: {}", reason(name).unwrap_or("no reason given"))?;
     }
-    writeln!(out, "  coverage marks not reached here (a sweep of 2,000 seeds must reach them): {}", marks.join(", "))?;
+    writeln!(
+        out,
+        "  coverage marks not reached here (a sweep of 2,000 seeds must reach them): {}",
+        marks.join(", ")
+    )?;
     let unknown: Vec<&str> = kinds.into_iter().filter(|name| reason(name).is_none()).collect();
     if !unknown.is_empty() {
         anyhow::bail!(

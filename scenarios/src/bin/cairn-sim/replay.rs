@@ -68,7 +68,11 @@ pub(crate) fn execute(a: Arguments) -> anyhow::Result<bool> {
     if report.violations.is_empty() {
         writeln!(out, "all invariants held")?;
         if file.checker.is_some() {
-            writeln!(out, "the plan's violation may appear in another world: try --world 1 to {}", WORLDS - 1)?;
+            writeln!(
+                out,
+                "the plan's violation may appear in another world: try --world 1 to {}",
+                WORLDS - 1
+            )?;
         }
     } else {
         writeln!(out, "shrink: cairn-sim shrink {which}\nexplain: cairn-sim explain {which}")?;

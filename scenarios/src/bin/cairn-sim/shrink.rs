@@ -122,7 +122,11 @@ fn mutants(a: &Arguments, limits: Limits) -> anyhow::Result<bool> {
                     shrunk.runs,
                     shrunk.fails_in,
                     shrunk.violation.checker,
-                    if shrunk.suspects.is_empty() { "" } else { "; some candidates also fail without the mutant" }
+                    if shrunk.suspects.is_empty() {
+                        ""
+                    } else {
+                        "; some candidates also fail without the mutant"
+                    }
                 )?;
                 all_steps.push(plan.steps());
                 shrunk.file.about = format!("shrunk from --seed {} --profile {}", catch.seed, catch.profile);
@@ -183,11 +187,7 @@ fn print(shrunk: &Shrunk, before: (usize, usize), path: &Path) -> anyhow::Result
     if !shrunk.suspects.is_empty() {
         let suspect = path.with_extension("suspect");
         keep_suspect(shrunk, &suspect)?;
-        writeln!(
-            out,
-            "      saved the first as {}: check whether it shows a real bug",
-            suspect.display()
-        )?;
+        writeln!(out, "      saved the first as {}: check whether it shows a real bug", suspect.display())?;
     }
     writeln!(out, "replay: cairn-sim replay --plan {}", path.display())?;
     Ok(())

@@ -88,7 +88,8 @@ fn watched(what: Sweep) -> Summary {
     let summary = sweep(what, |report| {
         if !report.violations.is_empty() {
             failing.fetch_add(1, Ordering::Relaxed);
-            let first = report.violations.first().map_or("an invariant", |violation| violation.checker.as_str());
+            let first =
+                report.violations.first().map_or("an invariant", |violation| violation.checker.as_str());
             // Without a terminal the progress bar discards lines, but a log should show failures while the
             // sweep is running.
             bar.suspend(|| drop(writeln!(std::io::stderr(), "seed {} violated {first}", report.seed)));
@@ -142,7 +143,11 @@ fn print_summary(s: &Summary, profile: Profile, marks: usize) -> anyhow::Result<
         s.peak_memory_mib,
         memory.join(", ")
     )?;
-    writeln!(out, "  operations       {} done, {} failed, {} with unknown outcome", s.done, s.failed, s.unknown)?;
+    writeln!(
+        out,
+        "  operations       {} done, {} failed, {} with unknown outcome",
+        s.done, s.failed, s.unknown
+    )?;
     writeln!(
         out,
         "  shared names     {} calls linearized, {} histories inconclusive",

@@ -216,9 +216,7 @@ impl Wanted {
         let is_coded = self.is_coded && class == StorageClass::Cold;
         let most = if is_coded { 1 } else { usize::from(replicas).min(cluster.server_count()) };
         if have < most || have > most && self.is_all {
-            return Err(format!(
-                "{path} must have {replicas} replicas, but its {chunk} has {have}"
-            ));
+            return Err(format!("{path} must have {replicas} replicas, but its {chunk} has {have}"));
         }
         let is = |server: &str, volume: u16, wanted| medium(cluster, server, volume) == wanted;
         let lags = |(server, volume): &&(String, u16)| {

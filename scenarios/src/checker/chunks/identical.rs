@@ -32,8 +32,10 @@ pub fn check(cluster: &Cluster, violations: &Violations) {
             if found != Some((sealed.length, sealed.crc)) {
                 violations.add(
                     NAME,
-                    format!("{server} volume {volume} considers {chunk} {version} sealed, but has {found:?} \
-            instead of {sealed:?}"),
+                    format!(
+                        "{server} volume {volume} considers {chunk} {version} sealed, but has {found:?} \
+            instead of {sealed:?}"
+                    ),
                 );
             }
         }

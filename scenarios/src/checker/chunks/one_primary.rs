@@ -22,8 +22,11 @@ struct Memory {
 impl Memory {
     fn on_grant(&mut self, grant: &Grant) -> Result<(), String> {
         let what = (grant.chunk, grant.version);
-        let primary =
-            grant.members.first().ok_or_else(|| format!("{} was granted without replicas", grant.chunk))?.server;
+        let primary = grant
+            .members
+            .first()
+            .ok_or_else(|| format!("{} was granted without replicas", grant.chunk))?
+            .server;
         let first = *self.granted.entry(what).or_insert(primary);
         if first == primary {
             return Ok(());

@@ -79,8 +79,7 @@ pub fn watch(cluster: &Cluster, violations: &Violations) {
         {
             let (ends, given) = (clocks.world.clock_shows(name, until).unwrap_or(now), server.lease);
             if ends > now.max(given) {
-                let text =
-                    format!("{name} assumes a lease until {ends}, but was granted one until {given}");
+                let text = format!("{name} assumes a lease until {ends}, but was granted one until {given}");
                 found.add(NAME, text);
             }
         }

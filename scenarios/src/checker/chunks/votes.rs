@@ -90,7 +90,10 @@ pub fn watch(cluster: &Cluster, violations: &Violations) {
         for (chunk, incarnation) in given {
             let durability = memory.grants.get(&chunk).map_or(Durability::Sync, |grant| grant.durability);
             if !(0..seen.volumes(name)).any(|v| incarnation.stands(durability, server.incarnation(v))) {
-                told.add(NAME, format!("{name} votes on {chunk} as {incarnation:?}, which is not its incarnation"));
+                told.add(
+                    NAME,
+                    format!("{name} votes on {chunk} as {incarnation:?}, which is not its incarnation"),
+                );
             }
         }
     });

@@ -64,8 +64,7 @@ async fn ask(client: &ClientHandle, entry: TrashId, violations: &Violations) {
     for entry in [Some(entry), None] {
         let (path, to) = (TREE.to_owned(), Some(RESTORED.to_owned()));
         if master(client, MasterRequest::Restore { entry, path, to }).await.is_ok() {
-            return violations
-                .add(NAME, format!("{TREE} could be restored while it was being freed"));
+            return violations.add(NAME, format!("{TREE} could be restored while it was being freed"));
         }
     }
 }

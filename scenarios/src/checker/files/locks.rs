@@ -203,7 +203,9 @@ impl Program {
         match still.first() {
             Some((other, ..)) if found.kind == LockKind::Free => {
                 let (host, other) = (&self.host, ledger.host(*other));
-                Err(format!("{host} was told that nothing conflicts with {wanted:?}, but a lock of {other} does"))
+                Err(format!(
+                    "{host} was told that nothing conflicts with {wanted:?}, but a lock of {other} does"
+                ))
             }
             _ if found.kind != LockKind::Free && !is_in_way(&found, wanted) => {
                 Err(format!("{} was told that {found:?} conflicts with {wanted:?}", self.host))

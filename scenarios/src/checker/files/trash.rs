@@ -76,7 +76,8 @@ pub async fn prepare(cluster: &Cluster, violations: &Violations) -> Option<Trash
     }
     let listed = listed(client, violations).await?;
     if !may_be_over() && listed != [DELETED] {
-        violations.add(NAME, format!("{DELETED} should be the only trash entry, but the entries are {listed:?}"));
+        violations
+            .add(NAME, format!("{DELETED} should be the only trash entry, but the entries are {listed:?}"));
     }
     Some(trashed)
 }

@@ -79,9 +79,7 @@ impl Decided {
             for (index, record) in log_after(&cluster.world, &name, seen).range(..=applied) {
                 let first = known.records.entry(*index).or_insert_with(|| record.clone());
                 if first != record {
-                    return Err(format!(
-                        "{name} applied a different record {index} than another master"
-                    ));
+                    return Err(format!("{name} applied a different record {index} than another master"));
                 }
             }
         }

@@ -71,8 +71,10 @@ pub fn watch(cluster: &Cluster, violations: &Violations) {
         {
             violations.add(
                 NAME,
-                format!("{from} answers {request} in term {term}, but another master was serving in term \
-            {asked} when it arrived"),
+                format!(
+                    "{from} answers {request} in term {term}, but another master was serving in term \
+            {asked} when it arrived"
+                ),
             );
         }
     });

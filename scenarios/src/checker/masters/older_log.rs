@@ -98,8 +98,6 @@ async fn serves_nobody(cluster: &Cluster) -> Result<(), String> {
     let change = MasterRequest::Mkdir { path: "/of-yesterday".to_owned(), parents: false, mode: 0o755 };
     match master(client, change).await {
         Err(ClientError::Master(MasterError::Outdated(_))) => Ok(()),
-        other => {
-            Err(format!("a master with an outdated directory did not reject a change: {other:?}"))
-        }
+        other => Err(format!("a master with an outdated directory did not reject a change: {other:?}")),
     }
 }

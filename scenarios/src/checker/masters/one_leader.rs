@@ -24,8 +24,10 @@ pub fn watch(cluster: &Cluster, violations: &Violations) {
         }
         let leader = leaders.entry(standing.term).or_insert_with(|| name.to_owned());
         if leader != name {
-            violations
-                .add(NAME, format!("{name} is the leader of term {}, but {leader} already was", standing.term));
+            violations.add(
+                NAME,
+                format!("{name} is the leader of term {}, but {leader} already was", standing.term),
+            );
         }
     });
 }

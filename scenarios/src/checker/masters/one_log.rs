@@ -66,10 +66,7 @@ pub async fn check(cluster: &Cluster, violations: &Violations) {
         if let Some((index, _)) =
             log.iter().find(|(index, record)| all.get(index).is_some_and(|known| known != *record))
         {
-            violations.add(
-                NAME,
-                format!("record {index} of {name} differs from that of the other masters"),
-            );
+            violations.add(NAME, format!("record {index} of {name} differs from that of the other masters"));
         }
         all.append(&mut log);
     }

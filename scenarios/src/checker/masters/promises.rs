@@ -61,7 +61,10 @@ pub fn watch(cluster: &Cluster, violations: &Violations) {
         // A master has no term before it has read its log. One that lost its disk starts over under a new
         // identity, and one with a rolled-back disk cannot know its later terms.
         if term > 0 && term < promised && !lost_disk(&seen, name) {
-            violations.add(NAME, format!("{name} is in term {term}, but voted or acknowledged records in term {promised}"));
+            violations.add(
+                NAME,
+                format!("{name} is in term {term}, but voted or acknowledged records in term {promised}"),
+            );
         }
     });
 }

@@ -85,7 +85,11 @@ fn check(
     let named = |power| if power { "lost power" } else { "crashed" };
     let what = match &again {
         Some(Again { power, unreadable: Some(path), .. }) => {
-            format!("{}, and then {} after a restart in which it cannot read {path},", named(first), named(*power))
+            format!(
+                "{}, and then {} after a restart in which it cannot read {path},",
+                named(first),
+                named(*power)
+            )
         }
         Some(again) => format!("{}, and then {} after the restart,", named(first), named(again.power)),
         None => named(first).to_owned(),
@@ -174,16 +178,17 @@ fn check(
         let unsynced = unsynced && !is_kept_there;
         if then.state == ReplicaState::Damaged && !is_told && !unsynced {
             let (chunk, volume) = (then.chunk, then.volume_index);
-            return complain(format!(
-                "would newly find {chunk} on volume {volume} corrupt: {alarms}"
-            ));
+            return complain(format!("would newly find {chunk} on volume {volume} corrupt: {alarms}"));
         }
         if then.state == ReplicaState::Sealed {
             let path = chunk_path(machine.cluster(), then.chunk);
             let settled = now.is_some_and(|now| now.state == then.state && now.version == then.version)
                 && !back.was_at_risk(then.volume_index, &path);
             if !settled && !has(&back, &then, &path) {
-                return complain(format!("would claim {} {}, but has different bytes", then.chunk, then.version));
+                return complain(format!(
+                    "would claim {} {}, but has different bytes",
+                    then.chunk, then.version
+                ));
             }
         }
     }

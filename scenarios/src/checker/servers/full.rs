@@ -123,9 +123,7 @@ async fn put_soon(cluster: &Cluster, number: u32) -> Result<(), String> {
     while let Err(refusal) = put(cluster, number).await {
         if cluster.world.now() > until {
             let taken = taken(cluster).join(", ");
-            return Err(format!(
-                "no space a minute after files were purged: {refusal}; disks have {taken}"
-            ));
+            return Err(format!("no space a minute after files were purged: {refusal}; disks have {taken}"));
         }
         // Small files may share chunks, which the leader compacts automatically in a real cluster.
         let _ = clean(&cluster.clients[0], DEAD_PERCENT, u64::MAX, false).await;

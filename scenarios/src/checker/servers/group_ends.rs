@@ -46,9 +46,7 @@ pub fn watch(cluster: &Cluster, violations: &Violations) {
         if !is_excused {
             violations.add(
                 NAME,
-                format!(
-                    "{node} writes that {path} is durable up to byte {says}, but it is up to {synced}"
-                ),
+                format!("{node} writes that {path} is durable up to byte {says}, but it is up to {synced}"),
             );
         }
     });

@@ -125,9 +125,7 @@ pub fn watch(cluster: &Cluster, violations: &Violations) {
             {
                 violations.add(
                     NAME,
-                    format!(
-                        "{node} moves acknowledged {chunk} to be purged, without an order to drop it"
-                    ),
+                    format!("{node} moves acknowledged {chunk} to be purged, without an order to drop it"),
                 );
             }
         }

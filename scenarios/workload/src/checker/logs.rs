@@ -146,7 +146,9 @@ impl Ledger {
             for (offset, record) in &log.placed {
                 if places.get(record) != Some(offset) {
                     let (record, place) = (record.brief(), places.get(record));
-                    return Err(format!("{path}: {record} was acknowledged at {offset}, but is at {place:?}"));
+                    return Err(format!(
+                        "{path}: {record} was acknowledged at {offset}, but is at {place:?}"
+                    ));
                 }
             }
             let mut sent: BTreeSet<Content> = BTreeSet::new();
@@ -269,7 +271,9 @@ mod tests {
             ledger.learn(&taken, &Outcome::AppendedAlone(30, vec![Some(30), Some(70)]), least).unwrap();
             ledger.judge(PATH, &file(records))
         };
-        assert!(judge(&[(1, 10), (2, 20), (4, 10), (3, 30), (5, 10)]).unwrap_err().contains("exclusive access"));
+        assert!(
+            judge(&[(1, 10), (2, 20), (4, 10), (3, 30), (5, 10)]).unwrap_err().contains("exclusive access")
+        );
     }
 
     #[test]

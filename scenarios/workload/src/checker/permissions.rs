@@ -392,12 +392,24 @@ mod tests {
         assert!(!case(Attempt::Delete, (keeper, 0o1703), (keeper, 0o777)), "sticky");
         assert!(case(Attempt::Delete, (keeper, 0o1703), (STRANGER, 0)), "sticky, but their own");
         assert!(case(Attempt::DeleteTree, (keeper, 0o703), (keeper, 0o703)), "all in it can be deleted");
-        assert!(!case(Attempt::DeleteTree, (STRANGER, 0o700), (keeper, 0o755)), "the subdirectory is not writable");
-        assert!(!case(Attempt::DeleteTree, (STRANGER, 0o700), (keeper, 0o1777)), "the subdirectory is sticky");
-        assert!(!case(Attempt::MoveOver, (keeper, 0o1703), (keeper, 0o777)), "the sticky bit protects the replaced file");
+        assert!(
+            !case(Attempt::DeleteTree, (STRANGER, 0o700), (keeper, 0o755)),
+            "the subdirectory is not writable"
+        );
+        assert!(
+            !case(Attempt::DeleteTree, (STRANGER, 0o700), (keeper, 0o1777)),
+            "the subdirectory is sticky"
+        );
+        assert!(
+            !case(Attempt::MoveOver, (keeper, 0o1703), (keeper, 0o777)),
+            "the sticky bit protects the replaced file"
+        );
         assert!(!case(Attempt::Create, (keeper, 0o702), (keeper, 0)), "writing needs search");
         assert!(case(Attempt::Chmod, (keeper, 0o701), (STRANGER, 0)));
-        assert!(!case(Attempt::Note, (keeper, 0o755), (keeper, 0o644)), "read permission does not allow setting metadata");
+        assert!(
+            !case(Attempt::Note, (keeper, 0o755), (keeper, 0o644)),
+            "read permission does not allow setting metadata"
+        );
         assert!(case(Attempt::Note, (keeper, 0o755), (keeper, 0o606)));
         assert!(!case(Attempt::GiveAway, (STRANGER, 0o777), (STRANGER, 0o777)), "root only");
     }

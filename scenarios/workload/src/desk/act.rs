@@ -229,7 +229,9 @@ impl Editor {
         }
         match same == *status {
             true => Ok(()),
-            false => broken(&status.path, format!("stat by id returned {same:?}, but stat by path {status:?}")),
+            false => {
+                broken(&status.path, format!("stat by id returned {same:?}, but stat by path {status:?}"))
+            }
         }
     }
 
@@ -261,9 +263,8 @@ impl Editor {
                 contents.done();
                 let ends = contents.known().unwrap_or_default().len() as u64;
                 if (offset, length) != (begins, ends) {
-                    let text = format!(
-                        "an edit at {begins} was reported at {offset} with a new length of {length}"
-                    );
+                    let text =
+                        format!("an edit at {begins} was reported at {offset} with a new length of {length}");
                     return broken(&path, format!("{text}, not {ends}"));
                 }
                 Outcome::Done

@@ -149,7 +149,11 @@ async fn compare_xattrs(
         .iter()
         .map(|xattr| (xattr.name.as_str(), &xattr.value[..]))
         .eq(expected.iter().map(|(name, value)| (name.as_str(), value.as_bytes())));
-    if is_same { Ok(()) } else { broken(path, format!("found extended attributes {found:?}, expected {expected:?}")) }
+    if is_same {
+        Ok(())
+    } else {
+        broken(path, format!("found extended attributes {found:?}, expected {expected:?}"))
+    }
 }
 
 /// Reads and checks a file, or the target of a symbolic link.

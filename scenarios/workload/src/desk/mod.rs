@@ -47,10 +47,7 @@ pub enum Deed {
         replace: bool,
     },
     /// Creates a directory, an empty file or a symbolic link.
-    Make {
-        path: String,
-        what: Blank,
-    },
+    Make { path: String, what: Blank },
     /// Creates a hard link.
     Link {
         file: String,
@@ -98,14 +95,9 @@ pub enum Deed {
         replace: bool,
     },
     /// Restores what was most recently deleted from a path.
-    Restore {
-        path: String,
-    },
+    Restore { path: String },
     /// Changes permission bits.
-    Mode {
-        path: String,
-        mode: u16,
-    },
+    Mode { path: String, mode: u16 },
     /// Sets or removes an extended attribute.
     Xattr {
         path: String,
@@ -116,21 +108,11 @@ pub enum Deed {
         exists: Option<bool>,
     },
     /// Creates a snapshot.
-    Snapshot {
-        directory: String,
-        name: String,
-    },
+    Snapshot { directory: String, name: String },
     /// Deletes one snapshot, which must not affect the others.
-    DropSnapshot {
-        directory: String,
-        name: String,
-    },
+    DropSnapshot { directory: String, name: String },
     /// Renames a snapshot.
-    RenameSnapshot {
-        directory: String,
-        name: String,
-        to: String,
-    },
+    RenameSnapshot { directory: String, name: String, to: String },
     /// Restores a directory from a snapshot.
     RestoreSnapshot {
         directory: String,
@@ -176,26 +158,15 @@ pub enum Blank {
 #[serde(rename_all = "kebab-case", deny_unknown_fields)]
 pub enum Stroke {
     /// Writes within the file or at its end.
-    Write {
-        at: u32,
-        content: Content,
-    },
+    Write { at: u32, content: Content },
     /// Writes beyond the end. This and all later modifications must be rejected.
-    Beyond {
-        content: Content,
-    },
+    Beyond { content: Content },
     /// Appends bytes.
-    Append {
-        content: Content,
-    },
+    Append { content: Content },
     /// Extends the file by `by` zeros.
-    Grow {
-        by: u32,
-    },
+    Grow { by: u32 },
     /// Truncates the file to `to` bytes.
-    Cut {
-        to: u32,
-    },
+    Cut { to: u32 },
 }
 
 impl Deed {

@@ -258,7 +258,8 @@ impl State {
                 let mut bytes = Vec::new();
                 for source in sources {
                     let (state, path) = self.find(source).ok_or("a source does not exist")?;
-                    let contents = state.node(&path).and_then(Node::contents).ok_or("a source is not a file")?;
+                    let contents =
+                        state.node(&path).and_then(Node::contents).ok_or("a source is not a file")?;
                     bytes.extend_from_slice(contents.known().unwrap_or_default());
                 }
                 self.put(to, Node::file(bytes), *replace)

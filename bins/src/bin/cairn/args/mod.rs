@@ -146,7 +146,7 @@ pub(crate) enum Command {
     Du(DuArgs),
     /// Show capacity and space usage.
     Df(DfArgs),
-    /// Give back space in chunks that small and changed files share, now.
+    /// Run compaction now, to reclaim dead space in chunks.
     #[command(name = "compact", visible_alias = "clean")]
     Clean(CleanArgs),
     /// Show the health of the cluster: servers, chunks, repairs and the operation log.
@@ -234,7 +234,7 @@ fn remote_target(text: &str) -> Result<String, Infallible> {
     Ok(path.unwrap_or(text).to_owned())
 }
 
-/// A path without slashes at its end: the master takes a path in one spelling only.
+/// Parses a cluster path and strips trailing slashes, because the master accepts only canonical paths.
 pub(crate) fn remote_path(text: &str) -> Result<String, Infallible> {
     remote_target(text).map(|path| without_slash(&path).to_owned())
 }

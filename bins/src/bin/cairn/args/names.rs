@@ -121,10 +121,8 @@ pub(crate) enum KindArg {
 }
 
 #[derive(Debug, Args)]
-#[command(
-    after_help = "Entries must match all conditions. Options also work with one dash: \
-            find /logs -name '*.gz' -size +1GiB -mtime +30"
-)]
+#[command(after_help = "Entries must match all conditions. Options also work with one dash: \
+            find /logs -name '*.gz' -size +1GiB -mtime +30")]
 pub(crate) struct FindArgs {
     #[command(flatten)]
     pub(crate) paths: PathsOrRoot,

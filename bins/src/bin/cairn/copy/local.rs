@@ -40,9 +40,7 @@ impl Landing {
         let refuse = |what| Exit::Refused.because(format!("{}: {what}", shown(local)));
         let replaced = match std::fs::symlink_metadata(local) {
             Err(_) => None,
-            Ok(_) => {
-                Some(std::fs::metadata(local).map_err(|_| refuse("is a dangling symbolic link"))?)
-            }
+            Ok(_) => Some(std::fs::metadata(local).map_err(|_| refuse("is a dangling symbolic link"))?),
         };
         if replaced.as_ref().is_some_and(Metadata::is_dir) {
             return Err(refuse("is a directory; cannot replace it with a file"));
@@ -74,9 +72,9 @@ impl Landing {
         }
         match self.temporary.persist_noclobber(&self.place) {
             Ok(()) => Ok(()),
-            Err(error) if error.error.kind() == ErrorKind::AlreadyExists => {
-                Err(Exit::Refused.because(format!("{}: was created by another process during the download", shown(&self.place))))
-            }
+            Err(error) if error.error.kind() == ErrorKind::AlreadyExists => Err(Exit::Refused.because(
+                format!("{}: was created by another process during the download", shown(&self.place)),
+            )),
             // Not every file system supports a rename that refuses to overwrite.
             Err(error) => error.path.persist(&self.place).map_err(|error| error.error).with_context(context),
         }

@@ -90,7 +90,10 @@ async fn source(copier: &Copier<'_>, args: &PutArgs, source: &str, into: bool) -
     }
     if !metadata.is_dir() {
         if args.target.ends_with('/') && !into {
-            return Err(usage(format!("{}: is not a directory, but the target {target}/ ends with a slash", shown(local))));
+            return Err(usage(format!(
+                "{}: is not a directory, but the target {target}/ ends with a slash",
+                shown(local)
+            )));
         }
         copier.progress.expect(metadata.len());
         let _place = copier.places.acquire_many(places(metadata.len())).await?;

@@ -144,8 +144,10 @@ impl Claims {
                 Ok(false)
             }
             Some(first) if !directory => {
-                let text =
-                    format!("{shown}: not copied to {target}, where this command has already put {}", escaped(first));
+                let text = format!(
+                    "{shown}: not copied to {target}, where this command has already put {}",
+                    escaped(first)
+                );
                 Err(Exit::Refused.because(text))
             }
             _ => {

@@ -18,7 +18,7 @@ use rustix::fs::OFlags;
 use tokio::fs::File;
 use tokio::io::{AsyncReadExt, AsyncSeekExt};
 
-/// Bytes read at once.
+/// Read size, in bytes.
 const PIECE: u64 = 1024 * 1024;
 /// How many times to retry the first read of a file that keeps changing.
 const ATTEMPTS: u32 = 10;

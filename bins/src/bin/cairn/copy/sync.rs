@@ -254,8 +254,11 @@ impl Sync<'_> {
                     // since.
                     if !self.spared.borrow().contains_key(&path) {
                         let what = if old.directory { "a directory" } else { "not a directory" };
-                        let hint =
-                            if self.args.delete { "it contains entries that are not deleted" } else { "--delete replaces it" };
+                        let hint = if self.args.delete {
+                            "it contains entries that are not deleted"
+                        } else {
+                            "--delete replaces it"
+                        };
                         let text = format!("{}: is {what} in the target; {hint}", self.to.at(&path).show());
                         self.copier.count(Err(Exit::Refused.because(text)))?;
                         continue;

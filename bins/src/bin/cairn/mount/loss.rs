@@ -29,10 +29,8 @@ pub(crate) fn acknowledge(out: Output, at: &Path) -> Result<()> {
         return Err(usage(format!("{} has no cluster mounted", at.display())));
     }
     let loss = describe(&at).map_err(|error| match error {
-        Errno::PERM | Errno::ACCESS => Exit::Refused.because(format!(
-            "{}: only root or the mounting user can acknowledge a loss",
-            at.display()
-        )),
+        Errno::PERM | Errno::ACCESS => Exit::Refused
+            .because(format!("{}: only root or the mounting user can acknowledge a loss", at.display())),
         error => Exit::Failed.because(format!("{}: {error}", at.display())),
     })?;
     let text = match &loss {

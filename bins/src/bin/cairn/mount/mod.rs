@@ -65,7 +65,7 @@ pub(crate) fn in_background(out: Output, args: &MountArgs) -> Result<()> {
     std::process::exit(code.unwrap_or(Exit::Failed as i32));
 }
 
-/// Mounts, and serves until it is unmounted or the process is told to end.
+/// Mounts the cluster, and serves it until it is unmounted or a signal arrives.
 pub(crate) async fn mount(cluster: &Cluster, masters: &[String], out: Output, args: MountArgs) -> Result<()> {
     let at = place(&args.at)?;
     let options = options::parse(&args, masters, &at)?;
@@ -120,13 +120,13 @@ pub(crate) async fn mount(cluster: &Cluster, masters: &[String], out: Output, ar
     ended.map_err(|why| Exit::Failed.because(format!("{}: {why}", at.display())))
 }
 
-/// Whether this very mount is there already.
+/// Returns whether a live mount of the same source is already at `at`.
 fn is_served(at: &Path, source: &str) -> Result<bool> {
     let is_there = table::at(at)?.is_some_and(|entry| entry.source == source);
     Ok(is_there && std::fs::metadata(at).is_ok())
 }
 
-/// Where the mount in the background writes what it has to say.
+/// Opens the log file of a background mount.
 fn log_of(args: &MountArgs, options: &MountOptions, at: &Path) -> Result<File> {
     if args.log.is_none()
         && options.mode == cairn_mount::CommitMode::WriteBack

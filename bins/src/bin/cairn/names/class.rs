@@ -21,28 +21,28 @@ use crate::operate::cold;
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum ClassCommand {
-    /// Say how files, and directories with all that is below them, are kept. Data moves in the background.
+    /// Set the storage class of files, or of directories and their contents. Data moves in the background.
     Set {
-        /// What the replicas are on.
+        /// The storage class to set.
         #[arg(value_enum)]
         class: ClassArg,
-        /// How many there are [default: the cluster's, and 2 of `scratch`].
+        /// Number of replicas [default: the cluster's setting, or 2 for `scratch`].
         #[arg(long, value_name = "N", value_parser = clap::value_parser!(u8).range(1..=MAX_REPLICAS))]
         replicas: Option<u8>,
-        /// Code each chunk once it is so old, such as `30d`; with `cold` or `standard`.
+        /// Erasure-code each chunk once it reaches this age, such as `30d`. Only with `cold` or `standard`.
         #[arg(long, value_name = "TIME", value_parser = age)]
         cold_after: Option<u64>,
-        /// Wait until these files are kept so.
+        /// Wait until the data is stored according to the class.
         #[arg(long)]
         wait: bool,
         #[command(flatten)]
         paths: Paths,
     },
-    /// Show how files and directories are kept, and where that was said.
+    /// Show the storage class of files and directories, and where it was set.
     Show(Paths),
-    /// Have files and directories be kept as what is above them.
+    /// Remove the storage class, so that paths inherit it from their parent directory.
     Unset(Paths),
-    /// List the classes, and what has one.
+    /// List the storage classes, and the paths on which one is set.
     List,
 }
 
@@ -51,17 +51,17 @@ const MAX_REPLICAS: i64 = cairn_core::config::MAX_REPLICATION as i64;
 /// A storage class.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 pub(crate) enum ClassArg {
-    /// On disks, whichever.
+    /// Replicated on any disks.
     Standard,
-    /// On SSDs, as far as there is room.
+    /// Replicated on SSDs, while they have space.
     Hot,
-    /// In memory alone: gone when all machines that have it lose their power.
+    /// In memory only: lost if all machines that hold a replica lose power.
     Scratch,
-    /// One replica and parity, at about half the space; from five chunkservers on.
+    /// Erasure-coded, using about half the space. Requires at least five chunkservers.
     Cold,
 }
 
-/// In milliseconds. Who writes a number alone may well mean days.
+/// Parses an age into milliseconds. A non-zero number needs a unit, because the user may well mean days.
 fn age(text: &str) -> Result<u64, String> {
     let has_unit = text.contains(char::is_alphabetic);
     let age = runtime_real::config::milliseconds(text).ok().filter(|ms| has_unit || *ms == 0);
@@ -94,8 +94,7 @@ pub(crate) async fn class(
                 (class, None) => class,
                 (StorageClass::Standard | StorageClass::Cold, Some(_)) => StorageClass::Cold,
                 (class, Some(_)) => {
-                    let text =
-                        format!("--cold-after requires `cold` or `standard`, not `{}`", class.name());
+                    let text = format!("--cold-after requires `cold` or `standard`, not `{}`", class.name());
                     return Err(usage(text));
                 }
             };
@@ -351,8 +350,9 @@ impl Scratch<'_> {
                 last = (page.in_memory, Instant::now());
             }
             if page.in_memory > 0 && last.1.elapsed() >= patience {
-                return Err(Exit::Unavailable
-                    .because("it is still only in memory; run `cairn status` to see why it is not being copied"));
+                return Err(Exit::Unavailable.because(
+                    "it is still only in memory; run `cairn status` to see why it is not being copied",
+                ));
             }
             Ok(page.in_memory == 0)
         };

@@ -35,8 +35,9 @@ impl<T: FromStr> FromStr for Compared<T> {
             Some(("-", number)) => (Some(Less), number),
             _ => (None, text),
         };
-        let than =
-            number.parse().map_err(|_| format!("{text:?} is not a valid amount; use a form such as 10, +10 or -10"))?;
+        let than = number
+            .parse()
+            .map_err(|_| format!("{text:?} is not a valid amount; use a form such as 10, +10 or -10"))?;
         Ok(Compared { order, than })
     }
 }

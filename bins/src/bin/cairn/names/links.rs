@@ -142,8 +142,9 @@ impl Resolver<'_> {
         }
         let own = common_suffix(there, directory);
         if self.expands && there.rsplit('/').skip(own).any(pattern::is_pattern) {
-            let text =
-                format!("{directory} resolves to {there}, which would be treated as a pattern; use --literal");
+            let text = format!(
+                "{directory} resolves to {there}, which would be treated as a pattern; use --literal"
+            );
             return Err(usage(text));
         }
         Ok(join(there, name))

@@ -18,71 +18,72 @@ use crate::copy::results::each;
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum SnapshotCommand {
-    /// Keep how a directory is now: it can be read at `.snapshot/NAME` in it.
+    /// Create a snapshot of a directory, readable at `.snapshot/NAME` inside it.
     Create {
         /// A directory in Cairn.
         #[arg(value_parser = remote_path, add = remote_completer())]
         path: String,
-        /// What the snapshot is called [default: the time].
+        /// Name of the snapshot [default: the current time].
         name: Option<String>,
     },
-    /// List snapshots, the oldest first.
+    /// List snapshots, oldest first.
     List {
-        /// A directory in Cairn [default: all that have any].
+        /// A directory in Cairn [default: all directories with snapshots].
         #[arg(value_parser = remote_path, add = remote_completer())]
         path: Option<String>,
     },
-    /// Delete snapshots. They can't be restored.
+    /// Delete snapshots permanently.
     Delete {
         /// A directory in Cairn.
         #[arg(value_parser = remote_path, add = remote_completer())]
         path: String,
         #[arg(required = true)]
         names: Vec<String>,
-        /// Delete nothing, but say what that would give back.
+        /// Estimate how much space would be freed, without deleting anything.
         #[arg(short = 'n', long)]
         dry_run: bool,
     },
-    /// Make a directory what it was, in one step. What it is now becomes a snapshot, too.
+    /// Atomically roll a directory back to a snapshot. Its current state is saved as another snapshot.
     Restore {
         /// A directory in Cairn.
         #[arg(value_parser = remote_path, add = remote_completer())]
         path: String,
-        /// The snapshot.
+        /// Snapshot to restore.
         name: String,
-        /// What the snapshot of how it is now is called [default: before-restore- and the time].
+        /// Name for the snapshot of the current state [default: before-restore- and the time].
         #[arg(long, value_name = "NAME")]
         keep_as: Option<String>,
     },
-    /// Give a snapshot another name. One that was made by itself stays from then on.
+    /// Rename a snapshot. A renamed scheduled snapshot no longer expires.
     Rename {
         /// A directory in Cairn.
         #[arg(value_parser = remote_path, add = remote_completer())]
         path: String,
-        /// Its name,
+        /// Current name.
         from: String,
-        /// and the new one.
+        /// New name.
         to: String,
     },
-    /// Show what was made, changed, moved and deleted since a snapshot.
+    /// Show what was created, modified, moved and deleted since a snapshot.
     Diff {
         /// A directory in Cairn.
         #[arg(value_parser = remote_path, add = remote_completer())]
         path: String,
         /// The older snapshot.
         from: String,
-        /// The newer one [default: how it is now].
+        /// The newer snapshot [default: the current state].
         to: Option<String>,
     },
-    /// Have snapshots made by themselves, and the oldest of those deleted. Without numbers: make no more.
+    /// Set a retention schedule that creates and expires snapshots automatically. Without counts, stop
+    /// creating them.
     Keep {
         /// A directory in Cairn.
         #[arg(value_parser = remote_path, add = remote_completer())]
         path: String,
-        /// How many hours there is one of.
+        /// Number of hourly snapshots to keep.
         #[arg(long, value_name = "N", default_value_t = 0)]
         hourly: u8,
-        /// The same for days,
+        /// Number of daily snapshots to keep.
         #[arg(long, value_name = "N", default_value_t = 0)]
         daily: u8,
         /// and weeks.

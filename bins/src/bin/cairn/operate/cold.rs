@@ -59,8 +59,10 @@ pub(super) fn lines(status: &ClusterStatus) -> String {
         groups(cold.groups),
         cold.hurt,
         cold.making,
-        cold.code
-            .map_or_else(|| format!("no new stripes: {}", cold.why_not), |code| format!("new stripes are {code}")),
+        cold.code.map_or_else(
+            || format!("no new stripes: {}", cold.why_not),
+            |code| format!("new stripes are {code}")
+        ),
     );
     if let Some(existing) = tolerance::of_stripes(cold) {
         text.push_str(&format!("\n              erasure-coded data {existing}"));

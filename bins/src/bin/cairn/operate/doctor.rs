@@ -94,19 +94,14 @@ impl Doctor {
                 return Ok(None);
             }
             Err(error) => {
-                let remedy =
-                    "mount its disk, or create the directory and make the daemon's user its owner";
+                let remedy = "mount its disk, or create the directory and make the daemon's user its owner";
                 self.problem(about, format!("{shown}: {error}"), remedy)?;
                 return Ok(None);
             }
         };
         let (space, kind) = (statvfs(path)?, statfs(path)?.f_type as i64);
         if space.f_flag.contains(StatVfsMountFlags::RDONLY) {
-            self.problem(
-                about,
-                format!("{shown} is mounted read-only"),
-                "check `dmesg` for disk errors",
-            )?;
+            self.problem(about, format!("{shown} is mounted read-only"), "check `dmesg` for disk errors")?;
         }
         if let Some((_, what)) = UNFIT.iter().find(|(magic, _)| *magic == kind) {
             self.problem(about, format!("{shown} is on {what}"), "use a directory on a local disk")?;

@@ -126,7 +126,10 @@ fn status_text(status: &ClusterStatus) -> String {
             .snapshot_trouble_since
             .map(|at| format!(" since {}", output::time(at)))
             .unwrap_or_default();
-        text.push_str(&format!("\nsnapshots     a scheduled snapshot is failing{since}: {}", escaped(trouble)));
+        text.push_str(&format!(
+            "\nsnapshots     a scheduled snapshot is failing{since}: {}",
+            escaped(trouble)
+        ));
     }
     if status.few_racks > 0 {
         let moves = if status.move_rate > 0 {
@@ -263,10 +266,18 @@ pub(crate) async fn df(cluster: &Cluster, out: Output, args: DfArgs) -> Result<(
         ("files", status.file_bytes, String::new()),
         ("trash", status.trash_bytes, until),
         ("uploads", status.upload_bytes, String::new()),
-        ("shared", status.shared_bytes, "of the above, stored only once because copies share data".to_owned()),
+        (
+            "shared",
+            status.shared_bytes,
+            "of the above, stored only once because copies share data".to_owned(),
+        ),
         ("dead", status.dead_bytes, "unused bytes in shared chunks; `cairn compact` frees them".to_owned()),
         ("snapshots", status.snapshot_bytes, most_freed(cluster, &status).await?),
-        ("saved", cold.saved_bytes, "of the above, not stored because erasure-coded chunks have one replica".to_owned()),
+        (
+            "saved",
+            cold.saved_bytes,
+            "of the above, not stored because erasure-coded chunks have one replica".to_owned(),
+        ),
         ("parity", cold.parity_bytes, format!("for {} of erasure-coded chunks", size(cold.coded_bytes))),
         ("dead shards", cold.dead_bytes, "deleted, but retained until their stripes are replaced".to_owned()),
         ("quarantine", quarantine, "dropped replicas, retained temporarily".to_owned()),
@@ -356,7 +367,8 @@ pub(crate) async fn clean(cluster: &Cluster, out: Output, args: CleanArgs) -> Re
         Err(ClientError::Master(MasterError::Protocol(_))) => Cleaned::default(),
         Err(ClientError::Master(MasterError::PermissionDenied { .. })) if is_closed => {
             cluster.master(MasterRequest::AskCleaning).await?;
-            let text = format!("The master is compacting in the background; {} are dead now.", output::size(before));
+            let text =
+                format!("The master is compacting in the background; {} are dead now.", output::size(before));
             return out.result(
                 &text,
                 &json!({ "parts": 0, "bytes": 0, "left": 0, "dead_bytes": before, "asked": true }),
@@ -366,7 +378,10 @@ pub(crate) async fn clean(cluster: &Cluster, out: Output, args: CleanArgs) -> Re
     };
     let cleaned = cluster.clean(args.dead, u64::MAX, args.keep).await?;
     let mut text = match cleaned.parts {
-        0 => format!("Nothing to compact: {} are dead, but no chunk reaches the threshold.", output::size(before)),
+        0 => format!(
+            "Nothing to compact: {} are dead, but no chunk reaches the threshold.",
+            output::size(before)
+        ),
         parts => format!(
             "Moved {parts} extents ({}). The dead space around them is freed {}.",
             output::size(cleaned.bytes),
@@ -375,10 +390,7 @@ pub(crate) async fn clean(cluster: &Cluster, out: Output, args: CleanArgs) -> Re
     };
     if gathered.parts > 0 {
         let size = output::size(gathered.bytes);
-        text.push_str(&format!(
-            " Defragmented {} small extents ({size}).",
-            gathered.parts
-        ));
+        text.push_str(&format!(" Defragmented {} small extents ({size}).", gathered.parts));
     }
     let Cleaned { parts, bytes, left } = cleaned;
     let value = json!({

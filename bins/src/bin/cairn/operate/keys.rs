@@ -47,10 +47,7 @@ pub(crate) async fn keys(cluster: &Cluster, out: Output, command: S3KeyCommand) 
         }
         S3KeyCommand::Revoke { key, root } => {
             Keys::new(cluster.clone(), &root.root).revoke(&key).await?;
-            out.result(
-                &format!("Revoked access key {key}."),
-                &json!({ "access_key": key, "revoked": true }),
-            )
+            out.result(&format!("Revoked access key {key}."), &json!({ "access_key": key, "revoked": true }))
         }
     }
 }

@@ -15,17 +15,17 @@ use crate::operate::health;
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum MastersCommand {
-    /// List them: who leads, and how far behind the others are.
+    /// List the masters, showing the leader and the lag of each follower.
     List,
-    /// Take a master in that was started with a blank directory, and wait until it has everything.
+    /// Add a master that was started on an empty directory, and wait until it has caught up.
     Add {
-        /// Where the other masters reach it, `host:port`.
+        /// Address at which the other masters reach it, as `host:port`.
         address: String,
-        /// It gets a copy and no vote. Adding it again without this gives it one.
+        /// Add it as a non-voting learner. Add it again without this option to make it a voter.
         #[arg(long)]
         copy_only: bool,
     },
-    /// Take a master out. Its process ends.
+    /// Remove a master. Its process exits.
     Remove {
         /// Its address, as `cairn admin masters` lists it.
         address: String,
@@ -62,7 +62,11 @@ pub(crate) async fn masters(
                 );
                 return Err(Exit::Unavailable.because(text));
             }
-            let what = if copy_only { "has caught up and is a non-voting learner" } else { "has caught up and is a voter" };
+            let what = if copy_only {
+                "has caught up and is a non-voting learner"
+            } else {
+                "has caught up and is a voter"
+            };
             out.result(&format!("{address} {what}."), &json!({ "address": address, "votes": !copy_only }))
         }
         MastersCommand::Remove { address } => {

@@ -97,13 +97,12 @@ pub(crate) async fn invite(
     args: InviteArgs,
 ) -> Result<()> {
     let Some(identity) = membership::identity(options).map_err(usage)? else {
-        let text = "cannot invite to an insecure cluster; run `cairn-master secure` on the master's machine first";
+        let text =
+            "cannot invite to an insecure cluster; run `cairn-master secure` on the master's machine first";
         return Err(Exit::Refused.because(text));
     };
     if args.whom == "nobody" {
-        return Err(usage(
-            "\"nobody\" is reserved for anonymous S3 requests; choose another name",
-        ));
+        return Err(usage("\"nobody\" is reserved for anonymous S3 requests; choose another name"));
     }
     let (role, command) = match args.whom.as_str() {
         "servers" => (Role::Server, "cairn-chunkserver --join"),

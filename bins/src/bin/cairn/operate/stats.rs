@@ -242,7 +242,7 @@ impl Drop for Screen {
     fn drop(&mut self) {
         if !self.text.is_empty() {
             let text = cairn_common::text::escaped_lines(&self.text);
-            // The command ends in any case.
+            // Ignore errors: the command is exiting.
             let _ = self.written(&format!("\x1b[?7h\x1b[?25h\x1b[?1049l{text}\n"));
         }
     }
@@ -275,7 +275,9 @@ mod tests {
         let text = text(&state);
         let lines: Vec<&str> = text.lines().collect();
         assert_eq!(lines[0], "7  fully replicated");
-        assert!(lines[1].ends_with("; 2 files, 3 chunks, 0 under-replicated, 0 repairs running; 1.0 KiB of 4.0 KiB free"));
+        assert!(lines[1].ends_with(
+            "; 2 files, 3 chunks, 0 under-replicated, 0 repairs running; 1.0 KiB of 4.0 KiB free"
+        ));
         insta::assert_snapshot!(lines[3..].join("\n"));
     }
 }

@@ -8,7 +8,7 @@ use cairn_core::master::{code_for, fits_racks};
 use cairn_core::message::{ClusterStatus, ColdStatus, FaultTolerance, Medium, ServerStatus};
 use runtime_real::status::counted;
 
-/// `survives the loss of any 2 chunkservers, or of 1 rack`.
+/// Formats a fault tolerance, such as `survives the loss of any 2 chunkservers, or of 1 rack`.
 pub(super) fn survives(FaultTolerance { servers, racks }: FaultTolerance) -> String {
     match (servers, racks) {
         (0, _) => "does not survive the loss of another chunkserver".to_owned(),

@@ -40,8 +40,9 @@ pub(crate) async fn why(cluster: &Cluster, out: Output, what: &str, in_bytes: bo
 /// Returns the chunk that `what` names, or the chunks of the file at that path.
 async fn chunks(cluster: &Cluster, what: &str) -> Result<Vec<ChunkId>> {
     if let Some(number) = what.strip_prefix("chunk-") {
-        let number =
-            number.parse().map_err(|_| usage(format!("{} is not a chunk ID such as chunk-7", escaped(what))))?;
+        let number = number
+            .parse()
+            .map_err(|_| usage(format!("{} is not a chunk ID such as chunk-7", escaped(what))))?;
         return Ok(vec![ChunkId(number)]);
     }
     let status = cluster.stat(what).await?;
@@ -60,9 +61,7 @@ fn text(chunk: ChunkId, users: &ChunkUsers, in_bytes: bool) -> String {
     }
     if let Some(group) = group.as_deref().filter(|_| *count == 0) {
         let what = match group.place < group.code.data {
-            true => {
-                "that no file uses; retained for the other shards of its stripe until that is replaced"
-            }
+            true => "that no file uses; retained for the other shards of its stripe until that is replaced",
             false => "of parity for a stripe of cold chunks",
         };
         return format!("{chunk}: {} {what} ({})", size(*length), cold::group_text(group));

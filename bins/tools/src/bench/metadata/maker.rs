@@ -242,7 +242,9 @@ impl Maker {
                 next += 1;
             }
             let edit = Change::Edit { identity: identity.clone(), pack, edits, undelete_ms: 0 };
-            let MasterReply::Edited { edits } = self.apply(edit)? else { bail!("the catalog did not create the files") };
+            let MasterReply::Edited { edits } = self.apply(edit)? else {
+                bail!("the catalog did not create the files")
+            };
             ensure!(
                 edits.iter().all(|edit| matches!(edit, Edited::Made(_))),
                 "a file was rejected: {edits:?}"

@@ -92,7 +92,12 @@ pub(crate) async fn measure(out: Output, dir: &Path, stock: Stock) -> Result<()>
     let maker = identity.clone();
     let (rate, names) = tokio::task::spawn_blocking(move || make(&into, &maker, stock)).await??;
     let changes = if packed { "a thousand per change" } else { "four changes per file" };
-    report.say("files_per_second", rate, 0, &format!("files/s created ({changes}, without log or network)"))?;
+    report.say(
+        "files_per_second",
+        rate,
+        0,
+        &format!("files/s created ({changes}, without log or network)"),
+    )?;
 
     let started = Instant::now();
     master.start().await?;
@@ -114,8 +119,7 @@ pub(crate) async fn measure(out: Output, dir: &Path, stock: Stock) -> Result<()>
     // Packed files have too few chunks to measure this.
     if !packed {
         // Measure a repeated report of unchanged replicas, which is the steady state.
-        let busy =
-            || master.pid().and_then(processor_time).context("cannot read the master's CPU time");
+        let busy = || master.pid().and_then(processor_time).context("cannot read the master's CPU time");
         let before = busy()?;
         servers[0].report(stock).await?;
         let share = (busy()? - before).as_secs_f64() / files as f64 * 100_000.0 / 30.0 * 100.0;

@@ -49,7 +49,7 @@ impl Call {
         if self == Call::Stat { amount * STATS } else { amount }
     }
 
-    /// Does it in a directory, and tells how long that took.
+    /// Runs the operation in `dir` and returns the elapsed time.
     pub(in crate::bench) fn make(self, dir: &Path, amount: u64) -> Result<Duration> {
         let (large, at) = (dir.join("large"), |kind: &str, number: u64| dir.join(format!("{kind}{number}")));
         fs::create_dir_all(dir).with_context(|| dir.display().to_string())?;

@@ -24,7 +24,7 @@ const MAKEFILE: &str = "all.a: $(patsubst %.c,%.o,$(wildcard */*.c))\n\t$(AR) rc
 /// The uid and gid for programs that refuse to run as root.
 const NOBODY: u32 = 65_534;
 
-/// A project in C on this machine's disk: as an archive, and as a repository.
+/// A generated C project on the local disk, as a tar archive and as a git repository.
 pub(in crate::bench) struct Tree {
     dir: PathBuf,
     files: u32,
@@ -60,7 +60,7 @@ impl Tree {
         Ok(Tree { dir, files })
     }
 
-    /// Unpacks it, searches it, perhaps builds it, and removes it.
+    /// Times unpacking, searching, optionally building, and removing the tree.
     pub(in crate::bench) async fn unpack(&self, dir: &Path, builds: bool) -> Result<Vec<Figure>> {
         if !["tar", "grep"].into_iter().all(has) {
             return Ok(Vec::new());

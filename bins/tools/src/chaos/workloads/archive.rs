@@ -37,13 +37,13 @@ const PAUSE: Duration = Duration::from_millis(150);
 /// Statistics of the cold-file workload.
 #[derive(Clone, Copy, Debug, Default)]
 pub(in crate::chaos) struct Cold {
-    /// Reads that got the right bytes of a file though the server of one of its chunks was away.
+    /// Reads that returned the correct bytes although a shard of the file was unavailable.
     pub(in crate::chaos) read_around: u64,
-    /// Lost members that were computed again, as far as their master told before it died.
+    /// Reconstructed shards. This is a lower bound, because a leader's counter is lost when it dies.
     pub(in crate::chaos) derived: u64,
 }
 
-/// All that this user has.
+/// The state of the cold-file workload.
 pub(in crate::chaos) struct Archive {
     entry: Entry,
     rng: Rng,
@@ -54,7 +54,8 @@ pub(in crate::chaos) struct Archive {
 }
 
 impl Archive {
-    /// With its first files, which are coded; `None` in a cluster that has no code.
+    /// Stores the first files and waits until they are encoded. Returns `None` if the cluster cannot
+    /// erasure-code.
     pub(in crate::chaos) async fn new(cluster: &Processes, seed: u64) -> Result<Option<Archive>> {
         let client = cluster.client();
         if client.status().await?.cold.is_none_or(|cold| cold.code.is_none()) {
@@ -79,9 +80,9 @@ impl Archive {
         Ok(Some(archive))
     }
 
-    /// Works until `end`, whatever fails.
+    /// Runs until `end`, ignoring failed operations.
     pub(in crate::chaos) async fn in_a_storm(mut self, end: Instant, violations: Violations) -> Archive {
-        // Its uploads that have failed end with it.
+        // Dropping this client ends its failed uploads.
         let client = client_within(&self.entry, GIVES_UP_MS);
         // In a secure cluster, only root is guaranteed to decode on the client.
         let root = client.with_identity(Identity { user: "root".into(), groups: Vec::new() });
@@ -102,7 +103,7 @@ impl Archive {
         self
     }
 
-    /// Waits until all is coded that can be, and compares every chunk and its group on the disks.
+    /// Waits until everything that can be encoded is, and verifies every chunk and its stripe on disk.
     pub(in crate::chaos) async fn check(
         &mut self,
         cluster: &Processes,
@@ -121,7 +122,7 @@ impl Archive {
         checked
     }
 
-    /// Leaves nothing.
+    /// Deletes all files and snapshots.
     pub(in crate::chaos) async fn delete(&mut self, client: &Cluster, violations: &Violations) {
         self.own.delete(client, violations).await;
     }

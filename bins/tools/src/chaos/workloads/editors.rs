@@ -18,9 +18,9 @@ use super::team::{Round, Team, Worker};
 use crate::chaos::check::{self, Checked};
 use crate::chaos::cluster::{Processes, client};
 
-/// How many edit.
+/// Number of users in this workload.
 pub(in crate::chaos) const EDITORS: usize = 2;
-/// What its violations are called.
+/// The checker name for violations.
 const NAME: &str = "edits";
 /// A user moves to a new file after this many steps.
 const STEPS: u32 = 60;
@@ -34,11 +34,11 @@ const MOST_ASKED: usize = 16;
 /// Statistics of the overwrite workload.
 #[derive(Clone, Copy, Debug, Default)]
 pub(in crate::chaos) struct Edits {
-    /// Those that were synced.
+    /// Changes that were synced.
     pub(in crate::chaos) synced: u64,
-    /// Those that may be there, or not.
+    /// Changes with an unknown outcome.
     pub(in crate::chaos) doubtful: u64,
-    /// Files that were compared afterwards, over all checks.
+    /// Files that were verified afterwards, summed over all checks.
     pub(in crate::chaos) checked: u64,
 }
 
@@ -50,14 +50,14 @@ impl Edits {
     }
 }
 
-/// Editors at work.
+/// The running overwrite workload.
 pub(in crate::chaos) struct Editors {
     team: Team<(Vec<Owned>, Edits)>,
     dir: String,
 }
 
 impl Editors {
-    /// Makes a directory for the editors of a round, and sends them there.
+    /// Creates the round's directory and starts the users.
     pub(in crate::chaos) async fn start(round: &Round<'_>) -> Editors {
         let (dir, habits) = (format!("/edited{}", round.number), round.habits);
         round.mkdir(&dir).await;
@@ -81,12 +81,12 @@ impl Editors {
         Editors { team, dir }
     }
 
-    /// As of [`Team::killers`].
+    /// See [`Team::killers`].
     pub(in crate::chaos) fn killers(&self) -> &[Arc<Notify>] {
         &self.team.killers
     }
 
-    /// Lets everybody sync what they have written, and end.
+    /// Stops the users after they have synced their writes.
     pub(in crate::chaos) async fn stop(mut self, violations: &Violations) -> (Desk, Edits) {
         let (mut files, mut edits) = (Vec::new(), Edits::default());
         for (owned, told) in self.team.stop(violations).await {
@@ -336,14 +336,15 @@ impl Life {
     }
 }
 
-/// The files of one round, and what is known of them.
+/// The files of one round and their possible contents.
 pub(in crate::chaos) struct Desk {
     dir: String,
     files: Vec<Owned>,
 }
 
 impl Desk {
-    /// Reads all files, and compares every replica with them. To be called when everything else is whole.
+    /// Reads all files and verifies every replica. Call this after the cluster has converged. Also returns
+    /// the number of files.
     pub(in crate::chaos) async fn check(
         &mut self,
         cluster: &Processes,
@@ -368,11 +369,12 @@ impl Desk {
         (check::on_disks(cluster, start, &files, violations).await, count)
     }
 
-    /// Deletes them.
+    /// Deletes the files.
     pub(in crate::chaos) async fn delete(self, client: &Cluster, violations: &Violations) {
         let outcome = perform(client, &Operation::Delete { path: self.dir, recursive: true }).await;
         if let Outcome::Failed(error) | Outcome::Unknown(error) = outcome {
-            violations.add("progress", format!("cannot delete overwritten files with no fault active: {error}"));
+            violations
+                .add("progress", format!("cannot delete overwritten files with no fault active: {error}"));
         }
     }
 }

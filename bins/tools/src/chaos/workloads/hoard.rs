@@ -33,7 +33,7 @@ const GIVES_UP_MS: u64 = 4_000;
 /// Pause after an error before the next attempt.
 const PAUSE: Duration = Duration::from_millis(300);
 
-/// All that this user has.
+/// The state of the fill-up workload.
 pub(in crate::chaos) struct Hoard {
     client: Cluster,
     rng: Rng,
@@ -50,7 +50,7 @@ impl Hoard {
         Ok(Hoard { client, rng: Rng::stream(seed, "hoard"), own: Belongings::below(HOME) })
     }
 
-    /// Fills and deletes in turns until `end`, whatever fails.
+    /// Alternately fills the cluster and deletes files until `end`, ignoring failed operations.
     pub(in crate::chaos) async fn in_a_storm(mut self, end: Instant) -> Hoard {
         while Instant::now() < end {
             if self.is_refused().await {
@@ -61,9 +61,10 @@ impl Hoard {
         self
     }
 
-    /// Fills the cluster once more, deletes, and waits for room. Says what came of it.
+    /// Fills the cluster once more, deletes files, and waits for space. Returns a summary line.
     pub(in crate::chaos) async fn in_peace(&mut self, violations: &Violations) -> String {
-        // What is on its way back comes back first, or a cluster is "full" of what was deleted in the storm.
+        // First wait for pending reclamation. Otherwise the cluster would be "full" of data that was deleted
+        // during the faults.
         let mut full = 0;
         for _ in 0..2 {
             if let Err(error) = self.until(ROOM_WITHIN, Hoard::thin_out).await {
@@ -71,11 +72,16 @@ impl Hoard {
             }
             let deleted = Instant::now();
             if let Err(error) = self.until(ROOM_WITHIN, Hoard::store_both).await {
-                violations.add(NAME, format!("still cannot write a minute after deleting 90 % of the files: {error}"));
+                violations.add(
+                    NAME,
+                    format!("still cannot write a minute after deleting 90 % of the files: {error}"),
+                );
             }
             if full > 0 || violations.any() {
                 let seconds = deleted.elapsed().as_secs_f64();
-                return format!("full with {full} files; space available {seconds:.1} s after deleting 90 % of them");
+                return format!(
+                    "full with {full} files; space available {seconds:.1} s after deleting 90 % of them"
+                );
             }
             while !self.is_refused().await {
                 if deleted.elapsed() > FULL_WITHIN {
@@ -89,7 +95,7 @@ impl Hoard {
         String::new()
     }
 
-    /// Compares every replica of the files, and what the snapshots have.
+    /// Verifies every replica of the files, including those in snapshots.
     pub(in crate::chaos) async fn check(
         &self,
         cluster: &Processes,
@@ -99,7 +105,7 @@ impl Hoard {
         check::on_disks(cluster, start, &self.own.all(), violations).await
     }
 
-    /// Leaves nothing.
+    /// Deletes all files and snapshots.
     pub(in crate::chaos) async fn delete(mut self, violations: &Violations) {
         self.own.delete(&self.client, violations).await;
     }

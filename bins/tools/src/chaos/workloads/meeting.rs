@@ -21,7 +21,7 @@ use crate::chaos::cluster::client;
 /// Number of users in this workload.
 const GUESTS: usize = 3;
 
-/// Users at work on the same names.
+/// The running shared-directory workload.
 pub(in crate::chaos) struct Meeting {
     guests: Team<()>,
     record: Record,
@@ -44,7 +44,8 @@ impl Record {
         outcome
     }
 
-    /// Looks at every name as a last guest would, and judges all that was seen; leaves nothing behind. How many calls were put in order.
+    /// Reads every name once more, checks the history for linearizability, and deletes the directory. Returns
+    /// the number of calls linearized.
     pub(in crate::chaos) async fn judge(self, client: &Cluster, violations: &Violations) -> usize {
         for look in looks(&self.names) {
             self.note(client, "judge", &look).await;
@@ -56,14 +57,15 @@ impl Record {
         let all = Operation::Delete { path: ROOT.to_owned(), recursive: true };
         let outcome = perform(client, &all).await;
         if let Outcome::Refused(_) | Outcome::Failed(_) | Outcome::Unknown(_) = outcome {
-            violations.add("progress", format!("cannot delete {ROOT} with no fault active: {}", outcome.brief()));
+            violations
+                .add("progress", format!("cannot delete {ROOT} with no fault active: {}", outcome.brief()));
         }
         judgement.calls
     }
 }
 
 impl Meeting {
-    /// Makes the directory, which must not be there, and sends the guests of a round there.
+    /// Creates the directory, which must not exist, and starts the round's users.
     pub(in crate::chaos) async fn start(round: &Round<'_>) -> Meeting {
         round.mkdir(ROOT).await;
         let (mut rng, habits) = (round.rng(&format!("meeting {}", round.number)), round.habits);
@@ -95,7 +97,7 @@ impl Meeting {
         Meeting { guests, record }
     }
 
-    /// Lets everybody end what they are doing.
+    /// Stops the users after their current operations.
     pub(in crate::chaos) async fn stop(mut self, violations: &Violations) -> Record {
         self.guests.stop(violations).await;
         self.record

@@ -80,7 +80,9 @@ impl Acknowledged {
         match number_of(&String::from_utf8_lossy(bytes)) {
             None => Err(format!("the document has {} bytes that match no saved version", bytes.len())),
             Some(number) if number >= self.saved || self.doubtful.contains(&number) => Ok(()),
-            Some(number) => Err(format!("the document is at version {number}, but version {} was saved", self.saved)),
+            Some(number) => {
+                Err(format!("the document is at version {number}, but version {} was saved", self.saved))
+            }
         }
     }
 }
@@ -102,7 +104,7 @@ impl Drop for Place {
     }
 }
 
-/// Hosts at work.
+/// The running mount workload.
 pub(in crate::chaos) struct Hosts {
     programs: Team<()>,
     mounts: Vec<(Mounted, Place)>,
@@ -110,7 +112,7 @@ pub(in crate::chaos) struct Hosts {
 }
 
 impl Hosts {
-    /// Mounts a directory for a round below `places`, and starts programs there.
+    /// Mounts the round's directory below `places`, once per host, and starts the programs.
     pub(in crate::chaos) async fn start(round: &Round<'_>, places: &Path) -> Result<Hosts> {
         let Round { entry, number, violations, .. } = round;
         let work = Work {
@@ -152,7 +154,7 @@ impl Hosts {
         Ok(hosts)
     }
 
-    /// Lets the programs end, and unmounts.
+    /// Stops the programs and unmounts.
     pub(in crate::chaos) async fn stop(mut self) -> Work {
         self.programs.stop(&self.work.violations).await;
         for (mounted, _place) in self.mounts {
@@ -212,7 +214,8 @@ impl Work {
         self.told().reads += 1;
     }
 
-    /// Reads what is there when all is whole, and deletes it. Returns what to say of it.
+    /// Checks the final log and document after the cluster has converged, and deletes them. Returns a summary
+    /// line.
     pub(in crate::chaos) async fn judge(self, client: &Cluster) -> String {
         let told = self.told().clone();
         let read = async |name: &str| {

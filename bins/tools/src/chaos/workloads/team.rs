@@ -18,7 +18,7 @@ use crate::closed::Entry;
 /// Time allowed for an operation to finish after the faults are healed.
 const END_WITHIN: Duration = Duration::from_secs(60);
 
-/// What users are sent off with.
+/// The parameters of one round.
 pub(in crate::chaos) struct Round<'a> {
     pub(in crate::chaos) entry: Entry,
     pub(in crate::chaos) seed: u64,
@@ -37,15 +37,17 @@ impl Round<'_> {
         let mkdir = Operation::Mkdir { path: dir.to_owned(), parents: false };
         let outcome = perform(&client(&self.entry), &mkdir).await;
         if outcome != Outcome::Done {
-            self.violations.add("progress", format!("cannot create {dir} with no fault active: {}", outcome.brief()));
+            self.violations
+                .add("progress", format!("cannot create {dir} with no fault active: {}", outcome.brief()));
         }
     }
 }
 
-/// Users at work, each of whom comes back with a `T`. Dropped, they end in the middle of what they do.
+/// A set of user tasks, each of which returns a `T`. Dropping it aborts them.
 pub(in crate::chaos) struct Team<T> {
     tasks: JoinSet<T>,
-    /// The client process of each user ends when this is notified; the user then takes a new one.
+    /// One per user. A notification simulates the death of the user's client, and the user continues with a
+    /// new one.
     pub(in crate::chaos) killers: Vec<Arc<Notify>>,
     stop: watch::Sender<bool>,
 }
@@ -88,8 +90,10 @@ impl<T: Send + 'static> Team<T> {
         };
         if tokio::time::timeout(END_WITHIN, all).await.is_err() {
             let seconds = END_WITHIN.as_secs();
-            violations
-                .add("progress", format!("an operation did not finish within {seconds} s after the faults ended"));
+            violations.add(
+                "progress",
+                format!("an operation did not finish within {seconds} s after the faults ended"),
+            );
         }
         results
     }

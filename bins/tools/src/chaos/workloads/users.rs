@@ -11,7 +11,7 @@ use workload::violation::Violations;
 use super::team::{Round, Team, Worker};
 use crate::chaos::cluster::client;
 
-/// Users at once.
+/// Number of concurrent users.
 pub(in crate::chaos) const USERS: usize = 4;
 
 /// Counts of operation outcomes.
@@ -53,14 +53,14 @@ impl Figures {
     }
 }
 
-/// What a user may have, and what is known of it.
+/// A user and the model of its possible files.
 pub(in crate::chaos) struct User {
-    /// Unique in a run: names the user's directory.
+    /// Unique within a run, and part of the name of the user's directory.
     pub(in crate::chaos) number: usize,
     pub(in crate::chaos) model: Model,
 }
 
-/// How users behave in a run, drawn from its seed.
+/// Derives the workload parameters of a run from its seed.
 pub(in crate::chaos) fn habits(seed: u64, servers: u16, restores: bool) -> Habits {
     let mut rng = Rng::stream(seed, "habits");
     let storages = (0..3)
@@ -82,11 +82,11 @@ pub(in crate::chaos) fn habits(seed: u64, servers: u16, restores: bool) -> Habit
     }
 }
 
-/// Users at work.
+/// The running file and namespace workload.
 pub(in crate::chaos) type Crowd = Team<(User, Figures)>;
 
 impl Crowd {
-    /// Sends the users of a round off.
+    /// Starts the users of a round.
     pub(in crate::chaos) fn start(round: &Round<'_>) -> Crowd {
         let mut crowd = Team::new();
         let (first, end) = (round.number * USERS, (round.number + 1) * USERS);
@@ -97,7 +97,8 @@ impl Crowd {
         crowd
     }
 
-    /// Lets everybody end what they are doing. Their clients go with them, so that nothing is asked for any more.
+    /// Stops the users after their current operations, and drops their clients so that no more requests are
+    /// sent.
     pub(in crate::chaos) async fn disperse(mut self, violations: &Violations) -> (Vec<User>, Figures) {
         let mut figures = Figures::default();
         let mut users = Vec::new();

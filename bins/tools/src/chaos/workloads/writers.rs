@@ -20,9 +20,10 @@ use super::team::{Round, Team, Worker};
 use crate::chaos::check::{self, Checked};
 use crate::chaos::cluster::{Processes, client};
 
-/// How many append.
+/// Number of appending users.
 pub(in crate::chaos) const WRITERS: usize = 3;
-/// Within this time after healing a follower has read all that was acknowledged: it asks anew after 30 s at a server that tells nothing.
+/// A follower must read all acknowledged records within this time after healing. It retries a silent server
+/// only after 30 s.
 const FOLLOWED_WITHIN: Duration = Duration::from_secs(40);
 /// Interval at which a follower retries a missing file, and at which its progress is polled.
 const LOOK_EVERY: Duration = Duration::from_millis(100);
@@ -30,13 +31,13 @@ const LOOK_EVERY: Duration = Duration::from_millis(100);
 /// Statistics of the append workload.
 #[derive(Clone, Copy, Debug, Default)]
 pub(in crate::chaos) struct Records {
-    /// Those whose writers were told where they are.
+    /// Records whose offsets were returned to the writer.
     pub(in crate::chaos) acknowledged: u64,
-    /// Those that may be there once, or not at all.
+    /// Records with an unknown outcome, which may be present at most once.
     pub(in crate::chaos) doubtful: u64,
     /// Bytes that followers read.
     pub(in crate::chaos) followed_bytes: u64,
-    /// Those that were found in the files afterwards, over all checks.
+    /// Records found in the files afterwards, summed over all checks.
     pub(in crate::chaos) found: u64,
 }
 
@@ -57,7 +58,7 @@ impl Records {
     }
 }
 
-/// Writers and followers at work.
+/// The running append workload.
 pub(in crate::chaos) struct Writers {
     team: Team<Records>,
     followers: JoinSet<()>,
@@ -65,7 +66,7 @@ pub(in crate::chaos) struct Writers {
 }
 
 impl Writers {
-    /// Sends the writers of a round off, and a follower for each of their files.
+    /// Starts the writers of a round, and one follower per file.
     pub(in crate::chaos) fn start(round: &Round<'_>) -> Writers {
         let (mut team, mut followers, ledger) = (Team::new(), JoinSet::new(), Ledger::default());
         let mut paths = BTreeSet::new();
@@ -93,12 +94,12 @@ impl Writers {
         Writers { team, followers, logs: Logs { ledger } }
     }
 
-    /// As of [`Team::killers`].
+    /// See [`Team::killers`].
     pub(in crate::chaos) fn killers(&self) -> &[Arc<Notify>] {
         &self.team.killers
     }
 
-    /// Lets the writers end what they are doing, and the followers read all of it.
+    /// Stops the writers, and waits until the followers have read all acknowledged records.
     pub(in crate::chaos) async fn stop(mut self, violations: &Violations) -> (Logs, Records) {
         let mut records = Records::default();
         for told in self.team.stop(violations).await {
@@ -142,14 +143,14 @@ async fn live(mut worker: Worker, ledger: Ledger, steps: Vec<Step>) -> Records {
     records
 }
 
-/// The files of one round, and what is known of them.
+/// The files of one round and their ledger.
 pub(in crate::chaos) struct Logs {
     ledger: Ledger,
 }
 
 impl Logs {
-    /// Judges whole files, and compares every replica with them. To be called when everything else is whole. Returns what was checked and
-    /// how many records there are.
+    /// Checks each file against the ledger and verifies every replica. Call this after the cluster has
+    /// converged. Also returns the number of records.
     pub(in crate::chaos) async fn check(
         &self,
         cluster: &Processes,

@@ -74,7 +74,9 @@ impl Catalog {
     ) -> Result<(), MasterError> {
         if file.length == u64::from(piece.length) && !file.is_unsummed && file.crc != piece.crc {
             // The copy is corrupt or the original was misread. In either case, keep the old data.
-            return Err(MasterError::InvalidArgument("the moved data does not match the file's checksum".into()));
+            return Err(MasterError::InvalidArgument(
+                "the moved data does not match the file's checksum".into(),
+            ));
         }
         let pack = self.namespace.node(plan.pack);
         let replication = pack.as_ref().and_then(Node::file).map_or(0, |pack| pack.options.replication);

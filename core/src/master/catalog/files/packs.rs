@@ -321,7 +321,10 @@ impl Catalog {
             return Err(MasterError::Taken { path: self.name_for(identity, id), term: term.0 });
         }
         if self.tails.chunk(id).is_some() {
-            return Err(MasterError::Busy(format!("another client is appending to {}", self.name_for(identity, id))));
+            return Err(MasterError::Busy(format!(
+                "another client is appending to {}",
+                self.name_for(identity, id)
+            )));
         }
         Ok(node)
     }

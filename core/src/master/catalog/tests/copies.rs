@@ -50,7 +50,11 @@ impl Story {
         for (id, files) in found {
             let chunk = self.catalog.chunk(id).unwrap();
             assert_eq!(chunk.refs as usize, files.len(), "{id}");
-            assert!(files.iter().any(|file| chunk.owner == Owner::File(*file)), "{id} has the wrong owner {:?}", chunk.owner);
+            assert!(
+                files.iter().any(|file| chunk.owner == Owner::File(*file)),
+                "{id} has the wrong owner {:?}",
+                chunk.owner
+            );
             let length = self.catalog.sealed(id).unwrap().length;
             shared += length * u64::from(chunk.goal) * (files.len() as u64 - 1);
         }

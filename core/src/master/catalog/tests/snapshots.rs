@@ -58,7 +58,10 @@ fn what_was_can_be_read_by_whom_it_was_for() {
     let was = story.catalog.stat(&who("ann"), "/d/.snapshot/now/sub/f").unwrap();
     assert_eq!((was.length, was.crc, was.node.of_present()), (old.length, old.crc, old.node));
     assert_eq!(story.catalog.stat_file(&who("ann"), was.node).unwrap().length, 5_000);
-    assert!(story.catalog.plan(&who("eve"), "/d/.snapshot/now/sub/f", 0, 1, 1).is_err(), "the file keeps its old mode");
+    assert!(
+        story.catalog.plan(&who("eve"), "/d/.snapshot/now/sub/f", 0, 1, 1).is_err(),
+        "the file keeps its old mode"
+    );
     assert_eq!(story.catalog.space().snapshots, 15_000);
     story.ok(chmod("ann", "/d", 0o700));
     assert!(story.seen("eve", "/d/.snapshot/now").unwrap_err().contains("permission"));

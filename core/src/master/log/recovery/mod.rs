@@ -595,10 +595,7 @@ pub enum SegmentError {
     Unreadable(HeaderError),
     /// The file belongs to another log.
     #[error("belongs to another cluster or volume ({kind:?} of {owner}); remove the foreign file")]
-    Foreign {
-        kind: LogKind,
-        owner: u64,
-    },
+    Foreign { kind: LogKind, owner: u64 },
     /// The first index in the header differs from the one in the file name.
     #[error("begins with record {0} and was renamed; restore its original name")]
     Renamed(u64),

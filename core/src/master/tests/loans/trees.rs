@@ -99,7 +99,10 @@ fn a_tree_is_not_lent_while_something_in_it_needs_the_master() {
     }
     let (mut host, _) = Host::without_loans("root");
     host.warm_up(FileId(1));
-    assert!(!host.is_quick(make(FileId(1), "z", 0o644)) && host.holder().is_none(), "the root is never delegated");
+    assert!(
+        !host.is_quick(make(FileId(1), "z", 0o644)) && host.holder().is_none(),
+        "the root is never delegated"
+    );
 }
 
 #[test]

@@ -28,7 +28,11 @@ fn a_start_reads_the_checkpoint_and_the_end_of_the_log() {
     assert!(rig.files("master-00000000000000000001.log").is_empty(), "{:?}", rig.files("master-"));
     let (applied, last) = (rig.master.applied_index(), rig.requests);
     rig.restart();
-    assert_eq!(rig.master.applied_index(), applied + 2, "one record for the start and one for the clock step");
+    assert_eq!(
+        rig.master.applied_index(),
+        applied + 2,
+        "one record for the start and one for the clock step"
+    );
     for (request, path) in (last + 1 - names.len() as u64..).zip(&names) {
         assert!(rig.exists(path));
         // A retried request gets its original response.

@@ -93,8 +93,7 @@ impl Ledger {
         for (other, _, place, since) in self.in_way(asked) {
             let theirs = &self.holders[&other];
             if is_certain && self.is_certain(theirs, now) {
-                let what =
-                    if place == BYTES { "the whole file".to_owned() } else { format!("byte {place}") };
+                let what = if place == BYTES { "the whole file".to_owned() } else { format!("byte {place}") };
                 return Err(format!(
                     "{host} got {:?} on {file}, but {} has held a conflicting lock on {what} since {since:?}",
                     lock.kind, theirs.host

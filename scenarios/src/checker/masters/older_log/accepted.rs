@@ -210,8 +210,10 @@ impl User<'_> {
             bytes = self.log(path).await?;
             if !bytes.starts_with(before) || !after.starts_with(&bytes) {
                 let lengths = (before.len(), bytes.len(), after.len());
-                return Err(format!("{path} has unexpected contents; lengths in the copy, now, and before the restore: \
-            {lengths:?}"));
+                return Err(format!(
+                    "{path} has unexpected contents; lengths in the copy, now, and before the restore: \
+            {lengths:?}"
+                ));
             }
         }
         let append = self.append(path);

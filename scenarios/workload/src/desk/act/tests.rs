@@ -70,7 +70,9 @@ fn what_must_be_refused_must_not_be_done_nor_the_other_way_round() {
     let refusal = || Err(ClientError::Master(MasterError::NotEmpty("/desk-0/d0".into())));
     assert!(matches!(act(&mut editor(), &unlink, [refusal()]), Outcome::Refused(_)));
     let done = || replied(MasterReply::Trashed(TrashId(1)));
-    let Outcome::Broken(text) = act(&mut editor(), &unlink, [done()]) else { panic!("removing a non-empty directory must be a violation") };
+    let Outcome::Broken(text) = act(&mut editor(), &unlink, [done()]) else {
+        panic!("removing a non-empty directory must be a violation")
+    };
     assert!(text.ends_with("had to be rejected: the directory is not empty"), "{text}");
     let delete = Deed::Delete { path: "/d0".into(), recursive: true };
     assert!(matches!(act(&mut editor(), &delete, [refusal()]), Outcome::Broken(_)));

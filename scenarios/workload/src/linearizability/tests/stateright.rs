@@ -59,5 +59,8 @@ fn thousands_of_small_histories_get_the_same_verdict() {
         assert_eq!(ours == Verdict::Linearizable, theirs(&history), "round {round}: {history:?}");
         refused += usize::from(ours == Verdict::Violated);
     }
-    assert!((500..4_500).contains(&refused), "{refused} of 5,000 were rejected: one verdict is barely covered");
+    assert!(
+        (500..4_500).contains(&refused),
+        "{refused} of 5,000 were rejected: one verdict is barely covered"
+    );
 }
