@@ -253,7 +253,7 @@ impl Chunkserver {
             return Err(why);
         }
         match self.session.declined() {
-            Some(reason) => Err(format!("the master is not obeyed: {reason}")),
+            Some(reason) => Err(format!("not taking orders from the master: {reason}")),
             None => Err("not registered with a master".into()),
         }
     }

@@ -132,7 +132,12 @@ impl Chunkserver {
             | Message::MasterReply { .. }
             | Message::FromServer(_)
             | Message::Masters(_) => {
-                cx.out.note(Level::Warn, alloc::format!("{from} sent what a chunkserver does not take"));
+                cx.out.note(
+                    Level::Warn,
+                    alloc::format!(
+                        "{from} sent a message that is not meant for a chunkserver; closing the connection"
+                    ),
+                );
                 self.hang_up_on(&from);
             }
         }

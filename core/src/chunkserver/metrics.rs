@@ -63,7 +63,7 @@ impl Chunkserver {
             (
                 counter,
                 "cairn_chunkserver_second_replicas_total",
-                "Replicas moved away because a start found two.",
+                "Duplicate replicas moved to the quarantine.",
                 self.quarantine.duplicates_found(),
             ),
             (
@@ -125,12 +125,7 @@ impl Chunkserver {
                     "1 if the volume's directory is missing.",
                     is(VolumeCondition::Missing),
                 ),
-                (
-                    "cairn_volume_quarantine_bytes",
-                    gauge,
-                    "Bytes that wait to be purged.",
-                    volume.quarantined(),
-                ),
+                ("cairn_volume_quarantine_bytes", gauge, "Bytes waiting to be purged.", volume.quarantined()),
                 ("cairn_volume_total_bytes", gauge, "Capacity.", total),
                 ("cairn_volume_free_bytes", gauge, "Free space.", free),
                 ("cairn_volume_journal_bytes", gauge, "Length of the journal.", journal.length()),

@@ -48,7 +48,7 @@ pub(in crate::master) struct ReplicaDeletion {
 
 impl ReplicaDeletion {
     pub(in crate::master) fn table_sizes(&self) -> [(&'static str, usize); 2] {
-        [("queued drops", self.queue.len()), ("crowded chunks", self.crowded.len())]
+        [("queued drops", self.queue.len()), ("over-replicated chunks", self.crowded.len())]
     }
 
     /// Returns whether pending drops or trash reclamation will free space.

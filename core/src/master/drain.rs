@@ -86,5 +86,5 @@ pub(super) fn drained_absentee(
 pub(super) fn let_leave(cluster: &mut Cluster, server: ServerId, out: &mut Outbox) {
     cluster.servers.mark_emptied(server);
     out.propose(Change::ForgetServer { server });
-    out.note(Level::Info, format!("{server} was emptied, and is gone"));
+    out.note(Level::Info, format!("{server} was drained and has been removed"));
 }

@@ -207,7 +207,7 @@ impl GarbageCollector {
         } else if questions.len() < MOST_QUESTIONS {
             questions.push_back(Question { from, asked, at: cx.now, about });
         } else {
-            let why = "too many ask at once what is on the disks";
+            let why = "too many space usage queries are in progress";
             out.reply(from, asked.1, Err(MasterError::Busy(why.into())));
         }
     }

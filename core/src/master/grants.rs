@@ -116,7 +116,7 @@ pub(super) fn on_open_tail(
         return out.reply(from, asked.1, reply);
     }
     if snapshots.is_closing(cx, file) {
-        let why = "a snapshot is being made of what is above this file";
+        let why = "a snapshot of a directory that contains this file is in progress";
         return out.reply(from, asked.1, Err(MasterError::Busy(why.into())));
     }
     let (class, options) = cx.catalog.granted_to(file, options);

@@ -278,13 +278,13 @@ impl Master {
         let mut sizes = Vec::from([
             ("servers", self.cluster.servers.iter().count()),
             ("locations", self.cluster.locations.len()),
-            ("drops without an answer", self.cluster.locations.leaving()),
+            ("unacknowledged drops", self.cluster.locations.leaving()),
             ("seals", self.seals.len()),
             uploads,
             waiters,
             ("early registrations", self.early.len()),
             ("witnesses", self.witnesses.len()),
-            ("changes on their way into the log", self.group.backlog()),
+            ("changes waiting for the log", self.group.backlog()),
             ("chunks with replicas to drop", self.cluster.locations.index().untidy_after(ChunkId(0)).count()),
         ]);
         sizes.extend(self.cx.access.table_sizes());

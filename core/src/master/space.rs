@@ -62,7 +62,8 @@ impl SpaceReclaimer {
             return;
         }
         let text = format!(
-            "the chunkservers are full: {} of the oldest entries of the trash are given up, so that writing goes on",
+            "the chunkservers are full: purging {} of the oldest trash entries so that writes \
+            can continue",
             entries.len()
         );
         out.note(Level::Warn, text);
@@ -80,7 +81,8 @@ fn give_up_snapshot(cx: &Context, gc: &GarbageCollector, out: &mut Outbox) -> bo
     let Some(change) = cx.catalog.oldest_scheduled() else { return false };
     if let Change::DropSnapshot { path, name, .. } = &change {
         let text = format!(
-            "the chunkservers are full: snapshot {name} of {path} is given up, the oldest that was made by itself, so that writing goes on"
+            "the chunkservers are full: deleting snapshot {name} of {path}, the oldest scheduled \
+            one, so that writes can continue"
         );
         out.note(Level::Warn, text);
     }

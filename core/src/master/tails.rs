@@ -74,7 +74,7 @@ impl Question {
 impl OpenTails {
     /// Returns the sizes of its tables.
     pub(in crate::master) fn table_sizes(&self) -> [(&'static str, usize); 2] {
-        [("lengths of tails", self.known.len()), ("questions for lengths", self.questions.len())]
+        [("lengths of tails", self.known.len()), ("requests waiting for tail lengths", self.questions.len())]
     }
 
     /// Returns the time of the last write to a tail, if the primary has reported exactly this length.

@@ -22,7 +22,7 @@ pub fn place(at: &Path) -> Result<PathBuf> {
 pub async fn mount_at(cluster: &Cluster, at: &Path, options: MountOptions) -> Result<Mounted> {
     clear(at)?;
     if !at.is_dir() {
-        return Err(usage(format!("{} is no directory; make it first", at.display())));
+        return Err(usage(format!("{} is not a directory; create it first", at.display())));
     }
     cairn_mount::mount(cluster.clone(), at, options).await.map_err(refused)
 }
@@ -43,7 +43,8 @@ fn clear(at: &Path) -> Result<()> {
     match std::fs::metadata(at) {
         Err(error) if Errno::from_io_error(&error) == Some(Errno::NOTCONN) => take_down(at, true),
         _ => {
-            let text = format!("{} has a cluster mounted already (`cairn umount` removes it)", at.display());
+            let text =
+                format!("{} has a cluster mounted already; unmount it with `cairn umount`", at.display());
             Err(Exit::Refused.because(text))
         }
     }
@@ -53,8 +54,10 @@ fn clear(at: &Path) -> Result<()> {
 pub fn take_down(at: &Path, lazy: bool) -> Result<()> {
     let flags = if lazy { UnmountFlags::DETACH } else { UnmountFlags::empty() };
     let busy = || {
-        let text =
-            format!("{} is in use; end the programs there (`fuser -vm {0}`), or use --lazy", at.display());
+        let text = format!(
+            "{} is in use; stop the programs that use it (`fuser -vm {0}`), or use --lazy",
+            at.display()
+        );
         Exit::Refused.because(text)
     };
     match rustix::mount::unmount(at, flags) {
@@ -76,5 +79,5 @@ pub fn take_down(at: &Path, lazy: bool) -> Result<()> {
             Err(error) => return Err(error).context(helper),
         }
     }
-    Err(Exit::Refused.because("only root can unmount without `fusermount3`, which the package fuse3 has"))
+    Err(Exit::Refused.because("only root can unmount without `fusermount3`; install the package fuse3"))
 }

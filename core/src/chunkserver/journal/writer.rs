@@ -64,7 +64,7 @@ impl Journals {
             Ok(_) => {}
             Err(DiskError::NoSpace) => {
                 reached!("chunkserver.journal_without_space");
-                cx.out.note(Level::Warn, format!("volume {index}: no space for its journal; trying again"));
+                cx.out.note(Level::Warn, format!("volume {index}: no space for its journal; retrying"));
                 return self[index].on_no_space();
             }
             Err(error) => return cx.fail_volume(index, "its journal can't be written", &error),
@@ -178,7 +178,7 @@ impl Journals {
         result: DiskResult,
     ) {
         if let Err(error) = result {
-            cx.out.note(Level::Warn, alloc::format!("a journal was not synced at shutdown: {error}"));
+            cx.out.note(Level::Warn, alloc::format!("a journal could not be synced at shutdown: {error}"));
         }
         self[index].closing = Closing::Done;
     }

@@ -180,7 +180,7 @@ impl Guard {
         self.show_out(from);
         // On `Busy`, clients of every release try other replicas and then query the master again.
         Err(ChunkError::Busy(format!(
-            "{chunk} was asked for with {reason}; ask the master for its place again"
+            "{chunk} was asked for with {reason}; get its location from the master again"
         )))
     }
 
@@ -199,7 +199,7 @@ impl Guard {
         token: Option<Token>,
         right: &Right,
     ) -> Result<(), &'static str> {
-        let token = token.ok_or("no token, as who did not join this cluster does")?;
+        let token = token.ok_or("no token (the client may not have joined this cluster)")?;
         if token.server() != cx.server {
             return Err("a token for another chunkserver");
         }
@@ -207,9 +207,9 @@ impl Guard {
         let keys = keys.filter(|(_, (_, until))| cx.now < *until);
         if !keys.clone().any(|(_, (secret, _))| token.allows(secret, right)) {
             return Err(match keys.count() {
-                0 => "a token that has run out",
+                0 => "an expired token",
                 _ if token.key().is_some() => "a token for something else",
-                _ => "a token for something else, or one that has run out",
+                _ => "an expired token or a token for something else",
             });
         }
         if token.is_private() && !self.proven.contains(from) {

@@ -387,7 +387,8 @@ impl Session {
             self.turn_to_scout(cx, guard);
         }
         if self.master_peer().as_ref() != Some(from) {
-            cx.out.note(Level::Warn, format!("{from} is not the master; its order is ignored"));
+            cx.out
+                .note(Level::Warn, format!("ignored an order from {from}, which is not the current master"));
             return;
         }
         self.last_heard = cx.now;
@@ -433,7 +434,7 @@ impl Session {
         }
         reached!("session.declined");
         if self.declined.as_ref() != Some(&reason) {
-            cx.out.note(Level::Alarm, format!("the master at {from} is not obeyed: {reason}"));
+            cx.out.note(Level::Alarm, format!("not taking orders from the master at {from}: {reason}"));
         }
         self.declined = Some(reason);
         self.hang_up(cx, guard);
@@ -465,7 +466,8 @@ impl Session {
         if cx.cluster.0 != 0 && cx.cluster != cluster {
             let (ours, theirs) = (cx.cluster, cluster);
             let text = format!(
-                "this chunkserver's volumes belong to {ours}, the master to {theirs}; give it the right master, or empty data directories"
+                "this chunkserver's volumes belong to {ours}, the master to {theirs}; configure the \
+            right master, or use empty data directories"
             );
             let Some(master) = self.master_peer() else { return };
             return self.on_refused(cx, guard, &master, text);

@@ -180,11 +180,15 @@ impl Copying {
         if env.quarantine.is_losing(sealed.chunk) {
             // The duplicate may be on the target volume, and the new copy must not be quarantined with it.
             reached!("copy.refused");
-            copy_done(env, &sealed, Some("another replica that was here is still being put aside".into()));
+            copy_done(
+                env,
+                &sealed,
+                Some("a duplicate replica on this server is still being quarantined".into()),
+            );
             return None;
         }
         if sealed.length > crate::config::MAX_CHUNK_BYTES {
-            copy_done(env, &sealed, Some("the chunk is longer than any may be".into()));
+            copy_done(env, &sealed, Some("the chunk exceeds the maximum chunk size".into()));
             return None;
         }
         let newer = env.store.replicas.get(&sealed.chunk).is_some_and(|r| {
@@ -193,7 +197,7 @@ impl Copying {
         });
         if newer {
             reached!("copy.refused");
-            copy_done(env, &sealed, Some("the replica here has advanced".into()));
+            copy_done(env, &sealed, Some("the replica on this server has a newer version".into()));
             return None;
         }
         let chosen = volume_for_copy(env, volume, sealed.length);
@@ -201,7 +205,7 @@ impl Copying {
             chosen.filter(|index| !moves || env.store.volumes.volume_index(volume) == Some(*index))
         else {
             reached!("copy.no_room");
-            copy_done(env, &sealed, Some("no volume has room".into()));
+            copy_done(env, &sealed, Some("no volume has enough free space".into()));
             return None;
         };
         job.volume = index;
@@ -272,7 +276,8 @@ impl Copying {
         let sealed = self.sealed;
         if whole_crc(&self.table, sealed.length) != Some(sealed.crc) {
             reached!("copy.other_bytes");
-            return self.copy_failed(env, "the sources' bytes are not those that were sealed".into());
+            return self
+                .copy_failed(env, "the data from the sources does not match the sealed checksum".into());
         }
         let path = names::staged_data(self.job.volume, env.cx.cluster, sealed.chunk);
         self.phase = Phase::Syncing;
@@ -304,7 +309,7 @@ impl Copying {
         let same = self.table.get(first..first + payload.crcs.len()) == Some(&payload.crcs[..]);
         if payload.len() != expected || !same {
             reached!("copy.read_back_differs");
-            return self.copy_failed(env, "what was written reads back differently".into());
+            return self.copy_failed(env, "the written data reads back differently".into());
         }
         self.next_read_back(env, offset + expected)
     }

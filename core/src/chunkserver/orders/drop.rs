@@ -98,7 +98,7 @@ impl Dropping {
 
     fn drop_quiet(&mut self, env: &mut JobContext) -> Option<Waits> {
         let (chunk, volume) = (self.job.chunk, self.job.volume);
-        env.cx.out.note(Level::Info, format!("{chunk} is dropped: {:?}", self.reason));
+        env.cx.out.note(Level::Info, format!("dropping {chunk}: {:?}", self.reason));
         env.store.renew(chunk);
         self.job.script = quarantine_steps(env.cx, env.store, chunk, volume, false);
         if env.store.replicas.get(&chunk).is_some_and(|replica| replica.unsealed.is_some()) {

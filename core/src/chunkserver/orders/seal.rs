@@ -72,7 +72,7 @@ impl Work for Sealing {
                 }
                 Ok(_) => {
                     reached!("seal.file_cut_short");
-                    seal_failed(env, chunk, "its file is shorter than what was promised")
+                    seal_failed(env, chunk, "its file is shorter than the acknowledged length")
                 }
                 Err(DiskError::NotFound) => seal_file_gone(env, chunk),
                 Err(error) => seal_later(env, chunk, &error.to_string()),
@@ -230,7 +230,7 @@ impl Sealing {
         }
         if whole_crc(&blocks, sealed.length) != Some(sealed.crc) {
             reached!("seal.other_bytes");
-            return seal_failed(env, chunk, "its bytes are not those that were sealed");
+            return seal_failed(env, chunk, "its data does not match the sealed checksum");
         }
         let cluster = env.cx.cluster;
         let unsynced = (!is_synced).then_some(env.cx.setup.boot);

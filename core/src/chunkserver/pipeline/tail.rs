@@ -112,7 +112,7 @@ pub(in crate::chunkserver) fn on_next(
             gate.add_follower(Follower { peer, read, offset, length: length.min(MAX_PAYLOAD) });
             return answer_gate(cx, store, reads, chunk, version);
         }
-        Some(_) => ChunkError::Busy(format!("too many follow {chunk}")),
+        Some(_) => ChunkError::Busy(format!("too many readers are following {chunk}")),
         None => ChunkError::Fenced { chunk, version },
     };
     cx.out.send(peer, ReadMessage::Reply { read, result: Err(error) });

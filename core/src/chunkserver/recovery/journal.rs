@@ -135,7 +135,7 @@ impl Recovery {
             Some(Err(damage)) => self.journal_damaged(cx, store, quarantine, index, &damage.to_string()),
             Some(Ok(end)) if self.is_rotten(cx, &end) => {
                 reached!("recovery.journal_holed");
-                let why = format!("byte {} is wrong, which no crash can have made", end.valid_end);
+                let why = format!("byte {} is corrupt, which a crash cannot explain", end.valid_end);
                 self.journal_damaged(cx, store, quarantine, index, &why);
             }
             Some(Ok(end)) => {

@@ -99,8 +99,8 @@ impl Recoveries {
             if let Some((other, _)) = known[..i].iter().find(|(_, o)| o.volume == identity.volume) {
                 reached!("recovery.copied_volume");
                 let text = format!(
-                    "volumes {other} and {index} are copies of {}: what one promised the other does not know; take one of \
-                     them out of the configuration",
+                    "volumes {other} and {index} are copies of {}, and neither knows what the other has \
+            acknowledged; remove one of them from the configuration",
                     identity.volume
                 );
                 return cx.out.halt(text, true);
@@ -123,8 +123,8 @@ impl Recoveries {
         }
         if let Some(certified) = cx.setup.certified.filter(|id| cx.server.0 != 0 && *id != cx.server) {
             let text = format!(
-                "the volumes here belong to {}, but this chunkserver's certificate is for {certified}: give it the directories of \
-                 {certified}, or have {} join the cluster again",
+                "the volumes here belong to {}, but this chunkserver's certificate is for {certified}: \
+            use the directories of {certified}, or have {} join the cluster again",
                 cx.server, cx.server
             );
             return cx.out.halt(text, true);
@@ -132,8 +132,8 @@ impl Recoveries {
         if cx.server.0 == 0 {
             let unreadable = store.volumes.failures().next().map(|(_, why)| {
                 format!(
-                    "{why}. The others are blank, so nobody knows which server this is: make it readable, or take it out of \
-                     the configuration to start as a new server"
+                    "{why}. The other volumes are blank, so it is unknown which server this is: make the \
+            volume readable, or remove it from the configuration to start as a new server"
                 )
             });
             if let Some(text) = unreadable.filter(|_| cx.setup.certified.is_none()) {

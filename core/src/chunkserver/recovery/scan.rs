@@ -386,7 +386,7 @@ impl Recovery {
             let Some((owner, chunk, meta)) = names::parse(&entry.name) else { continue };
             if owner != cluster {
                 reached!("recovery.foreign_file");
-                let text = format!("volume {index}: {} belongs to {owner}; it is left alone", entry.name);
+                let text = format!("volume {index}: {} belongs to {owner}; ignoring it", entry.name);
                 cx.out.note(Level::Alarm, text);
                 continue;
             }
@@ -533,7 +533,7 @@ impl Recovery {
             is_whole && !is_marked && !unverified.contains(chunk)
         });
         store.volumes[index].set_ready();
-        cx.fail_volume(index, "it takes no writes", &DiskError::ReadOnly(why.into()));
+        cx.fail_volume(index, "it is not writable", &DiskError::ReadOnly(why.into()));
     }
 
     /// Starts to serve the replicas of a read-only volume. The caller must have routed the volume's failure first.
@@ -554,7 +554,7 @@ fn entries_or_none(result: DiskResult) -> Result<Vec<Entry>, DiskError> {
     match result {
         Ok(DiskOk::Entries(entries)) => Ok(entries),
         Err(DiskError::NotFound) => Ok(Vec::new()),
-        Ok(_) => Err(DiskError::Io("the list yielded no entries".into())),
+        Ok(_) => Err(DiskError::Io("unexpected result of a directory listing".into())),
         Err(error) => Err(error),
     }
 }

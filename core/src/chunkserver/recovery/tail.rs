@@ -83,7 +83,8 @@ impl Recovery {
             if have.unwrap_or(0) < length {
                 reached!("recovery.short_replica");
                 let have = have.unwrap_or(0);
-                self.broken.insert(chunk, format!("{have} bytes are there, {length} were promised"));
+                self.broken
+                    .insert(chunk, format!("its file has {have} bytes, but {length} were acknowledged"));
             } else if length > 0 {
                 return self.read_tail(cx, store, index);
             }
@@ -216,7 +217,7 @@ impl Recovery {
                     // The damage may have been recorded under the sealed version.
                     let known = marked.is_some_and(|version| version >= unsealed.grant.version);
                     if let Some(why) = broken.filter(|_| !known) {
-                        let text = format!("volume {index}: {chunk} does not keep its promise: {why}");
+                        let text = format!("volume {index}: {chunk} has lost acknowledged data: {why}");
                         // Data that is still in the journal is not lost: a later startup writes it back once
                         // there is space.
                         let is_lost = unsealed.pieces.is_empty();

@@ -71,7 +71,8 @@ impl Store {
         };
         let (volume, version, length) = (replica.volume, replica.version, replica.length);
         let text = format!(
-            "{chunk} {version} on volume {volume} fell behind: {length} of {sealed} bytes; it is to be copied"
+            "{chunk} {version} on volume {volume} fell behind: {length} of {sealed} bytes; it \
+            will be replaced by a copy"
         );
         cx.out.note(Level::Info, text);
         self.write_off(cx, chunk, volume, version);

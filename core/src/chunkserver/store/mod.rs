@@ -133,7 +133,7 @@ impl Store {
         let sidecar = Sidecar::decode(&payload.bytes).map_err(|error| DiskError::Io(error.to_string()))?;
         let fits = |r: &Replica| sidecar.sealed.chunk == chunk && r.is_described_by(&sidecar);
         if !self.replicas.get(&chunk).is_some_and(fits) {
-            return Err(DiskError::Io("its sidecar is another one's".into()));
+            return Err(DiskError::Io("its sidecar belongs to a different chunk or version".into()));
         }
         self.tables.put(chunk, sidecar.blocks);
         self.tables.lookup(chunk).ok_or(DiskError::NotFound)

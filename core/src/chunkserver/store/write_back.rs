@@ -84,7 +84,7 @@ impl Store {
             Err(error) => {
                 reached!("write_back.sync_failed");
                 let text = alloc::format!(
-                    "volume {index} could not be synced: {error}; its files are synced one by one"
+                    "volume {index} could not be synced: {error}; syncing its files individually"
                 );
                 cx.out.note(Level::Warn, text);
                 // The failure may also concern data that was written after the sync started.

@@ -154,7 +154,7 @@ impl Gate {
         }
         if self.held + part.len() > held_max {
             self.forget_parts(writer);
-            cx.out.send(from, decline(ChunkError::Busy(format!("many write to {chunk}"))));
+            cx.out.send(from, decline(ChunkError::Busy(format!("too many concurrent appends to {chunk}"))));
             return false;
         }
         let batch = Batch { writer, number, expected, parts: Vec::new(), length: u64::from(length) };

@@ -288,7 +288,11 @@ fn tombstones_end_with_their_session() {
         let grant = world.grant(chunk, Durability::Sync);
         assert_eq!(world.fence(0, &grant), Vote::Absent);
     }
-    assert_eq!(world.nodes[0].machine.store.tombstones.len(), 40, "they bind while the session lasts");
+    assert_eq!(
+        world.nodes[0].machine.store.tombstones.len(),
+        40,
+        "tombstones are kept while the session lasts"
+    );
     world.lose(0, Peer::Dial(Address::new("master")));
     world.pass(3_000);
     for chunk in 41..=120 {

@@ -307,8 +307,8 @@ impl Volumes {
         let serves_on = is_read_only && *state == VolumeState::Ready;
         let (state, reason): (fn(String) -> VolumeState, _) = if serves_on {
             let text = format!(
-                "volume {index}: {what}: {error}; what is sealed on it is still served. Check the disk, mount it read-write, \
-                 and start the chunkserver again"
+                "volume {index}: {what}: {error}; its sealed replicas are still served. Check the \
+            disk, mount it read-write, and restart the chunkserver"
             );
             (VolumeState::ReadOnly, text)
         } else {
@@ -350,7 +350,7 @@ impl Volumes {
             (Err(DiskError::NoSpace), _) => {
                 reached!("session.identity_waits");
                 volume.adopting = None;
-                let text = format!("volume {index} is full: it takes no chunks until there is space");
+                let text = format!("volume {index} is full: it accepts no chunks until there is space");
                 cx.out.note(Level::Warn, text);
             }
             (Err(error), _) => cx.fail_volume(index, "its identity can't be written", &error),

@@ -62,6 +62,7 @@ pub(in crate::master) fn lacks_windows(
     asked: &Registration,
 ) -> Option<alloc::string::String> {
     let has_windows = cx.catalog.has_windows() || raft.proposes(|change| *change == Change::Windows {});
-    let reason = "files of different members share chunks here, and a chunkserver of this release would let each read all: upgrade it";
+    let reason = "files of different users share chunks in this cluster, and a chunkserver of this \
+            release would let them read each other's data: upgrade it";
     (has_windows && !asked.checks_windows).then(|| reason.into())
 }

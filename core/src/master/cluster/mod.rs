@@ -108,7 +108,7 @@ impl Cluster {
                 if self.servers.by_id(*server).is_none() && cx.catalog.place(*server).is_none() =>
             {
                 Err(MasterError::InvalidArgument(format!(
-                    "{server} is none of the chunkservers that `cairn status` shows"
+                    "{server} is not one of the chunkservers that `cairn status` shows"
                 )))
             }
             _ => Ok(()),

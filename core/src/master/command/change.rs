@@ -147,7 +147,7 @@ changes! {
         paths: ["", ""],
         limits: [Limit::Holds(
             members.len() <= usize::from(MAX_REPLICATION),
-            format_args!("a grant to {} servers", members.len()),
+            format_args!("a grant cannot name {} servers", members.len()),
         )],
         touches: [],
     }
@@ -234,7 +234,7 @@ changes! {
         limits: [Limit::Count(
             entries.len(),
             MAX_PURGED,
-            format_args!("{} entries of the trash given up by one request", entries.len()),
+            format_args!("{} trash entries purged in one request", entries.len()),
         )],
         touches: [],
     }
@@ -276,7 +276,7 @@ changes! {
         user: Some(identity),
         paths: [to, ""],
         limits: [
-            Limit::Count(sources.len(), MAX_SOURCES, format_args!("{} files joined by one request", sources.len())),
+            Limit::Count(sources.len(), MAX_SOURCES, format_args!("{} files concatenated in one request", sources.len())),
             Limit::Texts(&mut sources.iter()),
         ],
         touches: sources.iter().chain([to]).map(|path| Touch::Path(path)),
@@ -305,7 +305,7 @@ changes! {
         paths: ["", ""],
         limits: [Limit::Holds(
             members.len() <= usize::from(MAX_REPLICATION),
-            format_args!("a grant to {} servers", members.len()),
+            format_args!("a grant cannot name {} servers", members.len()),
         )],
         touches: [Touch::File(*file)],
     }
@@ -329,7 +329,7 @@ changes! {
         paths: ["", ""],
         limits: [Limit::Holds(
             marks.len() <= MAX_MARKS,
-            format_args!("a seal with {} marks", marks.len()),
+            format_args!("a seal cannot carry {} writer sequences", marks.len()),
         )],
         touches: [],
     }
@@ -446,7 +446,7 @@ changes! {
         user: Some(identity),
         paths: ["", ""],
         limits: [
-            Limit::Count(edits.len(), MAX_EDITS, format_args!("{} changes of files by one request", edits.len())),
+            Limit::Count(edits.len(), MAX_EDITS, format_args!("{} file edits in one request", edits.len())),
             Limit::Texts(&mut edits.iter().filter_map(Edit::created_path)),
         ],
         touches: [Touch::Edits(edits)],
@@ -621,7 +621,7 @@ changes! {
         user: Some(identity),
         paths: ["", ""],
         limits: [
-            Limit::Count(files.len(), MAX_DELETED, format_args!("{} files deleted by one request", files.len())),
+            Limit::Count(files.len(), MAX_DELETED, format_args!("{} files deleted in one request", files.len())),
             Limit::Texts(&mut files.iter().map(|file| &file.path)),
         ],
         touches: files.iter().map(|file| Touch::Path(&file.path)),
@@ -660,7 +660,7 @@ changes! {
         limits: [Limit::Count(
             files.len().max(chunks.len()),
             MAX_GOALS,
-            format_args!("goals of {} files and {} chunks", files.len(), chunks.len()),
+            format_args!("replication targets for {} files and {} chunks", files.len(), chunks.len()),
         )],
         touches: [],
     }
@@ -676,7 +676,7 @@ changes! {
         paths: ["", ""],
         limits: [Limit::Holds(
             data.len() <= usize::from(Code::MOST.data),
-            format_args!("a group of {} chunks", data.len()),
+            format_args!("a stripe cannot have {} data chunks", data.len()),
         )],
         touches: [],
     }
@@ -790,7 +790,7 @@ changes! {
         level: JOINED,
         user: None,
         paths: ["", ""],
-        limits: [Limit::Count(chunks.len(), MAX_GOALS, format_args!("goals of {} chunks", chunks.len()))],
+        limits: [Limit::Count(chunks.len(), MAX_GOALS, format_args!("replication targets for {} chunks", chunks.len()))],
         touches: [],
     }
     /// Records whether all chunkserver volumes are in memory, so that the next leader need not wait for every

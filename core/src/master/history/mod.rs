@@ -224,7 +224,10 @@ impl Witnesses {
             out.note(Level::Alarm, reason.clone());
             self.outdated = Some(reason);
         } else if !are_against && self.outdated.take().is_some() {
-            out.note(Level::Info, "most chunkservers obeyed this log: it is served after all");
+            out.note(
+                Level::Info,
+                "at least half of the chunkservers followed this log: it is served after all",
+            );
         }
     }
 }

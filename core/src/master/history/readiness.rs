@@ -66,7 +66,7 @@ impl Witnesses {
         if self.awaits_first_server(cx) {
             return Err(MasterError::Unavailable(match self.foreign() {
                 Some(cluster) => {
-                    format!("chunkservers of {cluster} are here: is this master's disk not mounted?")
+                    format!("chunkservers of {cluster} are connecting: is this master's disk not mounted?")
                 }
                 None => "waiting for its first chunkserver".to_string(),
             }));
@@ -103,7 +103,7 @@ impl Witnesses {
             return None;
         }
         if raft.leads_in.is_some() {
-            return Some(MasterError::Busy("this master begins to lead".into()));
+            return Some(MasterError::Busy("this master is becoming the leader".into()));
         }
         let masters = raft.masters_status(self.view(cx));
         let voters = masters.iter().filter(|master| master.votes);

@@ -28,8 +28,8 @@ impl Master {
         }
         if outcome.blocked {
             let waits = match self.cx.phase {
-                Phase::Starting => "the start waits until there is some",
-                _ => "changes wait until there is some, reads go on",
+                Phase::Starting => "startup waits until space is available",
+                _ => "changes wait until space is available, reads continue",
             };
             fx.note(Level::Alarm, format!("{NO_SPACE}: {waits}"));
         }
@@ -38,7 +38,7 @@ impl Master {
         }
         if let Some(reason) = outcome.unreadable {
             if outcome.has_copy {
-                fx.note(Level::Alarm, format!("{reason}. Another master's checkpoint takes its place"));
+                fx.note(Level::Alarm, format!("{reason}. Replacing it with another master's checkpoint"));
                 return self.drive(now, fx, |group, _, out| group.begin_again(true, out));
             }
             return self.drive(now, fx, |group, _, out| group.on_log_unreadable(reason, out));
@@ -113,7 +113,8 @@ impl Master {
             }
             Change::Accept { .. } => {
                 let text = format!(
-                    "the cluster goes on from record {} of this log, without what was stored since; start the master again",
+                    "the cluster continues from record {} of this log, without anything stored since; \
+            start the master again",
                     self.cx.catalog.applied()
                 );
                 fx.note(Level::Info, text);
@@ -237,7 +238,7 @@ impl Master {
     fn on_drain(&mut self, server: ServerId, draining: bool, fx: &mut Fx) {
         self.cluster.locations.set_draining(server, draining);
         self.stripes.compare_layout(&self.cx, &self.cluster);
-        let what = if draining { "is being emptied, to be taken away" } else { "stays after all" };
+        let what = if draining { "is being drained for removal" } else { "is no longer being drained" };
         fx.note(Level::Info, format!("{server} {what}"));
     }
 

@@ -33,7 +33,7 @@ impl Master {
     /// Fails the changes that were not accepted because leadership is moving, so that their clients retry.
     pub(super) fn answer_not_taken(&mut self, fx: &mut Fx) {
         for asked in core::mem::take(&mut self.group.not_taken) {
-            let error = MasterError::Unavailable("the masters are choosing who leads".to_string());
+            let error = MasterError::Unavailable("the masters are electing a leader".to_string());
             self.answer(asked, Err(error), fx);
         }
     }

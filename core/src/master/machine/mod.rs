@@ -125,17 +125,21 @@ impl Master {
                 self.drive(now, fx, |group, view, out| group.hear_master(view, &letter, is_asked, out));
             }
             Message::Masters(_) => {
-                let why = "it is no master of this closed cluster, or has other settings of `closed` and `data_plane`";
-                audit(self.cx.access.on_refusal(&from, " a letter to this master", why), fx);
+                let why = "it is not a master of this secure cluster, or its `secure` and `data_plane` \
+            settings differ";
+                audit(self.cx.access.on_refusal(&from, " a Raft message to this master", why), fx);
                 self.hang_up(from, fx);
             }
             _ => {
                 match self.cx.access.is_closed() {
-                    true => {
-                        audit(self.cx.access.on_refusal(&from, "", "what it sent is not for a master"), fx)
-                    }
-                    false => fx
-                        .note(Level::Warn, format!("{from} sent a message that is not for a master; closed")),
+                    true => audit(
+                        self.cx.access.on_refusal(&from, "", "its message is not meant for a master"),
+                        fx,
+                    ),
+                    false => fx.note(
+                        Level::Warn,
+                        format!("{from} sent a message that is not for a master; closed the connection"),
+                    ),
                 }
                 self.hang_up(from, fx);
             }

@@ -193,7 +193,8 @@ impl Master {
             _ if self.group.is_served(view) => Err(MasterError::Unavailable(self.group.leader_name(view))),
             _ if stale_ms != ANY_AGE => Err(behind),
             MasterReply::Located(_) => without_end(&self.cx, reply).ok_or_else(|| {
-                let why = "the end of a file to which somebody appends is known only to a master that leads, and none does";
+                let why = "only the leader knows the length of a file that is being appended to, and there \
+            is no leader";
                 MasterError::Outdated(why.into())
             }),
             _ => stale::with_lengths(&self.cx, &self.tails, reply),

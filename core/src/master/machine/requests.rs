@@ -236,7 +236,8 @@ impl Master {
             MasterRequest::Join { .. } | MasterRequest::Invite { .. } | MasterRequest::Revoke { .. }
                 if !self.cx.access.has_members() =>
             {
-                let text = "this cluster has no members, and serves everybody: `cairn-master secure` makes it an authority first";
+                let text = "this cluster has no members and no authentication: run `cairn-master secure` first \
+            to create its certificate authority";
                 self.reply(from, asked.1, Err(MasterError::NotAdmitted(text.into())), fx);
             }
             MasterRequest::Join { secret, key, server, public_key } => {
@@ -295,7 +296,7 @@ impl Master {
             }
             body => match to_change(&self.cx.catalog, &self.cx.config, identity, body) {
                 Ok(change) if levels::of(change.op()) > Some(self.cx.catalog.rules().level) => {
-                    let why = "files can be changed once all masters are of this release";
+                    let why = "this change is unavailable until all masters run this release";
                     self.reply(from, asked.1, Err(MasterError::Busy(why.into())), fx);
                 }
                 Ok(change @ Change::DeleteWithSnapshots { .. }) if is_trial => {

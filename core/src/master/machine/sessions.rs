@@ -154,7 +154,7 @@ impl Master {
             }),
             FromServer::TurnedAway { peer, chunk, reason, others } => {
                 let text =
-                    format!("{server} turned {peer:?} away from {chunk}: {reason:?}; {others} others since");
+                    format!("{server} denied {peer:?} access to {chunk}: {reason:?}; {others} others since");
                 audit(self.cx.access.on_refusal_by(server, &text), fx);
             }
             FromServer::DropDone { chunk, version, dropped } => {
@@ -165,7 +165,9 @@ impl Master {
                     reached!("collect.drop_refused");
                     fx.note(
                         Level::Warn,
-                        format!("{server} refused to drop {chunk} {version}: it has advanced"),
+                        format!(
+                            "{server} refused to drop {chunk} {version}: its replica has a newer version"
+                        ),
                     );
                 }
             }
@@ -210,7 +212,8 @@ impl Master {
             // chunkservers keep running.
             self.witnesses.on_foreign(cluster);
             let reason = format!(
-                "it has no chunkserver yet, and this one belongs to {cluster}: is its disk not mounted?"
+                "it has no chunkserver yet, and this one belongs to {cluster}: is the master's disk \
+            not mounted?"
             );
             return fx.send(asked.peer, ToServer::Declined { reason });
         }
@@ -224,7 +227,7 @@ impl Master {
             Admission::Parked => {
                 fx.note(
                     Level::Info,
-                    format!("{server} registers again while its old process may still live"),
+                    format!("{server} is registering again while its old process may still be running"),
                 );
             }
             Admission::Refused(reason) => {
@@ -330,7 +333,7 @@ impl Master {
     /// Handles a message on the old connection of a server that was declared dead.
     fn on_revived(&mut self, server: ServerId, fx: &mut Fx) {
         reached!("servers.revived");
-        fx.note(Level::Info, format!("{server} is heard of again"));
+        fx.note(Level::Info, format!("{server} is responding again"));
         if let Some(peer) = self.cluster.servers.peer(server) {
             fx.send(peer, ToServer::RequestReport);
         }
@@ -349,7 +352,7 @@ impl Master {
             // fine.
             let left_behind = expected.is_some_and(|(sealed, _)| replica.version < sealed.version);
             let (level, what) = match left_behind {
-                true => (Level::Info, "of no use any more, as its own log says"),
+                true => (Level::Info, "obsolete (see its own log)"),
                 false => (Level::Warn, "damaged"),
             };
             fx.note(level, format!("{server} reports its replica of {} {what}", replica.chunk));

@@ -67,7 +67,8 @@ pub(in crate::master) fn anywhere(
         extent.decode = degraded::unlocated_decode_plan(cx, extent.chunk.chunk, &servers);
     }
     if cx.access.is_closed() {
-        let why = "chunkservers let readers in by keys of a master that leads, and this one has heard of none since its start";
+        let why = "reading needs the leader's token keys, and this master has not heard from a leader \
+            since it started";
         let key = raft.leaders_key.as_ref().ok_or_else(|| MasterError::Outdated(why.into()))?;
         cx.access.sign_plan_with(key, &mut plan, cx.catalog.has_windows());
     }

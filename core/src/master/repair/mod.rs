@@ -162,7 +162,7 @@ impl Repair {
     pub(super) fn expire_copies(&mut self, cx: &Context, out: &mut Outbox) {
         for (chunk, target) in self.prune(cx.now) {
             reached!("repair.timeout");
-            out.note(Level::Warn, format!("copy of {chunk} to {target} got no answer; trying again"));
+            out.note(Level::Warn, format!("copy of {chunk} to {target} timed out; retrying"));
             self.fail(cx.now, chunk, target);
         }
     }

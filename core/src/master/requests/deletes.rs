@@ -38,7 +38,7 @@ pub(in crate::master) fn on_delete_files(
     };
     let is_raised = cx.catalog.rules().level >= levels::GROUPS;
     if !is_raised && !is_settled && is_about_to_change(cx, raft, files) {
-        let why = "files that are to be deleted are being changed";
+        let why = "some of the files to delete are being changed";
         return out.reply(from, asked.1, Err(MasterError::Busy(why.into())));
     }
     if (is_settled || !is_raised)
@@ -112,7 +112,7 @@ pub(in crate::master) fn all_deleted(
     all: &OneByOne,
 ) -> Outcome {
     let first = asked.and_then(|(client, request)| cx.catalog.outcome_of(client, request));
-    let lost = || MasterError::Unavailable("the request is too old to tell what became of it".into());
+    let lost = || MasterError::Unavailable("the request is too old: its outcome is no longer known".into());
     of_all_deleted(cx, &all.0, &all.1, first.unwrap_or_else(|| Err(lost())))
 }
 

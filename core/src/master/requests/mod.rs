@@ -179,7 +179,7 @@ impl Clients {
         let why = if cx.log.is_full() {
             NO_SPACE.into()
         } else if raft.backlog() >= MAX_BACKLOG {
-            format!("{MAX_BACKLOG} changes wait for the log")
+            format!("{MAX_BACKLOG} changes are waiting for the log")
         } else {
             return true;
         };

@@ -74,7 +74,7 @@ pub(in crate::master) fn check_in_memory(
         Source::Upload(upload) => {
             let mut chunks = cx.catalog.upload(upload).into_iter().flat_map(|upload| &upload.chunks);
             let is_lost = chunks.any(|chunk| cluster.is_lost_scratch(cx, *chunk));
-            return if is_lost { Err(lost("what was written first")) } else { Ok(()) };
+            return if is_lost { Err(lost("the start of the upload")) } else { Ok(()) };
         }
         Source::Files(files) => files,
         Source::Edits(_) | Source::Nothing => return Ok(()),

@@ -116,10 +116,13 @@ impl Servers {
             let name = format!("{server} at {}", known.address);
             if is_slow {
                 reached!("servers.slow");
-                out.note(Level::Warn, format!("{name} is slow: it takes {what}. Others go first"));
+                out.note(
+                    Level::Warn,
+                    format!("{name} is slow: it takes {what}. Other chunkservers are preferred"),
+                );
                 any_slow = true;
             } else {
-                out.note(Level::Info, format!("{name} is as quick as others again"));
+                out.note(Level::Info, format!("{name} is no longer slow"));
             }
         }
         any_slow

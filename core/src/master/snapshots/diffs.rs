@@ -78,7 +78,7 @@ impl Diffs {
             None => {
                 let diff = Some(cx.catalog.diff(identity, &path, from, to)?);
                 if !self.make_room(cx.now, MOST - 1) {
-                    return Err(MasterError::Busy("too many compare snapshots at once".into()));
+                    return Err(MasterError::Busy("too many snapshot comparisons are in progress".into()));
                 }
                 // The epoch makes the number unique across leaders.
                 self.last = self.last.wrapping_add(1);

@@ -92,7 +92,7 @@ impl SnapshotJobs {
         {
             Some(Wait::Seal(chunk)) => return out.after_seal(held, chunk),
             Some(Wait::Turn(_)) => {
-                "logs below the directory take too long to be sealed, and their writers go on first"
+                "sealing the logs below the directory took too long, so their writers resume first"
             }
             // Data appended to that tail before the restore is applied would be in neither state.
             None if matches!(change, Change::RestoreSnapshot { .. })
@@ -195,7 +195,7 @@ impl SnapshotJobs {
             } else if let holders = cx.catalog.lent_against(None, &change)
                 && !holders.is_empty()
             {
-                out.push(ComponentEvent::Recall(holders, "a schedule of snapshots"));
+                out.push(ComponentEvent::Recall(holders, "a snapshot schedule"));
                 self.next_due = cx.now;
             } else if let Some(Wait::Seal(chunk) | Wait::Turn(chunk)) = directory_of(cx, &change)
                 .and_then(|directory| self.close_tails(cx, cluster, seals, directory, out))
@@ -211,12 +211,15 @@ impl SnapshotJobs {
         self.late = (refused.is_some() || awaited.is_some()).then_some(since);
         let awaited = awaited.filter(|_| cx.now >= since + LATE).map(|chunk| {
             let log = cx.catalog.chunk_path(chunk).unwrap_or_default();
-            format!("the end of {log} ({chunk}) is not sealed, since its chunkservers are away or slow; appends to other files go on")
+            format!(
+                "the end of {log} ({chunk}) is not sealed, since its chunkservers are unreachable or \
+            slow; appends to other files continue"
+            )
         });
         let (trouble, known) = (refused.or(awaited), self.trouble.take());
         if let Some(why) = trouble.as_ref().filter(|why| known.as_ref().is_none_or(|(told, _)| told != *why))
         {
-            out.note(Level::Warn, format!("a snapshot that is due can't be made: {why}"));
+            out.note(Level::Warn, format!("cannot create a scheduled snapshot: {why}"));
         }
         let since = known.map_or(cx.wall.at(since), |(_, since)| since);
         self.trouble = trouble.map(|why| (why, since));

@@ -82,7 +82,7 @@ pub(super) struct Coder {
 
 impl Coder {
     pub(super) fn table_sizes(&self) -> [(&'static str, usize); 1] {
-        [("groups that are made or ended", self.making.len() + self.ending.len() + self.to_encode.len())]
+        [("stripes being encoded or ended", self.making.len() + self.ending.len() + self.to_encode.len())]
     }
 
     pub(super) fn under_way(&self) -> usize {
@@ -232,7 +232,12 @@ impl Stripes {
         out: &mut Outbox,
     ) {
         if let Some(error) = error {
-            return self.give_up_making(cx, first, &format!("{server} says of {chunk}: {error}"), out);
+            return self.give_up_making(
+                cx,
+                first,
+                &format!("{server} reported an error for {chunk}: {error}"),
+                out,
+            );
         }
         let Some(making) = self.coder.making.get_mut(&first) else { return };
         making.awaited.remove(&(server, chunk));
@@ -251,7 +256,7 @@ impl Stripes {
     /// Aborts encodings that have timed out, and ends begun stripes that this master is not encoding.
     pub(in crate::master) fn tend_makings(&mut self, cx: &Context, out: &mut Outbox) {
         for first in self.coder.awaiting(|making| cx.now >= making.deadline) {
-            self.give_up_making(cx, first, "there was no answer", out);
+            self.give_up_making(cx, first, "timed out waiting for a chunkserver", out);
         }
         let is_left = |name: &ChunkId| self.coder.making.values().all(|making| making.name != *name);
         for name in cx.catalog.begun_groups().keys().copied().filter(is_left).collect::<Vec<ChunkId>>() {
@@ -266,7 +271,10 @@ impl Stripes {
         let has_failed = making.phase != Phase::Confirming;
         self.coder.errors += u64::from(has_failed);
         let level = if has_failed { Level::Warn } else { Level::Info };
-        out.note(level, format!("{first} and {} others are not coded now: {why}", making.code.data - 1));
+        out.note(
+            level,
+            format!("postponed erasure coding of {first} and {} other chunks: {why}", making.code.data - 1),
+        );
         self.coder.round.stir();
         self.end_group(cx, making.name, out);
     }
@@ -303,7 +311,10 @@ fn ask(
     out: &mut Outbox,
 ) -> Result<(), String> {
     let can = cluster.servers.by_id(server).is_some_and(|known| known.derives);
-    out.send(cluster.servers.peer(server).filter(|_| can).ok_or_else(|| format!("{server} is gone"))?, order);
+    out.send(
+        cluster.servers.peer(server).filter(|_| can).ok_or_else(|| format!("{server} is unavailable"))?,
+        order,
+    );
     making.awaited.insert((server, chunk));
     Ok(())
 }
@@ -320,7 +331,7 @@ fn ask_to_confirm(
         making.parts.clone().iter().zip(shards::places_of(cluster, repair, &making.parts, Counting::Staying))
     {
         if places.is_empty() {
-            return Err(format!("nobody has {}", part.id()));
+            return Err(format!("no chunkserver has {}", part.id()));
         }
         for (server, _) in places {
             let order = ToServer::Confirm { group: making.name, sealed: part.sealed };
@@ -345,14 +356,14 @@ fn order_parity(
         if let Some(sealed) = data.get(member) {
             reached!("groups.data_moves");
             if !repair.order_move(cx, cluster, *sealed, (server, volume), true, out) {
-                return Err(format!("{server} can't take {} now", sealed.chunk));
+                return Err(format!("{server} cannot accept {} now", sealed.chunk));
             }
             making.awaited.insert((server, sealed.chunk));
             continue;
         }
         let (sealed, trailer) = parity_of(making.name, making.code, (member - data.len()) as u8, &data);
         let terms = shards::terms(cx, cluster, repair, (making.code, &making.parts), member, &from, server)
-            .ok_or("a chunk is away")?;
+            .ok_or("a data chunk is unavailable")?;
         making.parts.push(Part { sealed, is_living: false, is_coded: false, ..making.parts[0] });
         ask(
             cluster,
@@ -381,7 +392,7 @@ fn order_trial(
         (k..code.width()).chain((0..k).filter(|member| *member != longest)).take(k).collect();
     let (sealed, (server, _)) = (making.parts[longest].sealed, making.homes[longest]);
     let terms = shards::terms(cx, cluster, repair, (code, &making.parts), longest, &from, server)
-        .ok_or("a member is away")?;
+        .ok_or("a shard is unavailable")?;
     ask(cluster, making, (server, sealed.chunk), ToServer::Try { group: making.name, sealed, terms }, out)
 }
 
@@ -400,12 +411,12 @@ fn seal_group(
         &shards::places_of(cluster, repair, &making.parts, Counting::Sure),
     );
     if !is_whole(&homes) {
-        return Err("not each member has a server of its own any more".into());
+        return Err("the shards are no longer on distinct servers".into());
     }
     let old = making.replaces().filter_map(|name| shards::parts(cx, name)).flat_map(|(_, parts)| parts);
     let mut left = old.filter(|old| old.is_living && making.data().iter().all(|part| part.id() != old.id()));
     if let Some(part) = left.find(|part| !shards::stands_alone(cluster, repair, part)) {
-        return Err(format!("{} needs its old group", part.id()));
+        return Err(format!("{} still depends on its old stripe", part.id()));
     }
     drop(left);
     reached!("groups.sealed");

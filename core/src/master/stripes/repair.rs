@@ -140,7 +140,7 @@ impl Stripes {
             reached!("groups.dissolved");
             out.note(
                 Level::Info,
-                alloc::format!("the chunks that were coded with {name} get their replicas back"),
+                alloc::format!("dissolving stripe {name}: its chunks return to replication"),
             );
             out.propose(Change::DissolveGroup { group: name });
         }

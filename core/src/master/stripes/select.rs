@@ -511,15 +511,14 @@ pub(in crate::master) fn code(cx: &Context, cluster: &Cluster) -> Result<Code, S
         (shards::hosts_by_rack(cluster), shards::hosts(cluster).filter(|server| !server.derives).count());
     let servers: usize = racks.iter().sum();
     match code_for(&racks) {
-        _ if cx.catalog.rules().level < levels::JOINED => Err("not all masters are of this release".into()),
-        None if servers < LEAST_SERVERS => {
-            Err(format!("a code takes {LEAST_SERVERS} chunkservers with disks, and there are {servers}"))
-        }
-        None => {
-            Err("no code would survive the loss of the largest rack: the others have too few chunkservers"
-                .into())
-        }
-        Some(_) if old > 0 => Err(format!("{old} chunkservers are of a release that knows no codes")),
+        _ if cx.catalog.rules().level < levels::JOINED => Err("not all masters run this release".into()),
+        None if servers < LEAST_SERVERS => Err(format!(
+            "erasure coding needs {LEAST_SERVERS} chunkservers with disks, but there are {servers}"
+        )),
+        None => Err("no code would survive the loss of the largest rack: the other racks have too few \
+            chunkservers"
+            .into()),
+        Some(_) if old > 0 => Err(format!("{old} chunkservers run a release without erasure coding")),
         Some(_) if cx.config.background_bytes_per_second == 0 => {
             Err("`background_bytes_per_second` is 0".into())
         }

@@ -73,7 +73,7 @@ pub(crate) async fn take(head: &mut Parts, body: Body) -> S3Result<Body> {
             break (part, file_name);
         }
         if fields.iter().any(|(other, _)| *other == name) {
-            return Err(s3_error!(InvalidArgument, "the field {name} is there more than once"));
+            return Err(s3_error!(InvalidArgument, "the form field {name} appears more than once"));
         }
         let value = feed.drive(part.bytes(), MOST_BEFORE).await?;
         fields.push((name, String::from_utf8(value.into()).map_err(|_| malformed())?));
@@ -191,7 +191,7 @@ impl Feed {
                 return Err(if self.received > MOST_BEFORE {
                     s3_error!(
                         EntityTooLarge,
-                        "the fields before the file have {MOST_BEFORE} bytes at the most"
+                        "the fields before the file must not exceed {MOST_BEFORE} bytes"
                     )
                 } else {
                     malformed()
@@ -237,14 +237,14 @@ impl File {
         while let Some(piece) = self.feed.drive(self.part.chunk(), usize::MAX).await? {
             self.length += piece.len() as u64;
             if self.length > self.most {
-                return Err(s3_error!(EntityTooLarge, "the policy allows {} bytes", self.most));
+                return Err(s3_error!(EntityTooLarge, "the policy allows at most {} bytes", self.most));
             }
             if !piece.is_empty() {
                 return Ok(Some((piece, self)));
             }
         }
         if self.length < self.least {
-            return Err(s3_error!(EntityTooSmall, "the policy asks for {} bytes", self.least));
+            return Err(s3_error!(EntityTooSmall, "the policy requires at least {} bytes", self.least));
         }
         Ok(None)
     }

@@ -65,7 +65,7 @@ pub(crate) enum ClassArg {
 fn age(text: &str) -> Result<u64, String> {
     let has_unit = text.contains(char::is_alphabetic);
     let age = runtime_real::config::milliseconds(text).ok().filter(|ms| has_unit || *ms == 0);
-    age.ok_or_else(|| "give a time with its unit, such as 12h or 30d".to_owned())
+    age.ok_or_else(|| "specify a time with a unit, such as 12h or 30d".to_owned())
 }
 
 /// Interval between progress checks.

@@ -199,7 +199,8 @@ async fn unrestored(cluster: &Cluster, path: &str, is_elsewhere: bool, error: Cl
         }
         _ if is_not_in_trash => match deleted_with(cluster, path).await {
             Some(directory) => usage(format!(
-                "{path}: was deleted with all of {directory}; `cairn restore {directory}` brings that back, with `--to PATH` to another path"
+                "{path}: was deleted as part of {directory}; restore that with `cairn restore {directory}`, \
+            adding `--to PATH` for another location"
             )),
             None => error.into(),
         },

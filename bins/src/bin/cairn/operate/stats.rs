@@ -101,7 +101,7 @@ async fn save(remote: &Remote, out: Output, file: &Path, force: bool) -> Result<
             return Err(usage(format!("{} is a directory", cairn_common::text::shown(file))));
         }
         Ok(_) if !force => {
-            let text = format!("{} exists already (-f replaces it)", cairn_common::text::shown(file));
+            let text = format!("{} exists already (use -f to overwrite)", cairn_common::text::shown(file));
             return Err(Exit::Refused.because(text));
         }
         _ => replace(file, page.as_bytes()).with_context(said)?,
