@@ -12,7 +12,7 @@ use runtime_real::daemon::{ChunkserverDaemon, Handle, IDENTITY, MasterDaemon, St
 use rustix::fs::Mode;
 
 use crate::authority::pasted;
-use crate::cleaner;
+use crate::compactor;
 use crate::gateway::GatewayArgs;
 use crate::inspect::MasterTool;
 use crate::log::Log;
@@ -216,7 +216,7 @@ pub async fn start_master(options: MasterOptions) -> Result<Handle, StartError> 
     let handle = MasterDaemon::start(options.clone()).await?;
     let address =
         if options.advertise.is_empty() { handle.address().to_string() } else { options.advertise.clone() };
-    tokio::spawn(cleaner::run(address, MasterDaemon::membership(&options)?, options.tuning.min_free_bytes));
+    tokio::spawn(compactor::run(address, MasterDaemon::membership(&options)?, options.tuning.min_free_bytes));
     Ok(handle)
 }
 

@@ -3,7 +3,7 @@
 mod audit;
 mod authority;
 mod backup;
-mod cleaner;
+mod compactor;
 mod daemon;
 mod gateway;
 mod inspect;

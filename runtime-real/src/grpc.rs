@@ -3,9 +3,9 @@
 //! To the state machine, each unary call is a separate connection that opens with the request and closes with
 //! the reply. A chunkserver's session stream is one connection for as long as it lasts.
 
-mod letters;
+mod peer_messages;
 mod registrar;
-mod strangers;
+mod unauthenticated;
 #[cfg(test)]
 mod tests;
 
@@ -101,9 +101,9 @@ pub(crate) async fn serve(
     };
     let calls = Calls { registrar, ..Calls::new(inbox) };
     let for_strangers =
-        Services { calls: calls.for_strangers(), stop: stop.clone(), most: strangers::REQUEST_BYTES };
+        Services { calls: calls.for_strangers(), stop: stop.clone(), most: unauthenticated::REQUEST_BYTES };
     let for_strangers = for_strangers.add_to(Routes::new(health_service.clone()), &SERVICES);
-    let strangers = strangers::serve(entrants(&mut arrivals.strangers), for_strangers, stop.clone());
+    let strangers = unauthenticated::serve(entrants(&mut arrivals.strangers), for_strangers, stop.clone());
     let services = Services { calls, stop: stop.clone(), most: MAX_CONTROL_BYTES };
     let routes = services.add_to(Routes::default().into_axum_router().merge(pages).into(), &SERVICES);
     let served = Server::builder()
@@ -227,8 +227,8 @@ impl Calls {
 
     /// Returns a copy with the tighter limits for unauthenticated peers of a secure cluster.
     fn for_strangers(&self) -> Calls {
-        let free = Arc::new(Semaphore::new(strangers::CALLS));
-        Calls { free, most: strangers::REQUEST_BYTES, pause: strangers::PAUSE, ..self.clone() }
+        let free = Arc::new(Semaphore::new(unauthenticated::CALLS));
+        Calls { free, most: unauthenticated::REQUEST_BYTES, pause: unauthenticated::PAUSE, ..self.clone() }
     }
 
     /// Handles a call, and adds the certificate to the reply if it is a join request.

@@ -19,7 +19,7 @@ mod conditions;
 pub mod disk;
 mod environment;
 mod event;
-pub mod letters;
+pub mod peer_messages;
 pub mod network;
 mod node;
 mod options;
@@ -29,7 +29,7 @@ mod pump;
 pub mod record;
 mod run;
 mod shared_machine;
-mod story;
+mod fixture;
 mod trace;
 mod world;
 

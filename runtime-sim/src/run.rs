@@ -12,7 +12,7 @@ use madsim::runtime::Runtime;
 use crate::options::Options;
 use crate::outcome::{Failure, Outcome};
 use crate::pump::pump;
-use crate::story::noticed;
+use crate::fixture::noticed;
 use crate::world::World;
 
 thread_local! {

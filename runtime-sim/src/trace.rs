@@ -12,7 +12,7 @@ use cairn_core::id::CallId;
 use cairn_core::machine::Input;
 use cairn_core::time::Time;
 
-use crate::letters::shown;
+use crate::peer_messages::shown;
 use crate::options::TraceMode;
 use crate::record::{HappeningId, NodeNumber, Record, Recorder, What};
 

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use std::sync::atomic::Ordering;
 use std::sync::{Mutex, PoisonError};
 
-use cairn_core::mark;
+use cairn_core::coverage;
 use cairn_core::master::command::Command;
 use cairn_core::message::{MasterRequest, Message};
 
@@ -75,7 +75,7 @@ pub fn all() -> BTreeMap<String, u64> {
     let kinds = [("request", MasterRequest::NAMES), ("record", Command::NAMES)];
     let kinds = kinds.into_iter().flat_map(|(what, names)| names.iter().map(move |name| (what, *name)));
     let counts = kinds.map(|kind| (format!("{}.{}", kind.0, kind.1), used.get(&kind).copied().unwrap_or(0)));
-    let marks = mark::MARKS.iter().zip(&mark::COUNTS);
+    let marks = coverage::MARKS.iter().zip(&coverage::COUNTS);
     let marks = marks.map(|(name, count)| ((*name).to_owned(), count.load(Ordering::Relaxed)));
     counts.chain(marks).collect()
 }
@@ -83,6 +83,6 @@ pub fn all() -> BTreeMap<String, u64> {
 /// Returns the names in `all` that were never used and have no directed test.
 pub fn missed(all: &BTreeMap<String, u64>) -> Vec<&str> {
     let is_missed =
-        |(name, count): &(&String, &u64)| **count == 0 && !mark::DIRECTED.contains(&name.as_str());
+        |(name, count): &(&String, &u64)| **count == 0 && !coverage::DIRECTED.contains(&name.as_str());
     all.iter().filter(is_missed).map(|(name, _)| name.as_str()).collect()
 }

@@ -15,7 +15,7 @@ pub mod hosts;
 mod journaled;
 pub mod masters;
 mod memory;
-pub mod mistakes;
+pub mod generated_mutants;
 pub mod mutants;
 pub mod nemesis;
 mod parallel;

@@ -11,8 +11,8 @@ use serde::Serialize;
 
 use crate::checker::progress::{self, Progress};
 use crate::checker::{
-    ack_durability, alarms, beliefs, bounds, claims, cleaned, comeback, commits, convergence, decided, drops,
-    full, group_ends, groups, half_freed, halts, identical, journals, known_damage, linearizability, locks,
+    ack_durability, alarms, beliefs, bounds, claims, cleaned, recovery_check, commits, convergence, decided, drops,
+    full, group_ends, stripes, half_freed, halts, identical, journals, known_damage, linearizability, locks,
     log_agreement, logs, marked_log, namespace, old_news, older_log, once, one_leader, one_log, one_primary,
     open_files, permissions, placement, primaries, promises, purges, quarantine, quick, removed, room,
     seal_basis, serves_all, sessions, slow_writer, snapshots, taken_away, tokens, trash, versions, votes,
@@ -23,7 +23,7 @@ use crate::plan::Plan;
 use crate::violation::{Violation, Violations};
 use crate::workload::appending::is_log;
 use crate::workload::checker::logs::Ledger;
-use crate::workload::desk::{self, act::Editor};
+use crate::workload::posix::{self, act::Editor};
 use crate::workload::generate::Step;
 use crate::workload::linearizability::history::Recorder;
 use crate::workload::model::Model;
@@ -139,11 +139,11 @@ async fn story(world: World, plan: Plan, violations: Violations, watch: impl FnO
     decided::watch(&cluster, &violations);
     drops::watch(&cluster, &violations);
     group_ends::watch(&cluster, &violations);
-    groups::watch(&cluster, &violations);
+    stripes::watch(&cluster, &violations);
     halts::watch(&cluster, &violations);
     journals::watch(&cluster, &violations);
     let known_damage = known_damage::watch(&cluster, &violations);
-    comeback::watch(&cluster, plan.steps(), known_damage, &violations);
+    recovery_check::watch(&cluster, plan.steps(), known_damage, &violations);
     log_agreement::watch(&cluster, &violations);
     old_news::watch(&cluster, &violations);
     one_leader::watch(&cluster, &violations);
@@ -249,7 +249,7 @@ async fn story(world: World, plan: Plan, violations: Violations, watch: impl FnO
         convergence::check(&cluster, &violations).await;
     }
     cleaned::check(&cluster, &violations).await;
-    if groups::losses::check(&cluster, &plan, &violations).await {
+    if stripes::losses::check(&cluster, &plan, &violations).await {
         settle(&cluster, &mut all_files, &violations).await;
     }
     figures.records = logs::check(&cluster, &ledger, &violations).await;
@@ -306,7 +306,7 @@ async fn story(world: World, plan: Plan, violations: Violations, watch: impl FnO
     }
     once::check(&cluster, &violations);
     // Last, because the cluster does not get its servers back.
-    groups::shrinking::check(&cluster, &plan, &violations).await;
+    stripes::shrinking::check(&cluster, &plan, &violations).await;
     (figures.ordered, figures.undecided) = (judgement.calls as u64, judgement.undecided as u64);
     figures
 }
@@ -381,7 +381,7 @@ async fn user(world: World, client: ClientHandle, steps: Vec<Step>, watched: Wat
         }
         match outcome {
             Outcome::Broken(text) if matches!(step.operation, Operation::Deed(_)) => {
-                violations.add(desk::NAME, text);
+                violations.add(posix::NAME, text);
             }
             _ if matches!(step.operation, Operation::Deed(_)) => {}
             Outcome::Broken(text) => violations.add("no-wrong-bytes", text),
@@ -400,7 +400,7 @@ async fn settle(cluster: &Cluster, all_files: &mut [Files], violations: &Violati
     let Some(client) = cluster.clients.first() else { return };
     for (user, (model, editor)) in all_files.iter_mut().enumerate() {
         namespace::check(client, user, model, violations).await;
-        violations.add_err(desk::NAME, editor.settle(client).await);
+        violations.add_err(posix::NAME, editor.settle(client).await);
     }
 }
 
@@ -408,7 +408,7 @@ async fn settle(cluster: &Cluster, all_files: &mut [Files], violations: &Violati
 async fn drop_snapshots(cluster: &Cluster, all_files: &mut [Files], violations: &Violations) {
     let Some(client) = cluster.clients.first() else { return };
     for (_, editor) in all_files {
-        violations.add_err(desk::NAME, editor.drop_snapshots(client).await);
+        violations.add_err(posix::NAME, editor.drop_snapshots(client).await);
     }
 }
 

@@ -6,7 +6,7 @@ use scenarios::explain::Run;
 use scenarios::explain::data::{Data, Head};
 use scenarios::explain::filter::{Filter, Unknown};
 use scenarios::explain::page::page;
-use scenarios::explain::story::{Step, Tone};
+use scenarios::explain::fixture::{Step, Tone};
 
 fn head() -> Head {
     Head { seed: "1".into(), commit: "abc".into(), facts: Vec::new(), commands: Vec::new() }

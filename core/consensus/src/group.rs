@@ -10,7 +10,7 @@ use raft::{Config, RawNode, SnapshotStatus, StateRole};
 use slog::{Discard, Logger, o};
 
 use crate::log_tail::LogTail;
-use crate::{letter, record};
+use crate::{messages, record};
 
 /// Ticks between two heartbeats of the leader.
 const HEARTBEAT: usize = 2;
@@ -136,7 +136,7 @@ impl Group {
                 }
                 _ => {}
             }
-            letters.push(RaftMessage { to: message.to, body: letter::write(&message).into() });
+            letters.push(RaftMessage { to: message.to, body: messages::write(&message).into() });
         }
         letters
     }
@@ -166,7 +166,7 @@ impl Consensus for Group {
 
     fn hear(&mut self, letter: &[u8]) {
         let id = self.node.raft.id;
-        if let Some(message) = letter::read(letter).filter(|message| message.to == id && message.from != id) {
+        if let Some(message) = messages::read(letter).filter(|message| message.to == id && message.from != id) {
             self.take(message);
         }
     }
@@ -183,7 +183,7 @@ impl Consensus for Group {
                     | MessageType::MsgHeartbeatResponse
             )
         };
-        if letter::read(letter).as_ref().is_some_and(speaks_for_itself) {
+        if messages::read(letter).as_ref().is_some_and(speaks_for_itself) {
             self.hear(letter);
         }
     }

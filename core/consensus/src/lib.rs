@@ -5,7 +5,7 @@
 
 mod group;
 mod hear;
-mod letter;
+mod messages;
 mod log_tail;
 mod record;
 
@@ -28,7 +28,7 @@ pub enum Promise {
 
 /// Returns the state that a message claims to be durable, if any, so that a checker can verify it.
 pub fn promise(letter: &[u8]) -> Option<Promise> {
-    let message = letter::read(letter).filter(|message| !message.reject)?;
+    let message = messages::read(letter).filter(|message| !message.reject)?;
     match message.msg_type {
         MessageType::MsgRequestVoteResponse => Some(Promise::Vote { term: message.term, vote: message.to }),
         MessageType::MsgAppendResponse => Some(Promise::Records { term: message.term, index: message.index }),
@@ -38,7 +38,7 @@ pub fn promise(letter: &[u8]) -> Option<Promise> {
 
 /// Summarizes a message for traces. Returns `None` if it is malformed.
 pub fn describe(letter: &[u8]) -> Option<String> {
-    let message = letter::read(letter)?;
+    let message = messages::read(letter)?;
     let (term, index, log_term, count) =
         (message.term, message.index, message.log_term, message.entries.len());
     let answer = if message.reject { "no" } else { "yes" };

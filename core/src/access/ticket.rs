@@ -19,7 +19,7 @@ use sha2::{Digest, Sha256};
 
 use super::token::mac;
 use super::{Right, Secret, Token};
-use crate::code::Code;
+use crate::erasure::Code;
 use crate::codec;
 use crate::id::{Address, ChunkId, ChunkVersion, ServerId};
 

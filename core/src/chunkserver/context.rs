@@ -6,7 +6,7 @@ use core::hash::{Hash, Hasher};
 use super::ChunkserverSetup;
 use super::event::Event;
 use super::out::Out;
-use crate::code::Adder;
+use crate::erasure::Adder;
 use crate::disk::DiskError;
 use crate::error::ChunkError;
 use crate::id::{ChunkId, ChunkVersion, ClusterId, Peer, ServerId, SessionId};

@@ -61,7 +61,7 @@ use self::quarantine::Quarantine;
 use self::read::Reads;
 use self::recovery::Recoveries;
 use self::store::Store;
-use crate::code::Adder;
+use crate::erasure::Adder;
 use crate::config::ChunkserverConfig;
 use crate::id::{Address, BootId, ProcessId, ServerId};
 use crate::message::Medium;

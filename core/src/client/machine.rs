@@ -91,7 +91,7 @@ impl Client {
     }
 
     /// Uses a faster Galois field kernel for degraded reads.
-    pub fn with_adder(mut self, adder: crate::code::Adder) -> Client {
+    pub fn with_adder(mut self, adder: crate::erasure::Adder) -> Client {
         self.sources.adder = adder;
         self
     }

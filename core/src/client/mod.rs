@@ -4,10 +4,10 @@
 mod action;
 mod appender;
 mod appends;
-pub mod clean;
+pub mod compaction;
 mod edits;
 mod follower;
-mod lending;
+mod delegations;
 mod machine;
 mod reader;
 mod requests;

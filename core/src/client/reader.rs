@@ -5,7 +5,7 @@ mod cache;
 mod decode;
 mod piece;
 pub(super) mod sources;
-mod sum;
+mod degraded_read;
 
 use alloc::collections::BTreeMap;
 use alloc::format;
@@ -17,7 +17,7 @@ use bytes::Bytes;
 use self::decode::Decoding;
 use self::piece::Piece;
 use self::sources::{Flight, Sources};
-use self::sum::Sum;
+use self::degraded_read::Sum;
 use super::ClientResponse;
 use super::action::{Action, Context, Origin};
 use super::retry::pause;

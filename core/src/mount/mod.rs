@@ -2,7 +2,7 @@
 
 mod asked;
 mod cached;
-mod lent;
+mod delegation;
 mod links;
 mod listing;
 mod locks;
@@ -13,8 +13,8 @@ mod write_buffer;
 
 pub use asked::Naming;
 pub use cached::Cached;
-pub(crate) use lent::Out;
-pub use lent::{Lent, LoanCall, Location, Loss, Operation, QueueReport, Unsent, UnsentFile};
+pub(crate) use delegation::Out;
+pub use delegation::{Lent, LoanCall, Location, Loss, Operation, QueueReport, Unsent, UnsentFile};
 pub use links::{MAX_LINKS, target_of};
 pub use listing::{Listing, Step};
 pub use locks::{Locks, Owner};

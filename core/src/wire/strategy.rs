@@ -9,7 +9,7 @@ use proptest::prelude::{Strategy, any};
 
 use self::invent::Inventor;
 use crate::access::{Ticket, Tokens};
-use crate::code::Code;
+use crate::erasure::Code;
 use crate::config::MAX_REPLICATION;
 use crate::message::{
     AppendMessage, Edited, ExtentPlan, FileStatus, Grant, GroupPlan, MasterReply, Message, ReadMessage,

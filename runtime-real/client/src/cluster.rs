@@ -4,7 +4,7 @@ use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-use cairn_core::client::clean::{self, Cleaned};
+use cairn_core::client::compaction::{self, Cleaned};
 use cairn_core::client::{Caller, Client, ClientRequest, ClientResponse, ClientSetup};
 use cairn_core::config::ClientConfig;
 use cairn_core::error::{ClientError, MasterError};
@@ -135,7 +135,7 @@ impl ClusterBuilder {
             *told.lock().unwrap_or_else(PoisonError::into_inner) = Some(text.to_owned());
         });
         // The task needs no supervision: once the client has halted, every call fails with `Closed`.
-        drop(environment::run(Client::new(setup).with_adder(cairn_node::sum::quickest()), node));
+        drop(environment::run(Client::new(setup).with_adder(cairn_node::gf_simd::quickest()), node));
         let (config, recent) = (options.tuning, Mutex::default());
         Cluster {
             client: Arc::new(Handle { mailbox, config, refused, silence, waits, identity, recent }),
@@ -221,10 +221,10 @@ impl Cluster {
     }
 
     /// Defragments files that consist of many small extents, to restore their read speed. File contents do
-    /// not change. See [`Cluster::clean`] for `keep`. Requires root. The leader also does this automatically.
+    /// not change. See [`Cluster::compaction`] for `keep`. Requires root. The leader also does this automatically.
     pub async fn gather(&self, keep: bool) -> Result<Cleaned> {
         let (mut gathered, mut from) = (Cleaned::default(), None);
-        while let Some(next) = clean::gather(self, from, 0, keep, &mut gathered).await? {
+        while let Some(next) = compaction::gather(self, from, 0, keep, &mut gathered).await? {
             from = Some(next);
         }
         Ok(gathered)

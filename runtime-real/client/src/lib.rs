@@ -46,8 +46,8 @@ mod writer;
 pub use cairn_node as node;
 
 pub use appender::{Appending, FileAppender, OpenAppend};
-pub use cairn_core::client::clean::Cleaned;
-pub use cairn_core::code::Code;
+pub use cairn_core::client::compaction::Cleaned;
+pub use cairn_core::erasure::Code;
 pub use cairn_core::config::ClientConfig;
 pub use cairn_core::error::{ClientError, MasterError, Reason};
 pub use cairn_core::id::Durability;

@@ -1,6 +1,6 @@
 //! Namespace operations: directories, attributes, storage classes, the trash, and cluster administration.
 
-use cairn_core::client::clean::{self, Cleaned};
+use cairn_core::client::compaction::{self, Cleaned};
 use cairn_core::error::{ClientError, MasterError};
 use cairn_core::id::{Address, ChunkId, FileId, ServerId, TrashId};
 use cairn_core::message::{
@@ -336,7 +336,7 @@ impl Cluster {
     /// because a backup of the master's directory may refer to them. File contents do not change. Requires
     /// root. The leader also does this automatically.
     pub async fn clean(&self, dead_percent: u8, most_bytes: u64, keep: bool) -> Result<Cleaned> {
-        clean::clean(self, dead_percent, most_bytes, keep).await
+        compaction::clean(self, dead_percent, most_bytes, keep).await
     }
 
     /// Returns one page of the replicas whose chunks are unknown to the master, and the `after` for the next

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use s3s::dto::Metadata;
 use s3s::{S3Result, s3_error};
 
-use crate::answers::ONLY_VERSION;
+use crate::responses::ONLY_VERSION;
 
 /// The maximum number of entries in one page of a listing.
 pub(crate) const MOST_KEYS: i32 = 1_000;

@@ -7,7 +7,7 @@ use cairn_client::FileStatus;
 use s3s::dto::{ETag, ETagCondition, Timestamp, TimestampFormat};
 use s3s::{S3Error, S3ErrorCode, S3Result, s3_error};
 
-use crate::notes::{Notes, etag, modified};
+use crate::metadata::{Notes, etag, modified};
 
 /// The preconditions on one object. An empty ETag list means that there is no such condition.
 #[derive(Clone, Debug, Default)]

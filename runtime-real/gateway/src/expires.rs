@@ -7,7 +7,7 @@ use s3s::dto::{Timestamp, TimestampFormat};
 use s3s::{S3Result, s3_error};
 
 use crate::checks::pairs;
-use crate::notes::Headers;
+use crate::metadata::Headers;
 
 /// The query parameter that replaces the header in one response.
 const OVERRIDE: &str = "response-expires";

@@ -6,28 +6,28 @@
 //! directory.
 
 mod absent_configs;
-mod answers;
+mod responses;
 mod checks;
 mod conditions;
-mod door;
+mod http;
 mod errors;
 mod expires;
 mod ids;
 mod keys;
 mod names;
-mod notes;
+mod metadata;
 mod objects;
-mod rights;
+mod permissions;
 mod server;
 mod service;
 mod store;
-mod sums;
+mod checksums;
 mod sweep;
 mod ttl_cache;
 mod uploads;
 
 pub use keys::{AccessKey, Keys};
-pub use rights::set_public;
+pub use permissions::set_public;
 pub use server::{Gateway, GatewayError, GatewayOptions, Serving};
 
 #[cfg(test)]

@@ -7,7 +7,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use cairn_client::Cluster;
-use cairn_client::node::crowd::{Crowd, Limits};
+use cairn_client::node::conn_limit::{Crowd, Limits};
 use futures_util::future::BoxFuture;
 use hyper::body::Incoming;
 use hyper::server::conn::http1;
@@ -18,9 +18,9 @@ use tokio::sync::mpsc;
 use tokio::task::JoinHandle;
 use tokio_util::sync::CancellationToken;
 
-use crate::door::hosts::Hosts;
-use crate::door::silence::{Requests, Sent};
-use crate::door::{Counts, Door};
+use crate::http::hosts::Hosts;
+use crate::http::silence::{Requests, Sent};
+use crate::http::{Counts, Door};
 use crate::keys::Keys;
 use crate::store::Store;
 use crate::sweep::sweep;

@@ -1,4 +1,4 @@
-//! The S3 operations. A call gets here only if `door::admission` lists it and has authorized the caller.
+//! The S3 operations. A call gets here only if `http::admission` lists it and has authorized the caller.
 
 use async_trait::async_trait;
 use cairn_client::{ClientError, MasterError};
@@ -7,22 +7,22 @@ use s3s::dto::*;
 use s3s::{S3, S3Request, S3Response, s3_error};
 
 use crate::absent_configs::without;
-use crate::answers::{
+use crate::responses::{
     Answer, Encoding, ONLY_VERSION, answer, bytes, grants, headers, only_version, owner, parts_of, read_token,
 };
 use crate::checks::{check_tags, limit, metadata, refuse_promises, tags_of};
 use crate::conditions::Conditions;
-use crate::door::User;
-use crate::door::access_log::{BareEtag, Location};
-use crate::door::forms::{Form, Posted};
+use crate::http::User;
+use crate::http::access_log::{BareEtag, Location};
+use crate::http::forms::{Form, Posted};
 use crate::errors::refused;
 use crate::names::is_bucket;
-use crate::notes::{self, Headers, Notes, etag, modified};
+use crate::metadata::{self, Headers, Notes, etag, modified};
 use crate::objects::listing::{Directories as _, Wanted};
 use crate::objects::{copying, deleting, reading};
-use crate::rights::of_bucket;
+use crate::permissions::of_bucket;
 use crate::store::{Content, OBJECT_MODE, Store};
-use crate::sums::{Claim, fields, tell};
+use crate::checksums::{Claim, fields, tell};
 use crate::uploads;
 
 /// The maximum number of buckets in one page.
@@ -94,7 +94,7 @@ impl S3 for Store {
         buckets.truncate(most);
         let last = buckets.last().filter(|_| has_more).and_then(|last| last.name.as_deref());
         answer(ListBucketsOutput {
-            continuation_token: last.map(|last| crate::sums::hex(last.as_bytes())),
+            continuation_token: last.map(|last| crate::checksums::hex(last.as_bytes())),
             buckets: Some(buckets),
             owner: Some(owner(&user.name)),
             prefix: input.prefix,
@@ -184,7 +184,7 @@ impl S3 for Store {
         let mut output = PutObjectOutput { e_tag: Some(etag(&status, &notes)), ..PutObjectOutput::default() };
         if !notes.sums.value.is_empty() {
             tell!(notes.sums, output);
-            output.checksum_type = Some(notes::checksum_type(true));
+            output.checksum_type = Some(metadata::checksum_type(true));
         }
         let mut answer = S3Response::new(output);
         if let Some(location) = location {
@@ -252,7 +252,7 @@ impl S3 for Store {
             max_keys: Some(limit),
             key_count: Some((page.contents.len() + page.common.len()) as i32),
             is_truncated: Some(page.next.is_some()),
-            next_continuation_token: page.next.map(|next| crate::sums::hex(next.as_bytes())),
+            next_continuation_token: page.next.map(|next| crate::checksums::hex(next.as_bytes())),
             continuation_token: input.continuation_token,
             start_after: input.start_after.map(|after| encoding.of(&after)),
             contents: Some(page.contents),
@@ -390,7 +390,7 @@ impl S3 for Store {
         if asks(ObjectAttributes::CHECKSUM) && !notes.sums.value.is_empty() {
             let mut checksum = Checksum::default();
             tell!(notes.sums, checksum);
-            checksum.checksum_type = Some(notes::checksum_type(notes.sums.is_full));
+            checksum.checksum_type = Some(metadata::checksum_type(notes.sums.is_full));
             output.checksum = Some(checksum);
         }
         let mut answer = S3Response::new(output);

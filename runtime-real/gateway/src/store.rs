@@ -12,14 +12,14 @@ use s3s::dto::StreamingBlob;
 use s3s::{S3Error, S3ErrorCode, S3Result, TrailingHeaders, s3_error};
 
 use crate::conditions::Conditions;
-use crate::door::User;
+use crate::http::User;
 use crate::errors::{broken_body, if_there, is_denied, is_missing, refused};
 use crate::ids;
 use crate::keys::Keys;
 use crate::names::{Place, Root};
-use crate::notes::Notes;
-use crate::rights::{READ, SEARCH, STICKY, WRITE, of_marker};
-use crate::sums::{Claim, Hashing, Sums};
+use crate::metadata::Notes;
+use crate::permissions::{READ, SEARCH, STICKY, WRITE, of_marker};
+use crate::checksums::{Claim, Hashing, Sums};
 
 /// An upload fails if no bytes of its body arrive for this long.
 const COMES_WITHIN: Duration = Duration::from_secs(60);

@@ -8,8 +8,8 @@ use cairn_client::{ClientError, FileStatus, MasterError};
 use tokio_util::sync::CancellationToken;
 
 use crate::errors::if_there;
-use crate::notes::Notes;
-use crate::rights::keep_open;
+use crate::metadata::Notes;
+use crate::permissions::keep_open;
 use crate::store::{Store, entries, purge};
 use crate::uploads::parts::{PARTS, now_ms};
 

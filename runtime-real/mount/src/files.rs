@@ -14,7 +14,7 @@ use cairn_core::payload::MAX_BATCH;
 
 use crate::later::Later;
 use crate::turns::Turns;
-use crate::{loans, locked};
+use crate::{delegations, locked};
 
 /// Buffered writes are sent after at most this long.
 const HELD: Duration = Duration::from_secs(5);
@@ -147,7 +147,7 @@ impl OpenFile {
 
     /// Waits until the sent changes are committed, which happens slightly later in a delegated directory.
     pub(crate) async fn await_log(&self) -> Result<()> {
-        loans::settle(&self.cluster, Some(self.file.node())).await
+        delegations::settle(&self.cluster, Some(self.file.node())).await
     }
 
     /// Waits for the remainder of a split write. If the caller `thread` made that write, it has already

@@ -4,9 +4,9 @@
 //! module that depends on `fuser`.
 
 mod files;
-mod kernel;
+mod fuse;
 mod later;
-mod loans;
+mod delegations;
 mod locks;
 mod owners;
 mod process;
@@ -26,7 +26,7 @@ use cairn_core::mount::{Naming, numbered};
 use tokio::sync::watch;
 
 use files::Files;
-use kernel::{Kernel, Unmounter};
+use fuse::{Kernel, Unmounter};
 use locks::Locks;
 use write_back::WriteBack;
 
@@ -136,7 +136,7 @@ pub async fn mount(cluster: Cluster, at: &Path, options: MountOptions) -> Result
     let kernel = Kernel::new(masters.clone(), (files.clone(), locks.clone()), (&root, at), &options).await;
     let (write_back, (tell, ended)) = (kernel.write_back(), watch::channel(None));
     if write_back.is_some() {
-        loans::begin(&cluster).await?;
+        delegations::begin(&cluster).await?;
     }
     let (place, runtime) = (at.to_owned(), tokio::runtime::Handle::current());
     // Mounting waits for the runtime, so it must not block one of its worker threads.
@@ -266,7 +266,7 @@ impl Mounted {
 
     async fn flush(&self) -> Result<(), String> {
         // Both wait for the same cluster, so they share one timeout.
-        let (written, queued) = tokio::join!(self.files.send_all(), loans::end(&self.cluster));
+        let (written, queued) = tokio::join!(self.files.send_all(), delegations::end(&self.cluster));
         queued.and(written).map_err(|error| format!("not all changes are stored: {error}"))
     }
 }

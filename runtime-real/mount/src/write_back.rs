@@ -13,7 +13,7 @@ use cairn_client::{Cluster, FileId, Result};
 use cairn_core::mount::{LoanCall, Location, Loss, Nodes, QueueReport, ROOT, Unsent, UnsentFile};
 
 use crate::files::{Files, OpenFile};
-use crate::{Ended, loans, locked, rescue};
+use crate::{Ended, delegations, locked, rescue};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
 
@@ -83,7 +83,7 @@ impl WriteBack {
     pub(crate) async fn acknowledge(&self) -> Result<()> {
         let mut state = self.state.lock().await;
         self.poll(&mut state, false).await;
-        loans::call(&self.cluster, LoanCall::Acknowledge).await?;
+        delegations::call(&self.cluster, LoanCall::Acknowledge).await?;
         self.is_fenced.store(false, Ordering::Relaxed);
         if state.loss.take().is_some() {
             tracing::warn!("the loss was acknowledged; this mount accepts changes again");
@@ -96,7 +96,7 @@ impl WriteBack {
         &self,
         flush: impl Future<Output = std::result::Result<(), String>>,
     ) -> std::result::Result<(), String> {
-        let _ = loans::call(&self.cluster, LoanCall::Stop).await;
+        let _ = delegations::call(&self.cluster, LoanCall::Stop).await;
         // The periodic poll would remove a copy that has only the data of open files.
         let (mut flush, mut state) = (pin!(flush), self.state.lock().await);
         let (flushed, is_copied) = match tokio::time::timeout(FLUSH_GRACE, &mut flush).await {
@@ -119,7 +119,7 @@ impl WriteBack {
     /// With `is_stopping`, it copies whatever is unsent, including the buffers of open files.
     async fn poll(&self, state: &mut State, is_stopping: bool) {
         let closed = std::mem::take(&mut *locked(&self.closed));
-        let mut unsent = match loans::poll(&self.cluster, is_stopping).await {
+        let mut unsent = match delegations::poll(&self.cluster, is_stopping).await {
             QueueReport::Lost(loss) => return self.on_loss(state, loss, closed).await,
             QueueReport::Pending => return,
             QueueReport::Empty => Unsent::default(),
@@ -151,7 +151,7 @@ impl WriteBack {
             ),
         }
         // Also after a failure: without deletions the cluster would stay full, and the queue is still in memory.
-        let _ = loans::call(&self.cluster, LoanCall::Saved).await;
+        let _ = delegations::call(&self.cluster, LoanCall::Saved).await;
     }
 
     async fn on_loss(

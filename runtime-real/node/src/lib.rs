@@ -5,7 +5,7 @@
 pub mod buffer;
 pub mod codec;
 pub mod connection;
-pub mod crowd;
+pub mod conn_limit;
 pub mod dialer;
 pub mod entropy;
 pub mod environment;
@@ -16,4 +16,4 @@ pub mod outgoing;
 pub mod raft_stream;
 pub mod silence;
 pub mod socket;
-pub mod sum;
+pub mod gf_simd;

@@ -122,7 +122,7 @@ async fn start(mut options: ChunkserverOptions) -> Result<Handle, StartError> {
     let environment = with_disks(environment, directories, options.disk_threads)?;
     let mailbox = environment.mailbox.clone();
     let machine =
-        environment::run(Chunkserver::new(setup).with_adder(cairn_node::sum::quickest()), environment);
+        environment::run(Chunkserver::new(setup).with_adder(cairn_node::gf_simd::quickest()), environment);
     let hosted: Arc<dyn Hosted> = Arc::new(mailbox.clone());
     let share = Share::of_listener();
     let connections = options.connections.min(u32::try_from(share.size()).unwrap_or(u32::MAX));

@@ -12,7 +12,7 @@ use std::sync::Arc;
 use std::task::{Context, Poll};
 use std::time::Duration;
 
-use cairn_node::crowd::{Crowd, Limits, Place};
+use cairn_node::conn_limit::{Crowd, Limits, Place};
 use cairn_node::log_limit::Trouble;
 use cairn_node::mailbox::Caller;
 use cairn_trust::{Doorman, Stream, Visitor};

@@ -219,7 +219,7 @@ mod tests {
     use cairn_core::message::ServerStatus;
 
     use super::super::cluster_json;
-    use super::super::words::tests::{cluster, server};
+    use super::super::health::tests::{cluster, server};
     use super::*;
 
     const MIB: u64 = 1 << 20;

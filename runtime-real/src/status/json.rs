@@ -3,7 +3,7 @@
 use cairn_core::message::{ClusterStatus, FaultTolerance, MasterStatus, Medium, Stranger};
 use serde_json::{Value, json};
 
-use super::words::{condition_word, headline, health, server_state};
+use super::health::{condition_word, headline, health, server_state};
 
 /// Converts a cluster's status to JSON. Random ids are strings, because parsers that use floating point would
 /// round them.

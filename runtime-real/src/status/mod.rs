@@ -11,14 +11,14 @@ mod page;
 mod remote;
 mod risk;
 mod routes;
-mod words;
+mod health;
 
 pub use history::MINUTES;
 pub use json::{cluster_json, cold_json, master_json, tolerance_json};
 pub use page::page;
 pub use remote::{Remote, RemoteError};
 pub use risk::counted;
-pub use words::{Health, away, chunks, headline, health, server_state, usable};
+pub use health::{Health, away, chunks, headline, health, server_state, usable};
 
 pub(crate) use observer::{Observer, observe};
 pub(crate) use page::policy;

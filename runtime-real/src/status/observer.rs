@@ -114,7 +114,7 @@ pub(super) mod tests {
     use cairn_node::outgoing::Inbox;
     use tokio::sync::oneshot;
 
-    use super::super::words::tests::cluster;
+    use super::super::health::tests::cluster;
     use super::*;
 
     /// A fake master that replies with a fixed cluster status and records the requests.

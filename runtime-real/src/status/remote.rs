@@ -127,7 +127,7 @@ mod tests {
     use tokio_util::sync::CancellationToken;
 
     use super::super::observer::tests::Scripted;
-    use super::super::words::tests::{cluster, server};
+    use super::super::health::tests::{cluster, server};
     use super::super::{Observer, document, observe};
     use super::*;
     use crate::grpc::{self, Calls};

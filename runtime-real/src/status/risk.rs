@@ -2,7 +2,7 @@
 
 use cairn_core::message::{ClusterStatus, StripeRisk};
 
-use super::words::{away, disks_out};
+use super::health::{away, disks_out};
 
 /// The stripes that are below their guaranteed fault tolerance, if there are any.
 pub(super) fn risk(status: &ClusterStatus) -> Option<&StripeRisk> {
@@ -95,8 +95,8 @@ mod tests {
     use cairn_core::id::Address;
     use cairn_core::message::{ColdStatus, FaultTolerance};
 
-    use super::super::words::tests::{cluster, server};
-    use super::super::words::{headline, health};
+    use super::super::health::tests::{cluster, server};
+    use super::super::health::{headline, health};
     use super::*;
 
     fn words(status: &ClusterStatus) -> (&'static str, String) {

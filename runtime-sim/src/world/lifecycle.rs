@@ -18,7 +18,7 @@ use cairn_core::message::Identity;
 use cairn_core::rng::Rng;
 use cairn_core::time::{Span, Time};
 
-use super::comeback::interrupt;
+use super::recovery_check::interrupt;
 use super::{State, World};
 use crate::client::ClientHandle;
 use crate::clock::Clock;

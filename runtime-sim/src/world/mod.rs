@@ -1,6 +1,6 @@
 //! The simulated world, and the handle to it that tests, checkers and the simulator's own tasks use.
 
-mod comeback;
+mod recovery_check;
 mod disks;
 mod lifecycle;
 mod links;
@@ -28,11 +28,11 @@ use crate::network::Network;
 use crate::node::{Item, Node, NodeIx, Slot};
 use crate::options::{Options, TraceMode};
 use crate::outcome::FaultCounts;
-use crate::story::{Awake, noticed};
+use crate::fixture::{Awake, noticed};
 use crate::trace::Trace;
 use watch::Observers;
 
-pub use comeback::{Again, Comeback, Crash};
+pub use recovery_check::{Again, Comeback, Crash};
 
 /// A simulated world. Clones are handles to the same one.
 ///

@@ -1,7 +1,7 @@
 //! Tests of the simulator itself, mostly with toy state machines.
 #![allow(missing_docs, unreachable_pub)]
 
-mod comeback;
+mod recovery_check;
 mod disk;
 mod hostile;
 mod masters;

@@ -4,7 +4,7 @@ use cairn_core::message::{ClusterStatus, MasterRequest};
 use cairn_core::time::Span;
 use runtime_sim::ClientHandle;
 
-use super::{bounds, classes, groups, health, leaks, progress, replication, truth};
+use super::{bounds, classes, stripes, health, leaks, progress, replication, truth};
 use crate::cluster::{ANSWER_WITHIN, Cluster};
 use crate::violation::Violations;
 use crate::workload::perform::master;
@@ -97,7 +97,7 @@ async fn whole(cluster: &Cluster) -> Result<(), (&'static str, String)> {
     truth::servers(cluster, &status).map_err(of(health::NAME))?;
     truth::masters(cluster, &status).map_err(of(health::NAME))?;
     classes::check(cluster, &status).map_err(of(classes::NAME))?;
-    groups::check(cluster, &status).map_err(of(groups::NAME))?;
+    stripes::check(cluster, &status).map_err(of(stripes::NAME))?;
     bounds::check(cluster).map_err(of(bounds::NAME))?;
     truth::findings(cluster, client).await.map_err(of(health::NAME))?;
     truth::names(client, &status).await.map_err(of(health::NAME))

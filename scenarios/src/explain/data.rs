@@ -11,7 +11,7 @@ use serde::Serialize;
 
 use super::Run;
 use super::promise::promise;
-use super::story::{Step, count, story};
+use super::fixture::{Step, count, story};
 use super::words::words;
 use crate::plan::Plan;
 

@@ -11,7 +11,7 @@ pub mod filter;
 pub mod focus;
 pub mod page;
 pub mod promise;
-pub mod story;
+pub mod narrative;
 pub mod subject;
 pub mod words;
 

@@ -4,7 +4,7 @@ use cairn_core::client::{ClientRequest, ClientResponse, ClientResult};
 use cairn_core::disk::DiskOk;
 use cairn_core::id::{ChunkUuid, ServerId};
 use cairn_core::mount::QueueReport;
-use runtime_sim::letters::shown;
+use runtime_sim::peer_messages::shown;
 use runtime_sim::record::{Happening, Record, What};
 
 use super::subject::Subjects;

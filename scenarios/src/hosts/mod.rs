@@ -6,7 +6,7 @@
 //! disk's results, and `judge` handles calls with an unknown outcome.
 
 mod judge;
-mod loans;
+mod delegations;
 mod model;
 mod mount;
 mod pages;

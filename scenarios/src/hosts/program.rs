@@ -9,7 +9,7 @@ use cairn_core::message::FileStatus;
 use cairn_core::mount::ROOT;
 use cairn_core::time::{Span, Time, UnixMs};
 
-use super::loans::Changes;
+use super::delegations::Changes;
 use super::model::{Call, Heard, TOP, Tag, Write};
 use super::mount::Mount;
 use super::{Hosts, heard};

@@ -9,13 +9,13 @@ mod old;
 mod operator;
 mod process;
 mod rot;
-mod storm;
+mod schedule;
 mod target;
 
 pub use cue::{Cue, Stagehand};
 pub(crate) use disk::{hang_lists, hide_volume, is_hidden, restore as restore_disks};
 pub use fault::Fault;
-pub(crate) use storm::storm;
+pub(crate) use schedule::schedule;
 pub use target::Target;
 
 use cairn_core::client::ClientRequest;

@@ -9,7 +9,7 @@ use crate::shape::{ServerShape, Shape};
 use crate::workload::generate::{Step, home};
 
 /// The duration of fault injection, in simulated milliseconds, and the number of steps per user. Most of the
-/// testing happens afterwards (`checker/chunks/groups/losses.rs`).
+/// testing happens afterwards (`checker/chunks/stripes/losses.rs`).
 pub(super) const CHAOS_MS: u64 = 10_000;
 const STEPS: usize = 25;
 

@@ -3,7 +3,7 @@
 
 mod classes;
 mod cold;
-mod desks;
+mod posix;
 mod file;
 mod hosts;
 mod kept;
@@ -191,7 +191,7 @@ impl Plan {
         {
             cold::draw(&mut rng, &mut shape, &mut strikes, chaos_ms);
         }
-        desks::draw(seed, profile, &sessions, &strikes, &mut users);
+        posix::draw(seed, profile, &sessions, &strikes, &mut users);
         hosts::draw(&mut stream("hosts"), profile, &mut strikes, chaos_ms);
         let mut plan = Plan { seed, profile, shape, users, strikes, chaos_ms };
         if profile == Profile::OldDisks {

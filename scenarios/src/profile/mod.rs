@@ -7,7 +7,7 @@ mod log;
 mod masters;
 mod old_disks;
 mod sequence;
-mod tired;
+mod slow;
 
 use std::fmt;
 use std::str::FromStr;
@@ -120,7 +120,7 @@ impl Profile {
         }
         if self == Profile::Tired {
             let draw = &mut Draw { rng, shape, victim: victim.as_ref(), at_ms: 0 };
-            return in_order(tired::strikes(draw, chaos_ms));
+            return in_order(slow::strikes(draw, chaos_ms));
         }
         let mut kinds = self.kinds(rng);
         if self == Profile::Short {

@@ -1,9 +1,9 @@
 //! Directed tests for situations that no simulation run produces: peers that lie or forget, copied and
 //! corrupt directories, and a log restored from a backup. Each test reaches coverage marks listed in
-//! `mark::DIRECTED`, and asserts how the state machines react.
+//! `coverage::DIRECTED`, and asserts how the state machines react.
 
 use super::*;
-use cairn_core::mark::{COUNTS, DIRECTED, index};
+use cairn_core::coverage::{COUNTS, DIRECTED, index};
 use scenarios::checker::older_log::Copy;
 
 /// The coverage marks that each test reaches.

@@ -10,7 +10,7 @@ pub mod appending;
 pub mod checker;
 pub mod content;
 pub mod contents;
-pub mod desk;
+pub mod posix;
 pub mod generate;
 pub mod invariant;
 pub mod linearizability;

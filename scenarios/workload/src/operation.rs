@@ -5,7 +5,7 @@ use cairn_core::id::Durability;
 use serde::{Deserialize, Serialize};
 
 use crate::content::Content;
-use crate::desk::Deed;
+use crate::posix::Deed;
 
 /// How a file is to be stored; zeros take the cluster's defaults.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
@@ -115,7 +115,7 @@ pub enum Operation {
     ReadLog { path: String },
     /// Restores what was most recently deleted from `path`.
     Restore { path: String },
-    /// An operation of the POSIX workload, which only an [`Editor`](crate::desk::act::Editor) can perform.
+    /// An operation of the POSIX workload, which only an [`Editor`](crate::posix::act::Editor) can perform.
     Deed(Deed),
 }
 

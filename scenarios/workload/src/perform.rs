@@ -3,7 +3,7 @@
 
 use bytes::Bytes;
 pub use cairn_core::client::Caller;
-use cairn_core::client::clean::clean;
+use cairn_core::client::compaction::clean;
 use cairn_core::client::{ClientRequest, ClientResponse, FileEdit};
 use cairn_core::error::{ClientError, MasterError};
 use cairn_core::id::HandleId;

@@ -4,7 +4,7 @@ mod bytes;
 mod classes;
 mod directories;
 mod durability;
-mod loans;
+mod write_back;
 mod processes;
 mod timeouts;
 mod writes;

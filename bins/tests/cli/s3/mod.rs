@@ -9,7 +9,7 @@ mod members;
 mod parsing;
 mod privacy;
 mod replacing;
-mod sums;
+mod checksums;
 
 use rusty_s3::actions::{CreateMultipartUpload, ListParts, S3Action};
 use rusty_s3::{Bucket, Credentials, Method, UrlStyle};

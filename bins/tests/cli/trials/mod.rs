@@ -2,6 +2,6 @@
 
 mod bench;
 mod dev;
-mod storms;
+mod chaos;
 
 use super::*;

@@ -9,7 +9,7 @@ use anyhow::{Context, Result};
 use cairn_common::exit::usage;
 use cairn_common::output::Output;
 use cairn_common::query::extents;
-use cairn_core::code::Adder;
+use cairn_core::erasure::Adder;
 use cairn_core::id::Address;
 use cairn_core::message::{ClusterStatus, ExtentPlan, StorageClass};
 use runtime_real::client::Cluster;
@@ -152,7 +152,7 @@ fn sums(chunk: usize) -> Vec<Figure> {
         let name = format!("encode {TERMS} chunks, {how} (baseline: memory copy)");
         Some(Figure::new(name, value, "B/s").beside(copy))
     };
-    [("vector instructions", cairn_node::sum::vector()), ("plain", Some(Adder::PLAIN))]
+    [("vector instructions", cairn_node::gf_simd::vector()), ("plain", Some(Adder::PLAIN))]
         .into_iter()
         .filter_map(row)
         .collect()

@@ -6,7 +6,7 @@ use bytes::Bytes;
 
 use super::peers::Peers;
 use crate::access::{ShardSource, Ticket, TicketShard};
-use crate::code::Adder;
+use crate::erasure::Adder;
 use crate::error::ChunkError;
 use crate::id::{ChunkId, Peer, ServerId};
 use crate::payload::Payload;

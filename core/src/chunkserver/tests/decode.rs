@@ -6,7 +6,7 @@ use core::ops::Range;
 use super::*;
 use crate::access::{Right, Secret, ShardSource, Ticket, TicketShard, Token, TokenKey, part_of_key};
 use crate::chunkserver::decode::MAX_ACTIVE;
-use crate::code::{Adder, Code};
+use crate::erasure::{Adder, Code};
 
 const SECRET: Secret = Secret([5; 32]);
 const CODE: Code = Code { data: 2, parity: 2 };

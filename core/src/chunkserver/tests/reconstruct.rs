@@ -1,7 +1,7 @@
 //! Tests of encoding, reconstruction and parity verification.
 
 use super::*;
-use crate::code::times;
+use crate::erasure::times;
 
 const TRAILER: &[u8] = b"what it was made of";
 /// A length at which the trailer spans two pieces.

@@ -5,7 +5,7 @@ use alloc::vec::Vec;
 
 use super::decode::Decoding;
 use super::sources::{Flight, Sources};
-use super::sum::Sum;
+use super::degraded_read::Sum;
 use crate::client::action::Context;
 use crate::config::ms;
 use crate::id::ServerId;

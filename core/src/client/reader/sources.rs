@@ -5,7 +5,7 @@ use alloc::vec::Vec;
 
 use super::cache::LocationCache;
 use crate::client::action::Context;
-use crate::code::Adder;
+use crate::erasure::Adder;
 use crate::config::{ClientConfig, ms};
 use crate::id::{CallId, Peer, ServerId};
 use crate::message::{ReadMessage, ReplicaPlace, SealedChunk};

@@ -5,7 +5,7 @@ mod cluster;
 mod edits;
 mod masters;
 mod reading;
-mod storm;
+mod random_faults;
 mod writing;
 
 use std::vec::Vec;

@@ -4,7 +4,7 @@ mod copies;
 mod deletes;
 mod edits;
 mod generations;
-mod members;
+mod principals;
 mod mounts;
 mod notes;
 mod permissions;

@@ -21,7 +21,7 @@ use super::{
     MAX_MARKS, MAX_PURGED, MAX_SOURCES, ReplicaDrop, Role, Touch,
 };
 use crate::access;
-use crate::code::Code;
+use crate::erasure::Code;
 use crate::codec;
 use crate::config::MAX_REPLICATION;
 use crate::error::MasterError;

@@ -9,7 +9,7 @@ use alloc::vec::Vec;
 
 use self::plan::{Limits, Plan, Source, Step, Stripe};
 use self::targets::Targets;
-use crate::code::Code;
+use crate::erasure::Code;
 use crate::config::ms;
 use crate::id::{ChunkId, ClientId};
 use crate::master::catalog::{Chunk, Finder, Uses};

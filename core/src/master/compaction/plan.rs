@@ -7,7 +7,7 @@ use alloc::collections::BTreeMap;
 use alloc::vec::Vec;
 use core::cmp::Reverse;
 
-use crate::code::Code;
+use crate::erasure::Code;
 use crate::id::ChunkId;
 use crate::master::catalog::{Requirement, if_held};
 use crate::message::{Keeping, LivePart, PackKey, StorageClass};

@@ -4,7 +4,7 @@ use alloc::collections::BTreeSet;
 use alloc::format;
 use alloc::vec::Vec;
 
-use crate::code::Code;
+use crate::erasure::Code;
 use crate::error::MasterError;
 use crate::id::{ClientId, FileId, Peer, RequestId};
 use crate::master::access::list_members;

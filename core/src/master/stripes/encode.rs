@@ -17,7 +17,7 @@ use alloc::vec::Vec;
 use super::placement::is_whole;
 use super::select::{Choice, Round};
 use super::{Counting, Part, Stripes, shards};
-use crate::code::Code;
+use crate::erasure::Code;
 use crate::id::{ChunkId, ServerId, VolumeId};
 use crate::machine::Level;
 use crate::master::catalog::parity_of;

@@ -11,7 +11,7 @@ use super::risk::{self, Layout, Tolerances};
 use super::select::code;
 use super::tolerance::guarantee;
 use super::{Counting, Part, Stripes, shards};
-use crate::code::Code;
+use crate::erasure::Code;
 use crate::id::ChunkId;
 use crate::master::cluster::Cluster;
 use crate::master::context::Context;

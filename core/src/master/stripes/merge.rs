@@ -4,7 +4,7 @@
 use alloc::vec::Vec;
 use core::cmp::Reverse;
 
-use crate::code::Code;
+use crate::erasure::Code;
 
 /// Whether a stripe has fewer data shards than the cluster's code, and takes more space per byte.
 pub(super) fn is_narrow(stripe: Code, cluster: Code) -> bool {

@@ -3,7 +3,7 @@
 use alloc::collections::BTreeSet;
 use alloc::vec::Vec;
 
-use crate::code::Code;
+use crate::erasure::Code;
 use crate::id::ServerId;
 
 /// The supported codes, lowest overhead first. Each survives at least as many failures as three replicas.

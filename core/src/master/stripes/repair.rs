@@ -12,7 +12,7 @@ use super::placement::homes;
 use super::restore::{self, AT_EASE, Remedy};
 use super::tolerance::on_fullest_server;
 use super::{Counting, Part, Stripes, shards};
-use crate::code::Code;
+use crate::erasure::Code;
 use crate::id::{ChunkId, ServerId, VolumeId};
 use crate::machine::Level;
 use crate::master::catalog::parity_of;

@@ -9,7 +9,7 @@ use super::placement::Place;
 use super::select::code;
 use super::tolerance::capacity;
 use super::{Counting, Part, Stripes, shards};
-use crate::code::Code;
+use crate::erasure::Code;
 use crate::config::ms;
 use crate::id::{ChunkId, ServerId};
 use crate::master::cluster::Cluster;

@@ -7,7 +7,7 @@ use alloc::vec::Vec;
 use super::restore::Remedy;
 use super::tolerance::{guarantee, rack_limit};
 use super::{Counting, Stripes, shards};
-use crate::code::Code;
+use crate::erasure::Code;
 use crate::id::{ChunkId, ServerId};
 use crate::master::cluster::Cluster;
 use crate::master::context::Context;

@@ -14,7 +14,7 @@ use super::copy_places::could_repair;
 use super::merge::{is_narrow, receivers};
 use super::placement::{LEAST_SERVERS, Place, code_for, homes, is_whole};
 use super::{Counting, Part, Stripes, shards};
-use crate::code::Code;
+use crate::erasure::Code;
 use crate::config::{MAX_CHUNK_BYTES, ms};
 use crate::id::{ChunkId, ServerId, VolumeId};
 use crate::master::catalog::Chunk;

@@ -7,7 +7,7 @@ use alloc::vec::Vec;
 use super::placement::{Place, homes, is_whole};
 use super::tolerance::{FatalFailures, Shard, rack_limit, spread_evenly};
 use super::{Counting, Part, Stripes};
-use crate::code::Code;
+use crate::erasure::Code;
 use crate::config::ms;
 use crate::id::{ChunkId, ServerId};
 use crate::master::cluster::Cluster;

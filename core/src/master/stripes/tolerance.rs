@@ -3,7 +3,7 @@
 use alloc::vec::Vec;
 
 use super::placement::{Place, homes};
-use crate::code::Code;
+use crate::erasure::Code;
 use crate::id::ServerId;
 use crate::message::FaultTolerance;
 

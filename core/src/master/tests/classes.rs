@@ -1,7 +1,7 @@
 //! Tests of storage classes: the media that replicas are placed on, replication targets, and balancing of
 //! full disks.
 
-mod groups;
+mod stripes;
 mod tolerance;
 
 use super::space::file;

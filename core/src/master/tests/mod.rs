@@ -10,7 +10,7 @@ mod deletes;
 mod drain;
 mod folders;
 mod growing;
-mod loans;
+mod delegations;
 mod log;
 mod members;
 mod packs;

@@ -2,7 +2,7 @@
 
 use super::{ConvertError, Wire, plain_enum, record, required, variants};
 use crate::access::{Proof, Role, TokenKey};
-use crate::code::Code;
+use crate::erasure::Code;
 use crate::id::{Durability, Incarnation};
 use crate::message::{
     AccessStatus, Backlog, Changed, Chore, ChunkUser, ChunkUsers, ClassProgress, ClassStatus, ClusterStatus,

@@ -11,7 +11,7 @@ use serde::{Deserialize, Serialize};
 
 use super::{AccessKey, Keys, invalid, is_id};
 use crate::errors::{if_there, is_missing};
-use crate::rights::STICKY;
+use crate::permissions::STICKY;
 use crate::store::purge;
 
 /// The maximum number of attempts to read a key that is being rewritten.

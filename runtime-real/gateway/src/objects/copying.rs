@@ -5,16 +5,16 @@ use cairn_core::message::PackKey;
 use s3s::dto::*;
 use s3s::{S3Request, S3Result, s3_error};
 
-use crate::answers::{Answer, answer, bytes, headers};
+use crate::responses::{Answer, answer, bytes, headers};
 use crate::checks::{check_version, metadata, refuse_promises, tags_of};
 use crate::conditions::Conditions;
-use crate::door::User;
+use crate::http::User;
 use crate::errors::refused;
 use crate::names::Place;
-use crate::notes::{Headers, Notes, etag, modified};
-use crate::rights::of_marker;
+use crate::metadata::{Headers, Notes, etag, modified};
+use crate::permissions::of_marker;
 use crate::store::{ATTEMPTS, Content, DIRECTORY_MODE, Store};
-use crate::sums::tell;
+use crate::checksums::tell;
 
 impl Store {
     /// Resolves the source of a copy.

@@ -8,13 +8,13 @@ use futures_util::{StreamExt as _, stream};
 use s3s::dto::*;
 use s3s::{S3Error, S3ErrorCode, S3Request, S3Result, s3_error};
 
-use crate::answers::{Answer, answer};
+use crate::responses::{Answer, answer};
 use crate::checks::{MOST_KEYS, check_version};
 use crate::conditions::Conditions;
-use crate::door::User;
+use crate::http::User;
 use crate::errors::{if_there, is_denied, is_missing, refused};
 use crate::names::Place;
-use crate::notes::Notes;
+use crate::metadata::Notes;
 use crate::store::{ATTEMPTS, DIRECTORY_MODE, Store, parent};
 
 /// The number of concurrent requests to the master for one `DeleteObjects` call.

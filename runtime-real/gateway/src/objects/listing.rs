@@ -10,7 +10,7 @@ use cairn_client::{FileKind, FileStatus};
 use s3s::S3Result;
 
 use crate::names::can_begin_keys;
-use crate::notes::Notes;
+use crate::metadata::Notes;
 
 /// The maximum number of keys scanned for one page. If many share a common prefix, the page may have few
 /// entries.

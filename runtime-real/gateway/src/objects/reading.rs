@@ -13,15 +13,15 @@ use futures_util::{Stream, StreamExt as _};
 use s3s::dto::*;
 use s3s::{S3Error, S3Request, S3Response, S3Result, s3_error};
 
-use crate::answers::{Answer, bytes, describe};
+use crate::responses::{Answer, bytes, describe};
 use crate::checks::check_version;
 use crate::conditions::{Conditions, date};
-use crate::door::User;
+use crate::http::User;
 use crate::errors::{custom, is_missing, refused};
 use crate::names::Place;
-use crate::notes::{self, Notes, etag, modified};
+use crate::metadata::{self, Notes, etag, modified};
 use crate::store::Store;
-use crate::sums::{Claim, Hashing, Sums, tell};
+use crate::checksums::{Claim, Hashing, Sums, tell};
 use crate::uploads::parts::check_number;
 
 /// The maximum number of attempts to open an object that is being replaced concurrently.

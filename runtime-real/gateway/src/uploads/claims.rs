@@ -4,9 +4,9 @@
 use s3s::dto::{ChecksumType, CompletedPart};
 use s3s::{S3Error, S3Result, s3_error};
 
-use crate::door::User;
-use crate::notes::{Notes, Upload, checksum_type};
-use crate::sums::{Part, Values, fields, joined_sums, named};
+use crate::http::User;
+use crate::metadata::{Notes, Upload, checksum_type};
+use crate::checksums::{Part, Values, fields, joined_sums, named};
 
 /// The declared size and checksums of the whole object.
 pub(crate) struct Whole {

@@ -8,16 +8,16 @@ use cairn_client::FileStatus;
 use s3s::dto::*;
 use s3s::{S3Request, S3Result, s3_error};
 
-use crate::answers::{Answer, Encoding, answer, bytes, headers, owner};
+use crate::responses::{Answer, Encoding, answer, bytes, headers, owner};
 use crate::checks::{limit, metadata, refuse_promises, tags_of};
 use crate::conditions::Conditions;
-use crate::door::User;
-use crate::door::hosts::host_of;
-use crate::notes::{self, Headers, Notes, Upload, modified};
+use crate::http::User;
+use crate::http::hosts::host_of;
+use crate::metadata::{self, Headers, Notes, Upload, modified};
 use crate::objects::listing::Wanted;
 use crate::objects::reading::Body;
 use crate::store::{Content, Store};
-use crate::sums::{Claim, check_joinable, fields, tell};
+use crate::checksums::{Claim, check_joinable, fields, tell};
 use claims::Whole;
 
 /// Returns the scheme and host that the client used. A proxy reports HTTPS in `x-forwarded-proto`.
@@ -66,7 +66,7 @@ pub(crate) async fn create(
         bucket: Some(input.bucket),
         key: Some(input.key),
         upload_id: Some(id),
-        checksum_type: algorithm.is_some().then(|| notes::checksum_type(is_full)),
+        checksum_type: algorithm.is_some().then(|| metadata::checksum_type(is_full)),
         checksum_algorithm: input.checksum_algorithm,
         ..CreateMultipartUploadOutput::default()
     })
@@ -157,7 +157,7 @@ pub(crate) async fn complete(
     };
     if !notes.sums.value.is_empty() {
         tell!(notes.sums, output);
-        output.checksum_type = Some(notes::checksum_type(notes.sums.is_full));
+        output.checksum_type = Some(metadata::checksum_type(notes.sums.is_full));
     }
     answer(output)
 }

@@ -15,12 +15,12 @@ use s3s::{S3Error, S3Result, s3_error};
 
 use super::claims::Whole;
 use crate::conditions::Conditions;
-use crate::door::User;
+use crate::http::User;
 use crate::errors::{if_there, is_missing, refused};
 use crate::ids::{self, LENGTH, is_name};
-use crate::notes::{Joined, Notes, Upload};
+use crate::metadata::{Joined, Notes, Upload};
 use crate::store::{ATTEMPTS, Content, OBJECT_MODE, Stored, purge};
-use crate::sums::{Part, joined_etag, joined_sums};
+use crate::checksums::{Part, joined_etag, joined_sums};
 
 /// The highest valid part number.
 const MOST_PARTS: i32 = 10_000;

@@ -5,7 +5,7 @@ mod explain;
 mod explore;
 mod failovers;
 mod hashes;
-mod mistakes;
+mod generated_mutants;
 mod mutants;
 mod plan;
 mod replay;
@@ -51,7 +51,7 @@ enum Command {
     /// Enable each hand-written mutant and check that the checkers detect it.
     Mutants(mutants::Arguments),
     /// Generate one-line mutants and check whether unit tests or simulation runs detect them.
-    Mistakes(mistakes::Arguments),
+    Mistakes(generated_mutants::Arguments),
 }
 
 fn main() -> ExitCode {
@@ -86,6 +86,6 @@ fn execute(command: Command) -> anyhow::Result<bool> {
         Command::Explore(arguments) => explore::execute(arguments),
         Command::Failovers(arguments) => failovers::execute(arguments),
         Command::Mutants(arguments) => mutants::execute(arguments),
-        Command::Mistakes(arguments) => mistakes::execute(arguments),
+        Command::Mistakes(arguments) => generated_mutants::execute(arguments),
     }
 }

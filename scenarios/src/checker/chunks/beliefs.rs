@@ -14,7 +14,7 @@ use cairn_core::message::{
 };
 
 use super::registered::Registered;
-use super::{groups, placement};
+use super::{stripes, placement};
 use crate::cluster::{Cluster, lock};
 use crate::masters::is_master;
 use crate::per_node::PerNode;
@@ -188,9 +188,9 @@ impl Memory {
             self.vouching(member, Some(server).filter(|_| member.chunk == chunk), true)
         };
         let places: Vec<Vec<ServerId>> = members.iter().map(places).collect();
-        if !groups::is_whole(&places, &[]) {
+        if !stripes::is_whole(&places, &[]) {
             return Some((
-                groups::NAME,
+                stripes::NAME,
                 format!("{server} is told to drop {chunk}, which leaves its stripe on {places:?}"),
             ));
         }

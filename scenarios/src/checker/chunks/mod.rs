@@ -6,7 +6,7 @@ pub mod classes;
 pub mod commits;
 pub mod drops;
 pub(crate) mod grants;
-pub mod groups;
+pub mod stripes;
 pub mod identical;
 pub mod leaks;
 pub mod one_primary;

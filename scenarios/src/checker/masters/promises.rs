@@ -5,7 +5,7 @@
 use std::sync::{Arc, Mutex};
 
 use cairn_consensus::{Promise, promise};
-use cairn_core::master::letters::Envelope;
+use cairn_core::master::peer_messages::Envelope;
 use cairn_core::master::{Master, checkpoint};
 use cairn_core::message::Message;
 use runtime_sim::{DamageKind, World};

@@ -5,7 +5,7 @@
 
 use std::collections::BTreeMap;
 
-use cairn_core::client::clean::clean;
+use cairn_core::client::compaction::clean;
 use cairn_core::id::ChunkId;
 use cairn_core::message::MasterRequest;
 use cairn_core::rng::Rng;

@@ -3,7 +3,7 @@
 pub mod alarms;
 pub(crate) mod changes;
 pub mod claims;
-pub mod comeback;
+pub mod recovery_check;
 pub mod full;
 pub mod group_ends;
 pub mod halts;

@@ -95,7 +95,7 @@ pub(super) fn drain_warning(status: &ClusterStatus, leaver: ServerId) -> Option<
 
 #[cfg(test)]
 mod tests {
-    use cairn_core::code::Code;
+    use cairn_core::erasure::Code;
     use cairn_core::id::{Address, VolumeId};
     use cairn_core::message::VolumeStatus;
 

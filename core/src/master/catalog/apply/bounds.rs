@@ -3,7 +3,7 @@
 
 use crate::error::MasterError;
 use crate::master::catalog::Catalog;
-use crate::master::catalog::loans::check_steps;
+use crate::master::catalog::delegations::check_steps;
 use crate::master::catalog::names::path::check_length;
 use crate::master::catalog::names::permission;
 use crate::master::command::{Change, Limit};

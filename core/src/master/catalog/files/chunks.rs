@@ -12,7 +12,7 @@ use alloc::vec::Vec;
 use serde::{Deserialize, Serialize};
 
 use crate::id::{ChunkId, ChunkVersion, Durability, ExclusiveWriter, FileId, UploadId};
-use crate::master::catalog::files::groups::{GroupRole, Groups, unowned};
+use crate::master::catalog::files::stripes::{GroupRole, Groups, unowned};
 use crate::master::catalog::files::snapshot_only::SnapshotOnly;
 use crate::master::catalog::id_leap::Leap;
 use crate::message::{Keeping, Member, SealedChunk, StorageClass};

@@ -3,15 +3,15 @@
 pub(super) mod ages;
 mod appenders;
 pub(super) mod chunks;
-pub(super) mod cleaning;
+pub(super) mod compaction;
 pub(super) mod concat;
 pub(super) mod cut;
 pub(super) mod deletes;
 pub(super) mod file;
-pub(super) mod groups;
+pub(super) mod stripes;
 pub(super) mod packs;
 pub(super) mod publish;
-pub(super) mod scattered;
+pub(super) mod fragmented;
 pub(super) mod snapshot_only;
 pub(super) mod tails;
 pub(super) mod uploads;

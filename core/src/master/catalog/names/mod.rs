@@ -6,5 +6,5 @@ pub(super) mod node;
 mod numbered;
 pub(super) mod path;
 pub(super) mod permission;
-pub(super) mod search_rights;
+pub(super) mod search_permission;
 pub(super) mod trash;

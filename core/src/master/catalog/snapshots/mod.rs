@@ -9,13 +9,13 @@ mod diff;
 mod finder;
 mod generations;
 mod holders;
-mod loans;
+mod temporary;
 pub(super) mod moves;
 pub(super) mod past;
 mod places;
 mod restore;
 mod schedule;
-mod survey;
+mod gc;
 
 use alloc::collections::BTreeMap;
 use alloc::format;
@@ -41,9 +41,9 @@ pub(in crate::master) use diff::Diff;
 pub(in crate::master) use finder::Finder;
 pub(super) use generations::Generations;
 pub(in crate::master) use holders::Holders;
-pub(super) use loans::Loan;
+pub(super) use temporary::Loan;
 pub(super) use restore::Restoration;
-pub(in crate::master) use survey::{Survey, Uses};
+pub(in crate::master) use gc::{Survey, Uses};
 
 /// The name of the virtual subdirectory that lists a directory's snapshots.
 const NAME: &str = ".snapshot";

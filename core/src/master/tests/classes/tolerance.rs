@@ -4,7 +4,7 @@ use alloc::collections::BTreeMap;
 
 use super::super::space::file;
 use super::*;
-use crate::code::Code;
+use crate::erasure::Code;
 
 /// A master with chunkservers that carry out every order.
 struct Fleet {

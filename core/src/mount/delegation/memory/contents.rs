@@ -1,0 +1,145 @@
+//! Writes and attribute changes of delegated files. Only lengths and times are kept in memory; data is always
+//! read from the cluster.
+
+use alloc::string::{String, ToString};
+use alloc::vec::Vec;
+
+use super::{Answer, Memory, Turn, done, told};
+use crate::client::{ClientResponse, FileEdit};
+use crate::config::MAX_NAME_BYTES;
+use crate::id::FileId;
+use crate::message::{Edit, FileKind, FileStatus, LentChange, MasterReply, Piece, SKEW_MS, Step};
+use crate::mount::NOW;
+use crate::mount::delegation::queue::{Entry, MOST_NUMBERS};
+use crate::payload::MAX_BATCH;
+use crate::time::UnixMs;
+
+/// Larger files, and files with more edits, gain nothing from a delegation because data transfer dominates.
+const LONGEST: u64 = 4 << 20;
+pub(super) const MOST_EDITS: usize = 1_000;
+
+/// A file's state while one call edits it.
+struct Editing {
+    status: FileStatus,
+    turn: Turn,
+    numbers: u64,
+    edits: Vec<Edit>,
+}
+
+impl Editing {
+    /// Replaces a range with `length` bytes. A pure append keeps the content id.
+    fn splice(&mut self, (from, to): (u64, u64), length: u64) {
+        if from < to {
+            self.status.id = FileId(self.turn.0.0 + self.numbers);
+            self.numbers += 1;
+        }
+        if from < to || length > 0 {
+            self.status.length = self.status.length - (to - from) + length;
+            (self.status.modified, self.status.changed) = (self.turn.1, UnixMs(0));
+            self.status.extents = u32::from(self.status.length > 0);
+        }
+    }
+}
+
+impl Memory {
+    pub(super) fn edit(
+        &mut self,
+        turn: Turn,
+        file: FileId,
+        (replicas, quorum): (u8, u8),
+        changes: &[FileEdit],
+    ) -> Option<Answer> {
+        let stored = self.options.1;
+        let node = self.reachable(file).filter(|node| {
+            node.is_known && !node.status.directory && node.status.kind == FileKind::Regular
+        })?;
+        (replicas <= stored.replication && quorum <= stored.quorum).then_some(())?;
+        let before = Some(node.status.changed).filter(|at| at.0 != 0).unwrap_or(node.status.modified);
+        let mut now = Editing { status: node.status.clone(), turn, numbers: 0, edits: Vec::new() };
+        let (mut first, mut bytes, record) =
+            (None, Vec::new(), MAX_BATCH.min(stored.chunk_bytes).max(1) as usize);
+        for change in changes {
+            let length = now.status.length;
+            let (offset, data) = match change {
+                FileEdit::Write { offset, data } if *offset <= length => (*offset, data),
+                FileEdit::Append { data } => (length, data),
+                FileEdit::Cut { length: wanted } => {
+                    first.get_or_insert(length.min(*wanted));
+                    now.splice((length.min(*wanted), length), 0);
+                    now.edits.push(Edit::Cut { file, length: *wanted });
+                    continue;
+                }
+                FileEdit::Stamp { modified } => {
+                    let at = if modified.0.abs_diff(turn.1.0) <= SKEW_MS { *modified } else { turn.1 };
+                    (now.status.modified, now.status.changed) =
+                        (at, if before > at { before } else { UnixMs(0) });
+                    now.edits.push(Edit::Stamp { file, modified: *modified });
+                    continue;
+                }
+                _ => return None,
+            };
+            (offset + data.len() as u64 <= LONGEST).then_some(())?;
+            first.get_or_insert(offset);
+            for at in (0..data.len()).step_by(record) {
+                let (offset, part) = (offset + at as u64, data.slice(at..data.len().min(at + record)));
+                now.splice((offset, now.status.length.min(offset + part.len() as u64)), part.len() as u64);
+                let piece = Piece { at: 0, length: part.len() as u32, crc: crc32fast::hash(&part) };
+                now.edits.push(Edit::Write { file, offset, piece });
+                bytes.push(part);
+            }
+        }
+        let Editing { status, numbers, edits, .. } = now;
+        (1..=MOST_NUMBERS as usize).contains(&edits.len()).then_some(())?;
+        let node = self.nodes.get_mut(&file)?;
+        node.room = node.room.checked_sub(edits.len())?;
+        let response = ClientResponse::Edited {
+            offset: first.unwrap_or(status.length),
+            length: status.length,
+            content: status.id,
+        };
+        node.status = status;
+        let step = Step { number: turn.0, at: turn.1, change: LentChange::Edits { edits } };
+        Some(Answer::Done {
+            response,
+            entry: Entry { step, bytes, numbers, files: Vec::from([file]) },
+            takes_rights: false,
+        })
+    }
+
+    pub(super) fn set_attributes(
+        &mut self,
+        turn @ (_, at): Turn,
+        file: FileId,
+        mode: Option<u16>,
+        (owner, group): (&Option<String>, &Option<String>),
+        modified: Option<UnixMs>,
+    ) -> Option<Answer> {
+        let old = &self.reachable(file).filter(|node| node.is_known)?.status;
+        let is_name =
+            |name: &String| (1..=MAX_NAME_BYTES).contains(&name.len()) && !name.contains(char::is_control);
+        let may_give = self.is_root() && owner.iter().chain(group).all(is_name);
+        (mode.is_none_or(|mode| mode <= 0o7777) && (may_give || owner.is_none() && group.is_none()))
+            .then_some(())?;
+        let new = FileStatus {
+            mode: mode.unwrap_or(old.mode),
+            owner: owner.as_ref().unwrap_or(&old.owner).clone(),
+            group: group.as_ref().unwrap_or(&old.group).clone(),
+            modified: modified.map_or(old.modified, |modified| if modified == NOW { at } else { modified }),
+            changed: at,
+            ..old.clone()
+        };
+        let is_group_like_others = (old.mode >> 3 ^ old.mode) & 7 == 0;
+        let takes = old.mode & !new.mode != 0
+            || old.owner != new.owner && old.owner != "root"
+            || old.group != new.group && !is_group_like_others;
+        let response = told(MasterReply::Status(FileStatus { path: file.to_string(), ..new.clone() }));
+        self.nodes.get_mut(&file)?.status = new;
+        let change =
+            LentChange::Attributes { file, mode, owner: owner.clone(), group: group.clone(), modified };
+        let mut answer = done(response, turn, change, &[file]);
+        if let Some(Answer::Done { takes_rights, .. }) = &mut answer {
+            *takes_rights = takes;
+        }
+        answer
+    }
+}

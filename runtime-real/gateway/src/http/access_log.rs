@@ -1,0 +1,160 @@
+//! Per-request data for the access log: an id that also appears in the response, the user, and the reason for
+//! a rejection. Also applies the final corrections to each response.
+
+use std::sync::{Arc, Mutex, PoisonError};
+use std::time::{Duration, Instant};
+
+use axum::http::header::{CONTENT_LENGTH, CONTENT_TYPE, LOCATION};
+use axum::http::{HeaderName, HeaderValue, StatusCode};
+use cairn_client::node::conn_limit::Place;
+use s3s::{Body, HttpResponse};
+
+use crate::ids::draw;
+
+const REQUEST_ID: HeaderName = HeaderName::from_static("x-amz-request-id");
+
+/// A request in flight.
+#[derive(Debug)]
+pub(crate) struct LoggedRequest {
+    pub(crate) id: String,
+    /// The connection's slot in the connection limiter, released once a request is authenticated.
+    place: Option<Arc<Place>>,
+    /// The user whose access key signed the request.
+    user: Mutex<Option<String>>,
+    /// When the last bytes of the body arrived.
+    moved: Mutex<Instant>,
+}
+
+/// The full URL of the stored object, for the response.
+#[derive(Clone, Debug)]
+pub(crate) struct Location(pub(crate) String);
+
+/// Marks a response whose ETag must be unquoted, as in S3's `GetObjectAttributes`. `s3s` always quotes it.
+#[derive(Clone, Debug)]
+pub(crate) struct BareEtag;
+
+fn set<T>(of: &Mutex<T>, value: T) {
+    *of.lock().unwrap_or_else(PoisonError::into_inner) = value;
+}
+
+impl LoggedRequest {
+    pub(crate) fn new(place: Option<Arc<Place>>) -> LoggedRequest {
+        let id = draw(16).unwrap_or_else(|_| "UNNUMBERED".into());
+        LoggedRequest { id, place, user: Mutex::default(), moved: Mutex::new(Instant::now()) }
+    }
+
+    pub(crate) fn is_of(&self, user: &str) {
+        self.place.iter().for_each(|place| place.leave());
+        set(&self.user, Some(user.to_owned()));
+    }
+
+    pub(crate) fn user(&self) -> String {
+        self.user.lock().unwrap_or_else(PoisonError::into_inner).clone().unwrap_or_else(|| "-".into())
+    }
+
+    /// Whether the request was signed with an access key.
+    pub(crate) fn has_key(&self) -> bool {
+        self.user.lock().unwrap_or_else(PoisonError::into_inner).is_some()
+    }
+
+    pub(crate) fn moves(&self) {
+        set(&self.moved, Instant::now());
+    }
+
+    pub(crate) fn rests_for(&self) -> Duration {
+        self.moved.lock().unwrap_or_else(PoisonError::into_inner).elapsed()
+    }
+
+    /// Adds the request id to a response. Returns the error code and message if it is an error response.
+    pub(crate) fn finish(&self, answer: &mut HttpResponse) -> Option<String> {
+        if let Ok(id) = HeaderValue::from_str(&self.id) {
+            answer.headers_mut().insert(REQUEST_ID, id);
+        }
+        if answer.status() == StatusCode::NOT_MODIFIED {
+            // A 304 response has no body, and therefore no content type.
+            *answer.body_mut() = Body::empty();
+            answer.headers_mut().remove(CONTENT_TYPE);
+            return None;
+        }
+        if let Some(Location(address)) = answer.extensions_mut().remove::<Location>() {
+            relocate(answer, &address);
+        }
+        if let (Some(BareEtag), Some(text)) = (answer.extensions().get(), answer.body().bytes()) {
+            let text =
+                String::from_utf8_lossy(&text).replace("<ETag>\"", "<ETag>").replace("\"</ETag>", "</ETag>");
+            *answer.body_mut() = text.into();
+        }
+        if answer.status().as_u16() < 400 {
+            return None;
+        }
+        let text = String::from_utf8(answer.body().bytes()?.into()).ok()?;
+        let reason =
+            format!("{}: {}", element(&text, "Code")?, element(&text, "Message").unwrap_or_default());
+        let text = text.replacen("</Error>", &format!("<RequestId>{}</RequestId></Error>", self.id), 1);
+        answer.headers_mut().remove(CONTENT_LENGTH);
+        *answer.body_mut() = text.into();
+        Some(reason)
+    }
+}
+
+/// Sets the location in the response to a form upload. S3 returns a full URL, whereas `s3s` returns only a
+/// path.
+fn relocate(answer: &mut HttpResponse, address: &str) {
+    if answer.status().is_redirection() {
+        return;
+    }
+    if let Ok(address) = HeaderValue::from_str(address) {
+        answer.headers_mut().insert(LOCATION, address);
+    }
+    let text = answer.body().bytes().and_then(|bytes| String::from_utf8(bytes.into()).ok());
+    if let Some((before, rest)) = text.as_deref().and_then(|text| text.split_once("<Location>"))
+        && let Some((_, after)) = rest.split_once("</Location>")
+    {
+        // The URL contains no characters that need XML escaping.
+        *answer.body_mut() = format!("{before}<Location>{address}</Location>{after}").into();
+    }
+}
+
+/// Returns the unescaped text of an XML element that has no child elements.
+fn element(xml: &str, name: &str) -> Option<String> {
+    let (_, rest) = xml.split_once(&format!("<{name}>"))?;
+    let (text, _) = rest.split_once(&format!("</{name}>"))?;
+    let signs =
+        [("&lt;", "<"), ("&gt;", ">"), ("&quot;", "\""), ("&apos;", "'"), ("&#39;", "'"), ("&amp;", "&")];
+    Some(signs.iter().fold(text.to_owned(), |text, (written, sign)| text.replace(written, sign)))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_refusal_says_why_and_which_it_was() {
+        let told = LoggedRequest::new(None);
+        let error = s3s::s3_error!(NoSuchKey, "there is no \"a\" & b");
+        let mut answer = error.to_http_response().unwrap();
+        assert_eq!(told.finish(&mut answer).as_deref(), Some("NoSuchKey: there is no \"a\" & b"));
+        let text = String::from_utf8(answer.body().bytes().unwrap().into()).unwrap();
+        assert!(text.contains(&format!("<RequestId>{}</RequestId></Error>", told.id)), "{text}");
+        assert_eq!(answer.headers()[REQUEST_ID], told.id);
+        assert_eq!(told.finish(&mut HttpResponse::new(Body::empty())), None);
+    }
+
+    #[test]
+    fn the_log_has_no_signatures() {
+        let query =
+            "list-type=2&X-Amz-Signature=abc&X-Amz-Credential=AK%2F1&%58-amz-signature=abc&prefix=a%20b";
+        assert_eq!(crate::http::unsupported::without_signature(query), "list-type=2&prefix=a%20b");
+    }
+
+    #[test]
+    fn what_a_form_stored_has_an_address() {
+        let mut answer = HttpResponse::new("<a><Location>/b/k</Location><Key>k</Key></a>".to_owned().into());
+        *answer.status_mut() = StatusCode::CREATED;
+        answer.extensions_mut().insert(Location("http://s3/b/k".into()));
+        LoggedRequest::new(None).finish(&mut answer);
+        let text = answer.body().bytes().unwrap();
+        assert_eq!(&*text, b"<a><Location>http://s3/b/k</Location><Key>k</Key></a>");
+        assert_eq!(answer.headers()[LOCATION], "http://s3/b/k");
+    }
+}

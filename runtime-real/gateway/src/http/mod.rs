@@ -1,0 +1,226 @@
+//! The HTTP front end. It screens each request before `s3s` sees it, rejects unsupported features, and
+//! records each response in the access log and the metrics.
+
+pub(crate) mod access_log;
+mod admission;
+pub(crate) mod browsers;
+mod chunks;
+pub(crate) mod forms;
+pub(crate) mod hosts;
+mod plain;
+mod received;
+mod signed;
+pub(crate) mod silence;
+mod unsupported;
+mod xml;
+
+use std::net::SocketAddr;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::{Duration, Instant};
+
+use axum::http::header::{CONNECTION, EXPECT};
+use axum::http::request::Parts;
+use axum::http::{HeaderValue, Method};
+use cairn_client::node::conn_limit::{Place, Taken};
+use hyper::body::Incoming;
+use s3s::config::{S3Config, StaticConfigProvider};
+use s3s::service::{S3Service, S3ServiceBuilder};
+use s3s::{Body, HttpError, HttpRequest, HttpResponse, S3, S3Error, S3Result, s3_error};
+use tokio::sync::oneshot;
+
+use crate::keys::Verifier;
+use crate::store::Store;
+use access_log::LoggedRequest;
+use admission::Admission;
+pub(crate) use admission::User;
+use browsers::Origins;
+use hosts::Hosts;
+use plain::Plain;
+use received::Received;
+
+/// How long a request waits for an unresponsive master before it fails. Clients time out after a minute.
+const MASTERS_ANSWER_WITHIN: Duration = Duration::from_secs(20);
+/// How often the master's responsiveness is checked after that time.
+const LOOKS_EVERY: Duration = Duration::from_secs(1);
+/// The maximum size of an XML body, which is buffered in memory. A list of 10,000 parts with checksums takes
+/// half of it.
+const MOST_XML: usize = 8 * 1024 * 1024;
+
+/// Request counters for the metrics.
+#[derive(Debug, Default)]
+pub(crate) struct Counts {
+    pub(crate) requests: AtomicU64,
+    pub(crate) refused: AtomicU64,
+    pub(crate) failed: AtomicU64,
+}
+
+/// The entry point for all requests to a gateway.
+pub(crate) struct Door {
+    /// Authenticates a request and passes it on to `calls`.
+    signatures: S3Service,
+    /// Serves requests whose signature has been verified and removed, and forms, which carry their signature
+    /// in the body.
+    calls: S3Service,
+    store: Store,
+    hosts: Hosts,
+    origins: Origins,
+    counts: Arc<Counts>,
+    /// Serves HEAD and listings if stale reads are enabled. It has its own cache of access keys, so that a
+    /// stale key never authorizes a write.
+    pub(crate) lagging: Option<Box<Door>>,
+}
+
+/// The empty backend of the `s3s` service that only verifies signatures.
+struct NoCalls;
+
+impl S3 for NoCalls {}
+
+impl Door {
+    pub(crate) fn new(store: Store, hosts: Hosts, origins: Vec<String>, counts: Arc<Counts>) -> Door {
+        let build = |mut service: S3ServiceBuilder, mut config: S3Config| {
+            // Without an authenticator, `s3s` would also skip the access check.
+            service.set_auth(Verifier(store.keys.clone()));
+            if !hosts.are_none() {
+                service.set_host(hosts.clone());
+            }
+            config.normalize_forward_slash_path = false;
+            config.xml_max_body_size = MOST_XML;
+            service.set_config(Arc::new(StaticConfigProvider::new(Arc::new(config))));
+            service.build()
+        };
+        let (mut calls, mut of_forms) = (S3ServiceBuilder::new(store.clone()), S3Config::default());
+        calls.set_access(Admission::new(store.clone(), hosts.clone()));
+        // The signature of a form is valid until its policy expires.
+        of_forms.presigned_url_max_skew_time_secs = u32::MAX;
+        let calls = build(calls, of_forms);
+        let mut signatures = S3ServiceBuilder::new(NoCalls);
+        signatures.set_route(Plain(calls.clone()));
+        let signatures = build(signatures, S3Config::default());
+        Door { signatures, calls, store, hosts, origins: Origins(origins), counts, lagging: None }
+    }
+
+    /// Serves a request and writes the access log (level INFO, target `s3`). A successful response to an
+    /// anonymous client takes one of a limited number of slots, which is returned with it.
+    pub(crate) async fn answer(
+        &self,
+        (peer, place): (SocketAddr, Arc<Place>),
+        mut request: HttpRequest<Incoming>,
+    ) -> Result<(HttpResponse, Option<Taken>), HttpError> {
+        let (method, uri, begin) = (request.method().clone(), request.uri().clone(), Instant::now());
+        let told = Arc::new(LoggedRequest::new(Some(place.clone())));
+        request.extensions_mut().insert(told.clone());
+        let expects = request.headers().contains_key(EXPECT);
+        let request = request.map(|body| Received::new(body, expects, told.clone()));
+        let body = request.body().clone();
+        let (mut answer, taken) = match self.origins.before(&request) {
+            Ok(headers) => {
+                let (mut answer, mut taken) = (self.serve(request, &told).await?, None);
+                if !told.has_key() && answer.status().as_u16() < 400 {
+                    taken = place.take();
+                    if taken.is_none() {
+                        answer =
+                            refusal(s3_error!(SlowDown, "too many concurrent anonymous reads; retry later"))?;
+                    }
+                }
+                answer.headers_mut().extend(headers);
+                (answer, taken)
+            }
+            Err(answer) => (*answer, None),
+        };
+        if !body.hear_out().await {
+            answer.headers_mut().insert(CONNECTION, HeaderValue::from_static("close"));
+        }
+        let reason = told.finish(&mut answer).unwrap_or_default();
+        let status = answer.status().as_u16();
+        self.counts.requests.fetch_add(1, Ordering::Relaxed);
+        match status {
+            500.. => _ = self.counts.failed.fetch_add(1, Ordering::Relaxed),
+            400.. => _ = self.counts.refused.fetch_add(1, Ordering::Relaxed),
+            _ => {}
+        }
+        // Clients control the names and reasons, so they are escaped to keep each entry on one line.
+        // Signatures are removed, so that readers of the log cannot reuse a presigned URL.
+        tracing::info!(
+            target: "s3", %peer, id = %told.id, user = ?told.user(), %method, path = ?uri.path(),
+            query = ?unsupported::without_signature(uri.query().unwrap_or_default()), status, ?reason,
+            ms = begin.elapsed().as_millis() as u64,
+        );
+        Ok((answer, taken))
+    }
+
+    /// Serves a request if it uses only supported features and its signature covers it.
+    async fn serve(
+        &self,
+        request: HttpRequest<Received>,
+        told: &Arc<LoggedRequest>,
+    ) -> Result<HttpResponse, HttpError> {
+        let (mut head, body) = request.into_parts();
+        let body = Body::http_body(body);
+        let (refuses, refused) = oneshot::channel();
+        let door = self.lagging.as_deref().filter(|_| self.only_looks(&head)).unwrap_or(self);
+        let answer = async {
+            let service = if forms::is_form(&head) { &door.calls } else { &door.signatures };
+            match self.examine(&mut head, body, refuses).await {
+                Ok(body) => service.call(HttpRequest::from_parts(head, body)).await,
+                Err(error) => refusal(error),
+            }
+        };
+        tokio::select! {
+            biased;
+            answer = answer => answer,
+            Ok(error) = refused => refusal(error),
+            error = door.no_master(told) => refusal(error),
+        }
+    }
+
+    /// Whether the request is a HEAD, or a GET that names no object.
+    fn only_looks(&self, head: &Parts) -> bool {
+        let path = self.hosts.path(head);
+        // A percent-encoded slash also starts a key.
+        let has_key = path.contains('%') || path.splitn(3, '/').nth(2).is_some_and(|key| !key.is_empty());
+        head.method == Method::HEAD || head.method == Method::GET && !has_key
+    }
+
+    /// Validates a request and returns the body for `s3s`. Errors found later, while the body streams, go to
+    /// `refuses`.
+    async fn examine(
+        &self,
+        head: &mut Parts,
+        body: Body,
+        refuses: oneshot::Sender<S3Error>,
+    ) -> S3Result<Body> {
+        let path = self.hosts.path(head);
+        let query = unsupported::check(head, &path)?;
+        signed::check(head, &query)?;
+        if xml::has_document(&head.method, &path, &query) {
+            head.extensions.insert(xml::HasDocument);
+        }
+        if query.iter().any(|(name, _)| name == "X-Amz-Signature") {
+            unsupported::take_headers(head, &query)?;
+        }
+        match () {
+            () if forms::is_form(head) => forms::take(head, body).await,
+            () if chunks::are_in(head) => Ok(chunks::cut(body, refuses)),
+            () => Ok(body),
+        }
+    }
+
+    /// Completes once no master has responded, and no bytes of the request have arrived, for
+    /// `MASTERS_ANSWER_WITHIN`.
+    async fn no_master(&self, told: &LoggedRequest) -> S3Error {
+        tokio::time::sleep(MASTERS_ANSWER_WITHIN).await;
+        loop {
+            let silent = self.store.cluster.silent_for(MASTERS_ANSWER_WITHIN);
+            if let Some((master, why)) = silent.filter(|_| told.rests_for() >= MASTERS_ANSWER_WITHIN) {
+                tracing::warn!("S3: the master at {master} does not respond: {why}");
+                return s3_error!(ServiceUnavailable, "no master is responding; retry later");
+            }
+            tokio::time::sleep(LOOKS_EVERY).await;
+        }
+    }
+}
+
+fn refusal(error: S3Error) -> Result<HttpResponse, HttpError> {
+    error.to_http_response().map_err(|error| HttpError::new(Box::new(error)))
+}

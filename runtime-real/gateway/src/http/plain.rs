@@ -1,0 +1,179 @@
+//! Connects the two `s3s` services. `s3s` rejects some headers that HTTP permits, but they cannot be removed
+//! before the signature is verified, because it may cover them. So the first service only authenticates. This
+//! module then removes the signature and those headers, and passes the request to the second service.
+
+use std::sync::{Arc, Mutex, PoisonError};
+
+use async_trait::async_trait;
+use axum::http::header::{AUTHORIZATION, CONTENT_LENGTH, CONTENT_RANGE, RANGE};
+use axum::http::{Extensions, HeaderMap, HeaderValue, Method, StatusCode, Uri};
+use futures_util::{StreamExt as _, stream};
+use s3s::dto::{Range, StreamingBlob};
+use s3s::route::S3Route;
+use s3s::service::S3Service;
+use s3s::{Body, HttpRequest, S3Error, S3Request, S3Response, S3Result, TrailingHeaders, s3_error};
+
+use super::unsupported::without_signature;
+use super::{MOST_XML, xml};
+use crate::checks::pairs;
+use crate::errors::broken_body;
+use crate::checksums::{Claim, Hashing};
+use crate::{conditions, expires};
+
+/// The access key with which a request was signed.
+#[derive(Clone)]
+pub(super) struct Signer(pub(super) String);
+
+/// Forwards correctly signed and anonymous requests to the service that executes them.
+pub(super) struct Plain(pub(super) S3Service);
+
+/// Returns the `Range` header if it is a single valid byte range. For other units, malformed ranges or
+/// multiple ranges, RFC 9110 and S3 return the whole object.
+fn range(headers: &HeaderMap) -> Option<HeaderValue> {
+    let mut lines = headers.get_all(RANGE).iter();
+    let text = lines.next().filter(|_| lines.next().is_none())?.to_str().ok()?.to_ascii_lowercase();
+    Range::parse(&text).ok().and_then(|_| text.parse().ok())
+}
+
+/// Builds the URI without the signature parameters of a presigned URL.
+fn unsigned(path: &str, query: &str) -> S3Result<Uri> {
+    let address = format!("{path}?{}", without_signature(query));
+    address.parse().map_err(|_| s3_error!(InvalidURI, "the request URI is invalid"))
+}
+
+/// Returns the declared checksums of a body that is an XML document for `s3s`. Objects and parts are verified
+/// where they are stored.
+fn of_document(request: &S3Request<Body>) -> S3Result<Option<Claim>> {
+    let query = pairs(request.uri.query().unwrap_or_default());
+    let has = |wanted: &str| query.iter().any(|(name, _)| name == wanted);
+    Ok(if has("delete") || has("tagging") {
+        Some(Claim::of(&request.headers)?)
+    } else if request.method == Method::POST {
+        // In `CompleteMultipartUpload`, the checksum headers describe the object, not the body.
+        Some(Claim { md5: Claim::of(&request.headers)?.md5, ..Claim::default() })
+    } else {
+        None
+    })
+}
+
+/// Holds an error in the request body, which `s3s` would report as an internal error.
+type Fault = Arc<Mutex<Option<S3Error>>>;
+
+/// Wraps a body so that it ends with an error unless it matches its checksums and signature.
+fn checked(body: Body, hashing: Option<Hashing>, trailers: Option<TrailingHeaders>, fault: Fault) -> Body {
+    let (mut body, mut hashing) = (StreamingBlob::from(body), hashing);
+    let bytes = stream::poll_fn(move |cx| {
+        body.poll_next_unpin(cx).map(|next| {
+            let error = match next {
+                Some(Ok(bytes)) => {
+                    hashing.iter_mut().for_each(|hashing| hashing.update(&bytes));
+                    return Some(Ok(bytes));
+                }
+                Some(Err(error)) => broken_body(error),
+                None => hashing.take()?.finish(trailers.as_ref()).err()?,
+            };
+            *fault.lock().unwrap_or_else(PoisonError::into_inner) = Some(error);
+            Some(Err(s3_error!(IncompleteBody)))
+        })
+    });
+    StreamingBlob::wrap(bytes).into()
+}
+
+/// Reads a [`checked`] XML body to its end, and returns it in the form that `s3s` reads correctly.
+async fn read_document(body: Body, fault: &Fault) -> S3Result<String> {
+    let (mut body, mut document) = (StreamingBlob::from(body), Vec::new());
+    while let Some(next) = body.next().await {
+        let Ok(bytes) = next else {
+            let cause = fault.lock().unwrap_or_else(PoisonError::into_inner).take();
+            return Err(cause.unwrap_or_else(|| s3_error!(IncompleteBody)));
+        };
+        if document.len() + bytes.len() > MOST_XML {
+            return Err(s3_error!(MaxMessageLengthExceeded, "an XML body may have at most {MOST_XML} bytes"));
+        }
+        document.extend_from_slice(&bytes);
+    }
+    xml::normalize(&document)
+}
+
+#[async_trait]
+impl S3Route for Plain {
+    fn is_match(&self, _: &Method, _: &Uri, _: &HeaderMap, _: &mut Extensions) -> bool {
+        true
+    }
+
+    /// Access is checked later, once the call is known.
+    async fn check_access(&self, _: &mut S3Request<Body>) -> S3Result<()> {
+        Ok(())
+    }
+
+    async fn call(&self, request: S3Request<Body>) -> S3Result<S3Response<Body>> {
+        let hashing = of_document(&request)?.map(Hashing::new).transpose()?;
+        let S3Request {
+            input, method, uri, mut headers, mut extensions, credentials, trailing_headers, ..
+        } = request;
+        conditions::take(&mut headers, &mut extensions)?;
+        expires::take_header(&mut headers, &mut extensions);
+        let query = expires::take_override(uri.query().unwrap_or_default(), &mut extensions)?;
+        // Anonymous clients may only read. Their bodies are not buffered, because admission rejects them before `s3s` reads a body.
+        let has_document = credentials.is_some() && extensions.get::<xml::HasDocument>().is_some();
+        match range(&headers) {
+            Some(range) => headers.insert(RANGE, range),
+            None => headers.remove(RANGE),
+        };
+        headers.remove(AUTHORIZATION);
+        if let Some(credentials) = credentials {
+            extensions.insert(Signer(credentials.access_key));
+        }
+        if let Some(trailers) = trailing_headers.clone() {
+            extensions.insert(trailers);
+        }
+        let fault = Fault::default();
+        let mut body = checked(input, hashing, trailing_headers, fault.clone());
+        if has_document {
+            let document = read_document(body, &fault).await?;
+            headers.insert(CONTENT_LENGTH, document.len().into());
+            body = Body::from(document);
+        }
+        let mut plain = HttpRequest::new(body);
+        (*plain.method_mut(), *plain.uri_mut()) = (method, unsigned(uri.path(), &query)?);
+        (*plain.headers_mut(), *plain.extensions_mut()) = (headers, extensions);
+        let answer = self.0.call(plain).await.map_err(|error| s3_error!(InternalError, "{:?}", error))?;
+        if let Some(error) = fault.lock().unwrap_or_else(PoisonError::into_inner).take() {
+            return Err(error);
+        }
+        let (head, body) = answer.into_parts();
+        // `s3s` sets status 206 only for GET.
+        let is_partial = head.status == StatusCode::OK && head.headers.contains_key(CONTENT_RANGE);
+        let status = Some(if is_partial { StatusCode::PARTIAL_CONTENT } else { head.status });
+        Ok(S3Response { output: body, status, headers: head.headers, extensions: head.extensions })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_one_range_of_bytes_is_a_range() {
+        for (asked, is_one) in [
+            ("bytes=0-499", true),
+            ("Bytes=-5", true),
+            ("bytes=7-", true),
+            ("bytes=0-1,4-5", false),
+            ("bytes=5-3", false),
+            ("lines=0-1", false),
+            ("bytes=", false),
+            ("nonsense", false),
+        ] {
+            let headers = HeaderMap::from_iter([(RANGE, HeaderValue::from_static(asked))]);
+            assert_eq!(range(&headers).is_some(), is_one, "{asked}");
+        }
+        assert_eq!(range(&HeaderMap::new()), None);
+    }
+
+    #[test]
+    fn an_address_loses_its_signature_alone() {
+        let signed = "X-Amz-Signature=a&response-content-type=text%2Fplain&X-Amz-Date=b";
+        assert_eq!(unsigned("/b/a%20b", signed).unwrap(), "/b/a%20b?response-content-type=text%2Fplain");
+    }
+}

@@ -1,0 +1,99 @@
+//! Detects idle connections, so that the server can close them.
+
+use std::pin::Pin;
+use std::task::{Context, Poll};
+use std::time::Duration;
+
+use bytes::Bytes;
+use cairn_client::node::conn_limit::Taken;
+use hyper::body::{Body, Frame, SizeHint};
+use s3s::StdError;
+use tokio::sync::watch;
+use tokio::time::timeout;
+
+/// How long a connection may stay open without a request.
+const ASKS_WITHIN: Duration = Duration::from_secs(60);
+
+/// Counts the requests in flight on a connection.
+#[derive(Clone, Debug)]
+pub(crate) struct Requests(watch::Sender<usize>);
+
+/// Counts a request as in flight until its response has been sent.
+#[derive(Debug)]
+pub(crate) struct UnderWay(Requests);
+
+impl Requests {
+    pub(crate) fn new() -> Requests {
+        Requests(watch::Sender::new(0))
+    }
+
+    pub(crate) fn begin(&self) -> UnderWay {
+        self.0.send_modify(|count| *count += 1);
+        UnderWay(self.clone())
+    }
+
+    /// Completes once the connection has been idle for `ASKS_WITHIN`.
+    pub(crate) async fn silence(&self) {
+        let mut count = self.0.subscribe();
+        // The channel cannot close while `self` holds the sender.
+        while count.wait_for(|count| *count == 0).await.is_ok() {
+            if timeout(ASKS_WITHIN, count.wait_for(|count| *count > 0)).await.is_err() {
+                return;
+            }
+        }
+    }
+}
+
+impl Drop for UnderWay {
+    fn drop(&mut self) {
+        self.0.0.send_modify(|count| *count -= 1);
+    }
+}
+
+/// A response body that keeps its request in flight until it has been sent.
+pub(crate) struct Sent {
+    pub(crate) body: Pin<Box<s3s::Body>>,
+    pub(crate) _request: UnderWay,
+    /// The limiter slot of a response to an anonymous client.
+    pub(crate) _taken: Option<Taken>,
+}
+
+impl Body for Sent {
+    type Data = Bytes;
+    type Error = StdError;
+
+    fn poll_frame(
+        mut self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+    ) -> Poll<Option<Result<Frame<Bytes>, StdError>>> {
+        self.body.as_mut().poll_frame(cx)
+    }
+
+    fn is_end_stream(&self) -> bool {
+        self.body.is_end_stream()
+    }
+
+    fn size_hint(&self) -> SizeHint {
+        self.body.size_hint()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use tokio::time::{Instant, sleep};
+
+    use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn a_connection_is_silent_only_while_nothing_is_under_way() {
+        let (requests, begin) = (Requests::new(), Instant::now());
+        let request = requests.begin();
+        let long = 10 * ASKS_WITHIN;
+        let ends = async {
+            sleep(long).await;
+            drop(request);
+        };
+        tokio::join!(requests.silence(), ends);
+        assert_eq!(begin.elapsed(), long + ASKS_WITHIN);
+    }
+}

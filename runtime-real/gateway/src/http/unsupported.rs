@@ -1,0 +1,373 @@
+//! Rejects requests for unsupported features before they have any effect. `s3s` would run an unknown
+//! operation as a plain GET, PUT or DELETE of the object, and would ignore unknown headers.
+
+use axum::http::header::{CONTENT_RANGE, HOST};
+use axum::http::request::Parts;
+use axum::http::{HeaderName, HeaderValue, Method};
+use s3s::{S3Result, s3_error};
+
+use super::hosts::BY_PATH;
+use crate::responses::ONLY_VERSION;
+use crate::checks::{decoded, pairs};
+use crate::checksums::is_of_nothing;
+
+/// The decoded names and values of a query string.
+pub(super) type Query = Vec<(String, String)>;
+
+/// The kind of resource that a path names.
+#[derive(Clone, Copy, Debug, PartialEq)]
+pub(super) enum Level {
+    Root,
+    Bucket,
+    Object,
+}
+
+impl Level {
+    pub(super) fn of(path: &str) -> Level {
+        let path = decoded(path);
+        match path.strip_prefix('/').unwrap_or(&path).split_once('/') {
+            None if path.len() <= 1 => Level::Root,
+            None | Some((_, "")) => Level::Bucket,
+            Some(_) => Level::Object,
+        }
+    }
+}
+
+/// The query parameters of a presigned URL, in lower case.
+const OF_SIGNATURES: [&str; 8] = [
+    "x-amz-algorithm",
+    "x-amz-credential",
+    "x-amz-date",
+    "x-amz-expires",
+    "x-amz-signedheaders",
+    "x-amz-signature",
+    "x-amz-security-token",
+    "x-amz-content-sha256",
+];
+
+/// Bucket subresources that support GET, PUT and DELETE. Those in `SETTABLE` support only GET and PUT.
+const DELETABLE: &[&str] = &[
+    "analytics",
+    "cors",
+    "encryption",
+    "id",
+    "intelligent-tiering",
+    "inventory",
+    "lifecycle",
+    "metrics",
+    "ownershipControls",
+    "policy",
+    "publicAccessBlock",
+    "replication",
+    "tagging",
+    "website",
+];
+const SETTABLE: &[&str] =
+    &["accelerate", "acl", "logging", "notification", "object-lock", "requestPayment", "versioning"];
+/// The query parameters of bucket listings.
+const OF_LISTS: &[&str] = &[
+    "continuation-token",
+    "delimiter",
+    "encoding-type",
+    "fetch-owner",
+    "key-marker",
+    "list-type",
+    "marker",
+    "max-keys",
+    "max-uploads",
+    "prefix",
+    "start-after",
+    "upload-id-marker",
+    "version-id-marker",
+];
+
+/// Returns the known query parameters for a method and level: those that select an operation, which is then
+/// handled or rejected individually, and the arguments of those operations.
+fn known(method: &Method, level: Level) -> &'static [&'static [&'static str]] {
+    match (method.as_str(), level) {
+        ("GET", Level::Root) => &[&["prefix", "max-buckets", "continuation-token", "bucket-region"]],
+        ("GET", Level::Bucket) => &[
+            DELETABLE,
+            SETTABLE,
+            OF_LISTS,
+            &["location", "metadataTable", "policyStatus", "session", "uploads", "versions"],
+        ],
+        ("GET" | "HEAD", Level::Object) => &[&[
+            "acl",
+            "attributes",
+            "legal-hold",
+            "max-parts",
+            "part-number-marker",
+            "partNumber",
+            "response-cache-control",
+            "response-content-disposition",
+            "response-content-encoding",
+            "response-content-language",
+            "response-content-type",
+            "response-expires",
+            "retention",
+            "tagging",
+            "torrent",
+            "uploadId",
+            "versionId",
+        ]],
+        ("PUT", Level::Bucket) => &[DELETABLE, SETTABLE],
+        ("PUT", Level::Object) => {
+            &[&["acl", "legal-hold", "partNumber", "retention", "tagging", "uploadId", "versionId"]]
+        }
+        ("POST", Level::Bucket) => &[&["delete", "metadataTable"]],
+        ("POST", Level::Object) => {
+            &[&["restore", "select", "select-type", "uploadId", "uploads", "versionId"]]
+        }
+        ("DELETE", Level::Bucket) => &[DELETABLE, &["metadataTable"]],
+        ("DELETE", Level::Object) => &[&["tagging", "uploadId", "versionId"]],
+        _ => &[],
+    }
+}
+
+/// Whether a header or form field requests an S3 feature that the gateway lacks. Values that match the
+/// gateway's behavior, such as the `STANDARD` storage class that all clients send, are accepted.
+pub(super) fn is_promise(name: &str, value: &str) -> bool {
+    let is_none_of = |kept: &[&str]| !value.is_empty() && !kept.contains(&value);
+    match name {
+        // These canned ACLs can be expressed as permission bits.
+        "acl" | "x-amz-acl" => {
+            is_none_of(&["private", "authenticated-read", "bucket-owner-read", "bucket-owner-full-control"])
+        }
+        "x-amz-storage-class" => is_none_of(&["STANDARD"]),
+        "x-amz-object-ownership" => is_none_of(&["ObjectWriter"]),
+        "x-amz-bucket-namespace" => is_none_of(&["global"]),
+        // Lists the headers that follow the body.
+        "x-amz-trailer" => value.split(',').any(|name| is_promise(&name.trim().to_ascii_lowercase(), "")),
+        "x-amz-checksum-sha512"
+        | "x-amz-checksum-md5"
+        | "x-amz-checksum-xxhash64"
+        | "x-amz-checksum-xxhash3"
+        | "x-amz-checksum-xxhash128"
+        | "x-amz-expected-bucket-owner"
+        | "x-amz-source-expected-bucket-owner"
+        | "x-amz-mfa"
+        | "x-amz-object-if-match"
+        | "x-amz-website-redirect-location"
+        | "x-amz-write-offset-bytes" => true,
+        _ => [
+            "x-amz-copy-source-server-side-encryption",
+            "x-amz-grant-",
+            "x-amz-if-match-",
+            "x-amz-object-lock-",
+            "x-amz-rename-source",
+            "x-amz-server-side-encryption",
+        ]
+        .iter()
+        .any(|prefix| name.starts_with(prefix)),
+    }
+}
+
+/// Whether a lower-case query parameter is part of the signature of a presigned URL.
+fn is_of_signature(name: &str) -> bool {
+    OF_SIGNATURES.contains(&name)
+}
+
+/// Removes the signature parameters of a presigned URL from a query.
+pub(super) fn without_signature(query: &str) -> String {
+    let name = |pair: &str| decoded(pair.split('=').next().unwrap_or_default()).to_ascii_lowercase();
+    query.split('&').filter(|pair| !is_of_signature(&name(pair))).collect::<Vec<_>>().join("&")
+}
+
+/// Rejects a request for an unsupported feature, and otherwise returns its parsed query. `path` starts with
+/// the bucket.
+pub(super) fn check(request: &Parts, path: &str) -> S3Result<Query> {
+    let query = pairs(request.uri.query().unwrap_or_default());
+    let (level, method) = (Level::of(path), &request.method);
+    let known = known(method, level);
+    let reads = method == Method::GET || method == Method::HEAD;
+    for (name, value) in &query {
+        let lower = name.to_ascii_lowercase();
+        let is_known = known.iter().any(|names| names.contains(&&**name))
+            || is_of_signature(&lower)
+            // S3 ignores these: they are meant for its access log, and `x-id` repeats the operation's name.
+            || lower.starts_with("x-")
+            // On reads, S3 also ignores other parameters, such as a cache-busting `v=2`. Parameters that
+            // select an operation have no value.
+            || reads && !value.is_empty();
+        if !is_known || is_promise(&lower, value) {
+            return Err(s3_error!(
+                NotImplemented,
+                "the query parameter {name:?} requests an unsupported feature"
+            ));
+        }
+        // Taken literally, this would create, list or delete a bucket named like the key.
+        let is_of_object = ["CopyObject", "DeleteObject", "GetObject", "PutObject"].contains(&&**value);
+        if name == "x-id" && is_of_object && level != Level::Object {
+            return Err(s3_error!(
+                InvalidRequest,
+                "the path of this {value} request must contain a bucket and a key: {BY_PATH}"
+            ));
+        }
+        // The client would misread the list of buckets as the listing of an empty bucket.
+        if name == "list-type" && level == Level::Root {
+            return Err(s3_error!(InvalidRequest, "the path of this listing has no bucket: {BY_PATH}"));
+        }
+        if name == "versionId" && !value.is_empty() && value != ONLY_VERSION {
+            return Err(s3_error!(NoSuchVersion, "no such version: versioning is not supported"));
+        }
+    }
+    let has = |wanted: &str| query.iter().any(|(name, _)| name == wanted);
+    if method == Method::PUT && has("partNumber") != has("uploadId") {
+        return Err(s3_error!(InvalidRequest, "uploading a part requires both partNumber and uploadId"));
+    }
+    if !reads
+        && has("id")
+        && !["analytics", "intelligent-tiering", "inventory", "metrics"].into_iter().any(has)
+    {
+        return Err(s3_error!(InvalidRequest, "the query parameter id requires a configuration subresource"));
+    }
+    if request.headers.get_all(HOST).iter().count() > 1 {
+        return Err(s3_error!(InvalidRequest, "the request has more than one Host header"));
+    }
+    let is_piece = request.headers.get(CONTENT_RANGE).is_some_and(|range| !is_whole(range));
+    if method == Method::PUT && is_piece && !has("uploadId") {
+        return Err(s3_error!(InvalidRequest, "partial uploads with Content-Range are not supported"));
+    }
+    for (name, value) in &request.headers {
+        if is_promise(name.as_str(), &String::from_utf8_lossy(value.as_bytes())) {
+            return Err(s3_error!(NotImplemented, "the header {name} requests an unsupported feature"));
+        }
+    }
+    Ok(query)
+}
+
+/// Whether a `Content-Range` covers the whole object.
+fn is_whole(range: &HeaderValue) -> bool {
+    let numbers = range.to_str().ok().and_then(|range| range.strip_prefix("bytes 0-")?.split_once('/'));
+    let numbers = numbers.and_then(|(last, length)| last.parse::<u64>().ok().zip(length.parse().ok()));
+    numbers.is_some_and(|(last, length)| last.checked_add(1) == Some(length))
+}
+
+/// Turns the `x-amz-*` query parameters of a presigned URL into headers. Some clients pass headers that way.
+pub(super) fn take_headers(request: &mut Parts, query: &Query) -> S3Result<()> {
+    for (name, value) in query {
+        let lower = name.to_ascii_lowercase();
+        // SDKs add the checksum of an empty body if they presign the URL before the content is known.
+        if !lower.starts_with("x-amz-") || is_of_signature(&lower) || is_of_nothing(&lower, value) {
+            continue;
+        }
+        let invalid = || s3_error!(InvalidArgument, "the query parameter {name:?} is not a valid header");
+        let header = HeaderName::from_bytes(lower.as_bytes()).map_err(|_| invalid())?;
+        let value = HeaderValue::from_bytes(value.as_bytes()).map_err(|_| invalid())?;
+        // The query is signed, so it overrides a header of the same name.
+        request.headers.insert(header, value);
+    }
+    Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::tests::request;
+
+    fn asked(method: &str, target: &str, headers: &[(&str, &str)]) -> S3Result<Query> {
+        let request = request(method, target, headers);
+        check(&request, request.uri.path())
+    }
+
+    #[test]
+    fn what_is_not_known_is_refused_before_it_is_taken_for_a_plain_request() {
+        let refused = [
+            ("PUT", "/b/k?renameObject", "x-id", ""),
+            ("PUT", "/b/k?encryption", "x-id", ""),
+            ("PUT", "/b/k?annotation&annotationName=a", "x-id", ""),
+            ("PUT", "/b/k?%61nnotation=", "x-id", ""),
+            ("DELETE", "/b/k?annotation&annotationName=a", "x-id", ""),
+            ("DELETE", "/b/k?later=1", "x-id", ""),
+            ("DELETE", "/b?metadataConfiguration", "x-id", ""),
+            ("DELETE", "/b/?metadataConfiguration", "x-id", ""),
+            ("PUT", "/b?abac", "x-id", ""),
+            ("GET", "/b/k?annotation&annotationName=a", "x-id", ""),
+            ("PUT", "/b/k?x-amz-write-offset-bytes=5", "x-id", ""),
+            ("PUT", "/b/k", "x-amz-write-offset-bytes", "5"),
+            ("PUT", "/b/k", "x-amz-acl", "public-read"),
+            ("PUT", "/b/k", "x-amz-grant-read", "id=a"),
+            ("PUT", "/b/k", "x-amz-storage-class", "GLACIER"),
+            ("PUT", "/b/k", "x-amz-server-side-encryption", "AES256"),
+            ("PUT", "/b/k", "x-amz-expected-bucket-owner", "1"),
+            ("DELETE", "/b/k", "x-amz-if-match-size", "5"),
+            ("PUT", "/b/k", "x-amz-trailer", "x-amz-checksum-sha512"),
+        ];
+        for (method, target, header, value) in refused {
+            let error = asked(method, target, &[(header, value)]).expect_err(target);
+            assert_eq!(*error.code(), s3s::S3ErrorCode::NotImplemented, "{method} {target} {header}");
+        }
+        for target in ["/b/k?partNumber=1", "/b/k?uploadId=u", "/b/k?tagging&versionId=v"] {
+            assert!(asked("PUT", target, &[]).is_err(), "{target}");
+        }
+        for target in ["/b?id=a", "/k?x-id=DeleteObject"] {
+            assert!(asked("DELETE", target, &[]).is_err(), "{target}");
+        }
+        assert!(asked("GET", "/b/k", &[("host", "a"), ("host", "b")]).is_err());
+        for (range, is_whole) in [("bytes 0-4/5", true), ("bytes 0-4/9", false), ("bytes 5-8/9", false)] {
+            assert_eq!(asked("PUT", "/b/k", &[("content-range", range)]).is_ok(), is_whole, "{range}");
+        }
+    }
+
+    #[test]
+    fn what_clients_send_with_plain_requests_is_let_through() {
+        let signature = "X-Amz-Algorithm=AWS4-HMAC-SHA256&X-Amz-Credential=a&X-Amz-Date=b&X-Amz-Expires=600\
+            &X-Amz-SignedHeaders=host&X-Amz-Signature=c&X-Amz-Content-Sha256=UNSIGNED-PAYLOAD";
+        let presigned =
+            format!("/b/k?{signature}&x-amz-checksum-crc32=AAAAAA%3D%3D&x-amz-meta-a=b&x-id=PutObject");
+        let page =
+            format!("/b/k?{signature}&response-content-disposition=attachment&versionId=null&x-mine=1");
+        let listing = "/b/?list-type=2&delimiter=%2F&encoding-type=url&fetch-owner=true&max-keys=2&prefix=&start-after=a";
+        let plain = [
+            ("GET", "/"),
+            ("GET", "/?max-buckets=5&x-id=ListBuckets"),
+            ("GET", listing),
+            ("GET", "/b?list-type=2&metadata=true"),
+            ("GET", "/b?delimiter=&marker=&prefix=a&max-keys=1000"),
+            ("GET", "/b?versions&key-marker=&version-id-marker="),
+            ("GET", "/b?uploads=&max-uploads=1000"),
+            ("GET", "/b/k?v=2"),
+            ("GET", "/b/k?partNumber=2"),
+            ("GET", &page),
+            ("HEAD", "/b/k?versionId="),
+            ("PUT", &presigned),
+            ("PUT", "/b/k?partNumber=1&uploadId=u&x-id=UploadPart"),
+            ("PUT", "/b/k?tagging="),
+            ("PUT", "/b/k%3Frename"),
+            ("POST", "/b?delete="),
+            ("POST", "/b/k?uploads="),
+            ("POST", "/b/k?uploadId=u"),
+            ("DELETE", "/b/k?uploadId=u"),
+            ("DELETE", "/b/k?x-id=DeleteObject&versionId=null"),
+        ];
+        let headers = [
+            ("x-amz-acl", "private"),
+            ("x-amz-storage-class", "STANDARD"),
+            ("x-amz-request-payer", "requester"),
+            ("x-amz-sdk-checksum-algorithm", "CRC32"),
+            ("x-amz-checksum-crc32", "AAAAAA=="),
+            ("x-amz-meta-mtime", "1"),
+            ("x-amz-tagging", "a=b"),
+            ("x-amz-user-agent", "aws-sdk-js"),
+            ("amz-sdk-request", "attempt=1"),
+            ("x-amz-bypass-governance-retention", "true"),
+            ("x-amz-optional-object-attributes", "RestoreStatus"),
+        ];
+        for (method, target) in plain {
+            asked(method, target, &headers).unwrap_or_else(|error| panic!("{method} {target}: {error:?}"));
+        }
+    }
+
+    #[test]
+    fn headers_in_a_link_are_headers() {
+        let target = "/b/k?X-Amz-Signature=a&x-amz-meta-colour=blue&x-amz-checksum-crc32=AAAAAA%3D%3D";
+        let mut request = request("GET", target, &[]);
+        let query = check(&request, "/b/k").unwrap();
+        take_headers(&mut request, &query).unwrap();
+        assert_eq!(
+            (request.headers.len(), &request.headers["x-amz-meta-colour"]),
+            (1, &HeaderValue::from_static("blue"))
+        );
+    }
+}

@@ -1,0 +1,184 @@
+//! S3 attributes that a file has no field for. They are stored as JSON in the file's object metadata.
+
+use std::collections::BTreeMap;
+
+use axum::http::{HeaderName, HeaderValue};
+use cairn_client::FileStatus;
+use cairn_core::config::MAX_NOTES_BYTES;
+use s3s::dto::{ChecksumType, ETag, Timestamp};
+use s3s::{S3Result, s3_error};
+use serde::{Deserialize, Serialize};
+
+use crate::checksums::Sums;
+
+/// An object's headers and hashes. Fields with default values are not serialized.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[serde(default)]
+pub(crate) struct Notes {
+    /// The file length for which the hashes are valid. The file may since have grown through another
+    /// interface.
+    #[serde(skip_serializing_if = "is_default")]
+    pub(crate) length: u64,
+    #[serde(skip_serializing_if = "is_default")]
+    pub(crate) etag: String,
+    #[serde(skip_serializing_if = "is_default")]
+    pub(crate) sums: Sums,
+    #[serde(skip_serializing_if = "is_default")]
+    pub(crate) headers: Headers,
+    /// User metadata (`x-amz-meta-*`).
+    #[serde(skip_serializing_if = "is_default")]
+    pub(crate) metadata: BTreeMap<String, String>,
+    #[serde(skip_serializing_if = "is_default")]
+    pub(crate) tags: Vec<(String, String)>,
+    /// For a directory: whether it is a directory marker, an object whose key is the directory's name
+    /// followed by a slash.
+    #[serde(skip_serializing_if = "is_default")]
+    pub(crate) marker: bool,
+    /// For a current or deleted directory marker: the permission bits that its ACL requested. They do not
+    /// prevent the removal of the empty directory.
+    #[serde(skip_serializing_if = "is_default")]
+    pub(crate) asked: Option<u16>,
+    /// The run-length encoded part sizes of a multipart object, as in `[[9, 5242880], [1, 17]]`. Empty for a
+    /// single-part upload.
+    #[serde(skip_serializing_if = "is_default")]
+    pub(crate) parts: Vec<(u32, u64)>,
+    /// For a bucket: anonymous clients may read it, provided that its directory also has the
+    /// [`crate::permissions::OPEN`] bit.
+    #[serde(skip_serializing_if = "is_default")]
+    pub(crate) public: bool,
+    /// For a public bucket: its permission bits before it was made public.
+    #[serde(skip_serializing_if = "is_default")]
+    pub(crate) before: Option<u16>,
+    /// For the directory of a multipart upload: the object that it will create.
+    #[serde(skip_serializing_if = "is_default")]
+    pub(crate) upload: Option<Upload>,
+}
+
+/// Headers that are stored with an object and returned unchanged.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[serde(default)]
+pub(crate) struct Headers {
+    #[serde(skip_serializing_if = "is_default")]
+    pub(crate) content_type: Option<String>,
+    #[serde(skip_serializing_if = "is_default")]
+    pub(crate) content_encoding: Option<String>,
+    #[serde(skip_serializing_if = "is_default")]
+    pub(crate) content_language: Option<String>,
+    #[serde(skip_serializing_if = "is_default")]
+    pub(crate) content_disposition: Option<String>,
+    #[serde(skip_serializing_if = "is_default")]
+    pub(crate) cache_control: Option<String>,
+    #[serde(skip_serializing_if = "is_default")]
+    pub(crate) expires: Option<Timestamp>,
+    /// An `Expires` header that is not in the preferred date format. It has its own key because earlier gateways parse `expires` as a date.
+    #[serde(skip_serializing_if = "is_default")]
+    pub(crate) expires_text: Option<String>,
+}
+
+impl Headers {
+    /// [`Headers::expires_text`] as a header value.
+    pub(crate) fn verbatim_expires(&self) -> Option<HeaderValue> {
+        HeaderValue::from_str(self.expires_text.as_deref()?).ok()
+    }
+}
+
+/// The target and options of a multipart upload.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+pub(crate) struct Upload {
+    pub(crate) bucket: String,
+    pub(crate) key: String,
+    /// The checksum algorithm of the parts. `is_full` selects a full-object checksum instead of a composite
+    /// one.
+    pub(crate) algorithm: Option<String>,
+    pub(crate) is_full: bool,
+    /// The object's permission bits, if they differ from the default.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub(crate) mode: Option<u16>,
+    /// Set once the parts have been concatenated. The hashes in the enclosing `Notes` then describe the whole
+    /// object.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub(crate) joined: Option<Joined>,
+}
+
+/// The file into which the parts of an upload were concatenated.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub(crate) struct Joined {
+    /// The file id.
+    pub(crate) file: u64,
+    /// The time of the concatenation, in milliseconds since the Unix epoch.
+    pub(crate) at: u64,
+}
+
+fn is_default<T: Default + PartialEq>(value: &T) -> bool {
+    *value == T::default()
+}
+
+impl Notes {
+    /// Parses a file's object metadata, and drops the hashes and part sizes if the file's length has changed.
+    pub(crate) fn of(status: &FileStatus) -> Notes {
+        let mut notes: Notes = serde_json::from_str(&status.notes).unwrap_or_default();
+        if !status.directory && notes.length != status.length {
+            (notes.etag, notes.sums, notes.parts) = Default::default();
+        }
+        notes
+    }
+
+    pub(crate) fn text(&self) -> String {
+        serde_json::to_string(self).unwrap_or_default()
+    }
+
+    /// Serializes metadata that contains user input. Fails if it is too large, or could not be returned as
+    /// HTTP headers: form fields can contain characters that headers cannot.
+    pub(crate) fn checked_text(&self) -> S3Result<String> {
+        let Headers {
+            content_type,
+            content_encoding,
+            content_language,
+            content_disposition,
+            cache_control,
+            ..
+        } = &self.headers;
+        let values = [content_type, content_encoding, content_language, content_disposition, cache_control];
+        let is_no_value = |value: &String| HeaderValue::from_str(value).is_err();
+        let is_no_name = |name: &String| HeaderName::from_bytes(name.as_bytes()).is_err();
+        if let Some(wrong) = values
+            .into_iter()
+            .flatten()
+            .find(|value| is_no_value(value))
+            .or(self.metadata.keys().find(|name| is_no_name(name)))
+        {
+            return Err(s3_error!(InvalidArgument, "{wrong:?} is not valid in an HTTP header"));
+        }
+        let text = self.text();
+        if text.len() > MAX_NOTES_BYTES {
+            return Err(s3_error!(
+                MetadataTooLarge,
+                "headers, metadata and tags must not exceed {MAX_NOTES_BYTES} bytes in total"
+            ));
+        }
+        Ok(text)
+    }
+}
+
+/// Returns a file's ETag. For a file written through another interface, it is not a hash of the content,
+/// which is also true of some ETags in S3.
+pub(crate) fn etag(status: &FileStatus, notes: &Notes) -> ETag {
+    match notes.etag.is_empty() {
+        true => {
+            ETag::Strong(format!("{:016x}{:016x}-1", status.id.0, status.length ^ status.modified.0 << 20))
+        }
+        false => ETag::Strong(notes.etag.clone()),
+    }
+}
+
+/// Returns a file's modification time.
+pub(crate) fn modified(status: &FileStatus) -> Timestamp {
+    // Truncate to seconds, because S3 clients compare it with HTTP dates.
+    let at = std::time::UNIX_EPOCH + std::time::Duration::from_secs(status.modified.0 / 1000);
+    Timestamp::from(at)
+}
+
+/// Returns the S3 checksum type: full-object or composite.
+pub(crate) fn checksum_type(is_full: bool) -> ChecksumType {
+    ChecksumType::from_static(if is_full { ChecksumType::FULL_OBJECT } else { ChecksumType::COMPOSITE })
+}

@@ -1,0 +1,149 @@
+//! Permissions: maps S3 canned ACLs to permission bits, checks access to buckets, and makes buckets public.
+
+use cairn_client::{ClientError, Cluster, FileStatus, MasterError, Replaces};
+use s3s::dto::{BucketCannedACL, ObjectCannedACL};
+use s3s::{S3Result, s3_error};
+
+use crate::http::User;
+use crate::errors::refused;
+use crate::names::{Root, is_bucket};
+use crate::metadata::Notes;
+
+/// The permission bits within one class: owner, group or others.
+pub(crate) const READ: u16 = 4;
+pub(crate) const WRITE: u16 = 2;
+pub(crate) const SEARCH: u16 = 1;
+/// In a directory with this bit, users cannot replace other users' files.
+pub(crate) const STICKY: u16 = 0o1000;
+/// Read and search permission for the group and others.
+const FOR_ALL: u16 = 0o055;
+/// The mode bit of a bucket that anonymous clients may read. The bucket's metadata has a flag too, but any
+/// user with write access can change that, whereas only the owner and root can change the mode.
+pub(crate) const OPEN: u16 = 0o4000;
+
+/// Whether anonymous clients may read a bucket.
+pub(crate) fn is_open(bucket: &FileStatus) -> bool {
+    bucket.mode & OPEN != 0 && Notes::of(bucket).public
+}
+
+/// Returns the permission bits that a canned ACL gives a new bucket, if any. Unsupported ACLs have been
+/// rejected earlier.
+pub(crate) fn of_bucket(acl: Option<&str>) -> Option<u16> {
+    match acl {
+        Some(BucketCannedACL::PRIVATE) => Some(0o700),
+        Some(BucketCannedACL::AUTHENTICATED_READ) => Some(0o755),
+        _ => None,
+    }
+}
+
+/// Converts an object's mode to that of a directory marker, by adding search permission wherever there is
+/// read permission.
+pub(crate) fn of_marker(mode: u16) -> u16 {
+    mode | (mode & 0o444) >> 2
+}
+
+impl User {
+    /// Whether the permission bits of a file or directory grant this user `needs`.
+    pub(crate) fn may(&self, status: &FileStatus, needs: u16) -> bool {
+        let class = match () {
+            () if self.name == status.owner => 6,
+            () if self.groups.contains(&status.group) => 3,
+            () => 0,
+        };
+        self.name == "root" || status.mode >> class & needs == needs
+    }
+
+    /// Whether this user may list or search a directory.
+    pub(crate) fn may_enter(&self, directory: &FileStatus) -> bool {
+        self.may(directory, READ) || self.may(directory, SEARCH)
+    }
+
+    /// Returns the status of a bucket's directory.
+    pub(crate) async fn bucket(&self, bucket: &str) -> S3Result<FileStatus> {
+        let path = self.root.bucket(bucket);
+        let status = self.cluster.stat(&path).await.map_err(|error| refused(error, &path))?;
+        if !status.directory {
+            return Err(s3_error!(NoSuchBucket, "no such bucket"));
+        }
+        Ok(status)
+    }
+
+    /// Returns the permission bits that a canned ACL gives an object, if any. Unsupported ACLs have been
+    /// rejected earlier. The `bucket-owner-*` ACLs need none, because the bucket's owner can already read,
+    /// replace and delete other users' objects.
+    pub(crate) async fn of_object(&self, acl: Option<&str>, bucket: &str) -> S3Result<Option<u16>> {
+        match acl {
+            Some(ObjectCannedACL::PRIVATE) => Ok(Some(0o600)),
+            Some(ObjectCannedACL::AUTHENTICATED_READ) => {
+                if self.bucket(bucket).await?.mode & SEARCH == 0 {
+                    let why =
+                        "other users cannot access this bucket: store the object without authenticated-read";
+                    return Err(s3_error!(NotImplemented, "{why}"));
+                }
+                Ok(Some(0o644))
+            }
+            _ => Ok(None),
+        }
+    }
+}
+
+/// Makes a bucket public or private. All clients, including anonymous ones, can read the files in a public
+/// bucket that are readable by others. Only the bucket's owner and root can change this.
+pub async fn set_public(
+    cluster: &Cluster,
+    root: &str,
+    bucket: &str,
+    public: bool,
+) -> cairn_client::Result<()> {
+    let path = Root::new(root).bucket(bucket);
+    let status = cluster.stat(&path).await?;
+    if public && !(is_bucket(bucket) && status.directory) {
+        let text = format!(
+            "{path} is not a bucket: a bucket is a directory in {} with a valid S3 name",
+            Root::new(root).path()
+        );
+        return Err(ClientError::Master(MasterError::InvalidArgument(text)));
+    }
+    let notes = Notes::of(&status);
+    let (mode, before) = match public {
+        true => (status.mode | OPEN | FOR_ALL, Some(notes.before.unwrap_or(status.mode & !OPEN))),
+        // Remove the permissions that making the bucket public had added.
+        false => (status.mode & !OPEN & !(FOR_ALL & !notes.before.unwrap_or(FOR_ALL)), None),
+    };
+    cluster.chmod(&path, mode).await?;
+    let text = Notes { public, before, ..notes }.text();
+    cluster.publish(&path, &path, Replaces::File(status.id), text).await.map(drop)
+}
+
+/// Sets the `OPEN` bit on buckets that were made public by a release without that bit.
+pub(crate) async fn keep_open(cluster: &Cluster, root: &Root) -> cairn_client::Result<()> {
+    let mut listing = cluster.list(root.path());
+    while let Some(page) = listing.next_page().await? {
+        for status in page.iter().filter(|status| status.directory && Notes::of(status).public) {
+            cluster.chmod(root.bucket(&status.path), status.mode | OPEN).await?;
+        }
+    }
+    Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_list_is_kept_by_permission_bits() {
+        assert_eq!(of_bucket(Some("private")), Some(0o700));
+        assert_eq!(of_bucket(Some("authenticated-read")), Some(0o755));
+        assert_eq!(of_bucket(None), None);
+        assert_eq!([0o600, 0o644, 0o640].map(of_marker), [0o700, 0o755, 0o750]);
+    }
+
+    #[test]
+    fn a_bucket_is_open_if_its_owner_says_so() {
+        let notes = Notes { public: true, ..Notes::default() }.text();
+        let bucket =
+            |mode| FileStatus { directory: true, mode, notes: notes.clone(), ..crate::tests::status() };
+        assert!(is_open(&bucket(0o4755)) && !is_open(&bucket(0o755)));
+        assert!(!is_open(&FileStatus { notes: String::new(), ..bucket(0o4755) }));
+    }
+}

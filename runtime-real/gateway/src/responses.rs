@@ -1,0 +1,271 @@
+//! Building blocks of S3 responses: object headers, owners, ACLs and pages of a bucket listing.
+
+use async_trait::async_trait;
+use cairn_client::{ClientError, FileKind, FileStatus, MasterError};
+use cairn_core::message::{MasterReply, MasterRequest};
+use s3s::dto::*;
+use s3s::{S3Response, S3Result, s3_error};
+
+use crate::http::User;
+use crate::errors::refused;
+use crate::metadata::{Notes, etag, modified};
+use crate::objects::listing::{Directories, Listed, MOST_LOOKED_AT, Wanted, list};
+use crate::permissions::{READ, SEARCH, is_open};
+
+/// The number of directory entries to read per request to the master.
+const PAGE: u32 = 1_000;
+
+pub(crate) type Answer<T> = S3Result<S3Response<T>>;
+
+pub(crate) fn answer<T>(output: T) -> Answer<T> {
+    Ok(S3Response::new(output))
+}
+
+/// Removes `aws-chunked` from a `Content-Encoding`, since it describes only the transfer. Objects stored by
+/// earlier releases may still have it.
+pub(crate) fn encoding_of(header: Option<String>) -> Option<String> {
+    let encodings = header.as_deref()?.split(',');
+    let kept: Vec<_> =
+        encodings.filter(|encoding| !encoding.trim().eq_ignore_ascii_case("aws-chunked")).collect();
+    Some(kept.join(",").trim().to_owned()).filter(|kept| !kept.is_empty())
+}
+
+/// Extracts the request headers that are stored with an object.
+macro_rules! headers {
+    ($input:expr, $extensions:expr) => {
+        Headers {
+            content_type: $input.content_type.clone(),
+            content_encoding: $crate::responses::encoding_of($input.content_encoding.clone()),
+            content_language: $input.content_language.clone(),
+            content_disposition: $input.content_disposition.clone(),
+            cache_control: $input.cache_control.clone(),
+            expires: $input.expires.clone(),
+            expires_text: $crate::expires::verbatim($extensions),
+        }
+    };
+}
+pub(crate) use headers;
+
+/// Fills a GET or HEAD response with the object's headers, applying the request's `response-*` overrides.
+macro_rules! describe {
+    ($output:expr, $input:expr, $status:expr, $notes:expr, $span:expr) => {{
+        let (status, notes): (&FileStatus, &Notes) = ($status, $notes);
+        $output.accept_ranges = Some("bytes".into());
+        $output.e_tag = Some(etag(status, notes));
+        $output.last_modified = Some(modified(status));
+        let headers = notes.headers.clone();
+        let content_type = $input.response_content_type.or(headers.content_type);
+        $output.content_type = Some(content_type.unwrap_or_else(|| "binary/octet-stream".into()));
+        let encoding = $crate::responses::encoding_of(headers.content_encoding);
+        $output.content_encoding = $input.response_content_encoding.or(encoding);
+        $output.content_language = $input.response_content_language.or(headers.content_language);
+        $output.content_disposition = $input.response_content_disposition.or(headers.content_disposition);
+        $output.cache_control = $input.response_cache_control.or(headers.cache_control);
+        $output.expires = headers.expires;
+        $output.metadata = Some(notes.metadata.clone().into_iter().collect());
+        $output.parts_count = $span.parts;
+        $output.content_range = $span.header(status);
+        $output.content_length = Some($span.length() as i64);
+        if $span.is_whole && !notes.sums.value.is_empty() {
+            tell!(notes.sums, $output);
+            $output.checksum_type = Some(metadata::checksum_type(notes.sums.is_full));
+        }
+    }};
+}
+pub(crate) use describe;
+
+/// The `encoding-type` of a listing. Keys can contain characters that XML cannot represent.
+pub(crate) struct Encoding(pub(crate) Option<EncodingType>);
+
+impl Encoding {
+    pub(crate) fn asked(kind: &Option<EncodingType>) -> S3Result<Encoding> {
+        match kind.as_ref().map(EncodingType::as_str) {
+            None | Some("" | EncodingType::URL) => Ok(Encoding(kind.clone())),
+            Some(other) => Err(s3_error!(InvalidArgument, "encoding-type must be url, not {other:?}")),
+        }
+    }
+
+    /// Encodes a delimiter. An empty delimiter counts as absent.
+    pub(crate) fn of_delimiter(&self, delimiter: Option<String>) -> Option<String> {
+        delimiter.filter(|delimiter| !delimiter.is_empty()).map(|delimiter| self.of(&delimiter))
+    }
+
+    pub(crate) fn of(&self, text: &str) -> String {
+        if self.0.as_ref().map(EncodingType::as_str) != Some(EncodingType::URL) {
+            return text.to_owned();
+        }
+        let mut encoded = String::new();
+        for byte in text.bytes() {
+            match byte {
+                b'a'..=b'z' | b'A'..=b'Z' | b'0'..=b'9' | b'-' | b'_' | b'.' | b'*' | b'/' => {
+                    encoded.push(byte.into())
+                }
+                _ => encoded.push_str(&format!("%{byte:02X}")),
+            }
+        }
+        encoded
+    }
+}
+
+#[async_trait]
+impl Directories for User {
+    async fn page(&self, directory: &str, after: Option<&str>) -> S3Result<(Vec<FileStatus>, bool)> {
+        let request =
+            MasterRequest::List { path: directory.to_owned(), after: after.map(str::to_owned), limit: PAGE };
+        match self.cluster.master(request).await {
+            Ok(MasterReply::Entries { mut entries, more }) => {
+                for entry in entries.iter_mut().filter(|entry| entry.kind == FileKind::Link) {
+                    let link = format!("{directory}/{}", entry.path);
+                    if let Some(target) = self.follow(self.root.bucket_of(directory), &link).await {
+                        let name = std::mem::replace(entry, target).path;
+                        entry.path = name;
+                    }
+                }
+                Ok((entries, more))
+            }
+            // In a shared bucket, directories that the user may not read are omitted from the listing.
+            Err(ClientError::Master(
+                MasterError::NotFound(_)
+                | MasterError::NotADirectory(_)
+                | MasterError::PermissionDenied { .. },
+            )) => Ok((Vec::new(), false)),
+            Ok(other) => Err(s3_error!(InternalError, "unexpected reply to List: {other:?}")),
+            Err(error) => Err(refused(error, "")),
+        }
+    }
+
+    async fn stat(&self, path: &str) -> S3Result<Option<FileStatus>> {
+        match self.cluster.stat(path).await {
+            Ok(status) => Ok(Some(status)),
+            Err(ClientError::Master(MasterError::NotFound(_) | MasterError::NotADirectory(_))) => Ok(None),
+            Err(error) => Err(refused(error, "")),
+        }
+    }
+}
+
+/// One page of a bucket listing.
+pub(crate) struct Page {
+    pub(crate) contents: Vec<Object>,
+    pub(crate) common: Vec<CommonPrefix>,
+    /// The key after which to continue, if there may be more.
+    pub(crate) next: Option<String>,
+}
+
+impl User {
+    pub(crate) async fn objects(&self, bucket: &str, wanted: Wanted, encoding: &Encoding) -> S3Result<Page> {
+        let (listed, next) = list(self, &self.root.bucket(bucket), &wanted, MOST_LOOKED_AT).await?;
+        let (mut contents, mut common) = (Vec::new(), Vec::new());
+        for listed in listed {
+            match listed {
+                Listed::Common(prefix) => common.push(CommonPrefix { prefix: Some(encoding.of(&prefix)) }),
+                Listed::Object(key, status) => contents.push(object(self, &encoding.of(&key), &status)),
+            }
+        }
+        Ok(Page { contents, common, next })
+    }
+}
+
+fn object(user: &User, key: &str, status: &FileStatus) -> Object {
+    // Hide the hash from users without read permission: it would confirm a guess at the content.
+    let notes = if user.may(status, READ) { Notes::of(status) } else { Notes::default() };
+    Object {
+        key: Some(key.to_owned()),
+        e_tag: Some(etag(status, &notes)),
+        last_modified: Some(modified(status)),
+        size: Some(bytes(status) as i64),
+        storage_class: Some(ObjectStorageClass::from_static(ObjectStorageClass::STANDARD)),
+        owner: Some(owner(&status.owner)),
+        ..Object::default()
+    }
+}
+
+/// Returns the size of an object, which is 0 for a directory marker.
+pub(crate) fn bytes(status: &FileStatus) -> u64 {
+    if status.directory { 0 } else { status.length }
+}
+
+/// Returns up to `most` of the parts of a multipart object. Parts are numbered from 1.
+pub(crate) fn parts_of(notes: &Notes, after: i32, most: i32) -> GetObjectAttributesParts {
+    let lengths =
+        notes.parts.iter().flat_map(|(count, length)| std::iter::repeat_n(*length, *count as usize));
+    let part = |(number, length): (i32, u64)| ObjectPart {
+        part_number: Some(number),
+        size: Some(length as i64),
+        ..ObjectPart::default()
+    };
+    let mut later = (1..).zip(lengths.clone()).filter(|(number, _)| *number > after).map(part);
+    let page: Vec<_> = later.by_ref().take(most as usize).collect();
+    GetObjectAttributesParts {
+        total_parts_count: Some(lengths.count() as i32),
+        max_parts: Some(most),
+        part_number_marker: Some(after),
+        next_part_number_marker: page.last().and_then(|last| last.part_number),
+        is_truncated: Some(later.next().is_some()),
+        parts: Some(page),
+    }
+}
+
+/// The version id that S3 uses for objects in an unversioned bucket.
+pub(crate) const ONLY_VERSION: &str = "null";
+
+pub(crate) fn only_version(object: Object) -> ObjectVersion {
+    ObjectVersion {
+        key: object.key,
+        e_tag: object.e_tag,
+        is_latest: Some(true),
+        last_modified: object.last_modified,
+        owner: object.owner,
+        size: object.size,
+        storage_class: Some(ObjectVersionStorageClass::from_static(ObjectVersionStorageClass::STANDARD)),
+        version_id: Some(ONLY_VERSION.to_owned()),
+        ..ObjectVersion::default()
+    }
+}
+
+pub(crate) fn owner(name: &str) -> Owner {
+    Owner { display_name: Some(name.to_owned()), id: Some(name.to_owned()) }
+}
+
+/// Returns the ACL that best approximates the permission bits of a bucket, or of an object in it.
+pub(crate) fn grants(bucket: &FileStatus, object: Option<&FileStatus>) -> Vec<Grant> {
+    let status = object.unwrap_or(bucket);
+    let grant = |kind, permission, name: Option<&String>, uri| {
+        let (id, display_name) = (name.cloned(), name.cloned());
+        let grantee = Grantee { id, display_name, type_: Type::from_static(kind), email_address: None, uri };
+        Grant { grantee: Some(grantee), permission: Some(Permission::from_static(permission)) }
+    };
+    let mut grants = vec![grant(Type::CANONICAL_USER, Permission::FULL_CONTROL, Some(&status.owner), None)];
+    if status.mode & READ != 0 && bucket.mode & SEARCH != 0 {
+        let group = if is_open(bucket) { "AllUsers" } else { "AuthenticatedUsers" };
+        let uri = format!("http://acs.amazonaws.com/groups/global/{group}");
+        grants.push(grant(Type::GROUP, Permission::READ, None, Some(uri)));
+    }
+    grants
+}
+
+/// Decodes a continuation token: the key after which a listing continues, hex-encoded so that clients treat
+/// it as opaque.
+pub(crate) fn read_token(token: &str) -> S3Result<String> {
+    let invalid = || s3_error!(InvalidArgument, "invalid continuation token");
+    let digits = token.as_bytes().chunks(2).map(|pair| std::str::from_utf8(pair).ok());
+    let bytes: Option<Vec<u8>> = digits.map(|pair| u8::from_str_radix(pair?, 16).ok()).collect();
+    String::from_utf8(bytes.ok_or_else(invalid)?).map_err(|_| invalid())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn how_bytes_were_sent_is_not_part_of_an_object() {
+        for (sent, kept) in [
+            ("aws-chunked", None),
+            ("gzip,aws-chunked", Some("gzip")),
+            ("aws-chunked, gzip", Some("gzip")),
+            ("deflate, gzip", Some("deflate, gzip")),
+            ("", None),
+        ] {
+            assert_eq!(encoding_of(Some(sent.into())).as_deref(), kept, "{sent}");
+        }
+    }
+}

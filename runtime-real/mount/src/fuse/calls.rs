@@ -1,0 +1,439 @@
+//! Implements the FUSE operations by dispatching them to the other modules.
+
+use std::ffi::{OsStr, OsString};
+use std::path::{Path, PathBuf};
+
+use cairn_core::message::{FileKind, Lock, LockPlace};
+use fuser::asynchronous::{
+    AsyncFilesystem, AttrResponse, DirEntList, DirEntListBuilder, DirEntPlusList, DirEntPlusListBuilder,
+    EntryResponse, LockResponse, OpenResponse, ReadResponse, RequestContext, Result, SetAttr, StatfsResponse,
+    WriteData,
+};
+use fuser::{
+    AccessFlags, Errno, FallocateFlags, FileHandle, FileType, Forget, INodeNo, InitFlags, KernelConfig,
+    LockOwner, LockType, Mode, OpenFlags, Owner, RenameFlags, Whence, WriteFlags, XattrFlags,
+};
+
+use super::requests::SOON;
+use super::directories::Listed;
+use super::locking::kind_of;
+use super::loss::is_loss_attribute;
+use super::names::text;
+use super::{Kernel, errno};
+use crate::locked;
+
+impl AsyncFilesystem for Kernel {
+    async fn init(&self, config: &mut KernelConfig) -> std::io::Result<()> {
+        // Request each capability separately, because older kernels lack some.
+        for wanted in [
+            InitFlags::FUSE_AUTO_INVAL_DATA,
+            InitFlags::FUSE_PARALLEL_DIROPS,
+            InitFlags::FUSE_DO_READDIRPLUS,
+            InitFlags::FUSE_READDIRPLUS_AUTO,
+            InitFlags::FUSE_POSIX_LOCKS,
+            InitFlags::FUSE_FLOCK_LOCKS,
+            InitFlags::FUSE_DIRECT_IO_ALLOW_MMAP,
+            // Without this, the kernel requests the file's capabilities before each write, and its mode
+            // before each `chown`.
+            InitFlags::FUSE_HANDLE_KILLPRIV_V2,
+        ] {
+            let _ = config.add_capabilities(wanted);
+        }
+        Ok(())
+    }
+
+    async fn lookup(&self, context: &RequestContext, parent: INodeNo, name: &OsStr) -> Result<EntryResponse> {
+        self.find(context, (parent, text(name).or(Err(Errno::ENOENT))?)).await
+    }
+
+    async fn forget(&self, forgets: &[Forget]) {
+        let mut nodes = locked(&self.nodes);
+        for forget in forgets {
+            nodes.forget(forget.ino().0, forget.nlookup());
+        }
+    }
+
+    async fn getattr(
+        &self,
+        context: &RequestContext,
+        number: INodeNo,
+        handle: Option<FileHandle>,
+    ) -> Result<AttrResponse> {
+        self.attributes(context, number, handle).await
+    }
+
+    async fn access(&self, context: &RequestContext, number: INodeNo, mask: AccessFlags) -> Result<()> {
+        self.may(context, number, mask).await
+    }
+
+    async fn setattr(
+        &self,
+        context: &RequestContext,
+        number: INodeNo,
+        changes: SetAttr,
+        handle: Option<FileHandle>,
+        kill_suid_gid: bool,
+    ) -> Result<AttrResponse> {
+        // The kernel sends an empty change for `fallocate` and for `chown(-1, -1)`, which must still clear
+        // the set-ID bits.
+        let SetAttr { mode, uid, gid, size, atime, mtime, .. } = &changes;
+        let is_empty =
+            mode.is_none() && uid.or(*gid).is_none() && size.is_none() && atime.or(*mtime).is_none();
+        self.change_attributes(context, number, (&changes, kill_suid_gid || is_empty), handle).await
+    }
+
+    async fn readlink(&self, context: &RequestContext, number: INodeNo) -> Result<PathBuf> {
+        let status = self.status_of(context, number).await?;
+        if status.kind == FileKind::Link { Ok(status.notes.into()) } else { Err(Errno::EINVAL) }
+    }
+
+    async fn mknod(
+        &self,
+        context: &RequestContext,
+        parent: INodeNo,
+        name: &OsStr,
+        kind: FileType,
+        mode: Mode,
+        _umask: Mode,
+        device: u32,
+        _owner: Owner,
+    ) -> Result<EntryResponse> {
+        let kind = errno::kind_of(kind).ok_or(Errno::EINVAL)?;
+        let (major, minor) = errno::major_minor(device);
+        let is_device = matches!(kind, FileKind::CharDevice | FileKind::BlockDevice);
+        let target = if is_device { format!("{major}:{minor}") } else { String::new() };
+        let name = (parent, text(name)?);
+        Ok(self.found(name, &self.make(context, name, mode.bits(), (kind, target)).await?).await)
+    }
+
+    async fn mkdir(
+        &self,
+        context: &RequestContext,
+        parent: INodeNo,
+        name: &OsStr,
+        mode: Mode,
+        _umask: Mode,
+        _owner: Owner,
+    ) -> Result<EntryResponse> {
+        self.make_directory(context, (parent, text(name)?), mode.bits()).await
+    }
+
+    async fn symlink(
+        &self,
+        context: &RequestContext,
+        parent: INodeNo,
+        name: &OsStr,
+        target: &Path,
+        _owner: Owner,
+    ) -> Result<EntryResponse> {
+        let (name, target) = ((parent, text(name)?), text(target.as_os_str())?.to_owned());
+        Ok(self.found(name, &self.make(context, name, 0o777, (FileKind::Link, target)).await?).await)
+    }
+
+    async fn create(
+        &self,
+        context: &RequestContext,
+        parent: INodeNo,
+        name: &OsStr,
+        mode: Mode,
+        _umask: Mode,
+        flags: OpenFlags,
+        _kill_suid_gid: bool,
+        _owner: Owner,
+    ) -> Result<(EntryResponse, OpenResponse)> {
+        self.create_file(context, (parent, text(name)?), mode.bits(), flags).await
+    }
+
+    async fn unlink(&self, context: &RequestContext, parent: INodeNo, name: &OsStr) -> Result<()> {
+        self.take_away(context, (parent, text(name)?), false).await
+    }
+
+    async fn rmdir(&self, context: &RequestContext, parent: INodeNo, name: &OsStr) -> Result<()> {
+        self.take_away(context, (parent, text(name)?), true).await
+    }
+
+    async fn link(
+        &self,
+        context: &RequestContext,
+        number: INodeNo,
+        new_parent: INodeNo,
+        new_name: &OsStr,
+    ) -> Result<EntryResponse> {
+        self.add_name(context, number, (new_parent, text(new_name)?)).await
+    }
+
+    async fn rename(
+        &self,
+        context: &RequestContext,
+        parent: INodeNo,
+        name: &OsStr,
+        new_parent: INodeNo,
+        new_name: &OsStr,
+        flags: RenameFlags,
+        _owner: Option<Owner>,
+    ) -> Result<()> {
+        if !(flags - RenameFlags::RENAME_NOREPLACE).is_empty() {
+            return Err(Errno::EINVAL);
+        }
+        let replace = !flags.contains(RenameFlags::RENAME_NOREPLACE);
+        self.give_name(context, (parent, text(name)?), (new_parent, text(new_name)?), replace).await
+    }
+
+    async fn open(
+        &self,
+        context: &RequestContext,
+        number: INodeNo,
+        flags: OpenFlags,
+        _kill_suid_gid: bool,
+    ) -> Result<OpenResponse> {
+        self.open_file(context, number, flags).await
+    }
+
+    async fn read(
+        &self,
+        context: &RequestContext,
+        _number: INodeNo,
+        handle: FileHandle,
+        offset: u64,
+        size: u32,
+        _flags: OpenFlags,
+        _lock_owner: Option<LockOwner>,
+    ) -> Result<ReadResponse> {
+        self.read_bytes(context, handle, offset, size as usize).await
+    }
+
+    async fn write(
+        &self,
+        context: &RequestContext,
+        number: INodeNo,
+        handle: FileHandle,
+        offset: u64,
+        data: WriteData,
+        write_flags: WriteFlags,
+        flags: OpenFlags,
+        _lock_owner: Option<LockOwner>,
+    ) -> Result<u32> {
+        if write_flags.contains(WriteFlags::FUSE_WRITE_KILL_SUIDGID) {
+            self.drop_set_id(context, number).await?;
+        }
+        let flags = Some(flags).filter(|_| !write_flags.contains(WriteFlags::FUSE_WRITE_CACHE));
+        self.write_bytes(context, handle, (offset, data), flags).await
+    }
+
+    async fn flush(
+        &self,
+        context: &RequestContext,
+        _number: INodeNo,
+        handle: FileHandle,
+        lock_owner: LockOwner,
+    ) -> Result<()> {
+        self.close(context, handle, lock_owner.0).await
+    }
+
+    async fn fsync(
+        &self,
+        context: &RequestContext,
+        _number: INodeNo,
+        handle: FileHandle,
+        _datasync: bool,
+    ) -> Result<()> {
+        self.sync(context, handle).await
+    }
+
+    async fn syncfs(&self, context: &RequestContext, _number: INodeNo) -> Result<()> {
+        let files = self.files.clone();
+        let sending = async move { files.send_all().await };
+        self.on_file(context, Box::pin(sending)).await.map_err(errno::of_bytes)?;
+        self.sync_directory(context, INodeNo(cairn_core::mount::ROOT)).await
+    }
+
+    async fn fallocate(
+        &self,
+        context: &RequestContext,
+        _number: INodeNo,
+        handle: FileHandle,
+        offset: u64,
+        length: u64,
+        mode: FallocateFlags,
+    ) -> Result<()> {
+        self.allocate(context, handle, (offset, length), mode).await
+    }
+
+    async fn lseek(
+        &self,
+        context: &RequestContext,
+        _number: INodeNo,
+        handle: FileHandle,
+        offset: u64,
+        whence: Whence,
+    ) -> Result<u64> {
+        self.seek(context, handle, offset, whence).await
+    }
+
+    async fn fsyncdir(
+        &self,
+        context: &RequestContext,
+        number: INodeNo,
+        _handle: FileHandle,
+        _datasync: bool,
+    ) -> Result<()> {
+        self.sync_directory(context, number).await
+    }
+
+    async fn release(
+        &self,
+        number: INodeNo,
+        handle: FileHandle,
+        _flags: OpenFlags,
+        _lock_owner: Option<LockOwner>,
+        _flush: bool,
+    ) -> Result<()> {
+        self.release_file(number, handle).await;
+        Ok(())
+    }
+
+    async fn setxattr(
+        &self,
+        context: &RequestContext,
+        number: INodeNo,
+        name: &OsStr,
+        value: &[u8],
+        flags: XattrFlags,
+    ) -> Result<()> {
+        let exists = match () {
+            () if flags.contains(XattrFlags::XATTR_CREATE) => Some(false),
+            () if flags.contains(XattrFlags::XATTR_REPLACE) => Some(true),
+            () => None,
+        };
+        self.set_xattr(context, number, name, Some(value.to_vec()), exists).await
+    }
+
+    async fn getxattr(&self, context: &RequestContext, number: INodeNo, name: &OsStr) -> Result<Vec<u8>> {
+        if is_loss_attribute(number, name) {
+            return self.describe_loss(context).await;
+        }
+        // The kernel requests attributes of other namespaces before writes.
+        if !errno::is_xattr(name) {
+            return Err(Errno::ENODATA);
+        }
+        let all = self.xattrs(context, number).await?;
+        all.into_iter().find(|one| *one.name == *name).map(|one| one.value).ok_or(Errno::ENODATA)
+    }
+
+    async fn listxattr(&self, context: &RequestContext, number: INodeNo) -> Result<Vec<OsString>> {
+        Ok(self.xattrs(context, number).await?.into_iter().map(|one| one.name.into()).collect())
+    }
+
+    async fn removexattr(&self, context: &RequestContext, number: INodeNo, name: &OsStr) -> Result<()> {
+        if is_loss_attribute(number, name) {
+            return self.acknowledge_loss(context).await;
+        }
+        self.set_xattr(context, number, name, None, Some(true)).await
+    }
+
+    async fn getlk(
+        &self,
+        context: &RequestContext,
+        number: INodeNo,
+        _handle: FileHandle,
+        lock_owner: LockOwner,
+        start: u64,
+        end: u64,
+        lock_type: LockType,
+    ) -> Result<Option<LockResponse>> {
+        let place = LockPlace { whole: false, from: start, to: end };
+        let lock = Lock { owner: lock_owner.0, process: 0, kind: kind_of(lock_type), place };
+        self.test_lock(context, number, lock).await
+    }
+
+    async fn setlk(
+        &self,
+        context: &RequestContext,
+        number: INodeNo,
+        handle: FileHandle,
+        lock_owner: LockOwner,
+        start: u64,
+        end: u64,
+        lock_type: LockType,
+        pid: u32,
+        non_blocking: bool,
+    ) -> Result<()> {
+        let place = LockPlace { whole: false, from: start, to: end };
+        let lock = Lock { owner: lock_owner.0, process: pid, kind: kind_of(lock_type), place };
+        self.lock(context, (number, handle), lock, non_blocking).await
+    }
+
+    async fn flock(
+        &self,
+        context: &RequestContext,
+        number: INodeNo,
+        handle: FileHandle,
+        _lock_owner: LockOwner,
+        lock_type: LockType,
+        pid: u32,
+        non_blocking: bool,
+    ) -> Result<()> {
+        let place = LockPlace { whole: true, from: 0, to: u64::MAX };
+        // Use the handle as the owner. The kernel's owner is an address, which can be reused as soon as the
+        // file is closed, even before the release arrives.
+        let lock = Lock { owner: handle.0, process: pid, kind: kind_of(lock_type), place };
+        self.lock(context, (number, handle), lock, non_blocking).await
+    }
+
+    async fn opendir(
+        &self,
+        context: &RequestContext,
+        number: INodeNo,
+        _flags: OpenFlags,
+    ) -> Result<OpenResponse> {
+        self.open_directory(context, number).await
+    }
+
+    async fn readdir(
+        &self,
+        context: &RequestContext,
+        number: INodeNo,
+        handle: FileHandle,
+        offset: u64,
+        mut builder: DirEntListBuilder,
+    ) -> Result<DirEntList> {
+        let add = |Listed { offset, name, number, known, .. }: Listed<'_>| {
+            let shown = locked(&self.nodes).shown(number, &known);
+            builder.add(offset, name, INodeNo(shown), errno::file_type(&known)).is_ok()
+        };
+        self.list(context, (number, handle, offset), false, add).await?;
+        Ok(builder.build())
+    }
+
+    async fn readdirplus(
+        &self,
+        context: &RequestContext,
+        number: INodeNo,
+        handle: FileHandle,
+        offset: u64,
+        mut builder: DirEntPlusListBuilder,
+    ) -> Result<DirEntPlusList> {
+        let add = |Listed { offset, name, number, known, is_old }: Listed<'_>| {
+            builder.add(offset, name, &errno::entry(number, &known, is_old)).is_ok()
+        };
+        self.list(context, (number, handle, offset), true, add).await?;
+        Ok(builder.build())
+    }
+
+    async fn releasedir(&self, number: INodeNo, handle: FileHandle, _flags: OpenFlags) -> Result<()> {
+        locked(&self.directories).remove(&handle.0);
+        locked(&self.nodes).closed(number.0);
+        Ok(())
+    }
+
+    async fn statfs(&self, context: &RequestContext, _number: INodeNo) -> Result<StatfsResponse> {
+        let status = tokio::time::timeout(SOON, self.figures(context)).await.or(Err(Errno::EIO))??;
+        let (total, free) = status.space();
+        let block = 64 * 1024;
+        let mut told = StatfsResponse::default();
+        (told.bsize, told.frsize) = (block, block);
+        (told.blocks, told.bfree) = (total / u64::from(block), free / u64::from(block));
+        told.bavail = told.bfree;
+        Ok(told)
+    }
+}

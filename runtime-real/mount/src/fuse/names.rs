@@ -1,0 +1,243 @@
+//! Namespace operations: lookup, create, link, unlink and rename. Each name is relative to its directory's
+//! inode.
+
+use std::ffi::OsStr;
+use std::sync::atomic::Ordering;
+
+use cairn_client::{Cluster, FileStatus, MasterReply, MasterRequest, TrashId};
+use cairn_core::message::FileKind;
+use cairn_core::mount::Known;
+use fuser::asynchronous::{EntryResponse, RequestContext, Result};
+use fuser::{Errno, INodeNo};
+
+use super::Kernel;
+use super::stale::is_gone;
+use super::errno::{entry, is_past};
+use crate::files::ELSEWHERE;
+use crate::{delegations, locked};
+
+/// How long an unlinked file is retained if this host has it open. It is purged earlier, when the last local
+/// handle closes.
+const HERE_MS: u64 = 7 * 24 * 3_600_000;
+
+/// A name in a directory.
+pub(super) type Name<'a> = (INodeNo, &'a str);
+
+/// Converts a name to UTF-8, which the cluster requires.
+pub(super) fn text(name: &OsStr) -> Result<&str> {
+    name.to_str().ok_or(Errno::EINVAL)
+}
+
+impl Kernel {
+    /// Returns the path by which to refer to a directory in a request.
+    pub(super) fn path(&self, directory: INodeNo) -> Result<String> {
+        self.masters.naming().directory(&locked(&self.nodes), directory.0).ok_or(Errno::ESTALE)
+    }
+
+    /// Returns the path by which to refer to a name in a request.
+    pub(super) fn child(&self, (parent, name): Name<'_>) -> Result<String> {
+        self.masters.naming().child(&locked(&self.nodes), parent.0, name).ok_or(Errno::ESTALE)
+    }
+
+    /// Like `child`, for a name that is to be created or removed. Fails inside snapshots.
+    fn changeable(&self, (parent, name): Name<'_>) -> Result<String> {
+        let there = locked(&self.nodes).at(parent.0, name);
+        match () {
+            () if is_past(self.file(parent)) => Err(Errno::EROFS),
+            // The `.snapshot` directory itself.
+            () if there.is_some_and(|there| is_past(self.file(INodeNo(there)))) => Err(Errno::EROFS),
+            () => self.child((parent, name)),
+        }
+    }
+
+    /// Marks the directory pages fetched so far as possibly outdated.
+    fn names_changed(&self) {
+        self.changes.fetch_add(1, Ordering::Relaxed);
+    }
+
+    /// Records a successful lookup and builds the reply for the kernel.
+    pub(super) async fn found(&self, (parent, name): Name<'_>, status: &FileStatus) -> EntryResponse {
+        let seen = Known::of(status, self.owners.of(status).await);
+        let known = locked(&self.nodes).found(status.node.0, parent.0, name, seen);
+        let known = self.tell(status.node.0, known, false).await;
+        entry(status.node.0, &known, self.is_guess(status.node.0, &known))
+    }
+
+    /// Looks up a name at the master.
+    pub(super) async fn at(&self, context: &RequestContext, (parent, name): Name<'_>) -> Result<FileStatus> {
+        let request = MasterRequest::Stat { path: self.child((parent, name))? };
+        let found = self.status(context, request).await?;
+        self.stale.has_found(context.pid(), found.as_ref().ok().map(|status| status.node));
+        let error = match found {
+            Ok(status) => return Ok(status),
+            Err(error) => error,
+        };
+        let directory = self.file(parent);
+        let was_there = crate::files::is_missing(&error) && locked(&self.nodes).vanished(parent.0, name);
+        // For a name that it had cached, the kernel repeats the lookup after any error. A call that is about
+        // to create the name does not retry after this lookup, only after the next request.
+        if is_gone(&error, directory) && (was_there || !self.is_in_successor(context, (parent, name)).await?)
+        {
+            return Err(Errno::ENOENT);
+        }
+        match self.refusal(context, &error, &[directory]) {
+            // An invalid name cannot exist.
+            Errno::EINVAL => Err(Errno::ENOENT),
+            other => Err(other),
+        }
+    }
+
+    /// Returns whether the name exists in a new directory that has taken over the path of a deleted one.
+    async fn is_in_successor(&self, context: &RequestContext, (parent, name): Name<'_>) -> Result<bool> {
+        let Some(path) = locked(&self.nodes).child(parent.0, name) else { return Ok(false) };
+        Ok(self.ask(context, MasterRequest::Stat { path }).await?.is_ok())
+    }
+
+    pub(super) async fn find(&self, context: &RequestContext, name: Name<'_>) -> Result<EntryResponse> {
+        Ok(self.found(name, &self.at(context, name).await?).await)
+    }
+
+    /// Creates a file of any type. The name must not exist.
+    pub(super) async fn make(
+        &self,
+        context: &RequestContext,
+        name: Name<'_>,
+        mode: u16,
+        kind: (FileKind, String),
+    ) -> Result<FileStatus> {
+        self.make_at(context, (name.0, self.changeable(name)?), mode, kind).await
+    }
+
+    async fn make_at(
+        &self,
+        context: &RequestContext,
+        (parent, path): (INodeNo, String),
+        mode: u16,
+        (kind, target): (FileKind, String),
+    ) -> Result<FileStatus> {
+        if self.write_back.is_some() {
+            delegations::read_clock(&self.masters.cluster).await;
+        }
+        let options = self.masters.cluster.storage();
+        let request = MasterRequest::MakeNode { path, mode: mode & 0o7777, kind, target, options };
+        let made = self.status(context, request).await?;
+        let mut status = made.map_err(|error| self.refusal(context, &error, &[self.file(parent)]))?;
+        self.names_changed();
+        if status.node.0 == 0 {
+            // A response that a master remembers from before its restart lacks the node id. A new file's node
+            // id equals its content id.
+            status.node = status.id;
+        }
+        Ok(status)
+    }
+
+    pub(super) async fn make_directory(
+        &self,
+        context: &RequestContext,
+        name: Name<'_>,
+        mode: u16,
+    ) -> Result<EntryResponse> {
+        // Check this before building the path, so that the path is numbered whenever this is true.
+        let is_numbered = self.masters.are_current();
+        let path = self.changeable(name)?;
+        if is_numbered {
+            let made = self.make_at(context, (name.0, path + "/"), mode, (FileKind::Regular, String::new()));
+            return Ok(self.found(name, &made.await?).await);
+        }
+        let made = self.ask(context, MasterRequest::Mkdir { path, parents: false, mode }).await?;
+        made.map_err(|error| self.refusal(context, &error, &[]))?;
+        self.names_changed();
+        self.find(context, name).await
+    }
+
+    /// Creates a hard link.
+    pub(super) async fn add_name(
+        &self,
+        context: &RequestContext,
+        number: INodeNo,
+        to: Name<'_>,
+    ) -> Result<EntryResponse> {
+        let (file, path) = (self.file(number), self.changeable(to)?);
+        if is_past(file) {
+            return Err(Errno::EXDEV);
+        }
+        // The new name must not show fewer bytes than the old one.
+        self.settle(context, number.0).await?;
+        let linked = self.status(context, MasterRequest::Link { file, to: path }).await?;
+        let status = linked.map_err(|error| self.refusal(context, &error, &[file, self.file(to.0)]))?;
+        self.names_changed();
+        Ok(self.found(to, &FileStatus { node: file, ..status }).await)
+    }
+
+    /// Returns how long to retain a file that is being unlinked. `None` is the normal trash period.
+    fn keep_ms(&self, number: Option<u64>) -> Option<u64> {
+        match number {
+            Some(number) if !self.files.of(number).is_empty() => Some(HERE_MS),
+            _ if self.keeps => None,
+            _ => Some(ELSEWHERE.as_millis() as u64),
+        }
+    }
+
+    /// Schedules the purge of a file that was unlinked while open.
+    fn lose_name(&self, cluster: &Cluster, number: Option<u64>, keep_ms: Option<u64>, entry: TrashId) {
+        if let Some(number) = number.filter(|_| entry.0 != 0 && keep_ms == Some(HERE_MS)) {
+            self.files.unlink(number, cluster, entry);
+        }
+    }
+
+    /// Removes a file or an empty directory.
+    pub(super) async fn take_away(
+        &self,
+        context: &RequestContext,
+        name: Name<'_>,
+        directory: bool,
+    ) -> Result<()> {
+        let (path, cluster) = (self.changeable(name)?, self.cluster(context).await);
+        let number = locked(&self.nodes).at(name.0.0, name.1);
+        let keep_ms = if directory { Some(0) } else { self.keep_ms(number) };
+        let request = MasterRequest::Unlink { path, directory, keep_ms };
+        match self.answer(context, cluster.master(request)).await? {
+            Ok(MasterReply::Trashed(entry)) => self.lose_name(&cluster, number, keep_ms, entry),
+            Ok(other) => unreachable!("unexpected response to Unlink: {other:?}"),
+            Err(error) => return Err(self.refusal(context, &error, &[self.file(name.0)])),
+        }
+        locked(&self.nodes).unlinked(name.0.0, name.1);
+        self.names_changed();
+        Ok(())
+    }
+
+    /// Renames a file or directory. With `replace`, an existing target is replaced.
+    pub(super) async fn give_name(
+        &self,
+        context: &RequestContext,
+        from: Name<'_>,
+        to: Name<'_>,
+        replace: bool,
+    ) -> Result<()> {
+        let (path, new_path) = (self.changeable(from)?, self.changeable(to)?);
+        let [old, new] = [from, to].map(|(parent, name)| (parent.0, name));
+        let (moved, replaced) = {
+            let nodes = locked(&self.nodes);
+            (nodes.at(old.0, old.1), nodes.at(new.0, new.1))
+        };
+        if let Some(moved) = moved {
+            // Flush first, or a crash could leave an empty file in place of a good one.
+            self.settle(context, moved).await?;
+            if replaced.is_some() {
+                self.files.check_whole(moved).or(Err(Errno::EIO))?;
+            }
+        }
+        let (cluster, keep_ms) = (self.cluster(context).await, self.keep_ms(replaced));
+        let request = MasterRequest::Move { from: path, to: new_path, replace, keep_ms };
+        match self.answer(context, cluster.master(request)).await? {
+            Ok(MasterReply::Trashed(entry)) => self.lose_name(&cluster, replaced, keep_ms, entry),
+            Ok(other) => unreachable!("unexpected response to Move: {other:?}"),
+            Err(error) => return Err(self.refusal(context, &error, &[self.file(from.0), self.file(to.0)])),
+        }
+        if moved != replaced || moved.is_none() {
+            locked(&self.nodes).moved(old, new);
+        }
+        self.names_changed();
+        Ok(())
+    }
+}

@@ -1,0 +1,212 @@
+//! Opens, creates and closes files.
+
+use std::sync::Arc;
+
+use cairn_client::{FileStatus, MasterRequest};
+use cairn_core::message::FileKind;
+use fuser::asynchronous::{EntryResponse, OpenResponse, RequestContext, Result};
+use fuser::{AccessFlags, Errno, FileHandle, FopenFlags, INodeNo, OpenAccMode, OpenFlags};
+
+use super::Kernel;
+use super::names::Name;
+use super::errno::{entry, errno, of_bytes};
+use crate::files::{Handle, How, is_missing};
+use crate::locks::Owner;
+use crate::{CommitMode, locked};
+
+/// The open flag that the kernel sets for a file that is being executed.
+const TO_RUN: i32 = 0x20;
+/// How many times to try a name that other clients keep creating and removing.
+const TRIES: u32 = 10;
+
+fn how(flags: OpenFlags) -> How {
+    How {
+        reads: flags.acc_mode() != OpenAccMode::O_WRONLY,
+        writes: flags.acc_mode() != OpenAccMode::O_RDONLY,
+        // The offset of an append is only known once it is stored, so the kernel cannot cache it.
+        is_direct: flags.0 & libc::O_APPEND != 0,
+    }
+}
+
+fn needs(flags: OpenFlags) -> AccessFlags {
+    let (how, mut needs) = (how(flags), AccessFlags::empty());
+    needs.set(AccessFlags::R_OK, how.reads);
+    needs.set(AccessFlags::W_OK, how.writes || flags.0 & libc::O_TRUNC != 0);
+    needs.set(AccessFlags::X_OK, flags.0 & TO_RUN != 0);
+    needs
+}
+
+fn opened(id: u64, how: How) -> OpenResponse {
+    // Stale pages were already invalidated.
+    let flags = if how.is_direct { FopenFlags::FOPEN_DIRECT_IO } else { FopenFlags::empty() };
+    OpenResponse::new(FileHandle(id), flags | FopenFlags::FOPEN_KEEP_CACHE)
+}
+
+impl Kernel {
+    pub(super) fn handle(&self, handle: FileHandle) -> Result<Arc<Handle>> {
+        self.files.at(handle.0).ok_or(Errno::EBADF)
+    }
+
+    /// Creates a handle from a fresh status.
+    pub(super) async fn handle_for(
+        &self,
+        context: &RequestContext,
+        status: FileStatus,
+        how: How,
+    ) -> Result<(u64, Arc<Handle>)> {
+        let (file, cluster) = (status.node, self.cluster(context).await);
+        let opening = self.files.open(cluster, status, how, self.masters.are_current());
+        let (id, handle) =
+            self.answer(context, opening).await?.map_err(|error| self.refusal(context, &error, &[file]))?;
+        // Locks belong to the process, whichever handle it writes through.
+        handle.file.guard(self.locks.guard(file)).await;
+        Ok((id, handle))
+    }
+
+    pub(super) async fn open_file(
+        &self,
+        context: &RequestContext,
+        number: INodeNo,
+        flags: OpenFlags,
+    ) -> Result<OpenResponse> {
+        self.settle_attributes(context, number).await?;
+        let status = match self.still_named(context, number).await? {
+            Some(status) => status,
+            None => self.status_of(context, number).await?,
+        };
+        self.stale.is_over(context.pid());
+        self.check_access(context, &status, needs(flags)).await?;
+        let seen = self.seen(number.0, &status).await;
+        let (id, handle) = self.handle_for(context, status, how(flags)).await?;
+        locked(&self.nodes).opened(number.0);
+        // Close-to-open consistency: an open sees what other clients have written.
+        self.tell(number.0, seen, true).await;
+        Ok(opened(id, handle.how))
+    }
+
+    /// Returns the status of a file being opened if the kernel's cached name still refers to it. Returns
+    /// `None` if the caller wants this inode regardless of its name.
+    async fn still_named(&self, context: &RequestContext, number: INodeNo) -> Result<Option<FileStatus>> {
+        let place = locked(&self.nodes).place(number.0);
+        if let Some((parent, name)) = place {
+            let path = self.child((INodeNo(parent), &name))?;
+            match self.status(context, MasterRequest::Stat { path }).await? {
+                Ok(status) if status.node.0 == number.0 => return Ok(Some(status)),
+                Err(error) if !is_missing(&error) && errno(&error) != Errno::EACCES => {
+                    return Err(errno(&error));
+                }
+                _ => {}
+            }
+        }
+        // `ESTALE` makes the kernel look the name up again and open the current file.
+        if self.stale.opens_again(context.pid(), self.file(number)) { Ok(None) } else { Err(Errno::ESTALE) }
+    }
+
+    pub(super) async fn create_file(
+        &self,
+        context: &RequestContext,
+        name: Name<'_>,
+        mode: u16,
+        flags: OpenFlags,
+    ) -> Result<(EntryResponse, OpenResponse)> {
+        let (status, is_new) = self.make_or_find(context, name, mode, flags).await?;
+        self.stale.is_over(context.pid());
+        let number = status.node.0;
+        let (id, handle) = self.handle_for(context, status.clone(), how(flags)).await?;
+        if !is_new && flags.0 & libc::O_TRUNC != 0 {
+            self.cut(context, &handle, 0).await.inspect_err(|_| self.files.close(id))?;
+        }
+        locked(&handle.file.later).is_allowed = is_new && handle.how.writes && self.mode != CommitMode::Sync;
+        self.found(name, &status).await;
+        locked(&self.nodes).opened(number);
+        let known = self.tell(number, self.seen(number, &status).await, true).await;
+        Ok((entry(number, &known, false), opened(id, handle.how)))
+    }
+
+    /// Creates or finds a regular file with this name, and returns whether it is new.
+    async fn make_or_find(
+        &self,
+        context: &RequestContext,
+        name: Name<'_>,
+        mode: u16,
+        flags: OpenFlags,
+    ) -> Result<(FileStatus, bool)> {
+        for _ in 0..TRIES {
+            match self.make(context, name, mode, (FileKind::Regular, String::new())).await {
+                // Another client created it first.
+                Err(Errno::EEXIST) if flags.0 & libc::O_EXCL == 0 => {}
+                made => return Ok((made?, true)),
+            }
+            match self.at(context, name).await {
+                Ok(status) if status.directory => return Err(Errno::EISDIR),
+                // The kernel has to follow links itself.
+                Ok(status) if status.kind != FileKind::Regular => break,
+                Ok(status) => {
+                    return self.check_access(context, &status, needs(flags)).await.map(|()| (status, false));
+                }
+                Err(Errno::ENOENT) => {}
+                Err(error) => return Err(error),
+            }
+        }
+        Err(Errno::ESTALE)
+    }
+
+    /// Handles `flush`: a process closes one of its descriptors.
+    pub(super) async fn close(
+        &self,
+        context: &RequestContext,
+        handle: FileHandle,
+        process: u64,
+    ) -> Result<()> {
+        let (handle, thread) = (self.handle(handle)?, context.pid());
+        let number = handle.file.number;
+        let owner = Owner { file: self.file(INodeNo(number)), id: process, whole: false };
+        let mut sent = Ok(());
+        if handle.how.writes {
+            let handle = handle.clone();
+            let sending = async move { handle.tell(handle.file.send(thread).await) };
+            sent = self.on_file(context, Box::pin(sending)).await;
+        }
+        // Closing any descriptor releases all of the process's `fcntl` locks on the file.
+        let _turn = self.locks.turn(owner.file).await;
+        if self.locks.has(owner) {
+            sent = sent.and(self.let_go(&handle, &[owner]).await.map_err(|error| errno(&error)));
+        }
+        self.after_sending(number, sent).map_err(of_bytes)
+    }
+
+    /// Handles `release`: the last reference to a handle is gone.
+    pub(super) async fn release_file(&self, number: INodeNo, id: FileHandle) {
+        let Some(handle) = self.files.at(id.0) else { return };
+        let file = self.file(number);
+        let turn = self.locks.turn(file).await;
+        let owners = self.locks.orphans(file, id.0);
+        let mut sent = if owners.is_empty() { Ok(()) } else { self.let_go(&handle, &owners).await };
+        drop(turn);
+        if handle.how.writes && !handle.file.is_stuck() {
+            // Mapped pages may have been written after the last close.
+            sent = sent.and(handle.file.send(0).await);
+        }
+        let is_another = |other: &Handle| {
+            other.how.writes && Arc::ptr_eq(&other.file, &handle.file) && !std::ptr::eq(other, &*handle)
+        };
+        let is_last_writer = self.files.find(number.0, is_another).is_none();
+        if let Some(write_back) = self.write_back.as_ref().filter(|_| is_last_writer && handle.how.writes) {
+            write_back.note_closed(&handle.file);
+        }
+        if handle.file.is_stuck() && is_last_writer {
+            // `close` has failed, so the data must not arrive later.
+            handle.file.give_up().await;
+        }
+        if handle.file.losses().0 > 0 || handle.file.check().is_err() {
+            self.cached(number.0, |cached| cached.spoil());
+        }
+        if handle.how.writes {
+            locked(&handle.file.later).is_allowed = false;
+        }
+        sent.unwrap_or_else(|error| tracing::warn!("cannot close a file cleanly: {error}"));
+        self.known(number.0);
+        self.files.close(id.0);
+        locked(&self.nodes).closed(number.0);
+    }
+}

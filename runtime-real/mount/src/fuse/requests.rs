@@ -1,0 +1,161 @@
+//! Requests to the cluster on behalf of FUSE calls: which identity they use, and how long applications wait
+//! for them.
+
+use std::pin::{Pin, pin};
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+
+use cairn_client::{
+    ClientError, Cluster, ClusterStatus, FileStatus, MasterError, MasterReply, MasterRequest, Reason,
+};
+use fuser::Errno;
+use fuser::asynchronous::{RequestContext, Result};
+
+use super::Kernel;
+use super::errno::errno;
+use crate::process;
+
+/// The timeout for the root's attributes and for `statfs`: `df` queries all mounts and must not hang.
+pub(super) const SOON: Duration = Duration::from_secs(3);
+
+/// The result of a request to the cluster.
+pub(super) type Answer<T> = std::result::Result<T, ClientError>;
+
+/// A future to spawn. It is boxed so that the task code is not compiled once per future type.
+type Work<T> = Pin<Box<dyn Future<Output = Answer<T>> + Send>>;
+
+/// The users that a mount serves.
+pub(super) enum Serves {
+    /// Every local user, each under their own identity.
+    Everybody,
+    /// The user who mounted it, with the groups that they had at the time.
+    Account(Vec<String>),
+    /// The identity given by the settings or a certificate.
+    Named,
+}
+
+/// Waits until the calling thread has a fatal signal pending. Other signals do not interrupt a call: they do
+/// not on a local disk, so few programs retry.
+async fn death(context: &RequestContext) {
+    let _ = context.interruptible(std::future::pending::<()>()).await;
+    while !process::is_dying(context.pid()) {
+        tokio::time::sleep(WATCH).await;
+    }
+}
+
+impl Kernel {
+    /// Returns a cluster handle with the identity of the calling process.
+    pub(super) async fn cluster(&self, context: &RequestContext) -> Cluster {
+        let cluster = &self.masters.cluster;
+        let (ids, besides) = match (&self.serves, context.uid().zip(context.gid())) {
+            (Serves::Everybody, Some(ids)) => (ids, &[][..]),
+            (Serves::Account(groups), Some(ids @ (1.., _))) => (ids, &groups[..]),
+            _ => return cluster.clone(),
+        };
+        let mut identity = self.owners.identity(ids, context.pid(), besides).await;
+        if !besides.is_empty() {
+            identity.user = cluster.identity().user;
+        }
+        cluster.with_identity(identity)
+    }
+
+    /// Waits for work that involves the cluster, unless the cluster is unreachable or the calling thread is
+    /// killed.
+    async fn wait_for(
+        &self,
+        context: &RequestContext,
+        work: Pin<&mut (dyn Future<Output = ()> + Send + '_)>,
+    ) -> Result<()> {
+        let patience = if self.is_away.load(Ordering::Relaxed) { SOON } else { Duration::MAX };
+        let mut answered = pin!(async {
+            tokio::select! {
+                biased;
+                () = work => Ok(()),
+                () = death(context) => Err(Errno::EINTR),
+            }
+        });
+        match tokio::time::timeout(patience, &mut answered).await {
+            Ok(answered) => answered,
+            // The masters may be back, and only this operation is slow.
+            Err(_) => match tokio::time::timeout(SOON, self.masters.cluster.ping()).await {
+                Ok(Ok(())) => answered.await,
+                _ => Err(Errno::EIO),
+            },
+        }
+    }
+
+    /// Waits for a request's result, and records whether the cluster was unreachable.
+    pub(super) async fn answer<T: Send>(
+        &self,
+        context: &RequestContext,
+        work: impl Future<Output = Answer<T>> + Send,
+    ) -> Result<Answer<T>> {
+        let mut answer = Err(ClientError::Closed);
+        self.wait_for(context, pin!(async { answer = work.await })).await?;
+        let is_away = matches!(
+            answer,
+            Err(ClientError::Timeout(_)
+                | ClientError::Master(MasterError::Unavailable(_) | MasterError::Busy(_)))
+        );
+        self.is_away.store(is_away, Ordering::Relaxed);
+        Ok(answer)
+    }
+
+    /// Sends a request to the master under the caller's identity.
+    pub(super) async fn ask(
+        &self,
+        context: &RequestContext,
+        request: MasterRequest,
+    ) -> Result<Answer<MasterReply>> {
+        self.answer(context, self.cluster(context).await.master(request)).await
+    }
+
+    /// Like `ask`, for a request that returns a file's status.
+    pub(super) async fn status(
+        &self,
+        context: &RequestContext,
+        request: MasterRequest,
+    ) -> Result<Answer<FileStatus>> {
+        self.answer(context, self.cluster(context).await.file_status(request)).await
+    }
+
+    /// Runs work to completion, even if the calling thread is killed.
+    pub(super) async fn to_its_end<T: Send + 'static>(
+        &self,
+        context: &RequestContext,
+        work: Work<T>,
+    ) -> Result<Answer<T>> {
+        let task = tokio::spawn(work);
+        self.answer(context, async { task.await.unwrap_or(Err(ClientError::Closed)) }).await
+    }
+
+    /// Runs work on an open file to completion, and converts its error to an errno.
+    pub(super) async fn on_file<T: Send + 'static>(
+        &self,
+        context: &RequestContext,
+        work: Work<T>,
+    ) -> Result<T> {
+        match self.to_its_end(context, work).await? {
+            Ok(done) => Ok(done),
+            Err(error) if self.is_full(&error).await => Err(Errno::ENOSPC),
+            Err(error) => Err(errno(&error)),
+        }
+    }
+
+    /// Returns whether the error was caused by a full cluster.
+    async fn is_full(&self, error: &ClientError) -> bool {
+        if error.reason() != Some(Reason::NotEnoughServers) {
+            return false;
+        }
+        let Ok(Ok(status)) = tokio::time::timeout(SOON, self.masters.cluster.status()).await else {
+            return false;
+        };
+        let live = status.servers.iter().filter(|server| server.live && !server.draining).count();
+        live > 0 && live >= usize::from(status.quorum)
+    }
+
+    /// Returns the cluster's status.
+    pub(super) async fn figures(&self, context: &RequestContext) -> Result<ClusterStatus> {
+        self.answer(context, self.masters.cluster.status()).await?.map_err(|error| errno(&error))
+    }
+}

@@ -1,0 +1,103 @@
+//! SIMD multiply-accumulate in GF(2^8) for erasure coding. It is not in `core`, because CPU feature detection
+//! needs `std` and the intrinsics need `unsafe`.
+
+use cairn_core::erasure::Adder;
+
+/// Returns the fastest implementation, which daemons and clients use.
+pub fn quickest() -> Adder {
+    // In the unoptimised `dev` profile, every intrinsic is a function call, so SIMD is slower.
+    vector().filter(|_| !cfg!(debug_assertions)).unwrap_or(Adder::PLAIN)
+}
+
+/// Returns the SIMD implementation, if this CPU supports one.
+pub fn vector() -> Option<Adder> {
+    #[cfg(target_arch = "x86_64")]
+    if is_x86_feature_detected!("avx2") {
+        // SAFETY: the processor has AVX2.
+        return Some(Adder { add: |sum, bytes, factor| unsafe { avx2::add(sum, bytes, factor) } });
+    }
+    None
+}
+
+#[cfg(target_arch = "x86_64")]
+mod avx2 {
+    use std::arch::x86_64::{
+        __m256i, _MM_HINT_T1, _mm_prefetch, _mm256_and_si256, _mm256_loadu_si256, _mm256_set1_epi8,
+        _mm256_shuffle_epi8, _mm256_srli_epi16, _mm256_storeu_si256, _mm256_xor_si256,
+    };
+
+    use cairn_core::erasure::{STRIDE, times};
+
+    /// Register width in bytes.
+    const WIDE: usize = 32;
+
+    /// For each factor, its products with all low nibbles and all high nibbles. A shuffle works within each
+    /// 128-bit lane, so the 16 products are stored twice.
+    static PRODUCTS: [[[u8; WIDE]; 2]; 256] = {
+        let mut products = [[[0; WIDE]; 2]; 256];
+        let mut i = 0;
+        while i < 256 * WIDE {
+            let (factor, at, half) = (i / WIDE, i % WIDE, (i % 16) as u8);
+            products[factor][0][at] = times(factor as u8, half);
+            products[factor][1][at] = times(factor as u8, half << 4);
+            i += 1;
+        }
+        products
+    };
+
+    #[target_feature(enable = "avx2")]
+    fn load(bytes: &[u8; WIDE]) -> __m256i {
+        // SAFETY: the array is 32 bytes long, and the access needs no alignment.
+        unsafe { _mm256_loadu_si256(bytes.as_ptr().cast()) }
+    }
+
+    #[target_feature(enable = "avx2")]
+    pub(super) fn add(sum: &mut [u8], bytes: &[u8], factor: u8) {
+        let length = sum.len().min(bytes.len());
+        let ((sums, last_sums), (wide, last)) = (sum[..length].as_chunks_mut(), bytes[..length].as_chunks());
+        let [lower, upper] = &PRODUCTS[usize::from(factor)];
+        let (lower, upper, half) = (load(lower), load(upper), _mm256_set1_epi8(0x0f));
+        for (sum, bytes) in sums.iter_mut().zip(wide) {
+            // `Adder::gf_simd` alternates between its inputs one stride at a time, which defeats the hardware
+            // prefetcher. Prefetching the next stride doubles the speed. A prefetch is only a hint, so any
+            // address is allowed.
+            _mm_prefetch::<_MM_HINT_T1>(bytes.as_ptr().wrapping_add(STRIDE).cast());
+            let bytes = load(bytes);
+            let low = _mm256_shuffle_epi8(lower, _mm256_and_si256(bytes, half));
+            let high = _mm256_shuffle_epi8(upper, _mm256_and_si256(_mm256_srli_epi16::<4>(bytes), half));
+            let added = _mm256_xor_si256(load(sum), _mm256_xor_si256(low, high));
+            // SAFETY: as in `load`.
+            unsafe { _mm256_storeu_si256(sum.as_mut_ptr().cast(), added) };
+        }
+        last_sums.iter_mut().zip(last).for_each(|(sum, byte)| *sum ^= times(*byte, factor));
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use cairn_core::rng::Rng;
+
+    use super::*;
+
+    #[test]
+    fn vector_instructions_give_the_bytes_of_the_plain_way_and_touch_no_others() {
+        let Some(vector) = vector() else { return };
+        let mut rng = Rng::new(1);
+        // Any 256 consecutive bytes contain every value.
+        let bytes: Vec<u8> = (0..400).map(|i| (i * 37) as u8).collect();
+        let before: Vec<u8> = (0..400).map(|_| rng.u64() as u8).collect();
+        for factor in 0..=255 {
+            for length in [0, 1, 31, 32, 33, 95, 257 + rng.below(64) as usize] {
+                let [to, from, more] = [(); 3].map(|()| rng.below(33) as usize);
+                for (room, given) in [(length, length), (length + more, length), (length, length + more)] {
+                    let [plain, quick] = [Adder::PLAIN, vector].map(|adder| {
+                        let mut sum = before.clone();
+                        (adder.add)(&mut sum[to..to + room], &bytes[from..from + given], factor);
+                        sum
+                    });
+                    assert_eq!(plain, quick, "factor {factor}, {given} bytes at {from} to {room} at {to}");
+                }
+            }
+        }
+    }
+}

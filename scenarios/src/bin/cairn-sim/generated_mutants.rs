@@ -1,0 +1,119 @@
+//! `cairn-sim mistakes`: mutation testing with generated one-line mutants.
+
+use std::collections::BTreeMap;
+use std::io::Write as _;
+use std::path::{Path, PathBuf};
+
+use scenarios::generated_mutants::{Copy, Trial, Verdict, draw};
+use scenarios::profile::Profile;
+
+use crate::shared;
+
+#[derive(clap::Args)]
+pub(crate) struct Arguments {
+    /// Source files and folders to mutate, such as core/src/client.
+    #[arg(required = true)]
+    places: Vec<PathBuf>,
+    /// Number of mutants.
+    #[arg(long, default_value_t = 100)]
+    count: usize,
+    /// Seed that selects the sample of mutants.
+    #[arg(long, default_value_t = 1)]
+    draw: u64,
+    /// Maximum number of simulation runs per mutant.
+    #[arg(long, default_value_t = 16)]
+    seeds: u64,
+    /// The first seed.
+    #[arg(long, default_value_t = 1)]
+    first: u64,
+    /// The fault profile [default: `masters` for consensus code, `cold` for erasure coding, otherwise `all`].
+    #[arg(long)]
+    profile: Option<Profile>,
+    /// Number of mutants to test in parallel [default: one per CPU].
+    #[arg(long)]
+    jobs: Option<usize>,
+    /// Print the verdicts as JSON.
+    #[arg(long)]
+    json: bool,
+    /// Only list the mutants.
+    #[arg(long)]
+    list: bool,
+}
+
+/// Always returns true, because the detection rate is a measurement.
+pub(crate) fn execute(a: Arguments) -> anyhow::Result<bool> {
+    // Draw extra mutants, because some will not compile.
+    let mistakes = draw(&a.places, a.count.saturating_mul(3).div_ceil(2), a.draw)?;
+    let mut out = std::io::stdout();
+    if a.list {
+        for mistake in mistakes.iter().take(a.count) {
+            let new = mistake.new.as_deref().unwrap_or("(removed)");
+            writeln!(out, "{}:{}: {}\n    {new}", mistake.file, mistake.line, mistake.old)?;
+        }
+        return Ok(true);
+    }
+    let told = |text: &str| drop(writeln!(std::io::stderr(), "{text}"));
+    let copy = Copy::build(mistakes, a.count, told)?;
+    let trial = Trial { first: a.first, seeds: a.seeds, profile: a.profile, jobs: shared::jobs(a.jobs) };
+    let verdicts = trial.of(&copy, |verdict| {
+        if !a.json {
+            // A closed pipe is reported when the table is printed.
+            let _ = print_verdict(verdict);
+        }
+    })?;
+    if a.json {
+        shared::print_json(&verdicts)?;
+    } else {
+        print_table(&a.places, &verdicts)?;
+    }
+    Ok(true)
+}
+
+fn print_verdict(verdict: &Verdict) -> std::io::Result<()> {
+    let Verdict { mistake, test, storm, runs, differed } = verdict;
+    let mut out = std::io::stdout().lock();
+    let noticed = match (test, storm) {
+        (None, None) if *differed == 0 => "no difference".to_owned(),
+        (None, None) => "NOT DETECTED".to_owned(),
+        (test, storm) => {
+            let storm = storm.as_ref().map(|(seed, broken)| format!("seed {seed}: {broken}"));
+            test.iter().cloned().chain(storm).collect::<Vec<_>>().join(", ")
+        }
+    };
+    writeln!(out, "{}:{}: {noticed}; {differed} of {runs} runs differed", mistake.file, mistake.line)?;
+    writeln!(out, "    - {}", mistake.old)?;
+    if let Some(new) = &mistake.new {
+        writeln!(out, "    + {new}")?;
+    }
+    Ok(())
+}
+
+fn print_table(places: &[PathBuf], verdicts: &[Verdict]) -> std::io::Result<()> {
+    let mut folders: BTreeMap<&Path, Vec<&Verdict>> = BTreeMap::new();
+    for verdict in verdicts {
+        let file = Path::new(&verdict.mistake.file);
+        let place = places.iter().find(|place| file.starts_with(place));
+        folders.entry(place.map_or(file, PathBuf::as_path)).or_default().push(verdict);
+    }
+    let mut out = std::io::stdout().lock();
+    writeln!(
+        out,
+        "\n{:36} {:>8} {:>7} {:>8} {:>8} {:>8}",
+        "folder", "mistakes", "matter", "by tests", "by sim", "noticed"
+    )?;
+    let all = verdicts.iter().collect();
+    for (folder, verdicts) in folders.into_iter().chain([(Path::new("all"), all)]) {
+        let count = |is: fn(&Verdict) -> bool| verdicts.iter().filter(|verdict| is(verdict)).count();
+        let (matter, noticed) = (count(Verdict::matters), count(Verdict::is_caught));
+        writeln!(
+            out,
+            "{:36} {:>8} {matter:>7} {:>8} {:>8} {:>6} %",
+            folder.display(),
+            verdicts.len(),
+            count(|verdict| verdict.test.is_some()),
+            count(|verdict| verdict.storm.is_some()),
+            (noticed * 100).checked_div(matter).unwrap_or(100),
+        )?;
+    }
+    Ok(())
+}

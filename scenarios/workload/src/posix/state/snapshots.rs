@@ -1,0 +1,84 @@
+//! Snapshot operations of the POSIX workload's model.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use super::{Kind, Node, Past, State, Why};
+use crate::posix::Deed;
+
+impl State {
+    pub(super) fn snapshots_of(&mut self, directory: &str) -> Result<&mut BTreeMap<String, Past>, Why> {
+        match &mut self.node_mut(directory).ok_or("there is no such directory")?.kind {
+            Kind::Directory(snapshots) => Ok(snapshots),
+            _ => Err("only directories have snapshots"),
+        }
+    }
+
+    pub(super) fn snapshot(&mut self, directory: &str, name: &str) -> Result<(), Why> {
+        let mut then = self.clone();
+        then.trash.clear();
+        let named: BTreeSet<u32> = then.names.values().copied().collect();
+        then.nodes.retain(|id, _| named.contains(id));
+        self.add_snapshot(directory, name, Past { directory: directory.into(), state: Arc::new(then) })
+    }
+
+    fn add_snapshot(&mut self, directory: &str, name: &str, past: Past) -> Result<(), Why> {
+        let taken = self.snapshots_of(directory)?.insert(name.into(), past);
+        taken.map_or(Ok(()), |_| Err("a snapshot with this name exists"))
+    }
+
+    pub(super) fn rename_snapshot(&mut self, directory: &str, name: &str, to: &str) -> Result<(), Why> {
+        let past = self.snapshots_of(directory)?.remove(name).ok_or("there is no such snapshot")?;
+        self.add_snapshot(directory, to, past)
+    }
+
+    pub(super) fn drop_snapshots_below(&mut self, path: &str) {
+        for path in self.below(path).map(|(path, _)| path.clone()).collect::<Vec<_>>() {
+            self.snapshots_of(&path).into_iter().for_each(BTreeMap::clear);
+        }
+    }
+
+    /// Recreates all nodes from the snapshot. Directories that keep their paths keep their own snapshots.
+    pub(super) fn restore_snapshot(&mut self, directory: &str, name: &str, keep_as: &str) -> Result<(), Why> {
+        let past = self.snapshots_of(directory)?.get(name).ok_or("there is no such snapshot")?.clone();
+        self.snapshot(directory, keep_as)?;
+        let mut snapshots = BTreeMap::new();
+        for (below, id) in self.cut(directory) {
+            snapshots.extend(
+                self.nodes[&id].snapshots().filter(|all| !all.is_empty()).map(|all| (below, all.clone())),
+            );
+        }
+        let mut made = BTreeMap::new();
+        for (path, was) in past.state.below(&past.directory) {
+            let (below, mut node): (_, Node) =
+                (&path[past.directory.len()..], past.state.nodes[&was].clone());
+            if let Kind::Directory(own) = &mut node.kind {
+                *own = snapshots.remove(below).unwrap_or_default();
+            }
+            let id = *made.entry(was).or_insert_with(|| {
+                self.last += 1;
+                self.last
+            });
+            self.nodes.insert(id, node);
+            self.names.insert(format!("{directory}{below}"), id);
+        }
+        self.trash.retain(|(path, _)| !path.starts_with(&format!("{directory}/")));
+        self.was_restored = true;
+        if snapshots.is_empty() { Ok(()) } else { Err("a directory with snapshots would be removed") }
+    }
+
+    /// Returns whether the model can predict an operation's result. Which files a snapshot restore replaces
+    /// depends on timestamps, which the model lacks; that affects the trash, and hard links from outside the
+    /// directory.
+    pub fn foresees(&self, deed: &Deed) -> bool {
+        match deed {
+            Deed::Restore { path } => !self.was_restored || self.trash.iter().any(|(was, _)| was == path),
+            Deed::RestoreSnapshot { directory, .. } => {
+                let inside: Vec<u32> = self.below(directory).map(|(_, id)| id).collect();
+                let all = self.names.values().chain(self.trash.iter().flat_map(|(_, names)| names.values()));
+                all.filter(|id| inside.contains(id)).count() == inside.len()
+            }
+            _ => true,
+        }
+    }
+}
