@@ -20,7 +20,7 @@ const MAX_LINE: u64 = 64 * 1024;
 /// The master's configuration file in a packaged installation.
 const PACKAGED: &str = "/etc/cairn/master.yaml";
 /// How long root's invitation stays valid.
-const VALID: Duration = Duration::from_secs(24 * 60 * 60);
+const INVITATION_TTL: Duration = Duration::from_secs(24 * 60 * 60);
 
 /// Options of `cairn-master secure`.
 #[derive(Debug, clap::Args)]
@@ -79,7 +79,7 @@ pub(crate) fn secure(out: &mut impl Write, options: &MasterOptions, args: &Secur
         }
     };
     let secret = random_secret();
-    let until = SystemTime::now() + VALID;
+    let until = SystemTime::now() + INVITATION_TTL;
     let until = until.duration_since(UNIX_EPOCH)?.as_millis() as u64;
     RootInvitation::new(&secret, until).save(&directory.join(ROOT_INVITATION))?;
     let invitation = Invitation { masters, authority: authority.digest(), secret };

@@ -19,7 +19,7 @@ use crate::inspect::{IDENTITY, cluster, files, load, read_segment, tell};
 const ATTEMPTS: u32 = 10;
 
 /// The entry that mkfs leaves in an empty file system.
-const OF_THE_DISK: &str = "lost+found";
+const LOST_AND_FOUND: &str = "lost+found";
 
 /// Summary of a completed copy.
 pub(crate) struct Copied {
@@ -92,7 +92,7 @@ fn open(dir: &Path) -> Result<(Vec<Source>, Vec<Source>)> {
 pub(crate) fn copy(from: &Path, to: &Path) -> Result<Copied> {
     let cluster = cluster(from)?;
     let is_free = match fs::read_dir(to) {
-        Ok(mut entries) => entries.all(|entry| entry.is_ok_and(|entry| entry.file_name() == OF_THE_DISK)),
+        Ok(mut entries) => entries.all(|entry| entry.is_ok_and(|entry| entry.file_name() == LOST_AND_FOUND)),
         Err(error) => error.kind() == ErrorKind::NotFound,
     };
     if !is_free {

@@ -8,29 +8,29 @@ use cairn_core::message::{ClusterStatus, ServerStatus};
 use cairn_node::membership::Membership;
 use runtime_real::client::Cluster;
 
-/// The check interval. `SOON` applies while disks are nearly full, because writers are waiting.
-const EVERY: Duration = Duration::from_secs(5);
-const SOON: Duration = Duration::from_secs(1);
+/// The check interval. `URGENT_CHECK_INTERVAL` applies while disks are nearly full, because writers are waiting.
+const CHECK_INTERVAL: Duration = Duration::from_secs(5);
+const URGENT_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// After a pass that moved nothing, the next one waits this long, or until more data is dead.
-const REST: Duration = Duration::from_secs(120);
+const IDLE_INTERVAL: Duration = Duration::from_secs(120);
 /// Maximum number of bytes to move per pass.
-const MOST_BYTES: u64 = 1 << 30;
+const MAX_BYTES_PER_PASS: u64 = 1 << 30;
 /// The disk space that one moved byte takes: three replicas, and parity while it is encoded again.
 const MOVE_COST: u64 = 4;
 /// While there is enough free space, less dead data than this is not worth compacting.
-const LEAST_BYTES: u64 = 256 << 20;
+const MIN_DEAD_BYTES: u64 = 256 << 20;
 /// Dead-percentage thresholds, tried in order. The emptiest chunks free the most space per byte moved.
-const FULL: &[u8] = &[80, 50, 20];
-const USUAL: &[u8] = &[50];
-const ASKED: &[u8] = &[20];
+const THRESHOLDS_NEARLY_FULL: &[u8] = &[80, 50, 20];
+const THRESHOLDS_NORMAL: &[u8] = &[50];
+const THRESHOLDS_REQUESTED: &[u8] = &[20];
 /// Every compaction separates storage classes. This one does nothing else.
 const MIXED_ONLY: &[u8] = &[100];
 /// A fragmented file is defragmented once it has been unchanged for this long.
-const RESTS_MS: u64 = 60_000;
-/// The minimum pause between two defragmentation steps. Scanning takes at most one part in `LOOKS_ONE_IN` of
+const MIN_IDLE_MS: u64 = 60_000;
+/// The minimum pause between two defragmentation steps. Scanning takes at most one part in `SCAN_PAUSE_FACTOR` of
 /// the master's time.
-const BREATH: Duration = Duration::from_millis(20);
-const LOOKS_ONE_IN: u32 = 50;
+const MIN_STEP_PAUSE: Duration = Duration::from_millis(20);
+const SCAN_PAUSE_FACTOR: u32 = 50;
 
 /// Runs for the life of the daemon. `address` is this master's advertised address, and `reserve` is the space
 /// that writers leave free on each volume.
@@ -59,10 +59,10 @@ fn cost(status: &ClusterStatus, bytes: u64) -> Duration {
 /// Scans all files repeatedly and defragments them. Yields to repairs, and to compaction on nearly full
 /// disks.
 async fn gather(cluster: Cluster, address: &str, reserve: u64) {
-    let (mut from, mut round, mut pause) = (None, Duration::ZERO, EVERY);
+    let (mut from, mut round, mut pause) = (None, Duration::ZERO, CHECK_INTERVAL);
     loop {
         tokio::time::sleep(pause).await;
-        pause = EVERY;
+        pause = CHECK_INTERVAL;
         let Ok(status) = cluster.status().await else { continue };
         if !leads(&status, address)
             || status.starting
@@ -72,7 +72,7 @@ async fn gather(cluster: Cluster, address: &str, reserve: u64) {
             continue;
         }
         let (began, mut gathered) = (Instant::now(), Cleaned::default());
-        match compaction::gather(&cluster, from, RESTS_MS, true, &mut gathered).await {
+        match compaction::gather(&cluster, from, MIN_IDLE_MS, true, &mut gathered).await {
             Ok(next) => from = next,
             Err(error) => {
                 tracing::warn!("cannot defragment files now: {error}");
@@ -83,25 +83,25 @@ async fn gather(cluster: Cluster, address: &str, reserve: u64) {
             round += began.elapsed();
         }
         pause = match from {
-            Some(_) => cost(&status, gathered.bytes).saturating_sub(began.elapsed()).max(BREATH),
-            None => EVERY.max(std::mem::take(&mut round) * LOOKS_ONE_IN),
+            Some(_) => cost(&status, gathered.bytes).saturating_sub(began.elapsed()).max(MIN_STEP_PAUSE),
+            None => CHECK_INTERVAL.max(std::mem::take(&mut round) * SCAN_PAUSE_FACTOR),
         };
     }
 }
 
 async fn clean(cluster: Cluster, address: &str, reserve: u64) {
     let mut asked = 0;
-    let (mut rests, mut known, mut pause) = (Duration::ZERO, 0, EVERY);
+    let (mut rests, mut known, mut pause) = (Duration::ZERO, 0, CHECK_INTERVAL);
     loop {
         tokio::time::sleep(pause).await;
         rests = rests.saturating_sub(pause);
-        pause = EVERY;
+        pause = CHECK_INTERVAL;
         let Ok(status) = cluster.status().await else { continue };
         if !leads(&status, address) {
             continue;
         }
         if is_nearly_full(&status, reserve) {
-            pause = SOON;
+            pause = URGENT_CHECK_INTERVAL;
         }
         // A requested compaction also moves other users' files, and retains the old chunks for master
         // backups. That takes space and time, so it is deferred while disks are nearly full or repairs are
@@ -111,16 +111,20 @@ async fn clean(cluster: Cluster, address: &str, reserve: u64) {
         let is_asked =
             is_calm && std::mem::replace(&mut asked, status.cleanings_asked) < status.cleanings_asked;
         let is_rested = rests.is_zero() || status.dead_bytes > known || is_asked;
-        let for_space = due(&status, reserve).or(is_asked.then_some((ASKED, true))).filter(|_| is_rested);
+        let for_space =
+            due(&status, reserve).or(is_asked.then_some((THRESHOLDS_REQUESTED, true))).filter(|_| is_rested);
         let Some((percents, keep)) = for_space.or_else(|| separation_due(&status, reserve)) else {
             continue;
         };
         if for_space.is_some() {
-            (rests, known) = (REST, status.dead_bytes);
+            (rests, known) = (IDLE_INTERVAL, status.dead_bytes);
         }
         // Keeping the old chunks costs space, so a step that does must end before the cluster is nearly full.
-        let budget =
-            if keep { (headroom(&status, reserve) / MOVE_COST).clamp(1, MOST_BYTES) } else { MOST_BYTES };
+        let budget = if keep {
+            (headroom(&status, reserve) / MOVE_COST).clamp(1, MAX_BYTES_PER_PASS)
+        } else {
+            MAX_BYTES_PER_PASS
+        };
         for dead_percent in percents {
             match cluster.clean(*dead_percent, budget, keep).await {
                 Ok(cleaned) if cleaned.parts > 0 => {
@@ -148,10 +152,10 @@ async fn clean(cluster: Cluster, address: &str, reserve: u64) {
 fn due(status: &ClusterStatus, reserve: u64) -> Option<(&'static [u8], bool)> {
     let ClusterStatus { dead_bytes, file_bytes, under_replicated, missing, repairs, .. } = *status;
     if is_nearly_full(status, reserve) {
-        return (dead_bytes > 0 && repairs == 0).then_some((FULL, false));
+        return (dead_bytes > 0 && repairs == 0).then_some((THRESHOLDS_NEARLY_FULL, false));
     }
-    let is_worth_it = dead_bytes >= LEAST_BYTES && dead_bytes > file_bytes / 4;
-    (under_replicated == 0 && missing == 0 && is_worth_it).then_some((USUAL, true))
+    let is_worth_it = dead_bytes >= MIN_DEAD_BYTES && dead_bytes > file_bytes / 4;
+    (under_replicated == 0 && missing == 0 && is_worth_it).then_some((THRESHOLDS_NORMAL, true))
 }
 
 /// Whether it is time to separate the storage classes in mixed chunks. The master stops counting a chunk that cannot be separated.

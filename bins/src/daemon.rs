@@ -16,7 +16,7 @@ use crate::compactor;
 use crate::gateway::GatewayArgs;
 use crate::inspect::MasterTool;
 use crate::log::Log;
-use crate::process::{asked_to_end_or, end_with, write_ports};
+use crate::process::{end_with, wait_for_shutdown_or_reload, write_ports};
 use crate::settings::Settings;
 
 /// Flags common to both daemons.
@@ -330,7 +330,7 @@ async fn until_signal(handle: Handle, again: impl Fn()) -> Result<()> {
         // Problems on disk, such as a damaged log or another cluster's directory, need an operator: exit with
         // code 2.
         (reason, failed) = handle.halted() => return if failed { Err(usage(reason)) } else { Ok(()) },
-        asked = asked_to_end_or(again) => asked?,
+        asked = wait_for_shutdown_or_reload(again) => asked?,
     }
     if !handle.shutdown().await {
         return Err(Exit::Failed.because("graceful shutdown timed out; no acknowledged data is lost"));

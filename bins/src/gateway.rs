@@ -14,7 +14,7 @@ use runtime_real::client::Cluster;
 use runtime_real::config::ClientOptions;
 use tokio::net::TcpListener;
 
-use crate::process::{asked_to_end, end_with, write_ports};
+use crate::process::{end_with, wait_for_shutdown, write_ports};
 
 /// Entry point of `cairn-gateway`: parses its flags, and serves S3 and the monitoring endpoints until a
 /// signal arrives.
@@ -126,7 +126,7 @@ async fn serve(args: GatewayArgs, options: ClientOptions) -> Result<()> {
     if let Some(file) = args.ports_file {
         write_ports(address, http_address, &file)?;
     }
-    asked_to_end().await?;
+    wait_for_shutdown().await?;
     gateway.shutdown().await;
     Ok(())
 }

@@ -28,13 +28,13 @@ pub(crate) fn write_ports(listen: SocketAddr, http: Option<SocketAddr>, file: &P
 }
 
 /// Waits for SIGINT or SIGTERM.
-pub(crate) async fn asked_to_end() -> std::io::Result<()> {
-    asked_to_end_or(|| tracing::info!("SIGHUP: there is no configuration to reload")).await
+pub(crate) async fn wait_for_shutdown() -> std::io::Result<()> {
+    wait_for_shutdown_or_reload(|| tracing::info!("SIGHUP: there is no configuration to reload")).await
 }
 
 /// Waits for SIGINT or SIGTERM, and calls `hung_up` on each SIGHUP. SIGHUP does not stop the daemon, because
 /// logrotate and closing terminals send it.
-pub(crate) async fn asked_to_end_or(mut hung_up: impl FnMut()) -> std::io::Result<()> {
+pub(crate) async fn wait_for_shutdown_or_reload(mut hung_up: impl FnMut()) -> std::io::Result<()> {
     let mut interrupt = signal(SignalKind::interrupt())?;
     let mut terminate = signal(SignalKind::terminate())?;
     let mut hang_up = signal(SignalKind::hangup())?;

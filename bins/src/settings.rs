@@ -71,7 +71,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_has_changed_is_named_as_in_the_file() {
+    fn changed_settings_are_reported_by_their_file_keys() {
         let settings = |options: MasterOptions| Settings::new(options, MasterOptions::common).unwrap();
         let started = settings(MasterOptions::default());
         let mut options = MasterOptions { log_filter: "warn".into(), ..MasterOptions::default() };

@@ -28,14 +28,14 @@ pub enum DecodeError {
 /// Encodes a record: little-endian, fixed-width integers, lengths as u64 (bincode 1.x).
 pub fn encode<T: Serialize + ?Sized>(value: &T) -> Vec<u8> {
     // Most records are short. Preallocating avoids several reallocations.
-    let mut record = Record(Vec::with_capacity(USUAL_BYTES));
+    let mut record = Record(Vec::with_capacity(INITIAL_CAPACITY));
     bincode::serde::encode_into_writer(value, &mut record, config::legacy())
         .expect("records contain only encodable types");
     record.0
 }
 
 /// An initial capacity that fits most records.
-const USUAL_BYTES: usize = 128;
+const INITIAL_CAPACITY: usize = 128;
 
 /// A record being written.
 struct Record(Vec<u8>);

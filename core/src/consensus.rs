@@ -53,7 +53,7 @@ pub struct Work {
     /// The records to persist. They replace any existing records from the first one's index on.
     pub entries: Vec<Entry>,
     /// Messages to send immediately.
-    pub letters: Vec<RaftMessage>,
+    pub peer_messages: Vec<RaftMessage>,
     /// Messages to send only when the ballot and entries are durable, because they acknowledge them.
     pub promises: Vec<RaftMessage>,
     /// Masters that need records which the log no longer has. Each must be sent a checkpoint.
@@ -62,7 +62,7 @@ pub struct Work {
 
 /// A change to the membership of the Raft group.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
-pub enum Seating {
+pub enum MembershipChange {
     /// A master becomes a voter or a learner.
     Seated {
         /// The id of the master.
@@ -108,7 +108,7 @@ pub struct Trust {
     pub votes_for: Vec<u64>,
     /// The leaders that can confirm its state: masters that have responded since it started. A message from
     /// any other master may predate the start.
-    pub heeds: Vec<u64>,
+    pub trusted_leaders: Vec<u64>,
 }
 
 /// This master's view of the leadership and of its own log.
@@ -125,7 +125,7 @@ pub struct Standing {
     pub forgot: bool,
     /// A leader whose log differs in records that this master knows to be committed. This master does not
     /// follow it.
-    pub parted: Option<Parted>,
+    pub parted: Option<DivergedLeader>,
     /// Whether this master's persisted state is confirmed to be current: see [`Start::vouched`].
     pub vouched: bool,
     /// Term and index of the last record in the log.
@@ -134,7 +134,7 @@ pub struct Standing {
 
 /// A leader whose log has diverged from this master's.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
-pub struct Parted {
+pub struct DivergedLeader {
     /// The id of the leader.
     pub leader: u64,
     /// The term in which it leads.
@@ -152,12 +152,12 @@ pub trait Consensus: Debug + Send + Sync {
     fn tick(&mut self);
 
     /// Processes a Raft message from another master. Malformed messages are ignored.
-    fn hear(&mut self, letter: &[u8]);
+    fn hear(&mut self, peer_message: &[u8]);
 
     /// Processes a Raft message from a peer that claims to be a master but is not at that master's known
     /// address. It may run on a copy of that master's disk. It can receive records and be followed as the
     /// leader, but its votes and acknowledgements are ignored.
-    fn hear_stranger(&mut self, letter: &[u8]);
+    fn receive_unverified(&mut self, peer_message: &[u8]);
 
     /// Returns the current view of the leadership.
     fn standing(&self) -> Standing;
@@ -247,7 +247,7 @@ impl Consensus for Alone {
 
     fn hear(&mut self, _: &[u8]) {}
 
-    fn hear_stranger(&mut self, _: &[u8]) {}
+    fn receive_unverified(&mut self, _: &[u8]) {}
 
     fn standing(&self) -> Standing {
         let end = (0, self.last);
@@ -317,7 +317,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn records_count_once_they_are_durable() {
+    fn single_master_commits_records_once_they_are_durable() {
         let mut alone = Alone::default();
         alone.begin(Start { applied: (7, 0), ..Start::default() });
         let indices = |entries: Vec<Entry>| entries.iter().map(|entry| entry.index).collect::<Vec<u64>>();

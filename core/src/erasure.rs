@@ -115,14 +115,14 @@ fn inverse(a: u8) -> u8 {
 
 /// The GF(2⁸) multiply-accumulate routine. A runtime may supply a faster one; all produce the same bytes.
 #[derive(Clone, Copy, Debug)]
-pub struct Adder {
+pub struct GfKernel {
     /// Multiplies each of `bytes` by `factor` and adds it to the corresponding byte of `sum`.
     pub add: fn(sum: &mut [u8], bytes: &[u8], factor: u8),
 }
 
-impl Adder {
+impl GfKernel {
     /// The portable implementation.
-    pub const PLAIN: Adder = Adder { add: add_plainly };
+    pub const PLAIN: GfKernel = GfKernel { add: add_portable };
 
     /// Returns the linear combination of the first `length` bytes of the terms. Shorter terms are padded with
     /// zeros.
@@ -139,7 +139,7 @@ impl Adder {
     }
 }
 
-fn add_plainly(sum: &mut [u8], bytes: &[u8], factor: u8) {
+fn add_portable(sum: &mut [u8], bytes: &[u8], factor: u8) {
     if factor == 1 {
         return sum.iter_mut().zip(bytes).for_each(|(sum, byte)| *sum ^= byte);
     }
@@ -168,11 +168,11 @@ mod tests {
         let factors = code.factors(wanted, from).expect("factors");
         let terms: Vec<(u8, &[u8])> =
             factors.into_iter().zip(from.iter().map(|i| &members[*i][..])).collect();
-        Adder::PLAIN.sum(&terms, length)
+        GfKernel::PLAIN.sum(&terms, length)
     }
 
     #[test]
-    fn any_k_members_give_each_of_the_others() {
+    fn any_k_shards_reconstruct_each_other_shard() {
         let mut rng = Rng::new(1);
         for code in codes() {
             let k = usize::from(code.data);
@@ -200,11 +200,11 @@ mod tests {
     }
 
     #[test]
-    fn a_sum_is_that_of_its_bytes_across_strides() {
+    fn linear_combination_is_correct_across_stride_boundaries() {
         let mut rng = Rng::new(2);
         let [long, short] =
             [3 * STRIDE + 5, STRIDE + 1].map(|n| Vec::from_iter((0..n).map(|_| rng.u64() as u8)));
-        let sum = Adder::PLAIN.sum(&[(1, &short), (0x8e, &long), (0, &long)], 3 * STRIDE + 9);
+        let sum = GfKernel::PLAIN.sum(&[(1, &short), (0x8e, &long), (0, &long)], 3 * STRIDE + 9);
         let at = |bytes: &[u8], i: usize| bytes.get(i).copied().unwrap_or(0);
         assert!(sum.len() == 3 * STRIDE + 9);
         assert!(sum.iter().enumerate().all(|(i, byte)| *byte == at(&short, i) ^ times(at(&long, i), 0x8e)));

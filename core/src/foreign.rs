@@ -63,7 +63,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn times_go_there_and_back() {
+    fn unix_ms_round_trips_through_system_time() {
         for time in [0, 1, 1_790_000_000_123, u64::MAX] {
             assert_eq!(UnixMs::from(SystemTime::from(UnixMs(time))), UnixMs(time));
         }
@@ -71,7 +71,7 @@ mod tests {
     }
 
     #[test]
-    fn errors_keep_their_kind_and_their_words() {
+    fn conversion_to_io_error_preserves_kind_and_message() {
         let error = ClientError::Master(MasterError::NotFound("/a".into()));
         let text = std::string::ToString::to_string(&error);
         let error = io::Error::from(error);

@@ -8,7 +8,7 @@
 use alloc::vec::Vec;
 
 use crate::access::Tokens;
-use crate::log::{FileHeader, GroupWriter, HEADER_BYTES, LogDamage, Scan, ScanEnd};
+use crate::log::{BatchWriter, FileHeader, HEADER_BYTES, LogDamage, Scan, ScanEnd};
 use crate::master::{command::Command, identity};
 use crate::wire::{control, frame};
 
@@ -26,12 +26,12 @@ pub const TARGETS: [Target; 11] = [
     ("master_identity", master_identity),
     ("command", command),
     ("checkpoint", checkpoint),
-    ("master_letter", master_letter),
+    ("master_letter", master_message),
     ("tokens", tokens),
 ];
 
 pub use crate::chunkserver::fuzz::{journal, volume_files};
-pub use crate::master::letters::fuzz as master_letter;
+pub use crate::master::peer_messages::fuzz as master_message;
 pub use crate::tree::fuzz::checkpoint;
 
 /// Fuzzes the decoder of data-plane frames.
@@ -171,7 +171,7 @@ impl Written {
             let start = HEADER_BYTES + log.bytes.len() as u64;
             // The input selects whether the previous batch was already synced.
             durable = if group[0] & 1 == 1 { start } else { durable };
-            let mut writer = GroupWriter::new(start, durable, log.records.len() as u64);
+            let mut writer = BatchWriter::new(start, durable, log.records.len() as u64);
             log.ends.push((log.bytes.len() + writer.len(), Some(durable)));
             for &byte in &group[1..] {
                 let payload = alloc::vec![byte; usize::from(byte % 40)];
@@ -182,7 +182,7 @@ impl Written {
             log.bytes.extend_from_slice(&writer.finish());
         }
         if log.ends.is_empty() {
-            let mark = GroupWriter::new(HEADER_BYTES, HEADER_BYTES, 0);
+            let mark = BatchWriter::new(HEADER_BYTES, HEADER_BYTES, 0);
             log.ends.push((mark.len(), Some(HEADER_BYTES)));
             log.bytes = mark.finish();
         }
@@ -217,7 +217,7 @@ mod tests {
     use super::TARGETS;
 
     #[test]
-    fn the_corpus_holds() {
+    fn fuzz_corpus_passes_every_target() {
         let corpus = std::path::Path::new(env!("CARGO_MANIFEST_DIR")).join("fuzz/corpus");
         for (name, target) in TARGETS {
             let folder = corpus.join(name);

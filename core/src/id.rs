@@ -257,7 +257,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn a_chunk_uuid_keeps_its_parts(cluster in 0_u64..1 << 58, chunk in 0_u64..1 << 62) {
+        fn chunk_uuid_round_trips_cluster_and_chunk_ids(cluster in 0_u64..1 << 58, chunk in 0_u64..1 << 62) {
             let uuid = ChunkUuid::new(ClusterId(cluster), ChunkId(chunk));
             let read = ChunkUuid::parse(&uuid.to_string()).unwrap();
             prop_assert_eq!(read.parts(), Some((ClusterId(cluster), ChunkId(chunk))));
@@ -266,7 +266,7 @@ mod tests {
         }
 
         #[test]
-        fn only_what_is_printed_is_read(value in proptest::num::u128::ANY, at in 0_usize..36, other in 0_u8..128) {
+        fn chunk_uuid_parser_accepts_only_the_canonical_form(value in proptest::num::u128::ANY, at in 0_usize..36, other in 0_u8..128) {
             let text = ChunkUuid(value).to_string();
             let digits = alloc::format!("{value:032x}");
             let parts = [&digits[..8], &digits[8..12], &digits[12..16], &digits[16..20], &digits[20..]];

@@ -13,12 +13,13 @@ extern crate std;
 pub mod access;
 pub mod chunkserver;
 pub mod client;
-pub mod erasure;
 pub mod codec;
 pub mod config;
 pub mod consensus;
+pub mod coverage;
 pub mod disk;
 pub mod driver;
+pub mod erasure;
 pub mod error;
 #[cfg(any(test, feature = "std"))]
 mod foreign;
@@ -28,7 +29,6 @@ pub mod id;
 pub mod limits;
 pub mod log;
 pub mod machine;
-pub mod coverage;
 pub mod master;
 pub mod masters;
 pub mod message;
@@ -43,3 +43,7 @@ pub mod time;
 pub mod trace;
 pub mod tree;
 pub mod wire;
+
+// The released name.
+#[doc(hidden)]
+pub use erasure as code;

@@ -82,7 +82,7 @@ mod tests {
     }
 
     #[test]
-    fn those_that_a_master_names_go_first_and_seeds_stay() {
+    fn learned_addresses_come_first_and_seeds_are_kept() {
         let mut masters = Masters::new(addresses("a b"));
         assert!(masters.learn(addresses("c b d")));
         assert!(!masters.learn(addresses("c b b d c")) && !masters.learn(Vec::new()));
@@ -100,7 +100,7 @@ mod tests {
     }
 
     #[test]
-    fn nobody_fills_the_memory_with_masters() {
+    fn number_of_learned_addresses_is_bounded() {
         let mut masters = Masters::default();
         assert!(masters.is_empty() && masters.after(&Address::new("a")).is_none());
         masters.learn((0..100).map(|n| Address::new(&alloc::format!("m{n}"))).collect());

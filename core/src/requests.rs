@@ -14,13 +14,13 @@ pub struct Rules<'a> {
     /// no retry is too old.
     pub repeatable: bool,
     /// The callers that may send the request, in a cluster that has principals.
-    pub who: Who,
+    pub caller: AllowedCallers,
     /// Whether the master serves the request before a chunkserver has confirmed that its log is current.
     pub early: Early,
     /// Whether a follower may serve the request.
     pub stale: Stale,
     /// The path or file that the response describes. Any delegation that covers it must be recalled first.
-    pub tells: Tells<'a>,
+    pub tells: Subject<'a>,
     /// The pack that the request names, and thereby renews.
     pub pack: Option<FileId>,
     /// The upload that the request names, and thereby renews.
@@ -31,7 +31,7 @@ pub struct Rules<'a> {
 
 /// The callers that may send a request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Who {
+pub enum AllowedCallers {
     /// Any admitted caller. The catalog checks file permissions.
     All,
     /// Only authenticated principals, even in an insecure cluster, because the effect would outlast enabling
@@ -68,7 +68,7 @@ pub enum Stale {
 
 /// The part of the namespace that a response describes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Tells<'a> {
+pub enum Subject<'a> {
     /// Nothing that a delegation can cover.
     Nothing,
     /// The entry at this path.
@@ -98,10 +98,10 @@ pub enum Source<'a> {
 pub(crate) const READ: Rules<'static> = Rules {
     changes: false,
     repeatable: false,
-    who: Who::All,
+    caller: AllowedCallers::All,
     early: Early::No,
     stale: Stale::No,
-    tells: Tells::Nothing,
+    tells: Subject::Nothing,
     pack: None,
     upload: None,
     source: Source::Nothing,

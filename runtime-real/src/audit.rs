@@ -86,7 +86,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_trail_is_kept_and_bounded() {
+    fn audit_log_counts_dropped_lines_and_rotates() {
         let directory = tempfile::tempdir().unwrap();
         let path = directory.path().join(AUDIT);
         let (lines, written) = sync_channel(WAITING);

@@ -10,27 +10,27 @@ use tokio::sync::{Semaphore, mpsc};
 
 use cairn_node::connection::{self, Broken, Budget};
 use cairn_node::dialer::sink;
-use cairn_node::log_limit::Trouble;
+use cairn_node::log_limit::FailureThrottle;
 use cairn_node::mailbox::Mailbox;
 use cairn_node::outgoing::Inbox as _;
 
-use crate::entrance::{self, Door};
+use crate::entrance::{self, PortAuth};
 
-/// Accepts connections until aborted. At most `most` are served at once; further ones wait.
+/// Accepts connections until aborted. At most `max` are served at once; further ones wait.
 pub(crate) async fn accept(
     listener: TcpListener,
-    door: Option<Door>,
+    door: Option<PortAuth>,
     mailbox: Mailbox<Chunkserver>,
     budget: Budget,
-    most: u32,
+    max: u32,
 ) {
     let mut arrivals = entrance::open(listener, door, "the data plane");
-    let places = Arc::new(Semaphore::new(most.max(1) as usize));
+    let places = Arc::new(Semaphore::new(max.max(1) as usize));
     let mut connections = tokio::task::JoinSet::new();
-    let (crowded, nonsense) = (Trouble::default(), Arc::new(Trouble::default()));
+    let (crowded, nonsense) = (FailureThrottle::default(), Arc::new(FailureThrottle::default()));
     loop {
-        if places.available_permits() == 0 && crowded.is_news() {
-            tracing::warn!("{most} connections are open, the limit set by `connections`; new ones must wait");
+        if places.available_permits() == 0 && crowded.should_log() {
+            tracing::warn!("{max} connections are open, the limit set by `connections`; new ones must wait");
         }
         let Ok(place) = places.clone().acquire_owned().await else { return };
         while connections.try_join_next().is_some() {}
@@ -41,7 +41,7 @@ pub(crate) async fn accept(
             let (stream, mut unknown) = entrant.into_parts();
             // An authenticated peer holds no limiter slot, so it cannot be evicted.
             let lost = unknown.as_ref().map(|place| place.lost.clone()).unwrap_or_default();
-            let budget = if unknown.is_some() { budget.wary() } else { budget };
+            let budget = if unknown.is_some() { budget.for_unauthenticated_peer() } else { budget };
             let (queue, waiting) = mpsc::unbounded_channel();
             let peer = Peer::Conn(mailbox.new_conn(&caller, sink(queue)));
             let (to, sender) = (mailbox.clone(), peer.clone());
@@ -66,7 +66,7 @@ pub(crate) async fn accept(
                     tracing::debug!("{peer} from {from} ended without a TLS shutdown");
                 }
                 // Rate-limit the warning: any peer can send garbage at will.
-                Err(broken) if !speaks.load(Ordering::Relaxed) && !nonsense.is_news() => {
+                Err(broken) if !speaks.load(Ordering::Relaxed) && !nonsense.should_log() => {
                     tracing::debug!("{peer} from {from}: {broken}");
                 }
                 Err(broken) => tracing::warn!("{peer} from {from}: {broken}"),

@@ -11,9 +11,9 @@ use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 
 /// The highest limit to request. Some systems allow a billion, and child processes may iterate over all of
 /// them.
-const MOST: u64 = 1 << 20;
+const MAX_LIMIT: u64 = 1 << 20;
 /// The minimum share. A smaller file cache or connection limit would be useless.
-const LEAST: usize = 8;
+const MIN_SHARE: usize = 8;
 
 static LIMIT: OnceLock<usize> = OnceLock::new();
 /// The numbers of data directories and listening daemons in this process, which split their budget equally.
@@ -46,7 +46,7 @@ impl Share {
 
     /// Returns the current number of descriptors in this share.
     pub(crate) fn size(&self) -> usize {
-        (limit() / self.part / self.of.load(Ordering::Relaxed).max(1)).max(LEAST)
+        (limit() / self.part / self.of.load(Ordering::Relaxed).max(1)).max(MIN_SHARE)
     }
 }
 
@@ -60,16 +60,16 @@ impl Drop for Share {
 pub(crate) fn limit() -> usize {
     *LIMIT.get_or_init(|| {
         let now = getrlimit(Resource::Nofile);
-        let most = now.maximum.unwrap_or(MOST).min(MOST);
-        let current = now.current.unwrap_or(MOST);
-        if current < most {
-            let wanted = Rlimit { current: Some(most), maximum: now.maximum };
+        let max = now.maximum.unwrap_or(MAX_LIMIT).min(MAX_LIMIT);
+        let current = now.current.unwrap_or(MAX_LIMIT);
+        if current < max {
+            let wanted = Rlimit { current: Some(max), maximum: now.maximum };
             if let Err(error) = setrlimit(Resource::Nofile, wanted) {
                 tracing::warn!("cannot raise the limit of {current} open files: {error}");
                 return current as usize;
             }
         }
-        current.max(most) as usize
+        current.max(max) as usize
     })
 }
 
@@ -78,13 +78,13 @@ mod tests {
     use super::*;
 
     #[test]
-    fn whoever_comes_later_takes_from_the_others() {
+    fn new_share_reduces_existing_shares_until_dropped() {
         static USERS: AtomicUsize = AtomicUsize::new(0);
         let first = Share::new(&USERS, 4);
         let alone = first.size();
-        assert_eq!(alone, (limit() / 4).max(LEAST));
+        assert_eq!(alone, (limit() / 4).max(MIN_SHARE));
         let second = Share::new(&USERS, 4);
-        assert_eq!((first.size(), second.size()), ((alone / 2).max(LEAST), (alone / 2).max(LEAST)));
+        assert_eq!((first.size(), second.size()), ((alone / 2).max(MIN_SHARE), (alone / 2).max(MIN_SHARE)));
         drop(second);
         assert_eq!(first.size(), alone);
     }

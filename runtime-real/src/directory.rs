@@ -58,7 +58,7 @@ impl Kind {
 
 /// Rejects a directory of the other kind of daemon, or one that contains unrelated files.
 fn check_kind(path: &Path, kind: Kind) -> Result<(), String> {
-    let mut stranger = None;
+    let mut foreign_entry = None;
     for entry in std::fs::read_dir(path).map_err(|error| format!("can't be listed ({error})"))? {
         let name = entry.map_err(|error| format!("can't be listed ({error})"))?.file_name();
         let name = name.to_string_lossy();
@@ -69,10 +69,10 @@ fn check_kind(path: &Path, kind: Kind) -> Result<(), String> {
             return Err(format!("is {}; give {} a directory of its own", other.name(), kind.owner()));
         }
         if !kind.may_precede(&name) {
-            stranger = Some(name.into_owned());
+            foreign_entry = Some(name.into_owned());
         }
     }
-    match stranger {
+    match foreign_entry {
         Some(name) => Err(format!("contains {name:?}, which is not Cairn's; use an empty directory")),
         None => Ok(()),
     }
@@ -216,7 +216,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_directory_has_one_user() {
+    fn locked_directory_cannot_be_locked_again() {
         let directory = tempfile::tempdir().unwrap();
         let held = lock(directory.path(), Kind::Volume).unwrap();
         let second = lock(directory.path(), Kind::Volume).unwrap_err().to_string();
@@ -226,7 +226,7 @@ mod tests {
     }
 
     #[test]
-    fn a_directory_that_was_replaced_is_told_from_the_one_that_was_locked() {
+    fn replaced_directory_is_detected() {
         let home = tempfile::tempdir().unwrap();
         let (path, away) = (home.path().join("volume"), home.path().join("away"));
         std::fs::create_dir(&path).unwrap();
@@ -244,7 +244,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_not_there_or_no_directory_is_named() {
+    fn missing_path_and_non_directory_are_reported() {
         let directory = tempfile::tempdir().unwrap();
         let missing = lock(&directory.path().join("gone"), Kind::Volume).unwrap_err().to_string();
         assert!(missing.contains("gone") && missing.contains("mount the disk"), "{missing}");
@@ -254,7 +254,7 @@ mod tests {
     }
 
     #[test]
-    fn memory_is_told_from_disks() {
+    fn tmpfs_is_detected_as_ram() {
         let shared = Path::new("/dev/shm");
         if let Ok(mounts) = std::fs::read_to_string("/proc/self/mounts")
             && mounts.lines().any(|line| line.split(' ').take(3).skip(1).eq(["/dev/shm", "tmpfs"]))

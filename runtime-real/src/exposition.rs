@@ -67,12 +67,12 @@ fn own(ready: bool) -> Vec<Metric> {
         value.map(|value| Metric { name, help, value: value as f64, label: None, kind: MetricKind::Gauge })
     };
     let descriptors = std::fs::read_dir("/proc/self/fd").ok().map(|open| open.count() as u64);
-    let most = rustix::process::getrlimit(rustix::process::Resource::Nofile).current;
+    let max = rustix::process::getrlimit(rustix::process::Resource::Nofile).current;
     [
         gauge("cairn_ready", "1 if the daemon is serving requests, otherwise 0.", Some(u64::from(ready))),
         gauge("process_resident_memory_bytes", "Resident memory size in bytes.", resident_bytes()),
         gauge("process_open_fds", "Number of open file descriptors.", descriptors),
-        gauge("process_max_fds", "Maximum number of open file descriptors.", most),
+        gauge("process_max_fds", "Maximum number of open file descriptors.", max),
     ]
     .into_iter()
     .flatten()
@@ -167,7 +167,7 @@ mod tests {
     }
 
     #[test]
-    fn the_output_is_prometheus_text_under_old_and_right_names() {
+    fn output_is_valid_prometheus_text_with_old_and_conventional_names() {
         let odd = "a \"b\" \\ c\nd}";
         let text = render(
             &vec![

@@ -5,9 +5,9 @@
 
 mod peer_messages;
 mod registrar;
-mod unauthenticated;
 #[cfg(test)]
 mod tests;
+mod unauthenticated;
 
 use std::convert::Infallible;
 use std::io;
@@ -25,7 +25,7 @@ use cairn_core::wire::proto;
 use cairn_node::codec::Encoded;
 use cairn_node::mailbox::{Caller, Sink};
 use cairn_node::outgoing::{DEADLINE, Inbox, KEEPALIVE, SESSION_PATH};
-use cairn_node::raft_stream::LETTERS_PATH;
+use cairn_node::raft_stream::PEER_MESSAGES_PATH;
 use prost::Message as _;
 use tokio::net::TcpListener;
 use tokio::sync::{Semaphore, mpsc, oneshot, watch};
@@ -43,7 +43,7 @@ use tonic_health::ServingStatus;
 use tonic_health::server::HealthReporter;
 
 pub(crate) use self::registrar::Registrar;
-use crate::entrance::{self, Door, Entrant};
+use crate::entrance::{self, Admitted, PortAuth};
 
 /// The maximum size of a client request in bytes. It is far below the limit for replies and reports, because
 /// decoding multiplies the memory used.
@@ -66,7 +66,7 @@ const GROUP: &str = "cairn.v1.MasterGroup";
 pub(crate) struct Port {
     pub(crate) listener: TcpListener,
     /// Set if the cluster has a certificate authority.
-    pub(crate) door: Option<Door>,
+    pub(crate) door: Option<PortAuth>,
     /// Issues certificates to joining principals.
     pub(crate) registrar: Option<Registrar>,
 }
@@ -90,7 +90,7 @@ pub(crate) async fn serve(
     let mut arrivals = entrance::open(listener, door, "gRPC");
     let (health, health_service) = tonic_health::server::health_reporter();
     let serves = *ready.borrow();
-    tell_health(&health, serves).await;
+    set_health(&health, serves).await;
     // Dropping this future drops the set, which aborts the task.
     let mut report = JoinSet::new();
     report.spawn(report_health(health, ready));
@@ -100,11 +100,15 @@ pub(crate) async fn serve(
             .register_encoded_file_descriptor_set(tonic_health::pb::FILE_DESCRIPTOR_SET)
     };
     let calls = Calls { registrar, ..Calls::new(inbox) };
-    let for_strangers =
-        Services { calls: calls.for_strangers(), stop: stop.clone(), most: unauthenticated::REQUEST_BYTES };
-    let for_strangers = for_strangers.add_to(Routes::new(health_service.clone()), &SERVICES);
-    let strangers = unauthenticated::serve(entrants(&mut arrivals.strangers), for_strangers, stop.clone());
-    let services = Services { calls, stop: stop.clone(), most: MAX_CONTROL_BYTES };
+    let for_unauthenticated = Services {
+        calls: calls.for_unauthenticated(),
+        stop: stop.clone(),
+        max: unauthenticated::REQUEST_BYTES,
+    };
+    let for_unauthenticated = for_unauthenticated.add_to(Routes::new(health_service.clone()), &SERVICES);
+    let strangers =
+        unauthenticated::serve(entrants(&mut arrivals.strangers), for_unauthenticated, stop.clone());
+    let services = Services { calls, stop: stop.clone(), max: MAX_CONTROL_BYTES };
     let routes = services.add_to(Routes::default().into_axum_router().merge(pages).into(), &SERVICES);
     let served = Server::builder()
         .max_concurrent_streams(MAX_CALLS_PER_CONNECTION)
@@ -120,16 +124,16 @@ pub(crate) async fn serve(
 }
 
 /// Adapts the queue of admitted connections for tonic.
-fn entrants(arrivals: &mut mpsc::Receiver<Entrant>) -> impl Stream<Item = io::Result<Entrant>> {
+fn entrants(arrivals: &mut mpsc::Receiver<Admitted>) -> impl Stream<Item = io::Result<Admitted>> {
     let arrivals = std::mem::replace(arrivals, mpsc::channel(1).1);
-    ReceiverStream::new(arrivals).map(|entrant| Ok(entrant.seated()))
+    ReceiverStream::new(arrivals).map(|entrant| Ok(entrant.into_served()))
 }
 
 /// Keeps the health service in step with `ready`.
 async fn report_health(health: HealthReporter, mut ready: watch::Receiver<bool>) {
     loop {
         let serves = *ready.borrow_and_update();
-        tell_health(&health, serves).await;
+        set_health(&health, serves).await;
         if ready.changed().await.is_err() {
             return;
         }
@@ -137,7 +141,7 @@ async fn report_health(health: HealthReporter, mut ready: watch::Receiver<bool>)
 }
 
 /// Sets the health of each service, and under the empty name that of the server as a whole.
-async fn tell_health(health: &HealthReporter, serves: bool) {
+async fn set_health(health: &HealthReporter, serves: bool) {
     let status = if serves { ServingStatus::Serving } else { ServingStatus::NotServing };
     for name in SERVICES.into_iter().chain([""]) {
         health.set_service_status(name, status).await;
@@ -165,7 +169,7 @@ struct Services {
     calls: Calls,
     stop: CancellationToken,
     /// The maximum size of a message from a chunkserver or another master.
-    most: usize,
+    max: usize,
 }
 
 impl Services {
@@ -189,14 +193,16 @@ impl Service<axum::extract::Request> for Services {
 
     fn call(&mut self, request: axum::extract::Request) -> Self::Future {
         let (services, request) = (self.clone(), request.map(Body::new));
-        let grpc = |most| Grpc::new(Encoded).apply_max_message_size_config(Some(most), None);
-        let (mut short, mut long) = (grpc(self.calls.most), grpc(self.most));
+        let grpc = |max| Grpc::new(Encoded).apply_max_message_size_config(Some(max), None);
+        let (mut short, mut long) = (grpc(self.calls.max), grpc(self.max));
         match (Format::at(request.uri().path()), request.uri().path()) {
             (Some(format), _) => {
                 Box::pin(async move { Ok(short.unary(Unary(services.calls, format), request).await) })
             }
             (_, SESSION_PATH) => Box::pin(async move { Ok(long.streaming(services, request).await) }),
-            (_, LETTERS_PATH) => Box::pin(async move { Ok(long.client_streaming(services, request).await) }),
+            (_, PEER_MESSAGES_PATH) => {
+                Box::pin(async move { Ok(long.client_streaming(services, request).await) })
+            }
             _ => Box::pin(std::future::ready(Ok(Status::unimplemented("unknown gRPC method").into_http()))),
         }
     }
@@ -209,7 +215,7 @@ pub(crate) struct Calls {
     free: Arc<Semaphore>,
     registrar: Option<Registrar>,
     /// The maximum size of a request.
-    most: usize,
+    max: usize,
     /// The delay before each call is handled.
     pause: Duration,
 }
@@ -220,15 +226,15 @@ impl Calls {
             inbox,
             free: Arc::new(Semaphore::new(MAX_CALLS)),
             registrar: None,
-            most: MAX_REQUEST_BYTES,
+            max: MAX_REQUEST_BYTES,
             pause: Duration::ZERO,
         }
     }
 
     /// Returns a copy with the tighter limits for unauthenticated peers of a secure cluster.
-    fn for_strangers(&self) -> Calls {
+    fn for_unauthenticated(&self) -> Calls {
         let free = Arc::new(Semaphore::new(unauthenticated::CALLS));
-        Calls { free, most: unauthenticated::REQUEST_BYTES, pause: unauthenticated::PAUSE, ..self.clone() }
+        Calls { free, max: unauthenticated::REQUEST_BYTES, pause: unauthenticated::PAUSE, ..self.clone() }
     }
 
     /// Handles a call, and adds the certificate to the reply if it is a join request.

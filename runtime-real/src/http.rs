@@ -23,11 +23,11 @@ use crate::exposition;
 use crate::status::{self, Observer};
 
 /// A state machine that does not respond within this time is reported as unhealthy.
-const PATIENCE: Duration = Duration::from_secs(2);
+const HEALTH_TIMEOUT: Duration = Duration::from_secs(2);
 /// The timeout for receiving a request. It also closes idle connections; clients reconnect.
-const REQUEST_WITHIN: Duration = Duration::from_secs(10);
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
 /// The maximum number of concurrent connections. Further ones wait to be accepted, for no longer than
-/// [`REQUEST_WITHIN`].
+/// [`REQUEST_TIMEOUT`].
 const CONNECTIONS: usize = 256;
 /// The master's metric that shows that there is no space for its log.
 const LOG_FULL: &str = "cairn_master_log_full";
@@ -50,7 +50,7 @@ pub(crate) async fn serve(listener: TcpListener, hosted: Arc<dyn Hosted>, observ
         None => routes.fallback(|asked| elsewhere(asked, "there are /health and /metrics\n")),
     };
     let mut server = Builder::new(TokioExecutor::new());
-    server.http1().timer(TokioTimer::new()).header_read_timeout(REQUEST_WITHIN);
+    server.http1().timer(TokioTimer::new()).header_read_timeout(REQUEST_TIMEOUT);
     let (old, new) = (server.clone().http1_only(), server.http2_only());
     let places = Arc::new(Semaphore::new(CONNECTIONS));
     let acceptor = Acceptor::new(listener, "the port of /health and /metrics");
@@ -62,11 +62,11 @@ pub(crate) async fn serve(listener: TcpListener, hosted: Arc<dyn Hosted>, observ
         connections.spawn(async move {
             let _place = place;
             let mut begins = [0; HTTP2.len()];
-            let Ok(Ok(_)) = timeout(REQUEST_WITHIN, stream.peek(&mut begins)).await else { return };
+            let Ok(Ok(_)) = timeout(REQUEST_TIMEOUT, stream.peek(&mut begins)).await else { return };
             let stream = TokioIo::new(stream);
             let ended = if begins == *HTTP2 {
                 // Probably a gRPC client with the wrong port. Respond, so that it gets a clear error.
-                timeout(REQUEST_WITHIN, new.serve_connection(stream, routes)).await.unwrap_or(Ok(()))
+                timeout(REQUEST_TIMEOUT, new.serve_connection(stream, routes)).await.unwrap_or(Ok(()))
             } else {
                 old.serve_connection(stream, routes).await
             };
@@ -85,7 +85,7 @@ async fn elsewhere(asked: HeaderMap, there: &'static str) -> (StatusCode, &'stat
 }
 
 async fn ask(hosted: &Arc<dyn Hosted>) -> Result<Health, String> {
-    match timeout(PATIENCE, hosted.health()).await {
+    match timeout(HEALTH_TIMEOUT, hosted.health()).await {
         Ok(Some(health)) => Ok(health),
         Ok(None) => Err("stopped".into()),
         Err(_) => Err("the state machine does not respond".into()),
@@ -163,7 +163,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn odd_requests_have_plain_answers() {
+    async fn unusual_requests_get_the_expected_status() {
         for (request, status, body) in [
             ("GET /health", "200", "ok\n"),
             ("GET /health/", "200", "ok\n"),
@@ -181,7 +181,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_master_whose_log_is_full_is_not_well() {
+    async fn health_check_fails_if_the_log_is_full() {
         for (full, status, says) in [(0, "200", "ok\n"), (1, "503", "free some on its disk\n")] {
             let mut figures = Metrics::new();
             put(&mut figures, MetricKind::Gauge, LOG_FULL, "", full);
@@ -192,7 +192,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_master_has_a_page_that_runs_nothing_but_itself() {
+    async fn status_page_is_served_with_a_strict_content_security_policy() {
         for (request, status, headers, body) in [
             (
                 "GET /",
@@ -215,7 +215,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_grpc_client_is_told_that_it_is_no_grpc() {
+    async fn grpc_client_on_the_http_port_gets_a_clear_error() {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let address = format!("http://{}", listener.local_addr().unwrap());
         let server = tokio::spawn(serve(listener, Arc::new(Ready(Vec::new())), None));
@@ -228,7 +228,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn half_a_request_does_not_hold_a_connection_for_ever() {
+    async fn incomplete_request_times_out() {
         let said = answer_of(Ready(Vec::new()), "GET /health HTTP/1.1\r\nHo", None).await;
         assert!(said.is_empty() || said.starts_with("HTTP/1.1 408"), "{said}");
     }

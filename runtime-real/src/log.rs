@@ -51,7 +51,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_is_no_filter_is_refused() {
+    fn invalid_log_filter_is_rejected() {
         for filter in ["info", "warn,runtime_real=debug", "", "off"] {
             assert!(parse("log_filter", filter).is_ok(), "{filter}");
         }

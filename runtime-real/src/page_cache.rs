@@ -121,13 +121,13 @@ impl PageCache {
 
     /// Keeps the marker files open until `machine` has ended. After a clean shutdown, sets `is_writing` and
     /// flushes the page cache to disk.
-    pub(crate) async fn kept_for(
+    pub(crate) async fn hold_until(
         self,
         machine: impl Future<Output = End>,
         is_writing: Arc<AtomicBool>,
     ) -> End {
         let end = machine.await;
-        if matches!(end, End::Halted { failed: false, .. }) && syncs_tell_of_failures() {
+        if matches!(end, End::Halted { failed: false, .. }) && syncfs_reports_errors() {
             is_writing.store(true, Ordering::Relaxed);
             let (told, mut hears) = tokio::sync::mpsc::channel(self.marked.len().max(1));
             for (place, file) in self.marked {
@@ -166,7 +166,7 @@ fn write_all(place: BorrowedFd<'_>, file: &File) -> io::Result<()> {
 }
 
 /// Whether `syncfs` reports writeback errors, which it does since Linux 5.8.
-fn syncs_tell_of_failures() -> bool {
+fn syncfs_reports_errors() -> bool {
     let system = rustix::system::uname();
     let release = system.release().to_string_lossy();
     let mut numbers =
@@ -324,7 +324,7 @@ mod tests {
     }
 
     #[test]
-    fn a_restart_keeps_the_identity_and_a_loss_ends_it() {
+    fn cache_id_survives_a_restart_but_not_a_remount() {
         let (a, b) = (volume(true), volume(false));
         let first = boot(&[&a, &b]);
         std::fs::write(b.path().join(IDENTITY), "").unwrap();
@@ -345,14 +345,14 @@ mod tests {
     }
 
     #[test]
-    fn an_orderly_end_leaves_nothing_in_the_page_cache() {
+    fn cache_id_survives_one_remount_after_a_clean_shutdown() {
         let (a, b) = (volume(true), volume(true));
         let journal =
             |volume: &tempfile::TempDir, number: u8| volume.path().join(format!("{JOURNAL}{number}"));
         let end = |cache: PageCache| {
             let machine = async { End::Halted { reason: String::new(), failed: false } };
             let runtime = tokio::runtime::Builder::new_current_thread().build().unwrap();
-            runtime.block_on(cache.kept_for(machine, Arc::default()));
+            runtime.block_on(cache.hold_until(machine, Arc::default()));
         };
         let open = || {
             let open = [&a, &b].map(|volume| File::open(volume.path()).unwrap());
@@ -379,7 +379,7 @@ mod tests {
     }
 
     #[test]
-    fn a_volume_of_an_earlier_release_goes_on_until_it_is_mounted_again() {
+    fn unmarked_volume_uses_the_kernel_boot_id_until_remounted() {
         let volume = volume(true);
         let kernel = BootId(kernel_boot().expect("Linux has a boot id"));
         assert_eq!(boot(&[&volume]), kernel);
@@ -390,7 +390,7 @@ mod tests {
     }
 
     #[test]
-    fn a_mark_that_was_copied_proves_nothing() {
+    fn copied_or_duplicate_marker_gives_a_new_cache_id() {
         let (old, new) = (volume(true), volume(true));
         let first = boot(&[&old]);
         let mark = mark_of(old.path());

@@ -13,7 +13,7 @@ use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::time::timeout;
 
-const PATIENCE: Duration = Duration::from_secs(30);
+const TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Returns the CPU time of this process. `stat` is `/proc/self/stat`, opened before the descriptors ran out.
 fn worked(stat: &File) -> Duration {
@@ -28,7 +28,7 @@ fn worked(stat: &File) -> Duration {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn who_waits_for_a_descriptor_is_served_when_there_is_one() {
+async fn pending_connections_are_served_once_descriptors_are_available() {
     let home = tempfile::tempdir().unwrap();
     let [master, chunkserver] = rig::start_pair(rig::master_options(home.path())).await;
     assert!(master.ready().await && chunkserver.ready().await);
@@ -52,7 +52,7 @@ async fn who_waits_for_a_descriptor_is_served_when_there_is_one() {
     setrlimit(Resource::Nofile, Rlimit { current: Some(16), ..limit }).unwrap();
     let mut waiting = Vec::new();
     for (socket, port) in sockets.into_iter().zip(ports) {
-        waiting.push(timeout(PATIENCE, socket.connect(port)).await.unwrap().unwrap());
+        waiting.push(timeout(TIMEOUT, socket.connect(port)).await.unwrap().unwrap());
     }
     for stream in &mut waiting[..2] {
         stream.write_all(b"GET /health HTTP/1.1\r\nHost: x\r\nConnection: close\r\n\r\n").await.unwrap();
@@ -70,13 +70,13 @@ async fn who_waits_for_a_descriptor_is_served_when_there_is_one() {
     setrlimit(Resource::Nofile, limit).unwrap();
     for stream in &mut waiting[..2] {
         let mut said = String::new();
-        timeout(PATIENCE, stream.read_to_string(&mut said)).await.expect("the request is served").unwrap();
+        timeout(TIMEOUT, stream.read_to_string(&mut said)).await.expect("the request is served").unwrap();
         assert!(said.ends_with("ok\n"), "{said}");
     }
     for port in &ports[..2] {
         assert!(rig::fetch(*port, "/health").await.ends_with("ok\n"));
     }
     let cluster = Cluster::connect([master.address().to_string()]);
-    timeout(PATIENCE, cluster.mkdir("/b", false, 0o755)).await.expect("gRPC is served").unwrap();
+    timeout(TIMEOUT, cluster.mkdir("/b", false, 0o755)).await.expect("gRPC is served").unwrap();
     assert!(chunkserver.shutdown().await && master.shutdown().await);
 }

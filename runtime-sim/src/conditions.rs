@@ -35,7 +35,7 @@ fn process(node: &Node) -> Option<String> {
     match &node.state {
         NodeState::Up => None,
         NodeState::Paused => Some("paused".into()),
-        NodeState::Down if node.dark => Some("without power".into()),
+        NodeState::Down if node.is_powered_off => Some("without power".into()),
         NodeState::Down => Some("down".into()),
         NodeState::Halted { reason, failed: true } => Some(format!("failed: {reason}")),
         NodeState::Halted { reason, failed: false } => Some(format!("ended: {reason}")),

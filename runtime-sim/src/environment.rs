@@ -13,7 +13,7 @@ use cairn_core::time::Time;
 
 use crate::conditions::conditions;
 use crate::event::Event;
-use crate::node::{Item, Node, NodeIx, UnderWay, fill};
+use crate::node::{InFlightOp, Item, Node, NodeIx, fill};
 use crate::record::What;
 use crate::shared_machine::SharedMachine;
 use crate::trace::{self, Origin};
@@ -135,8 +135,8 @@ where
         let mut guard = self.world.lock();
         let state = &mut *guard;
         state.inputs += 1;
-        if let Some(text) = state.outgrows() {
-            state.outgrown = true;
+        if let Some(text) = state.exceeded_limit() {
+            state.limit_exceeded = true;
             drop(guard);
             panic!("{text}");
         }
@@ -231,7 +231,7 @@ impl State {
                 let begun = self.trace.recorder.as_mut().map(|recorder| {
                     recorder.effect(now, ix, What::DiskBegun { op, request: Box::new(request.clone()) })
                 });
-                node.under_way.insert(number, UnderWay { op, mark: disk.mark(), request, begun });
+                node.in_flight.insert(number, InFlightOp { op, mark: disk.mark(), request, begun });
                 self.events.at(now + wait, Event::Disk { node: ix, life: node.life, op: number });
             }
             Effect::Reply { call, response } => {

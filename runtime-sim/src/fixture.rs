@@ -27,12 +27,12 @@ impl Awake {
 }
 
 /// A waker that sets the flag before it wakes its task.
-struct Caller {
+struct FlagWaker {
     awake: Awake,
     task: Waker,
 }
 
-impl Wake for Caller {
+impl Wake for FlagWaker {
     fn wake(self: Arc<Self>) {
         self.wake_by_ref();
     }
@@ -44,18 +44,18 @@ impl Wake for Caller {
 }
 
 /// Sets the flag when dropped.
-struct Parting(Awake);
+struct SetOnDrop(Awake);
 
-impl Drop for Parting {
+impl Drop for SetOnDrop {
     fn drop(&mut self) {
         self.0.note();
     }
 }
 
 /// Runs a test task so that every poll, wake-up and abort sets the flag.
-pub(crate) async fn noticed<F: Future>(awake: Awake, story: F) -> F::Output {
-    let _parting = Parting(awake.clone());
-    let mut story = pin!(story);
+pub(crate) async fn tracked<F: Future>(awake: Awake, fixture: F) -> F::Output {
+    let _parting = SetOnDrop(awake.clone());
+    let mut fixture = pin!(fixture);
     let mut known: Option<(Waker, Waker)> = None;
     std::future::poll_fn(|context| {
         awake.note();
@@ -63,11 +63,11 @@ pub(crate) async fn noticed<F: Future>(awake: Awake, story: F) -> F::Output {
         let (_, waker) = match &mut known {
             Some(known) if known.0.will_wake(task) => known,
             known => {
-                let caller = Caller { awake: awake.clone(), task: task.clone() };
+                let caller = FlagWaker { awake: awake.clone(), task: task.clone() };
                 known.insert((task.clone(), Waker::from(Arc::new(caller))))
             }
         };
-        story.as_mut().poll(&mut Context::from_waker(waker))
+        fixture.as_mut().poll(&mut Context::from_waker(waker))
     })
     .await
 }

@@ -44,12 +44,12 @@ use cairn_core::message::{FromServer, Message};
 use cairn_core::rng::Rng;
 use cairn_core::time::{Span, Time};
 
-use self::hostile::Said;
+use self::hostile::Transmissions;
 use crate::event::{Event, LinkId};
 use crate::node::{Item, NodeIx};
 use crate::options::Link;
 use crate::parcel::{Parcel, master_request};
-use crate::record::{HappeningId, What};
+use crate::record::{TraceEventId, What};
 use crate::world::State;
 
 /// Delay before the first retransmission of a lost packet.
@@ -77,7 +77,7 @@ pub(crate) struct Connection {
     address: Address,
     unary: Option<RequestId>,
     /// In-flight messages by sending end, each with its send event if events are recorded.
-    under_way: [VecDeque<(Parcel, Option<HappeningId>)>; 2],
+    in_flight: [VecDeque<(Parcel, Option<TraceEventId>)>; 2],
     /// The number of arrivals that a partition or a stall held back, by sending end.
     owed: [u32; 2],
     /// Whether delivery is stalled, by sending end.
@@ -101,7 +101,7 @@ impl Connection {
             ends,
             address,
             unary,
-            under_way: Default::default(),
+            in_flight: Default::default(),
             owed: [0; 2],
             stalled: [false; 2],
             orphaned: None,
@@ -122,7 +122,7 @@ pub(crate) struct Network {
     pub(crate) links: BTreeMap<(NodeIx, NodeIx), Link>,
     pub(crate) cut: BTreeSet<(NodeIx, NodeIx)>,
     pub(crate) corrupt_next: BTreeSet<(NodeIx, NodeIx)>,
-    heard: hostile::Heard,
+    heard: hostile::ReplayLog,
     stolen: intruder::Stolen,
     rng: Rng,
 }
@@ -136,7 +136,7 @@ impl Network {
             links: BTreeMap::new(),
             cut: BTreeSet::new(),
             corrupt_next: BTreeSet::new(),
-            heard: hostile::Heard::default(),
+            heard: hostile::ReplayLog::default(),
             stolen: intruder::Stolen::default(),
             rng: Rng::stream(seed, "network"),
         }
@@ -201,16 +201,16 @@ impl State {
                 if let Some(to) = to.filter(|_| self.options.members.is_some()) {
                     self.network.stolen.note(to, message);
                 }
-                let said = self.overhear(link, message, &parcel);
+                let said = self.record_for_replay(link, message, &parcel);
                 let sent = self.record_send(now, from, to, message);
                 match said {
-                    Said::Once => self.push(now, link, 0, from, parcel, sent),
-                    Said::Twice => {
+                    Transmissions::Once => self.push(now, link, 0, from, parcel, sent),
+                    Transmissions::Twice => {
                         self.faults.repeats += 1;
                         self.push(now, link, 0, from, parcel.clone(), sent);
                         self.push(now, link, 0, from, parcel, sent);
                     }
-                    Said::Never => self.faults.omissions += 1,
+                    Transmissions::Never => self.faults.omissions += 1,
                 }
             }
         }
@@ -222,7 +222,7 @@ impl State {
         from: NodeIx,
         to: Option<NodeIx>,
         message: &Message,
-    ) -> Option<HappeningId> {
+    ) -> Option<TraceEventId> {
         let recorder = self.trace.recorder.as_mut()?;
         Some(recorder.effect(now, from, What::Sent { to, message: Box::new(message.clone()) }))
     }
@@ -260,7 +260,7 @@ impl State {
         end: u8,
         sender: NodeIx,
         mut parcel: Parcel,
-        sent: Option<HappeningId>,
+        sent: Option<TraceEventId>,
     ) {
         let e = usize::from(end);
         let Some(connection) = self.network.connections.get(&link) else { return };
@@ -283,7 +283,7 @@ impl State {
         let connection = self.network.connections.get_mut(&link).expect("the connection exists");
         let at = arrival.max(connection.last_arrival[e]);
         connection.last_arrival[e] = at;
-        connection.under_way[e].push_back((parcel, sent));
+        connection.in_flight[e].push_back((parcel, sent));
         self.events.at(at, Event::Arrive { link, from: end });
     }
 
@@ -292,8 +292,8 @@ impl State {
         let Some(connection) = self.network.connections.get(&link).filter(|c| !c.broken) else { return };
         let (from, to) = (connection.ends[0].node, connection.ends[1].node);
         let target = &self.nodes[usize::from(to)];
-        let (runs, dark, life) = (target.runs(), target.dark, target.life);
-        if dark || self.network.is_cut(from, to) || self.network.is_cut(to, from) {
+        let (runs, is_powered_off, life) = (target.runs(), target.is_powered_off, target.life);
+        if is_powered_off || self.network.is_cut(from, to) || self.network.is_cut(to, from) {
             let wait = self.network.between_ms(CONNECT_TIMEOUT_MS);
             self.break_link(now, link, [Some(wait), None]);
         } else if runs {
@@ -334,7 +334,7 @@ impl State {
     /// Delivers the oldest in-flight message from end `e` to the other end's state machine.
     fn hand_over(&mut self, now: Time, link: LinkId, e: usize) {
         let Some(connection) = self.network.connections.get_mut(&link) else { return };
-        let Some((parcel, sent)) = connection.under_way[e].pop_front() else { return };
+        let Some((parcel, sent)) = connection.in_flight[e].pop_front() else { return };
         let (source, target) = (connection.ends[e], connection.ends[1 - e]);
         if target.done {
             self.faults.dropped_messages += 1;
@@ -421,8 +421,8 @@ impl State {
         }
         connection.broken = true;
         self.faults.dropped_messages +=
-            connection.under_way.iter().map(|queue| queue.len() as u64).sum::<u64>();
-        connection.under_way.iter_mut().for_each(VecDeque::clear);
+            connection.in_flight.iter().map(|queue| queue.len() as u64).sum::<u64>();
+        connection.in_flight.iter_mut().for_each(VecDeque::clear);
         for (end, wait) in waits.into_iter().enumerate() {
             match wait {
                 Some(wait) if !connection.ends[end].done => {

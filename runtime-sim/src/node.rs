@@ -18,7 +18,7 @@ use cairn_core::time::{Span, Time, UnixMs, WallClock};
 use crate::clock::Clock;
 use crate::disk::Volume;
 use crate::event::LinkId;
-use crate::record::HappeningId;
+use crate::record::TraceEventId;
 use crate::world::{World, volume_of};
 
 /// The wall clock at the start of every run.
@@ -47,7 +47,7 @@ pub enum NodeState {
 
 /// The startup parameters of a new process.
 #[derive(Clone, Debug)]
-pub struct Birth {
+pub struct ProcessParams {
     /// Seeds all randomness in the state machine. It differs for each process.
     pub seed: u64,
     pub boot: BootId,
@@ -66,7 +66,7 @@ pub struct Birth {
     pub rack: Option<String>,
 }
 
-impl Birth {
+impl ProcessParams {
     /// Returns the setup of a chunkserver with these parameters.
     pub fn chunkserver(
         &self,
@@ -100,7 +100,7 @@ pub(crate) enum Item {
         sender: NodeIx,
         message: Message,
         /// The send event, if events are recorded.
-        sent: Option<HappeningId>,
+        sent: Option<TraceEventId>,
     },
     /// Precedes the first message of an authenticated connection.
     Proven {
@@ -112,7 +112,7 @@ pub(crate) enum Item {
         op: OpId,
         result: DiskResult,
         /// The operation's start event, if events are recorded.
-        begun: Option<HappeningId>,
+        begun: Option<TraceEventId>,
     },
     /// The connection is forgotten once the state machine has dequeued this.
     Lost {
@@ -150,13 +150,13 @@ pub(crate) fn fill(slot: &Mutex<Slot>, value: Option<Box<dyn Any + Send>>) {
 
 /// A disk operation in flight.
 #[derive(Debug)]
-pub(crate) struct UnderWay {
+pub(crate) struct InFlightOp {
     pub(crate) op: OpId,
     pub(crate) request: DiskRequest,
     /// For syncs: the volume's completion count when it was issued.
     pub(crate) mark: u64,
     /// The operation's start event, if events are recorded.
-    pub(crate) begun: Option<HappeningId>,
+    pub(crate) begun: Option<TraceEventId>,
 }
 
 /// The future of a process. The pump polls it when it has work; it uses no waker.
@@ -164,11 +164,11 @@ pub(crate) type Running = Pin<Box<dyn Future<Output = ()> + Send>>;
 
 /// Creates a node's process and its state machine.
 pub(crate) type Spawn =
-    Box<dyn FnMut(&World, NodeIx, u64, &Birth) -> (Arc<dyn Any + Send + Sync>, Running) + Send>;
+    Box<dyn FnMut(&World, NodeIx, u64, &ProcessParams) -> (Arc<dyn Any + Send + Sync>, Running) + Send>;
 
 /// A crash point: the node dies after `left` more disk operations.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Doom {
+pub(crate) struct CrashPoint {
     pub(crate) left: u64,
     /// Count only operations that create a name.
     pub(crate) naming: bool,
@@ -180,7 +180,7 @@ pub(crate) struct Node {
     pub(crate) name: Arc<str>,
     pub(crate) state: NodeState,
     /// The power is off, so not even the kernel responds.
-    pub(crate) dark: bool,
+    pub(crate) is_powered_off: bool,
     /// The incarnation number of the process. Events for earlier incarnations are dropped.
     pub(crate) life: u64,
     pub(crate) boot: BootId,
@@ -191,9 +191,9 @@ pub(crate) struct Node {
     pub(crate) is_ready: bool,
     /// Whether the next process starts with `--accept-backup`.
     pub(crate) accepts_backup: bool,
-    /// See [`Birth::rack`].
+    /// See [`ProcessParams::rack`].
     pub(crate) rack: Option<String>,
-    /// See [`Birth::joins`].
+    /// See [`ProcessParams::joins`].
     pub(crate) joins: bool,
     /// The last requested wake-up, by the node's clock and in true time.
     pub(crate) wake: Option<(Option<Time>, Option<Time>)>,
@@ -201,7 +201,7 @@ pub(crate) struct Node {
     pub(crate) armed: u64,
     pub(crate) armed_at: Option<u64>,
     pub(crate) volumes: Vec<Volume>,
-    pub(crate) under_way: BTreeMap<u64, UnderWay>,
+    pub(crate) in_flight: BTreeMap<u64, InFlightOp>,
     pub(crate) next_op: u64,
     /// Syncs that hang.
     pub(crate) stuck: Vec<u64>,
@@ -212,7 +212,7 @@ pub(crate) struct Node {
     /// When it finishes processing the last input.
     pub(crate) busy_until: Time,
     /// The pending crash point, if any.
-    pub(crate) doom: Option<Doom>,
+    pub(crate) crash_point: Option<CrashPoint>,
     pub(crate) calls: BTreeMap<CallId, Arc<Mutex<Slot>>>,
     pub(crate) dialled: BTreeMap<Address, LinkId>,
     pub(crate) machine: Option<Arc<dyn Any + Send + Sync>>,
@@ -229,13 +229,13 @@ impl Node {
     }
 
     /// Returns the startup parameters of the current process as of `now`, with a zero seed.
-    pub(crate) fn birth(&self, now: Time) -> Birth {
+    pub(crate) fn birth(&self, now: Time) -> ProcessParams {
         let wall_now = WALL_START + now.0 / 1_000_000;
         let at_zero = UnixMs(wall_now.saturating_sub(self.clock.read(now).0 / 1_000_000));
         let (boot, process, address) = (self.boot, self.process, Address(self.name.clone()));
         let (accepts_backup, joins) = (self.accepts_backup, self.joins);
         let media = self.volumes.iter().map(|volume| volume.medium).collect();
-        Birth {
+        ProcessParams {
             seed: 0,
             boot,
             process,
@@ -266,7 +266,7 @@ impl Node {
     /// Discards the process with its memory and mailbox, and fails its pending calls.
     pub(crate) fn forget_process(&mut self) {
         self.life += 1;
-        self.doom = None;
+        self.crash_point = None;
         self.stuck.clear();
         self.stuck_lists.clear();
         self.busy_until = Time(0);

@@ -11,7 +11,7 @@ use cairn_core::disk::DiskRequest;
 use cairn_core::time::Time;
 use madsim::time::{Instant, Sleep};
 
-use crate::disk::Hands;
+use crate::disk::ExecContext;
 use crate::event::Event;
 use crate::node::{Item, NodeIx, NodeState};
 use crate::world::{State, World};
@@ -22,7 +22,7 @@ const TURN: Duration = Duration::from_nanos(100);
 /// Why the pump stopped advancing time.
 enum Pause {
     /// A test task is runnable.
-    Story,
+    Fixture,
     /// No event is pending, so only the test can cause one.
     Idle,
     /// The world is shutting down.
@@ -40,8 +40,8 @@ pub(crate) async fn pump(world: World) {
             Sleep::reset(sleep.as_mut(), soon.max(zero + Duration::from_nanos(world.now().0)));
             sleep.as_mut().await;
         }
-        match world.go_on() {
-            Pause::Story => {}
+        match world.advance() {
+            Pause::Fixture => {}
             Pause::End => return,
             Pause::Idle => world.until_something_is_due().await,
         }
@@ -50,21 +50,21 @@ pub(crate) async fn pump(world: World) {
 
 impl World {
     /// Advances time until the pump has to pause.
-    fn go_on(&self) -> Pause {
+    fn advance(&self) -> Pause {
         loop {
             let mut state = self.lock();
             if state.stopping {
                 return Pause::End;
             }
             if self.awake().is() {
-                return Pause::Story;
+                return Pause::Fixture;
             }
             let now = self.now();
             if let Some(event) = state.events.due(now) {
-                state.happen(now, event);
-                if !state.doomed.is_empty() {
+                state.handle_event(now, event);
+                if !state.due_crashes.is_empty() {
                     drop(state);
-                    self.crash_doomed();
+                    self.run_due_crashes();
                 }
             } else if let Some(node) = state.ready.pop_front() {
                 drop(state);
@@ -72,7 +72,7 @@ impl World {
             } else if let Some(next) = state.events.next_at() {
                 let limit = state.options.simulated_limit;
                 if next > limit.0 {
-                    state.outgrown = true;
+                    state.limit_exceeded = true;
                     drop(state);
                     panic!("the run did not finish within {} simulated seconds", limit.as_ms() / 1_000);
                 }
@@ -118,7 +118,7 @@ impl World {
 }
 
 impl State {
-    fn happen(&mut self, now: Time, event: Event) {
+    fn handle_event(&mut self, now: Time, event: Event) {
         match event {
             Event::Arrive { link, from } => self.on_arrive(now, link, from),
             Event::Release { link, from } => self.on_release(now, link, from),
@@ -140,37 +140,39 @@ impl State {
         if node.life != life {
             return;
         }
-        let Some(waiting) = node.under_way.get(&op) else { return };
+        let Some(waiting) = node.in_flight.get(&op) else { return };
         if node.sync_hangs(&waiting.request) {
             node.stuck.push(op);
             self.faults.stuck_syncs += 1;
             return;
         }
-        let Some(under_way) = node.under_way.remove(&op) else { return };
-        let volume = crate::world::volume_of(&under_way.request);
+        let Some(in_flight) = node.in_flight.remove(&op) else { return };
+        let volume = crate::world::volume_of(&in_flight.request);
         let Some(disk) = node.volumes.get_mut(usize::from(volume)) else {
             panic!("{} has no volume {volume}", node.name);
         };
-        let is_list = matches!(under_way.request, DiskRequest::List(_));
-        let names = match &under_way.request {
+        let is_list = matches!(in_flight.request, DiskRequest::List(_));
+        let names = match &in_flight.request {
             DiskRequest::Write { create, .. } => *create,
             request => matches!(request, DiskRequest::MakeDir(_) | DiskRequest::Rename { .. }),
         };
         let (rng, counts) = (&mut node.disk_rng, &mut self.faults);
-        let mut hands = Hands { rng, counts, sync_lost: false, failed: None };
-        let result = disk.execute(under_way.request, under_way.mark, &mut hands);
+        let mut hands = ExecContext { rng, counts, sync_lost: false, failed: None };
+        let result = disk.execute(in_flight.request, in_flight.mark, &mut hands);
         let sync_lost = hands.sync_lost;
         if let Some(path) = hands.failed {
             self.failed_paths.insert((ix, volume, path));
         }
-        if let Some(doom) = node.doom.as_mut().filter(|doom| names || !doom.naming) {
-            doom.left -= 1;
-            if doom.left == 0 {
-                self.doomed.push((ix, doom.power));
-                node.doom = None;
+        if let Some(crash_point) =
+            node.crash_point.as_mut().filter(|crash_point| names || !crash_point.naming)
+        {
+            crash_point.left -= 1;
+            if crash_point.left == 0 {
+                self.due_crashes.push((ix, crash_point.power));
+                node.crash_point = None;
             }
         }
-        let item = Item::Disk { op: under_way.op, result, begun: under_way.begun };
+        let item = Item::Disk { op: in_flight.op, result, begun: in_flight.begun };
         if is_list && node.lists_hang(volume) && node.disk_rng.chance(1, 2) {
             node.stuck_lists.push((volume, item));
             self.faults.stuck_lists += 1;

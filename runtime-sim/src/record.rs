@@ -11,8 +11,8 @@ use cairn_core::id::{CallId, OpId};
 use cairn_core::message::Message;
 use cairn_core::time::Time;
 
-/// An index into [`Record::happenings`].
-pub type HappeningId = u32;
+/// An index into [`Record::trace_events`].
+pub type TraceEventId = u32;
 
 /// An index into [`Record::nodes`].
 pub type NodeNumber = u16;
@@ -23,20 +23,20 @@ pub struct Record {
     /// Node names, in order of first start.
     pub nodes: Vec<String>,
     /// Events, in time order.
-    pub happenings: Vec<Happening>,
+    pub trace_events: Vec<TraceEvent>,
     /// Fault conditions of nodes, ordered by start time.
     pub conditions: Vec<Condition>,
 }
 
 /// One recorded event.
 #[derive(Clone, Debug)]
-pub struct Happening {
+pub struct TraceEvent {
     /// The true time of the event.
     pub at: Time,
     /// The node, or `None` for an event of the world.
     pub node: Option<NodeNumber>,
     /// The event that directly caused this one.
-    pub cause: Option<HappeningId>,
+    pub cause: Option<TraceEventId>,
     pub what: What,
     /// The byte range of its line in the text trace; empty if it has none.
     pub line: Range<usize>,
@@ -83,7 +83,7 @@ pub enum What {
     Replied {
         call: CallId,
         /// The event at which the call arrived.
-        called: Option<HappeningId>,
+        called: Option<TraceEventId>,
         /// The response, or `None` if the state machine is not a client.
         response: Option<Box<ClientResult>>,
     },
@@ -112,7 +112,7 @@ pub struct Condition {
     /// The end of the fault, or of the run if it never ended.
     pub until: Time,
     /// The world event that started it.
-    pub cause: Option<HappeningId>,
+    pub cause: Option<TraceEventId>,
 }
 
 /// The component of a node that a fault affects.
@@ -136,12 +136,12 @@ pub(crate) type Conditions = BTreeMap<(NodeNumber, Part), String>;
 pub(crate) struct Recorder {
     record: Record,
     /// The input whose effects are being executed.
-    current: Option<HappeningId>,
-    calls: BTreeMap<CallId, HappeningId>,
+    current: Option<TraceEventId>,
+    calls: BTreeMap<CallId, TraceEventId>,
     /// The indexes in `record.conditions` of the conditions that are still active.
     standing: BTreeMap<(NodeNumber, Part), usize>,
     /// The world events since the conditions were last sampled.
-    unseen: Vec<HappeningId>,
+    unseen: Vec<TraceEventId>,
 }
 
 impl Recorder {
@@ -152,7 +152,7 @@ impl Recorder {
 
     /// Returns the number of events.
     pub(crate) fn len(&self) -> usize {
-        self.record.happenings.len()
+        self.record.trace_events.len()
     }
 
     /// Marks the effects of the current input as complete.
@@ -164,12 +164,12 @@ impl Recorder {
         &mut self,
         at: Time,
         node: Option<NodeNumber>,
-        cause: Option<HappeningId>,
+        cause: Option<TraceEventId>,
         what: What,
         line: Range<usize>,
-    ) -> HappeningId {
-        let id = self.record.happenings.len() as HappeningId;
-        self.record.happenings.push(Happening { at, node, cause, what, line });
+    ) -> TraceEventId {
+        let id = self.record.trace_events.len() as TraceEventId;
+        self.record.trace_events.push(TraceEvent { at, node, cause, what, line });
         id
     }
 
@@ -178,7 +178,7 @@ impl Recorder {
         &mut self,
         at: Time,
         node: NodeNumber,
-        cause: Option<HappeningId>,
+        cause: Option<TraceEventId>,
         what: What,
         line: Range<usize>,
     ) {
@@ -191,7 +191,7 @@ impl Recorder {
     }
 
     /// Records an effect of the current input.
-    pub(crate) fn effect(&mut self, at: Time, node: NodeNumber, what: What) -> HappeningId {
+    pub(crate) fn effect(&mut self, at: Time, node: NodeNumber, what: What) -> TraceEventId {
         self.push(at, Some(node), self.current, what, 0..0)
     }
 
@@ -210,8 +210,8 @@ impl Recorder {
     }
 
     /// Records a trace line of the world, or a node's log message.
-    pub(crate) fn line(&mut self, at: Time, who: &str, text: String, line: Range<usize>) {
-        match self.record.nodes.iter().position(|name| name == who) {
+    pub(crate) fn line(&mut self, at: Time, caller: &str, text: String, line: Range<usize>) {
+        match self.record.nodes.iter().position(|name| name == caller) {
             Some(node) => {
                 self.push(at, Some(node as NodeNumber), self.current, What::Noted { text }, line);
             }
@@ -256,17 +256,17 @@ impl Recorder {
     }
 
     /// Returns the latest event that mentions the node, or else the latest of all.
-    fn culprit(&self, unseen: &[HappeningId], node: NodeNumber) -> Option<HappeningId> {
+    fn culprit(&self, unseen: &[TraceEventId], node: NodeNumber) -> Option<TraceEventId> {
         let name = &self.record.nodes[usize::from(node)];
-        let names = |id: &HappeningId| match &self.record.happenings[*id as usize].what {
+        let names = |id: &TraceEventId| match &self.record.trace_events[*id as usize].what {
             What::World { text } => text.split(|c: char| !c.is_ascii_alphanumeric()).any(|word| word == name),
             _ => false,
         };
         unseen.iter().rev().copied().find(names).or_else(|| unseen.last().copied())
     }
 
-    fn time_of(&self, id: Option<HappeningId>) -> Time {
-        id.map_or(Time::ZERO, |id| self.record.happenings[id as usize].at)
+    fn time_of(&self, id: Option<TraceEventId>) -> Time {
+        id.map_or(Time::ZERO, |id| self.record.trace_events[id as usize].at)
     }
 
     /// Closes the active conditions and returns the record.

@@ -9,10 +9,10 @@ use std::time::Duration;
 use cairn_core::time::Span;
 use madsim::runtime::Runtime;
 
+use crate::fixture::tracked;
 use crate::options::Options;
 use crate::outcome::{Failure, Outcome};
 use crate::pump::pump;
-use crate::fixture::noticed;
 use crate::world::World;
 
 thread_local! {
@@ -24,12 +24,12 @@ thread_local! {
 /// daemon.
 const STACK_BYTES: usize = 8 << 20;
 
-/// Runs `story` in a new world created from `seed`, and waits for it. It uses a new thread, because madsim
+/// Runs `fixture` in a new world created from `seed`, and waits for it. It uses a new thread, because madsim
 /// seeds hash maps once per thread. A panic anywhere in the run ends it and is returned.
 ///
 /// # Panics
 /// If the thread cannot be started.
-pub fn run<T, F, Fut>(seed: u64, options: Options, story: F) -> Outcome<T>
+pub fn run<T, F, Fut>(seed: u64, options: Options, fixture: F) -> Outcome<T>
 where
     F: FnOnce(World) -> Fut + Send + 'static,
     Fut: Future<Output = T> + 'static,
@@ -39,13 +39,13 @@ where
     std::thread::Builder::new()
         .name(format!("seed-{seed}"))
         .stack_size(STACK_BYTES)
-        .spawn(move || run_here(seed, options, story))
+        .spawn(move || run_here(seed, options, fixture))
         .expect("threads can be started")
         .join()
         .expect("run_here catches panics")
 }
 
-fn run_here<T, F, Fut>(seed: u64, options: Options, story: F) -> Outcome<T>
+fn run_here<T, F, Fut>(seed: u64, options: Options, fixture: F) -> Outcome<T>
 where
     F: FnOnce(World) -> Fut,
     Fut: Future<Output = T> + 'static,
@@ -58,14 +58,14 @@ where
         let world = world.clone();
         runtime.block_on(async move {
             madsim::task::spawn(pump(world.clone()));
-            noticed(world.awake().clone(), story(world)).await
+            tracked(world.awake().clone(), fixture(world)).await
         })
     }));
     let result = told.map_err(|_| {
         let unknown =
             || Failure { message: "unknown panic".into(), location: "unknown".into(), limit: false };
         let failure = PANIC.take().unwrap_or_else(unknown);
-        Failure { limit: world.lock().outgrown, ..failure }
+        Failure { limit: world.lock().limit_exceeded, ..failure }
     });
     let mut state = world.lock();
     let mut outcome = Outcome {

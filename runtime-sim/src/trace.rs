@@ -12,9 +12,9 @@ use cairn_core::id::CallId;
 use cairn_core::machine::Input;
 use cairn_core::time::Time;
 
-use crate::peer_messages::shown;
 use crate::options::TraceMode;
-use crate::record::{HappeningId, NodeNumber, Record, Recorder, What};
+use crate::peer_messages::shown;
+use crate::record::{NodeNumber, Record, Recorder, TraceEventId, What};
 
 /// Collects the trace of a run.
 #[derive(Debug)]
@@ -31,7 +31,7 @@ pub(crate) struct Origin {
     /// The sender, or the node at the other end of the connection.
     pub(crate) node: Option<NodeNumber>,
     /// The send event or disk request, if events are recorded.
-    pub(crate) cause: Option<HappeningId>,
+    pub(crate) cause: Option<TraceEventId>,
 }
 
 /// Hashes the run, and optionally stores the trace lines.
@@ -108,12 +108,12 @@ impl Trace {
         self.recorder.take().map(|recorder| recorder.finish(end))
     }
 
-    /// Writes a line attributed to `who`, which is the world or a node.
-    pub(crate) fn line(&mut self, now: Time, who: &str, what: fmt::Arguments<'_>) {
-        let line = self.write(now, who, what);
+    /// Writes a line attributed to `caller`, which is the world or a node.
+    pub(crate) fn line(&mut self, now: Time, caller: &str, what: fmt::Arguments<'_>) {
+        let line = self.write(now, caller, what);
         if let Some(recorder) = &mut self.recorder {
             let text = what.to_string();
-            recorder.line(now, who, text.strip_prefix("! ").unwrap_or(&text).to_owned(), line);
+            recorder.line(now, caller, text.strip_prefix("! ").unwrap_or(&text).to_owned(), line);
         }
     }
 
@@ -126,16 +126,16 @@ impl Trace {
     }
 
     /// Writes a line and returns its byte range.
-    fn write(&mut self, now: Time, who: &str, what: fmt::Arguments<'_>) -> Range<usize> {
+    fn write(&mut self, now: Time, caller: &str, what: fmt::Arguments<'_>) -> Range<usize> {
         let start = self.length();
         if self.is_on() {
             now.0.hash(&mut self.sink);
-            who.hash(&mut self.sink);
+            caller.hash(&mut self.sink);
         }
         if let Some(text) = &mut self.sink.text {
             let (seconds, micros) = (now.0 / 1_000_000_000, now.0 / 1_000 % 1_000_000);
             // Writing to a `String` cannot fail.
-            let _ = writeln!(text, "{seconds:>5}.{micros:06}s {who:<8} {what}");
+            let _ = writeln!(text, "{seconds:>5}.{micros:06}s {caller:<8} {what}");
         }
         start..self.length()
     }

@@ -12,10 +12,10 @@ use cairn_core::log::{FileHeader, HEADER_BYTES, Scan};
 use cairn_core::master::{Master, segment_index};
 use cairn_core::message::{Grant, Identity, Medium};
 use cairn_core::time::{Span, Time};
-use runtime_sim::{Birth, ClientHandle, Damage, DiskFaults, Link, Members, Options, World};
+use runtime_sim::{ClientHandle, Damage, DiskFaults, Link, Members, Options, ProcessParams, World};
 
 use crate::checker::changes::Changes;
-use crate::checker::classes::Said;
+use crate::checker::classes::RequestedClasses;
 use crate::checker::decided::Decided;
 use crate::checker::grants::granted;
 use crate::checker::health;
@@ -28,7 +28,7 @@ use crate::shape::{ServerShape, Shape};
 pub const MASTER: &str = "master";
 
 /// Timeout for a checker's requests.
-pub(crate) const ANSWER_WITHIN: Span = Span::from_ms(30_000);
+pub(crate) const REQUEST_TIMEOUT: Span = Span::from_ms(30_000);
 
 /// Maximum number of inputs in a run. It is far above what any run needs, so exceeding it indicates unbounded
 /// growth.
@@ -56,7 +56,7 @@ pub struct Cluster {
     /// What the Raft group has committed.
     pub(crate) decided: Decided,
     /// The storage classes that operators have requested.
-    pub(crate) said: Said,
+    pub(crate) said: RequestedClasses,
     memory: Arc<Mutex<Memory>>,
 }
 
@@ -173,7 +173,7 @@ impl Cluster {
             link: link(shape),
             changes: Changes::watch(world),
             decided: Decided::default(),
-            said: Said::default(),
+            said: RequestedClasses::default(),
             memory,
         }
     }
@@ -184,12 +184,12 @@ impl Cluster {
     }
 
     /// Records that an operator forced the cluster to continue without these masters.
-    pub(crate) fn note_given_up(&self, masters: &[String]) {
+    pub(crate) fn note_abandoned_masters(&self, masters: &[String]) {
         lock(&self.memory).given_up.extend(masters.iter().cloned());
     }
 
     /// Returns the masters that were abandoned since the last call.
-    pub(crate) fn take_given_up(&self) -> BTreeSet<String> {
+    pub(crate) fn take_abandoned_masters(&self) -> BTreeSet<String> {
         std::mem::take(&mut lock(&self.memory).given_up)
     }
 
@@ -198,7 +198,7 @@ impl Cluster {
         let Some(client) = self.clients.first() else { return false };
         let start = self.world.now();
         while self.world.now().since(start) < within {
-            if let Some(Ok(status)) = self.world.within(ANSWER_WITHIN, health::status(client)).await
+            if let Some(Ok(status)) = self.world.within(REQUEST_TIMEOUT, health::status(client)).await
                 && !status.starting
                 && status.servers.iter().filter(|s| s.live).count() == self.server_count()
             {
@@ -228,14 +228,19 @@ impl Cluster {
     }
 
     /// Builds the state machine that a chunkserver would have if it started now with `config`.
-    pub(crate) fn process(&self, name: &str, birth: &Birth, config: &ChunkserverConfig) -> Chunkserver {
+    pub(crate) fn process(
+        &self,
+        name: &str,
+        birth: &ProcessParams,
+        config: &ChunkserverConfig,
+    ) -> Chunkserver {
         let masters = self.masters().iter().map(|name| Address::new(name)).collect();
         let config = config.clone();
         Chunkserver::new(birth.chunkserver("", self.volumes(name), config, masters))
     }
 
     /// Starts a client for an unprivileged user. No fault targets it.
-    pub fn start_stranger(&self, identity: Identity) -> ClientHandle {
+    pub fn start_unprivileged_client(&self, identity: Identity) -> ClientHandle {
         self.world.start_client("stranger", self.shape.client.clone(), identity, &self.masters())
     }
 
@@ -373,7 +378,7 @@ impl Cluster {
     }
 
     /// Returns whether damage that matches `how` was ever injected into a node's disks.
-    pub(crate) fn was_harmed(&self, node: &str, how: impl Fn(&Damage) -> bool) -> bool {
+    pub(crate) fn was_damaged(&self, node: &str, how: impl Fn(&Damage) -> bool) -> bool {
         self.world.damage_injected().iter().any(|damage| damage.node == node && how(damage))
     }
 
@@ -447,12 +452,12 @@ impl Cluster {
         torn.is_some_and(|(at, told_in)| at >= since && told_in != Some(self.world.boot(node)))
     }
 
-    pub(crate) fn note_strike(&self) {
+    pub(crate) fn note_injection(&self) {
         lock(&self.memory).struck = true;
     }
 
     /// Returns whether any fault has been injected yet.
-    pub(crate) fn was_struck(&self) -> bool {
+    pub(crate) fn any_fault_injected(&self) -> bool {
         lock(&self.memory).struck
     }
 
@@ -528,7 +533,7 @@ pub(crate) fn is_journal(path: &str) -> bool {
 }
 
 /// Returns the chunk whose data file or sidecar is at `path`.
-pub(crate) fn chunk_of_either(path: &str) -> Option<ChunkId> {
+pub(crate) fn chunk_of_data_or_sidecar(path: &str) -> Option<ChunkId> {
     chunk_of(path.strip_suffix(SIDECAR).unwrap_or(path))
 }
 

@@ -12,13 +12,13 @@ use crate::shape::Shape;
 use crate::workload::perform::master;
 
 /// The number of leader failures per simulation.
-const IN_A_WORLD: u64 = 50;
+const FAILURES_PER_RUN: u64 = 50;
 
 /// Time for all nodes to recover after a failure. The next failure follows within the same time again.
 const PAUSE: Span = Span::from_ms(5_000);
 
 /// A leader that has not been replaced after this time is assumed never to be.
-const GIVEN_UP: Span = Span::from_ms(60_000);
+const FAILOVER_TIMEOUT: Span = Span::from_ms(60_000);
 
 /// How a leader fails.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
@@ -41,7 +41,7 @@ impl Death {
     pub const EACH: [Death; 5] =
         [Death::Process, Death::Machine, Death::Disk, Death::Servers, Death::Clients];
 
-    fn strike(self, cluster: &Cluster, leader: &str) {
+    fn injection(self, cluster: &Cluster, leader: &str) {
         let world = &cluster.world;
         let cut = |kind: &str| {
             let all = cluster.node_names();
@@ -96,14 +96,14 @@ pub struct Gaps {
 pub fn measure(masters: usize, death: Death, deaths: u64, jobs: usize) -> Result<Gaps, String> {
     let world = |seed: u64| -> Result<Vec<Span>, String> {
         let shape = Shape { masters, ..Shape::default() };
-        let count = IN_A_WORLD.min(deaths - seed * IN_A_WORLD);
+        let count = FAILURES_PER_RUN.min(deaths - seed * FAILURES_PER_RUN);
         let options = cluster::options(&shape);
         let told =
             runtime_sim::run(seed, options, async move |world| gaps(&world, &shape, death, count).await);
         let gaps = told.result.map_err(|failure| format!("world {seed}: {failure}"))?;
         gaps.map_err(|text| format!("world {seed}: {text}"))
     };
-    let worlds = parallel::each(0..deaths.div_ceil(IN_A_WORLD), jobs, world);
+    let worlds = parallel::each(0..deaths.div_ceil(FAILURES_PER_RUN), jobs, world);
     let mut gaps = worlds.into_iter().collect::<Result<Vec<_>, String>>()?.concat();
     gaps.sort_unstable();
     let at = |part: usize| gaps.get((gaps.len() * part / 100).min(gaps.len().saturating_sub(1)));
@@ -122,9 +122,9 @@ async fn gaps(world: &World, shape: &Shape, death: Death, count: u64) -> Result<
         world.sleep(Span(PAUSE.0 + rng.below(PAUSE.0))).await;
         let leader = cluster.leader();
         let died = world.now();
-        death.strike(&cluster, &leader);
+        death.injection(&cluster, &leader);
         while death == Death::Servers && cluster.leader() == leader {
-            if world.now().since(died) > GIVEN_UP {
+            if world.now().since(died) > FAILOVER_TIMEOUT {
                 return Err(format!("{leader} is still the leader after 60 s without chunkservers"));
             }
             world.sleep(Span::from_ms(10)).await;

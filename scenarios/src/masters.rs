@@ -16,7 +16,7 @@ use crate::shape::Shape;
 use crate::workload::perform::master;
 
 /// How long abandoned masters keep running next to the cluster before they are wiped.
-const GIVEN_UP_FOR: Span = Span::from_ms(5_000);
+const ABANDONED_RUN_TIME: Span = Span::from_ms(5_000);
 /// Attempts to add a master. The leader may not be ready for that at first.
 const TRIES: usize = 20;
 
@@ -65,11 +65,11 @@ pub(crate) async fn found(world: &World, shape: &Shape, config: &MasterConfig) {
 }
 
 /// Restarts abandoned masters on blank disks and adds them to the cluster again.
-pub(crate) async fn take_in_again(cluster: &Cluster) {
-    let (world, given_up) = (&cluster.world, cluster.take_given_up());
+pub(crate) async fn readd_abandoned_masters(cluster: &Cluster) {
+    let (world, given_up) = (&cluster.world, cluster.take_abandoned_masters());
     let Some(client) = cluster.clients.first().filter(|_| !given_up.is_empty()) else { return };
     // Give them time to discover that they were abandoned.
-    world.sleep(GIVEN_UP_FOR).await;
+    world.sleep(ABANDONED_RUN_TIME).await;
     for name in &given_up {
         world.kill_and_wipe(name, 0);
         world.restart(name);
@@ -104,13 +104,13 @@ impl Cluster {
         let term =
             |master: &Master| (master.is_ready() && master.standing().leads).then(|| master.standing().term);
         let all = self.masters().into_iter();
-        let leads = all.filter_map(|name| Some((self.master_called(&name, term)??, name))).max();
+        let leads = all.filter_map(|name| Some((self.inspect_master(&name, term)??, name))).max();
         leads.map(|(_, name)| name)
     }
 
     /// Inspects the leader between two inputs. Returns `None` while there is no leader.
     pub fn master<R>(&self, look: impl FnOnce(&Master) -> R) -> Option<R> {
-        self.master_called(&self.leads()?, look)
+        self.inspect_master(&self.leads()?, look)
     }
 
     /// Inspects the leader's catalog.
@@ -119,7 +119,7 @@ impl Cluster {
     }
 
     /// Inspects a master between two inputs. Returns `None` while it is down.
-    pub fn master_called<R>(&self, name: &str, look: impl FnOnce(&Master) -> R) -> Option<R> {
+    pub fn inspect_master<R>(&self, name: &str, look: impl FnOnce(&Master) -> R) -> Option<R> {
         self.world.inspect(name, look)
     }
 

@@ -32,17 +32,17 @@ pub struct Catch {
 
 /// Runs up to `seeds` seeds in sequence until one detects the mutant. A run that also fails without the
 /// mutant does not count. If a profile is passed, it replaces the mutant's own and is the only one used.
-pub fn hunt(defect: Defect, storm: Option<Profile>, first: u64, seeds: u64) -> Verdict {
-    let own = storm.unwrap_or_else(|| defect.profile());
+pub fn hunt(defect: Defect, chaos: Option<Profile>, first: u64, seeds: u64) -> Verdict {
+    let own = chaos.unwrap_or_else(|| defect.profile());
     let mut verdict = Verdict { defect: defect.name().into(), caught: None, runs: 0 };
     // Use half of the seeds for the mutant's own profile and the rest for `all`, except that `all` hardly
     // ever hits what only regression plans expose.
-    let one_kind = matches!(own, Profile::All | Profile::Kept) || storm.is_some();
+    let one_kind = matches!(own, Profile::All | Profile::Kept) || chaos.is_some();
     let own_seeds = if one_kind { seeds } else { seeds.div_ceil(2) };
-    let storms = (first..first + own_seeds)
+    let chaos_runs = (first..first + own_seeds)
         .map(|seed| (own, seed))
         .chain((first..first + seeds - own_seeds).map(|seed| (Profile::All, seed)));
-    for (profile, seed) in storms {
+    for (profile, seed) in chaos_runs {
         let plan = Plan::draw(seed, profile);
         let report = run(&plan, Some(defect), TraceMode::Off);
         verdict.runs += 1;
@@ -60,14 +60,14 @@ pub fn hunt(defect: Defect, storm: Option<Profile>, first: u64, seeds: u64) -> V
 /// of the mutants, and depend neither on the number of jobs nor on each other.
 pub fn hunt_all(
     defects: &[Defect],
-    storm: Option<Profile>,
+    chaos: Option<Profile>,
     first: u64,
     seeds: u64,
     jobs: usize,
     progress: impl Fn(&Verdict) + Sync,
 ) -> Vec<Verdict> {
     parallel::each(defects, jobs, |defect| {
-        let verdict = hunt(*defect, storm, first, seeds);
+        let verdict = hunt(*defect, chaos, first, seeds);
         progress(&verdict);
         verdict
     })

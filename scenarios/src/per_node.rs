@@ -45,7 +45,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_name_is_the_same_wherever_it_lies() {
+    fn equal_names_at_different_addresses_share_a_slot() {
         let mut counts: PerNode<u32> = PerNode::default();
         let names = ["cs0", "cs1", "cs10"];
         for round in 1..4 {

@@ -1,13 +1,13 @@
 //! An independent parser for journals and operation logs, following `docs/internals/on-disk-format.md`.
 //! Checkers use it so that a production scan that overlooks corruption cannot excuse itself.
 
-use cairn_core::log::{FileHeader, HEADER_BYTES, MAX_RECORD, OP_GROUP, RECORD_OVERHEAD};
+use cairn_core::log::{FileHeader, HEADER_BYTES, MAX_RECORD, OP_BATCH, RECORD_OVERHEAD};
 
 /// The op and payload length of a batch header. Version 2 operation logs also store the commit index.
-const GROUPS: [[u8; 5]; 2] = [[OP_GROUP, 16, 0, 0, 0], [OP_GROUP, 24, 0, 0, 0]];
+const BATCH_HEADERS: [[u8; 5]; 2] = [[OP_BATCH, 16, 0, 0, 0], [OP_BATCH, 24, 0, 0, 0]];
 
-fn begins_group(rest: &[u8]) -> bool {
-    GROUPS.iter().any(|group| rest.starts_with(group))
+fn begins_batch(rest: &[u8]) -> bool {
+    BATCH_HEADERS.iter().any(|group| rest.starts_with(group))
 }
 
 /// How an uncorrupted file ends.
@@ -24,7 +24,7 @@ pub(crate) fn ending(file: &[u8]) -> Option<Ending> {
     FileHeader::decode(file).ok()?;
     let records = records(file);
     let bad = records.last().map_or(HEADER_BYTES as usize, |(_, end)| *end);
-    let is_marked = records.last().map_or(bad == file.len(), |(at, _)| file[*at] == OP_GROUP);
+    let is_marked = records.last().map_or(bad == file.len(), |(at, _)| file[*at] == OP_BATCH);
     let rest = file.get(bad..)?;
     let mut later = groups(file, bad + 1).peekable();
     let is_holed = later.peek().is_some() || length(rest).is_some_and(|length| length <= rest.len());
@@ -34,7 +34,7 @@ pub(crate) fn ending(file: &[u8]) -> Option<Ending> {
 
 /// Returns the offset up to which the file's batch headers declare it durable. Corruption before it is
 /// distinguishable from a torn write.
-pub(crate) fn told_durable(file: &[u8]) -> u64 {
+pub(crate) fn declared_durable_end(file: &[u8]) -> u64 {
     groups(file, HEADER_BYTES as usize).max().unwrap_or(0)
 }
 
@@ -51,8 +51,8 @@ pub(crate) fn records(file: &[u8]) -> Vec<(usize, usize)> {
 
 /// Returns the durable ends declared by valid batch headers at any offset from `from` on.
 fn groups(file: &[u8], from: usize) -> impl Iterator<Item = u64> {
-    (from..file.len()).filter(|at| begins_group(&file[*at..]) && record(file, *at).is_some()).map(|at| {
-        let named = file[at + GROUPS[0].len()..].first_chunk().copied();
+    (from..file.len()).filter(|at| begins_batch(&file[*at..]) && record(file, *at).is_some()).map(|at| {
+        let named = file[at + BATCH_HEADERS[0].len()..].first_chunk().copied();
         u64::from_le_bytes(named.unwrap_or_default())
     })
 }
@@ -71,13 +71,13 @@ fn record(file: &[u8], at: usize) -> Option<usize> {
 /// if the header is incomplete.
 fn length(rest: &[u8]) -> Option<usize> {
     let payload = u32::from_le_bytes(*rest.get(1..)?.first_chunk()?) as usize;
-    let is_one = payload <= MAX_RECORD && (rest[0] != OP_GROUP || begins_group(rest));
+    let is_one = payload <= MAX_RECORD && (rest[0] != OP_BATCH || begins_batch(rest));
     Some(if is_one { payload + RECORD_OVERHEAD } else { 0 })
 }
 
 #[cfg(test)]
 mod tests {
-    use cairn_core::log::{GroupWriter, LogKind, Scan};
+    use cairn_core::log::{BatchWriter, LogKind, Scan};
 
     use super::*;
 
@@ -88,8 +88,8 @@ mod tests {
         for (first_index, records) in [(1, 2), (3, 1), (4, 3), (7, 0)] {
             let end = file.len() as u64;
             let mut group = match first_index {
-                4 => GroupWriter::deciding(end, end, first_index, 3),
-                _ => GroupWriter::new(end, end, first_index),
+                4 => BatchWriter::deciding(end, end, first_index, 3),
+                _ => BatchWriter::new(end, end, first_index),
             };
             for record in 0..records {
                 group.push(1 + record, &[record; 9]);
@@ -103,12 +103,12 @@ mod tests {
         let mut scan = Scan::new(FileHeader::decode(file).ok()?.first_index);
         scan.feed(&file[HEADER_BYTES as usize..]);
         let end = scan.finish().ok()?;
-        let is_marked = end.ends_with_mark || file.len() as u64 == HEADER_BYTES;
+        let is_marked = end.ends_with_end_marker || file.len() as u64 == HEADER_BYTES;
         Some(Ending { is_marked, is_holed: end.holed })
     }
 
     #[test]
-    fn the_production_scan_says_the_same_of_each_cut_and_each_flipped_bit() {
+    fn production_scan_agrees_on_every_truncation_and_bit_flip() {
         let whole = log();
         assert_eq!(ending(&whole), Some(Ending { is_marked: true, is_holed: false }));
         for end in 0..=whole.len() {
@@ -118,7 +118,11 @@ mod tests {
             let mut rotten = whole.clone();
             rotten[bit / 8] ^= 1 << (bit % 8);
             assert_eq!(ending(&rotten), scanned(&rotten), "bit {bit}");
-            assert_eq!(ending(&rotten).is_none(), (bit as u64) < told_durable(&whole) * 8, "bit {bit}");
+            assert_eq!(
+                ending(&rotten).is_none(),
+                (bit as u64) < declared_durable_end(&whole) * 8,
+                "bit {bit}"
+            );
         }
     }
 }

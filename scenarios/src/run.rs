@@ -11,11 +11,12 @@ use serde::Serialize;
 
 use crate::checker::progress::{self, Progress};
 use crate::checker::{
-    ack_durability, alarms, beliefs, bounds, claims, cleaned, recovery_check, commits, convergence, decided, drops,
-    full, group_ends, stripes, half_freed, halts, identical, journals, known_damage, linearizability, locks,
-    log_agreement, logs, marked_log, namespace, old_news, older_log, once, one_leader, one_log, one_primary,
-    open_files, permissions, placement, primaries, promises, purges, quarantine, quick, removed, room,
-    seal_basis, serves_all, sessions, slow_writer, snapshots, taken_away, tokens, trash, versions, votes,
+    ack_durability, alarms, beliefs, bounds, claims, cleaned, commits, convergence, decided, drops, full,
+    group_ends, half_freed, halts, identical, journals, known_damage, linearizability, locks, log_agreement,
+    logs, marked_log, namespace, old_news, older_log, once, one_leader, one_log, one_primary, open_files,
+    permissions, placement, primaries, promises, purges, quarantine, quick, recovery_check, removed, room,
+    seal_basis, serves_all, sessions, slow_writer, snapshots, stripes, taken_away, tokens, trash, versions,
+    votes,
 };
 use crate::cluster::{self, Cluster};
 use crate::defects::{Defect, switch};
@@ -23,20 +24,20 @@ use crate::plan::Plan;
 use crate::violation::{Violation, Violations};
 use crate::workload::appending::is_log;
 use crate::workload::checker::logs::Ledger;
-use crate::workload::posix::{self, act::Editor};
 use crate::workload::generate::Step;
 use crate::workload::linearizability::history::Recorder;
 use crate::workload::model::Model;
 use crate::workload::operation::{Operation, Outcome, Storage};
 use crate::workload::perform::perform;
+use crate::workload::posix::{self, act::Editor};
 use crate::workload::shared;
 use crate::{census, hosts, masters, memory, nemesis};
 
 /// A new cluster must be serving within this time.
-const START_WITHIN: Span = Span::from_ms(30_000);
+const STARTUP_TIMEOUT: Span = Span::from_ms(30_000);
 
 /// The POSIX workload continues for this long after fault injection ends.
-const AFTER_STORM: Span = Span::from_ms(2_000);
+const POSIX_WORKLOAD_OVERTIME: Span = Span::from_ms(2_000);
 
 /// The result of a run.
 #[derive(Clone, Debug)]
@@ -101,7 +102,7 @@ pub fn run_watched(
         // Each run has its own thread, so the mutant need not be disabled afterwards.
         switch(defect);
         let broken = found.clone();
-        broken.none_during(story(world, told, found, watch)).await.unwrap_or_default()
+        broken.none_during(execute_plan(world, told, found, watch)).await.unwrap_or_default()
     });
     let mut all = violations.take();
     let mut figures =
@@ -125,7 +126,12 @@ pub fn run_watched(
     }
 }
 
-async fn story(world: World, plan: Plan, violations: Violations, watch: impl FnOnce(&Cluster)) -> Figures {
+async fn execute_plan(
+    world: World,
+    plan: Plan,
+    violations: Violations,
+    watch: impl FnOnce(&Cluster),
+) -> Figures {
     let cluster = Cluster::start(&world, &plan.shape).await;
     watch(&cluster);
     let told = world.clone();
@@ -162,11 +168,11 @@ async fn story(world: World, plan: Plan, violations: Violations, watch: impl FnO
     tokens::watch(&cluster, &violations);
     versions::watch(&cluster, &violations);
     votes::watch(&cluster, &violations);
-    if !cluster.until_ready(START_WITHIN).await {
-        violations.add(progress::NAME, format!("not ready after {} s", START_WITHIN.as_ms() / 1000));
+    if !cluster.until_ready(STARTUP_TIMEOUT).await {
+        violations.add(progress::NAME, format!("not ready after {} s", STARTUP_TIMEOUT.as_ms() / 1000));
         return Figures::default();
     }
-    if plan.parts_histories() {
+    if plan.may_fork_history() {
         // If no running node remembers the earlier history, users may legitimately see older state.
         violations.heed_only(&[decided::NAME]);
     }
@@ -189,7 +195,7 @@ async fn story(world: World, plan: Plan, violations: Violations, watch: impl FnO
                 violations: violations.clone(),
                 keeps_trash: plan.keeps_trash(),
                 storage: plan.shape.storages[i % plan.shape.storages.len()],
-                calm_from: world.now() + Span::from_ms(plan.chaos_ms) + AFTER_STORM,
+                calm_from: world.now() + Span::from_ms(plan.chaos_ms) + POSIX_WORKLOAD_OVERTIME,
             };
             world.spawn(user(world.clone(), client, steps.clone(), watched))
         })
@@ -198,11 +204,11 @@ async fn story(world: World, plan: Plan, violations: Violations, watch: impl FnO
     let made = snapshots::follow(&cluster, &plan, &shared_names, &recorder);
     let programs = locks::follow(&cluster, &plan, &violations);
     let hosts = hosts::follow(&cluster, &plan, &violations);
-    nemesis::storm(&cluster, &plan.strikes, plan.chaos_ms).await;
+    nemesis::chaos(&cluster, &plan.injections, plan.chaos_ms).await;
     halts::check(&cluster, &violations);
     nemesis::heal(&cluster);
     world.note("healed");
-    masters::take_in_again(&cluster).await;
+    masters::readd_abandoned_masters(&cluster).await;
     let watchdog = world.spawn(progress.clone().watchdog(world.clone(), violations.clone()));
     let mut figures = Figures::default();
     let mut all_files = Vec::new();
@@ -218,7 +224,7 @@ async fn story(world: World, plan: Plan, violations: Violations, watch: impl FnO
             Err(error) => violations.add(progress::NAME, format!("a user's task ended: {error}")),
         }
     }
-    if plan.parts_histories() {
+    if plan.may_fork_history() {
         decided::settles(&cluster, &violations).await;
         return figures;
     }
@@ -269,16 +275,16 @@ async fn story(world: World, plan: Plan, violations: Violations, watch: impl FnO
     let mut judgement = linearizability::check(&cluster, &shared_names, &recorder, &violations).await;
     if !violations.any() {
         // Everything acknowledged must also survive a simultaneous outage of all nodes.
-        let stranger = cluster.start_stranger(permissions::stranger());
+        let unprivileged = cluster.start_unprivileged_client(permissions::unprivileged());
         let drawn = (&mut Rng::stream(plan.seed, permissions::NAME), plan.keeps_trash());
-        let guarded = permissions::prepare(&cluster.clients[0], &stranger, drawn, &violations).await;
+        let guarded = permissions::prepare(&cluster.clients[0], &unprivileged, drawn, &violations).await;
         slow_writer::check(&cluster, plan.seed, &violations).await;
         quick::check(&cluster, &plan, &violations).await;
         full::check(&cluster, plan.seed, &violations).await;
         half_freed::watch(&cluster, &violations).await;
         let trashed = trash::prepare(&cluster, &violations).await;
         let older = if alone { older_log::prepare(&cluster, plan.seed) } else { None };
-        if !everybody_down(&cluster, plan.shape.is_relaxed()).await {
+        if !restart_whole_cluster(&cluster, plan.shape.is_relaxed()).await {
             violations.add(progress::NAME, "the cluster is not ready again after a full outage");
         }
         let restarted = cluster.world.now();
@@ -287,10 +293,10 @@ async fn story(world: World, plan: Plan, violations: Violations, watch: impl FnO
         hosts::check(&mut hosts, &violations).await;
         logs::check(&cluster, &ledger, &violations).await;
         if let Some(guarded) = guarded {
-            permissions::check(&cluster.clients[0], &stranger, &guarded, &violations).await;
+            permissions::check(&cluster.clients[0], &unprivileged, &guarded, &violations).await;
         }
         if let Some(trashed) = trashed {
-            trash::check(&cluster, &stranger, &trashed, restarted, &violations).await;
+            trash::check(&cluster, &unprivileged, &trashed, restarted, &violations).await;
         }
         if !alone {
             one_log::check(&cluster, &violations).await;
@@ -300,7 +306,7 @@ async fn story(world: World, plan: Plan, violations: Violations, watch: impl FnO
         if alone && taken_away::check(&cluster, plan.seed, &violations).await {
             settle(&cluster, &mut all_files, &violations).await;
         } else if let Some(older) = older {
-            older_log::check(&cluster, &older, START_WITHIN, &violations).await;
+            older_log::check(&cluster, &older, STARTUP_TIMEOUT, &violations).await;
             settle(&cluster, &mut all_files, &violations).await;
         }
     }
@@ -341,7 +347,7 @@ type Files = (Model, Editor);
 /// Runs one user's steps, and returns the models of the resulting files.
 async fn user(world: World, client: ClientHandle, steps: Vec<Step>, watched: Watched) -> (Files, Figures) {
     let Watched { user, recorder, progress, ledger, violations, keeps_trash, storage, calm_from } = watched;
-    let who = format!("user{user}@{}", client.name());
+    let caller = format!("user{user}@{}", client.name());
     let (mut model, mut editor) =
         (Model::default(), Editor::new(format!("/desk{user}"), storage, keeps_trash));
     let mut figures = Figures::default();
@@ -350,7 +356,7 @@ async fn user(world: World, client: ClientHandle, steps: Vec<Step>, watched: Wat
         while !world.is_up(client.name()) {
             world.sleep(Span::from_ms(20)).await;
         }
-        let is_late = matches!(step.operation, Operation::Deed(_)) && world.now() > calm_from;
+        let is_late = matches!(step.operation, Operation::PosixOp(_)) && world.now() > calm_from;
         if violations.any() || is_late {
             break;
         }
@@ -359,14 +365,14 @@ async fn user(world: World, client: ClientHandle, steps: Vec<Step>, watched: Wat
         }
         let shared = shared::is_shared(&step.operation);
         progress.begins(user, step.operation.brief(), world.now());
-        let asked = shared.then(|| recorder.ask(&who, &step.operation, world.now()));
-        let least = ledger.begin(&step.operation);
+        let asked = shared.then(|| recorder.ask(&caller, &step.operation, world.now()));
+        let min = ledger.begin(&step.operation);
         let outcome = match &step.operation {
-            Operation::Deed(deed) => editor.act(&client, deed).await,
+            Operation::PosixOp(posix_op) => editor.act(&client, posix_op).await,
             operation => perform(&client, operation).await,
         };
         progress.ended(user);
-        violations.add_err(logs::NAME, ledger.learn(&step.operation, &outcome, least));
+        violations.add_err(logs::NAME, ledger.learn(&step.operation, &outcome, min));
         match &outcome {
             Outcome::Refused(_) => figures.refused += 1,
             Outcome::Failed(_) => figures.failed += 1,
@@ -380,10 +386,10 @@ async fn user(world: World, client: ClientHandle, steps: Vec<Step>, watched: Wat
             recorder.answer(asked, &outcome);
         }
         match outcome {
-            Outcome::Broken(text) if matches!(step.operation, Operation::Deed(_)) => {
+            Outcome::Broken(text) if matches!(step.operation, Operation::PosixOp(_)) => {
                 violations.add(posix::NAME, text);
             }
-            _ if matches!(step.operation, Operation::Deed(_)) => {}
+            _ if matches!(step.operation, Operation::PosixOp(_)) => {}
             Outcome::Broken(text) => violations.add("no-wrong-bytes", text),
             // A single user's model cannot know about concurrent changes by others.
             _ if shared || is_log(&step.operation) => {}
@@ -414,7 +420,7 @@ async fn drop_snapshots(cluster: &Cluster, all_files: &mut [Files], violations: 
 
 /// Cuts the power of all masters and chunkservers at once or, with `gently` (relaxed durability), only kills
 /// their processes. Returns whether the cluster is ready again in time.
-async fn everybody_down(cluster: &Cluster, gently: bool) -> bool {
+async fn restart_whole_cluster(cluster: &Cluster, gently: bool) -> bool {
     let world = &cluster.world;
     let nodes: Vec<String> = cluster.server_names().into_iter().chain(cluster.masters()).collect();
     for node in &nodes {
@@ -426,7 +432,7 @@ async fn everybody_down(cluster: &Cluster, gently: bool) -> bool {
     }
     world.sleep(Span::from_ms(100)).await;
     nodes.iter().for_each(|node| world.restart(node));
-    let are_ready = cluster.until_ready(START_WITHIN).await;
+    let are_ready = cluster.until_ready(STARTUP_TIMEOUT).await;
     world.sleep(Span::from_ms(cluster.shape.master.block_report_ms)).await;
     are_ready
 }

@@ -132,7 +132,7 @@ impl Shape {
             clients: 1 + rng.below(3) as usize,
             users: 3 + rng.below(3) as usize,
             master: master(rng, chunk_bytes),
-            chunkserver: chunkserver(rng, least_window(&client)),
+            chunkserver: chunkserver(rng, min_window(&client)),
             client,
             storages,
             latency_us: if is_near { 20 + rng.below(80) } else { 50 + rng.below(1_000) },
@@ -219,18 +219,18 @@ fn master(rng: &mut Rng, chunk_bytes: u64) -> MasterConfig {
 
 /// Returns the smallest chunkserver window that holds everything such a client can have in flight. A lagging
 /// replica then has no room to spare.
-pub(crate) fn least_window(client: &ClientConfig) -> u64 {
+pub(crate) fn min_window(client: &ClientConfig) -> u64 {
     client.write_window_bytes + u64::from(client.frame_bytes)
 }
 
-fn chunkserver(rng: &mut Rng, least_window: u64) -> ChunkserverConfig {
+fn chunkserver(rng: &mut Rng, min_window: u64) -> ChunkserverConfig {
     ChunkserverConfig {
         reserve_bytes: 1 << 20,
         quarantine_ms: 500 + rng.below(3_000),
         scrub_bytes_per_second: (8 << 20) << rng.below(3),
         journal_bytes: 2048 << rng.below(7),
         reads_per_connection: if rng.chance(1, 2) { 1 << rng.below(3) } else { 4 + rng.below(60) as u32 },
-        append_window_bytes: least_window * if rng.chance(1, 2) { 1 } else { 2 + rng.below(6) },
+        append_window_bytes: min_window * if rng.chance(1, 2) { 1 } else { 2 + rng.below(6) },
         reconnect_ms: 50 + rng.below(200),
         copy_read_bytes: 262_144 >> rng.below(4).min(2),
         copy_reads: 1 + rng.below(4) as u32,
@@ -266,7 +266,7 @@ mod tests {
 
     /// A bug that the simulator finds must be possible in a real cluster.
     #[test]
-    fn every_shape_has_settings_that_daemons_take() {
+    fn every_generated_shape_has_valid_settings() {
         for seed in 0..10_000 {
             let shape = Shape::draw(&mut Rng::new(seed));
             let refused = [

@@ -93,7 +93,7 @@ pub fn sweep(what: Sweep, progress: impl Fn(&Report) + Sync) -> Summary {
 /// Runs all seeds with their traces hashed or recorded, and calls `progress` with each report.
 pub fn sweep_traced(what: Sweep, trace: TraceMode, progress: impl Fn(&Report) + Sync) -> Summary {
     let started = Instant::now();
-    let sum = Mutex::new(Sum { seeds: what.seeds, ..Sum::default() });
+    let sum = Mutex::new(Totals { seeds: what.seeds, ..Totals::default() });
     parallel::each(0..what.seeds, what.jobs, |i| {
         let report = run(&Plan::draw(what.first + i, what.profile), None, trace);
         progress(&report);
@@ -123,7 +123,7 @@ pub const LONG_RUN: u64 = 30_000;
 const EXTREMES: usize = 5;
 
 /// The number of memory samples per sweep.
-const LOOKS: u64 = 10;
+const MEMORY_SAMPLES: u64 = 10;
 
 /// Returns a memory statistic of this process in MiB (`VmHWM`: peak, `VmRSS`: current), or 0 if the kernel
 /// does not report it.
@@ -134,7 +134,7 @@ fn memory_mib(figure: &str) -> u64 {
 }
 
 #[derive(Default)]
-struct Sum {
+struct Totals {
     summary: Summary,
     /// The total number of runs.
     seeds: u64,
@@ -144,7 +144,7 @@ struct Sum {
     speeds: Vec<u64>,
 }
 
-impl Sum {
+impl Totals {
     fn add(&mut self, report: Report, profile: Profile) {
         let summary = &mut self.summary;
         let figures = report.figures;
@@ -152,7 +152,7 @@ impl Sum {
         summary.smallest.sort_by_key(|(seed, inputs)| (*inputs, *seed));
         summary.smallest.truncate(EXTREMES);
         summary.runs += 1;
-        if summary.runs * LOOKS / self.seeds > (summary.runs - 1) * LOOKS / self.seeds {
+        if summary.runs * MEMORY_SAMPLES / self.seeds > (summary.runs - 1) * MEMORY_SAMPLES / self.seeds {
             summary.memory_mib.push(memory_mib("VmRSS"));
         }
         summary.inputs += figures.inputs;

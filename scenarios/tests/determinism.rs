@@ -13,7 +13,7 @@ fn short(seed: u64) -> Plan {
 }
 
 #[test]
-fn the_same_seed_is_the_same_run() {
+fn same_seed_produces_an_identical_trace() {
     for seed in [1, 2] {
         let first = run(&short(seed), None, TraceMode::Full);
         let second = run(&short(seed), None, TraceMode::Full);
@@ -30,7 +30,7 @@ fn the_same_seed_is_the_same_run() {
 
 /// A reference cycle between a checker and the world would leak a megabyte per run.
 #[test]
-fn a_run_leaves_nothing_behind() {
+fn finished_run_frees_its_world() {
     let (tell, told) = mpsc::channel();
     let report = run_watched(&short(1), None, TraceMode::Hash, move |cluster| {
         tell.send(cluster.world.remains()).unwrap();
@@ -41,7 +41,7 @@ fn a_run_leaves_nothing_behind() {
 }
 
 #[test]
-fn keeping_the_trace_changes_nothing() {
+fn recording_the_trace_does_not_change_the_run() {
     let hashed = run(&short(3), None, TraceMode::Hash);
     let kept = run(&short(3), None, TraceMode::Full);
     assert_eq!(hashed.trace_hash, kept.trace_hash);
@@ -49,7 +49,7 @@ fn keeping_the_trace_changes_nothing() {
 }
 
 #[test]
-fn neither_other_seeds_nor_jobs_change_a_run() {
+fn run_is_independent_of_other_seeds_and_job_count() {
     let swept = |first, seeds, jobs| {
         let what = Sweep { first, seeds, jobs, profile: Profile::All };
         let hashes = Mutex::new(BTreeMap::new());

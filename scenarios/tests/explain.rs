@@ -5,8 +5,8 @@ use super::*;
 use scenarios::explain::Run;
 use scenarios::explain::data::{Data, Head};
 use scenarios::explain::filter::{Filter, Unknown};
-use scenarios::explain::page::page;
 use scenarios::explain::fixture::{Step, Tone};
+use scenarios::explain::page::page;
 
 fn head() -> Head {
     Head { seed: "1".into(), commit: "abc".into(), facts: Vec::new(), commands: Vec::new() }
@@ -41,7 +41,7 @@ fn a_tiny_run_is_told_in_sentences() {
 }
 
 #[test]
-fn the_page_is_the_same_each_time_and_its_columns_agree() {
+fn page_is_deterministic_and_its_columns_have_equal_length() {
     let (_, first) = explained(&Plan::tiny(2), None);
     let (_, second) = explained(&Plan::tiny(2), None);
     let html = page(&first).expect("it can be written");
@@ -64,7 +64,7 @@ fn the_page_is_the_same_each_time_and_its_columns_agree() {
 
 #[test]
 #[cfg_attr(not(feature = "planted"), ignore = "needs mutants: run `cairn-sim mutants --tests`")]
-fn a_broken_promise_leads_back_to_the_step_that_broke_it() {
+fn violation_links_back_to_the_step_that_caused_it() {
     let (run, data) = explained(&Plan::tiny(1), Defect::by_name("ack-before-data-sync"));
     let broken = data.broken.first().expect("the premature acknowledgement is detected");
     assert_eq!((broken.checker.as_str(), broken.number.as_str()), ("ack-durability", "3"));
@@ -76,8 +76,8 @@ fn a_broken_promise_leads_back_to_the_step_that_broke_it() {
     assert!(odd.text.contains("are committed, but none"), "{odd:?}");
     let mut at = run.focus.event;
     let mut chain = Vec::new();
-    while let Some(cause) = run.record.happenings[at as usize].cause {
-        chain.push(&run.record.happenings[cause as usize].what);
+    while let Some(cause) = run.record.trace_events[at as usize].cause {
+        chain.push(&run.record.trace_events[cause as usize].what);
         at = cause;
     }
     let sent = chain.iter().filter(|what| matches!(what, What::Sent { .. })).count();
@@ -90,7 +90,7 @@ fn a_broken_promise_leads_back_to_the_step_that_broke_it() {
 }
 
 #[test]
-fn a_name_never_becomes_a_part_of_the_page() {
+fn file_names_are_escaped_in_the_page() {
     let mut plan = Plan::tiny(1);
     let name = "/user0/</script><script>alert(1)</script><img src=x>";
     for step in plan.users.iter_mut().flatten() {
@@ -109,7 +109,7 @@ fn a_name_never_becomes_a_part_of_the_page() {
 }
 
 #[test]
-fn a_trace_can_be_cut_down_to_what_concerns_a_chunk_a_file_or_a_node() {
+fn trace_can_be_filtered_by_chunk_file_or_node() {
     let run = Run::of(&Plan::tiny(1), None);
     let kept = |filter: Filter| -> Vec<String> {
         let lines = filter.lines(&run.report.trace, &run.record, &run.subjects).expect("the run has it");

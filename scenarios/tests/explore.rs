@@ -10,7 +10,7 @@ fn run(scope: &str, defect: Option<Defect>) -> Outcome {
 }
 
 #[test]
-fn small_scopes_are_exhausted_and_keep_every_promise() {
+fn small_models_are_exhausted_without_violations() {
     let scopes = [
         ("alone-kill", 500),
         ("spare", 50),
@@ -52,14 +52,14 @@ const RULES: &[(&str, &str, &str)] = &[
 ];
 
 #[test]
-fn each_rule_names_a_defect() {
+fn each_rule_names_an_existing_mutant() {
     let missing: Vec<_> = RULES.iter().filter(|(_, name, _)| Defect::by_name(name).is_none()).collect();
     assert!(missing.is_empty(), "{missing:?}");
 }
 
 #[test]
 #[cfg_attr(not(feature = "planted"), ignore = "needs mutants: run `cairn-sim mutants --tests`")]
-fn a_rule_switched_off_shows_a_counterexample() {
+fn disabling_a_rule_yields_a_counterexample() {
     for (rule, name, scope) in RULES {
         let outcome = run(scope, Defect::by_name(name));
         let Some(counterexample) = outcome.counterexample else {

@@ -7,7 +7,7 @@ fn killing(target: Target) -> Plan {
     let mut plan = Plan::tiny(1);
     plan.users[0][3].pause_ms = 1_000;
     plan.chaos_ms = 3_000;
-    plan.strikes = vec![Strike { at_ms: 600, cue: None, for_ms: 100, fault: Fault::Kill { target } }];
+    plan.injections = vec![Injection { at_ms: 600, cue: None, for_ms: 100, fault: Fault::Kill { target } }];
     plan
 }
 
@@ -18,7 +18,7 @@ fn kills(target: Target) -> (u64, String) {
 }
 
 #[test]
-fn who_holds_a_file_is_found_when_the_strike_comes() {
+fn file_based_targets_are_resolved_at_injection_time() {
     let (none, trace) = kills(Target::Holder { path: "/user0/none".into(), chunk: None, place: 0 });
     assert!(trace.contains("skipped: there is no Holder"), "{trace}");
     for target in [
@@ -34,7 +34,7 @@ fn who_holds_a_file_is_found_when_the_strike_comes() {
 }
 
 #[test]
-fn a_plan_in_a_file_is_the_same_run() {
+fn plan_loaded_from_a_file_produces_the_same_trace() {
     let plan = killing(Target::PrimaryOf("/user0/f".into()));
     let text = PlanFile::new(plan.clone()).to_json();
     let read = PlanFile::parse(std::path::Path::new("plan.json"), &text).unwrap();

@@ -43,7 +43,7 @@ fn complaint(path: &Path) -> Option<String> {
 }
 
 #[test]
-fn what_was_broken_holds_and_what_is_planted_is_noticed() {
+fn regression_plans_pass_and_expose_their_mutants() {
     let files = files();
     assert!(!files.is_empty(), "no plan in scenarios/regressions");
     let complaints: Vec<String> =
@@ -53,7 +53,7 @@ fn what_was_broken_holds_and_what_is_planted_is_noticed() {
 
 #[test]
 #[cfg_attr(not(feature = "planted"), ignore = "needs mutants: run `cairn-sim mutants --tests`")]
-fn a_plan_that_no_longer_shows_its_defect_is_told() {
+fn plan_that_no_longer_exposes_its_mutant_is_reported() {
     let quiet = PlanFile {
         defect: Some("rename-keeps-source".into()),
         checker: Some("namespace".into()),

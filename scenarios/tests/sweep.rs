@@ -13,7 +13,7 @@ fn share(profile: Profile, all: u64) -> u64 {
     if profile == Profile::All { all.div_ceil(2) } else { (all / 2).div_ceil(kinds) }
 }
 
-fn storm(profile: Profile, seeds: u64) {
+fn run_profile(profile: Profile, seeds: u64) {
     if let Some(seed) = number("SEED") {
         let report = run(&Plan::draw(seed, profile), None, TraceMode::Full);
         let broken: Vec<String> = report.violations.iter().map(ToString::to_string).collect();
@@ -43,75 +43,75 @@ fn storm(profile: Profile, seeds: u64) {
 
 #[test]
 fn calm() {
-    storm(Profile::Calm, 1);
+    run_profile(Profile::Calm, 1);
 }
 
 #[test]
 fn crashes() {
-    storm(Profile::Crashes, 1);
+    run_profile(Profile::Crashes, 1);
 }
 
 #[test]
 fn power() {
-    storm(Profile::Power, 1);
+    run_profile(Profile::Power, 1);
 }
 
 #[test]
 fn partitions() {
-    storm(Profile::Partitions, 1);
+    run_profile(Profile::Partitions, 1);
 }
 
 #[test]
 fn late() {
-    storm(Profile::Late, 1);
+    run_profile(Profile::Late, 1);
 }
 
 #[test]
 fn flips() {
-    storm(Profile::Flips, 1);
+    run_profile(Profile::Flips, 1);
 }
 
 #[test]
 fn disk() {
-    storm(Profile::Disk, 1);
+    run_profile(Profile::Disk, 1);
 }
 
 #[test]
 fn operators() {
-    storm(Profile::Operators, 1);
+    run_profile(Profile::Operators, 1);
 }
 
 #[test]
 fn masters() {
-    storm(Profile::Masters, 1);
+    run_profile(Profile::Masters, 1);
 }
 
 #[test]
 fn old_disks() {
-    storm(Profile::OldDisks, 2);
+    run_profile(Profile::OldDisks, 2);
 }
 
 #[test]
 fn short() {
-    storm(Profile::Short, 10);
+    run_profile(Profile::Short, 10);
 }
 
 #[test]
 fn hosts() {
-    storm(Profile::Hosts, 2);
+    run_profile(Profile::Hosts, 2);
 }
 
 #[test]
 fn kept() {
-    storm(Profile::Kept, 10);
+    run_profile(Profile::Kept, 10);
 }
 
 #[test]
 fn everything() {
-    storm(Profile::All, 4);
+    run_profile(Profile::All, 4);
 }
 
 #[test]
 fn cold() {
-    storm(Profile::Cold, 2);
+    run_profile(Profile::Cold, 2);
 }

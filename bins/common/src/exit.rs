@@ -63,15 +63,15 @@ impl Exit {
 
 /// The output pipe of a command that only prints was closed. The command ends silently.
 #[derive(Clone, Copy, Debug)]
-pub struct NobodyReads;
+pub struct OutputClosed;
 
-impl fmt::Display for NobodyReads {
+impl fmt::Display for OutputClosed {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str("standard output was closed by its reader")
     }
 }
 
-impl std::error::Error for NobodyReads {}
+impl std::error::Error for OutputClosed {}
 
 /// An error with its exit code.
 #[derive(Debug)]
@@ -156,7 +156,7 @@ pub fn unless_forced(force: bool, error: ClientError) -> anyhow::Error {
 /// Prints a program's error, if any, to stderr, and returns its exit code.
 pub fn finish(program: &str, result: anyhow::Result<()>) -> ExitCode {
     let Err(error) = result else { return ExitCode::SUCCESS };
-    if error.is::<NobodyReads>() {
+    if error.is::<OutputClosed>() {
         return ExitCode::SUCCESS;
     }
     // If stderr is unwritable, the exit code still reports the failure.

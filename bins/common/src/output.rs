@@ -12,7 +12,7 @@ use comfy_table::{CellAlignment, Table, presets};
 use indicatif::{ProgressBar, ProgressFinish, ProgressStyle};
 use serde_json::{Value, json};
 
-use crate::exit::{Exit, NobodyReads};
+use crate::exit::{Exit, OutputClosed};
 use crate::streams::stdout_closed;
 use crate::text::{escaped, escaped_lines};
 
@@ -80,7 +80,7 @@ impl Output {
                 Err(Exit::Failed.because("standard output is closed"))
             }
             Err(error) if error.kind() == ErrorKind::BrokenPipe && self.only_prints => {
-                Err(NobodyReads.into())
+                Err(OutputClosed.into())
             }
             Err(error) if self.only_prints => Err(error.into()),
             Err(error) if error.kind() != ErrorKind::BrokenPipe => {

@@ -45,7 +45,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn nothing_acts_on_a_terminal() {
+    fn control_and_bidi_characters_are_escaped() {
         assert_eq!(escaped("two\nlines\tand \u{1b}[31mred"), "two\\nlines\\tand \\u001b[31mred");
         assert_eq!(escaped("\u{202e}txt.exe"), "\\u202etxt.exe");
         assert_eq!(escaped_lines("two\nlines\r"), "two\nlines\\u000d");

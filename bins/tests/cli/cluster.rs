@@ -99,7 +99,7 @@ pub(crate) fn ask<T>(cluster: &impl Target, user: &str, question: impl AsyncFnOn
 /// A cluster in one process: `cairn dev`.
 #[derive(Debug)]
 pub(crate) struct Dev {
-    process: Killed,
+    process: KillOnDrop,
     master: String,
     /// The JSON that `cairn dev` printed at startup.
     pub(crate) greeting: Value,
@@ -117,7 +117,7 @@ impl Dev {
         command.args(["dev", "--json", "--listen", "127.0.0.1:0"]).args(options);
         let log = File::options().create(true).append(true).open(home.path().join("dev.log"));
         command.stdout(Stdio::piped()).stderr(log.expect("log"));
-        let mut process = Killed(command.spawn().expect("cairn dev runs"));
+        let mut process = KillOnDrop(command.spawn().expect("cairn dev runs"));
         let line = lines(process.0.stdout.take()).next().unwrap_or_default();
         let log = || fs::read_to_string(home.path().join("dev.log")).unwrap_or_default();
         let greeting: Value = serde_json::from_str(&line).unwrap_or_else(|_| panic!("{line:?}; {}", log()));
@@ -153,7 +153,7 @@ pub(crate) struct Daemon {
     /// The address that the daemon last listened on.
     address: String,
     home: PathBuf,
-    process: Option<Killed>,
+    process: Option<KillOnDrop>,
 }
 
 impl Daemon {
@@ -176,7 +176,7 @@ impl Daemon {
         command.args(["--end-with-parent", &std::process::id().to_string()]);
         command.args(["--listen", &self.listen]).arg("--ports-file").arg(&ports);
         command.stdout(log.try_clone().expect("log")).stderr(log);
-        let process = self.process.insert(Killed(command.spawn().expect("the daemon runs")));
+        let process = self.process.insert(KillOnDrop(command.spawn().expect("the daemon runs")));
         let text = eventually(&format!("{} binds its ports", self.name), || {
             let ended = process.0.try_wait().expect("own child");
             assert!(ended.is_none(), "{}", fs::read_to_string(&log_path).unwrap_or_default());
@@ -341,8 +341,8 @@ impl Daemons {
 
     /// Waits until the cluster status satisfies the predicate.
     #[track_caller]
-    pub(crate) fn wait_for(&self, what: &str, is_so: impl Fn(&Value) -> bool) {
-        until(what, || self.status().is_some_and(|status| is_so(&status)));
+    pub(crate) fn wait_for(&self, what: &str, predicate: impl Fn(&Value) -> bool) {
+        until(what, || self.status().is_some_and(|status| predicate(&status)));
     }
 
     /// Waits until every server is live and every chunk at its replication factor.

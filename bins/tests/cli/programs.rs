@@ -12,7 +12,7 @@ pub(crate) const CHUNKSERVER: &str = env!("CARGO_BIN_EXE_cairn-chunkserver");
 pub(crate) const GATEWAY: &str = env!("CARGO_BIN_EXE_cairn-gateway");
 
 /// The maximum time that a test waits for a condition.
-const PATIENCE: Duration = Duration::from_secs(90);
+const TIMEOUT: Duration = Duration::from_secs(90);
 
 /// Builds a command that is isolated from the host's environment and configuration.
 pub(crate) fn command(program: &str, home: &Path) -> Command {
@@ -94,7 +94,7 @@ impl Done {
     /// Asserts the exit code, and that standard error contains `words`.
     #[track_caller]
     pub(crate) fn refused(self, code: i32, words: &str) {
-        says(&self.failed(code), words);
+        assert_contains(&self.failed(code), words);
     }
 
     /// Asserts the exit code, and that standard error equals `error`.
@@ -106,19 +106,19 @@ impl Done {
     /// Asserts the exit code, and that standard error contains every fragment in `all`.
     #[track_caller]
     pub(crate) fn refused_all(self, code: i32, all: &[&str]) {
-        says_all(&self.failed(code), all);
+        assert_contains_all(&self.failed(code), all);
     }
 }
 
 #[track_caller]
-pub(crate) fn says(text: &str, words: &str) {
+pub(crate) fn assert_contains(text: &str, words: &str) {
     assert!(text.contains(words), "no {words:?} in {text}");
 }
 
 #[track_caller]
-pub(crate) fn says_all(text: &str, all: &[&str]) {
+pub(crate) fn assert_contains_all(text: &str, all: &[&str]) {
     for words in all {
-        says(text, words);
+        assert_contains(text, words);
     }
 }
 
@@ -136,21 +136,21 @@ pub(crate) fn until(what: &str, mut condition: impl FnMut() -> bool) {
 /// Polls `condition` until it returns a value.
 #[track_caller]
 pub(crate) fn eventually<T>(what: &str, mut condition: impl FnMut() -> Option<T>) -> T {
-    let deadline = Instant::now() + PATIENCE;
+    let deadline = Instant::now() + TIMEOUT;
     loop {
         if let Some(found) = condition() {
             return found;
         }
-        assert!(Instant::now() < deadline, "timed out waiting until {what} ({PATIENCE:?})");
+        assert!(Instant::now() < deadline, "timed out waiting until {what} ({TIMEOUT:?})");
         std::thread::sleep(Duration::from_millis(20));
     }
 }
 
 /// A child process that is killed on drop.
 #[derive(Debug)]
-pub(crate) struct Killed(pub(crate) Child);
+pub(crate) struct KillOnDrop(pub(crate) Child);
 
-impl Killed {
+impl KillOnDrop {
     /// Sends a signal, waits for the process to exit, and returns its exit code.
     pub(crate) fn end(&mut self, signal: Signal) -> i32 {
         send_signal(&self.0, signal);
@@ -158,7 +158,7 @@ impl Killed {
     }
 }
 
-impl Drop for Killed {
+impl Drop for KillOnDrop {
     fn drop(&mut self) {
         // The process may have exited already.
         let _ = self.0.kill();
@@ -194,7 +194,7 @@ pub(crate) fn ends(program: &str, home: &impl Home, arguments: &[&str]) -> Done 
     }
     let out = tempfile::NamedTempFile::new_in(home.home()).unwrap();
     daemon.stdout(out.reopen().unwrap()).stderr(out.reopen().unwrap());
-    let mut process = Killed(daemon.spawn().unwrap());
+    let mut process = KillOnDrop(daemon.spawn().unwrap());
     let status = eventually("the daemon exits", || process.0.try_wait().unwrap());
     let err = fs::read_to_string(out.path()).unwrap();
     Done { code: status.code().unwrap_or(-1), out: Vec::new(), err }

@@ -12,7 +12,7 @@ use runtime_real::client::{Cluster, ClusterBuilder, membership};
 use runtime_real::daemon::{AUTHORITY, ROOT_INVITATION};
 
 /// Validity of invitations: as long as the longest run.
-const VALID: Duration = Duration::from_secs(24 * 60 * 60);
+const INVITATION_TTL: Duration = Duration::from_secs(24 * 60 * 60);
 
 /// The master addresses and a client's credentials: none in an insecure cluster, otherwise normally those of
 /// root, which may act as any user.
@@ -37,29 +37,29 @@ impl Entry {
 
 /// The credentials of a secure cluster, created before its masters start.
 #[derive(Debug)]
-pub(crate) struct Founded {
+pub(crate) struct SecureBootstrap {
     authority: [u8; 32],
     secret: [u8; 32],
 }
 
-impl Founded {
+impl SecureBootstrap {
     /// Writes a certificate authority and root's invitation into every master's directory, because any of
     /// them may become the leader. Reuses the first directory's authority if there is one.
-    pub(crate) fn new<P: AsRef<Path>>(directories: &[P]) -> Result<Founded> {
+    pub(crate) fn new<P: AsRef<Path>>(directories: &[P]) -> Result<SecureBootstrap> {
         let there = directories.first().map(|first| Authority::load(&first.as_ref().join(AUTHORITY)));
         let authority = match there.transpose()?.flatten() {
             Some(authority) => authority,
             None => Authority::create()?,
         };
         let secret = random_secret();
-        let until = SystemTime::now().duration_since(UNIX_EPOCH)? + VALID;
+        let until = SystemTime::now().duration_since(UNIX_EPOCH)? + INVITATION_TTL;
         let invitation = RootInvitation::new(&secret, until.as_millis() as u64);
         for directory in directories {
             std::fs::create_dir_all(directory)?;
             authority.save(&directory.as_ref().join(AUTHORITY))?;
             invitation.save(&directory.as_ref().join(ROOT_INVITATION))?;
         }
-        Ok(Founded { authority: authority.digest(), secret })
+        Ok(SecureBootstrap { authority: authority.digest(), secret })
     }
 
     /// Joins as root. The first master must be running.
@@ -81,7 +81,7 @@ pub(crate) async fn invite_servers(entry: &Entry) -> Result<String> {
         entry.membership.credentials().context("an insecure cluster has no invitations")?.identity();
     let cluster = (entry.masters.clone(), identity.authority_digest());
     let client = entry.client().connect();
-    Ok(membership::invite(&client, cluster, Role::Server, Default::default(), VALID).await?.to_string())
+    Ok(membership::invite(&client, cluster, Role::Server, Default::default(), INVITATION_TTL).await?.to_string())
 }
 
 /// Invites a user as root, and joins as that user.
@@ -89,6 +89,6 @@ pub(crate) async fn join_as_user(root: &Entry, name: &str) -> Result<Entry> {
     let identity = root.membership.credentials().context("an insecure cluster has no users")?.identity();
     let cluster = (root.masters.clone(), identity.authority_digest());
     let (client, user) = (root.client().connect(), (name.to_owned(), Vec::new()));
-    let invitation = membership::invite(&client, cluster, Role::User, user, VALID).await?;
+    let invitation = membership::invite(&client, cluster, Role::User, user, INVITATION_TTL).await?;
     entry(root.masters.clone(), membership::join(&invitation, None).await?.identity(&invitation))
 }

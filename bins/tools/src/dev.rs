@@ -21,14 +21,14 @@ use tokio::net::TcpListener;
 use tokio::signal::unix::{SignalKind, signal};
 
 use crate::args::DevArgs;
-use crate::closed::{self, Entry, Founded};
+use crate::closed::{self, Entry, SecureBootstrap};
 
 /// The file that lists the master addresses, if there are several masters.
 const MASTERS: &str = "masters";
 /// The file with root's identity, if the cluster is secure.
 const IDENTITY: &str = "identity";
 /// How long to wait for a locked data directory.
-const LETS_GO_WITHIN: Duration = Duration::from_secs(3);
+const LOCK_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// Starts a master and its compactor in this process. The caller supplies it, so that this crate compiles in parallel with the daemons' library.
 pub type Launcher = fn(MasterOptions) -> LocalBoxFuture<'static, Result<Handle, StartError>>;
@@ -104,7 +104,7 @@ async fn serve(
     cluster: &mut Option<Running>,
 ) -> anyhow::Error {
     let cluster = cluster.insert(Running::default());
-    match bring_up(cluster, dir, args, launch).await.and_then(|()| greet(out, dir, args, cluster)) {
+    match bring_up(cluster, dir, args, launch).await.and_then(|()| print_banner(out, dir, args, cluster)) {
         Ok(()) => usage(first_failure(cluster).await),
         Err(error) => error,
     }
@@ -123,7 +123,7 @@ async fn bring_up(cluster: &mut Running, dir: &Path, args: &DevArgs, launch: Lau
         (1..).take_while(|index| *index <= args.chunkservers || chunkserver(dir, *index).exists());
     let chunkservers: Vec<u16> = chunkservers.collect();
     let directories: Vec<PathBuf> = (0..count).map(|index| dir.join(master_name(index))).collect();
-    let founded = args.closed.then(|| Founded::new(&directories)).transpose()?;
+    let founded = args.closed.then(|| SecureBootstrap::new(&directories)).transpose()?;
     for index in 0..count {
         // Reuse the address at which the other masters expect it.
         let listen = known.get(usize::from(index)).map(String::as_str);
@@ -156,7 +156,7 @@ async fn bring_up(cluster: &mut Running, dir: &Path, args: &DevArgs, launch: Lau
     for index in chunkservers {
         cluster.servers.push(start_chunkserver(dir, index, &masters, line.clone()).await?);
     }
-    unless_failed(cluster, unite(&client, &masters)).await?;
+    unless_failed(cluster, form_raft_group(&client, &masters)).await?;
     if masters.len() > 1 {
         std::fs::write(dir.join(MASTERS), masters.join("\n")).context("cannot save the master addresses")?;
     }
@@ -215,7 +215,7 @@ fn known_masters(dir: &Path) -> Result<Vec<String>> {
 }
 
 /// Adds the other masters to the first one's Raft group, and waits until all are voters.
-async fn unite(client: &Cluster, masters: &[String]) -> Result<()> {
+async fn form_raft_group(client: &Cluster, masters: &[String]) -> Result<()> {
     for master in &masters[1..] {
         if !client.status().await?.masters.iter().any(|there| *there.address.0 == **master) {
             client.with_identity(cairn_common::root()).add_master(master.clone(), true).await?;
@@ -274,11 +274,11 @@ fn chunkserver(dir: &Path, index: u16) -> PathBuf {
 
 /// Starts a daemon, retrying while its directory is locked: a process that was just killed may still hold the
 /// lock.
-async fn patiently<F>(mut start: impl FnMut() -> F) -> Result<Handle, StartError>
+async fn retry_while_locked<F>(mut start: impl FnMut() -> F) -> Result<Handle, StartError>
 where
     F: Future<Output = Result<Handle, StartError>>,
 {
-    let until = Instant::now() + LETS_GO_WITHIN;
+    let until = Instant::now() + LOCK_TIMEOUT;
     loop {
         match start().await {
             Err(StartError::Locked { .. }) if Instant::now() < until => {
@@ -318,7 +318,7 @@ async fn start_master(
         },
         ..MasterOptions::default()
     };
-    patiently(|| launch(options.clone())).await.map_err(|error| {
+    retry_while_locked(|| launch(options.clone())).await.map_err(|error| {
         let hint = match error {
             StartError::Listen { .. } => {
                 " (if another cluster uses that address, use --listen 127.0.0.1:0 for a free port)"
@@ -348,7 +348,7 @@ async fn start_chunkserver(
         tuning: ChunkserverConfig { reserve_bytes: 256 * 1024 * 1024, ..ChunkserverConfig::default() },
         ..ChunkserverOptions::default()
     };
-    patiently(|| ChunkserverDaemon::start(options.clone()))
+    retry_while_locked(|| ChunkserverDaemon::start(options.clone()))
         .await
         .map_err(|error| usage(format!("chunkserver {index}: {error}")))
 }
@@ -380,7 +380,7 @@ async fn first_failure(cluster: &Running) -> String {
     select_all(cluster.all().map(|daemon| Box::pin(daemon.failed()))).await.0
 }
 
-fn greet(out: Output, dir: &Path, args: &DevArgs, cluster: &Running) -> Result<()> {
+fn print_banner(out: Output, dir: &Path, args: &DevArgs, cluster: &Running) -> Result<()> {
     let Running { masters, servers, s3, mount } = cluster;
     let addresses = cluster.addresses();
     let master = &masters[0];

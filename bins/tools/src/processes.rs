@@ -176,7 +176,7 @@ impl Daemon {
     }
 
     /// Returns the last line of the log, which normally says why the daemon exited.
-    pub(crate) fn last_words(&self) -> Result<String> {
+    pub(crate) fn last_log_line(&self) -> Result<String> {
         let log = std::fs::read_to_string(&self.log)?;
         Ok(log.lines().next_back().unwrap_or_default().to_owned())
     }
@@ -191,7 +191,7 @@ impl Daemon {
 
     /// Stops the process while `look` reads its files, so that they form a crash-consistent image. The
     /// process may be down.
-    pub(crate) async fn standing_still<T>(&self, look: impl FnOnce() -> T) -> Result<T> {
+    pub(crate) async fn while_stopped<T>(&self, look: impl FnOnce() -> T) -> Result<T> {
         let Some(pid) = self.pid().and_then(|pid| Pid::from_raw(pid as i32)) else { return Ok(look()) };
         self.signal(Signal::STOP)?;
         // Wait until all threads have stopped; a write in progress completes first.

@@ -3,7 +3,9 @@
 use std::hash::Hasher;
 
 use bytes::Bytes;
-use cairn_core::consensus::{Ballot, Consensus, Entry, Parted, RaftMessage, Standing, Start, Trust, Work};
+use cairn_core::consensus::{
+    Ballot, Consensus, DivergedLeader, Entry, RaftMessage, Standing, Start, Trust, Work,
+};
 use cairn_core::rng::Rng;
 use raft::eraftpb::{HardState, Message, MessageType};
 use raft::{Config, RawNode, SnapshotStatus, StateRole};
@@ -13,20 +15,20 @@ use crate::log_tail::LogTail;
 use crate::{messages, record};
 
 /// Ticks between two heartbeats of the leader.
-const HEARTBEAT: usize = 2;
+const HEARTBEAT_TICKS: usize = 2;
 /// Election timeout in ticks. The randomized timeout is between this and twice this.
-const ELECTION: usize = 10;
+const ELECTION_TICKS: usize = 10;
 /// Maximum bytes of log entries in one Raft message. A single larger entry is still sent.
-const MOST_BYTES: u64 = 1024 * 1024;
+const MAX_MESSAGE_BYTES: u64 = 1024 * 1024;
 /// Maximum number of unacknowledged append messages per follower.
-const MOST_LETTERS: usize = 64;
+const MAX_INFLIGHT_MESSAGES: usize = 64;
 
 pub(crate) struct Group {
     pub(crate) node: RawNode<LogTail>,
     seed: u64,
     decided: Vec<Entry>,
     /// Number of [`Work`] items that were handed out and are not durable yet.
-    under_way: u64,
+    in_flight: u64,
     confirmed: u64,
     pub(crate) forgot: bool,
     pub(crate) vouched: bool,
@@ -36,7 +38,7 @@ pub(crate) struct Group {
     pub(crate) silence: usize,
     /// A leader whose log conflicts with entries that this master knows to be committed, with its term and
     /// the last common index.
-    pub(crate) parted: Option<Parted>,
+    pub(crate) parted: Option<DivergedLeader>,
     /// Responses built here, in cases where the `raft` crate's own response would be wrong.
     pub(crate) answers: Vec<Message>,
 }
@@ -54,8 +56,10 @@ impl Group {
         let Start { me, members, ballot, applied: checkpoint, entries, decided, vouched } = start;
         let mut kept = LogTail { before: checkpoint, applied: checkpoint, ..LogTail::default() };
         kept.append(&entries.iter().map(record::write).collect::<Vec<_>>());
-        let who = |votes| members.iter().filter(move |member| member.1 == votes).map(|member| member.0);
-        (kept.members.voters, kept.members.learners) = (who(true).collect(), who(false).collect());
+        let ids_with_vote =
+            |votes| members.iter().filter(move |member| member.1 == votes).map(|member| member.0);
+        (kept.members.voters, kept.members.learners) =
+            (ids_with_vote(true).collect(), ids_with_vote(false).collect());
         let is_lone = kept.members.voters == [me];
         let newest = entries.last().map_or(checkpoint.1, |entry| entry.term);
         // A log entry proves that this master has reached the entry's term. Everything in the checkpoint is
@@ -72,12 +76,12 @@ impl Group {
         (kept.hard.term, kept.hard.vote, kept.hard.commit) = (ballot.term.max(newest), vote, commit);
         let config = Config {
             id: me,
-            election_tick: ELECTION,
-            heartbeat_tick: HEARTBEAT,
+            election_tick: ELECTION_TICKS,
+            heartbeat_tick: HEARTBEAT_TICKS,
             applied: checkpoint.0,
-            max_size_per_msg: MOST_BYTES,
-            max_inflight_msgs: MOST_LETTERS,
-            max_committed_size_per_ready: MOST_BYTES,
+            max_size_per_msg: MAX_MESSAGE_BYTES,
+            max_inflight_msgs: MAX_INFLIGHT_MESSAGES,
+            max_committed_size_per_ready: MAX_MESSAGE_BYTES,
             check_quorum: true,
             pre_vote: true,
             ..Config::default()
@@ -88,7 +92,7 @@ impl Group {
             node,
             seed,
             decided: Vec::new(),
-            under_way: 0,
+            in_flight: 0,
             confirmed: 0,
             forgot: false,
             vouched,
@@ -101,29 +105,29 @@ impl Group {
             // No other master can be the leader.
             let _ = group.node.campaign();
         }
-        group.set_patience();
+        group.set_election_timeout();
         group
     }
 
     /// Sets the randomized election timeout from the seed. The `raft` crate would use system randomness, and
     /// runs must be reproducible.
-    pub(crate) fn set_patience(&mut self) {
+    pub(crate) fn set_election_timeout(&mut self) {
         let raft = &mut self.node.raft;
-        let patience = Rng::stream(self.seed ^ raft.term, "election").below(ELECTION as u64) as usize;
-        raft.set_randomized_election_timeout(ELECTION + patience);
+        let timeout = Rng::stream(self.seed ^ raft.term, "election").below(ELECTION_TICKS as u64) as usize;
+        raft.set_randomized_election_timeout(ELECTION_TICKS + timeout);
     }
 
     fn leads(&self) -> bool {
         self.node.raft.state == StateRole::Leader
     }
 
-    fn is_lone_voter(&self) -> bool {
+    fn is_sole_voter(&self) -> bool {
         self.node.raft.prs().conf().voters().ids().len() == 1
     }
 
     /// Encodes outgoing messages. Followers that need a checkpoint are added to `lacking` instead.
     fn post(&self, messages: Vec<Message>, lacking: &mut Vec<u64>) -> Vec<RaftMessage> {
-        let mut letters = Vec::with_capacity(messages.len());
+        let mut peer_messages = Vec::with_capacity(messages.len());
         for mut message in messages {
             match message.get_msg_type() {
                 MessageType::MsgSnapshot => {
@@ -136,9 +140,9 @@ impl Group {
                 }
                 _ => {}
             }
-            letters.push(RaftMessage { to: message.to, body: messages::write(&message).into() });
+            peer_messages.push(RaftMessage { to: message.to, body: messages::write(&message).into() });
         }
-        letters
+        peer_messages
     }
 }
 
@@ -149,29 +153,31 @@ impl Consensus for Group {
 
     fn tick(&mut self) {
         // A sole voter must not elect itself while a write is in flight.
-        let may_lead = self.trust.stands && (self.under_way == 0 || !self.is_lone_voter());
+        let may_lead = self.trust.stands && (self.in_flight == 0 || !self.is_sole_voter());
         if self.leads() || may_lead {
             self.node.tick();
         } else {
             // The `raft` crate forgets a silent leader only when it campaigns, so do that here.
             self.silence += 1;
             let raft = &self.node.raft;
-            if self.silence >= ELECTION && raft.leader_id != 0 {
+            if self.silence >= ELECTION_TICKS && raft.leader_id != 0 {
                 let term = raft.term;
                 self.node.raft.become_follower(term, 0);
             }
         }
-        self.set_patience();
+        self.set_election_timeout();
     }
 
-    fn hear(&mut self, letter: &[u8]) {
+    fn hear(&mut self, peer_message: &[u8]) {
         let id = self.node.raft.id;
-        if let Some(message) = messages::read(letter).filter(|message| message.to == id && message.from != id) {
+        if let Some(message) =
+            messages::read(peer_message).filter(|message| message.to == id && message.from != id)
+        {
             self.take(message);
         }
     }
 
-    fn hear_stranger(&mut self, letter: &[u8]) {
+    fn receive_unverified(&mut self, peer_message: &[u8]) {
         let speaks_for_itself = |message: &Message| {
             !matches!(
                 message.get_msg_type(),
@@ -183,8 +189,8 @@ impl Consensus for Group {
                     | MessageType::MsgHeartbeatResponse
             )
         };
-        if messages::read(letter).as_ref().is_some_and(speaks_for_itself) {
-            self.hear(letter);
+        if messages::read(peer_message).as_ref().is_some_and(speaks_for_itself) {
+            self.hear(peer_message);
         }
     }
 
@@ -222,7 +228,7 @@ impl Consensus for Group {
         let ballot = ready.hs().filter(|_| ready.must_sync());
         let ballot = ballot.map(|state| Ballot { term: state.term, vote: state.vote });
         let mut lacking = Vec::new();
-        let letters = self.post(ready.take_messages(), &mut lacking);
+        let peer_messages = self.post(ready.take_messages(), &mut lacking);
         let mut promises = ready.take_persisted_messages();
         promises.append(&mut self.answers);
         let promises = self.post(promises, &mut lacking);
@@ -235,13 +241,13 @@ impl Consensus for Group {
         let number = ready.number();
         self.node.mut_store().append(&entries);
         self.node.advance_append_async(ready);
-        self.under_way += 1;
+        self.in_flight += 1;
         let entries = entries.iter().map(record::read).collect();
-        Some(Work { number, ballot, entries, letters, promises, lacking })
+        Some(Work { number, ballot, entries, peer_messages, promises, lacking })
     }
 
     fn done(&mut self, number: u64) {
-        self.under_way = self.under_way.saturating_sub(1);
+        self.in_flight = self.in_flight.saturating_sub(1);
         self.node.on_persist_ready(number);
     }
 
@@ -252,7 +258,7 @@ impl Consensus for Group {
                 && let Ok(members) = self.node.apply_conf_change(&change)
             {
                 self.node.mut_store().members = members;
-                self.set_patience();
+                self.set_election_timeout();
             }
         }
         if let Some(last) = decided.last() {
@@ -292,14 +298,14 @@ impl Consensus for Group {
     fn go_ahead(&mut self, term: u64) {
         if !self.leads() && term > self.node.raft.term {
             self.node.raft.become_follower(term, 0);
-            self.set_patience();
+            self.set_election_timeout();
         }
     }
 
     fn stand(&mut self) {
         if !self.leads() && self.trust.stands && self.node.raft.promotable() {
             let _ = self.node.campaign();
-            self.set_patience();
+            self.set_election_timeout();
         }
     }
 

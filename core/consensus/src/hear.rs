@@ -4,7 +4,7 @@
 //! copy or its snapshot is rolled back, so each message is first compared with the local log. Invariant: an
 //! entry that this master knows to be committed is never overwritten, even by a leader that lacks it.
 
-use cairn_core::consensus::Parted;
+use cairn_core::consensus::DivergedLeader;
 use raft::eraftpb::{Message, MessageType};
 
 use crate::group::Group;
@@ -18,9 +18,10 @@ impl Group {
             MessageType::MsgRequestVote | MessageType::MsgRequestPreVote
                 if !self.vouched && !self.trust.votes_for.contains(&message.from) => {}
             MessageType::MsgTimeoutNow if !self.trust.stands => {}
-            MessageType::MsgHeartbeat | MessageType::MsgAppend if is_present && self.is_parted(&message) => {}
-            MessageType::MsgHeartbeat if is_present => self.take_heartbeat(message),
-            MessageType::MsgAppend if is_present => self.take_records(message),
+            MessageType::MsgHeartbeat | MessageType::MsgAppend
+                if is_present && self.has_diverged(&message) => {}
+            MessageType::MsgHeartbeat if is_present => self.on_heartbeat(message),
+            MessageType::MsgAppend if is_present => self.on_append(message),
             _ => self.step(message),
         }
     }
@@ -28,10 +29,10 @@ impl Group {
     fn step(&mut self, message: Message) {
         // The crate rejects messages from outside the Raft group and outdated ones.
         let _ = self.node.step(message);
-        self.set_patience();
+        self.set_election_timeout();
     }
 
-    fn is_parted(&self, message: &Message) -> bool {
+    fn has_diverged(&self, message: &Message) -> bool {
         self.parted.is_some_and(|parted| (parted.leader, parted.term) == (message.from, message.term))
     }
 
@@ -42,16 +43,16 @@ impl Group {
 
     /// Records that the leader's log diverges after index `same`, at an entry that this master knows to be
     /// committed.
-    fn part(&mut self, from: &Message, same: u64) {
-        self.parted = Some(Parted { leader: from.from, term: from.term, same });
+    fn mark_diverged(&mut self, from: &Message, same: u64) {
+        self.parted = Some(DivergedLeader { leader: from.from, term: from.term, same });
     }
 
     /// Handles a heartbeat. Its commit index never exceeds what this master has acknowledged to the leader.
-    fn take_heartbeat(&mut self, mut message: Message) {
+    fn on_heartbeat(&mut self, mut message: Message) {
         let (log, commit) = (&self.node.raft.raft_log, message.commit);
         let is_other = self.differs(commit, message.commit_term);
         if is_other && commit <= log.committed {
-            return self.part(&message, commit - 1);
+            return self.mark_diverged(&message, commit - 1);
         }
         if is_other || commit > log.last_index() {
             self.forgot = true;
@@ -68,13 +69,13 @@ impl Group {
     /// Handles an append message. If it starts before the local commit index, the `raft` crate would
     /// acknowledge everything up to that index without looking at the leader's entries. So the crate only
     /// gets the part that both logs can be compared on.
-    fn take_records(&mut self, mut message: Message) {
+    fn on_append(&mut self, mut message: Message) {
         let committed = self.node.raft.raft_log.committed;
         let first = [(message.index, message.log_term)];
         let all = first.into_iter().chain(message.entries.iter().map(|entry| (entry.index, entry.term)));
         let mut known = all.take_while(|(index, _)| *index <= committed);
         if let Some((index, _)) = known.find(|(index, term)| self.differs(*index, *term)) {
-            return self.part(&message, index.saturating_sub(1));
+            return self.mark_diverged(&message, index.saturating_sub(1));
         }
         let has = message.index + message.entries.len() as u64;
         if message.index >= committed {
@@ -112,7 +113,8 @@ impl Group {
             (self.parted, self.silence) = (None, 0);
             // An entry of the leader's term is committed and present here, so all earlier committed entries
             // are too.
-            self.vouched |= self.trust.heeds.contains(&from) && raft.raft_log.match_term(commit, term);
+            self.vouched |=
+                self.trust.trusted_leaders.contains(&from) && raft.raft_log.match_term(commit, term);
         }
     }
 }

@@ -5,8 +5,8 @@
 
 mod group;
 mod hear;
-mod messages;
 mod log_tail;
+mod messages;
 mod record;
 
 use std::hash::Hasher;
@@ -27,8 +27,8 @@ pub enum Promise {
 }
 
 /// Returns the state that a message claims to be durable, if any, so that a checker can verify it.
-pub fn promise(letter: &[u8]) -> Option<Promise> {
-    let message = messages::read(letter).filter(|message| !message.reject)?;
+pub fn promise(peer_message: &[u8]) -> Option<Promise> {
+    let message = messages::read(peer_message).filter(|message| !message.reject)?;
     match message.msg_type {
         MessageType::MsgRequestVoteResponse => Some(Promise::Vote { term: message.term, vote: message.to }),
         MessageType::MsgAppendResponse => Some(Promise::Records { term: message.term, index: message.index }),
@@ -37,8 +37,8 @@ pub fn promise(letter: &[u8]) -> Option<Promise> {
 }
 
 /// Summarizes a message for traces. Returns `None` if it is malformed.
-pub fn describe(letter: &[u8]) -> Option<String> {
-    let message = messages::read(letter)?;
+pub fn describe(peer_message: &[u8]) -> Option<String> {
+    let message = messages::read(peer_message)?;
     let (term, index, log_term, count) =
         (message.term, message.index, message.log_term, message.entries.len());
     let answer = if message.reject { "no" } else { "yes" };
@@ -102,12 +102,12 @@ impl Consensus for Member {
         self.inner_mut().tick();
     }
 
-    fn hear(&mut self, letter: &[u8]) {
-        self.inner_mut().hear(letter);
+    fn hear(&mut self, peer_message: &[u8]) {
+        self.inner_mut().hear(peer_message);
     }
 
-    fn hear_stranger(&mut self, letter: &[u8]) {
-        self.inner_mut().hear_stranger(letter);
+    fn receive_unverified(&mut self, peer_message: &[u8]) {
+        self.inner_mut().receive_unverified(peer_message);
     }
 
     fn standing(&self) -> Standing {

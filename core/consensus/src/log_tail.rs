@@ -74,11 +74,11 @@ impl Storage for LogTail {
         let range = (low - self.before.0 - 1) as usize..(high - self.before.0 - 1) as usize;
         // For a follower that is far behind, the `raft` crate requests all missing entries but sends only one
         // message's worth. Copy no more than that.
-        let (most, mut size) = (max_size.into().unwrap_or(u64::MAX), 0);
+        let (max, mut size) = (max_size.into().unwrap_or(u64::MAX), 0);
         let fits = |entry: &&Entry| {
             let is_first = size == 0;
             size += u64::from(entry.compute_size()).max(1);
-            is_first || size <= most
+            is_first || size <= max
         };
         Ok(self.entries.range(range).take_while(fits).cloned().collect())
     }
@@ -113,13 +113,13 @@ mod tests {
     use super::*;
 
     #[test]
-    fn no_more_is_copied_than_a_letter_takes() {
+    fn entries_are_limited_to_the_message_size() {
         let entry = |index| Entry { index, term: 1, data: vec![7; 100].into(), ..Entry::default() };
         let mut kept = LogTail::default();
         kept.append(&(1..=1_000).map(entry).collect::<Vec<_>>());
-        let count = |low, high, most| {
+        let count = |low, high, max| {
             let context = GetEntriesContext::empty(false);
-            kept.entries(low, high, most, context).unwrap().len()
+            kept.entries(low, high, max, context).unwrap().len()
         };
         assert_eq!((count(1, 1_001, None), count(5, 6, Some(0))), (1_000, 1));
         let some = count(1, 1_001, Some(1_100));

@@ -12,14 +12,14 @@ use crate::record;
 
 /// Decoding limit. It is far above the limit on the entries in one message, which only a single large entry
 /// can exceed.
-const MOST_BYTES: usize = 16 * 1024 * 1024;
+const MAX_DECODED_BYTES: usize = 16 * 1024 * 1024;
 
 /// Upper bound on terms and log indexes.
-const MOST: u64 = 1 << 62;
+const MAX_TERM_OR_INDEX: u64 = 1 << 62;
 const APPEND: u8 = MessageType::MsgAppend as u8;
 
 #[derive(Serialize, Deserialize)]
-struct Letter {
+struct PeerMessage {
     kind: u8,
     to: u64,
     from: u64,
@@ -53,7 +53,7 @@ pub(crate) fn write(message: &Message) -> Vec<u8> {
         let Entry { term, op, payload, .. } = record::read(entry);
         (term, op, payload)
     };
-    codec::encode(&Letter {
+    codec::encode(&PeerMessage {
         kind: message.msg_type.value() as u8,
         to: message.to,
         from: message.from,
@@ -71,22 +71,24 @@ pub(crate) fn write(message: &Message) -> Vec<u8> {
 
 /// Decodes a message. Returns `None` if it is malformed.
 pub(crate) fn read(bytes: &[u8]) -> Option<Message> {
-    let letter: Letter = codec::decode::<Letter, MOST_BYTES>(bytes).ok()?;
-    let Letter { term, log_term, index, commit, commit_term, reject_hint, .. } = letter;
-    let terms = letter.entries.iter().map(|(term, ..)| *term);
+    let peer_message: PeerMessage = codec::decode::<PeerMessage, MAX_DECODED_BYTES>(bytes).ok()?;
+    let PeerMessage { term, log_term, index, commit, commit_term, reject_hint, .. } = peer_message;
+    let terms = peer_message.entries.iter().map(|(term, ..)| *term);
     let mut numbers = [term, log_term, index, commit, commit_term, reject_hint].into_iter().chain(terms);
     // The `raft` crate increments these numbers, so they must not be near overflow.
-    if numbers.any(|number| number > MOST) || letter.kind == APPEND && index > 0 && log_term == 0 {
+    if numbers.any(|number| number > MAX_TERM_OR_INDEX)
+        || peer_message.kind == APPEND && index > 0 && log_term == 0
+    {
         return None;
     }
-    let msg_type = MessageType::from_i32(letter.kind.into()).filter(|kind| KINDS.contains(kind))?;
+    let msg_type = MessageType::from_i32(peer_message.kind.into()).filter(|kind| KINDS.contains(kind))?;
     let mut message = Message { msg_type, ..Message::default() };
-    (message.to, message.from, message.term) = (letter.to, letter.from, letter.term);
-    (message.log_term, message.index) = (letter.log_term, letter.index);
-    (message.commit, message.commit_term) = (letter.commit, letter.commit_term);
+    (message.to, message.from, message.term) = (peer_message.to, peer_message.from, peer_message.term);
+    (message.log_term, message.index) = (peer_message.log_term, peer_message.index);
+    (message.commit, message.commit_term) = (peer_message.commit, peer_message.commit_term);
     (message.reject, message.reject_hint, message.context) =
-        (letter.reject, letter.reject_hint, letter.context);
-    let entries = letter.entries.into_iter().zip(letter.index.saturating_add(1)..);
+        (peer_message.reject, peer_message.reject_hint, peer_message.context);
+    let entries = peer_message.entries.into_iter().zip(peer_message.index.saturating_add(1)..);
     let entry = |((term, op, payload), index)| record::write(&Entry { index, term, op, payload });
     message.entries = entries.map(entry).collect::<Vec<eraftpb::Entry>>().into();
     Some(message)
@@ -99,17 +101,17 @@ mod tests {
 
     proptest! {
         #[test]
-        fn a_letter_comes_back_and_other_bytes_are_none_or_one(
-            (kind, term, index, commit) in (0..KINDS.len(), 0..=MOST, any::<u32>(), 0..=MOST),
-            entries in proptest::collection::vec((0..=MOST, 1..40_u8, proptest::collection::vec(any::<u8>(), 0..9)), 0..4),
+        fn raft_message_round_trips_and_corrupt_input_does_not_panic(
+            (kind, term, index, commit) in (0..KINDS.len(), 0..=MAX_TERM_OR_INDEX, any::<u32>(), 0..=MAX_TERM_OR_INDEX),
+            entries in proptest::collection::vec((0..=MAX_TERM_OR_INDEX, 1..40_u8, proptest::collection::vec(any::<u8>(), 0..9)), 0..4),
             (at, bit) in (any::<prop::sample::Index>(), 0..8),
         ) {
-            let letter = Letter {
+            let peer_message = PeerMessage {
                 kind: KINDS[kind].value() as u8, to: 1, from: 2, term, log_term: 3, index: index.into(), commit, commit_term: 4,
                 reject: true, reject_hint: 6, context: vec![7].into(),
                 entries: entries.into_iter().map(|(term, op, payload)| (term, op, payload.into())).collect(),
             };
-            let bytes = codec::encode(&letter);
+            let bytes = codec::encode(&peer_message);
             prop_assert_eq!(write(&read(&bytes).expect("a valid message")), bytes.clone());
             let mut flipped = bytes.clone();
             flipped[at.index(bytes.len())] ^= 1_u8 << bit;

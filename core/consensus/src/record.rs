@@ -2,8 +2,8 @@
 //! become configuration changes.
 
 use bytes::Bytes;
-use cairn_core::consensus::{Entry, Seating};
-use cairn_core::master::command::seating;
+use cairn_core::consensus::{Entry, MembershipChange};
+use cairn_core::master::command::membership_change;
 use protobuf::Message;
 use raft::eraftpb::{self, ConfChange, ConfChangeType, EntryType};
 
@@ -22,10 +22,10 @@ fn split(data: &Bytes) -> (u8, Bytes) {
 /// Returns the configuration change for a record that changes the membership. Its context holds the record
 /// itself.
 pub(crate) fn change(op: u8, payload: &[u8]) -> Option<ConfChange> {
-    let (kind, master) = match seating(op, payload)? {
-        Seating::Seated { master, votes: true } => (ConfChangeType::AddNode, master),
-        Seating::Seated { master, votes: false } => (ConfChangeType::AddLearnerNode, master),
-        Seating::Gone { master } => (ConfChangeType::RemoveNode, master),
+    let (kind, master) = match membership_change(op, payload)? {
+        MembershipChange::Seated { master, votes: true } => (ConfChangeType::AddNode, master),
+        MembershipChange::Seated { master, votes: false } => (ConfChangeType::AddLearnerNode, master),
+        MembershipChange::Gone { master } => (ConfChangeType::RemoveNode, master),
     };
     let mut change = ConfChange::default();
     (change.node_id, change.context) = (master, join(op, payload).into());
@@ -74,7 +74,7 @@ mod tests {
     use cairn_core::time::UnixMs;
 
     #[test]
-    fn records_come_back_and_changes_of_members_are_known() {
+    fn records_round_trip_and_membership_changes_are_recognized() {
         let address = Address::new("m2:7400");
         let seat = |role| Change::SeatMaster { master: 7, address: address.clone(), role };
         for (change, kind) in [

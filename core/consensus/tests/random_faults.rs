@@ -5,9 +5,9 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::panic::catch_unwind;
 
 use cairn_consensus::Member;
-use cairn_core::consensus::{Ballot, Consensus, Entry, RaftMessage, Seating, Start, Trust, Work};
+use cairn_core::consensus::{Ballot, Consensus, Entry, MembershipChange, RaftMessage, Start, Trust, Work};
 use cairn_core::id::Address;
-use cairn_core::master::command::{Change, Command, Role, seating};
+use cairn_core::master::command::{Change, Command, Role, membership_change};
 use cairn_core::rng::Rng;
 use cairn_core::time::UnixMs;
 
@@ -16,8 +16,8 @@ type Time = u64;
 
 const TICK: Time = 10;
 /// Duration of the fault phase, and of the fault-free phase in which the group must recover.
-const STORM: Time = 6_000;
-const CALM: Time = 3_000;
+const FAULT_PHASE: Time = 6_000;
+const RECOVERY_PHASE: Time = 3_000;
 
 /// A deliberate bug that the checks must detect.
 #[derive(Clone, Copy, Debug, PartialEq)]
@@ -26,9 +26,9 @@ enum Defect {
     /// The master forgets its vote on restart.
     VoteForgotten,
     /// The master acknowledges entries and votes before they are durable.
-    PromisedEarly,
+    AcknowledgedEarly,
     /// The master votes although its disk may have been rolled back.
-    VotesUnvouched,
+    VotesUnconfirmed,
 }
 
 #[derive(Clone, Default)]
@@ -74,7 +74,7 @@ struct World {
     masters: Vec<Master>,
     /// Messages in flight, by arrival time.
     post: BTreeMap<(Time, u64), (u64, RaftMessage)>,
-    letters: u64,
+    peer_messages: u64,
     /// The committed entries, as first reported by any master.
     log: BTreeMap<u64, Entry>,
     leaders: BTreeMap<u64, u64>,
@@ -106,7 +106,7 @@ impl World {
             changes: false,
             masters: (0..count).map(|_| Master::default()).collect(),
             post: BTreeMap::new(),
-            letters: 0,
+            peer_messages: 0,
             log: BTreeMap::new(),
             leaders: BTreeMap::new(),
             count,
@@ -125,9 +125,9 @@ impl World {
         master.decided = 0;
         let mut group = Member::new(self.seed ^ self.now << 8 ^ at as u64);
         let Disk { entries, decided, .. } = master.disk.clone();
-        let vouched = !self.old_disks || self.defect == Defect::VotesUnvouched;
+        let vouched = !self.old_disks || self.defect == Defect::VotesUnconfirmed;
         group.begin(Start { me: at as u64 + 1, members, ballot, applied: (0, 0), entries, decided, vouched });
-        group.trust(Trust { stands: vouched, votes_for: Vec::new(), heeds: (1..=count).collect() });
+        group.trust(Trust { stands: vouched, votes_for: Vec::new(), trusted_leaders: (1..=count).collect() });
         master.group = Some(group);
     }
 
@@ -142,7 +142,7 @@ impl World {
     }
 
     /// Models the startup quorum check: if all masters are present, those with the newest log may lead.
-    fn call_roll(&mut self) {
+    fn check_startup_quorum(&mut self) {
         let standings: Vec<_> =
             self.masters.iter().filter(|master| !master.cut_off).filter_map(|m| m.group.as_ref()).collect();
         let standings: Vec<_> = standings.into_iter().map(Consensus::standing).collect();
@@ -161,20 +161,25 @@ impl World {
         for (master, id) in self.masters.iter_mut().zip(1..) {
             if let Some(group) = &mut master.group {
                 group.go_ahead(term);
-                let heeds = (1..=count).collect();
-                group.trust(Trust { stands: votes_for.contains(&id), votes_for: votes_for.clone(), heeds });
+                let trusted_leaders = (1..=count).collect();
+                group.trust(Trust {
+                    stands: votes_for.contains(&id),
+                    votes_for: votes_for.clone(),
+                    trusted_leaders,
+                });
             }
         }
     }
 
-    fn send(&mut self, from: usize, letters: Vec<RaftMessage>, calm: bool) {
-        for letter in letters {
+    fn send(&mut self, from: usize, peer_messages: Vec<RaftMessage>, calm: bool) {
+        for peer_message in peer_messages {
             let copies = if calm { 1 } else { [0, 1, 1, 1, 1, 1, 1, 2][self.rng.below(8) as usize] };
             for _ in 0..copies {
                 let delay =
                     1 + if !calm && self.rng.chance(1, 10) { self.rng.below(200) } else { self.rng.below(3) };
-                self.letters += 1;
-                self.post.insert((self.now + delay, self.letters), (from as u64 + 1, letter.clone()));
+                self.peer_messages += 1;
+                self.post
+                    .insert((self.now + delay, self.peer_messages), (from as u64 + 1, peer_message.clone()));
             }
         }
     }
@@ -182,15 +187,16 @@ impl World {
     fn step(&mut self, calm: bool) -> Result<(), String> {
         self.now += 1;
         while let Some(first) = self.post.first_entry().filter(|first| first.key().0 <= self.now) {
-            let (from, letter) = first.remove();
+            let (from, peer_message) = first.remove();
             let is_cut = |id: u64| self.masters[id as usize - 1].cut_off;
-            let passes = !is_cut(from) && !is_cut(letter.to);
-            if let Some(group) = self.masters[letter.to as usize - 1].group.as_mut().filter(|_| passes) {
-                group.hear(&letter.body);
+            let passes = !is_cut(from) && !is_cut(peer_message.to);
+            if let Some(group) = self.masters[peer_message.to as usize - 1].group.as_mut().filter(|_| passes)
+            {
+                group.hear(&peer_message.body);
             }
         }
         if self.old_disks && self.now.is_multiple_of(20 * TICK) {
-            self.call_roll();
+            self.check_startup_quorum();
         }
         for at in 0..self.masters.len() {
             self.run(at, calm)?;
@@ -216,7 +222,7 @@ impl World {
     }
 
     fn run(&mut self, at: usize, calm: bool) -> Result<(), String> {
-        let early = self.defect == Defect::PromisedEarly;
+        let early = self.defect == Defect::AcknowledgedEarly;
         let master = &mut self.masters[at];
         let Some(group) = &mut master.group else { return Ok(()) };
         if self.now % TICK == at as u64 {
@@ -258,7 +264,7 @@ impl World {
             }
         }
         while let Some(work) = group.work() {
-            post.extend(work.letters.iter().cloned());
+            post.extend(work.peer_messages.iter().cloned());
             if early {
                 post.extend(work.promises.iter().cloned());
             }
@@ -278,9 +284,9 @@ impl World {
             master.decided = entry.index;
             master.disk.decided = master.disk.decided.max(entry.index);
             if !self.log.contains_key(&entry.index) {
-                match seating(entry.op, &entry.payload) {
-                    Some(Seating::Gone { master }) => drop(self.gone.insert(master)),
-                    Some(Seating::Seated { master, .. }) => drop(self.gone.remove(&master)),
+                match membership_change(entry.op, &entry.payload) {
+                    Some(MembershipChange::Gone { master }) => drop(self.gone.insert(master)),
+                    Some(MembershipChange::Seated { master, .. }) => drop(self.gone.remove(&master)),
                     None => {}
                 }
             }
@@ -295,23 +301,23 @@ impl World {
 }
 
 /// Runs one simulation. Returns the number of committed records, or the violation.
-fn storm(seed: u64, count: u64, defect: Defect) -> Result<u64, String> {
+fn simulate(seed: u64, count: u64, defect: Defect) -> Result<u64, String> {
     run(World::new(seed, count, defect, false))
 }
 
 /// Runs one simulation in which one disk is rolled back repeatedly.
-fn storm_of_old_disks(seed: u64, count: u64, defect: Defect) -> Result<u64, String> {
+fn simulate_disk_rollbacks(seed: u64, count: u64, defect: Defect) -> Result<u64, String> {
     run(World::new(seed, count, defect, true))
 }
 
 /// Runs one simulation in which masters leave and rejoin the group.
-fn storm_of_members(seed: u64, count: u64) -> Result<u64, String> {
+fn simulate_membership_changes(seed: u64, count: u64) -> Result<u64, String> {
     run(World { changes: true, ..World::new(seed, count, Defect::None, false) })
 }
 
 fn run(mut world: World) -> Result<u64, String> {
     let count = world.masters.len() as u64;
-    while world.now < STORM {
+    while world.now < FAULT_PHASE {
         if world.old_disks && world.rng.chance(1, 400) {
             // Only the first master's disk: two rolled-back disks could lose a committed entry.
             match world.rng.below(2) {
@@ -330,18 +336,18 @@ fn run(mut world: World) -> Result<u64, String> {
         }
         world.step(false)?;
     }
-    let in_storm = world.log.len() as u64;
+    let committed_during_faults = world.log.len() as u64;
     for at in 0..count as usize {
         world.masters[at].cut_off = false;
         if world.masters[at].group.is_none() {
             world.start(at);
         }
     }
-    while world.now < STORM + CALM {
+    while world.now < FAULT_PHASE + RECOVERY_PHASE {
         world.step(true)?;
     }
     let newest = world.log.len() as u64;
-    if newest <= in_storm {
+    if newest <= committed_during_faults {
         return Err("nothing is committed after the faults end".into());
     }
     match world.masters.iter().position(|master| master.decided + 50 < newest) {
@@ -350,51 +356,56 @@ fn run(mut world: World) -> Result<u64, String> {
     }
 }
 
-/// Runs each `(number of masters, number of seeds)` in `groups`, and asserts that more than `least` records
+/// Runs each `(number of masters, number of seeds)` in `groups`, and asserts that more than `min` records
 /// are committed in total.
 #[track_caller]
-fn hold(groups: &[(u64, u64)], least: u64, storm: impl Fn(u64, u64) -> Result<u64, String>) {
+fn assert_runs_pass(groups: &[(u64, u64)], min: u64, simulate: impl Fn(u64, u64) -> Result<u64, String>) {
     let mut records = 0;
     for &(count, seeds) in groups {
         for seed in 0..seeds {
-            match storm(seed, count) {
+            match simulate(seed, count) {
                 Ok(decided) => records += decided,
                 Err(error) => panic!("{count} masters, seed {seed}: {error}"),
             }
         }
     }
-    assert!(records > least, "only {records} records were committed: the runs tested too little");
+    assert!(records > min, "only {records} records were committed: the runs tested too little");
 }
 
 #[test]
-fn all_masters_have_one_log_through_any_storm() {
-    hold(&[(1, 20), (3, 120), (5, 60)], 50_000, |seed, count| storm(seed, count, Defect::None));
+fn logs_agree_under_random_faults() {
+    assert_runs_pass(&[(1, 20), (3, 120), (5, 60)], 50_000, |seed, count| {
+        simulate(seed, count, Defect::None)
+    });
 }
 
 #[test]
-fn nothing_decided_is_lost_when_a_disk_comes_back_old() {
-    hold(&[(3, 100), (5, 20)], 10_000, |seed, count| storm_of_old_disks(seed, count, Defect::None));
+fn committed_records_survive_a_disk_rollback() {
+    assert_runs_pass(&[(3, 100), (5, 20)], 10_000, |seed, count| {
+        simulate_disk_rollbacks(seed, count, Defect::None)
+    });
 }
 
 #[test]
-fn all_masters_have_one_log_though_some_leave_and_come_back() {
-    hold(&[(5, 60)], 10_000, storm_of_members);
+fn logs_agree_while_masters_leave_and_rejoin() {
+    assert_runs_pass(&[(5, 60)], 10_000, simulate_membership_changes);
 }
 
 #[test]
-fn a_storm_is_the_same_each_time() {
-    let run = || storm(7, 3, Defect::None);
+fn same_seed_gives_the_same_run() {
+    let run = || simulate(7, 3, Defect::None);
     assert_eq!(run(), run());
 }
 
 #[test]
-fn what_is_planted_is_noticed() {
-    for defect in [Defect::VoteForgotten, Defect::PromisedEarly] {
+fn injected_bugs_are_detected() {
+    for defect in [Defect::VoteForgotten, Defect::AcknowledgedEarly] {
         // The `raft` crate panics if it finds its log inconsistent.
-        let is_noticed = |seed| !matches!(catch_unwind(|| storm(seed, 3, defect)), Ok(Ok(_)));
+        let is_noticed = |seed| !matches!(catch_unwind(|| simulate(seed, 3, defect)), Ok(Ok(_)));
         assert!((0..300).any(is_noticed), "{defect:?} was not detected");
     }
-    let is_noticed =
-        |seed| !matches!(catch_unwind(|| storm_of_old_disks(seed, 3, Defect::VotesUnvouched)), Ok(Ok(_)));
+    let is_noticed = |seed| {
+        !matches!(catch_unwind(|| simulate_disk_rollbacks(seed, 3, Defect::VotesUnconfirmed)), Ok(Ok(_)))
+    };
     assert!((0..300).any(is_noticed), "a vote lost in a disk rollback was not detected");
 }

@@ -1,3 +1,3 @@
 #![no_main]
 
-libfuzzer_sys::fuzz_target!(|input: &[u8]| cairn_core::fuzz::master_letter(input));
+libfuzzer_sys::fuzz_target!(|input: &[u8]| cairn_core::fuzz::master_message(input));

@@ -36,7 +36,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_is_compiled_is_the_schemas() {
+    fn generated_files_match_the_schema() {
         for (name, bytes) in compiled().unwrap() {
             let there = fs::read(Path::new(HERE).join(name)).unwrap();
             assert!(there == bytes, "core/proto/{name} is out of date: run `cargo run -p cairn-schemas`");

@@ -11,8 +11,8 @@ use serde::{Deserialize, Deserializer, Serialize, Serializer};
 use crate::id::{ClientId, RequestId};
 
 pub use ticket::{MAX_TICKET_BYTES, ShardSource, Ticket, TicketShard};
-pub use token::{Right, TOKEN_BYTES, Token, TokenKey, Tokens, part_of_key};
-pub(crate) use token::{SigningKey, part_of, whole_key};
+pub use token::{Right, TOKEN_BYTES, Token, TokenKey, Tokens, derive_server_key};
+pub(crate) use token::{SigningKey, derive_signing_key, server_key_from};
 
 /// The role of a principal in the cluster.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
@@ -39,16 +39,16 @@ pub struct Proof {
 }
 
 /// The upper 32 bits of the client ids that the log records for impersonated requests.
-const FOR_OTHERS: u64 = 0x7468_7275 << 32;
+const IMPERSONATION_PREFIX: u64 = 0x7468_7275 << 32;
 
 /// Returns the client id that the log records when a client of root acts as another user.
-pub fn for_others(client: ClientId) -> ClientId {
-    ClientId(FOR_OTHERS | client.0 & 0xffff_ffff)
+pub fn impersonating_client_id(client: ClientId) -> ClientId {
+    ClientId(IMPERSONATION_PREFIX | client.0 & 0xffff_ffff)
 }
 
 /// Returns the real author of a change that was made by impersonation. Only root can act as another user.
 pub fn through(origin: Option<(ClientId, RequestId)>) -> Option<&'static str> {
-    origin.filter(|(client, _)| client.0 & !0xffff_ffff == FOR_OTHERS).map(|_| "root")
+    origin.filter(|(client, _)| client.0 & !0xffff_ffff == IMPERSONATION_PREFIX).map(|_| "root")
 }
 
 /// The security settings with which a master starts in a cluster that has principals.

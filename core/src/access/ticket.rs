@@ -19,8 +19,8 @@ use sha2::{Digest, Sha256};
 
 use super::token::mac;
 use super::{Right, Secret, Token};
-use crate::erasure::Code;
 use crate::codec;
+use crate::erasure::Code;
 use crate::id::{Address, ChunkId, ChunkVersion, ServerId};
 
 /// The largest encoded ticket in bytes. It must fit into a frame header together with the rest of the request.

@@ -215,20 +215,20 @@ pub struct TokenKey {
 }
 
 /// Derives a chunkserver's key for key `number` from the master's secret.
-pub fn part_of_key(master: &Secret, number: u64, server: ServerId) -> Secret {
-    part_of(&whole_key(master, number), server)
+pub fn derive_server_key(master: &Secret, number: u64, server: ServerId) -> Secret {
+    server_key_from(&derive_signing_key(master, number), server)
 }
 
 /// A key number and its signing key.
 pub(crate) type SigningKey = (u64, Secret);
 
 /// Derives signing key `number`, from which the keys of all chunkservers are derived.
-pub(crate) fn whole_key(master: &Secret, number: u64) -> Secret {
+pub(crate) fn derive_signing_key(master: &Secret, number: u64) -> Secret {
     Secret(mac(master, &[&number.to_le_bytes()]).finalize().into_bytes().into())
 }
 
 /// Derives a chunkserver's key from a signing key.
-pub(crate) fn part_of(key: &Secret, server: ServerId) -> Secret {
+pub(crate) fn server_key_from(key: &Secret, server: ServerId) -> Secret {
     Secret(mac(key, &[&server.0.to_le_bytes()]).finalize().into_bytes().into())
 }
 
@@ -247,17 +247,20 @@ mod tests {
     const ANYWHERE: ServerId = ServerId(7);
 
     fn token(chunk: u64, is_private: bool) -> (Secret, Token) {
-        let secret = part_of_key(&Secret([3; 32]), 9, ANYWHERE);
+        let secret = derive_server_key(&Secret([3; 32]), 9, ANYWHERE);
         let right = Right::read(ChunkId(chunk), ChunkVersion(2));
         let token = Token::sign(&secret, 9, ANYWHERE, is_private, &right);
         (secret, token)
     }
 
     #[test]
-    fn a_key_is_what_the_documents_say() {
+    fn key_derivation_matches_the_documented_formula() {
         // python3: hmac.new(hmac.new(b'\x03'*32, (9).to_bytes(8,'little'), 'sha256').digest(), (7).to_bytes(8,'little'), 'sha256')
-        let hex: alloc::string::String =
-            part_of_key(&Secret([3; 32]), 9, ANYWHERE).0.iter().map(|byte| format!("{byte:02x}")).collect();
+        let hex: alloc::string::String = derive_server_key(&Secret([3; 32]), 9, ANYWHERE)
+            .0
+            .iter()
+            .map(|byte| format!("{byte:02x}"))
+            .collect();
         assert_eq!(hex, "f7395abb69c60f90f801acca2de284a3329b41c1a12887fcba5ba3dd5df4c69f");
     }
 
@@ -271,16 +274,16 @@ mod tests {
 
     proptest! {
         #[test]
-        fn a_token_allows_one_thing(chunk in 1_u64..9, other in 1_u64..9, version in 1_u32..4, is_private: bool) {
+        fn token_is_valid_only_for_its_chunk_version_server_and_key(chunk in 1_u64..9, other in 1_u64..9, version in 1_u32..4, is_private: bool) {
             let (secret, token) = token(chunk, is_private);
             let right = Right::read(ChunkId(other), ChunkVersion(version));
             prop_assert_eq!(token.allows(&secret, &right), chunk == other && version == 2);
-            prop_assert!(!token.allows(&part_of_key(&Secret([3; 32]), 9, ServerId(8)), &right));
-            prop_assert!(!token.allows(&part_of_key(&Secret([3; 32]), 10, ANYWHERE), &right));
+            prop_assert!(!token.allows(&derive_server_key(&Secret([3; 32]), 9, ServerId(8)), &right));
+            prop_assert!(!token.allows(&derive_server_key(&Secret([3; 32]), 10, ANYWHERE), &right));
         }
 
         #[test]
-        fn no_flipped_bit_is_taken(bit in 0..TOKEN_BYTES * 8) {
+        fn token_with_a_flipped_bit_is_rejected(bit in 0..TOKEN_BYTES * 8) {
             let (secret, token) = token(1, false);
             let mut bytes = token.to_bytes();
             prop_assert_eq!(Token::from_bytes(&bytes), Some(token));

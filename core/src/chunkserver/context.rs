@@ -6,8 +6,8 @@ use core::hash::{Hash, Hasher};
 use super::ChunkserverSetup;
 use super::event::Event;
 use super::out::Out;
-use crate::erasure::Adder;
 use crate::disk::DiskError;
+use crate::erasure::GfKernel;
 use crate::error::ChunkError;
 use crate::id::{ChunkId, ChunkVersion, ClusterId, Peer, ServerId, SessionId};
 use crate::message::{AppendMessage, FromServer, Medium, Traffic};
@@ -29,7 +29,7 @@ pub(super) struct Counters {
 pub(super) struct Context {
     pub(super) setup: ChunkserverSetup,
     pub(super) rng: Rng,
-    pub(super) adder: Adder,
+    pub(super) adder: GfKernel,
     /// The time of the input being handled.
     pub(super) now: Time,
     /// Whether a shutdown was requested.
@@ -57,7 +57,7 @@ impl Context {
         Context {
             setup,
             rng,
-            adder: Adder::PLAIN,
+            adder: GfKernel::PLAIN,
             now: Time::ZERO,
             stopping: false,
             out: Out::default(),
@@ -123,7 +123,7 @@ impl Context {
 
     /// Sends a message to the master. Without a session the message is dropped, since the next registration
     /// reports the full state.
-    pub(super) fn tell_master(&mut self, message: FromServer) {
+    pub(super) fn send_to_master(&mut self, message: FromServer) {
         if let Some((_, master)) = &self.session {
             self.out.send(master.clone(), message);
         }
@@ -160,6 +160,6 @@ impl Hash for Context {
             last_read: _,
         } = self;
         (setup.boot, setup.process, now, stopping, server, cluster, session, lease).hash(state);
-        out.under_way().for_each(|then| then.hash(state));
+        out.in_flight().for_each(|then| then.hash(state));
     }
 }

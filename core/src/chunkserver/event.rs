@@ -51,7 +51,7 @@ pub(super) enum Event {
 /// The action to resume once a record is written or synced.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub(super) enum Waiter {
-    Nobody,
+    None,
     /// Report READY for the bytes below `end`.
     Ready {
         chunk: ChunkId,

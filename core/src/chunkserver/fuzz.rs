@@ -42,13 +42,13 @@ pub fn volume_files(input: &[u8]) {
     let mut bytes = bytes.to_vec();
     match mode % 5 {
         0 => {}
-        1 if bytes.len() >= 16 => put_right(&mut bytes, b"CAIRNSUM", 1),
-        2 if bytes.len() == 40 && mode >= 128 => put_right(&mut bytes, b"CAIRNPOS", 1),
-        2 if bytes.len() == 56 && mode >= 128 => put_right(&mut bytes, b"CAIRNPOS", 2),
-        2 if bytes.len() == 40 => put_right(&mut bytes, b"CAIRNVOL", 1),
-        2 if bytes.len() >= 24 => put_right(&mut bytes, b"CAIRNMAS", 1),
+        1 if bytes.len() >= 16 => fix_header_and_crc(&mut bytes, b"CAIRNSUM", 1),
+        2 if bytes.len() == 40 && mode >= 128 => fix_header_and_crc(&mut bytes, b"CAIRNPOS", 1),
+        2 if bytes.len() == 56 && mode >= 128 => fix_header_and_crc(&mut bytes, b"CAIRNPOS", 2),
+        2 if bytes.len() == 40 => fix_header_and_crc(&mut bytes, b"CAIRNVOL", 1),
+        2 if bytes.len() >= 24 => fix_header_and_crc(&mut bytes, b"CAIRNMAS", 1),
         3 if bytes.len() >= 16 => {
-            put_right(&mut bytes, b"CAIRNSUM", 1);
+            fix_header_and_crc(&mut bytes, b"CAIRNSUM", 1);
             let body = bytes[12..bytes.len() - 4].to_vec();
             if let Ok(sidecar) = codec::decode::<Sidecar, 65_536>(&body) {
                 let unsynced = (mode >= 128).then_some(BootId(u64::from(mode)));
@@ -56,7 +56,7 @@ pub fn volume_files(input: &[u8]) {
                 assert!(Sidecar::decode(&bytes).is_ok(), "a consistent sidecar must be accepted");
             }
         }
-        4 if bytes.len() >= 24 => put_right(&mut bytes, b"CAIRNSUM", 2),
+        4 if bytes.len() >= 24 => fix_header_and_crc(&mut bytes, b"CAIRNSUM", 2),
         _ => return,
     }
     if let Ok(sidecar) = Sidecar::decode(&bytes) {
@@ -73,7 +73,7 @@ pub fn volume_files(input: &[u8]) {
     }
 }
 
-fn put_right(bytes: &mut [u8], magic: &[u8; 8], version: u32) {
+fn fix_header_and_crc(bytes: &mut [u8], magic: &[u8; 8], version: u32) {
     bytes[..8].copy_from_slice(magic);
     bytes[8..12].copy_from_slice(&version.to_le_bytes());
     let end = bytes.len() - 4;

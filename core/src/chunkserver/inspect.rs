@@ -168,7 +168,7 @@ impl Chunkserver {
     }
 
     /// Returns the number of replicas quarantined because another volume held an equal or better one.
-    pub fn second_replicas(&self) -> u64 {
+    pub fn duplicate_replicas(&self) -> u64 {
         self.quarantine.duplicates_found()
     }
 
@@ -212,8 +212,8 @@ impl Chunkserver {
     }
 
     /// Returns whether a duplicate of the chunk still awaits its move to the quarantine.
-    pub fn is_losing(&self, chunk: ChunkId) -> bool {
-        self.quarantine.is_losing(chunk)
+    pub fn has_pending_duplicate(&self, chunk: ChunkId) -> bool {
+        self.quarantine.has_pending_duplicate(chunk)
     }
 
     /// Returns the end of the lease, until which this server may commit as a primary.

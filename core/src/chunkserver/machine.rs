@@ -15,7 +15,7 @@ use crate::time::{Span, Time};
 
 /// The interval of periodic tasks that have no timer of their own, such as expiring copy reads, purging the
 /// quarantine and marking idle journals.
-const HOUSEKEEPING: Span = Span::from_ms(1_000);
+const HOUSEKEEPING_INTERVAL: Span = Span::from_ms(1_000);
 
 impl Machine for Chunkserver {
     type Request = ChunkserverCall;
@@ -30,7 +30,7 @@ impl Machine for Chunkserver {
         self.cx.now = self.cx.now.max(now);
         if !self.started {
             self.started = true;
-            self.next_housekeeping = self.cx.now + HOUSEKEEPING;
+            self.next_housekeeping = self.cx.now + HOUSEKEEPING_INTERVAL;
             self.recoveries.start_recovery(&mut self.cx);
         }
         match input {
@@ -38,7 +38,7 @@ impl Machine for Chunkserver {
             Input::Message { from, message } => {
                 self.on_message(from, message);
                 self.route_events();
-                self.close_door();
+                self.close_rejected_connections();
             }
             Input::DiskDone { op, result } => self.on_disk_done(op, result),
             Input::Call { call, request } => self.on_call(call, request),
@@ -80,15 +80,15 @@ impl Chunkserver {
         self.store.write_back_due(&mut self.cx);
         self.decodes.decodes_due(&mut self.cx, &mut self.store, &mut self.reads);
         if self.next_housekeeping <= self.cx.now {
-            self.next_housekeeping = self.cx.now + HOUSEKEEPING;
+            self.next_housekeeping = self.cx.now + HOUSEKEEPING_INTERVAL;
             self.jobs.expire_pulls(&mut self.cx, &mut self.store, &mut self.quarantine);
             self.decodes.expire_decodes(&mut self.cx, &mut self.store, &mut self.reads);
             self.quarantine.purge(&mut self.cx, &mut self.store);
             self.quarantine.start_duplicates(&mut self.cx, &mut self.store);
-            self.store.journals.mark_journals(&mut self.cx, &self.store.volumes);
-            pipeline::tend_gates(&mut self.cx, &mut self.store);
-            self.jobs.tend_followers(&mut self.cx, &mut self.store, &mut self.quarantine);
-            self.guard.tend_guard(&mut self.cx);
+            self.store.journals.write_end_markers(&mut self.cx, &self.store.volumes);
+            pipeline::gate_housekeeping(&mut self.cx, &mut self.store);
+            self.jobs.expire_catch_ups(&mut self.cx, &mut self.store, &mut self.quarantine);
+            self.guard.guard_housekeeping(&mut self.cx);
         }
     }
 
@@ -297,7 +297,7 @@ impl Chunkserver {
     }
 
     /// Closes the connections that were scheduled for closing, after their responses were sent.
-    fn close_door(&mut self) {
+    fn close_rejected_connections(&mut self) {
         for peer in self.guard.take_leaving() {
             self.hang_up_on(&peer);
         }

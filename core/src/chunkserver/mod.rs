@@ -61,8 +61,8 @@ use self::quarantine::Quarantine;
 use self::read::Reads;
 use self::recovery::Recoveries;
 use self::store::Store;
-use crate::erasure::Adder;
 use crate::config::ChunkserverConfig;
+use crate::erasure::GfKernel;
 use crate::id::{Address, BootId, ProcessId, ServerId};
 use crate::message::Medium;
 use crate::stats::Metrics;
@@ -155,7 +155,7 @@ impl Chunkserver {
     }
 
     /// Uses a faster Galois field kernel for degraded reads.
-    pub fn with_adder(mut self, adder: Adder) -> Chunkserver {
+    pub fn with_adder(mut self, adder: GfKernel) -> Chunkserver {
         self.cx.adder = adder;
         self
     }

@@ -111,7 +111,7 @@ pub(super) enum Then {
 pub(super) struct Out {
     effects: Vec<Effect<ChunkserverCallReply>>,
     next_op: u64,
-    under_way: BTreeMap<OpId, Then>,
+    in_flight: BTreeMap<OpId, Then>,
     /// The volume and start time of each in-flight journal sync.
     syncs: BTreeMap<OpId, (u16, Time)>,
 }
@@ -135,7 +135,7 @@ impl Out {
     pub(super) fn disk(&mut self, request: DiskRequest, then: Then) {
         self.next_op += 1;
         let op = OpId(self.next_op);
-        self.under_way.insert(op, then);
+        self.in_flight.insert(op, then);
         self.effects.push(Effect::Disk { op, request });
     }
 
@@ -152,13 +152,13 @@ impl Out {
     }
 
     /// Returns the continuations of the in-flight operations, oldest first.
-    pub(super) fn under_way(&self) -> impl Iterator<Item = &Then> {
-        self.under_way.values()
+    pub(super) fn in_flight(&self) -> impl Iterator<Item = &Then> {
+        self.in_flight.values()
     }
 
     /// Removes and returns the continuation of a completed operation.
     pub(super) fn ended(&mut self, op: OpId) -> Option<Then> {
-        self.under_way.remove(&op)
+        self.in_flight.remove(&op)
     }
 
     pub(super) fn flush(&mut self, into: &mut Effects<ChunkserverCallReply>) {

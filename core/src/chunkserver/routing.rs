@@ -30,7 +30,7 @@ impl Chunkserver {
             }
             Event::JournalIdle { volume } => self.store.pump_journal(&mut self.cx, volume),
             Event::StreamAdvanced { chunk } => {
-                if self.jobs.follows(chunk) {
+                if self.jobs.is_catching_up(chunk) {
                     self.jobs.on_quiet(&mut self.cx, &mut self.store, &mut self.quarantine, chunk);
                 }
             }
@@ -45,13 +45,15 @@ impl Chunkserver {
             Event::Recovered => self.session.open_session(&mut self.cx, &self.store, &mut self.guard),
             Event::Registered { session } => {
                 self.pipelines.forget_earlier_tails(session);
-                self.reports.start_anew();
+                self.reports.reset_numbering();
                 self.heartbeat();
                 self.reports.start_report(&mut self.cx, &mut self.store);
             }
             Event::HeartbeatDue => self.heartbeat(),
             Event::ReportDue => self.reports.start_report(&mut self.cx, &mut self.store),
-            Event::FailoverCheckDue => self.session.ask_another(&mut self.cx, &self.store, &mut self.guard),
+            Event::FailoverCheckDue => {
+                self.session.try_another_master(&mut self.cx, &self.store, &mut self.guard)
+            }
             Event::PositionWritten => self.session.store_position(&mut self.cx, &self.store),
             Event::Order(order) => self.route_order(*order),
         }
@@ -118,7 +120,7 @@ impl Chunkserver {
         self.store.journals[index].set_waking(true);
         for waiter in waiters {
             match waiter {
-                Waiter::Nobody => {}
+                Waiter::None => {}
                 Waiter::Ready { chunk, generation, end } => {
                     pipeline::on_ready(
                         &mut self.cx,

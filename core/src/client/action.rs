@@ -53,7 +53,7 @@ impl<'a> Context<'a> {
     }
 
     /// Returns how long an operation may run without progress.
-    pub(super) fn patience(&self) -> Span {
+    pub(super) fn timeout(&self) -> Span {
         Span::from_ms(self.config.operation_deadline_ms)
     }
 }
@@ -115,5 +115,5 @@ pub(super) enum Origin {
     /// The client is refreshing its list of masters.
     Masters,
     /// A best-effort request whose response is ignored.
-    Nobody,
+    Ignored,
 }

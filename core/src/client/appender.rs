@@ -81,7 +81,7 @@ pub(super) struct Appender {
     phase: Phase,
     attempt: u32,
     /// The number of consecutive tails that stored nothing.
-    fruitless: u32,
+    empty_tails: u32,
     closing: Option<CallId>,
     releasing: bool,
     /// The fatal error, which every later call also returns.
@@ -92,7 +92,7 @@ pub(super) struct Appender {
     avoid: Vec<(ServerId, Time)>,
     /// When records were last committed, or the current batch was created.
     progress: Time,
-    trouble: Option<String>,
+    last_failure: Option<String>,
 }
 
 /// The file that an appender writes to, and the writer's identifiers.
@@ -133,10 +133,10 @@ impl Appender {
         if self.closing.is_some() {
             return cx.reply(call, Err(ClientError::BadHandle));
         }
-        let most = MAX_BATCH.min(self.target.chunk_bytes);
-        if bytes.is_empty() || bytes.len() as u64 > most {
+        let max = MAX_BATCH.min(self.target.chunk_bytes);
+        if bytes.is_empty() || bytes.len() as u64 > max {
             let text = format!(
-                "{}: a record must be 1 to {most} bytes long, not {}; split longer records",
+                "{}: a record must be 1 to {max} bytes long, not {}; split longer records",
                 self.target.path,
                 bytes.len()
             );
@@ -168,8 +168,8 @@ impl Appender {
     /// Makes all progress that is currently possible.
     pub(super) fn pump(&mut self, cx: &mut Context<'_>) {
         if self.failed.is_none() {
-            self.gather(cx);
-            self.move_on(cx);
+            self.build_batch(cx);
+            self.advance(cx);
         }
         while let Some((_, call)) = self.flushes.pop_front_if(|(taken, _)| *taken <= self.answered) {
             cx.reply(call, self.failed.clone().map_or(Ok(ClientResponse::Done), Err));
@@ -178,16 +178,16 @@ impl Appender {
     }
 
     /// Builds a batch from the waiting records, unless one is in flight.
-    fn gather(&mut self, cx: &Context<'_>) {
+    fn build_batch(&mut self, cx: &Context<'_>) {
         if self.batch.is_some() || self.waiting.is_empty() {
             return;
         }
-        let most = u64::from(cx.config.frame_bytes.clamp(1, MAX_PAYLOAD)).min(self.target.chunk_bytes);
+        let max = u64::from(cx.config.frame_bytes.clamp(1, MAX_PAYLOAD)).min(self.target.chunk_bytes);
         let (mut records, mut parts, mut length) = (Vec::new(), Vec::new(), 0);
         let expected = self.waiting.front().and_then(|record| record.expected);
         while let Some(record) = self.waiting.front() {
             let size = record.bytes.len() as u64;
-            let joins = length + size <= most && record.expected.is_none() && expected.is_none();
+            let joins = length + size <= max && record.expected.is_none() && expected.is_none();
             if !records.is_empty() && !joins {
                 break;
             }
@@ -204,7 +204,7 @@ impl Appender {
     }
 
     /// Sends the batch, or first opens or seals the tail.
-    fn move_on(&mut self, cx: &mut Context<'_>) {
+    fn advance(&mut self, cx: &mut Context<'_>) {
         if let (Phase::Open { grant, filled, .. }, Some(batch)) = (&self.phase, &self.batch)
             && !batch.sent
             && batch.bytes.len() > cx.config.frame_bytes as usize
@@ -214,7 +214,7 @@ impl Appender {
             let why = format!("{} is full", grant.chunk);
             self.end_tail(cx, None, why);
         }
-        let deadline = (self.progress + cx.patience()).max(cx.now + ms(cx.config.request_timeout_ms.max(1)));
+        let deadline = (self.progress + cx.timeout()).max(cx.now + ms(cx.config.request_timeout_ms.max(1)));
         let is_needed = self.batch.is_some() || self.opening.is_some();
         match &mut self.phase {
             Phase::Away { due, asked } if is_needed && !*asked && *due <= cx.now => {
@@ -275,12 +275,12 @@ impl Appender {
                     reached!("client.batch_found_in_tail");
                     self.place(cx, offset, mark);
                 } else {
-                    self.on_fruitless_tail(cx);
+                    self.on_batch_not_in_tail(cx);
                 }
             }
             (Err(ClientError::Master(error)), _) => self.on_refusal(cx, error),
             (Err(error), _) => {
-                let error = self.trouble.take().map_or(error, |why| self.unknown(why));
+                let error = self.last_failure.take().map_or(error, |why| self.unknown(why));
                 self.fail(cx, error);
             }
             (Ok(reply), phase) => {
@@ -293,20 +293,20 @@ impl Appender {
 
     /// Handles a sealed tail that does not contain the batch. Backs off while consecutive tails store
     /// nothing, for example because all chunkservers run a release without record append.
-    fn on_fruitless_tail(&mut self, cx: &mut Context<'_>) {
+    fn on_batch_not_in_tail(&mut self, cx: &mut Context<'_>) {
         let Some(batch) = &mut self.batch else { return };
         batch.sent = false;
-        if cx.now >= self.progress + cx.patience()
-            && let Some(why) = self.trouble.take()
+        if cx.now >= self.progress + cx.timeout()
+            && let Some(why) = self.last_failure.take()
         {
             return self
                 .fail(cx, ClientError::WriteRefused(format!("no chunkserver accepts the append: {why}")));
         }
-        if let Some(before) = self.fruitless.checked_sub(1) {
+        if let Some(before) = self.empty_tails.checked_sub(1) {
             let due = cx.now + pause(before, cx.config.retry_ms, cx.rng);
             self.phase = Phase::Away { due, asked: false };
         }
-        self.fruitless += 1;
+        self.empty_tails += 1;
     }
 
     fn on_tail(&mut self, cx: &mut Context<'_>, grant: Grant, base: u64) {
@@ -337,15 +337,15 @@ impl Appender {
             };
             return self.fail(cx, error);
         }
-        if cx.now >= self.progress + cx.patience() {
+        if cx.now >= self.progress + cx.timeout() {
             reached!("client.append_refused");
             let error = self.unknown(error.to_string());
             return self.fail(cx, error);
         }
-        if self.trouble.is_none() {
+        if self.last_failure.is_none() {
             cx.note(Level::Info, error.to_string());
         }
-        self.trouble = Some(error.to_string());
+        self.last_failure = Some(error.to_string());
         let again = cx.now + pause(self.attempt, cx.config.retry_ms, cx.rng);
         self.attempt += 1;
         if let Phase::Away { due, asked } | Phase::Ending { due, asked, .. } = &mut self.phase {
@@ -391,8 +391,8 @@ impl Appender {
             offset += length;
         }
         self.progress = cx.now;
-        self.trouble = None;
-        self.fruitless = 0;
+        self.last_failure = None;
+        self.empty_tails = 0;
         if let Phase::Open { rejoined, filled, .. } = &mut self.phase {
             (*rejoined, *filled) = (false, mark.end);
         }
@@ -442,11 +442,11 @@ impl Appender {
         let Phase::Open { grant, .. } = core::mem::replace(&mut self.phase, away) else { return };
         if let Some(server) = culprit {
             self.avoid.retain(|(known, until)| *known != server && *until > cx.now);
-            self.avoid.push((server, cx.now + cx.patience()));
+            self.avoid.push((server, cx.now + cx.timeout()));
         }
         if self.batch.is_some() {
             cx.note(Level::Debug, format!("{}: sealing tail {}: {why}", self.target.path, grant.chunk));
-            self.trouble = Some(why);
+            self.last_failure = Some(why);
             self.phase = Phase::Ending { grant, due: cx.now, asked: false };
         }
     }
@@ -508,8 +508,8 @@ impl Appender {
         if self.failed.is_some() {
             return;
         }
-        let under_way = self.batch.take().map(|batch| batch.records).unwrap_or_default();
-        let calls = under_way.into_iter().map(|(call, _)| call);
+        let in_flight = self.batch.take().map(|batch| batch.records).unwrap_or_default();
+        let calls = in_flight.into_iter().map(|(call, _)| call);
         let calls: Vec<CallId> = calls.chain(self.waiting.drain(..).map(|record| record.call)).collect();
         for call in calls {
             self.answer(cx, call, Err(error.clone()));
@@ -530,7 +530,7 @@ impl Appender {
         if self.target.term != ExclusiveWriter::NONE {
             self.releasing = true;
             let body = MasterRequest::ReleaseTail { file: self.target.file, term: self.target.term };
-            return cx.ask(body, Origin::Released(self.target.handle), cx.now + cx.patience());
+            return cx.ask(body, Origin::Released(self.target.handle), cx.now + cx.timeout());
         }
         self.answer_close(cx, Ok(ClientResponse::Done));
     }

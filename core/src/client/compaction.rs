@@ -20,9 +20,9 @@ use crate::id::ChunkId;
 use crate::message::{FilePlan, LivePart, MasterReply, MasterRequest, PartPlace};
 
 /// The maximum number of extents moved concurrently.
-const AT_ONCE: usize = 64;
+const MAX_BATCH_EXTENTS: usize = 64;
 /// The maximum total size of those extents, unless a single one is larger.
-const AT_ONCE_BYTES: u64 = 32 << 20;
+const MAX_BATCH_BYTES: u64 = 32 << 20;
 /// The number of extents listed per request.
 const PAGE: u32 = 1_000;
 /// A file that changes this many times between a stat and a locate is left for a later pass.
@@ -40,7 +40,7 @@ pub struct Cleaned {
 }
 
 /// Moves all live data out of chunks that are at least `dead_percent` dead, and separates files of different
-/// storage classes that share a chunk, until `most_bytes` have been moved. The master chooses the new packs,
+/// storage classes that share a chunk, until `max_bytes` have been moved. The master chooses the new packs,
 /// and paces cold data by the speed of re-encoding. Requires root. With `keep`, the old chunks are retained
 /// as long as deleted files are, because a backup of the master's directory may refer to them.
 ///
@@ -49,7 +49,7 @@ pub struct Cleaned {
 pub async fn clean<C: Caller>(
     caller: &C,
     dead_percent: u8,
-    most_bytes: u64,
+    max_bytes: u64,
     keep: bool,
 ) -> Result<Cleaned, ClientError> {
     let (mut cleaned, mut after) = (Cleaned::default(), None);
@@ -62,13 +62,13 @@ pub async fn clean<C: Caller>(
         let (parts, next) =
             page(caller, MasterRequest::ListParts { after, limit: PAGE, dead_percent }).await?;
         let mut rest = &parts[..];
-        while !rest.is_empty() && (cleaned.bytes < most_bytes || is_in_stripe) {
+        while !rest.is_empty() && (cleaned.bytes < max_bytes || is_in_stripe) {
             let mut bytes = 0;
             let fits = |part: &&LivePart| {
                 bytes += u64::from(part.length);
-                bytes <= AT_ONCE_BYTES
+                bytes <= MAX_BATCH_BYTES
             };
-            let count = rest.iter().take(AT_ONCE).take_while(fits).count().max(1);
+            let count = rest.iter().take(MAX_BATCH_EXTENTS).take_while(fits).count().max(1);
             let (now, later) = rest.split_at(count);
             rest = later;
             is_in_stripe = now.last().is_some_and(|part| part.is_continued);
@@ -82,7 +82,7 @@ pub async fn clean<C: Caller>(
             });
             for mut parts in [first, others] {
                 cleaned.left += parts.extract_if(.., |part| stuck.contains(&part.chunk)).count() as u64;
-                let moved = all(parts.iter().map(|part| move_part(caller, part, keep))).await;
+                let moved = all(parts.iter().map(|part| move_extent(caller, part, keep))).await;
                 for (part, moved) in parts.into_iter().zip(moved) {
                     match moved {
                         Ok(()) => {
@@ -104,7 +104,7 @@ pub async fn clean<C: Caller>(
         match next {
             // The master has more candidates than it listed. Stop if the last round moved nothing.
             Some(place) if place.offset == u64::MAX && cleaned.parts == before.parts => return Ok(cleaned),
-            Some(place) if cleaned.bytes < most_bytes || is_in_stripe => {
+            Some(place) if cleaned.bytes < max_bytes || is_in_stripe => {
                 before = if place.offset == u64::MAX { cleaned } else { before };
                 after = next;
             }
@@ -129,7 +129,7 @@ fn unexpected(response: &ClientResponse) -> ClientError {
     )))
 }
 
-async fn move_part<C: Caller>(caller: &C, part: &LivePart, keep: bool) -> Result<(), ClientError> {
+async fn move_extent<C: Caller>(caller: &C, part: &LivePart, keep: bool) -> Result<(), ClientError> {
     let LivePart {
         place: PartPlace { file, offset }, content, chunk, at, length, replication, pack_key, ..
     } = *part;
@@ -173,7 +173,7 @@ pub async fn gather<C: Caller>(
 ) -> Result<Option<PartPlace>, ClientError> {
     let (stretches, next) = page(caller, MasterRequest::ListScattered { from, rest_ms }).await?;
     for stretch in stretches {
-        match gather_stretch(caller, stretch, keep).await {
+        match defragment_range(caller, stretch, keep).await {
             Ok(parts) => {
                 gathered.parts += parts;
                 gathered.bytes += u64::from(stretch.length);
@@ -187,7 +187,7 @@ pub async fn gather<C: Caller>(
 
 /// Moves all extents of a range in order, so that they are contiguous in the pack and merge into one. If an
 /// extent is overwritten concurrently, only that extent is skipped.
-async fn gather_stretch<C: Caller>(caller: &C, stretch: LivePart, keep: bool) -> Result<u64, ClientError> {
+async fn defragment_range<C: Caller>(caller: &C, stretch: LivePart, keep: bool) -> Result<u64, ClientError> {
     let plan = locate(caller, stretch).await?;
     let places: Vec<_> = plan
         .extents
@@ -196,7 +196,7 @@ async fn gather_stretch<C: Caller>(caller: &C, stretch: LivePart, keep: bool) ->
         .collect();
     let bytes: u64 = places.iter().map(|(.., length)| length).sum();
     // The extents at either end of the range may have become large ones.
-    if places.len() < 2 || bytes > AT_ONCE_BYTES {
+    if places.len() < 2 || bytes > MAX_BATCH_BYTES {
         return Ok(0);
     }
     let mut rest = joined(caller.call(ClientRequest::Fetch(plan)).await?)?;

@@ -1,4 +1,4 @@
-//! Routes the calls of a mount that uses directory delegations, and their results, through [`Lent`].
+//! Routes the calls of a mount that uses directory delegations, and their results, through [`Delegated`].
 
 use alloc::boxed::Box;
 
@@ -8,52 +8,53 @@ use super::{ClientRequest, ClientResponse};
 use crate::config::ms;
 use crate::id::{CallId, ExclusiveWriter, WriterId};
 use crate::machine::{Effect, Effects, Input};
-use crate::mount::{Lent, LoanCall, Out, QueueReport};
+use crate::mount::{Delegated, DelegationCall, Out, QueueReport};
 use crate::time::Time;
 
 impl Client {
     /// Returns the number of delegated changes that may not be in the log yet, and the number of times that
     /// changes were lost.
     pub fn unsent(&self) -> (u64, u64) {
-        self.lent.as_ref().map_or((0, 0), |lent| lent.unsent())
+        self.delegated.as_ref().map_or((0, 0), |delegated| delegated.unsent())
     }
 
-    /// Handles [`ClientRequest::Loans`] before delegations are enabled.
-    pub(super) fn on_loan_call(&mut self, call: CallId, asked: LoanCall, fx: &mut Fx) {
+    /// Handles [`ClientRequest::Delegations`] before delegations are enabled.
+    pub(super) fn on_delegation_call(&mut self, call: CallId, asked: DelegationCall, fx: &mut Fx) {
         let response = match asked {
-            LoanCall::Poll { .. } => ClientResponse::Queue(QueueReport::Empty),
+            DelegationCall::Poll { .. } => ClientResponse::Queue(QueueReport::Empty),
             _ => ClientResponse::Done,
         };
-        if let LoanCall::Begin { host, options } = asked {
-            self.lent = Some(Box::new(Lent::new(host, ms(self.config.operation_deadline_ms), options)));
+        if let DelegationCall::Begin { host, options } = asked {
+            self.delegated =
+                Some(Box::new(Delegated::new(host, ms(self.config.operation_deadline_ms), options)));
         }
         fx.reply(call, Ok(response));
     }
 
     pub(super) fn serve_through(
         &mut self,
-        lent: &mut Lent,
+        delegated: &mut Delegated,
         now: Time,
         input: Input<ClientRequest>,
         fx: &mut Fx,
     ) {
         let mut wanted = Effects::default();
         match input {
-            Input::Call { call, request } => lent.on_call(now, call, self.identity.clone(), request),
+            Input::Call { call, request } => delegated.on_call(now, call, self.identity.clone(), request),
             Input::Wake => {
                 self.serve(now, input, &mut wanted);
-                lent.go_on(now);
+                delegated.go_on(now);
             }
             input => self.serve(now, input, &mut wanted),
         }
         loop {
             for effect in wanted.drain() {
                 match effect {
-                    Effect::Reply { call, response } => lent.on_reply(now, call, response),
+                    Effect::Reply { call, response } => delegated.on_reply(now, call, response),
                     effect => fx.push(effect),
                 }
             }
-            match lent.next() {
+            match delegated.next() {
                 None => return,
                 Some(Out::Call(call, identity, request)) => {
                     self.on_call(now, call, identity, request, &mut wanted)

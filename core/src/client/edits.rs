@@ -17,7 +17,7 @@ use bytes::Bytes;
 
 use self::directory_keys::DirectoryKeys;
 use self::parts::{Part, parts_of};
-use self::small_files::was_closed;
+use self::small_files::became_secure;
 use super::action::Origin;
 use super::appender::{Appender, Target};
 use super::machine::{Client, Fx, unexpected};
@@ -35,24 +35,24 @@ use crate::reached;
 use crate::time::{Span, Time};
 
 /// The first call id used for the client's internal calls to its own appenders.
-const OWN_CALLS: u64 = 1 << 63;
+const FIRST_INTERNAL_CALL: u64 = 1 << 63;
 /// A pack is ended after being unused for this long.
-const IDLE: Span = Span::from_ms(5_000);
+const IDLE_TIMEOUT: Span = Span::from_ms(5_000);
 /// How often the client keeps a pack alive at the master while it has pending edits.
-const TELL: Span = Span::from_ms(3_000);
+const KEEPALIVE_INTERVAL: Span = Span::from_ms(3_000);
 /// The size at which a pack is replaced by a new one, because its chunks cannot be freed until it ends.
-const MOST_BYTES: u64 = 256 << 20;
+const MAX_PACK_BYTES: u64 = 256 << 20;
 /// The maximum number of edits per request.
-const MOST_EDITS: usize = 1_000;
+const MAX_EDITS: usize = 1_000;
 /// The maximum total length of the paths in one request. Masters accept requests of up to 1 MiB.
-const MOST_NAMES: usize = 512 << 10;
+const MAX_PATH_BYTES: usize = 512 << 10;
 /// The maximum number of moved extents remembered per pack.
-const MOST_MOVED: usize = 100_000;
+const MAX_MOVED: usize = 100_000;
 /// How long to wait before retrying masters that do not support packs.
-const UNKNOWN: Span = Span::from_ms(60_000);
+const UNSUPPORTED_TTL: Span = Span::from_ms(60_000);
 /// How long the client assumes that files cannot share a pack. That restriction ends once every chunkserver
 /// supports byte ranges in tokens.
-const ALONE: Span = Span::from_ms(1_000);
+const UNSHARED_TTL: Span = Span::from_ms(1_000);
 
 /// All packs of a client.
 #[derive(Debug, Default)]
@@ -99,7 +99,7 @@ struct Pack {
     /// The number of leading jobs in the request in flight.
     asked: usize,
     /// The error with which those jobs fail once the pack has ended.
-    unheard: Option<ClientError>,
+    timed_out: Option<ClientError>,
     /// The number of leading jobs to send one by one, because they were rejected as a batch.
     singly: usize,
     /// When the last request about this pack was sent to the master.
@@ -136,14 +136,14 @@ struct Job {
 
 impl Packs {
     /// An internal call whose result is ignored.
-    pub(super) const NOBODY: CallId = CallId(OWN_CALLS);
+    pub(super) const IGNORED_CALL: CallId = CallId(FIRST_INTERNAL_CALL);
 
     pub(super) fn len(&self) -> usize {
         self.packs.len()
     }
 
     pub(super) fn is_own(call: CallId) -> bool {
-        call.0 >= OWN_CALLS
+        call.0 >= FIRST_INTERNAL_CALL
     }
 
     fn next(&mut self) -> u64 {
@@ -177,7 +177,7 @@ impl Client {
         fx: &mut Fx,
     ) {
         if result.is_err() {
-            self.packs.unknown_until = now + UNKNOWN;
+            self.packs.unknown_until = now + UNSUPPORTED_TTL;
         }
         let Begun { file, chunk_bytes, alone } = match result {
             Ok(MasterReply::Pack(begun)) => begun,
@@ -195,13 +195,13 @@ impl Client {
         let record_bytes = MAX_BATCH.min(chunk_bytes).max(1);
         pack.open = Some(Open { file, handle, record_bytes, appended: 0 });
         let mut others = VecDeque::new();
-        self.packs.alone_until = if alone { now + ALONE } else { now };
+        self.packs.alone_until = if alone { now + UNSHARED_TTL } else { now };
         if alone {
             // New files cannot share a pack, and have no id yet to which one could be restricted.
             let is_new = |job: &Job| matches!(job.changes.first(), Some(FileEdit::Make { .. }));
             let (new, jobs): (VecDeque<Job>, VecDeque<Job>) =
                 core::mem::take(&mut pack.jobs).into_iter().partition(is_new);
-            new.iter().for_each(|job| fx.reply(job.call, Err(was_closed())));
+            new.iter().for_each(|job| fx.reply(job.call, Err(became_secure())));
             pack.only = jobs.front().map(|job| job.file);
             (pack.jobs, others) = jobs.into_iter().partition(|job| Some(job.file) == pack.only);
         }
@@ -228,7 +228,7 @@ impl Client {
 
     /// Returns the next bytes to append to a pack.
     fn next_piece(&mut self, number: u64) -> Option<(HandleId, CallId, Bytes)> {
-        let pack = self.packs.packs.get_mut(&number).filter(|pack| pack.unheard.is_none())?;
+        let pack = self.packs.packs.get_mut(&number).filter(|pack| pack.timed_out.is_none())?;
         let open = pack.open.as_mut()?;
         for job in &mut pack.jobs {
             if job.missing.is_none() {
@@ -250,7 +250,7 @@ impl Client {
             }
             open.appended += bytes.len() as u64;
             let (handle, job) = (open.handle, job.number);
-            let call = CallId(OWN_CALLS + self.packs.next());
+            let call = CallId(FIRST_INTERNAL_CALL + self.packs.next());
             self.packs.pieces.insert(call, Place { pack: number, job, part });
             return Some((handle, call, bytes));
         }
@@ -258,12 +258,12 @@ impl Client {
     }
 
     /// Handles the result of an internal call.
-    pub(super) fn on_own_answer(&mut self, now: Time, call: CallId, result: ClientResult, fx: &mut Fx) {
+    pub(super) fn on_internal_reply(&mut self, now: Time, call: CallId, result: ClientResult, fx: &mut Fx) {
         let Some(Place { pack: number, job, part }) = self.packs.pieces.remove(&call) else { return };
         let offset = match result {
             Ok(ClientResponse::Appended { offset }) => offset,
             Ok(_) => return,
-            Err(error) => return self.on_unappended(now, number, &error, fx),
+            Err(error) => return self.on_append_failed(now, number, &error, fx),
         };
         let Some(pack) = self.packs.packs.get_mut(&number) else { return };
         if let Some(job) = pack.jobs.iter_mut().find(|other| other.number == job) {
@@ -272,7 +272,7 @@ impl Client {
                 piece.at = offset;
             }
             if let Edit::Move { chunk, from, piece, .. } = edit
-                && pack.moved.len() < MOST_MOVED
+                && pack.moved.len() < MAX_MOVED
             {
                 pack.moved.insert((*chunk, *from, piece.length), *piece);
             }
@@ -283,7 +283,7 @@ impl Client {
 
     /// Handles a failed append. The pack accepts no more jobs. Jobs with missing data fail, and the others
     /// continue.
-    fn on_unappended(&mut self, now: Time, number: u64, error: &ClientError, fx: &mut Fx) {
+    fn on_append_failed(&mut self, now: Time, number: u64, error: &ClientError, fx: &mut Fx) {
         let Some(pack) = self.packs.packs.get_mut(&number) else { return };
         pack.is_full = true;
         let (whole, lacking): (VecDeque<Job>, VecDeque<Job>) =
@@ -315,7 +315,7 @@ impl Client {
         let (mut edits, mut count, mut bytes) = (Vec::new(), 0, 0);
         for job in pack.jobs.iter().take_while(|job| job.missing == Some(0) && !is_held(job)) {
             bytes += job.changes.iter().map(FileEdit::name_bytes).sum::<usize>();
-            let is_long = edits.len() + job.parts.len() > MOST_EDITS || bytes > MOST_NAMES;
+            let is_long = edits.len() + job.parts.len() > MAX_EDITS || bytes > MAX_PATH_BYTES;
             if count > 0 && (is_long || pack.singly > 0) {
                 break;
             }
@@ -361,7 +361,7 @@ impl Client {
                     return self.pump_pack(now, number, fx);
                 }
                 if matches!(error, ClientError::Timeout(_)) {
-                    return self.end_unheard(now, number, jobs, error, fx);
+                    return self.end_timed_out_pack(now, number, jobs, error, fx);
                 }
                 pack.is_full |= is_gone;
                 let rest = if is_gone { core::mem::take(&mut pack.jobs) } else { VecDeque::new() };
@@ -436,24 +436,28 @@ impl Client {
 
     fn close_pack(&mut self, now: Time, open: Option<Open>, identity: Arc<Identity>, fx: &mut Fx) {
         let Some(open) = open else { return };
-        let call = CallId(OWN_CALLS + self.packs.next());
+        let call = CallId(FIRST_INTERNAL_CALL + self.packs.next());
         self.with_appender(now, open.handle, fx, |appender, cx| appender.on_close(cx, call));
-        self.ask(now, identity, MasterRequest::EndPack { pack: open.file }, Origin::Nobody, fx);
+        self.ask(now, identity, MasterRequest::EndPack { pack: open.file }, Origin::Ignored, fx);
     }
 
     /// Ends the pack if it is no longer needed, and otherwise sets its timer.
     fn tend_pack(&mut self, now: Time, number: u64, fx: &mut Fx) {
         let Some(pack) = self.packs.packs.get_mut(&number) else { return };
-        pack.is_full |= pack.open.is_some_and(|open| open.appended >= MOST_BYTES);
+        pack.is_full |= pack.open.is_some_and(|open| open.appended >= MAX_PACK_BYTES);
         let is_idle = pack.jobs.is_empty() && pack.asked == 0 && pack.open.is_some();
-        if is_idle && (pack.is_full || now >= pack.used + IDLE) {
+        if is_idle && (pack.is_full || now >= pack.used + IDLE_TIMEOUT) {
             let Some(pack) = self.packs.packs.remove(&number) else { return };
             self.timers.set(Sleeper::Pack(number), None);
             return self.close_pack(now, pack.open, pack.identity, fx);
         }
-        let wake = pack.retry_at.unwrap_or(if is_idle { pack.used + IDLE } else { pack.told + TELL });
+        let wake = pack.retry_at.unwrap_or(if is_idle {
+            pack.used + IDLE_TIMEOUT
+        } else {
+            pack.told + KEEPALIVE_INTERVAL
+        });
         // While the pack is being opened or ended, only the master's response can make progress.
-        let waits = pack.open.is_none() || pack.unheard.is_some();
+        let waits = pack.open.is_none() || pack.timed_out.is_some();
         self.timers.set(Sleeper::Pack(number), Some(wake).filter(|_| !waits));
     }
 
@@ -461,11 +465,11 @@ impl Client {
     pub(super) fn on_pack_due(&mut self, now: Time, number: u64, fx: &mut Fx) {
         let Some(pack) = self.packs.packs.get_mut(&number) else { return };
         pack.retry_at = pack.retry_at.filter(|at| *at > now);
-        let late = pack.open.filter(|_| !pack.jobs.is_empty() && now >= pack.told + TELL);
+        let late = pack.open.filter(|_| !pack.jobs.is_empty() && now >= pack.told + KEEPALIVE_INTERVAL);
         if let Some(open) = late {
             pack.told = now;
             let (identity, upload) = (pack.identity.clone(), UploadId(open.file.0));
-            self.ask(now, identity, MasterRequest::KeepUpload { upload }, Origin::Nobody, fx);
+            self.ask(now, identity, MasterRequest::KeepUpload { upload }, Origin::Ignored, fx);
         }
         self.pump_pack(now, number, fx);
     }

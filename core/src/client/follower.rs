@@ -19,10 +19,10 @@ use crate::reached;
 use crate::time::{Span, Time};
 
 /// How often to poll the master about a file that has no open tail.
-const IDLE: Span = Span::from_ms(1_000);
+const POLL_INTERVAL: Span = Span::from_ms(1_000);
 /// How long a tail's location, and the master's permission to read it, stay valid. The follower then asks the
 /// master again, in case the primary has changed.
-const PATIENCE: Span = Span::from_ms(30_000);
+const TAIL_TTL: Span = Span::from_ms(30_000);
 
 /// The location of a file's tail, as last reported by the master.
 #[derive(Clone, Debug)]
@@ -100,7 +100,7 @@ impl Follower {
             let body =
                 MasterRequest::LocateFile { file: self.file, offset: self.offset, length: LOCATE_BYTES };
             // A timeout only causes a retry: a follower waits indefinitely.
-            cx.ask(body, Origin::Follow { call: self.call }, cx.now + cx.patience());
+            cx.ask(body, Origin::Follow { call: self.call }, cx.now + cx.timeout());
         }
     }
 
@@ -120,18 +120,18 @@ impl Follower {
                         version: tail.chunk.version,
                         file_offset: tail.file_offset,
                         primary: tail.replicas[0].clone(),
-                        until: cx.now + PATIENCE,
+                        until: cx.now + TAIL_TTL,
                     };
                     self.ask_primary(cx, sources, tail);
                 }
-                _ => self.phase = Phase::Due(cx.now + IDLE),
+                _ => self.phase = Phase::Due(cx.now + POLL_INTERVAL),
             },
             Err(ClientError::Master(MasterError::NotFound(_))) => {
                 self.reply(cx, Err(ClientError::Stale(String::from(&*self.path))));
             }
             Err(ClientError::Timeout(_)) => self.phase = Phase::Due(cx.now),
             Err(ClientError::Master(MasterError::QuorumLost { .. })) => {
-                self.phase = Phase::Due(cx.now + IDLE)
+                self.phase = Phase::Due(cx.now + POLL_INTERVAL)
             }
             Err(error) => self.reply(cx, Err(error)),
             Ok(reply) => {
@@ -144,7 +144,7 @@ impl Follower {
 
     fn ask_primary(&mut self, cx: &mut Context<'_>, sources: &mut Sources, tail: Tail) {
         let primary = tail.primary.clone();
-        let read = sources.take_off(self.call, &primary);
+        let read = sources.start_read(self.call, &primary);
         let request = ReadMessage::Next {
             read,
             chunk: tail.chunk,
@@ -170,7 +170,7 @@ impl Follower {
         if *read != answered {
             return;
         }
-        sources.landed(answered, primary);
+        sources.finish_read(answered, primary);
         match result {
             Ok(payload) if !payload.is_empty() && payload.len() <= u64::from(self.length) => {
                 self.reply(cx, Ok(ClientResponse::Data(Vec::from([payload.bytes]))));
@@ -194,7 +194,7 @@ impl Follower {
         if let Phase::Waiting { read, primary, .. } = &self.phase
             && *peer == Peer::Dial(primary.address.clone())
         {
-            sources.landed(*read, primary);
+            sources.finish_read(*read, primary);
             self.ask_again(cx);
         }
     }
@@ -203,7 +203,7 @@ impl Follower {
         if let Phase::Waiting { read, primary, until } = &self.phase
             && *until <= cx.now
         {
-            sources.landed(*read, primary);
+            sources.finish_read(*read, primary);
             self.phase = Phase::Due(cx.now);
             self.tail = None;
         }
@@ -222,7 +222,7 @@ impl Follower {
     /// Fails the call because its file was closed.
     pub(super) fn cancel(&mut self, cx: &mut Context<'_>, sources: &mut Sources) {
         if let Phase::Waiting { read, primary, .. } = &self.phase {
-            sources.landed(*read, primary);
+            sources.finish_read(*read, primary);
         }
         self.reply(cx, Err(ClientError::BadHandle));
     }

@@ -39,7 +39,7 @@ pub struct Client {
     /// The identity for calls that do not specify one.
     pub(super) identity: Arc<Identity>,
     /// Present in a mount that uses directory delegations.
-    pub(super) lent: Option<alloc::boxed::Box<crate::mount::Lent>>,
+    pub(super) delegated: Option<alloc::boxed::Box<crate::mount::Delegated>>,
     requests: Requests,
     pub(super) writers: BTreeMap<HandleId, Writer>,
     pub(super) drafts: BTreeMap<HandleId, Draft>,
@@ -72,7 +72,7 @@ impl Client {
         let client = ClientId(rng.u64());
         Client {
             identity: Arc::new(setup.identity),
-            lent: None,
+            delegated: None,
             requests: Requests::new(client, setup.masters),
             sources: Sources::new(setup.config.cache_entries),
             config: setup.config,
@@ -91,7 +91,7 @@ impl Client {
     }
 
     /// Uses a faster Galois field kernel for degraded reads.
-    pub fn with_adder(mut self, adder: crate::erasure::Adder) -> Client {
+    pub fn with_adder(mut self, adder: crate::erasure::GfKernel) -> Client {
         self.sources.adder = adder;
         self
     }
@@ -125,7 +125,7 @@ impl Client {
     /// Returns the size of each internal table. Each must be bounded by the operations in flight and the
     /// configuration.
     pub fn table_sizes(&self) -> Vec<(&'static str, usize)> {
-        let (flights, busy) = self.sources.under_way();
+        let (flights, busy) = self.sources.in_flight();
         Vec::from([
             ("requests", self.requests.len()),
             ("writers", self.writers.len()),
@@ -169,7 +169,7 @@ impl Client {
                     self.on_peer_lost(now, &peer, fx);
                 }
                 Action::Reply { call, result } if Packs::is_own(call) => {
-                    self.on_own_answer(now, call, result, fx);
+                    self.on_internal_reply(now, call, result, fx);
                 }
                 Action::Reply { call, result } => fx.reply(call, result),
                 Action::Note { level, text } => fx.note(level, text),
@@ -343,7 +343,7 @@ impl Client {
                 self.sources.cache.insert(plan);
                 return self.with_read(now, call, fx, |read, cx, sources| read.pump(cx, sources));
             }
-            ClientRequest::Loans(asked) => return self.on_loan_call(call, asked, fx),
+            ClientRequest::Delegations(asked) => return self.on_delegation_call(call, asked, fx),
             ClientRequest::Age => {
                 return fx.reply(call, Ok(ClientResponse::Age(self.requests.stale.oldest_ms)));
             }
@@ -493,7 +493,7 @@ impl Client {
             Origin::Edited(number) => self.on_edited(now, number, result, fx),
             Origin::PackEnded(number) => self.on_pack_ended(now, number, result, fx),
             Origin::Masters => self.requests.on_masters(now, result),
-            Origin::Nobody => {}
+            Origin::Ignored => {}
         }
     }
 
@@ -631,9 +631,9 @@ impl Machine for Client {
 
     fn handle(&mut self, now: Time, input: Input<ClientRequest>, fx: &mut Fx) {
         self.sources.expire_suspects(now);
-        let Some(mut lent) = self.lent.take() else { return self.serve(now, input, fx) };
-        self.serve_through(&mut lent, now, input, fx);
-        self.lent = Some(lent);
+        let Some(mut delegated) = self.delegated.take() else { return self.serve(now, input, fx) };
+        self.serve_through(&mut delegated, now, input, fx);
+        self.delegated = Some(delegated);
     }
 
     fn next_wake(&self) -> Option<(Time, WakeReason)> {
@@ -645,8 +645,11 @@ impl Machine for Client {
             Sleeper::Follower(_) => (at, "a follower is due"),
             Sleeper::Pack(_) => (at, "a pack is due"),
         });
-        let loans =
-            self.lent.as_ref().and_then(|lent| lent.next_wake()).map(|at| (at, "a delegation is due"));
-        request.into_iter().chain(sleeper).chain(loans).min()
+        let delegations = self
+            .delegated
+            .as_ref()
+            .and_then(|delegated| delegated.next_wake())
+            .map(|at| (at, "a delegation is due"));
+        request.into_iter().chain(sleeper).chain(delegations).min()
     }
 }

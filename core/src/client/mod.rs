@@ -5,9 +5,9 @@ mod action;
 mod appender;
 mod appends;
 pub mod compaction;
+mod delegations;
 mod edits;
 mod follower;
-mod delegations;
 mod machine;
 mod reader;
 mod requests;
@@ -173,7 +173,7 @@ pub enum ClientRequest {
     /// `stale_ms`. → [`ClientResponse::Age`]
     Age,
     /// A mount's call about directory delegations.
-    Loans(crate::mount::LoanCall),
+    Delegations(crate::mount::DelegationCall),
 }
 
 /// One edit of a file.
@@ -320,7 +320,7 @@ pub enum ClientResponse {
     Data(Vec<Bytes>),
     /// The age of the oldest such response in milliseconds, if there was one.
     Age(Option<u64>),
-    /// See [`LoanCall::Poll`](crate::mount::LoanCall::Poll).
+    /// See [`DelegationCall::Poll`](crate::mount::LoanCall::Poll).
     Queue(crate::mount::QueueReport),
 }
 

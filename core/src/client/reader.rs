@@ -3,9 +3,9 @@
 
 mod cache;
 mod decode;
+mod degraded_read;
 mod piece;
 pub(super) mod sources;
-mod degraded_read;
 
 use alloc::collections::BTreeMap;
 use alloc::format;
@@ -15,9 +15,9 @@ use alloc::vec::Vec;
 use bytes::Bytes;
 
 use self::decode::Decoding;
+use self::degraded_read::DegradedRead;
 use self::piece::Piece;
 use self::sources::{Flight, Sources};
-use self::degraded_read::Sum;
 use super::ClientResponse;
 use super::action::{Action, Context, Origin};
 use super::retry::pause;
@@ -55,7 +55,7 @@ pub(super) struct ReadCall {
     /// When a server that this call waits for was last seen to deliver data to another call: the replies may just be queued behind others.
     heard: Time,
     /// The latest failure, for the error message.
-    trouble: Option<ClientError>,
+    last_failure: Option<ClientError>,
     /// The master runs an older release that locates files only by path.
     by_path: bool,
     /// The call has completed and can be removed.
@@ -126,7 +126,7 @@ impl ReadCall {
                 return self.fail(cx, sources, ClientError::Master(MasterError::Protocol(text)));
             }
             Err(ClientError::Timeout(text)) => {
-                let error = self.trouble.take().unwrap_or(ClientError::Timeout(text));
+                let error = self.last_failure.take().unwrap_or(ClientError::Timeout(text));
                 return self.fail(cx, sources, error);
             }
             Err(ClientError::Master(MasterError::Protocol(_))) if !self.by_path => {
@@ -204,16 +204,16 @@ impl ReadCall {
         let flies = |p: &Piece| p.find(|flight| flight.read == read).is_some();
         let Some(index) = self.pieces.iter().position(flies) else { return };
         let piece = &self.pieces[index];
-        let is_term = piece.sum.iter().flat_map(Sum::flights).any(|flight| flight.read == read);
+        let is_shard = piece.sum.iter().flat_map(DegradedRead::flights).any(|flight| flight.read == read);
         let is_decode = piece.decoding.flights.iter().any(|flight| flight.read == read);
         match result {
-            Ok(payload) if is_term => self.on_term(cx, sources, (index, read), Some(payload), true),
+            Ok(payload) if is_shard => self.on_shard_reply(cx, sources, (index, read), Some(payload), true),
             Ok(payload)
                 if payload.offset == piece.chunk_offset() && payload.len() == u64::from(piece.length) =>
             {
                 let mut piece = self.pieces.swap_remove(index);
                 if let Some(flight) = piece.end(read).or_else(|| piece.decoding.end(read)) {
-                    sources.landed(read, &flight.replica);
+                    sources.finish_read(read, &flight.replica);
                     sources.trust(cx.now, flight.replica.server);
                     if is_decode {
                         reached!("client.read_decoded");
@@ -239,10 +239,10 @@ impl ReadCall {
             }
             Err(error) => {
                 let corrupt = matches!(error, ChunkError::DataCorrupt { .. });
-                if corrupt && !is_term {
+                if corrupt && !is_shard {
                     self.report(cx, index, read);
                 }
-                self.pieces[index].was_refused = !is_term && matches!(error, ChunkError::Busy(_));
+                self.pieces[index].was_refused = !is_shard && matches!(error, ChunkError::Busy(_));
                 let suspect = !matches!(error, ChunkError::Busy(_)) && !corrupt;
                 self.fail_over(cx, sources, (index, read), error.to_string(), suspect);
             }
@@ -269,7 +269,7 @@ impl ReadCall {
 
     pub(super) fn on_wake(&mut self, cx: &mut Context<'_>, sources: &mut Sources) {
         // The process was suspended, so the chunkservers are not to blame for the lack of progress.
-        if self.next_timer().is_some_and(|due| cx.now > due + Span(cx.patience().0 / 2)) {
+        if self.next_timer().is_some_and(|due| cx.now > due + Span(cx.timeout().0 / 2)) {
             self.progress = cx.now;
         }
         for index in 0..self.pieces.len() {
@@ -280,7 +280,7 @@ impl ReadCall {
                 reached!("client.read_timed_out");
                 let text = format!("{address} did not respond for {} ms", cx.config.read_timeout_ms);
                 self.fail_over(cx, sources, (index, read), text, true);
-                if cx.now >= self.progress + Span(cx.patience().0 / 2) {
+                if cx.now >= self.progress + Span(cx.timeout().0 / 2) {
                     // A connection to a peer that lost power reports no error. Use the rest of the timeout
                     // for a new connection.
                     cx.out.push(Action::Close { peer: Peer::Dial(address) });
@@ -331,16 +331,16 @@ impl ReadCall {
         } else {
             MasterRequest::LocateFile { file: self.file, offset, length }
         };
-        let deadline = (self.progress + cx.patience()).max(cx.now + ms(cx.config.request_timeout_ms.max(1)));
+        let deadline = (self.progress + cx.timeout()).max(cx.now + ms(cx.config.request_timeout_ms.max(1)));
         cx.ask(body, Origin::Locate { call: self.call }, deadline);
     }
 
     /// Splits the next piece off `extent`. Pieces are aligned within the chunk, so that neighbouring reads
     /// use the same boundaries.
     fn cut(&mut self, cx: &Context<'_>, extent: Arc<ExtentPlan>) {
-        let most = u64::from(cx.config.read_bytes.clamp(1, MAX_PAYLOAD));
+        let max = u64::from(cx.config.read_bytes.clamp(1, MAX_PAYLOAD));
         let chunk_offset = extent.chunk_offset + (self.cursor - extent.file_offset);
-        let aligned = most - chunk_offset % most;
+        let aligned = max - chunk_offset % max;
         let end = (extent.file_offset + extent.length).min(self.end);
         let length = aligned.min(end - self.cursor);
         self.pieces.push(Piece::new(self.cursor, length as u32, extent));
@@ -360,7 +360,7 @@ impl ReadCall {
             return true;
         }
         let Some(replica) = replica else { return false };
-        self.take_off(cx, sources, index, replica);
+        self.start_read(cx, sources, index, replica);
         true
     }
 
@@ -383,7 +383,7 @@ impl ReadCall {
         }
         if let Some(replica) = replica {
             reached!("client.read_asked_twice");
-            self.take_off(cx, sources, index, replica);
+            self.start_read(cx, sources, index, replica);
         }
     }
 
@@ -393,22 +393,22 @@ impl ReadCall {
         let range = (piece.chunk_offset(), piece.length);
         match &piece.extent.decode {
             Some(plan) => piece.decoding.ask(cx, sources, self.call, plan, range),
-            None => self.add_up(cx, sources, index),
+            None => self.decode_locally(cx, sources, index),
         }
     }
 
     /// Requests the missing number of shards from the piece's stripe. Returns whether a response is pending.
-    fn add_up(&mut self, cx: &mut Context<'_>, sources: &mut Sources, index: usize) -> bool {
+    fn decode_locally(&mut self, cx: &mut Context<'_>, sources: &mut Sources, index: usize) -> bool {
         let piece = &mut self.pieces[index];
         let Some(group) = &piece.extent.group else { return false };
         let of = (piece.extent.chunk.chunk, (piece.chunk_offset(), piece.length));
         // The file's bytes may have moved to another chunk while the piece waited.
         piece.sum.take_if(|sum| sum.of != of);
-        piece.sum.get_or_insert_with(|| Sum::new(of)).ask(cx, sources, self.call, group)
+        piece.sum.get_or_insert_with(|| DegradedRead::new(of)).ask(cx, sources, self.call, group)
     }
 
     /// Handles the data from another shard of the piece's stripe, or the failure to read it.
-    fn on_term(
+    fn on_shard_reply(
         &mut self,
         cx: &mut Context<'_>,
         sources: &mut Sources,
@@ -441,15 +441,22 @@ impl ReadCall {
         self.done.insert(piece.at, bytes);
     }
 
-    fn take_off(&mut self, cx: &mut Context<'_>, sources: &mut Sources, index: usize, replica: ReplicaPlace) {
+    fn start_read(
+        &mut self,
+        cx: &mut Context<'_>,
+        sources: &mut Sources,
+        index: usize,
+        replica: ReplicaPlace,
+    ) {
         let piece = &mut self.pieces[index];
         let has_alternative = piece.extent.replicas.len() > piece.tried.len() + piece.direct.len() + 1;
         let late_at =
             (has_alternative || piece.is_in_stripe()).then(|| cx.now + sources.late_after(cx.config));
         let range = (piece.chunk_offset(), piece.length);
-        piece
-            .direct
-            .push(Flight { late_at, ..sources.fly(cx, self.call, replica, piece.extent.chunk, range) });
+        piece.direct.push(Flight {
+            late_at,
+            ..sources.request_range(cx, self.call, replica, piece.extent.chunk, range)
+        });
     }
 
     /// Records that a piece's replica failed. [`ReadCall::pump`] then tries another one.
@@ -464,10 +471,10 @@ impl ReadCall {
         let piece = &mut self.pieces[index];
         let is_direct = piece.direct.iter().any(|flight| flight.read == read);
         let Some(flight) = piece.end(read).or_else(|| piece.decoding.end(read)) else {
-            return self.on_term(cx, sources, (index, read), None, suspect);
+            return self.on_shard_reply(cx, sources, (index, read), None, suspect);
         };
         reached!("client.read_failed_over");
-        sources.landed(flight.read, &flight.replica);
+        sources.finish_read(flight.read, &flight.replica);
         sources.failovers += 1;
         if suspect {
             sources.suspect(flight.replica.server, cx.now + ms(2 * cx.config.read_timeout_ms));
@@ -476,7 +483,7 @@ impl ReadCall {
         let chunk = piece.extent.chunk.chunk;
         // The failure of the shard itself says more than that of a decoder.
         if is_direct {
-            self.trouble =
+            self.last_failure =
                 Some(ClientError::Unreadable { chunk, tried: piece.tried.len() as u32, last: why });
         }
         if !self.pieces[index].waits() {
@@ -491,7 +498,7 @@ impl ReadCall {
             let (chunk, tried) = (piece.extent.chunk.chunk, (piece.tried.len() + piece.direct.len()) as u32);
             let waited = cx.now.since(flight.began).as_ms();
             let last = format!("{} did not respond for {waited} ms", flight.replica.address);
-            self.trouble.get_or_insert(ClientError::Unreadable { chunk, tried, last });
+            self.last_failure.get_or_insert(ClientError::Unreadable { chunk, tried, last });
         }
         self.start_over(cx, sources, index);
     }
@@ -503,22 +510,22 @@ impl ReadCall {
         let piece = &self.pieces[index];
         sources.cache.forget(self.file, piece.extent.file_offset);
         if piece.extent.replicas.is_empty() {
-            if !matches!(self.trouble, Some(ClientError::NoReplica(_))) {
+            if !matches!(self.last_failure, Some(ClientError::NoReplica(_))) {
                 let text = format!(
                     "{}: no chunkserver that holds {} is available",
                     self.path, piece.extent.chunk.chunk
                 );
                 cx.note(Level::Info, text);
             }
-            self.trouble = Some(ClientError::NoReplica(piece.extent.chunk.chunk));
+            self.last_failure = Some(ClientError::NoReplica(piece.extent.chunk.chunk));
         }
-        if cx.now >= self.progress + cx.patience() {
-            let error = self.trouble.take().unwrap_or(ClientError::NoReplica(piece.extent.chunk.chunk));
+        if cx.now >= self.progress + cx.timeout() {
+            let error = self.last_failure.take().unwrap_or(ClientError::NoReplica(piece.extent.chunk.chunk));
             let error = piece.extent.corruption().unwrap_or(error);
             return self.fail(cx, sources, error);
         }
         let retry_at = cx.now + pause(self.attempt, cx.config.retry_ms, cx.rng);
-        self.retry_at = Some(retry_at.min(self.progress + cx.patience()));
+        self.retry_at = Some(retry_at.min(self.progress + cx.timeout()));
         self.attempt += 1;
     }
 
@@ -531,7 +538,7 @@ impl ReadCall {
             version: piece.extent.chunk.version,
             server: flight.replica.server,
         };
-        cx.ask(body, Origin::Nobody, cx.now + cx.patience());
+        cx.ask(body, Origin::Ignored, cx.now + cx.timeout());
     }
 
     fn finish(&mut self, cx: &mut Context<'_>) {
@@ -550,7 +557,7 @@ impl ReadCall {
     fn fail(&mut self, cx: &mut Context<'_>, sources: &mut Sources, error: ClientError) {
         for piece in core::mem::take(&mut self.pieces) {
             for flight in piece.flights() {
-                sources.landed(flight.read, &flight.replica);
+                sources.finish_read(flight.read, &flight.replica);
             }
         }
         self.done.clear();

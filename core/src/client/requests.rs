@@ -23,19 +23,19 @@ use crate::time::{Span, Time};
 
 /// The maximum number of changes started since the oldest unfinished one. A master remembers the outcomes of
 /// a client's latest 64 changes, and could not deduplicate the retry of an older one.
-const CHANGES: usize = 48;
+const MAX_CHANGES_IN_FLIGHT: usize = 48;
 /// A master that has been silent for this fraction of the request timeout (one second by default) may have
 /// failed, so the request also goes to the others.
-const QUIET_PART: u64 = 5;
+const SILENCE_DIVISOR: u64 = 5;
 /// The other masters are probed one at a time, however many requests wait, at this fraction of the request
 /// timeout (250 ms by default).
-const TURN_PART: u64 = 20;
-/// The client refreshes the list of masters after `LEARN_AFTER` and then every `LEARN_EVERY`, because all
+const PROBE_DIVISOR: u64 = 20;
+/// The client refreshes the list of masters after `FIRST_REFRESH_DELAY` and then every `REFRESH_INTERVAL`, because all
 /// configured masters may eventually be replaced. Masters of older releases are asked only every
-/// `LEARN_SELDOM`.
-const LEARN_AFTER: Span = Span::from_ms(5_000);
-const LEARN_EVERY: Span = Span::from_ms(60_000);
-const LEARN_SELDOM: Span = Span::from_ms(60 * 60_000);
+/// `LEGACY_REFRESH_INTERVAL`.
+const FIRST_REFRESH_DELAY: Span = Span::from_ms(5_000);
+const REFRESH_INTERVAL: Span = Span::from_ms(60_000);
+const LEGACY_REFRESH_INTERVAL: Span = Span::from_ms(60 * 60_000);
 
 /// The result of a request, and its recipient.
 pub(super) type Outcome = (Origin, Result<MasterReply, ClientError>);
@@ -52,7 +52,7 @@ fn request_timeout(cx: &Context<'_>) -> Span {
 }
 
 fn quiet(cx: &Context<'_>) -> Span {
-    Span(request_timeout(cx).0 / QUIET_PART)
+    Span(request_timeout(cx).0 / SILENCE_DIVISOR)
 }
 
 /// All requests in flight.
@@ -137,7 +137,7 @@ impl Requests {
 
     fn take(&mut self, cx: &mut Context<'_>, asked: Queued) {
         if is_remembered(&asked.body) {
-            if self.changes.len() >= CHANGES {
+            if self.changes.len() >= MAX_CHANGES_IN_FLIGHT {
                 return self.queue.push_back(asked);
             }
             self.changes.push_back((RequestId(self.last.0 + 1), true));
@@ -150,8 +150,8 @@ impl Requests {
         if let Ok(at) = self.changes.binary_search_by_key(&request, |(id, _)| *id) {
             self.changes[at].1 = false;
         }
-        while self.changes.pop_front_if(|(_, is_under_way)| !*is_under_way).is_some() {}
-        while self.changes.len() < CHANGES
+        while self.changes.pop_front_if(|(_, is_in_flight)| !*is_in_flight).is_some() {}
+        while self.changes.len() < MAX_CHANGES_IN_FLIGHT
             && let Some(queued) = self.queue.pop_front()
         {
             self.take(cx, queued);
@@ -228,9 +228,9 @@ impl Requests {
                 if pending.body.rules().changes {
                     self.stale.on_changed(cx.now);
                 }
-                if cx.now >= *self.learn_at.get_or_insert(cx.now + LEARN_AFTER) {
-                    self.learn_at = Some(cx.now + LEARN_EVERY);
-                    self.start(cx, MasterRequest::Masters, Origin::Masters, cx.now + LEARN_EVERY);
+                if cx.now >= *self.learn_at.get_or_insert(cx.now + FIRST_REFRESH_DELAY) {
+                    self.learn_at = Some(cx.now + REFRESH_INTERVAL);
+                    self.start(cx, MasterRequest::Masters, Origin::Masters, cx.now + REFRESH_INTERVAL);
                 }
                 Some((pending.then, result.map_err(ClientError::Master)))
             }
@@ -241,7 +241,7 @@ impl Requests {
     pub(super) fn on_masters(&mut self, now: Time, result: Result<MasterReply, ClientError>) {
         match result {
             Ok(MasterReply::Masters { masters }) => drop(self.masters.learn(masters)),
-            Err(ClientError::Master(_)) => self.learn_at = Some(now + LEARN_SELDOM),
+            Err(ClientError::Master(_)) => self.learn_at = Some(now + LEGACY_REFRESH_INTERVAL),
             _ => {}
         }
     }
@@ -440,7 +440,7 @@ impl Requests {
             return self.wait_for(cx, request, since, due);
         }
         reached!("client.asks_another_master");
-        let turn = Span(request_timeout(cx).0 / TURN_PART);
+        let turn = Span(request_timeout(cx).0 / PROBE_DIVISOR);
         let last = self.turn.0.as_ref().unwrap_or(asked);
         let next =
             self.masters.after(last).filter(|next| *next != asked).or_else(|| self.masters.after(asked));

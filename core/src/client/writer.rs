@@ -48,7 +48,7 @@ pub(super) struct Writer {
     closing: Option<CallId>,
     completing: bool,
     /// `CompleteUpload` has been sent.
-    is_offered: bool,
+    completion_sent: bool,
     /// The fatal error, which every later call also returns.
     failed: Option<ClientError>,
     /// The writer has finished and its handle can be removed.
@@ -58,9 +58,9 @@ pub(super) struct Writer {
     /// When bytes were last committed, or work started.
     progress: Time,
     /// The number of consecutive chunks that failed without progress.
-    strikes: u32,
+    consecutive_failures: u32,
     /// The latest failure, for the error message.
-    trouble: Option<String>,
+    last_failure: Option<String>,
     /// When a request last referred to the upload, which keeps it alive.
     named: Time,
     /// The number of chunks abandoned before they were full.
@@ -127,8 +127,8 @@ impl Writer {
             }
             (Err(ClientError::Master(error)), _) => self.on_refusal(cx, index, error),
             (Err(error), _) => {
-                let error = match self.trouble.take() {
-                    Some(trouble) => ClientError::WriteRefused(trouble),
+                let error = match self.last_failure.take() {
+                    Some(last_failure) => ClientError::WriteRefused(last_failure),
                     None => error,
                 };
                 self.fail(cx, error);
@@ -197,14 +197,14 @@ impl Writer {
             return self.fail(cx, ClientError::Master(error));
         }
         reached!("client.write_refused_for_now");
-        if cx.now >= self.progress + cx.patience() {
+        if cx.now >= self.progress + cx.timeout() {
             reached!("client.write_refused");
             return self.fail(cx, ClientError::WriteRefused(error.to_string()));
         }
-        if self.trouble.is_none() {
+        if self.last_failure.is_none() {
             cx.note(Level::Info, error.to_string());
         }
-        self.trouble = Some(error.to_string());
+        self.last_failure = Some(error.to_string());
         let stream = &mut self.streams[index];
         stream.asked = false;
         stream.due = cx.now + pause(stream.attempt, cx.config.retry_ms, cx.rng);
@@ -376,8 +376,8 @@ impl Writer {
 
     fn note_progress(&mut self, cx: &Context<'_>) {
         self.progress = cx.now;
-        self.strikes = 0;
-        self.trouble = None;
+        self.consecutive_failures = 0;
+        self.last_failure = None;
     }
 
     /// Seals a chunk before it is full. The culprit, by default the primary, is avoided for a while.
@@ -388,21 +388,21 @@ impl Writer {
         cx.note(Level::Warn, format!("sealing {} early: {why}", grant.chunk));
         if let Some(server) = culprit {
             self.avoid.retain(|(s, until)| *s != server && *until > cx.now);
-            self.avoid.push((server, cx.now + cx.patience()));
+            self.avoid.push((server, cx.now + cx.timeout()));
         }
         stream.seal(cx.now);
-        self.strikes += 1;
+        self.consecutive_failures += 1;
         self.recoveries += 1;
         let stream = &self.streams[index];
         if stream.base.unwrap_or(0) + stream.committed == self.buffer.end() && self.buffer.held() == 0 {
             // A failure after all data was committed does not count as a lack of progress.
             self.progress = cx.now;
         }
-        if cx.now >= self.progress + cx.patience() {
+        if cx.now >= self.progress + cx.timeout() {
             reached!("client.write_refused");
             return self.fail(cx, ClientError::WriteRefused(why));
         }
-        self.trouble = Some(why);
+        self.last_failure = Some(why);
     }
 
     /// Fails all waiting and later calls with `error`.
@@ -416,7 +416,7 @@ impl Writer {
         self.streams.clear();
         self.buffer.clear();
         let error = match error {
-            ClientError::Master(_) | ClientError::WriteRefused(_) if self.is_offered => {
+            ClientError::Master(_) | ClientError::WriteRefused(_) if self.completion_sent => {
                 // A delayed copy of the `CompleteUpload` request may still be executed.
                 reached!("client.offer_outstanding");
                 ClientError::Timeout(format!("the file may or may not have been created: {error}"))
@@ -438,7 +438,7 @@ impl Writer {
     }
 
     fn abort_upload(&self, cx: &mut Context<'_>) {
-        let deadline = cx.now + cx.patience();
-        cx.ask(MasterRequest::AbortUpload { upload: self.upload }, Origin::Nobody, deadline);
+        let deadline = cx.now + cx.timeout();
+        cx.ask(MasterRequest::AbortUpload { upload: self.upload }, Origin::Ignored, deadline);
     }
 }

@@ -22,7 +22,7 @@ pub const MAX_NAME_BYTES: usize = 255;
 pub const MAX_PATH_BYTES: usize = 4096;
 /// The number of extents that an edited file may have regardless of its length. It is bounded because
 /// applying one log record may visit all of them.
-pub const MAX_PARTS: u64 = 1_000_000;
+pub const MAX_EDITED_EXTENTS: u64 = 1_000_000;
 /// The maximum size of a file's object metadata, in bytes.
 pub const MAX_NOTES_BYTES: usize = 8 * 1024;
 

@@ -12,22 +12,22 @@ pub const CHUNK_UNIT: u64 = 4096;
 /// One day, the upper limit of most time settings.
 const DAY_MS: u64 = 24 * 60 * 60 * 1000;
 /// The minimum size of a log file. A smaller one would be rotated after every batch.
-const LEAST_LOG_BYTES: u64 = 1024;
+const MIN_LOG_BYTES: u64 = 1024;
 
 /// An invalid setting.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum SettingError {
     /// The value is out of range.
-    #[error("{setting} is {value}; it must be {}", Permitted(*least, *most))]
+    #[error("{setting} is {value}; it must be {}", Permitted(*min, *max))]
     Range {
         /// The name of the setting.
         setting: &'static str,
         /// The configured value.
         value: u64,
         /// The minimum allowed value.
-        least: u64,
+        min: u64,
         /// The maximum allowed value, or `u64::MAX` if there is no limit.
-        most: u64,
+        max: u64,
     },
     /// The value is not a valid chunk size.
     #[error("{setting} is {value}; it must be a multiple of {CHUNK_UNIT} up to {MAX_CHUNK_BYTES}")]
@@ -58,8 +58,8 @@ struct Permitted(u64, u64);
 impl fmt::Display for Permitted {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Permitted(least, u64::MAX) => write!(f, "at least {least}"),
-            Permitted(least, most) => write!(f, "between {least} and {most}"),
+            Permitted(min, u64::MAX) => write!(f, "at least {min}"),
+            Permitted(min, max) => write!(f, "between {min} and {max}"),
         }
     }
 }
@@ -71,7 +71,7 @@ fn within(setting: &'static str, value: impl Into<u64>, permitted: RangeInclusiv
     if permitted.contains(&value) {
         return Ok(());
     }
-    Err(SettingError::Range { setting, value, least: *permitted.start(), most: *permitted.end() })
+    Err(SettingError::Range { setting, value, min: *permitted.start(), max: *permitted.end() })
 }
 
 fn related(
@@ -123,7 +123,7 @@ impl MasterConfig {
         within("repair_timeout_ms", self.repair_timeout_ms, 1..=DAY_MS)?;
         within("cold_least_bytes", self.cold_least_bytes, CHUNK_UNIT..=MAX_CHUNK_BYTES)?;
         within("cold_repair_delay_ms", self.cold_repair_delay_ms, 0..=DAY_MS)?;
-        within("log_segment_bytes", self.log_segment_bytes, LEAST_LOG_BYTES..=u64::MAX)?;
+        within("log_segment_bytes", self.log_segment_bytes, MIN_LOG_BYTES..=u64::MAX)?;
         within("remembered_clients", self.remembered_clients, 1..=1_000_000)?;
         within("token_key_ms", self.token_key_ms, 1_000..=30 * DAY_MS)?;
         within("replication", self.replication, 1..=u64::from(MAX_REPLICATION))?;
@@ -139,7 +139,7 @@ impl ChunkserverConfig {
     /// # Errors
     /// Returns the first invalid setting.
     pub fn validate(&self, frame_bytes: u32) -> Result<(), SettingError> {
-        within("journal_bytes", self.journal_bytes, LEAST_LOG_BYTES..=u64::MAX)?;
+        within("journal_bytes", self.journal_bytes, MIN_LOG_BYTES..=u64::MAX)?;
         within("reads_per_connection", self.reads_per_connection, 1..=u64::from(u32::MAX))?;
         // When a replica lags, the writer may use only half of the window, and a frame must fit into that
         // half.
@@ -209,7 +209,7 @@ mod tests {
     }
 
     #[test]
-    fn what_zero_switches_off_is_permitted() {
+    fn zero_is_accepted_where_it_disables_a_feature() {
         let master = MasterConfig {
             seal_grace_ms: 0,
             undelete_ms: 0,
@@ -232,7 +232,7 @@ mod tests {
     }
 
     #[test]
-    fn what_a_master_refuses() {
+    fn invalid_master_settings_are_rejected() {
         use MasterConfig as M;
         let v = M::validate;
         refused!(M, v, heartbeat_ms: 0 => "heartbeat_ms is 0; it must be between 1 and 86400000");
@@ -266,7 +266,7 @@ mod tests {
     }
 
     #[test]
-    fn what_a_chunkserver_refuses() {
+    fn invalid_chunkserver_settings_are_rejected() {
         use ChunkserverConfig as S;
         refused!(S, of_server, journal_bytes: 0 => "journal_bytes is 0; it must be at least 1024");
         refused!(S, of_server, reads_per_connection: 0 =>
@@ -282,7 +282,7 @@ mod tests {
     }
 
     #[test]
-    fn what_a_client_refuses() {
+    fn invalid_client_settings_are_rejected() {
         use ClientConfig as C;
         let v = C::validate;
         refused!(C, v, request_timeout_ms: 0 => "request_timeout_ms is 0; it must be between 1 and 86400000");

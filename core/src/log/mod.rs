@@ -4,8 +4,8 @@
 mod scan;
 mod write;
 
-pub use scan::{LogDamage, Scan, ScanEnd, group_header};
-pub use write::GroupWriter;
+pub use scan::{LogDamage, Scan, ScanEnd, batch_header};
+pub use write::BatchWriter;
 
 use alloc::vec::Vec;
 use serde::{Deserialize, Serialize};
@@ -17,7 +17,7 @@ pub const MAGIC: [u8; 8] = *b"CAIRNLOG";
 /// The format version of journals, and of operation logs until all masters support the next version.
 pub const VERSION: u32 = 1;
 /// The format version of operation logs whose batch headers carry the commit index.
-pub const DECIDES: u32 = 2;
+pub const COMMIT_INDEX_VERSION: u32 = 2;
 /// Length of the file header in bytes.
 pub const HEADER_BYTES: u64 = 36;
 /// The longest payload of one record.
@@ -25,7 +25,7 @@ pub const MAX_RECORD: usize = 4 * 1024 * 1024;
 /// The bytes that a record adds to its payload: op, length and checksum.
 pub const RECORD_OVERHEAD: usize = 9;
 /// The op code of batch headers. The log's owner defines all other op codes.
-pub const OP_GROUP: u8 = 0;
+pub const OP_BATCH: u8 = 0;
 
 /// Parses the number between `prefix` and `suffix` in a file name. It always has 20 digits, so that names
 /// sort numerically.
@@ -95,7 +95,7 @@ impl FileHeader {
             return Err(HeaderError::Magic);
         }
         let version = Self::version(bytes);
-        if version != VERSION && version != DECIDES {
+        if version != VERSION && version != COMMIT_INDEX_VERSION {
             return Err(HeaderError::Version(version));
         }
         let crc = u32::from_le_bytes([bytes[32], bytes[33], bytes[34], bytes[35]]);
@@ -104,7 +104,7 @@ impl FileHeader {
         }
         let header = codec::decode::<FileHeader, 20>(&bytes[12..32]).map_err(|_| HeaderError::Damaged)?;
         match (header.kind, version) {
-            (LogKind::Journal, DECIDES) => Err(HeaderError::Version(version)),
+            (LogKind::Journal, COMMIT_INDEX_VERSION) => Err(HeaderError::Version(version)),
             _ => Ok(header),
         }
     }
@@ -118,30 +118,30 @@ impl FileHeader {
 /// The first record of every batch. It records how much of the file was durable when the batch was written,
 /// so that corruption below that offset is never mistaken for a torn tail.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct GroupHeader {
+pub struct BatchHeader {
     /// Everything below this file offset was on stable storage before this batch was written.
     pub durable_end: u64,
     /// The index of the batch's first record.
     pub first_index: u64,
-    /// The commit index when this batch was written, in operation logs from version [`DECIDES`] on. Records
+    /// The commit index when this batch was written, in operation logs from version [`COMMIT_INDEX_VERSION`] on. Records
     /// up to it must never be discarded.
     pub decided: Option<u64>,
 }
 
-/// The lengths of a batch header without and with [`GroupHeader::decided`].
-const GROUP_BYTES: [usize; 2] = [16, 24];
+/// The lengths of a batch header without and with [`BatchHeader::decided`].
+const BATCH_HEADER_BYTES: [usize; 2] = [16, 24];
 
-impl GroupHeader {
+impl BatchHeader {
     fn encode(&self) -> Vec<u8> {
         let numbers = [Some(self.durable_end), Some(self.first_index), self.decided];
         numbers.into_iter().flatten().flat_map(u64::to_le_bytes).collect()
     }
 
-    fn decode(payload: &[u8]) -> Option<GroupHeader> {
+    fn decode(payload: &[u8]) -> Option<BatchHeader> {
         let number = |at: usize| payload.get(at..)?.first_chunk().map(|bytes| u64::from_le_bytes(*bytes));
-        let is_one = GROUP_BYTES.contains(&payload.len());
+        let is_one = BATCH_HEADER_BYTES.contains(&payload.len());
         let (durable_end, first_index) = (number(0)?, number(8)?);
-        is_one.then(|| GroupHeader { durable_end, first_index, decided: number(16) })
+        is_one.then(|| BatchHeader { durable_end, first_index, decided: number(16) })
     }
 }
 

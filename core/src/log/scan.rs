@@ -10,7 +10,9 @@
 use alloc::collections::VecDeque;
 use alloc::vec::Vec;
 
-use super::{GROUP_BYTES, GroupHeader, HEADER_BYTES, MAX_RECORD, OP_GROUP, RECORD_OVERHEAD, record_crc};
+use super::{
+    BATCH_HEADER_BYTES, BatchHeader, HEADER_BYTES, MAX_RECORD, OP_BATCH, RECORD_OVERHEAD, record_crc,
+};
 
 /// Corruption in a part of a log file that had been durable.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, thiserror::Error)]
@@ -40,7 +42,7 @@ pub struct ScanEnd {
     pub decided: u64,
     /// Whether the last valid record is a batch header, so that the log ends with an empty batch (the end
     /// marker).
-    pub ends_with_mark: bool,
+    pub ends_with_end_marker: bool,
 }
 
 /// An incremental log scanner. Feed it the bytes after the file header in order, and take the records out
@@ -72,7 +74,7 @@ impl Scan {
                 torn: 0,
                 holed: false,
                 decided: 0,
-                ends_with_mark: false,
+                ends_with_end_marker: false,
             },
         }
     }
@@ -113,14 +115,14 @@ impl Scan {
                     self.end.holed = matches!(parsed, Parsed::Invalid);
                     at += 1;
                 }
-                (Parsed::Record { op: OP_GROUP, payload }, Some(bad)) => {
+                (Parsed::Record { op: OP_BATCH, payload }, Some(bad)) => {
                     self.end.holed = true;
-                    if GroupHeader::decode(payload).is_some_and(|header| header.durable_end > bad) {
+                    if BatchHeader::decode(payload).is_some_and(|header| header.durable_end > bad) {
                         self.damage = Some(LogDamage { offset: bad, witness: offset });
                     }
                     at += 1;
                 }
-                (Parsed::Incomplete, Some(_)) if !at_end && maybe_group(&self.buffer[at..]) => break,
+                (Parsed::Incomplete, Some(_)) if !at_end && maybe_batch_header(&self.buffer[at..]) => break,
                 (_, Some(_)) => at += 1,
             }
         }
@@ -133,9 +135,9 @@ impl Scan {
 
     fn accept(&mut self, offset: u64, op: u8, payload: Vec<u8>) {
         self.end.valid_end = offset + (payload.len() + RECORD_OVERHEAD) as u64;
-        self.end.ends_with_mark = op == OP_GROUP;
-        if op == OP_GROUP {
-            if let Some(header) = GroupHeader::decode(&payload) {
+        self.end.ends_with_end_marker = op == OP_BATCH;
+        if op == OP_BATCH {
+            if let Some(header) = BatchHeader::decode(&payload) {
                 self.end.durable_end = header.durable_end;
                 self.end.decided = self.end.decided.max(header.decided.unwrap_or(0));
                 // With Raft, a batch can replace earlier records, so the index may go back.
@@ -149,9 +151,9 @@ impl Scan {
 }
 
 /// Returns the batch header at the start of `bytes`, if there is one. `offset` is the file offset of `bytes`.
-pub fn group_header(bytes: &[u8], offset: u64) -> Option<GroupHeader> {
+pub fn batch_header(bytes: &[u8], offset: u64) -> Option<BatchHeader> {
     match parse(bytes, offset) {
-        Parsed::Record { op: OP_GROUP, payload } => GroupHeader::decode(payload),
+        Parsed::Record { op: OP_BATCH, payload } => BatchHeader::decode(payload),
         _ => None,
     }
 }
@@ -164,16 +166,16 @@ enum Parsed<'a> {
 
 /// Returns whether `bytes` could start a batch header. Headers have only two possible lengths, which makes
 /// the search after an invalid record cheap.
-fn maybe_group(bytes: &[u8]) -> bool {
+fn maybe_batch_header(bytes: &[u8]) -> bool {
     let begins_with =
         |length: &usize| bytes.iter().skip(1).zip((*length as u32).to_le_bytes()).all(|(a, b)| *a == b);
-    bytes[0] == OP_GROUP && GROUP_BYTES.iter().any(begins_with)
+    bytes[0] == OP_BATCH && BATCH_HEADER_BYTES.iter().any(begins_with)
 }
 
 fn parse(bytes: &[u8], offset: u64) -> Parsed<'_> {
     let Some(length) = bytes.get(1..5) else { return Parsed::Incomplete };
     let length = u32::from_le_bytes([length[0], length[1], length[2], length[3]]) as usize;
-    if length > MAX_RECORD || (bytes[0] == OP_GROUP && !GROUP_BYTES.contains(&length)) {
+    if length > MAX_RECORD || (bytes[0] == OP_BATCH && !BATCH_HEADER_BYTES.contains(&length)) {
         return Parsed::Invalid;
     }
     let Some(record) = bytes.get(..length + RECORD_OVERHEAD) else { return Parsed::Incomplete };

@@ -12,8 +12,8 @@ fn log(groups: &[Vec<Vec<u8>>]) -> (Vec<u8>, Vec<u64>) {
     for (at, records) in groups.iter().enumerate() {
         // The scanner accepts both kinds of batch header in any order.
         let mut group = match at % 2 {
-            0 => GroupWriter::new(end, end, index),
-            _ => GroupWriter::deciding(end, end, index, index - 1),
+            0 => BatchWriter::new(end, end, index),
+            _ => BatchWriter::deciding(end, end, index, index - 1),
         };
         for record in records {
             index = group.push(1, record) + 1;
@@ -44,7 +44,7 @@ fn groups() -> impl Strategy<Value = Vec<Vec<Vec<u8>>>> {
 
 proptest! {
     #[test]
-    fn what_was_written_comes_back(groups in groups(), step in 1_usize..200) {
+    fn scan_returns_all_written_records(groups in groups(), step in 1_usize..200) {
         let (file, _) = log(&groups);
         let (records, end) = scan(&file, step);
         prop_assert_eq!(records, groups.concat());
@@ -56,7 +56,7 @@ proptest! {
     }
 
     #[test]
-    fn a_cut_file_keeps_a_prefix(groups in groups(), cut in 0.0..1.0_f64, step in 1_usize..200) {
+    fn truncated_log_yields_a_prefix_of_its_records(groups in groups(), cut in 0.0..1.0_f64, step in 1_usize..200) {
         let (file, _) = log(&groups);
         let kept = &file[..(file.len() as f64 * cut) as usize];
         let (records, end) = scan(kept, step);
@@ -67,7 +67,7 @@ proptest! {
     }
 
     #[test]
-    fn a_flipped_bit_below_the_last_group_is_damage(groups in groups(), place in 0.0..1.0_f64, bit in 0_u32..8, step in 1_usize..200) {
+    fn flipped_bit_before_the_last_batch_is_reported_as_damage(groups in groups(), place in 0.0..1.0_f64, bit in 0_u32..8, step in 1_usize..200) {
         let (mut file, starts) = log(&groups);
         let at = (file.len() as f64 * place) as usize;
         file[at] ^= 1_u8 << bit;
@@ -94,13 +94,13 @@ proptest! {
 }
 
 #[test]
-fn an_unsynced_hole_below_an_unsynced_group_is_a_torn_tail() {
+fn hole_before_an_unsynced_batch_is_a_torn_tail() {
     // Two batches were written and neither was synced. Only the second reached the disk.
-    let mut first = GroupWriter::new(HEADER_BYTES, HEADER_BYTES, 7);
+    let mut first = BatchWriter::new(HEADER_BYTES, HEADER_BYTES, 7);
     first.push(1, b"lost");
     let mut file = first.finish();
     let start = HEADER_BYTES + file.len() as u64;
-    let mut second = GroupWriter::new(start, HEADER_BYTES, 8);
+    let mut second = BatchWriter::new(start, HEADER_BYTES, 8);
     second.push(1, b"kept");
     file.fill(0);
     file.extend(second.finish());
@@ -117,8 +117,11 @@ fn the_header_is_the_documented_bytes() {
     assert_eq!(hex, "434149524e4c4f470100000001000000080706050403020109000000000000001169f7a9");
     assert_eq!(FileHeader::decode(&header.encode()), Ok(header));
     // Journals have only version 1. Operation logs also have version 2.
-    assert_eq!(FileHeader::decode(&header.encode_as(DECIDES)), Err(HeaderError::Version(DECIDES)));
+    assert_eq!(
+        FileHeader::decode(&header.encode_as(COMMIT_INDEX_VERSION)),
+        Err(HeaderError::Version(COMMIT_INDEX_VERSION))
+    );
     let header = FileHeader { kind: LogKind::Master, ..header };
-    assert_eq!(FileHeader::decode(&header.encode_as(DECIDES)), Ok(header));
-    assert_eq!(FileHeader::version(&header.encode_as(DECIDES)), DECIDES);
+    assert_eq!(FileHeader::decode(&header.encode_as(COMMIT_INDEX_VERSION)), Ok(header));
+    assert_eq!(FileHeader::version(&header.encode_as(COMMIT_INDEX_VERSION)), COMMIT_INDEX_VERSION);
 }

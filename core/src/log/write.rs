@@ -2,43 +2,43 @@
 
 use alloc::vec::Vec;
 
-use super::{GroupHeader, MAX_RECORD, OP_GROUP, RECORD_OVERHEAD, record_crc};
+use super::{BatchHeader, MAX_RECORD, OP_BATCH, RECORD_OVERHEAD, record_crc};
 
 /// Collects the records of one batch, which the caller stores with one write and one sync.
 #[derive(Clone, Debug, Hash)]
-pub struct GroupWriter {
+pub struct BatchWriter {
     start: u64,
     first_index: u64,
     records: u64,
     bytes: Vec<u8>,
 }
 
-impl GroupWriter {
+impl BatchWriter {
     /// Starts a batch at file offset `start` whose first record has `first_index`. Everything below
     /// `durable_end` must be on stable storage.
-    pub fn new(start: u64, durable_end: u64, first_index: u64) -> GroupWriter {
-        Self::begin(start, GroupHeader { durable_end, first_index, decided: None })
+    pub fn new(start: u64, durable_end: u64, first_index: u64) -> BatchWriter {
+        Self::begin(start, BatchHeader { durable_end, first_index, decided: None })
     }
 
-    /// Starts a batch that also records the commit index, for a file of version [`DECIDES`](super::DECIDES).
-    pub fn deciding(start: u64, durable_end: u64, first_index: u64, decided: u64) -> GroupWriter {
-        Self::begin(start, GroupHeader { durable_end, first_index, decided: Some(decided) })
+    /// Starts a batch that also records the commit index, for a file of version [`COMMIT_INDEX_VERSION`](super::DECIDES).
+    pub fn deciding(start: u64, durable_end: u64, first_index: u64, decided: u64) -> BatchWriter {
+        Self::begin(start, BatchHeader { durable_end, first_index, decided: Some(decided) })
     }
 
-    fn begin(start: u64, header: GroupHeader) -> GroupWriter {
-        let GroupHeader { durable_end, first_index, .. } = header;
+    fn begin(start: u64, header: BatchHeader) -> BatchWriter {
+        let BatchHeader { durable_end, first_index, .. } = header;
         assert!(durable_end <= start, "durable end {durable_end} is beyond the batch's start {start}");
-        let mut group = GroupWriter { start, first_index, records: 0, bytes: Vec::new() };
-        group.put(OP_GROUP, &header.encode());
+        let mut group = BatchWriter { start, first_index, records: 0, bytes: Vec::new() };
+        group.put(OP_BATCH, &header.encode());
         group
     }
 
     /// Adds a record and returns its index.
     ///
     /// # Panics
-    /// If `op` is [`OP_GROUP`] or the payload is longer than [`MAX_RECORD`]: callers bound their records.
+    /// If `op` is [`OP_BATCH`] or the payload is longer than [`MAX_RECORD`]: callers bound their records.
     pub fn push(&mut self, op: u8, payload: &[u8]) -> u64 {
-        assert!(op != OP_GROUP, "op 0 is reserved for batch headers");
+        assert!(op != OP_BATCH, "op 0 is reserved for batch headers");
         assert!(payload.len() <= MAX_RECORD, "record of {} bytes", payload.len());
         self.put(op, payload);
         self.records += 1;
@@ -65,7 +65,7 @@ impl GroupWriter {
         self.start
     }
 
-    /// The bytes to write at [`GroupWriter::start`].
+    /// The bytes to write at [`BatchWriter::start`].
     pub fn finish(self) -> Vec<u8> {
         self.bytes
     }

@@ -6,7 +6,7 @@ use alloc::collections::BTreeSet;
 use crate::error::MasterError;
 use crate::id::{ChunkId, FileId};
 use crate::master::balance::Balancer;
-use crate::master::catalog::Wish;
+use crate::master::catalog::ChunkTarget;
 use crate::master::class_scan::{ClassScan, Conflict};
 use crate::master::cluster::Cluster;
 use crate::master::cluster::candidates::tier;
@@ -18,7 +18,7 @@ use crate::master::stripes::{Stripes, shards};
 use crate::message::{ClassProgress, Identity, MasterReply, Medium, StorageClass};
 
 /// The number of names and chunks that are examined for one page of results.
-const LOOKS: usize = 2_000;
+const PAGE_BUDGET: usize = 2_000;
 
 /// Open chunks with cold data that a client waits for. A writer that has ended leaves its last chunk open until a timeout, and only sealed chunks are encoded.
 #[derive(Clone, Debug, Default, Hash)]
@@ -61,7 +61,7 @@ impl ProgressCheck<'_> {
         while let Some(name) = next {
             looks += 1 + self.count_file(self.cx.catalog.file_behind(name), &mut progress);
             next = self.cx.catalog.next_below(top, name);
-            if looks >= LOOKS {
+            if looks >= PAGE_BUDGET {
                 progress.next = next.map(|_| name);
                 break;
             }
@@ -80,16 +80,17 @@ impl ProgressCheck<'_> {
             progress.pending += 1;
             progress.in_memory += 1;
         }
-        let wishes = self.cx.catalog.wishes_of(file, self.cx.wall.at(self.cx.now));
-        let (bytes, coded) = self.cx.catalog.coded_share(file);
+        let wishes = self.cx.catalog.chunk_targets_of(file, self.cx.wall.at(self.cx.now));
+        let (bytes, encoded) = self.cx.catalog.encoded_share(file);
         (progress.bytes, progress.coded_bytes) =
-            (progress.bytes.saturating_add(bytes), progress.coded_bytes.saturating_add(coded));
-        self.count_unencoded(file, bytes.saturating_sub(coded), progress);
+            (progress.bytes.saturating_add(bytes), progress.coded_bytes.saturating_add(encoded));
+        self.count_unencoded(file, bytes.saturating_sub(encoded), progress);
         let (mut is_due, mut awaits_scan) = (false, false);
-        for Wish { id, chunk, asked, goal } in wishes.iter().filter(|wish| wish.chunk.open().is_none()) {
+        for ChunkTarget { id, chunk, asked, goal } in wishes.iter().filter(|wish| wish.chunk.open().is_none())
+        {
             let (locations, expected) = (&self.cluster.locations, self.cx.expected(*id));
             if !locations.is_readable(*id, expected) {
-                *if shards::is_spared(self.cx, self.cluster, *id) {
+                *if shards::is_recoverable(self.cx, self.cluster, *id) {
                     &mut progress.pending
                 } else {
                     &mut progress.missing
@@ -103,16 +104,16 @@ impl ProgressCheck<'_> {
             let mut media = replicas.iter().map(|(_, replica)| locations.medium(replica));
             let is_fleeting = chunk.class == StorageClass::Scratch
                 || good <= goal.replicas / 2
-                    && !locations.memory_must_do()
+                    && !locations.is_memory_durable()
                     && media.clone().any(|m| m == Some(Medium::Ram));
             let in_memory = is_fleeting && goal.class != StorageClass::Scratch;
             let moves =
                 self.balancer.moves_to_media(self.cx) && media.any(|m| tier(m, goal.class, false) != Some(0));
             let cools = asked.class == StorageClass::Cold
-                && !chunk.is_coded()
+                && !chunk.is_encoded()
                 && match chunk.class {
                     // A chunk that is leaving a stripe becomes a candidate again when that stripe has ended.
-                    StorageClass::Cold => !self.stripes.is_at_rest() || chunk.group.is_some(),
+                    StorageClass::Cold => !self.stripes.is_idle() || chunk.group.is_some(),
                     _ if !chunk.in_parts || is_held => false,
                     _ => match self.scan.conflict(*id) {
                         Some(Conflict::Mixed) => self.compaction.will_separate(*id),
@@ -123,15 +124,15 @@ impl ProgressCheck<'_> {
                         }
                     },
                 };
-            let lacks = good < if chunk.is_coded() { 1 } else { goal.replicas };
+            let lacks = good < if chunk.is_encoded() { 1 } else { goal.replicas };
             is_due |= changes;
             progress.pending +=
-                u64::from(changes || moves || cools || lacks || locations.index().is_crowded(*id));
+                u64::from(changes || moves || cools || lacks || locations.index().is_over_replicated(*id));
             progress.in_memory += u64::from(in_memory);
             progress.held += u64::from(is_held);
         }
         if is_due {
-            self.scan.hurry(file);
+            self.scan.prioritize(file);
         } else if awaits_scan {
             self.scan.wake();
         }
@@ -147,7 +148,7 @@ impl ProgressCheck<'_> {
         let before = young.min(*self.awaited.before.get_or_insert(self.cx.catalog.next_chunk()));
         let tail = self.cx.catalog.tail(file).map(|(chunk, ..)| (chunk, 0));
         for (id, bytes) in self.cx.catalog.bytes_by_chunk(file).into_iter().chain(tail) {
-            let Some(chunk) = self.cx.catalog.chunk(id).filter(|chunk| !chunk.is_coded()) else { continue };
+            let Some(chunk) = self.cx.catalog.chunk(id).filter(|chunk| !chunk.is_encoded()) else { continue };
             let length = chunk.sealed(id).map(|sealed| sealed.length);
             if length.is_none() && id < before && self.seals.is_stuck(self.cx, self.cluster, id).is_none() {
                 self.awaited.to_seal.insert(id);

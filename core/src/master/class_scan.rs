@@ -9,7 +9,7 @@ use alloc::vec::Vec;
 use core::mem::take;
 
 use crate::id::{ChunkId, FileId};
-use crate::master::catalog::{Catalog, Holders, SharedDemand, as_root, if_held};
+use crate::master::catalog::{Catalog, Holders, SharedDemand, as_root, target_if_in_snapshot};
 use crate::master::cluster::Cluster;
 use crate::master::command::{Change, ChunkGoal, MAX_DELETED, MAX_GOALS};
 use crate::master::context::Context;
@@ -22,19 +22,19 @@ use crate::time::{Span, Time, UnixMs};
 const MAX_DUE: usize = 1_000;
 /// The interval between steps while the scan is finding work. Afterwards it runs with the other background
 /// steps.
-const BREATH: Span = Span::from_ms(20);
+const STEP_INTERVAL: Span = Span::from_ms(20);
 /// The maximum number of chunks in one search through the snapshots.
-const MAX_DOUBTFUL: usize = 100_000;
+const MAX_UNCHECKED: usize = 100_000;
 /// How long a `scratch` file whose in-memory data was lost keeps its name, so that its owner can notice the
 /// loss.
-const LOST_FOR: Span = Span::from_ms(24 * 60 * 60 * 1000);
+const LOST_FILE_TTL: Span = Span::from_ms(24 * 60 * 60 * 1000);
 
 /// Chunks that are stored better than their files require, but predate a snapshot that may still need them
 /// that way.
 #[derive(Clone, Debug, Default, Hash)]
 struct Older {
     /// Chunks that have not been searched for in the snapshots yet.
-    doubtful: BTreeMap<ChunkId, ChunkGoal>,
+    unchecked: BTreeMap<ChunkId, ChunkGoal>,
     /// Chunks that a snapshot is known to reference.
     held: BTreeSet<ChunkId>,
     /// The number of deleted snapshots when `held` was computed. `held` is valid only while this number is
@@ -47,8 +47,8 @@ impl Older {
     /// that it cannot be downgraded.
     fn note(&mut self, goal: ChunkGoal) -> bool {
         let is_open = !self.held.contains(&goal.chunk);
-        if is_open && self.doubtful.len() < MAX_DOUBTFUL {
-            self.doubtful.insert(goal.chunk, goal);
+        if is_open && self.unchecked.len() < MAX_UNCHECKED {
+            self.unchecked.insert(goal.chunk, goal);
         }
         is_open
     }
@@ -88,7 +88,7 @@ pub(in crate::master) struct ClassScan {
     /// Whether the current round has found anything.
     found: bool,
     /// Whether a class changed during this round. If so, `demands` may understate what files require.
-    is_spoilt: bool,
+    is_invalidated: bool,
 }
 
 impl ClassScan {
@@ -97,15 +97,15 @@ impl ClassScan {
             ("demands on shared chunks", self.demands.len()),
             ("directories to walk through", self.due.len()),
             ("chunks that snapshots hold", self.older.held.len()),
-            ("chunks to look for in snapshots", self.older.doubtful.len()),
+            ("chunks to look for in snapshots", self.older.unchecked.len()),
         ]
     }
 
     /// Scans a file or directory first, because its storage class was set.
     pub(in crate::master) fn begin_at(&mut self, id: FileId) {
-        self.hurry(id);
-        self.is_spoilt = true;
-        self.older.doubtful.clear();
+        self.prioritize(id);
+        self.is_invalidated = true;
+        self.older.unchecked.clear();
         self.conflicts.clear();
     }
 
@@ -132,7 +132,7 @@ impl ClassScan {
     }
 
     /// Scans a file or directory first, because a client is waiting for it.
-    pub(in crate::master) fn hurry(&mut self, id: FileId) {
+    pub(in crate::master) fn prioritize(&mut self, id: FileId) {
         // If the queue is full, the next round covers it.
         if self.due.len() < MAX_DUE && !self.due.iter().any(|(due, from)| *due == id && from.is_empty()) {
             self.due.push((id, String::new()));
@@ -141,13 +141,13 @@ impl ClassScan {
     }
 
     /// Returns the chunks that can be downgraded if no snapshot references them.
-    pub(in crate::master) fn doubtful(&self) -> &BTreeMap<ChunkId, ChunkGoal> {
-        &self.older.doubtful
+    pub(in crate::master) fn unchecked(&self) -> &BTreeMap<ChunkId, ChunkGoal> {
+        &self.older.unchecked
     }
 
     /// Records the result of searching the snapshots for those chunks.
     pub(in crate::master) fn on_searched(&mut self, Holders { free, held, dropped, .. }: Holders) {
-        self.older.doubtful.retain(|chunk, _| !free.contains_key(chunk) && !held.contains(chunk));
+        self.older.unchecked.retain(|chunk, _| !free.contains_key(chunk) && !held.contains(chunk));
         if dropped == self.older.dropped {
             self.older.held.extend(held);
         }
@@ -160,7 +160,7 @@ impl ClassScan {
 
     /// Schedules the next step, one interval after `now`.
     pub(in crate::master) fn rest(&mut self, now: Time) {
-        self.next_step = now + BREATH;
+        self.next_step = now + STEP_INTERVAL;
     }
 
     pub(in crate::master) fn on_ordered(&mut self) {
@@ -175,7 +175,7 @@ impl ClassScan {
         budget: usize,
         (now, at, is_lost): (Time, UnixMs, Option<impl Fn(ChunkId) -> bool>),
     ) -> (Vec<FileId>, Vec<ChunkGoal>) {
-        let (dropped, _) = catalog.kept_state();
+        let (dropped, _) = catalog.snapshot_only_state();
         if core::mem::replace(&mut self.older.dropped, dropped) != dropped {
             self.older.held.clear();
         }
@@ -197,7 +197,7 @@ impl ClassScan {
                 }
             };
             let (is_right, parts) =
-                catalog.is_kept_right(id, at, &mut self.demands, |goal| self.found |= self.older.note(goal));
+                catalog.matches_class(id, at, &mut self.demands, |goal| self.found |= self.older.note(goal));
             looks += parts;
             // A lost file cannot be recovered, so it keeps its class and stays recognizable as lost.
             if is_lost.as_ref().is_some_and(|is_lost| catalog.has_chunk(id, is_lost)) {
@@ -229,10 +229,10 @@ impl ClassScan {
     /// same lower requirement.
     fn end_round(&mut self, catalog: &Catalog) -> Vec<ChunkGoal> {
         (self.next, self.is_over) = (FileId(0), !take(&mut self.found));
-        let (before, is_spoilt) = (take(&mut self.spare), take(&mut self.is_spoilt));
+        let (before, is_invalidated) = (take(&mut self.spare), take(&mut self.is_invalidated));
         self.lost.retain(|file, _| !catalog.is_discarded(*file));
         let mut goals = Vec::new();
-        if is_spoilt {
+        if is_invalidated {
             self.demands.clear();
             return goals;
         }
@@ -258,8 +258,8 @@ impl ClassScan {
             let goal = ChunkGoal { chunk: id, refs: chunk.refs, keeping: less };
             if before.get(&id) != Some(&(less, chunk.refs)) || goals.len() >= MAX_GOALS {
                 self.spare.insert(id, (less, chunk.refs));
-            } else if catalog.may_be_held(id) {
-                match if_held(less, chunk.keeping()) {
+            } else if catalog.may_be_in_snapshot(id) {
+                match target_if_in_snapshot(less, chunk.keeping()) {
                     keeping if keeping != chunk.keeping() => goals.push(ChunkGoal { keeping, ..goal }),
                     _ => self.is_over &= !self.older.note(goal),
                 }
@@ -276,13 +276,13 @@ impl ClassScan {
     }
 
     /// Returns the time of the next step, if the scan is still finding work.
-    pub(super) fn next_walk_step(&self, cx: &Context) -> Option<Time> {
+    pub(super) fn next_class_scan_step(&self, cx: &Context) -> Option<Time> {
         let ClassScan { is_over, ordering, next_step, .. } = *self;
         (cx.catalog.has_classes() && !is_over && !ordering && !cx.log.is_full()).then_some(next_step)
     }
 
     /// Runs one step of the scan, if a storage class was ever set.
-    pub(super) fn step_walk(&mut self, cx: &Context, cluster: &Cluster, out: &mut Outbox) {
+    pub(super) fn step_class_scan(&mut self, cx: &Context, cluster: &Cluster, out: &mut Outbox) {
         if !cx.catalog.has_classes() || self.ordering || cx.log.is_full() {
             return;
         }
@@ -306,7 +306,7 @@ impl ClassScan {
             return;
         }
         let old: Vec<_> =
-            self.lost.extract_if(.., |_, since| cx.now >= *since + LOST_FOR).take(MAX_DELETED).collect();
+            self.lost.extract_if(.., |_, since| cx.now >= *since + LOST_FILE_TTL).take(MAX_DELETED).collect();
         let is_lost = |file: &FileId| cx.catalog.has_chunk(*file, |chunk| cluster.is_lost_scratch(cx, chunk));
         let old = old.into_iter().map(|(file, _)| file).filter(is_lost);
         let files: Vec<FileToDelete> = old.filter_map(|file| cx.catalog.scratch_to_delete(file)).collect();

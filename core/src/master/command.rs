@@ -12,7 +12,7 @@ use serde::{Deserialize, Serialize};
 pub use self::change::Change;
 pub(in crate::master) use self::properties::{Limit, Touch};
 use crate::codec::{self, DecodeError};
-use crate::consensus::Seating;
+use crate::consensus::MembershipChange;
 use crate::id::{ChunkId, ChunkVersion, ClientId, RequestId, ServerId, VolumeId};
 use crate::message::{DropReason, Keeping};
 use crate::time::UnixMs;
@@ -82,15 +82,15 @@ pub enum Role {
 }
 
 /// Returns the Raft membership change in a record, if it has one.
-pub fn seating(op: u8, payload: &[u8]) -> Option<Seating> {
-    if !SEATINGS.contains(&op) {
+pub fn membership_change(op: u8, payload: &[u8]) -> Option<MembershipChange> {
+    if !MEMBERSHIP_OPS.contains(&op) {
         return None;
     }
     match Command::decode(op, payload).ok()?.change {
         Change::SeatMaster { master, role, .. } => {
-            Some(Seating::Seated { master, votes: role == Role::Votes })
+            Some(MembershipChange::Seated { master, votes: role == Role::Votes })
         }
-        Change::UnseatMaster { master } => Some(Seating::Gone { master }),
+        Change::UnseatMaster { master } => Some(MembershipChange::Gone { master }),
         _ => None,
     }
 }
@@ -106,7 +106,7 @@ pub fn begun(op: u8, payload: &[u8]) -> Option<UnixMs> {
 const START: u8 = 2;
 
 /// The op codes of the records that change the Raft membership.
-const SEATINGS: [u8; 2] = [33, 34];
+const MEMBERSHIP_OPS: [u8; 2] = [33, 34];
 
 /// An error in decoding a log record.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]

@@ -12,7 +12,7 @@ use crate::config::ms;
 use crate::error::MasterError;
 use crate::id::{ChunkId, ClientId, FileId, Peer, RequestId, UploadId};
 use crate::machine::Level;
-use crate::master::catalog::{as_root, not_lent, on_loan, resolve_options};
+use crate::master::catalog::{as_root, not_delegated, recall_pending, resolve_options};
 use crate::master::cluster::Cluster;
 use crate::master::command::Change;
 use crate::master::context::Context;
@@ -21,28 +21,28 @@ use crate::master::levels;
 use crate::master::raft::Group;
 use crate::master::requests::Clients;
 use crate::message::{
-    FileKind, Identity, LOAN_SILENCE, LentChange, MAX_QUEUED_BYTES, MasterReply, MasterRequest, Recall, Step,
-    StorageOptions,
+    DELEGATION_TIMEOUT, DelegatedChange, FileKind, Identity, MAX_QUEUED_BYTES, MasterReply, MasterRequest,
+    Recall, Step, StorageOptions,
 };
 use crate::reached;
 use crate::time::{Span, Time};
 
 /// How long a responsive holder has to return a recalled delegation, counted while chunkservers can take its
 /// writes.
-const PATIENCE: Span = Span::from_ms(25_000);
+const RECALL_TIMEOUT: Span = Span::from_ms(25_000);
 /// Delegations that no client has recalled end after their holder has been silent for this long.
-const ABANDONED: Span = Span::from_ms(24 * 3_600_000);
+const ABANDONED_TIMEOUT: Span = Span::from_ms(24 * 3_600_000);
 /// A waiting client retries within this time.
-const ASKS_AGAIN: Span = Span::from_ms(5_000);
+const WAITER_TTL: Span = Span::from_ms(5_000);
 /// In a full cluster a holder cannot flush until a client deletes something, which its delegations may block.
 const FULL_CLUSTER_TIMEOUT: Span = Span::from_ms(3_000);
 /// A gap between messages that exceeds the heartbeat interval by this much, or the maximum, means that this master was stalled or cut off.
 const GAP_MARGIN: Span = Span::from_ms(2_000);
 const MAX_GAP: Span = Span::from_ms(5_000);
 /// Delegations need free space for this many chunks, in addition to what the holders may queue.
-const ROOM_FOR: u64 = 4;
+const HEADROOM_CHUNKS: u64 = 4;
 /// The maximum number of recalls that `status` lists.
-const TOLD: usize = 100;
+const MAX_LISTED_RECALLS: usize = 100;
 
 /// The holders whose delegations have been recalled. These are no longer renewed.
 type Recalls = BTreeMap<FileId, Wanted>;
@@ -125,8 +125,8 @@ impl Delegations {
         out: &mut Outbox,
     ) {
         let resolved = resolve_options(options, &cx.config);
-        if let [Step { change: LentChange::Borrow { path, mode, .. }, .. }] = &steps[..]
-            && !(may_lend(cx, cluster, resolved.quorum)
+        if let [Step { change: DelegatedChange::Borrow { path, mode, .. }, .. }] = &steps[..]
+            && !(may_delegate(cx, cluster, resolved.quorum)
                 && cx.catalog.has_class_of_holder(holder, &steps[0].change))
         {
             let (path, mode, kind, target) = (path.clone(), *mode, FileKind::Regular, String::new());
@@ -134,18 +134,18 @@ impl Delegations {
             return out
                 .push(ComponentEvent::Resume((from, asked, identity.clone(), body), ChunkId(u64::MAX)));
         }
-        if matches!(steps[..], [Step { change: LentChange::BorrowTree { .. }, .. }])
-            && !(may_lend(cx, cluster, resolved.quorum)
+        if matches!(steps[..], [Step { change: DelegatedChange::BorrowTree { .. }, .. }])
+            && !(may_delegate(cx, cluster, resolved.quorum)
                 && cx.catalog.has_class_of_holder(holder, &steps[0].change))
         {
-            return out.reply(from, asked.1, Err(not_lent()));
+            return out.reply(from, asked.1, Err(not_delegated()));
         }
         if cx.catalog.rules().level < levels::JOINED {
             return out.reply(from, asked.1, Err(MasterError::UploadGone(UploadId(holder.0))));
         }
         if matches!(
             steps[..],
-            [Step { change: LentChange::Borrow { .. } | LentChange::BorrowTree { .. }, .. }]
+            [Step { change: DelegatedChange::Borrow { .. } | DelegatedChange::BorrowTree { .. }, .. }]
         ) {
             self.availability.last_lease = cx.now;
         }
@@ -162,10 +162,10 @@ impl Delegations {
         cx: &Context,
         cluster: &Cluster,
         clients: &mut Clients,
-        who: (&Identity, ClientId),
+        caller: (&Identity, ClientId),
         holder: FileId,
     ) -> Result<MasterReply, MasterError> {
-        cx.catalog.check_holder(who, holder)?;
+        cx.catalog.check_holder(caller, holder)?;
         clients.touch_pack(holder, cx.now);
         if is_out_of_space(cx, cluster) {
             return Err(MasterError::NotEnoughServers { needed: default_quorum(cx), live: 0 });
@@ -179,7 +179,7 @@ impl Delegations {
     }
 
     /// Recalls the delegations of these holders. If there are any, returns the error for the waiting client.
-    pub(super) fn recall_loans(
+    pub(super) fn recall_delegations(
         &mut self,
         cx: &Context,
         cluster: &Cluster,
@@ -202,7 +202,7 @@ impl Delegations {
                 self.revoke(cx, *holder, reason, out);
             }
         }
-        if holders.is_empty() { Ok(()) } else { Err(on_loan()) }
+        if holders.is_empty() { Ok(()) } else { Err(recall_pending()) }
     }
 
     /// Returns the reason to revoke a recalled holder's delegations, if its time is up. Each rule waits until
@@ -217,14 +217,14 @@ impl Delegations {
         let wanted = self.recalls.get(&holder).filter(|wanted| !wanted.is_ending && !self.is_in_gap(cx))?;
         let Availability { reachable_since, last_lease, .. } = self.availability;
         let heard = *clients.packs().get(&holder)?;
-        if cx.now >= heard.max(reachable_since) + LOAN_SILENCE {
+        if cx.now >= heard.max(reachable_since) + DELEGATION_TIMEOUT {
             return Some("it does not respond");
         }
-        if cx.now >= wanted.could_since.max(reachable_since) + PATIENCE {
+        if cx.now >= wanted.could_since.max(reachable_since) + RECALL_TIMEOUT {
             return Some("it has not flushed its changes in time");
         }
         let is_blocking =
-            cx.now >= wanted.since + FULL_CLUSTER_TIMEOUT && cx.now >= last_lease + LOAN_SILENCE;
+            cx.now >= wanted.since + FULL_CLUSTER_TIMEOUT && cx.now >= last_lease + DELEGATION_TIMEOUT;
         (is_blocking && allows_replay(cx) && is_out_of_space(cx, cluster)).then_some("the cluster is full")
     }
 
@@ -257,18 +257,18 @@ impl Delegations {
 
     /// Returns the recalls for which a client is currently waiting, for `status`.
     pub(super) fn recalls(&self, cx: &Context) -> Vec<Recall> {
-        let waits = self.recalls.iter().filter(|(_, wanted)| cx.now < wanted.last + ASKS_AGAIN);
+        let waits = self.recalls.iter().filter(|(_, wanted)| cx.now < wanted.last + WAITER_TTL);
         let told = waits.filter_map(|(holder, wanted)| {
             let (host, user) = cx.catalog.holder_names(*holder)?;
             let waited_ms = cx.now.since(wanted.since).as_ms();
             Some(Recall { host: host.into(), user: user.into(), waiter: wanted.by.clone(), waited_ms })
         });
-        told.take(TOLD).collect()
+        told.take(MAX_LISTED_RECALLS).collect()
     }
 }
 
-fn may_lend(cx: &Context, cluster: &Cluster, quorum: u8) -> bool {
-    let shares_packs = !cx.catalog.has_members() || cx.catalog.has_windows();
+fn may_delegate(cx: &Context, cluster: &Cluster, quorum: u8) -> bool {
+    let shares_packs = !cx.catalog.has_members() || cx.catalog.has_range_tokens();
     cx.catalog.rules().level >= levels::JOINED && shares_packs && has_room(cx, cluster, quorum)
 }
 
@@ -276,8 +276,11 @@ fn may_lend(cx: &Context, cluster: &Cluster, quorum: u8) -> bool {
 fn has_room(cx: &Context, cluster: &Cluster, servers: u8) -> bool {
     let replicas = cx.catalog.active_holders() * usize::from(cx.config.replication);
     let queues = replicas.div_ceil(cluster.servers.usable().count().max(1)).max(1);
-    let bytes =
-        cx.config.chunk_bytes.saturating_mul(ROOM_FOR).saturating_add((queues * MAX_QUEUED_BYTES) as u64);
+    let bytes = cx
+        .config
+        .chunk_bytes
+        .saturating_mul(HEADROOM_CHUNKS)
+        .saturating_add((queues * MAX_QUEUED_BYTES) as u64);
     cluster.could_place(cx, bytes, servers.max(1))
 }
 
@@ -300,9 +303,12 @@ fn allows_replay(cx: &Context) -> bool {
 }
 
 /// Ends holders whose mounts are gone, revoked or not.
-pub(super) fn end_abandoned_loans(cx: &Context, clients: &mut Clients, out: &mut Outbox) {
-    let silent =
-        clients.packs().iter().filter(|(_, heard)| cx.now >= **heard + ABANDONED).map(|(pack, _)| *pack);
+pub(super) fn end_abandoned_delegations(cx: &Context, clients: &mut Clients, out: &mut Outbox) {
+    let silent = clients
+        .packs()
+        .iter()
+        .filter(|(_, heard)| cx.now >= **heard + ABANDONED_TIMEOUT)
+        .map(|(pack, _)| *pack);
     let holders: Vec<FileId> = silent.filter(|pack| cx.catalog.is_holder(*pack)).collect();
     for holder in holders {
         clients.touch_pack(holder, cx.now);

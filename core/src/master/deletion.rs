@@ -25,16 +25,16 @@ use crate::time::Time;
 /// The maximum number of replicas in one `DropReplicas` record.
 const BATCH: usize = 256;
 /// The maximum number of trash entries that are freed with one log sync.
-const RECLAIMED: usize = 64;
+const RECLAIM_BATCH: usize = 64;
 
 /// The replicas that are waiting to be dropped.
 #[derive(Clone, Debug, Default, Hash)]
 pub(in crate::master) struct ReplicaDeletion {
     queue: BTreeMap<(ChunkId, ServerId, VolumeId), ReplicaDrop>,
     /// Since when each chunk has been over-replicated.
-    crowded: BTreeMap<ChunkId, Time>,
+    over_replicated_chunks: BTreeMap<ChunkId, Time>,
     /// The cursor of the scan over over-replicated chunks.
-    crowded_cursor: ChunkId,
+    over_replicated_cursor: ChunkId,
     /// The cursor of the scan over chunks with stale or duplicate replicas.
     cursor: ChunkId,
     /// Whether a `DropReplicas` record is proposed and its orders are not yet sent.
@@ -48,7 +48,7 @@ pub(in crate::master) struct ReplicaDeletion {
 
 impl ReplicaDeletion {
     pub(in crate::master) fn table_sizes(&self) -> [(&'static str, usize); 2] {
-        [("queued drops", self.queue.len()), ("over-replicated chunks", self.crowded.len())]
+        [("queued drops", self.queue.len()), ("over-replicated chunks", self.over_replicated_chunks.len())]
     }
 
     /// Returns whether pending drops or trash reclamation will free space.
@@ -142,7 +142,7 @@ impl ReplicaDeletion {
             return;
         }
         let wall = cx.wall.at(cx.now);
-        for entry in cx.catalog.expired_trash(wall, cx.config.undelete_ms, RECLAIMED) {
+        for entry in cx.catalog.expired_trash(wall, cx.config.undelete_ms, RECLAIM_BATCH) {
             self.reclaim(cx, entry, out);
         }
     }
@@ -156,33 +156,38 @@ impl ReplicaDeletion {
     /// Queues one replica of each chunk that has been over-replicated for a while: from the rack with the
     /// most replicas, then from the fullest server. The delay keeps a flapping server from causing drops.
     fn queue_excess(&mut self, cx: &Context, cluster: &Cluster, repair: &Repair, stripes: &Stripes) {
-        let patience = ms(cx.config.dead_after_ms);
+        let timeout = ms(cx.config.dead_after_ms);
         let budget = cx.config.step_budget as usize;
         let locations = &cluster.locations;
-        self.crowded.retain(|chunk, _| locations.index().is_crowded(*chunk));
-        let crowded: Vec<ChunkId> =
-            locations.index().crowded_after(self.crowded_cursor).take(budget).collect();
-        self.crowded_cursor = if crowded.len() < budget { ChunkId(0) } else { crowded[crowded.len() - 1] };
-        for chunk in crowded {
-            let first = *self.crowded.entry(chunk).or_insert(cx.now);
+        self.over_replicated_chunks.retain(|chunk, _| locations.index().is_over_replicated(*chunk));
+        let over_replicated_chunks: Vec<ChunkId> =
+            locations.index().over_replicated_after(self.over_replicated_cursor).take(budget).collect();
+        self.over_replicated_cursor = if over_replicated_chunks.len() < budget {
+            ChunkId(0)
+        } else {
+            over_replicated_chunks[over_replicated_chunks.len() - 1]
+        };
+        for chunk in over_replicated_chunks {
+            let first = *self.over_replicated_chunks.entry(chunk).or_insert(cx.now);
             let replaced = repair.moves().source(chunk);
             let expected = cx.expected(chunk);
             let Some((_, goal)) = expected else { continue };
-            if cx.now < first + patience && replaced.is_none() && goal.only_group().is_none()
+            if cx.now < first + timeout && replaced.is_none() && goal.sole_stripe().is_none()
                 || repair.targets(chunk).next().is_some()
                 || stripes.is_encoding(chunk)
             {
                 continue;
             }
-            let home = goal.group.and_then(|group| shards::home_of(cx, cluster, repair, group, chunk));
+            let home =
+                goal.group.and_then(|group| shards::assigned_server(cx, cluster, repair, group, chunk));
             let replicas = cluster.locations.replicas(chunk, expected);
             let good: Vec<_> = replicas
                 .iter()
-                .filter(|(quality, r)| *quality == Quality::Good && cluster.stays_with(r, goal))
+                .filter(|(quality, r)| *quality == Quality::Good && cluster.counts_towards_target(r, goal))
                 .filter_map(|(_, r)| Some((r, cluster.servers.by_id(r.server)?)))
                 .collect();
             let good: Vec<_> = good.into_iter().filter(|(r, _)| Some(r.server) != home).collect();
-            if goal.only_group().is_some() {
+            if goal.sole_stripe().is_some() {
                 // If the stripe is complete, drop all surplus copies of the shard at once.
                 for (replica, _) in good.iter().filter(|_| home.is_some()) {
                     self.queue(replica.server, &replica.report, DropReason::Excess);
@@ -191,16 +196,17 @@ impl ReplicaDeletion {
             }
             let racks = good.iter().map(|(_, server)| server.rack.as_str());
             let spread: Spread<'_> = racks.chain(home.and_then(|home| cluster.rack_of(home))).collect();
-            let crowd = |rack: &str| spread.crowd(rack);
+            let rack_load = |rack: &str| spread.rack_load(rack);
             let was_replaced = |(r, _): &&(&Replica, &Server)| Some((r.server, r.report.volume)) == replaced;
             let victim = good.iter().find(was_replaced).or_else(|| {
-                good.iter()
-                    .max_by_key(|(_, server)| (crowd(&server.rack), core::cmp::Reverse(server.free_bytes())))
+                good.iter().max_by_key(|(_, server)| {
+                    (rack_load(&server.rack), core::cmp::Reverse(server.free_bytes()))
+                })
             });
             if let Some((replica, _)) = victim {
                 reached!("collect.excess");
                 self.queue(replica.server, &replica.report, DropReason::Excess);
-                self.crowded.insert(chunk, cx.now);
+                self.over_replicated_chunks.insert(chunk, cx.now);
             }
         }
     }
@@ -280,7 +286,7 @@ impl ReplicaDeletion {
 
     /// Queues all replicas of a chunk that has left the catalog.
     pub(super) fn on_chunk_removed(&mut self, cluster: &mut Cluster, chunk: ChunkId, reason: DropReason) {
-        self.crowded.remove(&chunk);
+        self.over_replicated_chunks.remove(&chunk);
         for (_, replica) in cluster.locations.replicas(chunk, None) {
             self.queue(replica.server, &replica.report, reason);
         }
@@ -300,15 +306,15 @@ pub(super) fn may_drop(
     match drop.reason {
         DropReason::Unknown => false,
         DropReason::Reclaimed | DropReason::SpaceNeeded => {
-            cx.catalog.gave_out(chunk)
+            cx.catalog.has_allocated(chunk)
                 && cx.catalog.chunk(chunk).is_none()
-                && !cx.catalog.is_begun_parity(chunk)
+                && !cx.catalog.is_pending_parity(chunk)
         }
         DropReason::Stale | DropReason::Excess => {
             let expected = cx.expected(chunk);
             let Some((_, goal)) = expected else { return false };
             if let Some(group) = goal.group {
-                let is_spare = stripes.group_spares(cx, cluster, repair, group, chunk, drop.server);
+                let is_spare = stripes.is_shard_copy_surplus(cx, cluster, repair, group, chunk, drop.server);
                 if !is_spare || goal.replicas == 1 {
                     return is_spare;
                 }
@@ -318,14 +324,16 @@ pub(super) fn may_drop(
             let others: BTreeSet<ServerId> = good
                 .iter()
                 .filter(|(_, r)| r.server != drop.server && r.is_confirmed())
-                .filter(|(_, r)| cluster.servers.vouches(r.server) && cluster.stays_with(r, goal))
+                .filter(|(_, r)| {
+                    cluster.servers.has_trusted_reports(r.server) && cluster.counts_towards_target(r, goal)
+                })
                 .map(|(_, r)| r.server)
                 .collect();
             let enough = others.len() >= usize::from(goal.replicas);
             // A stale replica may have become good since it was queued.
             let lasts = |replica| cluster.locations.lasts(replica, goal);
             let is_good = good.iter().any(|(_, r)| r.server == drop.server && lasts(r));
-            enough && !(is_good && would_bare_a_rack(cx, cluster, chunk, drop.server))
+            enough && !(is_good && would_vacate_rack(cx, cluster, chunk, drop.server))
         }
     }
 }
@@ -333,6 +341,6 @@ pub(super) fn may_drop(
 /// Returns whether a replica is the only one in its rack while another rack has several. This is checked
 /// again before a drop is sent, because placement, or the master's knowledge of it, may have changed while
 /// the record was being committed.
-pub(super) fn would_bare_a_rack(cx: &Context, cluster: &Cluster, chunk: ChunkId, server: ServerId) -> bool {
+pub(super) fn would_vacate_rack(cx: &Context, cluster: &Cluster, chunk: ChunkId, server: ServerId) -> bool {
     !cluster.may_leave(server, cluster.good_places(cx, chunk).into_iter().map(|(id, _)| id))
 }

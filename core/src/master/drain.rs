@@ -29,7 +29,7 @@ pub(super) fn needed_for(
 }
 
 /// Returns whether a server that has just died was completely drained.
-pub(super) fn is_emptied(cx: &Context, cluster: &Cluster, stripes: &Stripes, server: ServerId) -> bool {
+pub(super) fn is_drained(cx: &Context, cluster: &Cluster, stripes: &Stripes, server: ServerId) -> bool {
     last_needed_for(cx, cluster, stripes, server) == Some(0)
 }
 
@@ -39,12 +39,12 @@ fn last_needed_for(cx: &Context, cluster: &Cluster, stripes: &Stripes, server: S
     if cluster.stays(server) || !cx.grace_is_over() {
         return None;
     }
-    let is_known = |id| cluster.servers.vouches(id) && cluster.locations.has_told_all(id);
+    let is_known = |id| cluster.servers.has_trusted_reports(id) && cluster.locations.has_reported_all(id);
     let mut others = cluster.servers.iter().filter(|(id, other)| *id != server && other.live);
     // While chunks are being reindexed, the index may not reflect a dead server's losses yet.
     let all_told = !stripes.has_stripes_to_assess(cluster)
-        && cluster.locations.is_judged()
-        && cluster.locations.has_told_all(server)
+        && cluster.locations.is_indexed()
+        && cluster.locations.has_reported_all(server)
         && others.all(|(id, _)| is_known(id));
     if !all_told {
         reached!("drain.not_known");
@@ -57,8 +57,9 @@ fn last_needed_for(cx: &Context, cluster: &Cluster, stripes: &Stripes, server: S
     let unseen =
         if cluster.servers.by_id(server).is_some_and(Server::has_disk_out) { below } else { missing };
     // A shard may have a copy on a remaining server where it adds no fault tolerance to its stripe.
-    let harm = stripes.harm();
-    let unseen = unseen + harm.homeless.max(harm.needs_leaver).saturating_sub(standing.needed_for(server));
+    let problems = stripes.problems();
+    let unseen = unseen
+        + problems.misplaced.max(problems.needs_draining_server).saturating_sub(standing.needed_for(server));
     Some(standing.needed_for(server) + unseen + cx.catalog.open_on(server))
 }
 
@@ -71,7 +72,7 @@ pub(super) fn drained_absentee(
     stripes: &Stripes,
 ) -> Option<ServerId> {
     let (below, ..) = stripes.class_counts(cx, cluster);
-    if below > 0 || !cluster.locations.is_judged() || raft.backlog() > 0 {
+    if below > 0 || !cluster.locations.is_indexed() || raft.backlog() > 0 {
         return None;
     }
     let is_away = |server: &ServerId| match cluster.servers.by_id(*server) {
@@ -83,8 +84,8 @@ pub(super) fn drained_absentee(
 }
 
 /// Removes a completely drained server from the cluster.
-pub(super) fn let_leave(cluster: &mut Cluster, server: ServerId, out: &mut Outbox) {
-    cluster.servers.mark_emptied(server);
+pub(super) fn remove_drained_server(cluster: &mut Cluster, server: ServerId, out: &mut Outbox) {
+    cluster.servers.mark_drained(server);
     out.propose(Change::ForgetServer { server });
     out.note(Level::Info, format!("{server} was drained and has been removed"));
 }

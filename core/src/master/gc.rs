@@ -10,7 +10,7 @@ use alloc::vec::Vec;
 use crate::config::ms;
 use crate::error::MasterError;
 use crate::id::{ChunkId, ClientId, FileId, Peer, RequestId};
-use crate::master::catalog::{Finder, Holders, Space, Survey, Uses};
+use crate::master::catalog::{Finder, GcPass, Holders, Space, Uses};
 use crate::master::class_scan::ClassScan;
 use crate::master::cluster::Cluster;
 use crate::master::command::{Change, ChunkGoal, MAX_FREED, MAX_GOALS};
@@ -26,25 +26,25 @@ use crate::time::{Span, Time};
 /// The number of entries that one step scans, as a multiple of `step_budget`. Entries are much cheaper than
 /// other background work.
 const ENTRIES: usize = 16;
-const LEAST_ENTRIES: usize = 200;
+const MIN_ENTRIES: usize = 200;
 /// The interval between steps.
-const BREATH: Span = Span::from_ms(10);
+const STEP_INTERVAL: Span = Span::from_ms(10);
 /// If there may be chunks to free, the pause after a pass is this multiple of its duration.
-const REST: u64 = 4;
+const PAUSE_FACTOR: u64 = 4;
 /// The multiple that applies if only the space statistics may have changed.
-const LONG_REST: u64 = 20;
-const LEAST_REST: Span = Span::from_ms(500);
+const STATS_PAUSE_FACTOR: u64 = 20;
+const MIN_STATS_PAUSE: Span = Span::from_ms(500);
 /// The maximum number of extents listed for one compaction.
-const MOST_PARTS: usize = 200_000;
+const MAX_LISTED_EXTENTS: usize = 200_000;
 /// The limit if storage classes are in use. It is lower because planning looks up the class of each extent's
 /// file in one step.
-const MAX_PLANNED_PARTS: usize = 50_000;
+const MAX_PLANNED_EXTENTS: usize = 50_000;
 /// A compactor that waits for its next step gets an empty page after this time, and requests again.
 const POLL_TIMEOUT: Span = Span::from_ms(1_000);
 /// The list of extents is discarded if no page was requested for this long.
-const FORGOTTEN: Span = Span::from_ms(60_000);
+const LIST_TTL: Span = Span::from_ms(60_000);
 /// The maximum number of queued queries.
-const MOST_QUESTIONS: usize = 100;
+const MAX_QUERIES: usize = 100;
 /// The cursor offset that follows the last page of a truncated list. It requests a new list.
 const MORE: u64 = u64::MAX;
 
@@ -57,16 +57,16 @@ struct State {
 
 /// A client request that needs a scan of all files.
 #[derive(Clone, Debug, Hash)]
-struct Question {
+struct PendingQuery {
     from: Peer,
     asked: (ClientId, RequestId),
     at: Time,
-    about: About,
+    about: ScanQuery,
 }
 
 /// The subject of such a request.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
-pub(super) enum About {
+pub(super) enum ScanQuery {
     /// The live extents of chunks that are at least `dead_percent` dead.
     Parts { dead_percent: u8, limit: usize },
     /// The files and snapshots that have extents in a chunk.
@@ -77,8 +77,8 @@ pub(super) enum About {
 
 #[derive(Clone, Debug, Hash)]
 enum Job {
-    Survey(Survey),
-    Weigh(Survey),
+    GcPass(GcPass),
+    Weigh(GcPass),
     Find(Finder),
     Hold(Holders),
 }
@@ -112,10 +112,10 @@ struct PageRequest {
 #[derive(Clone, Debug, Default, Hash)]
 pub(super) struct GarbageCollector {
     job: Option<Job>,
-    questions: VecDeque<Question>,
+    questions: VecDeque<PendingQuery>,
     next_step: Time,
     /// The catalog state that the last pass saw. `began` and `ended` are its start and end times.
-    surveyed: Option<State>,
+    last_pass: Option<State>,
     began: Time,
     ended: Time,
     uses: Uses,
@@ -149,12 +149,12 @@ impl GarbageCollector {
 
     /// Whether a compactor has asked for a new list, which will replace the current one.
     pub(super) fn has_list_request(&self) -> bool {
-        self.questions.iter().any(|question| matches!(question.about, About::Parts { .. }))
+        self.questions.iter().any(|question| matches!(question.about, ScanQuery::Parts { .. }))
     }
 
     pub(super) fn table_sizes(&self) -> [(&'static str, usize); 1] {
         let job = match &self.job {
-            Some(Job::Survey(survey) | Job::Weigh(survey)) => survey.len(),
+            Some(Job::GcPass(gc_pass) | Job::Weigh(gc_pass)) => gc_pass.len(),
             Some(Job::Find(finder)) => finder.len(),
             Some(Job::Hold(holders)) => holders.free.len() + holders.held.len(),
             None => 0,
@@ -168,12 +168,12 @@ impl GarbageCollector {
     }
 
     /// Returns whether a garbage collection pass is running, which may free snapshot-only chunks.
-    pub(super) fn is_under_way(&self) -> bool {
-        matches!(self.job, Some(Job::Survey(_)))
+    pub(super) fn is_pass_running(&self) -> bool {
+        matches!(self.job, Some(Job::GcPass(_)))
     }
 
     /// Returns the time of the next step, if a job is running or a query is waiting.
-    pub(super) fn next_survey_step(&self) -> Option<Time> {
+    pub(super) fn next_gc_step(&self) -> Option<Time> {
         let GarbageCollector { job, questions, next_step, .. } = self;
         (job.is_some() || !questions.is_empty()).then_some(*next_step)
     }
@@ -191,21 +191,21 @@ impl GarbageCollector {
     }
 
     /// Queues a query, which is answered after a scan of all files.
-    pub(super) fn on_question(
+    pub(super) fn on_scan_query(
         &mut self,
         cx: &Context,
         from: Peer,
         asked: (ClientId, RequestId),
-        about: About,
+        about: ScanQuery,
         out: &mut Outbox,
     ) {
         let questions = &mut self.questions;
         // A client that timed out sends a new request, which takes over the scan in progress.
-        let same = |question: &&mut Question| question.asked.0 == asked.0 && question.about == about;
+        let same = |question: &&mut PendingQuery| question.asked.0 == asked.0 && question.about == about;
         if let Some(question) = questions.iter_mut().find(same) {
             (question.from, question.asked) = (from, asked);
-        } else if questions.len() < MOST_QUESTIONS {
-            questions.push_back(Question { from, asked, at: cx.now, about });
+        } else if questions.len() < MAX_QUERIES {
+            questions.push_back(PendingQuery { from, asked, at: cx.now, about });
         } else {
             let why = "too many space usage queries are in progress";
             out.reply(from, asked.1, Err(MasterError::Busy(why.into())));
@@ -226,7 +226,7 @@ impl GarbageCollector {
         if let Err(error) = cx.catalog.require_root(identity) {
             return out.reply(from, asked.1, Err(error));
         }
-        cluster.note_cleaner(cx, asked.0);
+        cluster.note_compactor(cx, asked.0);
         self.listed = cx.now;
         let limit = limit.clamp(1, MAX_PAGE) as usize;
         match after.filter(|after| after.offset != MORE) {
@@ -239,7 +239,7 @@ impl GarbageCollector {
                     out,
                 );
             }
-            None => self.on_question(cx, from, asked, About::Parts { dead_percent, limit }, out),
+            None => self.on_scan_query(cx, from, asked, ScanQuery::Parts { dead_percent, limit }, out),
         }
     }
 
@@ -294,7 +294,7 @@ impl GarbageCollector {
         }
     }
 
-    /// Returns a page of the result of [`About::Parts`].
+    /// Returns a page of the result of [`ScanQuery::Parts`].
     fn next_parts(
         &mut self,
         cx: &Context,
@@ -323,7 +323,7 @@ impl GarbageCollector {
 
     /// Runs one step of the current job, or starts the next job. A step takes a few milliseconds and is
     /// followed by a pause.
-    pub(super) fn survey(
+    pub(super) fn gc_pass(
         &mut self,
         cx: &Context,
         cluster: &mut Cluster,
@@ -334,30 +334,30 @@ impl GarbageCollector {
         if cx.now < self.next_step {
             return;
         }
-        self.next_step = cx.now + BREATH;
-        if cx.now > self.listed + FORGOTTEN {
+        self.next_step = cx.now + STEP_INTERVAL;
+        if cx.now > self.listed + LIST_TTL {
             self.list = List::default();
         }
         let Some(mut job) = self.job.take().or_else(|| self.next_job(cx, cluster, scan, compaction)) else {
             return;
         };
-        let budget = (cx.config.step_budget as usize).saturating_mul(ENTRIES).max(LEAST_ENTRIES);
+        let budget = (cx.config.step_budget as usize).saturating_mul(ENTRIES).max(MIN_ENTRIES);
         let is_over = match &mut job {
-            Job::Survey(survey) | Job::Weigh(survey) => survey.step(&cx.catalog, budget),
+            Job::GcPass(gc_pass) | Job::Weigh(gc_pass) => gc_pass.step(&cx.catalog, budget),
             Job::Find(finder) => finder.step(budget),
             Job::Hold(holders) => holders.step(budget),
         };
         match job {
             job if !is_over => self.job = Some(job),
-            Job::Survey(survey) => self.end_survey(cx, &survey, out),
-            Job::Weigh(survey) => {
-                let bytes = survey.rest(&cx.catalog);
-                if let Some(Question { from, asked, .. }) = self.questions.pop_front() {
+            Job::GcPass(gc_pass) => self.end_gc_pass(cx, &gc_pass, out),
+            Job::Weigh(gc_pass) => {
+                let bytes = gc_pass.rest(&cx.catalog);
+                if let Some(PendingQuery { from, asked, .. }) = self.questions.pop_front() {
                     out.reply(from, asked.1, Ok(MasterReply::Weight { bytes }));
                 }
             }
             Job::Find(finder) => {
-                if let Some(Question { from, asked, about, .. }) = self.questions.pop_front() {
+                if let Some(PendingQuery { from, asked, about, .. }) = self.questions.pop_front() {
                     let answer = self.found(cx, cluster, compaction, finder, &about);
                     out.reply(from, asked.1, Ok(answer));
                 }
@@ -373,52 +373,52 @@ impl GarbageCollector {
         scan: &ClassScan,
         compaction: &mut Compaction,
     ) -> Option<Job> {
-        let state = State { kept: cx.catalog.kept_state(), parts: cx.catalog.parts_state() };
-        let GarbageCollector { surveyed, began, ended, questions, .. } = &*self;
-        let is_known = *surveyed == Some(state);
+        let state = State { kept: cx.catalog.snapshot_only_state(), parts: cx.catalog.parts_state() };
+        let GarbageCollector { last_pass, began, ended, questions, .. } = &*self;
+        let is_known = *last_pass == Some(state);
         match questions.front() {
-            Some(Question { about: About::Parts { .. }, asked, .. })
+            Some(PendingQuery { about: ScanQuery::Parts { .. }, asked, .. })
                 if compaction.is_busy_for(cx.now, asked.0) =>
             {
                 return None;
             }
             // The last pass is current, or began after the request arrived.
-            Some(Question { about: About::Parts { dead_percent, .. }, at, .. })
+            Some(PendingQuery { about: ScanQuery::Parts { dead_percent, .. }, at, .. })
                 if is_known || began >= at =>
             {
                 let wanted = compaction.select_for_compaction(cx, cluster, scan, &self.uses, *dead_percent);
-                let limit = if cx.catalog.has_classes() { MAX_PLANNED_PARTS } else { MOST_PARTS };
+                let limit = if cx.catalog.has_classes() { MAX_PLANNED_EXTENTS } else { MAX_LISTED_EXTENTS };
                 return Some(Job::Find(Finder::new(&cx.catalog, wanted, limit)));
             }
-            Some(Question { about: About::Parts { .. }, .. }) => {}
-            Some(Question { about: About::Users(chunk), .. }) => {
+            Some(PendingQuery { about: ScanQuery::Parts { .. }, .. }) => {}
+            Some(PendingQuery { about: ScanQuery::Users(chunk), .. }) => {
                 let wanted = BTreeMap::from([(*chunk, 0)]);
-                return Some(Job::Find(Finder::new(&cx.catalog, wanted, MOST_PARTS)));
+                return Some(Job::Find(Finder::new(&cx.catalog, wanted, MAX_LISTED_EXTENTS)));
             }
-            Some(Question { about: About::Snapshots(numbers), .. }) => {
-                return Some(Job::Weigh(Survey::of_snapshots(&cx.catalog, numbers)));
+            Some(PendingQuery { about: ScanQuery::Snapshots(numbers), .. }) => {
+                return Some(Job::Weigh(GcPass::of_snapshots(&cx.catalog, numbers)));
             }
             None if is_known
-                || !is_survey_due(
+                || !is_gc_pass_due(
                     cx,
-                    surveyed.is_none_or(|surveyed| state.kept != surveyed.kept),
+                    last_pass.is_none_or(|last_pass| state.kept != last_pass.kept),
                     (*began, *ended),
                 ) =>
             {
-                let spare = scan.doubtful();
+                let spare = scan.unchecked();
                 return (!spare.is_empty()).then(|| Job::Hold(Holders::new(&cx.catalog, spare.clone())));
             }
             None => {}
         }
-        (self.surveyed, self.began) = (Some(state), cx.now);
-        Some(Job::Survey(Survey::new(&cx.catalog)))
+        (self.last_pass, self.began) = (Some(state), cx.now);
+        Some(Job::GcPass(GcPass::new(&cx.catalog)))
     }
 
-    fn end_survey(&mut self, cx: &Context, survey: &Survey, out: &mut Outbox) {
+    fn end_gc_pass(&mut self, cx: &Context, gc_pass: &GcPass, out: &mut Outbox) {
         let catalog = &cx.catalog;
         self.ended = cx.now;
-        (self.frees, self.uses) = (survey.alone(catalog), survey.uses(catalog));
-        let (since, free) = (survey.since, survey.unneeded(catalog));
+        (self.frees, self.uses) = (gc_pass.alone(catalog), gc_pass.uses(catalog));
+        let (since, free) = (gc_pass.since, gc_pass.unneeded(catalog));
         for chunks in free.chunks(MAX_FREED) {
             reached!("snapshots.freed");
             out.propose(Change::FreeKept { chunks: chunks.to_vec(), since });
@@ -432,22 +432,22 @@ impl GarbageCollector {
         cluster: &mut Cluster,
         compaction: &mut Compaction,
         finder: Finder,
-        about: &About,
+        about: &ScanQuery,
     ) -> MasterReply {
         let (since, is_cut) = (finder.since, finder.is_cut);
         match about {
-            About::Parts { limit, .. } => {
+            ScanQuery::Parts { limit, .. } => {
                 let Plan { parts, unpaced: released, steps } =
                     compaction.plan_compaction(cx, cluster, finder);
                 let steps = Some(VecDeque::from(steps)).filter(|steps| !steps.is_empty());
                 self.list = List { since, left: bytes_of(&parts), parts, is_cut, released, steps };
                 self.next_parts(cx, compaction, PartPlace { file: FileId(since), offset: 0 }, *limit)
             }
-            About::Users(chunk) => {
-                let group = shards::group_plan(cx, cluster, *chunk, false);
+            ScanQuery::Users(chunk) => {
+                let group = shards::stripe_plan(cx, cluster, *chunk, false);
                 MasterReply::Users(ChunkUsers { group, ..cx.catalog.users_of(*chunk, finder) })
             }
-            About::Snapshots(_) => MasterReply::Done,
+            ScanQuery::Snapshots(_) => MasterReply::Done,
         }
     }
 }
@@ -456,19 +456,19 @@ fn bytes_of(parts: &[LivePart]) -> u64 {
     parts.iter().map(|part| u64::from(part.length)).sum()
 }
 
-fn is_survey_due(cx: &Context, may_free: bool, (began, ended): (Time, Time)) -> bool {
+fn is_gc_pass_due(cx: &Context, may_free: bool, (began, ended): (Time, Time)) -> bool {
     let took = ended.since(began).as_ms();
     match may_free {
-        true => cx.now >= ended + ms(took * REST),
-        false => cx.now >= ended + ms(took * LONG_REST).max(LEAST_REST),
+        true => cx.now >= ended + ms(took * PAUSE_FACTOR),
+        false => cx.now >= ended + ms(took * STATS_PAUSE_FACTOR).max(MIN_STATS_PAUSE),
     }
 }
 
 /// Downgrades the chunks that no snapshot references to what their files require.
 fn end_holders(scan: &mut ClassScan, holders: Holders, out: &mut Outbox) {
     // Classes may have changed during the search.
-    let doubtful = scan.doubtful();
-    let is_wanted = |goal: &ChunkGoal| doubtful.get(&goal.chunk) == Some(goal);
+    let unchecked = scan.unchecked();
+    let is_wanted = |goal: &ChunkGoal| unchecked.get(&goal.chunk) == Some(goal);
     let free: Vec<ChunkGoal> = holders.free.values().copied().filter(is_wanted).collect();
     for chunks in free.chunks(MAX_GOALS) {
         out.propose(Change::LowerGoals { chunks: chunks.to_vec(), since: holders.since });

@@ -10,7 +10,7 @@ use crate::master::catalog::Upload;
 use crate::master::cluster::{Cluster, placement};
 use crate::master::command::Change;
 use crate::master::context::outbox::{ComponentEvent, Outbox};
-use crate::master::context::{ARRIVED_WITHIN, Context};
+use crate::master::context::{Context, RECONNECT_TIMEOUT};
 use crate::master::locations::few::sort_few;
 use crate::master::seal::Seals;
 use crate::master::snapshots::SnapshotJobs;
@@ -138,7 +138,7 @@ pub(super) fn on_open_tail(
 fn known_grant(cx: &Context, cluster: &Cluster, chunk: ChunkId) -> Result<Grant, MasterError> {
     let grant = cx.catalog.grant(chunk).ok_or(MasterError::ChunkNotOpen(chunk))?;
     let unknown = |m: &Member| cluster.servers.by_id(m.server).is_none();
-    if cx.is_new(ARRIVED_WITHIN) && grant.members.iter().any(unknown) {
+    if cx.is_new(RECONNECT_TIMEOUT) && grant.members.iter().any(unknown) {
         // Without that server's address, the writer could only abandon the chunk.
         reached!("grants.members_unknown_yet");
         return Err(cx.awaiting_reports());
@@ -166,12 +166,12 @@ fn choose_members(
     }
     // Do not create an under-replicated chunk just because some chunkservers are still contacting the
     // previous leader. If not even a quorum is available, wait until the absent servers count as dead.
-    let patience = match candidates.len() < usize::from(options.quorum) {
+    let timeout = match candidates.len() < usize::from(options.quorum) {
         true => ms(cx.config.dead_after_ms),
-        false => ARRIVED_WITHIN,
+        false => RECONNECT_TIMEOUT,
     };
     let may_come = cx.catalog.voters() > 1 && cluster.absent(cx).next().is_some();
-    if candidates.len() < usize::from(options.replication) && may_come && cx.is_new(patience) {
+    if candidates.len() < usize::from(options.replication) && may_come && cx.is_new(timeout) {
         return Err(cx.awaiting_reports());
     }
     let mut chosen = placement::choose(&candidates, usize::from(options.replication), &[], &mut cluster.rng);

@@ -20,7 +20,7 @@ use crate::master::stripes::Stripes;
 use crate::time::{Span, Time, UnixMs};
 
 /// How long a full cluster retains a deleted file that another client may have open.
-const ELSEWHERE: Span = Span::from_ms(15_000);
+const OPEN_ELSEWHERE_TTL: Span = Span::from_ms(15_000);
 
 /// Frees space for writers, one measure at a time.
 #[derive(Clone, Debug, Default, Hash)]
@@ -47,18 +47,18 @@ impl SpaceReclaimer {
         self.next = cx.now + ms(cx.config.heartbeat_ms * 2);
         if cluster.empty_quarantines(out)
             || !refused
-            || stripes.may_free_dead_members(cx, bytes.saturating_mul(replicas.into()))
+            || stripes.may_free_dead_shards(cx, bytes.saturating_mul(replicas.into()))
         {
             return;
         }
-        let until = UnixMs(cx.wall.at(cx.now).0.saturating_sub(ELSEWHERE.as_ms()));
+        let until = UnixMs(cx.wall.at(cx.now).0.saturating_sub(OPEN_ELSEWHERE_TTL.as_ms()));
         let open = cx.catalog.open_elsewhere(until, MAX_PURGED);
         if cx.wall.is_settled() && !open.is_empty() {
             return open.into_iter().for_each(|entry| deletion.reclaim(cx, entry, out));
         }
         let entries = cx.catalog.oldest_trash(bytes.saturating_mul(replicas.into()), MAX_PURGED);
         if entries.is_empty() {
-            give_up_snapshot(cx, gc, out);
+            evict_snapshot(cx, gc, out);
             return;
         }
         let text = format!(
@@ -73,8 +73,8 @@ impl SpaceReclaimer {
 }
 
 /// Deletes the oldest scheduled snapshot to free space in a full cluster. Returns whether one was deleted.
-fn give_up_snapshot(cx: &Context, gc: &GarbageCollector, out: &mut Outbox) -> bool {
-    if !cx.config.snapshots_yield || gc.is_under_way() {
+fn evict_snapshot(cx: &Context, gc: &GarbageCollector, out: &mut Outbox) -> bool {
+    if !cx.config.snapshots_yield || gc.is_pass_running() {
         // The space of the previously deleted snapshot is freed only when garbage collection finishes.
         return false;
     }

@@ -22,7 +22,7 @@ use crate::reached;
 use crate::time::{Span, Time, UnixMs};
 
 /// How long to wait for a disconnected primary, which may be reconnecting or switching to the new leader.
-const AWAY: Span = Span::from_ms(1_000);
+const DISCONNECTED_TIMEOUT: Span = Span::from_ms(1_000);
 
 /// The primary's latest report about a tail.
 #[derive(Clone, Copy, Debug, Hash)]
@@ -33,7 +33,7 @@ struct Known {
 
 /// A client request that is waiting for primaries to report lengths.
 #[derive(Clone, Debug, Hash)]
-struct Question {
+struct LengthQuery {
     from: Peer,
     asked: (ClientId, RequestId),
     identity: Identity,
@@ -46,7 +46,7 @@ struct Question {
 #[derive(Clone, Debug, Default, Hash)]
 pub(in crate::master) struct OpenTails {
     known: BTreeMap<ChunkId, Known>,
-    questions: BTreeMap<u64, Question>,
+    questions: BTreeMap<u64, LengthQuery>,
     last: u64,
     /// The cursor of the scan over tails.
     cursor: FileId,
@@ -65,7 +65,7 @@ pub(in crate::master) struct OpenTails {
     slow_below: ChunkId,
 }
 
-impl Question {
+impl LengthQuery {
     fn into_request(self) -> Parked {
         (self.from, self.asked, self.identity, self.body)
     }
@@ -113,17 +113,23 @@ impl OpenTails {
         self.last += 1;
         let number = self.last;
         for chunk in &open {
-            ask_length(cx, cluster, *chunk, number, out);
+            query_length(cx, cluster, *chunk, number, out);
         }
-        let question = Question { from, asked, identity, body, since, awaits: open };
+        let question = LengthQuery { from, asked, identity, body, since, awaits: open };
         self.questions.insert(number, question);
     }
 
     /// Sends the pending length queries to a chunkserver that has just registered.
-    pub(super) fn ask_lengths_of(&self, cx: &Context, cluster: &Cluster, server: ServerId, out: &mut Outbox) {
+    pub(super) fn query_lengths_on(
+        &self,
+        cx: &Context,
+        cluster: &Cluster,
+        server: ServerId,
+        out: &mut Outbox,
+    ) {
         for (number, question) in &self.questions {
             let of_server = question.awaits.iter().filter(|chunk| primary_of(cx, **chunk) == Some(server));
-            of_server.for_each(|chunk| ask_length(cx, cluster, *chunk, *number, out));
+            of_server.for_each(|chunk| query_length(cx, cluster, *chunk, *number, out));
         }
     }
 
@@ -154,7 +160,7 @@ impl OpenTails {
         if let Some(asked) = self.questions.get_mut(&question) {
             asked.awaits.remove(&chunk);
             if asked.awaits.is_empty() {
-                self.answer_question(question, out);
+                self.finish_length_query(question, out);
             }
         }
     }
@@ -162,11 +168,11 @@ impl OpenTails {
     /// Handles a tail that was sealed or removed. The catalog has its length from now on.
     pub(super) fn on_tail_sealed(&mut self, chunk: ChunkId, out: &mut Outbox) {
         self.known.remove(&chunk);
-        self.let_go(chunk, out);
+        self.stop_waiting_for_tail(chunk, out);
     }
 
     /// Stops waiting for this tail, and responds to the requests that wait for nothing else.
-    fn let_go(&mut self, chunk: ChunkId, out: &mut Outbox) {
+    fn stop_waiting_for_tail(&mut self, chunk: ChunkId, out: &mut Outbox) {
         let mut ready = Vec::new();
         for (number, question) in &mut self.questions {
             if question.awaits.remove(&chunk) && question.awaits.is_empty() {
@@ -174,23 +180,23 @@ impl OpenTails {
             }
         }
         for number in ready {
-            self.answer_question(number, out);
+            self.finish_length_query(number, out);
         }
     }
 
     /// Fails the requests that need a tail's length when it cannot be determined. Listings and reads of the
     /// sealed part still succeed.
-    pub(super) fn tell_lost(&mut self, error: &MasterError, chunk: ChunkId, out: &mut Outbox) {
+    pub(super) fn fail_length_queries(&mut self, error: &MasterError, chunk: ChunkId, out: &mut Outbox) {
         let lists = |body: &MasterRequest| matches!(body, MasterRequest::List { .. });
-        let asks = |question: &Question| question.awaits.contains(&chunk) && !lists(&question.body);
+        let asks = |question: &LengthQuery| question.awaits.contains(&chunk) && !lists(&question.body);
         let hopeless = self.questions.extract_if(.., |_, question| asks(question));
         for (_, question) in hopeless.collect::<Vec<_>>() {
             out.push(ComponentEvent::AnswerRead(question.into_request(), Some(error.clone())));
         }
-        self.let_go(chunk, out);
+        self.stop_waiting_for_tail(chunk, out);
     }
 
-    fn answer_question(&mut self, number: u64, out: &mut Outbox) {
+    fn finish_length_query(&mut self, number: u64, out: &mut Outbox) {
         let Some(question) = self.questions.remove(&number) else { return };
         out.push(ComponentEvent::AnswerRead(question.into_request(), None));
     }
@@ -230,7 +236,7 @@ impl OpenTails {
             chunk_offset: 0,
             length,
             chunk: SealedChunk { chunk, version, length, crc: 0 },
-            replicas: cluster.members_of(cx, chunk),
+            replicas: cluster.open_chunk_places(cx, chunk),
             group: None,
             corrupt: 0,
             decode: None,
@@ -248,10 +254,10 @@ impl OpenTails {
 
     /// The tails whose primaries have not reported a requested length in time.
     pub(super) fn unanswered(&self, cx: &Context, cluster: &Cluster) -> BTreeSet<ChunkId> {
-        let patience = ms(cx.config.heartbeat_ms);
+        let timeout = ms(cx.config.heartbeat_ms);
         let is_silent = |since: Time, chunk: &ChunkId| {
             let peer = primary_of(cx, *chunk).and_then(|server| cluster.servers.peer(server));
-            cx.now >= since + if peer.is_some() { patience } else { patience.min(AWAY) }
+            cx.now >= since + if peer.is_some() { timeout } else { timeout.min(DISCONNECTED_TIMEOUT) }
         };
         let asked = self.questions.values().flat_map(|q| q.awaits.iter().map(|chunk| (q.since, *chunk)));
         asked.filter(|(since, chunk)| is_silent(*since, chunk)).map(|(_, chunk)| chunk).collect()
@@ -285,7 +291,7 @@ impl OpenTails {
         self.cursor = if tails.len() < budget { FileId(0) } else { tails[tails.len() - 1].0 };
         for (file, chunk) in tails {
             let is_over = cx.catalog.is_discarded(file)
-                || misses_member(cx, cluster, chunk)
+                || has_lost_replica(cx, cluster, chunk)
                 || cluster.must_leave_memory(cx, file, chunk)
                 || chunk < self.seals_below
                 || chunk < self.rechecks_below && cx.catalog.may_be_restricted(file);
@@ -294,7 +300,7 @@ impl OpenTails {
             } else if have_come && chunk < self.asks_below {
                 // The client that requested the tail may never have opened it. Only this query reveals that
                 // the primary does not know the chunk.
-                ask_length(cx, cluster, chunk, 0, out);
+                query_length(cx, cluster, chunk, 0, out);
             }
         }
         if self.cursor == FileId(0) {
@@ -313,7 +319,7 @@ fn primary_of(cx: &Context, chunk: ChunkId) -> Option<ServerId> {
     open.members.first().map(|member| member.server)
 }
 
-fn ask_length(cx: &Context, cluster: &Cluster, chunk: ChunkId, question: u64, out: &mut Outbox) {
+fn query_length(cx: &Context, cluster: &Cluster, chunk: ChunkId, question: u64, out: &mut Outbox) {
     let Some(entry) = cx.catalog.chunk(chunk) else { return };
     if let Some(peer) = primary_of(cx, chunk).and_then(|server| cluster.servers.peer(server)) {
         out.send(peer, ToServer::Measure { chunk, version: entry.version, question });
@@ -342,7 +348,7 @@ fn is_sealed_at(cx: &Context, body: &MasterRequest, file: FileId) -> bool {
 /// Restricts a read plan to the sealed part of a file whose length is unknown. The plan reports the maximum
 /// possible length. A reader that reaches the tail therefore gets an error that explains why, or, if the
 /// length is known by then, learns that its plan was incomplete.
-pub(super) fn without_end(cx: &Context, reply: MasterReply) -> Option<MasterReply> {
+pub(super) fn sealed_part_of(cx: &Context, reply: MasterReply) -> Option<MasterReply> {
     let MasterReply::Located(mut plan) = reply else { return None };
     let (chunk, _, start) = cx.catalog.tail(plan.file)?;
     plan.extents.retain(|extent| extent.file_offset < start);
@@ -365,7 +371,7 @@ fn is_held_up(cx: &Context, cluster: &Cluster, chunk: ChunkId) -> bool {
 
 /// Returns whether a server of an open chunk is dead, has restarted, has lost the volume, or is draining.
 /// Without writes, nothing else would detect this.
-fn misses_member(cx: &Context, cluster: &Cluster, chunk: ChunkId) -> bool {
+fn has_lost_replica(cx: &Context, cluster: &Cluster, chunk: ChunkId) -> bool {
     let Some(open) = cx.catalog.open_chunk(chunk) else { return false };
     open.members.iter().any(|member| {
         let Some(server) = cluster.servers.by_id(member.server) else { return true };
@@ -379,7 +385,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_time_is_that_of_the_length_with_which_it_was_told() {
+    fn modification_time_applies_only_to_the_reported_length() {
         let (mut growing, chunk, modified) = (OpenTails::default(), ChunkId(5), UnixMs(7));
         growing.known.insert(chunk, Known { committed: 100, modified });
         assert_eq!([100, 150].map(|length| growing.modified(chunk, length)), [Some(modified), None]);

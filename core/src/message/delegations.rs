@@ -1,6 +1,6 @@
 //! Messages for directory delegations. No other client can access a delegated directory until it is returned,
 //! so its holder serves applications from memory and sends their changes to the master afterwards: see
-//! [`crate::mount::Lent`].
+//! [`crate::mount::Delegated`].
 
 use alloc::string::String;
 use alloc::vec::Vec;
@@ -13,7 +13,7 @@ use crate::time::{Span, UnixMs};
 
 /// The master revokes a delegation that another client is waiting for after this time without a request from
 /// its holder.
-pub(crate) const LOAN_SILENCE: Span = Span::from_ms(10_000);
+pub(crate) const DELEGATION_TIMEOUT: Span = Span::from_ms(10_000);
 
 /// The most file data that a holder acknowledges before it is stored.
 pub(crate) const MAX_QUEUED_BYTES: usize = 64 << 20;
@@ -30,13 +30,13 @@ pub struct Step {
     /// When the call was made, by the master's clock.
     pub at: UnixMs,
     /// The change to apply.
-    pub change: LentChange,
+    pub change: DelegatedChange,
 }
 
 /// A change in a delegated directory. Each path consists of a [directory id](crate::mount::numbered) and one
 /// name.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
-pub enum LentChange {
+pub enum DelegatedChange {
     /// Creates a directory anywhere and requests a delegation on it. It must be the only step in its request,
     /// and is not included in the holder's step count.
     Borrow {
@@ -107,23 +107,27 @@ impl Step {
     /// Returns an upper bound on the step's size in a request or log record, in bytes.
     pub(crate) fn weight(&self) -> usize {
         let texts = match &self.change {
-            LentChange::Borrow { path, host: other, .. }
-            | LentChange::Make { path, target: other, .. }
-            | LentChange::Move { from: path, to: other, .. } => path.len() + other.len(),
-            LentChange::Unlink { path, .. } | LentChange::BorrowTree { host: path, .. } => path.len(),
-            LentChange::Attributes { owner, group, .. } => owner.iter().chain(group).map(String::len).sum(),
-            LentChange::Edits { edits } => edits.len() * 64,
+            DelegatedChange::Borrow { path, host: other, .. }
+            | DelegatedChange::Make { path, target: other, .. }
+            | DelegatedChange::Move { from: path, to: other, .. } => path.len() + other.len(),
+            DelegatedChange::Unlink { path, .. } | DelegatedChange::BorrowTree { host: path, .. } => {
+                path.len()
+            }
+            DelegatedChange::Attributes { owner, group, .. } => {
+                owner.iter().chain(group).map(String::len).sum()
+            }
+            DelegatedChange::Edits { edits } => edits.len() * 64,
         };
         texts + 128
     }
 }
 
-impl LentChange {
+impl DelegatedChange {
     /// Returns the maximum number of ids that the change consumes.
     pub(crate) fn numbers(&self) -> u64 {
         match self {
-            LentChange::Make { .. } => 1,
-            LentChange::Edits { edits } => edits.len() as u64,
+            DelegatedChange::Make { .. } => 1,
+            DelegatedChange::Edits { edits } => edits.len() as u64,
             _ => 0,
         }
     }
@@ -149,13 +153,13 @@ pub struct Changed {
     pub numbers: Vec<Numbers>,
     /// The master's clock.
     pub clock: UnixMs,
-    /// The delegation granted for [`LentChange::Borrow`] or [`LentChange::BorrowTree`].
-    pub loan: Option<Loan>,
+    /// The delegation granted for [`DelegatedChange::Borrow`] or [`DelegatedChange::BorrowTree`].
+    pub loan: Option<Delegation>,
 }
 
 /// A delegation on a directory.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
-pub struct Loan {
+pub struct Delegation {
     /// The pack whose lifetime bounds the delegation.
     pub holder: FileId,
     /// The attributes of the directory.

@@ -23,7 +23,7 @@ impl Display for Message {
             Message::ToServer(message) => message.fmt(f),
             Message::Append(message) => message.fmt(f),
             Message::Read(message) => message.fmt(f),
-            Message::Masters(letter) => write!(f, "Masters len={}", letter.len()),
+            Message::Masters(peer_message) => write!(f, "Masters len={}", peer_message.len()),
         }
     }
 }
@@ -329,7 +329,7 @@ mod tests {
     use bytes::Bytes;
 
     #[test]
-    fn a_line_names_the_message_and_its_place() {
+    fn trace_line_shows_message_name_and_position() {
         let message: Message = AppendMessage::Data {
             chunk: ChunkId(7),
             version: ChunkVersion(1),

@@ -11,7 +11,7 @@ use crate::message::FileStatus;
 use crate::time::{Span, UnixMs};
 
 /// The master closes a pack after this time without a request from its writer.
-pub(crate) const PACK_SILENCE: Span = Span::from_ms(30_000);
+pub(crate) const PACK_TIMEOUT: Span = Span::from_ms(30_000);
 
 /// The master distrusts a writer's timestamp that differs from its own clock by more than this. Otherwise a
 /// writer could hide a change by backdating it.

@@ -3,25 +3,28 @@
 mod control;
 mod data;
 mod degraded;
+mod delegations;
 mod display;
 mod edit;
-mod stripes;
-mod delegations;
 mod request;
 mod session;
 mod snapshots;
 mod status;
+mod stripes;
 
 pub use control::*;
 pub use data::*;
 pub use degraded::*;
-pub use edit::*;
-pub use stripes::*;
 pub use delegations::*;
+pub use edit::*;
 pub use request::*;
 pub use session::*;
 pub use snapshots::*;
 pub use status::*;
+pub use stripes::*;
+// The released names.
+#[doc(hidden)]
+pub use {DelegatedChange as LentChange, Delegation as Loan, UnauthenticatedPeer as Stranger};
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};

@@ -26,7 +26,7 @@ use crate::access::{Role, Secret};
 use crate::id::{
     Address, ChunkId, ChunkVersion, ExclusiveWriter, FileId, ServerId, TrashId, UploadId, WriterId,
 };
-use crate::requests::{CHANGE, Early, READ, REPEATABLE, Rules, Source, Stale, Tells, Who};
+use crate::requests::{CHANGE, Early, READ, REPEATABLE, Requester, Rules, Source, Stale, Subject};
 use crate::time::UnixMs;
 
 requests! { $
@@ -56,7 +56,7 @@ requests! { $
     } => {
         rpc: List(ListRequest) -> ListReply, list_reply { Entries },
         line: ("List path={path:?} after={after:?} limit={limit}"),
-        rules: Rules { stale: Stale::Yes, tells: Tells::Path(path), ..READ },
+        rules: Rules { stale: Stale::Yes, tells: Subject::Path(path), ..READ },
         paths: [path],
     }
     /// Returns the attributes of a file or directory. → [`MasterReply::Status`]
@@ -66,7 +66,7 @@ requests! { $
     } => {
         rpc: Stat(StatRequest) -> StatReply, stat_reply { Status },
         line: ("Stat path={path:?}"),
-        rules: Rules { stale: Stale::Yes, tells: Tells::Path(path), ..READ },
+        rules: Rules { stale: Stale::Yes, tells: Subject::Path(path), ..READ },
         paths: [path],
     }
     /// Changes permission bits (owner only). → [`MasterReply::Done`]
@@ -289,7 +289,7 @@ requests! { $
     } => {
         rpc: GetChunkLocation(GetChunkLocationRequest) -> GetChunkLocationReply, get_chunk_location_reply { Located },
         line: ("Locate path={path:?} at={offset} len={length}"),
-        rules: Rules { stale: Stale::WithoutLeader, tells: Tells::Target(path), ..READ },
+        rules: Rules { stale: Stale::WithoutLeader, tells: Subject::Target(path), ..READ },
         paths: [path],
     }
     /// Like `Locate`, but by id, so that it also finds a file that was moved, replaced or put in the trash. →
@@ -304,7 +304,7 @@ requests! { $
     } => {
         rpc: LocateFile(LocateFileRequest) -> LocateFileReply, locate_file_reply { Located },
         line: ("LocateFile id={} at={offset} len={length}", file.0),
-        rules: Rules { stale: Stale::WithoutLeader, tells: Tells::File(*file), ..READ },
+        rules: Rules { stale: Stale::WithoutLeader, tells: Subject::File(*file), ..READ },
         paths: [],
     }
     /// Creates an empty file unless the file already exists. → [`MasterReply::Status`]
@@ -421,7 +421,7 @@ requests! { $
     } => {
         rpc: Fsck(FsckRequest) -> FsckReply, fsck_reply { Findings },
         line: ("Fsck after={} limit={limit}", after.map_or(0, |chunk| chunk.0)),
-        rules: Rules { who: Who::Root, early: Early::Yes, ..READ },
+        rules: Rules { caller: Requester::Root, early: Early::Yes, ..READ },
         paths: [],
     }
     /// Lists one page of replicas that the log does not know, because they were written after the backup from
@@ -434,7 +434,7 @@ requests! { $
     } => {
         rpc: ListStrays(ListStraysRequest) -> ListStraysReply, list_strays_reply { Strays },
         line: ("ListStrays after={} limit={limit}", after.map_or(0, |chunk| chunk.0)),
-        rules: Rules { who: Who::Root, early: Early::Yes, ..READ },
+        rules: Rules { caller: Requester::Root, early: Early::Yes, ..READ },
         paths: [],
     }
     /// Atomically renames a finished file and sets its object metadata, which Cairn does not interpret. If
@@ -493,7 +493,7 @@ requests! { $
     } => {
         rpc: Invite(InviteRequest) -> InviteReply, invite_reply { Done },
         line: ("Invite {role} {name:?}"),
-        rules: Rules { who: Who::Members, early: Early::UnlessOutdated, ..CHANGE },
+        rules: Rules { caller: Requester::Members, early: Early::UnlessOutdated, ..CHANGE },
         paths: [],
     }
     /// Redeems an invitation and registers the caller's key. Unauthenticated peers may send this. →
@@ -521,7 +521,7 @@ requests! { $
     } => {
         rpc: Revoke(RevokeRequest) -> RevokeReply, revoke_reply { Done },
         line: ("Revoke {name:?}"),
-        rules: Rules { who: Who::Members, ..CHANGE },
+        rules: Rules { caller: Requester::Members, ..CHANGE },
         paths: [],
     }
     /// Lists one page of principals in name order. The first page includes the valid invitations. Root sees
@@ -588,7 +588,7 @@ requests! { $
     } => {
         rpc: CheckCreate(CheckCreateRequest) -> CheckCreateReply, check_create_reply { Done, Classes },
         line: ("CheckCreate path={path:?} replace={replace}"),
-        rules: Rules { tells: Tells::Path(path), ..READ },
+        rules: Rules { tells: Subject::Path(path), ..READ },
         paths: [path],
     }
     /// Lists one page of the live extents in mostly dead chunks, for compaction (root only). →
@@ -603,7 +603,7 @@ requests! { $
     } => {
         rpc: ListParts(ListPartsRequest) -> ListPartsReply, list_parts_reply { Parts },
         line: ("ListParts after={}", after.map_or(0, |place| place.file.0)),
-        rules: Rules { who: Who::Root, ..READ },
+        rules: Rules { caller: Requester::Root, ..READ },
         paths: [],
     }
     /// Requests that compaction run soon, for callers that may not run it themselves. → [`MasterReply::Done`]
@@ -623,7 +623,7 @@ requests! { $
     } => {
         rpc: ListScattered(ListScatteredRequest) -> ListPartsReply, list_parts_reply { Parts },
         line: ("ListScattered from={}", from.map_or(0, |place| place.file.0)),
-        rules: Rules { who: Who::Root, ..READ },
+        rules: Rules { caller: Requester::Root, ..READ },
         paths: [],
     }
     /// Returns the attributes of a file by id, without its path. → [`MasterReply::Status`]
@@ -633,7 +633,7 @@ requests! { $
     } => {
         rpc: StatFile(StatFileRequest) -> StatFileReply, stat_file_reply { Status },
         line: ("StatFile id={}", file.0),
-        rules: Rules { stale: Stale::Yes, tells: Tells::File(*file), ..READ },
+        rules: Rules { stale: Stale::Yes, tells: Subject::File(*file), ..READ },
         paths: [],
     }
     /// Creates an empty file at a path that must not exist. → [`MasterReply::Status`]
@@ -742,7 +742,7 @@ requests! { $
     } => {
         rpc: Xattrs(XattrsRequest) -> XattrsReply, xattrs_reply { Xattrs },
         line: ("Xattrs id={}", file.0),
-        rules: Rules { stale: Stale::Yes, tells: Tells::File(*file), ..READ },
+        rules: Rules { stale: Stale::Yes, tells: Subject::File(*file), ..READ },
         paths: [],
     }
     /// Sets the storage class of a file or directory tree. → [`MasterReply::Done`]
@@ -855,7 +855,7 @@ requests! { $
     } => {
         rpc: FindUsers(FindUsersRequest) -> FindUsersReply, find_users_reply { Users },
         line: ("FindUsers {chunk}"),
-        rules: Rules { who: Who::Root, ..READ },
+        rules: Rules { caller: Requester::Root, ..READ },
         paths: [],
     }
     /// Estimates the space that deleting some snapshots of a directory would free. This scans all files. →
@@ -918,7 +918,7 @@ requests! { $
             "DiffSnapshots path={path:?} from={from:?} to={to:?} after={}",
             after.map_or(0, |place| place.line)
         ),
-        rules: if to.is_none() { Rules { tells: Tells::Tree(path), ..READ } } else { READ },
+        rules: if to.is_none() { Rules { tells: Subject::Tree(path), ..READ } } else { READ },
         paths: [path],
     }
     /// Like [`MasterRequest::Delete`], but also permanently deletes all snapshots of and below the directory,
@@ -964,7 +964,7 @@ requests! { $
     } => {
         rpc: CheckClass(CheckClassRequest) -> CheckClassReply, check_class_reply { ClassProgress },
         line: ("CheckClass path={path:?} after={}", after.map_or(0, |file| file.0)),
-        rules: Rules { tells: Tells::Tree(path), ..READ },
+        rules: Rules { tells: Subject::Tree(path), ..READ },
         paths: [path],
     }
     /// Like `SetClass` with [`StorageClass::Cold`], but overrides the cluster's age threshold. →

@@ -36,10 +36,10 @@ pub struct Lineage {
 /// has persisted as that of its last known leader.
 pub const CONFIRMS_RUNS: u32 = 1;
 /// A bit of `knows`: the chunkserver verifies tokens that are limited to a byte range.
-pub const CHECKS_WINDOWS: u32 = 4;
+pub const CHECKS_BYTE_RANGES: u32 = 4;
 /// A bit of `knows`: the chunkserver accepts [`ToServer::Derive`], [`ToServer::Try`] and
 /// [`ToServer::Confirm`].
-pub const DERIVES: u32 = 16;
+pub const RECONSTRUCTS: u32 = 16;
 /// A bit of `knows`: the message is a probe. It opens no session, and only shows that the chunkserver can
 /// reach this master.
 pub const PROBES: u32 = 128;
@@ -48,10 +48,10 @@ pub const DECODES: u32 = 256;
 
 /// The maximum interval between heartbeats, which also serve to detect a silent master and a slow
 /// chunkserver.
-pub(crate) const BEAT: Span = Span::from_ms(1_000);
+pub(crate) const MAX_HEARTBEAT_INTERVAL: Span = Span::from_ms(1_000);
 /// The minimum duration at which a sync can count as slow, in thousandths of the heartbeat interval. It
 /// counts as slow only if other chunkservers are faster.
-pub(crate) const LEAST_SYNC: u64 = 14;
+pub(crate) const MIN_SLOW_SYNC_PERMILLE: u64 = 14;
 
 /// A message from a chunkserver to the master.
 #[derive(Clone, Debug, PartialEq, Hash, Serialize, Deserialize)]
@@ -75,7 +75,7 @@ pub enum FromServer {
         /// The log position of its last known leader.
         obeyed: Option<LogPosition>,
         /// Capability bits for features that not every release has, such as [`CONFIRMS_RUNS`],
-        /// [`CHECKS_WINDOWS`] and [`DERIVES`].
+        /// [`CHECKS_BYTE_RANGES`] and [`RECONSTRUCTS`].
         knows: u32,
         /// The directory of each volume, for display. Empty if the chunkserver does not report them.
         paths: Vec<String>,

@@ -178,13 +178,13 @@ pub struct AccessStatus {
     pub closed: bool,
     /// The peers that connected without a certificate since the master started, most recent first. They must
     /// join before authentication is enforced.
-    pub strangers: Vec<Stranger>,
+    pub strangers: Vec<UnauthenticatedPeer>,
 }
 
 /// An unauthenticated peer.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 #[non_exhaustive]
-pub struct Stranger {
+pub struct UnauthenticatedPeer {
     /// The role in which the peer connected.
     pub role: Role,
     /// The name that a user asserted, or a chunkserver's address.

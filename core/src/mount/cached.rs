@@ -80,7 +80,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_end_is_dropped_before_it_moves_and_all_when_others_wrote_over_it() {
+    fn growth_invalidates_the_tail_and_a_foreign_overwrite_invalidates_everything() {
         let (first, second, third) = (FileId(5), FileId(6), FileId(7));
         let mut cached = Cached::new((first, 10));
         assert_eq!(cached.outdated((first, 10), true), None);

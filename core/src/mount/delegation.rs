@@ -6,8 +6,8 @@
 //! memory goes to the master once all earlier changes are committed. If it would change a delegated
 //! namespace, it waits until the delegations are returned.
 
-mod blocked;
 mod acquire;
+mod blocked;
 mod losses;
 mod memory;
 mod queue;
@@ -21,11 +21,11 @@ use alloc::sync::Arc;
 use alloc::vec::Vec;
 use serde::{Deserialize, Serialize};
 
-use self::blocked::Shortage;
 use self::acquire::{Borrowing, Streak};
+use self::blocked::Shortage;
 use self::losses::{Losses, lost};
 use self::memory::{Answer, Memory, Reach};
-use self::queue::{Errand, Queue};
+use self::queue::{Queue, QueueCall};
 pub use self::unsent::{Location, Loss, Operation, QueueReport, Unsent, UnsentFile};
 use crate::client::{ClientRequest, ClientResponse, ClientResult};
 use crate::error::{ClientError, MasterError};
@@ -35,25 +35,25 @@ use crate::reached;
 use crate::time::{Span, Time, UnixMs};
 
 /// The first call id used for internal calls.
-const OWN_CALLS: u64 = 1 << 62;
+const FIRST_INTERNAL_CALL: u64 = 1 << 62;
 
 /// How often to renew the delegations, which is also how the mount learns of a recall.
-const RENEW: Span = Span::from_ms(100);
+const RENEW_INTERVAL: Span = Span::from_ms(100);
 
 /// How long the mount serves from memory after it sent a renewal. The master waits for
-/// [`LOAN_SILENCE`](crate::message::LOAN_SILENCE) after it received one.
-const HOLDS: Span = Span::from_ms(8_000);
+/// [`DELEGATION_TIMEOUT`](crate::message::LOAN_SILENCE) after it received one.
+const RENEWAL_TTL: Span = Span::from_ms(8_000);
 
 /// Delegations are returned after this long without a change.
-const IDLE: Span = Span::from_ms(5_000);
+const IDLE_TIMEOUT: Span = Span::from_ms(5_000);
 
 /// How long to request no delegation after a recall. The pause doubles with each recall.
-const PAUSE: Span = Span::from_ms(1_000);
-const LONGEST_PAUSE: Span = Span::from_ms(64_000);
+const RECALL_BACKOFF: Span = Span::from_ms(1_000);
+const MAX_RECALL_BACKOFF: Span = Span::from_ms(64_000);
 
-/// A mount's call about its delegations. → [`ClientResponse::Done`], except for [`LoanCall::Poll`]
+/// A mount's call about its delegations. → [`ClientResponse::Done`], except for [`DelegationCall::Poll`]
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
-pub enum LoanCall {
+pub enum DelegationCall {
     /// Enables delegations.
     Begin {
         /// The host name shown to operators.
@@ -70,9 +70,9 @@ pub enum LoanCall {
         /// Return a copy of the queued changes, even if the queue is not blocked.
         copy: bool,
     },
-    /// The mount has saved the copy that [`LoanCall::Poll`] returned.
+    /// The mount has saved the copy that [`DelegationCall::Poll`] returned.
     Saved,
-    /// Accepts a loss that [`LoanCall::Poll`] has reported, and allows changes again.
+    /// Accepts a loss that [`DelegationCall::Poll`] has reported, and allows changes again.
     Acknowledge,
     /// Queues no further changes. Returns at once.
     Stop,
@@ -113,10 +113,10 @@ enum Wait {
 
 /// The purpose of an internal call.
 #[derive(Debug)]
-enum Own {
+enum InternalCall {
     Borrow(Box<Borrowing>),
     Renew(FileId, Time),
-    Queue(FileId, Errand),
+    Queue(FileId, QueueCall),
     GiveBack(FileId),
 }
 
@@ -127,7 +127,7 @@ struct Holding {
     identity: Arc<Identity>,
     memory: Memory,
     queue: Queue,
-    answers_until: Time,
+    serves_until: Time,
     /// `None` while a renewal is in flight.
     renew_at: Option<Time>,
     /// The master's wall clock, and when that reading arrived.
@@ -139,25 +139,25 @@ struct Holding {
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 enum State {
-    Answers,
+    Serving,
     /// Flushing the remaining steps.
-    Leaves,
+    Flushing,
     /// The master accepts no more steps from this holder.
     Ended,
     /// The request that returns the delegations is in flight.
-    GivesBack,
+    Returning,
 }
 
 /// The mount's delegation state machine.
 #[derive(Debug, Default)]
-pub struct Lent {
+pub struct Delegated {
     /// `None` once the mount requests no more delegations.
     host: Option<String>,
     /// The longest that a call may wait.
-    patience: Span,
+    timeout: Span,
     holding: Option<Holding>,
     waiting: VecDeque<(Call, Wait)>,
-    own: BTreeMap<CallId, Own>,
+    own: BTreeMap<CallId, InternalCall>,
     last: u64,
     is_borrowing: bool,
     streak: Streak,
@@ -168,7 +168,7 @@ pub struct Lent {
     changed_meanwhile: BTreeSet<FileId>,
     /// The paths of deletions in flight that have overtaken a blocked queue.
     deleting: BTreeMap<CallId, String>,
-    /// The last [`LoanCall::Clock`], and when it came.
+    /// The last [`DelegationCall::Clock`], and when it came.
     host_clock: Option<(UnixMs, Time)>,
     paused_until: Time,
     pause: Span,
@@ -176,9 +176,16 @@ pub struct Lent {
     out: VecDeque<Out>,
 }
 
-impl Lent {
-    pub(crate) fn new(host: String, patience: Span, options: StorageOptions) -> Lent {
-        Lent { host: Some(host), patience, last: OWN_CALLS, options, pause: PAUSE, ..Lent::default() }
+impl Delegated {
+    pub(crate) fn new(host: String, timeout: Span, options: StorageOptions) -> Delegated {
+        Delegated {
+            host: Some(host),
+            timeout,
+            last: FIRST_INTERNAL_CALL,
+            options,
+            pause: RECALL_BACKOFF,
+            ..Delegated::default()
+        }
     }
 
     /// Returns the next action.
@@ -195,7 +202,7 @@ impl Lent {
     }
 
     pub(crate) fn next_wake(&self) -> Option<Time> {
-        let late = self.waiting.iter().map(|(call, _)| call.since + self.patience).min();
+        let late = self.waiting.iter().map(|(call, _)| call.since + self.timeout).min();
         let holding = self.holding.iter().filter(|holding| holding.state < State::Ended);
         holding
             .flat_map(|holding| [holding.renew_at, holding.queue.next_wake()])
@@ -217,11 +224,11 @@ impl Lent {
 
     /// Serves a call from memory, forwards it, or makes it wait.
     fn take(&mut self, now: Time, call: Call) {
-        if let ClientRequest::Loans(asked) = &call.request {
-            return self.on_loan_call(now, asked.clone(), call);
+        if let ClientRequest::Delegations(asked) = &call.request {
+            return self.on_delegation_call(now, asked.clone(), call);
         }
         if let Err(error) = self.losses.check()
-            && memory::goes_on_with(&call.request)
+            && memory::depends_on_earlier_changes(&call.request)
         {
             return self.out.push_back(Out::Reply(call.id, Err(error)));
         }
@@ -230,16 +237,16 @@ impl Lent {
         if holding.is_blocked() {
             return self.take_while_blocked(now, call);
         }
-        if now >= holding.answers_until {
+        if now >= holding.serves_until {
             holding.leave();
         }
-        if holding.state == State::Answers && call.identity == holding.identity {
+        if holding.state == State::Serving && call.identity == holding.identity {
             match holding.memory.answer(&call.request, holding.queue.room(), at) {
                 Some(Answer::Known(result)) => return self.out.push_back(Out::Reply(call.id, result)),
-                Some(Answer::Done { response, entry, takes_rights }) => {
+                Some(Answer::Done { response, entry, removes_permissions }) => {
                     holding.used = now;
                     holding.queue.push(now, entry);
-                    return match takes_rights {
+                    return match removes_permissions {
                         true => self.waiting.push_back((call, Wait::Tell(holding.queue.end(), response))),
                         false => self.out.push_back(Out::Reply(call.id, Ok(response))),
                     };
@@ -252,7 +259,7 @@ impl Lent {
             Reach::Apart => self.ask(now, call),
             Reach::Behind => self.waiting.push_back((call, Wait::Ask(holding.queue.end()))),
             Reach::Names => {
-                if holding.state == State::Answers && holding.memory.is_loan_removed_by(&call.request) {
+                if holding.state == State::Serving && holding.memory.is_delegation_removed_by(&call.request) {
                     self.streak.removed(holding);
                 }
                 holding.leave();
@@ -268,18 +275,18 @@ impl Lent {
         hosts.filter(|hosts| hosts.0.abs_diff(masters.0) <= SKEW_MS).unwrap_or(masters)
     }
 
-    fn on_loan_call(&mut self, now: Time, asked: LoanCall, call: Call) {
+    fn on_delegation_call(&mut self, now: Time, asked: DelegationCall, call: Call) {
         let mut result = Ok(ClientResponse::Done);
         match asked {
-            LoanCall::Begin { host, options } => (self.host, self.options) = (Some(host), options),
-            LoanCall::Clock(clock) => self.host_clock = Some((clock, now)),
-            LoanCall::Poll { copy } => result = Ok(ClientResponse::Queue(self.report(copy))),
-            LoanCall::Saved => self
+            DelegationCall::Begin { host, options } => (self.host, self.options) = (Some(host), options),
+            DelegationCall::Clock(clock) => self.host_clock = Some((clock, now)),
+            DelegationCall::Poll { copy } => result = Ok(ClientResponse::Queue(self.report(copy))),
+            DelegationCall::Saved => self
                 .holding
                 .iter_mut()
-                .for_each(|holding| holding.shortage.is_saved = holding.state > State::Answers),
-            LoanCall::Acknowledge => result = self.losses.acknowledge().and(result),
-            LoanCall::Settle(file) => {
+                .for_each(|holding| holding.shortage.is_saved = holding.state > State::Serving),
+            DelegationCall::Acknowledge => result = self.losses.acknowledge().and(result),
+            DelegationCall::Settle(file) => {
                 let holding = self
                     .holding
                     .as_ref()
@@ -287,8 +294,8 @@ impl Lent {
                 let end = holding.map_or(0, |holding| holding.queue.end());
                 return self.waiting.push_back((call, Wait::Settle(end)));
             }
-            LoanCall::Stop => self.stop(),
-            LoanCall::End => {
+            DelegationCall::Stop => self.stop(),
+            DelegationCall::End => {
                 self.stop();
                 if self.holding.is_some() {
                     return self.waiting.push_back((call, Wait::Change));
@@ -315,13 +322,13 @@ impl Lent {
         }
     }
 
-    fn number(&mut self, own: Own) -> CallId {
+    fn number(&mut self, own: InternalCall) -> CallId {
         self.last += 1;
         self.own.insert(CallId(self.last), own);
         CallId(self.last)
     }
 
-    fn call(&mut self, identity: Arc<Identity>, request: ClientRequest, own: Own) {
+    fn call(&mut self, identity: Arc<Identity>, request: ClientRequest, own: InternalCall) {
         let id = self.number(own);
         self.out.push_back(Out::Call(id, identity, request));
     }
@@ -344,26 +351,26 @@ impl Lent {
             return self.out.push_back(Out::Reply(id, result));
         };
         match (own, &mut self.holding) {
-            (Own::Borrow(asked), _) => self.on_borrowed(now, *asked, result),
-            (Own::Renew(holder, sent), Some(holding)) if holding.holder == holder => {
+            (InternalCall::Borrow(asked), _) => self.on_borrowed(now, *asked, result),
+            (InternalCall::Renew(holder, sent), Some(holding)) if holding.holder == holder => {
                 if holding.on_renewed(now, sent, result) {
                     reached!("loans.recalled");
                     self.paused_until = now + self.pause;
-                    self.pause = (self.pause + self.pause).min(LONGEST_PAUSE);
+                    self.pause = (self.pause + self.pause).min(MAX_RECALL_BACKOFF);
                 }
             }
-            (Own::Queue(holder, errand), Some(holding)) if holding.holder == holder => {
-                if holding.queue.on_reply(now, errand, result).is_err() {
+            (InternalCall::Queue(holder, purpose), Some(holding)) if holding.holder == holder => {
+                if holding.queue.on_reply(now, purpose, result).is_err() {
                     holding.state = holding.state.max(State::Ended);
                 }
             }
             // If the master was not reached, it revokes the delegations when another client needs them.
-            (Own::GiveBack(holder), _) => {
+            (InternalCall::GiveBack(holder), _) => {
                 if let Some(holding) = self.holding.take_if(|holding| holding.holder == holder) {
                     self.streak.ended(&holding);
                 }
             }
-            (Own::Renew(..) | Own::Queue(..), _) => {}
+            (InternalCall::Renew(..) | InternalCall::Queue(..), _) => {}
         }
         self.go_on(now);
     }
@@ -389,7 +396,7 @@ impl Lent {
                     self.ask(now, call);
                     continue;
                 }
-                _ if now >= call.since + self.patience => Err(self.timeout()),
+                _ if now >= call.since + self.timeout => Err(self.timeout()),
                 Wait::Ask(_) if is_blocked => {
                     self.take(now, call);
                     continue;
@@ -414,8 +421,8 @@ impl Lent {
         if let Some(full) = holding.and_then(|holding| holding.shortage.error.clone()) {
             return ClientError::Master(full);
         }
-        let trouble = holding.and_then(|holding| holding.queue.trouble());
-        let why = trouble.as_deref().unwrap_or("the cluster has not responded");
+        let last_failure = holding.and_then(|holding| holding.queue.last_failure());
+        let why = last_failure.as_deref().unwrap_or("the cluster has not responded");
         ClientError::Timeout(format!("earlier changes of this mount are not stored yet: {why}"))
     }
 
@@ -428,12 +435,13 @@ impl Lent {
         };
         reached!("loans.changes_lost");
         let (sent, unsent) = (holding.queue.done(), holding.unsent());
-        let reason = holding.queue.trouble().unwrap_or_else(|| "the master has ended the delegation".into());
+        let reason =
+            holding.queue.last_failure().unwrap_or_else(|| "the master has ended the delegation".into());
         self.losses.add(Loss { reason, affected: holding.queue.give_up(), unsent });
         for (call, wait) in core::mem::take(&mut self.waiting) {
             match wait {
                 Wait::Tell(end, _) if end > sent => self.out.push_back(Out::Reply(call.id, Err(lost()))),
-                Wait::Ask(_) | Wait::Change if memory::goes_on_with(&call.request) => {
+                Wait::Ask(_) | Wait::Change if memory::depends_on_earlier_changes(&call.request) => {
                     self.out.push_back(Out::Reply(call.id, Err(lost())));
                 }
                 wait => self.waiting.push_back((call, wait)),
@@ -443,29 +451,30 @@ impl Lent {
 
     /// Flushes the queue, renews the delegations and returns them when due.
     fn tend(&mut self, now: Time) {
-        let Some(holding) = self.holding.as_mut().filter(|holding| holding.state != State::GivesBack) else {
+        let Some(holding) = self.holding.as_mut().filter(|holding| holding.state != State::Returning) else {
             return;
         };
-        if holding.state == State::Answers && (now >= holding.used + IDLE || holding.memory.is_full()) {
-            self.pause = PAUSE;
+        if holding.state == State::Serving && (now >= holding.used + IDLE_TIMEOUT || holding.memory.is_full())
+        {
+            self.pause = RECALL_BACKOFF;
             holding.leave();
         }
         let (holder, identity, mut own) = (holding.holder, holding.identity.clone(), None);
-        let is_awaited = holding.state > State::Answers || !self.waiting.is_empty();
-        let mut wishes =
-            if holding.state < State::Ended { holding.queue.wishes(now, is_awaited) } else { Vec::new() };
-        if holding.state > State::Answers && holding.queue.has_sent(holding.queue.end()) {
-            holding.state = State::GivesBack;
-            own = Some((MasterRequest::EndPack { pack: holder }, Own::GiveBack(holder)));
-            wishes.extend(holding.queue.end_pack());
+        let is_awaited = holding.state > State::Serving || !self.waiting.is_empty();
+        let mut actions =
+            if holding.state < State::Ended { holding.queue.actions(now, is_awaited) } else { Vec::new() };
+        if holding.state > State::Serving && holding.queue.has_sent(holding.queue.end()) {
+            holding.state = State::Returning;
+            own = Some((MasterRequest::EndPack { pack: holder }, InternalCall::GiveBack(holder)));
+            actions.extend(holding.queue.end_pack());
         } else if holding.state < State::Ended && holding.renew_at.take_if(|at| *at <= now).is_some() {
-            own = Some((MasterRequest::Renew { holder }, Own::Renew(holder, now)));
+            own = Some((MasterRequest::Renew { holder }, InternalCall::Renew(holder, now)));
         }
         if let Some((request, own)) = own {
             self.call(identity.clone(), ClientRequest::Master(request), own);
         }
-        for (errand, request) in wishes {
-            let id = self.number(Own::Queue(holder, errand));
+        for (purpose, request) in actions {
+            let id = self.number(InternalCall::Queue(holder, purpose));
             self.out.push_back(match request {
                 Ok(request) => Out::Call(id, identity.clone(), request),
                 Err(pack) => Out::Open(id, identity.clone(), pack),
@@ -482,22 +491,22 @@ fn advanced((shown, heard): (UnixMs, Time), now: Time) -> UnixMs {
 impl Holding {
     /// Stops serving from memory. The delegations are returned once the queue is flushed.
     fn leave(&mut self) {
-        self.state = self.state.max(State::Leaves);
+        self.state = self.state.max(State::Flushing);
     }
 
     /// Handles the response to a renewal. Returns whether the master has just recalled the delegations.
     fn on_renewed(&mut self, now: Time, sent: Time, result: ClientResult) -> bool {
-        self.renew_at = Some(now + RENEW);
+        self.renew_at = Some(now + RENEW_INTERVAL);
         self.shortage.error = None;
         match result {
             Ok(ClientResponse::Master(MasterReply::Renewed { back: false, clock })) => {
                 // A delayed clock reading must not give later files earlier timestamps.
-                (self.answers_until, self.clock) =
-                    (sent + HOLDS, (clock.max(advanced(self.clock, now)), now));
+                (self.serves_until, self.clock) =
+                    (sent + RENEWAL_TTL, (clock.max(advanced(self.clock, now)), now));
                 false
             }
             Ok(_) => {
-                let is_news = self.state == State::Answers;
+                let is_news = self.state == State::Serving;
                 self.leave();
                 is_news
             }

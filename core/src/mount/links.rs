@@ -37,7 +37,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn links_lead_from_their_directory() {
+    fn link_targets_resolve_relative_to_the_links_directory() {
         for (link, target) in [
             ("c", "/a/c"),
             ("../c", "/c"),

@@ -11,7 +11,7 @@ use crate::message::{Lock, LockKind, LockPlace, MasterRequest};
 use crate::time::{Span, Time};
 
 /// The master expires a holder's locks after 30 seconds of silence. The mount must drop them earlier.
-const SILENCE: Span = Span::from_ms(25_000);
+const HOLDER_TIMEOUT: Span = Span::from_ms(25_000);
 
 /// An owner of whole-file or byte-range locks on one file.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -64,7 +64,10 @@ impl Locks {
     /// Returns the keep-alive request for the holder, and the deadline for its response.
     pub fn sign_of_life(&self) -> Option<(MasterRequest, Time)> {
         let (holder, heard) = self.holder?;
-        Some((MasterRequest::TestLock { holder, file: holder, lock: Lock::default() }, heard + SILENCE))
+        Some((
+            MasterRequest::TestLock { holder, file: holder, lock: Lock::default() },
+            heard + HOLDER_TIMEOUT,
+        ))
     }
 
     /// Drops all locks because the holder has ended or its state is unknown. Returns the files that had

@@ -14,7 +14,7 @@ mod write_buffer;
 pub use asked::Naming;
 pub use cached::Cached;
 pub(crate) use delegation::Out;
-pub use delegation::{Lent, LoanCall, Location, Loss, Operation, QueueReport, Unsent, UnsentFile};
+pub use delegation::{Delegated, DelegationCall, Location, Loss, Operation, QueueReport, Unsent, UnsentFile};
 pub use links::{MAX_LINKS, target_of};
 pub use listing::{Listing, Step};
 pub use locks::{Locks, Owner};

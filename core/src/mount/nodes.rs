@@ -19,7 +19,7 @@ use crate::time::UnixMs;
 /// The inode number of the mounted directory.
 pub const ROOT: u64 = 1;
 /// The maximum number of components in a path.
-const DEEPEST: usize = MAX_PATH_BYTES;
+const MAX_DEPTH: usize = MAX_PATH_BYTES;
 
 /// A file's attributes as last seen.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -161,7 +161,7 @@ impl Nodes {
     fn path_below(&self, number: u64) -> Option<String> {
         let (mut names, mut at) = (Vec::new(), number);
         while at != ROOT {
-            let node = self.nodes.get(&at).filter(|_| names.len() < DEEPEST)?;
+            let node = self.nodes.get(&at).filter(|_| names.len() < MAX_DEPTH)?;
             let (above, name) = node.places.last()?;
             names.push(&**name);
             at = *above;
@@ -391,7 +391,7 @@ mod tests {
     }
 
     #[test]
-    fn paths_are_joined_below_what_is_mounted() {
+    fn paths_are_relative_to_the_mounted_directory() {
         let mut nodes = Nodes::new("/", known(0));
         assert_eq!((nodes.path(ROOT).as_deref(), nodes.child(ROOT, "a").as_deref()), (Some("/"), Some("/a")));
         nodes.found(7, ROOT, "a", known(0));
@@ -404,7 +404,7 @@ mod tests {
     }
 
     #[test]
-    fn a_number_is_kept_for_as_long_as_the_kernel_may_use_it() {
+    fn inode_is_retained_while_it_has_lookups_or_handles() {
         let mut nodes = Nodes::new("/", known(0));
         nodes.found(7, ROOT, "a", known(1));
         nodes.found(7, ROOT, "moved", known(2));
@@ -424,7 +424,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_below_a_renamed_directory_moves_with_it() {
+    fn renaming_a_directory_updates_descendant_paths() {
         let mut nodes = Nodes::new("/", known(0));
         nodes.found(2, ROOT, "d", Known { directory: true, ..known(1) });
         nodes.found(3, 2, "sub", Known { directory: true, ..known(1) });
@@ -443,7 +443,7 @@ mod tests {
     }
 
     #[test]
-    fn an_old_listing_moves_no_name() {
+    fn outdated_listing_does_not_change_known_names() {
         let mut nodes = Nodes::new("/", known(0));
         nodes.found(9, ROOT, "x", known(1));
         nodes.met(5, ROOT, "x", known(1));
@@ -455,7 +455,7 @@ mod tests {
     }
 
     #[test]
-    fn a_file_has_all_its_names() {
+    fn hard_links_are_tracked_under_all_names() {
         let mut nodes = Nodes::new("/", known(0));
         nodes.found(7, ROOT, "a", known(1));
         nodes.found(7, ROOT, "b", Known { names: 2, ..known(1) });
@@ -467,7 +467,7 @@ mod tests {
     }
 
     #[test]
-    fn an_old_listing_does_not_bring_old_bytes_back() {
+    fn outdated_listing_does_not_restore_an_older_version() {
         let mut nodes = Nodes::new("/", known(0));
         nodes.found(7, ROOT, "log", known(100));
         assert_eq!(nodes.newest(7, known(60)).length, 100);

@@ -27,7 +27,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn no_other_path_is_taken_for_one() {
+    fn ordinary_paths_are_not_parsed_as_numbered() {
         assert_eq!(split_numbered(&numbered(FileId(7))), Some((FileId(7), "")));
         assert_eq!(split_numbered(&(numbered(FileId(u64::MAX)) + "/a")), Some((FileId(u64::MAX), "/a")));
         for other in ["/file-7/a", "file-7/a", "\0file-/a", "\0file-7a", "\0file-18446744073709551616", ""] {

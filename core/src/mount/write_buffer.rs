@@ -207,7 +207,7 @@ mod tests {
     }
 
     #[test]
-    fn the_parts_of_a_write_go_together() {
+    fn partial_write_is_batched_with_its_remainder() {
         let (mut held, head) = (WriteBuffer::default(), vec![1; BATCH_BYTES / 2]);
         held.write(None, &head);
         held.begin(None, &head);
@@ -229,7 +229,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn what_is_stored_and_what_is_held_are_all_that_was_written(
+        fn stored_and_buffered_data_together_match_all_writes(
             steps in proptest::collection::vec((0_u8..8, proptest::option::weighted(0.9, 0_u64..60), 1_usize..20), 1..60),
         ) {
             let (mut held, mut stored, mut model) = (WriteBuffer::default(), Vec::new(), Vec::new());

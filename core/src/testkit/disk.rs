@@ -17,7 +17,7 @@ struct File {
     /// Ranges that a failed sync marked clean. No later sync persists them.
     lost: Vec<(usize, usize)>,
     /// Whether a sync failure has not been reported yet. The next sync reports it.
-    untold: bool,
+    has_unreported_error: bool,
 }
 
 impl File {
@@ -122,7 +122,7 @@ impl MemoryDisk {
             DiskRequest::Sync(path) => {
                 self.syncs += 1;
                 let file = self.file(path)?;
-                if core::mem::take(&mut file.untold) {
+                if core::mem::take(&mut file.has_unreported_error) {
                     return Err(DiskError::Io("an earlier sync failed".into()));
                 }
                 file.sync();
@@ -221,11 +221,11 @@ impl MemoryDisk {
 
     /// Simulates a failed volume sync whose process died before it saw the error. The kernel treats the
     /// unwritten data of the matching files as clean.
-    pub(crate) fn call_clean(&mut self, part: &str) {
+    pub(crate) fn fail_sync_unreported(&mut self, part: &str) {
         for path in self.find(part) {
             let file = self.file(&path).unwrap();
             file.fail_sync();
-            file.untold = true;
+            file.has_unreported_error = true;
         }
     }
 

@@ -128,7 +128,7 @@ mod tests {
     }
 
     #[test]
-    fn what_trees_have_in_common_takes_no_looks() {
+    fn diff_skips_shared_pages() {
         let one = tree(20_000);
         let mut other = one.clone();
         other.insert(&[50, 0], &[1]);

@@ -125,7 +125,7 @@ impl ImageWriter {
     fn step(&mut self, out: &mut Vec<u8>) {
         let Some(Step { page, below, is_shared }) = self.way.last() else {
             return match self.image.trees.get(self.roots.len()) {
-                Some(tree) => self.go_down(tree.root.clone(), true),
+                Some(tree) => self.descend(tree.root.clone(), true),
                 None => self.end(out),
             };
         };
@@ -134,7 +134,7 @@ impl ImageWriter {
             Page::Inner(inner) => match inner.children.get(below.len()) {
                 Some(child) => {
                     let is_shared = Arc::strong_count(child) > 1;
-                    return self.go_down(child.clone(), is_shared);
+                    return self.descend(child.clone(), is_shared);
                 }
                 None => (INNER, inner.write(below)),
             },
@@ -145,18 +145,18 @@ impl ImageWriter {
         if is_shared {
             self.written.0.insert(place, at);
         }
-        self.came_up(at);
+        self.record_offset(at);
     }
 
     /// Descends into `page`, unless it is shared and already written.
-    fn go_down(&mut self, page: Arc<Page>, is_shared: bool) {
+    fn descend(&mut self, page: Arc<Page>, is_shared: bool) {
         match self.written.0.get(&place_of(&page)) {
-            Some(at) if is_shared => self.came_up(*at),
+            Some(at) if is_shared => self.record_offset(*at),
             _ => self.way.push(Step { page, below: Vec::new(), is_shared }),
         }
     }
 
-    fn came_up(&mut self, at: u64) {
+    fn record_offset(&mut self, at: u64) {
         match self.way.last_mut() {
             Some(step) => step.below.push(at),
             None => self.roots.push(at),
@@ -238,7 +238,7 @@ impl ImageReader {
                 return self.fail("unexpected data after the last page");
             }
             let is_known = matches!(kind & !SHARED, LEAF | INNER) || kind == END;
-            if !is_known || (kind != END && length > super::MOST_BYTES) {
+            if !is_known || (kind != END && length > super::MAX_PAGE_BYTES) {
                 return self.fail("invalid page header");
             }
             let Some((body, after)) = after.split_at_checked(length) else { break };
@@ -279,7 +279,7 @@ impl ImageReader {
     }
 
     /// Resolves a reference to the page at file offset `at`, and marks the page as referenced.
-    fn led_to(&mut self, at: u64) -> Option<Loose> {
+    fn resolve_child(&mut self, at: u64) -> Option<Loose> {
         let loose = self.loose.remove(&at);
         loose.or_else(|| self.shared.get(&at).cloned())
     }
@@ -290,7 +290,7 @@ impl ImageReader {
         let (mut at, mut key) = (0, Vec::new());
         for number in 0..count {
             let (mut value, next) = leaf.step(at, &mut key)?;
-            let below = self.led_to(number::take(&mut value)?)?;
+            let below = self.resolve_child(number::take(&mut value)?)?;
             if key.is_empty() != (number == 0) || *height.get_or_insert(below.height) != below.height {
                 return None;
             }
@@ -308,7 +308,7 @@ impl ImageReader {
         let mut trees = Vec::new();
         for _ in 0..number::take(&mut body)? {
             let (len, root) = (number::take(&mut body)?, number::take(&mut body)?);
-            let root = self.led_to(root).filter(|root| root.entries == len)?;
+            let root = self.resolve_child(root).filter(|root| root.entries == len)?;
             trees.push(Tree { root: root.page, len });
         }
         let shares = !core::mem::take(&mut self.shared).is_empty();

@@ -92,7 +92,7 @@ mod tests {
     proptest! {
         /// Compares the result with updating each tree separately.
         #[test]
-        fn trees_change_as_if_each_were_alone(
+        fn joint_update_matches_separate_updates_and_preserves_sharing(
             first in proptest::collection::btree_map(any::<u8>(), 0_u8..4, 0..80),
             between in proptest::collection::vec((any::<u8>(), any::<Option<u8>>()), 0..4),
             keys in proptest::collection::btree_set(any::<u8>(), 0..20),

@@ -28,7 +28,7 @@ pub use self::walk::Walk;
 /// times as large save an eighth of the memory, but nearly double the time per update.
 const LEAF_BYTES: usize = if cfg!(test) { 128 } else { 1_024 };
 /// The hard limit on a page's size. A single large entry can make a leaf exceed `LEAF_BYTES`.
-const MOST_BYTES: usize = 64 * 1024 * 1024;
+const MAX_PAGE_BYTES: usize = 64 * 1024 * 1024;
 /// The maximum number of children of an inner page.
 const CHILDREN: usize = if cfg!(test) { 4 } else { 128 };
 
@@ -175,7 +175,7 @@ impl Page {
             Page::Inner(inner) => {
                 let at = inner.place(key);
                 Arc::make_mut(&mut inner.children[at]).remove(key);
-                inner.tidy(at);
+                inner.rebalance(at);
             }
         }
     }
@@ -233,7 +233,7 @@ impl Inner {
 
     /// Rebalances after a removal from child `at`: drops the child if it is empty, or merges it with a
     /// sibling if both are small.
-    fn tidy(&mut self, at: usize) {
+    fn rebalance(&mut self, at: usize) {
         if self.children[at].is_empty() {
             self.children.remove(at);
             if !self.keys.is_empty() {

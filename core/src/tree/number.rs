@@ -73,7 +73,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn numbers_come_back_and_keys_keep_their_order(a in any_length(), b in any_length()) {
+        fn numbers_round_trip_and_keys_sort_numerically(a in any_length(), b in any_length()) {
             let (mut plain, mut first, mut second) = (Vec::new(), Vec::new(), Vec::new());
             put(&mut plain, a);
             put_key(&mut first, a);
@@ -85,7 +85,7 @@ mod tests {
         }
 
         #[test]
-        fn any_bytes_are_a_number_or_none(bytes in proptest::collection::vec(any::<u8>(), 0..12)) {
+        fn decoding_arbitrary_bytes_as_a_number_does_not_panic(bytes in proptest::collection::vec(any::<u8>(), 0..12)) {
             take(&mut &bytes[..]);
             take_key(&mut &bytes[..]);
         }

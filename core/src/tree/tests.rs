@@ -34,7 +34,7 @@ fn expected(model: &Model, from: &[u8]) -> Vec<(Vec<u8>, Vec<u8>)> {
 
 proptest! {
     #[test]
-    fn it_is_an_ordered_map_and_a_copy_stays_what_it_was(
+    fn tree_matches_btreemap_and_clones_are_isolated(
         steps in proptest::collection::vec((key(), proptest::option::weighted(0.6, value())), 0..400),
         probe in key(),
     ) {
@@ -61,7 +61,7 @@ proptest! {
 }
 
 #[test]
-fn entries_in_order_fill_their_pages_and_leave_nothing_behind() {
+fn sequential_inserts_fill_pages_and_removals_free_them() {
     let mut tree = Tree::default();
     for n in 0_u32..5_000 {
         tree.insert(&n.to_be_bytes(), b"value");
@@ -97,7 +97,7 @@ fn read(file: &[u8], piece: usize) -> Result<Image, ImageError> {
 
 proptest! {
     #[test]
-    fn an_image_has_what_was_there_when_it_was_begun(
+    fn image_captures_the_initial_state_and_detects_corruption(
         models in proptest::collection::vec(proptest::collection::btree_map(key(), value(), 0..200), 0..4),
         (enough, piece) in (1..5_000_usize, 1..5_000_usize),
         (at, bit, length) in any::<(proptest::sample::Index, u8, proptest::sample::Index)>(),
@@ -131,7 +131,7 @@ proptest! {
 
 proptest! {
     #[test]
-    fn what_trees_have_in_common_is_gone_through_once(
+    fn walk_visits_shared_pages_once(
         model in proptest::collection::btree_map(key(), value(), 0..200),
         changes in proptest::collection::vec(proptest::collection::vec((key(), proptest::option::of(value())), 0..6), 0..5),
     ) {

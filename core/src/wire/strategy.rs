@@ -7,10 +7,10 @@ mod invent;
 
 use proptest::prelude::{Strategy, any};
 
-use self::invent::Inventor;
+use self::invent::RandomDeserializer;
 use crate::access::{Ticket, Tokens};
-use crate::erasure::Code;
 use crate::config::MAX_REPLICATION;
+use crate::erasure::Code;
 use crate::message::{
     AppendMessage, Edited, ExtentPlan, FileStatus, Grant, GroupPlan, MasterReply, Message, ReadMessage,
     StorageClass, ToServer,
@@ -42,12 +42,12 @@ pub(super) fn data(longest: u64) -> impl Strategy<Value = Message> {
     })
 }
 
-fn invented(invent: impl Fn(&mut Inventor) -> Message) -> impl Strategy<Value = Message> {
+fn invented(invent: impl Fn(&mut RandomDeserializer) -> Message) -> impl Strategy<Value = Message> {
     // Shrinking the seed would not shrink the message.
-    any::<u64>().no_shrink().prop_map(move |seed| invent(&mut Inventor(Rng::new(seed))))
+    any::<u64>().no_shrink().prop_map(move |seed| invent(&mut RandomDeserializer(Rng::new(seed))))
 }
 
-impl Inventor {
+impl RandomDeserializer {
     fn append(&mut self, longest: u64) -> AppendMessage {
         let mut message = self.any();
         match &mut message {

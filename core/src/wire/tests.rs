@@ -31,7 +31,7 @@ proptest! {
     // Enough cases to generate each kind of request and reply about twenty times.
     #![proptest_config(ProptestConfig::with_cases(8_000))]
     #[test]
-    fn every_control_message_comes_back(message in strategy::control()) {
+    fn every_control_message_round_trips(message in strategy::control()) {
         let bytes = control::encode_control(&message).unwrap();
         prop_assert_eq!(control::decode_control(&bytes), Ok(message));
     }
@@ -39,7 +39,7 @@ proptest! {
 
 proptest! {
     #[test]
-    fn every_frame_comes_back(message in strategy::data(200_000)) {
+    fn every_frame_round_trips(message in strategy::data(200_000)) {
         let (head, payload) = frame::encode(&message).unwrap();
         prop_assert_eq!(frame::decode_parts(&head, payload), Ok(message.clone()));
         prop_assert_eq!(frame::decode(&whole(&message)), Ok(message));
@@ -54,7 +54,7 @@ proptest! {
     }
 
     #[test]
-    fn a_frame_cut_or_lengthened_is_refused(message in strategy::data(64), at in any::<prop::sample::Index>()) {
+    fn truncated_or_extended_frame_is_rejected(message in strategy::data(64), at in any::<prop::sample::Index>()) {
         let mut bytes = whole(&message);
         prop_assert!(frame::decode(&bytes[..at.index(bytes.len())]).is_err());
         bytes.push(0);
@@ -333,7 +333,7 @@ fn forged(message: &Message, change: impl FnOnce(&mut Vec<u8>)) -> Vec<u8> {
 }
 
 #[test]
-fn a_frame_is_refused_for_what_is_wrong_with_it() {
+fn invalid_frame_is_rejected_with_the_specific_error() {
     use frame::FrameError as E;
     let data = &frames()[1].1;
     let decode = |change: &dyn Fn(&mut Vec<u8>)| frame::decode(&forged(data, change)).unwrap_err();
@@ -357,7 +357,7 @@ fn a_frame_is_refused_for_what_is_wrong_with_it() {
 }
 
 #[test]
-fn a_grant_whose_parts_do_not_fit_is_refused_on_both_planes() {
+fn inconsistent_grant_is_rejected_on_both_planes() {
     let cases: [fn(&mut Grant); 4] = [
         |grant| grant.addresses.clear(),
         |grant| grant.quorum = 2,
@@ -381,7 +381,7 @@ fn a_grant_whose_parts_do_not_fit_is_refused_on_both_planes() {
 }
 
 #[test]
-fn a_control_message_is_refused_for_what_is_wrong_with_it() {
+fn invalid_control_message_is_rejected_with_the_specific_error() {
     use proto::envelope::Body;
     use proto::master_request::Body as Request;
     let refused = |body: Body| {
@@ -441,7 +441,7 @@ struct OlderHeartbeat {
 }
 
 #[test]
-fn peers_that_count_no_traffic_understand_and_are_understood() {
+fn heartbeat_is_compatible_with_peers_without_traffic_counters() {
     use proto::from_server::{Body, Heartbeat};
     let older = OlderHeartbeat { sequence: 2, load: 3, acked: 1 };
     let heard = Heartbeat::decode(older.encode_to_vec().as_slice()).unwrap();
@@ -454,7 +454,7 @@ fn peers_that_count_no_traffic_understand_and_are_understood() {
 }
 
 #[test]
-fn a_reply_fits_its_rpc() {
+fn reply_of_the_wrong_type_becomes_a_protocol_error() {
     let sealed =
         MasterReply::Sealed(SealedChunk { chunk: ChunkId(1), version: ChunkVersion(2), length: 3, crc: 4 });
     let reply = proto::AssignChunkRequest::reply_to_proto(&Ok(sealed.clone()));

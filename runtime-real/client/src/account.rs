@@ -8,11 +8,11 @@ use std::ffi::CString;
 use cairn_core::message::Identity;
 use nix::unistd::{Gid, Group, Uid, User, getgrouplist, getgroups};
 
-const CAN_ASK: bool = !cfg!(all(target_env = "gnu", target_feature = "crt-static"));
+const HAS_NSS: bool = !cfg!(all(target_env = "gnu", target_feature = "crt-static"));
 
 /// Runs a lookup if this build supports it.
 fn asked<T>(ask: impl FnOnce() -> nix::Result<Option<T>>) -> Option<T> {
-    if CAN_ASK { ask().ok().flatten() } else { None }
+    if HAS_NSS { ask().ok().flatten() } else { None }
 }
 
 /// Returns the name of the user with this uid.
@@ -38,19 +38,19 @@ pub fn group_id(name: &str) -> Option<u32> {
 /// Returns the identity of a local user, with `gid` as the first group. An id without a name is represented
 /// by its number.
 pub fn identity(uid: u32, gid: u32) -> Identity {
-    let nobody = || Identity { user: uid.to_string(), groups: vec![gid.to_string()] };
+    let fallback = || Identity { user: uid.to_string(), groups: vec![gid.to_string()] };
     if user_name(uid).is_none() {
         // An unknown user's supplementary groups cannot be determined.
         let group = group_name(gid).unwrap_or_else(|| gid.to_string());
-        return Identity { groups: vec![group], ..nobody() };
+        return Identity { groups: vec![group], ..fallback() };
     }
-    names(Uid::from_raw(uid), Gid::from_raw(gid)).unwrap_or_else(nobody)
+    names(Uid::from_raw(uid), Gid::from_raw(gid)).unwrap_or_else(fallback)
 }
 
 /// Returns the names of a user and their groups, with `gid` first, or `None` if the lookup fails. An id
 /// without a name is represented by its number.
 pub(crate) fn names(uid: Uid, gid: Gid) -> Option<Identity> {
-    if !CAN_ASK {
+    if !HAS_NSS {
         return None;
     }
     let user = User::from_uid(uid).ok()?.map(|user| user.name);
@@ -74,12 +74,12 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_system_knows_root_and_numbers_stand_in() {
+    fn root_resolves_and_unknown_ids_fall_back_to_numbers() {
         let root = names(Uid::from_raw(0), Gid::from_raw(0)).expect("the lookup succeeds");
         assert_eq!((root.user.as_str(), root.groups[0].as_str()), ("root", "root"));
         // No real account has these ids.
-        let nobody =
+        let fallback =
             names(Uid::from_raw(3_987_654_321), Gid::from_raw(3_987_654_320)).expect("the lookup succeeds");
-        assert_eq!((nobody.user.as_str(), nobody.groups[0].as_str()), ("3987654321", "3987654320"));
+        assert_eq!((fallback.user.as_str(), fallback.groups[0].as_str()), ("3987654321", "3987654320"));
     }
 }

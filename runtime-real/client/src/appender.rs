@@ -16,7 +16,7 @@ use super::options::Options;
 use super::{Cluster, Result};
 
 /// The maximum number of records of a stream in flight.
-const PARTS_WAITING: usize = 4;
+const MAX_RECORDS_IN_FLIGHT: usize = 4;
 
 /// Options for opening a file for appends, returned by [`Cluster::append`]. Await it to open the file.
 #[derive(Clone, Debug)]
@@ -93,7 +93,7 @@ impl IntoFuture for OpenAppend {
                     file,
                     length,
                     term,
-                    gathered: BytesMut::new(),
+                    buffered: BytesMut::new(),
                     waiting: VecDeque::new(),
                     ending: None,
                     is_closing: false,
@@ -139,7 +139,7 @@ pub struct FileAppender {
     file: FileId,
     length: u64,
     term: u64,
-    gathered: BytesMut,
+    buffered: BytesMut,
     frame: usize,
     waiting: VecDeque<Appending>,
     ending: Option<Answer>,
@@ -190,9 +190,9 @@ impl FileAppender {
         self.term
     }
 
-    fn send_gathered(&mut self) {
-        if !self.gathered.is_empty() {
-            let part = self.gathered.split().freeze();
+    fn send_buffered(&mut self) {
+        if !self.buffered.is_empty() {
+            let part = self.buffered.split().freeze();
             let part = self.append(part);
             self.waiting.push_back(part);
         }
@@ -219,7 +219,7 @@ impl FileAppender {
     }
 
     fn poll_all(&mut self, cx: &mut Context<'_>) -> Poll<Result<()>> {
-        self.send_gathered();
+        self.send_buffered();
         ready!(self.poll_waiting(cx, 1))?;
         self.poll_end(cx, ClientRequest::Flush { handle: self.handle })
     }
@@ -228,7 +228,7 @@ impl FileAppender {
         if self.is_closed {
             return Poll::Ready(Ok(()));
         }
-        self.send_gathered();
+        self.send_buffered();
         ready!(self.poll_waiting(cx, 1))?;
         if !std::mem::replace(&mut self.is_closing, true) {
             // The response to a flush that the caller cancelled must not be taken for the response to the close.
@@ -243,7 +243,7 @@ impl FileAppender {
 impl Drop for FileAppender {
     fn drop(&mut self) {
         if !self.is_closed {
-            self.send_gathered();
+            self.send_buffered();
             drop(self.cluster.start(ClientRequest::Close { handle: self.handle }));
         }
     }
@@ -254,11 +254,11 @@ impl AsyncWrite for FileAppender {
         if self.is_closed {
             return Poll::Ready(Err(ClientError::BadHandle.into()));
         }
-        ready!(self.poll_waiting(cx, PARTS_WAITING))?;
-        let taken = bytes.len().min(self.frame - self.gathered.len());
-        self.gathered.extend_from_slice(&bytes[..taken]);
-        if self.gathered.len() == self.frame {
-            self.send_gathered();
+        ready!(self.poll_waiting(cx, MAX_RECORDS_IN_FLIGHT))?;
+        let taken = bytes.len().min(self.frame - self.buffered.len());
+        self.buffered.extend_from_slice(&bytes[..taken]);
+        if self.buffered.len() == self.frame {
+            self.send_buffered();
         }
         Poll::Ready(Ok(taken))
     }

@@ -131,7 +131,7 @@ impl ClusterBuilder {
         let (mailbox, silence) = (node.mailbox.clone(), node.silence());
         let waits: Arc<Mutex<Option<String>>> = Arc::default();
         let told = waits.clone();
-        let node = node.telling(move |text| {
+        let node = node.with_listener(move |text| {
             *told.lock().unwrap_or_else(PoisonError::into_inner) = Some(text.to_owned());
         });
         // The task needs no supervision: once the client has halted, every call fails with `Closed`.
@@ -253,9 +253,9 @@ impl Cluster {
     }
 
     /// Returns the master tried last and the reason for its silence, if requests have had no response for at
-    /// least `patience`.
-    pub fn silent_for(&self, patience: Duration) -> Option<(Address, String)> {
-        self.client.silence.after(patience)
+    /// least `timeout`.
+    pub fn silent_for(&self, timeout: Duration) -> Option<(Address, String)> {
+        self.client.silence.after(timeout)
     }
 
     /// Describes what an operation has started waiting for since the last call, if anything: more
@@ -287,7 +287,7 @@ impl Cluster {
             return receiver;
         }
         // Requests on an open handle use the identity that opened it.
-        let names_nobody = matches!(
+        let needs_identity = matches!(
             request,
             ClientRequest::Master(_)
                 | ClientRequest::Create { .. }
@@ -298,7 +298,7 @@ impl Cluster {
                 | ClientRequest::Edit { .. }
         );
         let request = match &self.identity {
-            Some(identity) if names_nobody => {
+            Some(identity) if needs_identity => {
                 ClientRequest::As { identity: (**identity).clone(), request: Box::new(request) }
             }
             _ => request,
@@ -319,12 +319,12 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_the_environment_names_goes_first() {
-        let nobody = Some(Path::new("none"));
-        let named = found(nobody, "m1.example:7400, m2.example:7400").unwrap();
+    fn environment_overrides_the_settings_file() {
+        let no_identity = Some(Path::new("none"));
+        let named = found(no_identity, "m1.example:7400, m2.example:7400").unwrap();
         assert_eq!(named.options.masters, ["m1.example:7400", "m2.example:7400"]);
         assert_eq!(named.options.identity, Path::new("none"));
-        let others = found(nobody, "").unwrap();
-        assert_eq!(others.options.masters, membership::options(nobody).unwrap().masters);
+        let others = found(no_identity, "").unwrap();
+        assert_eq!(others.options.masters, membership::options(no_identity).unwrap().masters);
     }
 }

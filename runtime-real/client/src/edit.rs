@@ -30,12 +30,12 @@ use super::{Cluster, FileReader, Result};
 /// The unit in which streams write and holes are read.
 const PIECE_BYTES: usize = 1 << 20;
 /// The maximum size of one appended piece of data in a request.
-const TOGETHER_BYTES: usize = 300 << 20;
+const MAX_APPEND_BYTES: usize = 300 << 20;
 /// How many times a read restarts if the content keeps changing.
 const TRIES: u32 = 5;
 /// How long the cached length and content id are trusted, which bounds the delay until other clients' changes
 /// are visible.
-const KNOWN: Duration = Duration::from_secs(1);
+const STATUS_TTL: Duration = Duration::from_secs(1);
 
 /// Options for opening a file for editing, returned by [`Cluster::edit`]. Await it to open the file.
 #[derive(Clone, Debug)]
@@ -256,7 +256,7 @@ impl File {
     /// call stay contiguous.
     pub async fn write_end(&self, bytes: impl Into<Bytes>) -> Result<()> {
         let bytes = bytes.into();
-        self.write(|held| bytes.chunks(TOGETHER_BYTES).for_each(|part| held.write(None, part))).await
+        self.write(|held| bytes.chunks(MAX_APPEND_BYTES).for_each(|part| held.write(None, part))).await
     }
 
     async fn write(&self, hold: impl FnOnce(&mut WriteBuffer)) -> Result<()> {
@@ -304,7 +304,7 @@ impl File {
 
     /// Returns the file's length in bytes, including writes through this `File`.
     pub async fn len(&self) -> Result<u64> {
-        if self.state().looked.elapsed() >= KNOWN {
+        if self.state().looked.elapsed() >= STATUS_TTL {
             self.look().await?;
         }
         Ok(self.state().end())
@@ -391,7 +391,7 @@ impl File {
     /// Returns a reader of the current content.
     async fn reader(&self, is_again: bool) -> Result<Arc<FileReader>> {
         let mut last = self.reader.lock().await;
-        if is_again || self.state().looked.elapsed() >= KNOWN {
+        if is_again || self.state().looked.elapsed() >= STATUS_TTL {
             match self.look().await {
                 // Another client deleted or replaced the file. The old content stays readable while the trash
                 // retains it.

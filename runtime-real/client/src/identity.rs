@@ -59,7 +59,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn names_come_from_the_files_and_numbers_stand_in() {
+    fn lookup_reads_passwd_and_group_and_falls_back_to_numbers() {
         let passwd = "root:x:0:0::/root:/bin/sh\nann:x:1000:100::/home/ann:/bin/sh\n";
         let group = "root:x:0:\nusers:x:100:\nstaff:x:50:bob,ann\nwheel:x:10:bob\n";
         let ann = Identity { user: "ann".into(), groups: vec!["users".into(), "staff".into()] };
@@ -69,7 +69,7 @@ mod tests {
     }
 
     #[test]
-    fn empty_names_are_no_groups() {
+    fn empty_group_names_are_ignored() {
         let named = |groups: &[&str]| {
             let groups = groups.iter().map(|group| (*group).to_owned()).collect();
             let options = ClientOptions { user: "ann".into(), groups, ..ClientOptions::default() };

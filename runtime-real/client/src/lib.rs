@@ -24,6 +24,8 @@
 //! [`ClientError`] is therefore final, and its message says what to do.
 
 pub mod account;
+#![warn(missing_docs)]
+
 mod appender;
 mod cluster;
 mod edit;

@@ -11,7 +11,7 @@ use super::{Boxed, Cluster, Result};
 const OPEN_AND_STICKY: u16 = 0o1002;
 
 /// Splits a path before the first `..` that follows a name.
-fn split_at_return(way: &str) -> (&str, Option<&str>) {
+fn split_at_parent_component(way: &str) -> (&str, Option<&str>) {
     let (mut at, mut has_name) = (0, false);
     for name in way.split('/') {
         if name == ".." && has_name {
@@ -46,17 +46,17 @@ impl Cluster {
         self.resolved(path.into(), true).await
     }
 
-    fn resolved(&self, named: String, is_wary: bool) -> Boxed<'_, String> {
-        Box::pin(self.resolve(named, is_wary))
+    fn resolved(&self, named: String, check_trust: bool) -> Boxed<'_, String> {
+        Box::pin(self.resolve(named, check_trust))
     }
 
-    async fn resolve(&self, named: String, is_wary: bool) -> Result<String> {
+    async fn resolve(&self, named: String, check_trust: bool) -> Result<String> {
         // A suffix that starts with `..` is deferred until the names before it are resolved.
         let (mut path, mut waiting) = (named.clone(), Vec::new());
         for _ in 0..=MAX_LINKS {
             let (from, way) = match self.first_link(&path).await? {
                 Some((end, link)) => {
-                    if is_wary {
+                    if check_trust {
                         self.check_trusted(&path[..end], &link).await?;
                     }
                     (path[..end].to_owned(), link.notes + &path[end..])
@@ -66,7 +66,7 @@ impl Cluster {
                     None => return Ok(path),
                 },
             };
-            let (now, later) = split_at_return(&way);
+            let (now, later) = split_at_parent_component(&way);
             waiting.extend(later.map(String::from));
             path = target_of(&from, now)
                 .ok_or_else(|| ClientError::Master(MasterError::NotFound(way.clone())))?;

@@ -332,11 +332,11 @@ impl Cluster {
     }
 
     /// Runs compaction: moves the live data out of chunks that are at least `dead_percent` dead, until
-    /// `most_bytes` have been moved. With `keep`, the old chunks are retained as long as deleted files are,
+    /// `max_bytes` have been moved. With `keep`, the old chunks are retained as long as deleted files are,
     /// because a backup of the master's directory may refer to them. File contents do not change. Requires
     /// root. The leader also does this automatically.
-    pub async fn clean(&self, dead_percent: u8, most_bytes: u64, keep: bool) -> Result<Cleaned> {
-        compaction::clean(self, dead_percent, most_bytes, keep).await
+    pub async fn clean(&self, dead_percent: u8, max_bytes: u64, keep: bool) -> Result<Cleaned> {
+        compaction::clean(self, dead_percent, max_bytes, keep).await
     }
 
     /// Returns one page of the replicas whose chunks are unknown to the master, and the `after` for the next

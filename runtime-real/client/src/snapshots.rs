@@ -11,7 +11,7 @@ use cairn_core::message::{DiffPlace, Difference, MasterReply, MasterRequest, Sto
 use super::{Cluster, Result};
 
 /// How often to keep a temporary snapshot alive.
-const STILL_NEEDED: Duration = Duration::from_secs(5);
+const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(5);
 
 /// Whether the master is of an earlier release that does not know the request. It has then changed nothing.
 fn is_unsupported(error: &ClientError) -> bool {
@@ -106,7 +106,7 @@ impl Cluster {
         let (path, name, cluster) = (path.into(), name.into(), self.clone());
         let keeper = tokio::spawn(async move {
             loop {
-                tokio::time::sleep(STILL_NEEDED).await;
+                tokio::time::sleep(KEEPALIVE_INTERVAL).await;
                 // Any request that names the pack keeps it alive, so the result is irrelevant.
                 let _ = cluster.master(MasterRequest::KeepUpload { upload: UploadId(pack.0) }).await;
             }

@@ -13,7 +13,7 @@ use super::{Cluster, Result};
 /// The size of each read from a local file.
 const PIECE_BYTES: usize = 1024 * 1024;
 /// A reachable master responds within this time.
-const ANSWERS_WITHIN: Duration = Duration::from_secs(5);
+const PING_TIMEOUT: Duration = Duration::from_secs(5);
 
 impl Cluster {
     /// Checks that the cluster is reachable and usable. Returns within 5 seconds, regardless of the
@@ -23,7 +23,7 @@ impl Cluster {
     /// Returns the master's error, or [`ClientError::Timeout`] with the address that does not respond.
     pub async fn ping(&self) -> Result<()> {
         let asked = self.master(MasterRequest::Stat { path: "/".into() });
-        match tokio::time::timeout(ANSWERS_WITHIN, asked).await {
+        match tokio::time::timeout(PING_TIMEOUT, asked).await {
             Ok(answer) => answer.map(drop),
             Err(_) => Err(ClientError::Timeout(match self.silent_for(Duration::ZERO) {
                 Some((master, why)) => format!("the master at {master} does not respond: {why}"),

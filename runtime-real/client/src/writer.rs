@@ -17,7 +17,7 @@ use super::options::Options;
 use super::{Cluster, Result};
 
 /// The maximum number of writes waiting for room in the client's write window.
-const WRITES_WAITING: usize = 4;
+const MAX_PENDING_WRITES: usize = 4;
 /// The maximum size of one write request.
 const WRITE_BYTES: usize = 4 * 1024 * 1024;
 
@@ -81,7 +81,7 @@ impl IntoFuture for CreateFile {
                     cluster,
                     handle,
                     upload,
-                    gathered: BytesMut::new(),
+                    buffered: BytesMut::new(),
                     rest: Bytes::new(),
                     waiting: VecDeque::new(),
                     closing: None,
@@ -118,7 +118,7 @@ pub struct FileWriter {
     cluster: Cluster,
     handle: HandleId,
     upload: UploadId,
-    gathered: BytesMut,
+    buffered: BytesMut,
     /// The remainder of the last [`FileWriter::write_bytes`] call, for which there was no room yet. It is
     /// sent before any later data.
     rest: Bytes,
@@ -137,17 +137,17 @@ impl FileWriter {
     /// the next call writes the rest first.
     pub async fn write_bytes(&mut self, bytes: Bytes) -> Result<()> {
         std::future::poll_fn(|cx| self.poll_rest(cx)).await?;
-        self.send_gathered();
+        self.send_buffered();
         self.rest = bytes;
         std::future::poll_fn(|cx| self.poll_rest(cx)).await
     }
 
     /// Ready when `rest` is empty.
     fn poll_rest(&mut self, cx: &mut Context<'_>) -> Poll<Result<()>> {
-        let most = WRITE_BYTES.min(self.cluster.tuning().write_window_bytes.max(1) as usize);
+        let max = WRITE_BYTES.min(self.cluster.tuning().write_window_bytes.max(1) as usize);
         while !self.rest.is_empty() {
-            ready!(self.poll_waiting(cx, WRITES_WAITING))?;
-            let piece = self.rest.split_to(self.rest.len().min(most));
+            ready!(self.poll_waiting(cx, MAX_PENDING_WRITES))?;
+            let piece = self.rest.split_to(self.rest.len().min(max));
             self.send(piece);
         }
         Poll::Ready(Ok(()))
@@ -183,9 +183,9 @@ impl FileWriter {
         self.waiting.push_back(self.cluster.start(ClientRequest::Write { handle: self.handle, data }));
     }
 
-    fn send_gathered(&mut self) {
-        if !self.gathered.is_empty() {
-            let data = self.gathered.split().freeze();
+    fn send_buffered(&mut self) {
+        if !self.buffered.is_empty() {
+            let data = self.buffered.split().freeze();
             self.send(data);
         }
     }
@@ -216,7 +216,7 @@ impl FileWriter {
     fn poll_all(&mut self, cx: &mut Context<'_>) -> Poll<Result<()>> {
         if self.failed.is_none() {
             ready!(self.poll_rest(cx))?;
-            self.send_gathered();
+            self.send_buffered();
         }
         self.poll_waiting(cx, 1)
     }
@@ -260,15 +260,15 @@ impl AsyncWrite for FileWriter {
             return Poll::Ready(Err(ClientError::BadHandle.into()));
         }
         ready!(self.poll_rest(cx))?;
-        ready!(self.poll_waiting(cx, WRITES_WAITING))?;
+        ready!(self.poll_waiting(cx, MAX_PENDING_WRITES))?;
         let frame = self.frame;
-        if self.gathered.capacity() == 0 {
-            self.gathered.reserve(frame);
+        if self.buffered.capacity() == 0 {
+            self.buffered.reserve(frame);
         }
-        let taken = bytes.len().min(frame - self.gathered.len());
-        self.gathered.extend_from_slice(&bytes[..taken]);
-        if self.gathered.len() == frame {
-            self.send_gathered();
+        let taken = bytes.len().min(frame - self.buffered.len());
+        self.buffered.extend_from_slice(&bytes[..taken]);
+        if self.buffered.len() == frame {
+            self.send_buffered();
         }
         Poll::Ready(Ok(taken))
     }

@@ -8,13 +8,13 @@ use s3s::{S3Result, s3_error};
 use crate::responses::ONLY_VERSION;
 
 /// The maximum number of entries in one page of a listing.
-pub(crate) const MOST_KEYS: i32 = 1_000;
+pub(crate) const MAX_KEYS: i32 = 1_000;
 /// The maximum number of tags on an object, and the maximum size of its user metadata in bytes.
-const MOST_TAGS: usize = 10;
-const MOST_METADATA: usize = 2 * 1024;
+const MAX_TAGS: usize = 10;
+const MAX_METADATA: usize = 2 * 1024;
 
 /// Rejects a request for encryption or object locking, which the gateway cannot provide.
-macro_rules! refuse_promises {
+macro_rules! reject_unsupported {
     ($input:expr) => {
         let encrypts = $input.sse_customer_algorithm.is_some() || $input.ssekms_key_id.is_some();
         let encrypts = encrypts || $input.server_side_encryption.is_some();
@@ -27,12 +27,12 @@ macro_rules! refuse_promises {
         }
     };
 }
-pub(crate) use refuse_promises;
+pub(crate) use reject_unsupported;
 
 pub(crate) fn metadata(given: Option<Metadata>) -> S3Result<BTreeMap<String, String>> {
     let metadata: BTreeMap<String, String> = given.into_iter().flatten().collect();
-    if metadata.iter().map(|(name, value)| name.len() + value.len()).sum::<usize>() > MOST_METADATA {
-        return Err(s3_error!(MetadataTooLarge, "user metadata must not exceed {MOST_METADATA} bytes"));
+    if metadata.iter().map(|(name, value)| name.len() + value.len()).sum::<usize>() > MAX_METADATA {
+        return Err(s3_error!(MetadataTooLarge, "user metadata must not exceed {MAX_METADATA} bytes"));
     }
     Ok(metadata)
 }
@@ -42,10 +42,10 @@ pub(crate) fn check_tags(tags: Vec<(String, String)>) -> S3Result<Vec<(String, S
         (1..=128).contains(&key.chars().count()) && value.chars().count() <= 256
     };
     let is_double = |at: usize| tags[..at].iter().any(|other| other.0 == tags[at].0);
-    if tags.len() > MOST_TAGS || !tags.iter().all(is_valid) || (0..tags.len()).any(is_double) {
+    if tags.len() > MAX_TAGS || !tags.iter().all(is_valid) || (0..tags.len()).any(is_double) {
         return Err(s3_error!(
             InvalidTag,
-            "an object can have at most {MOST_TAGS} tags, with unique keys of 1 to 128 characters \
+            "an object can have at most {MAX_TAGS} tags, with unique keys of 1 to 128 characters \
             and values of at most 256"
         ));
     }
@@ -83,7 +83,7 @@ pub(crate) fn tags_of(header: Option<&str>) -> S3Result<Vec<(String, String)>> {
 pub(crate) fn limit(asked: Option<i32>) -> S3Result<i32> {
     match asked {
         Some(..0) => Err(s3_error!(InvalidArgument, "the page size must not be negative")),
-        asked => Ok(asked.unwrap_or(MOST_KEYS).min(MOST_KEYS)),
+        asked => Ok(asked.unwrap_or(MAX_KEYS).min(MAX_KEYS)),
     }
 }
 

@@ -26,7 +26,7 @@ fn header_of(algorithm: &str) -> String {
 }
 
 /// Whether a header holds the checksum of an empty body.
-pub(crate) fn is_of_nothing(name: &str, value: &str) -> bool {
+pub(crate) fn is_empty_body_checksum(name: &str, value: &str) -> bool {
     let algorithm = ALGORITHMS.into_iter().find(|algorithm| header_of(algorithm) == name);
     hasher(algorithm).is_ok_and(|hasher| named(&values_of(hasher)).any(|(_, made)| made == value))
 }
@@ -34,7 +34,7 @@ pub(crate) fn is_of_nothing(name: &str, value: &str) -> bool {
 /// The stored checksum of an object. The fields are empty if it has none.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
-pub(crate) struct Sums {
+pub(crate) struct StoredChecksum {
     /// One of [`ALGORITHMS`].
     pub(crate) algorithm: String,
     /// The base64-encoded checksum.
@@ -45,7 +45,7 @@ pub(crate) struct Sums {
 
 /// The checksums that a client declares for a body.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct Claim {
+pub(crate) struct DeclaredChecksums {
     /// The base64-encoded `Content-MD5`.
     pub(crate) md5: Option<String>,
     /// The algorithm whose checksum is stored. Defaults to the first declared one.
@@ -70,7 +70,7 @@ macro_rules! fields {
 }
 
 /// Sets the checksum fields of a response.
-macro_rules! tell {
+macro_rules! set_checksum {
     ($sums:expr, $reply:expr) => {{
         let [crc32, crc32c, sha1, sha256, crc64nvme] = $sums.by_algorithm();
         $reply.checksum_crc32 = crc32;
@@ -81,11 +81,11 @@ macro_rules! tell {
     }};
 }
 
-pub(crate) use {fields, tell};
+pub(crate) use {fields, set_checksum};
 
-impl Claim {
+impl DeclaredChecksums {
     /// Reads the declared checksums from the request headers.
-    pub(crate) fn of(headers: &HeaderMap) -> S3Result<Claim> {
+    pub(crate) fn of(headers: &HeaderMap) -> S3Result<DeclaredChecksums> {
         // Repeated headers are joined, which gives an invalid checksum.
         let text = |name: &str| {
             let lines = headers.get_all(name).iter().map(|line| String::from_utf8_lossy(line.as_bytes()));
@@ -97,7 +97,7 @@ impl Claim {
         }
         let trailers = text("x-amz-trailer").unwrap_or_default().to_lowercase();
         let is_later = |algorithm: &&str| trailers.split(',').any(|name| name.trim() == header_of(algorithm));
-        Ok(Claim {
+        Ok(DeclaredChecksums {
             md5,
             algorithm: None,
             values: ALGORITHMS.map(|algorithm| text(&header_of(algorithm)).filter(|value| !value.is_empty())),
@@ -111,13 +111,13 @@ impl Claim {
     }
 
     /// Sets the algorithm to use if the client declared none.
-    pub(crate) fn or(self, algorithm: Option<&str>) -> Claim {
+    pub(crate) fn or(self, algorithm: Option<&str>) -> DeclaredChecksums {
         let algorithm = self.algorithms().next().or(algorithm).map(str::to_owned);
-        Claim { algorithm, ..self }
+        DeclaredChecksums { algorithm, ..self }
     }
 }
 
-impl Sums {
+impl StoredChecksum {
     /// Returns the checksum at its algorithm's position in [`ALGORITHMS`].
     pub(crate) fn by_algorithm(&self) -> Values {
         ALGORITHMS.map(|name| (name == self.algorithm).then(|| self.value.clone()))
@@ -128,7 +128,7 @@ impl Sums {
 pub(crate) struct Hashing {
     md5: Md5,
     checksum: ChecksumHasher,
-    claim: Claim,
+    claim: DeclaredChecksums,
 }
 
 fn hasher<'a>(algorithms: impl IntoIterator<Item = &'a str>) -> S3Result<ChecksumHasher> {
@@ -170,7 +170,7 @@ pub(crate) fn check_joinable(algorithm: Option<&str>, is_full: bool) -> S3Result
 }
 
 impl Hashing {
-    pub(crate) fn new(claim: Claim) -> S3Result<Hashing> {
+    pub(crate) fn new(claim: DeclaredChecksums) -> S3Result<Hashing> {
         Ok(Hashing { md5: Md5::new(), checksum: hasher(claim.algorithms())?, claim })
     }
 
@@ -181,12 +181,12 @@ impl Hashing {
 
     /// Verifies the body against the checksums in the headers and `trailers`. Returns the ETag and the
     /// checksum to store.
-    pub(crate) fn finish(self, trailers: Option<&TrailingHeaders>) -> S3Result<(String, Sums)> {
-        let after = trailers.and_then(|trailers| trailers.read(Claim::of)).transpose()?;
+    pub(crate) fn finish(self, trailers: Option<&TrailingHeaders>) -> S3Result<(String, StoredChecksum)> {
+        let after = trailers.and_then(|trailers| trailers.read(DeclaredChecksums::of)).transpose()?;
         self.finish_with(&after.unwrap_or_default().values)
     }
 
-    fn finish_with(self, after: &Values) -> S3Result<(String, Sums)> {
+    fn finish_with(self, after: &Values) -> S3Result<(String, StoredChecksum)> {
         let digest = self.md5.finalize();
         if self.claim.md5.as_ref().is_some_and(|claimed| *claimed != STANDARD.encode(digest)) {
             return Err(s3_error!(BadDigest, "Content-MD5 does not match the body"));
@@ -214,7 +214,7 @@ impl Hashing {
         }
         let algorithm = self.claim.algorithms().next().unwrap_or_default().to_owned();
         let value = value_of(&algorithm).unwrap_or_default().to_owned();
-        Ok((hex(&digest), Sums { algorithm, value, is_full: true }))
+        Ok((hex(&digest), StoredChecksum { algorithm, value, is_full: true }))
     }
 }
 
@@ -227,11 +227,11 @@ pub(crate) fn hex(bytes: &[u8]) -> String {
 pub(crate) struct Part {
     pub(crate) length: u64,
     pub(crate) etag: String,
-    pub(crate) sums: Sums,
+    pub(crate) sums: StoredChecksum,
 }
 
 /// Returns the ETag of a multipart object: the MD5 of the parts' MD5s, followed by the number of parts.
-pub(crate) fn joined_etag(parts: &[Part]) -> String {
+pub(crate) fn multipart_etag(parts: &[Part]) -> String {
     let mut md5 = Md5::new();
     for part in parts {
         let digits = part.etag.as_bytes().chunks(2).filter_map(|pair| std::str::from_utf8(pair).ok());
@@ -243,7 +243,11 @@ pub(crate) fn joined_etag(parts: &[Part]) -> String {
 
 /// Computes the checksum of a multipart object from those of its parts: a combined CRC if `is_full`,
 /// otherwise a composite checksum.
-pub(crate) fn joined_sums(parts: &[Part], algorithm: Option<&str>, is_full: bool) -> Option<Sums> {
+pub(crate) fn multipart_checksum(
+    parts: &[Part],
+    algorithm: Option<&str>,
+    is_full: bool,
+) -> Option<StoredChecksum> {
     let algorithm = algorithm?;
     if parts.iter().any(|part| part.sums.algorithm != algorithm) {
         return None;
@@ -271,7 +275,7 @@ pub(crate) fn joined_sums(parts: &[Part], algorithm: Option<&str>, is_full: bool
         values.iter().for_each(|value| hasher.update(value));
         format!("{}-{}", values_of(hasher).into_iter().flatten().next()?, parts.len())
     };
-    Some(Sums { algorithm: algorithm.into(), value, is_full })
+    Some(StoredChecksum { algorithm: algorithm.into(), value, is_full })
 }
 
 #[cfg(test)]
@@ -279,42 +283,47 @@ mod tests {
     use super::*;
 
     fn hashed(bytes: &[u8], algorithm: &str) -> Part {
-        let mut hashing =
-            Hashing::new(Claim { algorithm: Some(algorithm.into()), ..Claim::default() }).unwrap();
+        let mut hashing = Hashing::new(DeclaredChecksums {
+            algorithm: Some(algorithm.into()),
+            ..DeclaredChecksums::default()
+        })
+        .unwrap();
         hashing.update(bytes);
         let (etag, sums) = hashing.finish(None).unwrap();
         Part { length: bytes.len() as u64, etag, sums }
     }
 
     #[test]
-    fn checksums_of_parts_make_that_of_the_whole() {
+    fn part_checksums_combine_into_the_object_checksum() {
         let (one, other) = (vec![7; 5000], b"the rest".to_vec());
         for algorithm in ["CRC32", "CRC32C", "CRC64NVME"] {
             let whole = hashed(&[one.clone(), other.clone()].concat(), algorithm);
             let parts = [hashed(&one, algorithm), hashed(&other, algorithm)];
-            assert_eq!(joined_sums(&parts, Some(algorithm), true), Some(whole.sums), "{algorithm}");
+            assert_eq!(multipart_checksum(&parts, Some(algorithm), true), Some(whole.sums), "{algorithm}");
         }
         let parts = [hashed(&one, "SHA256"), hashed(&other, "SHA256")];
-        assert!(joined_sums(&parts, Some("SHA256"), false).unwrap().value.ends_with("=-2"));
-        assert_eq!(joined_sums(&parts, Some("SHA1"), false), None);
+        assert!(multipart_checksum(&parts, Some("SHA256"), false).unwrap().value.ends_with("=-2"));
+        assert_eq!(multipart_checksum(&parts, Some("SHA1"), false), None);
     }
 
     #[test]
-    fn other_bytes_than_claimed_are_refused() {
+    fn content_md5_mismatch_is_rejected() {
         let md5 = STANDARD.encode(Md5::digest(b"hello"));
         for (bytes, is_right) in [(b"hello", true), (b"jello", false)] {
-            let mut hashing = Hashing::new(Claim { md5: Some(md5.clone()), ..Claim::default() }).unwrap();
+            let mut hashing =
+                Hashing::new(DeclaredChecksums { md5: Some(md5.clone()), ..DeclaredChecksums::default() })
+                    .unwrap();
             hashing.update(bytes);
             assert_eq!(hashing.finish(None).is_ok(), is_right);
         }
     }
 
     #[test]
-    fn each_checksum_counts_before_the_bytes_and_after_them() {
+    fn checksums_in_headers_and_trailers_are_all_verified() {
         type Lines<'a> = &'a [(&'static str, &'static str)];
         let claim = |lines: Lines| {
             let line = |(name, value): &(&str, &str)| (name.parse().unwrap(), value.parse().unwrap());
-            Claim::of(&lines.iter().map(line).collect())
+            DeclaredChecksums::of(&lines.iter().map(line).collect())
         };
         let told = |before: Lines, after: Lines| {
             let done = claim(before).and_then(Hashing::new).and_then(|mut hashing| {
@@ -339,6 +348,6 @@ mod tests {
         ] {
             assert_eq!(told(before, after), code, "{before:?} {after:?}");
         }
-        assert!(is_of_nothing(wrong.0, wrong.1) && !is_of_nothing(right.0, right.1));
+        assert!(is_empty_body_checksum(wrong.0, wrong.1) && !is_empty_body_checksum(right.0, right.1));
     }
 }

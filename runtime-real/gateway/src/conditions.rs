@@ -93,7 +93,7 @@ impl Conditions {
     }
 
     /// Whether the object satisfies `If-Match` or, without that header, `If-Unmodified-Since`.
-    fn is_meant(&self, status: &FileStatus, notes: &Notes) -> bool {
+    fn satisfies_match(&self, status: &FileStatus, notes: &Notes) -> bool {
         match self.if_match.is_empty() {
             true => self.unmodified_since.as_ref().is_none_or(|since| modified(status) <= *since),
             false => has(&self.if_match, &etag(status, notes), ETag::strong_cmp),
@@ -102,7 +102,7 @@ impl Conditions {
 
     /// Whether the client already has this version, according to `If-None-Match` or, without that header,
     /// `If-Modified-Since`.
-    fn is_known(&self, status: &FileStatus, notes: &Notes) -> bool {
+    fn is_not_modified(&self, status: &FileStatus, notes: &Notes) -> bool {
         match self.if_none_match.is_empty() {
             true => self.modified_since.as_ref().is_some_and(|since| modified(status) <= *since),
             false => has(&self.if_none_match, &etag(status, notes), ETag::weak_cmp),
@@ -111,12 +111,12 @@ impl Conditions {
 
     /// Checks the preconditions of a read.
     pub(crate) fn check_reading(&self, status: &FileStatus, notes: &Notes) -> S3Result<()> {
-        if !self.is_meant(status, notes) {
+        if !self.satisfies_match(status, notes) {
             return Err(s3_error!(PreconditionFailed, "precondition failed: the object has changed"));
         }
-        if self.is_known(status, notes) {
+        if self.is_not_modified(status, notes) {
             let mut error = S3Error::new(S3ErrorCode::NotModified);
-            error.set_headers(of_unchanged(status, notes));
+            error.set_headers(not_modified_headers(status, notes));
             return Err(error);
         }
         Ok(())
@@ -124,7 +124,7 @@ impl Conditions {
 
     /// Checks the preconditions on the source of a copy.
     pub(crate) fn check_copying(&self, status: &FileStatus, notes: &Notes) -> S3Result<()> {
-        match self.is_meant(status, notes) && !self.is_known(status, notes) {
+        match self.satisfies_match(status, notes) && !self.is_not_modified(status, notes) {
             true => Ok(()),
             false => Err(s3_error!(PreconditionFailed, "precondition failed for the copy source")),
         }
@@ -133,12 +133,12 @@ impl Conditions {
     /// Checks the preconditions for replacing, modifying or deleting an object.
     pub(crate) fn check_changing(&self, status: &FileStatus, notes: &Notes) -> S3Result<()> {
         let is_unwanted = has(&self.if_none_match, &etag(status, notes), ETag::weak_cmp);
-        if self.is_meant(status, notes) && !is_unwanted { Ok(()) } else { Err(failed()) }
+        if self.satisfies_match(status, notes) && !is_unwanted { Ok(()) } else { Err(failed()) }
     }
 }
 
 /// Returns the headers of a `304 Not Modified` response.
-fn of_unchanged(status: &FileStatus, notes: &Notes) -> HeaderMap {
+fn not_modified_headers(status: &FileStatus, notes: &Notes) -> HeaderMap {
     let date = |time: &Timestamp| {
         let mut text = Vec::new();
         time.format(TimestampFormat::HttpDate, &mut text).ok()?;
@@ -162,7 +162,7 @@ mod tests {
 
     /// Returns the HTTP status of reading, and of changing, an object with the ETag `"a"` that was last
     /// modified in 2001.
-    fn told(lines: &[(&'static str, &'static str)]) -> [u16; 2] {
+    fn statuses(lines: &[(&'static str, &'static str)]) -> [u16; 2] {
         let mut status = crate::tests::status();
         status.modified.0 = 1_000_000_000_500;
         let notes = Notes { etag: "a".into(), ..Notes::default() };
@@ -177,7 +177,7 @@ mod tests {
     }
 
     #[test]
-    fn one_etag_of_several_is_enough() {
+    fn etag_list_matches_if_any_entry_matches() {
         for (list, is_strong, is_weak) in [
             ("*", true, true),
             ("a", true, true),
@@ -187,30 +187,34 @@ mod tests {
             (r#""x","y""#, false, false),
             (r#""x,a,y""#, false, false),
         ] {
-            assert_eq!(told(&[("if-match", list)]), if is_strong { [200; 2] } else { [412; 2] }, "{list}");
             assert_eq!(
-                told(&[("if-none-match", list)]),
+                statuses(&[("if-match", list)]),
+                if is_strong { [200; 2] } else { [412; 2] },
+                "{list}"
+            );
+            assert_eq!(
+                statuses(&[("if-none-match", list)]),
                 if is_weak { [304, 412] } else { [200; 2] },
                 "{list}"
             );
         }
-        assert_eq!(told(&[("if-match", "\"x\""), ("if-match", "\"a\"")]), [200; 2]);
-        assert_eq!(told(&[("if-match", "\"a\""), ("if-none-match", "*")]), [304, 412]);
-        assert_eq!(told(&[("if-none-match", "\"a")]), [400; 2]);
+        assert_eq!(statuses(&[("if-match", "\"x\""), ("if-match", "\"a\"")]), [200; 2]);
+        assert_eq!(statuses(&[("if-match", "\"a\""), ("if-none-match", "*")]), [304, 412]);
+        assert_eq!(statuses(&[("if-none-match", "\"a")]), [400; 2]);
     }
 
     #[test]
-    fn dates_count_if_they_are_dates_and_no_etag_is_named() {
+    fn date_conditions_apply_only_if_valid_and_without_etag_conditions() {
         let (then, before) = ("Sun, 09 Sep 2001 01:46:40 GMT", "Sun, 09 Sep 2001 01:46:39 GMT");
         for same in [then, "Sunday, 09-Sep-01 01:46:40 GMT", "Sun Sep  9 01:46:40 2001"] {
-            assert_eq!(told(&[("if-modified-since", same)]), [304, 200], "{same}");
+            assert_eq!(statuses(&[("if-modified-since", same)]), [304, 200], "{same}");
         }
-        assert_eq!(told(&[("if-modified-since", before)]), [200; 2]);
-        assert_eq!(told(&[("if-unmodified-since", then)]), [200; 2]);
-        assert_eq!(told(&[("if-unmodified-since", before)]), [412; 2]);
-        assert_eq!(told(&[("if-unmodified-since", before), ("if-match", "a")]), [200; 2]);
-        assert_eq!(told(&[("if-modified-since", then), ("if-none-match", "x")]), [200; 2]);
-        assert_eq!(told(&[("if-modified-since", "yesterday"), ("if-unmodified-since", "0")]), [200; 2]);
-        assert_eq!(told(&[("if-modified-since", then), ("if-modified-since", then)]), [200; 2]);
+        assert_eq!(statuses(&[("if-modified-since", before)]), [200; 2]);
+        assert_eq!(statuses(&[("if-unmodified-since", then)]), [200; 2]);
+        assert_eq!(statuses(&[("if-unmodified-since", before)]), [412; 2]);
+        assert_eq!(statuses(&[("if-unmodified-since", before), ("if-match", "a")]), [200; 2]);
+        assert_eq!(statuses(&[("if-modified-since", then), ("if-none-match", "x")]), [200; 2]);
+        assert_eq!(statuses(&[("if-modified-since", "yesterday"), ("if-unmodified-since", "0")]), [200; 2]);
+        assert_eq!(statuses(&[("if-modified-since", then), ("if-modified-since", then)]), [200; 2]);
     }
 }

@@ -3,33 +3,33 @@
 use s3s::crypto::{Checksum as _, Sha256};
 use s3s::{S3Result, s3_error};
 
-const LETTERS: &[u8; 32] = b"ABCDEFGHIJKLMNOPQRSTUVWXYZ234567";
+const ALPHABET: &[u8; 32] = b"ABCDEFGHIJKLMNOPQRSTUVWXYZ234567";
 /// The length of an identifier, enough to make it unguessable and unique per user.
 pub(crate) const LENGTH: usize = 26;
 
-fn letters(bytes: &[u8]) -> String {
-    bytes.iter().map(|byte| char::from(LETTERS[usize::from(byte % 32)])).collect()
+fn to_alphabet(bytes: &[u8]) -> String {
+    bytes.iter().map(|byte| char::from(ALPHABET[usize::from(byte % 32)])).collect()
 }
 
 /// Generates a cryptographically random string of letters and digits.
-pub(crate) fn draw(length: usize) -> std::io::Result<String> {
+pub(crate) fn random_string(length: usize) -> std::io::Result<String> {
     let mut random = vec![0; length];
     let mut filled = 0;
     while filled < length {
         filled += rustix::rand::getrandom(&mut random[filled..], rustix::rand::GetRandomFlags::empty())?;
     }
-    Ok(letters(&random))
+    Ok(to_alphabet(&random))
 }
 
 /// Generates a random identifier, and reports failure as an S3 error.
-pub(crate) fn draw_name() -> S3Result<String> {
-    draw(LENGTH).map_err(|error| s3_error!(InternalError, "{error}"))
+pub(crate) fn random_name() -> S3Result<String> {
+    random_string(LENGTH).map_err(|error| s3_error!(InternalError, "{error}"))
 }
 
 /// Returns the hash that represents a user in paths. User names may contain slashes, and may be as long as a
 /// whole path component.
 pub(crate) fn of_user(name: &str) -> String {
-    letters(&Sha256::checksum(name.as_bytes())[..LENGTH])
+    to_alphabet(&Sha256::checksum(name.as_bytes())[..LENGTH])
 }
 
 /// Whether `text` has the form of an identifier.
@@ -42,11 +42,11 @@ mod tests {
     use super::*;
 
     #[test]
-    fn each_user_has_a_name_that_can_be_in_a_path() {
+    fn user_names_map_to_distinct_valid_identifiers() {
         let long = "n".repeat(255);
         let names = ["ann", "Ann", "a/n/n", "", &long].map(of_user);
         assert!(names.iter().all(|name| is_name(name)), "{names:?}");
         assert!((1..names.len()).all(|at| !names[..at].contains(&names[at])), "{names:?}");
-        assert_ne!(draw_name().unwrap(), draw_name().unwrap());
+        assert_ne!(random_name().unwrap(), random_name().unwrap());
     }
 }

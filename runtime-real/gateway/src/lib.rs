@@ -6,22 +6,22 @@
 //! directory.
 
 mod absent_configs;
-mod responses;
 mod checks;
+mod checksums;
 mod conditions;
-mod http;
 mod errors;
 mod expires;
+mod http;
 mod ids;
 mod keys;
-mod names;
 mod metadata;
+mod names;
 mod objects;
 mod permissions;
+mod responses;
 mod server;
 mod service;
 mod store;
-mod checksums;
 mod sweep;
 mod ttl_cache;
 mod uploads;

@@ -9,7 +9,7 @@ use s3s::dto::{ChecksumType, ETag, Timestamp};
 use s3s::{S3Result, s3_error};
 use serde::{Deserialize, Serialize};
 
-use crate::checksums::Sums;
+use crate::checksums::StoredChecksum;
 
 /// An object's headers and hashes. Fields with default values are not serialized.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
@@ -22,7 +22,7 @@ pub(crate) struct Notes {
     #[serde(skip_serializing_if = "is_default")]
     pub(crate) etag: String,
     #[serde(skip_serializing_if = "is_default")]
-    pub(crate) sums: Sums,
+    pub(crate) sums: StoredChecksum,
     #[serde(skip_serializing_if = "is_default")]
     pub(crate) headers: Headers,
     /// User metadata (`x-amz-meta-*`).

@@ -114,7 +114,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_key_is_a_path_or_refused() {
+    fn key_maps_to_a_path_or_is_rejected() {
         for root in ["/", "/exports", "/exports/"] {
             let root = Root::new(root);
             let top = root.bucket("b");

@@ -4,10 +4,10 @@ use cairn_client::{ClientError, Cluster, FileStatus, MasterError, Replaces};
 use s3s::dto::{BucketCannedACL, ObjectCannedACL};
 use s3s::{S3Result, s3_error};
 
-use crate::http::User;
 use crate::errors::refused;
-use crate::names::{Root, is_bucket};
+use crate::http::User;
 use crate::metadata::Notes;
+use crate::names::{Root, is_bucket};
 
 /// The permission bits within one class: owner, group or others.
 pub(crate) const READ: u16 = 4;
@@ -116,7 +116,7 @@ pub async fn set_public(
 }
 
 /// Sets the `OPEN` bit on buckets that were made public by a release without that bit.
-pub(crate) async fn keep_open(cluster: &Cluster, root: &Root) -> cairn_client::Result<()> {
+pub(crate) async fn migrate_public_buckets(cluster: &Cluster, root: &Root) -> cairn_client::Result<()> {
     let mut listing = cluster.list(root.path());
     while let Some(page) = listing.next_page().await? {
         for status in page.iter().filter(|status| status.directory && Notes::of(status).public) {
@@ -131,7 +131,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_list_is_kept_by_permission_bits() {
+    fn canned_acls_map_to_permission_bits() {
         assert_eq!(of_bucket(Some("private")), Some(0o700));
         assert_eq!(of_bucket(Some("authenticated-read")), Some(0o755));
         assert_eq!(of_bucket(None), None);
@@ -139,7 +139,7 @@ mod tests {
     }
 
     #[test]
-    fn a_bucket_is_open_if_its_owner_says_so() {
+    fn public_bucket_needs_both_mode_bit_and_metadata_flag() {
         let notes = Notes { public: true, ..Notes::default() }.text();
         let bucket =
             |mode| FileStatus { directory: true, mode, notes: notes.clone(), ..crate::tests::status() };

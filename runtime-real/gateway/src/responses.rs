@@ -6,10 +6,10 @@ use cairn_core::message::{MasterReply, MasterRequest};
 use s3s::dto::*;
 use s3s::{S3Response, S3Result, s3_error};
 
-use crate::http::User;
 use crate::errors::refused;
+use crate::http::User;
 use crate::metadata::{Notes, etag, modified};
-use crate::objects::listing::{Directories, Listed, MOST_LOOKED_AT, Wanted, list};
+use crate::objects::listing::{Directories, ListQuery, Listed, MAX_KEYS_SCANNED, list};
 use crate::permissions::{READ, SEARCH, is_open};
 
 /// The number of directory entries to read per request to the master.
@@ -67,7 +67,7 @@ macro_rules! describe {
         $output.content_range = $span.header(status);
         $output.content_length = Some($span.length() as i64);
         if $span.is_whole && !notes.sums.value.is_empty() {
-            tell!(notes.sums, $output);
+            set_checksum!(notes.sums, $output);
             $output.checksum_type = Some(metadata::checksum_type(notes.sums.is_full));
         }
     }};
@@ -152,8 +152,13 @@ pub(crate) struct Page {
 }
 
 impl User {
-    pub(crate) async fn objects(&self, bucket: &str, wanted: Wanted, encoding: &Encoding) -> S3Result<Page> {
-        let (listed, next) = list(self, &self.root.bucket(bucket), &wanted, MOST_LOOKED_AT).await?;
+    pub(crate) async fn objects(
+        &self,
+        bucket: &str,
+        wanted: ListQuery,
+        encoding: &Encoding,
+    ) -> S3Result<Page> {
+        let (listed, next) = list(self, &self.root.bucket(bucket), &wanted, MAX_KEYS_SCANNED).await?;
         let (mut contents, mut common) = (Vec::new(), Vec::new());
         for listed in listed {
             match listed {
@@ -184,8 +189,8 @@ pub(crate) fn bytes(status: &FileStatus) -> u64 {
     if status.directory { 0 } else { status.length }
 }
 
-/// Returns up to `most` of the parts of a multipart object. Parts are numbered from 1.
-pub(crate) fn parts_of(notes: &Notes, after: i32, most: i32) -> GetObjectAttributesParts {
+/// Returns up to `max` of the parts of a multipart object. Parts are numbered from 1.
+pub(crate) fn parts_of(notes: &Notes, after: i32, max: i32) -> GetObjectAttributesParts {
     let lengths =
         notes.parts.iter().flat_map(|(count, length)| std::iter::repeat_n(*length, *count as usize));
     let part = |(number, length): (i32, u64)| ObjectPart {
@@ -194,10 +199,10 @@ pub(crate) fn parts_of(notes: &Notes, after: i32, most: i32) -> GetObjectAttribu
         ..ObjectPart::default()
     };
     let mut later = (1..).zip(lengths.clone()).filter(|(number, _)| *number > after).map(part);
-    let page: Vec<_> = later.by_ref().take(most as usize).collect();
+    let page: Vec<_> = later.by_ref().take(max as usize).collect();
     GetObjectAttributesParts {
         total_parts_count: Some(lengths.count() as i32),
-        max_parts: Some(most),
+        max_parts: Some(max),
         part_number_marker: Some(after),
         next_part_number_marker: page.last().and_then(|last| last.part_number),
         is_truncated: Some(later.next().is_some()),
@@ -257,7 +262,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn how_bytes_were_sent_is_not_part_of_an_object() {
+    fn aws_chunked_is_removed_from_content_encoding() {
         for (sent, kept) in [
             ("aws-chunked", None),
             ("gzip,aws-chunked", Some("gzip")),

@@ -7,7 +7,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use cairn_client::Cluster;
-use cairn_client::node::conn_limit::{Crowd, Limits};
+use cairn_client::node::conn_limit::{ConnectionLimiter, Limits};
 use futures_util::future::BoxFuture;
 use hyper::body::Incoming;
 use hyper::server::conn::http1;
@@ -20,25 +20,25 @@ use tokio_util::sync::CancellationToken;
 
 use crate::http::hosts::Hosts;
 use crate::http::silence::{Requests, Sent};
-use crate::http::{Counts, Door};
+use crate::http::{Counts, Frontend};
 use crate::keys::Keys;
 use crate::store::Store;
 use crate::sweep::sweep;
 
 /// Limits for unauthenticated connections. One address may be a proxy for many clients, and each response may
 /// buffer several MiB of an object.
-const WITHOUT_KEY: Limits = Limits { all: 1024, of_one: 256, answers: 256 };
+const ANONYMOUS_LIMITS: Limits = Limits { all: 1024, of_one: 256, answers: 256 };
 /// The server closes a connection if the request headers take longer than this to arrive.
-const HEADERS_WITHIN: Duration = Duration::from_secs(30);
+const HEADER_TIMEOUT: Duration = Duration::from_secs(30);
 /// The server closes a connection if the client accepts no response data for this long.
-const TAKES_WITHIN: Duration = Duration::from_secs(60);
+const SEND_TIMEOUT: Duration = Duration::from_secs(60);
 /// The maximum size of a connection's read buffer. Upload data is queued in these buffers, and larger ones
 /// would stay half empty.
 const READ_BYTES: usize = 128 * 1024;
 /// Each metadata entry is a header, and `hyper` allows only 100 by default. With this limit, the size limit of the metadata applies first.
 const MAX_HEADERS: usize = 2048;
 /// How long shutdown waits for responses in flight.
-const ENDS_WITHIN: Duration = Duration::from_secs(10);
+const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The options for starting a gateway.
 #[derive(Clone, Debug)]
@@ -140,7 +140,7 @@ impl Gateway {
         let (address, stop) = (listener.local_addr()?, CancellationToken::new());
         let (keys, counts) = (store.keys.clone(), Arc::new(Counts::default()));
         tokio::spawn(sweep(store.clone(), stop.clone()));
-        let to = |store| Door::new(store, hosts.clone(), origins.clone(), counts.clone());
+        let to = |store| Frontend::new(store, hosts.clone(), origins.clone(), counts.clone());
         let mut door = to(store.clone());
         if let Some(cluster) = lagging {
             let keys = Arc::new(Keys::lagging(cluster.clone(), &root, store.cluster.is_closed().await?));
@@ -199,12 +199,12 @@ impl Drop for Gateway {
     }
 }
 
-async fn serve(listener: TcpListener, door: Arc<Door>, stop: CancellationToken) {
+async fn serve(listener: TcpListener, door: Arc<Frontend>, stop: CancellationToken) {
     // HTTP/1 only: an HTTP/2 client could open many requests and leave the responses unread indefinitely.
     let mut server = http1::Builder::new();
-    server.timer(TokioTimer::new()).header_read_timeout(HEADERS_WITHIN).max_buf_size(READ_BYTES);
+    server.timer(TokioTimer::new()).header_read_timeout(HEADER_TIMEOUT).max_buf_size(READ_BYTES);
     server.max_headers(MAX_HEADERS);
-    let crowd = Crowd::new(WITHOUT_KEY);
+    let crowd = ConnectionLimiter::new(ANONYMOUS_LIMITS);
     // Each connection holds a sender, so the channel closes when the last connection ends.
     let (open, mut all_ended) = mpsc::channel::<()>(1);
     loop {
@@ -224,18 +224,18 @@ async fn serve(listener: TcpListener, door: Arc<Door>, stop: CancellationToken) 
         };
         let _ = stream.set_nodelay(true);
         // Drop a client that stops reading its response.
-        let _ = rustix::net::sockopt::set_tcp_user_timeout(&stream, TAKES_WITHIN.as_millis() as u32);
+        let _ = rustix::net::sockopt::set_tcp_user_timeout(&stream, SEND_TIMEOUT.as_millis() as u32);
         let (place, requests) = (Arc::new(crowd.enter(peer.ip())), Requests::new());
         let answers = {
             let (door, place, requests) = (door.clone(), place.clone(), requests.clone());
             service_fn(move |request: s3s::HttpRequest<Incoming>| {
-                let under_way = requests.begin();
+                let in_flight = requests.begin();
                 let (door, place) = (door.clone(), place.clone());
                 async move {
                     let (answer, taken) = door.answer((peer, place), request).await?;
                     Ok::<_, s3s::HttpError>(answer.map(|body| Sent {
                         body: Box::pin(body),
-                        _request: under_way,
+                        _request: in_flight,
                         _taken: taken,
                     }))
                 }
@@ -270,5 +270,5 @@ async fn serve(listener: TcpListener, door: Arc<Door>, stop: CancellationToken) 
         });
     }
     drop((listener, open));
-    let _ = tokio::time::timeout(ENDS_WITHIN, all_ended.recv()).await;
+    let _ = tokio::time::timeout(SHUTDOWN_TIMEOUT, all_ended.recv()).await;
 }

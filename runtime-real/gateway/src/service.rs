@@ -7,26 +7,26 @@ use s3s::dto::*;
 use s3s::{S3, S3Request, S3Response, s3_error};
 
 use crate::absent_configs::without;
-use crate::responses::{
-    Answer, Encoding, ONLY_VERSION, answer, bytes, grants, headers, only_version, owner, parts_of, read_token,
-};
-use crate::checks::{check_tags, limit, metadata, refuse_promises, tags_of};
+use crate::checks::{check_tags, limit, metadata, reject_unsupported, tags_of};
+use crate::checksums::{DeclaredChecksums, fields, set_checksum};
 use crate::conditions::Conditions;
+use crate::errors::refused;
 use crate::http::User;
 use crate::http::access_log::{BareEtag, Location};
 use crate::http::forms::{Form, Posted};
-use crate::errors::refused;
-use crate::names::is_bucket;
 use crate::metadata::{self, Headers, Notes, etag, modified};
-use crate::objects::listing::{Directories as _, Wanted};
+use crate::names::is_bucket;
+use crate::objects::listing::{Directories as _, ListQuery};
 use crate::objects::{copying, deleting, reading};
 use crate::permissions::of_bucket;
+use crate::responses::{
+    Answer, Encoding, ONLY_VERSION, answer, bytes, grants, headers, only_version, owner, parts_of, read_token,
+};
 use crate::store::{Content, OBJECT_MODE, Store};
-use crate::checksums::{Claim, fields, tell};
 use crate::uploads;
 
 /// The maximum number of buckets in one page.
-const MOST_BUCKETS: i32 = 10_000;
+const MAX_BUCKETS: i32 = 10_000;
 
 #[async_trait]
 impl S3 for Store {
@@ -65,18 +65,18 @@ impl S3 for Store {
         let user = User::of(&req.extensions)?;
         let input = req.input;
         let is_paged = input.prefix.is_some() || input.continuation_token.is_some();
-        let most = match input.max_buckets {
-            None if is_paged => MOST_BUCKETS as usize,
+        let max = match input.max_buckets {
+            None if is_paged => MAX_BUCKETS as usize,
             None => usize::MAX,
-            Some(most @ 1..=MOST_BUCKETS) => most as usize,
+            Some(max @ 1..=MAX_BUCKETS) => max as usize,
             Some(_) => {
-                return Err(s3_error!(InvalidArgument, "max-buckets must be between 1 and {MOST_BUCKETS}"));
+                return Err(s3_error!(InvalidArgument, "max-buckets must be between 1 and {MAX_BUCKETS}"));
             }
         };
         let prefix = input.prefix.as_deref().unwrap_or_default();
         let mut after = input.continuation_token.as_deref().map(read_token).transpose()?;
         let (mut buckets, mut more) = (Vec::new(), true);
-        while more && buckets.len() <= most {
+        while more && buckets.len() <= max {
             let entries;
             (entries, more) = user.page(self.root.path(), after.as_deref()).await?;
             after = entries.last().map(|last| last.path.clone()).or(after);
@@ -90,8 +90,8 @@ impl S3 for Store {
                 Bucket { name: Some(status.path), creation_date, ..Bucket::default() }
             }));
         }
-        let has_more = buckets.len() > most;
-        buckets.truncate(most);
+        let has_more = buckets.len() > max;
+        buckets.truncate(max);
         let last = buckets.last().filter(|_| has_more).and_then(|last| last.name.as_deref());
         answer(ListBucketsOutput {
             continuation_token: last.map(|last| crate::checksums::hex(last.as_bytes())),
@@ -130,11 +130,16 @@ impl S3 for Store {
         let posted = req.extensions.get::<Form>().and_then(Form::take);
         let mut location = None;
         let mut input = req.input;
-        let (mut claim, mut conditions) = (Claim::of(&req.headers)?, Conditions::of(&req.extensions));
+        let (mut claim, mut conditions) =
+            (DeclaredChecksums::of(&req.headers)?, Conditions::of(&req.extensions));
         if let Some(Posted { file, tagging, acl }) = posted {
             // For a form upload, the form's file and fields replace the body and headers.
             (input.body, input.content_length) = (Some(file), None);
-            claim = Claim { md5: input.content_md5.take(), values: fields!(input), ..Claim::default() };
+            claim = DeclaredChecksums {
+                md5: input.content_md5.take(),
+                values: fields!(input),
+                ..DeclaredChecksums::default()
+            };
             conditions.if_match.extend(input.if_match.take());
             conditions.if_none_match.extend(input.if_none_match.take());
             input.tagging = tagging.or(input.tagging);
@@ -144,7 +149,7 @@ impl S3 for Store {
                 (uploads::origin(&req.headers, &req.uri), req.uri.path().trim_end_matches('/'));
             location = Some(Location(format!("{origin}{path}/{}", url.of(&input.key))));
         }
-        refuse_promises!(input);
+        reject_unsupported!(input);
         let user = User::of(&req.extensions)?;
         let place = self.root.place(&input.bucket, &input.key)?;
         if place.is_directory && !conditions.are_none() {
@@ -183,7 +188,7 @@ impl S3 for Store {
         };
         let mut output = PutObjectOutput { e_tag: Some(etag(&status, &notes)), ..PutObjectOutput::default() };
         if !notes.sums.value.is_empty() {
-            tell!(notes.sums, output);
+            set_checksum!(notes.sums, output);
             output.checksum_type = Some(metadata::checksum_type(true));
         }
         let mut answer = S3Response::new(output);
@@ -217,7 +222,7 @@ impl S3 for Store {
         let input = req.input;
         let user = User::of(&req.extensions)?;
         let (limit, encoding) = (limit(input.max_keys)?, Encoding::asked(&input.encoding_type)?);
-        let wanted = Wanted::new(&input.prefix, &input.delimiter, &input.marker, limit);
+        let wanted = ListQuery::new(&input.prefix, &input.delimiter, &input.marker, limit);
         let page = user.objects(&input.bucket, wanted, &encoding).await?;
         answer(ListObjectsOutput {
             name: Some(input.bucket),
@@ -240,7 +245,7 @@ impl S3 for Store {
         let (limit, encoding) = (limit(input.max_keys)?, Encoding::asked(&input.encoding_type)?);
         let token = input.continuation_token.as_deref().map(read_token).transpose()?;
         let wanted =
-            Wanted::new(&input.prefix, &input.delimiter, &token.or(input.start_after.clone()), limit);
+            ListQuery::new(&input.prefix, &input.delimiter, &token.or(input.start_after.clone()), limit);
         let mut page = user.objects(&input.bucket, wanted, &encoding).await?;
         if input.fetch_owner != Some(true) {
             page.contents.iter_mut().for_each(|object| object.owner = None);
@@ -349,7 +354,7 @@ impl S3 for Store {
         let input = req.input;
         let user = User::of(&req.extensions)?;
         let (limit, encoding) = (limit(input.max_keys)?, Encoding::asked(&input.encoding_type)?);
-        let wanted = Wanted::new(&input.prefix, &input.delimiter, &input.key_marker, limit);
+        let wanted = ListQuery::new(&input.prefix, &input.delimiter, &input.key_marker, limit);
         let page = user.objects(&input.bucket, wanted, &encoding).await?;
         let next = page.next.map(|next| encoding.of(&next));
         answer(ListObjectVersionsOutput {
@@ -384,12 +389,12 @@ impl S3 for Store {
         output.storage_class =
             asks(ObjectAttributes::STORAGE_CLASS).then(|| StorageClass::from_static(StorageClass::STANDARD));
         if asks(ObjectAttributes::OBJECT_PARTS) && !notes.parts.is_empty() {
-            let (most, after) = (limit(req.input.max_parts)?, req.input.part_number_marker.unwrap_or(0));
-            output.object_parts = Some(parts_of(&notes, after, most));
+            let (max, after) = (limit(req.input.max_parts)?, req.input.part_number_marker.unwrap_or(0));
+            output.object_parts = Some(parts_of(&notes, after, max));
         }
         if asks(ObjectAttributes::CHECKSUM) && !notes.sums.value.is_empty() {
             let mut checksum = Checksum::default();
-            tell!(notes.sums, checksum);
+            set_checksum!(notes.sums, checksum);
             checksum.checksum_type = Some(metadata::checksum_type(notes.sums.is_full));
             output.checksum = Some(checksum);
         }

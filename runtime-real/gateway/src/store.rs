@@ -11,18 +11,18 @@ use futures_util::StreamExt as _;
 use s3s::dto::StreamingBlob;
 use s3s::{S3Error, S3ErrorCode, S3Result, TrailingHeaders, s3_error};
 
+use crate::checksums::{DeclaredChecksums, Hashing, StoredChecksum};
 use crate::conditions::Conditions;
-use crate::http::User;
 use crate::errors::{broken_body, if_there, is_denied, is_missing, refused};
+use crate::http::User;
 use crate::ids;
 use crate::keys::Keys;
-use crate::names::{Place, Root};
 use crate::metadata::Notes;
+use crate::names::{Place, Root};
 use crate::permissions::{READ, SEARCH, STICKY, WRITE, of_marker};
-use crate::checksums::{Claim, Hashing, Sums};
 
 /// An upload fails if no bytes of its body arrive for this long.
-const COMES_WITHIN: Duration = Duration::from_secs(60);
+const BODY_TIMEOUT: Duration = Duration::from_secs(60);
 /// The maximum number of attempts when concurrent requests change an object or remove its directory.
 pub(crate) const ATTEMPTS: usize = 8;
 /// The default permission bits of objects, and of the directories created for them.
@@ -45,7 +45,7 @@ pub(crate) struct Store {
 pub(crate) struct Content {
     pub(crate) body: Option<StreamingBlob>,
     pub(crate) length: Option<i64>,
-    pub(crate) claim: Claim,
+    pub(crate) claim: DeclaredChecksums,
     pub(crate) trailers: Option<TrailingHeaders>,
 }
 
@@ -54,7 +54,7 @@ pub(crate) struct Stored {
     pub(crate) path: String,
     pub(crate) length: u64,
     pub(crate) etag: String,
-    pub(crate) sums: Sums,
+    pub(crate) sums: StoredChecksum,
 }
 
 impl Store {
@@ -112,12 +112,12 @@ impl User {
 
     /// Returns a new random path in this user's private directory.
     pub(crate) fn own_path(&self) -> S3Result<String> {
-        Ok(format!("{}/{}", self.root.home(&self.name), ids::draw_name()?))
+        Ok(format!("{}/{}", self.root.home(&self.name), ids::random_name()?))
     }
 
     /// Runs an operation in this user's private directory. If the directory is missing or inaccessible, sets
     /// it up and retries.
-    pub(crate) async fn at_home<T, F>(&self, act: impl Fn() -> F) -> cairn_client::Result<T>
+    pub(crate) async fn in_private_dir<T, F>(&self, act: impl Fn() -> F) -> cairn_client::Result<T>
     where
         F: Future<Output = cairn_client::Result<T>>,
     {
@@ -133,7 +133,7 @@ impl User {
     /// Checks that an object can be published at `place`, before the client sends its body. Returns the pack
     /// key for that location.
     pub(crate) async fn check_place(&self, place: &Place, conditions: &Conditions) -> S3Result<PackKey> {
-        let of_cairn = |error| refused(error, &place.bucket);
+        let to_s3_error = |error| refused(error, &place.bucket);
         let above = match self.cluster.stat(parent(&place.path)).await {
             // The missing directories will be created in the deepest existing ancestor.
             Err(ClientError::Master(MasterError::NotFound(missing)))
@@ -148,10 +148,10 @@ impl User {
             Err(ClientError::Master(MasterError::NotFound(missing))) if missing != place.bucket => {
                 return Ok(PackKey::default());
             }
-            above => above.map_err(of_cairn)?,
+            above => above.map_err(to_s3_error)?,
         };
         if !above.directory {
-            return Err(of_cairn(ClientError::Master(MasterError::NotADirectory(above.path))));
+            return Err(to_s3_error(ClientError::Master(MasterError::NotADirectory(above.path))));
         }
         let denied = || s3_error!(AccessDenied, "you do not have permission to write to this key");
         if !self.may(&above, WRITE | SEARCH) {
@@ -168,21 +168,21 @@ impl User {
     /// `pack_key` is that of the final location.
     pub(crate) async fn store(&self, content: Content, mode: u16, pack_key: PackKey) -> S3Result<Stored> {
         let Content { body, length, claim, trailers } = content;
-        let of_cairn = |error| refused(error, "");
+        let to_s3_error = |error| refused(error, "");
         let (path, mut hashing) = (self.own_path()?, Hashing::new(claim)?);
         let create = || self.cluster.create(&path).mode(mode).into_future();
-        let mut file = self.at_home(create).await.map_err(of_cairn)?;
-        file.set_pack_key(pack_key).await.map_err(of_cairn)?;
+        let mut file = self.in_private_dir(create).await.map_err(to_s3_error)?;
+        file.set_pack_key(pack_key).await.map_err(to_s3_error)?;
         let mut stored = 0;
         if let Some(mut body) = body {
             let stalled =
-                |_| s3_error!(RequestTimeout, "no request data received for {} s", COMES_WITHIN.as_secs());
-            while let Some(bytes) = tokio::time::timeout(COMES_WITHIN, body.next()).await.map_err(stalled)? {
+                |_| s3_error!(RequestTimeout, "no request data received for {} s", BODY_TIMEOUT.as_secs());
+            while let Some(bytes) = tokio::time::timeout(BODY_TIMEOUT, body.next()).await.map_err(stalled)? {
                 // On an error, dropping the writer abandons the file.
                 let bytes = bytes.map_err(broken_body)?;
                 hashing.update(&bytes);
                 stored += bytes.len() as u64;
-                file.write_bytes(bytes).await.map_err(of_cairn)?;
+                file.write_bytes(bytes).await.map_err(to_s3_error)?;
             }
         }
         if length.is_some_and(|length| length as u64 != stored) {
@@ -192,7 +192,7 @@ impl User {
             ));
         }
         let (etag, sums) = hashing.finish(trailers.as_ref())?;
-        file.close().await.map_err(of_cairn)?;
+        file.close().await.map_err(to_s3_error)?;
         Ok(Stored { path, length: stored, etag, sums })
     }
 
@@ -253,8 +253,8 @@ impl User {
     }
 
     async fn make_parents(&self, place: &Place) -> S3Result<()> {
-        let of_cairn = |error| refused(error, &place.bucket);
-        self.cluster.stat(&place.bucket).await.map_err(of_cairn)?;
+        let to_s3_error = |error| refused(error, &place.bucket);
+        self.cluster.stat(&place.bucket).await.map_err(to_s3_error)?;
         self.make_directory(place, parent(&place.path), DIRECTORY_MODE).await
     }
 
@@ -271,17 +271,17 @@ impl User {
     /// Stores a directory marker, the object for a key with a trailing slash. `mode` holds the object's
     /// permission bits, if the request specified any.
     pub(crate) async fn mark(&self, place: &Place, notes: Notes, mode: Option<u16>) -> S3Result<FileStatus> {
-        let of_cairn = |error| refused(error, &place.bucket);
+        let to_s3_error = |error| refused(error, &place.bucket);
         self.make_parents(place).await?;
         let wanted = mode.map(of_marker);
         self.make_directory(place, &place.path, wanted.unwrap_or(DIRECTORY_MODE)).await?;
-        let there = self.cluster.stat(&place.path).await.map_err(of_cairn)?;
+        let there = self.cluster.stat(&place.path).await.map_err(to_s3_error)?;
         if let Some(wanted) = wanted.filter(|wanted| *wanted != there.mode) {
-            self.cluster.chmod(&place.path, wanted).await.map_err(of_cairn)?;
+            self.cluster.chmod(&place.path, wanted).await.map_err(to_s3_error)?;
         }
         let asked = wanted.or(Notes::of(&there).asked);
         let text = Notes { marker: true, asked, ..notes }.checked_text()?;
-        self.cluster.publish(&place.path, &place.path, Replaces::Anything, text).await.map_err(of_cairn)
+        self.cluster.publish(&place.path, &place.path, Replaces::Anything, text).await.map_err(to_s3_error)
     }
 
     /// Permanently deletes one of the gateway's temporary files. If that fails, a later sweep removes it.

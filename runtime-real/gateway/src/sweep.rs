@@ -9,17 +9,17 @@ use tokio_util::sync::CancellationToken;
 
 use crate::errors::if_there;
 use crate::metadata::Notes;
-use crate::permissions::keep_open;
+use crate::permissions::migrate_public_buckets;
 use crate::store::{Store, entries, purge};
 use crate::uploads::parts::{PARTS, now_ms};
 
-const EVERY: Duration = Duration::from_secs(3600);
+const SWEEP_INTERVAL: Duration = Duration::from_secs(3600);
 /// The age at which an unfinished upload counts as abandoned.
-const LEFT_AFTER_MS: u64 = 7 * 24 * 3600 * 1000;
+const ABANDONED_AFTER_MS: u64 = 7 * 24 * 3600 * 1000;
 /// How long a completed upload is remembered.
-const REMEMBERED_MS: u64 = 3600 * 1000;
+const COMPLETED_UPLOAD_TTL_MS: u64 = 3600 * 1000;
 /// The world-writable directories in which earlier releases keep unfinished uploads.
-const OLD: [&str; 2] = ["tmp", "uploads"];
+const LEGACY_DIRECTORIES: [&str; 2] = ["tmp", "uploads"];
 /// With this mode, users cannot list a directory, but can access an entry whose name they know.
 const UNLISTED: u16 = 0o1733;
 
@@ -31,7 +31,7 @@ impl Store {
         if if_there(self.cluster.stat(&users).await)?.is_some() {
             return Ok(());
         }
-        keep_open(&self.cluster, &self.root).await?;
+        migrate_public_buckets(&self.cluster, &self.root).await?;
         match self.cluster.mkdir(users, false, 0o711).await {
             Err(ClientError::Master(MasterError::AlreadyExists(_))) => Ok(()),
             made => made,
@@ -41,8 +41,8 @@ impl Store {
     /// Removes unfinished uploads left by clients or by crashed gateways.
     async fn clean(&self) -> cairn_client::Result<()> {
         let users = self.root.own("users");
-        let is_old = |status: &FileStatus| status.modified.0 + LEFT_AFTER_MS <= now_ms();
-        for directory in OLD.map(|name| self.root.own(name)) {
+        let is_old = |status: &FileStatus| status.modified.0 + ABANDONED_AFTER_MS <= now_ms();
+        for directory in LEGACY_DIRECTORIES.map(|name| self.root.own(name)) {
             for status in entries(&self.cluster, &directory).await?.iter().filter(|status| is_old(status)) {
                 purge(&self.cluster, &format!("{directory}/{}", status.path), true).await?;
             }
@@ -52,7 +52,8 @@ impl Store {
             for status in entries(&self.cluster, &home).await? {
                 let path = format!("{home}/{}", status.path);
                 let joined = Notes::of(&status).upload.and_then(|upload| upload.joined);
-                let is_forgotten = joined.is_some_and(|joined| joined.at + REMEMBERED_MS <= now_ms());
+                let is_forgotten =
+                    joined.is_some_and(|joined| joined.at + COMPLETED_UPLOAD_TTL_MS <= now_ms());
                 let is_left = match status.directory && (is_old(&status) || is_forgotten) {
                     // A missing parts directory was deleted when the upload completed.
                     true => if_there(self.cluster.stat(format!("{path}/{PARTS}")).await)?
@@ -69,7 +70,7 @@ impl Store {
     }
 
     async fn upgrade(&self) -> cairn_client::Result<()> {
-        for path in OLD.map(|name| self.root.own(name)) {
+        for path in LEGACY_DIRECTORIES.map(|name| self.root.own(name)) {
             if if_there(self.cluster.stat(&path).await)?.is_some_and(|status| status.mode != UNLISTED) {
                 self.cluster.chmod(&path, UNLISTED).await?;
             }
@@ -96,7 +97,7 @@ pub(crate) async fn sweep(store: Store, stop: CancellationToken) {
         tokio::select! {
             biased;
             () = stop.cancelled() => return,
-            () = tokio::time::sleep(EVERY) => runs_for_long = true,
+            () = tokio::time::sleep(SWEEP_INTERVAL) => runs_for_long = true,
         }
     }
 }

@@ -5,33 +5,33 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
 /// How long an entry is valid.
-const REMEMBERED: Duration = Duration::from_secs(5);
+const TTL: Duration = Duration::from_secs(5);
 /// The maximum number of entries. Unauthenticated clients can look up any number of names.
-const MOST: usize = 10_000;
+const MAX_ENTRIES: usize = 10_000;
 
 /// A bounded cache with string keys, whose entries expire.
 #[derive(Debug)]
-pub(crate) struct Fresh<T>(Mutex<HashMap<String, (Instant, T)>>);
+pub(crate) struct TtlCache<T>(Mutex<HashMap<String, (Instant, T)>>);
 
-impl<T> Default for Fresh<T> {
-    fn default() -> Fresh<T> {
-        Fresh(Mutex::default())
+impl<T> Default for TtlCache<T> {
+    fn default() -> TtlCache<T> {
+        TtlCache(Mutex::default())
     }
 }
 
-impl<T: Clone> Fresh<T> {
+impl<T: Clone> TtlCache<T> {
     fn lock(&self) -> MutexGuard<'_, HashMap<String, (Instant, T)>> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     pub(crate) fn get(&self, asked: &str) -> Option<T> {
         let all = self.lock();
-        all.get(asked).filter(|(at, _)| at.elapsed() < REMEMBERED).map(|(_, answer)| answer.clone())
+        all.get(asked).filter(|(at, _)| at.elapsed() < TTL).map(|(_, answer)| answer.clone())
     }
 
     pub(crate) fn put(&self, asked: &str, answer: T) {
         let mut all = self.lock();
-        if all.len() >= MOST {
+        if all.len() >= MAX_ENTRIES {
             all.clear();
         }
         all.insert(asked.to_owned(), (Instant::now(), answer));

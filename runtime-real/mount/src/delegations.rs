@@ -4,13 +4,13 @@ use std::time::{Duration, SystemTime};
 
 use cairn_client::{Cluster, FileId, Result};
 use cairn_core::client::{Caller, ClientRequest, ClientResponse};
-use cairn_core::mount::{LoanCall, QueueReport};
+use cairn_core::mount::{DelegationCall, QueueReport};
 
 /// The master revokes delegations that a stopping mount has not returned in this time, once another client needs them.
 const RETURN_TIMEOUT: Duration = Duration::from_secs(2);
 
-pub(crate) async fn call(cluster: &Cluster, call: LoanCall) -> Result<()> {
-    cluster.call(ClientRequest::Loans(call)).await.map(drop)
+pub(crate) async fn call(cluster: &Cluster, call: DelegationCall) -> Result<()> {
+    cluster.call(ClientRequest::Delegations(call)).await.map(drop)
 }
 
 /// Starts to request delegations.
@@ -18,21 +18,21 @@ pub(crate) async fn begin(cluster: &Cluster) -> Result<()> {
     let name = std::fs::read_to_string("/proc/sys/kernel/hostname").unwrap_or_default();
     let host: String = name.chars().filter(|c| c.is_ascii_graphic()).collect();
     let host = if host.is_empty() { "unnamed host".to_owned() } else { host };
-    call(cluster, LoanCall::Begin { host, options: cluster.storage() }).await
+    call(cluster, DelegationCall::Begin { host, options: cluster.storage() }).await
 }
 
 /// Passes this host's time on, for the file that is about to be created.
 pub(crate) async fn read_clock(cluster: &Cluster) {
-    let _ = call(cluster, LoanCall::Clock(SystemTime::now().into())).await;
+    let _ = call(cluster, DelegationCall::Clock(SystemTime::now().into())).await;
 }
 
 /// Waits until all changes of a file or directory are committed; with `None`, all changes.
 pub(crate) async fn settle(cluster: &Cluster, file: Option<FileId>) -> Result<()> {
-    call(cluster, LoanCall::Settle(file)).await
+    call(cluster, DelegationCall::Settle(file)).await
 }
 
 pub(crate) async fn poll(cluster: &Cluster, copy: bool) -> QueueReport {
-    match cluster.call(ClientRequest::Loans(LoanCall::Poll { copy })).await {
+    match cluster.call(ClientRequest::Delegations(DelegationCall::Poll { copy })).await {
         Ok(ClientResponse::Queue(report)) => report,
         _ => QueueReport::Pending,
     }
@@ -40,8 +40,8 @@ pub(crate) async fn poll(cluster: &Cluster, copy: bool) -> QueueReport {
 
 /// Flushes the queue and returns all delegations.
 pub(crate) async fn end(cluster: &Cluster) -> Result<()> {
-    call(cluster, LoanCall::Stop).await?;
+    call(cluster, DelegationCall::Stop).await?;
     let sent = settle(cluster, None).await;
-    let _ = tokio::time::timeout(RETURN_TIMEOUT, call(cluster, LoanCall::End)).await;
+    let _ = tokio::time::timeout(RETURN_TIMEOUT, call(cluster, DelegationCall::End)).await;
     sent
 }

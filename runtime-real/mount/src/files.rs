@@ -9,27 +9,27 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use cairn_client::{ClientError, Cluster, File, FileStatus, MasterError, Result, TrashId};
-use cairn_core::config::MAX_PARTS;
+use cairn_core::config::MAX_EDITED_EXTENTS;
 use cairn_core::payload::MAX_BATCH;
 
-use crate::later::Later;
+use crate::later::DeferredAttributes;
 use crate::turns::Turns;
 use crate::{delegations, locked};
 
 /// Buffered writes are sent after at most this long.
-const HELD: Duration = Duration::from_secs(5);
+const FLUSH_DELAY: Duration = Duration::from_secs(5);
 /// Applications can keep writing while a batch is in flight, until this many batches are buffered.
-const MOST_BATCHES: usize = 3;
+const MAX_BATCHES: usize = 3;
 
 /// How long an unlinked file is retained for other hosts that may have it open.
-pub(crate) const ELSEWHERE: Duration = Duration::from_secs(60);
+pub(crate) const REMOTE_UNLINK_GRACE: Duration = Duration::from_secs(60);
 
 const PAGE: u64 = 4_096;
 /// The kernel forwards at most 256 pages per request, so it splits an unaligned write of 1 MiB. A request of
 /// at least this size may have a remainder; the margin allows for the unaligned ends of eight buffers.
-const MAY_HAVE_REST: usize = (1 << 20) - 16 * PAGE as usize;
+const SPLIT_WRITE_BYTES: usize = (1 << 20) - 16 * PAGE as usize;
 /// How long to wait for such a remainder, which normally follows immediately.
-const REST: Duration = Duration::from_secs(1);
+const REMAINDER_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// A file with at least one open handle.
 #[derive(Debug)]
@@ -43,7 +43,7 @@ pub(crate) struct OpenFile {
     pub(crate) replication: u8,
     file: File,
     begun: Mutex<Option<Begun>>,
-    pub(crate) later: Mutex<Later>,
+    pub(crate) later: Mutex<DeferredAttributes>,
     /// Ensures that the deferred attributes are sent only once.
     setting: tokio::sync::Mutex<()>,
     /// A background flush is running.
@@ -64,14 +64,14 @@ struct Begun {
 #[derive(Debug)]
 pub(crate) struct Handle {
     pub(crate) file: Arc<OpenFile>,
-    pub(crate) how: How,
+    pub(crate) how: OpenMode,
     /// The number of losses that were reported through this handle, or that predate it.
     told: AtomicU64,
 }
 
 /// The access mode of a handle.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct How {
+pub(crate) struct OpenMode {
     pub(crate) reads: bool,
     pub(crate) writes: bool,
     /// It bypasses the page cache.
@@ -122,17 +122,17 @@ impl OpenFile {
             Some(offset) => {
                 !offset.is_multiple_of(PAGE) && (offset + bytes.len() as u64).is_multiple_of(PAGE)
             }
-            None => bytes.len() >= MAY_HAVE_REST,
+            None => bytes.len() >= SPLIT_WRITE_BYTES,
         };
         let is_rest = !may_have_rest && locked(&self.begun).is_some();
-        if !is_rest && (self.file.is_stuck() || self.file.weight() >= MOST_BATCHES) {
+        if !is_rest && (self.file.is_stuck() || self.file.weight() >= MAX_BATCHES) {
             self.file.sync().await?;
         }
         let mut begun = locked(&self.begun);
         self.file.hold(offset, bytes, may_have_rest);
         *begun = may_have_rest.then(|| Begun { thread, since: Instant::now(), is_append: offset.is_none() });
         if self.file.weight() > 0 {
-            self.send_behind();
+            self.flush_in_background();
         }
         Ok(())
     }
@@ -157,7 +157,10 @@ impl OpenFile {
         // Only appends must appear atomic to concurrent callers.
         let is_others = first.is_append && (thread == 0 || thread != first.thread);
         let is_it = |begun: &Begun| begun.since == first.since;
-        while is_others && first.since.elapsed() < REST && locked(&self.begun).as_ref().is_some_and(is_it) {
+        while is_others
+            && first.since.elapsed() < REMAINDER_TIMEOUT
+            && locked(&self.begun).as_ref().is_some_and(is_it)
+        {
             tokio::time::sleep(Duration::from_millis(2)).await;
         }
         self.finish_if(is_it);
@@ -195,7 +198,7 @@ impl OpenFile {
     }
 
     /// Returns whether any data or attributes are unsent.
-    pub(crate) fn is_ahead(&self) -> bool {
+    pub(crate) fn has_unsent(&self) -> bool {
         self.file.unsent().is_some() || locked(&self.later).is_waiting()
     }
 
@@ -210,7 +213,7 @@ impl OpenFile {
 
     /// Starts a background flush. After a failure the data is either retained or its loss is reported to the
     /// writer.
-    fn send_behind(self: &Arc<Self>) {
+    fn flush_in_background(self: &Arc<Self>) {
         if self.check().is_err() || self.is_sending.swap(true, Ordering::Relaxed) {
             return;
         }
@@ -263,17 +266,17 @@ impl Files {
         &self,
         cluster: Cluster,
         status: FileStatus,
-        how: How,
+        how: OpenMode,
         stamps: bool,
     ) -> Result<(u64, Arc<Handle>)> {
         let number = status.node.0;
         let _turn = self.opening.take(number).await;
         let identity = cluster.identity();
-        let file = match self.sound(number).into_iter().find(|file| file.cluster.identity() == identity) {
+        let file = match self.usable(number).into_iter().find(|file| file.cluster.identity() == identity) {
             Some(file) => file,
             None => {
                 let (longest, replication) =
-                    (MAX_PARTS * MAX_BATCH.min(status.chunk_bytes), status.replication);
+                    (MAX_EDITED_EXTENTS * MAX_BATCH.min(status.chunk_bytes), status.replication);
                 let file = cluster.edit_found(status).await?.mounted(stamps);
                 let (begun, later, setting, is_sending, is_lost) = Default::default();
                 Arc::new(OpenFile {
@@ -318,20 +321,20 @@ impl Files {
     }
 
     /// Like `of`, but omits those that have lost their locks, whose writes will never be stored.
-    pub(crate) fn sound(&self, number: u64) -> Vec<Arc<OpenFile>> {
+    pub(crate) fn usable(&self, number: u64) -> Vec<Arc<OpenFile>> {
         self.of(number).into_iter().filter(|file| file.check().is_ok()).collect()
     }
 
     /// Returns the other `OpenFile`s of the same inode that have unsent changes.
     fn others(&self, file: &Arc<OpenFile>) -> Vec<Arc<OpenFile>> {
-        let mut others = self.sound(file.number);
-        others.retain(|other| !Arc::ptr_eq(other, file) && other.is_ahead());
+        let mut others = self.usable(file.number);
+        others.retain(|other| !Arc::ptr_eq(other, file) && other.has_unsent());
         others
     }
 
     /// Sends all users' buffered writes to a file.
     pub(crate) async fn settle(&self, thread: u32, number: u64) -> Result<()> {
-        for file in self.sound(number) {
+        for file in self.usable(number) {
             file.send(thread).await?;
         }
         Ok(())
@@ -347,7 +350,7 @@ impl Files {
     }
 
     /// Sends the writes of other local users, so that they precede the next change through `file`.
-    pub(crate) async fn give_way(&self, thread: u32, file: &Arc<OpenFile>) -> Result<()> {
+    pub(crate) async fn flush_other_users(&self, thread: u32, file: &Arc<OpenFile>) -> Result<()> {
         for other in self.others(file) {
             other.send(thread).await?;
         }
@@ -364,7 +367,7 @@ impl Files {
     ) -> Result<()> {
         let file = &handle.file;
         handle.tell(file.check())?;
-        self.give_way(thread, file).await?;
+        self.flush_other_users(thread, file).await?;
         locked(&file.later).written();
         let written = match is_sync {
             true => file.write_through(thread, offset, bytes).await,
@@ -388,7 +391,7 @@ impl Files {
                 return Ok(bytes);
             }
         }
-        for other in self.sound(file.number) {
+        for other in self.usable(file.number) {
             file.sight(other.sight(Default::default()).stored);
         }
         file.read(thread, offset, size).await
@@ -421,7 +424,7 @@ impl Files {
         }
         let Some((cluster, entry, since)) = locked(&self.unlinked).remove(&number) else { return };
         tokio::spawn(async move {
-            tokio::time::sleep(ELSEWHERE.saturating_sub(since.elapsed())).await;
+            tokio::time::sleep(REMOTE_UNLINK_GRACE.saturating_sub(since.elapsed())).await;
             if let Err(error) = cluster.purge_trash(&[entry]).await {
                 // The trash entry expires on its own after a few days.
                 tracing::warn!("cannot purge a file that was deleted while open: {error}");
@@ -434,14 +437,14 @@ impl Files {
         let numbers: Vec<u64> = locked(&self.by_file).keys().copied().collect();
         let written =
             numbers.into_iter().filter(|number| self.find(*number, |handle| handle.how.writes).is_some());
-        written.flat_map(|number| self.sound(number)).collect()
+        written.flat_map(|number| self.usable(number)).collect()
     }
 
     /// Returns the files with unsent changes.
     fn written(&self) -> Vec<Arc<OpenFile>> {
         let numbers: Vec<u64> = locked(&self.by_file).keys().copied().collect();
-        let open = numbers.into_iter().flat_map(|number| self.sound(number));
-        open.filter(|file| file.is_ahead()).collect()
+        let open = numbers.into_iter().flat_map(|number| self.usable(number));
+        open.filter(|file| file.has_unsent()).collect()
     }
 
     /// Sends the buffered writes of all files, continuing after errors.
@@ -456,10 +459,11 @@ impl Files {
     /// Starts flushing the changes that have been buffered for too long.
     pub(crate) fn send_old(&self) {
         for file in self.written() {
-            file.finish_if(|begun| begun.since.elapsed() >= HELD);
-            if file.unsent().is_some_and(|(since, _)| since.elapsed() >= HELD) || locked(&file.later).is_due()
+            file.finish_if(|begun| begun.since.elapsed() >= FLUSH_DELAY);
+            if file.unsent().is_some_and(|(since, _)| since.elapsed() >= FLUSH_DELAY)
+                || locked(&file.later).is_due()
             {
-                file.send_behind();
+                file.flush_in_background();
             }
         }
     }

@@ -7,7 +7,7 @@ use cairn_client::{FileId, MasterRequest, UnixMs};
 use cairn_core::mount::Known;
 
 /// The maximum delay. Other hosts cache attributes for a second anyway.
-const WAIT: Duration = Duration::from_secs(1);
+const MAX_DELAY: Duration = Duration::from_secs(1);
 /// The set-user-ID and set-group-ID bits.
 const SET_ID: u16 = 0o6000;
 
@@ -22,7 +22,8 @@ pub(crate) struct Changes {
 
 impl Changes {
     pub(crate) fn request(&self, file: FileId) -> MasterRequest {
-        let [owner, group] = [&self.owner, &self.group].map(|who| who.as_ref().map(|(_, name)| name.clone()));
+        let [owner, group] =
+            [&self.owner, &self.group].map(|caller| caller.as_ref().map(|(_, name)| name.clone()));
         MasterRequest::SetAttributes { file, mode: self.mode, owner, group, modified: self.modified }
     }
 
@@ -43,7 +44,7 @@ impl Changes {
 
 /// The deferred attributes of a file that its creator still has open.
 #[derive(Debug, Default)]
-pub(crate) struct Later {
+pub(crate) struct DeferredAttributes {
     /// Whether changes may be deferred. False once others were sent, because more may then have changed than
     /// is known here.
     pub(crate) is_allowed: bool,
@@ -52,7 +53,7 @@ pub(crate) struct Later {
     set: Option<(Instant, UnixMs)>,
 }
 
-impl Later {
+impl DeferredAttributes {
     pub(crate) fn add(&mut self, new: Changes) {
         let old = std::mem::take(&mut self.changes);
         self.changes = Changes {
@@ -74,11 +75,11 @@ impl Later {
     }
 
     pub(crate) fn is_due(&self) -> bool {
-        self.set.is_some_and(|(since, _)| since.elapsed() >= WAIT)
+        self.set.is_some_and(|(since, _)| since.elapsed() >= MAX_DELAY)
     }
 
     /// Returns whether any changes are deferred. If so, accepts no more, and keeps showing them until
-    /// [`Later::sent`].
+    /// [`DeferredAttributes::sent`].
     pub(crate) fn close(&mut self) -> bool {
         self.is_allowed &= !self.is_waiting();
         self.is_waiting()
@@ -89,14 +90,14 @@ impl Later {
     }
 
     pub(crate) fn sent(&mut self) {
-        *self = Later::default();
+        *self = DeferredAttributes::default();
     }
 
     /// Applies the deferred changes to a file's attributes.
     pub(crate) fn show(&self, known: &mut Known) {
         let Some((_, at)) = self.set else { return };
         let Changes { mode, owner, group, modified } = &self.changes;
-        let id = |who: &Option<(u32, String)>, otherwise| who.as_ref().map_or(otherwise, |(id, _)| *id);
+        let id = |caller: &Option<(u32, String)>, otherwise| caller.as_ref().map_or(otherwise, |(id, _)| *id);
         known.mode = mode.unwrap_or(known.mode);
         known.owner = (id(owner, known.owner.0), id(group, known.owner.1));
         known.modified = modified.unwrap_or(known.modified);

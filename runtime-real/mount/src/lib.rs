@@ -3,10 +3,10 @@
 //! The caches and logic are in [`cairn_core::mount`]. `kernel` handles the FUSE protocol and is the only
 //! module that depends on `fuser`.
 
+mod delegations;
 mod files;
 mod fuse;
 mod later;
-mod delegations;
 mod locks;
 mod owners;
 mod process;
@@ -118,7 +118,7 @@ pub struct Mounted {
 }
 
 /// How long to keep serving a mount that is still in use after it was unmounted.
-const IN_USE: Duration = Duration::from_secs(3);
+const UNMOUNT_GRACE: Duration = Duration::from_secs(3);
 
 /// Mounts a directory of the cluster at `at`, a directory that exists.
 pub async fn mount(cluster: Cluster, at: &Path, options: MountOptions) -> Result<Mounted, MountError> {
@@ -185,7 +185,7 @@ impl Masters {
     /// Polls older masters until they are upgraded, so that the mount starts using the new features.
     async fn await_upgrade(self: Arc<Self>, mut ended: Ended) {
         while !self.are_current()
-            && tokio::time::timeout(locks::TELL, ended.wait_for(Option::is_some)).await.is_err()
+            && tokio::time::timeout(locks::KEEPALIVE_INTERVAL, ended.wait_for(Option::is_some)).await.is_err()
         {
             let _ = self.ask().await;
         }
@@ -198,7 +198,7 @@ async fn tend(files: Arc<Files>, locks: Arc<Locks>, mut ended: Ended) {
     let mut told = tokio::time::Instant::now();
     while tokio::time::timeout(look, ended.wait_for(Option::is_some)).await.is_err() {
         files.send_old();
-        if told.elapsed() >= locks::TELL {
+        if told.elapsed() >= locks::KEEPALIVE_INTERVAL {
             told = tokio::time::Instant::now();
             for number in locks.tell().await {
                 files.of(number).iter().for_each(|file| file.lose());
@@ -250,7 +250,8 @@ impl Mounted {
             if ended.is_ok() {
                 let in_use =
                     || Err("the mount is still in use; programs that use it lose access now".to_owned());
-                ended = tokio::time::timeout(IN_USE, self.unmounted()).await.unwrap_or_else(|_| in_use());
+                ended =
+                    tokio::time::timeout(UNMOUNT_GRACE, self.unmounted()).await.unwrap_or_else(|_| in_use());
             }
             self.flush().await.and(ended)
         };
@@ -274,7 +275,7 @@ impl Mounted {
 #[cfg(test)]
 mod tests {
     #[test]
-    fn a_shell_finds_nothing_in_the_name_of_a_mount() {
+    fn mount_source_escapes_shell_metacharacters() {
         let masters = ["m1:7400".to_owned(), "[::1]:7400".to_owned()];
         assert_eq!(
             super::source(&masters, "/a b/$(x);'ö"),

@@ -13,7 +13,7 @@ use crate::locked;
 use crate::turns::Turns;
 
 /// How often the mount sends a keep-alive for its locks.
-pub(crate) const TELL: Duration = Duration::from_secs(5);
+pub(crate) const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(5);
 
 /// All locks that local applications hold through the mount.
 #[derive(Debug)]

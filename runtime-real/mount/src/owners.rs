@@ -10,48 +10,50 @@ use cairn_client::{FileStatus, Identity, account};
 use crate::{locked, process};
 
 /// How long a lookup result is cached.
-const KEPT: Duration = Duration::from_secs(60);
+const CACHE_TTL: Duration = Duration::from_secs(60);
 /// The maximum number of entries per cache.
-const MOST: usize = 10_000;
+const MAX_CACHE_ENTRIES: usize = 10_000;
 /// The maximum number of groups that the masters accept.
-const MOST_GROUPS: usize = 64;
+const MAX_GROUPS: usize = 64;
 /// The id shown for an owner or group that has no local account.
 const NOBODY: u32 = 65_534;
 
 /// Caches account lookups, which may need a directory server.
 #[derive(Debug, Default)]
 pub(crate) struct Owners {
-    users: Answers<String, u32>,
-    groups: Answers<String, u32>,
-    group_names: Answers<u32, String>,
-    identities: Answers<(u32, u32), Identity>,
+    users: LookupCache<String, u32>,
+    groups: LookupCache<String, u32>,
+    group_names: LookupCache<u32, String>,
+    identities: LookupCache<(u32, u32), Identity>,
 }
 
 #[derive(Debug)]
-struct Answers<K, V>(Mutex<HashMap<K, (Instant, V)>>);
+struct LookupCache<K, V>(Mutex<HashMap<K, (Instant, V)>>);
 
-impl<K, V> Default for Answers<K, V> {
+impl<K, V> Default for LookupCache<K, V> {
     fn default() -> Self {
-        Answers(Mutex::default())
+        LookupCache(Mutex::default())
     }
 }
 
-impl<K, V> Answers<K, V>
+impl<K, V> LookupCache<K, V>
 where
     K: Clone + Eq + Hash + Send + 'static,
     V: Clone + Send + 'static,
 {
     /// Returns the cached value for `about`, or looks it up with `ask`, which may block.
     async fn get(&self, about: &K, ask: fn(&K) -> V, otherwise: V) -> V {
-        let known =
-            locked(&self.0).get(about).filter(|(at, _)| at.elapsed() < KEPT).map(|known| known.1.clone());
+        let known = locked(&self.0)
+            .get(about)
+            .filter(|(at, _)| at.elapsed() < CACHE_TTL)
+            .map(|known| known.1.clone());
         if let Some(known) = known {
             return known;
         }
         let asked = about.clone();
         let answer = tokio::task::spawn_blocking(move || ask(&asked)).await.unwrap_or(otherwise);
         let mut all = locked(&self.0);
-        if all.len() >= MOST {
+        if all.len() >= MAX_CACHE_ENTRIES {
             all.clear();
         }
         all.insert(about.clone(), (Instant::now(), answer.clone()));
@@ -59,7 +61,7 @@ where
     }
 }
 
-/// Returns the id for a name: that of its account, the name itself if it is numeric, or that of `nobody`.
+/// Returns the id for a name: that of its account, the name itself if it is numeric, or that of `fallback`.
 fn number(account: Option<u32>, name: &str) -> u32 {
     account.or_else(|| name.parse().ok()).unwrap_or(NOBODY)
 }
@@ -79,9 +81,9 @@ impl Owners {
     /// account, and an account's groups may have changed since login. `besides` lists groups to include in
     /// any case.
     pub(crate) async fn identity(&self, (uid, gid): (u32, u32), thread: u32, besides: &[String]) -> Identity {
-        let nobody = Identity { user: "nobody".into(), groups: Vec::new() };
+        let fallback = Identity { user: "nobody".into(), groups: Vec::new() };
         let mut identity =
-            self.identities.get(&(uid, gid), |ids| account::identity(ids.0, ids.1), nobody).await;
+            self.identities.get(&(uid, gid), |ids| account::identity(ids.0, ids.1), fallback).await;
         // Root only needs its primary group.
         let own = if uid == 0 { Some(Vec::new()) } else { process::groups(thread) };
         if let Some(own) = own {
@@ -99,11 +101,11 @@ impl Owners {
         identity.groups.extend_from_slice(besides);
         let mut met = HashSet::new();
         identity.groups.retain(|name| met.insert(name.clone()));
-        if identity.groups.len() > MOST_GROUPS {
+        if identity.groups.len() > MAX_GROUPS {
             // Prefer the groups that were seen on files.
             let seen = locked(&self.groups.0);
             identity.groups[1..].sort_by_key(|name| !seen.contains_key(name));
-            identity.groups.truncate(MOST_GROUPS);
+            identity.groups.truncate(MAX_GROUPS);
         }
         identity
     }
@@ -122,16 +124,16 @@ mod tests {
     use super::*;
 
     #[test]
-    fn names_without_an_account_are_nobody_and_numbers_stay() {
+    fn unknown_names_map_to_the_overflow_id_and_numeric_names_to_themselves() {
         assert_eq!(number(Some(7), "ann"), 7);
         assert_eq!(number(None, "1234"), 1234);
         assert_eq!(number(None, "ann"), NOBODY);
     }
 
     #[tokio::test]
-    async fn the_system_is_asked_once_a_minute() {
+    async fn repeated_lookups_are_served_from_the_cache() {
         static ASKED: std::sync::atomic::AtomicU32 = std::sync::atomic::AtomicU32::new(0);
-        let answers = Answers::default();
+        let answers = LookupCache::default();
         let ask = |about: &u32| {
             ASKED.fetch_add(1, std::sync::atomic::Ordering::Relaxed);
             about * 2

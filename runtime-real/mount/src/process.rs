@@ -44,7 +44,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_signal_is_deadly_that_nobody_handles() {
+    fn only_unhandled_terminating_signals_are_fatal() {
         let is_deadly = |pending: i32, handled: i32| {
             let (pending, handled) = (1_u64 << (pending - 1), 1_u64 << (handled - 1));
             has_deadly_signal(&format!("SigPnd:\t0\nShdPnd:\t{pending:016x}\nSigCgt:\t{handled:016x}\n"))

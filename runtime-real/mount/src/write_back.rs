@@ -10,7 +10,7 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use cairn_client::{Cluster, FileId, Result};
-use cairn_core::mount::{LoanCall, Location, Loss, Nodes, QueueReport, ROOT, Unsent, UnsentFile};
+use cairn_core::mount::{DelegationCall, Location, Loss, Nodes, QueueReport, ROOT, Unsent, UnsentFile};
 
 use crate::files::{Files, OpenFile};
 use crate::{Ended, delegations, locked, rescue};
@@ -83,7 +83,7 @@ impl WriteBack {
     pub(crate) async fn acknowledge(&self) -> Result<()> {
         let mut state = self.state.lock().await;
         self.poll(&mut state, false).await;
-        delegations::call(&self.cluster, LoanCall::Acknowledge).await?;
+        delegations::call(&self.cluster, DelegationCall::Acknowledge).await?;
         self.is_fenced.store(false, Ordering::Relaxed);
         if state.loss.take().is_some() {
             tracing::warn!("the loss was acknowledged; this mount accepts changes again");
@@ -96,7 +96,7 @@ impl WriteBack {
         &self,
         flush: impl Future<Output = std::result::Result<(), String>>,
     ) -> std::result::Result<(), String> {
-        let _ = delegations::call(&self.cluster, LoanCall::Stop).await;
+        let _ = delegations::call(&self.cluster, DelegationCall::Stop).await;
         // The periodic poll would remove a copy that has only the data of open files.
         let (mut flush, mut state) = (pin!(flush), self.state.lock().await);
         let (flushed, is_copied) = match tokio::time::timeout(FLUSH_GRACE, &mut flush).await {
@@ -151,7 +151,7 @@ impl WriteBack {
             ),
         }
         // Also after a failure: without deletions the cluster would stay full, and the queue is still in memory.
-        let _ = delegations::call(&self.cluster, LoanCall::Saved).await;
+        let _ = delegations::call(&self.cluster, DelegationCall::Saved).await;
     }
 
     async fn on_loss(

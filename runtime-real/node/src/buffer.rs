@@ -7,9 +7,9 @@ use bytes::Bytes;
 use cairn_core::payload::MAX_PAYLOAD;
 
 /// Smaller buffers are cheap enough to allocate each time.
-const POOLED_FROM: usize = 128 * 1024;
+const MIN_POOLED_BYTES: usize = 128 * 1024;
 /// Maximum number of free buffers retained (32 MiB).
-const KEPT: usize = 32;
+const MAX_FREE_BUFFERS: usize = 32;
 
 /// Free buffers of [`MAX_PAYLOAD`] bytes.
 #[derive(Debug, Default)]
@@ -20,7 +20,7 @@ pub struct Pool {
 impl Pool {
     /// Returns a buffer of `length` bytes. It may hold old data, so the caller must overwrite it.
     pub fn take(self: &Arc<Pool>, length: usize) -> Buffer {
-        if length < POOLED_FROM || length > MAX_PAYLOAD as usize {
+        if length < MIN_POOLED_BYTES || length > MAX_PAYLOAD as usize {
             return Buffer { bytes: vec![0; length], length, pool: None };
         }
         let kept = self.free.lock().unwrap_or_else(PoisonError::into_inner).pop();
@@ -30,7 +30,7 @@ impl Pool {
 
     fn give_back(&self, bytes: Vec<u8>) {
         let mut free = self.free.lock().unwrap_or_else(PoisonError::into_inner);
-        if free.len() < KEPT {
+        if free.len() < MAX_FREE_BUFFERS {
             free.push(bytes);
         }
     }
@@ -85,7 +85,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_buffer_comes_back_when_its_last_reader_is_gone() {
+    fn buffer_returns_to_pool_when_last_reference_is_dropped() {
         let pool = Arc::new(Pool::default());
         let mut buffer = pool.take(MAX_PAYLOAD as usize);
         buffer.space()[..3].copy_from_slice(b"abc");
@@ -97,7 +97,7 @@ mod tests {
         assert!(pool.free.lock().unwrap().is_empty());
         assert_eq!(&slice[..], b"bc");
         drop(slice);
-        let mut again = pool.take(POOLED_FROM);
-        assert_eq!((again.bytes.as_ptr(), again.space().len()), (at, POOLED_FROM));
+        let mut again = pool.take(MIN_POOLED_BYTES);
+        assert_eq!((again.bytes.as_ptr(), again.space().len()), (at, MIN_POOLED_BYTES));
     }
 }

@@ -21,14 +21,14 @@ pub struct Limits {
 
 /// The limiter of one listening port.
 #[derive(Clone, Debug)]
-pub struct Crowd {
+pub struct ConnectionLimiter {
     places: Arc<Mutex<Places>>,
     answers: Arc<Semaphore>,
 }
 
 #[derive(Debug)]
 struct Places {
-    most: Limits,
+    max: Limits,
     all: usize,
     next: u64,
     /// The connections of each address, oldest first.
@@ -38,12 +38,12 @@ struct Places {
 /// The slot of one connection, held until it authenticates or is evicted.
 #[derive(Debug)]
 pub struct Place {
-    crowd: Crowd,
+    crowd: ConnectionLimiter,
     address: IpAddr,
     number: u64,
     /// Cancelled on eviction.
     pub lost: CancellationToken,
-    has_shown_key: AtomicBool,
+    is_authenticated: AtomicBool,
 }
 
 /// A response in progress to an unauthenticated peer. While it lasts, the connection occupies no slot and
@@ -62,10 +62,13 @@ fn host(address: IpAddr) -> IpAddr {
     }
 }
 
-impl Crowd {
-    pub fn new(most: Limits) -> Crowd {
-        let places = Places { most, all: 0, next: 0, each: HashMap::new() };
-        Crowd { places: Arc::new(Mutex::new(places)), answers: Arc::new(Semaphore::new(most.answers)) }
+impl ConnectionLimiter {
+    pub fn new(max: Limits) -> ConnectionLimiter {
+        let places = Places { max, all: 0, next: 0, each: HashMap::new() };
+        ConnectionLimiter {
+            places: Arc::new(Mutex::new(places)),
+            answers: Arc::new(Semaphore::new(max.answers)),
+        }
     }
 
     /// Returns a slot for a new connection, evicting another if necessary.
@@ -74,13 +77,13 @@ impl Crowd {
         let (number, lost) = (places.next, CancellationToken::new());
         places.next += 1;
         places.add(address, number, &lost);
-        Place { crowd: self.clone(), address, number, lost, has_shown_key: AtomicBool::new(false) }
+        Place { crowd: self.clone(), address, number, lost, is_authenticated: AtomicBool::new(false) }
     }
 
     /// Like `enter`, but returns `None` if the address is at its limit.
     pub fn try_enter(&self, address: IpAddr) -> Option<Place> {
-        let is_crowded = self.lock().is_crowded(host(address));
-        (!is_crowded).then(|| self.enter(address))
+        let is_at_limit = self.lock().is_at_limit(host(address));
+        (!is_at_limit).then(|| self.enter(address))
     }
 
     fn lock(&self) -> MutexGuard<'_, Places> {
@@ -89,17 +92,17 @@ impl Crowd {
 }
 
 impl Places {
-    fn is_crowded(&self, address: IpAddr) -> bool {
-        self.each.get(&address).is_some_and(|of_one| of_one.len() >= self.most.of_one)
+    fn is_at_limit(&self, address: IpAddr) -> bool {
+        self.each.get(&address).is_some_and(|of_one| of_one.len() >= self.max.of_one)
     }
 
     /// Adds a connection. At a limit, it evicts the oldest connection of this address, or of the address that
     /// has the most. A peer that authenticates promptly thus gets through, however many others idle and from
     /// however many addresses.
     fn add(&mut self, address: IpAddr, number: u64, lost: &CancellationToken) {
-        let crowded = match self.is_crowded(address) {
+        let crowded = match self.is_at_limit(address) {
             true => self.each.get_mut(&address),
-            false if self.all >= self.most.all => self.each.values_mut().max_by_key(|of_one| of_one.len()),
+            false if self.all >= self.max.all => self.each.values_mut().max_by_key(|of_one| of_one.len()),
             false => None,
         };
         if let Some((_, oldest)) = crowded.and_then(VecDeque::pop_front) {
@@ -126,7 +129,7 @@ impl Place {
     /// Releases the slot permanently, because the connection has authenticated.
     pub fn leave(&self) {
         let mut places = self.crowd.lock();
-        self.has_shown_key.store(true, Ordering::Relaxed);
+        self.is_authenticated.store(true, Ordering::Relaxed);
         places.remove(self.address, self.number);
     }
 
@@ -146,9 +149,9 @@ impl Drop for Place {
 
 impl Drop for Taken {
     fn drop(&mut self) {
-        let Place { crowd, address, number, lost, has_shown_key } = &*self.place;
+        let Place { crowd, address, number, lost, is_authenticated } = &*self.place;
         let mut places = crowd.lock();
-        if !has_shown_key.load(Ordering::Relaxed) {
+        if !is_authenticated.load(Ordering::Relaxed) {
             places.add(*address, *number, lost);
         }
     }
@@ -159,18 +162,18 @@ mod tests {
     use super::*;
 
     const MOST: usize = 1024;
-    const MOST_OF_ONE: usize = 256;
-    const MOST_ANSWERS: usize = 256;
-    const LIMITS: Limits = Limits { all: MOST, of_one: MOST_OF_ONE, answers: MOST_ANSWERS };
+    const MAX_PER_ADDRESS: usize = 256;
+    const MAX_RESPONSES: usize = 256;
+    const LIMITS: Limits = Limits { all: MOST, of_one: MAX_PER_ADDRESS, answers: MAX_RESPONSES };
 
     #[test]
-    fn one_address_leaves_room_for_others_and_many_leave_it_for_who_is_quick() {
+    fn per_address_limit_holds_and_busiest_address_is_evicted_first() {
         const MOST: usize = 512;
-        const MOST_OF_ONE: usize = 64;
-        let crowd = Crowd::new(Limits { all: MOST, of_one: MOST_OF_ONE, answers: 0 });
+        const MAX_PER_ADDRESS: usize = 64;
+        let crowd = ConnectionLimiter::new(Limits { all: MOST, of_one: MAX_PER_ADDRESS, answers: 0 });
         let greedy = IpAddr::from([10, 0, 0, 1]);
         let mut held: Vec<Place> = (0..2 * MOST).filter_map(|_| crowd.try_enter(greedy)).collect();
-        assert_eq!(held.len(), MOST_OF_ONE);
+        assert_eq!(held.len(), MAX_PER_ADDRESS);
         let others = (0..MOST as u32).map(|n| IpAddr::from(n.to_be_bytes()));
         let mut others: Vec<Place> = others.filter_map(|address| crowd.try_enter(address)).collect();
         assert_eq!((others.len(), crowd.lock().all), (MOST, MOST));
@@ -185,17 +188,17 @@ mod tests {
         assert!(crowd.lock().each.is_empty());
         let of_one_network = |n: u128| IpAddr::V6((0xfe80 << 112 | n).into());
         let held: Vec<Place> = (0..MOST as u128).filter_map(|n| crowd.try_enter(of_one_network(n))).collect();
-        assert_eq!(held.len(), MOST_OF_ONE);
+        assert_eq!(held.len(), MAX_PER_ADDRESS);
     }
 
     #[test]
-    fn whoever_is_quick_gets_through_and_who_has_shown_a_key_stays() {
-        let (crowd, greedy) = (Crowd::new(LIMITS), IpAddr::from([10, 0, 0, 1]));
+    fn newest_and_authenticated_connections_are_not_evicted() {
+        let (crowd, greedy) = (ConnectionLimiter::new(LIMITS), IpAddr::from([10, 0, 0, 1]));
         let known = crowd.enter(greedy);
         known.leave();
         let waiting: Vec<Place> = (0..2 * MOST).map(|_| crowd.enter(greedy)).collect();
         let lost = waiting.iter().filter(|place| place.lost.is_cancelled()).count();
-        assert_eq!((lost, crowd.lock().all), (2 * MOST - MOST_OF_ONE, MOST_OF_ONE));
+        assert_eq!((lost, crowd.lock().all), (2 * MOST - MAX_PER_ADDRESS, MAX_PER_ADDRESS));
         assert!(!waiting[2 * MOST - 1].lost.is_cancelled() && !known.lost.is_cancelled());
         let others = (0..MOST as u32).map(|n| crowd.enter(IpAddr::from(n.to_be_bytes())));
         let others: Vec<Place> = others.collect();
@@ -206,21 +209,21 @@ mod tests {
     }
 
     #[test]
-    fn who_takes_an_answer_without_a_key_is_left_in_peace_until_it_is_taken() {
-        let (crowd, stranger) = (Crowd::new(LIMITS), IpAddr::from([10, 0, 0, 1]));
-        let reader = Arc::new(crowd.enter(stranger));
+    fn connection_is_not_evicted_while_receiving_a_response() {
+        let (crowd, outsider) = (ConnectionLimiter::new(LIMITS), IpAddr::from([10, 0, 0, 1]));
+        let reader = Arc::new(crowd.enter(outsider));
         let taken = reader.clone().take().unwrap();
-        let enter = |count: usize| (0..count).map(|_| crowd.enter(stranger)).collect::<Vec<_>>();
-        drop(enter(2 * MOST_OF_ONE));
+        let enter = |count: usize| (0..count).map(|_| crowd.enter(outsider)).collect::<Vec<_>>();
+        drop(enter(2 * MAX_PER_ADDRESS));
         assert!(!reader.lost.is_cancelled());
         // After the response, the connection can be evicted again.
         drop(taken);
-        drop(enter(MOST_OF_ONE));
+        drop(enter(MAX_PER_ADDRESS));
         assert!(reader.lost.is_cancelled());
 
-        let others = enter(MOST_ANSWERS).into_iter().map(Arc::new).collect::<Vec<_>>();
+        let others = enter(MAX_RESPONSES).into_iter().map(Arc::new).collect::<Vec<_>>();
         let answers: Vec<_> = others.iter().map(|place| place.clone().take()).collect();
-        let late = Arc::new(crowd.enter(stranger));
+        let late = Arc::new(crowd.enter(outsider));
         assert!(answers.iter().all(Option::is_some) && late.clone().take().is_none());
         drop(answers);
         let taken = late.clone().take().unwrap();

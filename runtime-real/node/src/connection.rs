@@ -24,10 +24,10 @@ const AHEAD_BYTES: usize = 16 * 1024;
 const BATCH_FRAMES: usize = 32;
 const BATCH_BYTES: usize = 2 * 1024 * 1024;
 /// A started frame must be complete, and a write must make progress, within this time.
-const PATIENCE: Duration = Duration::from_secs(30);
+const STALL_TIMEOUT: Duration = Duration::from_secs(30);
 /// How long a payload waits for memory before its connection is closed. This is shorter than the writers'
 /// timeout for a chunk, so that it first breaks a deadlock between servers that wait for each other's memory.
-const BUDGET_PATIENCE: Duration = Duration::from_secs(5);
+const BUDGET_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Limits on payload memory, per node and per connection.
 #[derive(Clone, Debug)]
@@ -37,7 +37,7 @@ pub struct Budget {
     each: usize,
     /// Whether a payload in the first frame is rejected. The sender is not yet authenticated then, and a
     /// frame that opens a chunk has no payload.
-    is_wary: bool,
+    is_unauthenticated: bool,
 }
 
 impl Budget {
@@ -52,19 +52,19 @@ impl Budget {
             pool: Arc::default(),
             all: Some(Arc::new(Semaphore::new(bytes(all)))),
             each: bytes(each),
-            is_wary: false,
+            is_unauthenticated: false,
         }
     }
 
     /// Returns a budget without limits, for clients, which control how much they request and how long they
     /// keep it.
     pub fn unlimited() -> Budget {
-        Budget { pool: Arc::default(), all: None, each: Semaphore::MAX_PERMITS, is_wary: false }
+        Budget { pool: Arc::default(), all: None, each: Semaphore::MAX_PERMITS, is_unauthenticated: false }
     }
 
     /// Returns the same budget for a connection whose peer is not yet authenticated.
-    pub fn wary(self) -> Budget {
-        Budget { is_wary: true, ..self }
+    pub fn for_unauthenticated_peer(self) -> Budget {
+        Budget { is_unauthenticated: true, ..self }
     }
 }
 
@@ -77,9 +77,9 @@ pub enum Broken {
     Io(#[from] io::Error),
     #[error("protocol error: {0}")]
     Frame(#[from] FrameError),
-    #[error("no progress for {} seconds", PATIENCE.as_secs())]
+    #[error("no progress for {} seconds", STALL_TIMEOUT.as_secs())]
     Stuck,
-    #[error("no memory for another payload for {} seconds", BUDGET_PATIENCE.as_secs())]
+    #[error("no memory for another payload for {} seconds", BUDGET_TIMEOUT.as_secs())]
     Budget,
 }
 
@@ -134,7 +134,7 @@ pub async fn read_frames(
     let mut stream = BufReader::with_capacity(AHEAD_BYTES, stream);
     let own = Arc::new(Semaphore::new(budget.each));
     let mut header = Vec::new();
-    let mut is_wary = budget.is_wary;
+    let mut is_unauthenticated = budget.is_unauthenticated;
     loop {
         let mut prefix = [0; PREFIX_BYTES];
         // A connection may be idle indefinitely, but not in the middle of a frame.
@@ -142,9 +142,9 @@ pub async fn read_frames(
         if got == 0 {
             return Err(Broken::Closed);
         }
-        let rest = read_frame(&mut stream, &mut prefix, got, &mut header, (budget, is_wary), &own);
-        is_wary = false;
-        deliver(tokio::time::timeout(PATIENCE, rest).await.map_err(|_| Broken::Stuck)??);
+        let rest = read_frame(&mut stream, &mut prefix, got, &mut header, (budget, is_unauthenticated), &own);
+        is_unauthenticated = false;
+        deliver(tokio::time::timeout(STALL_TIMEOUT, rest).await.map_err(|_| Broken::Stuck)??);
     }
 }
 
@@ -153,12 +153,12 @@ async fn read_frame(
     prefix: &mut [u8; PREFIX_BYTES],
     got: usize,
     header: &mut Vec<u8>,
-    (budget, is_wary): (&Budget, bool),
+    (budget, is_unauthenticated): (&Budget, bool),
     own: &Arc<Semaphore>,
 ) -> Result<Message, Broken> {
     stream.read_exact(&mut prefix[got..]).await?;
     let prefix = Prefix::parse(prefix)?;
-    if is_wary && prefix.payload_length() > 0 {
+    if is_unauthenticated && prefix.payload_length() > 0 {
         return Err(FrameError::Malformed.into());
     }
     header.resize(prefix.header_length(), 0);
@@ -166,7 +166,7 @@ async fn read_frame(
     let payload = match prefix.payload_length() {
         0 => Bytes::new(),
         length => {
-            let permits = tokio::time::timeout(BUDGET_PATIENCE, permits(length as u32, budget, own))
+            let permits = tokio::time::timeout(BUDGET_TIMEOUT, permits(length as u32, budget, own))
                 .await
                 .map_err(|_| Broken::Budget)?;
             let mut buffer = budget.pool.take(length);
@@ -203,9 +203,9 @@ pub async fn write_frames(
         }
         write_all(&mut stream, &mut parts).await?;
         // TLS buffers data that the kernel did not accept immediately.
-        tokio::time::timeout(PATIENCE, stream.flush()).await.map_err(|_| Broken::Stuck)??;
+        tokio::time::timeout(STALL_TIMEOUT, stream.flush()).await.map_err(|_| Broken::Stuck)??;
     }
-    tokio::time::timeout(PATIENCE, stream.shutdown()).await.map_err(|_| Broken::Stuck)??;
+    tokio::time::timeout(STALL_TIMEOUT, stream.shutdown()).await.map_err(|_| Broken::Stuck)??;
     Ok(())
 }
 
@@ -223,7 +223,7 @@ async fn write_all(stream: &mut (impl AsyncWrite + Unpin), parts: &mut Vec<Bytes
     let mut slices: Vec<IoSlice<'_>> = parts.iter().map(|part| IoSlice::new(part)).collect();
     let mut left = &mut slices[..];
     while !left.is_empty() {
-        match tokio::time::timeout(PATIENCE, stream.write_vectored(left))
+        match tokio::time::timeout(STALL_TIMEOUT, stream.write_vectored(left))
             .await
             .map_err(|_| Broken::Stuck)??
         {
@@ -286,7 +286,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn payloads_wait_for_memory_and_then_give_the_connection_up() {
+    async fn connection_fails_when_payload_memory_stays_exhausted() {
         let (near, far) = tokio::io::duplex(1 << 23);
         let (queue, waiting) = mpsc::unbounded_channel();
         for record in 1..=3 {
@@ -303,7 +303,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn half_a_frame_does_not_hold_a_connection_for_ever() {
+    async fn partial_frame_times_out() {
         let (mut near, far) = tokio::io::duplex(1 << 20);
         let (head, _) = frame::encode(&small(1)).unwrap();
         near.write_all(&head[..head.len() - 1]).await.unwrap();
@@ -313,7 +313,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn nonsense_is_an_error_with_a_name() {
+    async fn non_frame_input_fails_with_magic_error() {
         let (mut near, far) = tokio::io::duplex(1 << 20);
         near.write_all(b"GET / HTTP/1.1\r\nHost: cairn\r\n\r\n").await.unwrap();
         let mut got = Vec::new();

@@ -6,7 +6,7 @@ use cairn_core::id::{Address, ServerId};
 use tokio::sync::mpsc;
 
 use super::connection::{self, Budget};
-use super::log_limit::Trouble;
+use super::log_limit::FailureThrottle;
 use super::mailbox::Sink;
 use super::membership::Membership;
 use super::socket;
@@ -16,7 +16,7 @@ use super::socket;
 pub(super) struct Dialer {
     pub(super) budget: Budget,
     pub(super) membership: Membership,
-    pub(super) lacking: Arc<Trouble>,
+    pub(super) lacking: Arc<FailureThrottle>,
 }
 
 impl Dialer {
@@ -36,7 +36,7 @@ impl Dialer {
                 Ok(stream) => connection::serve(stream, waiting, budget, deliver).await,
                 Err(error) => {
                     // Log local resource exhaustion here: the state machine only sees an unreachable peer.
-                    if socket::is_lack(&error) && lacking.is_news() {
+                    if socket::is_resource_exhaustion(&error) && lacking.should_log() {
                         tracing::warn!("can't connect to {address}: {error}");
                     }
                     Err(error.into())

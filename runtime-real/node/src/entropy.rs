@@ -30,7 +30,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_boot_has_one_id_and_processes_have_many() {
+    fn process_ids_are_unique_and_boot_id_is_stable() {
         assert_ne!(process_id(), process_id());
         assert_eq!(kernel_boot(), kernel_boot());
     }

@@ -22,7 +22,7 @@ use super::outgoing::{Inbox, Outgoing};
 use super::silence::Silence;
 
 /// After this many consecutive inputs, a due timer and the runtime's other tasks get to run.
-const INPUTS_IN_A_ROW: u32 = 64;
+const MAX_CONSECUTIVE_INPUTS: u32 = 64;
 /// Smaller changes of the wall clock are not reported to the state machine.
 const CLOCK_STEP_MS: u64 = 20;
 
@@ -75,7 +75,7 @@ pub struct Node<M: Machine> {
     held: Option<Next<M::Request>>,
     conns: HashMap<ConnId, (Option<SocketAddr>, Sink)>,
     /// The remote address of the input being handled, if it came over the network.
-    asker: Option<SocketAddr>,
+    remote_addr: Option<SocketAddr>,
     links: HashMap<Address, Link>,
     next_link: u64,
     calls: HashMap<CallId, oneshot::Sender<M::Response>>,
@@ -106,7 +106,7 @@ impl<M: Machine<Request: Send, Response: Send> + 'static> Node<M> {
             wall: None,
             held: None,
             conns: HashMap::new(),
-            asker: None,
+            remote_addr: None,
             links: HashMap::new(),
             next_link: 1,
             calls: HashMap::new(),
@@ -132,7 +132,7 @@ impl<M: Machine<Request: Send, Response: Send> + 'static> Node<M> {
     }
 
     /// Sets a callback for messages that say what an operation is waiting for.
-    pub fn telling(mut self, listener: impl Fn(&str) + Send + 'static) -> Node<M> {
+    pub fn with_listener(mut self, listener: impl Fn(&str) + Send + 'static) -> Node<M> {
         self.listener = Some(Box::new(listener));
         self
     }
@@ -144,13 +144,13 @@ impl<M: Machine<Request: Send, Response: Send> + 'static> Node<M> {
     }
 
     /// Reports wall-clock adjustments to the state machine, whose current setting is `told`.
-    pub fn following(mut self, told: WallClock, tell: fn(WallClock) -> M::Request) -> Node<M> {
+    pub fn with_wall_clock(mut self, told: WallClock, tell: fn(WallClock) -> M::Request) -> Node<M> {
         self.wall = Some(WallWatch { told, tell });
         self
     }
 
     /// Returns `next`, or a clock update first if the wall clock was adjusted.
-    fn in_time(&mut self, next: Next<M::Request>) -> Next<M::Request> {
+    fn with_clock_update(&mut self, next: Next<M::Request>) -> Next<M::Request> {
         let Some(watch) = &mut self.wall else { return next };
         let wall = self.clock.wall();
         if wall.at_zero.0.abs_diff(watch.told.at_zero.0) < CLOCK_STEP_MS {
@@ -214,7 +214,7 @@ impl<M: Machine<Request: Send, Response: Send> + 'static> Node<M> {
     /// Waits for the next mailbox event or for the timer.
     async fn wait(&mut self, wake: Option<Time>) -> Next<M::Request> {
         loop {
-            if self.in_a_row < INPUTS_IN_A_ROW {
+            if self.in_a_row < MAX_CONSECUTIVE_INPUTS {
                 match self.events.try_recv() {
                     Ok(event) => {
                         self.in_a_row += 1;
@@ -253,7 +253,7 @@ impl<M: Machine<Request: Send, Response: Send> + 'static> Node<M> {
 
     fn send(&mut self, to: Peer, mut message: Message) {
         if let (Message::FromServer(FromServer::TurnedAway { peer, .. }), Some(from)) =
-            (&mut message, self.asker)
+            (&mut message, self.remote_addr)
         {
             // The state machine knows only a connection number. The audit log needs the address.
             *peer = from.to_string();
@@ -291,7 +291,7 @@ impl<M: Machine<Request: Send, Response: Send> + 'static> Node<M> {
             listener(text);
         }
         if level == Level::Audit {
-            let text = match self.asker {
+            let text = match self.remote_addr {
                 Some(from) => format!("{text} [from {from}]"),
                 None => text.to_owned(),
             };
@@ -347,11 +347,11 @@ impl<M: Machine<Request: Send, Response: Send> + 'static> Environment<M> for Nod
             return next;
         }
         let next = self.wait(wake).await;
-        self.in_time(next)
+        self.with_clock_update(next)
     }
 
     fn observe(&mut self, now: Time, input: &Input<M::Request>) {
-        self.asker = match input {
+        self.remote_addr = match input {
             Input::Message { from: Peer::Conn(conn), .. } => self.conns.get(conn).and_then(|(from, _)| *from),
             _ => None,
         };
@@ -432,7 +432,7 @@ mod tests {
     }
 
     #[test]
-    fn a_machine_with_much_to_do_lets_others_run() {
+    fn busy_machine_does_not_starve_other_tasks() {
         let (done, is_done) = channel();
         std::thread::spawn(move || {
             // Use one thread, so that the caller competes with the state machine for it.

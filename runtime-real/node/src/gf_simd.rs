@@ -1,20 +1,20 @@
 //! SIMD multiply-accumulate in GF(2^8) for erasure coding. It is not in `core`, because CPU feature detection
 //! needs `std` and the intrinsics need `unsafe`.
 
-use cairn_core::erasure::Adder;
+use cairn_core::erasure::GfKernel;
 
 /// Returns the fastest implementation, which daemons and clients use.
-pub fn quickest() -> Adder {
+pub fn quickest() -> GfKernel {
     // In the unoptimised `dev` profile, every intrinsic is a function call, so SIMD is slower.
-    vector().filter(|_| !cfg!(debug_assertions)).unwrap_or(Adder::PLAIN)
+    vector().filter(|_| !cfg!(debug_assertions)).unwrap_or(GfKernel::PLAIN)
 }
 
 /// Returns the SIMD implementation, if this CPU supports one.
-pub fn vector() -> Option<Adder> {
+pub fn vector() -> Option<GfKernel> {
     #[cfg(target_arch = "x86_64")]
     if is_x86_feature_detected!("avx2") {
         // SAFETY: the processor has AVX2.
-        return Some(Adder { add: |sum, bytes, factor| unsafe { avx2::add(sum, bytes, factor) } });
+        return Some(GfKernel { add: |sum, bytes, factor| unsafe { avx2::add(sum, bytes, factor) } });
     }
     None
 }
@@ -58,7 +58,7 @@ mod avx2 {
         let [lower, upper] = &PRODUCTS[usize::from(factor)];
         let (lower, upper, half) = (load(lower), load(upper), _mm256_set1_epi8(0x0f));
         for (sum, bytes) in sums.iter_mut().zip(wide) {
-            // `Adder::gf_simd` alternates between its inputs one stride at a time, which defeats the hardware
+            // `GfKernel::gf_simd` alternates between its inputs one stride at a time, which defeats the hardware
             // prefetcher. Prefetching the next stride doubles the speed. A prefetch is only a hint, so any
             // address is allowed.
             _mm_prefetch::<_MM_HINT_T1>(bytes.as_ptr().wrapping_add(STRIDE).cast());
@@ -80,7 +80,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn vector_instructions_give_the_bytes_of_the_plain_way_and_touch_no_others() {
+    fn simd_matches_scalar_and_stays_within_bounds() {
         let Some(vector) = vector() else { return };
         let mut rng = Rng::new(1);
         // Any 256 consecutive bytes contain every value.
@@ -90,7 +90,7 @@ mod tests {
             for length in [0, 1, 31, 32, 33, 95, 257 + rng.below(64) as usize] {
                 let [to, from, more] = [(); 3].map(|()| rng.below(33) as usize);
                 for (room, given) in [(length, length), (length + more, length), (length, length + more)] {
-                    let [plain, quick] = [Adder::PLAIN, vector].map(|adder| {
+                    let [plain, quick] = [GfKernel::PLAIN, vector].map(|adder| {
                         let mut sum = before.clone();
                         (adder.add)(&mut sum[to..to + room], &bytes[from..from + given], factor);
                         sum

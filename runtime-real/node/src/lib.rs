@@ -4,11 +4,12 @@
 
 pub mod buffer;
 pub mod codec;
-pub mod connection;
 pub mod conn_limit;
+pub mod connection;
 pub mod dialer;
 pub mod entropy;
 pub mod environment;
+pub mod gf_simd;
 pub mod log_limit;
 pub mod mailbox;
 pub mod membership;
@@ -16,4 +17,3 @@ pub mod outgoing;
 pub mod raft_stream;
 pub mod silence;
 pub mod socket;
-pub mod gf_simd;

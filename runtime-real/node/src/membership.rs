@@ -11,7 +11,7 @@ use tokio::time::timeout;
 use super::socket;
 
 /// Timeout of the TLS handshake, which takes two round trips.
-const PROVEN_WITHIN: Duration = Duration::from_secs(10);
+const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// How a node authenticates itself on outgoing connections.
 #[derive(Clone, Debug, Default)]
@@ -46,13 +46,13 @@ impl Membership {
             Membership::None => dial().await.map(Stream::Plain),
             Membership::Unusable(why) => Err(io::Error::other(&**why)),
             Membership::Member(credentials) | Membership::Founder(credentials) => {
-                match in_time(address, credentials.to_master(dial().await?)).await {
+                match with_handshake_timeout(address, credentials.to_master(dial().await?)).await {
                     Err(_) if matches!(self, Membership::Founder(_)) => dial().await.map(Stream::Plain),
                     private => private,
                 }
             }
             Membership::Invited(authority) => {
-                in_time(address, cairn_trust::dial_to_join(*authority, dial().await?)).await
+                with_handshake_timeout(address, cairn_trust::dial_to_join(*authority, dial().await?)).await
             }
         }
     }
@@ -65,14 +65,17 @@ impl Membership {
             return Err(io::Error::other("the chunkservers of this cluster require authentication"));
         };
         let stream = socket::dial(address).await?;
-        in_time(address, credentials.to_server(server, stream)).await
+        with_handshake_timeout(address, credentials.to_server(server, stream)).await
     }
 }
 
-async fn in_time(address: &str, proving: impl Future<Output = io::Result<Stream>>) -> io::Result<Stream> {
-    timeout(PROVEN_WITHIN, proving).await.unwrap_or_else(|_| {
+async fn with_handshake_timeout(
+    address: &str,
+    proving: impl Future<Output = io::Result<Stream>>,
+) -> io::Result<Stream> {
+    timeout(HANDSHAKE_TIMEOUT, proving).await.unwrap_or_else(|_| {
         let text =
-            format!("{address} did not complete the TLS handshake within {} s", PROVEN_WITHIN.as_secs());
+            format!("{address} did not complete the TLS handshake within {} s", HANDSHAKE_TIMEOUT.as_secs());
         Err(io::Error::new(io::ErrorKind::TimedOut, text))
     })
 }

@@ -27,10 +27,10 @@ use tonic::transport::{Channel, Endpoint};
 use tonic::{Code, Request, Status};
 
 use super::codec::Encoded;
-use super::log_limit::Trouble;
+use super::log_limit::FailureThrottle;
 use super::mailbox::{Caller, Sink};
 use super::membership::Membership;
-use super::raft_stream::Post;
+use super::raft_stream::PeerStreams;
 use super::silence::Silence;
 
 /// A request that is unanswered for this long has an unknown outcome.
@@ -66,8 +66,8 @@ pub struct Outgoing<I> {
     channels: HashMap<Address, Channel>,
     sessions: HashMap<Address, Session>,
     /// Limits the logging of connection failures per master, across sessions.
-    reach: HashMap<Address, Arc<Trouble>>,
-    post: Post,
+    reach: HashMap<Address, Arc<FailureThrottle>>,
+    post: PeerStreams,
     pub(super) silence: Silence,
 }
 
@@ -88,7 +88,7 @@ impl<I: Inbox> Outgoing<I> {
     pub(super) fn of(inbox: I, membership: Membership) -> Outgoing<I> {
         Outgoing {
             inbox: Arc::new(inbox),
-            post: Post::new(membership.clone()),
+            post: PeerStreams::new(membership.clone()),
             membership,
             channels: HashMap::new(),
             sessions: HashMap::new(),
@@ -108,7 +108,7 @@ impl<I: Inbox> Outgoing<I> {
                 );
             }
             Message::FromServer(message) => self.tell(address, message),
-            Message::Masters(letter) => self.post.write(address, letter),
+            Message::Masters(peer_message) => self.post.write(address, peer_message),
             message => {
                 tracing::error!("cannot send this kind of message on an outgoing connection: {message}")
             }
@@ -162,13 +162,13 @@ pub fn channel(address: &Address, membership: &Membership) -> Result<Channel, St
         .http2_keep_alive_interval(KEEPALIVE)
         .keep_alive_timeout(KEEPALIVE)
         .keep_alive_while_idle(true)
-        .connect_with_connector_lazy(Dialled(address.clone(), membership.clone())))
+        .connect_with_connector_lazy(MasterConnector(address.clone(), membership.clone())))
 }
 
 /// Connects to one address. The name is resolved each time, because the master may have moved.
-struct Dialled(Address, Membership);
+struct MasterConnector(Address, Membership);
 
-impl Service<Uri> for Dialled {
+impl Service<Uri> for MasterConnector {
     type Response = TokioIo<Stream>;
     type Error = io::Error;
     type Future = Pin<Box<dyn Future<Output = io::Result<TokioIo<Stream>>> + Send>>;
@@ -275,7 +275,7 @@ fn dial(
     address: Address,
     channel: Result<Channel, Status>,
     inbox: Arc<dyn Inbox>,
-    reach: Arc<Trouble>,
+    reach: Arc<FailureThrottle>,
 ) -> Session {
     let (queue, messages) = mpsc::channel(MAX_QUEUED);
     let over = CancellationToken::new();
@@ -284,13 +284,13 @@ fn dial(
         let ended = tokio::select! {
             biased;
             () = over.cancelled() => None,
-            ended = converse(&address, channel, messages, &*inbox, &reach) => Some(ended),
+            ended = run_session(&address, channel, messages, &*inbox, &reach) => Some(ended),
         };
         // `None` means that this node closed the session.
         if let Some(ended) = ended {
             let why =
                 ended.map_or_else(|status| failure(&status).to_string(), |()| "it ended the session".into());
-            if reach.is_news() {
+            if reach.should_log() {
                 tracing::warn!("no session with the master at {address}: {why}; trying again");
             } else {
                 tracing::debug!("no session with the master at {address}: {why}");
@@ -303,12 +303,12 @@ fn dial(
 }
 
 /// Runs one session until it ends.
-async fn converse(
+async fn run_session(
     address: &Address,
     channel: Result<Channel, Status>,
     messages: mpsc::Receiver<Bytes>,
     inbox: &dyn Inbox,
-    reach: &Trouble,
+    reach: &FailureThrottle,
 ) -> Result<(), Status> {
     let mut grpc = Grpc::new(channel?).max_decoding_message_size(MAX_CONTROL_BYTES);
     grpc.ready().await.map_err(|error| Status::unavailable(root_cause(&error)))?;

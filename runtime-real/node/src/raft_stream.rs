@@ -21,50 +21,50 @@ use super::membership::Membership;
 use super::outgoing::{channel, root_cause};
 
 /// The RPC that carries peer messages.
-pub const LETTERS_PATH: &str = "/cairn.v1.MasterGroup/Write";
+pub const PEER_MESSAGES_PATH: &str = "/cairn.v1.MasterGroup/Write";
 /// Maximum messages queued for one master. Further ones are dropped.
-const MOST_LETTERS: usize = 1_024;
+const MAX_QUEUED: usize = 1_024;
 /// Minimum interval between connection attempts to one master.
-const AGAIN_AFTER: Duration = Duration::from_millis(100);
+const RECONNECT_INTERVAL: Duration = Duration::from_millis(100);
 
 /// One master's outgoing streams to its peers.
-pub(super) struct Post {
-    lines: HashMap<Address, Line>,
+pub(super) struct PeerStreams {
+    lines: HashMap<Address, PeerStream>,
     membership: Membership,
 }
 
-struct Line {
+struct PeerStream {
     queue: mpsc::Sender<Bytes>,
     over: CancellationToken,
     began: Instant,
     _end_when_dropped: DropGuard,
 }
 
-impl Post {
-    pub(super) fn new(membership: Membership) -> Post {
-        Post { lines: HashMap::new(), membership }
+impl PeerStreams {
+    pub(super) fn new(membership: Membership) -> PeerStreams {
+        PeerStreams { lines: HashMap::new(), membership }
     }
 
     /// Queues a message for a peer. Must be called on the tokio runtime.
-    pub(super) fn write(&mut self, address: Address, letter: Bytes) {
+    pub(super) fn write(&mut self, address: Address, peer_message: Bytes) {
         if let Some(line) = self.lines.get(&address).filter(|line| line.over.is_cancelled()) {
-            if line.began.elapsed() < AGAIN_AFTER {
+            if line.began.elapsed() < RECONNECT_INTERVAL {
                 return;
             }
             self.lines.remove(&address);
         }
         let line = self.lines.entry(address.clone()).or_insert_with(|| begin(address, &self.membership));
-        let letter = proto::MasterLetter { letter: letter.into() }.encode_to_vec();
+        let peer_message = proto::MasterLetter { peer_message: peer_message.into() }.encode_to_vec();
         // If the queue is full, drop the message; it will be sent again.
-        let _ = line.queue.try_send(letter.into());
+        let _ = line.queue.try_send(peer_message.into());
     }
 }
 
-fn begin(address: Address, membership: &Membership) -> Line {
-    let (queue, letters) = mpsc::channel(MOST_LETTERS);
+fn begin(address: Address, membership: &Membership) -> PeerStream {
+    let (queue, peer_messages) = mpsc::channel(MAX_QUEUED);
     let over = CancellationToken::new();
     let channel = channel(&address, membership);
-    let line = Line {
+    let line = PeerStream {
         queue,
         over: over.clone(),
         began: Instant::now(),
@@ -75,7 +75,7 @@ fn begin(address: Address, membership: &Membership) -> Line {
         tokio::select! {
             biased;
             () = over.cancelled() => {}
-            ended = carry(channel, letters) => {
+            ended = carry(channel, peer_messages) => {
                 if let Err(status) = ended {
                     tracing::debug!("cannot send peer messages to the master at {address}: {}", status.message());
                 }
@@ -85,9 +85,9 @@ fn begin(address: Address, membership: &Membership) -> Line {
     line
 }
 
-async fn carry(channel: Result<Channel, Status>, letters: mpsc::Receiver<Bytes>) -> Result<(), Status> {
+async fn carry(channel: Result<Channel, Status>, peer_messages: mpsc::Receiver<Bytes>) -> Result<(), Status> {
     let mut grpc = Grpc::new(channel?);
     grpc.ready().await.map_err(|error| Status::unavailable(root_cause(&error)))?;
-    let request = Request::new(ReceiverStream::new(letters));
-    grpc.client_streaming(request, PathAndQuery::from_static(LETTERS_PATH), Encoded).await.map(drop)
+    let request = Request::new(ReceiverStream::new(peer_messages));
+    grpc.client_streaming(request, PathAndQuery::from_static(PEER_MESSAGES_PATH), Encoded).await.map(drop)
 }

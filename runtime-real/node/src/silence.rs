@@ -51,10 +51,10 @@ impl Silence {
         }
     }
 
-    /// Returns the master last contacted and the reason for the wait, once the wait has lasted `patience`.
-    pub fn after(&self, patience: Duration) -> Option<(Address, String)> {
+    /// Returns the master last contacted and the reason for the wait, once the wait has lasted `timeout`.
+    pub fn after(&self, timeout: Duration) -> Option<(Address, String)> {
         let pending = self.lock();
-        let pending = pending.as_ref().filter(|pending| pending.since.elapsed() >= patience)?;
+        let pending = pending.as_ref().filter(|pending| pending.since.elapsed() >= timeout)?;
         Some((pending.address.clone(), pending.reason.clone()))
     }
 }
@@ -64,7 +64,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_an_answer_ends_the_silence() {
+    fn wait_ends_only_with_a_non_retryable_response() {
         let (silence, address) = (Silence::default(), Address::new("a:1"));
         assert_eq!(silence.after(Duration::ZERO), None);
         silence.asked(&address);

@@ -11,16 +11,16 @@ use tokio::time::{Instant, sleep_until, timeout};
 
 /// The peer's kernel must acknowledge sent data within this time. It is far above the delays of a busy
 /// machine or a lossy network, and far below Linux's default of about 15 minutes.
-pub const UNACKNOWLEDGED: Duration = Duration::from_secs(30);
+pub const USER_TIMEOUT: Duration = Duration::from_secs(30);
 /// TCP keepalive: the idle time before the first probe, and the interval between probes.
-const IDLE: Duration = Duration::from_secs(10);
-const IDLE_AGAIN: Duration = Duration::from_secs(5);
+const KEEPALIVE_IDLE: Duration = Duration::from_secs(10);
+const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(5);
 /// Timeout of name resolution: two attempts of a typical resolver.
-const NAMED_WITHIN: Duration = Duration::from_secs(10);
+const RESOLVE_TIMEOUT: Duration = Duration::from_secs(10);
 /// Connection timeout for one address. A lost SYN is retransmitted after one second and after three.
-const CONNECTED_WITHIN: Duration = Duration::from_secs(4);
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(4);
 /// Delay before the next address of a name is tried in parallel with the earlier ones (RFC 8305).
-const NEXT_AFTER: Duration = Duration::from_millis(250);
+const ATTEMPT_DELAY: Duration = Duration::from_millis(250);
 
 /// Disables Nagle's algorithm and enables dead-peer detection.
 pub fn tune(stream: &TcpStream) -> io::Result<()> {
@@ -28,15 +28,17 @@ pub fn tune(stream: &TcpStream) -> io::Result<()> {
     let socket = socket2::SockRef::from(stream);
     // Leave buffer sizes to the kernel: setting them disables autotuning, and is capped far below what
     // autotuning reaches.
-    socket.set_tcp_keepalive(&socket2::TcpKeepalive::new().with_time(IDLE).with_interval(IDLE_AGAIN))?;
+    socket.set_tcp_keepalive(
+        &socket2::TcpKeepalive::new().with_time(KEEPALIVE_IDLE).with_interval(KEEPALIVE_INTERVAL),
+    )?;
     // Keepalive is inactive while data is unacknowledged, so that case needs its own timeout.
-    socket.set_tcp_user_timeout(Some(UNACKNOWLEDGED))
+    socket.set_tcp_user_timeout(Some(USER_TIMEOUT))
 }
 
 /// Connects to `host:port`, trying each address of the name. Name resolution has a separate timeout.
 pub async fn dial(address: &str) -> io::Result<TcpStream> {
     let late = || io::Error::new(io::ErrorKind::TimedOut, format!("timed out resolving {address:?}"));
-    let found = timeout(NAMED_WITHIN, tokio::net::lookup_host(address)).await.map_err(|_| late())?;
+    let found = timeout(RESOLVE_TIMEOUT, tokio::net::lookup_host(address)).await.map_err(|_| late())?;
     let found: Vec<SocketAddr> = found.map_err(|error| explained(&error))?.collect();
     dial_first(&found).await
 }
@@ -64,7 +66,7 @@ async fn dial_first(addresses: &[SocketAddr]) -> io::Result<TcpStream> {
                 if let Some(address) = waiting.next() {
                     attempts.spawn(connect(address));
                 }
-                next = Instant::now() + NEXT_AFTER;
+                next = Instant::now() + ATTEMPT_DELAY;
             }
             else => break,
         }
@@ -73,8 +75,8 @@ async fn dial_first(addresses: &[SocketAddr]) -> io::Result<TcpStream> {
 }
 
 async fn connect(address: SocketAddr) -> io::Result<TcpStream> {
-    let connected = timeout(CONNECTED_WITHIN, TcpStream::connect(address)).await.map_err(|_| {
-        let text = format!("{address} did not answer within {} s", CONNECTED_WITHIN.as_secs());
+    let connected = timeout(CONNECT_TIMEOUT, TcpStream::connect(address)).await.map_err(|_| {
+        let text = format!("{address} did not answer within {} s", CONNECT_TIMEOUT.as_secs());
         io::Error::new(io::ErrorKind::TimedOut, text)
     })?;
     let stream = connected.map_err(|error| explained(&error))?;
@@ -88,7 +90,7 @@ pub fn explained(error: &io::Error) -> io::Error {
 }
 
 /// Returns whether [`dial`] failed because of local resource exhaustion, regardless of the peer.
-pub fn is_lack(error: &io::Error) -> bool {
+pub fn is_resource_exhaustion(error: &io::Error) -> bool {
     let explained = error.get_ref().and_then(|inner| inner.downcast_ref::<Explained>());
     explained.is_some_and(|explained| explained.1.is_some())
 }
@@ -99,7 +101,7 @@ struct Explained(String, Option<&'static str>);
 impl fmt::Display for Explained {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self.1 {
-            Some(cure) => write!(f, "{}: {cure}", self.0),
+            Some(remedy) => write!(f, "{}: {remedy}", self.0),
             None => f.write_str(&self.0),
         }
     }
@@ -144,7 +146,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_dead_address_leaves_the_others_their_turn() {
+    async fn unresponsive_address_does_not_block_the_others() {
         let (dead, _waiting, _full) = silent().await;
         let refuses = TcpListener::bind("127.0.0.1:0").await.unwrap().local_addr().unwrap();
         let alive = TcpListener::bind("127.0.0.1:0").await.unwrap();
@@ -152,11 +154,11 @@ mod tests {
         let begun = Instant::now();
         let stream = dial_first(&[refuses, dead, dead, address]).await.unwrap();
         assert_eq!(stream.peer_addr().unwrap(), address);
-        assert!(begun.elapsed() < CONNECTED_WITHIN, "{:?}", begun.elapsed());
+        assert!(begun.elapsed() < CONNECT_TIMEOUT, "{:?}", begun.elapsed());
     }
 
     #[tokio::test]
-    async fn failures_are_told_in_words() {
+    async fn connection_errors_have_readable_messages() {
         let refuses = TcpListener::bind("127.0.0.1:0").await.unwrap().local_addr().unwrap();
         let said = dial(&refuses.to_string()).await.unwrap_err().to_string();
         assert_eq!(said, "Connection refused (os error 111)");
@@ -165,12 +167,12 @@ mod tests {
         assert_eq!(said, format!("{dead} did not answer within 4 s"));
         let said = explained(&io::Error::from_raw_os_error(24)).to_string();
         assert!(said.starts_with("Too many open files (os error 24): ") && said.contains("ulimit"), "{said}");
-        assert!(is_lack(&explained(&io::Error::from_raw_os_error(24))));
-        assert!(!is_lack(&explained(&io::Error::from_raw_os_error(111))));
+        assert!(is_resource_exhaustion(&explained(&io::Error::from_raw_os_error(24))));
+        assert!(!is_resource_exhaustion(&explained(&io::Error::from_raw_os_error(111))));
     }
 
     #[tokio::test]
-    async fn both_ends_notice_that_the_other_is_gone() {
+    async fn both_ends_enable_keepalive_and_user_timeout() {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let address = listener.local_addr().unwrap();
         let (near, far) = tokio::join!(dial_first(std::slice::from_ref(&address)), listener.accept());
@@ -178,7 +180,7 @@ mod tests {
         tune(&far).unwrap();
         for stream in [near.unwrap(), far] {
             let socket = socket2::SockRef::from(&stream);
-            assert_eq!(socket.tcp_user_timeout().unwrap(), Some(UNACKNOWLEDGED));
+            assert_eq!(socket.tcp_user_timeout().unwrap(), Some(USER_TIMEOUT));
             assert!(socket.keepalive().unwrap() && stream.nodelay().unwrap());
         }
     }

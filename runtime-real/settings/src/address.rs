@@ -77,7 +77,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_address_of_this_machine_alone_is_known() {
+    fn loopback_and_wildcard_addresses_are_recognized() {
         for own in ["127.0.0.1:7400", "localhost:1", "[::1]:7400", "127.83.0.1:0"] {
             assert!(is_loopback(own) && !is_any(own), "{own}");
         }

@@ -73,20 +73,18 @@ fn without_repeated_alias(root: &Node) -> Result<Option<Rc<Node>>, Fault> {
 fn out_of_range(out: &OutOfRange, checked: Option<SettingError>) -> Fault {
     let key = out.key.rsplit('.').next().unwrap_or(&out.key);
     let permitted = match checked {
-        Some(SettingError::Range { setting, least, most, .. }) if setting == key => {
-            permitted(key, least, most)
-        }
+        Some(SettingError::Range { setting, min, max, .. }) if setting == key => permitted(key, min, max),
         Some(error @ SettingError::ChunkBytes { setting, .. }) if setting == key => must(&error),
-        _ => permitted(key, 0, out.most),
+        _ => permitted(key, 0, out.max),
     };
     fault(out.line, format!("{} is {}; {permitted}", out.key, out.written))
 }
 
-fn permitted(key: &str, least: u64, most: u64) -> String {
+fn permitted(key: &str, min: u64, max: u64) -> String {
     let kind = Kind::of(key);
-    match most {
-        u64::MAX => format!("it must be at least {}", kind.show(least)),
-        most => format!("it must be between {} and {}", kind.show(least), kind.show(most)),
+    match max {
+        u64::MAX => format!("it must be at least {}", kind.show(min)),
+        max => format!("it must be between {} and {}", kind.show(min), kind.show(max)),
     }
 }
 
@@ -106,10 +104,10 @@ fn in_file(root: &Node, error: &SettingError) -> Fault {
     // The setting may be absent: its default can conflict with another setting in the file.
     let written = entry(root, "tuning").and_then(|tuning| entry(&tuning.value, setting));
     match (written, error) {
-        (Some(entry), SettingError::Range { least, most, .. })
+        (Some(entry), SettingError::Range { min, max, .. })
             if let Content::Text(text) = &entry.value.content =>
         {
-            let what = format!("tuning.{setting} is {}; {}", Shown(text), permitted(setting, *least, *most));
+            let what = format!("tuning.{setting} is {}; {}", Shown(text), permitted(setting, *min, *max));
             fault(entry.line, what)
         }
         (Some(entry), _) => fault(entry.line, format!("tuning.{error}")),

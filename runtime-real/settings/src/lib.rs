@@ -427,7 +427,7 @@ impl ClientOptions {
     /// exists of `$XDG_CONFIG_HOME/cairn/client.yaml`, `~/.config/cairn/client.yaml` and
     /// `/etc/cairn/client.yaml`, or returns the defaults.
     pub fn find() -> Result<ClientOptions, ConfigError> {
-        place::Surroundings::current()
+        place::SearchEnv::current()
             .file()
             .map_or_else(|| Ok(ClientOptions::default()), |file| file::load(&file))
     }
@@ -435,7 +435,7 @@ impl ClientOptions {
     /// Returns the identity file: the configured one, else this account's, else this machine's.
     pub fn identity_file(&self) -> Option<PathBuf> {
         match self.identity.as_os_str().as_encoded_bytes() {
-            b"" => place::Surroundings::current().find(place::IDENTITY),
+            b"" => place::SearchEnv::current().find(place::IDENTITY),
             b"none" => None,
             _ => Some(self.identity.clone()),
         }
@@ -443,7 +443,7 @@ impl ClientOptions {
 
     /// Returns the default path of this account's identity file.
     pub fn identity_home() -> Option<PathBuf> {
-        place::Surroundings::current().homes().next().map(|home| home.join(place::IDENTITY))
+        place::SearchEnv::current().homes().next().map(|home| home.join(place::IDENTITY))
     }
 
     /// Returns Cairn's cache directory for this account.

@@ -11,7 +11,7 @@ pub(super) const IDENTITY: &str = "cairn/identity";
 
 /// The environment that determines the search paths.
 #[derive(Debug, Default)]
-pub(super) struct Surroundings {
+pub(super) struct SearchEnv {
     /// The value of `CAIRN_CONFIG`.
     pub(super) named: Option<OsString>,
     /// The value of `XDG_CONFIG_HOME`.
@@ -36,10 +36,10 @@ pub(super) fn cache() -> Option<PathBuf> {
     places.find(|place| place.is_absolute()).map(|place| place.join("cairn"))
 }
 
-impl Surroundings {
+impl SearchEnv {
     /// Captures the environment of this process.
-    pub(super) fn current() -> Surroundings {
-        Surroundings {
+    pub(super) fn current() -> SearchEnv {
+        SearchEnv {
             named: std::env::var_os("CAIRN_CONFIG"),
             config_home: std::env::var_os("XDG_CONFIG_HOME"),
             home: home(),
@@ -90,7 +90,7 @@ mod tests {
         let usual = place("home/.config");
         let found = |named: &str, config_home: &Path, home: &Path| {
             let (named, config_home) = (Some(named.into()), Some(config_home.into()));
-            Surroundings { named, config_home, home: Some(home.to_owned()) }.file()
+            SearchEnv { named, config_home, home: Some(home.to_owned()) }.file()
         };
         assert_eq!(found("named.yaml", &configured, &home), Some("named.yaml".into()));
         assert_eq!(found("", &configured, &home), Some(configured.join(NAME)));
@@ -103,8 +103,7 @@ mod tests {
     fn relative_places_are_ignored() {
         // A relative path that exists, because tests run in this crate's directory.
         let here = Path::new("src");
-        let surroundings =
-            Surroundings { named: None, config_home: Some(here.into()), home: Some("".into()) };
+        let surroundings = SearchEnv { named: None, config_home: Some(here.into()), home: Some("".into()) };
         let system = Path::new("/etc").join(NAME);
         assert_eq!(surroundings.file(), system.exists().then_some(system));
     }

@@ -43,7 +43,7 @@ pub(super) struct OutOfRange {
     pub(super) line: usize,
     pub(super) written: String,
     /// The maximum value of the type.
-    pub(super) most: u64,
+    pub(super) max: u64,
 }
 
 /// Information collected during deserialization.
@@ -103,17 +103,17 @@ impl Value<'_> {
         }
     }
 
-    fn number(&self, most: u64) -> Result<u64, Fault> {
+    fn number(&self, max: u64) -> Result<u64, Fault> {
         let kind = Kind::of(self.key);
         let text = self.text("give one number")?;
         let out = |instead| {
             let (key, line, written) = (self.name(), self.node.line, text.to_owned());
-            self.notes.out_of_range.borrow_mut().push(OutOfRange { key, line, written, most });
+            self.notes.out_of_range.borrow_mut().push(OutOfRange { key, line, written, max });
             Ok(instead)
         };
         match values::number(kind, text) {
-            Ok(number) if number <= most => Ok(number),
-            Ok(_) | Err(Refused::Huge) => out(most),
+            Ok(number) if number <= max => Ok(number),
+            Ok(_) | Err(Refused::Huge) => out(max),
             Err(Refused::Negative) => out(0),
             Err(Refused::Unclear(cure)) => {
                 Err(self.refuse(format_args!("{} is invalid; {cure}", Shown(text))))

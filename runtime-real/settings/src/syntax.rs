@@ -84,8 +84,8 @@ fn of_line(line: &str) -> Option<String> {
 
 /// Whether `text` looks like the name of a setting.
 fn is_key(text: &str) -> bool {
-    let letters = |c: char| c.is_ascii_alphanumeric() || matches!(c, '_' | '-');
-    text.starts_with(|c: char| c.is_ascii_alphabetic()) && text.chars().all(letters)
+    let peer_messages = |c: char| c.is_ascii_alphanumeric() || matches!(c, '_' | '-');
+    text.starts_with(|c: char| c.is_ascii_alphabetic()) && text.chars().all(peer_messages)
 }
 
 fn is_tab(kind: &ErrorKind) -> bool {

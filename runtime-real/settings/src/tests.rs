@@ -83,7 +83,7 @@ fn units_work_in_the_file_and_in_its_section() {
 }
 
 #[test]
-fn nothing_means_the_default() {
+fn empty_file_or_value_yields_defaults() {
     for text in [
         "",
         "# nothing\n\n",
@@ -112,7 +112,7 @@ fn nothing_means_the_default() {
 }
 
 #[test]
-fn texts_are_what_is_written() {
+fn string_values_are_not_coerced_to_other_types() {
     for rack in ["12", "012", "1e3", "no", "true", "0x10", "2026-12-21", "r 1"] {
         assert_eq!(chunkserver(&format!("rack: {rack}\n")).rack, rack);
     }
@@ -122,7 +122,7 @@ fn texts_are_what_is_written() {
 }
 
 #[test]
-fn truth_has_many_words() {
+fn booleans_accept_common_spellings() {
     for (word, meant) in
         [("yes", true), ("On", true), ("true", true), ("no", false), ("off", false), ("\"false\"", false)]
     {
@@ -161,7 +161,7 @@ fn secure_and_closed_are_one_setting_and_must_agree() {
 }
 
 #[test]
-fn one_may_stand_for_a_list() {
+fn single_value_is_accepted_as_a_list() {
     assert_eq!(chunkserver("data: /srv/a\n").data, [Path::new("/srv/a")]);
     assert_eq!(
         chunkserver("data: [/srv/a, '/srv/b,c']\n").data,
@@ -184,7 +184,7 @@ fn one_may_stand_for_a_list() {
 }
 
 #[test]
-fn a_master_is_none_of_the_others() {
+fn other_masters_excludes_own_address() {
     let text = "masters: [m1:7400, m2:7400]\nadvertise: m2:7400\nlisten: 0.0.0.0:7400\n";
     let options = master(text);
     assert_eq!(options.other_masters(options.own_address()).collect::<Vec<_>>(), ["m1:7400"]);
@@ -202,7 +202,7 @@ fn references_and_merged_sections_are_followed() {
 }
 
 #[test]
-fn durability_is_written_as_the_flag_is_and_as_it_was() {
+fn durability_is_case_insensitive() {
     for (word, meant) in [
         ("sync", Durability::Sync),
         ("Sync", Durability::Sync),
@@ -217,7 +217,7 @@ fn durability_is_written_as_the_flag_is_and_as_it_was() {
 
 /// An invalid list entry is reported with its key and line, and with the valid values.
 #[test]
-fn a_wrong_word_in_a_list_is_told_with_its_line() {
+fn invalid_list_entry_is_reported_with_its_line() {
     for media in ["nvme", "[hdd, nvme]"] {
         let said = read::<ChunkserverOptions>(&format!("rack: r\nmedia: {media}\n")).unwrap_err();
         assert!(said.starts_with("f.yaml: line 2: media: ") && said.contains("`ssd`"), "{said}");
@@ -291,7 +291,7 @@ fn refusals() {
 }
 
 #[test]
-fn a_file_is_named_with_what_is_wrong_with_it() {
+fn load_errors_name_the_file_and_the_cause() {
     let home = tempfile::tempdir().unwrap();
     let said = |file: &Path| MasterOptions::load(file).unwrap_err().to_string();
     assert!(said(home.path()).contains("is a directory"), "{}", said(home.path()));
@@ -358,7 +358,7 @@ fn settings_out_of_range_are_named() {
 }
 
 #[test]
-fn what_refers_to_itself_again_and_again_takes_no_time() {
+fn exponential_aliases_and_deep_nesting_are_rejected_quickly() {
     // Each line doubles the previous one.
     let doubled = |merged: &str| {
         (1..2000).fold("a0: &a0 { x: 1 }\n".to_owned(), |text, n| {

@@ -4,7 +4,7 @@ use std::io::{self, Read};
 use std::path::Path;
 
 /// A configuration is a page or two. Anything longer is the wrong file, or an endless stream.
-const MOST_BYTES: u64 = 1024 * 1024;
+const MAX_FILE_BYTES: u64 = 1024 * 1024;
 
 /// The decoded contents of a file.
 #[derive(Debug, PartialEq, Eq)]
@@ -27,8 +27,8 @@ pub(super) fn read(file: &Path) -> io::Result<Vec<u8>> {
         return Err(io::Error::other("it is a directory; specify a file"));
     }
     let mut bytes = Vec::new();
-    opened.take(MOST_BYTES + 1).read_to_end(&mut bytes)?;
-    if bytes.len() as u64 > MOST_BYTES {
+    opened.take(MAX_FILE_BYTES + 1).read_to_end(&mut bytes)?;
+    if bytes.len() as u64 > MAX_FILE_BYTES {
         return Err(io::Error::other(
             "it is longer than 1 MiB, too large for a configuration; specify another file",
         ));
@@ -82,7 +82,7 @@ mod tests {
     }
 
     #[test]
-    fn encodings_of_editors_say_the_same() {
+    fn utf8_and_utf16_decode_to_the_same_text() {
         let text = "rack: Größe\r\n";
         let whole = Ok(Text { text: text.into(), patched: false });
         assert_eq!(decode(text.as_bytes()), whole);
@@ -94,7 +94,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_no_text_is_said_to_be_none() {
+    fn binary_and_utf32_files_are_rejected() {
         assert!(decode(b"\x7fELF\x02\x01\x01\0\0\0").unwrap_err().contains("not a text file"));
         assert!(decode(b"\x1f\x8b\x08\0\0\0\0\0").unwrap_err().contains("not a text file"));
         assert!(decode(b"\xff\xfe\0\0l\0\0\0").unwrap_err().contains("UTF-32"));
@@ -103,7 +103,7 @@ mod tests {
     }
 
     #[test]
-    fn what_can_not_be_read_has_a_cure() {
+    fn read_errors_explain_the_cause() {
         let directory = tempfile::tempdir().unwrap();
         assert!(read(directory.path()).unwrap_err().to_string().contains("a directory"));
         assert!(read(Path::new("/dev/zero")).unwrap_err().to_string().contains("longer than 1 MiB"));

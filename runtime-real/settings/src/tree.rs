@@ -11,9 +11,9 @@ use granit_parser::{Event, Parser, ScalarStyle, Tag};
 use super::text::Text;
 
 /// Maximum nesting depth. A valid configuration has two levels.
-const DEPTH: usize = 16;
+const MAX_DEPTH: usize = 16;
 /// Maximum total number of entries merged with `<<`. Each merge can copy all existing entries.
-const MOST_MERGED: usize = 10_000;
+const MAX_MERGED: usize = 10_000;
 
 /// An error in a configuration file.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -61,7 +61,7 @@ impl Node {
             Content::Section(entries) => entries.iter().map(|entry| entry.value.depth).max(),
         };
         let depth = below.map_or(0, |below| below + 1);
-        if depth > DEPTH {
+        if depth > MAX_DEPTH {
             return Err(fault(line, "this is nested too deeply; settings have two levels"));
         }
         Ok(Rc::new(Node { line, content, depth }))
@@ -97,7 +97,7 @@ struct Builder {
 /// Parses a file, which may have only one non-empty document.
 pub(super) fn parse(text: &Text) -> Result<Rc<Node>, Fault> {
     let options = granit_parser::options! {
-        emit_comments: false, flow_nesting_limit: DEPTH, block_nesting_limit: DEPTH,
+        emit_comments: false, flow_nesting_limit: MAX_DEPTH, block_nesting_limit: MAX_DEPTH,
     };
     let mut builder =
         Builder { patched: text.patched, open: Vec::new(), anchors: HashMap::new(), merged: 0, root: None };
@@ -215,7 +215,7 @@ impl Builder {
                 return Err(fault(section.line, "`<<` can only merge a section"));
             };
             self.merged += others.len() + 1;
-            if self.merged > MOST_MERGED {
+            if self.merged > MAX_MERGED {
                 return Err(fault(section.line, "`<<` merges too many entries; write the settings out"));
             }
             for entry in others {

@@ -36,7 +36,7 @@ const HOUR: u128 = 60 * MINUTE;
 const DAY: u128 = 24 * HOUR;
 const WEEK: u128 = 7 * DAY;
 /// More digits than any 64-bit number has in any base. Longer text is not parsed.
-const LONGEST: usize = 80;
+const MAX_NUMBER_LEN: usize = 80;
 
 impl Kind {
     /// Infers the kind from the unit in a key, which is at its end or before a `per` clause.
@@ -128,8 +128,8 @@ fn size_unit(unit: &str) -> Result<u128, Option<String>> {
     if matches!(lower.as_str(), "b" | "byte" | "bytes") {
         return Ok(1);
     }
-    let mut letters = lower.chars();
-    let power = match letters.next() {
+    let mut peer_messages = lower.chars();
+    let power = match peer_messages.next() {
         Some('k') => 1,
         Some('m') => 2,
         Some('g') => 3,
@@ -137,7 +137,7 @@ fn size_unit(unit: &str) -> Result<u128, Option<String>> {
         Some('p') => 5,
         _ => return Err(None),
     };
-    match letters.as_str() {
+    match peer_messages.as_str() {
         "ib" | "i" => Ok(1024_u128.pow(power)),
         "b" => Ok(1000_u128.pow(power)),
         "" => {
@@ -154,7 +154,7 @@ fn size_unit(unit: &str) -> Result<u128, Option<String>> {
 pub(super) fn number(kind: Kind, text: &str) -> Result<u64, Refused> {
     let text = text.trim();
     let wanted = || Refused::Unclear(kind.wanted().into());
-    if text.len() > LONGEST {
+    if text.len() > MAX_NUMBER_LEN {
         // Text of this length cannot be a 64-bit number.
         let digits = text.bytes().all(|byte| byte.is_ascii_digit() || byte == b'_');
         return Err(if digits { Refused::Huge } else { wanted() });
@@ -195,8 +195,8 @@ fn parts(kind: Kind, text: &str) -> Result<u128, Refused> {
             rest.find(|c: char| !(c.is_ascii_digit() || matches!(c, '_' | '.'))).unwrap_or(rest.len());
         let (amount, after) = rest.split_at(digits);
         let after = after.trim_start();
-        let letters = after.find(|c: char| c.is_ascii_digit()).unwrap_or(after.len());
-        let (unit, after) = after.split_at(letters);
+        let peer_messages = after.find(|c: char| c.is_ascii_digit()).unwrap_or(after.len());
+        let (unit, after) = after.split_at(peer_messages);
         let unit = unit.trim_end();
         if amount.is_empty() {
             return Err(wanted());
@@ -303,7 +303,7 @@ mod tests {
     }
 
     #[test]
-    fn sizes_as_people_write_them() {
+    fn sizes_parse_with_units_and_grouping() {
         for (text, bytes) in [
             ("64MiB", 64 << 20),
             ("64 MiB", 64 << 20),
@@ -328,7 +328,7 @@ mod tests {
     }
 
     #[test]
-    fn times_as_people_write_them() {
+    fn times_parse_with_units_and_multiple_terms() {
         for (text, ms) in [
             ("30s", 30_000),
             ("5m", 300_000),
@@ -347,7 +347,7 @@ mod tests {
     }
 
     #[test]
-    fn what_has_two_readings_is_refused_with_both() {
+    fn ambiguous_values_are_rejected_with_alternatives() {
         for (key, text, cure) in [
             ("chunk_bytes", "64M", "write 64MiB for powers of 1024, or 64MB for powers of 1000"),
             ("chunk_bytes", "64k", "write 64KiB for powers of 1024, or 64kB for powers of 1000"),
@@ -366,7 +366,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_no_number_is_told_what_is_wanted() {
+    fn invalid_numbers_are_rejected_with_an_example() {
         for text in [
             "",
             "often",
@@ -418,7 +418,7 @@ mod tests {
         }
 
         #[test]
-        fn what_is_shown_is_read_again(value: u64) {
+        fn formatted_numbers_round_trip(value: u64) {
             for kind in [Kind::Count, Kind::Time, Kind::Size, Kind::Rate] {
                 prop_assert_eq!(number(kind, &kind.show(value).to_string()), Ok(value));
             }

@@ -73,7 +73,7 @@ impl ChunkserverDaemon {
         Box::pin(async move {
             options.validate()?;
             let any = options.insecure_any_interface;
-            let listen = (options.listen.as_str(), any || members::is_holder(&options));
+            let listen = (options.listen.as_str(), any || members::has_identity(&options));
             check_listen(listen, (&options.http_listen, any)).await?;
             let listen: Option<SocketAddr> = options.listen.trim().parse().ok();
             listen.map_or(Ok(()), |listen| advertised(&options, listen).map(drop))
@@ -140,7 +140,7 @@ async fn start(mut options: ChunkserverOptions) -> Result<Handle, StartError> {
     super::warn_of_build(&node);
     tracing::info!(node, "data is served on {address}, {http}; volumes: {volumes}");
     let is_writing = Arc::<AtomicBool>::default();
-    let machine = cache.kept_for(ended(machine), is_writing.clone());
+    let machine = cache.hold_until(ended(machine), is_writing.clone());
     Ok(Handle::new(address, http_address, hosted, machine, tasks, locked, is_writing))
 }
 

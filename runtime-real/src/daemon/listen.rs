@@ -9,7 +9,7 @@ use super::StartError;
 use crate::config::{ConfigError, check_address};
 
 /// The timeout for resolving a listen address.
-const NAMED_WITHIN: Duration = Duration::from_secs(20);
+const RESOLVE_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// Binds `listen`, the value of the setting `key`. Non-loopback addresses are allowed only if `any` is set.
 pub(super) async fn bind(
@@ -78,7 +78,7 @@ async fn listen_addresses(
         )));
     }
     check_address(listen, true).map_err(|why| fault(format!("{listen:?} is not host:port ({why})")))?;
-    let named = tokio::time::timeout(NAMED_WITHIN, tokio::net::lookup_host(listen)).await;
+    let named = tokio::time::timeout(RESOLVE_TIMEOUT, tokio::net::lookup_host(listen)).await;
     let found: Vec<SocketAddr> = match named {
         Ok(Ok(found)) => found.collect(),
         Ok(Err(error)) => {

@@ -27,10 +27,10 @@ use cairn_node::mailbox::Mailbox;
 use cairn_node::membership::Membership;
 
 /// How often the gRPC health service polls the state machine's readiness.
-const READINESS_EVERY: Duration = Duration::from_millis(500);
+const READINESS_INTERVAL: Duration = Duration::from_millis(500);
 
 /// How often the daemon checks that its data directory is still in place.
-const DIRECTORY_EVERY: Duration = Duration::from_secs(1);
+const DIRECTORY_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The entry point for running a master in this process.
 #[derive(Debug)]
@@ -108,7 +108,7 @@ async fn start(options: MasterOptions) -> Result<Handle, StartError> {
     let auditor = audit::keep(directory.path())
         .map_err(|error| StartError::System { what: "starting the audit log", error })?;
     let machine =
-        environment::run(Master::new(setup), node.following(wall, MasterCall::Clock).audited(auditor));
+        environment::run(Master::new(setup), node.with_wall_clock(wall, MasterCall::Clock).audited(auditor));
     let hosted: Arc<dyn Hosted> = Arc::new(mailbox.clone());
     let observer = Arc::new(Observer::new());
     let inbox = Arc::new(mailbox.clone());
@@ -139,7 +139,7 @@ async fn start(options: MasterOptions) -> Result<Handle, StartError> {
     });
     super::warn_of_build("master");
     tracing::info!(node = "master", "gRPC is served on {address}, {}", serving(http_address));
-    let machine = while_there(machine, directory.clone(), hosted.clone());
+    let machine = watch_directory(machine, directory.clone(), hosted.clone());
     Ok(Handle::new(address, http_address, hosted, machine, tasks, vec![directory], Arc::default()))
 }
 
@@ -198,11 +198,11 @@ fn joins(options: &MasterOptions, advertised: &str, is_formatted: bool) -> bool 
 }
 
 /// Waits for the state machine to end, and stops it if its data directory disappears.
-async fn while_there(machine: JoinHandle<End>, directory: Arc<DataDir>, hosted: Arc<dyn Hosted>) -> End {
+async fn watch_directory(machine: JoinHandle<End>, directory: Arc<DataDir>, hosted: Arc<dyn Hosted>) -> End {
     let mut machine = std::pin::pin!(ended(machine));
     let gone = async {
         loop {
-            tokio::time::sleep(DIRECTORY_EVERY).await;
+            tokio::time::sleep(DIRECTORY_CHECK_INTERVAL).await;
             if let Err(error) = directory.check() {
                 return error;
             }
@@ -225,7 +225,7 @@ async fn while_there(machine: JoinHandle<End>, directory: Arc<DataDir>, hosted: 
 async fn watch_readiness(hosted: Arc<dyn Hosted>, ready: watch::Sender<bool>) {
     while let Some((_, serves)) = hosted.health().await {
         ready.send_if_modified(|was| std::mem::replace(was, serves.is_ok()) != serves.is_ok());
-        tokio::time::sleep(READINESS_EVERY).await;
+        tokio::time::sleep(READINESS_INTERVAL).await;
     }
     ready.send_replace(false);
 }

@@ -10,10 +10,10 @@ use cairn_core::id::ServerId;
 use cairn_node::entropy::random_u64;
 use cairn_node::membership::Membership;
 use cairn_settings::{ChunkserverOptions, ConfigError, DataPlane, MasterOptions};
-use cairn_trust::{Authority, Credentials, Doorman, Identity, Invitation, random_secret};
+use cairn_trust::{Authenticator, Authority, Credentials, Identity, Invitation, random_secret};
 
 use super::StartError;
-use crate::entrance::Door;
+use crate::entrance::PortAuth;
 
 /// The file of the cluster's certificate authority, in a master's directory.
 pub const AUTHORITY: &str = "cairn-master-authority";
@@ -29,7 +29,7 @@ const VOLUME: &str = cairn_core::chunkserver::VOLUME_IDENTITY;
 #[derive(Default)]
 pub(super) struct Founder {
     pub(super) authority: Option<Arc<Authority>>,
-    pub(super) door: Option<Door>,
+    pub(super) door: Option<PortAuth>,
     pub(super) access: Option<Access>,
     pub(super) membership: Membership,
 }
@@ -60,14 +60,14 @@ pub(super) fn of_master(options: &MasterOptions) -> Result<Founder, StartError> 
         secret: Secret(random_secret()),
     };
     let credentials = authority.master(&access.master()).map_err(|error| failed(&error))?;
-    let doorman = Doorman::new(&credentials, true).map_err(|error| failed(&error))?;
+    let doorman = Authenticator::new(&credentials, true).map_err(|error| failed(&error))?;
     let membership = match options.closed {
         true => Membership::Member(credentials),
         false => Membership::Founder(credentials),
     };
     Ok(Founder {
         authority: Some(Arc::new(authority)),
-        door: Some(Door { doorman, closed: options.closed }),
+        door: Some(PortAuth { doorman, closed: options.closed }),
         access: Some(access),
         membership,
     })
@@ -75,17 +75,17 @@ pub(super) fn of_master(options: &MasterOptions) -> Result<Founder, StartError> 
 
 /// A chunkserver's security configuration.
 #[derive(Default)]
-pub(super) struct Holder {
+pub(super) struct ServerAuth {
     /// The server id in the certificate.
     pub(super) server: Option<ServerId>,
     /// The masters recorded when the chunkserver joined.
     pub(super) masters: Vec<String>,
-    pub(super) door: Option<Door>,
+    pub(super) door: Option<PortAuth>,
     pub(super) membership: Membership,
 }
 
 /// Whether a chunkserver with these settings has an identity, or an invitation to get one.
-pub(super) fn is_holder(options: &ChunkserverOptions) -> bool {
+pub(super) fn has_identity(options: &ChunkserverOptions) -> bool {
     options.invitation.is_some() || options.data.iter().any(|volume| volume.join(IDENTITY).exists())
 }
 
@@ -94,20 +94,20 @@ pub(super) fn is_holder(options: &ChunkserverOptions) -> bool {
 pub(super) async fn of_chunkserver(
     volumes: &[&Path],
     options: &ChunkserverOptions,
-    is_patient: bool,
-) -> Result<Holder, StartError> {
+    waits_for_master: bool,
+) -> Result<ServerAuth, StartError> {
     let invitation = options.invitation.as_deref().map(str::parse::<Invitation>).transpose();
     let refused = |what: &dyn std::fmt::Display| {
         StartError::Config(ConfigError::Value { key: "--join", what: what.to_string() })
     };
     let invitation = invitation.map_err(|error| refused(&error))?;
     let identity = match (newest(volumes)?, invitation) {
-        (None, None) => return Ok(Holder::default()),
+        (None, None) => return Ok(ServerAuth::default()),
         (Some(identity), None) => identity,
         (Some(identity), Some(invitation)) if identity.is_made_with(&invitation) => identity,
         (known, Some(invitation)) => {
             let server = server_of(volumes).unwrap_or(ServerId(random_u64()));
-            match (join_as(&invitation, server, is_patient).await, known) {
+            match (join_as(&invitation, server, waits_for_master).await, known) {
                 (Ok(admission), _) => {
                     tracing::info!("joined as {}", admission.proof.name);
                     admission.identity(&invitation)
@@ -129,27 +129,27 @@ pub(super) async fn of_chunkserver(
     let server = server.ok_or_else(|| failed(&format!("{IDENTITY} is not a chunkserver's identity")))?;
     let masters = identity.masters.clone();
     let credentials = Credentials::new(identity).map_err(|error| failed(&error))?;
-    let doorman = Doorman::new(&credentials, false).map_err(|error| failed(&error))?;
-    Ok(Holder {
+    let doorman = Authenticator::new(&credentials, false).map_err(|error| failed(&error))?;
+    Ok(ServerAuth {
         server: Some(server),
         masters,
         // The state machine decides on plaintext peers, because it knows what the master allows.
-        door: Some(Door { doorman, closed: false }),
+        door: Some(PortAuth { doorman, closed: false }),
         membership: Membership::Member(credentials),
     })
 }
 
-/// Joins the cluster. If `is_patient`, retries until a master responds, as a running chunkserver would: disks
+/// Joins the cluster. If `waits_for_master`, retries until a master responds, as a running chunkserver would: disks
 /// are often replaced while masters are restarted.
 async fn join_as(
     invitation: &Invitation,
     server: ServerId,
-    is_patient: bool,
+    waits_for_master: bool,
 ) -> Result<Admission, ClientError> {
     loop {
         match join(invitation, Some(server)).await {
             Err(error @ (ClientError::Timeout(_) | ClientError::Master(MasterError::Unavailable(_))))
-                if is_patient =>
+                if waits_for_master =>
             {
                 tracing::warn!("cannot join the cluster yet: {error}; trying again");
             }

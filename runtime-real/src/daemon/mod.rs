@@ -44,10 +44,10 @@ fn warn_of_build(node: &str) {
 
 /// The time limit for a graceful shutdown. After that, the daemon is stopped as if it had crashed, which
 /// loses no data.
-const SHUTDOWN_LIMIT: Duration = Duration::from_secs(10);
+const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(10);
 /// The additional time limit for flushing the page cache to slow disks, which protects writes acknowledged as
 /// `async`.
-const WRITING_LIMIT: Duration = Duration::from_secs(300);
+const FLUSH_TIMEOUT: Duration = Duration::from_secs(300);
 
 /// Why a daemon cannot start. The message says what to do. Programs exit with code 2.
 #[derive(Debug, thiserror::Error)]
@@ -222,9 +222,9 @@ impl Handle {
     /// flushing the page cache.
     pub async fn shutdown(self) -> bool {
         self.hosted.shutdown();
-        let mut halted = self.wait_end(SHUTDOWN_LIMIT).await;
+        let mut halted = self.wait_end(SHUTDOWN_TIMEOUT).await;
         if !halted && self.is_writing.load(Ordering::Relaxed) {
-            halted = self.wait_end(WRITING_LIMIT).await;
+            halted = self.wait_end(FLUSH_TIMEOUT).await;
         }
         self.stop().await;
         halted
@@ -238,7 +238,7 @@ impl Handle {
 
     async fn stop(&self) {
         self.hosted.stop();
-        self.wait_end(SHUTDOWN_LIMIT).await;
+        self.wait_end(SHUTDOWN_TIMEOUT).await;
         for task in &self.tasks {
             task.abort();
         }

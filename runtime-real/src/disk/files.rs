@@ -13,7 +13,7 @@ use crate::descriptors::Share;
 use crate::directory::DataDir;
 
 /// The maximum number of cached descriptors per data directory.
-const KEPT: usize = 512;
+const MAX_CACHED: usize = 512;
 
 /// The files of one data directory.
 pub(crate) struct Files {
@@ -74,7 +74,7 @@ impl Files {
         let file = Arc::new(File::from(file));
         let mut cache = self.lock();
         if cache.changes == before {
-            if cache.open.len() >= self.share.size().min(KEPT) {
+            if cache.open.len() >= self.share.size().min(MAX_CACHED) {
                 cache.make_room();
             }
             let used = cache.clock;
@@ -84,7 +84,7 @@ impl Files {
     }
 
     /// Closes all cached descriptors.
-    pub(crate) fn let_go(&self) {
+    pub(crate) fn close_cached(&self) {
         let kept = std::mem::take(&mut self.lock().open);
         drop(kept); // outside the lock
     }
@@ -147,15 +147,15 @@ mod tests {
     }
 
     #[test]
-    fn the_cache_stays_bounded_and_keeps_what_was_used_last() {
+    fn descriptor_cache_is_bounded_and_evicts_least_recently_used() {
         let directory = tempfile::tempdir().unwrap();
         let files = Files::new(DataDir::unlocked(directory.path()));
-        for number in 0..KEPT + 10 {
+        for number in 0..MAX_CACHED + 10 {
             files.open(&Arc::from(format!("f{number}")), true).unwrap();
         }
         let cache = files.lock();
-        assert!(cache.open.len() <= KEPT);
-        assert!(cache.open.contains_key(format!("f{}", KEPT + 9).as_str()));
+        assert!(cache.open.len() <= MAX_CACHED);
+        assert!(cache.open.contains_key(format!("f{}", MAX_CACHED + 9).as_str()));
         assert!(!cache.open.contains_key("f0"));
     }
 }

@@ -161,7 +161,7 @@ impl Volume {
     fn work(&self, done: &Done) {
         while let Some((op, request, also)) = self.take() {
             let result = match &self.files {
-                Ok(files) => operation::carry_out(files, &self.pool, &request, || self.is_closed()),
+                Ok(files) => operation::execute(files, &self.pool, &request, || self.is_closed()),
                 Err(error) => Err(error.clone()),
             };
             self.written(&request);

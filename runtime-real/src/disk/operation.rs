@@ -26,7 +26,7 @@ const PAUSES: RangeInclusive<Duration> = Duration::from_millis(5)..=Duration::fr
 /// Executes an operation, and retries for as long as descriptors or memory are short. A shortage is not a
 /// disk fault and says nothing about the data, so the state machine sees only a slow disk. `is_over` ends the
 /// retries at shutdown.
-pub(crate) fn carry_out(
+pub(crate) fn execute(
     files: &Files,
     pool: &Arc<Pool>,
     request: &DiskRequest,
@@ -36,7 +36,7 @@ pub(crate) fn carry_out(
     loop {
         match attempt(files, pool, request) {
             Err(error) if is_shortage(&error) && !is_over() => {
-                files.let_go();
+                files.close_cached();
                 if pause == *PAUSES.end() {
                     tracing::warn!("{}: {error}; trying again", files.directory().path().display());
                 }
@@ -65,7 +65,7 @@ fn is_shortage(error: &io::Error) -> bool {
 
 /// Makes a sync error non-retryable. A second sync would succeed, although the data that the first could not
 /// write is lost.
-fn told_once(error: io::Error) -> io::Error {
+fn non_retryable(error: io::Error) -> io::Error {
     if is_shortage(&error) { io::Error::other(error.to_string()) } else { error }
 }
 
@@ -78,7 +78,7 @@ fn attempt(files: &Files, pool: &Arc<Pool>, request: &DiskRequest) -> io::Result
         DiskRequest::Write { path, offset, data, create } => write(files, path, *offset, data, *create),
         DiskRequest::Sync(path) => {
             let file = files.open(&path.name, false)?;
-            file.sync_data().map_err(told_once).map(done)
+            file.sync_data().map_err(non_retryable).map(done)
         }
         DiskRequest::Truncate { path, length } => {
             files.open(&path.name, false).and_then(|file| file.set_len(*length)).map(done)
@@ -96,10 +96,10 @@ fn attempt(files: &Files, pool: &Arc<Pool>, request: &DiskRequest) -> io::Result
             Ok(DiskOk::Done)
         }),
         DiskRequest::SyncDir(path) => {
-            files.open_directory(&path.name)?.sync_all().map_err(told_once).map(done)
+            files.open_directory(&path.name)?.sync_all().map_err(non_retryable).map(done)
         }
         DiskRequest::SyncAll { .. } => {
-            rustix::fs::syncfs(files.directory().fd()).map_err(|error| told_once(error.into())).map(done)
+            rustix::fs::syncfs(files.directory().fd()).map_err(|error| non_retryable(error.into())).map(done)
         }
         DiskRequest::Space { .. } => space(files),
     }

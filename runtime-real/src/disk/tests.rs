@@ -82,7 +82,7 @@ fn files_are_written_read_renamed_and_removed() {
 
 /// Renames the directory and creates another in its place, like the empty mount point that an unmount leaves.
 #[test]
-fn nothing_is_made_in_a_directory_that_took_the_place_of_the_first() {
+fn nothing_is_written_to_a_replacement_directory() {
     let mut bench = Bench::new();
     let place = bench.directory.path().to_owned();
     let away = tempfile::tempdir().unwrap();
@@ -116,7 +116,7 @@ fn a_file_in_the_way_of_a_directory_is_an_error() {
 }
 
 #[test]
-fn large_reads_come_in_the_length_asked_for() {
+fn large_reads_return_the_requested_range() {
     let mut bench = Bench::new();
     let bytes: &'static [u8] = Vec::leak((0..1 << 20).map(|i: u32| (i % 251) as u8).collect());
     assert_eq!(bench.write("f", 0, &[bytes], true), Ok(DiskOk::Done));
@@ -127,14 +127,14 @@ fn large_reads_come_in_the_length_asked_for() {
 }
 
 #[test]
-fn paths_outside_and_volumes_that_are_not_there_are_refused() {
+fn escaping_paths_and_unknown_volumes_are_rejected() {
     let mut bench = Bench::new();
     assert!(matches!(bench.write("../f", 0, &[b"x"], true), Err(DiskError::Io(_))));
     assert!(matches!(bench.run(DiskRequest::Space { volume: 1 }), Err(DiskError::Io(_))));
 }
 
 #[test]
-fn waiting_syncs_of_one_file_share_a_call_and_others_stay() {
+fn only_identical_queued_syncs_are_coalesced() {
     let sync = |name| DiskRequest::Sync(at(name));
     let mut waiting: VecDeque<_> = [
         (OpId(2), sync("a")),
@@ -161,7 +161,7 @@ fn a_file_has_one_writer_at_a_time_and_others_go_ahead() {
 }
 
 #[test]
-fn many_writes_to_one_file_all_end() {
+fn concurrent_writes_to_one_file_all_complete() {
     let mut bench = Bench::new();
     let mut batch: Vec<_> = (0..200)
         .map(|i| {

@@ -5,7 +5,7 @@ use std::io::ErrorKind::{ConnectionAborted, Interrupted};
 use std::net::SocketAddr;
 use std::time::Duration;
 
-use cairn_node::log_limit::Trouble;
+use cairn_node::log_limit::FailureThrottle;
 use cairn_node::socket::{self, lack};
 use tokio::net::{TcpListener, TcpStream};
 
@@ -19,12 +19,12 @@ pub(crate) struct Acceptor {
     listener: TcpListener,
     /// The purpose of the port, for log messages.
     serves: &'static str,
-    trouble: Trouble,
+    trouble: FailureThrottle,
 }
 
 impl Acceptor {
     pub(crate) fn new(listener: TcpListener, serves: &'static str) -> Acceptor {
-        Acceptor { listener, serves, trouble: Trouble::default() }
+        Acceptor { listener, serves, trouble: FailureThrottle::default() }
     }
 
     /// Returns the next connection, configured with [`socket::tune`].
@@ -44,7 +44,7 @@ impl Acceptor {
                 Err(error) if matches!(error.kind(), ConnectionAborted | Interrupted) => {}
                 Err(error) => {
                     let cure = lack(&error).unwrap_or("trying again");
-                    if self.trouble.is_news() {
+                    if self.trouble.should_log() {
                         tracing::warn!(
                             "{serves} can't accept connections: {error}: {cure}; new connections must wait"
                         );

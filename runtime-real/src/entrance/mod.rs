@@ -12,10 +12,10 @@ use std::sync::Arc;
 use std::task::{Context, Poll};
 use std::time::Duration;
 
-use cairn_node::conn_limit::{Crowd, Limits, Place};
-use cairn_node::log_limit::Trouble;
+use cairn_node::conn_limit::{ConnectionLimiter, Limits, Place};
+use cairn_node::log_limit::FailureThrottle;
 use cairn_node::mailbox::Caller;
-use cairn_trust::{Doorman, Stream, Visitor};
+use cairn_trust::{Authenticator, Stream, Visitor};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::mpsc;
@@ -26,25 +26,25 @@ pub(crate) use self::acceptor::Acceptor;
 
 /// Limits for unauthenticated connections on one port. The per-address limit stops a single host from locking
 /// others out.
-const UNPROVEN: Limits = Limits { all: 512, of_one: 64, answers: 0 };
+const UNAUTHENTICATED_LIMITS: Limits = Limits { all: 512, of_one: 64, answers: 0 };
 /// The time in which a peer must send its first bytes and, if it uses TLS, complete the handshake.
-const KNOWN_WITHIN: Duration = Duration::from_secs(10);
+const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
 /// The lifetime of an unauthenticated connection in a secure cluster: long enough to join, or to receive a
 /// rejection.
-const STRANGERS_STAY: Duration = Duration::from_secs(30);
+const UNAUTHENTICATED_TTL: Duration = Duration::from_secs(30);
 /// The maximum number of admitted connections that wait to be served.
 const WAITING: usize = 64;
 
 /// The TLS configuration of a port.
 #[derive(Clone, Debug)]
-pub(crate) struct Door {
-    pub(crate) doorman: Doorman,
+pub(crate) struct PortAuth {
+    pub(crate) doorman: Authenticator,
     /// If set, plaintext peers count as unauthenticated. Otherwise they are served normally.
     pub(crate) closed: bool,
 }
 
 /// An admitted connection.
-pub(crate) struct Entrant {
+pub(crate) struct Admitted {
     stream: Stream,
     caller: Caller,
     /// The limiter slot, held until a service takes the connection.
@@ -53,13 +53,13 @@ pub(crate) struct Entrant {
     stay: Option<Pin<Box<dyn Future<Output = ()> + Send>>>,
 }
 
-impl Entrant {
+impl Admitted {
     pub(crate) fn caller(&self) -> &Caller {
         &self.caller
     }
 
     /// Marks the connection as served, which releases its limiter slot unless the peer is unauthenticated.
-    pub(crate) fn seated(mut self) -> Entrant {
+    pub(crate) fn into_served(mut self) -> Admitted {
         self.place = self.place.filter(|_| self.stay.is_some());
         self
     }
@@ -73,8 +73,8 @@ impl Entrant {
 
 /// A port's admitted connections, in two queues: regular and unauthenticated.
 pub(crate) struct Arrivals {
-    pub(crate) served: mpsc::Receiver<Entrant>,
-    pub(crate) strangers: mpsc::Receiver<Entrant>,
+    pub(crate) served: mpsc::Receiver<Admitted>,
+    pub(crate) strangers: mpsc::Receiver<Admitted>,
     /// Aborts the task that accepts connections.
     pub(crate) accepts: tokio::task::AbortHandle,
 }
@@ -86,19 +86,19 @@ impl Drop for Arrivals {
 }
 
 /// Accepts connections on `listener` until the result is dropped. `serves` names the port in log messages.
-pub(crate) fn open(listener: TcpListener, door: Option<Door>, serves: &'static str) -> Arrivals {
+pub(crate) fn open(listener: TcpListener, door: Option<PortAuth>, serves: &'static str) -> Arrivals {
     let (let_in, served) = mpsc::channel(WAITING);
     let (turned_away, strangers) = mpsc::channel(WAITING);
     let accepts = tokio::spawn(async move {
         let acceptor = Acceptor::new(listener, serves);
-        let (crowd, crowded) = (Crowd::new(UNPROVEN), Trouble::default());
-        let unproven = Arc::new(Trouble::default());
+        let (crowd, crowded) = (ConnectionLimiter::new(UNAUTHENTICATED_LIMITS), FailureThrottle::default());
+        let unproven = Arc::new(FailureThrottle::default());
         let mut handshakes = tokio::task::JoinSet::new();
         loop {
             let (stream, from) = acceptor.accept().await;
             let Some(door) = &door else {
                 let caller = Caller { proof: None, from: Some(from) };
-                let entrant = Entrant { stream: Stream::Plain(stream), caller, place: None, stay: None };
+                let entrant = Admitted { stream: Stream::Plain(stream), caller, place: None, stay: None };
                 if let_in.send(entrant).await.is_err() {
                     return;
                 }
@@ -106,7 +106,7 @@ pub(crate) fn open(listener: TcpListener, door: Option<Door>, serves: &'static s
             };
             while handshakes.try_join_next().is_some() {}
             let Some(place) = crowd.try_enter(from.ip()) else {
-                if crowded.is_news() {
+                if crowded.should_log() {
                     tracing::warn!("{serves}: too many unauthenticated connections; rejected {from}");
                 }
                 continue;
@@ -114,7 +114,7 @@ pub(crate) fn open(listener: TcpListener, door: Option<Door>, serves: &'static s
             let (door, let_in, turned_away) = (door.clone(), let_in.clone(), turned_away.clone());
             let unproven = unproven.clone();
             handshakes.spawn(async move {
-                if let Some(entrant) = find_out(&door, stream, from, place, &unproven).await {
+                if let Some(entrant) = authenticate(&door, stream, from, place, &unproven).await {
                     let to = if entrant.stay.is_some() { turned_away } else { let_in };
                     // The port may be closing.
                     let _ = to.send(entrant).await;
@@ -126,22 +126,22 @@ pub(crate) fn open(listener: TcpListener, door: Option<Door>, serves: &'static s
 }
 
 /// Performs the handshake and classifies the peer. Returns `None` on failure, timeout or eviction.
-async fn find_out(
-    door: &Door,
+async fn authenticate(
+    door: &PortAuth,
     stream: TcpStream,
     from: SocketAddr,
     place: Place,
-    unproven: &Trouble,
-) -> Option<Entrant> {
+    unproven: &FailureThrottle,
+) -> Option<Admitted> {
     let mut lost = Box::pin(place.lost.clone().cancelled_owned());
     let admitted = tokio::select! {
         () = &mut lost => return None,
-        admitted = timeout(KNOWN_WITHIN, door.doorman.admit(stream)) => admitted.ok()?,
+        admitted = timeout(HANDSHAKE_TIMEOUT, door.doorman.admit(stream)) => admitted.ok()?,
     };
     let (stream, visitor) = match admitted {
         Ok(admitted) => admitted,
         Err(error) => {
-            if unproven.is_news() {
+            if unproven.should_log() {
                 tracing::warn!(
                     "{from} failed to authenticate: {error}; similar warnings are suppressed for a minute"
                 );
@@ -149,23 +149,23 @@ async fn find_out(
             return None;
         }
     };
-    let is_stranger = match visitor {
+    let is_unauthenticated = match visitor {
         Visitor::Member(_) => false,
-        Visitor::Nameless => true,
+        Visitor::Anonymous => true,
         Visitor::Plain => door.closed,
     };
     let proof = if let Visitor::Member(proof) = visitor { Some(proof) } else { None };
     let stay = async move {
         tokio::select! {
             () = lost => {}
-            () = sleep(STRANGERS_STAY) => {}
+            () = sleep(UNAUTHENTICATED_TTL) => {}
         }
     };
-    let stay = is_stranger.then(|| Box::pin(stay) as _);
-    Some(Entrant { stream, caller: Caller { proof, from: Some(from) }, place: Some(place), stay })
+    let stay = is_unauthenticated.then(|| Box::pin(stay) as _);
+    Some(Admitted { stream, caller: Caller { proof, from: Some(from) }, place: Some(place), stay })
 }
 
-impl Connected for Entrant {
+impl Connected for Admitted {
     type ConnectInfo = Caller;
 
     fn connect_info(&self) -> Caller {
@@ -173,7 +173,7 @@ impl Connected for Entrant {
     }
 }
 
-impl AsyncRead for Entrant {
+impl AsyncRead for Admitted {
     fn poll_read(
         mut self: Pin<&mut Self>,
         cx: &mut Context<'_>,
@@ -188,7 +188,7 @@ impl AsyncRead for Entrant {
     }
 }
 
-impl AsyncWrite for Entrant {
+impl AsyncWrite for Admitted {
     fn poll_write(mut self: Pin<&mut Self>, cx: &mut Context<'_>, buf: &[u8]) -> Poll<io::Result<usize>> {
         Pin::new(&mut self.stream).poll_write(cx, buf)
     }

@@ -35,9 +35,9 @@ impl ClientStreamingService<Bytes> for Services {
                 };
                 let Some(message) = message else { break };
                 let is_long = message.len() > LONG;
-                let letter = proto::MasterLetter::decode(message)
+                let peer_message = proto::MasterLetter::decode(message)
                     .map_err(|error| Status::invalid_argument(error.to_string()))?;
-                conn.inbox.message(Peer::Conn(conn.id), Message::Masters(letter.letter.into()));
+                conn.inbox.message(Peer::Conn(conn.id), Message::Masters(peer_message.peer_message.into()));
                 if is_long {
                     let _ = conn.inbox.handled().await;
                 }

@@ -170,7 +170,7 @@ async fn a_request_is_answered_on_its_own_connection() {
 }
 
 #[tokio::test]
-async fn many_requests_share_a_connection_and_keep_their_answers() {
+async fn concurrent_requests_get_their_own_replies() {
     let mut master = master().await;
     let (mut outgoing, mut answers) = dialler();
     for number in 1..=200 {
@@ -198,7 +198,7 @@ fn answer(recorder: &Recorder, peer: &Peer, request: RequestId, result: Result<M
 }
 
 #[tokio::test]
-async fn a_master_that_is_not_there_is_unavailable() {
+async fn unreachable_master_is_reported_as_unavailable() {
     let unused = TcpListener::bind("127.0.0.1:0").await.unwrap().local_addr().unwrap();
     let (mut outgoing, mut answers) = dialler();
     for address in [unused.to_string().as_str(), "not an address"] {
@@ -349,7 +349,7 @@ async fn health_follows_readiness_and_reflection_answers() {
 
 /// The master's host name also resolves to an address where nothing listens.
 #[tokio::test]
-async fn a_name_leads_to_the_address_that_answers() {
+async fn host_name_connects_to_the_address_that_listens() {
     let mut master = master().await;
     let (mut outgoing, _answers) = dialler();
     // The master listens on 127.0.0.1 only; `localhost` is ::1, too, where there is IPv6.
@@ -359,7 +359,7 @@ async fn a_name_leads_to_the_address_that_answers() {
 }
 
 #[tokio::test]
-async fn an_unreachable_master_is_told_in_the_systems_words() {
+async fn connection_failure_reports_the_os_error() {
     let free = TcpListener::bind("127.0.0.1:0").await.unwrap().local_addr().unwrap();
     let (mut outgoing, mut answers) = dialler();
     outgoing.send(Address::new(&free.to_string()), request(1, MasterRequest::Stat { path: "/a".into() }));
@@ -369,7 +369,7 @@ async fn an_unreachable_master_is_told_in_the_systems_words() {
 
 /// Its gRPC port has other services, but not this method.
 #[tokio::test]
-async fn a_master_of_an_earlier_release_is_named_as_what_it_is() {
+async fn unimplemented_rpc_is_reported_as_an_earlier_release() {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let address = Address::new(&listener.local_addr().unwrap().to_string());
     let (_reporter, health) = tonic_health::server::health_reporter();

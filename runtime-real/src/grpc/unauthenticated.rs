@@ -9,7 +9,7 @@ use tokio_util::sync::CancellationToken;
 use tonic::service::Routes;
 use tonic::transport::Server;
 
-use crate::entrance::Entrant;
+use crate::entrance::Admitted;
 
 /// The maximum number of calls in flight, across all unauthenticated peers.
 pub(super) const CALLS: usize = 256;
@@ -25,7 +25,7 @@ const WINDOW: u32 = 64 * 1024;
 
 /// Serves unauthenticated connections until `stop`.
 pub(super) async fn serve(
-    arrivals: impl Stream<Item = io::Result<Entrant>>,
+    arrivals: impl Stream<Item = io::Result<Admitted>>,
     routes: Routes,
     stop: CancellationToken,
 ) -> Result<(), tonic::transport::Error> {

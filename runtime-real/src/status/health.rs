@@ -75,7 +75,7 @@ pub fn health(status: &ClusterStatus) -> Health {
         Health::Missing
     } else if status.log_full {
         Health::LogFull
-    } else if takers(status) < usize::from(status.quorum) {
+    } else if writable_servers(status) < usize::from(status.quorum) {
         Health::NoWrites
     } else if let Some(goal) = lacking(status) {
         Health::Degraded { goal }
@@ -136,7 +136,7 @@ fn is_in_memory(status: &ClusterStatus) -> bool {
 /// Returns the number of chunkservers that the most endangered chunks need, if fewer than that can accept
 /// replicas.
 fn lacking(status: &ClusterStatus) -> Option<u8> {
-    status.wanted.filter(|wanted| usize::from(*wanted) > takers(status))
+    status.wanted.filter(|wanted| usize::from(*wanted) > writable_servers(status))
 }
 
 /// Counts the live, connected chunkservers.
@@ -145,7 +145,7 @@ pub fn usable(status: &ClusterStatus) -> usize {
 }
 
 /// Counts the chunkservers that can accept new chunks and replicas.
-fn takers(status: &ClusterStatus) -> usize {
+fn writable_servers(status: &ClusterStatus) -> usize {
     let memory_must_do = is_in_memory(status);
     let takes = |server: &&ServerStatus| {
         let takes =
@@ -230,10 +230,10 @@ pub fn headline(status: &ClusterStatus, health: Health) -> String {
             .to_owned(),
         ),
         Health::NoWrites => {
-            let (takers, live) = (takers(status), usable(status));
+            let (writable_servers, live) = (writable_servers(status), usable(status));
             let are = |count: usize| if count == 1 { "is" } else { "are" };
-            let why = match takers < live {
-                true => format!("{live} {} live, {takers} of them can accept writes", are(live)),
+            let why = match writable_servers < live {
+                true => format!("{live} {} live, {writable_servers} of them can accept writes", are(live)),
                 false => format!("{live} {} live", are(live)),
             };
             with_risk(format!("NO WRITES: new files need {} chunkservers, {why}", status.quorum))
@@ -241,14 +241,14 @@ pub fn headline(status: &ClusterStatus, health: Health) -> String {
         Health::Degraded { goal } => with_risk(format!(
             "DEGRADED: {below} chunks below their replication factor; it takes {goal} chunkservers, {} live{}: \
              {}start more{}",
-            match takers(status) {
+            match writable_servers(status) {
                 1 => "1 is".to_owned(),
-                takers => format!("{takers} are"),
+                writable_servers => format!("{writable_servers} are"),
             },
-            if takers(status) < usable(status) { " and can take copies" } else { "" },
+            if writable_servers(status) < usable(status) { " and can take copies" } else { "" },
             match away(status) {
                 away if !away.is_empty() => format!("bring back {}, or ", away.join(", ")),
-                _ if takers(status) < usable(status) =>
+                _ if writable_servers(status) < usable(status) =>
                     "free space on the others, repair their disks, or ".to_owned(),
                 _ => String::new(),
             },
@@ -436,7 +436,7 @@ pub(super) mod tests {
     }
 
     #[test]
-    fn who_looks_learns_why_nothing_can_be_stored_and_which_disk_is_dead() {
+    fn headline_explains_blocked_writes_and_names_failed_disks() {
         let lonely = ClusterStatus { quorum: 2, ..cluster(vec![server(true, true, true)]) };
         let said = "NO WRITES: new files need 2 chunkservers, 1 is live";
         assert_eq!(words(&lonely).0, said);
@@ -456,11 +456,11 @@ pub(super) mod tests {
     }
 
     #[test]
-    fn who_is_slow_is_named() {
+    fn headline_names_slow_servers() {
         let pace = Pace { answer_us: 190_000, sync_us: 4_000 };
-        let tired = ServerStatus { slow: true, pace: Some(pace), ..server(true, true, true) };
-        assert_eq!(server_state(&tired), "live, slow");
-        let status = cluster(vec![tired, server(true, true, true)]);
+        let slow_server = ServerStatus { slow: true, pace: Some(pace), ..server(true, true, true) };
+        assert_eq!(server_state(&slow_server), "live, slow");
+        let status = cluster(vec![slow_server, server(true, true, true)]);
         let said =
             "SLOW: a:1, its responses take 190 ms; new chunks go elsewhere, all files are fully replicated";
         assert_eq!(words(&status), (said.into(), "replicated"));

@@ -31,7 +31,7 @@ const RATES: [&str; 3] = ["read_bytes_per_second", "written_bytes_per_second", "
 #[derive(Clone, Debug)]
 struct Steps<T> {
     step_ms: u64,
-    most: usize,
+    max: usize,
     /// The number of the oldest retained step, counted from the master's start.
     first: u64,
     values: VecDeque<T>,
@@ -40,14 +40,14 @@ struct Steps<T> {
 impl<T: Copy> Steps<T> {
     fn new(minutes: u32, steps: u32) -> Steps<T> {
         let step_ms = u64::from(minutes) * 60_000 / u64::from(steps);
-        Steps { step_ms, most: steps as usize, first: 0, values: VecDeque::new() }
+        Steps { step_ms, max: steps as usize, first: 0, values: VecDeque::new() }
     }
 
     /// Advances the window to the step that contains `at_ms`, and fills new steps with `blank`.
     fn reach(&mut self, at_ms: u64, blank: T) {
         let last = at_ms / self.step_ms;
         // In addition to the visible steps, keep the current one and one that has not settled.
-        let earliest = last.saturating_sub(self.most as u64 + 1);
+        let earliest = last.saturating_sub(self.max as u64 + 1);
         if self.values.is_empty() {
             self.first = last;
         } else if self.first + (self.values.len() as u64) < earliest {
@@ -71,7 +71,7 @@ impl<T: Copy> Steps<T> {
     fn over(&self, until_ms: u64) -> impl Iterator<Item = &T> + Clone {
         let over = (until_ms / self.step_ms).saturating_sub(self.first) as usize;
         let over = over.min(self.values.len());
-        self.values.range(over.saturating_sub(self.most)..over)
+        self.values.range(over.saturating_sub(self.max)..over)
     }
 }
 
@@ -243,7 +243,7 @@ mod tests {
     }
 
     #[test]
-    fn what_heartbeats_tell_is_spread_over_the_time_between_them() {
+    fn traffic_is_spread_evenly_between_heartbeats() {
         let mut history = History::new();
         // Traffic from before the master started does not count toward the first step.
         history.take(&status(1_000, 0, (900 * MIB, 0)));
@@ -264,7 +264,7 @@ mod tests {
     }
 
     #[test]
-    fn a_new_process_counts_from_nothing_and_a_lost_one_does_nothing() {
+    fn restarted_server_counts_from_zero_and_disconnected_server_has_zero_rate() {
         let mut history = History::new();
         history.take(&status(0, 0, (0, 500)));
         history.take(&status(10_000, 0, (0, 20_000)));
@@ -293,8 +293,8 @@ mod tests {
             let state = shown(&history, &last, span);
             let (of_all, of_one) = (&state["history"], &state["servers"][0]["history"]);
             assert_eq!(of_all["minutes"], *minutes);
-            for (values, most) in [(&of_all["written_bytes_per_second"], 180), (&of_all["used_bytes"], 180)] {
-                assert_eq!(values.as_array().unwrap().len(), most);
+            for (values, max) in [(&of_all["written_bytes_per_second"], 180), (&of_all["used_bytes"], 180)] {
+                assert_eq!(values.as_array().unwrap().len(), max);
             }
             let steps = of_one["written_bytes_per_second"].as_array().unwrap();
             assert!(steps.len() == 60 && steps.iter().all(|rate| *rate == 1000), "{steps:?}");
@@ -310,7 +310,7 @@ mod tests {
     }
 
     #[test]
-    fn chunkservers_that_do_not_tell_have_no_rates() {
+    fn chunkservers_without_traffic_reports_have_no_rates() {
         let mut history = History::new();
         let silent = cluster(vec![server(true, true, true)]);
         history.take(&silent);

@@ -1,6 +1,6 @@
 //! Cluster status as JSON: the output of `cairn status --json`, and the basis of `/status.json`.
 
-use cairn_core::message::{ClusterStatus, FaultTolerance, MasterStatus, Medium, Stranger};
+use cairn_core::message::{ClusterStatus, FaultTolerance, MasterStatus, Medium, UnauthenticatedPeer};
 use serde_json::{Value, json};
 
 use super::health::{condition_word, headline, health, server_state};
@@ -42,8 +42,8 @@ pub fn cluster_json(status: &ClusterStatus) -> Value {
     let masters: Vec<Value> = status.masters.iter().map(|master| master_json(status, master)).collect();
     let health = health(status);
     let access = status.access.as_ref().map(|access| {
-        let stranger = |stranger: &Stranger| json!({ "role": stranger.role.to_string(), "name": stranger.name, "at_ms": stranger.at.0 });
-        json!({ "closed": access.closed, "strangers": access.strangers.iter().map(stranger).collect::<Vec<_>>() })
+        let outsider = |outsider: &UnauthenticatedPeer| json!({ "role": outsider.role.to_string(), "name": outsider.name, "at_ms": outsider.at.0 });
+        json!({ "closed": access.closed, "strangers": access.strangers.iter().map(outsider).collect::<Vec<_>>() })
     });
     json!({
         "access": access, "cluster": status.cluster.0.to_string(), "health": health.word(), "headline": headline(status, health),

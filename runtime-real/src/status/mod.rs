@@ -4,6 +4,7 @@
 //! and serves both as `/status.json` (`routes`), along with a page that displays them (`page`). `cairn
 //! status` and `cairn stats` use the same wording.
 
+mod health;
 mod history;
 mod json;
 mod observer;
@@ -11,14 +12,13 @@ mod page;
 mod remote;
 mod risk;
 mod routes;
-mod health;
 
+pub use health::{Health, away, chunks, headline, health, server_state, usable};
 pub use history::MINUTES;
 pub use json::{cluster_json, cold_json, master_json, tolerance_json};
 pub use page::page;
 pub use remote::{Remote, RemoteError};
 pub use risk::counted;
-pub use health::{Health, away, chunks, headline, health, server_state, usable};
 
 pub(crate) use observer::{Observer, observe};
 pub(crate) use page::policy;

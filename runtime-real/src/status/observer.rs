@@ -16,8 +16,8 @@ use super::history::History;
 use crate::grpc::Calls;
 
 /// The polling interval, and the shorter one after a failure, which is usual during startup.
-const EVERY: Duration = Duration::from_secs(2);
-const AGAIN_AFTER: Duration = Duration::from_millis(500);
+const POLL_INTERVAL: Duration = Duration::from_secs(2);
+const RETRY_INTERVAL: Duration = Duration::from_millis(500);
 /// A result older than this is no longer served.
 const STALE_AFTER: Duration = Duration::from_secs(10);
 
@@ -86,7 +86,7 @@ impl Observer {
 pub(crate) async fn observe(calls: Calls, observer: Arc<Observer>) {
     loop {
         let looked = look(&calls).await;
-        let pause = if looked.is_ok() { EVERY } else { AGAIN_AFTER };
+        let pause = if looked.is_ok() { POLL_INTERVAL } else { RETRY_INTERVAL };
         observer.take(looked);
         tokio::time::sleep(pause).await;
     }
@@ -161,7 +161,7 @@ pub(super) mod tests {
     }
 
     #[tokio::test]
-    async fn a_master_that_can_not_say_gives_its_reason() {
+    async fn unavailable_master_reports_its_reason() {
         let machine = Scripted::new(Ok(cluster(Vec::new())));
         let (calls, observer) = (Calls::new(machine.clone()), Observer::new());
         assert_eq!(observer.document(0).unwrap_err(), "starting");

@@ -59,7 +59,7 @@ mod tests {
     }
 
     #[test]
-    fn the_policy_names_what_is_on_the_page() {
+    fn policy_has_the_hashes_of_the_inline_script_and_style() {
         let page = page(&[]);
         assert!(!page.contains("{{"), "a placeholder was not filled in");
         for text in [inside(&page, "<style>", "</style>"), inside(&page, "<script>", "</script>")] {
@@ -69,7 +69,7 @@ mod tests {
     }
 
     #[test]
-    fn data_stays_data() {
+    fn embedded_data_cannot_inject_markup() {
         let saved = serde_json::json!({ "rack": "</script><script>{{style}}\u{2028}" });
         let page = page(std::slice::from_ref(&saved));
         let data = inside(&page, r#"id="data">"#, "</script>");

@@ -76,13 +76,13 @@ impl Remote {
 
     /// Fetches `/status.json` from the first master that provides it, with the history of the last `minutes`,
     /// which must be one of [`MINUTES`](super::MINUTES).
-    pub async fn document(&self, minutes: u32, patience: Duration) -> Result<Value, RemoteError> {
+    pub async fn document(&self, minutes: u32, timeout: Duration) -> Result<Value, RemoteError> {
         let mut failed = None;
         for (master, channel) in &self.masters {
-            let asked = tokio::time::timeout(patience, ask(master, channel.clone(), minutes)).await;
+            let asked = tokio::time::timeout(timeout, ask(master, channel.clone(), minutes)).await;
             let late = || RemoteError::Unavailable {
                 master: master.clone(),
-                reason: format!("no answer within {} s", patience.as_secs()),
+                reason: format!("no answer within {} s", timeout.as_secs()),
             };
             match asked.unwrap_or_else(|_| Err(late())) {
                 Ok(document) => return Ok(document),
@@ -126,13 +126,13 @@ mod tests {
     use tokio::sync::watch;
     use tokio_util::sync::CancellationToken;
 
-    use super::super::observer::tests::Scripted;
     use super::super::health::tests::{cluster, server};
+    use super::super::observer::tests::Scripted;
     use super::super::{Observer, document, observe};
     use super::*;
     use crate::grpc::{self, Calls};
 
-    const PATIENCE: Duration = Duration::from_secs(20);
+    const TIMEOUT: Duration = Duration::from_secs(20);
 
     fn remote(master: &str) -> Result<Remote, RemoteError> {
         Remote::new(&[master.into()])
@@ -145,14 +145,14 @@ mod tests {
         let machine = Scripted::new(Ok(cluster(Vec::new())));
         let (stop, (_ready, told)) = (CancellationToken::new(), watch::channel(true));
         let served = tokio::spawn(grpc::serve(listener.into(), machine, pages, told, stop.clone()));
-        let said = remote(&address).unwrap().document(180, PATIENCE).await;
+        let said = remote(&address).unwrap().document(180, TIMEOUT).await;
         stop.cancel();
         served.await.unwrap().unwrap();
         said
     }
 
     #[tokio::test]
-    async fn masters_say_how_their_cluster_does_or_why_not() {
+    async fn remote_returns_the_status_or_the_reason_for_failure() {
         let older = said(axum::Router::new()).await.unwrap_err();
         assert!(matches!(older, RemoteError::Older { .. }), "{older}");
         let observer = Arc::new(Observer::new());
@@ -173,11 +173,11 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn what_is_no_master_is_named() {
+    async fn invalid_or_unreachable_address_is_reported() {
         assert!(matches!(remote("a b"), Err(RemoteError::Address { .. })));
         // The port was bound and released, so nothing listens there.
         let address = TcpListener::bind("127.0.0.1:0").await.unwrap().local_addr().unwrap().to_string();
-        let nobody = remote(&address).unwrap().document(15, PATIENCE).await.unwrap_err();
-        assert!(matches!(&nobody, RemoteError::Unavailable { master, .. } if *master == address), "{nobody}");
+        let error = remote(&address).unwrap().document(15, TIMEOUT).await.unwrap_err();
+        assert!(matches!(&error, RemoteError::Unavailable { master, .. } if *master == address), "{error}");
     }
 }

@@ -11,7 +11,7 @@ use axum::routing::get;
 use super::{MINUTES, Observer, page, policy};
 
 /// Headers that disable caching and content type sniffing.
-const AS_IT_IS: [(header::HeaderName, &str); 2] =
+const COMMON_HEADERS: [(header::HeaderName, &str); 2] =
     [(header::CACHE_CONTROL, "no-store"), (header::X_CONTENT_TYPE_OPTIONS, "nosniff")];
 
 /// Routes `/status.json`. The gRPC port serves it too, so that `cairn stats` needs no second address.
@@ -31,20 +31,22 @@ async fn whole() -> Response {
         (header::REFERRER_POLICY, "no-referrer"),
         (header::CONTENT_SECURITY_POLICY, &policy),
     ];
-    (AS_IT_IS, about, page(&[])).into_response()
+    (COMMON_HEADERS, about, page(&[])).into_response()
 }
 
 async fn status(State(observer): State<Arc<Observer>>, RawQuery(query): RawQuery) -> Response {
     let Some(span) = span(query.as_deref().unwrap_or_default()) else {
         let text = format!("minutes is one of {MINUTES:?}\n");
-        return (StatusCode::BAD_REQUEST, AS_IT_IS, text).into_response();
+        return (StatusCode::BAD_REQUEST, COMMON_HEADERS, text).into_response();
     };
     match observer.document(span) {
         Ok(document) => {
             let json = (header::CONTENT_TYPE, "application/json");
-            (AS_IT_IS, [json], document.to_string()).into_response()
+            (COMMON_HEADERS, [json], document.to_string()).into_response()
         }
-        Err(reason) => (StatusCode::SERVICE_UNAVAILABLE, AS_IT_IS, format!("{reason}\n")).into_response(),
+        Err(reason) => {
+            (StatusCode::SERVICE_UNAVAILABLE, COMMON_HEADERS, format!("{reason}\n")).into_response()
+        }
     }
 }
 
@@ -59,7 +61,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn queries_name_a_span_or_none() {
+    fn minutes_parameter_selects_a_span_or_is_rejected() {
         assert_eq!(
             ["", "x=1", "minutes=15", "x&minutes=1440"].map(span),
             [Some(0), Some(0), Some(0), Some(2)]

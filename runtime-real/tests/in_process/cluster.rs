@@ -74,7 +74,7 @@ fn pattern(length: usize) -> Vec<u8> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_file_comes_back_as_it_was_written_also_after_the_master_restarted() {
+async fn file_reads_back_unchanged_before_and_after_a_master_restart() {
     let mut fixture = Fixture::start(3).await;
     let cluster = fixture.client();
     let bytes = pattern(20_000_000);
@@ -99,7 +99,7 @@ async fn a_file_comes_back_as_it_was_written_also_after_the_master_restarted() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn any_range_can_be_read_and_asynchronous_files_too() {
+async fn any_range_of_an_async_durability_file_can_be_read() {
     let fixture = Fixture::start(3).await;
     let cluster = fixture.client();
     let bytes = pattern(5_000_000);
@@ -155,7 +155,7 @@ async fn names_are_listed_renamed_deleted_and_restored() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_file_outlives_one_of_its_servers() {
+async fn file_survives_the_loss_of_one_chunkserver() {
     let mut fixture = Fixture::start(3).await;
     let cluster = fixture.client();
     let bytes = pattern(3_000_000);
@@ -195,7 +195,7 @@ fn mount(place: &Path, away: &Path) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_volume_that_was_unmounted_is_out_of_service_until_a_start_finds_it_again() {
+async fn unmounted_volume_is_out_of_service_until_remounted_and_restarted() {
     let mut fixture = Fixture::start(1).await;
     let cluster = fixture.client();
     let bytes = pattern(300_000);
@@ -273,7 +273,7 @@ async fn blank_directories_are_refused_where_formatted_ones_are_required() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn what_prevents_a_start_is_said_in_one_sentence() {
+async fn start_errors_name_their_cause() {
     let fixture = Fixture::start(0).await;
     let fault =
         |options: MasterOptions| async { MasterDaemon::start(options).await.map(|_| ()).unwrap_err() };
@@ -305,7 +305,7 @@ async fn a_port_and_a_directory_are_free_again_after_a_stop() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn files_are_deleted_if_they_are_still_those_that_were_seen() {
+async fn conditional_delete_removes_only_files_with_the_expected_id() {
     let fixture = Fixture::start(1).await;
     let cluster = fixture.client();
     let put =

@@ -26,13 +26,13 @@ use crate::rig::{self, LIMIT, await_ready, eventually};
 const SECRET: &[u8] = b"what nobody else may read ";
 
 /// A proxy in front of a chunkserver that records the bytes sent to it.
-struct Wire {
+struct RecordingProxy {
     address: String,
     seen: Arc<Mutex<Vec<u8>>>,
 }
 
-impl Wire {
-    async fn lay(to: Arc<Mutex<String>>) -> Wire {
+impl RecordingProxy {
+    async fn spawn_for(to: Arc<Mutex<String>>) -> RecordingProxy {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let address = listener.local_addr().unwrap().to_string();
         let seen: Arc<Mutex<Vec<u8>>> = Arc::default();
@@ -50,23 +50,23 @@ impl Wire {
                 });
             }
         });
-        Wire { address, seen }
+        RecordingProxy { address, seen }
     }
 }
 
 /// A secure cluster with one master and one chunkserver, which is behind a recording proxy.
-struct Closed {
+struct SecureCluster {
     master: Handle,
     _server: Handle,
-    wire: Wire,
+    wire: RecordingProxy,
     root: Credentials,
     /// SHA-256 of the authority's certificate.
     authority: [u8; 32],
     directory: TempDir,
 }
 
-impl Closed {
-    async fn start(data_plane: DataPlane) -> Closed {
+impl SecureCluster {
+    async fn start(data_plane: DataPlane) -> SecureCluster {
         let directory = TempDir::new().unwrap();
         let mut options = MasterOptions { closed: true, data_plane, ..rig::master_options(directory.path()) };
         let (authority, secret) = (Authority::create().unwrap(), random_secret());
@@ -86,7 +86,7 @@ impl Closed {
         let invited =
             membership::invite(&as_root, known, Role::Server, Default::default(), LIMIT).await.unwrap();
         let place = Arc::new(Mutex::new(String::new()));
-        let wire = Wire::lay(place.clone()).await;
+        let wire = RecordingProxy::spawn_for(place.clone()).await;
         let options = ChunkserverOptions {
             advertise: wire.address.clone(),
             invitation: Some(invited.to_string()),
@@ -95,7 +95,7 @@ impl Closed {
         let server = ChunkserverDaemon::start(options).await.unwrap();
         *place.lock().unwrap() = server.address().to_string();
         await_ready(&server).await;
-        Closed { master, _server: server, wire, root, authority: authority.digest(), directory }
+        SecureCluster { master, _server: server, wire, root, authority: authority.digest(), directory }
     }
 
     fn client(&self) -> Cluster {
@@ -142,8 +142,8 @@ async fn read(stream: Stream, extent: &ExtentPlan, token: Option<Token>) -> Resu
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_recorded_token_opens_nothing_for_who_is_no_member() {
-    let cluster = Closed::start(DataPlane::Tls).await;
+async fn captured_token_is_useless_to_an_unauthenticated_peer() {
+    let cluster = SecureCluster::start(DataPlane::Tls).await;
     let extent = cluster.store("/file").await;
     let place = &extent.replicas[0];
     let dial = || async { TcpStream::connect(&*place.address.0).await.unwrap() };
@@ -165,9 +165,9 @@ async fn a_recorded_token_opens_nothing_for_who_is_no_member() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn nothing_is_said_in_the_clear_unless_that_is_allowed() {
+async fn data_is_encrypted_unless_the_data_plane_is_plain() {
     for (data_plane, is_seen) in [(DataPlane::Tls, false), (DataPlane::Plain, true)] {
-        let cluster = Closed::start(data_plane).await;
+        let cluster = SecureCluster::start(data_plane).await;
         cluster.store("/file").await;
         let seen = cluster.wire.seen.lock().unwrap().clone();
         assert!(seen.len() > SECRET.len() * 1_000, "the data bypassed the proxy");
@@ -176,8 +176,8 @@ async fn nothing_is_said_in_the_clear_unless_that_is_allowed() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_chunkserver_answers_strangers_once_and_hangs_up() {
-    let cluster = Closed::start(DataPlane::Plain).await;
+async fn chunkserver_rejects_an_unauthenticated_peer_and_disconnects() {
+    let cluster = SecureCluster::start(DataPlane::Plain).await;
     let extent = cluster.store("/file").await;
     let (head, _) = frame::encode(&request(&extent, None)).unwrap();
     let mut stream = TcpStream::connect(&*extent.replicas[0].address.0).await.unwrap();
@@ -191,8 +191,8 @@ async fn a_chunkserver_answers_strangers_once_and_hangs_up() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn those_who_say_nothing_can_not_take_all_places() {
-    let cluster = Closed::start(DataPlane::Tls).await;
+async fn silent_connections_are_limited_per_address() {
+    let cluster = SecureCluster::start(DataPlane::Tls).await;
     let dial = || async { TcpStream::connect(cluster.master.address()).await.unwrap() };
     let mut silent = Vec::new();
     for _ in 0..64 {
@@ -207,16 +207,16 @@ async fn those_who_say_nothing_can_not_take_all_places() {
 
 /// A gateway makes this lookup for each of its users.
 #[tokio::test(flavor = "multi_thread")]
-async fn who_is_a_member_and_since_when_can_be_asked() {
-    let cluster = Closed::start(DataPlane::Plain).await;
+async fn principal_lookup_returns_groups_and_join_time() {
+    let cluster = SecureCluster::start(DataPlane::Plain).await;
     let client = cluster.client();
     assert!(client.is_closed().await.unwrap());
     assert_eq!(client.member("root").await.unwrap().unwrap().name, "root");
     let joins = async |groups: &[&str]| {
         assert_eq!(client.member("ann").await.unwrap(), None);
         let known = (vec![cluster.master.address().to_string()], cluster.authority);
-        let who = ("ann".to_owned(), groups.iter().map(|group| (*group).to_owned()).collect());
-        let invitation = membership::invite(&client, known, Role::User, who, LIMIT).await.unwrap();
+        let caller = ("ann".to_owned(), groups.iter().map(|group| (*group).to_owned()).collect());
+        let invitation = membership::invite(&client, known, Role::User, caller, LIMIT).await.unwrap();
         assert_eq!(client.member("ann").await.unwrap(), None, "invited, but not yet joined");
         membership::join(&invitation, None).await.unwrap();
         client.member("ann").await.unwrap().expect("a member")

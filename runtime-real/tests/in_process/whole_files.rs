@@ -56,7 +56,7 @@ async fn whole_files_take_one_call() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_write_that_is_given_up_leaves_all_of_its_piece_or_nothing() {
+async fn cancelled_write_stores_all_of_its_bytes_or_none() {
     let (cluster, _daemons, _directory) = cluster().await;
     let mut whole = 0;
     for polls in 0..40 {
@@ -87,7 +87,7 @@ async fn a_write_that_is_given_up_leaves_all_of_its_piece_or_nothing() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_dropped_appender_stores_what_it_had_gathered() {
+async fn dropped_appender_stores_its_buffered_bytes() {
     let (cluster, _daemons, _directory) = cluster().await;
     let mut log = cluster.append("/log").await.unwrap();
     log.write_all(b"a line\n").await.unwrap();
@@ -98,7 +98,7 @@ async fn a_dropped_appender_stores_what_it_had_gathered() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_cluster_that_is_not_there_shows_at_once() {
+async fn invalid_or_unreachable_master_fails_quickly() {
     let wrong = Cluster::connect(["http://127.0.0.1:7400"]);
     let refused = wrong.stat("/").await.unwrap_err();
     assert!(matches!(refused, ClientError::Master(MasterError::InvalidArgument(_))), "{refused}");
@@ -114,7 +114,7 @@ async fn a_cluster_that_is_not_there_shows_at_once() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn tasks_share_a_file_that_they_change() {
+async fn tasks_can_edit_a_file_through_a_shared_handle() {
     let (cluster, _daemons, _directory) = cluster().await;
     assert_eq!(cluster.edit("/image").await.unwrap_err().kind(), ErrorKind::NotFound);
     let file = Arc::new(cluster.edit("/image").create(true).await.unwrap());
@@ -172,7 +172,7 @@ async fn tasks_share_a_file_that_they_change() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn bytes_are_added_once_though_somebody_else_has_cut_the_file() {
+async fn append_is_applied_once_after_another_handle_truncates_the_file() {
     let (cluster, _daemons, _directory) = cluster().await;
     let file = cluster.edit("/log").create(true).await.unwrap();
     file.set_len(100).await.unwrap();

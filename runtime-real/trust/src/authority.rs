@@ -15,7 +15,7 @@ use crate::identity::{Credentials, Identity, Key};
 use crate::{digest, name};
 
 /// The remedy for an unreadable authority file.
-const CURE: &str = "copy the file from another master or a backup; failing that, run \
+const REMEDY: &str = "copy the file from another master or a backup; failing that, run \
             `cairn-master secure --new-authority`, after which all users and servers must join again";
 /// Length of an uncompressed P-256 point, the only kind of public key that is certified.
 const POINT_BYTES: usize = 65;
@@ -87,7 +87,7 @@ impl Authority {
 
     /// Reads an authority's file. Returns `None` if it does not exist.
     pub fn load(path: &Path) -> Result<Option<Authority>, AuthorityError> {
-        Ok(file::read(path, CURE)?)
+        Ok(file::read(path, REMEDY)?)
     }
 
     /// Writes the authority to a file that only its owner can read.

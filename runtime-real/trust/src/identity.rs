@@ -13,7 +13,7 @@ use crate::file::{self, FileError, base64_text};
 use crate::{AuthorityError, Invitation, name, tls};
 
 /// The remedy for an unreadable identity file.
-const CURE: &str = "ask for a new invitation, remove this file, and join again";
+const REMEDY: &str = "ask for a new invitation, remove this file, and join again";
 
 /// A private key. It never leaves the account or directory for which it was generated.
 pub struct Key(KeyPair);
@@ -76,7 +76,7 @@ impl Identity {
 
     /// Reads an identity file. Returns `None` if it does not exist.
     pub fn load(path: &Path) -> Result<Option<Identity>, FileError> {
-        file::read(path, CURE)
+        file::read(path, REMEDY)
     }
 
     /// Writes the identity to a file that only its owner can read.
@@ -107,7 +107,7 @@ impl Credentials {
     /// Prepares an identity for use. Fails if its certificate or key is invalid.
     pub fn new(identity: Identity) -> Result<Credentials, String> {
         let proof = identity.proof().ok_or("its certificate names no principal")?;
-        let dials = tls::dialling(&identity).map_err(|error| error.to_string())?;
+        let dials = tls::client_config(&identity).map_err(|error| error.to_string())?;
         Ok(Credentials { identity: Arc::new(identity), proof: Arc::new(proof), dials: Arc::new(dials) })
     }
 

@@ -80,7 +80,7 @@ mod tests {
     proptest! {
         #![proptest_config(ProptestConfig::with_cases(200))]
         #[test]
-        fn an_invitation_comes_back_and_a_changed_one_does_not(
+        fn invitation_round_trips_and_modified_one_is_rejected(
             authority: [u8; 32], secret: [u8; 32],
             masters in prop::collection::vec("[a-z0-9.]{1,20}:[0-9]{1,5}", 1..4),
             at: prop::sample::Index, cut: prop::sample::Index,
@@ -98,7 +98,7 @@ mod tests {
         }
 
         #[test]
-        fn any_text_is_an_invitation_or_a_sentence(text in "(cairn1-)?[ -~]{0,200}") {
+        fn arbitrary_text_parses_or_gives_a_helpful_error(text in "(cairn1-)?[ -~]{0,200}") {
             if let Err(error) = text.parse::<Invitation>() {
                 prop_assert!(error.to_string().contains("cairn invite"));
             }

@@ -56,7 +56,7 @@ mod tests {
     proptest! {
         #![proptest_config(ProptestConfig::with_cases(200))]
         #[test]
-        fn names_of_any_kind_come_back(name in ".{0,40}", joined: u64) {
+        fn principal_uri_round_trips_for_any_name(name in ".{0,40}", joined: u64) {
             for role in [Role::User, Role::Server, Role::Master] {
                 let proof = Proof { role, name: name.clone(), joined };
                 prop_assert_eq!(parse(&uri(&proof)), Some(proof));
@@ -64,7 +64,7 @@ mod tests {
         }
 
         #[test]
-        fn other_uris_are_nobody(text in "(cairn:)?(user|root)?/?.{0,20}/?[0-9a-f]{0,5}") {
+        fn arbitrary_uri_is_rejected_or_round_trips(text in "(cairn:)?(user|root)?/?.{0,20}/?[0-9a-f]{0,5}") {
             if let Some(proof) = parse(&text) {
                 prop_assert_eq!(parse(&uri(&proof)), Some(proof));
             }

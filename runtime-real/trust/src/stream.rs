@@ -10,8 +10,8 @@ use tokio_rustls::TlsStream;
 
 /// Read buffer sizes for control and data connections. Without a buffer, rustls reads only 4 KiB per system
 /// call.
-pub(crate) const OF_REQUESTS: usize = 32 * 1024;
-pub(crate) const OF_CHUNKS: usize = 256 * 1024;
+pub(crate) const CONTROL_BUFFER_BYTES: usize = 32 * 1024;
+pub(crate) const DATA_BUFFER_BYTES: usize = 256 * 1024;
 
 /// A TCP connection, or TLS over one.
 #[derive(Debug)]

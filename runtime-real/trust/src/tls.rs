@@ -20,7 +20,7 @@ use tokio::io::BufReader;
 use tokio::net::TcpStream;
 use tokio_rustls::{TlsAcceptor, TlsConnector, TlsStream};
 
-use crate::stream::{OF_CHUNKS, OF_REQUESTS};
+use crate::stream::{CONTROL_BUFFER_BYTES, DATA_BUFFER_BYTES};
 use crate::{Credentials, Identity, Stream, digest, name};
 
 /// The first byte of a TLS handshake. Neither HTTP/2 nor a data frame begins with it.
@@ -42,9 +42,9 @@ pub(crate) fn provider() -> Arc<CryptoProvider> {
 /// still have a validity period that begins in 1975, and a machine without a clock battery boots in 1970. The
 /// fixed time lies within every certificate's period.
 #[derive(Debug)]
-struct Timeless;
+struct FixedTime;
 
-impl TimeProvider for Timeless {
+impl TimeProvider for FixedTime {
     fn current_time(&self) -> Option<UnixTime> {
         Some(UnixTime::since_unix_epoch(Duration::from_secs(1 << 30)))
     }
@@ -63,9 +63,9 @@ fn chain(identity: &Identity) -> (Vec<CertificateDer<'static>>, PrivatePkcs8KeyD
 }
 
 /// Builds the TLS client configuration of a principal.
-pub(crate) fn dialling(identity: &Identity) -> Result<ClientConfig, rustls::Error> {
+pub(crate) fn client_config(identity: &Identity) -> Result<ClientConfig, rustls::Error> {
     let (chain, key) = chain(identity);
-    ClientConfig::builder_with_details(provider(), Arc::new(Timeless))
+    ClientConfig::builder_with_details(provider(), Arc::new(FixedTime))
         .with_protocol_versions(&[&TLS13])?
         .with_root_certificates(roots(&identity.authority)?)
         .with_client_auth_cert(chain, key.into())
@@ -83,7 +83,7 @@ pub(crate) async fn connect(
     name: String,
     stream: TcpStream,
 ) -> io::Result<Stream> {
-    let ahead = if name == name::MASTER { OF_REQUESTS } else { OF_CHUNKS };
+    let ahead = if name == name::MASTER { CONTROL_BUFFER_BYTES } else { DATA_BUFFER_BYTES };
     let name = ServerName::try_from(name).map_err(io::Error::other)?;
     let stream = BufReader::with_capacity(ahead, stream);
     let connected =
@@ -94,7 +94,7 @@ pub(crate) async fn connect(
 /// Adds a likely cause and a remedy to a handshake error.
 fn explained(error: &io::Error) -> io::Error {
     let tls = error.get_ref().and_then(|inner| inner.downcast_ref::<rustls::Error>());
-    let cure = match tls {
+    let remedy = match tls {
         // All authorities have the same name, so a foreign one shows up as a bad signature.
         Some(rustls::Error::InvalidCertificate(
             CertificateError::UnknownIssuer | CertificateError::BadSignature,
@@ -114,7 +114,7 @@ fn explained(error: &io::Error) -> io::Error {
         }
         _ => return io::Error::new(error.kind(), format!("TLS handshake failed: {error}")),
     };
-    io::Error::new(error.kind(), format!("{cure} ({error})"))
+    io::Error::new(error.kind(), format!("{remedy} ({error})"))
 }
 
 /// Verifies a master using only the digest of its certificate authority.
@@ -130,8 +130,8 @@ impl ServerCertVerifier for Pinned {
         ocsp_response: &[u8],
         now: UnixTime,
     ) -> Result<ServerCertVerified, rustls::Error> {
-        let stranger = rustls::Error::InvalidCertificate(CertificateError::ApplicationVerificationFailure);
-        let authority = intermediates.iter().find(|shown| digest(shown) == self.0).ok_or(stranger)?;
+        let outsider = rustls::Error::InvalidCertificate(CertificateError::ApplicationVerificationFailure);
+        let authority = intermediates.iter().find(|shown| digest(shown) == self.0).ok_or(outsider)?;
         let verifier = WebPkiServerVerifier::builder_with_provider(roots(authority)?, provider())
             .build()
             .map_err(|error| rustls::Error::General(error.to_string()))?;
@@ -164,7 +164,7 @@ impl ServerCertVerifier for Pinned {
 
 /// Connects with TLS, without a client certificate, to a master whose authority has this digest.
 pub async fn dial_to_join(authority: [u8; 32], stream: TcpStream) -> io::Result<Stream> {
-    let config = ClientConfig::builder_with_details(provider(), Arc::new(Timeless))
+    let config = ClientConfig::builder_with_details(provider(), Arc::new(FixedTime))
         .with_protocol_versions(&[&TLS13])
         .map_err(io::Error::other)?
         .dangerous()
@@ -179,43 +179,43 @@ pub enum Visitor {
     /// Plaintext, unauthenticated.
     Plain,
     /// TLS without a client certificate.
-    Nameless,
+    Anonymous,
     /// TLS with a principal's certificate.
     Member(Arc<Proof>),
 }
 
 /// Accepts plaintext or TLS connections on one port, and identifies the peer.
 #[derive(Clone)]
-pub struct Doorman {
+pub struct Authenticator {
     acceptor: TlsAcceptor,
     ahead: usize,
 }
 
-impl std::fmt::Debug for Doorman {
+impl std::fmt::Debug for Authenticator {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.write_str("Doorman")
     }
 }
 
-impl Doorman {
+impl Authenticator {
     /// Creates an acceptor that presents `credentials`. With `nameless`, it also accepts TLS peers without a
     /// certificate.
-    pub fn new(credentials: &Credentials, nameless: bool) -> Result<Doorman, String> {
-        Doorman::configured(credentials.identity(), nameless).map_err(|error| error.to_string())
+    pub fn new(credentials: &Credentials, nameless: bool) -> Result<Authenticator, String> {
+        Authenticator::configured(credentials.identity(), nameless).map_err(|error| error.to_string())
     }
 
-    fn configured(identity: &Identity, nameless: bool) -> Result<Doorman, rustls::Error> {
+    fn configured(identity: &Identity, nameless: bool) -> Result<Authenticator, rustls::Error> {
         let verifier = WebPkiClientVerifier::builder_with_provider(roots(&identity.authority)?, provider());
         let verifier = if nameless { verifier.allow_unauthenticated() } else { verifier };
         let verifier = verifier.build().map_err(|error| rustls::Error::General(error.to_string()))?;
         let (chain, key) = chain(identity);
-        let config = ServerConfig::builder_with_details(provider(), Arc::new(Timeless))
+        let config = ServerConfig::builder_with_details(provider(), Arc::new(FixedTime))
             .with_protocol_versions(&[&TLS13])?
             .with_client_cert_verifier(verifier)
             .with_single_cert(chain, key.into())?;
         // Only the control port accepts peers without a certificate.
-        let ahead = if nameless { OF_REQUESTS } else { OF_CHUNKS };
-        Ok(Doorman { acceptor: Arc::new(config).into(), ahead })
+        let ahead = if nameless { CONTROL_BUFFER_BYTES } else { DATA_BUFFER_BYTES };
+        Ok(Authenticator { acceptor: Arc::new(config).into(), ahead })
     }
 
     /// Waits for the first byte, and performs the TLS handshake if that byte begins one. The caller must
@@ -230,7 +230,7 @@ impl Doorman {
         }
         let accepted = self.acceptor.accept(BufReader::with_capacity(self.ahead, stream)).await?;
         let visitor = match accepted.get_ref().1.peer_certificates().and_then(<[_]>::first) {
-            None => Visitor::Nameless,
+            None => Visitor::Anonymous,
             Some(certificate) => {
                 let proof = proof_of(certificate).ok_or(io::ErrorKind::InvalidData)?;
                 Visitor::Member(Arc::new(proof))
@@ -261,7 +261,7 @@ mod tests {
     /// Connects to `door` using `dial`. Returns the peer that the server identified and the byte that the
     /// client received.
     async fn meet<F: Future<Output = io::Result<Stream>>>(
-        door: Doorman,
+        door: Authenticator,
         dial: impl FnOnce(TcpStream) -> F,
     ) -> (io::Result<Visitor>, io::Result<u8>) {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
@@ -277,18 +277,19 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn members_know_each_other_and_strangers_stay_out() {
+    async fn principals_authenticate_mutually_and_foreign_peers_are_rejected() {
         let (authority, other) = (Authority::create().unwrap(), Authority::create().unwrap());
         let (master, server) =
             (member(&authority, Role::Master, "master"), member(&authority, Role::Server, "server-5"));
-        let (ann, stranger) = (member(&authority, Role::User, "änn\n/"), member(&other, Role::User, "ann"));
-        let (control, data) = (Doorman::new(&master, true).unwrap(), Doorman::new(&server, false).unwrap());
+        let (ann, outsider) = (member(&authority, Role::User, "änn\n/"), member(&other, Role::User, "ann"));
+        let (control, data) =
+            (Authenticator::new(&master, true).unwrap(), Authenticator::new(&server, false).unwrap());
 
         let met = meet(control.clone(), |tcp| ann.to_master(tcp)).await;
         assert_eq!((met.0.unwrap(), met.1.unwrap()), (Visitor::Member(Arc::new(ann.proof().clone())), b'!'));
         assert_eq!(meet(data.clone(), |tcp| ann.to_server(ServerId(5), tcp)).await.1.unwrap(), b'!');
         let met = meet(control.clone(), |tcp| dial_to_join(authority.digest(), tcp)).await;
-        assert_eq!((met.0.unwrap(), met.1.unwrap()), (Visitor::Nameless, b'!'));
+        assert_eq!((met.0.unwrap(), met.1.unwrap()), (Visitor::Anonymous, b'!'));
 
         // The wrong peer at an address is detected before any data is sent.
         let said = |met: (io::Result<Visitor>, io::Result<u8>)| met.1.unwrap_err().to_string();
@@ -298,7 +299,7 @@ mod tests {
         assert!(said(no_master).contains("a different node answers"));
         let false_master = meet(control.clone(), |tcp| dial_to_join(other.digest(), tcp)).await;
         assert!(said(false_master).contains("not the master that invited you"));
-        assert!(said(meet(control.clone(), |tcp| stranger.to_master(tcp)).await).contains("another cluster"));
+        assert!(said(meet(control.clone(), |tcp| outsider.to_master(tcp)).await).contains("another cluster"));
 
         // The server rejects a certificate from another authority, and a missing one where it is required.
         let forced = member(&other, Role::User, "ann").identity().clone();
@@ -309,7 +310,7 @@ mod tests {
     }
 
     #[test]
-    fn files_of_keys_are_their_owners_alone() {
+    fn key_files_round_trip_and_reject_open_modes_and_corruption() {
         use std::os::unix::fs::PermissionsExt as _;
         let directory = tempfile::tempdir().unwrap();
         let path = directory.path().join("identity");
@@ -329,13 +330,14 @@ mod tests {
     }
 
     #[test]
-    fn certificates_are_judged_at_one_time_whatever_the_clock_shows() {
-        let config = dialling(member(&Authority::create().unwrap(), Role::User, "ann").identity()).unwrap();
-        assert_eq!(config.time_provider.current_time(), Timeless.current_time());
+    fn certificate_validation_uses_a_fixed_time() {
+        let config =
+            client_config(member(&Authority::create().unwrap(), Role::User, "ann").identity()).unwrap();
+        assert_eq!(config.time_provider.current_time(), FixedTime.current_time());
     }
 
     #[test]
-    fn only_keys_are_certified() {
+    fn certify_rejects_malformed_public_keys() {
         let authority = Authority::create().unwrap();
         let proof = Proof { role: Role::User, name: "ann".into(), joined: 1 };
         for key in [&[][..], &[4; 64], &[5; 65]] {

@@ -36,7 +36,7 @@ pub(crate) struct Inode {
     /// The cache holds a change that no sync will ever write.
     lost: bool,
     /// A failed sync of the whole volume lost data of this file. The file's next sync reports the error.
-    pub(crate) untold: bool,
+    pub(crate) has_pending_error: bool,
     /// The original value of each corrupted byte, by offset.
     pristine: BTreeMap<u64, u8>,
     bad_sectors: BTreeSet<u64>,
@@ -47,14 +47,14 @@ impl Inode {
     pub(crate) fn write(&mut self, order: u64, offset: u64, data: Vec<Bytes>) {
         let end = offset + data.iter().map(|piece| piece.len() as u64).sum::<u64>();
         self.cached.write(offset, &data);
-        self.forgive(offset, end);
+        self.clear_damage(offset, end);
         self.unsynced.push_back(Change { order, what: What::Write { offset, data }, forgotten: false });
     }
 
     /// Truncates or extends the file in the cache.
     pub(crate) fn cut(&mut self, order: u64, length: u64) {
         self.cached.resize(length);
-        self.forgive(length, u64::MAX);
+        self.clear_damage(length, u64::MAX);
         self.unsynced.push_back(Change { order, what: What::Cut { length }, forgotten: false });
     }
 
@@ -101,7 +101,7 @@ impl Inode {
         }
         self.cached = self.durable.clone();
         // The pending error existed only in memory.
-        (self.lost, self.untold) = (false, false);
+        (self.lost, self.has_pending_error) = (false, false);
         let (length, durable) = (self.durable.len(), &self.durable);
         self.pristine.retain(|at, byte| *at < length && durable.byte(*at) != *byte);
         self.bad_sectors.retain(|sector| sector * SECTOR < length);
@@ -172,7 +172,7 @@ impl Inode {
     }
 
     /// Overwrites a sector at rest with wrong bytes.
-    pub(crate) fn harm_sector(&mut self, offset: u64, bytes: &[u8]) {
+    pub(crate) fn corrupt_sector(&mut self, offset: u64, bytes: &[u8]) {
         for (at, byte) in (offset..).zip(bytes) {
             let was = self.cached.byte(at);
             if *self.pristine.entry(at).or_insert(was) == *byte {
@@ -183,7 +183,7 @@ impl Inode {
     }
 
     /// Restores all corrupted bytes.
-    pub(crate) fn mend(&mut self) {
+    pub(crate) fn repair(&mut self) {
         for (at, right) in std::mem::take(&mut self.pristine) {
             self.put_at_rest(at, Bytes::copy_from_slice(&[right]));
         }
@@ -196,7 +196,7 @@ impl Inode {
     }
 
     /// Makes a sector unreadable. Returns false if `offset` is beyond the end.
-    pub(crate) fn spoil(&mut self, offset: u64) -> bool {
+    pub(crate) fn make_unreadable(&mut self, offset: u64) -> bool {
         offset < self.cached.len() && {
             self.bad_sectors.insert(offset / SECTOR);
             true
@@ -204,7 +204,7 @@ impl Inode {
     }
 
     /// Returns whether the file has a corrupted byte or an unreadable sector.
-    pub(crate) fn is_harmed(&self) -> bool {
+    pub(crate) fn is_damaged(&self) -> bool {
         !(self.pristine.is_empty() && self.bad_sectors.is_empty())
     }
 
@@ -219,7 +219,7 @@ impl Inode {
     }
 
     /// Forgets the damage in a range that has been overwritten.
-    fn forgive(&mut self, from: u64, to: u64) {
+    fn clear_damage(&mut self, from: u64, to: u64) {
         if !self.pristine.is_empty() {
             self.pristine.retain(|at, _| !(from..to).contains(at));
         }

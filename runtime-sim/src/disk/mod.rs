@@ -42,7 +42,7 @@ use cairn_core::disk::DiskRequest;
 use cairn_core::rng::Rng;
 use cairn_core::time::{Span, Time};
 
-pub(crate) use volume::{Hands, Volume};
+pub(crate) use volume::{ExecContext, Volume};
 
 use crate::options::DiskFaults;
 

@@ -220,7 +220,7 @@ mod tests {
     proptest! {
         #![proptest_config(ProptestConfig::with_cases(200))]
         #[test]
-        fn pieces_hold_what_one_buffer_would(changes in changes(), reads in proptest::collection::vec(any::<(u64, u64)>(), 4)) {
+        fn pieces_match_a_contiguous_buffer(changes in changes(), reads in proptest::collection::vec(any::<(u64, u64)>(), 4)) {
             let (mut made, mut plain) = (Pieces::default(), Vec::<u8>::new());
             for change in changes {
                 match change {

@@ -14,7 +14,7 @@ use cairn_core::message::Medium;
 use cairn_core::rng::Rng;
 
 use self::files::{FileId, Files};
-use self::names::{NameChange, NameWhat, Names, Node, parent};
+use self::names::{NameChange, NameOp, Names, Node, parent};
 use super::inode::{Inode, SECTOR};
 use super::pieces::Pieces;
 use crate::options::DiskFaults;
@@ -38,9 +38,9 @@ pub(crate) struct Volume {
     /// The last name change for which a sync failure was injected.
     refused: u64,
     /// Whether the pending errors of earlier volume syncs are suppressed.
-    forgives: bool,
+    ignores_pending_errors: bool,
     /// Whether any file was ever damaged. It may have been removed or repaired since.
-    was_harmed: bool,
+    was_damaged: bool,
     pub(crate) faults: DiskFaults,
     pub(crate) medium: Option<Medium>,
 }
@@ -50,7 +50,7 @@ fn io(text: &str) -> DiskError {
 }
 
 /// The context and side results of executing an operation.
-pub(crate) struct Hands<'a> {
+pub(crate) struct ExecContext<'a> {
     pub(crate) rng: &'a mut Rng,
     pub(crate) counts: &'a mut FaultCounts,
     /// Set if a failed sync may have lost writes permanently.
@@ -71,24 +71,29 @@ impl Volume {
     }
 
     /// Executes an operation. `mark` was taken when it was issued.
-    pub(crate) fn execute(&mut self, request: DiskRequest, mark: u64, hands: &mut Hands<'_>) -> DiskResult {
-        if let Some(error) = self.draw_error(&request, mark, hands) {
-            hands.counts.io_errors += 1;
+    pub(crate) fn execute(
+        &mut self,
+        request: DiskRequest,
+        mark: u64,
+        context: &mut ExecContext<'_>,
+    ) -> DiskResult {
+        if let Some(error) = self.draw_error(&request, mark, context) {
+            context.counts.io_errors += 1;
             let is_list = matches!(request, DiskRequest::List(_));
-            hands.failed = request.path().filter(|_| !is_list).map(|path| path.name.clone());
+            context.failed = request.path().filter(|_| !is_list).map(|path| path.name.clone());
             return Err(error);
         }
         match request {
             DiskRequest::MakeDir(path) => self.make_dir(&path.name),
-            DiskRequest::List(path) => self.list(&path.name, hands.rng),
+            DiskRequest::List(path) => self.list(&path.name, context.rng),
             DiskRequest::Stamp(path) => self.stamp(&path.name),
             DiskRequest::Read { path, offset, length } => self.read(&path.name, offset, length),
             DiskRequest::Write { path, offset, data, create } => self.write(&path.name, offset, data, create),
             DiskRequest::Sync(path) => {
                 let file = self.file(&path.name)?;
-                if self.files.get(file).untold {
-                    self.files.get_mut(file).untold = false;
-                    if !self.forgives {
+                if self.files.get(file).has_pending_error {
+                    self.files.get_mut(file).has_pending_error = false;
+                    if !self.ignores_pending_errors {
                         return Err(io("a sync of the volume could not write it"));
                     }
                 }
@@ -110,7 +115,12 @@ impl Volume {
         }
     }
 
-    fn draw_error(&mut self, request: &DiskRequest, mark: u64, hands: &mut Hands<'_>) -> Option<DiskError> {
+    fn draw_error(
+        &mut self,
+        request: &DiskRequest,
+        mark: u64,
+        context: &mut ExecContext<'_>,
+    ) -> Option<DiskError> {
         if let (DiskRequest::SyncDir(_), Some(suffix)) = (request, self.faults.unsynced_suffix) {
             let named = self.unsynced.iter().filter(|change| change.what.renames_to(suffix));
             let last = named.map(|change| change.order).max().unwrap_or(0);
@@ -137,26 +147,26 @@ impl Volume {
         let is_struck = fails_whole
             || chance > 0
                 && self.faults.errors_below.is_none_or(is_below)
-                && hands.rng.chance(u64::from(chance), 1_000_000);
+                && context.rng.chance(u64::from(chance), 1_000_000);
         if !is_struck {
             return None;
         }
         if let DiskRequest::Sync(path) = request
             && let Ok(file) = self.file(&path.name)
         {
-            hands.sync_lost |= self.files.get_mut(file).fail_sync(mark, hands.rng);
+            context.sync_lost |= self.files.get_mut(file).fail_sync(mark, context.rng);
         }
         if matches!(request, DiskRequest::SyncAll { .. }) {
             for (_, file) in self.unsynced_files() {
                 let file = self.files.get_mut(file);
-                file.untold |= file.fail_sync(mark, hands.rng);
-                hands.sync_lost |= file.untold;
+                file.has_pending_error |= file.fail_sync(mark, context.rng);
+                context.sync_lost |= file.has_pending_error;
             }
         }
         // With delayed allocation, a sync can be the first to run out of space. Names need space too.
         let may_need_room =
             matches!(request, DiskRequest::Sync(_) | DiskRequest::SyncDir(_) | DiskRequest::Rename { .. });
-        if may_need_room && hands.rng.chance(1, 4) {
+        if may_need_room && context.rng.chance(1, 4) {
             return Some(DiskError::NoSpace);
         }
         Some(io("injected"))
@@ -190,10 +200,10 @@ impl Volume {
     }
 
     /// Changes the cached names.
-    fn change(&mut self, what: NameWhat) {
+    fn change(&mut self, what: NameOp) {
         self.completed += 1;
         what.apply(Arc::make_mut(&mut self.names));
-        what.touched().for_each(|directory| self.stamp_anew(directory));
+        what.touched().for_each(|directory| self.update_stamp(directory));
         for directory in what.touched() {
             if !self.changed.contains(directory) {
                 self.changed.insert(Arc::from(directory));
@@ -209,7 +219,7 @@ impl Volume {
             match self.names.get(part) {
                 Some(Node::Directory) => {}
                 Some(Node::File(_)) => return Err(io("not a directory")),
-                None => self.change(NameWhat::Make { name: Arc::from(part), node: Node::Directory }),
+                None => self.change(NameOp::Make { name: Arc::from(part), node: Node::Directory }),
             }
         }
         Ok(DiskOk::Done)
@@ -224,7 +234,7 @@ impl Volume {
         Ok(DiskOk::Entries(entries))
     }
 
-    fn stamp_anew(&mut self, directory: &str) {
+    fn update_stamp(&mut self, directory: &str) {
         match self.stamps.get_mut(directory) {
             Some(stamp) => *stamp = self.completed,
             None => drop(self.stamps.insert(Arc::from(directory), self.completed)),
@@ -276,7 +286,7 @@ impl Volume {
         }
         let file = file.unwrap_or_else(|| {
             let file = self.add(Inode::default());
-            self.change(NameWhat::Make { name: Arc::from(name), node: Node::File(file) });
+            self.change(NameOp::Make { name: Arc::from(name), node: Node::File(file) });
             file
         });
         self.completed += 1;
@@ -307,14 +317,14 @@ impl Volume {
             None if self.is_dir(parent(to)) => {}
             None => return Err(DiskError::NotFound),
         }
-        self.change(NameWhat::Rename { from: Arc::from(from), to: Arc::from(to), node });
+        self.change(NameOp::Rename { from: Arc::from(from), to: Arc::from(to), node });
         Ok(DiskOk::Done)
     }
 
     fn remove(&mut self, name: &str) -> DiskResult {
         let file = self.file(name)?;
         self.used -= self.length(file);
-        self.change(NameWhat::Remove { name: Arc::from(name), node: Node::File(file) });
+        self.change(NameOp::Remove { name: Arc::from(name), node: Node::File(file) });
         Ok(DiskOk::Done)
     }
 
@@ -381,7 +391,7 @@ impl Volume {
                 change.what.apply(Arc::make_mut(&mut self.durable));
             } else {
                 counts.names_lost += 1;
-                lost_directory |= matches!(change.what, NameWhat::Make { node: Node::Directory, .. });
+                lost_directory |= matches!(change.what, NameOp::Make { node: Node::Directory, .. });
             }
         }
         self.changed.clear();

@@ -23,7 +23,7 @@ const REQUESTS: usize = 512;
 
 /// Recorded messages, for later replay.
 #[derive(Debug, Default)]
-pub(super) struct Heard {
+pub(super) struct ReplayLog {
     conversations: VecDeque<Conversation>,
     requests: VecDeque<Request>,
 }
@@ -51,13 +51,13 @@ struct Request {
 
 /// How many times a message is transmitted.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Said {
+pub(super) enum Transmissions {
     Never,
     Once,
     Twice,
 }
 
-impl Heard {
+impl ReplayLog {
     fn note_open(&mut self, from: NodeIx, to: NodeIx, chunk: ChunkId, parcel: &Parcel) {
         if self.conversations.len() == CONVERSATIONS {
             self.conversations.pop_front();
@@ -84,8 +84,13 @@ impl Heard {
 
 impl State {
     /// Records a message for later replay, and decides how many times to transmit it now.
-    pub(super) fn overhear(&mut self, link: LinkId, message: &Message, parcel: &Parcel) -> Said {
-        let Some(connection) = self.network.connections.get(&link) else { return Said::Once };
+    pub(super) fn record_for_replay(
+        &mut self,
+        link: LinkId,
+        message: &Message,
+        parcel: &Parcel,
+    ) -> Transmissions {
+        let Some(connection) = self.network.connections.get(&link) else { return Transmissions::Once };
         let (from, to) = (connection.ends[0].node, connection.ends[1].node);
         match message {
             Message::Append(
@@ -105,10 +110,10 @@ impl State {
                 let mut happens =
                     |chance: u32| chance > 0 && self.network.rng.chance(u64::from(chance), 1_000_000);
                 if happens(link.repeat_per_million) {
-                    return Said::Twice;
+                    return Transmissions::Twice;
                 }
                 if happens(link.omit_per_million) {
-                    return Said::Never;
+                    return Transmissions::Never;
                 }
             }
             Message::MasterRequest { client, request, body, .. } if body.rules().changes => {
@@ -118,7 +123,7 @@ impl State {
             }
             _ => {}
         }
-        Said::Once
+        Transmissions::Once
     }
 
     fn links_from(&self, from: NodeIx, to: NodeIx) -> Vec<(LinkId, usize)> {
@@ -170,7 +175,7 @@ impl State {
     /// Stops end `e` from sending. The other end sees the close after all in-flight messages.
     fn orphan(&mut self, now: Time, link: LinkId, e: usize) {
         let Some(connection) = self.network.connections.get(&link) else { return };
-        self.faults.zombies += u64::from(!connection.under_way[e].is_empty());
+        self.faults.zombies += u64::from(!connection.in_flight[e].is_empty());
         let sender = connection.ends[e].node;
         self.push(now, link, e as u8, sender, Parcel::End, None);
         if let Some(connection) = self.network.connections.get_mut(&link) {
@@ -217,7 +222,7 @@ impl State {
             (*known.get(back.min(known.len().checked_sub(1)?))?).clone();
         let said = parcels.len().min(1 + records);
         self.faults.replays += 1;
-        self.say_again(now, from, to, parcels.into_iter().take(said), linger);
+        self.send_replay(now, from, to, parcels.into_iter().take(said), linger);
         Some((from, chunk, said))
     }
 
@@ -248,13 +253,13 @@ impl State {
         let mut asked = Vec::new();
         for Request { from, request, parcel, .. } in again {
             self.faults.repeats += 1;
-            self.say_again(now, from, to, std::iter::once(parcel), Span::from_ms(1_000));
+            self.send_replay(now, from, to, std::iter::once(parcel), Span::from_ms(1_000));
             asked.push((from, request));
         }
         asked
     }
 
-    pub(super) fn say_again(
+    pub(super) fn send_replay(
         &mut self,
         now: Time,
         from: NodeIx,
@@ -274,10 +279,10 @@ impl State {
         self.events.at(at, Event::Connect { link });
         for parcel in parcels {
             at = at + self.network.latency(from, to);
-            connection.under_way[0].push_back((parcel, None));
+            connection.in_flight[0].push_back((parcel, None));
             self.events.at(at, Event::Arrive { link, from: 0 });
         }
-        connection.under_way[0].push_back((Parcel::End, None));
+        connection.in_flight[0].push_back((Parcel::End, None));
         self.events.at(at + linger, Event::Arrive { link, from: 0 });
         self.network.connections.insert(link, connection);
     }

@@ -196,7 +196,7 @@ impl State {
         let attempts = self.network.stolen.attempts(to);
         for attempt in &attempts {
             self.faults.intrusions += 1;
-            self.say_again(now, to, to, std::iter::once(Parcel::pack(attempt)), Span::from_ms(100));
+            self.send_replay(now, to, to, std::iter::once(Parcel::pack(attempt)), Span::from_ms(100));
         }
         attempts.len()
     }

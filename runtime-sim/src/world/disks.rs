@@ -272,17 +272,19 @@ impl World {
     }
 
     /// Restores all flipped and misdirected bytes of a node's files, as if from a backup.
-    pub fn mend_files(&self, name: &str) {
+    pub fn repair_files(&self, name: &str) {
         let mut state = self.noted(format_args!("the files of {name} are restored"));
         for volume in &mut state.node(name).volumes {
-            volume.mend();
+            volume.repair();
         }
     }
 
     /// Makes the sector that holds byte `offset` unreadable until it is rewritten. Returns false if it does
     /// not exist.
     pub fn bad_sector(&self, name: &str, volume: u16, path: &str, offset: u64) -> bool {
-        self.harm((name, volume, path), offset, DamageKind::BadSector, |disk| disk.spoil(path, offset))
+        self.harm((name, volume, path), offset, DamageKind::BadSector, |disk| {
+            disk.make_unreadable(path, offset)
+        })
     }
 
     /// Returns all damage ever injected, so that a checker can detect a false alarm.
@@ -299,12 +301,12 @@ impl World {
     }
 
     /// Returns the corruption and bad sectors that have not been overwritten or removed.
-    pub fn damage_standing(&self) -> Vec<Damage> {
-        self.nodes().iter().flat_map(|node| self.damage_standing_at(node)).collect()
+    pub fn remaining_damage(&self) -> Vec<Damage> {
+        self.nodes().iter().flat_map(|node| self.remaining_damage_at(node)).collect()
     }
 
-    /// Like `damage_standing`, for one node.
-    pub fn damage_standing_at(&self, name: &str) -> Vec<Damage> {
+    /// Like `remaining_damage`, for one node.
+    pub fn remaining_damage_at(&self, name: &str) -> Vec<Damage> {
         let at = self.now();
         let mut state = self.lock();
         let mut all = Vec::new();

@@ -24,21 +24,21 @@ use crate::client::ClientHandle;
 use crate::clock::Clock;
 use crate::disk::Volume;
 use crate::environment::SimEnvironment;
-use crate::node::{Birth, Node, NodeIx, NodeState, Spawn};
+use crate::node::{Node, NodeIx, NodeState, ProcessParams, Spawn};
 use crate::shared_machine::SharedMachine;
 
 impl World {
     /// Starts a master with a blank data directory.
     pub fn start_master(&self, name: &str, config: MasterConfig) {
-        self.start_master_that(name, config, false);
+        self.start_master_with(name, config, false);
     }
 
     /// Starts a master with a blank data directory, which waits to be added to a cluster.
     pub fn start_joining_master(&self, name: &str, config: MasterConfig) {
-        self.start_master_that(name, config, true);
+        self.start_master_with(name, config, true);
     }
 
-    fn start_master_that(&self, name: &str, config: MasterConfig, joins: bool) {
+    fn start_master_with(&self, name: &str, config: MasterConfig, joins: bool) {
         let members = self.lock().options.members;
         self.start_machine(name, 1, move |birth| {
             let mut secret = Secret([0; 32]);
@@ -103,7 +103,7 @@ impl World {
         &self,
         name: &str,
         volumes: u16,
-        mut make: impl FnMut(&Birth) -> M + Send + 'static,
+        mut make: impl FnMut(&ProcessParams) -> M + Send + 'static,
     ) where
         M: Machine + Send + 'static,
         M::Request: Hash + Send + 'static,
@@ -113,7 +113,7 @@ impl World {
             let machine = Arc::new(Mutex::new(make(birth)));
             let held = SharedMachine(machine.clone());
             let env = SimEnvironment::<M>::new(world.clone(), ix, life);
-            (machine as Arc<dyn Any + Send + Sync>, Box::pin(live(held, env)))
+            (machine as Arc<dyn Any + Send + Sync>, Box::pin(process_main(held, env)))
         });
         let name: Arc<str> = Arc::from(name);
         let now = self.now();
@@ -126,7 +126,7 @@ impl World {
             let medium = |volume| state.options.media.get(&(name.to_string(), volume)).copied();
             let node = Node {
                 state: NodeState::Down,
-                dark: false,
+                is_powered_off: false,
                 life: 0,
                 boot: BootId(rng.u64()),
                 process: ProcessId::default(),
@@ -140,9 +140,9 @@ impl World {
                 armed: 0,
                 armed_at: None,
                 volumes: (0..volumes).map(|volume| Volume::new(disk, medium(volume))).collect(),
-                under_way: BTreeMap::new(),
+                in_flight: BTreeMap::new(),
                 next_op: 0,
-                doom: None,
+                crash_point: None,
                 stuck: Vec::new(),
                 stuck_lists: Vec::new(),
                 slowness: Span(0),
@@ -172,8 +172,9 @@ impl World {
             let mut state = self.lock();
             let node = &mut state.nodes[usize::from(ix)];
             node.state = NodeState::Up;
-            node.dark = false;
-            let birth = Birth { seed: node.rng.u64(), process: ProcessId(node.rng.u64()), ..node.birth(now) };
+            node.is_powered_off = false;
+            let birth =
+                ProcessParams { seed: node.rng.u64(), process: ProcessId(node.rng.u64()), ..node.birth(now) };
             node.process = birth.process;
             node.accepts_backup = false;
             let (spawn, life) =
@@ -242,14 +243,14 @@ impl World {
         let mut state = self.lock();
         let node = state.node(name);
         if node.runs() {
-            node.doom = Some(crate::node::Doom { left: operation.max(1), naming, power });
+            node.crash_point = Some(crate::node::CrashPoint { left: operation.max(1), naming, power });
         }
     }
 
     /// Crashes the nodes that have reached their crash points.
-    pub(crate) fn crash_doomed(&self) {
-        let doomed = std::mem::take(&mut self.lock().doomed);
-        for (ix, power) in doomed {
+    pub(crate) fn run_due_crashes(&self) {
+        let due_crashes = std::mem::take(&mut self.lock().due_crashes);
+        for (ix, power) in due_crashes {
             let name = {
                 let mut state = self.lock();
                 state.faults.crash_points += 1;
@@ -287,7 +288,7 @@ impl World {
         let ix = {
             let mut state = self.lock();
             let ix = state.ix(name);
-            state.nodes[usize::from(ix)].doom = None;
+            state.nodes[usize::from(ix)].crash_point = None;
             if state.nodes[usize::from(ix)].runs() {
                 return;
             }
@@ -346,7 +347,7 @@ impl World {
         let mut state = self.lock();
         let node = state.node(name);
         node.clock.set_drift(now, ppm);
-        state.look_again(name);
+        state.rearm_timer(name);
     }
 
     /// Makes a node's clock jump ahead, as after a suspension. It never goes back.
@@ -355,7 +356,7 @@ impl World {
         state.faults.clock_jumps += 1;
         let node = state.node(name);
         node.clock.jump(ahead);
-        state.look_again(name);
+        state.rearm_timer(name);
     }
 
     /// Sets the time that a node takes for each input. Other inputs queue meanwhile.
@@ -403,7 +404,7 @@ impl World {
 }
 
 /// The main loop of a process.
-async fn live<M>(mut machine: SharedMachine<M>, mut env: SimEnvironment<M>)
+async fn process_main<M>(mut machine: SharedMachine<M>, mut env: SimEnvironment<M>)
 where
     M: Machine + Send + 'static,
     M::Request: Hash + Send + 'static,
@@ -416,7 +417,7 @@ where
 
 impl State {
     /// Makes a process re-arm its timer after its clock has changed.
-    fn look_again(&mut self, name: &str) {
+    fn rearm_timer(&mut self, name: &str) {
         let node = self.node(name);
         (node.wake, node.armed_at) = (None, None);
         let ix = self.ix(name);
@@ -428,8 +429,8 @@ impl State {
         let node = &mut self.nodes[usize::from(ix)];
         node.state = state;
         node.forget_process();
-        let under_way = std::mem::take(&mut node.under_way).into_values().map(|op| (op.request, op.mark));
-        interrupt(&mut node.volumes, under_way.collect(), &mut node.disk_rng, &mut self.faults);
+        let in_flight = std::mem::take(&mut node.in_flight).into_values().map(|op| (op.request, op.mark));
+        interrupt(&mut node.volumes, in_flight.collect(), &mut node.disk_rng, &mut self.faults);
     }
 
     fn lose_power(&mut self, now: Time, ix: NodeIx) {
@@ -439,7 +440,7 @@ impl State {
         node.boot = BootId(rng.u64());
         node.rng = rng;
         node.clock = clock;
-        node.dark = true;
+        node.is_powered_off = true;
         for volume in &mut node.volumes {
             volume.cut_power(&mut node.disk_rng, &mut self.faults);
         }

@@ -1,9 +1,9 @@
 //! The simulated world, and the handle to it that tests, checkers and the simulator's own tasks use.
 
-mod recovery_check;
 mod disks;
 mod lifecycle;
 mod links;
+mod recovery_check;
 mod watch;
 
 use std::any::Any;
@@ -24,15 +24,15 @@ use madsim::runtime::{Handle, NodeHandle};
 
 use crate::disk::Damage;
 use crate::event::{Event, Events};
+use crate::fixture::{Awake, tracked};
 use crate::network::Network;
 use crate::node::{Item, Node, NodeIx, Slot};
 use crate::options::{Options, TraceMode};
 use crate::outcome::FaultCounts;
-use crate::fixture::{Awake, noticed};
 use crate::trace::Trace;
 use watch::Observers;
 
-pub use recovery_check::{Again, Comeback, Crash};
+pub use recovery_check::{Again, Crash, RecoveryCheck};
 
 /// A simulated world. Clones are handles to the same one.
 ///
@@ -84,11 +84,11 @@ pub(crate) struct State {
     pub(crate) watches_effects: bool,
     pub(crate) stopping: bool,
     /// Nodes that have reached their crash points, and whether they lose power.
-    pub(crate) doomed: Vec<(NodeIx, bool)>,
+    pub(crate) due_crashes: Vec<(NodeIx, bool)>,
     /// The number of inputs that all state machines have handled.
     pub(crate) inputs: u64,
     /// Whether the run is ending because it exceeded a limit.
-    pub(crate) outgrown: bool,
+    pub(crate) limit_exceeded: bool,
     next_call: u64,
     next_sleeper: u64,
 }
@@ -106,7 +106,7 @@ pub(crate) fn volume_of(request: &DiskRequest) -> u16 {
 
 impl State {
     /// Describes the limit that the run has exceeded, if any.
-    pub(crate) fn outgrows(&self) -> Option<String> {
+    pub(crate) fn exceeded_limit(&self) -> Option<String> {
         let (options, trace) = (&self.options, self.trace.length());
         if self.inputs > options.inputs_limit {
             Some(format!("the run did not finish within {} inputs", options.inputs_limit))
@@ -166,9 +166,9 @@ impl World {
             watches_messages: false,
             watches_effects: false,
             stopping: false,
-            doomed: Vec::new(),
+            due_crashes: Vec::new(),
             inputs: 0,
-            outgrown: false,
+            limit_exceeded: false,
             next_call: 0,
             next_sleeper: 0,
         };
@@ -291,7 +291,7 @@ impl World {
         F::Output: Send + 'static,
     {
         self.inner.awake.note();
-        self.inner.tasks.spawn(noticed(self.inner.awake.clone(), task))
+        self.inner.tasks.spawn(tracked(self.inner.awake.clone(), task))
     }
 
     /// Writes a line into the trace.
@@ -313,7 +313,7 @@ impl World {
     }
 
     /// Returns the number of events recorded so far, or 0 if recording is off.
-    pub fn happenings(&self) -> usize {
+    pub fn trace_events(&self) -> usize {
         self.lock().trace.recorder.as_ref().map_or(0, |recorder| recorder.len())
     }
 
@@ -362,7 +362,7 @@ impl World {
                 node.forget_process();
                 node.spawn = None;
                 node.volumes.clear();
-                node.under_way.clear();
+                node.in_flight.clear();
             }
             state.events.wake_pump();
         }

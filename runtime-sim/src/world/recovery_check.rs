@@ -11,8 +11,8 @@ use cairn_core::rng::Rng;
 use cairn_core::time::Time;
 
 use super::{World, volume_of};
-use crate::disk::{Hands, Volume};
-use crate::node::Birth;
+use crate::disk::{ExecContext, Volume};
+use crate::node::ProcessParams;
 use crate::outcome::FaultCounts;
 
 /// Describes a hypothetical crash.
@@ -39,7 +39,7 @@ pub struct Again {
 
 /// The state of a node after a hypothetical crash and recovery.
 #[derive(Debug)]
-pub struct Comeback<M> {
+pub struct RecoveryCheck<M> {
     /// The recovered state machine, once its disks are idle. Its messages are discarded.
     pub machine: M,
     /// The reason for which it halted, if it did.
@@ -50,7 +50,7 @@ pub struct Comeback<M> {
     at_risk: BTreeSet<DiskPath>,
 }
 
-impl<M> Comeback<M> {
+impl<M> RecoveryCheck<M> {
     /// Returns whether the crash may have changed a file, because it had unsynced or in-flight changes.
     pub fn was_at_risk(&self, volume: u16, path: &str) -> bool {
         self.at_risk.contains(&DiskPath::new(volume, path))
@@ -69,21 +69,21 @@ impl<M> Comeback<M> {
 
 impl World {
     /// Crashes and recovers a fork of a node, without affecting the run. `make` creates its state machines.
-    pub fn comeback<M: Machine>(
+    pub fn recovery_check<M: Machine>(
         &self,
         name: &str,
         crash: Crash,
         rng: &mut Rng,
-        make: impl Fn(&Birth) -> M,
-    ) -> Comeback<M> {
-        let (mut after, birth, now) = self.double(name);
+        make: impl Fn(&ProcessParams) -> M,
+    ) -> RecoveryCheck<M> {
+        let (mut after, birth, now) = self.fork_node(name);
         let at_risk = after.at_risk();
         let mut boot = birth.boot;
         let mut next = |power: bool, rng: &mut Rng| {
             if power {
                 boot = BootId(rng.u64());
             }
-            Birth { seed: rng.u64(), process: ProcessId(rng.u64()), boot, ..birth.clone() }
+            ProcessParams { seed: rng.u64(), process: ProcessId(rng.u64()), boot, ..birth.clone() }
         };
         after.go_down(crash.power, rng);
         let mut last = next(crash.power, rng);
@@ -95,41 +95,41 @@ impl World {
         let mut machine = make(&last);
         after.alarms.clear();
         let halted = after.recover(&mut machine, now, rng, None);
-        Comeback { machine, halted, alarms: after.alarms, volumes: after.volumes, at_risk }
+        RecoveryCheck { machine, halted, alarms: after.alarms, volumes: after.volumes, at_risk }
     }
 
-    fn double(&self, name: &str) -> (Aftermath, Birth, Time) {
+    fn fork_node(&self, name: &str) -> (ForkedNode, ProcessParams, Time) {
         let now = self.now();
         let mut state = self.lock();
         let node = state.node(name);
-        let under_way = node.under_way.values().map(|op| (op.op, op.request.clone(), op.mark)).collect();
+        let in_flight = node.in_flight.values().map(|op| (op.op, op.request.clone(), op.mark)).collect();
         let birth = node.birth(now);
         let volumes = node.volumes.iter().map(Volume::fork).collect();
-        let after = Aftermath { volumes, under_way, alarms: Vec::new() };
+        let after = ForkedNode { volumes, in_flight, alarms: Vec::new() };
         (after, birth, node.clock.read(now))
     }
 }
 
 /// Forks of a node's volumes, and the operations in flight on them.
-struct Aftermath {
+struct ForkedNode {
     volumes: Vec<Volume>,
-    under_way: Vec<(OpId, DiskRequest, u64)>,
+    in_flight: Vec<(OpId, DiskRequest, u64)>,
     alarms: Vec<String>,
 }
 
-impl Aftermath {
+impl ForkedNode {
     fn at_risk(&self) -> BTreeSet<DiskPath> {
         let unsynced = (0..).zip(&self.volumes).flat_map(|(volume, disk)| {
             disk.unsynced_names().into_iter().map(move |name| DiskPath { volume, name })
         });
-        let under_way = self.under_way.iter().filter_map(|(_, request, _)| request.path().cloned());
-        unsynced.chain(under_way).collect()
+        let in_flight = self.in_flight.iter().filter_map(|(_, request, _)| request.path().cloned());
+        unsynced.chain(in_flight).collect()
     }
 
     fn go_down(&mut self, power: bool, rng: &mut Rng) {
         let counts = &mut FaultCounts::default();
-        let under_way = self.under_way.drain(..).map(|(_, request, mark)| (request, mark)).collect();
-        interrupt(&mut self.volumes, under_way, rng, counts);
+        let in_flight = self.in_flight.drain(..).map(|(_, request, mark)| (request, mark)).collect();
+        interrupt(&mut self.volumes, in_flight, rng, counts);
         if power {
             self.volumes.iter_mut().for_each(|volume| volume.cut_power(rng, counts));
         }
@@ -154,30 +154,30 @@ impl Aftermath {
                 match effect {
                     Effect::Disk { op, request } => {
                         let mark = self.volumes[usize::from(volume_of(&request))].mark();
-                        self.under_way.push((op, request, mark));
+                        self.in_flight.push((op, request, mark));
                     }
                     Effect::Halt { reason, .. } => return Some(reason),
                     Effect::Note { level: Level::Alarm, text } => self.alarms.push(text),
                     _ => {}
                 }
             }
-            if self.under_way.is_empty() || (left == Some(0) && !from_change) {
+            if self.in_flight.is_empty() || (left == Some(0) && !from_change) {
                 return None;
             }
-            let next = rng.below(self.under_way.len() as u64) as usize;
-            let (op, request, mark) = self.under_way.swap_remove(next);
+            let next = rng.below(self.in_flight.len() as u64) as usize;
+            let (op, request, mark) = self.in_flight.swap_remove(next);
             if from_change {
                 from_change = !changes(&request);
             } else {
                 left = left.map(|left| left - 1);
             }
             let counts = &mut FaultCounts::default();
-            let mut hands = Hands { rng, counts, sync_lost: false, failed: None };
+            let mut context = ExecContext { rng, counts, sync_lost: false, failed: None };
             let is_read = matches!(request, DiskRequest::Read { .. });
             let result = if is_read && unreadable.is_some() && request.path() == unreadable {
                 Err(DiskError::Io("a passing error".into()))
             } else {
-                self.volumes[usize::from(volume_of(&request))].execute(request, mark, &mut hands)
+                self.volumes[usize::from(volume_of(&request))].execute(request, mark, &mut context)
             };
             machine.handle(now, Input::DiskDone { op, result }, &mut effects);
         }
@@ -193,21 +193,21 @@ fn changes(request: &DiskRequest) -> bool {
 /// write may be partial.
 pub(super) fn interrupt(
     volumes: &mut [Volume],
-    mut under_way: Vec<(DiskRequest, u64)>,
+    mut in_flight: Vec<(DiskRequest, u64)>,
     rng: &mut Rng,
     counts: &mut FaultCounts,
 ) {
-    rng.shuffle(&mut under_way);
-    for (request, mark) in under_way {
+    rng.shuffle(&mut in_flight);
+    for (request, mark) in in_flight {
         let volume = &mut volumes[usize::from(volume_of(&request))];
-        let mut hands = Hands { rng, counts, sync_lost: false, failed: None };
-        match hands.rng.below(3) {
+        let mut context = ExecContext { rng, counts, sync_lost: false, failed: None };
+        match context.rng.below(3) {
             0 => {}
             1 => {
                 // The process is dead, so the result is discarded.
-                let _ = volume.execute(request, mark, &mut hands);
+                let _ = volume.execute(request, mark, &mut context);
             }
-            _ => volume.write_in_part(request, hands.rng),
+            _ => volume.write_in_part(request, context.rng),
         }
     }
 }

@@ -16,7 +16,7 @@ async fn durable(world: &World, name: &str, bytes: &[u8]) {
 }
 
 #[test]
-fn a_power_cut_takes_only_what_was_not_synced() {
+fn power_cut_loses_only_unsynced_data() {
     let (mut whole, mut gone, mut torn) = (0, 0, 0);
     for seed in 0..60 {
         let (after, _) = alone(seed, async move |world| {
@@ -42,7 +42,7 @@ fn a_power_cut_takes_only_what_was_not_synced() {
 }
 
 #[test]
-fn a_kill_takes_nothing_that_completed() {
+fn kill_preserves_completed_writes() {
     for seed in 0..10 {
         alone(seed, async move |world| {
             ok(&world, write("file", 0, &[7; 9_000])).await;
@@ -53,7 +53,7 @@ fn a_kill_takes_nothing_that_completed() {
 }
 
 #[test]
-fn a_write_under_way_at_a_kill_happens_or_not_or_in_part() {
+fn write_in_flight_at_a_kill_is_complete_partial_or_lost() {
     let mut lengths = BTreeSet::new();
     for seed in 0..40 {
         let (length, _) = alone(seed, async move |world| {
@@ -109,7 +109,7 @@ fn a_rename_is_atomic_under_power_cuts() {
 }
 
 #[test]
-fn a_lost_directory_takes_its_files_along() {
+fn losing_a_directory_loses_its_files() {
     let mut lost = 0;
     for seed in 0..40 {
         let (there, _) = alone(seed, async move |world| {
@@ -128,7 +128,7 @@ fn a_lost_directory_takes_its_files_along() {
 }
 
 #[test]
-fn a_sync_covers_what_completed_before_it_was_asked_for() {
+fn sync_covers_only_writes_completed_before_it_was_issued() {
     for seed in 0..40 {
         let (safe, _) = alone(seed, async move |world| {
             durable(&world, "file", &[1; 512]).await;
@@ -148,10 +148,10 @@ fn a_flipped_bit_is_read_until_it_is_overwritten() {
         assert!(world.flip_bit("a", 0, "file", 8 * 600 + 3));
         assert_eq!(read(&world, "a", "file").await.unwrap()[600], 8);
         assert_eq!(world.durable_file("a", 0, "file").unwrap()[600], 8);
-        let standing = world.damage_standing();
+        let standing = world.remaining_damage();
         assert_eq!((standing.len(), standing[0].offset, standing[0].kind), (1, 600, DamageKind::BitFlip));
         ok(&world, write("file", 512, &[5; 200])).await;
-        assert!(world.damage_standing().is_empty());
+        assert!(world.remaining_damage().is_empty());
         assert_eq!(world.damage_injected().len(), 1);
         assert!(!world.flip_bit("a", 0, "file", 8 * 600), "not durable, so not at rest");
         assert!(!world.flip_bit("a", 0, "file", 8 * 1_000), "beyond the end");
@@ -176,7 +176,7 @@ fn a_bad_sector_fails_reads_until_it_is_written() {
 }
 
 #[test]
-fn a_full_disk_refuses_growth_and_takes_it_after_a_removal() {
+fn full_disk_rejects_growth_until_a_file_is_removed() {
     alone(3, async move |world| {
         world.set_disk_faults("a", 0, DiskFaults { capacity_bytes: 10_000, ..DiskFaults::default() });
         ok(&world, write("one", 0, &[1; 6_000])).await;
@@ -191,7 +191,7 @@ fn a_full_disk_refuses_growth_and_takes_it_after_a_removal() {
 }
 
 #[test]
-fn a_failed_sync_may_lose_writes_for_good() {
+fn failed_sync_may_lose_writes_permanently() {
     let mut lost = 0;
     for seed in 0..30 {
         let (after, faults) = alone(seed, async move |world| {
@@ -265,7 +265,7 @@ fn directories_list_their_own_entries() {
 }
 
 #[test]
-fn a_stuck_sync_ends_with_the_fault_and_saves_nothing_before() {
+fn stuck_sync_persists_nothing_until_the_fault_ends() {
     let ((), faults) = alone(21, async move |world| {
         durable(&world, "f", &[1; 512]).await;
         ok(&world, write("f", 0, &[2; 512])).await;
@@ -289,7 +289,7 @@ fn a_stuck_sync_ends_with_the_fault_and_saves_nothing_before() {
 }
 
 #[test]
-fn a_stuck_list_tells_late_what_there_was() {
+fn stuck_listing_returns_stale_entries_late() {
     const LISTS: usize = 20;
     let ((), faults) = alone(23, async move |world| {
         world.set_disk_faults("a", 0, DiskFaults { stuck_lists: true, ..DiskFaults::default() });
@@ -316,7 +316,7 @@ fn a_stuck_list_tells_late_what_there_was() {
 }
 
 #[test]
-fn a_misdirected_write_strikes_two_sectors_until_they_are_mended() {
+fn misdirected_write_corrupts_two_sectors_until_repaired() {
     let ((), faults) = alone(22, async move |world| {
         durable(&world, "x", &[1; 1_024]).await;
         durable(&world, "y", &[2; 1_024]).await;
@@ -326,14 +326,14 @@ fn a_misdirected_write_strikes_two_sectors_until_they_are_mended() {
         let both = [read(&world, "a", "x").await.unwrap(), read(&world, "a", "y").await.unwrap()].concat();
         assert_eq!(both.iter().filter(|byte| **byte == 0).count(), 512, "a sector was never written");
         assert_eq!(both.len(), 2_048);
-        assert!(!world.damage_standing().is_empty());
+        assert!(!world.remaining_damage().is_empty());
         reboot(&world);
         let after = [read(&world, "a", "x").await.unwrap(), read(&world, "a", "y").await.unwrap()].concat();
         assert_eq!(after, both, "the damage survives a reboot");
-        world.mend_files("a");
+        world.repair_files("a");
         assert_eq!(read(&world, "a", "x").await.unwrap(), [1; 1_024]);
         assert_eq!(read(&world, "a", "y").await.unwrap(), [2; 1_024]);
-        assert!(world.damage_standing().is_empty());
+        assert!(world.remaining_damage().is_empty());
     });
     assert_eq!(faults.misdirected_writes, 1);
 }

@@ -47,7 +47,7 @@ fn heard(world: &World, node: &str, text: &str) -> usize {
 }
 
 #[test]
-fn a_stalled_connection_stands_still_while_a_new_one_passes() {
+fn stalled_connection_holds_messages_while_a_new_one_works() {
     let faults = pair(1, options(), async move |world| {
         exchange(&world, 1).await;
         world.stall("a", "b");
@@ -66,7 +66,7 @@ fn a_stalled_connection_stands_still_while_a_new_one_passes() {
 }
 
 #[test]
-fn what_a_killed_process_had_sent_may_arrive_after_its_next_life_spoke() {
+fn killed_process_messages_may_arrive_after_its_successors() {
     let late = (0..20)
         .filter(|seed| {
             let faults = pair(*seed, options(), async move |world| {
@@ -87,7 +87,7 @@ fn what_a_killed_process_had_sent_may_arrive_after_its_next_life_spoke() {
 }
 
 #[test]
-fn no_machine_without_power_speaks_from_its_grave() {
+fn power_cut_drops_in_flight_messages() {
     pair(3, options(), async move |world| {
         exchange(&world, 1).await;
         world.stall("a", "b");
@@ -100,7 +100,7 @@ fn no_machine_without_power_speaks_from_its_grave() {
 }
 
 #[test]
-fn a_writers_words_come_again_in_order_and_to_whoever_runs_then() {
+fn replayed_stream_reaches_the_current_process_in_order() {
     let faults = pair(4, options(), async move |world| {
         for message in [open(7), data(7, 1), open(8), data(7, 2), data(8, 1)] {
             send(&world, "a", dial("b"), message).await;
@@ -122,7 +122,7 @@ fn a_writers_words_come_again_in_order_and_to_whoever_runs_then() {
 }
 
 #[test]
-fn a_change_is_asked_for_again_and_its_answer_goes_nowhere() {
+fn replayed_request_arrives_and_its_response_is_dropped() {
     let faults = pair(5, options(), async move |world| {
         let body = MasterRequest::Mkdir { path: "/a".into(), parents: false, mode: 0 };
         send(&world, "a", dial("b"), request(9, body)).await;
@@ -137,7 +137,7 @@ fn a_change_is_asked_for_again_and_its_answer_goes_nowhere() {
 }
 
 #[test]
-fn records_are_said_twice_in_a_row() {
+fn repeat_fault_duplicates_records() {
     let faults = pair(6, options(), async move |world| {
         world.set_link("a", "b", Link { repeat_per_million: 1_000_000, ..Link::default() });
         send(&world, "a", dial("b"), open(7)).await;
@@ -149,7 +149,7 @@ fn records_are_said_twice_in_a_row() {
 }
 
 #[test]
-fn records_are_left_out_and_what_opens_a_chunk_is_not() {
+fn omit_fault_drops_records_but_not_opens() {
     let faults = pair(6, options(), async move |world| {
         send(&world, "a", dial("b"), open(7)).await;
         world.set_link("a", "b", Link { omit_per_million: 1_000_000, ..Link::default() });
@@ -181,7 +181,7 @@ fn a_process_dies_at_the_counted_disk_operation() {
 }
 
 #[test]
-fn a_process_dies_when_it_has_made_a_name() {
+fn naming_crash_point_counts_only_name_creations() {
     let faults = pair(8, options(), async move |world| {
         begin(&world, write("one", 0, b"x")).await;
         world.crash_at_operation("a", 1, true, false);

@@ -1,12 +1,12 @@
 //! Tests of the simulator itself, mostly with toy state machines.
 #![allow(missing_docs, unreachable_pub)]
 
-mod recovery_check;
 mod disk;
 mod hostile;
 mod masters;
 mod network;
 mod record;
+mod recovery_check;
 mod runs;
 mod smoke;
 mod toy;
@@ -33,8 +33,8 @@ use cairn_core::rng::Rng;
 use cairn_core::time::{Span, Time};
 use runtime_sim::record::{Part, Record, What};
 use runtime_sim::{
-    Again, ClientHandle, Comeback, Crash, DamageKind, DiskFaults, FaultCounts, Link, NodeState, Options,
-    Outcome, TraceMode, World, run,
+    Again, ClientHandle, Crash, DamageKind, DiskFaults, FaultCounts, Link, NodeState, Options, Outcome,
+    RecoveryCheck, TraceMode, World, run,
 };
 
 use self::toy::*;

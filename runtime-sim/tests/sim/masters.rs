@@ -25,7 +25,7 @@ async fn masters(client: &ClientHandle) -> Vec<MasterStatus> {
 }
 
 /// Waits until all masters are live, up-to-date voters.
-async fn until_sound(world: &World, client: &ClientHandle) {
+async fn wait_for_all_voters(world: &World, client: &ClientHandle) {
     for _ in 0..600 {
         let masters = masters(client).await;
         let newest = masters.iter().map(|master| master.log_index).max();
@@ -56,7 +56,7 @@ async fn start(world: &World, config: MasterConfig) -> ClientHandle {
     for name in &MASTERS[1..] {
         ask(&client, MasterRequest::AddMaster { address: Address::new(name), votes: true }).await;
     }
-    until_sound(world, &client).await;
+    wait_for_all_voters(world, &client).await;
     client
 }
 
@@ -72,7 +72,7 @@ fn assert_same(world: &World) {
 }
 
 #[test]
-fn clients_go_on_when_the_leader_dies() {
+fn clients_continue_after_leader_failure() {
     for seed in 0..10 {
         passes(seed, async move |world| {
             let client = start(&world, MasterConfig::default()).await;
@@ -85,7 +85,7 @@ fn clients_go_on_when_the_leader_dies() {
                 let gap = world.now().since(died);
                 assert!(gap <= Span::from_ms(3_000), "writes were unavailable for {} ms", gap.as_ms());
                 world.restart(lost);
-                until_sound(&world, &client).await;
+                wait_for_all_voters(&world, &client).await;
             }
             assert_same(&world);
         });
@@ -93,7 +93,7 @@ fn clients_go_on_when_the_leader_dies() {
 }
 
 #[test]
-fn a_master_that_lost_its_log_its_vote_or_its_disk_is_made_whole_by_the_others() {
+fn master_recovers_lost_log_vote_or_disk_from_peers() {
     for seed in 0..8 {
         passes(seed, async move |world| {
             // Checkpoint often, so that the earlier log is frequently gone.
@@ -126,7 +126,7 @@ fn a_master_that_lost_its_log_its_vote_or_its_disk_is_made_whole_by_the_others()
                 mkdir(&client, &format!("/without-{round}")).await;
                 world.restart(name);
                 world.sleep(Span::from_ms(2_000)).await;
-                until_sound(&world, &client).await;
+                wait_for_all_voters(&world, &client).await;
             }
             assert_same(&world);
         });
@@ -134,7 +134,7 @@ fn a_master_that_lost_its_log_its_vote_or_its_disk_is_made_whole_by_the_others()
 }
 
 #[test]
-fn masters_come_and_go() {
+fn removed_leader_exits_and_can_be_added_again() {
     passes(1, async move |world| {
         let client = start(&world, MasterConfig::default()).await;
         for _ in 0..3 {
@@ -147,7 +147,7 @@ fn masters_come_and_go() {
             world.wipe_volume(&first.0, 0);
             world.restart(&first.0);
             ask(&client, MasterRequest::AddMaster { address: first, votes: true }).await;
-            until_sound(&world, &client).await;
+            wait_for_all_voters(&world, &client).await;
         }
     });
 }

@@ -63,7 +63,7 @@ fn a_one_way_partition_lets_the_other_way_through() {
 }
 
 #[test]
-fn a_reset_is_told_to_both_ends_and_the_next_send_dials_again() {
+fn reset_notifies_both_ends_and_next_send_reconnects() {
     pair(5, options(), async move |world| {
         exchange(&world, 1).await;
         world.reset_connections("a", "b");
@@ -77,7 +77,7 @@ fn a_reset_is_told_to_both_ends_and_the_next_send_dials_again() {
 }
 
 #[test]
-fn what_is_under_way_at_a_reset_is_lost() {
+fn reset_drops_in_flight_messages() {
     let link = Link { latency_us: 100_000, ..Link::default() };
     let faults = pair(6, Options { link, ..options() }, async move |world| {
         exchange(&world, 1).await;
@@ -90,7 +90,7 @@ fn what_is_under_way_at_a_reset_is_lost() {
 }
 
 #[test]
-fn each_dial_to_nobody_loses_the_peer_once() {
+fn failed_dial_reports_peer_lost_once() {
     pair(7, options(), async move |world| {
         world.kill("b");
         send(&world, "a", dial("b"), ask(1)).await;
@@ -136,7 +136,7 @@ fn a_corrupted_frame_closes_the_connection() {
 }
 
 #[test]
-fn a_close_lets_what_was_sent_before_arrive() {
+fn close_delivers_earlier_messages() {
     pair(9, options(), async move |world| {
         send(&world, "a", dial("b"), ask(1)).await;
         tell(&world, "a", Order::Close(dial("b"))).await;

@@ -1,26 +1,26 @@
 use super::*;
-use crate::runs::storm;
+use crate::runs::chaos;
 
 fn events() -> Options {
     Options { trace: TraceMode::Events, ..Options::default() }
 }
 
 fn described(record: &Record, id: u32) -> &What {
-    &record.happenings[id as usize].what
+    &record.trace_events[id as usize].what
 }
 
 #[test]
-fn every_arrival_and_completion_names_what_it_comes_from() {
-    let outcome = storm(5, events(), 400);
-    let full = storm(5, options(), 400);
+fn every_arrival_and_completion_links_to_its_cause() {
+    let outcome = chaos(5, events(), 400);
+    let full = chaos(5, options(), 400);
     assert_eq!((outcome.trace_hash, &outcome.trace), (full.trace_hash, &full.trace));
     assert!(full.record.is_none());
     let record = outcome.record.expect("event recording is on");
     let (mut arrivals, mut ends, mut effects) = (0, 0, 0);
-    for (id, happening) in record.happenings.iter().enumerate() {
+    for (id, happening) in record.trace_events.iter().enumerate() {
         let cause = happening.cause.map(|cause| {
             assert!((cause as usize) < id, "{id} comes from {cause}");
-            let cause = &record.happenings[cause as usize];
+            let cause = &record.trace_events[cause as usize];
             assert!(cause.at <= happening.at);
             cause
         });
@@ -51,12 +51,12 @@ fn every_arrival_and_completion_names_what_it_comes_from() {
         assert!(line.is_empty() || line.ends_with('\n') && line.matches('\n').count() == 1, "{line:?}");
     }
     assert!(arrivals > 50 && ends > 50 && effects > 400, "{arrivals} {ends} {effects}");
-    let lines: usize = record.happenings.iter().map(|happening| happening.line.len()).sum();
+    let lines: usize = record.trace_events.iter().map(|happening| happening.line.len()).sum();
     assert_eq!(lines, outcome.trace.len(), "each line belongs to one event");
 }
 
 #[test]
-fn what_is_wrong_lasts_from_the_fault_to_its_end() {
+fn condition_lasts_from_injection_to_healing() {
     let outcome = run(1, events(), |world| async move {
         start(&world, "a", true);
         start(&world, "b", true);
@@ -82,7 +82,7 @@ fn what_is_wrong_lasts_from_the_fault_to_its_end() {
     assert!(said.contains(&("a", Part::Cut, "cut off from b", 200)), "{said:?}");
     assert!(
         record
-            .happenings
+            .trace_events
             .iter()
             .any(|h| matches!(&h.what, What::Broken { checker, .. } if checker == "test"))
     );

@@ -33,14 +33,14 @@ impl Machine for Counter {
     }
 }
 
-fn toy(world: &World, power: bool, seed: u64) -> Comeback<Toy> {
+fn toy(world: &World, power: bool, seed: u64) -> RecoveryCheck<Toy> {
     let crash = Crash { power, again: None };
-    world.comeback("a", crash, &mut Rng::new(seed), |_| Toy::default())
+    world.recovery_check("a", crash, &mut Rng::new(seed), |_| Toy::default())
 }
 
 #[test]
-fn it_shows_what_a_crash_would_leave_and_leaves_the_run_alone() {
-    let story = |asks: bool| {
+fn recovery_check_shows_crash_outcomes_without_changing_the_run() {
+    let fixture = |asks: bool| {
         run(5, options(), move |world| async move {
             start(&world, "a", false);
             disk(&world, "a", write("safe", 0, b"safe")).await.unwrap();
@@ -50,7 +50,7 @@ fn it_shows_what_a_crash_would_leave_and_leaves_the_run_alone() {
             tell(&world, "a", Order::Begin(write("late", 0, b"late"))).await;
             let (mut risks, mut lates) = (0, 0);
             for seed in (0..40).filter(|_| asks) {
-                let has = |back: &Comeback<Toy>, name| back.with_file(0, name, |bytes| bytes.to_vec());
+                let has = |back: &RecoveryCheck<Toy>, name| back.with_file(0, name, |bytes| bytes.to_vec());
                 let killed = toy(&world, false, seed);
                 assert_eq!(has(&killed, "risk"), Some(b"risk".to_vec()));
                 lates += u32::from(has(&killed, "late").is_some());
@@ -62,20 +62,20 @@ fn it_shows_what_a_crash_would_leave_and_leaves_the_run_alone() {
             assert_eq!(read(&world, "a", "risk").await.unwrap(), b"risk");
         })
     };
-    let (asked, alone) = (story(true), story(false));
+    let (asked, alone) = (fixture(true), fixture(false));
     assert!(asked.result.is_ok(), "{:?}", asked.result);
     assert_eq!((asked.trace_hash, asked.faults), (alone.trace_hash, alone.faults));
 }
 
 #[test]
-fn a_new_process_may_go_down_again_before_one_recovers() {
+fn recovery_can_be_interrupted_by_a_second_crash() {
     alone(5, async |world| {
         let end = |after: Option<u64>, power| {
             let crash = Crash {
                 power,
                 again: after.map(|after| Again { after, changing: false, power, unreadable: None }),
             };
-            world.comeback("a", crash, &mut Rng::new(1), |_| Counter::default()).halted
+            world.recovery_check("a", crash, &mut Rng::new(1), |_| Counter::default()).halted
         };
         assert_eq!(end(None, true).as_deref(), Some("1 bytes"));
         // The second process finds what the first wrote, unless a power cut lost it.

@@ -1,7 +1,7 @@
 use super::*;
 
 /// Runs a busy simulation with many kinds of fault.
-pub fn storm(seed: u64, options: Options, rounds: u64) -> Outcome<u64> {
+pub fn chaos(seed: u64, options: Options, rounds: u64) -> Outcome<u64> {
     run(seed, options, move |world| async move {
         let names = ["a", "b", "c", "d"];
         for name in names {
@@ -37,20 +37,20 @@ pub fn storm(seed: u64, options: Options, rounds: u64) -> Outcome<u64> {
 }
 
 #[test]
-fn the_same_seed_is_the_same_run() {
+fn same_seed_produces_an_identical_trace() {
     for seed in [1, 2, 3] {
-        let first = storm(seed, options(), 400);
-        let second = storm(seed, options(), 400);
+        let first = chaos(seed, options(), 400);
+        let second = chaos(seed, options(), 400);
         assert!(first.inputs > 500, "{} inputs", first.inputs);
         if first.trace != second.trace {
             let differ = first.trace.lines().zip(second.trace.lines()).find(|(a, b)| a != b);
             panic!("two runs of seed {seed} differ: {differ:?}");
         }
-        let hashed = storm(seed, Options { trace: TraceMode::Hash, ..Options::default() }, 400);
+        let hashed = chaos(seed, Options { trace: TraceMode::Hash, ..Options::default() }, 400);
         assert_eq!((hashed.trace_hash, hashed.result.unwrap()), (first.trace_hash, first.result.unwrap()));
         assert_eq!((hashed.inputs, hashed.faults), (second.inputs, second.faults));
     }
-    assert_ne!(storm(1, Options::default(), 400).trace_hash, storm(2, Options::default(), 400).trace_hash);
+    assert_ne!(chaos(1, Options::default(), 400).trace_hash, chaos(2, Options::default(), 400).trace_hash);
 }
 
 #[test]
@@ -85,7 +85,7 @@ fn a_halted_machine_is_gone_until_it_is_restarted() {
 }
 
 #[test]
-fn calls_under_way_end_when_their_process_dies() {
+fn pending_calls_fail_when_their_process_dies() {
     alone(1, async |world| {
         let own = world.clone();
         let asked = world
@@ -117,7 +117,7 @@ fn wakes_come_by_the_nodes_own_clock_and_never_early() {
 }
 
 #[test]
-fn a_paused_process_gets_everything_when_it_goes_on() {
+fn paused_process_receives_queued_messages_on_resume() {
     pair(1, options(), async |world| {
         world.pause("b");
         send(&world, "a", dial("b"), ask(1)).await;
@@ -155,7 +155,7 @@ fn observers_see_every_input_and_message() {
 }
 
 #[test]
-fn a_story_without_end_is_ended() {
+fn endless_test_fails_at_the_time_limit() {
     let options = Options { simulated_limit: Span::from_ms(60_000), ..options() };
     let outcome = run(3, options, |world| async move {
         start(&world, "a", false);
@@ -170,7 +170,7 @@ fn a_story_without_end_is_ended() {
 
 /// All tasks that are woken at one instant finish before time advances, whatever woke them.
 #[test]
-fn time_stands_still_while_the_story_is_awake() {
+fn time_does_not_advance_while_a_test_task_is_runnable() {
     alone(4, async |world| {
         let tasks: Vec<_> = (0..50_u64)
             .map(|n| {
@@ -204,18 +204,18 @@ fn resident_kib() -> u64 {
 #[test]
 fn memory_stays_flat_over_runs() {
     for seed in 0..4 {
-        storm(seed, Options::default(), 300).result.unwrap();
+        chaos(seed, Options::default(), 300).result.unwrap();
     }
     let before = resident_kib();
     for seed in 0..40 {
-        storm(seed, Options::default(), 300).result.unwrap();
+        chaos(seed, Options::default(), 300).result.unwrap();
     }
     let grown = resident_kib().saturating_sub(before);
     assert!(grown < 40_000, "40 runs left {grown} KiB behind");
 }
 
 #[test]
-fn a_clock_that_jumps_wakes_who_waited() {
+fn clock_jump_fires_timers_earlier() {
     let ((), faults) = alone(31, async |world| {
         tell(&world, "a", Order::WakeIn(Span::from_ms(60_000))).await;
         world.sleep(Span::from_ms(1_000)).await;
@@ -230,7 +230,7 @@ fn a_clock_that_jumps_wakes_who_waited() {
 }
 
 #[test]
-fn a_slow_node_takes_its_time_and_loses_nothing() {
+fn slow_node_delays_inputs_without_losing_them() {
     let faults = pair(32, options(), async |world| {
         world.set_slowness("b", Span::from_ms(100));
         for n in 0..10 {

@@ -68,30 +68,30 @@ async fn get(client: &ClientHandle, path: &str) -> Vec<u8> {
 }
 
 /// Runs a whole-cluster test, which must pass.
-pub(crate) fn passes(seed: u64, story: impl AsyncFnOnce(World) + Send + 'static) {
-    toy::passes(seed, Options { simulated_limit: Span::from_ms(600_000), ..toy::options() }, story);
+pub(crate) fn passes(seed: u64, fixture: impl AsyncFnOnce(World) + Send + 'static) {
+    toy::passes(seed, Options { simulated_limit: Span::from_ms(600_000), ..toy::options() }, fixture);
 }
 
 /// Runs a test with five seeds, each on a cluster that has had time to start.
-fn told(story: impl AsyncFnOnce(World, ClientHandle) + Clone + Send + 'static) {
+fn with_cluster(fixture: impl AsyncFnOnce(World, ClientHandle) + Clone + Send + 'static) {
     for seed in 0..5 {
-        let story = story.clone();
+        let fixture = fixture.clone();
         passes(seed, async move |world| {
             let client = start(&world);
             world.sleep(Span::from_ms(5_000)).await;
-            story(world, client).await;
+            fixture(world, client).await;
         });
     }
 }
 
 #[test]
 fn a_run_that_grows_without_bound_ends() {
-    let story = |world: World| async move {
+    let fixture = |world: World| async move {
         let client = start(&world);
         world.sleep(Span::from_ms(5_000)).await;
         put(&client, "/a", &content(CHUNK as usize)).await;
     };
-    let limited = |options: Options| run(1, options, story);
+    let limited = |options: Options| run(1, options, fixture);
     let free = limited(Options::default());
     assert_eq!(free.result, Ok(()));
     let cases = [
@@ -111,8 +111,8 @@ fn a_run_that_grows_without_bound_ends() {
 }
 
 #[test]
-fn what_is_put_can_be_got() {
-    told(async move |_, client| {
+fn written_files_can_be_read_back() {
+    with_cluster(async move |_, client| {
         let bytes = content(3 * CHUNK as usize + 12_345);
         put(&client, "/a", &bytes).await;
         put(&client, "/empty", &[]).await;
@@ -123,7 +123,7 @@ fn what_is_put_can_be_got() {
 
 #[test]
 fn a_file_survives_power_cuts_of_all_machines() {
-    told(async move |world, client| {
+    with_cluster(async move |world, client| {
         let bytes = content(2 * CHUNK as usize + 77);
         put(&client, "/a", &bytes).await;
         for name in ["m", "cs1", "cs2", "cs3"] {
@@ -139,8 +139,8 @@ fn a_file_survives_power_cuts_of_all_machines() {
 }
 
 #[test]
-fn a_writer_goes_on_when_a_server_dies() {
-    told(async move |world, client| {
+fn writer_continues_after_chunkserver_failure() {
+    with_cluster(async move |world, client| {
         let bytes = content(4 * CHUNK as usize);
         let handle = create(&client, "/a").await;
         for (n, piece) in bytes.chunks(64 * 1024).enumerate() {

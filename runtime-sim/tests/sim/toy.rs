@@ -117,9 +117,9 @@ pub fn options() -> Options {
 pub fn passes<T: Send + 'static>(
     seed: u64,
     options: Options,
-    story: impl AsyncFnOnce(World) -> T + Send + 'static,
+    fixture: impl AsyncFnOnce(World) -> T + Send + 'static,
 ) -> (T, FaultCounts) {
-    let outcome = run(seed, options, move |world| async move { story(world).await });
+    let outcome = run(seed, options, move |world| async move { fixture(world).await });
     let told = outcome.result.unwrap_or_else(|failure| {
         let lines: Vec<&str> = outcome.trace.lines().collect();
         panic!("seed {seed}: {failure}\n{}", lines[lines.len().saturating_sub(150)..].join("\n"))
@@ -130,20 +130,20 @@ pub fn passes<T: Send + 'static>(
 /// Like `passes`, with one toy, `a`.
 pub fn alone<T: Send + 'static>(
     seed: u64,
-    story: impl AsyncFnOnce(World) -> T + Send + 'static,
+    fixture: impl AsyncFnOnce(World) -> T + Send + 'static,
 ) -> (T, FaultCounts) {
     passes(seed, options(), async move |world| {
         start(&world, "a", false);
-        story(world).await
+        fixture(world).await
     })
 }
 
 /// Like `passes`, with a toy `a` and an echoing toy `b`.
-pub fn pair(seed: u64, options: Options, story: impl AsyncFnOnce(World) + Send + 'static) -> FaultCounts {
+pub fn pair(seed: u64, options: Options, fixture: impl AsyncFnOnce(World) + Send + 'static) -> FaultCounts {
     let ((), faults) = passes(seed, options, async move |world| {
         start(&world, "a", false);
         start(&world, "b", true);
-        story(world).await;
+        fixture(world).await;
     });
     faults
 }

@@ -31,7 +31,7 @@ pub fn check(cluster: &Cluster) -> Result<(), String> {
         })
         .ok_or("the master is down")?;
     for (table, size) in sizes {
-        let most = match table {
+        let max = match table {
             "servers" | "witnesses" | "servers with keys" | "callers known by name" => servers,
             "locations" | "demands on shared chunks" | "chunks that snapshots hold" => chunks + SLACK,
             "clients" | "clients by use" => REMEMBERED_CLIENTS as usize,
@@ -39,7 +39,7 @@ pub fn check(cluster: &Cluster) -> Result<(), String> {
             // All requests, seals, copies and queued work have finished.
             _ => 0,
         };
-        fits("the master", table, size, most)?;
+        fits("the master", table, size, max)?;
     }
     for server in cluster.server_names() {
         let (replicas, sizes) = cluster
@@ -48,7 +48,7 @@ pub fn check(cluster: &Cluster) -> Result<(), String> {
             .ok_or_else(|| format!("{server} is down"))?;
         let strays = || cluster.chunk_files(&server).iter().filter(|file| is_stray(cluster, file.3)).count();
         for (table, size) in sizes {
-            let most = match table {
+            let max = match table {
                 "replicas" => chunks + SLACK,
                 "open replicas" if size > 0 => strays(),
                 "changes" | "block checksums" | "quarantine" | "checks" => replicas + SLACK,
@@ -59,7 +59,7 @@ pub fn check(cluster: &Cluster) -> Result<(), String> {
                 "proven connections" => servers + cluster.clients.len() + SLACK,
                 _ => 0,
             };
-            fits(&server, table, size, most)?;
+            fits(&server, table, size, max)?;
         }
     }
     for client in &cluster.clients {
@@ -68,13 +68,13 @@ pub fn check(cluster: &Cluster) -> Result<(), String> {
             .inspect(client.name(), Client::table_sizes)
             .ok_or_else(|| format!("{} is down", client.name()))?;
         for (table, size) in sizes {
-            let most = match table {
+            let max = match table {
                 "locations" => cluster.shape.client.cache_entries as usize,
                 "suspect servers" => servers,
                 _ => 0,
             };
             // The request for this status itself is in flight.
-            fits(client.name(), table, size, most)?;
+            fits(client.name(), table, size, max)?;
         }
     }
     Ok(())
@@ -92,9 +92,9 @@ pub fn check_clients(cluster: &Cluster, violations: &Violations) {
     }
 }
 
-fn fits(who: &str, table: &str, size: usize, most: usize) -> Result<(), String> {
-    if size <= most {
+fn fits(caller: &str, table: &str, size: usize, max: usize) -> Result<(), String> {
+    if size <= max {
         return Ok(());
     }
-    Err(format!("{who} holds {size} {table}, but at most {most} are expected"))
+    Err(format!("{caller} holds {size} {table}, but at most {max} are expected"))
 }

@@ -4,8 +4,8 @@ use cairn_core::message::{ClusterStatus, MasterRequest};
 use cairn_core::time::Span;
 use runtime_sim::ClientHandle;
 
-use super::{bounds, classes, stripes, health, leaks, progress, replication, truth};
-use crate::cluster::{ANSWER_WITHIN, Cluster};
+use super::{bounds, classes, health, leaks, progress, replication, stripes, truth};
+use crate::cluster::{Cluster, REQUEST_TIMEOUT};
 use crate::violation::Violations;
 use crate::workload::perform::master;
 
@@ -15,12 +15,12 @@ const NAME: &str = "convergence";
 /// detection and repair, and a full scrub of everything that a run writes, several times over.
 pub const WITHIN: Span = Span::from_ms(120_000);
 
-/// A slow disk with many chunks to copy may take longer, provided that it copies `COPIES` chunks in every
-/// `WHILE`.
-const COPIES: u64 = 20;
-const WHILE: Span = Span::from_ms(20_000);
+/// A slow disk with many chunks to copy may take longer, provided that it copies `MIN_COPIES_PER_INTERVAL` chunks in every
+/// `PROGRESS_INTERVAL`.
+const MIN_COPIES_PER_INTERVAL: u64 = 20;
+const PROGRESS_INTERVAL: Span = Span::from_ms(20_000);
 
-const LOOK_EVERY: Span = Span::from_ms(500);
+const POLL_INTERVAL: Span = Span::from_ms(500);
 
 /// Waits until the cluster has converged, and reports what is wrong if it does not.
 pub async fn check(cluster: &Cluster, violations: &Violations) {
@@ -29,25 +29,25 @@ pub async fn check(cluster: &Cluster, violations: &Violations) {
     let (mut until, mut left) = (start + WITHIN + rounds(cluster), u64::MAX);
     let mut last;
     loop {
-        last = cluster.world.within(ANSWER_WITHIN, whole(cluster)).await.unwrap_or_else(|| {
-            Err((progress::NAME, format!("no response to a status request within {ANSWER_WITHIN:?}")))
+        last = cluster.world.within(REQUEST_TIMEOUT, whole(cluster)).await.unwrap_or_else(|| {
+            Err((progress::NAME, format!("no response to a status request within {REQUEST_TIMEOUT:?}")))
         });
         if last.is_ok() {
             break;
         }
         if world.now() > until {
             let short = short(cluster).await;
-            if short == 0 || short.saturating_add(COPIES) > left {
+            if short == 0 || short.saturating_add(MIN_COPIES_PER_INTERVAL) > left {
                 break;
             }
-            (until, left) = (world.now() + WHILE, short);
+            (until, left) = (world.now() + PROGRESS_INTERVAL, short);
         }
-        world.sleep(LOOK_EVERY).await;
+        world.sleep(POLL_INTERVAL).await;
     }
     if let Err((checker, mut text)) = last {
         if checker == health::NAME
             && let Some(client) = cluster.clients.first()
-            && let Some(findings) = cluster.world.within(ANSWER_WITHIN, health::findings(client)).await
+            && let Some(findings) = cluster.world.within(REQUEST_TIMEOUT, health::findings(client)).await
         {
             text = format!("{text}: {findings}");
         }
@@ -67,12 +67,12 @@ fn rounds(cluster: &Cluster) -> Span {
 /// Returns the number of under-replicated chunks, or 0 if it is unavailable.
 async fn short(cluster: &Cluster) -> u64 {
     let Some(client) = cluster.clients.first() else { return 0 };
-    let status = cluster.world.within(ANSWER_WITHIN, health::status(client)).await;
+    let status = cluster.world.within(REQUEST_TIMEOUT, health::status(client)).await;
     status.and_then(Result::ok).map_or(0, |status| status.under_replicated)
 }
 
 /// Cancels a drain that is still in progress, as an operator would.
-async fn keep_all(client: &ClientHandle, status: &ClusterStatus) -> Result<(), String> {
+async fn cancel_drains(client: &ClientHandle, status: &ClusterStatus) -> Result<(), String> {
     let Some(leaver) = status.servers.iter().find(|server| server.draining) else { return Ok(()) };
     let (server, draining) = (leaver.server, false);
     let kept = master(client, MasterRequest::Drain { server, draining }).await;
@@ -90,8 +90,8 @@ async fn whole(cluster: &Cluster) -> Result<(), (&'static str, String)> {
     let of = |checker: &'static str| move |text: String| (checker, text);
     let client = cluster.clients.first().ok_or((NAME, "no client".to_owned()))?;
     let status = health::status(client).await.map_err(of(NAME))?;
-    keep_all(client, &status).await.map_err(of(NAME))?;
-    health::worries(&status, cluster.server_count()).map_err(of(health::NAME))?;
+    cancel_drains(client, &status).await.map_err(of(NAME))?;
+    health::check_healthy(&status, cluster.server_count()).map_err(of(health::NAME))?;
     leaks::check(cluster).map_err(of(leaks::NAME))?;
     replication::check(cluster).map_err(of(replication::NAME))?;
     truth::servers(cluster, &status).map_err(of(health::NAME))?;

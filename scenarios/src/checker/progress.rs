@@ -16,7 +16,7 @@ pub const NAME: &str = "progress";
 /// deadline, which is 4 to 8 s per step.
 const WITHIN: Span = Span::from_ms(60_000);
 
-const LOOK_EVERY: Span = Span::from_ms(1_000);
+const POLL_INTERVAL: Span = Span::from_ms(1_000);
 
 /// The operations that users are waiting for.
 #[derive(Clone, Debug, Default)]
@@ -55,7 +55,7 @@ impl Progress {
         let healed = world.now();
         while !self.lock().over {
             self.check(healed, world.now(), &violations);
-            world.sleep(LOOK_EVERY).await;
+            world.sleep(POLL_INTERVAL).await;
         }
     }
 

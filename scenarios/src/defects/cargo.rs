@@ -21,7 +21,7 @@ const PACKAGE: &[&str] = &["--package", "scenarios", "--features", "planted"];
 
 /// Builds the copy's `cairn-sim` and replaces this process with it, passing the same arguments. Returns only
 /// on failure.
-pub fn hand_over() -> anyhow::Error {
+pub fn exec_mutant_build() -> anyhow::Error {
     match build_program() {
         Ok(program) => {
             let error = Command::new(&program).args(std::env::args_os().skip(1)).exec();
@@ -95,7 +95,7 @@ pub struct Built {
     /// Compiler errors, each with the number of the mutant whose function body caused it.
     pub errors: Vec<(Option<u32>, String)>,
     /// Whether the build succeeded.
-    pub is_whole: bool,
+    pub succeeded: bool,
 }
 
 /// Writes a copy named `copy` that contains the mutated `sources`, and runs cargo in it with `arguments`.
@@ -130,7 +130,7 @@ pub fn compile(copy: &str, sources: &BTreeMap<&str, Planted>, arguments: &[&str]
             built.errors.push((blamed(&message, sources), message.rendered.unwrap_or_default()));
         }
     }
-    built.is_whole = running.wait()?.success();
+    built.succeeded = running.wait()?.success();
     Ok(built)
 }
 
@@ -151,7 +151,7 @@ fn build(arguments: &[&str]) -> anyhow::Result<Built> {
         }
         write!(err, "{text}")?;
     }
-    if !built.is_whole {
+    if !built.succeeded {
         bail!("the copy in {} can't be built", directory().join(DEFECTS).display());
     }
     Ok(built)

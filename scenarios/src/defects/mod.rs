@@ -37,7 +37,7 @@ impl Defect {
     }
 
     /// Returns the mutants that simulation runs must detect.
-    pub fn of_storms() -> impl Iterator<Item = Defect> {
+    pub fn for_simulation() -> impl Iterator<Item = Defect> {
         Defect::all().filter(|defect| defect.test().is_none())
     }
 
@@ -58,7 +58,7 @@ impl Defect {
 
     /// Returns the fault profile that exposes the mutant fastest.
     pub fn profile(self) -> Profile {
-        self.text().storm.and_then(|storm| storm.parse().ok()).unwrap_or(Profile::All)
+        self.text().chaos.and_then(|chaos| chaos.parse().ok()).unwrap_or(Profile::All)
     }
 
     /// Returns the `core` test that detects the mutant, if no simulation run can.
@@ -89,7 +89,7 @@ impl fmt::Debug for Defect {
 /// Enables one mutant, or disables all, for the state machines on this thread.
 ///
 /// # Panics
-/// If this build contains no mutants: see [`cargo::hand_over`].
+/// If this build contains no mutants: see [`cargo::exec_mutant_build`].
 pub fn switch(defect: Option<Defect>) {
     let number = defect.map_or(0, Defect::number);
     #[cfg(feature = "planted")]
@@ -119,11 +119,11 @@ pub fn complaints() -> Vec<String> {
     let mut all: Vec<String> = names
         .map(|defect| format!("{}: another mutant is already named {}", defect.text().at, defect.name()))
         .collect();
-    let storms = Defect::all().filter_map(|defect| {
-        let why = defect.text().storm?.parse::<Profile>().err()?;
+    let chaos_runs = Defect::all().filter_map(|defect| {
+        let why = defect.text().chaos?.parse::<Profile>().err()?;
         Some(format!("{}: storm: {why}", defect.text().at))
     });
-    all.extend(storms);
+    all.extend(chaos_runs);
     all.extend(copy::planted(&changes).err().into_iter().flatten().map(told));
     all
 }
@@ -142,7 +142,7 @@ mod tests {
     }
 
     #[test]
-    fn kept_plans_name_defects_that_there_are() {
+    fn regression_plans_name_existing_mutants() {
         let kept = std::fs::read_dir(copy::workspace().join("scenarios/regressions")).unwrap();
         let plans =
             kept.map(|file| file.unwrap().path()).filter(|path| path.extension() == Some("json".as_ref()));

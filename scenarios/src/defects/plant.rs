@@ -218,7 +218,7 @@ impl Buffer {
     }
 
     #[test]
-    fn a_function_gets_a_body_for_each_number() {
+    fn function_gets_one_body_per_mutant() {
         let changes = [
             change(1, &["return false;", "}", "self.count += 1;"], &["return false;", "}"]),
             change(2, &["if self.full {"], &["if false {"]),
@@ -265,7 +265,7 @@ self.full = true;
     }
 
     #[test]
-    fn what_can_not_be_planted_is_told_with_a_way_out() {
+    fn inapplicable_change_is_reported_with_a_remedy() {
         let told =
             |old: &[&str], new: &[&str]| plant(SOURCE, "is", &[change(1, old, new)]).unwrap_err().remove(0).1;
         assert_eq!(told(&["gone();"], &[]), "there is no line `gone();`; quote the current source");

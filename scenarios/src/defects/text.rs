@@ -10,7 +10,7 @@ pub struct Text<'a> {
     /// A one-sentence description of the bug.
     pub about: &'a str,
     /// The fault profile that exposes the mutant fastest, unless that is `all`.
-    pub storm: Option<&'a str>,
+    pub chaos: Option<&'a str>,
     /// The `core` test that detects the mutant, if no simulation run can.
     pub test: Option<&'a str>,
     /// Location of the definition.
@@ -67,7 +67,7 @@ pub fn parse<'a>(file: &'a str, text: &'a str) -> Result<Vec<Text<'a>>, String> 
             let Some((name, about)) = line.split_once(": ") else {
                 return wrong("a defect begins with `name: What is wrong with it.`");
             };
-            texts.push(Text { name, about, storm: None, test: None, at, hunks: Vec::new() });
+            texts.push(Text { name, about, chaos: None, test: None, at, hunks: Vec::new() });
             goes_on = true;
             continue;
         };
@@ -81,7 +81,7 @@ pub fn parse<'a>(file: &'a str, text: &'a str) -> Result<Vec<Text<'a>>, String> 
             }
             ("-", Some(hunk)) => hunk.old.push(source),
             ("+", Some(hunk)) => hunk.new.push(source),
-            (_, None) if let Some(storm) = line.strip_prefix("storm: ") => text.storm = Some(storm),
+            (_, None) if let Some(chaos) = line.strip_prefix("storm: ") => text.chaos = Some(chaos),
             (_, None) if let Some(test) = line.strip_prefix("test: ") => text.test = Some(test),
             _ if line.ends_with(".rs") => {
                 text.hunks.push(Hunk { at, file: line, old: Vec::new(), new: Vec::new() })
@@ -104,12 +104,12 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_text_is_read_with_its_places() {
+    fn definitions_are_parsed_with_their_locations() {
         let text = "# Two.\nsticky: The bit is ignored.\nstorm: power\na/b.rs\n  if x {\n- y();\n+ z();\n\nother: So.\na/c.rs\n+ q();\n  r();\n";
         let texts = parse("d.txt", text).unwrap();
         let [sticky, other] = &texts[..] else { panic!("{texts:?}") };
         assert_eq!(
-            (sticky.name, sticky.about, sticky.storm),
+            (sticky.name, sticky.about, sticky.chaos),
             ("sticky", "The bit is ignored.", Some("power"))
         );
         assert_eq!(sticky.hunks[0].at.to_string(), "d.txt:4");
@@ -121,7 +121,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_no_text_is_refused_with_its_line() {
+    fn malformed_definition_is_rejected_with_its_line() {
         for (text, told) in [
             ("name\n", "d.txt:1: a defect begins with"),
             ("a: B.\n- x\n", "d.txt:2: the path of a source"),

@@ -9,7 +9,7 @@ use cairn_core::master::Master;
 use cairn_core::master::catalog::ChunkState;
 use cairn_core::message::ReplicaState;
 use runtime_sim::World;
-use runtime_sim::record::HappeningId;
+use runtime_sim::record::TraceEventId;
 
 use crate::cluster::{chunk_path, lock};
 
@@ -52,7 +52,7 @@ pub struct Entry {
 #[derive(Clone, Debug)]
 pub struct Change<T> {
     /// The last event before the change was observed.
-    pub after: HappeningId,
+    pub after: TraceEventId,
     /// The new state; `None` if absent.
     pub now: Option<T>,
 }
@@ -114,7 +114,7 @@ impl Chronicle {
         Some(chunk_path(self.cluster?, chunk))
     }
 
-    fn see_server(&mut self, after: HappeningId, name: &str, now: &BTreeMap<ChunkId, Replica>) {
+    fn see_server(&mut self, after: TraceEventId, name: &str, now: &BTreeMap<ChunkId, Replica>) {
         for (chunk, servers) in &mut self.replicas {
             if let Some(changes) = servers.get_mut(name).filter(|_| !now.contains_key(chunk)) {
                 note(changes, after, None);
@@ -131,7 +131,7 @@ impl Chronicle {
         self.replicas.get(&chunk)?.get(server)?.last()?.now
     }
 
-    fn see_master(&mut self, after: HappeningId, master: &Master) {
+    fn see_master(&mut self, after: TraceEventId, master: &Master) {
         let catalog = master.catalog();
         self.cluster = Some(catalog.cluster());
         if catalog.applied() != self.index {
@@ -172,7 +172,7 @@ impl Chronicle {
     }
 
     /// Returns each server's replica of a chunk as of the end of event `at`.
-    pub fn holders(&self, chunk: ChunkId, at: HappeningId) -> Vec<(&str, Replica)> {
+    pub fn holders(&self, chunk: ChunkId, at: TraceEventId) -> Vec<(&str, Replica)> {
         (self.replicas.get(&chunk).into_iter().flatten())
             .filter_map(|(server, changes)| {
                 let last = changes.iter().rev().find(|change| change.after <= at)?;
@@ -183,7 +183,7 @@ impl Chronicle {
 
     /// Returns a chunk that had not converged by the end of event `at`: open, off its replication target, or
     /// orphaned.
-    pub fn unsettled(&self, at: HappeningId) -> Option<ChunkId> {
+    pub fn unsettled(&self, at: TraceEventId) -> Option<ChunkId> {
         let settled = |chunk: ChunkId| match self.entry(chunk, at) {
             Some(entry) => entry.sealed.is_some() && entry.good == entry.goal,
             None => self.holders(chunk, at).is_empty(),
@@ -192,17 +192,17 @@ impl Chronicle {
     }
 
     /// Returns a chunk's catalog entry as of the end of event `at`.
-    pub fn entry(&self, chunk: ChunkId, at: HappeningId) -> Option<&Entry> {
+    pub fn entry(&self, chunk: ChunkId, at: TraceEventId) -> Option<&Entry> {
         let last = self.entries.get(&chunk)?.iter().rev().find(|change| change.after <= at)?;
         last.now.as_ref()
     }
 }
 
-fn last(world: &World) -> HappeningId {
-    world.happenings().saturating_sub(1) as HappeningId
+fn last(world: &World) -> TraceEventId {
+    world.trace_events().saturating_sub(1) as TraceEventId
 }
 
-fn note<T: PartialEq>(changes: &mut Vec<Change<T>>, after: HappeningId, now: Option<T>) {
+fn note<T: PartialEq>(changes: &mut Vec<Change<T>>, after: TraceEventId, now: Option<T>) {
     let before = changes.last().and_then(|change| change.now.as_ref());
     if before != now.as_ref() || changes.is_empty() && now.is_some() {
         changes.push(Change { after, now });

@@ -6,12 +6,12 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use runtime_sim::record::{HappeningId, Part, What};
+use runtime_sim::record::{Part, TraceEventId, What};
 use serde::Serialize;
 
 use super::Run;
-use super::promise::promise;
 use super::fixture::{Step, count, story};
+use super::promise::promise;
 use super::words::words;
 use crate::plan::Plan;
 
@@ -120,9 +120,9 @@ pub struct Chunk {
 /// Returns which events are included, and their new indexes. An omitted event gets the index of the last
 /// included one before it.
 fn renumber(run: &Run) -> (Vec<bool>, Vec<u32>) {
-    let happenings = &run.record.happenings;
-    let mut kept: Vec<bool> = happenings.iter().map(|h| !matches!(h.what, What::Woken { .. })).collect();
-    for happening in happenings {
+    let trace_events = &run.record.trace_events;
+    let mut kept: Vec<bool> = trace_events.iter().map(|h| !matches!(h.what, What::Woken { .. })).collect();
+    for happening in trace_events {
         if let Some(cause) = happening.cause {
             kept[cause as usize] = true;
         }
@@ -130,7 +130,7 @@ fn renumber(run: &Run) -> (Vec<bool>, Vec<u32>) {
     // If the run is too long for one page, keep only the events that are close to the focus in time or
     // concern it.
     let far = (run.focus.event as usize).saturating_sub(EVENTS_MAX);
-    for (at, happening) in happenings.iter().enumerate().take(far) {
+    for (at, happening) in trace_events.iter().enumerate().take(far) {
         let about = run.subjects.about[at];
         kept[at] &= matches!(happening.what, What::World { .. } | What::Broken { .. })
             || run.focus.chunk.is_some() && about.chunk == run.focus.chunk
@@ -149,7 +149,7 @@ impl Data {
     /// Encodes a run.
     pub fn of(run: &Run, plan: &Plan, head: Head) -> Data {
         let (kept, places) = renumber(run);
-        let place = |id: HappeningId| places.get(id as usize).copied().unwrap_or(0);
+        let place = |id: TraceEventId| places.get(id as usize).copied().unwrap_or(0);
         let mut story = story(&run.record, &run.subjects, &run.chronicle, &run.focus);
         for step in &mut story {
             step.id = place(step.id);
@@ -188,10 +188,10 @@ impl Data {
 }
 
 fn broken(run: &Run, places: &[u32]) -> Vec<Broken> {
-    let happenings = &run.record.happenings;
+    let trace_events = &run.record.trace_events;
     let found = run.report.violations.iter().map(|violation| {
         let promise = promise(&violation.checker);
-        let at = happenings.iter().position(
+        let at = trace_events.iter().position(
             |h| matches!(&h.what, What::Broken { text, checker } if (text, checker) == (&violation.text, &violation.checker)),
         );
         let (number, promise, when) = promise.map_or_else(Default::default, |p| (p.number.to_string(), p.sentence, p.when));
@@ -231,7 +231,7 @@ fn facts(plan: &Plan, run: &Run) -> Vec<(String, String)> {
         ),
         fact("Users", format!("{} on {}", shape.users, count(shape.clients as u64, "client"))),
         fact("Files", storages.join("; ")),
-        fact("Faults planned", plan.strikes.len().to_string()),
+        fact("Faults planned", plan.injections.len().to_string()),
         fact(
             "Ran for",
             format!("{:.3} simulated s, {} inputs", figures.simulated_ms as f64 / 1e3, figures.inputs),
@@ -240,7 +240,7 @@ fn facts(plan: &Plan, run: &Run) -> Vec<(String, String)> {
 }
 
 fn chunks(run: &Run, places: &[u32]) -> Vec<Chunk> {
-    let place = |id: HappeningId| places.get(id as usize).copied().unwrap_or(0);
+    let place = |id: TraceEventId| places.get(id as usize).copied().unwrap_or(0);
     let about = run.subjects.about.iter().filter_map(|about| about.chunk);
     let ids: BTreeSet<_> = about.chain(run.chronicle.entries.keys().copied()).collect();
     let one = |id: &cairn_core::id::ChunkId| {
@@ -260,14 +260,14 @@ fn chunks(run: &Run, places: &[u32]) -> Vec<Chunk> {
             files: run.subjects.chunks.get(id).into_iter().flatten().copied().collect(),
             replicas: replicas.collect(),
             master: master
-                .map(|change| (place(change.after), entry_words(run, change.now.as_ref())))
+                .map(|change| (place(change.after), describe_entry(run, change.now.as_ref())))
                 .collect(),
         }
     };
     ids.iter().map(one).collect()
 }
 
-fn entry_words(run: &Run, entry: Option<&super::chronicle::Entry>) -> String {
+fn describe_entry(run: &Run, entry: Option<&super::chronicle::Entry>) -> String {
     let Some(entry) = entry else { return "not in the catalog".into() };
     let file = entry.file.as_ref().map_or(String::new(), |file| format!(" · {file}"));
     match entry.sealed {
@@ -293,7 +293,7 @@ fn events(run: &Run, kept: &[bool], places: &[u32]) -> (Events, Vec<String>) {
     let mut out = Events::default();
     let mut templates: BTreeMap<String, u32> = BTreeMap::new();
     let mut before = 0;
-    for (at, happening) in run.record.happenings.iter().enumerate().filter(|(at, _)| kept[*at]) {
+    for (at, happening) in run.record.trace_events.iter().enumerate().filter(|(at, _)| kept[*at]) {
         let place = places[at];
         let (kind, peer) = kind(&happening.what);
         // A received message has the same text as its send event, so it is not repeated.
@@ -387,7 +387,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_text_is_its_template_and_its_numbers() {
+    fn text_round_trips_through_template_and_numbers() {
         let text = "Seal chunk=7 v=2 len=65536 crc=0a1b2c3d on cs1 é 12";
         let (template, numbers) = split(text);
         assert_eq!(template, "Seal chunk=\u{1} v=\u{1} len=\u{1} crc=\u{1} on cs\u{1} é \u{1}");

@@ -2,7 +2,7 @@
 //! because they explain the rest.
 
 use cairn_core::id::ChunkId;
-use runtime_sim::record::{Happening, Record, What};
+use runtime_sim::record::{Record, TraceEvent, What};
 
 use super::subject::{FileNumber, Subjects};
 
@@ -76,7 +76,7 @@ impl Filter {
             };
             nodes.push(node as u16);
         }
-        let kept: Vec<_> = (record.happenings.iter().zip(&subjects.about))
+        let kept: Vec<_> = (record.trace_events.iter().zip(&subjects.about))
             .filter(|(happening, about)| {
                 self.in_time(happening)
                     && (matches!(happening.what, What::World { .. } | What::Broken { .. })
@@ -89,14 +89,14 @@ impl Filter {
         Ok(kept.into_iter())
     }
 
-    fn in_time(&self, happening: &Happening) -> bool {
+    fn in_time(&self, happening: &TraceEvent) -> bool {
         let at = happening.at.0 as f64 / 1e9;
         self.from.is_none_or(|from| at >= from) && self.until.is_none_or(|until| at <= until)
     }
 }
 
 /// Returns whether an event happened on `node` or has it as its peer.
-fn concerns(happening: &Happening, node: u16) -> bool {
+fn concerns(happening: &TraceEvent, node: u16) -> bool {
     let other = match &happening.what {
         What::Received { from, .. } => *from,
         What::Sent { to, .. } => *to,

@@ -4,19 +4,19 @@ use std::collections::BTreeMap;
 
 use cairn_core::id::ChunkId;
 use cairn_core::message::{AppendMessage, FromServer, Message, ReadMessage, ToServer};
-use runtime_sim::record::{HappeningId, Record, What};
+use runtime_sim::record::{Record, TraceEventId, What};
 
 use super::chronicle::Chronicle;
 use super::subject::{FileNumber, Subjects, chunks_in};
 
 /// Checkers whose violations concern the whole cluster.
-const OF_ALL: [&str; 5] = ["bounds", "convergence", "health", "leaks", "replication"];
+const CLUSTER_WIDE_CHECKERS: [&str; 5] = ["bounds", "convergence", "health", "leaks", "replication"];
 
 /// The initial selection of a page.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Focus {
     /// The event at which the violation was found, or the run's last event.
-    pub event: HappeningId,
+    pub event: TraceEventId,
     /// The chunk concerned.
     pub chunk: Option<ChunkId>,
     /// The file concerned.
@@ -26,10 +26,11 @@ pub struct Focus {
 impl Focus {
     /// Focuses on the first violation or, if the run passed, on the chunk with the most unusual events.
     pub fn of(record: &Record, subjects: &Subjects, chronicle: &Chronicle) -> Focus {
-        let broken = record.happenings.iter().enumerate().find_map(|(id, happening)| match &happening.what {
-            What::Broken { text, checker } => Some((id as HappeningId, text, checker)),
-            _ => None,
-        });
+        let broken =
+            record.trace_events.iter().enumerate().find_map(|(id, happening)| match &happening.what {
+                What::Broken { text, checker } => Some((id as TraceEventId, text, checker)),
+                _ => None,
+            });
         let trouble = trouble(record, subjects);
         let worst = |among: &[ChunkId]| {
             // Break ties in favor of the newest chunk, which is more likely to be the one that failed.
@@ -38,17 +39,17 @@ impl Focus {
         let Some((event, text, checker)) = broken else {
             let chunk = worst(&trouble.keys().copied().collect::<Vec<_>>());
             let file = chunk.and_then(|chunk| subjects.chunks.get(&chunk)?.first().copied());
-            return Focus { event: record.happenings.len().saturating_sub(1) as HappeningId, chunk, file };
+            return Focus { event: record.trace_events.len().saturating_sub(1) as TraceEventId, chunk, file };
         };
         let file = subjects.file_in(text);
         let named = chunks_in(text);
         let chunk = match file {
             _ if !named.is_empty() => worst(&named),
-            None if OF_ALL.contains(&checker.as_str()) => chronicle.unsettled(event),
+            None if CLUSTER_WIDE_CHECKERS.contains(&checker.as_str()) => chronicle.unsettled(event),
             Some(file) => worst(&subjects.chunks_of(file, event)),
-            None => {
-                record.happenings[event as usize].cause.and_then(|cause| subjects.about[cause as usize].chunk)
-            }
+            None => record.trace_events[event as usize]
+                .cause
+                .and_then(|cause| subjects.about[cause as usize].chunk),
         };
         let file = file.or_else(|| chunk.and_then(|chunk| subjects.chunks.get(&chunk)?.first().copied()));
         Focus { event, chunk, file }
@@ -58,7 +59,7 @@ impl Focus {
 /// Returns a weighted count of each chunk's unusual events.
 fn trouble(record: &Record, subjects: &Subjects) -> BTreeMap<ChunkId, u32> {
     let mut all: BTreeMap<ChunkId, u32> = BTreeMap::new();
-    for (happening, about) in record.happenings.iter().zip(&subjects.about) {
+    for (happening, about) in record.trace_events.iter().zip(&subjects.about) {
         let Some(chunk) = about.chunk else { continue };
         let weight = match &happening.what {
             What::Sent { message, .. } => weight(message),

@@ -9,9 +9,9 @@ pub mod chronicle;
 pub mod data;
 pub mod filter;
 pub mod focus;
+pub mod narrative;
 pub mod page;
 pub mod promise;
-pub mod narrative;
 pub mod subject;
 pub mod words;
 
@@ -19,7 +19,7 @@ use std::sync::{Arc, Mutex};
 
 use cairn_core::time::Time;
 use runtime_sim::TraceMode;
-use runtime_sim::record::{Happening, HappeningId, Record, What};
+use runtime_sim::record::{Record, TraceEvent, TraceEventId, What};
 
 use crate::cluster::lock;
 use crate::defects::Defect;
@@ -53,7 +53,7 @@ impl Run {
         });
         let mut record = report.record.take().unwrap_or_default();
         note_panic(&report, &mut record);
-        answers_as_causes(&mut record);
+        attribute_violations_to_responses(&mut record);
         let chronicle = lock(&chronicle).take().unwrap_or_default();
         let chronicle = std::mem::take(&mut *lock(&chronicle));
         let subjects = Subjects::of(&record);
@@ -75,14 +75,14 @@ fn note_panic(report: &Report, record: &mut Record) {
         )
     };
     for violation in report.violations.iter().filter(|violation| violation.checker == "panic") {
-        let cause = record.happenings.iter().rposition(|happening| inputs(&happening.what));
-        let at = record.happenings.last().map_or(Time::ZERO, |happening| happening.at);
+        let cause = record.trace_events.iter().rposition(|happening| inputs(&happening.what));
+        let at = record.trace_events.last().map_or(Time::ZERO, |happening| happening.at);
         let (checker, text) = (violation.checker.clone(), violation.text.clone());
         let what = What::Broken { checker, text };
-        record.happenings.push(Happening {
+        record.trace_events.push(TraceEvent {
             at,
             node: None,
-            cause: cause.map(|at| at as HappeningId),
+            cause: cause.map(|at| at as TraceEventId),
             what,
             line: 0..0,
         });
@@ -91,13 +91,13 @@ fn note_panic(report: &Report, record: &mut Record) {
 
 /// Gives each violation without a cause the last response to a user as its cause. That is where users detect
 /// violations, and the test's own checks have no better cause.
-fn answers_as_causes(record: &mut Record) {
+fn attribute_violations_to_responses(record: &mut Record) {
     let mut answer = None;
-    for id in 0..record.happenings.len() {
-        match &record.happenings[id].what {
-            What::Replied { response: Some(_), .. } => answer = Some(id as HappeningId),
+    for id in 0..record.trace_events.len() {
+        match &record.trace_events[id].what {
+            What::Replied { response: Some(_), .. } => answer = Some(id as TraceEventId),
             What::Broken { .. } => {
-                let cause = &mut record.happenings[id].cause;
+                let cause = &mut record.trace_events[id].cause;
                 *cause = cause.or(answer);
             }
             _ => {}

@@ -10,7 +10,7 @@ use cairn_core::message::{
     AppendMessage, FromServer, Grant, MasterReply, Message, ReadMessage, ReplicaState, ToServer, Vote,
 };
 use cairn_core::time::{Span, Time};
-use runtime_sim::record::{Happening, HappeningId, NodeNumber, Record, What};
+use runtime_sim::record::{NodeNumber, Record, TraceEvent, TraceEventId, What};
 use serde::Serialize;
 
 use super::asked::asked;
@@ -22,10 +22,10 @@ use crate::cluster::SIDECAR;
 use crate::masters::is_master;
 
 /// The number of steps to keep from the start and from the end of a long narrative.
-const KEPT: (usize, usize) = (40, 120);
+const STEPS_SHOWN: (usize, usize) = (40, 120);
 
 /// A message sent this close to the end of the run may still have been in flight.
-const UNDER_WAY: Span = Span::from_ms(1_000);
+const IN_FLIGHT_WINDOW: Span = Span::from_ms(1_000);
 
 /// Maximum number of names listed in one step.
 const NAMES: usize = 6;
@@ -48,7 +48,7 @@ pub enum Tone {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 pub struct Step {
     /// The step's event.
-    pub id: HappeningId,
+    pub id: TraceEventId,
     pub tone: Tone,
     pub text: String,
     /// The state of the replicas at this step; empty if it is not relevant.
@@ -58,31 +58,31 @@ pub struct Step {
 /// Returns the narrative for the focus: the history of its chunk or, without a chunk, the calls of the user
 /// that detected the violation.
 pub fn story(record: &Record, subjects: &Subjects, chronicle: &Chronicle, focus: &Focus) -> Vec<Step> {
-    let mut teller = Teller::new(record, subjects, chronicle);
+    let mut narrator = Narrator::new(record, subjects, chronicle);
     let asked = asked(record, subjects, focus);
     let mut asked = asked.into_iter().peekable();
-    for (id, happening) in record.happenings.iter().enumerate().take(focus.event as usize + 1) {
-        let id = id as HappeningId;
+    for (id, happening) in record.trace_events.iter().enumerate().take(focus.event as usize + 1) {
+        let id = id as TraceEventId;
         if let Some((_, text)) = asked.next_if(|(at, _)| *at == id) {
-            teller.step(id, Tone::Plain, text);
+            narrator.step(id, Tone::Plain, text);
         }
         if let Some(chunk) = focus.chunk {
-            teller.tell(id, happening, chunk);
+            narrator.narrate(id, happening, chunk);
         }
         if let What::Broken { text, checker } = &happening.what {
-            teller.flush();
+            narrator.flush();
             let text = format!("The checker “{checker}” reports a violation: {text}");
-            teller.push(id, Tone::Broken, text);
-            teller.holds(focus.chunk);
+            narrator.push(id, Tone::Broken, text);
+            narrator.holds(focus.chunk);
         }
     }
-    teller.flush();
-    let mut steps = teller.steps;
-    if steps.len() > KEPT.0 + KEPT.1 {
-        let cut = steps.len() - KEPT.1;
-        let left = steps.drain(KEPT.0..cut).collect::<Vec<_>>();
+    narrator.flush();
+    let mut steps = narrator.steps;
+    if steps.len() > STEPS_SHOWN.0 + STEPS_SHOWN.1 {
+        let cut = steps.len() - STEPS_SHOWN.1;
+        let left = steps.drain(STEPS_SHOWN.0..cut).collect::<Vec<_>>();
         let text = format!("… {} more steps, which the table of events shows …", left.len());
-        steps.insert(KEPT.0, Step { id: left[0].id, tone: Tone::Plain, text, holds: String::new() });
+        steps.insert(STEPS_SHOWN.0, Step { id: left[0].id, tone: Tone::Plain, text, holds: String::new() });
     }
     steps
 }
@@ -90,7 +90,7 @@ pub fn story(record: &Record, subjects: &Subjects, chronicle: &Chronicle, focus:
 /// A writer's consecutive records, summarized in one step.
 #[derive(Clone, Debug)]
 struct Stream {
-    id: HappeningId,
+    id: TraceEventId,
     writer: String,
     records: u64,
     sent: u64,
@@ -100,7 +100,7 @@ struct Stream {
 /// Similar steps, summarized in one sentence.
 #[derive(Clone, Debug)]
 struct List {
-    id: HappeningId,
+    id: TraceEventId,
     tone: Tone,
     before: String,
     names: Vec<String>,
@@ -112,7 +112,7 @@ pub(super) fn count(number: u64, noun: &str) -> String {
     format!("{number} {noun}{}", if number == 1 { "" } else { "s" })
 }
 
-struct Teller<'a> {
+struct Narrator<'a> {
     record: &'a Record,
     subjects: &'a Subjects,
     chronicle: &'a Chronicle,
@@ -123,7 +123,7 @@ struct Teller<'a> {
     /// Nodes involved with the chunk.
     nodes: BTreeSet<NodeNumber>,
     /// The node and offset of each byte of the chunk that was corrupted at rest.
-    harmed: BTreeSet<(NodeNumber, u64)>,
+    corrupted: BTreeSet<(NodeNumber, u64)>,
     /// The length that was acknowledged to writers as committed.
     acknowledged: u64,
     /// The greatest length that each node acknowledged.
@@ -132,9 +132,9 @@ struct Teller<'a> {
     short: bool,
 }
 
-impl<'a> Teller<'a> {
-    fn new(record: &'a Record, subjects: &'a Subjects, chronicle: &'a Chronicle) -> Teller<'a> {
-        Teller {
+impl<'a> Narrator<'a> {
+    fn new(record: &'a Record, subjects: &'a Subjects, chronicle: &'a Chronicle) -> Narrator<'a> {
+        Narrator {
             record,
             subjects,
             chronicle,
@@ -143,7 +143,7 @@ impl<'a> Teller<'a> {
             list: None,
             grant: None,
             nodes: BTreeSet::new(),
-            harmed: BTreeSet::new(),
+            corrupted: BTreeSet::new(),
             acknowledged: 0,
             promised: BTreeMap::new(),
             sealed: None,
@@ -159,7 +159,7 @@ impl<'a> Teller<'a> {
         self.record.nodes.iter().filter(|name| is_master(name)).count()
     }
 
-    fn push(&mut self, id: HappeningId, tone: Tone, text: String) {
+    fn push(&mut self, id: TraceEventId, tone: Tone, text: String) {
         self.steps.push(Step { id, tone, text, holds: String::new() });
     }
 
@@ -194,13 +194,13 @@ impl<'a> Teller<'a> {
     }
 
     /// Emits a step immediately.
-    fn step(&mut self, id: HappeningId, tone: Tone, text: String) {
+    fn step(&mut self, id: TraceEventId, tone: Tone, text: String) {
         self.flush();
         self.push(id, tone, text);
     }
 
     /// Adds a step, merging it with the preceding steps that have the same wording.
-    fn item(&mut self, id: HappeningId, tone: Tone, before: &str, name: String, after: &str) {
+    fn item(&mut self, id: TraceEventId, tone: Tone, before: &str, name: String, after: &str) {
         if let Some(list) = &mut self.list
             && (list.tone, list.before.as_str(), list.after.as_str()) == (tone, before, after)
         {
@@ -214,7 +214,7 @@ impl<'a> Teller<'a> {
         self.list = Some(List { id, tone, before, names: vec![name], after });
     }
 
-    fn gather(&mut self, id: HappeningId, writer: &str) -> &mut Stream {
+    fn gather(&mut self, id: TraceEventId, writer: &str) -> &mut Stream {
         if self.list.is_some() || self.stream.as_ref().is_some_and(|stream| stream.writer != writer) {
             self.flush();
         }
@@ -222,7 +222,7 @@ impl<'a> Teller<'a> {
         self.stream.get_or_insert(Stream { id, writer: writer.to_owned(), records: 0, sent: 0, acknowledged })
     }
 
-    fn tell(&mut self, id: HappeningId, happening: &Happening, chunk: ChunkId) {
+    fn narrate(&mut self, id: TraceEventId, happening: &TraceEvent, chunk: ChunkId) {
         let about = self.subjects.about[id as usize];
         match &happening.what {
             // With several masters, show each change of leader.
@@ -236,14 +236,14 @@ impl<'a> Teller<'a> {
             What::Sent { to, message } => self.sent(id, happening.node, *to, message, chunk),
             What::Received { .. } => {
                 if let Some(What::Sent { message, .. }) =
-                    happening.cause.map(|cause| &self.record.happenings[cause as usize].what)
+                    happening.cause.map(|cause| &self.record.trace_events[cause as usize].what)
                 {
                     self.received(id, happening, message);
                 }
             }
             // Removing a file that does not exist is not a failure.
             What::DiskEnded { result: Err(error), .. } if *error != DiskError::NotFound => {
-                let what = happening.cause.map(|cause| &self.record.happenings[cause as usize]);
+                let what = happening.cause.map(|cause| &self.record.trace_events[cause as usize]);
                 let what = what.map_or_else(String::new, |what| words(self.record, self.subjects, what));
                 let name = self.name(happening.node).to_owned();
                 self.item(id, Tone::Fault, "Disk operations fail: ", format!("{name} {what} ({error})"), ".");
@@ -260,7 +260,7 @@ impl<'a> Teller<'a> {
     }
 
     /// Narrates a fault that affects a node involved with the chunk.
-    fn world(&mut self, id: HappeningId, text: &str, harms: bool) {
+    fn world(&mut self, id: TraceEventId, text: &str, harms: bool) {
         let struck: Vec<_> = (self.nodes.iter().copied())
             .filter(|node| {
                 let name = self.name(Some(*node));
@@ -271,7 +271,7 @@ impl<'a> Teller<'a> {
         if let Some(byte) =
             text.rsplit(' ').next().and_then(|byte| byte.parse().ok()).filter(|_| harms && flipped)
         {
-            self.harmed.extend(struck.iter().map(|node| (*node, byte)));
+            self.corrupted.extend(struck.iter().map(|node| (*node, byte)));
         }
         // Skip the line for the planned fault, which names roles. A later line describes the effect on each
         // node.
@@ -290,7 +290,7 @@ impl<'a> Teller<'a> {
 
     fn sent(
         &mut self,
-        id: HappeningId,
+        id: TraceEventId,
         from: Option<NodeNumber>,
         to: Option<NodeNumber>,
         message: &Message,
@@ -299,8 +299,8 @@ impl<'a> Teller<'a> {
         let (own, mut other) = (self.name(from), self.name(to).to_owned());
         self.nodes.extend(from);
         self.nodes.extend(to);
-        let end = self.record.happenings.last().map_or(Time::ZERO, |last| last.at);
-        let late = end.since(self.record.happenings[id as usize].at) < UNDER_WAY;
+        let end = self.record.trace_events.last().map_or(Time::ZERO, |last| last.at);
+        let late = end.since(self.record.trace_events[id as usize].at) < IN_FLIGHT_WINDOW;
         if self.subjects.outcome[id as usize].is_none() && !late {
             other += " (never arrives)";
         }
@@ -341,7 +341,7 @@ impl<'a> Teller<'a> {
             }
             Message::Read(ReadMessage::Reply { result: Ok(payload), .. }) => {
                 let range = payload.offset..payload.end();
-                if self.harmed.iter().any(|(node, byte)| Some(*node) == from && range.contains(byte)) {
+                if self.corrupted.iter().any(|(node, byte)| Some(*node) == from && range.contains(byte)) {
                     let text = format!(
                         "{own} returns to {other} bytes {} to {}, in which a bit was flipped at rest.",
                         payload.offset,
@@ -356,7 +356,7 @@ impl<'a> Teller<'a> {
         }
     }
 
-    fn ordered(&mut self, id: HappeningId, other: String, order: &ToServer) {
+    fn ordered(&mut self, id: TraceEventId, other: String, order: &ToServer) {
         let (verb, what) = match order {
             ToServer::Fence { version, .. } => {
                 ("asks", format!("to stop accepting writes under version {} and to vote (fence)", version.0))
@@ -380,7 +380,7 @@ impl<'a> Teller<'a> {
     }
 
     /// Narrates an acknowledgement, and highlights it if no quorum holds the bytes.
-    fn committed(&mut self, id: HappeningId, own: &str, other: &str, end: u64, chunk: ChunkId) {
+    fn committed(&mut self, id: TraceEventId, own: &str, other: &str, end: u64, chunk: ChunkId) {
         if let Some(grant) = &self.grant {
             let held = |replica: &super::chronicle::Replica| match grant.durability {
                 Durability::Sync => replica.ready.min(replica.durable),
@@ -408,7 +408,7 @@ impl<'a> Teller<'a> {
     }
 
     /// Narrates a seal, and highlights it if it loses acknowledged bytes.
-    fn sealed(&mut self, id: HappeningId, length: u64, version: u32) {
+    fn sealed(&mut self, id: TraceEventId, length: u64, version: u32) {
         if self.sealed.is_none() {
             let seals = format!("The master seals the chunk with {length} bytes (version {version})");
             if length < self.acknowledged {
@@ -424,7 +424,7 @@ impl<'a> Teller<'a> {
     }
 
     /// Narrates a grant, unless it repeats the previous one.
-    fn granted(&mut self, id: HappeningId, own: &str, grant: &Grant) {
+    fn granted(&mut self, id: TraceEventId, own: &str, grant: &Grant) {
         if self.grant.as_ref().is_some_and(|known| known.version == grant.version) {
             return;
         }
@@ -440,9 +440,9 @@ impl<'a> Teller<'a> {
         self.grant = Some(grant.clone());
     }
 
-    fn received(&mut self, id: HappeningId, happening: &Happening, message: &Message) {
+    fn received(&mut self, id: TraceEventId, happening: &TraceEvent, message: &Message) {
         let own = self.name(happening.node).to_owned();
-        let from = happening.cause.and_then(|cause| self.record.happenings[cause as usize].node);
+        let from = happening.cause.and_then(|cause| self.record.trace_events[cause as usize].node);
         let sender = self.name(from).to_owned();
         match message {
             Message::MasterReply {
@@ -456,8 +456,8 @@ impl<'a> Teller<'a> {
             }
             Message::Append(AppendMessage::Ready { ends, .. }) => {
                 if let (Some(node), Some(end)) = (from, ends.first()) {
-                    let most = self.promised.entry(node).or_default();
-                    *most = (*most).max(*end);
+                    let max = self.promised.entry(node).or_default();
+                    *max = (*max).max(*end);
                 }
             }
             Message::Append(AppendMessage::Committed { end, .. }) if own.starts_with("client") => {
@@ -486,7 +486,7 @@ impl<'a> Teller<'a> {
             Message::FromServer(FromServer::CopyDone { error, .. }) => match error {
                 None => {
                     // The corrupt replica on that node was quarantined.
-                    self.harmed.retain(|(node, _)| Some(*node) != from);
+                    self.corrupted.retain(|(node, _)| Some(*node) != from);
                     self.item(id, Tone::Plain, "Copies complete on ", sender, ".");
                 }
                 Some(error) => self.step(id, Tone::Plain, format!("{sender} could not copy: {error}.")),
@@ -494,7 +494,7 @@ impl<'a> Teller<'a> {
             Message::FromServer(FromServer::ReplicaChanged(replica)) => {
                 let state = format!("{:?}", replica.state).to_lowercase();
                 if replica.state == ReplicaState::Gone {
-                    self.harmed.retain(|(node, _)| Some(*node) != from);
+                    self.corrupted.retain(|(node, _)| Some(*node) != from);
                 }
                 let tone = if replica.state == ReplicaState::Damaged { Tone::Fault } else { Tone::Plain };
                 self.item(id, tone, "Servers report their replicas: ", format!("{sender} {state}"), ".");

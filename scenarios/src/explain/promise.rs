@@ -25,7 +25,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_promise_about_others_says_them() {
+    fn invariant_that_refers_to_others_includes_their_text() {
         let about_others = promise("convergence").expect("the table lists this checker").sentence;
         assert!(about_others.contains("Every sealed chunk meets its replication target"), "{about_others}");
         assert_eq!(promise("panic"), None);

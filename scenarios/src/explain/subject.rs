@@ -7,7 +7,7 @@ use cairn_core::client::{ClientRequest, ClientResponse};
 use cairn_core::disk::DiskRequest;
 use cairn_core::id::{ChunkId, ChunkUuid, HandleId, RequestId, ServerId, UploadId};
 use cairn_core::message::{FromServer, MasterReply, MasterRequest, Message, ReadMessage, ToServer};
-use runtime_sim::record::{Happening, HappeningId, NodeNumber, Record, What};
+use runtime_sim::record::{NodeNumber, Record, TraceEvent, TraceEventId, What};
 
 /// An index into [`Subjects::files`].
 pub type FileNumber = u32;
@@ -26,7 +26,7 @@ pub struct Subjects {
     /// Indexed by event.
     pub about: Vec<About>,
     /// The receive event of each sent message, and the completion of each disk operation.
-    pub outcome: Vec<Option<HappeningId>>,
+    pub outcome: Vec<Option<TraceEventId>>,
     /// Paths, in order of first appearance.
     pub files: Vec<String>,
     /// Which node a chunkserver's id belongs to.
@@ -34,7 +34,7 @@ pub struct Subjects {
     /// Files that were written to or read from each chunk.
     pub chunks: BTreeMap<ChunkId, BTreeSet<FileNumber>>,
     /// The chunks of a file as the master reported them: event, file, chunks.
-    pub located: Vec<(HappeningId, FileNumber, Vec<ChunkId>)>,
+    pub located: Vec<(TraceEventId, FileNumber, Vec<ChunkId>)>,
 }
 
 /// State of the pass over the events.
@@ -44,7 +44,7 @@ struct Walk {
     numbers: BTreeMap<String, FileNumber>,
     uploads: BTreeMap<UploadId, FileNumber>,
     /// Each client's requests: their send events and their subjects.
-    requests: BTreeMap<(NodeNumber, RequestId), (Vec<HappeningId>, About)>,
+    requests: BTreeMap<(NodeNumber, RequestId), (Vec<TraceEventId>, About)>,
     /// Keyed by reader, server and read number.
     reads: BTreeMap<(NodeNumber, NodeNumber, u64), About>,
     handles: BTreeMap<(NodeNumber, HandleId), About>,
@@ -54,9 +54,9 @@ impl Subjects {
     /// Analyzes a recorded run.
     pub fn of(record: &Record) -> Subjects {
         let mut walk = Walk::default();
-        walk.found.outcome = vec![None; record.happenings.len()];
-        for (id, happening) in record.happenings.iter().enumerate() {
-            let id = id as HappeningId;
+        walk.found.outcome = vec![None; record.trace_events.len()];
+        for (id, happening) in record.trace_events.iter().enumerate() {
+            let id = id as TraceEventId;
             let about = walk.about(id, happening);
             walk.found.about.push(about);
             if let (What::Received { .. } | What::DiskEnded { .. }, Some(cause)) =
@@ -85,7 +85,7 @@ impl Subjects {
 
     /// Returns the file's chunks as the master last reported them before `until`, or else all chunks that
     /// were written for it.
-    pub fn chunks_of(&self, file: FileNumber, until: HappeningId) -> Vec<ChunkId> {
+    pub fn chunks_of(&self, file: FileNumber, until: TraceEventId) -> Vec<ChunkId> {
         let told = self
             .located
             .iter()
@@ -118,11 +118,11 @@ impl Walk {
         About { chunk: None, files: [Some(self.number(path)), None] }
     }
 
-    fn of_cause(&self, happening: &Happening) -> About {
+    fn of_cause(&self, happening: &TraceEvent) -> About {
         happening.cause.map_or_else(About::default, |cause| self.found.about[cause as usize])
     }
 
-    fn about(&mut self, id: HappeningId, happening: &Happening) -> About {
+    fn about(&mut self, id: TraceEventId, happening: &TraceEvent) -> About {
         match &happening.what {
             What::Woken { .. } | What::PeerLost { .. } => About::default(),
             What::Received { message: None, .. } | What::DiskEnded { .. } => self.of_cause(happening),
@@ -194,7 +194,7 @@ impl Walk {
             ClientRequest::Edit { .. }
             | ClientRequest::OpenFile { .. }
             | ClientRequest::Fetch(_)
-            | ClientRequest::Loans(_)
+            | ClientRequest::Delegations(_)
             | ClientRequest::Age => About::default(),
         }
     }
@@ -229,7 +229,7 @@ impl Walk {
     /// Returns the subject of a message. A reply can also refine the subject of its request.
     fn message(
         &mut self,
-        id: HappeningId,
+        id: TraceEventId,
         from: Option<NodeNumber>,
         to: Option<NodeNumber>,
         message: &Message,
@@ -304,7 +304,7 @@ impl Walk {
     }
 
     /// Attributes a request's events to the chunk that its reply names.
-    fn learn(&mut self, sendings: &[HappeningId], chunk: ChunkId) {
+    fn learn(&mut self, sendings: &[TraceEventId], chunk: ChunkId) {
         for sending in sendings {
             let arrival = self.found.outcome[*sending as usize];
             for id in [Some(*sending), arrival].into_iter().flatten() {
@@ -369,7 +369,7 @@ mod tests {
     use cairn_core::id::ClusterId;
 
     #[test]
-    fn a_text_names_chunks_in_three_ways() {
+    fn chunk_ids_are_found_in_every_notation() {
         let file = format!("chunks/07/chunk-{}.meta", ChunkUuid::new(ClusterId(5), ChunkId(7)));
         assert_eq!(chunks_in(&file), [ChunkId(7)]);
         assert_eq!(chunks_in("chunk-12 has, chunk=3 v=1, NoReplica(ChunkId(12))"), [ChunkId(12), ChunkId(3)]);
@@ -377,7 +377,7 @@ mod tests {
     }
 
     #[test]
-    fn a_path_in_a_text_is_a_whole_one() {
+    fn only_whole_paths_are_matched_in_text() {
         let files = ["/", "/u/f", "/u/f1"].map(str::to_owned).to_vec();
         let subjects = Subjects { files, ..Subjects::default() };
         assert_eq!(subjects.file_in("/u/f1 must be"), Some(2));

@@ -5,17 +5,17 @@ use cairn_core::disk::DiskOk;
 use cairn_core::id::{ChunkUuid, ServerId};
 use cairn_core::mount::QueueReport;
 use runtime_sim::peer_messages::shown;
-use runtime_sim::record::{Happening, Record, What};
+use runtime_sim::record::{Record, TraceEvent, What};
 
 use super::subject::Subjects;
 
 /// Formats an event. A received message has the same text as its send event.
-pub fn words(record: &Record, subjects: &Subjects, happening: &Happening) -> String {
+pub fn words(record: &Record, subjects: &Subjects, happening: &TraceEvent) -> String {
     let text = match &happening.what {
         What::Woken { reason } => format!("wakes: {reason}"),
         What::Received { message: Some(message), .. } => shown(message),
         What::Received { message: None, .. } => {
-            match happening.cause.map(|c| &record.happenings[c as usize].what) {
+            match happening.cause.map(|c| &record.trace_events[c as usize].what) {
                 Some(What::Sent { message, .. }) => shown(message),
                 _ => String::new(),
             }
@@ -63,7 +63,7 @@ fn call(request: &ClientRequest) -> String {
         ClientRequest::Flush { handle } => format!("Flush {handle}"),
         ClientRequest::Follow { handle, offset, .. } => format!("Follow {handle} at={offset}"),
         ClientRequest::Fetch(plan) => format!("Fetch {} parts={}", plan.file, plan.extents.len()),
-        ClientRequest::Loans(asked) => format!("Delegations {asked:?}"),
+        ClientRequest::Delegations(asked) => format!("Delegations {asked:?}"),
         ClientRequest::Age => "Age".into(),
         ClientRequest::OpenFile { file } => format!("OpenFile {file}"),
         ClientRequest::Edit { file, edits, .. } => format!("Edit {file} changes={}", edits.len()),

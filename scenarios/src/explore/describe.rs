@@ -40,7 +40,7 @@ impl Explorer {
                 match local {
                     Local::Completed(op) => {
                         let node = self.world.node(state.nodes[*node]);
-                        let request = node.under_way().nth(*op as usize).map(ToString::to_string);
+                        let request = node.in_flight().nth(*op as usize).map(ToString::to_string);
                         format!("{name}: its disk completes {}", request.unwrap_or_default())
                     }
                     Local::Act(act) => format!("{name} decides to {act:?}"),
@@ -112,8 +112,8 @@ impl Explorer {
                     );
                 }
             }
-            let mut old: Vec<String> = before.under_way().map(ToString::to_string).collect();
-            for request in after.under_way().map(ToString::to_string) {
+            let mut old: Vec<String> = before.in_flight().map(ToString::to_string).collect();
+            for request in after.in_flight().map(ToString::to_string) {
                 match old.iter().position(|known| *known == request) {
                     Some(known) => drop(old.remove(known)),
                     None => {

@@ -66,9 +66,9 @@ pub(super) fn fingerprint(value: &(impl Hash + ?Sized)) -> u128 {
 
 /// A hasher that passes a fingerprint through unchanged, because it is already well mixed.
 #[derive(Default)]
-pub(super) struct AsItIs(u64);
+pub(super) struct PassThroughHasher(u64);
 
-impl Hasher for AsItIs {
+impl Hasher for PassThroughHasher {
     fn write(&mut self, bytes: &[u8]) {
         self.0 = bytes.iter().fold(self.0, |hash, byte| fold(hash ^ u64::from(*byte), LANES[0]));
     }
@@ -91,4 +91,4 @@ impl Hasher for AsItIs {
 }
 
 /// For tables whose keys are fingerprints or small numbers.
-pub(super) type Direct = BuildHasherDefault<AsItIs>;
+pub(super) type Direct = BuildHasherDefault<PassThroughHasher>;

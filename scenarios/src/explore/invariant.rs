@@ -129,7 +129,7 @@ impl Explorer {
             }
         }
         let sealed = first.map(|(length, crc)| (u64::from(length), crc));
-        if let Some(odd) = self.odd_replica(state, sealed) {
+        if let Some(odd) = self.inconsistent_replica(state, sealed) {
             return Some(odd);
         }
         let (length, crc) = sealed?;
@@ -166,7 +166,7 @@ impl Explorer {
     }
 
     /// Finds a replica that contradicts the log or the grant.
-    fn odd_replica(&self, state: &State, sealed: Option<(u64, u32)>) -> Option<Broken> {
+    fn inconsistent_replica(&self, state: &State, sealed: Option<(u64, u32)>) -> Option<Broken> {
         for server in 1..=self.servers() {
             let node = self.world.node(state.nodes[server]);
             let replica = node.server().and_then(|s| s.replicas().find(|r| r.chunk == CHUNK));

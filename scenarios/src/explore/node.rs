@@ -27,12 +27,12 @@ const NEVER_MS: u64 = 1 << 40;
 
 /// Builds the state machines.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Maker {
+pub(super) struct MachineFactory {
     /// Whether the master waits for more votes than it needs.
     pub(super) patient: bool,
 }
 
-impl Maker {
+impl MachineFactory {
     /// Builds the master, with intervals large enough that no periodic work ever runs.
     pub(super) fn master(self) -> Master {
         let config = MasterConfig {
@@ -173,7 +173,7 @@ impl Chain {
         }
     }
 
-    fn goes_on_with(self, request: &DiskRequest) -> bool {
+    fn continues_with(self, request: &DiskRequest) -> bool {
         match (self, request) {
             (Chain::Group, DiskRequest::Sync(path)) => is_log(&path.name),
             (Chain::Group, _) => false,
@@ -192,7 +192,7 @@ impl Node {
     }
 
     /// Returns the in-flight disk operations.
-    pub(super) fn under_way(&self) -> impl ExactSizeIterator<Item = &DiskRequest> {
+    pub(super) fn in_flight(&self) -> impl ExactSizeIterator<Item = &DiskRequest> {
         self.pending.iter().map(|pending| &pending.request)
     }
 
@@ -245,28 +245,28 @@ impl Node {
         };
         let count = self.pending.len();
         let mut reaction = self.happen_once(happening);
-        while self.chain_goes_on(chain, count, &reaction) {
+        while self.chain_continues(chain, count, &reaction) {
             reaction = self.happen_once(Happening::Completed(count - 1));
         }
         reaction
     }
 
-    fn chain_goes_on(&self, chain: Option<Chain>, count: usize, reaction: &Reaction) -> bool {
+    fn chain_continues(&self, chain: Option<Chain>, count: usize, reaction: &Reaction) -> bool {
         let silent = reaction.sends.is_empty() && reaction.closes.is_empty() && reaction.fault.is_none();
         let next = self.pending.last().filter(|_| silent && self.pending.len() == count);
-        next.is_some_and(|next| chain.is_some_and(|chain| chain.goes_on_with(&next.request)))
+        next.is_some_and(|next| chain.is_some_and(|chain| chain.continues_with(&next.request)))
     }
 
     /// Returns the crash points: the current node, and the node at each position within a chain that has
     /// started.
-    fn places_to_die(&self) -> Vec<Node> {
+    fn crash_points(&self) -> Vec<Node> {
         let mut places = vec![self.clone()];
         let count = self.pending.len();
         for at in 0..count {
             let chain = Chain::of(&self.pending[at].request);
             let mut node = self.clone();
             let mut reaction = node.happen_once(Happening::Completed(at));
-            while node.chain_goes_on(chain, count, &reaction) {
+            while node.chain_continues(chain, count, &reaction) {
                 places.push(node.clone());
                 reaction = node.happen_once(Happening::Completed(count - 1));
             }
@@ -299,10 +299,10 @@ impl Node {
     /// Returns each state that a crash can leave, with a description. In-flight operations may or may not
     /// have completed, and with `power` unsynced data may or may not survive.
     pub(super) fn deaths(&self, power: bool) -> Vec<(String, Node)> {
-        self.places_to_die().iter().flat_map(|place| place.deaths_here(power)).collect()
+        self.crash_points().iter().flat_map(|place| place.crash_states_here(power)).collect()
     }
 
-    fn deaths_here(&self, power: bool) -> Vec<(String, Node)> {
+    fn crash_states_here(&self, power: bool) -> Vec<(String, Node)> {
         // An in-flight sync has no visible effect, and a power loss that keeps everything is equivalent to
         // its completion.
         let writes: Vec<&Pending> =
@@ -356,14 +356,14 @@ impl Node {
     }
 
     /// Starts a new process and runs its recovery to completion.
-    pub(super) fn restarted(&self, maker: Maker, name: &str) -> (Node, Reaction) {
+    pub(super) fn restarted(&self, maker: MachineFactory, name: &str) -> (Node, Reaction) {
         let mut node = self.clone();
         node.machine = node.fresh(maker, name);
         let reaction = caught(&mut node, |node| node.step(Happening::Wake, true));
         (node, reaction)
     }
 
-    fn fresh(&self, maker: Maker, name: &str) -> Machine {
+    fn fresh(&self, maker: MachineFactory, name: &str) -> Machine {
         match name {
             "master" => Machine::Master(Box::new(maker.master())),
             _ => Machine::Server(Box::new(maker.server(name, self.boot, self.process))),
@@ -372,7 +372,12 @@ impl Node {
 
     /// Returns the states left when a new process crashes after each number of disk operations. A power loss
     /// keeps no unsynced data, and a process crash keeps all.
-    pub(super) fn restarts_cut_short(&self, maker: Maker, name: &str, power: bool) -> Vec<(usize, Node)> {
+    pub(super) fn interrupted_restarts(
+        &self,
+        maker: MachineFactory,
+        name: &str,
+        power: bool,
+    ) -> Vec<(usize, Node)> {
         let mut left = Vec::new();
         let mut node = self.clone();
         node.machine = node.fresh(maker, name);

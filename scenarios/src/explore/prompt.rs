@@ -22,7 +22,7 @@ impl Node {
         let mut held = self.held_by(&happening);
         let mut operations = 0;
         let mut reaction = self.happen(happening);
-        while reaction.fault.is_none() && self.under_way().len() > held {
+        while reaction.fault.is_none() && self.in_flight().len() > held {
             operations += 1;
             if operations == slow {
                 held += 1;
@@ -35,11 +35,11 @@ impl Node {
 
     /// Returns how many operations stay in flight regardless of what this input issues.
     fn held_by(&self, happening: &Happening) -> usize {
-        self.under_way().len() - usize::from(matches!(happening, Happening::Completed(_)))
+        self.in_flight().len() - usize::from(matches!(happening, Happening::Completed(_)))
     }
 
     /// Returns each state that a crash during this step can leave, with the messages sent up to then.
-    pub(super) fn deaths_within(
+    pub(super) fn crashes_within(
         mut self,
         happening: Happening,
         power: bool,
@@ -47,7 +47,7 @@ impl Node {
         let held = self.held_by(&happening);
         let mut deaths = Vec::new();
         let mut reaction = self.happen(happening);
-        while reaction.fault.is_none() && self.under_way().len() > held {
+        while reaction.fault.is_none() && self.in_flight().len() > held {
             let sent =
                 || Reaction { sends: reaction.sends.clone(), closes: reaction.closes.clone(), fault: None };
             deaths.extend(self.deaths(power).into_iter().map(|(name, left)| (name, left, sent())));

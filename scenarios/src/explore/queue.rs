@@ -46,7 +46,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn messages_leave_in_their_order_and_leave_nothing_behind() {
+    fn queue_is_fifo_and_equals_default_when_drained() {
         let mut queue = Queue::default();
         (1..=7).for_each(|message| queue.push(message));
         assert_eq!((1..=7).map(|_| queue.take()).collect::<Vec<_>>(), (1..=7).collect::<Vec<_>>());
@@ -55,7 +55,7 @@ mod tests {
 
     #[test]
     #[should_panic(expected = "more messages in flight")]
-    fn a_full_queue_drops_nothing_in_silence() {
+    fn push_to_full_queue_panics() {
         let mut queue = Queue::default();
         (0..8).for_each(|message| queue.push(message));
     }

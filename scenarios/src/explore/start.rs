@@ -5,7 +5,7 @@ use cairn_core::disk::DiskRequest;
 use cairn_core::id::Address;
 
 use super::disk::Snapshot;
-use super::node::{Machine, Maker, Node};
+use super::node::{Machine, MachineFactory, Node};
 use super::scope::Scope;
 use super::state::{MASTER, State};
 use super::step::{Explorer, Step};
@@ -23,7 +23,7 @@ impl Explorer {
         names.extend((0..servers).map(|i| format!("cs{i}")));
         names.extend((0..scope.writers.len()).map(|i| format!("writer {i}")));
         let names: Vec<Address> = names.iter().map(|name| Address::new(name)).collect();
-        let world = World::new(names, Maker { patient: scope.patient }, scope.prompt);
+        let world = World::new(names, MachineFactory { patient: scope.patient }, scope.prompt);
         let (members, chunk_files) = (Vec::new(), format!("{DIRECTORY}/chunk-"));
         let mut explorer = Explorer { scope, world, members, chunk_files };
         let mut state = State::default();
@@ -106,7 +106,7 @@ mod tests {
     use crate::explore::scope::SCOPES;
 
     #[test]
-    fn every_scope_starts_with_a_grant_to_all_its_servers_and_nothing_under_way() {
+    fn every_model_starts_with_a_full_grant_and_nothing_in_flight() {
         for scope in SCOPES {
             let (explorer, state) = Explorer::start(*scope);
             assert_eq!(explorer.members.len(), usize::from(scope.replication), "{}", scope.name);

@@ -279,7 +279,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_state_comes_back_from_its_words_and_order_of_connections_does_not_count() {
+    fn state_round_trips_and_encoding_ignores_connection_order() {
         let mut state = State { nodes: (3..9).collect(), lost: 1, sealed: Some((8, 77)), ..State::default() };
         state.left = Budget { kills: 1, ticks: 2, ..Budget::default() };
         let first = state.dial(1, 0, false);

@@ -93,7 +93,7 @@ impl Explorer {
         for (at, number) in state.nodes.iter().enumerate() {
             let node = self.world.node(*number);
             let own = |local| Step::Own { node: at, local };
-            steps.extend((0..node.under_way().len()).map(|op| own(Local::Completed(op as u32))));
+            steps.extend((0..node.in_flight().len()).map(|op| own(Local::Completed(op as u32))));
             if let Some(writer) = node.writer() {
                 steps.extend(writer.acts().map(|act| own(Local::Act(act))));
             }
@@ -106,7 +106,7 @@ impl Explorer {
     }
 
     /// Returns all possible faults.
-    pub(super) fn wrongs(&mut self, state: &State) -> Vec<Step> {
+    pub(super) fn fault_steps(&mut self, state: &State) -> Vec<Step> {
         let mut steps = Vec::new();
         let left = state.left;
         for (at, conn) in state.conns.iter().enumerate() {
@@ -160,7 +160,7 @@ impl Explorer {
         }
     }
 
-    pub(super) fn spend_death(&self, state: &mut State, node: usize, power: bool) {
+    pub(super) fn spend_crash_budget(&self, state: &mut State, node: usize, power: bool) {
         match (node == MASTER, power) {
             (true, _) => state.left.master -= 1,
             (false, false) => state.left.kills -= 1,

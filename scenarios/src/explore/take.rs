@@ -30,7 +30,7 @@ impl Explorer {
             }
             all.push(self.end_step(begun, step, event, Fate::Plain));
         }
-        for step in self.wrongs(state) {
+        for step in self.fault_steps(state) {
             all.push(self.take(state, step));
         }
         all
@@ -46,7 +46,7 @@ impl Explorer {
         }
         for power in [false, true] {
             if self.may_die(state, node, power) {
-                let count = self.world.deaths_within(number, local, power).len();
+                let count = self.world.crashes_within(number, local, power).len();
                 fates.extend((0..count).map(|variant| Fate::Dies { power, variant }));
             }
         }
@@ -110,14 +110,14 @@ impl Explorer {
         }
         match step {
             Step::Die { node, power, variant } => {
-                self.spend_death(&mut next, node, power);
+                self.spend_crash_budget(&mut next, node, power);
                 next.die(node);
                 next.nodes[node] = self.world.deaths(next.nodes[node], power)[variant].done.node;
             }
             Step::Return { node, variant } => {
                 let Variant { done, loss, died, .. } = self.variant(&next, node, variant);
                 if let Some(power) = died {
-                    self.spend_death(&mut next, node, power);
+                    self.spend_crash_budget(&mut next, node, power);
                 }
                 if loss {
                     next.left.losses -= 1;
@@ -196,8 +196,8 @@ impl Explorer {
                 self.react(state, node, done)
             }
             Fate::Dies { power, variant } => {
-                self.spend_death(state, node, power);
-                let done = self.world.deaths_within(number, local, power)[variant].done.clone();
+                self.spend_crash_budget(state, node, power);
+                let done = self.world.crashes_within(number, local, power)[variant].done.clone();
                 let fault = self.react(state, node, done);
                 state.die(node);
                 fault

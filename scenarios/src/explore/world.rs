@@ -8,7 +8,7 @@ use cairn_core::id::{Address, ConnId, Peer};
 use cairn_core::message::{AppendMessage, FromServer, Message, ToServer};
 
 use super::fingerprint::{Direct, fingerprint};
-use super::node::{Happening, Maker, Node, Reaction};
+use super::node::{Happening, MachineFactory, Node, Reaction};
 use super::writer::Act;
 use crate::cluster::SIDECAR;
 
@@ -57,21 +57,21 @@ struct Tables {
     message_numbers: HashMap<u128, u32, Direct>,
     done: HashMap<(u32, Local, u8), Done, Direct>,
     deaths: HashMap<(u32, bool), Arc<[Variant]>, Direct>,
-    deaths_within: HashMap<(u32, Local, bool), Arc<[Variant]>, Direct>,
+    crashes_within: HashMap<(u32, Local, bool), Arc<[Variant]>, Direct>,
     returns: HashMap<(u32, u32), Arc<[Variant]>, Direct>,
 }
 
 /// The nodes' names, and all states and messages seen so far.
 pub(super) struct World {
     pub(super) names: Vec<Address>,
-    pub(super) maker: Maker,
+    pub(super) maker: MachineFactory,
     /// Whether disks are prompt.
     prompt: bool,
     tables: Tables,
 }
 
 impl World {
-    pub(super) fn new(names: Vec<Address>, maker: Maker, prompt: bool) -> World {
+    pub(super) fn new(names: Vec<Address>, maker: MachineFactory, prompt: bool) -> World {
         World { names, maker, prompt, tables: Tables::default() }
     }
 
@@ -172,17 +172,18 @@ impl World {
     }
 
     /// Returns the ways in which a node can crash while its prompt disk completes the operations of an input.
-    pub(super) fn deaths_within(&mut self, node: u32, local: Local, power: bool) -> Arc<[Variant]> {
-        if let Some(deaths) = self.tables.deaths_within.get(&(node, local, power)) {
+    pub(super) fn crashes_within(&mut self, node: u32, local: Local, power: bool) -> Arc<[Variant]> {
+        if let Some(deaths) = self.tables.crashes_within.get(&(node, local, power)) {
             return deaths.clone();
         }
         let mut variants = Vec::new();
-        for (name, left, reaction) in Node::clone(self.node(node)).deaths_within(self.happening(local), power)
+        for (name, left, reaction) in
+            Node::clone(self.node(node)).crashes_within(self.happening(local), power)
         {
             self.add_variant(&mut variants, &name, left, reaction, (false, None));
         }
         let variants: Arc<[Variant]> = variants.into();
-        self.tables.deaths_within.insert((node, local, power), variants.clone());
+        self.tables.crashes_within.insert((node, local, power), variants.clone());
         variants
     }
 
@@ -224,7 +225,7 @@ impl World {
             }
         }
         for power in [false, true] {
-            for (steps, left) in down.restarts_cut_short(maker, &name, power) {
+            for (steps, left) in down.interrupted_restarts(maker, &name, power) {
                 let how = if power { "the power fails" } else { "it is killed" };
                 let name = format!("and after {steps} disk operations {how} again");
                 self.add_variant(&mut variants, &name, left, Reaction::default(), (false, Some(power)));

@@ -89,13 +89,13 @@ fn read(place: &Path, found: &mut Vec<Mistake>) -> anyhow::Result<()> {
     }
     let source = fs::read_to_string(&at).with_context(|| format!("reading {}", at.display()))?;
     let lines: Vec<&str> = source.lines().map(str::trim).collect();
-    for slip in rules::slips(&source) {
-        let Some(window) = window(&lines, slip.line) else { continue };
+    for mutation in rules::mutations(&source) {
+        let Some(window) = window(&lines, mutation.line) else { continue };
         found.push(Mistake {
             file: place.to_string_lossy().into_owned(),
-            line: slip.line + 1,
-            old: lines[slip.line].to_owned(),
-            new: slip.new,
+            line: mutation.line + 1,
+            old: lines[mutation.line].to_owned(),
+            new: mutation.new,
             window,
         });
     }
@@ -138,11 +138,11 @@ impl Copy {
                 Err(complaints) => complaints.into_iter().map(|complaint| complaint.change).collect(),
                 Ok(sources) => {
                     let built = build_all(&sources, mistakes.len() > count)?;
-                    if built.is_whole && mistakes.len() > count {
+                    if built.succeeded && mistakes.len() > count {
                         mistakes.truncate(count);
                         continue;
                     }
-                    if built.is_whole {
+                    if built.succeeded {
                         return Ok(Copy { mistakes, built });
                     }
                     let blamed = built.errors.iter().filter_map(|(number, _)| Some((*number)? as usize - 1));
@@ -175,8 +175,8 @@ fn build_all(sources: &BTreeMap<&str, Planted>, only_check: bool) -> anyhow::Res
     for arguments in steps {
         let built = compile("mistakes", sources, &arguments)?;
         all.executables.extend(built.executables);
-        (all.errors, all.is_whole) = (built.errors, built.is_whole);
-        if !all.is_whole || only_check {
+        (all.errors, all.succeeded) = (built.errors, built.succeeded);
+        if !all.succeeded || only_check {
             break;
         }
     }

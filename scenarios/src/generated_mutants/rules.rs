@@ -5,7 +5,7 @@
 
 /// A possible mutation of one line.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) struct Slip {
+pub(super) struct Mutation {
     /// The line's index, counted from 0.
     pub(super) line: usize,
     /// The mutated line; `None` if the line is removed.
@@ -13,7 +13,7 @@ pub(super) struct Slip {
 }
 
 /// Commonly confused operators and methods.
-const TURNED: &[(&str, &str)] = &[
+const SWAPS: &[(&str, &str)] = &[
     (" < ", " <= "),
     (" <= ", " < "),
     (" > ", " >= "),
@@ -31,7 +31,7 @@ const TURNED: &[(&str, &str)] = &[
 ];
 
 /// Off by one.
-const BY_ONE: &[(&str, &str)] =
+const OFF_BY_ONE: &[(&str, &str)] =
     &[(" + 1", ""), (" - 1", ""), ("..=", ".."), ("_add(1)", "_add(0)"), ("_sub(1)", "_sub(0)")];
 
 /// Lines with these prefixes are not removable statements.
@@ -42,7 +42,7 @@ const NO_STATEMENT: &[&str] =
 const IDLE: &[&str] = &["reached!(", "assert", "note(", "trace"];
 
 /// Returns all possible mutations of a source file, excluding its tests.
-pub(super) fn slips(source: &str) -> Vec<Slip> {
+pub(super) fn mutations(source: &str) -> Vec<Mutation> {
     let mut found = Vec::new();
     let mut is_shown = true;
     for (line, text) in source.lines().enumerate() {
@@ -62,12 +62,12 @@ pub(super) fn slips(source: &str) -> Vec<Slip> {
             continue;
         }
         let replaced = |(old, new): &(&str, &str)| replaced(text, old, new);
-        let mut changed: Vec<String> = TURNED.iter().chain(BY_ONE).filter_map(replaced).collect();
+        let mut changed: Vec<String> = SWAPS.iter().chain(OFF_BY_ONE).filter_map(replaced).collect();
         changed.extend(without_condition(text));
         changed.extend(never(text));
-        found.extend(changed.into_iter().map(|new| Slip { line, new: Some(new) }));
+        found.extend(changed.into_iter().map(|new| Mutation { line, new: Some(new) }));
         if is_statement(text) {
-            found.push(Slip { line, new: None });
+            found.push(Mutation { line, new: None });
         }
     }
     found
@@ -137,13 +137,13 @@ mod tests {
 
     fn told(line: &str) -> Vec<String> {
         let source = format!("fn f() {{\n    {line}\n}}\n#[cfg(test)]\nmod tests {{\n    {line}\n}}\n");
-        let all = slips(&source);
-        assert!(all.iter().all(|slip| slip.line == 1), "{all:?}");
-        all.into_iter().map(|slip| slip.new.unwrap_or_else(|| "-".into())).collect()
+        let all = mutations(&source);
+        assert!(all.iter().all(|mutation| mutation.line == 1), "{all:?}");
+        all.into_iter().map(|mutation| mutation.new.unwrap_or_else(|| "-".into())).collect()
     }
 
     #[test]
-    fn a_line_is_wrong_in_the_ways_in_which_people_are() {
+    fn rules_generate_the_expected_mutations_of_a_line() {
         assert_eq!(told("if a < b {"), ["if a <= b {", "if false {"]);
         assert_eq!(told("self.count += 1;"), ["-"]);
         assert_eq!(told("self.end(at + 1);"), ["self.end(at);", "-"]);

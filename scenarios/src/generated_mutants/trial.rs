@@ -38,7 +38,8 @@ pub struct Verdict {
     /// The test that failed.
     pub test: Option<String>,
     /// The seed that violated an invariant, and the checker that found it.
-    pub storm: Option<(u64, String)>,
+    #[serde(rename = "storm")]
+    pub chaos: Option<(u64, String)>,
     /// The number of runs.
     pub runs: u64,
     /// The number of runs whose trace differed from the unmutated one.
@@ -48,7 +49,7 @@ pub struct Verdict {
 impl Verdict {
     /// Returns whether a test or a run detected the mutant.
     pub fn is_caught(&self) -> bool {
-        self.test.is_some() || self.storm.is_some()
+        self.test.is_some() || self.chaos.is_some()
     }
 
     /// Returns whether the mutant was observed to change behavior.
@@ -70,11 +71,11 @@ impl Trial {
             copy.mistakes.iter().map(|mistake| self.profile_of(mistake)).collect();
         profiles.sort_unstable();
         profiles.dedup();
-        let storms: Vec<(Profile, u64)> = profiles
+        let chaos_runs: Vec<(Profile, u64)> = profiles
             .into_iter()
             .flat_map(|profile| (self.first..self.first + self.seeds).map(move |seed| (profile, seed)))
             .collect();
-        let right = parallel::each(&storms, self.jobs, |storm| run(copy, 0, *storm));
+        let right = parallel::each(&chaos_runs, self.jobs, |chaos| run(copy, 0, *chaos));
         let right: Vec<Run> = right.into_iter().collect::<Result<_, _>>()?;
         for place in copy.mistakes.iter().map(|mistake| place_of(&mistake.file)).collect::<BTreeSet<_>>() {
             if let Some(text) = failing_test(copy, 0, place)? {
@@ -85,10 +86,10 @@ impl Trial {
         let verdicts = parallel::each(&numbered, self.jobs, |(number, mistake)| {
             let test = failing_test(copy, *number, place_of(&mistake.file))?;
             let mut verdict =
-                Verdict { mistake: (*mistake).clone(), test, storm: None, runs: 0, differed: 0 };
+                Verdict { mistake: (*mistake).clone(), test, chaos: None, runs: 0, differed: 0 };
             let own = self.profile_of(mistake);
             // Skip the runs that violate an invariant even without a mutant.
-            let clean = storms
+            let clean = chaos_runs
                 .iter()
                 .zip(&right)
                 .filter(|((profile, _), (_, broken))| *profile == own && broken.is_none());
@@ -97,7 +98,7 @@ impl Trial {
                 verdict.runs += 1;
                 verdict.differed += u64::from(now != *hash);
                 if let Some(broken) = broken {
-                    verdict.storm = Some((*seed, broken));
+                    verdict.chaos = Some((*seed, broken));
                     break;
                 }
             }
@@ -109,7 +110,7 @@ impl Trial {
 
     fn profile_of(self, mistake: &Mistake) -> Profile {
         self.profile.unwrap_or(match &mistake.file {
-            file if is_of_masters(file) => Profile::Masters,
+            file if is_consensus_source(file) => Profile::Masters,
             file if ["/groups", "/stripes", "/sum.rs"].iter().any(|name| file.contains(name)) => {
                 Profile::Cold
             }
@@ -121,11 +122,11 @@ impl Trial {
 /// Returns the tests for a source file: the module of `core`, and whether the consensus tests apply too.
 fn place_of(file: &str) -> (&str, bool) {
     let within = file.strip_prefix("core/src/").and_then(|rest| rest.split_once('/'));
-    (within.map_or("", |(folder, _)| folder), is_of_masters(file))
+    (within.map_or("", |(folder, _)| folder), is_consensus_source(file))
 }
 
 /// Returns whether a source file is consensus code.
-fn is_of_masters(file: &str) -> bool {
+fn is_consensus_source(file: &str) -> bool {
     file.contains("/raft/") || file.contains("/consensus/")
 }
 

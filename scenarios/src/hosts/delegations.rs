@@ -6,7 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use cairn_core::client::Client;
 use cairn_core::error::{ClientError, MasterError};
 use cairn_core::id::FileId;
-use cairn_core::mount::LoanCall;
+use cairn_core::mount::DelegationCall;
 
 use super::Hosts;
 use super::model::Tag;
@@ -38,7 +38,7 @@ impl Changes {
 impl Hosts {
     /// Updates the model with the fate of each host's unsent changes. Returns whether `asker` has unsent
     /// changes now.
-    pub(super) fn look_at_loans(&mut self, asker: usize) -> Result<bool, String> {
+    pub(super) fn update_delegation_state(&mut self, asker: usize) -> Result<bool, String> {
         for (name, revoked_at) in self.revocations.take_replays() {
             let host = self.clients.iter().position(|client| client.name() == name);
             host.into_iter().for_each(|host| self.judge.replayed(host, revoked_at));
@@ -65,16 +65,16 @@ impl Hosts {
     }
 
     /// Does a mount's background work for delegations. Returns the open files that a loss has invalidated.
-    pub(super) async fn tend_loans(&mut self, host: usize) -> Result<Vec<u64>, String> {
+    pub(super) async fn maintain_delegations(&mut self, host: usize) -> Result<Vec<u64>, String> {
         if self.borrows && !std::mem::replace(&mut self.hosts[host].changes.is_borrowing, true) {
-            let begin = LoanCall::Begin { host: format!("host{host}"), options: Default::default() };
-            let _ = self.hosts[host].mount.loans(begin).await;
+            let begin = DelegationCall::Begin { host: format!("host{host}"), options: Default::default() };
+            let _ = self.hosts[host].mount.delegations(begin).await;
         }
-        self.look_at_loans(host)?;
-        if !self.is_misled(host) && !self.rng.chance(1, 8) {
+        self.update_delegation_state(host)?;
+        if !self.has_unprocessed_loss(host) && !self.rng.chance(1, 8) {
             return Ok(Vec::new());
         }
-        self.hosts[host].changes.is_fenced |= self.is_misled(host);
+        self.hosts[host].changes.is_fenced |= self.has_unprocessed_loss(host);
         self.write_behind_loss(host).await?;
         self.hosts[host].mount.losses = self.hosts[host].changes.losses;
         Ok(self.hosts[host].mount.take_losses().await)
@@ -83,7 +83,7 @@ impl Hosts {
     /// Acknowledges a loss at a random time, as an operator would.
     pub(super) async fn acknowledge_loss(&mut self, host: usize) {
         if self.hosts[host].changes.is_fenced && self.rng.chance(1, 4) {
-            let changes_again = self.hosts[host].mount.loans(LoanCall::Acknowledge).await.is_ok();
+            let changes_again = self.hosts[host].mount.delegations(DelegationCall::Acknowledge).await.is_ok();
             let changes = &mut self.hosts[host].changes;
             changes.is_fenced = !changes_again;
             changes.unsynced.clear();
@@ -91,7 +91,7 @@ impl Hosts {
     }
 
     /// Returns whether the mount has not yet processed a loss, and so may show lengths that no longer exist.
-    pub(super) fn is_misled(&self, host: usize) -> bool {
+    pub(super) fn has_unprocessed_loss(&self, host: usize) -> bool {
         self.hosts[host].mount.losses < self.hosts[host].changes.losses
     }
 
@@ -116,8 +116,8 @@ impl Hosts {
 
     /// Completes an `fsync` after all data has been sent.
     pub(super) async fn sync(&mut self, host: usize, (number, file): (u64, Tag)) -> Result<(), String> {
-        let synced = self.hosts[host].mount.loans(LoanCall::Settle(Some(FileId(number)))).await;
-        self.look_at_loans(host)?;
+        let synced = self.hosts[host].mount.delegations(DelegationCall::Settle(Some(FileId(number)))).await;
+        self.update_delegation_state(host)?;
         if self.hosts[host].changes.is_fenced && synced.is_ok() {
             return Err(format!("a sync of {file:?} succeeded after an unacknowledged loss"));
         }

@@ -7,17 +7,17 @@
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::ops::Range;
 
-use super::model::{Call, Heard, Tree};
+use super::model::{Call, CallResult, Tree};
 
 /// More changes with an unknown outcome would make the number of possible trees too large.
-const MOST_UNKNOWN: usize = 4;
+const MAX_UNKNOWN: usize = 4;
 
 /// A call and its result. `None` is an error that leaves the outcome unknown.
 #[derive(Debug)]
 struct Event {
     host: usize,
     call: Call,
-    heard: Option<Heard>,
+    heard: Option<CallResult>,
     /// Whether a sync has confirmed the change as durable.
     is_synced: bool,
 }
@@ -77,9 +77,9 @@ impl Default for Judge {
 
 impl Judge {
     /// Returns whether the limit of changes with an unknown outcome has been reached.
-    pub(super) fn is_crowded(&self) -> bool {
+    pub(super) fn has_too_many_unknowns(&self) -> bool {
         self.events.iter().filter(|event| event.heard.is_none() && event.call.is_change()).count()
-            >= MOST_UNKNOWN
+            >= MAX_UNKNOWN
     }
 
     /// Whether no change can arrive late.
@@ -98,7 +98,7 @@ impl Judge {
         &mut self,
         host: usize,
         call: Call,
-        heard: Option<Heard>,
+        heard: Option<CallResult>,
         is_unsent: bool,
     ) -> Result<(), String> {
         let number = self.next();
@@ -191,7 +191,7 @@ impl Judge {
                 after.insert(world);
                 continue;
             };
-            let is_queued = call.is_change() && *heard == Heard::Done;
+            let is_queued = call.is_change() && *heard == CallResult::Done;
             // The host answers from its memory, which is ahead of this world.
             if let Some(queue) = window.and_then(|window| world.queued.get_mut(&window)) {
                 queue.extend(is_queued.then_some(number));
@@ -203,7 +203,7 @@ impl Judge {
                 behind.queued.insert(window, VecDeque::from([number]));
                 after.insert(behind);
             }
-            match world.tree.hears(call, heard) {
+            match world.tree.accept_result(call, heard) {
                 Ok(()) => drop(after.insert(world)),
                 Err(right) => expected = Some(right),
             }
@@ -221,7 +221,7 @@ impl Judge {
         while let Some(before) = due.pop() {
             let late = before.lacks.iter().map(|late| {
                 let mut world = before.clone();
-                world.tree.carry_out(&self.events[*late].call);
+                world.tree.apply(&self.events[*late].call);
                 world.lacks.remove(late);
                 world
             });
@@ -249,12 +249,12 @@ impl Judge {
         let target = world.tree.target(call);
         let is_conflict = |other: &Event| {
             other.host != *host
-                && other.heard == Some(Heard::Done)
+                && other.heard == Some(CallResult::Done)
                 && target.is_some()
                 && other.call.changed() == target
         };
         let is_clean = !self.events[change..number].iter().any(is_conflict);
-        (is_clean && world.tree.hears(call, &Heard::Done).is_ok()).then_some(world)
+        (is_clean && world.tree.accept_result(call, &CallResult::Done).is_ok()).then_some(world)
     }
 
     /// Drops the queues that can no longer be replayed. `None` if one of them has a change that must not be lost.
@@ -284,7 +284,7 @@ mod tests {
     fn revoked() -> Judge {
         let mut judge = Judge::default();
         for (name, tag) in [("a", 1), ("b", 2)] {
-            judge.learn(0, Call::Make((TOP, name), Tag::File(tag)), Some(Heard::Done), true).unwrap();
+            judge.learn(0, Call::Make((TOP, name), Tag::File(tag)), Some(CallResult::Done), true).unwrap();
         }
         sees(&mut judge, &[]).unwrap();
         judge
@@ -292,7 +292,7 @@ mod tests {
 
     fn sees(judge: &mut Judge, names: &[(&str, u16)]) -> Result<(), String> {
         let names = names.iter().map(|(name, tag)| ((*name).to_owned(), Tag::File(*tag))).collect();
-        judge.learn(1, Call::List(TOP), Some(Heard::Names(names)), false)
+        judge.learn(1, Call::List(TOP), Some(CallResult::Names(names)), false)
     }
 
     #[test]

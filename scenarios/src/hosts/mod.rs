@@ -5,8 +5,8 @@
 //! open in between. `mount` is the product's side of a host, `program` generates calls, `model` gives a local
 //! disk's results, and `judge` handles calls with an unknown outcome.
 
-mod judge;
 mod delegations;
+mod judge;
 mod model;
 mod mount;
 mod pages;
@@ -24,7 +24,7 @@ use cairn_core::time::{Span, Time};
 use runtime_sim::ClientHandle;
 
 use self::judge::Judge;
-use self::model::{Call, Heard, TOP, Tag};
+use self::model::{Call, CallResult, TOP, Tag};
 use self::mount::Mount;
 use self::program::{Claim, Host, NAMES};
 use self::revocations::Revocations;
@@ -81,14 +81,14 @@ pub fn follow(
     plan: &Plan,
     violations: &Violations,
 ) -> impl Future<Output = Option<Hosts>> + use<> {
-    let strike = plan.strikes.iter().find(|strike| strike.fault == Fault::Hosts);
-    let task = strike.map(|strike| {
+    let injection = plan.injections.iter().find(|injection| injection.fault == Fault::Hosts);
+    let task = injection.map(|injection| {
         let (cluster, violations, keeps) = (cluster.clone(), violations.clone(), plan.keeps_trash());
-        let (at, lasts) = (Span::from_ms(strike.at_ms), Span::from_ms(strike.for_ms));
+        let (at, lasts) = (Span::from_ms(injection.at_ms), Span::from_ms(injection.for_ms));
         // A master whose clock jumps expires holders that correctly consider their delegations valid.
         let leaps = |fault: &Fault| matches!(fault, Fault::Jump { target, .. } if target.is_master() || *target == Target::Cued);
-        let jumps = plan.strikes.iter().any(|strike| leaps(&strike.fault));
-        let is_calm = plan.strikes.iter().all(|strike| strike.fault == Fault::Hosts);
+        let jumps = plan.injections.iter().any(|injection| leaps(&injection.fault));
+        let is_calm = plan.injections.iter().all(|injection| injection.fault == Fault::Hosts);
         let revocations = Revocations::watch(&cluster, &violations, is_calm);
         let mut rng = Rng::stream(plan.seed, "programs of hosts");
         let user = if rng.chance(1, 2) { "root" } else { "worker" };
@@ -125,14 +125,14 @@ pub async fn check(hosts: &mut Option<Hosts>, violations: &Violations) {
 
 /// Converts a response into a result for the model. Returns `None` for an error that says nothing about the
 /// file.
-fn heard<T>(answer: &Answer<T>, good: impl FnOnce(&T) -> Heard) -> Option<Heard> {
+fn heard<T>(answer: &Answer<T>, good: impl FnOnce(&T) -> CallResult) -> Option<CallResult> {
     use MasterError::{AlreadyExists, InvalidArgument, IsADirectory, NotADirectory, NotEmpty, NotFound};
     match answer {
         Ok(answer) => Some(good(answer)),
         Err(ClientError::Master(
             NotFound(_) | AlreadyExists(_) | NotEmpty(_) | IsADirectory(_) | NotADirectory(_)
             | InvalidArgument(_),
-        )) => Some(Heard::Refused),
+        )) => Some(CallResult::Refused),
         Err(_) => None,
     }
 }
@@ -200,10 +200,10 @@ impl Hosts {
     async fn work(&mut self, until: Time) -> Result<(), String> {
         let world = self.cluster.world.clone();
         let (pause_ms, mut calls) = (until.since(world.now()).as_ms() * 10 / CALLS, 0);
-        while world.now() < until && calls < CALLS && !self.judge.is_crowded() {
+        while world.now() < until && calls < CALLS && !self.judge.has_too_many_unknowns() {
             let host = self.rng.below(self.hosts.len() as u64) as usize;
             for _ in 0..1 + self.rng.below(12) {
-                if !self.judge.is_crowded() && world.now() < until && self.is_there(host)? {
+                if !self.judge.has_too_many_unknowns() && world.now() < until && self.is_available(host)? {
                     calls += 1;
                     self.turn(host).await.map_err(|text| format!("on host{host}, {text}"))?;
                 }
@@ -220,11 +220,13 @@ impl Hosts {
         Ok(())
     }
 
-    fn learn(&mut self, host: usize, call: Call, heard: Option<Heard>) -> Result<(), String> {
+    fn learn(&mut self, host: usize, call: Call, heard: Option<CallResult>) -> Result<(), String> {
         self.cluster.world.note(format_args!("host{host}: {call:?} -> {heard:?}"));
         if self.hosts[host].changes.is_fenced && call.is_change() && !self.has_died(host) {
             return match heard {
-                Some(Heard::Done) => Err(format!("{call:?} was stored on top of an unacknowledged loss")),
+                Some(CallResult::Done) => {
+                    Err(format!("{call:?} was stored on top of an unacknowledged loss"))
+                }
                 _ => Ok(()),
             };
         }
@@ -236,8 +238,8 @@ impl Hosts {
         if call.file().is_some_and(|file| self.torn.contains(&file)) {
             return Ok(());
         }
-        let is_unsent = self.look_at_loans(host)?;
-        if matches!(call, Call::Look(..) | Call::Read(..)) && self.is_misled(host) {
+        let is_unsent = self.update_delegation_state(host)?;
+        if matches!(call, Call::Look(..) | Call::Read(..)) && self.has_unprocessed_loss(host) {
             return Ok(());
         }
         self.revocations.note_call(self.judge.next() + 1);
@@ -297,10 +299,10 @@ impl Hosts {
             self.learn(
                 0,
                 Call::Look(tag, Vec::new()),
-                Some(Heard::Attributes(told.length, Some(told.modified))),
+                Some(CallResult::Attributes(told.length, Some(told.modified))),
             )?;
             match self.hosts[0].mount.read(number).await {
-                Ok(bytes) => self.learn(0, Call::Read(tag, Vec::new()), Some(Heard::Bytes(bytes)))?,
+                Ok(bytes) => self.learn(0, Call::Read(tag, Vec::new()), Some(CallResult::Bytes(bytes)))?,
                 Err(error) => return Ok(Err(error)),
             }
         }

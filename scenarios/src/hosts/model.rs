@@ -46,7 +46,7 @@ pub(super) enum Call {
 
 /// The result of a call.
 #[derive(Clone, Debug, PartialEq)]
-pub(super) enum Heard {
+pub(super) enum CallResult {
     Done,
     Refused,
     Found(Tag),
@@ -111,15 +111,21 @@ impl File {
 
 impl Tree {
     /// Applies a call and checks its result. On a mismatch, returns the expected result.
-    pub(super) fn hears(&mut self, call: &Call, heard: &Heard) -> Result<(), Heard> {
+    pub(super) fn accept_result(&mut self, call: &Call, heard: &CallResult) -> Result<(), CallResult> {
         let may_be_gone = call.file().is_some_and(|file| !self.has(file) && !self.kept.contains(&file));
-        if may_be_gone && *heard == Heard::Refused {
+        if may_be_gone && *heard == CallResult::Refused {
             return Ok(());
         }
-        match (self.carry_out(call), heard) {
-            (Heard::Attributes(length, written), Heard::Attributes(told, at)) if length == *told => {
+        match (self.apply(call), heard) {
+            (CallResult::Attributes(length, written), CallResult::Attributes(told, at))
+                if length == *told =>
+            {
                 let off = written.zip(*at).map_or(0, |(written, at)| written.0.abs_diff(at.0));
-                if (1..SKEW_MS).contains(&off) { Err(Heard::Attributes(length, written)) } else { Ok(()) }
+                if (1..SKEW_MS).contains(&off) {
+                    Err(CallResult::Attributes(length, written))
+                } else {
+                    Ok(())
+                }
             }
             (right, _) if right == *heard => Ok(()),
             (right, _) => Err(right),
@@ -134,11 +140,11 @@ impl Tree {
         }
     }
 
-    pub(super) fn carry_out(&mut self, call: &Call) -> Heard {
-        self.try_to(call).unwrap_or(Heard::Refused)
+    pub(super) fn apply(&mut self, call: &Call) -> CallResult {
+        self.try_to(call).unwrap_or(CallResult::Refused)
     }
 
-    fn try_to(&mut self, call: &Call) -> Option<Heard> {
+    fn try_to(&mut self, call: &Call) -> Option<CallResult> {
         match call {
             Call::Make(place, tag) => {
                 (self.has(place.0) && !self.names.contains_key(place)).then_some(())?;
@@ -169,20 +175,20 @@ impl Tree {
                 file.written = Some(*at);
             }
             Call::Touch(tag, at) => self.files.get_mut(tag)?.written = Some(*at),
-            Call::Find(place) => return self.names.get(place).copied().map(Heard::Found),
+            Call::Find(place) => return self.names.get(place).copied().map(CallResult::Found),
             Call::List(directory) => {
                 let names = self.inside(*directory).map(|(name, tag)| (name.to_owned(), tag));
-                return self.has(*directory).then(|| Heard::Names(names.collect()));
+                return self.has(*directory).then(|| CallResult::Names(names.collect()));
             }
             Call::Look(tag, held) => {
                 let file = self.files.get(tag)?.clone().with(held);
-                return Some(Heard::Attributes(file.bytes.len() as u64, file.written));
+                return Some(CallResult::Attributes(file.bytes.len() as u64, file.written));
             }
             Call::Read(tag, held) => {
-                return Some(Heard::Bytes(self.files.get(tag)?.clone().with(held).bytes));
+                return Some(CallResult::Bytes(self.files.get(tag)?.clone().with(held).bytes));
             }
         }
-        Some(Heard::Done)
+        Some(CallResult::Done)
     }
 
     /// Removes a name, if it is of the right kind and has no children.

@@ -10,7 +10,7 @@ use cairn_core::mount::ROOT;
 use cairn_core::time::{Span, Time, UnixMs};
 
 use super::delegations::Changes;
-use super::model::{Call, Heard, TOP, Tag, Write};
+use super::model::{Call, CallResult, TOP, Tag, Write};
 use super::mount::Mount;
 use super::{Hosts, heard};
 use crate::workload::perform::Answer;
@@ -19,10 +19,10 @@ use crate::workload::perform::Answer;
 pub(super) const NAMES: [&str; 3] = ["a", "b", "c"];
 
 /// The permission bits cannot encode more.
-const MOST_TAGS: u16 = 127;
+const MAX_TAGS: u16 = 127;
 
 /// Maximum number of open files per host, and of open directories.
-const MOST_OPEN: usize = 4;
+const MAX_OPEN: usize = 4;
 
 /// A host's inode number for a file or directory, and its tag.
 type Node = (u64, Tag);
@@ -86,7 +86,7 @@ impl Hosts {
     /// Makes one call, including the calls that the kernel makes for it.
     pub(super) async fn turn(&mut self, host: usize) -> Result<(), String> {
         self.hosts[host].mount.catch_up();
-        let lost = self.tend_loans(host).await?;
+        let lost = self.maintain_delegations(host).await?;
         self.abandon(host, &lost).await;
         self.acknowledge_loss(host).await;
         if self.rng.chance(1, 8) {
@@ -134,14 +134,18 @@ impl Hosts {
                 let (other, new) = self.place(host);
                 // The kernel looks up both names, and the mount first sends the buffered writes.
                 let found = self.find(host, other, new).await?;
-                if heard(&found, |_| Heard::Done).is_none()
+                if heard(&found, |_| CallResult::Done).is_none()
                     || !self.send(host, (status.node.0, Tag::of(&status))).await?
                 {
                     return Ok(());
                 }
                 let keeps = self.keeps && self.hosts[host].mount.is_open((other.0, new));
                 let done = self.hosts[host].mount.rename(at, (other.0, new)).await;
-                self.learn(host, Call::Move(place, (other.1, new), keeps), heard(&done, |()| Heard::Done))
+                self.learn(
+                    host,
+                    Call::Move(place, (other.1, new), keeps),
+                    heard(&done, |()| CallResult::Done),
+                )
             }
             4 | 5 if status.directory && directory.1 == TOP => {
                 self.open(host, &status).await?;
@@ -163,7 +167,7 @@ impl Hosts {
         self.learn(
             host,
             Call::Unlink((directory.1, name), is_directory, keeps),
-            heard(&done, |()| Heard::Done),
+            heard(&done, |()| CallResult::Done),
         )
     }
 
@@ -171,14 +175,18 @@ impl Hosts {
     /// program.
     async fn move_away(&mut self, host: usize, name: &'static str, entered: Node) -> Result<(), String> {
         let (other, new) = ((host + 1) % self.hosts.len(), NAMES[self.rng.below(3) as usize]);
-        if !self.is_there(other)? || self.find(other, (ROOT, TOP), name).await?.is_err() {
+        if !self.is_available(other)? || self.find(other, (ROOT, TOP), name).await?.is_err() {
             return Ok(());
         }
-        if heard(&self.find(other, (ROOT, TOP), new).await?, |_| Heard::Done).is_some() {
+        if heard(&self.find(other, (ROOT, TOP), new).await?, |_| CallResult::Done).is_some() {
             let done = self.hosts[other].mount.rename((ROOT, name), (ROOT, new)).await;
-            self.learn(other, Call::Move((TOP, name), (TOP, new), false), heard(&done, |()| Heard::Done))?;
+            self.learn(
+                other,
+                Call::Move((TOP, name), (TOP, new), false),
+                heard(&done, |()| CallResult::Done),
+            )?;
         }
-        if self.is_there(host)? {
+        if self.is_available(host)? {
             self.list(host, entered).await.map(drop)?;
         }
         Ok(())
@@ -194,7 +202,7 @@ impl Hosts {
         self.learn(
             host,
             Call::Find((directory.1, name)),
-            heard(&found, |status| Heard::Found(Tag::of(status))),
+            heard(&found, |status| CallResult::Found(Tag::of(status))),
         )?;
         found.iter().try_for_each(|status| self.tag(status).map(drop))?;
         Ok(found)
@@ -207,13 +215,13 @@ impl Hosts {
         (directory, name): (Node, &'static str),
         is_directory: bool,
     ) -> Result<bool, String> {
-        if self.made == MOST_TAGS {
+        if self.made == MAX_TAGS {
             return Ok(false);
         }
         self.made += 1;
         let tag = if is_directory { Tag::Directory(self.made) } else { Tag::File(self.made) };
         let made = self.hosts[host].mount.make((directory.0, name), tag.mode(), is_directory).await;
-        self.learn(host, Call::Make((directory.1, name), tag), heard(&made, |_| Heard::Done))?;
+        self.learn(host, Call::Make((directory.1, name), tag), heard(&made, |_| CallResult::Done))?;
         let Ok(status) = made else { return Ok(false) };
         self.tag(&status)?;
         self.open(host, &status).await.map(|()| true)
@@ -224,16 +232,16 @@ impl Hosts {
         let (number, tag, here) = (status.node.0, Tag::of(status), &mut self.hosts[host]);
         if status.directory {
             here.directories.push((number, tag));
-            here.directories.drain(..here.directories.len().saturating_sub(MOST_OPEN));
+            here.directories.drain(..here.directories.len().saturating_sub(MAX_OPEN));
             return Ok(());
         }
         let told = here.mount.open(status);
         self.handles += 1;
         here.handles.push(Handle { id: self.handles, number, tag });
         here.fresh.insert(tag);
-        let oldest = here.handles.first().copied().filter(|_| here.handles.len() > MOST_OPEN);
+        let oldest = here.handles.first().copied().filter(|_| here.handles.len() > MAX_OPEN);
         let call = Call::Look(tag, self.held(host, tag));
-        self.learn(host, call, Some(Heard::Attributes(told.length, Some(told.modified))))?;
+        self.learn(host, call, Some(CallResult::Attributes(told.length, Some(told.modified))))?;
         match oldest {
             Some(oldest) => self.close(host, oldest).await,
             None => Ok(()),
@@ -249,7 +257,7 @@ impl Hosts {
         let limit = if self.judge.is_certain() { 1 + self.rng.below(4) as u32 } else { 1_000 };
         let listed = self.hosts[host].mount.list(directory.0, limit).await;
         let names = |all: &Vec<FileStatus>| {
-            Heard::Names(all.iter().map(|one| (one.path.clone(), Tag::of(one))).collect())
+            CallResult::Names(all.iter().map(|one| (one.path.clone(), Tag::of(one))).collect())
         };
         self.learn(host, Call::List(directory.1), heard(&listed, names))?;
         Ok(listed)
@@ -265,7 +273,7 @@ impl Hosts {
                 self.learn(
                     host,
                     Call::Look(tag, self.held(host, tag)),
-                    Some(Heard::Attributes(told.length, None)),
+                    Some(CallResult::Attributes(told.length, None)),
                 )?;
             }
         }
@@ -301,7 +309,7 @@ impl Hosts {
             14 if self.send(host, (number, tag)).await? => {
                 let at = UnixMs(now.0.saturating_sub(self.rng.below(100_000)));
                 let done = self.hosts[host].mount.touch(number, at).await;
-                self.learn(host, Call::Touch(tag, at), heard(&done, |()| Heard::Done))
+                self.learn(host, Call::Touch(tag, at), heard(&done, |()| CallResult::Done))
             }
             12..=14 => Ok(()),
             15 if self.rng.chance(1, 4) => self.contend(host, handle).await,
@@ -330,7 +338,11 @@ impl Hosts {
     async fn look(&mut self, host: usize, handle: Handle, is_strict: bool) -> Result<bool, String> {
         let told = self.hosts[host].mount.look(handle.number, is_strict).await;
         let call = Call::Look(handle.tag, self.held(host, handle.tag));
-        self.learn(host, call, heard(&told, |told| Heard::Attributes(told.length, Some(told.modified))))?;
+        self.learn(
+            host,
+            call,
+            heard(&told, |told| CallResult::Attributes(told.length, Some(told.modified))),
+        )?;
         Ok(told.is_ok())
     }
 
@@ -344,7 +356,7 @@ impl Hosts {
         let read = self.hosts[host].mount.read(number).await;
         if self.is_fresh(host, tag) || is_log(tag) && !self.unsettled.contains(&tag) {
             let call = Call::Read(tag, self.held(host, tag));
-            self.learn(host, call, heard(&read, |bytes| Heard::Bytes(bytes.clone())))?;
+            self.learn(host, call, heard(&read, |bytes| CallResult::Bytes(bytes.clone())))?;
         }
         Ok(())
     }
@@ -377,7 +389,7 @@ impl Hosts {
             if done.is_ok() && !self.torn.contains(&tag) {
                 self.note_change(host, tag);
             }
-            self.learn(host, call, heard(&done, |()| Heard::Done))?;
+            self.learn(host, call, heard(&done, |()| CallResult::Done))?;
         }
         if done.is_err() {
             self.abandon(host, &[number]).await;
@@ -407,7 +419,7 @@ impl Hosts {
     async fn release(&mut self, host: usize, handle: Handle, is_sound: bool) {
         self.hosts[host].handles.retain(|other| other.id != handle.id);
         let is_freed = self.hosts[host].mount.release(handle.number, handle.id).await.is_ok();
-        self.let_go(handle, is_freed && is_sound);
+        self.release_claim(handle, is_freed && is_sound);
         if self.hosts[host].handles.iter().all(|other| other.tag != handle.tag) {
             self.hosts[host].changes.closed(handle.tag);
         }
@@ -416,7 +428,7 @@ impl Hosts {
         }
     }
 
-    fn let_go(&mut self, handle: Handle, is_certain: bool) {
+    fn release_claim(&mut self, handle: Handle, is_certain: bool) {
         self.claims.retain_mut(|claim| {
             let is_its = claim.handle == handle.id;
             claim.is_granted &= !is_its;
@@ -431,7 +443,7 @@ impl Hosts {
         let (other, world) = ((host + 1) % self.hosts.len(), self.cluster.world.clone());
         self.lock(host, handle).await?;
         let until = world.now() + Span::from_ms(self.cluster.shape.master.upload_expiry_ms + 1_000);
-        if !is_granted(&self.claims, handle.id) || until > self.until || !self.is_there(other)? {
+        if !is_granted(&self.claims, handle.id) || until > self.until || !self.is_available(other)? {
             return Ok(());
         }
         let Ok(status) = self.hosts[other].mount.find_listed(handle.number).await else { return Ok(()) };
@@ -450,7 +462,7 @@ impl Hosts {
 
     /// Returns whether a host is running and has this handle open.
     fn has(&mut self, host: usize, handle: Handle) -> Result<bool, String> {
-        Ok(self.is_there(host)? && self.hosts[host].handles.iter().any(|open| open.id == handle.id))
+        Ok(self.is_available(host)? && self.hosts[host].handles.iter().any(|open| open.id == handle.id))
     }
 
     /// Acquires a file's lock, or releases it if it is held.
@@ -461,7 +473,7 @@ impl Hosts {
         }
         if self.claims.iter().any(|claim| claim.handle == id) {
             let freed = self.hosts[host].mount.flock(number, id, false).await;
-            self.let_go(handle, freed.is_ok());
+            self.release_claim(handle, freed.is_ok());
             return Ok(());
         }
         let taken = self.hosts[host].mount.flock(number, id, true).await;

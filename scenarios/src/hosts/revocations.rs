@@ -89,7 +89,7 @@ impl Revocations {
         revocations
     }
 
-    pub(super) fn note_trouble(&self, host: &str, until: Time) {
+    pub(super) fn note_fault(&self, host: &str, until: Time) {
         let troubled = &mut lock(&self.0).troubled_until;
         troubled.entry(host.to_owned()).and_modify(|known| *known = until.max(*known)).or_insert(until);
     }

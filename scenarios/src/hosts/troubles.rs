@@ -29,8 +29,8 @@ impl Lives {
 
 impl Hosts {
     /// Returns whether a host's programs can run. If its mount has crashed, creates a new one.
-    pub(super) fn is_there(&mut self, host: usize) -> Result<bool, String> {
-        self.look_at_loans(host)?;
+    pub(super) fn is_available(&mut self, host: usize) -> Result<bool, String> {
+        self.update_delegation_state(host)?;
         let (world, client) = (self.cluster.world.clone(), self.clients[host].clone());
         if lock(&self.lives.0).remove(client.name()) {
             let away_until = self.hosts[host].away_until;
@@ -46,27 +46,27 @@ impl Hosts {
     }
 
     pub(super) fn reboot(&mut self, host: usize) -> Result<(), String> {
-        self.revocations.note_trouble(self.clients[host].name(), self.cluster.world.now());
+        self.revocations.note_fault(self.clients[host].name(), self.cluster.world.now());
         self.cluster.world.kill_and_restart(self.clients[host].name());
-        self.is_there(host).map(drop)
+        self.is_available(host).map(drop)
     }
 
     /// Occasionally crashes, freezes or partitions a host. All faults end by `until`.
     pub(super) fn trouble(&mut self, host: usize, until: Time) -> Result<(), String> {
-        let is_unsent = self.look_at_loans(host)?;
-        if !self.rng.chance(1, if is_unsent { 2 } else { 12 }) || !self.is_there(host)? {
+        let is_unsent = self.update_delegation_state(host)?;
+        if !self.rng.chance(1, if is_unsent { 2 } else { 12 }) || !self.is_available(host)? {
             return Ok(());
         }
         let (world, name) = (self.cluster.world.clone(), self.clients[host].name().to_owned());
         // The fault outlasts delegations and locks, or outlasts request retries, or is very brief.
-        let (least_ms, most_ms) =
+        let (min_ms, max_ms) =
             [(11_000, 14_000), (11_000, 14_000), (3_000, 9_000), (0, 500)][self.rng.below(4) as usize];
-        let lasts = Span::from_ms(self.rng.between(least_ms, most_ms)).min(until.since(world.now()));
+        let lasts = Span::from_ms(self.rng.between(min_ms, max_ms)).min(until.since(world.now()));
         if self.is_calm && self.rng.chance(1, 3) {
             self.stall_masters(lasts);
             return Ok(());
         }
-        self.revocations.note_trouble(&name, world.now() + lasts);
+        self.revocations.note_fault(&name, world.now() + lasts);
         let others = self.cluster.node_names();
         match self.rng.below(4) {
             0 => return self.reboot(host),

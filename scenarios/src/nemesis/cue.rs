@@ -59,7 +59,8 @@ pub enum Cue {
     /// The master is told that a replica is damaged.
     Damage,
     /// A master receives a Raft message.
-    Letter,
+    #[serde(rename = "letter")]
+    PeerMessage,
     /// A chunkserver is asked whether a chunk that is about to be erasure-coded is synced.
     Confirm,
     /// A chunkserver is told to compute a parity shard or reconstruct a lost shard.
@@ -101,16 +102,16 @@ impl Cue {
         [Cue::Fence, Cue::Seal, Cue::Copy, Cue::CopyOver, Cue::Drop, Cue::Complete, Cue::Complete];
 
     /// The steps in the life cycle of a stripe.
-    pub(crate) const OF_GROUPS: [Cue; 6] =
+    pub(crate) const STRIPE_STEPS: [Cue; 6] =
         [Cue::Confirm, Cue::Derive, Cue::Derive, Cue::Try, Cue::Checked, Cue::Drop];
 
     /// Whether `Target::Cued` is a master.
     pub(crate) fn is_for_masters(self) -> bool {
-        matches!(self, Cue::Letter | Cue::Vote | Cue::Change | Cue::Checked | Cue::NewRun)
+        matches!(self, Cue::PeerMessage | Cue::Vote | Cue::Change | Cue::Checked | Cue::NewRun)
     }
 
     /// Returns how long a fault waits for this cue.
-    pub(crate) fn patience(self) -> Span {
+    pub(crate) fn timeout(self) -> Span {
         match self {
             // The wait starts as soon as the fault that causes the cue is injected.
             Cue::CopyOver | Cue::Damage | Cue::Registered | Cue::DropLast | Cue::NewRun => {
@@ -170,7 +171,7 @@ impl Cue {
             }
             (Cue::Registered, Message::ToServer(ToServer::Registered { .. }))
             | (Cue::NewRun, Message::ToServer(ToServer::HeartbeatAck { .. }))
-            | (Cue::Letter, Message::Masters(_))
+            | (Cue::PeerMessage, Message::Masters(_))
             | (Cue::Read, Message::Read(ReadMessage::Reply { .. })) => Some(None),
             (Cue::Finish, Message::MasterRequest { body: MasterRequest::CompleteUpload { .. }, .. }) => {
                 Some(None)
@@ -184,11 +185,11 @@ impl Cue {
 }
 
 /// The node at which a cue occurred, and the chunk that it concerned.
-pub(crate) type Came = (String, Option<ChunkId>);
+pub(crate) type CueHit = (String, Option<ChunkId>);
 
 /// Observes messages and wakes the faults that wait for a cue.
 #[derive(Clone, Debug, Default)]
-pub struct Stagehand(Arc<Mutex<Waiting>>);
+pub struct CueWatcher(Arc<Mutex<Waiting>>);
 
 #[derive(Debug, Default)]
 struct Waiting {
@@ -206,12 +207,12 @@ struct Waiting {
 struct Wait {
     cue: Cue,
     at: Option<String>,
-    came: Option<Came>,
+    came: Option<CueHit>,
     waker: Option<Waker>,
 }
 
 /// A registered wait, which is removed on drop.
-struct Ticket<'a>(&'a Stagehand, u64);
+struct Ticket<'a>(&'a CueWatcher, u64);
 
 impl Drop for Ticket<'_> {
     fn drop(&mut self) {
@@ -219,10 +220,10 @@ impl Drop for Ticket<'_> {
     }
 }
 
-impl Stagehand {
+impl CueWatcher {
     /// Watches a world from now on.
-    pub fn watch(world: &World) -> Stagehand {
-        let hand = Stagehand::default();
+    pub fn watch(world: &World) -> CueWatcher {
+        let hand = CueWatcher::default();
         let seen = hand.clone();
         world.observe_messages(move |_, from, to, message| {
             let Waiting { all, written, sealed, runs, .. } = &mut *seen.lock();
@@ -262,7 +263,7 @@ impl Stagehand {
     }
 
     /// Waits for a cue, at the node `at` if one is given.
-    pub(crate) async fn wait(&self, cue: Cue, at: Option<String>) -> Came {
+    pub(crate) async fn wait(&self, cue: Cue, at: Option<String>) -> CueHit {
         let ticket = {
             let mut waiting = self.lock();
             waiting.next += 1;

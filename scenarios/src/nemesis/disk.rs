@@ -3,11 +3,11 @@
 use cairn_core::chunkserver::Chunkserver;
 use runtime_sim::DiskFaults;
 
-use super::{Fault, Undo, at_the_end};
+use super::{Fault, Undo, on_end};
 use crate::cluster::{self, Cluster};
 use crate::masters::is_master;
 
-pub(super) fn strike(fault: &Fault, cluster: &Cluster) -> Undo {
+pub(super) fn injection(fault: &Fault, cluster: &Cluster) -> Undo {
     let node = cluster.resolve(fault.target());
     let normal = normal(cluster, &node);
     let faults = match fault {
@@ -31,7 +31,7 @@ pub(super) fn strike(fault: &Fault, cluster: &Cluster) -> Undo {
         Fault::VolumeAway { .. } => return volume_away(cluster, node),
         Fault::StuckList { .. } => {
             hang_lists(cluster, &node, true);
-            return at_the_end(move |cluster| hang_lists(cluster, &node, false));
+            return on_end(move |cluster| hang_lists(cluster, &node, false));
         }
         Fault::SlowDisk { factor, .. } => {
             DiskFaults { slow_factor: factor.saturating_mul(normal.slow_factor).min(400), ..normal }
@@ -42,21 +42,21 @@ pub(super) fn strike(fault: &Fault, cluster: &Cluster) -> Undo {
     let restarts = match fault {
         // Read errors are transient, so the same process can retry.
         Fault::DiskErrors { write_per_million: 0, sync_per_million: 0, .. } => {
-            return at_the_end(move |cluster| set_normal(cluster, &node));
+            return on_end(move |cluster| set_normal(cluster, &node));
         }
         Fault::UnnamedCopy { .. } => true,
         // Errors that spare the journals need no restart, unless a volume went out of service.
         Fault::DiskErrors { chunks_only: true, .. } => false,
         _ => had_errors(cluster, &node),
     };
-    at_the_end(move |cluster| restore(cluster, &node, restarts))
+    on_end(move |cluster| restore(cluster, &node, restarts))
 }
 
 fn volume_away(cluster: &Cluster, node: String) -> Undo {
     let files = cluster.chunk_files(&node);
     let (volume, ..) = files.iter().find(|(.., chunk)| Some(*chunk) == cluster.cued_chunk())?;
     hide_volume(cluster, &node, *volume);
-    at_the_end(move |cluster| set_normal(cluster, &node))
+    on_end(move |cluster| set_normal(cluster, &node))
 }
 
 /// An error rate, per million, at which every read fails.
@@ -67,7 +67,7 @@ pub(crate) fn hide_volume(cluster: &Cluster, node: &str, volume: u16) {
     cluster.note_disk_errors(node);
     let unreadable = DiskFaults { read_errors_per_million: ALL, ..normal(cluster, node) };
     cluster.world.set_disk_faults(node, volume, unreadable);
-    start_again(cluster, node);
+    force_restart(cluster, node);
 }
 
 /// Returns whether every read on a volume currently fails.
@@ -76,7 +76,7 @@ pub(crate) fn is_hidden(cluster: &Cluster, node: &str, volume: u16) -> bool {
 }
 
 /// Restarts a node, killing it first if it is still up.
-pub(super) fn start_again(cluster: &Cluster, node: &str) {
+pub(super) fn force_restart(cluster: &Cluster, node: &str) {
     if cluster.world.is_up(node) {
         cluster.world.kill(node);
     }
@@ -109,7 +109,7 @@ pub(crate) fn restore(cluster: &Cluster, node: &str, restarts: bool) {
     if restarts || !is_master(node) && cluster.world.inspect(node, out_of_use).unwrap_or(false) {
         // Models an operator replacing the cable, or freeing the space that a volume needs to start, and
         // restarting the server.
-        start_again(cluster, node);
+        force_restart(cluster, node);
     }
 }
 

@@ -381,7 +381,7 @@ impl Fault {
 
     /// Returns whether two histories may be acknowledged in succession, because no running node remembers the
     /// first.
-    pub fn parts_histories(&self) -> bool {
+    pub fn may_fork_history(&self) -> bool {
         matches!(self, Fault::OldDisks { servers: true, .. })
     }
 }

@@ -5,10 +5,10 @@ use cairn_core::chunkserver::Chunkserver;
 use cairn_core::message::MasterRequest;
 use cairn_core::time::Span;
 
-use super::{Fault, Undo, ask_master, at_the_end};
+use super::{Fault, Undo, ask_master, on_end};
 use crate::cluster::Cluster;
 
-pub(super) fn strike(fault: &Fault, cluster: &Cluster) -> Undo {
+pub(super) fn injection(fault: &Fault, cluster: &Cluster) -> Undo {
     let world = &cluster.world;
     match fault {
         Fault::Stall { target, other } | Fault::Zombie { target, other, .. } => {
@@ -21,7 +21,7 @@ pub(super) fn strike(fault: &Fault, cluster: &Cluster) -> Undo {
                     later.abandon_connections(&from, &to);
                 });
             }
-            return at_the_end(move |cluster| cluster.world.end_stall(&from, &to));
+            return on_end(move |cluster| cluster.world.end_stall(&from, &to));
         }
         Fault::Replay { target, back, records, linger_ms } => {
             let node = cluster.resolve(target);

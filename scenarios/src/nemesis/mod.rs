@@ -12,7 +12,7 @@ mod rot;
 mod schedule;
 mod target;
 
-pub use cue::{Cue, Stagehand};
+pub use cue::{Cue, CueWatcher};
 pub(crate) use disk::{hang_lists, hide_volume, is_hidden, restore as restore_disks};
 pub use fault::Fault;
 pub(crate) use schedule::schedule;
@@ -26,12 +26,12 @@ use crate::cluster::Cluster;
 
 impl Fault {
     /// Injects the fault, and returns the action that ends it.
-    fn strike(&self, cluster: &Cluster) -> Undo {
+    fn injection(&self, cluster: &Cluster) -> Undo {
         if let Some(missing) = self.targets().into_iter().find(|target| cluster.find(target).is_none()) {
             cluster.world.note(format_args!("skipped: there is no {missing:?} now"));
             return None;
         }
-        cluster.note_strike();
+        cluster.note_injection();
         match self {
             Fault::Kill { .. }
             | Fault::Stop { .. }
@@ -41,20 +41,20 @@ impl Fault {
             | Fault::Jump { .. }
             | Fault::SlowNode { .. }
             | Fault::CrashPoint { .. }
-            | Fault::Outage { .. } => process::strike(self, cluster),
+            | Fault::Outage { .. } => process::injection(self, cluster),
             // These run as separate tasks, on their own schedule.
             Fault::Snapshot | Fault::Locks | Fault::Hosts => None,
             Fault::AddServer { .. }
             | Fault::SetClass { .. }
             | Fault::KeepSnapshots { .. }
             | Fault::WrongTime { .. }
-            | Fault::Drain { .. } => operator::strike(self, cluster),
+            | Fault::Drain { .. } => operator::injection(self, cluster),
             Fault::Stall { .. }
             | Fault::Zombie { .. }
             | Fault::Replay { .. }
             | Fault::Intruder { .. }
             | Fault::RepeatCall { .. }
-            | Fault::Complaint { .. } => hostile::strike(self, cluster),
+            | Fault::Complaint { .. } => hostile::injection(self, cluster),
             Fault::Split { .. }
             | Fault::Isolate { .. }
             | Fault::Cut { .. }
@@ -62,7 +62,7 @@ impl Fault {
             | Fault::BadLink { .. }
             | Fault::Repeats { .. }
             | Fault::Omits { .. }
-            | Fault::Garble { .. } => network::strike(self, cluster),
+            | Fault::Garble { .. } => network::injection(self, cluster),
             Fault::Flip { .. }
             | Fault::BadSector { .. }
             | Fault::Misdirect { .. }
@@ -70,9 +70,9 @@ impl Fault {
             | Fault::LogRot
             | Fault::CheckpointRot
             | Fault::MasterRot { .. }
-            | Fault::Wipe { .. } => rot::strike(self, cluster),
+            | Fault::Wipe { .. } => rot::injection(self, cluster),
             Fault::OldDisks { .. } | Fault::GivenUp | Fault::BlankFounder | Fault::Busy { .. } => {
-                old::strike(self, cluster)
+                old::injection(self, cluster)
             }
             Fault::DiskErrors { .. }
             | Fault::VolumeAway { .. }
@@ -82,7 +82,7 @@ impl Fault {
             | Fault::StuckCopy { .. }
             | Fault::UnnamedCopy { .. }
             | Fault::StuckSync { .. }
-            | Fault::StuckList { .. } => disk::strike(self, cluster),
+            | Fault::StuckList { .. } => disk::injection(self, cluster),
         }
     }
 }
@@ -98,12 +98,12 @@ fn ask_master(cluster: &Cluster, request: MasterRequest) {
 /// The action that ends a fault, if it needs one.
 type Undo = Option<Box<dyn FnOnce(&Cluster) + Send>>;
 
-fn at_the_end(undo: impl FnOnce(&Cluster) + Send + 'static) -> Undo {
+fn on_end(undo: impl FnOnce(&Cluster) + Send + 'static) -> Undo {
     Some(Box::new(undo))
 }
 
-fn restart_at_the_end(nodes: Vec<String>) -> Undo {
-    at_the_end(move |cluster| nodes.iter().for_each(|node| cluster.world.restart(node)))
+fn restart_on_end(nodes: Vec<String>) -> Undo {
+    on_end(move |cluster| nodes.iter().for_each(|node| cluster.world.restart(node)))
 }
 
 /// Ends all faults and restarts all nodes that are down.
@@ -111,7 +111,7 @@ pub fn heal(cluster: &Cluster) {
     let world = &cluster.world;
     world.heal_all();
     world.clear_disk_faults();
-    rot::mend_log(cluster);
+    rot::restore_log(cluster);
     for node in world.nodes() {
         world.set_slowness(&node, Span(0));
         world.resume(&node);
@@ -120,7 +120,7 @@ pub fn heal(cluster: &Cluster) {
     // A volume that had an error stays out of service until its server restarts.
     for server in cluster.server_names().into_iter().chain(cluster.masters()) {
         if disk::had_errors(cluster, &server) {
-            disk::start_again(cluster, &server);
+            disk::force_restart(cluster, &server);
         }
     }
 }

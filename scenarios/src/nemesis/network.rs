@@ -2,10 +2,10 @@
 
 use runtime_sim::Link;
 
-use super::{Fault, Undo, at_the_end};
+use super::{Fault, Undo, on_end};
 use crate::cluster::Cluster;
 
-pub(super) fn strike(fault: &Fault, cluster: &Cluster) -> Undo {
+pub(super) fn injection(fault: &Fault, cluster: &Cluster) -> Undo {
     let (node, normal) = (cluster.resolve(fault.target()), cluster.link);
     let link = match *fault {
         Fault::Split { mask, one_way } => {
@@ -38,7 +38,7 @@ pub(super) fn strike(fault: &Fault, cluster: &Cluster) -> Undo {
         _ => return None,
     };
     set_links(cluster, &node, link);
-    at_the_end(move |cluster| set_links(cluster, &node, normal))
+    on_end(move |cluster| set_links(cluster, &node, normal))
 }
 
 fn part(cluster: &Cluster, a: Vec<String>, b: Vec<String>, one_way: bool) -> Undo {
@@ -47,7 +47,7 @@ fn part(cluster: &Cluster, a: Vec<String>, b: Vec<String>, one_way: bool) -> Und
     } else {
         cluster.world.partition(&a, &b);
     }
-    at_the_end(move |cluster| cluster.world.heal(&a, &b))
+    on_end(move |cluster| cluster.world.heal(&a, &b))
 }
 
 /// Applies `link` to all links of a node.

@@ -8,7 +8,7 @@ use cairn_core::rng::Rng;
 use cairn_core::time::Span;
 use runtime_sim::NodeState;
 
-use super::{Fault, Undo, at_the_end, restart_at_the_end};
+use super::{Fault, Undo, on_end, restart_on_end};
 use crate::checker::halts::ADOPTION_REFUSED;
 use crate::checker::older_log::Copy;
 use crate::cluster::{Cluster, MASTER};
@@ -16,11 +16,11 @@ use crate::cluster::{Cluster, MASTER};
 /// The directory whose changes fill the log.
 const BUSY: &str = "/busy";
 /// The number of concurrent changes.
-const AT_ONCE: usize = 8;
+const CONCURRENT_CHANGES: usize = 8;
 /// A master that is forced to continue with its own log has recorded that within this time.
-const ACCEPTS_WITHIN: Span = Span::from_ms(12_000);
+const ACCEPT_BACKUP_TIMEOUT: Span = Span::from_ms(12_000);
 
-pub(super) fn strike(fault: &Fault, cluster: &Cluster) -> Undo {
+pub(super) fn injection(fault: &Fault, cluster: &Cluster) -> Undo {
     match fault {
         Fault::OldDisks { masters, servers, late_ms } => {
             let copies = |names: Vec<String>| -> Disks {
@@ -30,9 +30,9 @@ pub(super) fn strike(fault: &Fault, cluster: &Cluster) -> Undo {
             let servers = cluster.server_names().into_iter().take(if *servers { half } else { 0 }).collect();
             let (count, late_ms) = (*masters, *late_ms);
             let (masters, servers) = (copies(cluster.masters()), copies(servers));
-            at_the_end(move |cluster| set_back(cluster, masters, count, servers, late_ms))
+            on_end(move |cluster| roll_back_disks(cluster, masters, count, servers, late_ms))
         }
-        Fault::GivenUp => give_up(cluster),
+        Fault::GivenUp => abandon_masters(cluster),
         Fault::BlankFounder => {
             let masters = cluster.masters();
             masters.iter().for_each(|name| cluster.world.kill(name));
@@ -40,7 +40,7 @@ pub(super) fn strike(fault: &Fault, cluster: &Cluster) -> Undo {
             // Use the settings of its first start.
             cluster.world.set_joins(MASTER, false);
             cluster.world.restart(MASTER);
-            restart_at_the_end(masters)
+            restart_on_end(masters)
         }
         Fault::Busy { changes } => {
             keep_busy(cluster, *changes);
@@ -55,7 +55,7 @@ type Disks = Vec<(String, Copy)>;
 
 /// Rolls back the disks of `count` masters and of `servers`. A minority of masters is rolled back while the
 /// others keep running. Otherwise all masters go down at once, and one with the complete log keeps its disk.
-fn set_back(cluster: &Cluster, mut masters: Disks, count: usize, servers: Disks, late_ms: u64) {
+fn roll_back_disks(cluster: &Cluster, mut masters: Disks, count: usize, servers: Disks, late_ms: u64) {
     let world = &cluster.world;
     let mut rng = world.rng(&format!("old disks at {}", world.now().0));
     // The continuous checkers report any violation that this finds.
@@ -104,41 +104,41 @@ fn start_in(cluster: &Cluster, name: String, ms: u64) {
 
 /// Stops all masters and forces the cluster to continue with one that has the complete log. The others
 /// restart later.
-fn give_up(cluster: &Cluster) -> Undo {
+fn abandon_masters(cluster: &Cluster) -> Undo {
     let (world, mut masters) = (cluster.world.clone(), cluster.masters());
     let _ = cluster.decided.learn(cluster);
     masters.iter().for_each(|name| world.kill(name));
     let mut rng: Rng = world.rng(&format!("given up at {}", world.now().0));
     rng.shuffle(&mut masters);
     let Some(survivor) = masters.iter().position(|name| cluster.decided.is_on(&world, name)) else {
-        return restart_at_the_end(masters);
+        return restart_on_end(masters);
     };
     let survivor = masters.remove(survivor);
-    cluster.note_given_up(&masters);
+    cluster.note_abandoned_masters(&masters);
     world.accept_backup(&survivor);
     let seen = cluster.clone();
     cluster.world.spawn(async move {
         let has_ended = || !matches!(world.state(&survivor), NodeState::Up | NodeState::Paused);
-        world.eventually(ACCEPTS_WITHIN, has_ended).await;
+        world.eventually(ACCEPT_BACKUP_TIMEOUT, has_ended).await;
         let is_refusal = |(node, why): &(String, String)| *node == survivor && why.contains(ADOPTION_REFUSED);
         if world.failures().last().is_some_and(is_refusal) {
             // The others restarted in time, so no master was abandoned.
-            seen.take_given_up();
+            seen.take_abandoned_masters();
         }
         world.restart(&survivor);
     });
-    restart_at_the_end(masters)
+    restart_on_end(masters)
 }
 
 /// Changes one directory's mode repeatedly, to fill the log.
 fn keep_busy(cluster: &Cluster, changes: usize) {
     let Some(client) = cluster.clients.first().cloned() else { return };
     let make = MasterRequest::Mkdir { path: BUSY.into(), parents: true, mode: 0o755 };
-    for _ in 0..AT_ONCE {
+    for _ in 0..CONCURRENT_CHANGES {
         let (client, make) = (client.clone(), make.clone());
         cluster.world.spawn(async move {
             let mut result = client.call(ClientRequest::Master(make)).await;
-            for i in 0..changes / AT_ONCE {
+            for i in 0..changes / CONCURRENT_CHANGES {
                 if matches!(result, Err(ClientError::Closed)) {
                     break;
                 }

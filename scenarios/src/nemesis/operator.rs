@@ -4,11 +4,11 @@
 use cairn_core::chunkserver::Chunkserver;
 use cairn_core::message::{Keeping, MasterRequest, Schedule, StorageClass};
 
-use super::{Fault, Undo, ask_master, at_the_end};
+use super::{Fault, Undo, ask_master, on_end};
 use crate::checker::{classes, schedules};
 use crate::cluster::Cluster;
 
-pub(super) fn strike(fault: &Fault, cluster: &Cluster) -> Undo {
+pub(super) fn injection(fault: &Fault, cluster: &Cluster) -> Undo {
     match fault {
         Fault::AddServer { rack } => cluster.add_server(rack),
         Fault::SetClass { path, replicas, hot, cold, after_ms, back } => {
@@ -26,7 +26,7 @@ pub(super) fn strike(fault: &Fault, cluster: &Cluster) -> Undo {
         }
         Fault::WrongTime { ahead_hours } => {
             schedules::set_clocks(cluster, *ahead_hours);
-            return at_the_end(|cluster| schedules::set_clocks(cluster, 0));
+            return on_end(|cluster| schedules::set_clocks(cluster, 0));
         }
         fault => {
             let node = cluster.resolve(fault.target());
@@ -35,7 +35,7 @@ pub(super) fn strike(fault: &Fault, cluster: &Cluster) -> Undo {
             let server = server.filter(|server| server.0 != 0)?;
             // The final checks show whether the request took effect.
             ask_master(cluster, MasterRequest::Drain { server, draining: true });
-            return at_the_end(move |cluster| {
+            return on_end(move |cluster| {
                 ask_master(cluster, MasterRequest::Drain { server, draining: false })
             });
         }

@@ -3,14 +3,14 @@
 use cairn_core::master::MasterCall;
 use cairn_core::time::Span;
 
-use super::{Fault, Undo, at_the_end, restart_at_the_end};
+use super::{Fault, Undo, on_end, restart_on_end};
 use crate::cluster::Cluster;
 
-pub(super) fn strike(fault: &Fault, cluster: &Cluster) -> Undo {
+pub(super) fn injection(fault: &Fault, cluster: &Cluster) -> Undo {
     if let Fault::Outage { rack, power } = fault {
         let nodes = rack.as_ref().map_or_else(|| cluster.node_names(), |rack| cluster.servers_of_rack(rack));
         nodes.iter().for_each(|node| bring_down(cluster, node, *power));
-        return restart_at_the_end(nodes);
+        return restart_on_end(nodes);
     }
     let node = cluster.resolve(fault.target());
     match fault {
@@ -23,7 +23,7 @@ pub(super) fn strike(fault: &Fault, cluster: &Cluster) -> Undo {
         Fault::Stop { .. } => cluster.world.tell(&node, MasterCall::Shutdown),
         Fault::Pause { .. } => {
             cluster.world.pause(&node);
-            return at_the_end(move |cluster| cluster.world.resume(&node));
+            return on_end(move |cluster| cluster.world.resume(&node));
         }
         Fault::Jump { ahead_ms, .. } => {
             cluster.note_jump(&node);
@@ -32,7 +32,7 @@ pub(super) fn strike(fault: &Fault, cluster: &Cluster) -> Undo {
         }
         Fault::SlowNode { each_us, .. } => {
             cluster.world.set_slowness(&node, Span(each_us * 1_000));
-            return at_the_end(move |cluster| cluster.world.set_slowness(&node, Span(0)));
+            return on_end(move |cluster| cluster.world.set_slowness(&node, Span(0)));
         }
         Fault::Drift { ppm, .. } => {
             cluster.world.set_clock_drift(&node, *ppm);
@@ -40,7 +40,7 @@ pub(super) fn strike(fault: &Fault, cluster: &Cluster) -> Undo {
         }
         _ => bring_down(cluster, &node, matches!(fault, Fault::PowerCut { .. })),
     }
-    restart_at_the_end(vec![node])
+    restart_on_end(vec![node])
 }
 
 /// Kills the process or, with `power`, cuts the machine's power.

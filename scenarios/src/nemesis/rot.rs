@@ -5,9 +5,11 @@ use std::ops::Range;
 use cairn_core::master::checkpoint;
 use cairn_core::rng::Rng;
 
-use super::{Fault, Undo, at_the_end, process, restart_at_the_end};
-use crate::cluster::{Cluster, MASTER, chunk_of_either, is_journal, is_log_segment, log_segments, sidecar};
-use crate::reread::{ending, records, told_durable};
+use super::{Fault, Undo, on_end, process, restart_on_end};
+use crate::cluster::{
+    Cluster, MASTER, chunk_of_data_or_sidecar, is_journal, is_log_segment, log_segments, sidecar,
+};
+use crate::reread::{declared_durable_end, ending, records};
 
 /// The number of bytes that count as the end of a journal: roughly the last few batches.
 const JOURNAL_END: u64 = 300;
@@ -21,7 +23,7 @@ fn may_rot(path: &str) -> bool {
     path.starts_with("chunks/") || is_journal(path)
 }
 
-pub(super) fn strike(fault: &Fault, cluster: &Cluster) -> Undo {
+pub(super) fn injection(fault: &Fault, cluster: &Cluster) -> Undo {
     let world = &cluster.world;
     let node = cluster.resolve(fault.target());
     let mut rng = world.rng(&format!("rot at {}", world.now().0));
@@ -68,7 +70,7 @@ pub(super) fn strike(fault: &Fault, cluster: &Cluster) -> Undo {
             world.kill(MASTER);
             rot_log(cluster, MASTER, &mut rng);
             world.restart(MASTER);
-            return at_the_end(mend_log);
+            return on_end(restore_log);
         }
         Fault::MasterRot { .. } => {
             world.kill(&node);
@@ -80,7 +82,7 @@ pub(super) fn strike(fault: &Fault, cluster: &Cluster) -> Undo {
                 }
                 None => rot_log(cluster, &node, &mut rng),
             }
-            return restart_at_the_end(vec![node]);
+            return restart_on_end(vec![node]);
         }
         Fault::CheckpointRot => {
             world.kill(MASTER);
@@ -92,8 +94,9 @@ pub(super) fn strike(fault: &Fault, cluster: &Cluster) -> Undo {
             world.restart(MASTER);
         }
         Fault::BadSector { .. } => {
-            let files =
-                files_of(cluster, &node, |path, length| chunk_of_either(path).is_some() && length > 0);
+            let files = files_of(cluster, &node, |path, length| {
+                chunk_of_data_or_sidecar(path).is_some() && length > 0
+            });
             if let Some((volume, path, length)) = rng.pick(&files) {
                 world.bad_sector(&node, *volume, path, rng.below(*length));
             }
@@ -101,7 +104,7 @@ pub(super) fn strike(fault: &Fault, cluster: &Cluster) -> Undo {
         Fault::Wipe { volume, power, .. } => {
             process::bring_down(cluster, &node, *power);
             world.wipe_volume(&node, volume % cluster.volumes(&node).max(1));
-            return restart_at_the_end(vec![node]);
+            return restart_on_end(vec![node]);
         }
         _ => {}
     }
@@ -123,7 +126,7 @@ fn rot_log(cluster: &Cluster, master: &str, rng: &mut Rng) {
     let world = &cluster.world;
     let mut logs = log_segments(world, master);
     if let Some((path, length)) = logs.last_mut() {
-        *length = world.with_file(master, 0, path, told_durable).unwrap_or(0);
+        *length = world.with_file(master, 0, path, declared_durable_end).unwrap_or(0);
     }
     logs.retain(|(_, length)| *length > 0);
     if let Some((path, length)) = rng.pick(&logs)
@@ -167,11 +170,11 @@ fn note_if_torn(cluster: &Cluster, node: &str, volume: u16, path: &str) {
 }
 
 /// Restores the master's log from a backup if it is corrupt, as an operator would.
-pub(super) fn mend_log(cluster: &Cluster) {
+pub(super) fn restore_log(cluster: &Cluster) {
     let world = &cluster.world;
-    if world.damage_standing().iter().any(|damage| damage.node == MASTER) {
+    if world.remaining_damage().iter().any(|damage| damage.node == MASTER) {
         world.kill(MASTER);
-        world.mend_files(MASTER);
+        world.repair_files(MASTER);
         world.restart(MASTER);
     }
 }

@@ -5,32 +5,35 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 use cairn_core::time::Span;
 
-use super::{Stagehand, Target};
+use super::{CueWatcher, Target};
 use crate::cluster::Cluster;
-use crate::plan::Strike;
+use crate::plan::Injection;
 
 /// Injects the planned faults until `chaos_ms` have passed. Faults that last longer end when the cluster is
 /// healed.
-pub(crate) async fn storm(cluster: &Cluster, strikes: &[Strike], chaos_ms: u64) {
-    let stagehand = Stagehand::watch(&cluster.world);
+pub(crate) async fn chaos(cluster: &Cluster, injections: &[Injection], chaos_ms: u64) {
+    let cue_watcher = CueWatcher::watch(&cluster.world);
     let over = Arc::new(AtomicBool::new(false));
-    for strike in strikes.iter().filter(|strike| strike.at_ms < chaos_ms) {
-        let (cluster, stagehand, over) = (cluster.clone(), stagehand.clone(), over.clone());
-        let strike = strike.clone();
-        cluster.world.clone().spawn(async move { carry_out(&cluster, &stagehand, &strike, &over).await });
+    for injection in injections.iter().filter(|injection| injection.at_ms < chaos_ms) {
+        let (cluster, cue_watcher, over) = (cluster.clone(), cue_watcher.clone(), over.clone());
+        let injection = injection.clone();
+        cluster
+            .world
+            .clone()
+            .spawn(async move { carry_out(&cluster, &cue_watcher, &injection, &over).await });
     }
     cluster.world.sleep(Span::from_ms(chaos_ms)).await;
     over.store(true, Ordering::Relaxed);
 }
 
-async fn carry_out(cluster: &Cluster, stagehand: &Stagehand, strike: &Strike, over: &AtomicBool) {
+async fn carry_out(cluster: &Cluster, cue_watcher: &CueWatcher, injection: &Injection, over: &AtomicBool) {
     let world = &cluster.world;
-    world.sleep(Span::from_ms(strike.at_ms)).await;
+    world.sleep(Span::from_ms(injection.at_ms)).await;
     let mut cued = None;
-    if let Some(moment) = strike.cue {
+    if let Some(moment) = injection.cue {
         let at = moment.at.map(|server| cluster.resolve(&Target::Server(server)));
-        let waiting = stagehand.wait(moment.what, at);
-        let Some(came) = world.within(moment.what.patience(), waiting).await else { return };
+        let waiting = cue_watcher.wait(moment.what, at);
+        let Some(came) = world.within(moment.what.timeout(), waiting).await else { return };
         cued = Some(came);
         world.sleep_exactly(Span(moment.after_us * 1_000)).await;
     }
@@ -40,9 +43,9 @@ async fn carry_out(cluster: &Cluster, stagehand: &Stagehand, strike: &Strike, ov
     if let Some((node, chunk)) = cued {
         cluster.note_cued(node, chunk);
     }
-    world.note(format_args!("{:?} for {} ms", strike.fault, strike.for_ms));
-    let undo = strike.fault.strike(cluster);
-    world.sleep(Span::from_ms(strike.for_ms)).await;
+    world.note(format_args!("{:?} for {} ms", injection.fault, injection.for_ms));
+    let undo = injection.fault.injection(cluster);
+    world.sleep(Span::from_ms(injection.for_ms)).await;
     if let Some(undo) = undo.filter(|_| !over.load(Ordering::Relaxed)) {
         undo(cluster);
     }

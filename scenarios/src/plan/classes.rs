@@ -4,13 +4,13 @@
 use cairn_core::message::Medium;
 use cairn_core::rng::Rng;
 
-use super::{Strike, insert};
+use super::{Injection, insert};
 use crate::nemesis::Fault;
 use crate::shape::Shape;
 use crate::workload::generate::home;
 
 /// Applies to one cluster in four.
-pub(super) fn draw(rng: &mut Rng, shape: &mut Shape, strikes: &mut Vec<Strike>, chaos_ms: u64) {
+pub(super) fn draw(rng: &mut Rng, shape: &mut Shape, injections: &mut Vec<Injection>, chaos_ms: u64) {
     if !rng.chance(1, 4) {
         return;
     }
@@ -34,6 +34,6 @@ pub(super) fn draw(rng: &mut Rng, shape: &mut Shape, strikes: &mut Vec<Strike>, 
             back = rng.chance(1, 4);
         }
         let fault = Fault::SetClass { path, replicas, hot, cold: false, after_ms: None, back };
-        insert(strikes, Strike { at_ms: rng.below(chaos_ms.max(1)), cue: None, for_ms: 1, fault });
+        insert(injections, Injection { at_ms: rng.below(chaos_ms.max(1)), cue: None, for_ms: 1, fault });
     }
 }

@@ -3,7 +3,7 @@
 
 use cairn_core::rng::Rng;
 
-use super::{Moment, Strike, insert};
+use super::{Injection, Moment, insert};
 use crate::nemesis::{Cue, Fault, Target};
 use crate::shape::{ServerShape, Shape};
 use crate::workload::generate::{Step, home};
@@ -30,7 +30,7 @@ pub(super) fn shorten(users: &mut [Vec<Step>]) {
 }
 
 /// Makes all files cold early in the run, and reverts that for some of them later.
-pub(super) fn draw(rng: &mut Rng, shape: &mut Shape, strikes: &mut Vec<Strike>, chaos_ms: u64) {
+pub(super) fn draw(rng: &mut Rng, shape: &mut Shape, injections: &mut Vec<Injection>, chaos_ms: u64) {
     let master = &mut shape.master;
     (master.cold_after_ms, master.cold_least_bytes) = (rng.below(1_500), 4_096);
     (master.cold_dead_ms, master.cold_repair_delay_ms) = (500 + rng.below(4_000), rng.below(3_000));
@@ -40,10 +40,10 @@ pub(super) fn draw(rng: &mut Rng, shape: &mut Shape, strikes: &mut Vec<Strike>, 
         let cold = number == 0 || rng.chance(1, 2);
         let after_ms = (cold && rng.chance(1, 2)).then(|| rng.below(2) * rng.below(2_000));
         let fault = Fault::SetClass { path, replicas: 3, hot: false, cold, after_ms, back: false };
-        insert(strikes, Strike { at_ms, cue: None, for_ms: 1, fault });
+        insert(injections, Injection { at_ms, cue: None, for_ms: 1, fault });
     }
     for _ in 0..3 + rng.below(5) {
-        let what = Cue::OF_GROUPS[rng.below(Cue::OF_GROUPS.len() as u64) as usize];
+        let what = Cue::STRIPE_STEPS[rng.below(Cue::STRIPE_STEPS.len() as u64) as usize];
         let cue = Some(Moment { what, at: None, after_us: rng.below(2_000) });
         let target =
             [Target::Cued, Target::Master, Target::Server(rng.below(shape.servers.len() as u64) as usize)];
@@ -60,6 +60,9 @@ pub(super) fn draw(rng: &mut Rng, shape: &mut Shape, strikes: &mut Vec<Strike>, 
             },
             _ => Fault::Kill { target },
         };
-        insert(strikes, Strike { at_ms: rng.below(chaos_ms), cue, for_ms: 20 + rng.below(2_500), fault });
+        insert(
+            injections,
+            Injection { at_ms: rng.below(chaos_ms), cue, for_ms: 20 + rng.below(2_500), fault },
+        );
     }
 }

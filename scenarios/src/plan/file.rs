@@ -187,7 +187,7 @@ mod tests {
     }
 
     #[test]
-    fn a_file_gives_back_the_plan_that_was_written() {
+    fn plan_file_round_trips() {
         for seed in 0..20 {
             let file = PlanFile::new(Plan::draw(seed, Profile::All));
             let text = file.to_json();
@@ -197,7 +197,7 @@ mod tests {
     }
 
     #[test]
-    fn a_bad_file_is_refused_with_its_line_and_what_to_do() {
+    fn invalid_plan_file_is_rejected_with_line_and_remedy() {
         let good = PlanFile::new(Plan::tiny(1)).to_json();
         assert!(PlanFile::parse(Path::new("p.json"), &good).is_ok());
         let said = told(&good.replace("\"chaos_ms\"", "\"chaos\""));

@@ -13,24 +13,24 @@ use crate::shrink::WORLDS;
 include!(concat!(env!("OUT_DIR"), "/kept.rs"));
 
 /// The regression plans, each repeated according to its weight.
-static STORIES: LazyLock<Vec<Plan>> = LazyLock::new(|| {
+static WEIGHTED_PLANS: LazyLock<Vec<Plan>> = LazyLock::new(|| {
     let files = FILES.iter().filter_map(|text| PlanFile::parse(Path::new("a regression plan"), text).ok());
     files.flat_map(|file| vec![file.plan; times(file.fails_in)]).collect()
 });
 
 /// The maximum weight of a rarely failing plan. A higher one would take too many runs from the other plans.
-const MOST: usize = 5;
+const MAX_WEIGHT: usize = 5;
 
 /// Returns a plan's weight, relative to a plan that fails in every world.
 fn times(fails_in: Option<u64>) -> usize {
-    fails_in.map_or(1, |worlds| (WORLDS.div_ceil(worlds.max(1)) as usize).min(MOST))
+    fails_in.map_or(1, |worlds| (WORLDS.div_ceil(worlds.max(1)) as usize).min(MAX_WEIGHT))
 }
 
 /// The plan of `seed`.
 pub(super) fn draw(seed: u64) -> Plan {
     let mut rng = Rng::stream(seed, "kept");
-    let Some(story) = rng.pick(&STORIES) else { return Plan::tiny(seed) };
-    let told = Plan { seed, profile: Profile::Kept, ..story.clone() };
+    let Some(plan_template) = rng.pick(&WEIGHTED_PLANS) else { return Plan::tiny(seed) };
+    let told = Plan { seed, profile: Profile::Kept, ..plan_template.clone() };
     let mut plan = told.clone();
     for _ in 0..rng.below(3) {
         let changed = vary(&plan, &mut rng);
@@ -48,30 +48,33 @@ fn vary(plan: &Plan, rng: &mut Rng) -> Plan {
         0 => {
             // Scale all fault times.
             let percent = 50 + rng.below(150);
-            plan.strikes.iter_mut().for_each(|strike| strike.at_ms = strike.at_ms * percent / 100);
+            plan.injections
+                .iter_mut()
+                .for_each(|injection| injection.at_ms = injection.at_ms * percent / 100);
         }
         1 => {
             // Lengthen or shorten one fault.
-            let place = rng.below(plan.strikes.len().max(1) as u64) as usize;
-            if let Some(strike) = plan.strikes.get_mut(place) {
-                strike.for_ms = strike.for_ms * rng.below(300) / 100 + 1;
+            let place = rng.below(plan.injections.len().max(1) as u64) as usize;
+            if let Some(injection) = plan.injections.get_mut(place) {
+                injection.for_ms = injection.for_ms * rng.below(300) / 100 + 1;
             }
         }
         2 => {
             // Shift one fault slightly relative to its cue.
-            let place = rng.below(plan.strikes.len().max(1) as u64) as usize;
-            if let Some(moment) = plan.strikes.get_mut(place).and_then(|strike| strike.cue.as_mut()) {
+            let place = rng.below(plan.injections.len().max(1) as u64) as usize;
+            if let Some(moment) = plan.injections.get_mut(place).and_then(|injection| injection.cue.as_mut())
+            {
                 moment.after_us = moment.after_us * rng.below(300) / 100;
             }
         }
         3 => plan.shape.disk_slow_factor = [1, 8, 40][rng.below(3) as usize],
         _ => {
             let within_ms = plan.chaos_ms;
-            plan.strikes.extend(another(rng, &plan.shape, within_ms));
-            plan.strikes.sort_by_key(|strike| strike.at_ms);
+            plan.injections.extend(another(rng, &plan.shape, within_ms));
+            plan.injections.sort_by_key(|injection| injection.at_ms);
         }
     }
-    plan.chaos_ms = plan.chaos_ms.max(plan.strikes_end_ms());
+    plan.chaos_ms = plan.chaos_ms.max(plan.faults_end_ms());
     plan
 }
 
@@ -82,7 +85,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn kept_plans_have_settings_that_daemons_take_and_lose_no_more_than_is_covered() {
+    fn regression_plans_have_valid_settings_and_are_survivable() {
         for text in FILES {
             let file = PlanFile::parse(Path::new("a regression plan"), text).unwrap();
             let shape = &file.plan.shape;
@@ -97,12 +100,13 @@ mod tests {
     }
 
     #[test]
-    fn every_story_is_told_again_and_no_two_alike() {
+    fn variations_cover_most_regression_plans_and_differ() {
         let plans: Vec<Plan> = (0..1_000).map(draw).collect();
         assert!(plans.iter().all(|plan| plan.check() == Ok(()) && plan.is_survivable()));
-        let stories: BTreeSet<String> = plans.iter().map(|plan| format!("{:?}", plan.users)).collect();
-        assert!(stories.len() * 10 > FILES.len() * 9, "{} of {}", stories.len(), FILES.len());
-        let strikes: BTreeSet<String> = plans.iter().map(|plan| format!("{:?}", plan.strikes)).collect();
-        assert!(strikes.len() > 150, "{}", strikes.len());
+        let fixtures: BTreeSet<String> = plans.iter().map(|plan| format!("{:?}", plan.users)).collect();
+        assert!(fixtures.len() * 10 > FILES.len() * 9, "{} of {}", fixtures.len(), FILES.len());
+        let injections: BTreeSet<String> =
+            plans.iter().map(|plan| format!("{:?}", plan.injections)).collect();
+        assert!(injections.len() > 150, "{}", injections.len());
     }
 }

@@ -3,11 +3,11 @@
 
 use cairn_core::rng::Rng;
 
-use super::{Strike, insert};
+use super::{Injection, insert};
 use crate::nemesis::Fault;
 
 /// Adds several, mostly overlapping in time, to one cluster in four.
-pub(super) fn draw(rng: &mut Rng, strikes: &mut Vec<Strike>, chaos_ms: u64) {
+pub(super) fn draw(rng: &mut Rng, injections: &mut Vec<Injection>, chaos_ms: u64) {
     if !rng.chance(1, 4) {
         return;
     }
@@ -15,6 +15,6 @@ pub(super) fn draw(rng: &mut Rng, strikes: &mut Vec<Strike>, chaos_ms: u64) {
     for _ in 0..2 + rng.below(3) {
         let at_ms = (begin_ms + rng.below(3_000)).min(chaos_ms);
         let for_ms = (5_000 + rng.below(15_000)).min(chaos_ms - at_ms);
-        insert(strikes, Strike { at_ms, cue: None, for_ms, fault: Fault::Locks });
+        insert(injections, Injection { at_ms, cue: None, for_ms, fault: Fault::Locks });
     }
 }

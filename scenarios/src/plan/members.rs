@@ -3,7 +3,7 @@
 
 use cairn_core::rng::Rng;
 
-use super::{Strike, insert};
+use super::{Injection, insert};
 use crate::nemesis::{Fault, Target};
 use crate::profile::Profile;
 use crate::shape::{MembersShape, Shape};
@@ -14,7 +14,7 @@ pub(super) fn draw(
     rng: &mut Rng,
     profile: Profile,
     shape: &mut Shape,
-    strikes: &mut Vec<Strike>,
+    injections: &mut Vec<Injection>,
     chaos_ms: u64,
 ) {
     // Only in a secure cluster do ordinary users depend on chunkservers to decode erasure-coded data.
@@ -29,6 +29,6 @@ pub(super) fn draw(
     for _ in 0..2 + rng.below(6) {
         let fault =
             Fault::Intruder { target: Target::Server(rng.below(shape.servers.len() as u64) as usize) };
-        insert(strikes, Strike { at_ms: rng.below(chaos_ms.max(1)), cue: None, for_ms: 1, fault });
+        insert(injections, Injection { at_ms: rng.below(chaos_ms.max(1)), cue: None, for_ms: 1, fault });
     }
 }

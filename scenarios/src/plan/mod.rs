@@ -3,12 +3,12 @@
 
 mod classes;
 mod cold;
-mod posix;
 mod file;
 mod hosts;
 mod kept;
 mod locks;
 mod members;
+mod posix;
 pub(crate) mod short;
 mod snapshots;
 mod validity;
@@ -21,7 +21,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::nemesis::{Cue, Fault};
 use crate::profile::{Profile, masters, suit_old_disks};
-use crate::shape::{ServerShape, Shape, least_window};
+use crate::shape::{ServerShape, Shape, min_window};
 use crate::workload::appending;
 use crate::workload::content::Content;
 use crate::workload::generate::{Habits, Step, home, steps};
@@ -40,7 +40,8 @@ pub struct Plan {
     /// last those of the POSIX workload.
     pub users: Vec<Vec<Step>>,
     /// The faults, ordered by time.
-    pub strikes: Vec<Strike>,
+    #[serde(rename = "strikes")]
+    pub injections: Vec<Injection>,
     /// The duration of fault injection, in milliseconds.
     pub chaos_ms: u64,
 }
@@ -48,7 +49,7 @@ pub struct Plan {
 /// A scheduled fault.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
-pub struct Strike {
+pub struct Injection {
     /// Milliseconds after the start of the workload.
     pub at_ms: u64,
     /// A cue to wait for from then on. The fault is skipped if the cue does not occur within its timeout of
@@ -73,10 +74,10 @@ pub struct Moment {
     pub after_us: u64,
 }
 
-impl Strike {
+impl Injection {
     /// Returns the latest time at which the fault can end, in milliseconds after the start of the workload.
     fn ends_ms(&self) -> u64 {
-        self.at_ms + self.for_ms + self.cue.map_or(0, |moment| moment.what.patience().as_ms()) + 1
+        self.at_ms + self.for_ms + self.cue.map_or(0, |moment| moment.what.timeout().as_ms()) + 1
     }
 }
 
@@ -104,9 +105,9 @@ pub(crate) fn keeps_trash(shape: &Shape) -> bool {
 }
 
 /// Inserts a fault in time order, after others with the same time.
-fn insert(strikes: &mut Vec<Strike>, strike: Strike) {
-    let place = strikes.partition_point(|other| other.at_ms <= strike.at_ms);
-    strikes.insert(place, strike);
+fn insert(injections: &mut Vec<Injection>, injection: Injection) {
+    let place = injections.partition_point(|other| other.at_ms <= injection.at_ms);
+    injections.insert(place, injection);
 }
 
 fn file_bytes(shape: &Shape, drawn: u32) -> u32 {
@@ -167,49 +168,49 @@ impl Plan {
         if profile == Profile::Hosts {
             users.iter_mut().for_each(Vec::clear);
         }
-        let mut strikes = profile.strikes(&mut stream("faults"), &shape, chaos_ms);
+        let mut injections = profile.injections(&mut stream("faults"), &shape, chaos_ms);
         if profile == Profile::Hosts && stream("only hosts fail").chance(1, 3) {
             // Only without other faults can a checker tell that a mount was healthy.
-            strikes.clear();
+            injections.clear();
         }
-        suit_old_disks(&strikes, &mut shape, &mut users);
+        suit_old_disks(&injections, &mut shape, &mut users);
         // Without corruption the scrubber is not needed. Slowing it down forces other mechanisms to find
         // missing replicas.
-        let rots = shape.is_relaxed() || strikes.iter().any(|strike| strike.fault.rots());
+        let rots = shape.is_relaxed() || injections.iter().any(|injection| injection.fault.rots());
         if !rots && stream("scrubber").chance(1, 2) {
             shape.chunkserver.scrub_bytes_per_second = IDLE_SCRUBBER;
         }
-        members::draw(&mut stream("members"), profile, &mut shape, &mut strikes, chaos_ms);
+        members::draw(&mut stream("members"), profile, &mut shape, &mut injections, chaos_ms);
         if profile == Profile::All {
-            classes::draw(&mut stream("classes"), &mut shape, &mut strikes, chaos_ms);
-            snapshots::draw(&mut stream("snapshots"), &mut strikes, chaos_ms);
-            snapshots::draw_schedules(&mut stream("schedules"), &mut shape, &mut strikes, chaos_ms);
-            locks::draw(&mut stream("locks"), &mut strikes, chaos_ms);
+            classes::draw(&mut stream("classes"), &mut shape, &mut injections, chaos_ms);
+            snapshots::draw(&mut stream("snapshots"), &mut injections, chaos_ms);
+            snapshots::draw_schedules(&mut stream("schedules"), &mut shape, &mut injections, chaos_ms);
+            locks::draw(&mut stream("locks"), &mut injections, chaos_ms);
         }
         let mut rng = stream("cold");
         if profile == Profile::Cold || profile == Profile::All && shape.servers.len() >= 5 && rng.chance(1, 4)
         {
-            cold::draw(&mut rng, &mut shape, &mut strikes, chaos_ms);
+            cold::draw(&mut rng, &mut shape, &mut injections, chaos_ms);
         }
-        posix::draw(seed, profile, &sessions, &strikes, &mut users);
-        hosts::draw(&mut stream("hosts"), profile, &mut strikes, chaos_ms);
-        let mut plan = Plan { seed, profile, shape, users, strikes, chaos_ms };
+        posix::draw(seed, profile, &sessions, &injections, &mut users);
+        hosts::draw(&mut stream("hosts"), profile, &mut injections, chaos_ms);
+        let mut plan = Plan { seed, profile, shape, users, injections, chaos_ms };
         if profile == Profile::OldDisks {
             // The consequences of outdated disks appear soon after the fault.
-            chaos_ms = (plan.strikes_end_ms() + AFTER_OLD_DISKS_MS).min(CHAOS_MS);
+            chaos_ms = (plan.faults_end_ms() + AFTER_OLD_DISKS_MS).min(CHAOS_MS);
         }
-        plan.chaos_ms = plan.strikes_end_ms().clamp(chaos_ms, CHAOS_MS);
+        plan.chaos_ms = plan.faults_end_ms().clamp(chaos_ms, CHAOS_MS);
         plan
     }
 
     /// Returns the latest time at which any fault can end.
-    fn strikes_end_ms(&self) -> u64 {
-        self.strikes.iter().map(Strike::ends_ms).max().unwrap_or(0)
+    fn faults_end_ms(&self) -> u64 {
+        self.injections.iter().map(Injection::ends_ms).max().unwrap_or(0)
     }
 
     /// Returns whether the cluster may legitimately end up without a serving master.
-    pub(crate) fn parts_histories(&self) -> bool {
-        self.strikes.iter().any(|strike| strike.fault.parts_histories())
+    pub(crate) fn may_fork_history(&self) -> bool {
+        self.injections.iter().any(|injection| injection.fault.may_fork_history())
     }
 
     /// Returns whether deleted files can still be restored at the end of the run.
@@ -226,7 +227,7 @@ impl Plan {
         let storage = Storage { replication: 3, quorum: 2, chunk_bytes: 65_536, relaxed: false };
         plan.shape.storages = vec![storage];
         (plan.shape.client.frame_bytes, plan.shape.client.read_bytes) = (32_768, 65_536);
-        plan.shape.chunkserver.append_window_bytes = least_window(&plan.shape.client);
+        plan.shape.chunkserver.append_window_bytes = min_window(&plan.shape.client);
         let (path, content) = (format!("{}/f", home(0)), Content { number: 1, length: 100_000 });
         let (from, to) = (path.clone(), format!("{}/g", home(0)));
         let operations = [
@@ -246,7 +247,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_plan_follows_from_its_seed_and_survives_writing_down() {
+    fn plan_is_deterministic_and_round_trips_through_json() {
         let plan = Plan::draw(3, Profile::All);
         assert_eq!(plan, Plan::draw(3, Profile::All));
         assert_ne!(plan.users, Plan::draw(4, Profile::All).users);
@@ -255,7 +256,7 @@ mod tests {
     }
 
     #[test]
-    fn other_faults_leave_the_users_alone() {
+    fn fault_profile_does_not_change_the_workload() {
         assert_eq!(Plan::draw(3, Profile::Calm).users, Plan::draw(3, Profile::Power).users);
     }
 }

@@ -3,17 +3,17 @@
 
 use cairn_core::rng::Rng;
 
-use super::Strike;
+use super::Injection;
 use crate::profile::Profile;
-use crate::workload::posix::author::steps;
 use crate::workload::generate::{Habits, Step};
+use crate::workload::posix::author::steps;
 
 /// Adds two such users to most `all` and `masters` runs, and one to some `cold` and `short` runs.
 pub(super) fn draw(
     seed: u64,
     profile: Profile,
     habits: &Habits,
-    strikes: &[Strike],
+    injections: &[Injection],
     users: &mut Vec<Vec<Step>>,
 ) {
     let mut rng = Rng::stream(seed, "desks");
@@ -23,7 +23,7 @@ pub(super) fn draw(
         Profile::Short if rng.chance(1, 4) => (1, 5 + rng.below(20), 20),
         _ => return,
     };
-    if strikes.iter().any(|strike| strike.fault.parts_histories()) {
+    if injections.iter().any(|injection| injection.fault.may_fork_history()) {
         return;
     }
     let habits = Habits { operations: operations as u32, pause_ms, ..habits.clone() };

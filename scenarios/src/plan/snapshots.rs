@@ -3,26 +3,31 @@
 
 use cairn_core::rng::Rng;
 
-use super::{Strike, insert, keeps_trash};
+use super::{Injection, insert, keeps_trash};
 use crate::nemesis::Fault;
 use crate::shape::Shape;
 
 const HOUR_MS: u64 = 60 * 60 * 1000;
 
 /// Adds snapshots to one cluster in three.
-pub(super) fn draw(rng: &mut Rng, strikes: &mut Vec<Strike>, chaos_ms: u64) {
+pub(super) fn draw(rng: &mut Rng, injections: &mut Vec<Injection>, chaos_ms: u64) {
     if !rng.chance(1, 3) {
         return;
     }
     for _ in 0..1 + rng.below(4) {
         let at_ms = rng.below(chaos_ms.max(1));
-        insert(strikes, Strike { at_ms, cue: None, for_ms: 1, fault: Fault::Snapshot });
+        insert(injections, Injection { at_ms, cue: None, for_ms: 1, fault: Fault::Snapshot });
     }
 }
 
 /// Gives one cluster in eight a snapshot schedule and wall clocks that are sometimes wrong. Independently,
 /// one in eight gets a tiny budget for background steps.
-pub(super) fn draw_schedules(rng: &mut Rng, shape: &mut Shape, strikes: &mut Vec<Strike>, chaos_ms: u64) {
+pub(super) fn draw_schedules(
+    rng: &mut Rng,
+    shape: &mut Shape,
+    injections: &mut Vec<Injection>,
+    chaos_ms: u64,
+) {
     if rng.chance(1, 8) {
         shape.master.step_budget = 1 + rng.below(8) as u32;
     }
@@ -33,7 +38,7 @@ pub(super) fn draw_schedules(rng: &mut Rng, shape: &mut Shape, strikes: &mut Vec
         // Each master restart may count up to an hour of a clock jump as downtime.
         shape.master.undelete_ms = 100 * 24 * HOUR_MS;
     }
-    let mut add = |at_ms, for_ms, fault| insert(strikes, Strike { at_ms, cue: None, for_ms, fault });
+    let mut add = |at_ms, for_ms, fault| insert(injections, Injection { at_ms, cue: None, for_ms, fault });
     for _ in 0..1 + rng.below(3) {
         let [hourly, daily, weekly] = [0; 3].map(|_: u8| rng.below(4) as u8);
         add(rng.below(chaos_ms / 2 + 1), 1, Fault::KeepSnapshots { hourly, daily, weekly });

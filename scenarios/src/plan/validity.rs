@@ -33,27 +33,27 @@ impl Plan {
             }
         }
         let mut last = 0;
-        for (i, strike) in self.strikes.iter().enumerate() {
-            if strike.at_ms < last {
+        for (i, injection) in self.injections.iter().enumerate() {
+            if injection.at_ms < last {
                 let reason = format!(
                     "{} ms is earlier than the previous fault; order the faults by time",
-                    strike.at_ms
+                    injection.at_ms
                 );
                 return no(&format!("strikes[{i}].at_ms"), reason);
             }
-            last = strike.at_ms;
-            if matches!(&strike.fault, Fault::Stop { target } if !target.is_master()) {
+            last = injection.at_ms;
+            if matches!(&injection.fault, Fault::Stop { target } if !target.is_master()) {
                 return no(&format!("strikes[{i}].fault"), "only a master can be stopped gracefully".into());
             }
-            if strike.fault.replaces_disks() && self.shape.masters < 3 {
+            if injection.fault.replaces_disks() && self.shape.masters < 3 {
                 return no(&format!("strikes[{i}].fault"), "it needs at least 3 masters".into());
             }
-            for target in strike.fault.targets() {
+            for target in injection.fault.targets() {
                 if let Err(reason) = self.exists(target) {
                     return no(&format!("strikes[{i}].fault"), reason);
                 }
             }
-            if *strike.fault.target() == Target::Cued && strike.cue.is_none() {
+            if *injection.fault.target() == Target::Cued && injection.cue.is_none() {
                 return no(&format!("strikes[{i}].cue"), "a target `cued` needs a cue to wait for".into());
             }
         }
@@ -78,7 +78,7 @@ impl Plan {
     /// hold.
     pub fn is_survivable(&self) -> bool {
         let mut losing: Vec<&Target> = self
-            .strikes
+            .injections
             .iter()
             // The target of a cue for masters is a master, whose log is on stable storage.
             .filter(|s| {
@@ -96,16 +96,16 @@ impl Plan {
         let masters_go_on = !masters.contains(&&Target::Master) && masters.len() * 2 < self.shape.masters;
         // Another master must have what one disk lacks, and a second such fault might hit exactly that
         // master.
-        let replacing = self.strikes.iter().filter(|s| s.fault.replaces_disks()).count();
+        let replacing = self.injections.iter().filter(|s| s.fault.replaces_disks()).count();
         let masters_go_on = masters_go_on && (replacing == 0 || replacing == 1 && masters.is_empty());
         let outage = |fault: &Fault| matches!(fault, Fault::Outage { power: true, .. });
-        let all_at_once = self.shape.is_relaxed() && self.strikes.iter().any(|s| outage(&s.fault));
+        let all_at_once = self.shape.is_relaxed() && self.injections.iter().any(|s| outage(&s.fault));
         servers.len() <= self.shape.victims_max() && masters_go_on && !all_at_once
     }
 
     /// Returns the number of steps: operations plus faults.
     pub fn steps(&self) -> usize {
-        self.strikes.len() + self.users.iter().map(Vec::len).sum::<usize>()
+        self.injections.len() + self.users.iter().map(Vec::len).sum::<usize>()
     }
 }
 
@@ -113,15 +113,15 @@ impl Plan {
 mod tests {
     use super::*;
     use crate::nemesis::Cue;
-    use crate::plan::{Moment, Strike};
+    use crate::plan::{Injection, Moment};
     use crate::profile::Profile;
 
-    fn strike(at_ms: u64, target: Target) -> Strike {
-        Strike { at_ms, cue: None, for_ms: 1, fault: Fault::Kill { target } }
+    fn injection(at_ms: u64, target: Target) -> Injection {
+        Injection { at_ms, cue: None, for_ms: 1, fault: Fault::Kill { target } }
     }
 
     #[test]
-    fn every_drawn_plan_can_be_carried_out_and_survived() {
+    fn every_generated_plan_is_valid_and_survivable() {
         for seed in 0..300 {
             for profile in Profile::EACH {
                 let plan = Plan::draw(seed, profile);
@@ -132,32 +132,32 @@ mod tests {
     }
 
     #[test]
-    fn what_makes_no_sense_is_named() {
-        let with = |strikes: Vec<Strike>| Plan { strikes, ..Plan::tiny(1) };
-        let (place, reason) = with(vec![strike(1, Target::Server(3))]).check().unwrap_err();
+    fn invalid_plan_reports_the_offending_field() {
+        let with = |injections: Vec<Injection>| Plan { injections, ..Plan::tiny(1) };
+        let (place, reason) = with(vec![injection(1, Target::Server(3))]).check().unwrap_err();
         assert_eq!(
             (place.as_str(), reason.as_str()),
             ("strikes[0].fault", "there is no server 3; the last one is server 2")
         );
         let (place, _) =
-            with(vec![strike(5, Target::Master), strike(4, Target::Master)]).check().unwrap_err();
+            with(vec![injection(5, Target::Master), injection(4, Target::Master)]).check().unwrap_err();
         assert_eq!(place, "strikes[1].at_ms");
-        let (place, _) = with(vec![strike(5, Target::Cued)]).check().unwrap_err();
+        let (place, _) = with(vec![injection(5, Target::Cued)]).check().unwrap_err();
         assert_eq!(place, "strikes[0].cue");
         let cue = Some(Moment { what: Cue::Open, at: None, after_us: 1 });
-        assert_eq!(with(vec![Strike { cue, ..strike(5, Target::Cued) }]).check(), Ok(()));
+        assert_eq!(with(vec![Injection { cue, ..injection(5, Target::Cued) }]).check(), Ok(()));
         let mut plan = Plan::tiny(1);
         plan.shape.servers.truncate(2);
         assert_eq!(plan.check().unwrap_err().0, "shape.storages[0].replication");
     }
 
     #[test]
-    fn two_servers_that_lose_data_are_too_many() {
-        let wipe = |i| Strike {
+    fn plan_that_wipes_two_servers_is_not_survivable() {
+        let wipe = |i| Injection {
             fault: Fault::Wipe { target: Target::Server(i), volume: 0, power: false },
-            ..strike(1, Target::Master)
+            ..injection(1, Target::Master)
         };
-        assert!(Plan { strikes: vec![wipe(0), wipe(0)], ..Plan::tiny(1) }.is_survivable());
-        assert!(!Plan { strikes: vec![wipe(0), wipe(1)], ..Plan::tiny(1) }.is_survivable());
+        assert!(Plan { injections: vec![wipe(0), wipe(0)], ..Plan::tiny(1) }.is_survivable());
+        assert!(!Plan { injections: vec![wipe(0), wipe(1)], ..Plan::tiny(1) }.is_survivable());
     }
 }

@@ -24,8 +24,8 @@ impl Plan {
             })
             .collect();
         let mut faults: BTreeMap<String, u32> = BTreeMap::new();
-        for strike in &self.strikes {
-            *faults.entry(strike.fault.kind()).or_default() += 1;
+        for injection in &self.injections {
+            *faults.entry(injection.fault.kind()).or_default() += 1;
         }
         let faults: Vec<String> = faults.iter().map(|(kind, count)| format!("{count} {kind}")).collect();
         format!(
@@ -53,7 +53,7 @@ impl Plan {
             self.profile,
             self.chaos_ms as f64 / 1e3,
             if faults.is_empty() { "none".to_owned() } else { faults.join(", ") },
-            self.steps() - self.strikes.len(),
+            self.steps() - self.injections.len(),
         )
     }
 }
@@ -80,7 +80,7 @@ mod tests {
     use crate::nemesis::Target;
 
     #[test]
-    fn a_draw_is_told_in_words() {
+    fn plan_summary_describes_cluster_and_faults() {
         let words = Plan::tiny(1).in_words();
         assert!(
             words

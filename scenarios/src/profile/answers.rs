@@ -2,7 +2,7 @@
 
 use super::kind::Draw;
 use crate::nemesis::{Cue, Fault, Target};
-use crate::plan::{Moment, Strike};
+use crate::plan::{Injection, Moment};
 
 /// Minimum interval between new clients, however often the pattern is drawn. It ensures that no client is
 /// still retrying by the time the master forgets it.
@@ -11,39 +11,39 @@ const NEWCOMER_MS: u64 = 3_000;
 impl Draw<'_> {
     /// More clients come and go than the master remembers, while the responses to one long-lived client are
     /// lost. The master must still deduplicate that client's retries.
-    pub(super) fn newcomers(&mut self) -> Vec<Strike> {
+    pub(super) fn newcomers(&mut self) -> Vec<Injection> {
         let clients = self.shape.clients;
         if clients == 1 {
             return Vec::new();
         }
         let stays = 1 + self.rng.below(clients as u64 - 1) as usize;
         let first = self.at_ms.next_multiple_of(NEWCOMER_MS) - self.at_ms;
-        let mut strikes = Vec::new();
+        let mut injections = Vec::new();
         for round in 0..6 + self.rng.below(4) {
             let after = first + round * NEWCOMER_MS;
             let (down, lasts) = (5 + self.rng.below(300), 500 + self.rng.below(1_500));
-            strikes.push(self.strike(after, down, Fault::Kill { target: Target::Client(0) }));
+            injections.push(self.injection(after, down, Fault::Kill { target: Target::Client(0) }));
             let (target, other) = (Target::Master, Target::Client(stays));
-            strikes.push(self.strike(after, lasts, Fault::Cut { target, other, one_way: true }));
+            injections.push(self.injection(after, lasts, Fault::Cut { target, other, one_way: true }));
         }
-        strikes
+        injections
     }
 
     /// A client's upload completes, but the response is lost for longer than the client's deadline.
-    pub(super) fn unheard(&mut self) -> Vec<Strike> {
+    pub(super) fn unheard(&mut self) -> Vec<Injection> {
         let lasts = self.shape.client.operation_deadline_ms + 100 + self.rng.below(1_000);
         let cue = Some(Moment { what: Cue::Finish, at: None, after_us: 0 });
         let silence = Fault::Cut { target: Target::Master, other: Target::Cued, one_way: true };
-        vec![Strike { cue, ..self.strike(0, lasts, silence) }]
+        vec![Injection { cue, ..self.injection(0, lasts, silence) }]
     }
 
     /// A client with faulty memory reports one healthy replica after another as corrupt.
-    pub(super) fn complaints(&mut self) -> Vec<Strike> {
+    pub(super) fn complaints(&mut self) -> Vec<Injection> {
         let (target, count) = (self.server(), 2 + self.rng.below(10));
         let mut after = 0;
         let complaint = |_| {
             after += self.rng.below(300);
-            self.strike(after, 1, Fault::Complaint { target: target.clone() })
+            self.injection(after, 1, Fault::Complaint { target: target.clone() })
         };
         (0..count).map(complaint).collect()
     }

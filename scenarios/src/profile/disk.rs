@@ -3,44 +3,45 @@
 
 use super::kind::Draw;
 use crate::nemesis::{Cue, Fault, Target};
-use crate::plan::{Moment, Strike};
+use crate::plan::{Injection, Moment};
 
 impl Draw<'_> {
     /// Flips bits. Half of the time the server crashes after detecting the corruption, and must not forget
     /// it.
-    pub(super) fn flip(&mut self) -> Vec<Strike> {
+    pub(super) fn flip(&mut self) -> Vec<Injection> {
         let Some(target) = self.victim.cloned() else { return Vec::new() };
         let (bits, youngest) = (1 + self.rng.below(3) as u32, self.rng.chance(1, 2));
         let flip = Fault::Flip { target, bits, youngest, journals: false };
-        let mut strikes = vec![self.strike(0, 1, flip)];
+        let mut injections = vec![self.injection(0, 1, flip)];
         if self.rng.chance(1, 2) {
             let after_us = self.rng.below(50_000) * u64::from(self.shape.disk_slow_factor);
             let cue = Some(Moment { what: Cue::Damage, at: None, after_us });
             let down = 10 + self.rng.below(200);
-            strikes.push(Strike { cue, ..self.strike(0, down, Fault::Kill { target: Target::Cued }) });
+            injections
+                .push(Injection { cue, ..self.injection(0, down, Fault::Kill { target: Target::Cued }) });
         }
-        strikes
+        injections
     }
 
     /// Corrupts a journal and restarts the server so that it is read. Half of the time that recovery crashes
     /// right after creating a name.
-    pub(super) fn journal_rot(&mut self) -> Vec<Strike> {
+    pub(super) fn journal_rot(&mut self) -> Vec<Injection> {
         let Some(target) = self.victim.cloned() else { return Vec::new() };
         let youngest = self.rng.chance(1, 2);
         let flip = Fault::Flip { target: target.clone(), bits: 1, youngest, journals: true };
         let down = 10 + self.rng.below(100);
-        let mut strikes =
-            vec![self.strike(0, 1, flip), self.strike(1, down, Fault::Kill { target: target.clone() })];
+        let mut injections =
+            vec![self.injection(0, 1, flip), self.injection(1, down, Fault::Kill { target: target.clone() })];
         if self.rng.chance(1, 2) {
             let (operation, lasts) = (1 + self.rng.below(10), 500 + self.rng.below(2_000));
             let dies = Fault::CrashPoint { target, operation, power: false, naming: true };
-            strikes.push(self.strike(2 + down, lasts, dies));
+            injections.push(self.injection(2 + down, lasts, dies));
         }
-        strikes
+        injections
     }
 
     /// A server's syncs fail when it is told to fence.
-    pub(super) fn failed_fence(&mut self) -> Vec<Strike> {
+    pub(super) fn failed_fence(&mut self) -> Vec<Injection> {
         if self.shape.is_relaxed() {
             return self.failed_flush();
         }
@@ -51,29 +52,32 @@ impl Draw<'_> {
         let after_us = if self.rng.chance(1, 2) { 0 } else { self.rng.below(100) };
         let cue = Some(Moment { what: Cue::Fence, at: place, after_us });
         let lasts = 5 + self.rng.below(100);
-        let Some(place) = place else { return vec![Strike { cue, ..self.strike(0, lasts, errors) }] };
+        let Some(place) = place else { return vec![Injection { cue, ..self.injection(0, lasts, errors) }] };
         let gives_up = self.shape.client.append_timeout_ms;
         let hangs = Fault::StuckSync { target: Target::Server(place), names: false };
         let written = Some(Moment::at(place, Cue::Data, 0));
         vec![
-            Strike { cue: written, ..self.strike(0, gives_up * 3, hangs) },
-            Strike { cue, ..self.strike(gives_up / 2, lasts, errors) },
+            Injection { cue: written, ..self.injection(0, gives_up * 3, hangs) },
+            Injection { cue, ..self.injection(gives_up / 2, lasts, errors) },
         ]
     }
 
     /// With relaxed durability a failed sync loses data, so only the victim's syncs may fail. They hit chunks
     /// that await their lazy sync, either at a random time or about when that sync is due.
-    fn failed_flush(&mut self) -> Vec<Strike> {
+    fn failed_flush(&mut self) -> Vec<Injection> {
         let Some(target @ Target::Server(place)) = self.victim.cloned() else { return Vec::new() };
         let errors = self.failing_syncs(target);
         if self.rng.chance(1, 2) {
             let lasts = 50 + self.rng.below(1_000);
-            return vec![self.strike(0, lasts, errors)];
+            return vec![self.injection(0, lasts, errors)];
         }
         let early_us = self.rng.below(30_000);
         let due_us = (self.shape.chunkserver.lazy_sync_ms * 1_000).saturating_sub(early_us);
         let lasts = 20 + self.rng.below(150);
-        vec![Strike { cue: Some(Moment::at(place, Cue::Seal, due_us)), ..self.strike(0, lasts, errors) }]
+        vec![Injection {
+            cue: Some(Moment::at(place, Cue::Seal, due_us)),
+            ..self.injection(0, lasts, errors)
+        }]
     }
 
     /// Returns a failure rate per million: at least one in five, and 100% a fifth of the time.
@@ -95,7 +99,7 @@ impl Draw<'_> {
     }
 
     /// Some of a server's reads fail for a moment, while it starts or while it runs.
-    pub(super) fn passing_reads(&mut self) -> Vec<Strike> {
+    pub(super) fn transient_read_errors(&mut self) -> Vec<Injection> {
         if self.shape.is_relaxed() && self.rng.chance(1, 2) {
             return self.unread_and_cached();
         }
@@ -103,17 +107,17 @@ impl Draw<'_> {
         if self.rng.chance(1, 3) {
             let errors = failing_reads(target, 50_000 + self.rng.below(300_000) as u32, false);
             let lasts = 20 + self.rng.below(500);
-            return vec![self.strike(0, lasts, errors)];
+            return vec![self.injection(0, lasts, errors)];
         }
         let errors = failing_reads(target.clone(), 2_000 + self.rng.below(40_000) as u32, false);
         let down = 10 + self.rng.below(50);
         let lasts = down + 20 + self.rng.below(300) * u64::from(self.shape.disk_slow_factor).min(4);
-        vec![self.strike(0, lasts, errors), self.strike(1, down, Fault::Kill { target })]
+        vec![self.injection(0, lasts, errors), self.injection(1, down, Fault::Kill { target })]
     }
 
     /// A replica that is sealed but only in the page cache is temporarily unreadable, and the master cannot
     /// order the server to drop it as corrupt. The server must rewrite it when it makes it durable.
-    fn unread_and_cached(&mut self) -> Vec<Strike> {
+    fn unread_and_cached(&mut self) -> Vec<Injection> {
         let place = self.place();
         let target = Target::Server(place);
         let due = self.shape.chunkserver.lazy_sync_ms;
@@ -122,8 +126,8 @@ impl Draw<'_> {
         let cue = Some(Moment::at(place, Cue::Seal, self.rng.below(20_000)));
         let (unread_for, apart_for) = (due / 2 + self.rng.below(due), due + 200 + self.rng.below(1_500));
         vec![
-            Strike { cue, ..self.strike(0, unread_for, errors) },
-            Strike { cue, ..self.strike(0, apart_for, apart) },
+            Injection { cue, ..self.injection(0, unread_for, errors) },
+            Injection { cue, ..self.injection(0, apart_for, apart) },
         ]
     }
 
@@ -131,7 +135,7 @@ impl Draw<'_> {
     /// receives a copy of the sealed chunk. When it restarts with the volume, it has two replicas, and the
     /// first may be unsealed or only in the page cache. Half of the time some of their files are then briefly
     /// unreadable. Otherwise it may be unable to move the replica that must be dropped.
-    pub(super) fn volume_away(&mut self) -> Vec<Strike> {
+    pub(super) fn volume_away(&mut self) -> Vec<Injection> {
         let servers = self.shape.servers.iter().enumerate();
         let places: Vec<usize> = servers.filter(|(_, server)| server.volumes > 1).map(|(i, _)| i).collect();
         let Some(place) = self.rng.pick(&places).copied() else { return Vec::new() };
@@ -154,23 +158,26 @@ impl Draw<'_> {
         let starting = self.rng.below(50) * u64::from(self.shape.disk_slow_factor).min(4);
         let cued = |after_us, for_ms, fault| {
             let cue = Some(Moment::at(place, what, struck_us + after_us));
-            Strike { cue, ..self.strike(0, for_ms, fault) }
+            Injection { cue, ..self.injection(0, for_ms, fault) }
         };
-        let mut strikes = vec![
+        let mut injections = vec![
             cued(0, lasts, Fault::VolumeAway { target: target.clone() }),
             cued(again_us, down, Fault::Kill { target }),
         ];
-        strikes.extend(errors.map(|fault| cued(again_us, down + 5 + starting, fault)));
-        strikes
+        injections.extend(errors.map(|fault| cued(again_us, down + 5 + starting, fault)));
+        injections
     }
 
     /// A disk fills up, possibly just as its server receives an order to write. The process may crash and
     /// restart on the full disk.
-    pub(super) fn full_disk(&mut self) -> Vec<Strike> {
+    pub(super) fn full_disk(&mut self) -> Vec<Injection> {
         let lasts = 200 + self.duration();
         if self.rng.chance(1, 4) {
             let cue = self.moment(&Cue::ORDERS);
-            return vec![Strike { cue, ..self.strike(0, lasts, Fault::FullDisk { target: Target::Cued }) }];
+            return vec![Injection {
+                cue,
+                ..self.injection(0, lasts, Fault::FullDisk { target: Target::Cued })
+            }];
         }
         if let Some(Target::Server(place)) = self.victim
             && self.rng.chance(1, 4)
@@ -178,23 +185,23 @@ impl Draw<'_> {
             return self.full_and_blank(*place, lasts);
         }
         let target = if self.rng.chance(1, 4) { Target::Master } else { self.server() };
-        let mut strikes = vec![self.strike(0, lasts, Fault::FullDisk { target: target.clone() })];
+        let mut injections = vec![self.injection(0, lasts, Fault::FullDisk { target: target.clone() })];
         if self.rng.chance(1, 2) {
             let (after, down) = (self.rng.below(lasts), 10 + self.rng.below(50));
-            strikes.push(self.strike(after, down, Fault::Kill { target }));
+            injections.push(self.injection(after, down, Fault::Kill { target }));
         }
-        strikes
+        injections
     }
 
     /// A blank disk is full at the moment its volume is to join the cluster.
-    fn full_and_blank(&mut self, place: usize, lasts: u64) -> Vec<Strike> {
+    fn full_and_blank(&mut self, place: usize, lasts: u64) -> Vec<Injection> {
         let target = Target::Server(place);
         let (volume, down) = (self.rng.below(4) as u16, 10 + self.rng.below(100));
         let wipe = Fault::Wipe { target: target.clone(), volume, power: false };
         let registers = Some(Moment::at(place, Cue::Registered, 0));
         vec![
-            self.strike(0, down, wipe),
-            Strike { cue: registers, ..self.strike(0, lasts, Fault::FullDisk { target }) },
+            self.injection(0, down, wipe),
+            Injection { cue: registers, ..self.injection(0, lasts, Fault::FullDisk { target }) },
         ]
     }
 }

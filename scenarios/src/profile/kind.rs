@@ -2,9 +2,9 @@
 
 use cairn_core::rng::Rng;
 
-use super::masters::Trouble;
+use super::masters::MasterFault;
 use crate::nemesis::{Cue, Fault, Target};
-use crate::plan::{Moment, Strike};
+use crate::plan::{Injection, Moment};
 use crate::shape::Shape;
 
 /// A kind of fault pattern.
@@ -50,7 +50,7 @@ pub(super) enum Kind {
     BlankMember,
     LostVote,
     FailedFence,
-    PassingReads,
+    TransientReadErrors,
     VolumeAway,
     HungDrop,
     MasterDisk,
@@ -60,7 +60,7 @@ pub(super) enum Kind {
     JournalRot,
     StaleCopy,
     Outrun,
-    LastWords,
+    MessagesFromPreviousProcess,
     LogRot,
     CheckpointRot,
     Cut,
@@ -69,13 +69,13 @@ pub(super) enum Kind {
     Drift,
     AddServer,
     Drain,
-    OfMasters(Trouble),
+    OfMasters(MasterFault),
 }
 
 impl Kind {
     /// Returns whether the pattern needs a single master, whose log an operator restores or which falls back
     /// to an older checkpoint. With several masters, one with a corrupt log catches up from the others
-    /// ([`Trouble::Rot`]).
+    /// ([`MasterFault::Rot`]).
     pub(super) fn needs_master_alone(self) -> bool {
         matches!(self, Kind::LogRot | Kind::CheckpointRot)
     }
@@ -123,7 +123,7 @@ impl Kind {
         Kind::BlankMember,
         Kind::LostVote,
         Kind::FailedFence,
-        Kind::PassingReads,
+        Kind::TransientReadErrors,
         Kind::VolumeAway,
         Kind::HungDrop,
         Kind::MasterDisk,
@@ -134,7 +134,7 @@ impl Kind {
         Kind::CheckpointRot,
         Kind::StaleCopy,
         Kind::Outrun,
-        Kind::LastWords,
+        Kind::MessagesFromPreviousProcess,
         Kind::Cut,
         Kind::SlowNode,
         Kind::Jump,
@@ -155,7 +155,7 @@ pub(super) struct Draw<'a> {
 
 impl Draw<'_> {
     /// Generates faults of this kind that the cluster must survive. The result is empty if there are none.
-    pub(super) fn strikes(mut self, kind: Kind) -> Vec<Strike> {
+    pub(super) fn injections(mut self, kind: Kind) -> Vec<Injection> {
         let cued = if kind == Kind::Remove { self.removed_unsealed() } else { self.cued(kind) };
         match cued {
             Some((cue, fault)) => vec![self.single(Some(cue), fault)],
@@ -163,8 +163,8 @@ impl Draw<'_> {
         }
     }
 
-    pub(super) fn strike(&self, after_ms: u64, for_ms: u64, fault: Fault) -> Strike {
-        Strike { at_ms: self.at_ms + after_ms, cue: None, for_ms, fault }
+    pub(super) fn injection(&self, after_ms: u64, for_ms: u64, fault: Fault) -> Injection {
+        Injection { at_ms: self.at_ms + after_ms, cue: None, for_ms, fault }
     }
 
     pub(super) fn duration(&mut self) -> u64 {
@@ -178,13 +178,13 @@ impl Draw<'_> {
         Some(Moment { what, at: None, after_us })
     }
 
-    fn single(&mut self, cue: Option<Moment>, fault: Fault) -> Strike {
+    fn single(&mut self, cue: Option<Moment>, fault: Fault) -> Injection {
         let mut for_ms = self.duration();
         if matches!(cue, Some(Moment { what: Cue::Committed, .. })) && matches!(fault, Fault::Pause { .. }) {
             // Pause for long enough that the client's upload expires.
             for_ms += self.shape.master.upload_expiry_ms;
         }
-        Strike { at_ms: self.at_ms, cue, for_ms, fault }
+        Injection { at_ms: self.at_ms, cue, for_ms, fault }
     }
 
     /// Ties a third of the faults that stop or isolate a process to a cue, so that they hit at a critical
@@ -238,19 +238,19 @@ impl Draw<'_> {
         Some((Moment { at: Some(at), ..moment }, Fault::Remove { target }))
     }
 
-    /// Returns a crash within the next `most` disk operations or, less often, at one of the next operations
+    /// Returns a crash within the next `max` disk operations or, less often, at one of the next operations
     /// that create a name.
-    pub(super) fn crash_point(&mut self, target: Target, most: u64, power: bool) -> Fault {
+    pub(super) fn crash_point(&mut self, target: Target, max: u64, power: bool) -> Fault {
         let naming = self.rng.chance(1, 3);
-        let operation = 1 + self.rng.below(if naming { 3 } else { most });
+        let operation = 1 + self.rng.below(if naming { 3 } else { max });
         Fault::CrashPoint { target, operation, power, naming }
     }
 
     /// Returns how far back a repeated request lies. A third of the time it may be older than anything the
     /// master remembers of the client.
     fn back(&mut self) -> usize {
-        let most = if self.rng.chance(1, 3) { 512 } else { 64 };
-        self.rng.below(most) as usize
+        let max = if self.rng.chance(1, 3) { 512 } else { 64 };
+        self.rng.below(max) as usize
     }
 
     /// Returns a random server's index.
@@ -279,7 +279,7 @@ impl Draw<'_> {
         if self.rng.chance(1, 5) { Target::Master } else { self.holder() }
     }
 
-    pub(super) fn anyone(&mut self) -> Target {
+    pub(super) fn any_node(&mut self) -> Target {
         if self.rng.chance(1, 4) { self.client() } else { self.member() }
     }
 
@@ -307,7 +307,7 @@ impl Draw<'_> {
 
     /// Generates faults of this kind when no cue has been chosen yet. Returns `None` if the cluster could not
     /// survive them.
-    fn uncued(&mut self, kind: Kind) -> Option<Vec<Strike>> {
+    fn uncued(&mut self, kind: Kind) -> Option<Vec<Injection>> {
         let relaxed = self.shape.is_relaxed();
         let fault = match kind {
             Kind::Kill => Fault::Kill { target: self.member() },
@@ -316,7 +316,7 @@ impl Draw<'_> {
                 let target = self.member();
                 self.crash_point(target, 40, false)
             }
-            Kind::Pause => Fault::Pause { target: self.anyone() },
+            Kind::Pause => Fault::Pause { target: self.any_node() },
             Kind::PowerCut if self.rng.chance(1, 4) => Fault::PowerCut { target: Target::Master },
             Kind::PowerCut if relaxed => Fault::PowerCut { target: self.victim?.clone() },
             Kind::PowerCut => Fault::PowerCut { target: self.holder() },
@@ -331,15 +331,15 @@ impl Draw<'_> {
             Kind::Outage => self.outage(),
             Kind::Split => Fault::Split { mask: self.rng.u64(), one_way: false },
             Kind::OneWay => Fault::Split { mask: self.rng.u64(), one_way: true },
-            Kind::Isolate => Fault::Isolate { target: self.anyone() },
-            Kind::Reset => Fault::Reset { target: self.anyone(), other: self.anyone() },
+            Kind::Isolate => Fault::Isolate { target: self.any_node() },
+            Kind::Reset => Fault::Reset { target: self.any_node(), other: self.any_node() },
             Kind::BadLink => Fault::BadLink {
-                target: self.anyone(),
+                target: self.any_node(),
                 latency_us: self.rng.below(80_000),
                 loss_per_million: self.rng.below(100_000) as u32,
             },
             Kind::Garble => {
-                Fault::Garble { target: self.anyone(), per_million: self.rng.below(20_000) as u32 }
+                Fault::Garble { target: self.any_node(), per_million: self.rng.below(20_000) as u32 }
             }
             Kind::Stall => {
                 let (target, other) = self.pair();
@@ -355,10 +355,10 @@ impl Draw<'_> {
                 Fault::RepeatCall { back, count: 1 + self.rng.below(back as u64 + 1) as usize }
             }
             Kind::Repeats => {
-                Fault::Repeats { target: self.anyone(), per_million: self.rng.below(300_000) as u32 }
+                Fault::Repeats { target: self.any_node(), per_million: self.rng.below(300_000) as u32 }
             }
             Kind::Omits => {
-                Fault::Omits { target: self.anyone(), per_million: self.rng.below(100_000) as u32 }
+                Fault::Omits { target: self.any_node(), per_million: self.rng.below(100_000) as u32 }
             }
             Kind::BadSector => Fault::BadSector { target: self.victim?.clone() },
             Kind::Wipe => Fault::Wipe {
@@ -396,14 +396,16 @@ impl Draw<'_> {
                 let (target, other) = self.pair();
                 Fault::Cut { target, other, one_way: self.rng.chance(1, 2) }
             }
-            Kind::SlowNode => Fault::SlowNode { target: self.anyone(), each_us: 20 + self.rng.below(2_000) },
-            Kind::Jump => Fault::Jump { target: self.anyone(), ahead_ms: 1 << self.rng.below(15) },
+            Kind::SlowNode => {
+                Fault::SlowNode { target: self.any_node(), each_us: 20 + self.rng.below(2_000) }
+            }
+            Kind::Jump => Fault::Jump { target: self.any_node(), ahead_ms: 1 << self.rng.below(15) },
             Kind::AddServer => Fault::AddServer { rack: self.rack()? },
             Kind::Drain => Fault::Drain { target: self.server() },
             Kind::Drift => {
                 // Either nearly half of the leases' safety margin, or the drift of real clocks.
-                let most = if self.rng.chance(1, 2) { 45_000 } else { 5_000 };
-                Fault::Drift { target: self.anyone(), ppm: self.rng.below(2 * most) as i32 - most as i32 }
+                let max = if self.rng.chance(1, 2) { 45_000 } else { 5_000 };
+                Fault::Drift { target: self.any_node(), ppm: self.rng.below(2 * max) as i32 - max as i32 }
             }
             Kind::CrashLoop => return Some(self.crash_loop()),
             Kind::RollingRestart => return Some(self.rolling_restart()),
@@ -416,7 +418,7 @@ impl Draw<'_> {
             Kind::BlankMember => return Some(self.blank_member()),
             Kind::LostVote => return Some(self.lost_vote()),
             Kind::FailedFence => return Some(self.failed_fence()),
-            Kind::PassingReads => return Some(self.passing_reads()),
+            Kind::TransientReadErrors => return Some(self.transient_read_errors()),
             Kind::VolumeAway => return Some(self.volume_away()),
             Kind::HungDrop => return Some(self.hung_drop()),
             Kind::MasterPower => return Some(self.master_power()),
@@ -426,9 +428,9 @@ impl Draw<'_> {
             Kind::JournalRot => return Some(self.journal_rot()),
             Kind::StaleCopy => return Some(self.stale_copy()),
             Kind::Outrun => return Some(self.outrun()),
-            Kind::LastWords => return Some(self.last_words()),
+            Kind::MessagesFromPreviousProcess => return Some(self.messages_from_previous_process()),
             Kind::FullDisk => return Some(self.full_disk()),
-            Kind::OfMasters(trouble) => return Some(self.of_masters(trouble)),
+            Kind::OfMasters(master_fault) => return Some(self.of_masters(master_fault)),
         };
         Some(vec![self.single(None, fault)])
     }

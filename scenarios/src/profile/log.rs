@@ -3,42 +3,42 @@
 use super::disk::sync_errors;
 use super::kind::Draw;
 use crate::nemesis::{Cue, Fault, Target};
-use crate::plan::{Moment, Strike};
+use crate::plan::{Injection, Moment};
 
 /// An error rate, per million, at which every operation fails.
 const ALL: u32 = 1_000_000;
 
 impl Draw<'_> {
     /// The master loses power while a change is being logged, or after it has restarted from a failed sync.
-    pub(super) fn master_power(&mut self) -> Vec<Strike> {
+    pub(super) fn master_power(&mut self) -> Vec<Injection> {
         if self.rng.chance(1, 3) {
             return self.failed_syncs();
         }
         let cue = self.moment(&[Cue::Change]);
         let down = 10 + self.rng.below(300);
-        vec![Strike { cue, ..self.strike(0, down, Fault::PowerCut { target: Target::Master }) }]
+        vec![Injection { cue, ..self.injection(0, down, Fault::PowerCut { target: Target::Master }) }]
     }
 
     /// A log sync fails, and the kernel marks the unsaved pages as clean. The master restarts, reads them
     /// from the page cache, and then loses power. This repeats, to hit every kind of write, including the
     /// start of a new segment.
-    fn failed_syncs(&mut self) -> Vec<Strike> {
+    fn failed_syncs(&mut self) -> Vec<Injection> {
         let mut after = 0;
-        let mut strikes = Vec::new();
+        let mut injections = Vec::new();
         for _ in 0..2 + self.rng.below(5) {
             let (fails_for, back, down) =
                 (20 + self.rng.below(300), 50 + self.rng.below(500), 10 + self.rng.below(50));
-            strikes.push(self.strike(after, fails_for, sync_errors(Target::Master, ALL, false)));
+            injections.push(self.injection(after, fails_for, sync_errors(Target::Master, ALL, false)));
             after += fails_for + back;
-            strikes.push(self.strike(after, down, Fault::PowerCut { target: Target::Master }));
+            injections.push(self.injection(after, down, Fault::PowerCut { target: Target::Master }));
             after += down + self.rng.below(500);
         }
-        strikes
+        injections
     }
 
     /// A seal record hangs on its way into the log until one of the replicas that voted for it has been
     /// wiped.
-    pub(super) fn late_decision(&mut self, voter: usize) -> Vec<Strike> {
+    pub(super) fn late_decision(&mut self, voter: usize) -> Vec<Injection> {
         let target = Target::Server(voter);
         let master = &self.shape.master;
         let voted_us = (master.seal_grace_ms + 20 + self.rng.below(200)) * 1_000;
@@ -47,8 +47,8 @@ impl Draw<'_> {
         let wipe = Fault::Wipe { target, volume: self.rng.below(4) as u16, power: false };
         let fenced = |after_us| Some(Moment::at(voter, Cue::Fence, after_us));
         vec![
-            Strike { cue: fenced(0), ..self.strike(0, gone + voted_us / 1_000, hangs) },
-            Strike { cue: fenced(voted_us), ..self.strike(0, gone + 500, wipe) },
+            Injection { cue: fenced(0), ..self.injection(0, gone + voted_us / 1_000, hangs) },
+            Injection { cue: fenced(voted_us), ..self.injection(0, gone + 500, wipe) },
         ]
     }
 }

@@ -19,7 +19,7 @@ use self::kind::{Draw, Kind};
 pub(crate) use self::masters::count as masters;
 pub(crate) use self::old_disks::suit as suit_old_disks;
 use crate::nemesis::{Fault, Target};
-use crate::plan::Strike;
+use crate::plan::Injection;
 use crate::shape::Shape;
 
 /// A fault profile.
@@ -47,7 +47,8 @@ pub enum Profile {
     /// Three or five masters, whose disks are outdated, slow, blank or full.
     OldDisks,
     /// Chunkservers are slow, hang and fail to sync while writers reconnect to them.
-    Tired,
+    #[serde(rename = "tired")]
+    Slow,
     /// Erasure coding on 5 to 11 servers. At the end, as many servers as the code tolerates are lost
     /// permanently.
     Cold,
@@ -81,7 +82,7 @@ impl Profile {
         Profile::Operators,
         Profile::Masters,
         Profile::OldDisks,
-        Profile::Tired,
+        Profile::Slow,
         Profile::Cold,
         Profile::Short,
         Profile::Hosts,
@@ -102,7 +103,7 @@ impl Profile {
             Profile::Operators => "operators",
             Profile::Masters => "masters",
             Profile::OldDisks => "old-disks",
-            Profile::Tired => "tired",
+            Profile::Slow => "tired",
             Profile::Cold => "cold",
             Profile::Short => "short",
             Profile::Hosts => "hosts",
@@ -112,15 +113,15 @@ impl Profile {
     }
 
     /// Generates the faults within `chaos_ms`, ordered by time.
-    pub fn strikes(self, rng: &mut Rng, shape: &Shape, chaos_ms: u64) -> Vec<Strike> {
+    pub fn injections(self, rng: &mut Rng, shape: &Shape, chaos_ms: u64) -> Vec<Injection> {
         let victim =
             (shape.victims_max() > 0).then(|| Target::Server(rng.below(shape.servers.len() as u64) as usize));
         if self == Profile::OldDisks {
-            return in_order(old_disks::strikes(&mut Draw { rng, shape, victim: None, at_ms: 0 }));
+            return in_order(old_disks::injections(&mut Draw { rng, shape, victim: None, at_ms: 0 }));
         }
-        if self == Profile::Tired {
+        if self == Profile::Slow {
             let draw = &mut Draw { rng, shape, victim: victim.as_ref(), at_ms: 0 };
-            return in_order(slow::strikes(draw, chaos_ms));
+            return in_order(slow::injections(draw, chaos_ms));
         }
         let mut kinds = self.kinds(rng);
         if self == Profile::Short {
@@ -137,31 +138,31 @@ impl Profile {
         }
         // Applications on mounts take turns, so one that is blocked stalls them all.
         let mean_ms = (400 + rng.below(2_000)) * if self == Profile::Hosts { 4 } else { 1 };
-        let mut strikes = Vec::new();
+        let mut injections = Vec::new();
         let mut at_ms = rng.below(2_000);
         while at_ms < chaos_ms && !kinds.is_empty() {
             let kind = *rng.pick(&kinds).unwrap_or(&Kind::Kill);
-            let drawn = Draw { rng, shape, victim: victim.as_ref(), at_ms }.strikes(kind);
+            let drawn = Draw { rng, shape, victim: victim.as_ref(), at_ms }.injections(kind);
             at_ms += 1 + rng.below(mean_ms * 2);
             if kind == Kind::Outage {
                 // Schedule no faults while all nodes are down.
-                at_ms += drawn.iter().map(|strike| strike.for_ms).sum::<u64>();
+                at_ms += drawn.iter().map(|injection| injection.for_ms).sum::<u64>();
             }
-            strikes.extend(drawn);
+            injections.extend(drawn);
         }
-        strikes.retain(|strike| strike.at_ms < chaos_ms);
+        injections.retain(|injection| injection.at_ms < chaos_ms);
         if let Some(target) = victim.filter(|_| kinds.contains(&Kind::Remove) && rng.chance(1, 2)) {
             // Remove a file at the very end, so that no restart can discover the loss.
             let (at_ms, fault) = (chaos_ms - 1, Fault::Remove { target });
-            strikes.push(Strike { at_ms, cue: None, for_ms: 1, fault });
+            injections.push(Injection { at_ms, cue: None, for_ms: 1, fault });
         }
-        in_order(strikes)
+        in_order(injections)
     }
 
     fn kinds(self, rng: &mut Rng) -> Vec<Kind> {
         match self {
             // Regression plans bring their own faults, and the other profiles generate theirs separately.
-            Profile::Calm | Profile::Kept | Profile::OldDisks | Profile::Tired => Vec::new(),
+            Profile::Calm | Profile::Kept | Profile::OldDisks | Profile::Slow => Vec::new(),
             Profile::Crashes => vec![
                 Kind::Kill,
                 Kind::Kill,
@@ -208,7 +209,7 @@ impl Profile {
                 Kind::Unheard,
                 Kind::Repeats,
                 Kind::Omits,
-                Kind::LastWords,
+                Kind::MessagesFromPreviousProcess,
                 Kind::Kill,
             ],
             Profile::Flips => {
@@ -232,7 +233,7 @@ impl Profile {
                 vec![
                     Kind::DiskErrors,
                     Kind::FailedFence,
-                    Kind::PassingReads,
+                    Kind::TransientReadErrors,
                     Kind::VolumeAway,
                     Kind::HungDrop,
                     Kind::HungDrop,
@@ -278,30 +279,36 @@ impl Profile {
 }
 
 /// Generates one more fault pattern of any kind that loses no data.
-pub(crate) fn another(rng: &mut Rng, shape: &Shape, within_ms: u64) -> Vec<Strike> {
+pub(crate) fn another(rng: &mut Rng, shape: &Shape, within_ms: u64) -> Vec<Injection> {
     let kind = rng.pick(&Kind::EACH).copied();
     few(kind.as_slice(), rng, shape, None, within_ms)
 }
 
 /// Generates one pattern of each kind at a random time, without truncating its duration.
-fn few(kinds: &[Kind], rng: &mut Rng, shape: &Shape, victim: Option<&Target>, within_ms: u64) -> Vec<Strike> {
-    let mut strikes = Vec::new();
+fn few(
+    kinds: &[Kind],
+    rng: &mut Rng,
+    shape: &Shape,
+    victim: Option<&Target>,
+    within_ms: u64,
+) -> Vec<Injection> {
+    let mut injections = Vec::new();
     for kind in kinds {
         let at_ms = rng.below(within_ms + 1);
-        strikes.extend(Draw { rng, shape, victim, at_ms }.strikes(*kind));
+        injections.extend(Draw { rng, shape, victim, at_ms }.injections(*kind));
     }
-    in_order(strikes)
+    in_order(injections)
 }
 
 /// Sorts the faults by time, and drops those that add more than `JOINING_MAX` servers.
-fn in_order(mut strikes: Vec<Strike>) -> Vec<Strike> {
+fn in_order(mut injections: Vec<Injection>) -> Vec<Injection> {
     let mut joining = 0;
-    strikes.retain(|strike| {
-        joining += usize::from(matches!(strike.fault, Fault::AddServer { .. }));
-        joining <= JOINING_MAX || !matches!(strike.fault, Fault::AddServer { .. })
+    injections.retain(|injection| {
+        joining += usize::from(matches!(injection.fault, Fault::AddServer { .. }));
+        joining <= JOINING_MAX || !matches!(injection.fault, Fault::AddServer { .. })
     });
-    strikes.sort_by_key(|strike| strike.at_ms);
-    strikes
+    injections.sort_by_key(|injection| injection.at_ms);
+    injections
 }
 
 impl fmt::Display for Profile {
@@ -314,7 +321,7 @@ impl FromStr for Profile {
     type Err = String;
 
     fn from_str(text: &str) -> Result<Profile, String> {
-        let text = if text == "slow" { Profile::Tired.name() } else { text };
+        let text = if text == "slow" { Profile::Slow.name() } else { text };
         Profile::EACH.into_iter().find(|p| p.name() == text).ok_or_else(|| {
             let names: Vec<_> = Profile::EACH.iter().map(|p| p.name()).collect();
             format!("unknown profile; choose one of {}", names.join(", "))

@@ -4,24 +4,24 @@
 
 use super::kind::Draw;
 use crate::nemesis::{Fault, Target};
-use crate::plan::Strike;
+use crate::plan::Injection;
 use crate::shape::Shape;
 use crate::workload::generate::Step;
 use crate::workload::operation::Operation;
 
 /// A scenario for the masters.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Story {
+enum Scenario {
     /// A minority of the disks is outdated, while the leader hangs.
-    Few,
+    Minority,
     /// A majority of the disks is outdated, and one master starts late.
-    Most,
-    /// As `Most`, and the disks of half of the chunkservers are outdated too.
+    Majority,
+    /// As `Majority`, and the disks of half of the chunkservers are outdated too.
     Host,
     /// The new leader fails before most chunkservers know of it.
     ShortRun,
     /// Raft messages sent before a master was rolled back arrive afterwards.
-    OldLetters,
+    OldPeerMessages,
     /// A master receives a checkpoint, and has not synced it when the leadership changes.
     StuckCopy,
     /// As `StuckCopy`, but the sync of the checkpoint's name fails.
@@ -32,81 +32,81 @@ enum Story {
     FullLeader,
 }
 
-const EACH: [Story; 20] = [
-    Story::Few,
-    Story::Few,
-    Story::Few,
-    Story::Most,
-    Story::Most,
-    Story::Most,
-    Story::Host,
-    Story::ShortRun,
-    Story::ShortRun,
-    Story::OldLetters,
-    Story::OldLetters,
-    Story::StuckCopy,
-    Story::StuckCopy,
-    Story::UnnamedCopy,
-    Story::GivenUp,
-    Story::GivenUp,
-    Story::GivenUp,
-    Story::BlankFounder,
-    Story::FarBehind,
-    Story::FullLeader,
+const EACH: [Scenario; 20] = [
+    Scenario::Minority,
+    Scenario::Minority,
+    Scenario::Minority,
+    Scenario::Majority,
+    Scenario::Majority,
+    Scenario::Majority,
+    Scenario::Host,
+    Scenario::ShortRun,
+    Scenario::ShortRun,
+    Scenario::OldPeerMessages,
+    Scenario::OldPeerMessages,
+    Scenario::StuckCopy,
+    Scenario::StuckCopy,
+    Scenario::UnnamedCopy,
+    Scenario::GivenUp,
+    Scenario::GivenUp,
+    Scenario::GivenUp,
+    Scenario::BlankFounder,
+    Scenario::FarBehind,
+    Scenario::FullLeader,
 ];
 
 /// Generates the faults of a random scenario.
-pub(super) fn strikes(draw: &mut Draw<'_>) -> Vec<Strike> {
+pub(super) fn injections(draw: &mut Draw<'_>) -> Vec<Injection> {
     draw.at_ms = 1_000 + draw.rng.below(4_000);
-    match *draw.rng.pick(&EACH).unwrap_or(&Story::Few) {
-        Story::Few => draw.few(),
-        Story::Most => draw.most(false),
-        Story::Host => draw.most(true),
-        Story::ShortRun => {
-            let old = if draw.rng.chance(1, 2) { draw.few() } else { draw.most(false) };
+    match *draw.rng.pick(&EACH).unwrap_or(&Scenario::Minority) {
+        Scenario::Minority => draw.few(),
+        Scenario::Majority => draw.majority(false),
+        Scenario::Host => draw.majority(true),
+        Scenario::ShortRun => {
+            let old = if draw.rng.chance(1, 2) { draw.few() } else { draw.majority(false) };
             let lost = draw.lose_next_leader(old[0].for_ms);
             [old, vec![lost]].concat()
         }
-        Story::OldLetters => {
+        Scenario::OldPeerMessages => {
             let (old, reader) = (draw.few(), draw.numbered());
             let (before, after) = (100 + draw.rng.below(1_500), 300 + draw.rng.below(4_000));
-            let letters = draw.late_letters(&reader, old[0].for_ms - before, before + after);
-            [old, letters].concat()
+            let peer_messages = draw.late_peer_messages(&reader, old[0].for_ms - before, before + after);
+            [old, peer_messages].concat()
         }
-        Story::StuckCopy => draw.copy(|target| Fault::StuckCopy { target }),
-        Story::UnnamedCopy => draw.copy(|target| Fault::UnnamedCopy { target }),
-        Story::GivenUp => {
+        Scenario::StuckCopy => draw.copy(|target| Fault::StuckCopy { target }),
+        Scenario::UnnamedCopy => draw.copy(|target| Fault::UnnamedCopy { target }),
+        Scenario::GivenUp => {
             // Half of the time the other masters return just after the survivor has begun to take over.
             let off = if draw.rng.chance(1, 2) {
                 200 + draw.rng.below(2_000)
             } else {
                 8_000 + draw.rng.below(8_000)
             };
-            vec![draw.strike(0, off, Fault::GivenUp)]
+            vec![draw.injection(0, off, Fault::GivenUp)]
         }
-        Story::BlankFounder => {
+        Scenario::BlankFounder => {
             let alone = 2_000 + draw.rng.below(8_000);
-            vec![draw.strike(0, alone, Fault::BlankFounder)]
+            vec![draw.injection(0, alone, Fault::BlankFounder)]
         }
-        Story::FarBehind => {
+        Scenario::FarBehind => {
             let away = 8_000 + draw.rng.below(8_000);
             let behind = Fault::Kill { target: draw.follower() };
             let changes = 2_000 + draw.rng.below(2_000) as usize;
-            let mut strikes =
-                vec![draw.strike(0, away, behind), draw.strike(100, 1, Fault::Busy { changes })];
+            let mut injections =
+                vec![draw.injection(0, away, behind), draw.injection(100, 1, Fault::Busy { changes })];
             if draw.rng.chance(1, 2) {
                 let (after, lasts) = (away + draw.rng.below(1_000), 1_000 + draw.rng.below(4_000));
-                strikes.push(draw.strike(after, lasts, Fault::Kill { target: Target::Master }));
+                injections.push(draw.injection(after, lasts, Fault::Kill { target: Target::Master }));
             }
-            strikes
+            injections
         }
-        Story::FullLeader => vec![draw.strike(0, 8_000, Fault::FullDisk { target: Target::Master })],
+        Scenario::FullLeader => vec![draw.injection(0, 8_000, Fault::FullDisk { target: Target::Master })],
     }
 }
 
 /// Adapts the settings and the workload to the scenario.
-pub(crate) fn suit(strikes: &[Strike], shape: &mut Shape, users: &mut [Vec<Step>]) {
-    let has = |is: fn(&Fault) -> bool| strikes.iter().any(|strike| is(&strike.fault));
+pub(crate) fn suit(injections: &[Injection], shape: &mut Shape, users: &mut [Vec<Step>]) {
+    let has = |is: fn(&Fault) -> bool| injections.iter().any(|injection| is(&injection.fault));
     if has(|fault| matches!(fault, Fault::StuckCopy { .. } | Fault::UnnamedCopy { .. })) {
         // The first master soon truncates its log beyond what an absent master needs. The others keep their
         // whole logs.
@@ -117,15 +117,15 @@ pub(crate) fn suit(strikes: &[Strike], shape: &mut Shape, users: &mut [Vec<Step>
         // The run must end with no surplus replica left.
         shape.master.accept_backup_hold_ms = 2_000;
     }
-    if has(Fault::parts_histories) {
+    if has(Fault::may_fork_history) {
         // Otherwise chunks stored since the copy would be on too few disks.
         shape.servers.iter_mut().for_each(|server| server.volumes = 1);
-        users.iter_mut().for_each(|steps| steps.retain_mut(|step| is_of_names(&mut step.operation)));
+        users.iter_mut().for_each(|steps| steps.retain_mut(|step| is_namespace_only(&mut step.operation)));
     }
 }
 
 /// Returns whether a step affects only the namespace, after making any file that it creates empty.
-fn is_of_names(operation: &mut Operation) -> bool {
+fn is_namespace_only(operation: &mut Operation) -> bool {
     match operation {
         Operation::Put { content, .. } => content.length = 0,
         Operation::Abandon { .. } | Operation::Append { .. } | Operation::ReadLog { .. } => return false,
@@ -142,37 +142,37 @@ impl Draw<'_> {
 
     /// Changes acknowledged while another master hung are only on the leader's disk and on one that is rolled
     /// back. Then the leader hangs too.
-    fn few(&mut self) -> Vec<Strike> {
+    fn few(&mut self) -> Vec<Injection> {
         let age = 10_000 + self.rng.below(6_000);
         let count = if self.shape.masters > 3 { 1 + self.rng.below(2) as usize } else { 1 };
         let old = Fault::OldDisks { masters: count, servers: false, late_ms: self.rng.below(1_000) };
-        let mut strikes = vec![self.strike(0, age, old)];
+        let mut injections = vec![self.injection(0, age, old)];
         if self.rng.chance(2, 3) {
             // Two of five masters may hang.
             for i in 0..self.shape.masters / 2 {
                 let hangs = Fault::Pause { target: Target::MasterAt(1 + i) };
-                strikes.push(self.strike(1_000, age - 900, hangs));
+                injections.push(self.injection(1_000, age - 900, hangs));
             }
         }
         if self.rng.chance(2, 3) {
             let (before, lasts) = (20 + self.rng.below(60), 2_000 + self.rng.below(5_000));
-            strikes.push(self.strike(age - before, lasts, Fault::Pause { target: Target::Master }));
+            injections.push(self.injection(age - before, lasts, Fault::Pause { target: Target::Master }));
         }
-        strikes
+        injections
     }
 
     /// A majority of the masters restart on outdated disks.
-    fn most(&mut self, servers: bool) -> Vec<Strike> {
+    fn majority(&mut self, servers: bool) -> Vec<Injection> {
         let age = 10_000 + self.rng.below(6_000);
         let late_ms = if self.rng.chance(1, 4) { 0 } else { 1_000 + self.rng.below(9_000) };
         let old = Fault::OldDisks { masters: self.shape.masters.div_ceil(2), servers, late_ms };
-        vec![self.strike(0, age, old)]
+        vec![self.injection(0, age, old)]
     }
 
     /// A master returns and receives a checkpoint from the first master. That one goes down, and the others
     /// continue with their logs. Once the checkpoint has arrived they go down too, so everything acknowledged
     /// since must be on the receiver's disk.
-    fn copy(&mut self, fault: fn(Target) -> Fault) -> Vec<Strike> {
+    fn copy(&mut self, fault: fn(Target) -> Fault) -> Vec<Injection> {
         let last = Target::MasterAt(self.shape.masters - 1);
         let away = 3_000 + self.rng.below(3_000);
         let taken = away + 1_500 + self.rng.below(1_500);
@@ -180,16 +180,16 @@ impl Draw<'_> {
         let first = Target::MasterAt(0);
         let goes =
             if self.rng.chance(1, 2) { Fault::Kill { target: first } } else { Fault::Stop { target: first } };
-        let mut strikes = vec![
-            self.strike(0, away, Fault::Kill { target: last.clone() }),
-            self.strike(0, led + 300, fault(last)),
-            self.strike(100, 1, Fault::Busy { changes: 400 }),
-            self.strike(taken, led - taken + 200, goes),
+        let mut injections = vec![
+            self.injection(0, away, Fault::Kill { target: last.clone() }),
+            self.injection(0, led + 300, fault(last)),
+            self.injection(100, 1, Fault::Busy { changes: 400 }),
+            self.injection(taken, led - taken + 200, goes),
         ];
         for other in 1..self.shape.masters / 2 + 1 {
             let lasts = 4_000 + self.rng.below(4_000);
-            strikes.push(self.strike(led, lasts, Fault::Kill { target: Target::MasterAt(other) }));
+            injections.push(self.injection(led, lasts, Fault::Kill { target: Target::MasterAt(other) }));
         }
-        strikes
+        injections
     }
 }

@@ -3,35 +3,35 @@
 use super::disk::sync_errors;
 use super::kind::Draw;
 use crate::nemesis::{Cue, Fault, Target};
-use crate::plan::{Moment, Strike};
+use crate::plan::{Injection, Moment};
 
 impl Draw<'_> {
     /// A process crashes repeatedly, soon after each start.
-    pub(super) fn crash_loop(&mut self) -> Vec<Strike> {
+    pub(super) fn crash_loop(&mut self) -> Vec<Injection> {
         let target = if self.rng.chance(1, 3) { Target::Master } else { self.server() };
         let mut after = 0;
         (0..3 + self.rng.below(6))
             .map(|_| {
                 let down = 10 + self.rng.below(60);
-                let strike = self.strike(after, down, Fault::Kill { target: target.clone() });
+                let injection = self.injection(after, down, Fault::Kill { target: target.clone() });
                 after += down + 10 + self.rng.below(250);
-                strike
+                injection
             })
             .collect()
     }
 
     /// An operator restarts every server, one after the other.
-    pub(super) fn rolling_restart(&mut self) -> Vec<Strike> {
+    pub(super) fn rolling_restart(&mut self) -> Vec<Injection> {
         let pause = 100 + self.rng.below(1_000);
-        let strike = |i| {
+        let injection = |i| {
             let target = if i == 0 { Target::Master } else { Target::Server(i - 1) };
-            self.strike(pause * i as u64, 50 + pause / 2, Fault::Kill { target })
+            self.injection(pause * i as u64, 50 + pause / 2, Fault::Kill { target })
         };
-        (0..=self.shape.servers.len()).map(strike).collect()
+        (0..=self.shape.servers.len()).map(injection).collect()
     }
 
     /// Nodes are cut off one after the other in a random order, and come back in another one.
-    pub(super) fn swizzle(&mut self) -> Vec<Strike> {
+    pub(super) fn swizzle(&mut self) -> Vec<Injection> {
         let mut nodes: Vec<Target> = (0..self.shape.servers.len()).map(Target::Server).collect();
         nodes.push(Target::Master);
         nodes.retain(|_| self.rng.chance(3, 4));
@@ -43,15 +43,15 @@ impl Draw<'_> {
             .into_iter()
             .zip(ends)
             .map(|(target, end)| {
-                let strike = self.strike(after, end, Fault::Isolate { target });
+                let injection = self.injection(after, end, Fault::Isolate { target });
                 after += self.rng.below(200);
-                strike
+                injection
             })
             .collect()
     }
 
     /// A chunk's open message arrives so late that the chunk has already been fenced.
-    pub(super) fn late_open(&mut self) -> Vec<Strike> {
+    pub(super) fn late_open(&mut self) -> Vec<Injection> {
         let (what, target, other) = match self.rng.below(3) {
             0 => (Cue::Open, Target::Cued, Target::Member(1 + self.rng.below(2) as usize)),
             _ => (Cue::Grant, Target::Cued, Target::Primary),
@@ -63,42 +63,45 @@ impl Draw<'_> {
         };
         let for_ms = self.shape.client.append_timeout_ms / 2 + self.rng.below(2_500);
         let cue = Some(Moment { what, at: None, after_us: 0 });
-        vec![Strike { cue, ..self.strike(0, for_ms, fault) }]
+        vec![Injection { cue, ..self.injection(0, for_ms, fault) }]
     }
 
     /// A chunk's open message is replayed: at once, after a fence or seal, or after its server has restarted.
-    pub(super) fn replay(&mut self) -> Vec<Strike> {
+    pub(super) fn replay(&mut self) -> Vec<Injection> {
         let (records, linger_ms) = (self.rng.below(9) as usize, self.rng.below(2_000));
         let back = if self.rng.chance(1, 2) { 0 } else { self.rng.below(3) as usize };
         if self.rng.chance(1, 2) {
             let cue = self.moment(&[Cue::Fence, Cue::Vote, Cue::Seal, Cue::Data, Cue::Complete]);
             let fault = Fault::Replay { target: Target::Cued, back, records, linger_ms };
-            return vec![Strike { cue, ..self.strike(0, 1, fault) }];
+            return vec![Injection { cue, ..self.injection(0, 1, fault) }];
         }
         let down = 10 + self.rng.below(100);
         match self.rng.below(3) {
             0 => {
                 let target = self.holder();
-                vec![self.strike(0, 1, Fault::Replay { target, back, records, linger_ms })]
+                vec![self.injection(0, 1, Fault::Replay { target, back, records, linger_ms })]
             }
             1 => {
                 let target = self.holder();
                 let again = Fault::Replay { target: target.clone(), back, records, linger_ms };
                 let registered = self.shape.chunkserver.reconnect_ms * 2 + self.rng.below(500);
-                vec![self.strike(0, down, Fault::Kill { target }), self.strike(down + registered, 1, again)]
+                vec![
+                    self.injection(0, down, Fault::Kill { target }),
+                    self.injection(down + registered, 1, again),
+                ]
             }
             _ => {
                 // After a full outage, no writer is left to have the open chunks fenced.
                 let all = Fault::Outage { rack: None, power: !self.shape.is_relaxed() };
                 let written = Moment { what: Cue::Data, at: None, after_us: self.rng.below(400) };
-                let mut strikes = vec![Strike { cue: Some(written), ..self.strike(0, down, all) }];
+                let mut injections = vec![Injection { cue: Some(written), ..self.injection(0, down, all) }];
                 for server in 0..self.shape.servers.len() {
                     let again = Fault::Replay { target: Target::Cued, back: 0, records, linger_ms };
                     let after_us = self.rng.below(20_000);
                     let back = Moment::at(server, Cue::Registered, after_us);
-                    strikes.push(Strike { cue: Some(back), ..self.strike(down, 1, again) });
+                    injections.push(Injection { cue: Some(back), ..self.injection(down, 1, again) });
                 }
-                strikes
+                injections
             }
         }
     }
@@ -106,7 +109,7 @@ impl Draw<'_> {
     /// A process crashes at or soon after creating a name, and its machine loses power once it has restarted.
     /// Whatever the first process left in the page cache is lost. Half of the time the names are those of
     /// files being quarantined.
-    pub(super) fn two_crashes(&mut self) -> Vec<Strike> {
+    pub(super) fn two_crashes(&mut self) -> Vec<Injection> {
         if self.shape.is_relaxed() {
             return Vec::new();
         }
@@ -119,8 +122,8 @@ impl Draw<'_> {
         let (down, later) = (10 + self.rng.below(50), 10 + self.rng.below(100));
         let lasts = down + self.rng.below(300);
         vec![
-            Strike { cue, ..self.strike(0, lasts, dies) },
-            Strike { cue: Some(again), ..self.strike(down, later, Fault::PowerCut { target }) },
+            Injection { cue, ..self.injection(0, lasts, dies) },
+            Injection { cue: Some(again), ..self.injection(down, later, Fault::PowerCut { target }) },
         ]
     }
 
@@ -128,37 +131,41 @@ impl Draw<'_> {
     /// to be dropped. Those orders are executed late, or hang on their way into the log while another server
     /// loses its data. Alternatively, another server has just restarted when they are due, and its directory
     /// listings hang.
-    pub(super) fn returns(&mut self) -> Vec<Strike> {
+    pub(super) fn returns(&mut self) -> Vec<Injection> {
         let away = Fault::Kill { target: self.server() };
-        let patience = self.shape.master.dead_after_ms;
-        let gone = patience + self.shape.master.repair_delay_ms + 200 + self.rng.below(3_000);
-        let mut strikes = vec![self.strike(0, gone, away)];
+        let timeout = self.shape.master.dead_after_ms;
+        let gone = timeout + self.shape.master.repair_delay_ms + 200 + self.rng.below(3_000);
+        let mut injections = vec![self.injection(0, gone, away)];
         if self.rng.chance(1, 3) {
             let target = self.server();
-            let (after, down) = (gone + self.rng.below(patience), 5 + self.rng.below(50));
+            let (after, down) = (gone + self.rng.below(timeout), 5 + self.rng.below(50));
             let (lists, lags) =
-                (Fault::StuckList { target: target.clone() }, patience * 2 + self.rng.below(2_000));
-            strikes.push(self.strike(after, lags, lists));
-            strikes.push(self.strike(after + 1, down, Fault::Kill { target }));
+                (Fault::StuckList { target: target.clone() }, timeout * 2 + self.rng.below(2_000));
+            injections.push(self.injection(after, lags, lists));
+            injections.push(self.injection(after + 1, down, Fault::Kill { target }));
         } else if self.rng.chance(1, 2) {
             let cue = self.moment(&[Cue::Drop]);
-            let lasts = self.shape.master.block_report_ms + patience + 500 + self.rng.below(3_000);
+            let lasts = self.shape.master.block_report_ms + timeout + 500 + self.rng.below(3_000);
             let hangs = Fault::StuckSync { target: Target::Cued, names: false };
-            strikes.push(Strike { cue, ..self.strike(gone + patience, lasts, hangs) });
+            injections.push(Injection { cue, ..self.injection(gone + timeout, lasts, hangs) });
         } else if let Some(victim) = self.victim {
-            let (at, lasts) = (gone + patience + self.rng.below(300), 1_500 + self.rng.below(2_500));
-            strikes.push(self.strike(at, lasts, Fault::StuckSync { target: Target::Master, names: false }));
+            let (at, lasts) = (gone + timeout + self.rng.below(300), 1_500 + self.rng.below(2_500));
+            injections.push(self.injection(
+                at,
+                lasts,
+                Fault::StuckSync { target: Target::Master, names: false },
+            ));
             let (volume, after) = (self.rng.below(4) as u16, 300 + self.rng.below(lasts - 800));
             let wipe = Fault::Wipe { target: victim.clone(), volume, power: self.rng.chance(1, 2) };
             let down = 10 + self.rng.below(50);
-            strikes.push(self.strike(at + after, down, wipe));
+            injections.push(self.injection(at + after, down, wipe));
         }
-        strikes
+        injections
     }
 
     /// Of three replicas, one receives nothing, one has its disk replaced, and one is isolated. The two
     /// reachable ones know nothing of what was committed.
-    pub(super) fn blank_member(&mut self) -> Vec<Strike> {
+    pub(super) fn blank_member(&mut self) -> Vec<Injection> {
         let Some(Target::Server(at)) = self.victim.cloned() else { return Vec::new() };
         let lasts = 1_000 + self.rng.below(4_000);
         let away = if self.rng.chance(1, 2) { Target::Primary } else { Target::Member(1) };
@@ -169,16 +176,16 @@ impl Draw<'_> {
         let wipe = Fault::Wipe { target: Target::Server(at), volume, power: false };
         let down = 10 + self.rng.below(100);
         vec![
-            Strike { cue: Some(opened), ..self.strike(0, lasts, deaf) },
-            Strike { cue: written(), ..self.strike(0, lasts, Fault::Isolate { target: away }) },
-            Strike { cue: written(), ..self.strike(0, down, wipe) },
+            Injection { cue: Some(opened), ..self.injection(0, lasts, deaf) },
+            Injection { cue: written(), ..self.injection(0, lasts, Fault::Isolate { target: away }) },
+            Injection { cue: written(), ..self.injection(0, down, wipe) },
         ]
     }
 
     /// Two of three replicas cannot reach the master. The third votes, and then loses its data, its journal
     /// or, in `async` mode, its power. It returns as a new incarnation before either of the others votes, so
     /// its vote no longer counts.
-    pub(super) fn lost_vote(&mut self) -> Vec<Strike> {
+    pub(super) fn lost_vote(&mut self) -> Vec<Injection> {
         let Some(Target::Server(at)) = self.victim.cloned() else { return Vec::new() };
         if self.rng.chance(1, 3) {
             return self.late_decision(at);
@@ -189,35 +196,35 @@ impl Draw<'_> {
         let mut others = vec![Target::Primary, Target::Member(1), Target::Member(2)];
         others.remove(self.rng.below(3) as usize);
         let written = || Some(Moment::at(at, Cue::Data, 0));
-        let mut strikes: Vec<Strike> = others
+        let mut injections: Vec<Injection> = others
             .into_iter()
             .map(|target| {
                 let apart = Fault::Cut { target, other: Target::Master, one_way: false };
-                Strike { cue: written(), ..self.strike(0, lasts, apart) }
+                Injection { cue: written(), ..self.injection(0, lasts, apart) }
             })
             .collect();
         let target = Target::Server(at);
         let (voted, down) = (1_000 + self.rng.below(40_000), 5 + self.rng.below(40));
-        let mut strike = |us, for_ms, fault| {
+        let mut injection = |us, for_ms, fault| {
             let cue = Some(Moment::at(at, Cue::Fence, voted + us));
-            strikes.push(Strike { at_ms: self.at_ms + gives_up * 3 / 4, cue, for_ms, fault });
+            injections.push(Injection { at_ms: self.at_ms + gives_up * 3 / 4, cue, for_ms, fault });
         };
         if self.shape.is_relaxed() && self.rng.chance(1, 2) {
-            strike(0, down, Fault::PowerCut { target });
+            injection(0, down, Fault::PowerCut { target });
         } else if self.rng.chance(1, 2) {
             // Its disks remain, but the lengths that it acknowledged on them are void.
-            strike(0, 1, Fault::Flip { target: target.clone(), bits: 1, youngest: false, journals: true });
-            strike(500, down, Fault::Kill { target });
+            injection(0, 1, Fault::Flip { target: target.clone(), bits: 1, youngest: false, journals: true });
+            injection(500, down, Fault::Kill { target });
         } else {
             let (volume, power) = (self.rng.below(4) as u16, self.rng.chance(1, 3));
-            strike(0, down, Fault::Wipe { target, volume, power });
+            injection(0, down, Fault::Wipe { target, volume, power });
         }
-        strikes
+        injections
     }
 
     /// A server is told to drop a chunk, usually the one that it sealed last, and its syncs hang until the
     /// quarantine period has passed. Its journal may not be durable when the drop proceeds.
-    pub(super) fn hung_drop(&mut self) -> Vec<Strike> {
+    pub(super) fn hung_drop(&mut self) -> Vec<Injection> {
         if !self.shape.is_relaxed() && self.rng.chance(1, 3) {
             return self.cut_and_dropped();
         }
@@ -225,14 +232,14 @@ impl Draw<'_> {
         let cue = self.moment(&cues);
         let lasts = self.shape.chunkserver.quarantine_ms + 500 + self.rng.below(4_000);
         let hangs = Fault::StuckSync { target: Target::Cued, names: self.rng.chance(1, 4) };
-        vec![Strike { cue, ..self.strike(0, lasts, hangs) }]
+        vec![Injection { cue, ..self.injection(0, lasts, hangs) }]
     }
 
     /// A replica that the master cannot reach is longer than the others. It returns after the chunk was
     /// re-replicated, is truncated to the sealed length, and is told to drop the chunk. Its syncs hang before
     /// its journal records either step, and it loses power when perhaps only one of the chunk's two files has
     /// been moved.
-    fn cut_and_dropped(&mut self) -> Vec<Strike> {
+    fn cut_and_dropped(&mut self) -> Vec<Injection> {
         let place = self.place();
         let target = Target::Server(place);
         let cued = |what, after_us| Some(Moment::at(place, what, after_us));
@@ -240,34 +247,37 @@ impl Draw<'_> {
         let lasts = master.dead_after_ms + master.repair_delay_ms + 500 + self.rng.below(2_000);
         let written_us = self.rng.below(3_000);
         let apart = Fault::Cut { target: target.clone(), other: Target::Master, one_way: false };
-        let mut strikes = vec![Strike { cue: cued(Cue::Data, written_us), ..self.strike(0, lasts, apart) }];
+        let mut injections =
+            vec![Injection { cue: cued(Cue::Data, written_us), ..self.injection(0, lasts, apart) }];
         for other in 1..3 {
             let alone = Fault::Stall { target: target.clone(), other: Target::Member(other) };
-            strikes.push(Strike { cue: cued(Cue::Data, written_us), ..self.strike(0, lasts, alone) });
+            injections
+                .push(Injection { cue: cued(Cue::Data, written_us), ..self.injection(0, lasts, alone) });
         }
         let sealed_us = (1_000 + self.rng.below(10_000)) * u64::from(self.shape.disk_slow_factor);
         let (back, hangs_for) = (lasts.saturating_sub(100), master.dead_after_ms * 2 + 2_000);
         let hangs = Fault::StuckSync { target: target.clone(), names: false };
-        strikes.push(Strike { cue: cued(Cue::Seal, sealed_us), ..self.strike(back, hangs_for, hangs) });
+        injections
+            .push(Injection { cue: cued(Cue::Seal, sealed_us), ..self.injection(back, hangs_for, hangs) });
         let operation = 1 + self.rng.below(8);
         let dies = Fault::CrashPoint { target, operation, power: true, naming: false };
         let down = 10 + self.rng.below(100);
-        strikes.push(Strike { cue: cued(Cue::DropLast, 0), ..self.strike(back, down, dies) });
-        strikes
+        injections.push(Injection { cue: cued(Cue::DropLast, 0), ..self.injection(back, down, dies) });
+        injections
     }
 
     /// A replica's server crashes during a write, returns with a shorter replica, and is told to copy the
     /// chunk. The copy is so slow that another server is told too, and the first must drop its replica.
     /// Directory listings made meanwhile are stale. Alternatively, its disks fail during the copy, possibly
     /// the one whose journal must forget the old replica.
-    pub(super) fn stale_copy(&mut self) -> Vec<Strike> {
+    pub(super) fn stale_copy(&mut self) -> Vec<Injection> {
         let place = self.place();
         let target = Target::Server(place);
         let cued = |what, after_us| Some(Moment::at(place, what, after_us));
         let (dies_us, down) = (self.rng.below(2_000), 50 + self.rng.below(500));
-        let dies = Strike {
+        let dies = Injection {
             cue: cued(Cue::Data, dies_us),
-            ..self.strike(0, down, Fault::Kill { target: target.clone() })
+            ..self.injection(0, down, Fault::Kill { target: target.clone() })
         };
         let master = &self.shape.master;
         let lasts = master.repair_timeout_ms + 2_000 + self.rng.below(5_000);
@@ -278,14 +288,14 @@ impl Draw<'_> {
         let (lists, lags) = (Fault::StuckList { target }, lasts + 300 + self.rng.below(2_000));
         vec![
             dies,
-            Strike { cue: cued(Cue::CopyOver, 0), ..self.strike(0, lasts, hangs) },
-            Strike { cue: cued(Cue::CopyOver, 0), ..self.strike(0, lags, lists) },
+            Injection { cue: cued(Cue::CopyOver, 0), ..self.injection(0, lasts, hangs) },
+            Injection { cue: cued(Cue::CopyOver, 0), ..self.injection(0, lags, lists) },
         ]
     }
 
     /// A replica that the master cannot reach is longer than the others, or has synced less. It learns of the
     /// seal late, and crashes or fails to sync while executing it.
-    pub(super) fn outrun(&mut self) -> Vec<Strike> {
+    pub(super) fn outrun(&mut self) -> Vec<Injection> {
         let place = self.place();
         let target = Target::Server(place);
         let cued = |what, after_us| Some(Moment::at(place, what, after_us));
@@ -293,18 +303,21 @@ impl Draw<'_> {
         let lasts = client.append_timeout_ms + self.shape.master.seal_grace_ms + 200 + self.rng.below(1_500);
         let written_us = self.rng.below(3_000);
         let apart = Fault::Cut { target: target.clone(), other: Target::Master, one_way: false };
-        let mut strikes = vec![Strike { cue: cued(Cue::Data, written_us), ..self.strike(0, lasts, apart) }];
+        let mut injections =
+            vec![Injection { cue: cued(Cue::Data, written_us), ..self.injection(0, lasts, apart) }];
         let power = !self.shape.is_relaxed();
         let fails = power && self.rng.chance(1, 3);
         let unsynced = fails || self.rng.chance(1, 2);
         if unsynced {
             let hangs = Fault::StuckSync { target: target.clone(), names: false };
             let hangs_for = lasts + if fails { 3_000 } else { self.rng.below(600) };
-            strikes.push(Strike { cue: cued(Cue::Data, written_us), ..self.strike(0, hangs_for, hangs) });
+            injections
+                .push(Injection { cue: cued(Cue::Data, written_us), ..self.injection(0, hangs_for, hangs) });
         } else {
             for other in 1..3 {
                 let alone = Fault::Stall { target: target.clone(), other: Target::Member(other) };
-                strikes.push(Strike { cue: cued(Cue::Data, written_us), ..self.strike(0, lasts, alone) });
+                injections
+                    .push(Injection { cue: cued(Cue::Data, written_us), ..self.injection(0, lasts, alone) });
             }
         }
         let after = lasts.saturating_sub(100);
@@ -312,27 +325,28 @@ impl Draw<'_> {
             // The hung sync succeeds, the sync of later writes fails, and its retry succeeds.
             let errors = sync_errors(target, 500_000, true);
             let fails_for = 5 + self.rng.below(100);
-            strikes.push(Strike { cue: cued(Cue::Seal, 0), ..self.strike(after, fails_for, errors) });
-            return strikes;
+            injections
+                .push(Injection { cue: cued(Cue::Seal, 0), ..self.injection(after, fails_for, errors) });
+            return injections;
         }
         let late = unsynced && power && self.rng.chance(1, 2);
         let dies = if late { Fault::PowerCut { target } } else { self.crash_point(target, 10, power) };
         let dies_us = self.rng.below(if late { 600_000 } else { 500 });
         let down = 10 + self.rng.below(200);
-        strikes.push(Strike { cue: cued(Cue::Seal, dies_us), ..self.strike(after, down, dies) });
-        strikes
+        injections.push(Injection { cue: cued(Cue::Seal, dies_us), ..self.injection(after, down, dies) });
+        injections
     }
 
     /// A server that was cut off from the master crashes just after the partition heals. Its earlier messages
     /// arrive when its next process is running.
-    pub(super) fn last_words(&mut self) -> Vec<Strike> {
+    pub(super) fn messages_from_previous_process(&mut self) -> Vec<Injection> {
         let target = self.server();
         let beat = self.shape.master.heartbeat_ms;
-        let patience = self.shape.master.dead_after_ms;
-        let lasts = beat * 2 + self.rng.below(patience - beat * 3);
+        let timeout = self.shape.master.dead_after_ms;
+        let lasts = beat * 2 + self.rng.below(timeout - beat * 3);
         let apart =
             Fault::Cut { target: target.clone(), other: Target::Master, one_way: self.rng.chance(1, 2) };
         let (after, down) = (lasts + self.rng.below(20), 1 + self.rng.below(30));
-        vec![self.strike(0, lasts, apart), self.strike(after, down, Fault::Kill { target })]
+        vec![self.injection(0, lasts, apart), self.injection(after, down, Fault::Kill { target })]
     }
 }

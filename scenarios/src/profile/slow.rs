@@ -3,43 +3,43 @@
 
 use super::kind::Draw;
 use crate::nemesis::{Cue, Fault, Target};
-use crate::plan::{Moment, Strike};
+use crate::plan::{Injection, Moment};
 
 /// Generates the faults within `chaos_ms`.
-pub(super) fn strikes(draw: &mut Draw<'_>, chaos_ms: u64) -> Vec<Strike> {
-    let mut strikes = Vec::new();
+pub(super) fn injections(draw: &mut Draw<'_>, chaos_ms: u64) -> Vec<Injection> {
+    let mut injections = Vec::new();
     draw.at_ms = draw.rng.below(2_000);
     while draw.at_ms < chaos_ms {
         let drawn = match draw.rng.below(6) {
-            0 | 1 => draw.crawling_disk(),
-            2 => draw.hardly_running(),
+            0 | 1 => draw.very_slow_disk(),
+            2 => draw.starved_process(),
             3 | 4 => draw.unsynced_volume(),
-            _ => draw.comes_again(),
+            _ => draw.writer_reconnects(),
         };
-        strikes.extend(drawn);
+        injections.extend(drawn);
         draw.at_ms += 500 + draw.rng.below(4_000);
     }
-    strikes.retain(|strike| strike.at_ms < chaos_ms);
-    strikes
+    injections.retain(|injection| injection.at_ms < chaos_ms);
+    injections
 }
 
 impl Draw<'_> {
     /// Slows a disk down for long enough that other nodes notice.
-    fn crawling_disk(&mut self) -> Vec<Strike> {
+    fn very_slow_disk(&mut self) -> Vec<Injection> {
         let (factor, lasts) = (20 + self.rng.below(380) as u32, 1_000 + self.rng.below(8_000));
         let target = self.server();
-        vec![self.strike(0, lasts, Fault::SlowDisk { target, factor })]
+        vec![self.injection(0, lasts, Fault::SlowDisk { target, factor })]
     }
 
-    fn hardly_running(&mut self) -> Vec<Strike> {
+    fn starved_process(&mut self) -> Vec<Injection> {
         let (each_us, lasts) = (500 + self.rng.below(20_000), 1_000 + self.rng.below(8_000));
         let target = self.server();
-        vec![self.strike(0, lasts, Fault::SlowNode { target, each_us })]
+        vec![self.injection(0, lasts, Fault::SlowNode { target, each_us })]
     }
 
     /// Data that a failed volume sync should have saved, and data written afterwards, must survive a power
     /// loss.
-    fn unsynced_volume(&mut self) -> Vec<Strike> {
+    fn unsynced_volume(&mut self) -> Vec<Injection> {
         // With relaxed durability this loses data.
         let target = match self.victim {
             _ if !self.shape.is_relaxed() => self.server(),
@@ -47,25 +47,26 @@ impl Draw<'_> {
             None => return Vec::new(),
         };
         let fails = 200 + self.rng.below(3_000);
-        let mut strikes = vec![self.strike(0, fails, Fault::FailedVolumeSync { target: target.clone() })];
+        let mut injections =
+            vec![self.injection(0, fails, Fault::FailedVolumeSync { target: target.clone() })];
         let (after, down) = (fails / 2 + self.rng.below(fails), 10 + self.rng.below(300));
         let ends = if self.shape.is_relaxed() { Fault::Kill { target } } else { Fault::PowerCut { target } };
-        strikes.push(self.strike(after, down, ends));
-        strikes
+        injections.push(self.injection(after, down, ends));
+        injections
     }
 
     /// A writer loses its connection to a primary whose disk lags, so the records that it resends may still
     /// be in flight there.
-    fn comes_again(&mut self) -> Vec<Strike> {
+    fn writer_reconnects(&mut self) -> Vec<Injection> {
         let lags = Fault::StuckSync { target: Target::Primary, names: false };
         let lasts = 300 + self.rng.below(1_500);
-        let mut strikes = vec![self.strike(0, lasts, lags)];
+        let mut injections = vec![self.injection(0, lasts, lags)];
         for _ in 0..1 + self.rng.below(3) {
             let (after, after_us) = (self.rng.below(600), self.rng.below(400));
             let reset = Fault::Reset { target: self.client(), other: Target::Primary };
             let cue = Some(Moment { what: Cue::Data, at: None, after_us });
-            strikes.push(Strike { cue, ..self.strike(after, 1, reset) });
+            injections.push(Injection { cue, ..self.injection(after, 1, reset) });
         }
-        strikes
+        injections
     }
 }

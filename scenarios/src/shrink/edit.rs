@@ -10,10 +10,10 @@ pub(super) fn operations(plan: &Plan) -> usize {
 }
 
 /// Removes a range of faults.
-pub(super) fn without_strikes(plan: &Plan, range: Range<usize>) -> Plan {
+pub(super) fn without_faults(plan: &Plan, range: Range<usize>) -> Plan {
     let mut plan = plan.clone();
     let mut i = 0;
-    plan.strikes.retain(|_| {
+    plan.injections.retain(|_| {
         i += 1;
         !range.contains(&(i - 1))
     });
@@ -66,7 +66,7 @@ pub(super) fn beginning(plan: &Plan, part: usize) -> Plan {
         steps.truncate(steps.len().div_ceil(part));
     }
     plan.chaos_ms /= part as u64;
-    plan.strikes.retain(|strike| strike.at_ms < plan.chaos_ms);
+    plan.injections.retain(|injection| injection.at_ms < plan.chaos_ms);
     plan
 }
 
@@ -84,14 +84,14 @@ mod tests {
         assert_eq!(cut.users[0][..], plan.users[0][..first - 1]);
         assert_eq!(cut.users[1].last(), plan.users[1].last());
         assert_eq!(cut.users[1][0].pause_ms, plan.users[1][0].pause_ms + plan.users[1][1].pause_ms);
-        assert_eq!(without_strikes(&plan, 0..usize::MAX).strikes, []);
-        assert_eq!(without_strikes(&plan, 1..3).strikes.len(), plan.strikes.len() - 2);
+        assert_eq!(without_faults(&plan, 0..usize::MAX).injections, []);
+        assert_eq!(without_faults(&plan, 1..3).injections.len(), plan.injections.len() - 2);
     }
 
     #[test]
-    fn a_beginning_is_a_plan() {
+    fn plan_prefix_is_valid() {
         let plan = beginning(&Plan::draw(1, Profile::All), 4);
         assert_eq!(plan.check(), Ok(()));
-        assert!(plan.strikes.iter().all(|s| s.at_ms < plan.chaos_ms));
+        assert!(plan.injections.iter().all(|s| s.at_ms < plan.chaos_ms));
     }
 }

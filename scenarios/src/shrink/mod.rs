@@ -37,7 +37,7 @@ pub struct Progress {
     /// Runs so far.
     pub runs: u64,
     /// The number of faults that remain.
-    pub strikes: usize,
+    pub injections: usize,
     /// The number of user operations that remain.
     pub operations: usize,
     /// The number of chunkservers that remain.
@@ -81,7 +81,7 @@ const STEADY_WORLDS: u64 = 10;
 const STEADY: u64 = 4;
 
 /// Maximum multiplier for the number of worlds tried before a larger plan is accepted as minimal.
-const MOST_PATIENCE: u64 = 8;
+const MAX_WORLD_MULTIPLIER: u64 = 8;
 
 /// The number of worlds in which the final plan is tried.
 pub const WORLDS: u64 = 20;
@@ -110,7 +110,7 @@ pub fn shrink(
     let oracle = Oracle::of(plan, defect, limits.jobs)?;
     let mut search = Search {
         best: plan.clone(),
-        patience: 1,
+        world_multiplier: 1,
         steady: 0,
         deadline: limits.within.map(|span| Instant::now() + span),
         limits,
@@ -120,12 +120,12 @@ pub fn shrink(
     search.steady = search.steadiness(plan);
     let mut rng = Rng::stream(plan.seed, "samples");
     if !search.jump(plan, &mut rng) {
-        search.cut_boldly();
+        search.try_large_cuts();
     }
     let mut is_minimal = false;
     while !search.is_spent() && !is_minimal {
         let before = search.best.clone();
-        search.thin("fewer faults", |plan| plan.strikes.len(), edit::without_strikes);
+        search.thin("fewer faults", |plan| plan.injections.len(), edit::without_faults);
         search.thin("fewer operations", edit::operations, edit::without_operations);
         if search.best.steps() > SMALL {
             // The search is stuck in a local minimum, so try random samples.
@@ -135,8 +135,8 @@ pub fn shrink(
         search.simplify();
         if search.best == before && !search.is_spent() {
             // A failure that needs luck may just have been unlucky, so retry in more worlds.
-            is_minimal = before.steps() <= SMALL || search.patience >= MOST_PATIENCE;
-            search.patience *= 2;
+            is_minimal = before.steps() <= SMALL || search.world_multiplier >= MAX_WORLD_MULTIPLIER;
+            search.world_multiplier *= 2;
         }
     }
     Ok(search.finish(defect, is_minimal))
@@ -145,7 +145,7 @@ pub fn shrink(
 struct Search<'a> {
     best: Plan,
     /// Multiplies the worlds in which a candidate is tried.
-    patience: u64,
+    world_multiplier: u64,
     /// In how many of [`STEADY_WORLDS`] other worlds `best` fails, up to [`STEADY`].
     steady: u64,
     oracle: Oracle,
@@ -167,7 +167,7 @@ impl Search<'_> {
             13..=40 => 4,
             _ => 2,
         };
-        worlds * self.patience
+        worlds * self.world_multiplier
     }
 
     /// Adopts the first candidate that still fails in one of `worlds` worlds, and returns its index.
@@ -185,7 +185,7 @@ impl Search<'_> {
             }
             (self.progress)(Progress {
                 runs: self.oracle.runs,
-                strikes: self.best.strikes.len(),
+                injections: self.best.injections.len(),
                 operations: edit::operations(&self.best),
                 servers: self.best.shape.servers.len(),
                 trying,
@@ -236,15 +236,15 @@ impl Search<'_> {
     }
 
     /// Tries the largest cuts first, while runs are still long.
-    fn cut_boldly(&mut self) {
+    fn try_large_cuts(&mut self) {
         loop {
             let plan = &self.best;
             let users = 0..plan.users.len();
             let mut cuts: Vec<Plan> = Vec::new();
             cuts.extend(
-                users.clone().map(|u| edit::without_strikes(&edit::only_user(plan, u), 0..usize::MAX)),
+                users.clone().map(|u| edit::without_faults(&edit::only_user(plan, u), 0..usize::MAX)),
             );
-            cuts.push(edit::without_strikes(plan, 0..usize::MAX));
+            cuts.push(edit::without_faults(plan, 0..usize::MAX));
             cuts.extend([8, 4, 2].map(|part| edit::beginning(plan, part)));
             cuts.extend(users.clone().map(|u| edit::only_user(plan, u)));
             cuts.extend(users.map(|u| edit::without_user(plan, u)));

@@ -3,7 +3,7 @@
 
 use super::{Search, edit};
 use crate::nemesis::Target;
-use crate::plan::{Plan, Strike};
+use crate::plan::{Injection, Plan};
 use crate::workload::generate::Step;
 use crate::workload::operation::{Operation, Storage};
 
@@ -50,11 +50,11 @@ impl Search<'_> {
             {}
         }
         while self.shape_once().is_some() {}
-        for i in 0..self.best.strikes.len() {
-            while self.plainer_strike(i).is_some() {}
+        for i in 0..self.best.injections.len() {
+            while self.simplify_fault(i).is_some() {}
         }
         for i in 0..edit::operations(&self.best) {
-            while self.plainer_step(i).is_some() {}
+            while self.simplify_step(i).is_some() {}
         }
     }
 
@@ -69,14 +69,14 @@ impl Search<'_> {
         self.take_first(WORLDS, "a smaller cluster", &candidates)
     }
 
-    fn plainer_strike(&mut self, i: usize) -> Option<usize> {
-        let edits: [fn(&mut Strike); 3] = [|s| s.cue = None, |s| s.for_ms = 20, |s| s.for_ms /= 2];
-        let with = |edit: fn(&mut Strike)| edited(&self.best, |plan| edit(&mut plan.strikes[i]));
+    fn simplify_fault(&mut self, i: usize) -> Option<usize> {
+        let edits: [fn(&mut Injection); 3] = [|s| s.cue = None, |s| s.for_ms = 20, |s| s.for_ms /= 2];
+        let with = |edit: fn(&mut Injection)| edited(&self.best, |plan| edit(&mut plan.injections[i]));
         let candidates: Vec<Plan> = edits.into_iter().filter_map(with).collect();
         self.take_first(WORLDS, "simpler faults", &candidates)
     }
 
-    fn plainer_step(&mut self, i: usize) -> Option<usize> {
+    fn simplify_step(&mut self, i: usize) -> Option<usize> {
         let edits: [fn(&mut Step); 4] = [
             |s| s.pause_ms = 0,
             |s| s.pause_ms /= 2,
@@ -93,13 +93,13 @@ impl Search<'_> {
 
 /// Ends fault injection with the last fault.
 fn shorten_chaos(plan: &mut Plan) {
-    let end = plan.strikes.iter().map(|s| s.at_ms + s.for_ms + 1).max().unwrap_or(0);
+    let end = plan.injections.iter().map(|s| s.at_ms + s.for_ms + 1).max().unwrap_or(0);
     plan.chaos_ms = plan.chaos_ms.min(end);
 }
 
 fn hurry(plan: &mut Plan) {
     plan.chaos_ms = plan.chaos_ms.div_ceil(2);
-    plan.strikes.iter_mut().for_each(|s| s.at_ms /= 2);
+    plan.injections.iter_mut().for_each(|s| s.at_ms /= 2);
     plan.users.iter_mut().flatten().for_each(|s| s.pause_ms /= 2);
 }
 
@@ -118,7 +118,7 @@ fn without_server(plan: &Plan, gone: usize) -> Plan {
     let mut plan = plan.clone();
     plan.shape.servers.remove(gone);
     let last = plan.shape.servers.len().saturating_sub(1);
-    for target in plan.strikes.iter_mut().flat_map(|s| s.fault.targets_mut()) {
+    for target in plan.injections.iter_mut().flat_map(|s| s.fault.targets_mut()) {
         if let Target::Server(i) = target {
             *i = if *i > gone { *i - 1 } else { (*i).min(last) };
         }
@@ -187,7 +187,7 @@ mod tests {
     use crate::profile::Profile;
 
     #[test]
-    fn every_edit_comes_to_an_end() {
+    fn every_simplification_terminates() {
         for seed in 0..5 {
             for (name, edit) in EDITS {
                 let mut plan = Plan::draw(seed, Profile::All);
@@ -202,12 +202,12 @@ mod tests {
     }
 
     #[test]
-    fn those_who_stay_are_still_meant_when_a_server_goes() {
+    fn fault_targets_stay_valid_when_a_server_is_removed() {
         let plan = Plan::draw(2, Profile::All);
         for gone in 0..plan.shape.servers.len() {
             let less = without_server(&plan, gone);
             assert!(
-                less.strikes
+                less.injections
                     .iter()
                     .flat_map(|s| s.fault.targets())
                     .all(|t| !matches!(t, Target::Server(i) if *i >= less.shape.servers.len()))
@@ -216,7 +216,7 @@ mod tests {
     }
 
     #[test]
-    fn an_idle_user_gives_its_place_away() {
+    fn last_user_moves_into_an_idle_users_slot() {
         let mut plan = edit::without_user(&Plan::draw(1, Profile::All), 0);
         // Users of the shared directory have no home directories.
         plan.users.truncate(plan.shape.users);

@@ -7,9 +7,9 @@ fn a_flipped_bit_is_reported_never_served_and_repaired() {
     let mut quiet = three_servers();
     // Disable the scrubber, so that only the reader can find the corruption.
     quiet.chunkserver.scrub_bytes_per_second = 0;
-    tell_on(31, quiet, true, async move |stage| {
+    run_scenario_on(31, quiet, true, async move |stage| {
         let file = content(1, CHUNK);
-        stage.put_whole("/f", file).await;
+        stage.put_and_converge("/f", file).await;
         let corrupt = stage.count(|message| {
             matches!(
                 message,
@@ -25,52 +25,52 @@ fn a_flipped_bit_is_reported_never_served_and_repaired() {
             }
         }
         assert!(corrupt() > 0, "the bad replica was never read");
-        stage.until("the damage is gone", || stage.world.damage_standing().is_empty()).await;
+        stage.until("the damage is gone", || stage.world.remaining_damage().is_empty()).await;
         stage.expect("/f", file).await;
     });
 }
 
 #[test]
-fn the_scrubber_finds_what_nobody_reads() {
-    tell(32, async move |stage| {
-        stage.put_whole("/f", content(1, 3 * CHUNK)).await;
+fn scrubber_finds_and_repairs_corruption_that_is_never_read() {
+    run_scenario(32, async move |stage| {
+        stage.put_and_converge("/f", content(1, 3 * CHUNK)).await;
         let (server, volume, path, _) = stage.some_replica();
         assert!(stage.world.flip_bit(&server, volume, &path, 12_345));
-        stage.until("the damage is gone", || stage.world.damage_standing().is_empty()).await;
-        stage.until_whole().await;
+        stage.until("the damage is gone", || stage.world.remaining_damage().is_empty()).await;
+        stage.until_converged().await;
         stage.expect("/f", content(1, 3 * CHUNK)).await;
     });
 }
 
 #[test]
 fn a_chunk_file_removed_by_hand_is_noticed_and_replaced() {
-    tell(33, async move |stage| {
-        stage.put_whole("/f", content(1, 2 * CHUNK)).await;
+    run_scenario(33, async move |stage| {
+        stage.put_and_converge("/f", content(1, 2 * CHUNK)).await;
         let (server, volume, path, _) = stage.some_replica();
         assert!(stage.world.remove_file(&server, volume, &path));
-        stage.until_whole().await;
+        stage.until_converged().await;
         stage.expect("/f", content(1, 2 * CHUNK)).await;
     });
 }
 
 #[test]
-fn a_chunk_file_cut_short_by_hand_is_noticed_and_replaced() {
-    tell(34, async move |stage| {
-        stage.put_whole("/f", content(1, CHUNK)).await;
+fn a_chunk_file_truncated_by_hand_is_noticed_and_replaced() {
+    run_scenario(34, async move |stage| {
+        stage.put_and_converge("/f", content(1, CHUNK)).await;
         let (server, volume, path, length) = stage.some_replica();
         assert!(stage.world.truncate_file(&server, volume, &path, length - 1));
-        stage.until_whole().await;
+        stage.until_converged().await;
         stage.expect("/f", content(1, CHUNK)).await;
     });
 }
 
 #[test]
-fn a_wiped_volume_comes_back_as_another_one_and_is_filled_again() {
-    tell_on(35, three_servers(), true, async move |stage| {
-        stage.put_whole("/f", content(1, 4 * CHUNK)).await;
+fn wiped_volume_returns_with_a_new_identity_and_is_refilled() {
+    run_scenario_on(35, three_servers(), true, async move |stage| {
+        stage.put_and_converge("/f", content(1, 4 * CHUNK)).await;
         stage.world.kill_and_wipe("cs1", 0);
         stage.world.restart("cs1");
-        stage.until_whole().await;
+        stage.until_converged().await;
         assert!(!stage.cluster.chunk_files("cs1").is_empty());
         stage.expect("/f", content(1, 4 * CHUNK)).await;
     });
@@ -78,7 +78,7 @@ fn a_wiped_volume_comes_back_as_another_one_and_is_filled_again() {
 
 #[test]
 fn garbled_frames_end_a_connection_and_never_become_wrong_bytes() {
-    tell(36, async move |stage| {
+    run_scenario(36, async move |stage| {
         let link = Link { corrupt_per_million: 50_000, ..Default::default() };
         for server in stage.cluster.server_names() {
             stage.world.set_link("client0", &server, link);
@@ -96,7 +96,7 @@ fn a_chunk_that_grows_during_a_block_report_is_not_taken_for_damaged() {
     let mut busy = shape();
     busy.disk_slow_factor = 40;
     busy.master.block_report_ms = 20;
-    tell_on(37, busy, true, async move |stage| {
+    run_scenario_on(37, busy, true, async move |stage| {
         let damaged = stage.count(|message| match message {
             Message::FromServer(FromServer::ReplicaChanged(replica)) => {
                 replica.state == ReplicaState::Damaged

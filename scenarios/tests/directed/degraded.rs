@@ -9,7 +9,7 @@ use super::*;
 /// The default, so that waiting for it cannot be mistaken for a hedged read.
 const READ_TIMEOUT_MS: u64 = 5_000;
 /// No read in these tests may take longer.
-const AT_ONCE: Span = Span::from_ms(1_000);
+const MAX_READ_TIME: Span = Span::from_ms(1_000);
 
 /// A secure cluster in one rack. A read sends many requests at once, and the master does not notice a hung chunkserver.
 fn secure(servers: usize, private: bool) -> Shape {
@@ -63,7 +63,7 @@ async fn timed_get(stage: &Stage, reader: &impl Caller) -> (Outcome, Span) {
 async fn expect_at_once(stage: &Stage, reader: &impl Caller, file: Content, what: &str) {
     let (outcome, took) = timed_get(stage, reader).await;
     assert!(matches!(outcome, Outcome::Read { crc, .. } if crc == file.crc()), "{what}: {outcome:?}");
-    assert!(took < AT_ONCE, "{what}: {} ms", took.as_ms());
+    assert!(took < MAX_READ_TIME, "{what}: {} ms", took.as_ms());
 }
 
 fn is_decode(message: &Message) -> bool {
@@ -98,7 +98,7 @@ fn inject(stage: &Stage, failure: Failure, server: &str) {
 fn users_and_root_read_at_once_while_m_shards_are_unavailable() {
     let failures = [Failure::Dead, Failure::Hung, Failure::Unreachable, Failure::Corrupt];
     for (seed, (servers, data_shards)) in (0..24).zip([(5, 2), (7, 4), (10, 6)].into_iter().cycle()) {
-        tell_on(seed, secure(servers, seed % 5 < 2), false, async move |stage| {
+        run_scenario_on(seed, secure(servers, seed % 5 < 2), false, async move |stage| {
             let (file, mut holders) = store_stripe(&stage, data_shards).await;
             // One data shard and any others, which fail in the same way in half of the runs.
             holders.swap(0, seed as usize % data_shards as usize);
@@ -121,7 +121,7 @@ fn users_and_root_read_at_once_while_m_shards_are_unavailable() {
 #[test]
 fn holder_that_hangs_in_the_middle_of_a_read_delays_it_briefly() {
     for seed in 0..4 {
-        tell_on(seed, secure(5, false), false, async move |stage| {
+        run_scenario_on(seed, secure(5, false), false, async move |stage| {
             let (file, holders) = store_stripe(&stage, 2).await;
             // Its replies trickle in, so that it has answered after most requests were sent.
             stage.world.set_slowness(&holders[0], Span(200_000));
@@ -142,7 +142,7 @@ fn holder_that_hangs_in_the_middle_of_a_read_delays_it_briefly() {
 
 #[test]
 fn user_reads_at_once_from_a_restarted_master_that_still_waits_for_a_dead_chunkserver() {
-    tell_on(1, secure(7, true), false, async move |stage| {
+    run_scenario_on(1, secure(7, true), false, async move |stage| {
         let (file, holders) = store_stripe(&stage, 4).await;
         stage.world.kill(&holders[0]);
         stage.world.kill_and_restart(MASTER);
@@ -155,7 +155,7 @@ fn read_that_cannot_succeed_fails_after_the_operation_timeout() {
     for (seed, failure) in (0..).zip([Failure::Dead, Failure::Hung, Failure::Corrupt]) {
         let mut shape = secure(7, false);
         shape.client.operation_deadline_ms = 3_000;
-        tell_on(seed, shape, false, async move |stage| {
+        run_scenario_on(seed, shape, false, async move |stage| {
             let (_, holders) = store_stripe(&stage, 4).await;
             holders[..3].iter().for_each(|server| inject(&stage, failure, server));
             let clients = &stage.cluster.clients;
@@ -172,9 +172,9 @@ fn read_that_cannot_succeed_fails_after_the_operation_timeout() {
 fn replicated_read_survives_two_hung_replicas_and_times_out_with_three() {
     let mut shape = secure(3, false);
     shape.client.operation_deadline_ms = 3_000;
-    tell_on(1, shape, false, async move |stage| {
+    run_scenario_on(1, shape, false, async move |stage| {
         let file = content(1, CHUNK);
-        stage.put_whole("/f", file).await;
+        stage.put_and_converge("/f", file).await;
         ["cs0", "cs1"].iter().for_each(|server| stage.world.pause(server));
         expect_at_once(&stage, &stage.cluster.clients[0], file, "two hung").await;
         stage.world.pause("cs2");
@@ -188,7 +188,7 @@ fn stale_reader_decodes_while_there_is_no_leader() {
     for (seed, failure) in (0..).zip([Failure::Dead, Failure::Hung]) {
         // Simulated clients have no certificates, and followers sign only where those are required. `cli::commands::degraded` covers that.
         let shape = Shape { masters: 3, members: None, ..secure(7, false) };
-        tell_on(seed, shape, false, async move |stage| {
+        run_scenario_on(seed, shape, false, async move |stage| {
             let (file, holders) = store_stripe(&stage, 4).await;
             stage.pass(2_500).await;
             let masters = stage.cluster.masters();
@@ -209,7 +209,7 @@ fn forged_decode_requests_are_rejected() {
     // The intruder remembers only the latest requests, so the read must consist of few.
     let mut shape = secure(7, false);
     shape.client.read_bytes = 32_768;
-    tell_on(1, shape, false, async move |stage| {
+    run_scenario_on(1, shape, false, async move |stage| {
         let (file, holders) = store_stripe(&stage, 4).await;
         inject(&stage, Failure::Unreachable, &holders[3]);
         expect_at_once(&stage, &AsUser(&stage.cluster.clients[1]), file, "user").await;

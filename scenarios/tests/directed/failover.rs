@@ -3,14 +3,20 @@
 use super::*;
 
 /// Returns the number of chunk files on all other servers.
-fn files_beside(stage: &Stage, server: &str) -> usize {
+fn files_on_other_servers(stage: &Stage, server: &str) -> usize {
     let others = stage.cluster.server_names().into_iter().filter(|other| other != server);
     others.map(|other| stage.cluster.chunk_files(&other).len()).sum()
 }
 
 /// Fails a replica's server after `written` bytes of a file, and writes the rest without it.
-fn loses_member(seed: u64, member: Target, goes: fn(&World, &str), written: u64, length: u64) {
-    tell(seed, async move |stage| {
+fn write_through_replica_failure(
+    seed: u64,
+    member: Target,
+    goes: fn(&World, &str),
+    written: u64,
+    length: u64,
+) {
+    run_scenario(seed, async move |stage| {
         let file = content(1, length);
         let handle = stage.create("/f").await;
         stage.write(handle, file, 0, written).await;
@@ -25,17 +31,17 @@ fn loses_member(seed: u64, member: Target, goes: fn(&World, &str), written: u64,
 
 #[test]
 fn the_primary_dies_in_the_middle_of_a_stream_and_no_byte_is_lost_or_doubled() {
-    loses_member(11, Target::Primary, World::kill, 2 * CHUNK + 5000, 5 * CHUNK + 1234);
+    write_through_replica_failure(11, Target::Primary, World::kill, 2 * CHUNK + 5000, 5 * CHUNK + 1234);
 }
 
 #[test]
-fn the_last_replica_of_the_pipeline_loses_power_in_the_middle_of_a_stream() {
-    loses_member(12, Target::Member(2), World::power_cut, CHUNK + 100, 4 * CHUNK);
+fn write_survives_power_loss_of_the_last_replica() {
+    write_through_replica_failure(12, Target::Member(2), World::power_cut, CHUNK + 100, 4 * CHUNK);
 }
 
 #[test]
 fn a_cut_off_primary_never_acknowledges_what_the_others_do_not_have() {
-    tell(13, async move |stage| {
+    run_scenario(13, async move |stage| {
         let file = content(1, 3 * CHUNK);
         let handle = stage.create("/f").await;
         stage.write(handle, file, 0, 20_000).await;
@@ -51,11 +57,11 @@ fn a_cut_off_primary_never_acknowledges_what_the_others_do_not_have() {
 
 #[test]
 fn a_dead_server_is_replaced_by_copies_elsewhere() {
-    tell(14, async move |stage| {
+    run_scenario(14, async move |stage| {
         for i in 0..6 {
             stage.put(&format!("/f{i}"), content(i, 2 * CHUNK)).await;
         }
-        stage.until_whole().await;
+        stage.until_converged().await;
         let (gone, ..) = stage.some_replica();
         stage.world.kill_and_wipe(&gone, 0);
         let at_goal =
@@ -63,7 +69,7 @@ fn a_dead_server_is_replaced_by_copies_elsewhere() {
         let is_replaced = || {
             stage.cluster.master(at_goal) == Some(true)
                 && !stage.world.is_up(&gone)
-                && files_beside(&stage, &gone) >= 36
+                && files_on_other_servers(&stage, &gone) >= 36
         };
         stage.until("all chunks have three replicas on the other servers", is_replaced).await;
         for i in 0..6 {
@@ -75,11 +81,11 @@ fn a_dead_server_is_replaced_by_copies_elsewhere() {
 
 #[test]
 fn replicas_that_come_back_late_are_dropped_again() {
-    tell(15, async move |stage| {
-        stage.put_whole("/f", content(1, 3 * CHUNK)).await;
+    run_scenario(15, async move |stage| {
+        stage.put_and_converge("/f", content(1, 3 * CHUNK)).await;
         let (late, ..) = stage.some_replica();
         stage.world.kill(&late);
-        stage.until("its chunks are copied elsewhere", || files_beside(&stage, &late) >= 9).await;
+        stage.until("its chunks are copied elsewhere", || files_on_other_servers(&stage, &late) >= 9).await;
         stage.world.restart(&late);
         // The convergence check at the end requires exactly the replication target for every chunk.
         stage.pass(3_000).await;
@@ -88,8 +94,8 @@ fn replicas_that_come_back_late_are_dropped_again() {
 }
 
 #[test]
-fn a_reader_turns_to_another_replica_when_its_server_freezes() {
-    tell(16, async move |stage| {
+fn reader_switches_replica_when_its_server_freezes() {
+    run_scenario(16, async move |stage| {
         stage.put("/f", content(1, 4 * CHUNK)).await;
         let (frozen, ..) = stage.some_replica();
         stage.world.pause(&frozen);
@@ -99,11 +105,11 @@ fn a_reader_turns_to_another_replica_when_its_server_freezes() {
 }
 
 #[test]
-fn a_writer_that_gives_up_with_two_chunks_under_way_says_so_once() {
+fn writer_that_times_out_with_two_chunks_in_flight_fails_on_close() {
     let mut patient = shape();
     patient.client.append_timeout_ms = 2_000;
     patient.client.operation_deadline_ms = 2_000;
-    tell_on(17, patient, true, async move |stage| {
+    run_scenario_on(17, patient, true, async move |stage| {
         let file = content(1, 2 * CHUNK);
         let handle = stage.create("/f").await;
         stage.write(handle, file, 0, CHUNK - 9_000).await;

@@ -4,7 +4,7 @@ use super::*;
 
 #[test]
 fn a_full_disk_is_avoided_while_others_have_room() {
-    tell(41, async move |stage| {
+    run_scenario(41, async move |stage| {
         stage.world.set_disk_faults("cs0", 0, DiskFaults { capacity_bytes: 1, ..Default::default() });
         stage.pass(2_000).await;
         for i in 0..4 {
@@ -19,8 +19,8 @@ fn a_full_disk_is_avoided_while_others_have_room() {
 }
 
 #[test]
-fn too_few_servers_refuse_a_write_instead_of_pretending() {
-    tell(42, async move |stage| {
+fn write_fails_with_too_few_servers() {
+    run_scenario(42, async move |stage| {
         stage.put("/before", content(1, CHUNK)).await;
         for server in ["cs0", "cs1", "cs2"] {
             stage.world.kill(server);
@@ -46,7 +46,7 @@ fn a_file_may_be_larger_than_any_volume() {
     small.client.operation_deadline_ms = 60_000;
     // This many small writes would also need space in the journal.
     small.chunkserver.small_write_bytes = 0;
-    tell_on(43, small, true, async move |stage| {
+    run_scenario_on(43, small, true, async move |stage| {
         let capacity = 6 << 20;
         let small = DiskFaults { capacity_bytes: capacity, ..Default::default() };
         for server in stage.cluster.server_names() {
@@ -60,10 +60,10 @@ fn a_file_may_be_larger_than_any_volume() {
 }
 
 #[test]
-fn chunk_files_of_one_volume_in_order_are_the_file() {
-    tell_on(44, three_servers(), true, async move |stage| {
+fn concatenated_chunk_files_equal_the_file() {
+    run_scenario_on(44, three_servers(), true, async move |stage| {
         let file = content(1, 5 * CHUNK + 999);
-        stage.put_whole("/f", file).await;
+        stage.put_and_converge("/f", file).await;
         let mut chunks = stage.cluster.chunk_files("cs0");
         chunks.sort_by_key(|(.., chunk)| *chunk);
         let bytes: Vec<u8> = chunks
@@ -76,9 +76,9 @@ fn chunk_files_of_one_volume_in_order_are_the_file() {
 }
 
 #[test]
-fn the_operator_sees_what_is_missing() {
-    tell(45, async move |stage| {
-        stage.put_whole("/f", content(1, CHUNK)).await;
+fn status_and_fsck_report_a_missing_chunk() {
+    run_scenario(45, async move |stage| {
+        stage.put_and_converge("/f", content(1, CHUNK)).await;
         for server in stage.cluster.server_names() {
             stage.world.kill(&server);
         }

@@ -19,7 +19,7 @@ async fn append(stage: &Stage, handle: HandleId, number: u32, expected: Option<u
 
 /// Returns the 95th percentile latency of sequential appends. It ignores the outliers, because with only two
 /// fast disks left a latency spike of either is visible, which a third would hide.
-async fn slowest_but_few(stage: &Stage, handle: HandleId) -> Span {
+async fn p95_append_latency(stage: &Stage, handle: HandleId) -> Span {
     let mut times = Vec::new();
     for number in 0..300 {
         let begun = stage.world.now();
@@ -31,15 +31,15 @@ async fn slowest_but_few(stage: &Stage, handle: HandleId) -> Span {
 }
 
 #[test]
-fn one_disk_of_three_that_is_a_hundred_times_slower_delays_nobody() {
+fn one_very_slow_disk_of_three_does_not_delay_appends() {
     let mut three = growing();
     three.servers.truncate(3);
-    tell_on(51, three, true, async move |stage| {
+    run_scenario_on(51, three, true, async move |stage| {
         let handle = stage.open_log().await;
-        let healthy = slowest_but_few(&stage, handle).await;
+        let healthy = p95_append_latency(&stage, handle).await;
         for server in stage.cluster.server_names() {
             stage.world.set_disk_faults(&server, 0, DiskFaults { slow_factor: 100, ..Default::default() });
-            let lagging = slowest_but_few(&stage, handle).await;
+            let lagging = p95_append_latency(&stage, handle).await;
             assert!(lagging.0 <= 2 * healthy.0, "{server}: {lagging:?}, all healthy: {healthy:?}");
             stage.world.clear_disk_faults();
             stage.pass(2_000).await;
@@ -50,7 +50,7 @@ fn one_disk_of_three_that_is_a_hundred_times_slower_delays_nobody() {
 
 #[test]
 fn a_record_for_another_place_is_refused_with_the_length() {
-    tell_on(52, growing(), true, async move |stage| {
+    run_scenario_on(52, growing(), true, async move |stage| {
         let handle = stage.open_log().await;
         assert_eq!(append(&stage, handle, 1, Some(0)).await, Ok(0));
         let refused = append(&stage, handle, 2, Some(100)).await;
@@ -62,7 +62,7 @@ fn a_record_for_another_place_is_refused_with_the_length() {
 
 #[test]
 fn a_copy_has_all_that_was_acknowledged_before() {
-    tell_on(53, growing(), true, async move |stage| {
+    run_scenario_on(53, growing(), true, async move |stage| {
         let handle = stage.open_log().await;
         for number in 0..3 {
             append(&stage, handle, number, None).await.expect("a record");
@@ -78,8 +78,8 @@ fn a_copy_has_all_that_was_acknowledged_before() {
 }
 
 #[test]
-fn who_follows_a_file_hears_at_once_what_comes_after_a_seal() {
-    tell_on(54, growing(), true, async move |stage| {
+fn follower_promptly_reads_appends_after_a_seal() {
+    run_scenario_on(54, growing(), true, async move |stage| {
         let handle = stage.open_log().await;
         append(&stage, handle, 0, None).await.expect("a record");
         let client = &stage.cluster.clients[1];
@@ -103,8 +103,8 @@ fn who_follows_a_file_hears_at_once_what_comes_after_a_seal() {
 }
 
 #[test]
-fn a_log_goes_on_without_a_disk_that_had_more_than_was_acknowledged() {
-    tell_on(55, growing(), true, async move |stage| {
+fn log_continues_after_losing_the_replica_with_unacknowledged_data() {
+    run_scenario_on(55, growing(), true, async move |stage| {
         let handle = stage.open_log().await;
         append(&stage, handle, 0, None).await.expect("a record");
         let (world, cluster) = (&stage.world, &stage.cluster);
@@ -131,12 +131,12 @@ fn a_log_goes_on_without_a_disk_that_had_more_than_was_acknowledged() {
 }
 
 #[test]
-fn nobody_signs_for_a_member_that_is_gone() {
+fn append_succeeds_in_a_secure_cluster_after_a_replica_is_replaced() {
     let mut closed = Shape { members: Some(MembersShape { private: false }), ..shape() };
     // Keep the file's tail from being sealed.
     closed.chunkserver.tail_idle_ms = 60_000;
     for seed in 80..83 {
-        tell_on(seed, closed.clone(), true, async move |stage| {
+        run_scenario_on(seed, closed.clone(), true, async move |stage| {
             let (world, cluster) = (&stage.world, &stage.cluster);
             let append = async |client: usize| {
                 let (path, first, lengths, storage) = ("/log".into(), client as u32, vec![256], storage());

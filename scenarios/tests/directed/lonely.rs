@@ -4,19 +4,19 @@
 use super::*;
 
 /// Runs a scenario in an empty simulated world.
-pub(crate) fn world(story: impl AsyncFnOnce(World) + Send + 'static) {
-    let outcome = runtime_sim::run(1, options(&shape()), move |world| async move { story(world).await });
+pub(crate) fn world(scenario: impl AsyncFnOnce(World) + Send + 'static) {
+    let outcome = runtime_sim::run(1, options(&shape()), move |world| async move { scenario(world).await });
     outcome.result.unwrap_or_else(|failure| panic!("{failure}"));
 }
 
 /// Chunkservers with two volumes each, under a scripted master and writer.
-pub(crate) struct Lonely {
+pub(crate) struct IsolatedServers {
     pub(crate) world: World,
 }
 
-impl Lonely {
+impl IsolatedServers {
     /// Starts two chunkservers and waits until they have registered.
-    pub(crate) async fn start(world: World) -> Lonely {
+    pub(crate) async fn start(world: World) -> IsolatedServers {
         Puppet::start(&world, MASTER, true);
         Puppet::start(&world, WRITER, false);
         for server in ["cs0", "cs1"] {
@@ -26,7 +26,7 @@ impl Lonely {
         }
         until(&world, "they are registered", || is_ready(&world, "cs0") && is_ready(&world, "cs1")).await;
         pass(&world, 500).await;
-        Lonely { world }
+        IsolatedServers { world }
     }
 
     /// Returns a grant's entry for a replica on the server's first volume.

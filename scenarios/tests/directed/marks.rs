@@ -7,7 +7,7 @@ use cairn_core::coverage::{COUNTS, DIRECTED, index};
 use scenarios::checker::older_log::Copy;
 
 /// The coverage marks that each test reaches.
-const STORIES: &[(&str, &[&str])] = &[
+const MARKS_BY_TEST: &[(&str, &[&str])] = &[
     ("counterexamples::rule_11", &["append.gap"]),
     ("restart::a_rotten_log", &["oplog.damage"]),
     ("logs::a_record_for_another_place", &["gate.ends_elsewhere"]),
@@ -38,32 +38,32 @@ const STORIES: &[(&str, &[&str])] = &[
 ];
 
 #[test]
-fn every_directed_mark_has_its_story() {
-    let mut told: Vec<&str> = STORIES.iter().flat_map(|(_, marks)| marks.iter().copied()).collect();
+fn every_directed_mark_has_a_test() {
+    let mut told: Vec<&str> = MARKS_BY_TEST.iter().flat_map(|(_, marks)| marks.iter().copied()).collect();
     told.sort_unstable();
     assert_eq!(told, DIRECTED);
 }
 
-/// Runs a test, which must reach every coverage mark that [`STORIES`] lists for it.
-fn reaches(story: &str, tell: impl FnOnce()) {
-    let marks = STORIES.iter().find(|(name, _)| *name == story).expect("it is listed").1;
+/// Runs a test, which must reach every coverage mark that [`MARKS_BY_TEST`] lists for it.
+fn reaches(scenario: &str, tell: impl FnOnce()) {
+    let marks = MARKS_BY_TEST.iter().find(|(name, _)| *name == scenario).expect("it is listed").1;
     let counts = || marks.iter().map(|mark| COUNTS[index(mark)].load(Ordering::Relaxed)).collect::<Vec<_>>();
     let before = counts();
     tell();
     for ((mark, before), after) in marks.iter().zip(before).zip(counts()) {
-        assert!(after > before, "{story} does not reach {mark}");
+        assert!(after > before, "{scenario} does not reach {mark}");
     }
 }
 
 /// Like `reaches`, for a scenario that runs in its own world.
-fn tell(name: &str, story: impl AsyncFnOnce(World) + Send + 'static) {
-    reaches(name, || world(story));
+fn tell(name: &str, scenario: impl AsyncFnOnce(World) + Send + 'static) {
+    reaches(name, || world(scenario));
 }
 
 #[test]
 fn a_master_that_asks_for_other_bytes_gets_a_short_vote_and_damage_but_never_those_bytes() {
     tell("a_master_that_asks_for_other_bytes", async |world| {
-        let lonely = Lonely::start(world).await;
+        let lonely = IsolatedServers::start(world).await;
         // cs1 never had chunk 5, and is told to fetch from cs0 bytes that cs0 does not have.
         let grant = lonely.write("cs0", 5, b"abc").await;
         lonely.fence("cs0", &grant, None).await;
@@ -87,7 +87,7 @@ fn a_master_that_asks_for_other_bytes_gets_a_short_vote_and_damage_but_never_tho
 #[test]
 fn a_master_that_gives_orders_too_early_changes_nothing() {
     tell("a_master_that_gives_orders_too_early", async |world| {
-        let lonely = Lonely::start(world).await;
+        let lonely = IsolatedServers::start(world).await;
         let grant = lonely.write("cs0", 5, b"abc").await;
         let (chunk, version) = (grant.chunk, grant.version);
         let crc = crc32fast::hash(b"abcdef");
@@ -108,7 +108,7 @@ fn a_master_that_gives_orders_too_early_changes_nothing() {
 #[test]
 fn a_master_that_asks_another_volume_gets_no_vote_of_it() {
     tell("a_master_that_asks_another_volume", async |world| {
-        let lonely = Lonely::start(world).await;
+        let lonely = IsolatedServers::start(world).await;
         let grant = lonely.write("cs0", 5, b"abc").await;
         let other = lonely.other_volume("cs0");
         lonely.fence("cs0", &grant, Some(other)).await;
@@ -119,7 +119,7 @@ fn a_master_that_asks_another_volume_gets_no_vote_of_it() {
 #[test]
 fn a_master_that_forgot_a_seal_is_told_the_version_that_it_is_at() {
     tell("a_master_that_forgot_a_seal", async |world| {
-        let lonely = Lonely::start(world).await;
+        let lonely = IsolatedServers::start(world).await;
         let grant = lonely.write("cs0", 5, b"abc").await;
         lonely.seal("cs0", &grant, 3, crc32fast::hash(b"abc")).await;
         assert_eq!(lonely.state("cs0", grant.chunk), Some(ReplicaState::Sealed));
@@ -249,7 +249,7 @@ fn impostors_are_refused_with_a_reason() {
 #[test]
 fn directories_that_were_mixed_up_stop_the_server_which_says_so() {
     tell("directories_that_were_mixed_up", async |world| {
-        let lonely = Lonely::start(world).await;
+        let lonely = IsolatedServers::start(world).await;
         let world = &lonely.world;
         lonely.write("cs0", 5, b"abc").await;
         let identity = |server: &str, volume| {
@@ -300,13 +300,13 @@ fn start_on(stage: &Stage, directory: &Copy) -> Copy {
 }
 
 #[test]
-fn a_master_on_an_older_copy_of_its_log_changes_nothing_and_serves_nobody() {
-    tell_on(31, shape(), false, async move |stage| {
-        stage.put_whole("/old", content(1, CHUNK)).await;
+fn master_on_an_outdated_log_refuses_to_serve_and_drops_nothing() {
+    run_scenario_on(31, shape(), false, async move |stage| {
+        stage.put_and_converge("/old", content(1, CHUNK)).await;
         stage.world.kill(MASTER);
         let yesterday = Copy::of(&stage.cluster);
         stage.world.restart(MASTER);
-        stage.put_whole("/new", content(2, 2 * CHUNK)).await;
+        stage.put_and_converge("/new", content(2, 2 * CHUNK)).await;
         let today = start_on(&stage, &yesterday);
         stage.pass(20_000).await;
         let refused = stage.perform(&Operation::Mkdir { path: "/lost".into(), parents: false }).await;
@@ -321,15 +321,15 @@ fn a_master_on_an_older_copy_of_its_log_changes_nothing_and_serves_nobody() {
         start_on(&stage, &today);
         stage.pass(2_000).await;
         // The test itself rolled the log back for a while, and with it the applied index.
-        stage.admits(&["versions", "log-agreement"]);
+        stage.expect_violations_only_from(&["versions", "log-agreement"]);
         stage.expect("/old", content(1, CHUNK)).await;
         stage.expect("/new", content(2, 2 * CHUNK)).await;
     });
 }
 
 #[test]
-fn a_clock_that_is_set_takes_nothing_out_of_the_trash() {
-    tell_on(32, shape(), false, async move |stage| {
+fn wall_clock_change_does_not_expire_the_trash() {
+    run_scenario_on(32, shape(), false, async move |stage| {
         stage.put("/f", content(1, CHUNK)).await;
         let deleted = stage.perform(&Operation::Delete { path: "/f".into(), recursive: false }).await;
         assert_eq!(deleted, Outcome::Done);

@@ -6,10 +6,12 @@ use scenarios::cluster::server_name;
 use super::*;
 
 /// Runs a scenario on three masters for each seed.
-fn tell_each(seeds: Range<u64>, story: impl AsyncFnOnce(Stage, u64) + Clone + Send + 'static) {
+fn run_for_each_seed(seeds: Range<u64>, scenario: impl AsyncFnOnce(Stage, u64) + Clone + Send + 'static) {
     for seed in seeds {
-        let story = story.clone();
-        tell_on(seed, Shape { masters: 3, ..shape() }, true, async move |stage| story(stage, seed).await);
+        let scenario = scenario.clone();
+        run_scenario_on(seed, Shape { masters: 3, ..shape() }, true, async move |stage| {
+            scenario(stage, seed).await
+        });
     }
 }
 
@@ -18,8 +20,8 @@ pub(super) async fn mkdir(client: &ClientHandle, path: &str) -> Answer<MasterRep
 }
 
 #[test]
-fn a_leader_that_is_cut_off_tells_no_old_news() {
-    tell_each(50..62, async move |stage, seed| {
+fn partitioned_leader_serves_no_stale_reads() {
+    run_for_each_seed(50..62, async move |stage, seed| {
         let (world, cluster) = (&stage.world, &stage.cluster);
         // Client 0 knows the leader, and stays on its side of the partition.
         stage.put("/f", content(1, CHUNK)).await;
@@ -50,8 +52,8 @@ fn a_leader_that_is_cut_off_tells_no_old_news() {
 }
 
 #[test]
-fn whoever_lost_its_disk_is_not_needed_after_all_were_down() {
-    tell_each(70..76, async move |stage, seed| {
+fn cluster_restarts_after_an_outage_without_the_master_that_lost_its_disk() {
+    run_for_each_seed(70..76, async move |stage, seed| {
         let lost = 1 + seed as usize % 2;
         let (world, masters) = (&stage.world, stage.cluster.masters());
         masters.iter().for_each(|name| world.power_cut(name));
@@ -59,7 +61,7 @@ fn whoever_lost_its_disk_is_not_needed_after_all_were_down() {
         masters.iter().filter(|name| **name != masters[lost]).for_each(|name| world.restart(name));
         stage.put("/f", content(1, CHUNK)).await;
         world.restart(&masters[lost]);
-        stage.until_whole().await;
+        stage.until_converged().await;
         // It is a voter again, so another master can fail.
         stage.pass(5_000).await;
         world.kill(&masters[3 - lost]);
@@ -69,7 +71,7 @@ fn whoever_lost_its_disk_is_not_needed_after_all_were_down() {
 }
 
 #[test]
-fn a_leader_that_can_not_do_its_work_hands_over() {
+fn impaired_leader_transfers_leadership() {
     for death in [Death::Disk, Death::Servers, Death::Clients] {
         let gaps = measure(3, death, 4, 1).expect("another master takes over");
         assert!(gaps.longest_ms < 30_000, "{gaps:?}");
@@ -82,7 +84,7 @@ fn logs_agree_after_a_segment_with_replaced_records_is_removed() {
     for seed in 40..42 {
         let mut shape = Shape { masters: 3, lone_checkpoints: true, ..shape() };
         (shape.master.log_segment_bytes, shape.master.checkpoint_bytes) = (16_384, 2_048);
-        tell_on(seed, shape, true, async move |stage| {
+        run_scenario_on(seed, shape, true, async move |stage| {
             let (world, cluster) = (&stage.world, &stage.cluster);
             let name = |kind: &str, number: u32| format!("/{kind}-{number}-{}", "x".repeat(200));
             assert_eq!(cluster.leader(), MASTER, "only the first master removes segments");
@@ -141,7 +143,7 @@ async fn expect_stable_leader(stage: &Stage, options: (u8, u8), is_stored: bool)
 fn a_leader_with_too_few_chunkservers_for_a_write_transfers_leadership_once() {
     for (masters, servers, options, reached) in [(3, 3, (3, 2), 1), (3, 3, (3, 3), 2), (5, 6, (5, 4), 3)] {
         let servers = (0..servers).map(|i| ServerShape::new(i, 1)).collect();
-        tell_on(60, Shape { masters, servers, ..shape() }, true, async move |stage| {
+        run_scenario_on(60, Shape { masters, servers, ..shape() }, true, async move |stage| {
             let (world, cluster) = (&stage.world, &stage.cluster);
             let (leader, servers) = (cluster.leader(), cluster.server_names());
             world.partition(&[&leader], &servers[reached..]);
@@ -166,7 +168,7 @@ fn a_leader_with_too_few_chunkservers_for_a_write_transfers_leadership_once() {
 
 #[test]
 fn leadership_stays_when_no_master_reaches_enough_chunkservers() {
-    tell_on(61, Shape { masters: 3, ..three_servers() }, true, async move |stage| {
+    run_scenario_on(61, Shape { masters: 3, ..three_servers() }, true, async move |stage| {
         for (i, name) in stage.cluster.masters().iter().enumerate() {
             stage.world.partition(&[name], &[server_name(i)]);
         }
@@ -177,8 +179,8 @@ fn leadership_stays_when_no_master_reaches_enough_chunkservers() {
 }
 
 #[test]
-fn those_who_were_only_out_of_reach_go_on_when_another_master_was_told_to_go_on_without_them() {
-    tell_each(80..86, async move |stage, seed| {
+fn majority_keeps_serving_when_a_partitioned_master_accepts_its_backup() {
+    run_for_each_seed(80..86, async move |stage, seed| {
         let (world, cluster) = (&stage.world, &stage.cluster);
         stage.put("/f", content(1, CHUNK)).await;
         let leader = cluster.leader();
@@ -226,8 +228,8 @@ async fn oldest_ms(reader: &ClientHandle) -> Option<u64> {
 }
 
 #[test]
-fn an_answer_is_as_young_as_was_asked_for_or_its_age_is_told() {
-    tell_each(90..96, async move |stage, seed| {
+fn stale_read_meets_its_bound_or_reports_its_age() {
+    run_for_each_seed(90..96, async move |stage, seed| {
         let (world, cluster) = (&stage.world, &stage.cluster);
         let leader = cluster.leader();
         let follower = cluster.masters().into_iter().find(|name| *name != leader).expect("there are three");
@@ -264,8 +266,8 @@ fn an_answer_is_as_young_as_was_asked_for_or_its_age_is_told() {
 }
 
 #[test]
-fn who_takes_old_answers_sees_its_own_changes() {
-    tell_each(96..97, async move |stage, _| {
+fn stale_reader_sees_its_own_writes() {
+    run_for_each_seed(96..97, async move |stage, _| {
         let leader = stage.cluster.leader();
         let mut masters = stage.cluster.masters();
         masters.retain(|name| *name != leader);
@@ -282,8 +284,8 @@ fn who_takes_old_answers_sees_its_own_changes() {
 }
 
 #[test]
-fn files_are_read_while_most_masters_are_gone() {
-    tell_each(97..101, async move |stage, seed| {
+fn stale_reader_reads_files_while_a_majority_of_masters_is_down() {
+    run_for_each_seed(97..101, async move |stage, seed| {
         let (world, masters) = (&stage.world, stage.cluster.masters());
         let file = content(1, 3 * CHUNK + 5);
         stage.put("/f", file).await;

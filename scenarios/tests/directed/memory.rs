@@ -25,7 +25,7 @@ fn holders(stage: &Stage) -> Vec<(String, u16)> {
     stage.cluster.server_names().into_iter().flat_map(files).collect()
 }
 
-async fn until_whole(stage: &Stage) {
+async fn until_converged(stage: &Stage) {
     for _ in 0..200 {
         let status = stage.status().await;
         if status.under_replicated + status.over_replicated + status.moves == 0 && !status.classes_pending {
@@ -37,15 +37,15 @@ async fn until_whole(stage: &Stage) {
 }
 
 #[test]
-fn files_in_memory_last_as_long_as_one_of_their_machines_has_power() {
-    tell_on(61, with_memory(), false, async move |stage| {
+fn scratch_files_survive_while_one_replica_has_power() {
+    run_scenario_on(61, with_memory(), false, async move |stage| {
         let mkdir = Operation::Mkdir { path: "/scratch".into(), parents: false };
         assert_eq!(stage.perform(&mkdir).await, Outcome::Done);
         set_class(&stage, "/scratch", StorageClass::Scratch).await;
         let (small, large) = (content(1, 3_000), content(2, 2 * CHUNK + 5));
         stage.put("/scratch/small", small).await;
         stage.put("/scratch/large", large).await;
-        until_whole(&stage).await;
+        until_converged(&stage).await;
         let all = holders(&stage);
         assert!(!all.is_empty() && all.iter().all(|(_, volume)| *volume == 1), "{all:?}");
 
@@ -53,11 +53,11 @@ fn files_in_memory_last_as_long_as_one_of_their_machines_has_power() {
         stage.black_out(&[&lost], 3_000).await;
         stage.expect("/scratch/small", small).await;
         stage.expect("/scratch/large", large).await;
-        until_whole(&stage).await;
+        until_converged(&stage).await;
 
         // A file that becomes durable moves to the disks.
         set_class(&stage, "/scratch/large", StorageClass::Standard).await;
-        until_whole(&stage).await;
+        until_converged(&stage).await;
         let servers = stage.cluster.server_names();
         stage.black_out(&servers, 500).await;
         stage.expect("/scratch/large", large).await;
@@ -71,19 +71,19 @@ fn files_in_memory_last_as_long_as_one_of_their_machines_has_power() {
 }
 
 #[test]
-fn what_was_in_memory_for_want_of_disks_goes_to_those_that_come() {
+fn data_on_ram_only_servers_moves_to_disks_that_join() {
     let mut shape = with_memory();
     shape.servers.iter_mut().take(3).for_each(|server| server.media = vec![Medium::Ram; 2]);
     shape.servers.truncate(3);
-    tell_on(62, shape, false, async move |stage| {
+    run_scenario_on(62, shape, false, async move |stage| {
         let file = content(1, 3 * CHUNK);
         stage.put("/f", file).await;
-        until_whole(&stage).await;
+        until_converged(&stage).await;
         for _ in 0..3 {
             stage.cluster.add_server("rack9");
         }
         stage.pass(3_000).await;
-        until_whole(&stage).await;
+        until_converged(&stage).await;
         stage.black_out(&[stage.cluster.server_names(), stage.cluster.masters()].concat(), 500).await;
         stage.expect("/f", file).await;
     });

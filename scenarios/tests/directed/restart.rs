@@ -3,8 +3,8 @@
 use super::*;
 
 #[test]
-fn the_master_restarts_in_the_middle_of_an_upload() {
-    tell(21, async move |stage| {
+fn upload_survives_a_master_restart() {
+    run_scenario(21, async move |stage| {
         let file = content(1, 4 * CHUNK + 77);
         let handle = stage.create("/f").await;
         stage.write(handle, file, 0, CHUNK + 9_000).await;
@@ -16,8 +16,8 @@ fn the_master_restarts_in_the_middle_of_an_upload() {
 }
 
 #[test]
-fn everything_loses_power_and_every_acknowledged_file_is_there_again() {
-    tell(22, async move |stage| {
+fn acknowledged_files_survive_a_full_power_loss() {
+    run_scenario(22, async move |stage| {
         for i in 0..5 {
             stage.put(&format!("/f{i}"), content(i, u64::from(i) * 50_000)).await;
         }
@@ -29,8 +29,8 @@ fn everything_loses_power_and_every_acknowledged_file_is_there_again() {
 }
 
 #[test]
-fn a_log_torn_by_a_power_cut_is_mended_and_loses_nothing_acknowledged() {
-    tell(23, async move |stage| {
+fn log_torn_by_a_power_loss_recovers_all_acknowledged_changes() {
+    run_scenario(23, async move |stage| {
         for round in 0..8 {
             stage.put(&format!("/f{round}"), content(round, 10_000)).await;
             // A request is in flight, and its log record may be half written.
@@ -51,7 +51,7 @@ fn a_log_torn_by_a_power_cut_is_mended_and_loses_nothing_acknowledged() {
 
 #[test]
 fn a_rotten_log_stops_the_master_which_names_file_and_offset() {
-    tell_on(24, shape(), false, async move |stage| {
+    run_scenario_on(24, shape(), false, async move |stage| {
         for i in 0..20 {
             let path = format!("/d{i}");
             assert_eq!(stage.perform(&Operation::Mkdir { path, parents: false }).await, Outcome::Done);
@@ -73,8 +73,8 @@ fn a_rotten_log_stops_the_master_which_names_file_and_offset() {
 }
 
 #[test]
-fn a_retry_after_a_lost_answer_happens_exactly_once() {
-    tell(25, async move |stage| {
+fn retry_after_a_lost_response_is_applied_exactly_once() {
+    run_scenario(25, async move |stage| {
         stage.put("/f", content(1, 1_000)).await;
         // The first response to the rename is lost with its connection, so the client retries.
         let renames = stage.count(|message| {
@@ -99,8 +99,8 @@ fn a_retry_after_a_lost_answer_happens_exactly_once() {
 }
 
 #[test]
-fn a_client_that_dies_leaves_nothing_behind() {
-    tell(26, async move |stage| {
+fn upload_of_a_crashed_client_is_reclaimed() {
+    run_scenario(26, async move |stage| {
         let file = content(1, 3 * CHUNK);
         let handle = stage.create("/f").await;
         stage.write(handle, file, 0, 2 * CHUNK).await;
@@ -114,8 +114,8 @@ fn a_client_that_dies_leaves_nothing_behind() {
 }
 
 #[test]
-fn while_the_master_is_away_calls_wait_and_then_give_up() {
-    tell_on(27, shape(), false, async move |stage| {
+fn calls_retry_and_then_time_out_while_the_master_is_down() {
+    run_scenario_on(27, shape(), false, async move |stage| {
         stage.world.kill(MASTER);
         let before = stage.world.now();
         let outcome = stage.perform(&Operation::Mkdir { path: "/d".into(), parents: false }).await;
@@ -132,18 +132,18 @@ fn while_the_master_is_away_calls_wait_and_then_give_up() {
 }
 
 #[test]
-fn a_server_that_loses_power_soon_after_a_seal_in_its_page_cache_claims_only_what_is_left() {
-    tell(28, async move |stage| {
+fn server_that_loses_power_after_an_unsynced_seal_claims_only_surviving_data() {
+    run_scenario(28, async move |stage| {
         let relaxed = Storage { relaxed: true, ..storage() };
         for round in 0..6 {
             let (path, file) = (format!("/f{round}"), content(round, 3 * CHUNK + 1_234));
             let put = Operation::put(&path, file, false, 16_384, relaxed);
             assert!(matches!(stage.perform(&put).await, Outcome::Stored { .. }));
             // The chunks are sealed everywhere, but not yet synced anywhere.
-            stage.until_whole().await;
+            stage.until_converged().await;
             let victim = format!("cs{}", round % 4);
             stage.black_out(&[&victim], u64::from(round) * 100).await;
-            stage.until_whole().await;
+            stage.until_converged().await;
             stage.expect(&path, file).await;
         }
     });

@@ -6,7 +6,7 @@ use super::*;
 const TIMES: u32 = 120;
 
 /// Returns the 99th percentile latencies of put, get and append.
-async fn feel(stage: &Stage, log: HandleId, round: u32) -> [Span; 3] {
+async fn measure_latencies(stage: &Stage, log: HandleId, round: u32) -> [Span; 3] {
     let mut times = [Vec::new(), Vec::new(), Vec::new()];
     for number in 0..TIMES {
         let path = format!("/f{}", number % 16);
@@ -39,20 +39,20 @@ fn compare(seed: u64, slow: fn(&Stage, &str, bool)) {
     // Use one rack, so that there are enough servers without the slow one. A server that is alone in its rack
     // gets a replica of everything, however slow it is.
     shape.servers.iter_mut().for_each(|server| server.rack = "rack".into());
-    tell_on(seed, shape, true, async move |stage| {
+    run_scenario_on(seed, shape, true, async move |stage| {
         let log = stage.open_log().await;
-        let healthy = feel(&stage, log, 0).await;
+        let healthy = measure_latencies(&stage, log, 0).await;
         for (round, server) in (1..).zip(stage.cluster.server_names()) {
             slow(&stage, &server, true);
             // Warm up for more than ten heartbeats, which take ten seconds in a real cluster.
-            feel(&stage, log, 10 + round).await;
-            let tired = feel(&stage, log, round).await;
-            for ((what, tired), healthy) in ["put", "get", "append"].iter().zip(tired).zip(healthy) {
+            measure_latencies(&stage, log, 10 + round).await;
+            let slowed = measure_latencies(&stage, log, round).await;
+            for ((what, slowed), healthy) in ["put", "get", "append"].iter().zip(slowed).zip(healthy) {
                 // The target is a factor of three, but the second-highest of so few samples varies too much
                 // to assert that.
                 assert!(
-                    tired.0 <= 4 * healthy.0,
-                    "{what} with {server} slow: {tired:?}, all healthy: {healthy:?}"
+                    slowed.0 <= 4 * healthy.0,
+                    "{what} with {server} slow: {slowed:?}, all healthy: {healthy:?}"
                 );
             }
             slow(&stage, &server, false);
@@ -63,7 +63,7 @@ fn compare(seed: u64, slow: fn(&Stage, &str, bool)) {
 }
 
 #[test]
-fn a_disk_that_is_a_hundred_times_slower_is_felt_by_nobody() {
+fn very_slow_disk_does_not_delay_operations() {
     compare(71, |stage, server, slow| {
         let faults = DiskFaults { slow_factor: if slow { 100 } else { 1 }, ..DiskFaults::default() };
         stage.world.set_disk_faults(server, 0, faults);
@@ -71,7 +71,7 @@ fn a_disk_that_is_a_hundred_times_slower_is_felt_by_nobody() {
 }
 
 #[test]
-fn a_process_that_hardly_runs_is_felt_by_nobody() {
+fn starved_server_process_does_not_delay_operations() {
     compare(72, |stage, server, slow| {
         stage.world.set_slowness(server, Span::from_ms(if slow { 20 } else { 0 }));
     });

@@ -123,7 +123,7 @@ async fn restart_at_heal(stage: &Stage, restart: Restart, majority: &[String], a
 
 /// The majority must keep running with all its data, and the accepted side must stop.
 fn expect_majority_to_win(seed: u64, mistake: Mistake) {
-    tell_on(seed, cluster_of(mistake.masters), false, async move |stage| {
+    run_scenario_on(seed, cluster_of(mistake.masters), false, async move |stage| {
         let (world, cluster) = (&stage.world, &stage.cluster);
         let (near, far) = (&cluster.clients[0], &cluster.clients[1]);
         for number in 0..SINGLES {
@@ -182,7 +182,7 @@ fn expect_majority_to_win(seed: u64, mistake: Mistake) {
             world.kill_and_restart(&cluster.leader());
         }
         // That checker follows one log across all masters, and there were two.
-        stage.admits(&["versions"]);
+        stage.expect_violations_only_from(&["versions"]);
     });
 }
 
@@ -205,7 +205,7 @@ fn a_master_that_was_cut_off_with_the_accepted_one_rejoins_the_majority_of_five(
 }
 
 #[test]
-fn the_majority_wins_when_most_chunkservers_followed_the_accepted_master() {
+fn the_majority_wins_when_more_chunkservers_followed_the_accepted_master() {
     for (servers, restart) in
         [(3, Restart::Nothing), (4, Restart::WithoutAcceptedSide), (SERVERS, Restart::Everything)]
     {
@@ -224,7 +224,7 @@ fn the_majority_wins_when_the_clock_of_the_accepted_master_is_ahead() {
 #[test]
 fn masters_that_were_down_stop_when_they_return_and_the_accepted_group_keeps_serving() {
     for (masters, blanks) in [(3, 0), (3, 2), (5, 2)] {
-        tell_on(5, cluster_of(masters), false, async move |stage| {
+        run_scenario_on(5, cluster_of(masters), false, async move |stage| {
             let (world, cluster) = (&stage.world, &stage.cluster);
             let mut lost = cluster.masters();
             lost.sort_by_key(|name| *name != cluster.leader());
@@ -257,7 +257,7 @@ fn masters_that_were_down_stop_when_they_return_and_the_accepted_group_keeps_ser
 fn older_chunks_are_deleted_only_after_the_hold() {
     let mut shape = cluster_of(3);
     shape.master.accept_backup_hold_ms = 20_000;
-    tell_on(6, shape, false, async move |stage| {
+    run_scenario_on(6, shape, false, async move |stage| {
         let (world, cluster) = (&stage.world, &stage.cluster);
         let client = &cluster.clients[0];
         let replicas =

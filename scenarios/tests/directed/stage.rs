@@ -75,12 +75,17 @@ pub(crate) struct Stage {
 
 /// Runs a scenario on a cluster of [`shape`]. At the end the cluster must converge, and no checker may report
 /// a violation.
-pub(crate) fn tell(seed: u64, story: impl AsyncFnOnce(Stage) + Send + 'static) {
-    tell_on(seed, shape(), true, story);
+pub(crate) fn run_scenario(seed: u64, scenario: impl AsyncFnOnce(Stage) + Send + 'static) {
+    run_scenario_on(seed, shape(), true, scenario);
 }
 
 /// Runs a scenario on the given cluster. With `heals`, the cluster must converge at the end.
-pub(crate) fn tell_on(seed: u64, shape: Shape, heals: bool, story: impl AsyncFnOnce(Stage) + Send + 'static) {
+pub(crate) fn run_scenario_on(
+    seed: u64,
+    shape: Shape,
+    heals: bool,
+    scenario: impl AsyncFnOnce(Stage) + Send + 'static,
+) {
     let mut world_options = options(&shape);
     // The file for the test's trace: see docs/internals/testing/debugging-a-seed.md.
     let traced = std::env::var_os("CAIRN_TRACE");
@@ -97,7 +102,7 @@ pub(crate) fn tell_on(seed: u64, shape: Shape, heals: bool, story: impl AsyncFnO
         tokens::watch(&cluster, &stage.violations);
         versions::watch(&cluster, &stage.violations);
         assert!(cluster.until_ready(Span::from_ms(20_000)).await, "the cluster does not start");
-        story(stage.clone()).await;
+        scenario(stage.clone()).await;
         if heals {
             convergence::check(&cluster, &stage.violations).await;
         }
@@ -131,9 +136,9 @@ impl Stage {
     }
 
     /// Writes a file, and waits until the cluster has converged.
-    pub(crate) async fn put_whole(&self, path: &str, content: Content) {
+    pub(crate) async fn put_and_converge(&self, path: &str, content: Content) {
         self.put(path, content).await;
-        self.until_whole().await;
+        self.until_converged().await;
     }
 
     /// Writes a file.
@@ -244,7 +249,7 @@ impl Stage {
     }
 
     /// Waits until the cluster has converged, according to both the disks and the master.
-    pub(crate) async fn until_whole(&self) {
+    pub(crate) async fn until_converged(&self) {
         convergence::check(&self.cluster, &self.violations).await;
         let broken = self.violations.take();
         assert_eq!(broken, []);
@@ -252,7 +257,7 @@ impl Stage {
 
     /// Discards the violations so far, which must all come from these checkers. The test caused them on
     /// purpose.
-    pub(crate) fn admits(&self, checkers: &[&str]) {
+    pub(crate) fn expect_violations_only_from(&self, checkers: &[&str]) {
         let found = self.violations.take();
         assert!(found.iter().all(|v| checkers.contains(&v.checker.as_str())), "{found:?}");
     }

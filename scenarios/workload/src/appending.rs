@@ -16,7 +16,7 @@ use crate::operation::{Operation, Outcome, Storage};
 use crate::perform::{Answer, open, read_bytes, status, unexpected};
 
 /// Attempts per conditional append. The last one is unconditional.
-const LOOKS: u32 = 5;
+const MAX_ATTEMPTS: u32 = 5;
 
 /// The path prefix of the shared log files.
 const PREFIX: &str = "/log";
@@ -37,9 +37,9 @@ pub fn steps(rng: &mut Rng, habits: &Habits, writer: usize) -> Vec<Step> {
         if rng.chance(1, 5) {
             return Operation::ReadLog { path };
         }
-        let most = if rng.chance(1, 6) { longest } else { 300.min(longest) };
+        let max = if rng.chance(1, 6) { longest } else { 300.min(longest) };
         let count = if rng.chance(1, 2) { 1 + rng.below(3) } else { 1 + rng.below(20) };
-        let lengths: Vec<u32> = (0..count).map(|_| 8 + rng.below(u64::from(most) - 7) as u32).collect();
+        let lengths: Vec<u32> = (0..count).map(|_| 8 + rng.below(u64::from(max) - 7) as u32).collect();
         let first = next;
         next += lengths.len() as u32;
         Operation::Append {
@@ -113,9 +113,9 @@ async fn append_at_end(
     let mut offsets = Vec::new();
     for record in records(first, lengths) {
         let mut place = None;
-        for attempt in 0..LOOKS {
+        for attempt in 0..MAX_ATTEMPTS {
             let data = record.bytes(0, u64::from(record.length));
-            let expected = Some(end).filter(|_| attempt + 1 < LOOKS);
+            let expected = Some(end).filter(|_| attempt + 1 < MAX_ATTEMPTS);
             match client.call(ClientRequest::Append { handle, record: data, expected }).await {
                 Ok(ClientResponse::Appended { offset }) if expected.is_some_and(|end| end != offset) => {
                     return Err(format!("{path}: a record for {end} was placed at {offset}"));

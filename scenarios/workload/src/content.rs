@@ -20,18 +20,18 @@ pub struct Content {
 
 thread_local! {
     /// A cache of generated contents, because each is written, read and compared many times.
-    static MADE: RefCell<Made> = const { RefCell::new(Made { contents: BTreeMap::new(), bytes: 0 }) };
+    static CACHE: RefCell<Cache> = const { RefCell::new(Cache { contents: BTreeMap::new(), bytes: 0 }) };
 }
 
-struct Made {
+struct Cache {
     contents: BTreeMap<Content, (Bytes, u32)>,
     bytes: usize,
 }
 
 /// Larger contents are not cached.
-const KEPT_MAX: u32 = 1 << 20;
+const MAX_CACHED_LENGTH: u32 = 1 << 20;
 /// Capacity of the cache in bytes.
-const MADE_MAX: usize = 16 << 20;
+const MAX_CACHE_BYTES: usize = 16 << 20;
 
 impl Content {
     /// Returns up to `length` bytes at `offset`.
@@ -40,7 +40,7 @@ impl Content {
         if offset >= end {
             return Bytes::new();
         }
-        if self.length <= KEPT_MAX {
+        if self.length <= MAX_CACHED_LENGTH {
             return self.whole().0.slice(offset as usize..end as usize);
         }
         self.make(offset, end)
@@ -48,12 +48,12 @@ impl Content {
 
     /// Returns all bytes and their CRC32.
     fn whole(self) -> (Bytes, u32) {
-        MADE.with_borrow_mut(|made| {
+        CACHE.with_borrow_mut(|made| {
             if let Some(known) = made.contents.get(&self) {
                 return known.clone();
             }
-            if made.bytes > MADE_MAX {
-                *made = Made { contents: BTreeMap::new(), bytes: 0 };
+            if made.bytes > MAX_CACHE_BYTES {
+                *made = Cache { contents: BTreeMap::new(), bytes: 0 };
             }
             let bytes = self.make(0, self.length.into());
             let known = (bytes.clone(), crc32fast::hash(&bytes));
@@ -96,7 +96,7 @@ impl Content {
 
     /// Returns the CRC32 of the whole content.
     pub fn crc(self) -> u32 {
-        if self.length <= KEPT_MAX {
+        if self.length <= MAX_CACHED_LENGTH {
             return self.whole().1;
         }
         let mut hasher = crc32fast::Hasher::new();
@@ -130,7 +130,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn any_range_is_a_part_of_the_whole(length in 0_u32..5000, offset in 0_u64..6000, wanted in 0_u64..6000) {
+        fn range_matches_slice_of_whole_content(length in 0_u32..5000, offset in 0_u64..6000, wanted in 0_u64..6000) {
             let content = Content { number: 7, length };
             let whole = content.bytes(0, 1 << 20);
             prop_assert_eq!(whole.len(), length as usize);
@@ -142,7 +142,7 @@ mod tests {
         }
 
         #[test]
-        fn one_wrong_byte_is_found_where_it_is(length in 1_u32..9000, from in 0_u64..9000, at in 0_usize..9000) {
+        fn first_difference_locates_a_wrong_byte(length in 1_u32..9000, from in 0_u64..9000, at in 0_usize..9000) {
             let content = Content { number: 9, length };
             let from = from % u64::from(length);
             let mut bytes = content.bytes(from, 1 << 20).to_vec();
@@ -154,14 +154,14 @@ mod tests {
     }
 
     #[test]
-    fn the_beginning_announces_the_rest() {
+    fn header_identifies_the_content() {
         let content = Content { number: 3, length: 100 };
         assert_eq!(Content::announced(&content.bytes(0, 8)), Some(content));
         assert_eq!(Content::announced(&[1, 2, 3]), None);
     }
 
     #[test]
-    fn too_many_bytes_differ_after_the_last() {
+    fn extra_bytes_differ_at_the_end_of_the_content() {
         let content = Content { number: 1, length: 4 };
         let mut bytes = content.bytes(0, 4).to_vec();
         bytes.push(0);

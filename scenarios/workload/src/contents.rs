@@ -4,7 +4,7 @@
 use bytes::Bytes;
 
 /// A match of this many bytes is unlikely to be a coincidence.
-const TELLING: usize = 8;
+const MATCH_BYTES: usize = 8;
 
 /// A modification of a file.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -150,7 +150,7 @@ impl Contents {
             |content: &Vec<u8>| content.iter().zip(bytes).take_while(|(one, other)| one == other).count();
         let Some(nearest) = self.possible.iter().max_by_key(|content| common(content)) else { return Ok(()) };
         let from = common(nearest);
-        let some = &bytes[from..bytes.len().min(from + TELLING)];
+        let some = &bytes[from..bytes.len().min(from + MATCH_BYTES)];
         let is_old = !some.is_empty() && self.before.get(from..).is_some_and(|old| old.starts_with(some));
         Err(format!(
             "it has {} bytes, and from byte {from} on they are {}not the expected content of {} bytes",
@@ -182,7 +182,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_done_is_there_and_nothing_else() {
+    fn acknowledged_changes_leave_one_possible_content() {
         assert_eq!(asked().longest(), 5);
         let mut contents = asked();
         assert_eq!(contents.done(), 4);
@@ -199,7 +199,7 @@ mod tests {
     }
 
     #[test]
-    fn of_what_is_in_doubt_the_first_changes_are_there_whole_until_somebody_looks() {
+    fn unknown_outcome_allows_any_prefix_until_a_read() {
         let mut contents = asked();
         assert_eq!(contents.doubt(), 4);
         assert_eq!(contents.possible.len(), 5);
@@ -215,7 +215,7 @@ mod tests {
     }
 
     #[test]
-    fn where_bytes_were_added_tells_how_long_the_file_was() {
+    fn append_offset_narrows_the_possible_contents() {
         let mut contents = asked();
         contents.doubt();
         contents.ask(Change::Add(Bytes::from_static(b"++")));

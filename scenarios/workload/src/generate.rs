@@ -41,7 +41,7 @@ pub fn home(user: usize) -> String {
 /// Generates the steps of user number `user` out of `users`. Content numbers are unique across users.
 pub fn steps(rng: &mut Rng, habits: &Habits, user: usize, users: usize) -> Vec<Step> {
     let mut author =
-        Author { rng, habits, user, users, intended: Tree::default(), contents: 0, deleted: Vec::new() };
+        Generator { rng, habits, user, users, intended: Tree::default(), contents: 0, deleted: Vec::new() };
     let mut operations = vec![
         Operation::Mkdir { path: home(user), parents: true },
         Operation::Mkdir { path: format!("{}/d0", home(user)), parents: false },
@@ -62,7 +62,7 @@ pub fn steps(rng: &mut Rng, habits: &Habits, user: usize, users: usize) -> Vec<S
         .collect()
 }
 
-struct Author<'a> {
+struct Generator<'a> {
     rng: &'a mut Rng,
     habits: &'a Habits,
     user: usize,
@@ -73,7 +73,7 @@ struct Author<'a> {
     deleted: Vec<String>,
 }
 
-impl Author<'_> {
+impl Generator<'_> {
     fn operation(&mut self) -> Operation {
         match self.rng.below(100) {
             0..38 => self.put(),
@@ -224,14 +224,14 @@ pub(crate) mod tests {
     }
 
     #[test]
-    fn the_same_stream_draws_the_same_steps() {
+    fn same_random_stream_generates_same_steps() {
         let draw = |seed| steps(&mut Rng::stream(seed, "user"), &habits(), 0, 3);
         assert_eq!(draw(1), draw(1));
         assert_ne!(draw(1), draw(2));
     }
 
     #[test]
-    fn every_content_has_its_own_number_and_most_operations_can_succeed() {
+    fn content_numbers_are_unique_and_few_operations_are_invalid() {
         let mut numbers = Vec::new();
         let mut refused = 0;
         for user in 0..3 {

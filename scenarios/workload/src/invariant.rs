@@ -51,14 +51,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_checker_is_known_by_its_name_in_brackets_or_its_file() {
+    fn checker_name_comes_from_parentheses_or_file_name() {
         let names: Vec<_> =
             checkers("`workload/model.rs`, `checker/ack_durability.rs` (`held`), `c/x.rs`").collect();
         assert_eq!(names, ["model", "held", "x"]);
     }
 
     #[test]
-    fn numbers_are_in_order_and_given_once() {
+    fn invariant_numbers_are_sorted_and_unique() {
         let numbers: Vec<u32> = invariants().map(|invariant| invariant.number).collect();
         assert!(numbers.len() > 20 && numbers.is_sorted_by(|a, b| a < b), "{numbers:?}");
     }

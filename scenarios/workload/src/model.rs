@@ -102,7 +102,7 @@ impl Model {
     }
 
     /// Discards the pending changes, which can no longer take effect. Call this after [`Model::settle`].
-    pub fn nothing_under_way(&mut self) {
+    pub fn discard_pending(&mut self) {
         let mut worlds = std::mem::take(&mut self.worlds);
         worlds.iter_mut().for_each(|world| world.pending.clear());
         self.set(worlds);
@@ -283,7 +283,7 @@ mod tests {
     }
 
     #[test]
-    fn a_change_of_unknown_fate_may_come_late_but_never_go_away_again() {
+    fn change_with_unknown_outcome_may_apply_late_but_not_revert() {
         let mut model = Model::default();
         model.learn(&put("/f", 1), &stored(1)).unwrap();
         model.learn(&put("/f", 2), &timeout()).unwrap();
@@ -306,7 +306,7 @@ mod tests {
     }
 
     #[test]
-    fn the_final_state_must_be_one_of_the_possible() {
+    fn final_tree_must_match_a_possible_state() {
         let file = |number| Node::File(Content { number, length: 100 });
         let mut model = Model::default();
         model.learn(&put("/f", 1), &stored(1)).unwrap();
@@ -318,14 +318,14 @@ mod tests {
     }
 
     #[test]
-    fn what_is_not_under_way_any_more_must_not_happen() {
+    fn discarded_pending_change_must_not_apply() {
         let file = |number| Node::File(Content { number, length: 100 });
         let mut model = Model::default();
         model.learn(&put("/f", 1), &stored(1)).unwrap();
         model.learn(&put("/f", 2), &timeout()).unwrap();
         model.settle(&[("/f".into(), file(1))]).unwrap();
         model.clone().learn(&get("/f"), &read(2)).unwrap();
-        model.nothing_under_way();
+        model.discard_pending();
         assert!(model.clone().learn(&get("/f"), &read(2)).is_err());
         assert_eq!(model.certain_files().len(), 1);
     }

@@ -5,7 +5,7 @@ use cairn_core::id::Durability;
 use serde::{Deserialize, Serialize};
 
 use crate::content::Content;
-use crate::posix::Deed;
+use crate::posix::PosixOp;
 
 /// How a file is to be stored; zeros take the cluster's defaults.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
@@ -116,7 +116,8 @@ pub enum Operation {
     /// Restores what was most recently deleted from `path`.
     Restore { path: String },
     /// An operation of the POSIX workload, which only an [`Editor`](crate::posix::act::Editor) can perform.
-    Deed(Deed),
+    #[serde(rename = "deed")]
+    PosixOp(PosixOp),
 }
 
 impl Operation {
@@ -142,7 +143,7 @@ impl Operation {
             | Operation::Append { path, .. }
             | Operation::ReadLog { path }
             | Operation::Restore { path } => vec![path],
-            Operation::Deed(_) => Vec::new(),
+            Operation::PosixOp(_) => Vec::new(),
         }
     }
 
@@ -163,7 +164,7 @@ impl Operation {
             | Operation::Append { path, .. }
             | Operation::ReadLog { path }
             | Operation::Restore { path } => vec![path],
-            Operation::Deed(_) => Vec::new(),
+            Operation::PosixOp(_) => Vec::new(),
         }
     }
 
@@ -197,7 +198,7 @@ impl Operation {
             }
             Operation::ReadLog { path } => format!("ReadLog {path}"),
             Operation::Restore { path } => format!("Restore {path}"),
-            Operation::Deed(deed) => deed.brief(),
+            Operation::PosixOp(posix_op) => posix_op.brief(),
         }
     }
 

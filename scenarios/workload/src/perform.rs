@@ -29,7 +29,7 @@ pub const PARTS: &str = "/parts";
 const DEAD_PERCENT: u8 = 20;
 
 /// Attempts of a conditional delete whose file keeps changing.
-const LOOKS: u32 = 3;
+const MAX_ATTEMPTS: u32 = 3;
 
 /// Entries per page of the trash.
 const TRASH_PAGE: u32 = 1_000;
@@ -55,7 +55,7 @@ pub async fn perform(client: &impl Caller, operation: &Operation) -> Outcome {
             match content.number % 8 {
                 _ if is_shared(operation) => put(client, file, *piece).await,
                 3 if content.length >= 16 => put_joined(client, file).await,
-                5 => put_noted(client, file, *piece).await,
+                5 => put_with_metadata(client, file, *piece).await,
                 7 => put_edited(client, file).await,
                 _ => put(client, file, *piece).await,
             }
@@ -110,7 +110,7 @@ pub async fn perform(client: &impl Caller, operation: &Operation) -> Outcome {
         }
         Operation::DeleteSeen { path } => delete_seen(client, path).await,
         // The result depends on the state of the user's working directory.
-        Operation::Deed(_) => Outcome::Broken("only an `Editor` can perform a POSIX operation".into()),
+        Operation::PosixOp(_) => Outcome::Broken("only an `Editor` can perform a POSIX operation".into()),
         Operation::Restore { path } => {
             let request = MasterRequest::Restore { entry: None, path: path.clone(), to: None };
             change(master(client, request).await)
@@ -185,14 +185,14 @@ fn change(result: Answer<MasterReply>) -> Outcome {
 
 /// Returns whether the error is one that a client must keep retrying, because an earlier attempt may have
 /// been applied.
-fn is_passing(refusal: &MasterError) -> bool {
+fn is_transient(refusal: &MasterError) -> bool {
     matches!(refusal, MasterError::Unavailable(_) | MasterError::Busy(_))
 }
 
 /// Classifies an error, using `otherwise` unless it is a definite rejection.
 fn refused(error: ClientError, otherwise: fn(ClientError) -> Outcome) -> Outcome {
     match error {
-        ClientError::Master(refusal) if is_passing(&refusal) => {
+        ClientError::Master(refusal) if is_transient(&refusal) => {
             Outcome::Broken(format!("the client returned a transient error instead of retrying: {refusal}"))
         }
         ClientError::Master(refusal) if is_definite(&refusal) => Outcome::Refused(refusal),
@@ -216,7 +216,7 @@ fn without_change(error: ClientError) -> Outcome {
 /// file was replaced.
 async fn delete_seen(client: &impl Caller, path: &str) -> Outcome {
     let mut last = MasterError::Changed(path.to_owned());
-    for _ in 0..LOOKS {
+    for _ in 0..MAX_ATTEMPTS {
         let (seen, crc) = match look(client, path).await {
             Ok(seen) => seen,
             Err(outcome) => return outcome,
@@ -417,7 +417,7 @@ async fn put_bytes(client: &impl Caller, path: &str, data: Bytes, storage: Stora
 }
 
 /// Stores a file, and then sets its object metadata unless it has been replaced.
-async fn put_noted(client: &impl Caller, file: NewFile<'_>, piece: u32) -> Outcome {
+async fn put_with_metadata(client: &impl Caller, file: NewFile<'_>, piece: u32) -> Outcome {
     let NewFile { path, content, .. } = file;
     let outcome = put(client, file, piece).await;
     let Ok(MasterReply::Status(stored)) = master(client, MasterRequest::Stat { path: path.to_owned() }).await

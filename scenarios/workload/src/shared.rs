@@ -77,7 +77,7 @@ fn name(pair: u64, side: u64) -> String {
 
 /// Generates the steps of user number `user`. Content numbers are unique across users.
 pub fn steps(rng: &mut Rng, sharing: &Sharing, habits: &Habits, user: usize) -> Vec<Step> {
-    let mut author = Author { rng, sharing, habits, user, contents: 0 };
+    let mut author = Generator { rng, sharing, habits, user, contents: 0 };
     (0..sharing.operations)
         .map(|_| {
             let pause_ms = if author.rng.chance(2, 3) {
@@ -90,7 +90,7 @@ pub fn steps(rng: &mut Rng, sharing: &Sharing, habits: &Habits, user: usize) -> 
         .collect()
 }
 
-struct Author<'a> {
+struct Generator<'a> {
     rng: &'a mut Rng,
     sharing: &'a Sharing,
     habits: &'a Habits,
@@ -98,7 +98,7 @@ struct Author<'a> {
     contents: u32,
 }
 
-impl Author<'_> {
+impl Generator<'_> {
     fn operation(&mut self) -> Operation {
         let (pair, side) = (self.rng.below(self.sharing.pairs), self.rng.below(2));
         let path = name(pair, side);
@@ -153,7 +153,7 @@ mod tests {
     use crate::generate::tests::habits;
 
     #[test]
-    fn users_meet_at_the_same_names_with_contents_of_their_own() {
+    fn users_share_names_but_write_distinct_contents() {
         let sharing = Sharing { pairs: 2, operations: 200, pause_ms: 100, file_bytes: 65_536 };
         let mut written = BTreeSet::new();
         let mut named = Vec::new();
@@ -181,7 +181,7 @@ mod tests {
     }
 
     #[test]
-    fn what_only_begins_like_the_shared_directory_is_not_shared() {
+    fn path_with_the_same_prefix_is_not_shared() {
         assert!(!is_shared(&Operation::Stat { path: "/sharedness".into() }));
         assert!(is_shared(&Operation::Stat { path: ROOT.into() }));
     }

@@ -142,7 +142,7 @@ impl Tree {
         match self.node(path) {
             Some(Node::Directory) => return Err(vec![Refusal::IsADirectory, Refusal::Exists]),
             Some(Node::File(_)) if !replace => return Err(vec![Refusal::Exists]),
-            Some(Node::File(_)) => self.bury(path),
+            Some(Node::File(_)) => self.move_to_trash(path),
             None => {}
         }
         self.nodes.insert(path.to_owned(), Node::File(content));
@@ -196,7 +196,7 @@ impl Tree {
         }
         match (self.node(from), self.node(to)) {
             (_, None) => {}
-            (Some(Node::File(_)), Some(Node::File(_))) if replace => self.bury(to),
+            (Some(Node::File(_)), Some(Node::File(_))) if replace => self.move_to_trash(to),
             (_, Some(Node::Directory)) => {
                 return Err(vec![Refusal::Exists, Refusal::IsADirectory, Refusal::NotEmpty]);
             }
@@ -213,7 +213,7 @@ impl Tree {
         if node == Node::Directory && !recursive && self.count(path) > 0 {
             return Err(vec![Refusal::NotEmpty]);
         }
-        self.bury(path);
+        self.move_to_trash(path);
         Ok(())
     }
 
@@ -242,7 +242,7 @@ impl Tree {
         self.trash.clear();
     }
 
-    fn bury(&mut self, path: &str) {
+    fn move_to_trash(&mut self, path: &str) {
         let nodes = self.cut(path);
         self.trash.push((path.to_owned(), nodes));
     }
@@ -287,7 +287,7 @@ mod tests {
     }
 
     #[test]
-    fn a_renamed_tree_takes_everything_along_and_nothing_else() {
+    fn rename_moves_exactly_the_subtree() {
         let mut tree = Tree::default();
         for op in [mkdir("/a/b"), mkdir("/ab"), put("/a/b/f", 1, false), put("/ab/g", 2, false)] {
             tree.apply(&op).unwrap();
@@ -300,7 +300,7 @@ mod tests {
     }
 
     #[test]
-    fn what_was_deleted_last_comes_back_first() {
+    fn restore_returns_the_most_recent_deletion_first() {
         let mut tree = Tree::default();
         tree.apply(&put("/f", 1, false)).unwrap();
         tree.apply(&put("/f", 2, true)).unwrap();
@@ -318,7 +318,7 @@ mod tests {
     }
 
     #[test]
-    fn a_copy_is_a_file_of_its_own() {
+    fn copy_survives_deletion_of_its_source() {
         let copy =
             |from: &str, to: &str| Operation::Copy { from: from.into(), to: to.into(), replace: false };
         let mut tree = Tree::default();

@@ -32,7 +32,7 @@ impl fmt::Display for Violation {
 }
 
 /// Maximum number of violations recorded per run.
-const KEPT: usize = 20;
+const MAX_VIOLATIONS: usize = 20;
 
 /// The shared list to which checkers add violations.
 #[derive(Clone, Debug, Default)]
@@ -62,7 +62,7 @@ impl Violations {
         if found.heeded.is_some_and(|heeded| !heeded.contains(&checker)) {
             return;
         }
-        if found.all.len() < KEPT {
+        if found.all.len() < MAX_VIOLATIONS {
             let violation = Violation { checker: checker.to_owned(), text: text.into() };
             if let Some(listener) = &mut found.listener {
                 listener(&violation);
@@ -103,12 +103,12 @@ impl Violations {
         std::mem::take(&mut found.all)
     }
 
-    /// Runs `story`, and returns `None` as soon as a violation is recorded, because later events add no
+    /// Runs `work`, and returns `None` as soon as a violation is recorded, because later events add no
     /// information.
-    pub async fn none_during<F: Future>(&self, story: F) -> Option<F::Output> {
-        let mut story = pin!(story);
+    pub async fn none_during<F: Future>(&self, work: F) -> Option<F::Output> {
+        let mut work = pin!(work);
         poll_fn(|context| {
-            if let Poll::Ready(told) = story.as_mut().poll(context) {
+            if let Poll::Ready(told) = work.as_mut().poll(context) {
                 return Poll::Ready(Some(told));
             }
             let mut found = self.lock();

@@ -78,7 +78,7 @@ mod tests {
     }
 
     #[test]
-    fn a_place_is_found_without_looking_at_it() {
+    fn mount_point_resolves_without_accessing_it() {
         let home = tempfile::tempdir().unwrap();
         std::os::unix::fs::symlink(home.path(), home.path().join("link")).unwrap();
         let real = home.path().canonicalize().unwrap();

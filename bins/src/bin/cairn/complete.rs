@@ -16,13 +16,13 @@ use runtime_real::client::{Cluster, membership};
 use crate::args::{CLUSTER, Cli};
 
 /// Environment variable that the completion scripts set to request completions.
-const ASKED: &str = "CAIRN_COMPLETE";
+const COMPLETE_VAR: &str = "CAIRN_COMPLETE";
 /// How long a completion may wait for the cluster.
-const PATIENCE: Duration = Duration::from_secs(2);
+const COMPLETION_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Prints completions and exits, if the shell requested them.
 pub(crate) fn answer() {
-    CompleteEnv::with_factory(Cli::command).var(ASKED).complete();
+    CompleteEnv::with_factory(Cli::command).var(COMPLETE_VAR).complete();
 }
 
 /// Returns the script that registers completion in `shell`.
@@ -31,7 +31,9 @@ pub(crate) fn script(shell: clap_complete::Shell) -> Result<Vec<u8>> {
     let name = shell.to_string();
     let shell = shells.completer(&name).ok_or_else(|| usage(format!("{name}: not supported")))?;
     let mut script = Vec::new();
-    shell.write_registration(ASKED, "cairn", "cairn", "cairn", &mut script).context("writing the script")?;
+    shell
+        .write_registration(COMPLETE_VAR, "cairn", "cairn", "cairn", &mut script)
+        .context("writing the script")?;
     Ok(script)
 }
 
@@ -84,7 +86,7 @@ fn list(directory: &str, begun: &str) -> Option<Vec<String>> {
             }
         };
         // On timeout, use the names received so far.
-        let _ = tokio::time::timeout(PATIENCE, all).await;
+        let _ = tokio::time::timeout(COMPLETION_TIMEOUT, all).await;
         names
     });
     Some(names)

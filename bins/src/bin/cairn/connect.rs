@@ -18,13 +18,13 @@ use crate::args::{ClassCommand, Command, Global};
 
 /// Default timeout of `status`. An operator wants to learn quickly that there is no leader, and an election
 /// takes under two seconds.
-const LOOKS_MS: u64 = 5_000;
+const STATUS_TIMEOUT_MS: u64 = 5_000;
 /// How long the configured masters have to respond before the cached ones are tried.
 const HEAD_START: Duration = Duration::from_millis(200);
 /// How long to wait for the cached masters.
-const FOUND_WITHIN: Duration = Duration::from_secs(5);
+const DISCOVERY_TIMEOUT: Duration = Duration::from_secs(5);
 /// Maximum number of clusters in the cache.
-const CLUSTERS: usize = 32;
+const MAX_CACHED_CLUSTERS: usize = 32;
 
 /// A client, and its settings.
 pub(crate) struct Connection {
@@ -34,7 +34,7 @@ pub(crate) struct Connection {
 
 /// Cache entry for one cluster: the masters as configured (`named`) and as reported by the cluster (`told`).
 #[derive(Debug, PartialEq, Serialize, Deserialize)]
-struct Known {
+struct CachedMasters {
     named: Vec<String>,
     told: Vec<String>,
 }
@@ -54,7 +54,7 @@ pub(crate) async fn connect(global: &Global, command: &Command) -> Result<Connec
     if let Some(seconds) = global.timeout {
         tuning.operation_deadline_ms = seconds.saturating_mul(1000);
     } else if matches!(command, Command::Status(args) if !args.wait) {
-        tuning.operation_deadline_ms = tuning.operation_deadline_ms.min(LOOKS_MS);
+        tuning.operation_deadline_ms = tuning.operation_deadline_ms.min(STATUS_TIMEOUT_MS);
     }
     tuning.stale_ms = match (only_reads(command), global.stale) {
         (true, stale_ms) => stale_ms.unwrap_or(tuning.stale_ms),
@@ -75,7 +75,9 @@ pub(crate) async fn connect(global: &Global, command: &Command) -> Result<Connec
         Cluster::builder().options(options.clone()).masters(masters).known_as(shown.clone()).connect()
     };
     let mut cluster = client(&options.masters);
-    if let Some(Known { named, told }) = read().into_iter().find(|known| known.named == options.masters) {
+    if let Some(CachedMasters { named, told }) =
+        read().into_iter().find(|known| known.named == options.masters)
+    {
         let others = async {
             sleep(HEAD_START).await;
             // Another cluster may have taken over one of these addresses. It would report different masters.
@@ -83,7 +85,7 @@ pub(crate) async fn connect(global: &Global, command: &Command) -> Result<Connec
             let same = now.iter().filter(|master| told.contains(master)).count();
             (same * 2 > told.len()).then_some(now)
         };
-        let limit = FOUND_WITHIN.min(Duration::from_millis(options.tuning.operation_deadline_ms));
+        let limit = DISCOVERY_TIMEOUT.min(Duration::from_millis(options.tuning.operation_deadline_ms));
         let found = tokio::select! {
             _ = masters(&cluster) => None,
             found = timeout(limit, others) => found.ok().flatten(),
@@ -130,9 +132,9 @@ pub(crate) async fn remember_masters(cluster: &Cluster, named: &[String]) {
     let mut all = read();
     let before = all.iter().position(|known| known.named == named).map(|at| all.remove(at));
     let has_others = told.len() > 1 && told.iter().any(|master| !named.contains(master));
-    let now = has_others.then(|| Known { named: named.to_vec(), told });
+    let now = has_others.then(|| CachedMasters { named: named.to_vec(), told });
     if now != before {
-        let all: Vec<Known> = now.into_iter().chain(all).take(CLUSTERS).collect();
+        let all: Vec<CachedMasters> = now.into_iter().chain(all).take(MAX_CACHED_CLUSTERS).collect();
         let _ = write(&all);
     }
 }
@@ -141,13 +143,13 @@ fn file() -> Option<PathBuf> {
     ClientOptions::cache_home().map(|home| home.join("masters.json"))
 }
 
-fn read() -> Vec<Known> {
+fn read() -> Vec<CachedMasters> {
     let bytes = file().and_then(|file| std::fs::read(file).ok());
     bytes.and_then(|bytes| serde_json::from_slice(&bytes).ok()).unwrap_or_default()
 }
 
 /// Replaces the cache file atomically, because commands run concurrently.
-fn write(all: &[Known]) -> Result<()> {
+fn write(all: &[CachedMasters]) -> Result<()> {
     let Some((file, home)) = file().zip(ClientOptions::cache_home()) else { return Ok(()) };
     std::fs::create_dir_all(&home)?;
     let new = tempfile::NamedTempFile::new_in(home)?;

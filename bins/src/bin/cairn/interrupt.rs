@@ -13,7 +13,7 @@ use tokio::sync::watch;
 /// Time limit for cleanup after a failure or a signal.
 pub(crate) const GRACE: Duration = Duration::from_secs(3);
 /// Time from a signal until the process is forced to exit.
-const PATIENCE: Duration = GRACE.saturating_add(Duration::from_secs(1));
+const EXIT_TIMEOUT: Duration = GRACE.saturating_add(Duration::from_secs(1));
 
 struct Signals {
     interrupt: Signal,
@@ -70,11 +70,11 @@ pub(crate) fn terminate_when_hung_up() -> Result<()> {
 
 /// Forces the process to exit shortly after a signal. The regular handler may be blocked, for example by a
 /// full output pipe.
-pub(crate) fn insist() -> Result<()> {
+pub(crate) fn force_exit_after_signal() -> Result<()> {
     let mut signals = Signals::new()?;
     tokio::spawn(async move {
         let end = signals.next().await;
-        tokio::time::sleep(PATIENCE).await;
+        tokio::time::sleep(EXIT_TIMEOUT).await;
         exit_of(&end).now();
     });
     Ok(())
@@ -82,7 +82,7 @@ pub(crate) fn insist() -> Result<()> {
 
 /// Handles SIGXFSZ, so that exceeding the file size limit fails the write, and cleanup runs, instead of
 /// killing the process.
-pub(crate) fn outlive_size_limit() -> Result<()> {
+pub(crate) fn handle_file_size_signal() -> Result<()> {
     // Installing the handler is enough; the stream is not needed.
     drop(signal(SignalKind::from_raw(Number::XFSZ.as_raw()))?);
     Ok(())

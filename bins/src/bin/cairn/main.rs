@@ -35,10 +35,10 @@ use crate::names::{attributes, class, edit, find, links, list, show, snapshot, t
 use crate::operate::{doctor, drain, health, keys, masters, members, stats};
 
 /// How long a master may be unresponsive before the user is notified.
-const PATIENCE: Duration = Duration::from_secs(2);
+const SILENCE_NOTICE_DELAY: Duration = Duration::from_secs(2);
 
 fn main() -> ExitCode {
-    mount::let_go();
+    mount::close_inherited_fds();
     complete::answer();
     let mut arguments: Vec<OsString> = std::env::args_os().collect();
     let is_helper = mount::helper::is_called(&arguments);
@@ -134,8 +134,8 @@ async fn perform(global: Global, mut command: Command) -> Result<()> {
     if let Command::Mount(args) = command {
         return mount::mount(&cluster, &options.masters, out, args).await;
     }
-    interrupt::insist()?;
-    interrupt::outlive_size_limit()?;
+    interrupt::force_exit_after_signal()?;
+    interrupt::handle_file_size_signal()?;
     let stores = matches!(command, Command::Put(_) | Command::Sync(_) | Command::Append(_));
     let timeout = global.timeout.map(Duration::from_secs);
     let work = async {
@@ -152,8 +152,8 @@ async fn perform(global: Global, mut command: Command) -> Result<()> {
     let result = tokio::select! {
         biased;
         result = work => result,
-        failed = tell_of_silence(&cluster, out) => failed,
-        failed = tell_of_waits(&cluster, out, stores) => failed,
+        failed = report_unresponsive_master(&cluster, out) => failed,
+        failed = report_waits(&cluster, out, stores) => failed,
     };
     if let Some(age) = cluster.oldest_answer().await {
         let age = Duration::from_secs(age.as_secs() + 1);
@@ -165,7 +165,7 @@ async fn perform(global: Global, mut command: Command) -> Result<()> {
 }
 
 /// Reports each reason for which the command is blocked once, with a hint.
-async fn tell_of_waits(cluster: &Cluster, out: Output, stores: bool) -> Result<()> {
+async fn report_waits(cluster: &Cluster, out: Output, stores: bool) -> Result<()> {
     let mut told = BTreeSet::new();
     loop {
         tokio::time::sleep(Duration::from_millis(100)).await;
@@ -210,10 +210,10 @@ fn only_prints(command: &Command) -> bool {
 }
 
 /// Reports once that the master is not responding, and why.
-async fn tell_of_silence(cluster: &Cluster, out: Output) -> Result<()> {
+async fn report_unresponsive_master(cluster: &Cluster, out: Output) -> Result<()> {
     let (master, reason) = loop {
         tokio::time::sleep(Duration::from_millis(100)).await;
-        if let Some(silent) = cluster.silent_for(PATIENCE) {
+        if let Some(silent) = cluster.silent_for(SILENCE_NOTICE_DELAY) {
             break silent;
         }
     };

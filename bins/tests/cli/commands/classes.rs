@@ -18,7 +18,7 @@ fn is_on(cluster: &Daemons, path: &str, medium: &str, count: usize) -> bool {
 }
 
 #[test]
-fn a_class_gives_files_more_or_fewer_replicas() {
+fn class_raises_and_lowers_the_replica_count() {
     let cluster = Daemons::start(4);
     let bytes = noise(5, 3 << 20);
     cluster.cairn(&["mkdir", "/d"]).ok();
@@ -90,7 +90,7 @@ fn scratch_files_are_in_memory_and_others_are_not() {
         until("other files are on disk", || is_on(&cluster, &format!("/{name}"), "hdd", 3));
     }
     let media = cluster.cairn(&["df"]).ok();
-    says_all(&media, &["memory", "hdd"]);
+    assert_contains_all(&media, &["memory", "hdd"]);
     cluster.cairn(&["cp", "/scratch/small", "/copied"]).ok();
     cluster.cairn(&["mv", "/scratch/large", "/kept"]).ok();
     for path in ["/copied", "/kept"] {

@@ -19,7 +19,7 @@ pub(super) fn holder(cluster: &Daemons, chunk: &Value) -> usize {
 }
 
 #[test]
-fn cold_files_take_half_the_space_survive_two_servers_and_give_it_back() {
+fn cold_files_use_half_the_space_survive_two_failures_and_free_it_when_deleted() {
     let mut cluster = Daemons::start(7);
     let files = [("/d/kept", noise(1, 4 * MIB)), ("/d/gone", noise(2, 4 * MIB))];
     cluster.cairn(&["mkdir", "/d"]).ok();
@@ -38,17 +38,17 @@ fn cold_files_take_half_the_space_survive_two_servers_and_give_it_back() {
     );
 
     let set = cluster.cairn(&["class", "set", "cold", "--wait", "--timeout", "90", "/d"]);
-    says(&set.err, "erasure-coded 4+2: it takes 1.5 times its length");
+    assert_contains(&set.err, "erasure-coded 4+2: it takes 1.5 times its length");
     set.ok();
-    says(&cluster.cairn(&["class", "show", "/d"]).ok(), "8.0 of 8.0 MiB erasure-coded");
+    assert_contains(&cluster.cairn(&["class", "show", "/d"]).ok(), "8.0 of 8.0 MiB erasure-coded");
     until("the files use half the space", || on_disks(&cluster, 0..7) == 12);
-    says(&cluster.cairn(&["stat", "/d/kept"]).ok(), "4+2, all 6 available");
-    says(&cluster.cairn(&["status"]).ok(), "8.0 MiB erasure-coded in 2 stripes, 0 degraded");
+    assert_contains(&cluster.cairn(&["stat", "/d/kept"]).ok(), "4+2, all 6 available");
+    assert_contains(&cluster.cairn(&["status"]).ok(), "8.0 MiB erasure-coded in 2 stripes, 0 degraded");
     let df = cluster.json(&["df"]);
     let mib = ["file_bytes", "saved_bytes", "parity_bytes", "dead_member_bytes"]
         .map(|key| df[key].as_u64().unwrap() >> 20);
     assert_eq!(mib, [24, 16, 4, 0]);
-    says(&cluster.cairn(&["df", "--why", "/d/kept"]).ok(), "on 1 server and in a stripe (4+2");
+    assert_contains(&cluster.cairn(&["df", "--why", "/d/kept"]).ok(), "on 1 server and in a stripe (4+2");
     let last = chunks(&cluster, "/d/gone")[3]["chunk"].as_u64().unwrap();
     let is_parity = |id| cluster.cairn(&["df", "--why", &format!("chunk-{id}")]).ok().contains("of parity");
     assert!((last + 1..last + 20).any(is_parity));
@@ -60,7 +60,7 @@ fn cold_files_take_half_the_space_survive_two_servers_and_give_it_back() {
     let others = || (0..7).filter(|server| !lost.contains(server));
     until("all lost shards are reconstructed", || on_disks(&cluster, others()) >= 12);
     until("two shards share a server", || cluster.cairn(&["fsck"]).text().contains("shared-server"));
-    says(&cluster.cairn(&["status"]).ok(), "it takes 6 chunkservers, 5 are live");
+    assert_contains(&cluster.cairn(&["status"]).ok(), "it takes 6 chunkservers, 5 are live");
     lost.iter().for_each(|server| drop(cluster.servers[*server].start()));
     until("the shards are spread out again", || {
         on_disks(&cluster, 0..7) == 12 && cluster.cairn(&["fsck"]).code == 0
@@ -78,7 +78,7 @@ fn cold_files_take_half_the_space_survive_two_servers_and_give_it_back() {
 }
 
 #[test]
-fn members_read_cold_files_without_a_server_and_a_drain_says_what_it_takes() {
+fn users_read_cold_files_with_a_server_down_and_drain_reports_the_extra_space() {
     let mut cluster = Daemons::start_with(5, "dead_after_ms: 60000");
     close(&mut cluster);
     let ann = member(&cluster, &["ann"]);
@@ -97,7 +97,7 @@ fn members_read_cold_files_without_a_server_and_a_drain_says_what_it_takes() {
 
     let [first, second] = [0, 1].map(|server| cluster.servers[server].address());
     cluster.cairn(&["drain", first]).ok();
-    says(&cluster.cairn(&["class", "list"]).ok(), "erasure coding needs 5 chunkservers");
+    assert_contains(&cluster.cairn(&["class", "list"]).ok(), "erasure coding needs 5 chunkservers");
     let why =
         ["there are 3 chunkservers, but stripes of cold data have up to 4 shards", "up to 4.0 MiB more"];
     cluster.cairn(&["drain", second]).refused_all(3, &why);
@@ -113,7 +113,7 @@ fn corrupt_shards_are_not_blamed_on_absent_chunkservers() {
     cluster.put("/f", &noise(4, 2 * MIB));
     cluster.cairn(&["class", "set", "cold", "--wait", "--timeout", "90", "/f"]).ok();
     until("one copy of each shard", || on_disks(&cluster, 0..5) == 4);
-    says(&cluster.cairn(&["class", "list"]).ok(), "survives the loss of any 2 chunkservers");
+    assert_contains(&cluster.cairn(&["class", "list"]).ok(), "survives the loss of any 2 chunkservers");
     assert_eq!(cluster.json(&["status"])["cold"]["tolerance"]["servers"], 2);
 
     let list = |dir| fs::read_dir(dir).into_iter().flatten().flatten().map(|entry| entry.path());
@@ -131,11 +131,11 @@ fn corrupt_shards_are_not_blamed_on_absent_chunkservers() {
     cluster.wait_for("the master reports the loss", |status| status["health"] == "missing");
     let status = cluster.cairn(&["status"]).ok();
     assert!(status.contains("are corrupt") && !status.contains("chunkservers back"), "{status}");
-    says(&cluster.cairn(&["fsck"]).text(), "(corrupt)");
+    assert_contains(&cluster.cairn(&["fsck"]).text(), "(corrupt)");
 }
 
 #[test]
-fn coding_reading_and_a_repair_are_measured() {
+fn cold_benchmark_measures_encoding_reads_and_repair() {
     let home = tempdir().unwrap();
     let mut bench = command(CAIRN, home.path());
     bench.env("TMPDIR", home.path()).args(["bench", "cold", "--json", "--size", "1MiB"]);

@@ -34,7 +34,7 @@ fn a_repeated_backup_goes_to_the_same_place() {
 }
 
 #[test]
-fn sources_of_one_name_do_not_replace_each_other() {
+fn sources_with_the_same_name_do_not_replace_each_other() {
     let dev = Dev::start();
     for directory in ["a", "b", "local"] {
         dev.local(&format!("{directory}/file"), directory.as_bytes());
@@ -53,7 +53,7 @@ fn sources_of_one_name_do_not_replace_each_other() {
 }
 
 #[test]
-fn one_that_is_missing_does_not_stop_the_others() {
+fn missing_path_does_not_stop_the_other_arguments() {
     let dev = Dev::start();
     dev.cairn(&["mkdir", "/b", "/b", "/a"]).failed(3);
     assert_eq!(dev.cairn(&["ls"]).ok(), "a/\nb/\n");
@@ -78,7 +78,7 @@ fn one_that_is_missing_does_not_stop_the_others() {
 }
 
 #[test]
-fn a_link_is_followed_to_what_is_replaced() {
+fn get_replaces_the_target_of_a_local_symlink() {
     let dev = Dev::start();
     dev.put("/file", b"new");
     dev.local("real", b"old");
@@ -92,7 +92,7 @@ fn a_link_is_followed_to_what_is_replaced() {
 }
 
 #[test]
-fn what_a_command_has_put_somewhere_it_does_not_replace() {
+fn command_does_not_replace_files_that_it_created() {
     let dev = Dev::start();
     dev.cairn(&["mkdir", "/one", "/two", "/one/d", "/two/d", "/dir", "/moved", "/trees", "/mixed"]).ok();
     for path in ["/one/x", "/two/x", "/one/d/f", "/two/d/f"] {
@@ -121,7 +121,7 @@ fn what_a_command_has_put_somewhere_it_does_not_replace() {
 }
 
 #[test]
-fn who_may_not_give_a_copy_away_keeps_its_time() {
+fn cp_preserves_times_when_it_cannot_preserve_the_owner() {
     let dev = Dev::start();
     dev.cairn(&["mkdir", "-m", "777", "/open"]).ok();
     dev.cairn(&["mkdir", "/tree"]).ok();

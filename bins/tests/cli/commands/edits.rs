@@ -3,7 +3,7 @@
 use super::*;
 
 #[test]
-fn bytes_are_written_anywhere_and_files_cut() {
+fn write_and_truncate_change_files_in_place() {
     let dev = Dev::start();
     let mut bytes = noise(3, 3 << 20);
     dev.cairn_with(&["put", "--chunk-size", "1MiB", "-", "/f"], &bytes).ok();
@@ -39,7 +39,7 @@ fn bytes_are_written_anywhere_and_files_cut() {
 }
 
 #[test]
-fn small_files_share_chunks_that_are_cleaned() {
+fn small_files_share_chunks_and_compaction_frees_dead_bytes() {
     let dev = Dev::start();
     let small = |number: u64| noise(number, 2_000 + number as usize);
     for number in 0..300 {
@@ -49,8 +49,8 @@ fn small_files_share_chunks_that_are_cleaned() {
     let chunks = dev.json(&["status"])["chunks"].as_u64().unwrap();
     assert!(chunks < 100, "{chunks} chunks for 300 small files");
     dev.cairn(&["checksum", "--verify", "/many/007", "/many/299"]).ok();
-    let most: Vec<String> = (0..280).map(|number| format!("/many/{number:03}")).collect();
-    dev.cairn(&[&["rm"], &most.iter().map(String::as_str).collect::<Vec<_>>()[..]].concat()).ok();
+    let to_delete: Vec<String> = (0..280).map(|number| format!("/many/{number:03}")).collect();
+    dev.cairn(&[&["rm"], &to_delete.iter().map(String::as_str).collect::<Vec<_>>()[..]].concat()).ok();
     dev.cairn(&["trash", "empty"]).ok();
     let dead = || dev.json(&["df"])["dead_bytes"].as_u64();
     // The pack is closed some time after its writer exits.
@@ -63,7 +63,7 @@ fn small_files_share_chunks_that_are_cleaned() {
 }
 
 #[test]
-fn a_file_in_many_parts_is_written_together_and_its_holes_stay() {
+fn defragmentation_merges_extents_and_keeps_holes() {
     let dev = Dev::start();
     let mut bytes = noise(5, 2 << 20);
     dev.put("/image", &bytes);
@@ -89,7 +89,7 @@ fn a_file_in_many_parts_is_written_together_and_its_holes_stay() {
 }
 
 #[test]
-fn a_file_that_was_changed_does_not_grow() {
+fn overwritten_file_is_not_reported_as_growing() {
     let dev = Dev::start();
     dev.put("/f", b"abcdef");
     dev.cairn_with(&["write", "--at", "2", "/f"], b"X").ok();

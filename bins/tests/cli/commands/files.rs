@@ -3,7 +3,7 @@
 use super::*;
 
 #[test]
-fn a_file_of_several_chunks_comes_back_whole_and_in_parts() {
+fn multi_chunk_file_reads_back_whole_and_by_range() {
     let dev = Dev::start();
     let bytes = noise(1, 3 * 1024 * 1024 + 12_345);
     let source = dev.local("source", &bytes);
@@ -37,7 +37,7 @@ fn a_file_of_several_chunks_comes_back_whole_and_in_parts() {
 }
 
 #[test]
-fn chunk_files_of_one_volume_in_order_are_the_file() {
+fn concatenated_chunk_files_equal_the_file() {
     let dev = Dev::start();
     let bytes = noise(2, 2 * 1024 * 1024 + 777);
     dev.cairn_with(&["put", "--chunk-size", "512KiB", "-", "/file"], &bytes).ok();
@@ -53,7 +53,7 @@ fn chunk_files_of_one_volume_in_order_are_the_file() {
 }
 
 #[test]
-fn standard_input_and_output() {
+fn put_and_get_use_standard_input_and_output() {
     let dev = Dev::start();
     for (name, length) in [("/empty", 0), ("/one", 1), ("/many", 300_000)] {
         let bytes = noise(3, length);
@@ -68,7 +68,7 @@ fn standard_input_and_output() {
 }
 
 #[test]
-fn nothing_is_overwritten_unasked() {
+fn put_and_get_overwrite_only_with_force() {
     let dev = Dev::start();
     let first = dev.local("first", b"first");
     let second = dev.local("second", b"second");
@@ -90,7 +90,7 @@ fn nothing_is_overwritten_unasked() {
 }
 
 #[test]
-fn trees_go_in_and_out() {
+fn trees_round_trip_through_put_and_get() {
     let dev = Dev::start();
     let tree = dev.directory("tree");
     dev.directory("tree/empty");
@@ -119,7 +119,7 @@ fn trees_go_in_and_out() {
 }
 
 #[test]
-fn the_longest_names_come_back() {
+fn name_of_maximum_length_round_trips() {
     let dev = Dev::start();
     let name = "n".repeat(255);
     dev.put(&format!("/{name}"), b"bytes");
@@ -128,7 +128,7 @@ fn the_longest_names_come_back() {
 }
 
 #[test]
-fn zeros_take_no_room() {
+fn get_writes_zeros_as_holes() {
     let dev = Dev::start();
     let mut bytes = vec![0; 9 * MIB + 5];
     bytes[4 * MIB..5 * MIB].copy_from_slice(&noise(7, MIB));
@@ -143,7 +143,7 @@ fn zeros_take_no_room() {
 }
 
 #[test]
-fn a_file_does_not_take_the_place_of_a_directory() {
+fn get_does_not_replace_a_directory_with_a_file() {
     let dev = Dev::start();
     dev.put("/file", b"bytes");
     let inner = dev.directory("target/file");
@@ -199,7 +199,7 @@ fn one_bad_entry_of_a_tree_does_not_stop_the_others() {
 }
 
 #[test]
-fn more_replicas_than_chunkservers_are_noted() {
+fn put_warns_when_replication_exceeds_the_live_chunkservers() {
     let dev = Dev::start();
     let asked = &["put", "--json", "--replication", "4", "-", "/file"];
     let done = dev.cairn_with(asked, b"bytes");
@@ -219,12 +219,12 @@ fn more_replicas_than_chunkservers_are_noted() {
     until("the master has started", || dev.json(&["status"])["health"] == "degraded");
     let waited = dev.cairn(&["status", "--wait", "--timeout", "1"]);
     let headline = "DEGRADED: 2 chunks below their replication factor; it takes 4 chunkservers, 3 are live";
-    says(&waited.text(), headline);
+    assert_contains(&waited.text(), headline);
     waited.refused(4, "not fully replicated after");
 }
 
 #[test]
-fn a_cluster_ends_at_ctrl_c_and_keeps_its_files() {
+fn dev_cluster_stops_on_ctrl_c_and_keeps_its_files() {
     let dev = Dev::start();
     let bytes = noise(6, 200_000);
     dev.put("/kept", &bytes);

@@ -15,7 +15,7 @@ fn put_half(cluster: &impl Target, path: &str) -> (Child, std::process::ChildStd
 }
 
 #[test]
-fn an_interrupted_put_gives_its_upload_up() {
+fn interrupted_put_aborts_its_upload() {
     let dev = Dev::start();
     for (signal, said) in
         [(Signal::HUP, "hung up"), (Signal::INT, "interrupted"), (Signal::TERM, "terminated")]
@@ -34,7 +34,7 @@ fn an_interrupted_put_gives_its_upload_up() {
 }
 
 #[test]
-fn what_was_started_to_survive_its_terminal_does() {
+fn put_under_nohup_survives_sighup() {
     let dev = Dev::start();
     let mut put = dev.cairn_through(&["nohup"], &["put", "-", "/file"]);
     let mut put = put.stdin(Stdio::piped()).stdout(Stdio::null()).stderr(Stdio::null()).spawn().unwrap();
@@ -51,7 +51,7 @@ fn what_was_started_to_survive_its_terminal_does() {
 }
 
 #[test]
-fn a_put_that_fails_gives_its_upload_up() {
+fn failed_put_aborts_its_upload() {
     let mut cluster = Daemons::start(1);
     let (put, mut stdin) = put_half(&cluster, "/file");
     // No chunkserver is left to store the bytes.

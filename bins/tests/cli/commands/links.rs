@@ -43,7 +43,7 @@ fn commands_on_file_contents_follow_named_links() {
 }
 
 #[test]
-fn no_link_leads_a_change_to_what_nobody_meant() {
+fn symlinks_do_not_redirect_changes_to_unintended_paths() {
     let dev = Dev::start();
     dev.cairn(&["mkdir", "-p", "/data1/x", "/r/v2", "/r/old", "/a/old"]).ok();
     let tree = dev.directory("tree");

@@ -49,7 +49,7 @@ fn a_reader_follows_what_is_appended() {
     assert_eq!(dev.cairn(&["tail", "-n", "2", "/log"]).ok(), "two\nthree\n");
     assert_eq!(dev.cairn(&["tail", "-n", "+2", "/log"]).ok(), "two\nthree\n");
     assert_eq!(dev.cairn(&["tail", "-c", "4", "/log"]).ok(), "ree\n");
-    let mut follower = Killed(dev.spawn(&["tail", "-f", "-n", "1", "/log"]));
+    let mut follower = KillOnDrop(dev.spawn(&["tail", "-f", "-n", "1", "/log"]));
     let mut read = lines(follower.0.stdout.take());
     assert_eq!(read.next().unwrap(), "three");
     let mut writer = dev.spawn(&["append", "/log"]);
@@ -69,7 +69,7 @@ fn a_reader_follows_what_is_appended() {
 }
 
 #[test]
-fn conditions_are_kept() {
+fn append_enforces_expected_length_and_exclusive_access() {
     let dev = Dev::start();
     let append = |arguments: &[&str], input: &[u8]| {
         dev.cairn_with(&[&["append", "--json"], arguments, &["/log"]].concat(), input)
@@ -97,7 +97,7 @@ fn conditions_are_kept() {
 }
 
 #[test]
-fn what_was_read_before_a_signal_is_appended() {
+fn append_keeps_whole_records_read_before_a_signal() {
     let dev = Dev::start();
     let mut writer = dev.spawn(&["append", "/log"]);
     writer.stdin.as_mut().unwrap().write_all(b"first\nsecond\n").unwrap();
@@ -111,9 +111,9 @@ fn what_was_read_before_a_signal_is_appended() {
 }
 
 #[test]
-fn a_name_is_followed_from_one_file_to_the_next() {
+fn tail_follows_a_name_across_rotation() {
     let dev = Dev::start();
-    let mut follower = Killed(dev.spawn(&["tail", "-F", "/log"]));
+    let mut follower = KillOnDrop(dev.spawn(&["tail", "-F", "/log"]));
     let (mut read, mut notes) = (lines(follower.0.stdout.take()), lines(follower.0.stderr.take()));
     assert_eq!(notes.next().unwrap(), "cairn: /log: does not exist yet");
     let mut writer = dev.spawn(&["append", "/log"]);
@@ -135,7 +135,7 @@ fn a_name_is_followed_from_one_file_to_the_next() {
 }
 
 #[test]
-fn who_loses_the_permission_is_shut_out_while_appending() {
+fn running_append_fails_after_losing_write_permission() {
     let dev = Dev::start();
     dev.cairn(&["touch", "/log"]).ok();
     dev.cairn(&["chmod", "666", "/log"]).ok();

@@ -10,7 +10,7 @@ fn keys(value: &Value) -> String {
 }
 
 #[test]
-fn a_life_of_names() {
+fn entries_are_created_moved_deleted_and_restored() {
     let dev = Dev::start();
     dev.cairn(&["mkdir", "-p", "/a/b/c", "/d"]).ok();
     dev.cairn(&["mkdir", "-p", "/a/b/c"]).ok();
@@ -52,7 +52,7 @@ fn a_life_of_names() {
 }
 
 #[test]
-fn modes_are_kept_and_checked() {
+fn modes_are_stored_and_enforced() {
     let dev = Dev::start();
     dev.cairn(&["mkdir", "-m", "750", "/private"]).ok();
     dev.put("/private/file", b"secret");
@@ -69,7 +69,7 @@ fn modes_are_kept_and_checked() {
 }
 
 #[test]
-fn listings_come_in_pages() {
+fn listing_of_several_pages_is_complete() {
     let dev = Dev::start();
     let names: Vec<String> = (0..1_234).map(|number| format!("/many/{number:04}")).collect();
     let mut arguments = vec!["mkdir", "/many"];
@@ -163,12 +163,12 @@ fn health_and_metrics_are_served() {
     for address in std::iter::once(&dev.greeting["master_http"]).chain(servers) {
         let address = address.as_str().unwrap();
         page(address, "/health");
-        says(&page(address, "/metrics"), "# TYPE cairn_");
+        assert_contains(&page(address, "/metrics"), "# TYPE cairn_");
     }
 }
 
 #[test]
-fn what_a_pattern_deletes_is_named_and_a_literal_path_is_no_pattern() {
+fn rm_prints_pattern_matches_and_literal_disables_patterns() {
     let dev = Dev::start();
     dev.cairn(&["mkdir", "/j1", "/j2", "/k"]).ok();
     for arguments in [["--literal", "rm", "-f", "/j[1]"], ["rm", "--literal", "-f", "/j*"]] {
@@ -182,7 +182,7 @@ fn what_a_pattern_deletes_is_named_and_a_literal_path_is_no_pattern() {
 }
 
 #[test]
-fn what_was_deleted_with_its_directory_can_be_found() {
+fn restore_explains_how_to_recover_files_of_a_deleted_directory() {
     let dev = Dev::start();
     dev.cairn(&["mkdir", "-p", "/a/b"]).ok();
     dev.put("/a/b/alone", b"1");
@@ -199,7 +199,7 @@ fn what_was_deleted_with_its_directory_can_be_found() {
 }
 
 #[test]
-fn cp_names_the_command_for_what_is_on_this_machine() {
+fn cp_suggests_put_or_get_for_local_paths() {
     let dev = Dev::start();
     let local = dev.local("here", b"bytes");
     dev.cairn(&["cp", &local, "cairn:/x"])

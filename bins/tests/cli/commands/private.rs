@@ -15,7 +15,7 @@ fn modes(dev: &Dev, path: &str) -> Vec<String> {
 }
 
 #[test]
-fn modes_go_in_and_come_back() {
+fn modes_round_trip_through_put_and_get() {
     let dev = Dev::start();
     let tree = dev.directory("tree");
     for (name, bits) in [
@@ -65,7 +65,7 @@ fn modes_go_in_and_come_back() {
 }
 
 #[test]
-fn who_may_not_read_a_file_is_not_told_its_checksum() {
+fn checksum_is_hidden_from_users_without_read_permission() {
     let dev = Dev::start();
     dev.cairn_with(&["--user", "ann", "put", "-", "/diary"], b"dear diary").ok();
     dev.cairn(&["--user", "ann", "chmod", "600", "/diary"]).ok();
@@ -78,7 +78,7 @@ fn who_may_not_read_a_file_is_not_told_its_checksum() {
 }
 
 #[test]
-fn a_playground_is_its_users_own() {
+fn dev_cluster_volumes_are_private_to_their_user() {
     let dev = Dev::start();
     dev.put("/secret", b"secret");
     let volume = Path::new(dev.greeting["dir"].as_str().unwrap()).join("chunkserver-1");
@@ -86,7 +86,7 @@ fn a_playground_is_its_users_own() {
 }
 
 #[test]
-fn what_is_preserved_comes_back_as_it_was() {
+fn preserve_round_trips_modes_and_times() {
     let dev = Dev::start();
     let names = ["tree/sub/file", "tree/sub", "tree"];
     dev.local(names[0], b"old");
@@ -115,7 +115,7 @@ fn what_is_preserved_comes_back_as_it_was() {
 }
 
 #[test]
-fn what_is_there_keeps_its_mode() {
+fn existing_targets_keep_their_modes() {
     let dev = Dev::start();
     let file = dev.local("tree/file", b"new");
     chmod(&dev.home().join("tree"), 0o755);
@@ -140,7 +140,7 @@ fn what_is_there_keeps_its_mode() {
 }
 
 #[test]
-fn sync_opens_to_nobody_what_is_private_in_the_end() {
+fn sync_never_exposes_private_directories_while_copying() {
     let dev = Dev::start();
     dev.local("tree/sub/file", &noise(5, 32 << 20));
     for name in ["tree/sub", "tree"] {

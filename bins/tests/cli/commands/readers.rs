@@ -31,7 +31,7 @@ fn stored(dev: &Dev, path: &str) -> usize {
 }
 
 #[test]
-fn work_does_not_stop_with_the_reader_of_its_output() {
+fn commands_finish_their_work_when_stdout_has_no_reader() {
     let dev = Dev::start();
     tree(&dev);
     unread(&dev, &["put", "-r", "tree", "/plain"]).ok();
@@ -51,7 +51,7 @@ fn work_does_not_stop_with_the_reader_of_its_output() {
 }
 
 #[test]
-fn output_that_is_lost_is_told_when_all_is_done() {
+fn unwritable_output_is_reported_after_the_work_is_done() {
     let dev = Dev::start();
     tree(&dev);
     let said = full(&dev, &["put", "-r", "--json", "tree", "/tree"]).failed(1);
@@ -75,7 +75,7 @@ fn output_that_is_lost_is_told_when_all_is_done() {
 }
 
 #[test]
-fn a_pipe_without_its_reader_is_no_place_for_a_file() {
+fn get_into_a_fifo_without_a_reader_fails() {
     let dev = Dev::start();
     dev.put("/file", &noise(1, 4 * 1024 * 1024));
     let pipe = dev.home().join("pipe");
@@ -89,7 +89,7 @@ fn a_pipe_without_its_reader_is_no_place_for_a_file() {
 fn a_signal_ends_a_command_whose_reader_does_not_read() {
     let dev = Dev::start();
     dev.put("/file", &noise(2, 4 * 1024 * 1024));
-    let mut cat = Killed(dev.spawn(&["cat", "/file"]));
+    let mut cat = KillOnDrop(dev.spawn(&["cat", "/file"]));
     cat.0.stdout.as_mut().unwrap().read_exact(&mut [0]).unwrap();
     assert_eq!(cat.end(Signal::TERM), 143);
 }

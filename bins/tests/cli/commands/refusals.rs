@@ -52,7 +52,7 @@ fn alone(arguments: &[&str], set: &[(&str, &str)]) -> Done {
 }
 
 #[test]
-fn a_cluster_that_is_not_there() {
+fn unreachable_or_malformed_master_address_is_reported() {
     // The port of a listener that is already closed.
     let address = TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap().to_string();
     let said = alone(&["--master", &address, "--timeout", "1", "ls"], &[]).failed(4);
@@ -69,7 +69,7 @@ fn a_cluster_that_is_not_there() {
 }
 
 #[test]
-fn waiting_for_a_master_is_told() {
+fn waiting_for_a_master_is_reported_unless_quiet() {
     // A listener that never responds.
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
     let address = listener.local_addr().unwrap().to_string();
@@ -82,7 +82,7 @@ fn waiting_for_a_master_is_told() {
 }
 
 #[test]
-fn the_http_port_is_not_the_master() {
+fn http_port_as_master_address_is_a_protocol_error() {
     let dev = Dev::start();
     let http = dev.greeting["master_http"].as_str().unwrap();
     let said = dev.cairn(&["--master", http, "ls"]).failed(1);
@@ -90,7 +90,7 @@ fn the_http_port_is_not_the_master() {
 }
 
 #[test]
-fn completions_end_with_their_output() {
+fn completions_handle_full_and_closed_output() {
     let to = |stdout: Stdio| {
         let home = tempdir().unwrap();
         command(CAIRN, home.path()).args(["completions", "bash"]).stdout(stdout).done()
@@ -103,7 +103,7 @@ fn completions_end_with_their_output() {
 }
 
 #[test]
-fn client_configurations() {
+fn missing_or_invalid_client_configuration_is_rejected() {
     let named = [("CAIRN_CONFIG", "/no/such/file.yaml")];
     insta::assert_snapshot!("a named configuration that is missing", alone(&["ls"], &named).failed(2));
     let home = tempdir().unwrap();
@@ -113,7 +113,7 @@ fn client_configurations() {
 }
 
 #[test]
-fn usage() {
+fn invalid_usage_exits_with_code_2() {
     for arguments in [
         &["frobnicate"][..],
         &["put", "only-one"],
@@ -130,7 +130,7 @@ fn usage() {
 }
 
 #[test]
-fn dev_refuses_a_directory_of_something_else() {
+fn dev_rejects_a_directory_with_foreign_files() {
     let home = tempdir().unwrap();
     fs::write(home.path().join("photograph"), "").unwrap();
     alone(&["dev", "--dir", home.path().to_str().unwrap()], &[])
@@ -139,11 +139,11 @@ fn dev_refuses_a_directory_of_something_else() {
 }
 
 #[test]
-fn a_second_dev_on_a_directory_is_told_so() {
+fn second_dev_on_the_same_directory_is_rejected() {
     let dev = Dev::start();
     let dir = dev.greeting["dir"].as_str().unwrap();
     let said = alone(&["dev", "--dir", dir, "--listen", "127.0.0.1:0"], &[]).failed(2);
-    says_all(&said, &["in use by another process", "use --dir or --ephemeral"]);
+    assert_contains_all(&said, &["in use by another process", "use --dir or --ephemeral"]);
     assert!(!said.contains("--listen"), "{said}");
 }
 

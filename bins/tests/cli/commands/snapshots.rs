@@ -3,7 +3,7 @@
 use super::*;
 
 #[test]
-fn what_was_deleted_and_changed_is_in_the_snapshot() {
+fn snapshot_keeps_deleted_and_changed_files() {
     let cluster = Daemons::start(3);
     let cairn = |args: &[&str]| cluster.cairn(args);
     let bytes = noise(7, 3 << 20);
@@ -41,7 +41,7 @@ fn what_was_deleted_and_changed_is_in_the_snapshot() {
 }
 
 #[test]
-fn a_tree_is_copied_as_of_one_moment() {
+fn cp_at_once_copies_a_tree_from_a_temporary_snapshot() {
     let cluster = Daemons::start(3);
     let cairn = |args: &[&str]| cluster.cairn(args);
     cairn(&["mkdir", "-p", "/a/sub"]).ok();
@@ -60,7 +60,7 @@ fn a_tree_is_copied_as_of_one_moment() {
 }
 
 #[test]
-fn a_copy_of_one_moment_is_whole_or_not_there() {
+fn cp_at_once_is_all_or_nothing() {
     let dev = Dev::start();
     dev.cairn(&["mkdir", "-m", "777", "/open"]).ok();
     dev.cairn(&["--user", "bob", "mkdir", "-p", "/open/a/sealed"]).ok();
@@ -83,7 +83,7 @@ fn a_copy_of_one_moment_is_whole_or_not_there() {
 }
 
 #[test]
-fn a_directory_goes_back_to_a_snapshot_and_forth_again() {
+fn snapshot_restore_rolls_back_and_can_be_undone() {
     let dev = Dev::start();
     let cairn = |args: &[&str]| dev.cairn(args);
     cairn(&["mkdir", "-p", "/data/sub"]).ok();

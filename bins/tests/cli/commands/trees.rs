@@ -41,7 +41,7 @@ fn summary(done: Done) -> String {
 }
 
 #[test]
-fn a_tree_goes_round_with_modes_and_times() {
+fn tree_round_trips_with_modes_and_times() {
     let dev = Dev::start();
     let top = tree(&dev, 40);
     chmod(&top.join("d0/e0/f0"), 0o640);
@@ -53,12 +53,12 @@ fn a_tree_goes_round_with_modes_and_times() {
     // The second upload finds that every file exists, but does not print forty errors.
     let said = dev.cairn(&["put", "-r", "-T", "tree", "/tree"]).failed(1);
     assert_eq!(said.matches("already exists (use -f").count(), 3, "{said}");
-    says_all(&said, &["40 of them already exist", "`cairn sync`"]);
+    assert_contains_all(&said, &["40 of them already exist", "`cairn sync`"]);
     assert_eq!(summary(dev.cairn(&["sync", "tree", "cairn:/tree"])), "0 files copied (0 B), 40 unchanged");
 }
 
 #[test]
-fn only_what_changed_is_copied_in_every_direction() {
+fn sync_copies_only_changes_in_every_direction() {
     let dev = Dev::start();
     let top = tree(&dev, 12);
     assert_eq!(summary(dev.cairn(&["sync", "tree", "cairn:/new/tree"])), "12 files copied (582 B)");
@@ -73,7 +73,7 @@ fn only_what_changed_is_copied_in_every_direction() {
 
     let sync = ["sync", "tree", "cairn:/new/tree", "--exclude", "*.tmp", "--delete"];
     let dry = dev.cairn(&[&sync[..], &["-n"]].concat()).ok();
-    says_all(&dry, &["copy    /new/tree/d0/e0/f0", "delete  /new/tree/d1/e1/f1"]);
+    assert_contains_all(&dry, &["copy    /new/tree/d0/e0/f0", "delete  /new/tree/d1/e1/f1"]);
     let planned = "dry run, nothing was changed: 1 files copied (5 B), 1 deleted, 10 unchanged";
     assert_eq!((dry.lines().count(), dry.lines().last()), (3, Some(planned)));
     assert_eq!(summary(dev.cairn(&sync)), "1 files copied (5 B), 1 deleted, 10 unchanged");
@@ -91,7 +91,7 @@ fn only_what_changed_is_copied_in_every_direction() {
 }
 
 #[test]
-fn sync_refuses_what_could_destroy() {
+fn sync_rejects_ambiguous_or_destructive_requests() {
     let dev = Dev::start();
     tree(&dev, 1);
     dev.cairn(&["sync", "tree", "/tree"]).refused(2, "specify which directory is in the cluster");
@@ -110,7 +110,7 @@ fn sync_refuses_what_could_destroy() {
 }
 
 #[test]
-fn what_sync_leaves_out_or_did_not_find_is_not_deleted() {
+fn sync_does_not_delete_targets_of_skipped_or_unmounted_sources() {
     let dev = Dev::start();
     let top = tree(&dev, 12);
     let sync = ["sync", "tree", "cairn:/tree", "--delete"];
@@ -143,7 +143,7 @@ fn what_sync_leaves_out_or_did_not_find_is_not_deleted() {
 }
 
 #[test]
-fn what_may_not_be_deleted_is_named() {
+fn sync_reports_entries_that_it_may_not_delete() {
     let dev = Dev::start();
     tree(&dev, 1);
     dev.cairn(&["mkdir", "-m", "777", "/open"]).ok();
@@ -155,7 +155,7 @@ fn what_may_not_be_deleted_is_named() {
 }
 
 #[test]
-fn what_vanishes_while_sync_runs_is_left_out() {
+fn sync_skips_files_that_vanish_while_it_runs() {
     let dev = Dev::start();
     let spool = dev.directory("spool");
     let mut target = String::from("/spool");
@@ -174,11 +174,11 @@ fn what_vanishes_while_sync_runs_is_left_out() {
         let said = Done::after(sync).ok();
         (is_in_time && !said.contains("300 files copied")).then_some(said)
     });
-    says_all(&said, &["299 files copied", "1 vanished during the sync"]);
+    assert_contains_all(&said, &["299 files copied", "1 vanished during the sync"]);
 }
 
 #[test]
-fn what_sync_cannot_copy_keeps_what_has_its_name() {
+fn sync_keeps_the_target_of_an_entry_that_it_cannot_copy() {
     let dev = Dev::start();
     dev.cairn(&["mkdir", "/a"]).ok();
     let kinds = [("pipe", FileKind::Fifo), ("socket", FileKind::Socket), ("sub", FileKind::Fifo)];

@@ -3,7 +3,7 @@
 use super::*;
 
 #[test]
-fn copies_share_their_data_and_go_their_own_ways() {
+fn copies_share_chunks_and_outlive_their_source() {
     let dev = Dev::start();
     let bytes = noise(1, 3 * 1024 * 1024);
     dev.cairn_with(&["put", "--chunk-size", "1MiB", "-", "/a"], &bytes).ok();
@@ -29,7 +29,7 @@ fn copies_share_their_data_and_go_their_own_ways() {
 }
 
 #[test]
-fn what_fingers_type() {
+fn familiar_unix_options_work() {
     let dev = Dev::start();
     for (name, length) in [("/logs/a.log", 10), ("/logs/b.log", 2_000), ("/logs/old/c.log", 300)] {
         dev.cairn_with(&["put", "-p", "-", name], &vec![b'x'; length]).ok();
@@ -54,7 +54,7 @@ fn what_fingers_type() {
     assert!(ok("ls -l /logs/old/a.log").contains("2020-02-29 00:00:00"));
     assert_eq!(ok("ls -t /logs"), "old/\nnew\n");
     let zoned = dev.cairn_command(&["ls", "-l", "/logs/new"]).env("TZ", "XYZ-5").done();
-    says(&zoned.text(), "2020-02-29 05:00:00");
+    assert_contains(&zoned.text(), "2020-02-29 05:00:00");
     ok("touch -c /none");
     dev.put("/abc", b"abc");
     ok("rm /logs/* -r");

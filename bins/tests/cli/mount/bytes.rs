@@ -5,7 +5,7 @@ use rustix::fs::{FallocateFlags, SeekFrom, fallocate, seek};
 use super::*;
 
 #[test]
-fn who_follows_a_log_gets_its_bytes_as_far_as_its_length_says() {
+fn log_reader_can_read_up_to_the_reported_length() {
     let Some((_dev, here, there)) = mounted_twice() else { return };
     let mut log = appending(&here, "log", OFlags::DSYNC);
     let whole: Vec<u8> =
@@ -39,7 +39,7 @@ fn who_follows_a_log_gets_its_bytes_as_far_as_its_length_says() {
 }
 
 #[test]
-fn what_is_written_is_seen_here_and_stored_when_it_is_synced() {
+fn writes_are_visible_locally_and_stored_on_sync() {
     let Some((dev, mount)) = mounted() else { return };
     for (name, flags) in [("sync", OFlags::SYNC), ("dsync", OFlags::DSYNC)] {
         let mut log = appending(&mount, name, flags);
@@ -98,7 +98,7 @@ fn a_write_keeps_the_time_at_which_it_was_made() {
 }
 
 #[test]
-fn open_files_go_on_after_the_cluster_took_nothing() {
+fn open_files_accept_writes_again_after_an_outage() {
     let Some(mut cluster) = mountable_daemons() else { return };
     let mount = Mount::at(&cluster, "here", &["--timeout", "2"]);
     let mut placed =
@@ -108,10 +108,10 @@ fn open_files_go_on_after_the_cluster_took_nothing() {
     cluster.kill_servers();
     for file in [&mut placed, &mut added] {
         file.write_all(b"taken\n").unwrap();
-        assert_eq!(refusal(file.sync_all()), Errno::IO);
+        assert_eq!(errno_of(file.sync_all()), Errno::IO);
     }
-    assert_eq!(refusal(placed.write(b"refused\n")), Errno::IO);
-    assert_eq!(refusal(synced.write(b"refused\n")), Errno::IO);
+    assert_eq!(errno_of(placed.write(b"refused\n")), Errno::IO);
+    assert_eq!(errno_of(synced.write(b"refused\n")), Errno::IO);
     assert_eq!(fs::read_to_string(mount.path("placed")).unwrap(), "taken\n");
 
     cluster.start_servers();
@@ -127,7 +127,7 @@ fn open_files_go_on_after_the_cluster_took_nothing() {
 }
 
 #[test]
-fn holes_are_made_and_found() {
+fn fallocate_and_seek_handle_holes() {
     let Some((dev, mount)) = mounted() else { return };
     let file = File::options().read(true).write(true).create_new(true).open(mount.path("image")).unwrap();
     let (middle, end) = (20 * MIB as u64, 64 * MIB as u64);
@@ -154,8 +154,8 @@ fn holes_are_made_and_found() {
     let free = rustix::fs::statvfs(&mount.at).map(|space| space.f_bavail * space.f_frsize).unwrap();
     let refused = fallocate(&file, FallocateFlags::empty(), end, free).unwrap_err();
     assert!([Errno::NOSPC, Errno::FBIG].contains(&refused), "{refused}");
-    assert_eq!(refusal(file.set_len(1 << 50)), Errno::FBIG);
-    assert_eq!(refusal(file.write_at(b"x", 1 << 50)), Errno::FBIG);
+    assert_eq!(errno_of(file.set_len(1 << 50)), Errno::FBIG);
+    assert_eq!(errno_of(file.write_at(b"x", 1 << 50)), Errno::FBIG);
     file.set_len(4 << 40).unwrap();
     let mut last = [1; 3];
     file.read_exact_at(&mut last, (4 << 40) - 3).unwrap();
@@ -163,7 +163,7 @@ fn holes_are_made_and_found() {
 }
 
 #[test]
-fn attributes_of_a_new_file_wait_for_close_unless_they_take_rights_away() {
+fn attributes_of_a_new_file_wait_for_close_unless_they_remove_permissions() {
     let Some((dev, here, there)) = mounted_twice() else { return };
     let long_ago = std::time::UNIX_EPOCH + Duration::from_secs(1_000_000);
     let new =
@@ -192,7 +192,7 @@ fn attributes_of_a_new_file_wait_for_close_unless_they_take_rights_away() {
 }
 
 #[test]
-fn a_log_is_read_to_its_end_though_another_machine_got_there_first() {
+fn log_reads_whole_records_when_another_mount_appends_first() {
     let Some((_dev, here, there)) = mounted_twice() else { return };
     let (mut mine, mut theirs) =
         (appending(&here, "log", OFlags::empty()), appending(&there, "log", OFlags::SYNC));
@@ -221,7 +221,7 @@ fn what_was_just_written_is_read_without_any_chunkserver() {
 }
 
 #[test]
-fn short_reads_in_a_row_get_the_present_bytes() {
+fn sequential_short_reads_see_overwrites_of_prefetched_bytes() {
     let Some(dev) = mountable() else { return };
     let mut bytes = noise(1, 7 * MIB + 77);
     dev.put("/long", &bytes);

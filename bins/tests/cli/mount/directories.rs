@@ -81,34 +81,34 @@ fn snapshots_are_listed_and_read_and_never_changed() {
     let file = then("monday", "sub/stays");
     flock(File::open(&file).unwrap(), FlockOperation::LockShared).unwrap();
     for refused in [
-        refusal(File::options().write(true).open(&file)),
-        refusal(fs::remove_file(&file)),
-        refusal(fs::set_permissions(&file, fs::metadata(&file).unwrap().permissions())),
-        refusal(fs::rename(&file, mount.path("p/back"))),
-        refusal(fs::write(then("monday", "new"), b"")),
-        refusal(fs::create_dir(mount.path("p/.snapshot/wednesday"))),
-        refusal(fs::remove_dir(mount.path("p/.snapshot"))),
+        errno_of(File::options().write(true).open(&file)),
+        errno_of(fs::remove_file(&file)),
+        errno_of(fs::set_permissions(&file, fs::metadata(&file).unwrap().permissions())),
+        errno_of(fs::rename(&file, mount.path("p/back"))),
+        errno_of(fs::write(then("monday", "new"), b"")),
+        errno_of(fs::create_dir(mount.path("p/.snapshot/wednesday"))),
+        errno_of(fs::remove_dir(mount.path("p/.snapshot"))),
     ] {
         assert_eq!(refused, Errno::ROFS);
     }
-    assert_eq!(refusal(fs::hard_link(&file, mount.path("p/back"))), Errno::XDEV);
-    assert_eq!(refusal(fs::remove_dir_all(mount.path("p"))), Errno::BUSY);
+    assert_eq!(errno_of(fs::hard_link(&file, mount.path("p/back"))), Errno::XDEV);
+    assert_eq!(errno_of(fs::remove_dir_all(mount.path("p"))), Errno::BUSY);
 }
 
 /// This is how SQLite uses its journal: any process that can open the file rolls it back.
 #[test]
-fn a_file_that_comes_and_goes_elsewhere_is_not_opened_when_it_is_gone() {
+fn open_fails_for_a_file_that_another_mount_just_deleted() {
     let Some((_dev, here, there)) = mounted_twice() else { return };
     for _ in 0..10 {
         fs::write(there.path("journal"), b"hot").unwrap();
         fs::metadata(here.path("journal")).unwrap();
         fs::remove_file(there.path("journal")).unwrap();
-        assert_eq!(refusal(File::open(here.path("journal"))), Errno::NOENT);
+        assert_eq!(errno_of(File::open(here.path("journal"))), Errno::NOENT);
     }
 }
 
 #[test]
-fn all_extended_attributes_that_were_taken_are_listed() {
+fn all_accepted_extended_attributes_are_listed() {
     let Some((_dev, mount)) = mounted() else { return };
     let file = File::create(mount.path("file")).unwrap();
     let set = |name: &str, value: &[u8]| fsetxattr(&file, name, value, XattrFlags::empty());
@@ -118,7 +118,7 @@ fn all_extended_attributes_that_were_taken_are_listed() {
 }
 
 #[test]
-fn who_rewinds_a_directory_before_reading_it_sees_what_has_come() {
+fn rewinding_an_unread_directory_shows_new_entries() {
     let Some((_dev, mount)) = mounted() else { return };
     fs::create_dir(mount.path("d")).unwrap();
     let mut open = rustix::fs::Dir::new(File::open(mount.path("d")).unwrap()).unwrap();

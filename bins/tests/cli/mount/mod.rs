@@ -4,9 +4,9 @@ mod bytes;
 mod classes;
 mod directories;
 mod durability;
-mod write_back;
 mod processes;
 mod timeouts;
+mod write_back;
 mod writes;
 
 use std::os::fd::AsRawFd;
@@ -88,7 +88,7 @@ impl Drop for Mount {
 
 /// Returns the errno of a call that must have failed.
 #[track_caller]
-fn refusal<T: std::fmt::Debug>(done: io::Result<T>) -> Errno {
+fn errno_of<T: std::fmt::Debug>(done: io::Result<T>) -> Errno {
     Errno::from_io_error(&done.unwrap_err()).unwrap()
 }
 
@@ -104,7 +104,7 @@ fn records(dev: &Dev) -> u64 {
 }
 
 #[test]
-fn any_program_reads_what_is_there() {
+fn read_only_mount_serves_stored_files_and_rejects_writes() {
     let Some(dev) = mountable() else { return };
     let large = noise(1, 3 * 1024 * 1024 + 17);
     let source = dev.local("large", &large);
@@ -143,7 +143,7 @@ fn any_program_reads_what_is_there() {
 }
 
 #[test]
-fn what_changes_in_the_cluster_shows_and_open_files_stay() {
+fn remote_changes_become_visible_and_open_files_keep_their_contents() {
     let Some(dev) = mountable() else { return };
     dev.put("/file", b"first");
     dev.cairn_with(&["append", "/log"], b"one\n").ok();
@@ -165,18 +165,18 @@ fn what_changes_in_the_cluster_shows_and_open_files_stay() {
 }
 
 /// Starts a mount in the foreground and waits until it is ready.
-fn in_foreground(dev: &Dev, at: &Path) -> Killed {
+fn in_foreground(dev: &Dev, at: &Path) -> KillOnDrop {
     served(dev.cairn_command(&["--timeout", "2", "mount", "-f", at.to_str().unwrap()]))
 }
 
-fn served(mut command: Command) -> Killed {
-    let mut process = Killed(command.stdout(Stdio::piped()).spawn().unwrap());
-    says(&lines(process.0.stdout.take()).next().unwrap_or_default(), "Ctrl-C unmounts it");
+fn served(mut command: Command) -> KillOnDrop {
+    let mut process = KillOnDrop(command.stdout(Stdio::piped()).spawn().unwrap());
+    assert_contains(&lines(process.0.stdout.take()).next().unwrap_or_default(), "Ctrl-C unmounts it");
     process
 }
 
 #[test]
-fn a_mount_ends_in_good_order_and_what_a_killed_one_left_is_cleared() {
+fn mount_exits_cleanly_and_a_stale_mount_point_is_recovered() {
     let Some(dev) = mountable() else { return };
     dev.put("/file", b"here");
     let at = dev.directory("mnt");
@@ -234,7 +234,7 @@ fn nothing_hangs_on_a_dead_cluster() {
 }
 
 #[test]
-fn what_cannot_be_kept_is_refused() {
+fn invalid_mount_arguments_are_rejected() {
     let dev = Dev::start();
     let at = dev.local("file", b"x");
     let directory = dev.home().to_str().unwrap();
@@ -246,14 +246,14 @@ fn what_cannot_be_kept_is_refused() {
 }
 
 #[test]
-fn programs_in_mounts_come_through_a_storm() {
+fn chaos_run_with_mounts_finds_no_violation() {
     if !may_mount() {
         return;
     }
     let home = tempdir().unwrap();
-    let mut storm = command(CAIRN, home.path());
-    storm.args(["chaos", "--mount", "--minutes", "0.1", "--chunkservers", "3", "--faults", "kill,reset"]);
-    let said = storm.args(["--network", "proxies", "--dir", "storm"]).done().ok();
+    let mut chaos = command(CAIRN, home.path());
+    chaos.args(["chaos", "--mount", "--minutes", "0.1", "--chunkservers", "3", "--faults", "kill,reset"]);
+    let said = chaos.args(["--network", "proxies", "--dir", "storm"]).done().ok();
     assert!(said.contains("in mounts: ") && said.ends_with("clean\n"), "{said}");
     assert_eq!(names(&home.path().join("storm")), [""; 0]);
 }

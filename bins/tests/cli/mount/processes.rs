@@ -8,7 +8,7 @@ use nix::libc;
 use super::*;
 
 #[test]
-fn only_a_deadly_signal_ends_a_call() {
+fn only_a_fatal_signal_interrupts_a_call() {
     let Some(cluster) = mountable_daemons() else { return };
     cluster.cairn(&["mkdir", "/one", "/other"]).ok();
     let mount = Mount::at(&cluster, "here", &[]);
@@ -16,7 +16,7 @@ fn only_a_deadly_signal_ends_a_call() {
     let [mut patient, mut dying] = ["one", "other"].map(|name| {
         let mut shell = command("/bin/sh", cluster.home());
         shell.args(["-c", "trap : USR1; echo ready; test -e \"$0\" && echo there"]).arg(mount.path(name));
-        let mut shell = Killed(shell.stdout(Stdio::piped()).spawn().unwrap());
+        let mut shell = KillOnDrop(shell.stdout(Stdio::piped()).spawn().unwrap());
         let mut said = BufReader::new(shell.0.stdout.take().unwrap());
         said.read_line(&mut String::new()).unwrap();
         (shell, said)
@@ -67,7 +67,7 @@ fn locks_of_an_open_file_end_with_its_last_descriptor() {
 }
 
 #[test]
-fn a_process_has_the_groups_that_it_tells() {
+fn supplementary_groups_grant_access_and_writes_clear_setuid() {
     let Some(dev) = mountable() else { return };
     chmod(dev.home(), 0o755);
     let mount = Mount::at(&dev, "here", &["--allow-other"]);
@@ -112,7 +112,7 @@ fn a_process_has_the_groups_that_it_tells() {
 }
 
 #[test]
-fn a_mount_of_one_user_says_what_that_one_may() {
+fn single_user_mount_checks_that_users_permissions() {
     let Some(dev) = mountable() else { return };
     dev.put("/roots", b"bytes");
     dev.cairn(&["chmod", "644", "/roots"]).ok();

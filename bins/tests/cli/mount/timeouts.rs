@@ -11,7 +11,7 @@ fn read_of_unavailable_bytes_fails_after_one_timeout_despite_kernel_retries() {
     let mut file = File::open(mount.path("f")).unwrap();
     cluster.kill_servers();
     let began = Instant::now();
-    assert_eq!(refusal(file.read(&mut [0; 4_096])), Errno::IO);
+    assert_eq!(errno_of(file.read(&mut [0; 4_096])), Errno::IO);
     // Each of the kernel's retries adds a second.
     assert!((TIMEOUT..2 * TIMEOUT).contains(&began.elapsed()), "{:?}", began.elapsed());
 }

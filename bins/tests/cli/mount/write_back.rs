@@ -6,7 +6,7 @@ const FILES: u64 = 200;
 const WRITE_BACK: &[&str] = &["-o", "writeback"];
 
 /// A write-back mount in the foreground, so that a test can signal its process. Returns its mount point and its rescue directory too.
-fn write_back(cluster: &impl Target, arguments: &[&str]) -> (PathBuf, PathBuf, Killed, Mount) {
+fn write_back(cluster: &impl Target, arguments: &[&str]) -> (PathBuf, PathBuf, KillOnDrop, Mount) {
     let (at, rescue) = (cluster.directory("mnt"), cluster.directory("rescue"));
     let options = format!("writeback,rescue={}", rescue.display());
     let mount = ["mount", "-f", "-o", &options, at.to_str().unwrap()];
@@ -79,7 +79,7 @@ fn a_tree_that_another_machine_has_made_is_removed_in_few_records() {
 }
 
 #[test]
-fn what_was_synced_outlives_a_mount_and_others_hear_for_whom_they_wait() {
+fn synced_files_survive_a_killed_mount_and_status_shows_the_recall() {
     let Some(dev) = mountable() else { return };
     let (at, _, process, _mount) = write_back(&dev, &[]);
     fs::create_dir(at.join("new")).unwrap();
@@ -88,7 +88,7 @@ fn what_was_synced_outlives_a_mount_and_others_hear_for_whom_they_wait() {
     file.write_all(b"synced").unwrap();
     file.sync_all().unwrap();
     drop(process);
-    let _waits = Killed(dev.cairn_command(&["ls", "/new"]).stdout(Stdio::null()).spawn().unwrap());
+    let _waits = KillOnDrop(dev.cairn_command(&["ls", "/new"]).stdout(Stdio::null()).spawn().unwrap());
     let recall =
         eventually("a client waits for the recall", || dev.json(&["status"])["recalls"].get(0).cloned());
     assert!(recall["host"].as_str().is_some_and(|host| !host.is_empty()), "{recall}");
@@ -130,13 +130,13 @@ fn after_a_conflict_the_queue_is_saved_and_changes_fail_until_the_loss_is_acknow
     cluster.start_servers();
     cluster.cairn(&["rm", "/new/stored"]).ok();
     send_signal(&process.0, Signal::CONT);
-    assert_eq!(refusal(File::open(&at).unwrap().sync_all()), Errno::STALE);
-    assert_eq!(refusal(File::create(at.join("new/_SUCCESS"))), Errno::STALE);
-    assert_eq!(refusal(fs::remove_file(at.join("source"))), Errno::STALE);
+    assert_eq!(errno_of(File::open(&at).unwrap().sync_all()), Errno::STALE);
+    assert_eq!(errno_of(File::create(at.join("new/_SUCCESS"))), Errno::STALE);
+    assert_eq!(errno_of(fs::remove_file(at.join("source"))), Errno::STALE);
     assert_eq!(fs::read(at.join("source")).unwrap(), b"the only copy");
 
     let said = cluster.cairn(&["mount", "--acknowledge-loss", at.to_str().unwrap()]).ok();
-    says(&said, rescue.join(&names(&rescue)[0]).to_str().unwrap());
+    assert_contains(&said, rescue.join(&names(&rescue)[0]).to_str().unwrap());
     assert_eq!(rescued(&rescue).unwrap(), b"closed");
     fs::write(at.join("new/again"), b"stored").unwrap();
     assert_eq!(cluster.cairn(&["cat", "/new/again"]).ok(), "stored");

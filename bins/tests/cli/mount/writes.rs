@@ -5,7 +5,7 @@ use std::io::{Seek, SeekFrom};
 use super::*;
 
 #[test]
-fn what_programs_write_is_there_for_everybody() {
+fn writes_through_a_mount_are_visible_to_other_clients() {
     let Some((dev, mount)) = mounted() else { return };
     let (text, large) = (mount.path("text"), noise(5, 2_500_000));
     fs::write(&text, b"one two three").unwrap();
@@ -41,7 +41,7 @@ fn what_programs_write_is_there_for_everybody() {
 }
 
 #[test]
-fn names_come_and_go_under_open_files() {
+fn open_files_survive_link_and_unlink() {
     let Some((dev, mount)) = mounted() else { return };
     let mut open = File::create_new(mount.path("file")).unwrap();
     open.write_all(b"before").unwrap();
@@ -74,7 +74,7 @@ fn names_come_and_go_under_open_files() {
 }
 
 #[test]
-fn two_machines_lock_and_add_to_one_file() {
+fn two_mounts_lock_and_append_to_one_file() {
     let Some((dev, here, there)) = mounted_twice() else { return };
     let open = |mount: &Mount| appending(mount, "log", OFlags::empty());
     let (mut one, mut other) = (open(&here), open(&there));

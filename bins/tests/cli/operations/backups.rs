@@ -10,12 +10,12 @@ fn store(cluster: &Daemons, name: &str, bytes: &[u8]) {
 }
 
 #[test]
-fn a_cluster_goes_on_from_a_backup_of_its_running_master() {
+fn cluster_recovers_from_a_backup_of_its_running_master() {
     let mut cluster =
         Daemons::start_with(3, "dead_after_ms: 1500, checkpoint_bytes: 4096, log_segment_bytes: 2048");
     let directory = cluster.data("master");
     store(&cluster, "/before", b"stored before");
-    let lines = |letter: &str| (letter.repeat(999) + "\n").repeat(HALF / 1_000);
+    let lines = |symbol: &str| (symbol.repeat(999) + "\n").repeat(HALF / 1_000);
     cluster.cairn_with(&["append", "--chunk-size", "1MiB", "/log"], lines("a").as_bytes()).ok();
     // Checkpoints are written and deleted while the backups copy files.
     for number in 0..30 {
@@ -33,7 +33,7 @@ fn a_cluster_goes_on_from_a_backup_of_its_running_master() {
     fs::rename(&directory, cluster.data("lost")).unwrap();
     // A freshly formatted disk contains `lost+found`.
     fs::create_dir_all(directory.join("lost+found")).unwrap();
-    says(&cluster.run(MASTER, &["restore", "backup-29", "master"]).ok(), "--accept-backup");
+    assert_contains(&cluster.run(MASTER, &["restore", "backup-29", "master"]).ok(), "--accept-backup");
     cluster.master_daemon.start();
     let status = || cluster.cairn(&["status", "--timeout", "2"]).text();
     until("the chunkservers report that the master's log is outdated", || status().contains("OUTDATED"));
@@ -64,7 +64,7 @@ fn a_cluster_goes_on_from_a_backup_of_its_running_master() {
 }
 
 #[test]
-fn damaged_backups_are_named_and_not_restored() {
+fn corrupt_backup_is_reported_and_not_restored() {
     let cluster = Daemons::start(1);
     cluster.run(MASTER, &["backup", "master", "backup"]).ok();
     flip_bit(&cluster.data(&format!("backup/master-{:020}.log", 1)), 70);
@@ -74,7 +74,7 @@ fn damaged_backups_are_named_and_not_restored() {
 }
 
 #[test]
-fn a_backup_of_a_closed_cluster_has_its_authority() {
+fn backup_of_a_secure_cluster_includes_its_certificate_authority() {
     let mut cluster = Daemons::start(1);
     join_as_root(&mut cluster, &[]);
     assert_eq!(cluster.master_daemon.terminate(), 0);
@@ -89,7 +89,7 @@ fn a_backup_of_a_closed_cluster_has_its_authority() {
 
     fs::rename(cluster.data("master"), cluster.data("lost")).unwrap();
     let said = cluster.run(MASTER, &["restore", "backup", "master"]).ok();
-    says(&said, "cairn-master --data master --closed --accept-backup");
+    assert_contains(&said, "cairn-master --data master --closed --accept-backup");
     let accept =
         ["--data", "master", "--listen", "127.0.0.1:0", "--http-listen", "", "--closed", "--accept-backup"];
     cluster.run(MASTER, &accept).ok();
@@ -97,5 +97,8 @@ fn a_backup_of_a_closed_cluster_has_its_authority() {
     cluster.cairn(&["invite", "servers"]).ok();
 
     fs::remove_file(&backup).unwrap();
-    says(&cluster.run(MASTER, &["restore", "backup", "again"]).ok(), "has no cairn-master-authority");
+    assert_contains(
+        &cluster.run(MASTER, &["restore", "backup", "again"]).ok(),
+        "has no cairn-master-authority",
+    );
 }

@@ -30,7 +30,7 @@ fn a_killed_chunkserver_is_shown_at_once() {
     let shown = ["SILENT: 1 chunkserver is not connected (", "; its chunks are copied after another "];
     let is_shown = |text: &String| shown.iter().all(|words| text.contains(words));
     let text = eventually("the loss is shown", || Some(cluster.cairn(&["status"]).ok()).filter(is_shown));
-    says_all(&text, &["2 live of 3", "LOST"]);
+    assert_contains_all(&text, &["2 live of 3", "LOST"]);
     assert!(!text.contains("fully replicated"), "{text}");
     cluster.cairn(&["status", "--wait", "--timeout", "1"]).failed(4);
     cluster.servers[1].start();
@@ -77,14 +77,14 @@ fn a_client_that_dies_leaves_no_file() {
     let mut put = cluster.spawn(&["put", "-", "/file"]);
     put.stdin.as_mut().unwrap().write_all(&noise(8, 3 * 1024 * 1024)).unwrap();
     cluster.wait_for("the upload has started", |status| status["uploads"] == 1);
-    drop(Killed(put));
+    drop(KillOnDrop(put));
     cluster.cairn(&["stat", "/file"]).failed(2);
     cluster.put("/file", b"the name is free");
     assert_eq!(cluster.cairn(&["cat", "/file"]).ok(), "the name is free");
 }
 
 #[test]
-fn daemons_end_in_good_order_and_start_again() {
+fn daemons_shut_down_cleanly_and_restart() {
     let mut cluster = Daemons::start(3);
     let bytes = noise(9, 100_000);
     cluster.put("/file", &bytes);
@@ -98,7 +98,7 @@ fn daemons_end_in_good_order_and_start_again() {
 }
 
 #[test]
-fn too_few_chunkservers_refuse_the_write() {
+fn write_fails_with_too_few_chunkservers() {
     let mut cluster = Daemons::start(3);
     cluster.servers[0].kill();
     cluster.servers[1].kill();

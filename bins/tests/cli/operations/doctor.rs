@@ -19,7 +19,7 @@ fn found(done: &Done, state: &str) -> Vec<String> {
 }
 
 #[test]
-fn a_machine_that_lacks_something_is_told_what_to_change() {
+fn doctor_reports_each_problem_with_a_remedy() {
     // Avoid the system's temporary directory, which may be a tmpfs.
     let home = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).unwrap();
     let master = TcpListener::bind("127.0.0.1:0").unwrap();

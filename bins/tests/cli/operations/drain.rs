@@ -3,7 +3,7 @@
 use super::*;
 
 #[test]
-fn an_emptied_chunkserver_can_be_thrown_away() {
+fn drained_chunkserver_can_be_removed_without_repair() {
     let mut cluster = Daemons::start(4);
     let bytes = noise(3, 3 * 1024 * 1024);
     cluster.put("/file", &bytes);

@@ -25,7 +25,7 @@ fn checkpoints_and_logs_are_printed_and_verified() {
         let begins = directory.join(format!("master-{:020}.log", 1)).exists();
         checkpoints(&directory).len() == 2 && !begins
     });
-    says(&inspect(&directory, &["image"]).ok(), "/kept");
+    assert_contains(&inspect(&directory, &["image"]).ok(), "/kept");
     let lines = inspect(&directory, &["image", "--json"]).json();
     let kept = lines.iter().find(|line| line["path"] == "/kept file").expect("the file");
     assert_eq!((&kept["length"], &kept["extents"][0]["length"]), (&Value::from(4), &Value::from(4)));

@@ -8,7 +8,7 @@ fn masters(said: &str) -> Vec<String> {
 }
 
 #[test]
-fn a_master_that_serves_others_does_not_invite_them_to_their_own_machines() {
+fn invitation_of_a_remotely_reachable_master_has_no_loopback_address() {
     let home = tempdir().unwrap();
     home.directory("data");
     let secure_with = |settings: &str, more: &[&str]| {
@@ -16,7 +16,7 @@ fn a_master_that_serves_others_does_not_invite_them_to_their_own_machines() {
         home.run(MASTER, &[&["--config", "m.yaml", "secure"], more].concat())
     };
     let said = home.run(MASTER, &["--data", "data", "secure"]);
-    says_all(&said.err, &["works only on this machine", "--config"]);
+    assert_contains_all(&said.err, &["works only on this machine", "--config"]);
     assert_eq!(masters(&said.ok()), ["127.0.0.1:7400"]);
 
     let advertised = "advertise: m1.example:7400\n";
@@ -31,7 +31,7 @@ fn a_master_that_serves_others_does_not_invite_them_to_their_own_machines() {
 }
 
 #[test]
-fn an_identity_is_kept_where_commands_look_for_it_and_others_are_sent_where_masters_say() {
+fn join_saves_to_the_identity_path_and_invitations_use_advertised_addresses() {
     let mut cluster = Daemons::start(1);
     let home = cluster.home().to_path_buf();
     let said = secure(&cluster);

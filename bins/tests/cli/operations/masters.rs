@@ -3,12 +3,12 @@
 use super::*;
 
 /// Waits until there are exactly `count` masters, all of them live, caught-up voters, and returns them.
-fn sound(cluster: &Daemons, count: usize) -> Vec<Value> {
+fn await_voters(cluster: &Daemons, count: usize) -> Vec<Value> {
     eventually("all masters have caught up", || {
         let masters = cluster.status()?["masters"].as_array()?.clone();
-        let is_sound =
+        let is_caught_up =
             |master: &Value| master["votes"] == true && master["live"] == true && master["behind"] == 0;
-        (masters.len() == count && masters.iter().all(is_sound)).then_some(masters)
+        (masters.len() == count && masters.iter().all(is_caught_up)).then_some(masters)
     })
 }
 
@@ -21,7 +21,7 @@ fn nth<'a>(cluster: &'a mut Daemons, others: &'a mut [Daemon; 2], at: usize) -> 
 }
 
 #[test]
-fn whichever_master_is_lost_the_cluster_goes_on() {
+fn cluster_survives_the_loss_of_any_master() {
     let mut cluster = Daemons::start(3);
     let bytes = noise(5, 3_000_000);
     cluster.put("/file", &bytes);
@@ -35,7 +35,7 @@ fn whichever_master_is_lost_the_cluster_goes_on() {
 
     // Each round kills the leader. Every other round also wipes its disk.
     for round in 0..4 {
-        let lost = leader(&sound(&cluster, 3)).to_owned();
+        let lost = leader(&await_voters(&cluster, 3)).to_owned();
         let at = (0..3).find(|at| *nth(&mut cluster, &mut others, *at).address() == lost).unwrap();
         nth(&mut cluster, &mut others, at).kill();
         cluster.cairn(&["mkdir", &format!("/{round}")]).ok();
@@ -47,18 +47,18 @@ fn whichever_master_is_lost_the_cluster_goes_on() {
         }
         nth(&mut cluster, &mut others, at).start();
     }
-    let masters = sound(&cluster, 3);
+    let masters = await_voters(&cluster, 3);
     assert_eq!(cluster.cairn(&["ls", "/"]).ok(), "0/\n1/\n2/\n3/\nfile\n");
 
     let first = leader(&masters).to_owned();
     cluster.cairn(&["admin", "masters", "remove", &first]).ok();
-    assert!(sound(&cluster, 2).iter().all(|master| master["address"] != *first));
+    assert!(await_voters(&cluster, 2).iter().all(|master| master["address"] != *first));
     cluster.cairn(&["admin", "masters", "remove", &first]).refused(2, "is not one of the masters");
     cluster.cairn(&["mkdir", "/after"]).ok();
 }
 
 #[test]
-fn a_blank_directory_becomes_a_cluster_only_if_no_other_master_is_named_or_when_told() {
+fn blank_master_with_peers_creates_a_cluster_only_with_new_cluster() {
     let mut cluster = Daemons::start(1);
     let id = |cluster: &Daemons| cluster.status().map(|status| status["cluster"].clone());
     let first = id(&cluster).expect("the master is serving");
@@ -94,7 +94,7 @@ fn a_blank_directory_becomes_a_cluster_only_if_no_other_master_is_named_or_when_
 }
 
 #[test]
-fn a_command_finds_masters_that_it_was_not_told_of_and_reads_while_none_leads() {
+fn command_discovers_other_masters_and_reads_stale_without_a_leader() {
     let mut cluster = Daemons::start(3);
     let first = cluster.master().to_owned();
     let mut others = cluster.add_masters();
@@ -113,7 +113,7 @@ fn a_command_finds_masters_that_it_was_not_told_of_and_reads_while_none_leads() 
         assert_eq!(listed.text(), "file\nfound/\n");
         listed.err.contains("no leader").then_some(listed.err)
     });
-    says(&said, "these results may be up to");
+    assert_contains(&said, "these results may be up to");
     assert!(cluster.cairn(&["--quiet", "--stale", "1s", "cat", "/file"]).bytes() == bytes);
     cluster.cairn(&["--timeout", "1", "ls", "/"]).failed(4);
 }

@@ -9,7 +9,7 @@ fn source(path: &str) -> PathBuf {
 /// systemd applies `RestartPreventExitStatus` only to the main process, so a failing `ExecStartPre` would be
 /// retried forever.
 #[test]
-fn a_daemon_with_wrong_settings_is_not_started_again() {
+fn systemd_does_not_restart_a_daemon_with_an_invalid_configuration() {
     let home = tempdir().unwrap();
     fs::write(home.path().join("wrong.yaml"), "listne: 127.0.0.1:0\n").unwrap();
     for program in [MASTER, CHUNKSERVER] {
@@ -28,7 +28,7 @@ fn a_daemon_with_wrong_settings_is_not_started_again() {
 }
 
 #[test]
-fn a_purge_removes_the_links_of_enable() {
+fn purge_removes_the_links_of_enabled_units() {
     let root = tempdir().unwrap();
     let wants = root.directory("etc/systemd/system/multi-user.target.wants");
     for unit in ["cairn-master.service", "cairn-gateway.service", "cron.service"] {
@@ -46,12 +46,12 @@ fn a_purge_removes_the_links_of_enable() {
 
 /// Builds the packages from stub programs that implement only what `packaging/build` calls.
 #[test]
-fn packages_have_the_pages_that_the_readme_leads_to() {
+fn packages_contain_the_pages_that_the_readme_links_to() {
     let home = tempdir().unwrap();
     let programs = home.directory("programs");
-    let says = "#!/bin/sh\ncase $1 in man) echo page > $2/cairn.1;; completions) echo $2;; --version) echo cairn 0.0.1;; esac\n";
+    let stub_script = "#!/bin/sh\ncase $1 in man) echo page > $2/cairn.1;; completions) echo $2;; --version) echo cairn 0.0.1;; esac\n";
     for name in ["cairn", "cairn-master", "cairn-chunkserver", "cairn-gateway"] {
-        fs::write(programs.join(name), says).unwrap();
+        fs::write(programs.join(name), stub_script).unwrap();
         chmod(&programs.join(name), 0o755);
     }
     let out = home.path().join("out");

@@ -48,7 +48,7 @@ pub(crate) fn member(cluster: &Daemons, invite: &[&str]) -> TempDir {
 }
 
 #[test]
-fn an_open_cluster_is_closed_while_in_use_and_serves_its_members_alone() {
+fn running_cluster_can_be_secured_and_then_serves_only_principals() {
     let mut cluster = Daemons::start(3);
     let bytes = noise(7, 2_500_000);
     cluster.put("/before", &bytes);
@@ -63,7 +63,7 @@ fn an_open_cluster_is_closed_while_in_use_and_serves_its_members_alone() {
     cluster.cairn(&["join", "--save", "again", line(&said)]).refused(3, "invitation");
     join_servers(&mut cluster);
     assert!(plain(&cluster, &["cat", "/before"]).bytes() == bytes);
-    says(&cluster.json(&["status"])["access"]["strangers"].to_string(), "root");
+    assert_contains(&cluster.json(&["status"])["access"]["strangers"].to_string(), "root");
 
     // Once authentication is required, only principals have access.
     cluster.master_daemon.restart_with(&["--closed"]);
@@ -78,7 +78,7 @@ fn an_open_cluster_is_closed_while_in_use_and_serves_its_members_alone() {
     cluster.cairn(&["chmod", "600", "/before"]).ok();
     // An invitation for a second key does not change her groups.
     cluster.cairn(&["invite", "ann"]).ok();
-    says(&cluster.cairn(&["members"]).ok(), "staff");
+    assert_contains(&cluster.cairn(&["members"]).ok(), "staff");
     let as_ann = |cluster: &Daemons, arguments: &[&str]| cairn(ann.path(), cluster.master(), arguments);
     as_ann(&cluster, &["mkdir", "/ann/own"]).ok();
     as_ann(&cluster, &["put", "/proc/self/status", "/ann/own/file"]).ok();
@@ -112,12 +112,12 @@ fn an_open_cluster_is_closed_while_in_use_and_serves_its_members_alone() {
         trail.contains("was revoked").then_some(trail)
     });
     let through = "user \"eve\" through root at ";
-    says_all(&trail, &["root: {\"Mkdir\"", "ann: {\"Mkdir\"", "without a certificate"]);
-    says_all(&trail, &["/before", "server-", through]);
+    assert_contains_all(&trail, &["root: {\"Mkdir\"", "ann: {\"Mkdir\"", "without a certificate"]);
+    assert_contains_all(&trail, &["/before", "server-", through]);
 }
 
 #[test]
-fn a_closed_cluster_needs_members_first() {
+fn secure_mode_requires_a_certificate_authority() {
     let home = tempdir().unwrap();
     let master = |arguments: &[&str]| home.run(MASTER, &[&["--data", "."], arguments].concat());
     master(&["--closed", "--listen", "0.0.0.0:0"]).refused(2, "secure");
@@ -132,7 +132,7 @@ fn a_closed_cluster_needs_members_first() {
 }
 
 #[test]
-fn small_files_of_members_share_chunks_which_the_master_cleans() {
+fn secure_cluster_packs_small_files_and_the_master_compacts_them() {
     let mut cluster = Daemons::start(3);
     join_as_root(&mut cluster, &[]);
     join_servers(&mut cluster);

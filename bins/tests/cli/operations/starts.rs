@@ -7,7 +7,7 @@ fn name_of(program: &str) -> &str {
 }
 
 #[test]
-fn settings_are_checked_without_a_start() {
+fn check_validates_the_configuration_without_starting() {
     let home = tempdir().unwrap();
     let check = |program, arguments: &[&str]| ends(program, &home, &[&["--check"], arguments].concat());
     for program in [MASTER, CHUNKSERVER] {
@@ -27,14 +27,14 @@ fn directory(home: &TempDir, name: &str) -> String {
 /// Returns the whole output of a daemon that exits with code 2. An excerpt of a file may follow the error
 /// message.
 #[track_caller]
-fn all_said(program: &str, home: &TempDir, arguments: &[&str]) -> String {
+fn startup_output(program: &str, home: &TempDir, arguments: &[&str]) -> String {
     ends(program, home, arguments).failed(2).replace(home.path().to_str().unwrap(), "[home]")
 }
 
 /// Returns only the final error message, because the log lines before it contain timestamps.
 #[track_caller]
-fn sentence(program: &str, home: &TempDir, arguments: &[&str]) -> String {
-    all_said(program, home, arguments).lines().last().unwrap_or_default().to_owned()
+fn final_error(program: &str, home: &TempDir, arguments: &[&str]) -> String {
+    startup_output(program, home, arguments).lines().last().unwrap_or_default().to_owned()
 }
 
 #[test]
@@ -44,7 +44,8 @@ fn directories_that_are_none() {
     let (missing, file) = (home.path().join("missing"), home.local("file", b""));
     for program in [MASTER, CHUNKSERVER] {
         for (what, data) in [("missing", missing.to_str().unwrap()), ("file", &*file)] {
-            all += &format!("{} {what}: {}\n", name_of(program), sentence(program, &home, &["--data", data]));
+            all +=
+                &format!("{} {what}: {}\n", name_of(program), final_error(program, &home, &["--data", data]));
         }
     }
     assert!(!missing.exists());
@@ -53,7 +54,7 @@ fn directories_that_are_none() {
 
 /// The parent given in `--end-with-parent` exits before the daemon can register for the parent-death signal.
 #[test]
-fn a_daemon_without_its_parent() {
+fn daemon_exits_if_its_parent_has_already_exited() {
     let home = tempdir().unwrap();
     let data = directory(&home, "data");
     for program in [MASTER, CHUNKSERVER] {
@@ -65,14 +66,14 @@ fn a_daemon_without_its_parent() {
 }
 
 #[test]
-fn directories_that_can_not_be_written() {
+fn unwritable_data_directory_is_rejected() {
     let home = tempdir().unwrap();
     let closed = directory(&home, "closed");
     chmod(Path::new(&closed), 0o555);
     // Root ignores modes, but even root cannot create files in /proc.
     let root = rustix::process::geteuid().is_root();
     for program in [MASTER, CHUNKSERVER] {
-        let said = sentence(program, &home, &["--data", if root { "/proc" } else { &closed }]);
+        let said = final_error(program, &home, &["--data", if root { "/proc" } else { &closed }]);
         assert!(root || said.contains("can't be written"), "{said}");
     }
 }
@@ -84,7 +85,7 @@ fn directories_of_something_else() {
     let other = directory(&home, "other");
     home.local("other/holiday.jpg", b"not Cairn's");
     for program in [MASTER, CHUNKSERVER] {
-        let said = sentence(program, &home, &["--data", &other]);
+        let said = final_error(program, &home, &["--data", &other]);
         all += &format!("{} in a foreign directory: {said}\n", name_of(program));
     }
     insta::assert_snapshot!(all);
@@ -123,36 +124,36 @@ fn without_ids(text: &str) -> String {
 }
 
 #[test]
-fn blank_directories_where_formatted_ones_are_required() {
+fn require_formatted_rejects_blank_directories() {
     let home = tempdir().unwrap();
     for program in [MASTER, CHUNKSERVER] {
         let blank = directory(&home, name_of(program));
-        let said = sentence(program, &home, &["--data", &blank, "--require-formatted"]);
+        let said = final_error(program, &home, &["--data", &blank, "--require-formatted"]);
         assert!(said.contains("mount the correct disk"), "{said}");
         assert_eq!(fs::read_dir(&blank).unwrap().count(), 0);
     }
 }
 
 #[test]
-fn settings_out_of_range() {
+fn invalid_setting_values_are_rejected() {
     let home = tempdir().unwrap();
     let data = directory(&home, "data");
     let master = home.local("master.yaml", b"tuning: { log_segment_bytes: 0 }\n");
-    let said = sentence(MASTER, &home, &["--config", &master, "--data", &data, "--listen", "127.0.0.1:0"]);
+    let said = final_error(MASTER, &home, &["--config", &master, "--data", &data, "--listen", "127.0.0.1:0"]);
     insta::assert_snapshot!(said, @r#"cairn-master: [home]/master.yaml: line 1: tuning.log_segment_bytes is "0"; it must be at least 1KiB"#);
     let server = home.local("server.yaml", b"tuning: { append_window_bytes: 4096 }\n");
     let said =
-        sentence(CHUNKSERVER, &home, &["--config", &server, "--data", &data, "--listen", "127.0.0.1:0"]);
+        final_error(CHUNKSERVER, &home, &["--config", &server, "--data", &data, "--listen", "127.0.0.1:0"]);
     insta::assert_snapshot!(said, @"cairn-chunkserver: [home]/server.yaml: line 1: tuning.append_window_bytes is 4096; it must be at least twice the largest frame of a client, which is 1048576");
     for (bad, why) in
         [("localhost", "the port is missing"), ("http://localhost:7400", "write the host without `http://`")]
     {
-        let said = sentence(CHUNKSERVER, &home, &["--data", &data, "--master", bad]);
+        let said = final_error(CHUNKSERVER, &home, &["--data", &data, "--master", bad]);
         let expected = format!("masters: {bad:?} is not a master's address: use host:port ({why})");
         assert_eq!(said, format!("cairn-chunkserver: {expected}"));
     }
     for program in [MASTER, CHUNKSERVER] {
-        let said = sentence(program, &home, &["--data", &data, "--log-filter", "((("]);
+        let said = final_error(program, &home, &["--data", &data, "--log-filter", "((("]);
         assert!(said.contains("log_filter: \"(((\" is not a valid filter"), "{said}");
     }
     assert_eq!(fs::read_dir(&data).unwrap().count(), 0);
@@ -164,12 +165,12 @@ fn directories_in_use() {
     let home = tempdir().unwrap();
     let cluster = Daemons::start(1);
     let [log, volume] = ["master", "cs1"].map(|name| cluster.data(name).display().to_string());
-    let said = sentence(MASTER, &home, &["--data", &log]);
+    let said = final_error(MASTER, &home, &["--data", &log]);
     all += &format!("a master's directory in use: {}\n", said.replace(&log, "[data]"));
-    let said = sentence(CHUNKSERVER, &home, &["--data", &volume, "--master", cluster.master()]);
+    let said = final_error(CHUNKSERVER, &home, &["--data", &volume, "--master", cluster.master()]);
     all += &format!("a volume in use: {}\n", said.replace(&volume, "[data]"));
     let twice = directory(&home, "twice");
-    let said = sentence(CHUNKSERVER, &home, &["--data", &twice, "--data", &twice]);
+    let said = final_error(CHUNKSERVER, &home, &["--data", &twice, "--data", &twice]);
     all += &format!("one volume twice: {said}\n");
     insta::assert_snapshot!(all);
 }
@@ -189,7 +190,7 @@ fn ports() {
             ("any interface", "--listen", "0.0.0.0:0"),
             ("no address", "--listen", "localhost"),
         ] {
-            let said = sentence(program, &home, &["--data", &data, flag, address]);
+            let said = final_error(program, &home, &["--data", &data, flag, address]);
             all += &format!("{name} {what}: {}\n", said.replace(&busy, "[busy]"));
         }
     }
@@ -207,7 +208,7 @@ fn configurations() {
         ("wrong type", "tuning: { heartbeat_ms: often }\n"),
         ("wrong format", "log_format: xml\n"),
     ];
-    let said = |program: &str, config: &str| all_said(program, &home, &["--config", config]);
+    let said = |program: &str, config: &str| startup_output(program, &home, &["--config", config]);
     for (name, text) in texts {
         all += &format!("master {name}: {}\n", said(MASTER, &home.local("config.yaml", text.as_bytes())));
     }
@@ -218,7 +219,7 @@ fn configurations() {
 }
 
 #[test]
-fn a_chunkserver_waits_for_its_master_and_ends_when_told() {
+fn chunkserver_waits_for_its_master_and_exits_on_sigterm() {
     let home = tempdir().unwrap();
     home.directory("volume");
     let ports = home.path().join("ports");
@@ -227,7 +228,7 @@ fn a_chunkserver_waits_for_its_master_and_ends_when_told() {
     // Nothing listens on port 1.
     daemon.args(["--master", "127.0.0.1:1", "--ports-file"]).arg(&ports);
     daemon.stderr(File::create(home.path().join("log")).unwrap());
-    let mut process = Killed(daemon.spawn().unwrap());
+    let mut process = KillOnDrop(daemon.spawn().unwrap());
     until("the chunkserver binds its ports", || ports.exists());
     assert!(process.0.try_wait().unwrap().is_none());
     let log = || fs::read_to_string(home.path().join("log")).unwrap();
@@ -249,7 +250,7 @@ fn a_chunkserver_waits_for_its_master_and_ends_when_told() {
 }
 
 #[test]
-fn a_daemon_reads_its_settings_again_and_goes_on() {
+fn daemon_reloads_its_configuration_on_sighup() {
     let mut cluster = Daemons::start(1);
     let file = cluster.home().join("master.yaml");
     let before = fs::read_to_string(&file).unwrap();
@@ -270,7 +271,7 @@ fn a_daemon_reads_its_settings_again_and_goes_on() {
 }
 
 #[test]
-fn a_directory_that_is_not_named_is_not_made_up() {
+fn empty_data_setting_does_not_fall_back_to_the_default() {
     let home = tempdir().unwrap();
     fs::write(home.path().join("m.yaml"), "data:\n#  - /srv/cairn\nlisten: 127.0.0.1:0\n").unwrap();
     for program in [MASTER, CHUNKSERVER] {
@@ -281,12 +282,12 @@ fn a_directory_that_is_not_named_is_not_made_up() {
 }
 
 #[test]
-fn a_closed_cluster_is_not_told_to_close_itself() {
+fn secure_cluster_is_not_advised_to_enable_authentication() {
     let home = tempdir().unwrap();
     let check = |program, more: &[&str]| home.run(program, &[&["--check", "--data", "."], more].concat());
     let monitored = ["--closed", "--listen", "0.0.0.0:7400", "--http-listen", "0.0.0.0:7401"];
     let said = check(MASTER, &monitored).failed(2);
-    says_all(&said, &["http_listen: 0.0.0.0:7401", "the cluster stays secure"]);
+    assert_contains_all(&said, &["http_listen: 0.0.0.0:7401", "the cluster stays secure"]);
     assert!(!said.contains("this cluster is insecure"), "{said}");
     check(MASTER, &[&monitored[..], &["--insecure-any-interface"]].concat()).ok();
 

@@ -20,7 +20,7 @@ fn written(state: &Value) -> impl Iterator<Item = u64> {
 }
 
 #[test]
-fn everybody_is_told_the_same_of_what_went_through() {
+fn status_stats_and_http_report_the_same_traffic() {
     let mut cluster = Daemons::start(3);
     until("the master has taken its first sample", || written(&cluster.json(&["stats"])).count() > 0);
     let bytes = noise(5, 3 * MIB as usize);
@@ -48,7 +48,7 @@ fn everybody_is_told_the_same_of_what_went_through() {
         assert_eq!((&served[key], &state[key]), (&status[key], &status[key]), "{key}");
     }
     let text = cluster.cairn(&["stats"]).ok();
-    says_all(&text, &["  fully replicated\n", "LAST 15 MINUTES"]);
+    assert_contains_all(&text, &["  fully replicated\n", "LAST 15 MINUTES"]);
     assert!(cluster.servers.iter().all(|server| text.contains(server.address())), "{text}");
     assert!(get(&cluster, "/").ends_with("</html>\n"));
 
@@ -72,7 +72,7 @@ fn everybody_is_told_the_same_of_what_went_through() {
 }
 
 #[test]
-fn a_terminal_shows_one_state_after_the_other_until_ctrl_c() {
+fn stats_refreshes_in_a_terminal_until_ctrl_c() {
     let cluster = Daemons::start(1);
     let terminal = openpt(OpenptFlags::RDWR | OpenptFlags::NOCTTY).unwrap();
     grantpt(&terminal).unwrap();
@@ -80,7 +80,7 @@ fn a_terminal_shows_one_state_after_the_other_until_ctrl_c() {
     let name = ptsname(&terminal, Vec::new()).unwrap().into_string().unwrap();
     let mut command = cluster.cairn_command(&["stats", "--interval", "1"]);
     command.stdout(File::options().read(true).write(true).open(name).unwrap());
-    let mut shows = Killed(command.spawn().unwrap());
+    let mut shows = KillOnDrop(command.spawn().unwrap());
     // Reads of the terminal end only when all descriptors of its other side are closed.
     drop(command);
 

@@ -27,7 +27,7 @@ fn an_object_that_is_replaced_while_it_is_read_is_the_old_or_the_new_one() {
 }
 
 #[test]
-fn parts_of_objects_are_given_as_asked() {
+fn range_and_part_requests_return_the_requested_bytes() {
     let (_cluster, gateway, ann) = start();
     let client = new_bucket(&gateway, "ranges", &ann);
     let old = client.ask(client.bucket.put_object(Some(&ann), "k"), &[], b"0123456789");
@@ -77,7 +77,7 @@ fn parts_of_objects_are_given_as_asked() {
 }
 
 #[test]
-fn an_object_is_described_as_s3_does() {
+fn object_attributes_and_acls_match_s3() {
     let (_cluster, _gateway, client) = start_with_bucket("told");
     let upload = client.begin("k", &[("x-amz-tagging", "a=b&c=d")]);
     let etags = [(1, noise(1, 5 << 20)), (2, noise(2, 7))]
@@ -131,7 +131,7 @@ fn buckets_are_listed_by_prefix_and_page() {
 }
 
 #[test]
-fn an_operator_finds_what_a_user_complains_about() {
+fn request_id_of_an_error_appears_in_the_gateway_log() {
     let (_cluster, gateway, ann) = start();
     let client = Client::new(&gateway, "missing", Some(&ann));
     let mut action = client.bucket.get_object(Some(&ann), "report");
@@ -141,13 +141,16 @@ fn an_operator_finds_what_a_user_complains_about() {
     assert!(reply.text().contains(&format!("<RequestId>{id}</RequestId>")), "{}", reply.text());
     let log = gateway.log();
     let line = log.lines().find(|line| line.contains(&id)).unwrap_or_else(|| panic!("{id} is not in {log}"));
-    says_all(line, &["\"ann\"", "/missing/report", "response-content-type=text", "404", "NoSuchBucket"]);
+    assert_contains_all(
+        line,
+        &["\"ann\"", "/missing/report", "response-content-type=text", "404", "NoSuchBucket"],
+    );
     assert!(!log.contains("X-Amz-Signature"), "presigned URLs must not be usable from the log");
     assert!(client.ask(client.bucket.head_bucket(Some(&ann)), &[], b"").header("x-amz-request-id").is_some());
 }
 
 #[test]
-fn whoever_asks_hears_in_time_that_there_is_no_master() {
+fn gateway_returns_503_before_clients_time_out_without_a_master() {
     let (mut cluster, gateway, ann) = start();
     let client = Client::new(&gateway, "any", Some(&ann));
     assert_eq!(client.get("thing").0, 404);

@@ -50,7 +50,7 @@ fn make(row: &Row, client: &Client, upload: &str) -> Reply {
 }
 
 #[test]
-fn every_call_is_answered_as_the_manual_says() {
+fn every_s3_operation_responds_as_documented() {
     let cluster = Daemons::start(2);
     let (gateway, ann, eve) = (cluster.gateway("gateway"), key(&cluster, "ann"), key(&cluster, "eve"));
     let of = |bucket: &str, key| Client::new(&gateway, bucket, key);
@@ -119,7 +119,7 @@ fn uploads_are_listed_by_delimiter_and_page() {
         |more: &str| client.call("GET", &format!("/parts?uploads&delimiter=/&max-uploads=2{more}"), &[], b"");
     let (first, second) = (list("").text(), list("&key-marker=b").text());
     assert!(first.contains("<Prefix>a/</Prefix>") && first.matches("<Key>").count() == 1, "{first}");
-    says_all(&first, &["<NextKeyMarker>b<", "<IsTruncated>true"]);
-    says_all(&second, &["<Prefix>c/</Prefix>", "<IsTruncated>false"]);
+    assert_contains_all(&first, &["<NextKeyMarker>b<", "<IsTruncated>true"]);
+    assert_contains_all(&second, &["<Prefix>c/</Prefix>", "<IsTruncated>false"]);
     assert!(!list("&key-marker=a/").text().contains("<Prefix>a/</Prefix>"));
 }

@@ -45,7 +45,7 @@ fn an_upload_is_completed_only_with_the_checksums_of_its_bytes() {
 }
 
 #[test]
-fn checksums_count_in_links_of_documents_and_for_copies() {
+fn checksums_apply_to_presigned_urls_xml_bodies_and_copies() {
     let (_cluster, _gateway, client) = start_with_bucket("sums");
     let link = |sum: &str| client.call("PUT", &format!("/sums/k?x-amz-checksum-crc32={sum}"), &[], b"hello");
     assert_eq!(link(CRC32[1]).code(), "400 BadDigest");

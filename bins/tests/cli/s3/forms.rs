@@ -10,14 +10,14 @@ fn hex(bytes: &[u8]) -> String {
 }
 
 fn base64(bytes: &[u8]) -> String {
-    const LETTERS: &[u8; 64] = b"ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789+/";
+    const ALPHABET: &[u8; 64] = b"ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789+/";
     let four = |three: &[u8]| {
         let number = (0..3).fold(0, |sum, at| sum << 8 | three.get(at).map_or(0, |byte| usize::from(*byte)));
-        let letter = |at: usize| match at <= three.len() {
-            true => char::from(LETTERS[number >> (18 - 6 * at) & 63]),
+        let symbol = |at: usize| match at <= three.len() {
+            true => char::from(ALPHABET[number >> (18 - 6 * at) & 63]),
             false => '=',
         };
-        [0, 1, 2, 3].map(letter)
+        [0, 1, 2, 3].map(symbol)
     };
     bytes.chunks(3).flat_map(four).collect()
 }
@@ -51,9 +51,9 @@ fn in_chunks(gateway: &Daemon, key: &Credentials, path: &str, (sent, more): (&st
     let headers = format!("host:{host}\nx-amz-content-sha256:{sent}\nx-amz-date:{date}\n");
     let canonical = Sha256::digest(format!("PUT\n{path}\n\n{headers}\n{signed}\n{sent}"));
     let text = format!("AWS4-HMAC-SHA256\n{date}\n{}\n{}", scope(&date), hex(&canonical));
-    let (who, signature) = (format!("{}/{}", key.key(), scope(&date)), signature(key, &date, &text));
+    let (caller, signature) = (format!("{}/{}", key.key(), scope(&date)), signature(key, &date, &text));
     format!(
-        "PUT {path} HTTP/1.1\r\nConnection: close\r\n{}{more}Authorization: AWS4-HMAC-SHA256 Credential={who}, \
+        "PUT {path} HTTP/1.1\r\nConnection: close\r\n{}{more}Authorization: AWS4-HMAC-SHA256 Credential={caller}, \
          SignedHeaders={signed}, Signature={signature}\r\n\r\n",
         headers.replace('\n', "\r\n")
     )
@@ -104,7 +104,7 @@ pub(super) fn post_now(client: &Client, fields: &[(&str, &str)]) -> Reply {
 }
 
 #[test]
-fn a_form_is_good_for_as_long_as_its_policy() {
+fn form_upload_is_accepted_only_within_its_policy() {
     let (_cluster, _gateway, album) = start_with_bucket("album");
     let post = |signed_at, ends_at, file: &str| {
         post(&album, (signed_at, ends_at), &[("key", "in/${filename}")], file)
@@ -123,7 +123,7 @@ fn a_form_is_good_for_as_long_as_its_policy() {
 }
 
 #[test]
-fn an_object_in_chunks_is_stored_as_they_come() {
+fn chunked_upload_is_streamed_and_its_trailer_verified() {
     let (_cluster, gateway, ann) = start();
     let client = new_bucket(&gateway, "chunks", &ann);
     let bytes = noise(5, 3_000_000);

@@ -15,7 +15,7 @@ fn next_head(connection: &mut BufReader<TcpStream>) -> String {
 }
 
 #[test]
-fn a_connection_is_told_to_go_on_or_closed() {
+fn connection_gets_100_continue_or_is_closed() {
     let (_cluster, _gateway, client) = start_with_bucket("site");
     let connect = || {
         let stream = TcpStream::connect(&client.at).unwrap();
@@ -60,7 +60,7 @@ fn a_connection_is_told_to_go_on_or_closed() {
 }
 
 #[test]
-fn conditions_count_in_every_call_that_reads_or_changes_an_object() {
+fn preconditions_apply_to_every_object_read_and_change() {
     let (_cluster, _gateway, client) = start_with_bucket("site");
     let put = || client.call("PUT", "/site/page", &[], b"0123456789");
     let etag = put().header("etag").unwrap().to_owned();
@@ -97,7 +97,7 @@ fn conditions_count_in_every_call_that_reads_or_changes_an_object() {
 }
 
 #[test]
-fn odd_keys_and_headers_are_their_senders_fault() {
+fn invalid_keys_and_headers_are_client_errors() {
     let (_cluster, _gateway, client) = start_with_bucket("site");
     let told =
         |method, target: &str, headers: &[(&str, &str)]| client.call(method, target, headers, b"").code();

@@ -6,7 +6,7 @@ use cairn_gateway::Keys;
 use super::*;
 
 #[test]
-fn a_key_is_as_good_as_its_users_membership() {
+fn access_key_is_valid_only_while_its_user_is_a_principal() {
     let mut cluster = Daemons::start(3);
     cluster.cairn(&["mkdir", "/shared"]).ok();
     cluster.put("/shared/plans", b"of the staff");
@@ -54,7 +54,7 @@ fn has_bytes(directory: &Path, wanted: &[u8]) -> bool {
 }
 
 #[test]
-fn secrets_are_on_no_chunkserver_and_keys_of_earlier_releases_go_on() {
+fn secrets_are_on_no_chunkserver_and_keys_of_earlier_releases_still_work() {
     let (cluster, gateway, ann) = start();
     let secret = ann.secret().as_bytes();
     cluster.cairn(&["mkdir", "/shared"]).ok();

@@ -3,13 +3,13 @@
 
 mod answers;
 mod calls;
+mod checksums;
 mod forms;
 mod http;
 mod members;
 mod parsing;
 mod privacy;
 mod replacing;
-mod checksums;
 
 use rusty_s3::actions::{CreateMultipartUpload, ListParts, S3Action};
 use rusty_s3::{Bucket, Credentials, Method, UrlStyle};
@@ -218,7 +218,7 @@ fn hers(cluster: &Daemons, gateway: &Daemon, name: &str, ann: &Credentials) -> C
 }
 
 #[test]
-fn objects_are_files_through_any_gateway_whoever_dies() {
+fn objects_are_files_through_any_gateway_and_survive_crashes() {
     let mut cluster = Daemons::start(3);
     let (mut one, other) = (cluster.gateway("g1"), cluster.gateway("g2"));
     let ann = key(&cluster, "ann");
@@ -279,7 +279,7 @@ fn small_objects_are_packed_by_the_class_of_their_bucket() {
 }
 
 #[test]
-fn a_gateway_that_may_lag_lists_while_most_masters_are_gone() {
+fn gateway_with_stale_reads_lists_without_a_majority_of_masters() {
     let mut cluster = Daemons::start(2);
     let mut others = cluster.add_masters();
     let (gateway, ann) = (cluster.gateway_with("gateway", &["--stale", "5s"]), key(&cluster, "ann"));
@@ -299,7 +299,7 @@ fn a_gateway_that_may_lag_lists_while_most_masters_are_gone() {
 }
 
 #[test]
-fn nobody_gets_more_than_their_key_allows() {
+fn access_key_grants_only_its_users_permissions() {
     let cluster = Daemons::start(2);
     let gateway = cluster.gateway("gateway");
     cluster.cairn(&["mkdir", "/shared"]).ok();
@@ -328,7 +328,7 @@ fn nobody_gets_more_than_their_key_allows() {
 }
 
 #[test]
-fn who_makes_the_directory_of_the_keys_first_does_not_become_root() {
+fn creating_the_key_directory_first_does_not_grant_root() {
     let cluster = Daemons::start(2);
     let create = ["admin", "s3-key", "create", "ann"];
     cluster
@@ -394,7 +394,7 @@ fn root_directory_that_other_users_can_change_is_served_with_a_warning() {
 
     cluster.cairn(&["chown", "eve", "/srv/exports"]).ok();
     let gateway = cluster.gateway_with("gateway", &["--root", "/srv/exports"]);
-    says(&gateway.log(), "/srv/exports belongs to eve");
+    assert_contains(&gateway.log(), "/srv/exports belongs to eve");
     let key = cluster.json(&["admin", "s3-key", "create", "ann", "--root", "/srv/exports"]);
     let ann = Credentials::new(key["access_key"].as_str().unwrap(), key["secret_key"].as_str().unwrap());
     assert_eq!(new_bucket(&gateway, "team", &ann).put("object", "", b"data").0, 200);
@@ -415,7 +415,7 @@ fn secure_cluster_rejects_only_the_first_key_below_a_directory_of_another_user()
 }
 
 #[test]
-fn what_is_not_signed_or_not_known_is_not_done() {
+fn unsigned_or_unsupported_requests_are_rejected_early() {
     let (cluster, gateway, ann) = start();
     let notes = hers(&cluster, &gateway, "notes", &ann);
     assert_eq!(notes.put("kept", "", b"kept").0, 200);
@@ -459,7 +459,7 @@ fn early_status(mut stream: TcpStream) -> String {
 }
 
 #[test]
-fn only_a_bucket_without_objects_is_deleted_as_one() {
+fn delete_bucket_removes_only_buckets_without_objects() {
     let cluster = Daemons::start(2);
     let (gateway, root) = (cluster.gateway("gateway"), key(&cluster, "root"));
     let delete = |bucket: &str| {

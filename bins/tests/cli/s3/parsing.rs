@@ -18,7 +18,7 @@ fn cdata_and_references_are_read_correctly_in_every_xml_body() {
 
     let tags = "<Tagging><TagSet><Tag><Key>a<![CDATA[b]]></Key><Value>c<!-- -->&#100;</Value></Tag></TagSet></Tagging>";
     assert_eq!(ann.call("PUT", "/site/log?tagging", &[], tags.as_bytes()).status, 200);
-    says(&ann.call("GET", "/site/log?tagging", &[], b"").text(), "<Key>ab</Key><Value>cd</Value>");
+    assert_contains(&ann.call("GET", "/site/log?tagging", &[], b"").text(), "<Key>ab</Key><Value>cd</Value>");
 
     let upload = ann.begin("parts", &[]);
     let etag = ann.part("parts", &upload, 12, b"part");

@@ -7,7 +7,7 @@ use super::*;
 const PRIVATE: (&str, &str) = ("x-amz-acl", "private");
 
 #[test]
-fn private_buckets_and_objects_are_their_owners_alone() {
+fn private_buckets_and_objects_are_readable_only_by_their_owner() {
     let cluster = Daemons::start(2);
     let (gateway, ann, bob) = (cluster.gateway("gateway"), key(&cluster, "ann"), key(&cluster, "bob"));
     let of = |bucket: &str, key| Client::new(&gateway, bucket, Some(key));
@@ -62,7 +62,7 @@ fn private_buckets_and_objects_are_their_owners_alone() {
 }
 
 #[test]
-fn nothing_under_way_is_seen_and_only_its_user_ends_it() {
+fn multipart_upload_is_hidden_from_and_protected_against_other_users() {
     let cluster = Daemons::start(2);
     let (gateway, ann, bob) = (cluster.gateway("gateway"), key(&cluster, "ann"), key(&cluster, "bob"));
     cluster.cairn(&["mkdir", "/shared"]).ok();
@@ -92,7 +92,7 @@ fn nothing_under_way_is_seen_and_only_its_user_ends_it() {
 }
 
 #[test]
-fn only_a_buckets_owner_opens_it_to_the_world() {
+fn only_the_owner_can_make_a_bucket_public() {
     let cluster = Daemons::start(2);
     // Earlier releases stored the public flag in the directory's object metadata, regardless of which user
     // set it.

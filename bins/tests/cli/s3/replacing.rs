@@ -5,7 +5,7 @@ use rusty_s3::actions::ObjectIdentifier;
 use super::*;
 
 #[test]
-fn a_delete_of_the_old_object_leaves_the_new_one() {
+fn conditional_delete_does_not_remove_a_concurrent_replacement() {
     let (cluster, gateway, ann) = start();
     let client = hers(&cluster, &gateway, "race", &ann);
     let put = |bytes: &[u8]| client.ask(client.bucket.put_object(Some(&ann), "x"), &[], bytes);
@@ -29,7 +29,7 @@ fn a_delete_of_the_old_object_leaves_the_new_one() {
 }
 
 #[test]
-fn many_are_deleted_in_one_step_each_only_if_it_is_meant() {
+fn delete_objects_is_batched_and_checks_each_condition() {
     let (cluster, gateway, ann) = start();
     let client = hers(&cluster, &gateway, "many", &ann);
     let tree = cluster.directory("tree");
@@ -60,7 +60,7 @@ fn many_are_deleted_in_one_step_each_only_if_it_is_meant() {
 }
 
 #[test]
-fn an_upload_is_completed_once_however_often_it_is_asked() {
+fn completing_a_multipart_upload_is_idempotent() {
     let (cluster, gateway, ann) = start();
     let client = hers(&cluster, &gateway, "backups", &ann);
     let parts = [noise(1, 5 << 20), noise(2, 7)];
@@ -88,7 +88,7 @@ fn an_upload_is_completed_once_however_often_it_is_asked() {
 }
 
 #[test]
-fn a_host_name_stands_for_a_bucket_only_below_a_domain() {
+fn host_name_selects_a_bucket_only_below_a_configured_domain() {
     let (cluster, mut gateway, ann) = start();
     let plain = hers(&cluster, &gateway, "photos", &ann);
     hers(&cluster, &gateway, "other", &ann);

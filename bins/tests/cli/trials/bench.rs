@@ -23,13 +23,13 @@ fn compared(size: &str, arguments: &[&str]) -> Vec<String> {
 }
 
 #[test]
-fn the_gateway_is_measured_beside_the_client() {
+fn bench_compares_the_gateway_with_the_client() {
     let rows = compared("3MiB", &["--s3", "--files", "3"]);
     assert_eq!(rows.len(), 4, "{rows:?}");
 }
 
 #[test]
-fn everything_is_measured_beside_its_ceiling_and_nothing_is_left() {
+fn bench_compares_results_with_baselines_and_leaves_no_files() {
     let figures =
         measured("1MiB", &["--files", "2", "--entries", "10", "--records", "200", "--writes", "40"]);
     for figure in &figures {
@@ -43,20 +43,20 @@ fn everything_is_measured_beside_its_ceiling_and_nothing_is_left() {
 }
 
 #[test]
-fn the_memory_that_files_cost_a_master_is_measured() {
+fn bench_measures_master_memory_per_file() {
     for packed in [&[][..], &["--packed"]] {
         let home = tempdir().unwrap();
         let mut bench = command(CAIRN, home.path());
         bench.env("TMPDIR", home.path()).args(["bench", "metadata", "--files", "1000"]).args(packed);
         // The rest of the benchmark takes a minute, so stop at this line.
-        let mut bench = Killed(bench.stdout(Stdio::piped()).spawn().unwrap());
+        let mut bench = KillOnDrop(bench.stdout(Stdio::piped()).spawn().unwrap());
         let mut said = lines(bench.0.stdout.take());
         assert!(said.any(|line| line.contains("bytes of memory per file")), "{packed:?}");
     }
 }
 
 #[test]
-fn a_mount_is_measured_beside_the_library_or_another_directory() {
+fn bench_compares_a_mount_with_the_library_or_another_directory() {
     if !may_mount() {
         return;
     }
@@ -71,7 +71,7 @@ fn a_mount_is_measured_beside_the_library_or_another_directory() {
 }
 
 #[test]
-fn a_closed_cluster_is_measured_beside_an_open_one() {
+fn bench_compares_a_secure_cluster_with_an_insecure_one() {
     let rows = compared("1MiB", &["--tls", "--files", "3", "--records", "20", "--writes", "20"]);
     let mounted = rows.iter().filter(|name| name.starts_with("mounted: ")).count();
     assert_eq!((rows.len() - mounted, mounted), (8, if may_mount() { 3 } else { 0 }), "{rows:?}");

@@ -5,7 +5,7 @@ use std::ffi::OsStr;
 
 use super::*;
 
-fn storm(home: &Path, arguments: &[&str]) -> Command {
+fn chaos(home: &Path, arguments: &[&str]) -> Command {
     let mut command = command(CAIRN, home);
     command.args(["chaos", "--chunkservers", "3", "--dir"]).arg(home.join("storm")).args(arguments);
     command
@@ -28,7 +28,7 @@ fn clean(done: Done) -> Value {
 fn outcome(network: &str, faults: &str) -> Option<Value> {
     let home = tempdir().unwrap();
     let arguments = ["--json", "--minutes", "0.1", "--seed", "1", "--faults", faults, "--network", network];
-    let done = storm(home.path(), &arguments).done();
+    let done = chaos(home.path(), &arguments).done();
     if network == "namespaces" && done.code == 2 {
         skip(&done.failed(2));
         return None;
@@ -44,26 +44,26 @@ fn outcome(network: &str, faults: &str) -> Option<Value> {
 }
 
 #[test]
-fn a_storm_ends_clean_and_leaves_nothing() {
+fn chaos_run_finds_no_violation_and_leaves_no_files() {
     let told = outcome("auto", "kill,reset,client,flip,flip-journal").unwrap();
     assert!(["namespaces", "proxies"].contains(&told["network"].as_str().unwrap()), "{told}");
 }
 
 #[test]
-fn a_storm_around_several_masters_ends_clean() {
+fn chaos_run_with_three_masters_finds_no_violation() {
     let home = tempdir().unwrap();
     let arguments =
         ["--json", "--minutes", "0.2", "--masters", "3", "--faults", "kill-leader,wipe-master,kill"];
-    let told = clean(storm(home.path(), &arguments).done());
+    let told = clean(chaos(home.path(), &arguments).done());
     // The failover times may be empty on a slow machine.
     assert!(told["failover_ms"].is_array() && told["faults"]["kill-leader"].as_u64() > Some(0), "{told}");
 }
 
 #[test]
-fn a_cluster_that_got_full_in_a_storm_has_room_again() {
+fn cluster_filled_by_a_chaos_run_regains_free_space() {
     let home = tempdir().unwrap();
     let arguments = ["--json", "--minutes", "0.1", "--fill-up", "--faults", "kill,reset"];
-    let done = storm(home.path(), &arguments).done();
+    let done = chaos(home.path(), &arguments).done();
     if done.code == 2 {
         return skip(&done.failed(2));
     }
@@ -71,21 +71,21 @@ fn a_cluster_that_got_full_in_a_storm_has_room_again() {
 }
 
 #[test]
-fn a_storm_in_namespaces_ends_clean() {
+fn chaos_run_in_namespaces_finds_no_violation() {
     let Some(told) = outcome("namespaces", "cut,one-way,unmount,flip-journal") else { return };
     assert_eq!(told["network"], "namespaces");
 }
 
 /// Returns the existing processes and namespaces of the chaos run in `dir`.
 fn traces(dir: &Path) -> (BTreeSet<PathBuf>, BTreeSet<PathBuf>) {
-    let is_of_storm = |process: &PathBuf| {
+    let belongs_to_run = |process: &PathBuf| {
         let line = fs::read(process.join("cmdline")).unwrap_or_default();
         String::from_utf8_lossy(&line).contains(dir.to_str().unwrap())
     };
     let own = namespaces(Path::new("/proc/self"));
-    let of_storm: BTreeSet<PathBuf> = processes().into_iter().filter(is_of_storm).collect();
-    let spaces = of_storm.iter().flat_map(|process| namespaces(process)).filter(|it| !own.contains(it));
-    (of_storm.clone(), spaces.collect())
+    let run_processes: BTreeSet<PathBuf> = processes().into_iter().filter(belongs_to_run).collect();
+    let spaces = run_processes.iter().flat_map(|process| namespaces(process)).filter(|it| !own.contains(it));
+    (run_processes.clone(), spaces.collect())
 }
 
 /// Returns the `/proc` directories of all running processes.
@@ -115,14 +115,14 @@ fn seen_outside(dir: &Path) -> Vec<String> {
 fn nothing_is_left_after(signal: Signal, network: &str) {
     let home = tempdir().unwrap();
     let dir = home.path().join("storm");
-    let mut storm = storm(home.path(), &["--minutes", "5", "--faults", "pause,cut", "--network", network]);
-    let mut child = storm.stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().unwrap();
+    let mut chaos = chaos(home.path(), &["--minutes", "5", "--faults", "pause,cut", "--network", network]);
+    let mut child = chaos.stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().unwrap();
     let mut said = lines(child.stdout.take());
     // Wait for the first partition. There is none if the network mode is not permitted.
     if !said.any(|line| line.contains("  cut ")) {
         return skip(&Done::after(child).failed(2));
     }
-    let mut process = Killed(child);
+    let mut process = KillOnDrop(child);
     let (processes, spaces) = eventually("only the chaos process and its four daemons are running", || {
         Some(traces(&dir)).filter(|(processes, _)| processes.len() == 5)
     });
@@ -147,13 +147,13 @@ fn nothing_is_left_after(signal: Signal, network: &str) {
 }
 
 #[test]
-fn an_interrupted_storm_takes_everything_along() {
+fn interrupted_chaos_run_cleans_up_everything() {
     nothing_is_left_after(Signal::TERM, "proxies");
     nothing_is_left_after(Signal::TERM, "namespaces");
 }
 
 #[test]
-fn a_killed_storm_leaves_no_process_mount_or_namespace() {
+fn killed_chaos_run_leaves_no_process_mount_or_namespace() {
     nothing_is_left_after(Signal::KILL, "proxies");
     nothing_is_left_after(Signal::KILL, "namespaces");
 }
@@ -179,9 +179,9 @@ fn forbidden(kinds: &[&str], command: &Command) -> Option<Command> {
 }
 
 #[test]
-fn without_the_right_to_namespaces_a_storm_is_refused_or_does_without() {
+fn chaos_without_namespace_permission_fails_or_falls_back_to_proxies() {
     let home = tempdir().unwrap();
-    let refused = storm(home.path(), &["--network", "namespaces"]);
+    let refused = chaos(home.path(), &["--network", "namespaces"]);
     let Some(mut refused) = forbidden(&["net"], &refused) else { return };
     let said = refused.done().failed(2);
     assert!(said.starts_with("cairn: network namespaces are not permitted here (unshare: "), "{said}");
@@ -190,8 +190,8 @@ fn without_the_right_to_namespaces_a_storm_is_refused_or_does_without() {
 
     let arguments = ["--minutes", "0.1", "--seed", "1", "--faults", "kill,full-disk,unmount"];
     for (kinds, full_disks) in [(&["net"][..], true), (&["net", "mnt"], false)] {
-        let storm = storm(home.path(), &arguments);
-        let said = forbidden(kinds, &storm).unwrap().done().ok();
+        let chaos = chaos(home.path(), &arguments);
+        let said = forbidden(kinds, &chaos).unwrap().done().ok();
         assert!(said.contains("proxies on loopback: network namespaces are not permitted ("), "{said}");
         assert!(said.contains("network: proxies; faults: ") && said.ends_with("clean\n"), "{said}");
         assert_eq!(!said.contains("no full disks: "), full_disks, "{said}");

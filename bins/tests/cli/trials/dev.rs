@@ -21,7 +21,7 @@ fn day(home: TempDir, options: &[&str], masters: usize, is_first: bool) -> TempD
 }
 
 #[test]
-fn other_options_show_the_same_files() {
+fn dev_keeps_its_files_across_restarts_with_other_options() {
     let mut home = tempdir().unwrap();
     let days: [(&[&str], usize); 4] = [
         (&["--chunkservers", "2"], 1),
@@ -35,16 +35,16 @@ fn other_options_show_the_same_files() {
 }
 
 #[test]
-fn its_greeting_leads_to_a_page_and_to_python() {
+fn dev_banner_has_the_status_page_and_a_python_example() {
     let home = tempdir().unwrap();
     let mut dev = command(CAIRN, home.path());
     dev.args(["dev", "--ephemeral", "--listen", "127.0.0.1:0", "--s3"]).stdout(Stdio::piped());
-    let mut dev = Killed(dev.spawn().unwrap());
+    let mut dev = KillOnDrop(dev.spawn().unwrap());
     let lines = lines(dev.0.stdout.take());
     let greeting: Vec<String> = lines.take_while(|line| !line.starts_with("Ctrl-C")).collect();
     let link = greeting.iter().find_map(|line| line.strip_prefix("Status page: http://"));
     let address = link.unwrap().split('/').next().unwrap();
-    says(&page(address, "/"), "</html>");
+    assert_contains(&page(address, "/"), "</html>");
     let is_python = |line: &String| line.trim_start().starts_with("python3 -c 'import pandas");
     assert!(greeting.iter().any(is_python), "{greeting:?}");
 }

@@ -1,7 +1,7 @@
 //! The commands that start their own cluster: `dev`, `bench` and `chaos`.
 
 mod bench;
-mod dev;
 mod chaos;
+mod dev;
 
 use super::*;

@@ -9,7 +9,7 @@ use cairn_common::storage::StorageArgs;
 use cairn_core::id::Durability;
 use runtime_real::client::{Cluster, FileAppender};
 
-use super::{Figure, blocking, log_ceiling, median};
+use super::{Measurement, blocking, log_ceiling, median};
 
 const LOG: &str = "/log";
 /// Record size in bytes.
@@ -21,19 +21,19 @@ const ROUNDS: u32 = 3;
 /// Rounds of the single-writer benchmark and its baseline. There are many short ones, because a single
 /// fdatasync is sensitive to other load on the machine.
 const TURNS: u32 = 20;
-/// The single writer appends one record for every `ALONE` records of the concurrent writers.
-const ALONE: u32 = 20;
+/// The single writer appends one record for every `SEQUENTIAL_DIVISOR` records of the concurrent writers.
+const SEQUENTIAL_DIVISOR: u32 = 20;
 
 pub(super) async fn measure(
     cluster: &Cluster,
     dir: &Path,
     records: u32,
     storage: StorageArgs,
-) -> Result<Vec<Figure>> {
+) -> Result<Vec<Measurement>> {
     let dir = &dir.join("ceiling");
-    let mut figures = vec![together(cluster, storage, dir, records.div_ceil(ROUNDS)).await?];
+    let mut figures = vec![concurrent_appends(cluster, storage, dir, records.div_ceil(ROUNDS)).await?];
     let appender = open(cluster, storage).await?;
-    let count = records.div_ceil(ALONE);
+    let count = records.div_ceil(SEQUENTIAL_DIVISOR);
     let (mut ours, mut bare) = (Vec::new(), Vec::new());
     // Alternate with the baseline, so that both see the same noise.
     for _ in 0..TURNS {
@@ -43,7 +43,7 @@ pub(super) async fn measure(
     }
     for (name, of_100) in [("append one record at a time, median", 50), ("the same, 99th percentile", 99)] {
         let (ours, bare) = (percentile(&mut ours, of_100), percentile(&mut bare, of_100));
-        figures.push(Figure::new(name, ours, "µs").beside(bare));
+        figures.push(Measurement::new(name, ours, "µs").beside(bare));
     }
     appender.close().await?;
     cluster.delete(LOG, false).await?;
@@ -62,7 +62,7 @@ pub(super) fn record() -> Bytes {
 }
 
 /// Measures the throughput of concurrent writers, each with one record in flight.
-async fn together(cluster: &Cluster, storage: StorageArgs, dir: &Path, records: u32) -> Result<Figure> {
+async fn concurrent_appends(cluster: &Cluster, storage: StorageArgs, dir: &Path, records: u32) -> Result<Measurement> {
     let each = records.div_ceil(WRITERS);
     let records = each * WRITERS;
     let (mut ours, mut bare) = (Vec::new(), Vec::new());
@@ -91,7 +91,7 @@ async fn together(cluster: &Cluster, storage: StorageArgs, dir: &Path, records: 
         }
     }
     let name = format!("append {RECORD}-byte records, {WRITERS} writers at once");
-    Ok(Figure::new(name, median(ours), "records/s").beside(median(bare)))
+    Ok(Measurement::new(name, median(ours), "records/s").beside(median(bare)))
 }
 
 /// Appends `count` records sequentially and returns the latency of each.
@@ -117,7 +117,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn percentiles_are_times_that_were_measured() {
+    fn percentile_returns_a_measured_sample() {
         let mut times: Vec<Duration> = (1..=200).rev().map(Duration::from_micros).collect();
         assert_eq!([50, 99, 100].map(|of_100| percentile(&mut times, of_100).round()), [100.0, 198.0, 200.0]);
         assert_eq!(percentile(&mut [Duration::from_micros(7)], 99).round(), 7.0);

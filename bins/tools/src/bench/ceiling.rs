@@ -177,7 +177,7 @@ fn write_pattern(to: &mut impl Write, bytes: u64) -> Result<()> {
 #[cfg(test)]
 mod tests {
     #[test]
-    fn the_yardsticks_measure_something() {
+    fn baselines_return_positive_results_and_leave_no_files() {
         let dir = tempfile::tempdir().unwrap();
         assert!(super::relay(dir.path(), 3_000_000, true).unwrap() > 0.0);
         let file = super::stream_file(dir.path(), 3_000_000).unwrap();

@@ -9,14 +9,14 @@ use anyhow::{Context, Result};
 use cairn_common::exit::usage;
 use cairn_common::output::Output;
 use cairn_common::query::extents;
-use cairn_core::erasure::Adder;
+use cairn_core::erasure::GfKernel;
 use cairn_core::id::Address;
 use cairn_core::message::{ClusterStatus, ExtentPlan, StorageClass};
 use runtime_real::client::Cluster;
 use runtime_real::status::usable;
 use serde_json::json;
 
-use super::{Figure, READ_ROUNDS, blocking, connect, finish, median, read_all, report, store};
+use super::{Measurement, READ_ROUNDS, blocking, connect, finish, median, read_all, report, store};
 use crate::closed::Entry;
 use crate::processes::Daemon;
 
@@ -31,7 +31,7 @@ const PIECE: usize = 1 << 20;
 const UNIT: u64 = 64 * 1024;
 const PATH: &str = "/cold";
 /// Timeout for every wait.
-const WITHIN: Duration = Duration::from_secs(600);
+const WAIT_TIMEOUT: Duration = Duration::from_secs(600);
 
 /// Slices of chunks, each with its coefficient.
 type Terms<'a> = [(u8, &'a [u8])];
@@ -42,9 +42,9 @@ pub(super) async fn measure(out: Output, dir: &Path, size: u64) -> Result<()> {
     }
     let chunk = size / CHUNKS / UNIT * UNIT;
     let size = chunk * CHUNKS;
-    let mut figures = blocking(move || Ok(sums(chunk as usize))).await?;
+    let mut figures = blocking(move || Ok(encode_rates(chunk as usize))).await?;
     let mut row =
-        |name: &str, value, ceiling| figures.push(Figure { name: name.into(), value, unit: "B/s", ceiling });
+        |name: &str, value, ceiling| figures.push(Measurement { name: name.into(), value, unit: "B/s", ceiling });
     let (mut daemons, cluster) = start(dir).await?;
 
     let upload = store(cluster.create(PATH).chunk_bytes(chunk), size).await?;
@@ -55,12 +55,12 @@ pub(super) async fn measure(out: Output, dir: &Path, size: u64) -> Result<()> {
         status.cold.as_ref().is_some_and(|cold| cold.making + cold.groups > 0)
     })
     .await?;
-    let coded =
+    let encoded =
         until(&cluster, "coding", |status| status.cold.as_ref().is_some_and(|cold| cold.coded_bytes == size))
             .await?;
-    row("erasure coding 4+2 (baseline: upload)", size as f64 / (coded - begun).as_secs_f64(), Some(upload));
+    row("erasure coding 4+2 (baseline: upload)", size as f64 / (encoded - begun).as_secs_f64(), Some(upload));
     while cluster.class_progress(PATH, None).await?.pending > 0 {
-        anyhow::ensure!(coded.elapsed() < WITHIN, "timed out waiting for surplus replicas to be dropped");
+        anyhow::ensure!(encoded.elapsed() < WAIT_TIMEOUT, "timed out waiting for surplus replicas to be dropped");
         tokio::time::sleep(Duration::from_millis(50)).await;
     }
     let whole = hot_read(&cluster, size).await?;
@@ -132,7 +132,7 @@ pub(super) async fn measure(out: Output, dir: &Path, size: u64) -> Result<()> {
 }
 
 /// Measures the input bytes per second that one core encodes, compared with a memory copy.
-fn sums(chunk: usize) -> Vec<Figure> {
+fn encode_rates(chunk: usize) -> Vec<Measurement> {
     let terms: Vec<Vec<u8>> = (1..=TERMS as u8).map(|term| vec![term; chunk]).collect();
     let rate = |work: &dyn Fn(&Terms<'_>)| {
         let once = |_| {
@@ -146,13 +146,13 @@ fn sums(chunk: usize) -> Vec<Figure> {
         median((0..READ_ROUNDS).map(once).collect())
     };
     let copy = rate(&|terms| terms.iter().for_each(|(_, bytes)| drop(black_box(bytes.to_vec()))));
-    let row = |(how, adder): (&str, Option<Adder>)| {
+    let row = |(how, adder): (&str, Option<GfKernel>)| {
         let adder = adder?;
         let value = rate(&|terms| drop(black_box(adder.sum(terms, terms[0].1.len()))));
         let name = format!("encode {TERMS} chunks, {how} (baseline: memory copy)");
-        Some(Figure::new(name, value, "B/s").beside(copy))
+        Some(Measurement::new(name, value, "B/s").beside(copy))
     };
-    [("vector instructions", cairn_node::gf_simd::vector()), ("plain", Some(Adder::PLAIN))]
+    [("vector instructions", cairn_node::gf_simd::vector()), ("plain", Some(GfKernel::PLAIN))]
         .into_iter()
         .filter_map(row)
         .collect()
@@ -194,14 +194,14 @@ async fn hot_read(cluster: &Cluster, size: u64) -> Result<f64> {
 pub(super) async fn until(
     cluster: &Cluster,
     what: &str,
-    has_come: impl Fn(&ClusterStatus) -> bool,
+    condition: impl Fn(&ClusterStatus) -> bool,
 ) -> Result<Instant> {
     let start = Instant::now();
-    while !has_come(&cluster.status().await?) {
+    while !condition(&cluster.status().await?) {
         anyhow::ensure!(
-            start.elapsed() < WITHIN,
+            start.elapsed() < WAIT_TIMEOUT,
             "timed out waiting for {what} after {} s",
-            WITHIN.as_secs()
+            WAIT_TIMEOUT.as_secs()
         );
         tokio::time::sleep(Duration::from_millis(10)).await;
     }

@@ -14,8 +14,8 @@ use serde_json::json;
 
 use super::cold::until;
 use super::work::PATTERN;
-use super::{Figure, READ_ROUNDS, finish, median, report, store};
-use crate::closed::{self, Entry, Founded};
+use super::{Measurement, READ_ROUNDS, finish, median, report, store};
+use crate::closed::{self, Entry, SecureBootstrap};
 use crate::processes::Daemon;
 
 /// Enough for the code 4+2.
@@ -69,7 +69,7 @@ pub(super) async fn measure(out: Output, dir: &Path, size: u64) -> Result<()> {
     ensure!(reconstructed == 0, "the shard was reconstructed during the measurement; run it again");
     let [user, root] = rates.map(median);
     let figure =
-        Figure::new("degraded read by an ordinary user, 4+2, one server down", user, "B/s").beside(root);
+        Measurement::new("degraded read by an ordinary user, 4+2, one server down", user, "B/s").beside(root);
     report(out, "ROOT", &[figure], &finish(daemons).await?)
 }
 
@@ -99,7 +99,7 @@ async fn start(dir: &Path) -> Result<(Vec<Daemon>, Entry)> {
     let configs = [dir.join("master.yaml"), dir.join("chunkserver.yaml")];
     std::fs::write(&configs[0], master.to_string())?;
     std::fs::write(&configs[1], server.to_string())?;
-    let founded = Founded::new(&[dir.join("master")])?;
+    let founded = SecureBootstrap::new(&[dir.join("master")])?;
     let mut master = Daemon::master(dir, "master", Some(&configs[0]))?.with_flag("--closed");
     master.start().await?;
     let masters = vec![master.listen().to_owned()];

@@ -11,12 +11,12 @@ use cairn_core::rng::Rng;
 use runtime_real::client::{Cluster, File};
 
 use super::appends::percentile;
-use super::{Figure, READ_ROUNDS, SMALL, blocking, ceiling, log_ceiling, median, read_all, store};
+use super::{Measurement, READ_ROUNDS, SMALL, blocking, ceiling, log_ceiling, median, read_all, store};
 
 /// Maximum file length. The number of extents matters here, not the size.
-const LONGEST: u64 = 64 << 20;
-/// One individually synced write is measured for every `ALONE` writes that are synced together.
-const ALONE: u32 = 20;
+const MAX_FILE_BYTES: u64 = 64 << 20;
+/// One individually synced write is measured for every `SEQUENTIAL_DIVISOR` writes that are synced together.
+const SEQUENTIAL_DIVISOR: u32 = 20;
 /// The file that is overwritten. `WHOLE` is an unmodified file for comparison.
 const CHANGED: &str = "/changed";
 const WHOLE: &str = "/whole";
@@ -26,9 +26,9 @@ pub(super) async fn measure(
     dir: &Path,
     (bytes, writes): (u64, u32),
     storage: StorageArgs,
-) -> Result<Vec<Figure>> {
+) -> Result<Vec<Measurement>> {
     let dir = dir.join("ceiling");
-    let blocks = (bytes.min(LONGEST) / SMALL as u64).max(1);
+    let blocks = (bytes.min(MAX_FILE_BYTES) / SMALL as u64).max(1);
     let length = blocks * SMALL as u64;
     for path in [CHANGED, WHOLE] {
         store(storage.apply(cluster.create(path)).durability(Durability::Sync), length).await?;
@@ -37,7 +37,7 @@ pub(super) async fn measure(
     let mut places = |count: u32| (0..count).map(|_| rng.below(blocks) * SMALL as u64).collect::<Vec<u64>>();
 
     let file = cluster.edit(CHANGED).quorum(storage.quorum.unwrap_or(0)).await?;
-    let (together, alone) = (places(writes), places(writes.div_ceil(ALONE)));
+    let (together, alone) = (places(writes), places(writes.div_ceil(SEQUENTIAL_DIVISOR)));
     let (into, offsets) = (dir.clone(), together.clone());
     let bare = blocking(move || ceiling::scattered(&into, length, &offsets, SMALL)).await?;
     let started = Instant::now();
@@ -47,14 +47,14 @@ pub(super) async fn measure(
     file.sync().await?;
     let ours = f64::from(writes) / started.elapsed().as_secs_f64();
     let name = "write 4 KiB at random places of a file, one sync at the end";
-    let mut figures = vec![Figure::new(name, ours, "writes/s").beside(bare)];
+    let mut figures = vec![Measurement::new(name, ours, "writes/s").beside(bare)];
 
     let count = alone.len();
     let mut bare = blocking(move || log_ceiling::alone(&dir, count, SMALL)).await?;
     let mut ours = one_by_one(&file, &alone).await?;
     file.close().await?;
     let (ours, bare) = (percentile(&mut ours, 50), percentile(&mut bare, 50));
-    figures.push(Figure::new("the same, a sync after each, median", ours, "µs").beside(bare));
+    figures.push(Measurement::new("the same, a sync after each, median", ours, "µs").beside(bare));
 
     let (mut changed, mut whole) = (Vec::new(), Vec::new());
     // Alternate with the baseline, so that both see the same noise.
@@ -63,7 +63,7 @@ pub(super) async fn measure(
         changed.push(read_all(cluster, CHANGED, length).await?);
     }
     let name = "hot read of that file (baseline: unmodified file of the same length)";
-    figures.push(Figure::new(name, median(changed), "B/s").beside(median(whole)));
+    figures.push(Measurement::new(name, median(changed), "B/s").beside(median(whole)));
     cluster.delete(CHANGED, false).await?;
     cluster.delete(WHOLE, false).await?;
     Ok(figures)

@@ -122,7 +122,7 @@ pub(super) fn alone(dir: &Path, count: usize, bytes: usize) -> Result<Vec<Durati
 #[cfg(test)]
 mod tests {
     #[test]
-    fn the_yardsticks_measure_something() {
+    fn baselines_return_positive_results_and_leave_no_files() {
         let dir = tempfile::tempdir().unwrap();
         assert!(super::grouped(dir.path(), 1_001, 10, 64).unwrap() > 0.0);
         let times = super::alone(dir.path(), 3, 10).unwrap();

@@ -31,7 +31,7 @@ use serde_json::{Value, json};
 
 use self::work::{read_all, store};
 use crate::args::{BenchArgs, BenchOf};
-use crate::closed::{self, Entry, Founded};
+use crate::closed::{self, Entry, SecureBootstrap};
 use crate::processes::{Daemon, peak_memory};
 
 /// Number of chunkservers in the temporary cluster.
@@ -43,20 +43,20 @@ const PARALLEL: u32 = 16;
 /// Number of hot reads of the large file. Odd, because the median is reported.
 const READ_ROUNDS: usize = 5;
 
-struct Figure {
+struct Measurement {
     name: String,
     value: f64,
     unit: &'static str,
     ceiling: Option<f64>,
 }
 
-impl Figure {
-    fn new(name: impl Into<String>, value: f64, unit: &'static str) -> Figure {
-        Figure { name: name.into(), value, unit, ceiling: None }
+impl Measurement {
+    fn new(name: impl Into<String>, value: f64, unit: &'static str) -> Measurement {
+        Measurement { name: name.into(), value, unit, ceiling: None }
     }
 
-    fn beside(self, ceiling: f64) -> Figure {
-        Figure { ceiling: Some(ceiling), ..self }
+    fn beside(self, ceiling: f64) -> Measurement {
+        Measurement { ceiling: Some(ceiling), ..self }
     }
 
     fn ratio(&self) -> Option<f64> {
@@ -84,8 +84,8 @@ pub(crate) async fn run(out: Output, args: BenchArgs) -> Result<()> {
         return degraded::measure(out, dir, size.0).await;
     }
     if let Some(BenchOf::Metadata { files, packed, snapshots, copies }) = args.of {
-        let stock = metadata::Stock { files, packed, snapshots, copies };
-        return metadata::measure(out, dir, stock).await;
+        let spec = metadata::CatalogSpec { files, packed, snapshots, copies };
+        return metadata::measure(out, dir, spec).await;
     }
     if args.tls {
         let (figures, daemons) = tls::measure(out, dir, &args).await?;
@@ -126,7 +126,7 @@ pub(crate) async fn run(out: Output, args: BenchArgs) -> Result<()> {
         let appends = appends::measure(&cluster, dir, args.records, args.storage).await;
         figures.extend(appends.context("appends")?);
         // Fewer calls give no meaningful 99th percentile.
-        if args.records >= slow::LEAST_RECORDS {
+        if args.records >= slow::MIN_RECORDS {
             let beside_slow =
                 slow::measure(&cluster, &daemons, args.records.div_ceil(20), args.storage).await;
             figures.extend(beside_slow.context("slow chunkserver")?);
@@ -142,7 +142,7 @@ async fn finish(mut daemons: Vec<Daemon>) -> Result<Vec<(String, u64)>> {
         vec![("client".into(), peak_memory(std::process::id()).unwrap_or(0))];
     for daemon in &mut daemons {
         // The results are invalid if a daemon died during the run.
-        anyhow::ensure!(daemon.is_running(), "{} exited unexpectedly: {}", daemon.name, daemon.last_words()?);
+        anyhow::ensure!(daemon.is_running(), "{} exited unexpectedly: {}", daemon.name, daemon.last_log_line()?);
         memory.push((daemon.name.clone(), daemon.pid().and_then(peak_memory).unwrap_or(0)));
         daemon.kill().await?;
     }
@@ -155,7 +155,7 @@ async fn start(dir: &Path, closed: bool) -> Result<(Vec<Daemon>, Entry)> {
     let config = dir.join("chunkserver.yaml");
     // The temporary directory may be on a small file system, so lower the space reserve.
     std::fs::write(&config, json!({ "tuning": { "reserve_bytes": 64 * 1024 * 1024 } }).to_string())?;
-    let founded = if closed { Some(Founded::new(&[dir.join("master")])?) } else { None };
+    let founded = if closed { Some(SecureBootstrap::new(&[dir.join("master")])?) } else { None };
     let mut master = Daemon::master(dir, "master", None)?;
     if closed {
         master = master.with_flag("--closed");
@@ -199,7 +199,7 @@ async fn transfers(
     bytes: u64,
     storage: StorageArgs,
     durability: Durability,
-    figures: &mut Vec<Figure>,
+    figures: &mut Vec<Measurement>,
 ) -> Result<()> {
     let sync = durability == Durability::Sync;
     let ceilings = dir.join("ceiling");
@@ -207,7 +207,7 @@ async fn transfers(
     let relay = blocking(move || ceiling::relay(&into, bytes, sync)).await?;
     let path = format!("/bench-{}", durability);
     let ours = store(storage.apply(cluster.create(&path)).durability(durability), bytes).await?;
-    figures.push(Figure::new(format!("upload, RF {SERVERS}, {durability}"), ours, "B/s").beside(relay));
+    figures.push(Measurement::new(format!("upload, RF {SERVERS}, {durability}"), ours, "B/s").beside(relay));
 
     // Alternate with the baseline, so that both see the same noise, including the writeback of the upload.
     let file = blocking(move || ceiling::stream_file(&ceilings, bytes)).await?;
@@ -218,7 +218,7 @@ async fn transfers(
         ours.push(read_all(cluster, &path, bytes).await?);
     }
     std::fs::remove_file(file)?;
-    figures.push(Figure::new(format!("hot read, {durability}"), median(ours), "B/s").beside(median(bare)));
+    figures.push(Measurement::new(format!("hot read, {durability}"), median(ours), "B/s").beside(median(bare)));
     cluster.delete(&path, false).await?;
     Ok(())
 }
@@ -230,13 +230,13 @@ fn median(mut values: Vec<f64>) -> f64 {
 
 /// Pairs the medians of two alternating series of rounds by name. `others` is the baseline and may lack some
 /// rows.
-fn compare(ours: &[Vec<Figure>], others: &[Vec<Figure>]) -> Vec<Figure> {
-    let of = |rounds: &[Vec<Figure>], name: &str| {
+fn compare(ours: &[Vec<Measurement>], others: &[Vec<Measurement>]) -> Vec<Measurement> {
+    let of = |rounds: &[Vec<Measurement>], name: &str| {
         let found = rounds.iter().flatten().filter(|figure| figure.name == name);
         Some(found.map(|figure| figure.value).collect::<Vec<f64>>()).filter(|all| !all.is_empty()).map(median)
     };
-    let row = |Figure { name, unit, .. }: &Figure| {
-        Some(Figure { name: name.clone(), value: of(ours, name)?, unit, ceiling: of(others, name) })
+    let row = |Measurement { name, unit, .. }: &Measurement| {
+        Some(Measurement { name: name.clone(), value: of(ours, name)?, unit, ceiling: of(others, name) })
     };
     ours.first().into_iter().flatten().filter_map(row).collect()
 }
@@ -246,7 +246,7 @@ async fn small_files(
     dir: &Path,
     count: u32,
     storage: StorageArgs,
-    figures: &mut Vec<Figure>,
+    figures: &mut Vec<Measurement>,
 ) -> Result<()> {
     if count == 0 {
         return Ok(());
@@ -267,11 +267,11 @@ async fn small_files(
     .await?;
     let made = f64::from(count) / started.elapsed().as_secs_f64();
     let name = format!("create 4 KiB files, {PARALLEL} at once");
-    figures.push(Figure::new(name, made, "files/s").beside(best));
+    figures.push(Measurement::new(name, made, "files/s").beside(best));
     Ok(())
 }
 
-async fn listing(cluster: &Cluster, entries: u32, figures: &mut Vec<Figure>) -> Result<()> {
+async fn listing(cluster: &Cluster, entries: u32, figures: &mut Vec<Measurement>) -> Result<()> {
     if entries == 0 {
         return Ok(());
     }
@@ -286,7 +286,7 @@ async fn listing(cluster: &Cluster, entries: u32, figures: &mut Vec<Figure>) -> 
     })
     .await?;
     let made = f64::from(entries) / started.elapsed().as_secs_f64();
-    figures.push(Figure::new(format!("make directories, {PARALLEL} at once"), made, "dirs/s"));
+    figures.push(Measurement::new(format!("make directories, {PARALLEL} at once"), made, "dirs/s"));
     let started = Instant::now();
     let mut listed = 0;
     cairn_common::query::pages(cluster, "/names", |page| {
@@ -296,7 +296,7 @@ async fn listing(cluster: &Cluster, entries: u32, figures: &mut Vec<Figure>) -> 
     .await?;
     anyhow::ensure!(listed == entries as usize, "listed {listed} of {entries}");
     let rate = f64::from(entries) / started.elapsed().as_secs_f64();
-    figures.push(Figure::new(format!("list {entries} entries"), rate, "entries/s"));
+    figures.push(Measurement::new(format!("list {entries} entries"), rate, "entries/s"));
     Ok(())
 }
 
@@ -324,7 +324,7 @@ async fn blocking<T: Send + 'static>(work: impl FnOnce() -> Result<T> + Send + '
     tokio::task::spawn_blocking(work).await?
 }
 
-fn report(out: Output, beside: &str, figures: &[Figure], memory: &[(String, u64)]) -> Result<()> {
+fn report(out: Output, beside: &str, figures: &[Measurement], memory: &[(String, u64)]) -> Result<()> {
     let show = |value: f64, unit: &str| match unit {
         "B/s" => format!("{}/s", output::size(value as u64)),
         _ => format!("{value:.0} {unit}"),

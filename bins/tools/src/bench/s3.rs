@@ -19,7 +19,7 @@ use rusty_s3::{Bucket, Credentials, UrlStyle};
 use tokio::net::TcpStream;
 
 use super::work::{Times, get, pieces, store};
-use super::{Figure, SMALL};
+use super::{Measurement, SMALL};
 use crate::closed::Entry;
 use crate::processes::Daemon;
 
@@ -76,7 +76,7 @@ pub(super) async fn measure(
     entry: &Entry,
     (bytes, files): (u64, u32),
     storage: StorageArgs,
-) -> Result<(Vec<Figure>, Daemon)> {
+) -> Result<(Vec<Measurement>, Daemon)> {
     let mut gateway = Daemon::gateway(dir, &entry.masters.join(","))?;
     gateway.start().await?;
     let root = cluster.with_identity(cairn_common::root());
@@ -114,14 +114,14 @@ pub(super) async fn measure(
     let mut figures = Vec::new();
     for what in ["put", "get"] {
         let Some((ours, native)) = both(what) else { continue };
-        figures.push(Figure::new(what, bytes as f64 / ours, "B/s").beside(bytes as f64 / native));
+        figures.push(Measurement::new(what, bytes as f64 / ours, "B/s").beside(bytes as f64 / native));
     }
     for what in ["put", "get"] {
         let Some((ours, native)) = both(&format!("small {what}")) else { continue };
-        figures.push(Figure::new(format!("{what} of 4 KiB"), ours * 1e6, "µs").beside(native * 1e6));
+        figures.push(Measurement::new(format!("{what} of 4 KiB"), ours * 1e6, "µs").beside(native * 1e6));
     }
     if let Some(trip) = times.median("round trip") {
-        figures.push(Figure::new("round trip to the master", trip * 1e6, "µs"));
+        figures.push(Measurement::new("round trip to the master", trip * 1e6, "µs"));
     }
     Ok((figures, gateway))
 }

@@ -14,22 +14,22 @@ use rustix::process::Signal;
 
 use super::appends::{RECORD, percentile, record};
 use super::work::get;
-use super::{Figure, SERVERS, SMALL};
+use super::{Measurement, SERVERS, SMALL};
 use crate::processes::Daemon;
 
 /// The benchmark is skipped with fewer records.
-pub(super) const LEAST_RECORDS: u32 = 2_000;
+pub(super) const MIN_RECORDS: u32 = 2_000;
 /// The slow chunkserver is alternately stopped for this long and run for `RUNNING`.
 const STOPPED: Duration = Duration::from_millis(198);
 const RUNNING: Duration = Duration::from_millis(2);
 /// Time allowed for the cluster to detect the slow server.
-const NOTICED: Duration = Duration::from_secs(10);
+const DETECTION_TIME: Duration = Duration::from_secs(10);
 /// Time limit of each measurement, however few samples it has collected.
-const PATIENCE: Duration = Duration::from_secs(10);
+const TIMEOUT: Duration = Duration::from_secs(10);
 /// Time allowed for the slow flag to clear. It persists for a while after the server recovers.
-const RESTED: Duration = Duration::from_secs(120);
+const RECOVERY_TIMEOUT: Duration = Duration::from_secs(120);
 /// The replicas of a file's tail, in pipeline order.
-const MEMBERS: [&str; SERVERS as usize] = ["primary", "second replica", "third replica"];
+const REPLICA_ROLES: [&str; SERVERS as usize] = ["primary", "second replica", "third replica"];
 /// The workloads, in the order in which they run.
 const WORK: [Work; 3] = [Work::Append, Work::Put, Work::Get];
 const LOG: &str = "/slow-log";
@@ -49,20 +49,20 @@ pub(super) async fn measure(
     daemons: &[Daemon],
     count: u32,
     storage: StorageArgs,
-) -> Result<Vec<Figure>> {
+) -> Result<Vec<Measurement>> {
     let open = storage.apply_to_log(cluster.append(LOG)).durability(Durability::Sync);
     let user = User { cluster, appender: open.await?, storage, count };
     cluster.mkdir(FILES, true, 0o755).await?;
     for number in 0..TO_READ {
         user.put(&format!("{FILES}/{number}")).await?;
     }
-    let healthy = user.all(PATIENCE).await?;
+    let healthy = user.all(TIMEOUT).await?;
     let mut figures = Vec::new();
-    for (place, member) in MEMBERS.iter().enumerate() {
+    for (place, member) in REPLICA_ROLES.iter().enumerate() {
         let Some(daemon) = user.member(place, daemons).await? else { break };
         let slow = tokio::select! {
             failed = slow_down(daemon) => failed.map(|never| match never {}),
-            times = async { user.all(NOTICED / 3).await?; user.all(PATIENCE).await } => times,
+            times = async { user.all(DETECTION_TIME / 3).await?; user.all(TIMEOUT).await } => times,
         };
         daemon.signal(Signal::CONT)?;
         for ((work, slow), healthy) in WORK.iter().zip(slow?).zip(&healthy) {
@@ -72,9 +72,9 @@ pub(super) async fn measure(
                 Work::Get => "read a 4 KiB file".to_owned(),
             };
             let name = format!("{what}, 99th percentile, {member} slow (baseline: none slow)");
-            figures.push(Figure::new(name, slow, "µs").beside(*healthy));
+            figures.push(Measurement::new(name, slow, "µs").beside(*healthy));
         }
-        user.until_rested().await?;
+        user.wait_until_none_slow().await?;
     }
     user.appender.close().await?;
     cluster.delete(LOG, false).await?;
@@ -92,13 +92,13 @@ struct User<'a> {
 
 impl User<'_> {
     /// Returns the 99th percentile latency of each workload in microseconds. Each runs for at most
-    /// `patience`. A value below `PATIENCE` marks a warm-up, which runs for that whole time.
-    async fn all(&self, patience: Duration) -> Result<Vec<f64>> {
+    /// `timeout`. A value below `TIMEOUT` marks a warm-up, which runs for that whole time.
+    async fn all(&self, timeout: Duration) -> Result<Vec<f64>> {
         let mut all = Vec::new();
         for work in WORK {
             let (start, mut times) = (Instant::now(), Vec::new());
-            let is_warming = patience < PATIENCE;
-            while start.elapsed() < patience && (is_warming || times.len() < self.count as usize) {
+            let is_warming = timeout < TIMEOUT;
+            while start.elapsed() < timeout && (is_warming || times.len() < self.count as usize) {
                 let number = times.len() as u32;
                 let started = Instant::now();
                 match work {
@@ -144,10 +144,10 @@ impl User<'_> {
         }
     }
 
-    async fn until_rested(&self) -> Result<()> {
-        let deadline = Instant::now() + RESTED;
+    async fn wait_until_none_slow(&self) -> Result<()> {
+        let deadline = Instant::now() + RECOVERY_TIMEOUT;
         while self.cluster.status().await?.servers.iter().any(|server| server.slow) {
-            anyhow::ensure!(Instant::now() < deadline, "a chunkserver is still marked slow after {RESTED:?}");
+            anyhow::ensure!(Instant::now() < deadline, "a chunkserver is still marked slow after {RECOVERY_TIMEOUT:?}");
             tokio::time::sleep(Duration::from_millis(500)).await;
         }
         Ok(())

@@ -8,7 +8,7 @@ use runtime_real::client::Cluster;
 
 use super::mount::{Mount, Tree};
 use super::work::{Times, get, store};
-use super::{Figure, SMALL, appends, compare, connect, edits, small_files, start};
+use super::{Measurement, SMALL, appends, compare, connect, edits, small_files, start};
 use crate::args::BenchArgs;
 use crate::closed::Entry;
 use crate::processes::Daemon;
@@ -17,7 +17,7 @@ use crate::processes::Daemon;
 const ROUNDS: usize = 5;
 const SHARED_ROUNDS: usize = 3;
 
-pub(super) async fn measure(out: Output, dir: &Path, args: &BenchArgs) -> Result<(Vec<Figure>, Vec<Daemon>)> {
+pub(super) async fn measure(out: Output, dir: &Path, args: &BenchArgs) -> Result<(Vec<Measurement>, Vec<Daemon>)> {
     let (bytes, files, storage) = (args.size.0, args.files, args.storage);
     let (mut daemons, open) = start(&dir.join("open"), false).await?;
     let (closed_daemons, closed) = start(&dir.join("closed"), true).await?;
@@ -47,9 +47,9 @@ pub(super) async fn measure(out: Output, dir: &Path, args: &BenchArgs) -> Result
         // Report everything as a rate, so that a higher ratio is better in every row.
         let (amount, unit) =
             if matches!(what, "put" | "get") { (bytes as f64, "B/s") } else { (1.0, "a second") };
-        figures.push(Figure::new(what, amount / closed, unit).beside(amount / open));
+        figures.push(Measurement::new(what, amount / closed, unit).beside(amount / open));
     }
-    let mut rates: [Vec<Vec<Figure>>; 2] = Default::default();
+    let mut rates: [Vec<Vec<Measurement>>; 2] = Default::default();
     for _ in 0..SHARED_ROUNDS {
         for (cluster, rates) in both.iter().zip(&mut rates) {
             rates.push(shared(cluster, dir, args).await?);
@@ -73,8 +73,8 @@ async fn mount_both([open, closed]: [&Entry; 2]) -> Result<[Mount; 2]> {
 }
 
 /// Compares the rates of real programs in a mount of each cluster.
-async fn mounted(mounts: [Mount; 2], tree: &Tree) -> Result<Vec<Figure>> {
-    let mut rates: [Vec<Vec<Figure>>; 2] = Default::default();
+async fn mounted(mounts: [Mount; 2], tree: &Tree) -> Result<Vec<Measurement>> {
+    let mut rates: [Vec<Vec<Measurement>>; 2] = Default::default();
     for _ in 0..SHARED_ROUNDS {
         for (mount, rates) in mounts.iter().zip(&mut rates) {
             rates.push(tree.unpack(mount.path(), false).await?);
@@ -86,7 +86,7 @@ async fn mounted(mounts: [Mount; 2], tree: &Tree) -> Result<Vec<Figure>> {
 }
 
 /// Measures the workloads that share chunks: small files, record appends and overwrites.
-async fn shared(cluster: &Cluster, dir: &Path, args: &BenchArgs) -> Result<Vec<Figure>> {
+async fn shared(cluster: &Cluster, dir: &Path, args: &BenchArgs) -> Result<Vec<Measurement>> {
     let mut figures = Vec::new();
     if args.files > 0 {
         small_files(cluster, dir, args.files, args.storage, &mut figures).await?;

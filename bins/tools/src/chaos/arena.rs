@@ -21,7 +21,7 @@ const SMALL_SIZE: &CStr = c"size=384m";
 /// Size of a master's disk when the `full-log` fault is enabled.
 const LOG_SIZE: &CStr = c"size=48m";
 /// Size of each chunkserver's disk with `--fill-up`. Half of it is reserved.
-const CRAMPED_SIZE: &CStr = c"size=96m";
+const FILL_UP_SIZE: &CStr = c"size=96m";
 /// A chunkserver with less free space accepts no new chunks.
 pub(super) const MIN_FREE_BYTES: u64 = 32 * 1024 * 1024;
 /// The directory in which network namespaces are bind-mounted.
@@ -29,9 +29,9 @@ const NAMES: &str = "namespaces";
 /// The directory in which volumes are mounted.
 const VOLUMES: &str = "volumes";
 
-/// The working directory. On drop it is unmounted, and removed unless [`Arena::keep`] was called.
+/// The working directory. On drop it is unmounted, and removed unless [`RunDir::keep`] was called.
 #[derive(Debug)]
-pub(super) struct Arena {
+pub(super) struct RunDir {
     dir: PathBuf,
     temporary: Option<TempDir>,
     /// Whether this process may mount file systems.
@@ -40,15 +40,15 @@ pub(super) struct Arena {
     kept: bool,
 }
 
-impl Arena {
+impl RunDir {
     /// Uses `dir`, which must be empty or missing, or else a temporary directory. `mounts` means that this
     /// process has a private mount namespace.
-    pub(super) fn new(dir: Option<&Path>, mounts: bool) -> Result<Arena> {
+    pub(super) fn new(dir: Option<&Path>, mounts: bool) -> Result<RunDir> {
         let (mounted, kept) = (Vec::new(), false);
         let Some(dir) = dir else {
             let temporary = tempfile::Builder::new().prefix("cairn-chaos-").tempdir()?;
             let dir = temporary.path().to_owned();
-            return Ok(Arena { dir, temporary: Some(temporary), mounts, mounted, kept });
+            return Ok(RunDir { dir, temporary: Some(temporary), mounts, mounted, kept });
         };
         let fault = |error: std::io::Error| usage(format!("{}: {error}", dir.display()));
         std::fs::create_dir_all(dir).map_err(fault)?;
@@ -58,7 +58,7 @@ impl Arena {
         }
         // Make the path absolute: child processes may have another working directory.
         let dir = dir.canonicalize().map_err(fault)?;
-        Ok(Arena { dir, temporary: None, mounts, mounted, kept })
+        Ok(RunDir { dir, temporary: None, mounts, mounted, kept })
     }
 
     pub(super) fn dir(&self) -> &Path {
@@ -76,9 +76,9 @@ impl Arena {
     }
 
     /// Mounts a small file system as the disk of each chunkserver.
-    pub(super) fn cramp(&mut self, servers: u16) -> IoResult<()> {
+    pub(super) fn mount_small_disks(&mut self, servers: u16) -> IoResult<()> {
         (0..usize::from(servers))
-            .try_for_each(|server| self.mount(&Party::Server(server).to_string(), CRAMPED_SIZE).map(drop))
+            .try_for_each(|server| self.mount(&Party::Server(server).to_string(), FILL_UP_SIZE).map(drop))
     }
 
     /// Mounts a directory for the bind mounts of network namespaces.
@@ -162,7 +162,7 @@ impl Arena {
 /// How long dropped replicas stay in quarantine.
 const QUARANTINE_MS: u64 = 5_000;
 
-impl Drop for Arena {
+impl Drop for RunDir {
     fn drop(&mut self) {
         // Cleanup is best effort: `drop` cannot report errors.
         for place in std::mem::take(&mut self.mounted) {
@@ -206,15 +206,15 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_given_directory_must_be_empty_and_is_empty_afterwards() {
+    fn given_directory_must_be_empty_and_is_cleared_unless_kept() {
         let outside = tempfile::tempdir().unwrap();
         let dir = outside.path().join("storm");
-        let arena = Arena::new(Some(&dir), false).unwrap();
+        let arena = RunDir::new(Some(&dir), false).unwrap();
         arena.configure(1, 1024).unwrap();
-        let refused = Arena::new(Some(&dir), false).unwrap_err().to_string();
+        let refused = RunDir::new(Some(&dir), false).unwrap_err().to_string();
         assert!(refused.contains("not empty"), "{refused}");
         drop(arena);
-        let mut kept = Arena::new(Some(&dir), false).unwrap();
+        let mut kept = RunDir::new(Some(&dir), false).unwrap();
         kept.configure(1, 1024).unwrap();
         kept.keep();
         drop(kept);

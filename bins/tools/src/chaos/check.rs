@@ -24,8 +24,8 @@ use super::workloads::users::User;
 
 /// Time allowed for the cluster to converge: to expire uploads, detect dead servers, repair, and scrub all
 /// data.
-pub(super) const WHOLE_WITHIN: Duration = Duration::from_secs(120);
-const LOOK_EVERY: Duration = Duration::from_millis(300);
+pub(super) const CONVERGENCE_TIMEOUT: Duration = Duration::from_secs(120);
+const POLL_INTERVAL: Duration = Duration::from_millis(300);
 
 /// Statistics of a check.
 #[derive(Clone, Copy, Debug, Default)]
@@ -94,7 +94,7 @@ pub(super) async fn whole(
     }
     for user in &mut *users {
         namespace::check(&client, user.number, &mut user.model, violations).await;
-        user.model.nothing_under_way();
+        user.model.discard_pending();
     }
     let files: Vec<(String, Content)> = users.iter().flat_map(|user| user.model.certain_files()).collect();
     on_disks(cluster, start, &files, violations).await
@@ -119,17 +119,17 @@ pub(super) async fn on_disks<W: Written>(
     checked
 }
 
-/// Retries `check` until it succeeds or `WHOLE_WITHIN` has elapsed since `start`.
+/// Retries `check` until it succeeds or `CONVERGENCE_TIMEOUT` has elapsed since `start`.
 pub(super) async fn until<T, F: Future<Output = Result<T, String>>>(
     start: Instant,
     check: impl Fn() -> F,
 ) -> Result<T, String> {
     loop {
         match check().await {
-            Err(text) if start.elapsed() > WHOLE_WITHIN => {
-                return Err(format!("{} s after healing: {text}", WHOLE_WITHIN.as_secs()));
+            Err(text) if start.elapsed() > CONVERGENCE_TIMEOUT => {
+                return Err(format!("{} s after healing: {text}", CONVERGENCE_TIMEOUT.as_secs()));
             }
-            Err(_) => tokio::time::sleep(LOOK_EVERY).await,
+            Err(_) => tokio::time::sleep(POLL_INTERVAL).await,
             done => return done,
         }
     }
@@ -137,7 +137,7 @@ pub(super) async fn until<T, F: Future<Output = Result<T, String>>>(
 
 /// Checks what an operator sees: `status` and `fsck`.
 async fn healthy(client: &Cluster, servers: usize) -> Result<(), String> {
-    health::worries(&health::status(client).await?, servers)?;
+    health::check_healthy(&health::status(client).await?, servers)?;
     let mut scan = client.fsck();
     while let Some(findings) = scan.next_page().await.map_err(|error| error.to_string())? {
         if let Some(finding) = findings.first() {
@@ -161,7 +161,7 @@ async fn replicas<W: Written>(
         let extents = cairn_common::query::extents(client, path, written.length());
         for extent in extents.await.map_err(|error| format!("{path}: {error:#}"))? {
             // A shard that no longer depends on its stripe is fully replicated.
-            let is_coded = extent.group.is_some() && extent.replicas.len() == 1;
+            let is_encoded = extent.group.is_some() && extent.replicas.len() == 1;
             let compare = || {
                 // Identify a stripe by its last parity chunk, which is unique to it.
                 let is_new =
@@ -169,11 +169,11 @@ async fn replicas<W: Written>(
                 if let Some(group) = extent.group.as_deref().filter(is_new) {
                     groups::compare(cluster, volumes, group)?;
                 }
-                compare(cluster, volumes, written, &extent, if is_coded { 1 } else { goal })
+                compare(cluster, volumes, written, &extent, if is_encoded { 1 } else { goal })
             };
             let good = tokio::task::block_in_place(compare);
             found.replicas += good.map_err(|text| format!("{path}, {}: {text}", extent.chunk.chunk))?;
-            found.coded_bytes += if is_coded { extent.length } else { 0 };
+            found.coded_bytes += if is_encoded { extent.length } else { 0 };
         }
     }
     Ok(Checked { groups: groups.len(), ..found })

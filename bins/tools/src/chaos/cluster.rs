@@ -10,30 +10,30 @@ use runtime_real::client::Cluster;
 use rustix::process::Signal;
 use workload::checker::health;
 
-use super::arena::{Arena, clear, copy};
+use super::arena::{RunDir, clear, copy};
 use super::network::Network;
 use super::party::Party;
 use super::volume::Volume;
-use super::wires::Wires;
-use crate::closed::{self, Entry, Founded};
+use super::wires::Transport;
+use crate::closed::{self, Entry, SecureBootstrap};
 use crate::processes::Daemon;
 
 /// A new cluster must be serving within this time.
-const START_WITHIN: Duration = Duration::from_secs(60);
+const START_TIMEOUT: Duration = Duration::from_secs(60);
 /// Makes the first master create a cluster although other masters are configured.
 const NEW_CLUSTER: &str = "--new-cluster";
 /// Timeout of the status request that identifies the leader.
-const LEADS_WITHIN: Duration = Duration::from_millis(500);
+const LEADER_QUERY_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// Time allowed for followers to catch up with the committed log.
-const LEVEL_WITHIN: Duration = Duration::from_secs(10);
+const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The daemons and the network between them.
 pub(super) struct Processes {
     pub(super) network: Network,
     masters: Vec<Master>,
     /// With several masters, a spare machine on which a copy of a master's disk can be started.
-    double: Option<Master>,
+    spare: Option<Master>,
     servers: Vec<Server>,
     entry: Entry,
 }
@@ -56,8 +56,8 @@ impl Processes {
     /// master stores its log on one of `disks`, if there are any. Masters write a checkpoint after
     /// `log_bytes`.
     pub(super) async fn start(
-        arena: &Arena,
-        wires: Wires,
+        arena: &RunDir,
+        wires: Transport,
         (small, disks): (Option<&Path>, &[PathBuf]),
         (masters, count, closed): (u16, u16, bool),
         seed: u64,
@@ -71,11 +71,11 @@ impl Processes {
         }
         let master_address = masters_at.join(",");
         let mut group = Vec::new();
-        let double_at = match masters {
+        let spare_address = match masters {
             1 => None,
             _ => Some(network.open(Party::Master(masters_at.len())).await?.to_string()),
         };
-        for (index, address) in masters_at.iter().chain(&double_at).enumerate() {
+        for (index, address) in masters_at.iter().chain(&spare_address).enumerate() {
             let party = Party::Master(index);
             let log = disks.get(index).map_or(arena.dir().join(party.to_string()), |disk| disk.join("log"));
             std::fs::create_dir_all(&log)?;
@@ -87,9 +87,9 @@ impl Processes {
             let daemon = network.wires().settle(party, daemon)?;
             group.push(Master { daemon, address: address.clone(), log });
         }
-        let double = double_at.and_then(|_| group.pop());
+        let spare = spare_address.and_then(|_| group.pop());
         let directories: Vec<&Path> = group.iter().map(|master| &*master.log).collect();
-        let founded = if closed { Some(Founded::new(&directories)?) } else { None };
+        let founded = if closed { Some(SecureBootstrap::new(&directories)?) } else { None };
         group[0].daemon.add_flag(NEW_CLUSTER);
         let mut servers = Vec::new();
         for index in 1..=count {
@@ -104,10 +104,10 @@ impl Processes {
             servers.push(Server { daemon: network.wires().settle(party, daemon)?, address, volume });
         }
         let entry = Entry::open(masters_at.clone());
-        let mut cluster = Processes { network, masters: group, double, servers, entry };
+        let mut cluster = Processes { network, masters: group, spare, servers, entry };
         for party in cluster.parties() {
             if let (Some(founded), Party::Server(0)) = (&founded, party) {
-                cluster.have_join(founded, masters_at.clone()).await?;
+                cluster.enroll(founded, masters_at.clone()).await?;
             }
             cluster.up(party).await?;
         }
@@ -122,7 +122,7 @@ impl Processes {
     }
 
     /// Obtains a certificate for the clients, and gives the chunkservers an invitation to use at startup.
-    async fn have_join(&mut self, founded: &Founded, masters: Vec<String>) -> Result<()> {
+    async fn enroll(&mut self, founded: &SecureBootstrap, masters: Vec<String>) -> Result<()> {
         // The other masters have not joined the cluster yet.
         let identity = founded.enter(masters[..1].to_vec()).await?;
         self.entry = closed::entry(masters, identity)?;
@@ -136,13 +136,13 @@ impl Processes {
 
     async fn until_ready(&self) -> Result<()> {
         let client = self.client();
-        let deadline = Instant::now() + START_WITHIN;
+        let deadline = Instant::now() + START_TIMEOUT;
         loop {
             let status = health::status(&client).await.map_err(anyhow::Error::msg)?;
-            match health::worries(&status, self.servers.len()) {
+            match health::check_healthy(&status, self.servers.len()) {
                 Ok(()) => return Ok(()),
                 Err(worry) => {
-                    let seconds = START_WITHIN.as_secs();
+                    let seconds = START_TIMEOUT.as_secs();
                     anyhow::ensure!(Instant::now() < deadline, "not ready within {seconds} s: {worry}");
                 }
             }
@@ -168,7 +168,7 @@ impl Processes {
     /// Returns the current leader. It does not wait for an election, which would delay pending restarts.
     pub(super) async fn leader(&self) -> Option<Party> {
         let client = self.client();
-        let status = tokio::time::timeout(LEADS_WITHIN, client.status()).await.ok()?.ok()?;
+        let status = tokio::time::timeout(LEADER_QUERY_TIMEOUT, client.status()).await.ok()?.ok()?;
         self.leader_in(&status)
     }
 
@@ -179,7 +179,7 @@ impl Processes {
 
     /// Waits until all masters except `lost`, which is down, have every change acknowledged so far, so that
     /// no change is only on its disk. Returns the leader, or `None` on timeout.
-    pub(super) async fn level_without(&self, lost: usize) -> Option<Party> {
+    pub(super) async fn wait_caught_up_except(&self, lost: usize) -> Option<Party> {
         // Reuse one client: a new one would try the dead master first each time.
         let client = self.client();
         let lost = &self.masters[lost].address;
@@ -196,7 +196,7 @@ impl Processes {
                 tokio::time::sleep(Duration::from_millis(50)).await;
             }
         };
-        tokio::time::timeout(LEVEL_WITHIN, level).await.ok()?
+        tokio::time::timeout(CATCH_UP_TIMEOUT, level).await.ok()?
     }
 
     /// Returns the number of masters.
@@ -210,8 +210,8 @@ impl Processes {
     }
 
     /// Runs `look` while a master is stopped, so that it sees a consistent image of the disk.
-    pub(super) async fn standing_still<T>(&self, master: usize, look: impl FnOnce() -> T) -> Result<T> {
-        self.masters[master].daemon.standing_still(look).await
+    pub(super) async fn while_stopped<T>(&self, master: usize, look: impl FnOnce() -> T) -> Result<T> {
+        self.masters[master].daemon.while_stopped(look).await
     }
 
     /// Returns all daemons.
@@ -237,8 +237,8 @@ impl Processes {
     fn daemon(&mut self, party: Party) -> &mut Daemon {
         match party {
             Party::Server(index) => &mut self.servers[index].daemon,
-            Party::Master(index) => match &mut self.double {
-                Some(double) if index == self.masters.len() => &mut double.daemon,
+            Party::Master(index) => match &mut self.spare {
+                Some(spare) if index == self.masters.len() => &mut spare.daemon,
                 _ => &mut self.masters[index].daemon,
             },
             Party::Users => &mut self.masters[0].daemon,
@@ -265,10 +265,10 @@ impl Processes {
 
     /// Starts a copy of a master's disk on the spare machine. With `hangs`, the original is stopped with
     /// SIGSTOP.
-    pub(super) async fn start_double(&mut self, master: usize, hangs: bool) -> Result<()> {
-        let disk = &self.double.as_ref().context("there is no spare machine for the cloned master")?.log;
+    pub(super) async fn start_clone(&mut self, master: usize, hangs: bool) -> Result<()> {
+        let disk = &self.spare.as_ref().context("there is no spare machine for the cloned master")?.log;
         clear(disk)?;
-        self.standing_still(master, || copy(self.log_of(master), disk)).await??;
+        self.while_stopped(master, || copy(self.log_of(master), disk)).await??;
         if hangs {
             self.signal(Party::Master(master), Signal::STOP)?;
         }
@@ -277,27 +277,27 @@ impl Processes {
 
     /// Shuts down the cloned master after the faults are healed. If it has replaced the original, its disk is
     /// moved to the original's machine. Returns whether that happened.
-    pub(super) async fn end_double(&mut self, master: usize) -> Result<bool> {
-        let (party, double) = (Party::Master(master), Party::Master(self.masters.len()));
-        let at = self.double.as_ref().context("there is no spare machine for the cloned master")?;
+    pub(super) async fn stop_clone(&mut self, master: usize) -> Result<bool> {
+        let (party, spare) = (Party::Master(master), Party::Master(self.masters.len()));
+        let at = self.spare.as_ref().context("there is no spare machine for the cloned master")?;
         let (there, disk) = (at.address.clone(), at.log.clone());
         let here = self.masters[master].address.clone();
         // Only one of the two is a voter. The other exits or was never admitted.
-        let has_moved = self.heard_at(&[&here, &there]).await? == there;
-        self.down(double).await?;
+        let has_moved = self.wait_for_voter(&[&here, &there]).await? == there;
+        self.down(spare).await?;
         if has_moved {
             self.down(party).await?;
             clear(self.log_of(master))?;
             copy(&disk, self.log_of(master))?;
         }
         self.up(party).await?;
-        self.heard_at(&[&here]).await?;
+        self.wait_for_voter(&[&here]).await?;
         Ok(has_moved)
     }
 
     /// Waits until the leader reports a live voter at one of `addresses`, and returns that address.
-    async fn heard_at(&self, addresses: &[&str]) -> Result<String> {
-        let (client, deadline) = (self.client(), Instant::now() + START_WITHIN);
+    async fn wait_for_voter(&self, addresses: &[&str]) -> Result<String> {
+        let (client, deadline) = (self.client(), Instant::now() + START_TIMEOUT);
         loop {
             let masters = client.status().await.map(|status| status.masters).unwrap_or_default();
             let mut heard = masters.iter().filter(|one| one.live && one.votes).map(|one| &*one.address.0);
@@ -315,7 +315,7 @@ impl Processes {
     }
 
     /// Returns the daemons that have exited, except those that are `expected` to be down.
-    pub(super) fn fallen(&mut self, expected: &[Party]) -> Vec<Party> {
+    pub(super) fn exited(&mut self, expected: &[Party]) -> Vec<Party> {
         let mut parties = self.parties();
         parties.retain(|party| !expected.contains(party) && !self.daemon(*party).is_running());
         parties
@@ -323,13 +323,13 @@ impl Processes {
 
     /// Returns whether a chunkserver exited because it found no usable volume at startup.
     pub(super) fn found_no_disk(&mut self, party: Party) -> Result<bool> {
-        Ok(self.daemon(party).last_words()?.starts_with("cairn: none of the volumes can be used"))
+        Ok(self.daemon(party).last_log_line()?.starts_with("cairn: none of the volumes can be used"))
     }
 
     /// Kills all daemons with SIGKILL, whatever their state.
     pub(super) async fn kill_all(&mut self) -> Result<()> {
-        let double = self.double.as_ref().map(|_| Party::Master(self.masters.len()));
-        for party in self.parties().into_iter().chain(double) {
+        let spare = self.spare.as_ref().map(|_| Party::Master(self.masters.len()));
+        for party in self.parties().into_iter().chain(spare) {
             self.down(party).await?;
         }
         Ok(())
@@ -350,11 +350,11 @@ impl Processes {
 
 /// Returns a client with shorter timeouts than in production.
 pub(super) fn client(entry: &Entry) -> Cluster {
-    client_within(entry, 12_000)
+    client_with_deadline(entry, 12_000)
 }
 
 /// Like `client`, but operations fail after `operation_deadline_ms` without progress.
-pub(super) fn client_within(entry: &Entry, operation_deadline_ms: u64) -> Cluster {
+pub(super) fn client_with_deadline(entry: &Entry, operation_deadline_ms: u64) -> Cluster {
     let config = ClientConfig {
         request_timeout_ms: 1_500,
         operation_deadline_ms,

@@ -12,9 +12,9 @@ use super::cluster::Processes;
 use super::damage::master_id;
 
 /// Interval between copies of each disk.
-const EVERY: Duration = Duration::from_secs(4);
+const COPY_INTERVAL: Duration = Duration::from_secs(4);
 /// Copies retained per disk. The oldest is about a minute old.
-const KEPT: usize = 16;
+const MAX_COPIES: usize = 16;
 
 /// One copy of a master's disk.
 struct Copied {
@@ -43,13 +43,13 @@ impl Copies {
         if Instant::now() < self.next {
             return Ok(());
         }
-        self.next = Instant::now() + EVERY;
+        self.next = Instant::now() + COPY_INTERVAL;
         for master in masters {
             let (disk, place) = (cluster.log_of(*master), self.home.join(self.number.to_string()));
             self.number += 1;
-            cluster.standing_still(*master, || copy(disk, &place)).await??;
+            cluster.while_stopped(*master, || copy(disk, &place)).await??;
             self.taken.push_back(Copied { master: *master, at: Instant::now(), place });
-            if self.taken.iter().filter(|copied| copied.master == *master).count() > KEPT
+            if self.taken.iter().filter(|copied| copied.master == *master).count() > MAX_COPIES
                 && let Some(oldest) = self.taken.iter().position(|copied| copied.master == *master)
                 && let Some(oldest) = self.taken.remove(oldest)
             {
@@ -61,7 +61,7 @@ impl Copies {
 
     /// Rolls the disk of a stopped master back by at least `age`, or else to the oldest copy, and returns the
     /// age of the copy. Returns `None` if no copy has the same master id, which changes when a disk is wiped.
-    pub(super) fn set_back(&self, master: usize, disk: &Path, age: Duration) -> Result<Option<Duration>> {
+    pub(super) fn roll_back(&self, master: usize, disk: &Path, age: Duration) -> Result<Option<Duration>> {
         let id = master_id(disk);
         let of_it =
             self.taken.iter().filter(|copied| copied.master == master && master_id(&copied.place) == id);
@@ -78,7 +78,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_disk_is_set_back_to_the_youngest_copy_that_is_old_enough_and_of_the_same_master() {
+    fn rollback_uses_newest_old_enough_copy_of_the_same_master() {
         let home = tempfile::tempdir().unwrap();
         let disk = |name: &str, id: u8| {
             let place = home.path().join(name);
@@ -95,13 +95,13 @@ mod tests {
         }
         for (age, wanted) in [(1, "young"), (10, "old"), (30, "oldest"), (60, "oldest")] {
             let now = disk(&format!("now-{age}"), 1);
-            let back = copies.set_back(0, &now, Duration::from_secs(age)).unwrap().unwrap();
+            let back = copies.roll_back(0, &now, Duration::from_secs(age)).unwrap().unwrap();
             assert_eq!(std::fs::read_to_string(now.join("is")).unwrap(), wanted);
             assert!(back >= Duration::from_secs(5));
         }
         let other = disk("other", 3);
-        assert_eq!(copies.set_back(0, &other, Duration::ZERO).unwrap(), None);
-        assert_eq!(copies.set_back(1, &home.path().join("old"), Duration::ZERO).unwrap(), None);
+        assert_eq!(copies.roll_back(0, &other, Duration::ZERO).unwrap(), None);
+        assert_eq!(copies.roll_back(1, &home.path().join("old"), Duration::ZERO).unwrap(), None);
         assert!(other.join("is").exists());
     }
 }

@@ -116,7 +116,7 @@ pub(super) fn files_below(dir: &Path) -> Vec<PathBuf> {
 
 #[cfg(test)]
 mod tests {
-    use cairn_core::log::{GroupWriter, LogKind};
+    use cairn_core::log::{BatchWriter, LogKind};
 
     use super::*;
 
@@ -126,7 +126,7 @@ mod tests {
         let mut bytes = header.encode().to_vec();
         for group in 0..groups {
             let end = bytes.len() as u64;
-            let mut writer = GroupWriter::new(end, end, 1 + u64::from(group));
+            let mut writer = BatchWriter::new(end, end, 1 + u64::from(group));
             writer.push(5, &[group; 20]);
             bytes.extend(writer.finish());
         }
@@ -134,7 +134,7 @@ mod tests {
     }
 
     #[test]
-    fn what_flips_in_a_journal_is_never_taken_for_a_torn_write() {
+    fn journal_bit_flip_is_never_mistaken_for_a_torn_write() {
         let volume = tempfile::tempdir().unwrap();
         let path = volume.path().join("journal-00000000000000000002.log");
         assert!(flip_journal(volume.path(), &mut Rng::new(1)).unwrap().is_none());
@@ -148,7 +148,7 @@ mod tests {
     }
 
     #[test]
-    fn one_bit_of_a_chunk_file_flips() {
+    fn flip_changes_exactly_one_bit_of_a_chunk_file() {
         let volume = tempfile::tempdir().unwrap();
         let file = volume.path().join("chunks/07/chunk-x");
         std::fs::create_dir_all(file.parent().unwrap()).unwrap();

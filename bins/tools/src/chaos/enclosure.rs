@@ -13,7 +13,7 @@ use anyhow::{Context, Result, bail};
 use cairn_common::exit::usage;
 use clap::{Args, ValueEnum};
 
-use super::arena::Arena;
+use super::arena::RunDir;
 use super::party::Party;
 use super::switch::Switch;
 
@@ -45,7 +45,7 @@ pub(crate) struct Reentry {
 
 /// Which private namespaces this run has.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(super) struct Enclosure {
+pub(super) struct Isolation {
     pub(super) mounts: bool,
     pub(super) network: bool,
     /// Why there is no private network namespace although one was requested.
@@ -59,11 +59,11 @@ const AS_ROOT: &[&str] = &["--user", "--map-root-user"];
 
 /// Re-executes this process in private namespaces. Returns once inside them, or if they are not permitted.
 /// Returns `None` after a successful probe run.
-pub(super) async fn enter(wanted: NetworkArg, told: &Reentry) -> Result<Option<Enclosure>> {
+pub(super) async fn enter(wanted: NetworkArg, told: &Reentry) -> Result<Option<Isolation>> {
     if let Some(outside) = &told.outside {
-        let enclosure = Enclosure::seen_from(outside, told.denied.clone())?;
+        let enclosure = Isolation::seen_from(outside, told.denied.clone())?;
         if told.trial {
-            try_out(&enclosure).await?;
+            probe(&enclosure).await?;
             return Ok(None);
         }
         return Ok(Some(enclosure));
@@ -71,14 +71,14 @@ pub(super) async fn enter(wanted: NetworkArg, told: &Reentry) -> Result<Option<E
     let mut denied = None;
     if wanted != NetworkArg::Proxies {
         match permitted(MOUNTS_AND_NETWORK).await {
-            Ok(flags) => return Err(run_anew(&flags, None)),
+            Ok(flags) => return Err(reexec(&flags, None)),
             Err(why) if wanted == NetworkArg::Namespaces => return Err(refusal(&format!("{why:#}"))),
             Err(why) => denied = Some(format!("{why:#}")),
         }
     }
     match permitted(MOUNTS).await {
-        Ok(flags) => Err(run_anew(&flags, denied.as_deref())),
-        Err(_) => Ok(Some(Enclosure { denied, ..Enclosure::default() })),
+        Ok(flags) => Err(reexec(&flags, denied.as_deref())),
+        Err(_) => Ok(Some(Isolation { denied, ..Isolation::default() })),
     }
 }
 
@@ -89,10 +89,10 @@ fn refusal(why: &str) -> anyhow::Error {
     ))
 }
 
-impl Enclosure {
-    fn seen_from(outside: &str, denied: Option<String>) -> Result<Enclosure> {
+impl Isolation {
+    fn seen_from(outside: &str, denied: Option<String>) -> Result<Isolation> {
         let (mounts, network) = outside.split_once(',').context("--outside takes MNT,NET")?;
-        Ok(Enclosure { mounts: namespace("mnt")? != mounts, network: namespace("net")? != network, denied })
+        Ok(Isolation { mounts: namespace("mnt")? != mounts, network: namespace("net")? != network, denied })
     }
 }
 
@@ -124,8 +124,8 @@ async fn attempt(flags: &[&str]) -> Result<()> {
     run(trial.into()).await
 }
 
-async fn try_out(enclosure: &Enclosure) -> Result<()> {
-    let mut arena = Arena::new(None, enclosure.mounts)?;
+async fn probe(enclosure: &Isolation) -> Result<()> {
+    let mut arena = RunDir::new(None, enclosure.mounts)?;
     arena.mount_small()?;
     if enclosure.network {
         let parties = vec![Party::Users, Party::Master(0)];
@@ -138,7 +138,7 @@ async fn try_out(enclosure: &Enclosure) -> Result<()> {
 }
 
 /// Re-executes this process in new namespaces. Returns only on failure.
-fn run_anew(flags: &[&str], denied: Option<&str>) -> anyhow::Error {
+fn reexec(flags: &[&str], denied: Option<&str>) -> anyhow::Error {
     let exec = || -> Result<std::io::Error> {
         let mut program = again(flags)?;
         program.args(std::env::args_os().skip(1)).args(["--outside", &outside()?]);
@@ -234,7 +234,7 @@ pub(super) mod tests {
     }
 
     #[test]
-    fn a_program_that_fails_is_named_with_what_it_said() {
+    fn failed_program_error_contains_its_name_and_stderr() {
         let shell = |script: &str| {
             let mut shell = tokio::process::Command::from(tool("sh"));
             shell.args(["-c", script]).stderr(Stdio::piped());

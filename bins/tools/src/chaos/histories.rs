@@ -21,8 +21,8 @@ use super::party::Party;
 /// The checker name for violations.
 const NAME: &str = "histories";
 /// Connected masters must agree within this time, regardless of other repairs.
-const ALIKE_WITHIN: Duration = Duration::from_secs(20);
-const LOOK_EVERY: Duration = Duration::from_millis(300);
+const AGREEMENT_TIMEOUT: Duration = Duration::from_secs(20);
+const POLL_INTERVAL: Duration = Duration::from_millis(300);
 
 /// The contents of a master's disk.
 struct History {
@@ -39,16 +39,16 @@ pub(super) async fn check(cluster: &Processes, violations: &Violations) -> Resul
         let mut histories = Vec::new();
         for master in 0..cluster.masters() {
             let disk = cluster.log_of(master);
-            let files = cluster.standing_still(master, || files(disk)).await??;
+            let files = cluster.while_stopped(master, || files(disk)).await??;
             histories.push(tokio::task::block_in_place(|| read(files)));
         }
         match histories.into_iter().collect::<Result<Vec<_>, String>>().and_then(|all| compare(&all)) {
             Ok(last) => return Ok(last),
-            Err(text) if start.elapsed() > ALIKE_WITHIN => {
+            Err(text) if start.elapsed() > AGREEMENT_TIMEOUT => {
                 violations.add(NAME, text);
                 return Ok(0);
             }
-            Err(_) => tokio::time::sleep(LOOK_EVERY).await,
+            Err(_) => tokio::time::sleep(POLL_INTERVAL).await,
         }
     }
 }
@@ -158,7 +158,7 @@ mod tests {
     }
 
     #[test]
-    fn one_that_is_behind_is_alike_and_one_that_went_on_otherwise_is_not() {
+    fn lagging_history_agrees_and_diverged_history_does_not() {
         assert_eq!(compare(&[history(&[5, 6, 7]), history(&[5, 6])]), Ok(3));
         let said = compare(&[history(&[5, 6, 7]), history(&[5, 9, 7])]).unwrap_err();
         assert_eq!(said, "master and master2 have different records under the number 3");

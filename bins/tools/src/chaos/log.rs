@@ -9,20 +9,20 @@ use std::time::Instant;
 use anyhow::Result;
 use cairn_common::output::Output;
 
-use super::plan::{Kind, Strike};
+use super::plan::{Kind, Injection};
 
 /// Writes timestamped events and counts the injected faults.
 pub(super) struct Log {
     out: Output,
     file: File,
     start: Instant,
-    strikes: BTreeMap<Kind, u64>,
+    injections: BTreeMap<Kind, u64>,
 }
 
 impl Log {
     pub(super) fn new(out: Output, dir: &Path) -> Result<Log> {
         let file = File::create(dir.join("events.log"))?;
-        Ok(Log { out, file, start: Instant::now(), strikes: BTreeMap::new() })
+        Ok(Log { out, file, start: Instant::now(), injections: BTreeMap::new() })
     }
 
     pub(super) fn say(&mut self, text: &str) -> Result<()> {
@@ -40,9 +40,9 @@ impl Log {
         format!("{:7.1} s  {text}", self.seconds())
     }
 
-    pub(super) fn strike(&mut self, strike: &Strike) -> Result<()> {
-        *self.strikes.entry(strike.fault.kind()).or_default() += 1;
-        self.say(&format!("  {strike}"))
+    pub(super) fn injection(&mut self, injection: &Injection) -> Result<()> {
+        *self.injections.entry(injection.fault.kind()).or_default() += 1;
+        self.say(&format!("  {injection}"))
     }
 
     /// Returns the seconds since the run began.
@@ -51,7 +51,7 @@ impl Log {
     }
 
     /// Returns the number of injected faults of each kind.
-    pub(super) fn strikes(&self) -> &BTreeMap<Kind, u64> {
-        &self.strikes
+    pub(super) fn injections(&self) -> &BTreeMap<Kind, u64> {
+        &self.injections
     }
 }

@@ -19,7 +19,7 @@ mod party;
 mod plan;
 mod report;
 mod sockets;
-mod strike;
+mod injection;
 mod switch;
 mod volume;
 mod wires;
@@ -36,26 +36,26 @@ use tokio::signal::unix::{SignalKind, signal};
 use workload::generate::Habits;
 use workload::violation::Violations;
 
-use self::arena::Arena;
+use self::arena::RunDir;
 use self::cluster::Processes;
 use self::copies::Copies;
-use self::enclosure::Enclosure;
+use self::enclosure::Isolation;
 pub(crate) use self::enclosure::{NetworkArg, Reentry};
 use self::log::Log;
 use self::party::Party;
 pub(crate) use self::plan::Kind;
-use self::plan::Stage;
+use self::plan::RoundConfig;
 use self::report::Report;
-use self::strike::Striker;
+use self::injection::Injector;
 use self::switch::Switch;
-use self::wires::Wires;
-use self::workloads::archive::Archive;
-use self::workloads::editors::{Desk, EDITORS, Editors};
-use self::workloads::hoard::Hoard;
-use self::workloads::meeting::{Meeting, Record};
+use self::wires::Transport;
+use self::workloads::archive::ColdWorkload;
+use self::workloads::editors::{EditedFiles, EDITORS, Editors};
+use self::workloads::hoard::FillWorkload;
+use self::workloads::meeting::{SharedDirWorkload, Record};
 use self::workloads::mounts::{Hosts, Work};
 use self::workloads::team::Round;
-use self::workloads::users::{Crowd, USERS, User};
+use self::workloads::users::{FileWorkload, USERS, User};
 use self::workloads::writers::{Logs, WRITERS, Writers};
 use crate::args::ChaosArgs;
 
@@ -81,14 +81,14 @@ pub(crate) async fn run(out: Output, args: ChaosArgs) -> Result<()> {
     }
     let mut interrupt = signal(SignalKind::interrupt())?;
     let mut terminate = signal(SignalKind::terminate())?;
-    let mut arena = Arena::new(args.dir.as_deref(), enclosure.mounts)?;
+    let mut arena = RunDir::new(args.dir.as_deref(), enclosure.mounts)?;
     let mut log = Log::new(out, arena.dir())?;
     let mut cluster = None;
     let told = tokio::select! {
         biased;
         _ = interrupt.recv() => None,
         _ = terminate.recv() => None,
-        told = story(&args, &enclosure, &mut arena, &mut log, &mut cluster) => Some(told),
+        told = run_cluster(&args, &enclosure, &mut arena, &mut log, &mut cluster) => Some(told),
     };
     // Stop all writers before the directories are removed.
     if let Some(cluster) = &mut cluster {
@@ -131,17 +131,17 @@ fn command(args: &ChaosArgs, network: &str) -> String {
     text
 }
 
-async fn story(
+async fn run_cluster(
     args: &ChaosArgs,
-    enclosure: &Enclosure,
-    arena: &mut Arena,
+    enclosure: &Isolation,
+    arena: &mut RunDir,
     log: &mut Log,
     cluster: &mut Option<Processes>,
 ) -> Result<Report> {
     let (mut kinds, left_out) = plan::kinds(&args.faults, args.masters, args.fill_up);
     if args.fill_up {
         arena
-            .cramp(args.chunkservers)
+            .mount_small_disks(args.chunkservers)
             .map_err(|error| usage(format!("--fill-up needs small disks: {error}")))?;
     }
     let wires = wires(enclosure, args, arena).await?;
@@ -171,46 +171,46 @@ async fn story(
     let length = ROUND.min(Duration::from_secs_f64(args.minutes * 60.0));
     let (users, small_disk) = (USERS + WRITERS + EDITORS, small.as_ref().map(|_| servers - 1));
     let masters = usize::from(args.masters);
-    let stage = Stage { kinds, masters, servers, users, small: small_disk, length };
-    let mut storm = Storm {
+    let stage = RoundConfig { kinds, masters, servers, users, small: small_disk, length };
+    let mut chaos = ChaosRun {
         args,
         stage,
         habits: workloads::users::habits(args.seed, args.chunkservers, restores),
-        striker: Striker::new(args.seed, small.as_deref(), &disks, copies),
-        hoard: if args.fill_up { Some(Hoard::new(cluster.entry(), args.seed).await?) } else { None },
+        injector: Injector::new(args.seed, small.as_deref(), &disks, copies),
+        hoard: if args.fill_up { Some(FillWorkload::new(cluster.entry(), args.seed).await?) } else { None },
         archive: None,
         users: Vec::new(),
         logs: Vec::new(),
-        desks: Vec::new(),
-        met: None,
+        edited_files: Vec::new(),
+        shared_history: None,
         places: args.mount.then(|| arena.dir().to_owned()),
         worked: None,
         violations: Violations::default(),
         report: Report { network, ..Report::default() },
         log,
     };
-    if let Err(error) = storm.rage(cluster).await {
-        storm.violations.add("daemons", format!("{error:#}"));
+    if let Err(error) = chaos.run_rounds(cluster).await {
+        chaos.violations.add("daemons", format!("{error:#}"));
     }
-    storm.end(cluster, undelete).await?;
-    Ok(storm.report)
+    chaos.end(cluster, undelete).await?;
+    Ok(chaos.report)
 }
 
 /// Builds the transport under the proxies: a virtual switch if there are network namespaces, or else
 /// loopback.
-async fn wires(enclosure: &Enclosure, args: &ChaosArgs, arena: &mut Arena) -> Result<Wires> {
+async fn wires(enclosure: &Isolation, args: &ChaosArgs, arena: &mut RunDir) -> Result<Transport> {
     if !enclosure.network {
-        return Ok(Wires::Loopback);
+        return Ok(Transport::Loopback);
     }
     let mut parties = vec![Party::Users];
     // Add a spare machine for the clone of a master.
     parties.extend((0..usize::from(args.masters + u16::from(args.masters > 1))).map(Party::Master));
     parties.extend((0..usize::from(args.chunkservers)).map(Party::Server));
-    Ok(Wires::Switch(Switch::build(&arena.mount_names()?, parties).await?))
+    Ok(Transport::Switch(Switch::build(&arena.mount_names()?, parties).await?))
 }
 
 /// Mounts the small file system if a fault needs it.
-fn small(kinds: &[Kind], arena: &mut Arena, log: &mut Log) -> Result<Option<PathBuf>> {
+fn small(kinds: &[Kind], arena: &mut RunDir, log: &mut Log) -> Result<Option<PathBuf>> {
     if !kinds.contains(&Kind::FullDisk) {
         return Ok(None);
     }
@@ -224,7 +224,7 @@ fn small(kinds: &[Kind], arena: &mut Arena, log: &mut Log) -> Result<Option<Path
 }
 
 /// Mounts a small file system for each master if the `full-log` fault is enabled.
-fn disks(kinds: &mut Vec<Kind>, masters: u16, arena: &mut Arena, log: &mut Log) -> Result<Vec<PathBuf>> {
+fn disks(kinds: &mut Vec<Kind>, masters: u16, arena: &mut RunDir, log: &mut Log) -> Result<Vec<PathBuf>> {
     if !kinds.contains(&Kind::FullLog) {
         return Ok(Vec::new());
     }
@@ -242,22 +242,22 @@ fn disks(kinds: &mut Vec<Kind>, masters: u16, arena: &mut Arena, log: &mut Log) 
 }
 
 /// The state of a chaos run, apart from the daemons.
-struct Storm<'a> {
+struct ChaosRun<'a> {
     args: &'a ChaosArgs,
-    stage: Stage,
+    stage: RoundConfig,
     habits: Habits,
-    striker: Striker,
+    injector: Injector,
     /// The workload of `--fill-up`, which replaces all others.
-    hoard: Option<Hoard>,
+    hoard: Option<FillWorkload>,
     /// The cold-file workload, if the cluster can erasure-code.
-    archive: Option<Archive>,
+    archive: Option<ColdWorkload>,
     users: Vec<User>,
     /// The append logs of each round, retained as long as that round's users.
     logs: Vec<Logs>,
     /// The overwritten files of each round, retained likewise.
-    desks: Vec<Desk>,
+    edited_files: Vec<EditedFiles>,
     /// The last round's history of the shared directory, until it is checked.
-    met: Option<Record>,
+    shared_history: Option<Record>,
     /// The parent directory of the mounts, if `--mount` is given.
     places: Option<PathBuf>,
     worked: Option<Work>,
@@ -266,11 +266,11 @@ struct Storm<'a> {
     log: &'a mut Log,
 }
 
-impl Storm<'_> {
+impl ChaosRun<'_> {
     /// Runs rounds until the time is up, then kills and restarts all daemons at once.
-    async fn rage(&mut self, cluster: &mut Processes) -> Result<()> {
+    async fn run_rounds(&mut self, cluster: &mut Processes) -> Result<()> {
         if self.hoard.is_none() {
-            self.archive = Archive::new(cluster, self.args.seed).await?;
+            self.archive = ColdWorkload::new(cluster, self.args.seed).await?;
         }
         let end = self.log.seconds() + self.args.minutes * 60.0;
         while self.log.seconds() < end && !self.violations.any() {
@@ -297,7 +297,7 @@ impl Storm<'_> {
     /// Runs new workloads while injecting faults, then heals the faults.
     async fn round(&mut self, cluster: &mut Processes) -> Result<()> {
         let (round, seed) = (self.report.rounds, self.args.seed);
-        let strikes = self.stage.draw(&mut Rng::stream(seed, &format!("round {round}")));
+        let injections = self.stage.draw(&mut Rng::stream(seed, &format!("round {round}")));
         self.log.say(&format!("round {round}"))?;
         let (habits, violations) = (&self.habits, &self.violations);
         let round = Round { entry: cluster.entry(), seed, number: round, habits, violations };
@@ -305,27 +305,27 @@ impl Storm<'_> {
             Some(at) => Some(Hosts::start(&round, at).await?),
             None => None,
         };
-        let crowd = Crowd::start(&round);
-        let meeting = Meeting::start(&round).await;
+        let crowd = FileWorkload::start(&round);
+        let meeting = SharedDirWorkload::start(&round).await;
         let writers = Writers::start(&round);
         let editors = Editors::start(&round).await;
         let (end, violations) = (Instant::now() + self.stage.length, self.violations.clone());
-        let archiving = self.archive.take().map(|archive| tokio::spawn(archive.in_a_storm(end, violations)));
+        let archiving = self.archive.take().map(|archive| tokio::spawn(archive.run_with_faults(end, violations)));
         self.report.rounds += 1;
         let clients = [&crowd.killers[..], writers.killers(), editors.killers()].concat();
-        let struck = self.striker.storm(cluster, &strikes, self.stage.length, &clients, self.log).await;
-        let healed = self.striker.heal(cluster, self.log).await;
+        let struck = self.injector.chaos(cluster, &injections, self.stage.length, &clients, self.log).await;
+        let healed = self.injector.heal(cluster, self.log).await;
         self.log.say("healed")?;
         // A client keeps an abandoned upload alive for as long as it exists, so drop the clients here.
-        let (users, figures) = crowd.disperse(&self.violations).await;
+        let (users, figures) = crowd.stop_users(&self.violations).await;
         self.users.extend(users);
-        self.met = Some(meeting.stop(&self.violations).await);
+        self.shared_history = Some(meeting.stop(&self.violations).await);
         self.report.figures.add(figures);
         let (logs, records) = writers.stop(&self.violations).await;
         self.logs.push(logs);
         self.report.records.add(records);
-        let (desk, edits) = editors.stop(&self.violations).await;
-        self.desks.push(desk);
+        let (edited, edits) = editors.stop(&self.violations).await;
+        self.edited_files.push(edited);
         self.report.edits.add(edits);
         if let Some(archiving) = archiving {
             self.archive = Some(archiving.await?);
@@ -337,16 +337,16 @@ impl Storm<'_> {
     }
 
     /// Runs a round in which the cluster is repeatedly filled.
-    async fn fill_up(&mut self, cluster: &mut Processes, hoard: Hoard) -> Result<()> {
+    async fn fill_up(&mut self, cluster: &mut Processes, hoard: FillWorkload) -> Result<()> {
         let round = format!("round {}", self.report.rounds);
-        let strikes = self.stage.draw(&mut Rng::stream(self.args.seed, &round));
+        let injections = self.stage.draw(&mut Rng::stream(self.args.seed, &round));
         self.log.say(&round)?;
         self.report.rounds += 1;
-        let hoarding = tokio::spawn(hoard.in_a_storm(Instant::now() + self.stage.length));
-        self.striker.storm(cluster, &strikes, self.stage.length, &[], self.log).await?;
-        self.striker.heal(cluster, self.log).await?;
+        let hoarding = tokio::spawn(hoard.run_with_faults(Instant::now() + self.stage.length));
+        self.injector.chaos(cluster, &injections, self.stage.length, &[], self.log).await?;
+        self.injector.heal(cluster, self.log).await?;
         self.log.say("healed")?;
-        let told = self.hoard.insert(hoarding.await?).in_peace(&self.violations).await;
+        let told = self.hoard.insert(hoarding.await?).run_without_faults(&self.violations).await;
         self.log.say(&told)
     }
 
@@ -362,8 +362,8 @@ impl Storm<'_> {
             checked.add(more);
             self.report.records.found += records;
         }
-        for desk in &mut self.desks {
-            let (more, files) = desk.check(cluster, start, &self.violations).await;
+        for edited in &mut self.edited_files {
+            let (more, files) = edited.check(cluster, start, &self.violations).await;
             checked.add(more);
             self.report.edits.checked += files;
         }
@@ -374,13 +374,13 @@ impl Storm<'_> {
             checked.add(archive.check(cluster, start, &self.violations).await);
         }
         self.report.checked.add(checked);
-        if let Some(met) = self.met.take() {
-            self.report.ordered += met.judge(&cluster.client(), &self.violations).await;
+        if let Some(shared_history) = self.shared_history.take() {
+            self.report.ordered += shared_history.judge(&cluster.client(), &self.violations).await;
         }
         if let Some(work) = self.worked.take() {
             self.log.say(&work.judge(&cluster.client()).await)?;
         }
-        for party in self.striker.trusting(cluster) {
+        for party in self.injector.undetected_corruption(cluster) {
             self.violations.add("journals", format!("{party} read a corrupt journal and did not detect it"));
         }
         if cluster.masters() > 1 && !self.violations.any() {
@@ -405,8 +405,8 @@ impl Storm<'_> {
         for logs in self.logs.drain(..count / USERS) {
             logs.delete(&client, &self.violations).await;
         }
-        for desk in self.desks.drain(..count / USERS) {
-            desk.delete(&client, &self.violations).await;
+        for edited in self.edited_files.drain(..count / USERS) {
+            edited.delete(&client, &self.violations).await;
         }
     }
 
@@ -422,14 +422,14 @@ impl Storm<'_> {
                 archive.delete(&cluster.client(), &self.violations).await;
             }
             check::delete_parts(&cluster.client(), &self.violations).await;
-            check::empty(cluster, undelete, self.striker.keepers(), &self.violations).await;
+            check::empty(cluster, undelete, self.injector.keepers(), &self.violations).await;
         }
         if !self.violations.any()
             && let Err(text) = cluster.shut_down().await
         {
             self.violations.add("shutdown", text);
         }
-        [self.report.failovers, self.report.vanished] = self.striker.failovers().await;
+        [self.report.failovers, self.report.vanished] = self.injector.failovers().await;
         self.report.cold = self.archive.as_ref().map(|archive| archive.figures);
         self.report.violations = self.violations.take();
         for violation in &self.report.violations {

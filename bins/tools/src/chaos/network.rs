@@ -16,14 +16,14 @@ use tokio::sync::watch;
 use tokio::task::JoinSet;
 
 use super::party::Party;
-use super::wires::Wires;
+use super::wires::Transport;
 
 /// Maximum number of bytes forwarded at a time.
 const PIECE_BYTES: usize = 64 * 1024;
 
 /// A network fault.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) enum Trouble {
+pub(super) enum NetworkFault {
     /// Blocks traffic from `some` to `others`, and back unless `one_way`. If a connection survives, its data
     /// arrives later: TCP retransmits it, or the proxy has held it.
     Cut { some: Vec<Party>, others: Vec<Party>, one_way: bool },
@@ -36,20 +36,20 @@ pub(super) enum Trouble {
 
 /// The active faults, as the proxies see them.
 #[derive(Clone, Debug, Default)]
-struct Troubles {
-    standing: BTreeMap<u64, Trouble>,
+struct ActiveFaults {
+    active: BTreeMap<u64, NetworkFault>,
     /// The (sender, receiver) pairs that the proxies block.
     cut: BTreeSet<(Party, Party)>,
     /// The number of resets for each pair of parties. An increment breaks all their connections.
     breaks: BTreeMap<(Party, Party), u64>,
 }
 
-impl Troubles {
+impl ActiveFaults {
     /// Returns the blocked (sender, receiver) pairs.
     fn cuts(&self) -> BTreeSet<(Party, Party)> {
         let mut cuts = BTreeSet::new();
-        for trouble in self.standing.values() {
-            let Trouble::Cut { some, others, one_way } = trouble else { continue };
+        for trouble in self.active.values() {
+            let NetworkFault::Cut { some, others, one_way } = trouble else { continue };
             for (one, other) in some.iter().flat_map(|one| others.iter().map(move |other| (*one, *other))) {
                 cuts.insert((one, other));
                 if !one_way {
@@ -65,16 +65,16 @@ impl Troubles {
     }
 
     fn delay(&self, from: Party, to: Party) -> Duration {
-        let delays = self.standing.values().filter_map(|trouble| match trouble {
-            Trouble::Slow(party, delay) if *party == from || *party == to => Some(*delay),
+        let delays = self.active.values().filter_map(|trouble| match trouble {
+            NetworkFault::Slow(party, delay) if *party == from || *party == to => Some(*delay),
             _ => None,
         });
         delays.max().unwrap_or_default()
     }
 
     fn garbled(&self, from: Party, to: Party) -> Option<u64> {
-        self.standing.values().find_map(|trouble| match trouble {
-            Trouble::Garbled(party, of)
+        self.active.values().find_map(|trouble| match trouble {
+            NetworkFault::Garbled(party, of)
                 if (*party == from || *party == to)
                     && ![from, to].iter().any(|party| matches!(party, Party::Master(_))) =>
             {
@@ -99,8 +99,8 @@ struct Directory {
 /// The proxies. Dropping this stops them and closes every connection.
 #[derive(Debug)]
 pub(super) struct Network {
-    wires: Arc<Wires>,
-    troubles: watch::Sender<Troubles>,
+    wires: Arc<Transport>,
+    faults: watch::Sender<ActiveFaults>,
     /// The (sender, receiver) pairs whose packets the switch drops.
     dropped: BTreeSet<(Party, Party)>,
     directory: Arc<Mutex<Directory>>,
@@ -111,14 +111,14 @@ pub(super) struct Network {
 
 impl Network {
     /// Creates a network whose only party is the users.
-    pub(super) fn new(wires: Wires, seed: u64) -> Network {
+    pub(super) fn new(wires: Transport, seed: u64) -> Network {
         let directory = Directory {
             processes: BTreeMap::from([(Party::Users, std::process::id())]),
             ..Directory::default()
         };
         Network {
             wires: Arc::new(wires),
-            troubles: watch::Sender::default(),
+            faults: watch::Sender::default(),
             dropped: BTreeSet::new(),
             directory: Arc::new(Mutex::new(directory)),
             proxies: JoinSet::new(),
@@ -128,7 +128,7 @@ impl Network {
     }
 
     /// Returns the transport under the proxies.
-    pub(super) fn wires(&self) -> &Wires {
+    pub(super) fn wires(&self) -> &Transport {
         &self.wires
     }
 
@@ -139,7 +139,7 @@ impl Network {
         let proxy = Proxy {
             of: party,
             wires: self.wires.clone(),
-            troubles: self.troubles.subscribe(),
+            faults: self.faults.subscribe(),
             directory: self.directory.clone(),
         };
         self.proxies.spawn(proxy.serve(listener, self.seed));
@@ -162,31 +162,31 @@ impl Network {
     }
 
     /// Injects a fault, and returns an id for `end`.
-    pub(super) async fn begin(&mut self, trouble: Trouble) -> Result<u64> {
+    pub(super) async fn begin(&mut self, trouble: NetworkFault) -> Result<u64> {
         self.next += 1;
-        self.troubles.send_modify(|all| drop(all.standing.insert(self.next, trouble)));
+        self.faults.send_modify(|all| drop(all.active.insert(self.next, trouble)));
         self.cut().await?;
         Ok(self.next)
     }
 
     /// Heals one fault.
     pub(super) async fn end(&mut self, number: u64) -> Result<()> {
-        self.troubles.send_modify(|all| drop(all.standing.remove(&number)));
+        self.faults.send_modify(|all| drop(all.active.remove(&number)));
         self.cut().await
     }
 
     /// Heals all faults.
     pub(super) async fn heal(&mut self) -> Result<()> {
-        self.troubles.send_modify(|all| all.standing.clear());
+        self.faults.send_modify(|all| all.active.clear());
         self.cut().await
     }
 
     /// Makes the partitions match the active faults.
     async fn cut(&mut self) -> Result<()> {
-        let cuts = self.troubles.borrow().cuts();
+        let cuts = self.faults.borrow().cuts();
         match &*self.wires {
-            Wires::Loopback => self.troubles.send_modify(|all| all.cut = cuts),
-            Wires::Switch(switch) => {
+            Transport::Loopback => self.faults.send_modify(|all| all.cut = cuts),
+            Transport::Switch(switch) => {
                 let begin: Vec<_> = cuts.difference(&self.dropped).copied().collect();
                 let end: Vec<_> = self.dropped.difference(&cuts).copied().collect();
                 switch.drop_packets(&begin, &end).await?;
@@ -198,7 +198,7 @@ impl Network {
 
     /// Breaks all connections between two parties.
     pub(super) fn reset(&self, a: Party, b: Party) {
-        self.troubles.send_modify(|all| *all.breaks.entry((a.min(b), a.max(b))).or_default() += 1);
+        self.faults.send_modify(|all| *all.breaks.entry((a.min(b), a.max(b))).or_default() += 1);
     }
 }
 
@@ -210,8 +210,8 @@ fn lock(directory: &Mutex<Directory>) -> MutexGuard<'_, Directory> {
 #[derive(Clone)]
 struct Proxy {
     of: Party,
-    wires: Arc<Wires>,
-    troubles: watch::Receiver<Troubles>,
+    wires: Arc<Transport>,
+    faults: watch::Receiver<ActiveFaults>,
     directory: Arc<Mutex<Directory>>,
 }
 
@@ -233,14 +233,14 @@ impl Proxy {
 
     /// Forwards one connection until it closes.
     async fn carry(self, mut near: TcpStream, peer: SocketAddr, rng: Rng) {
-        let Proxy { of: to, wires, mut troubles, directory } = self;
+        let Proxy { of: to, wires, mut faults, directory } = self;
         let processes = lock(&directory).processes.iter().map(|(party, pid)| (*party, *pid)).collect();
         let Ok(local) = near.local_addr() else { return };
         // The sender may have died meanwhile.
         let Some(from) = wires.sender(peer, local, processes).await else { return };
-        let broken = troubles.borrow().breaks(from, to);
+        let broken = faults.borrow().breaks(from, to);
         // The TCP handshake needs both directions.
-        if troubles.wait_for(|all| !all.is_cut(from, to) && !all.is_cut(to, from)).await.is_err() {
+        if faults.wait_for(|all| !all.is_cut(from, to) && !all.is_cut(to, from)).await.is_err() {
             return;
         }
         let target = lock(&directory).addresses.get(&to).copied();
@@ -254,13 +254,13 @@ impl Proxy {
         };
         // Otherwise Nagle's algorithm would delay small frames.
         let _ = (near.set_nodelay(true), far.set_nodelay(true));
-        let mut watched = troubles.clone();
+        let mut watched = faults.clone();
         let whole = {
             let ((near_read, near_write), (far_read, far_write)) = (near.split(), far.split());
             let mut back = rng.clone();
             let _ = back.u64();
-            let there = pump(near_read, far_write, (from, to), troubles.clone(), rng);
-            let back = pump(far_read, near_write, (to, from), troubles, back);
+            let there = pump(near_read, far_write, (from, to), faults.clone(), rng);
+            let back = pump(far_read, near_write, (to, from), faults, back);
             tokio::select! {
                 both = async { tokio::try_join!(there, back) } => both.is_ok(),
                 _ = watched.wait_for(|all| all.breaks(from, to) != broken) => false,
@@ -284,14 +284,14 @@ async fn pump(
     mut from: ReadHalf<'_>,
     mut to: WriteHalf<'_>,
     (sender, receiver): (Party, Party),
-    mut troubles: watch::Receiver<Troubles>,
+    mut faults: watch::Receiver<ActiveFaults>,
     mut rng: Rng,
 ) -> std::io::Result<()> {
     let mut buffer = vec![0; PIECE_BYTES];
     loop {
         let got = from.read(&mut buffer).await?;
         let (delay, garbled) = {
-            let all = troubles.wait_for(|all| !all.is_cut(sender, receiver)).await;
+            let all = faults.wait_for(|all| !all.is_cut(sender, receiver)).await;
             let all = all.map_err(std::io::Error::other)?;
             (all.delay(sender, receiver), all.garbled(sender, receiver))
         };
@@ -326,7 +326,7 @@ pub(super) mod tests {
     /// Starts an echo server behind a proxy, and connects to it.
     async fn proxied() -> (Network, TcpStream) {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
-        let mut network = Network::new(Wires::Loopback, 1);
+        let mut network = Network::new(Transport::Loopback, 1);
         let proxy = network.open(Party::Server(0)).await.unwrap();
         network.locate(Party::Server(0), Some((listener.local_addr().unwrap(), u32::MAX)));
         tokio::spawn(echo(listener));
@@ -338,12 +338,12 @@ pub(super) mod tests {
         stream.read_u8().await
     }
 
-    fn cut(one: Party, other: Party, one_way: bool) -> Trouble {
-        Trouble::Cut { some: vec![one], others: vec![other], one_way }
+    fn cut(one: Party, other: Party, one_way: bool) -> NetworkFault {
+        NetworkFault::Cut { some: vec![one], others: vec![other], one_way }
     }
 
     #[tokio::test(flavor = "multi_thread")]
-    async fn a_cut_holds_one_direction_back_and_loses_nothing() {
+    async fn one_way_partition_delays_data_without_losing_it() {
         let (mut network, mut stream) = proxied().await;
         assert_eq!(say(&mut stream, 7).await.unwrap(), 7);
         let number = network.begin(cut(Party::Server(0), Party::Users, true)).await.unwrap();
@@ -357,7 +357,7 @@ pub(super) mod tests {
     }
 
     #[tokio::test(flavor = "multi_thread")]
-    async fn a_reset_breaks_what_is_connected_and_nothing_later() {
+    async fn reset_breaks_existing_connections_only() {
         let (network, mut stream) = proxied().await;
         let proxy = stream.peer_addr().unwrap();
         assert_eq!(say(&mut stream, 7).await.unwrap(), 7);
@@ -372,14 +372,14 @@ pub(super) mod tests {
     }
 
     #[tokio::test(flavor = "multi_thread")]
-    async fn garbling_flips_bits_and_slowness_takes_time() {
+    async fn garble_flips_bits_and_slow_adds_latency() {
         let (mut network, mut stream) = proxied().await;
-        let trouble = network.begin(Trouble::Garbled(Party::Server(0), 1)).await.unwrap();
+        let trouble = network.begin(NetworkFault::Garbled(Party::Server(0), 1)).await.unwrap();
         stream.write_all(&[0; 4096]).await.unwrap();
         let mut echoed = [0; 4096];
         stream.read_exact(&mut echoed).await.unwrap();
         assert!(echoed.iter().any(|byte| *byte != 0));
-        network.begin(Trouble::Slow(Party::Users, Duration::from_millis(50))).await.unwrap();
+        network.begin(NetworkFault::Slow(Party::Users, Duration::from_millis(50))).await.unwrap();
         network.end(trouble).await.unwrap();
         let before = std::time::Instant::now();
         assert_eq!(say(&mut stream, 5).await.unwrap(), 5);

@@ -60,7 +60,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_connection_of_this_process_is_known_as_such() {
+    fn owner_finds_the_process_of_a_connection() {
         let listener = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
         let near = std::net::TcpStream::connect(listener.local_addr().unwrap()).unwrap();
         let (local, remote) = (near.local_addr().unwrap(), near.peer_addr().unwrap());

@@ -71,7 +71,7 @@ impl Kind {
     }
 
     /// Returns the minimum duration that the fault needs to have an effect.
-    fn lasts_at_least(self) -> Duration {
+    fn min_duration(self) -> Duration {
         match self {
             Kind::OldDisk | Kind::CopiedDisk | Kind::SlowCopy | Kind::Vanish | Kind::FullLog => {
                 Duration::from_secs(2)
@@ -152,7 +152,7 @@ pub(super) enum Fault {
 
 /// A scheduled fault.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) struct Strike {
+pub(super) struct Injection {
     /// Offset from the start of the round.
     pub(super) at: Duration,
     /// Ignored for instantaneous faults.
@@ -162,7 +162,7 @@ pub(super) struct Strike {
 
 /// The inputs from which a round's schedule is generated.
 #[derive(Clone, Debug)]
-pub(super) struct Stage {
+pub(super) struct RoundConfig {
     pub(super) kinds: Vec<Kind>,
     pub(super) masters: usize,
     pub(super) servers: usize,
@@ -172,29 +172,29 @@ pub(super) struct Stage {
     pub(super) length: Duration,
 }
 
-impl Stage {
+impl RoundConfig {
     /// Generates the faults of one round, in time order. At most one chunkserver loses data, because a seal
     /// guarantees only two replicas
     /// (docs/internals/testing/fault-injection.md#how-much-data-a-run-may-destroy).
-    pub(super) fn draw(&self, rng: &mut Rng) -> Vec<Strike> {
+    pub(super) fn draw(&self, rng: &mut Rng) -> Vec<Injection> {
         let victim = rng.below(self.servers as u64) as usize;
         let master = if self.masters > 1 { rng.below(self.masters as u64) as usize } else { 0 };
         let mean_ms = 600 + rng.below(1_500);
-        let mut strikes: Vec<Strike> = Vec::new();
+        let mut injections: Vec<Injection> = Vec::new();
         let mut at = Duration::from_millis(500 + rng.below(1_000));
         while at < self.length {
             if let Some(kind) = rng.pick(&self.kinds).copied() {
                 let longest = if rng.chance(1, 4) { 7_000 } else { 1_800 };
                 let lasts = Duration::from_millis(100 + rng.below(longest));
                 let fault = self.fault(rng, kind, (master, victim));
-                let lasts = lasts + kind.lasts_at_least();
-                if let Some(fault) = fault.filter(|fault| is_free(&strikes, fault, at)) {
-                    strikes.push(Strike { at, lasts, fault });
+                let lasts = lasts + kind.min_duration();
+                if let Some(fault) = fault.filter(|fault| is_free(&injections, fault, at)) {
+                    injections.push(Injection { at, lasts, fault });
                 }
             }
             at += Duration::from_millis(1 + rng.below(mean_ms * 2));
         }
-        strikes
+        injections
     }
 
     fn fault(&self, rng: &mut Rng, kind: Kind, (lost_master, victim): (usize, usize)) -> Option<Fault> {
@@ -260,11 +260,11 @@ impl Stage {
 }
 
 /// Returns whether the process that `fault` targets is unaffected by earlier faults at time `at`.
-fn is_free(strikes: &[Strike], fault: &Fault, at: Duration) -> bool {
+fn is_free(injections: &[Injection], fault: &Fault, at: Duration) -> bool {
     fault.process().is_none_or(|party| {
         let is_over =
-            |strike: &Strike| strike.at + strike.lasts < at && strike.fault.kind() != Kind::CopiedDisk;
-        strikes.iter().all(|strike| strike.fault.process() != Some(party) || is_over(strike))
+            |injection: &Injection| injection.at + injection.lasts < at && injection.fault.kind() != Kind::CopiedDisk;
+        injections.iter().all(|injection| injection.fault.process() != Some(party) || is_over(injection))
     })
 }
 
@@ -318,7 +318,7 @@ impl fmt::Display for Kind {
     }
 }
 
-impl fmt::Display for Strike {
+impl fmt::Display for Injection {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let names = |parties: &[Party]| {
             let names: Vec<String> = parties.iter().map(Party::to_string).collect();
@@ -374,8 +374,8 @@ mod tests {
 
     use super::*;
 
-    fn stage() -> Stage {
-        Stage {
+    fn stage() -> RoundConfig {
+        RoundConfig {
             kinds: Kind::value_variants().to_vec(),
             masters: 3,
             servers: 5,
@@ -386,7 +386,7 @@ mod tests {
     }
 
     #[test]
-    fn named_faults_that_are_left_out_are_told_with_the_reason() {
+    fn skipped_faults_are_reported_with_the_reason() {
         use Kind::{Client, FullDisk, Kill, KillLeader, Vanish};
         let named = [Client, Vanish, Kill, KillLeader, FullDisk, Kill];
         let few = "skipping --faults kill-leader,vanish: needs --masters 3 or more";
@@ -401,21 +401,21 @@ mod tests {
     }
 
     #[test]
-    fn a_round_follows_from_its_seed_and_all_kinds_come() {
+    fn schedule_is_deterministic_and_covers_all_fault_kinds() {
         let draw = |seed| stage().draw(&mut Rng::stream(seed, "round 0"));
         assert_eq!(draw(1), draw(1));
         assert_ne!(draw(1), draw(2));
-        let kinds: BTreeSet<Kind> = (0..20).flat_map(draw).map(|strike| strike.fault.kind()).collect();
+        let kinds: BTreeSet<Kind> = (0..20).flat_map(draw).map(|injection| injection.fault.kind()).collect();
         assert_eq!(kinds.len(), Kind::value_variants().len());
     }
 
     #[test]
-    fn disks_of_one_master_a_round_are_lost_or_set_back() {
+    fn at_most_one_master_disk_is_damaged_per_round() {
         for seed in 0..300 {
-            let strikes = stage().draw(&mut Rng::stream(seed, "round 0"));
-            let masters: BTreeSet<usize> = strikes
+            let injections = stage().draw(&mut Rng::stream(seed, "round 0"));
+            let masters: BTreeSet<usize> = injections
                 .iter()
-                .filter_map(|strike| match strike.fault {
+                .filter_map(|injection| match injection.fault {
                     Fault::WipeMaster(master)
                     | Fault::OldDisk { master, .. }
                     | Fault::CopiedDisk { master, .. } => Some(master),
@@ -427,12 +427,12 @@ mod tests {
     }
 
     #[test]
-    fn never_more_is_lost_than_the_redundancy_covers_and_no_process_is_struck_twice() {
+    fn at_most_one_server_loses_data_and_faults_on_a_process_never_overlap() {
         for seed in 0..300 {
-            let strikes = stage().draw(&mut Rng::stream(seed, "round 0"));
-            let losing: BTreeSet<usize> = strikes
+            let injections = stage().draw(&mut Rng::stream(seed, "round 0"));
+            let losing: BTreeSet<usize> = injections
                 .iter()
-                .filter_map(|strike| match strike.fault {
+                .filter_map(|injection| match injection.fault {
                     Fault::Flip { server, .. } | Fault::FlipJournal(server) | Fault::Wipe(server) => {
                         Some(server)
                     }
@@ -440,8 +440,8 @@ mod tests {
                 })
                 .collect();
             assert!(losing.len() <= 1, "seed {seed}: {losing:?}");
-            for (i, strike) in strikes.iter().enumerate() {
-                assert!(is_free(&strikes[..i], &strike.fault, strike.at), "seed {seed}: {strike}");
+            for (i, injection) in injections.iter().enumerate() {
+                assert!(is_free(&injections[..i], &injection.fault, injection.at), "seed {seed}: {injection}");
             }
         }
     }

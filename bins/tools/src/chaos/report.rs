@@ -10,7 +10,7 @@ use super::check::Checked;
 use super::log::Log;
 use super::workloads::archive::Cold;
 use super::workloads::editors::Edits;
-use super::workloads::users::Figures;
+use super::workloads::users::OperationStats;
 use super::workloads::writers::Records;
 
 /// Maximum bytes printed per violation. The model's violations list every possible state and can be long.
@@ -22,7 +22,7 @@ pub(super) struct Report {
     /// The network mode, as `--network` names it.
     pub(super) network: &'static str,
     pub(super) rounds: usize,
-    pub(super) figures: Figures,
+    pub(super) figures: OperationStats,
     pub(super) records: Records,
     pub(super) edits: Edits,
     pub(super) cold: Option<Cold>,
@@ -44,11 +44,11 @@ impl Report {
     }
 
     pub(super) fn text(&self, log: &Log) -> String {
-        let Figures { done, refused, failed, unknown, stored_bytes, read_bytes } = self.figures;
+        let OperationStats { done, refused, failed, unknown, stored_bytes, read_bytes } = self.figures;
         let Records { acknowledged, doubtful, followed_bytes, found } = self.records;
         let synced = self.edits.synced;
-        let strikes: Vec<String> =
-            log.strikes().iter().map(|(kind, count)| format!("{count} {kind}")).collect();
+        let injections: Vec<String> =
+            log.injections().iter().map(|(kind, count)| format!("{count} {kind}")).collect();
         let mut text = format!(
             "chaos: {:.0} s, {} rounds, network: {}; faults: {}\n  \
              operations: {done} done, {refused} correctly rejected, {failed} failed, {unknown} with unknown outcome; {} stored, {} read\n  \
@@ -59,7 +59,7 @@ impl Report {
             log.seconds(),
             self.rounds,
             self.network,
-            if strikes.is_empty() { "none".into() } else { strikes.join(", ") },
+            if injections.is_empty() { "none".into() } else { injections.join(", ") },
             output::size(stored_bytes),
             output::size(read_bytes),
             self.checked.files,
@@ -72,9 +72,9 @@ impl Report {
             self.edits.checked,
         );
         if self.checked.groups > 0 {
-            let (coded, groups) = (output::size(self.checked.coded_bytes), self.checked.groups);
+            let (encoded, groups) = (output::size(self.checked.coded_bytes), self.checked.groups);
             text.push_str(&format!(
-                "\n  cold files: {coded} erasure-coded, parity of {groups} stripes verified"
+                "\n  cold files: {encoded} erasure-coded, parity of {groups} stripes verified"
             ));
         }
         if let Some(Cold { read_around, derived }) = self.cold {
@@ -110,10 +110,10 @@ impl Report {
     }
 
     pub(super) fn json(&self, seed: u64, log: &Log) -> Value {
-        let Figures { done, refused, failed, unknown, stored_bytes, read_bytes } = self.figures;
+        let OperationStats { done, refused, failed, unknown, stored_bytes, read_bytes } = self.figures;
         let Records { acknowledged, doubtful, followed_bytes, found } = self.records;
-        let strikes: serde_json::Map<String, Value> =
-            log.strikes().iter().map(|(kind, count)| (kind.to_string(), json!(count))).collect();
+        let injections: serde_json::Map<String, Value> =
+            log.injections().iter().map(|(kind, count)| (kind.to_string(), json!(count))).collect();
         let violations: Vec<Value> = self
             .violations
             .iter()
@@ -122,7 +122,7 @@ impl Report {
         let milliseconds =
             |gaps: &[Duration]| gaps.iter().map(|gap| gap.as_millis() as u64).collect::<Vec<_>>();
         json!({
-            "seed": seed, "seconds": log.seconds(), "rounds": self.rounds, "network": self.network, "faults": strikes,
+            "seed": seed, "seconds": log.seconds(), "rounds": self.rounds, "network": self.network, "faults": injections,
             "done": done, "refused": refused, "failed": failed, "unknown": unknown,
             "stored_bytes": stored_bytes, "read_bytes": read_bytes, "ordered": self.ordered,
             "checked_files": self.checked.files, "checked_bytes": self.checked.bytes,

@@ -19,20 +19,20 @@ use super::cluster::Processes;
 use super::copies::Copies;
 use super::damage;
 use super::log::Log;
-use super::network::Trouble;
+use super::network::NetworkFault;
 use super::party::Party;
-use super::plan::{Fault, Strike};
+use super::plan::{Fault, Injection};
 
 /// Interval between checks for daemons that have exited unexpectedly.
-const LOOK_EVERY: Duration = Duration::from_millis(100);
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// Maximum time for which write availability is probed after the leader is lost.
-const GIVES_UP_AFTER: Duration = Duration::from_secs(60);
+const FAILOVER_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// How long the leader stays stopped when a master returns with an old disk.
 const FROZEN: Duration = Duration::from_secs(4);
 /// A throttled master alternates between being stopped and running. These are the maximum milliseconds of
 /// each phase.
-const TURNS_MS: [u64; 2] = [400, 40];
+const THROTTLE_MS: [u64; 2] = [400, 40];
 
 /// The action that ends a fault or begins its next phase.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -53,7 +53,7 @@ enum Undo {
         behind: Party,
     },
     /// Starts a master and throttles it for this long.
-    StartInTurns(usize, Duration),
+    StartThrottled(usize, Duration),
     /// Switches a throttled master, which is running if the flag is set, to its other phase. From the given
     /// time on it runs normally.
     Turn(usize, bool, Instant),
@@ -61,19 +61,19 @@ enum Undo {
     /// Reconnects a vanished machine and resumes its process.
     ComeBack(Party, u64),
     FreeLog(usize),
-    EndTrouble(u64),
+    EndNetworkFault(u64),
     FreeDisk(usize),
     Mount(usize),
 }
 
 /// Injects faults and tracks the active ones.
-pub(super) struct Striker {
+pub(super) struct Injector {
     rng: Rng,
     /// A separate stream for throttling phases, because their number depends on the machine's timing.
     turns: Rng,
-    standing: Vec<(Instant, Undo)>,
+    active: Vec<(Instant, Undo)>,
     /// Chunkservers whose journals were corrupted, with their volume ids at that time.
-    rotten: Vec<(usize, Option<u64>)>,
+    corrupted: Vec<(usize, Option<u64>)>,
     /// All chunkservers whose journals were corrupted during this run.
     keepers: BTreeSet<usize>,
     /// The mount point of the small file system.
@@ -83,64 +83,64 @@ pub(super) struct Striker {
     /// Copies of the masters' disks, if `old-disk` is enabled.
     copies: Option<Copies>,
     /// The master whose clone runs until the faults are healed. Either of the two may be told to exit.
-    doubled: Option<usize>,
+    cloned_master: Option<usize>,
     /// For each lost leader: whether its machine vanished, and how long writes were unavailable.
     failovers: JoinSet<(bool, Duration)>,
 }
 
-impl Striker {
-    pub(super) fn new(seed: u64, small: Option<&Path>, disks: &[PathBuf], copies: Option<Copies>) -> Striker {
-        Striker {
+impl Injector {
+    pub(super) fn new(seed: u64, small: Option<&Path>, disks: &[PathBuf], copies: Option<Copies>) -> Injector {
+        Injector {
             rng: Rng::stream(seed, "damage"),
             turns: Rng::stream(seed, "turns"),
-            standing: Vec::new(),
-            rotten: Vec::new(),
+            active: Vec::new(),
+            corrupted: Vec::new(),
             keepers: BTreeSet::new(),
             small: small.map(Path::to_owned),
             disks: disks.to_vec(),
             copies,
-            doubled: None,
+            cloned_master: None,
             failovers: JoinSet::new(),
         }
     }
 
     /// Injects the scheduled faults for `length`, and reverts those that expire. Longer ones are left to
-    /// [`Striker::heal`]. Notifying one of `clients` kills that client.
-    pub(super) async fn storm(
+    /// [`Injector::heal`]. Notifying one of `clients` kills that client.
+    pub(super) async fn chaos(
         &mut self,
         cluster: &mut Processes,
-        strikes: &[Strike],
+        injections: &[Injection],
         length: Duration,
         clients: &[Arc<Notify>],
         log: &mut Log,
     ) -> Result<()> {
         let start = Instant::now();
-        let mut coming = strikes.iter().peekable();
+        let mut coming = injections.iter().peekable();
         while start.elapsed() < length {
             let now = Instant::now();
-            if let Some(i) = self.standing.iter().position(|(end, _)| *end <= now) {
-                let (_, undo) = self.standing.remove(i);
+            if let Some(i) = self.active.iter().position(|(end, _)| *end <= now) {
+                let (_, undo) = self.active.remove(i);
                 self.undo(cluster, undo, log).await?;
-            } else if let Some(strike) = coming.next_if(|strike| start + strike.at <= now) {
-                log.strike(strike)?;
-                let undo = self.strike(cluster, strike, clients, log).await;
-                let undo = undo.with_context(|| strike.to_string())?;
+            } else if let Some(injection) = coming.next_if(|injection| start + injection.at <= now) {
+                log.injection(injection)?;
+                let undo = self.injection(cluster, injection, clients, log).await;
+                let undo = undo.with_context(|| injection.to_string())?;
                 // Use the planned end time, however long the injection took: a later fault on the same
                 // process relies on it.
-                self.standing.push((start + strike.at + strike.lasts, undo));
+                self.active.push((start + injection.at + injection.lasts, undo));
             } else {
                 self.copy_disks(cluster).await?;
-                let expected = [self.down(), self.doubled.map(Party::Master).into_iter().collect()].concat();
-                for party in cluster.fallen(&expected) {
+                let expected = [self.down(), self.cloned_master.map(Party::Master).into_iter().collect()].concat();
+                for party in cluster.exited(&expected) {
                     // A chunkserver may exit if its disk was unmounted while it was starting.
                     if !self.lacks_disk(party) || !cluster.found_no_disk(party)? {
                         bail!("{party} exited unexpectedly");
                     }
                 }
-                let ends = self.standing.iter().map(|(end, _)| *end);
-                let next = ends.chain(coming.peek().map(|strike| start + strike.at)).min();
+                let ends = self.active.iter().map(|(end, _)| *end);
+                let next = ends.chain(coming.peek().map(|injection| start + injection.at)).min();
                 let wait =
-                    next.map_or(LOOK_EVERY, |next| next.saturating_duration_since(now).min(LOOK_EVERY));
+                    next.map_or(POLL_INTERVAL, |next| next.saturating_duration_since(now).min(POLL_INTERVAL));
                 tokio::time::sleep(wait).await;
             }
         }
@@ -149,10 +149,10 @@ impl Striker {
 
     /// Reverts all active faults.
     pub(super) async fn heal(&mut self, cluster: &mut Processes, log: &mut Log) -> Result<()> {
-        for (_, undo) in std::mem::take(&mut self.standing) {
+        for (_, undo) in std::mem::take(&mut self.active) {
             let at_once = match undo {
                 Undo::SwapOld { behind, .. } => Undo::Continue(behind),
-                Undo::StartOld { master, .. } | Undo::StartInTurns(master, _) => {
+                Undo::StartOld { master, .. } | Undo::StartThrottled(master, _) => {
                     Undo::Start(Party::Master(master))
                 }
                 Undo::Turn(master, ..) => Undo::Continue(Party::Master(master)),
@@ -161,16 +161,16 @@ impl Striker {
             self.undo(cluster, at_once, log).await?;
         }
         cluster.network.heal().await?;
-        let Some(master) = self.doubled.take() else { return Ok(()) };
-        let counts = if cluster.end_double(master).await? { "the clone" } else { "the original" };
+        let Some(master) = self.cloned_master.take() else { return Ok(()) };
+        let counts = if cluster.stop_clone(master).await? { "the clone" } else { "the original" };
         log.note(&format!("    {} was cloned; {counts} is the voter", Party::Master(master)))
     }
 
     /// Returns the chunkservers that have read a corrupt journal since the last call but kept their volume
     /// id, which violates invariant 31.
-    pub(super) fn trusting(&mut self, cluster: &Processes) -> Vec<Party> {
-        let rotten = std::mem::take(&mut self.rotten).into_iter();
-        let same = rotten.filter(|(server, id)| damage::volume_id(&cluster.disk(*server)) == *id);
+    pub(super) fn undetected_corruption(&mut self, cluster: &Processes) -> Vec<Party> {
+        let corrupted = std::mem::take(&mut self.corrupted).into_iter();
+        let same = corrupted.filter(|(server, id)| damage::volume_id(&cluster.disk(*server)) == *id);
         same.map(|(server, _)| Party::Server(server)).collect()
     }
 
@@ -182,9 +182,9 @@ impl Striker {
 
     /// Returns the daemons that are down because of a fault.
     fn down(&self) -> Vec<Party> {
-        let down = self.standing.iter().filter_map(|(_, undo)| match undo {
+        let down = self.active.iter().filter_map(|(_, undo)| match undo {
             Undo::Start(party) => Some(*party),
-            Undo::StartOld { master, .. } | Undo::StartInTurns(master, _) => Some(Party::Master(*master)),
+            Undo::StartOld { master, .. } | Undo::StartThrottled(master, _) => Some(Party::Master(*master)),
             _ => None,
         });
         down.collect()
@@ -193,7 +193,7 @@ impl Striker {
     /// Returns the masters that are down or stopped because of a fault. A throttled master counts as
     /// available.
     fn held_masters(&self) -> Vec<Party> {
-        let held = self.standing.iter().filter_map(|(_, undo)| match undo {
+        let held = self.active.iter().filter_map(|(_, undo)| match undo {
             Undo::Continue(party) | Undo::ComeBack(party, _) | Undo::SwapOld { behind: party, .. } => {
                 Some(*party)
             }
@@ -227,15 +227,15 @@ impl Striker {
         lose: impl AsyncFnOnce(&mut Processes) -> Result<T>,
     ) -> Result<T> {
         let client = cluster.operator();
-        let root = tokio::time::timeout(LOOK_EVERY, client.stat("/")).await.ok().and_then(Result::ok);
+        let root = tokio::time::timeout(POLL_INTERVAL, client.stat("/")).await.ok().and_then(Result::ok);
         // A throttled master may be needed for the majority, which would distort the measurement.
-        let is_fair = !self.standing.iter().any(|(_, undo)| matches!(undo, Undo::Turn(..)));
+        let is_fair = !self.active.iter().any(|(_, undo)| matches!(undo, Undo::Turn(..)));
         let lost = lose(cluster).await?;
         if let Some(mode) = root.map(|root| root.mode).filter(|_| is_fair) {
             self.failovers.spawn(async move {
                 let died = Instant::now();
                 // An ordinary logged change that has no lasting effect.
-                while client.chmod("/", mode).await.is_err() && died.elapsed() < GIVES_UP_AFTER {}
+                while client.chmod("/", mode).await.is_err() && died.elapsed() < FAILOVER_TIMEOUT {}
                 (vanishes, died.elapsed())
             });
         }
@@ -247,7 +247,7 @@ impl Striker {
     async fn copy_disks(&mut self, cluster: &Processes) -> Result<()> {
         let held = self.held_masters();
         let slow = |master| {
-            self.standing.iter().any(|(_, undo)| matches!(undo, Undo::Turn(slow, ..) if *slow == master))
+            self.active.iter().any(|(_, undo)| matches!(undo, Undo::Turn(slow, ..) if *slow == master))
         };
         let free: Vec<usize> = (0..cluster.masters())
             .filter(|master| !held.contains(&Party::Master(*master)) && !slow(*master))
@@ -266,9 +266,9 @@ impl Striker {
         (master, age): (usize, Duration),
         log: &mut Log,
     ) -> Result<()> {
-        let leader = if self.held_masters().is_empty() { cluster.level_without(master).await } else { None };
+        let leader = if self.held_masters().is_empty() { cluster.wait_caught_up_except(master).await } else { None };
         let back = match (&self.copies, leader) {
-            (Some(copies), Some(_)) => copies.set_back(master, cluster.log_of(master), age)?,
+            (Some(copies), Some(_)) => copies.roll_back(master, cluster.log_of(master), age)?,
             _ => None,
         };
         let name = Party::Master(master);
@@ -294,15 +294,15 @@ impl Striker {
     }
 
     fn lacks_disk(&self, party: Party) -> bool {
-        self.standing
+        self.active
             .iter()
             .any(|(_, undo)| matches!(undo, Undo::Mount(server) if Party::Server(*server) == party))
     }
 
-    async fn strike(
+    async fn injection(
         &mut self,
         cluster: &mut Processes,
-        Strike { fault, lasts, .. }: &Strike,
+        Injection { fault, lasts, .. }: &Injection,
         clients: &[Arc<Notify>],
         log: &mut Log,
     ) -> Result<Undo> {
@@ -321,7 +321,7 @@ impl Striker {
                 let vanish = async |cluster: &mut Processes| {
                     let others = cluster.parties().into_iter().chain([Party::Users]);
                     let others = others.filter(|party| *party != leader).collect();
-                    let cut = Trouble::Cut { some: vec![leader], others, one_way: false };
+                    let cut = NetworkFault::Cut { some: vec![leader], others, one_way: false };
                     let number = cluster.network.begin(cut).await?;
                     cluster.signal(leader, Signal::STOP)?;
                     anyhow::Ok(number)
@@ -330,8 +330,8 @@ impl Striker {
             }
             Fault::Unreached(by) => {
                 let Some(leader) = self.leader(cluster, log).await? else { return Ok(Undo::Nothing) };
-                let cut = Trouble::Cut { some: vec![leader], others: by.clone(), one_way: false };
-                return Ok(Undo::EndTrouble(cluster.network.begin(cut).await?));
+                let cut = NetworkFault::Cut { some: vec![leader], others: by.clone(), one_way: false };
+                return Ok(Undo::EndNetworkFault(cluster.network.begin(cut).await?));
             }
             Fault::OldDisk { master, age, freezes } => {
                 let (master, age) = (*master, *age);
@@ -348,17 +348,17 @@ impl Striker {
             }
             Fault::CopiedDisk { master, hangs } => {
                 if *hangs {
-                    self.standing.push((Instant::now() + *lasts, Undo::Continue(Party::Master(*master))));
+                    self.active.push((Instant::now() + *lasts, Undo::Continue(Party::Master(*master))));
                 }
-                cluster.start_double(*master, *hangs).await?;
-                self.doubled = Some(*master);
+                cluster.start_clone(*master, *hangs).await?;
+                self.cloned_master = Some(*master);
             }
             Fault::SlowCopy(master) => {
                 cluster.down(Party::Master(*master)).await?;
-                return Ok(Undo::StartInTurns(*master, *lasts));
+                return Ok(Undo::StartThrottled(*master, *lasts));
             }
             Fault::FullLog => {
-                let is_full = self.standing.iter().any(|(_, undo)| matches!(undo, Undo::FreeLog(_)));
+                let is_full = self.active.iter().any(|(_, undo)| matches!(undo, Undo::FreeLog(_)));
                 let leader = if is_full { None } else { self.leader(cluster, log).await? };
                 let Some(Party::Master(leader)) = leader else { return Ok(Undo::Nothing) };
                 let disk = self.disks.get(leader).context("the master has no small disk")?;
@@ -394,7 +394,7 @@ impl Striker {
                 let disk = cluster.disk(*server);
                 let flipped = tokio::task::block_in_place(|| damage::flip_journal(&disk, &mut self.rng))?;
                 if flipped.is_some() {
-                    self.rotten.push((*server, damage::volume_id(&disk)));
+                    self.corrupted.push((*server, damage::volume_id(&disk)));
                     self.keepers.insert(*server);
                 }
                 tell(flipped.as_slice(), log)?;
@@ -408,14 +408,14 @@ impl Striker {
             Fault::Slow(..) | Fault::Garble(..) | Fault::Cut { .. } => {}
         }
         let troubles = match fault {
-            Fault::Slow(party, delay) => Trouble::Slow(*party, *delay),
-            Fault::Garble(party, of) => Trouble::Garbled(*party, *of),
+            Fault::Slow(party, delay) => NetworkFault::Slow(*party, *delay),
+            Fault::Garble(party, of) => NetworkFault::Garbled(*party, *of),
             Fault::Cut { some, others, one_way } => {
-                Trouble::Cut { some: some.clone(), others: others.clone(), one_way: *one_way }
+                NetworkFault::Cut { some: some.clone(), others: others.clone(), one_way: *one_way }
             }
             _ => return Ok(Undo::Nothing),
         };
-        Ok(Undo::EndTrouble(cluster.network.begin(troubles).await?))
+        Ok(Undo::EndNetworkFault(cluster.network.begin(troubles).await?))
     }
 
     async fn undo(&mut self, cluster: &mut Processes, undo: Undo, log: &mut Log) -> Result<()> {
@@ -427,10 +427,10 @@ impl Striker {
                 let name = Party::Master(master);
                 // The changes acknowledged meanwhile remain on the leader's disk.
                 cluster.signal(leader, Signal::STOP)?;
-                self.standing.push((Instant::now() + FROZEN, Undo::Continue(leader)));
+                self.active.push((Instant::now() + FROZEN, Undo::Continue(leader)));
                 cluster.down(name).await?;
                 let back = match &self.copies {
-                    Some(copies) => copies.set_back(master, cluster.log_of(master), age)?,
+                    Some(copies) => copies.roll_back(master, cluster.log_of(master), age)?,
                     None => None,
                 };
                 let back = back.unwrap_or_default().as_secs_f64();
@@ -440,18 +440,18 @@ impl Striker {
                 cluster.signal(behind, Signal::CONT)?;
                 cluster.up(name).await?;
             }
-            Undo::StartInTurns(master, lasts) => {
+            Undo::StartThrottled(master, lasts) => {
                 cluster.up(Party::Master(master)).await?;
                 let now = Instant::now();
-                self.standing.push((now, Undo::Turn(master, true, now + lasts)));
+                self.active.push((now, Undo::Turn(master, true, now + lasts)));
             }
             Undo::Turn(master, runs, until) => {
                 // Switch between running and stopped.
                 let stands = runs && Instant::now() < until;
                 cluster.signal(Party::Master(master), if stands { Signal::STOP } else { Signal::CONT })?;
                 if Instant::now() < until {
-                    let pause = Duration::from_millis(1 + self.turns.below(TURNS_MS[usize::from(!stands)]));
-                    self.standing.push((Instant::now() + pause, Undo::Turn(master, !runs, until)));
+                    let pause = Duration::from_millis(1 + self.turns.below(THROTTLE_MS[usize::from(!stands)]));
+                    self.active.push((Instant::now() + pause, Undo::Turn(master, !runs, until)));
                 }
             }
             Undo::Continue(party) => cluster.signal(party, Signal::CONT)?,
@@ -462,7 +462,7 @@ impl Striker {
             Undo::FreeLog(master) => {
                 damage::free(self.disks.get(master).context("the master has no small disk")?)?
             }
-            Undo::EndTrouble(number) => cluster.network.end(number).await?,
+            Undo::EndNetworkFault(number) => cluster.network.end(number).await?,
             Undo::Mount(server) => {
                 let strange = cluster.volume(server).put_back()?;
                 let party = Party::Server(server);

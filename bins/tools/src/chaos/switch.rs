@@ -220,7 +220,7 @@ mod tests {
     use tokio::net::{TcpSocket, TcpStream};
 
     use super::*;
-    use crate::chaos::arena::Arena;
+    use crate::chaos::arena::RunDir;
     use crate::chaos::enclosure::tests::in_namespaces;
     use crate::chaos::network::tests::echo;
 
@@ -252,7 +252,7 @@ mod tests {
             return;
         }
         let dir = tempfile::tempdir().unwrap();
-        let mut arena = Arena::new(Some(&dir.path().join("a name with blanks")), true).unwrap();
+        let mut arena = RunDir::new(Some(&dir.path().join("a name with blanks")), true).unwrap();
         let names = arena.mount_names().unwrap();
         let parties = vec![USERS, MASTER, Party::Server(0)];
         let switch = Switch::build(&names, parties).await.unwrap();

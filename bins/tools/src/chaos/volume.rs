@@ -104,7 +104,7 @@ mod tests {
     }
 
     #[test]
-    fn a_renamed_volume_comes_back_and_strangers_in_its_place_are_told() {
+    fn renamed_volume_is_restored_and_stray_files_are_reported() {
         let dir = tempfile::tempdir().unwrap();
         let disk = dir.path().join("cs1");
         std::fs::create_dir(&disk).unwrap();

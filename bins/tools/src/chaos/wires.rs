@@ -17,23 +17,23 @@ const BACKLOG: u32 = 1024;
 
 /// The transport of a chaos run.
 #[derive(Debug)]
-pub(super) enum Wires {
+pub(super) enum Transport {
     Loopback,
     Switch(Switch),
 }
 
-impl Wires {
+impl Transport {
     /// Returns the name used by `--network` and in the report.
     pub(super) fn name(&self) -> &'static str {
         match self {
-            Wires::Loopback => "proxies",
-            Wires::Switch(_) => "namespaces",
+            Transport::Loopback => "proxies",
+            Transport::Switch(_) => "namespaces",
         }
     }
 
     /// Configures the daemon of `party` to run in that party's namespace.
     pub(super) fn settle(&self, party: Party, daemon: Daemon) -> Result<Daemon> {
-        let Wires::Switch(switch) = self else { return Ok(daemon) };
+        let Transport::Switch(switch) = self else { return Ok(daemon) };
         let port = if matches!(party, Party::Master(_)) { MASTER_PORT } else { 0 };
         Ok(daemon
             .launched_by(switch.entrance(party)?)
@@ -45,16 +45,16 @@ impl Wires {
     /// Binds the listener for the proxy of `party`.
     pub(super) async fn listener(&self, party: Party) -> std::io::Result<TcpListener> {
         match self {
-            Wires::Loopback => TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).await,
-            Wires::Switch(switch) => switch.sockets().bound(stand_in(party)).await?.listen(BACKLOG),
+            Transport::Loopback => TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).await,
+            Transport::Switch(switch) => switch.sockets().bound(stand_in(party)).await?.listen(BACKLOG),
         }
     }
 
     /// Connects a proxy with `target` on behalf of `party`.
     pub(super) async fn dial(&self, party: Party, target: SocketAddr) -> std::io::Result<TcpStream> {
         match self {
-            Wires::Loopback => TcpStream::connect(target).await,
-            Wires::Switch(switch) => switch.sockets().bound(stand_in(party)).await?.connect(target).await,
+            Transport::Loopback => TcpStream::connect(target).await,
+            Transport::Switch(switch) => switch.sockets().bound(stand_in(party)).await?.connect(target).await,
         }
     }
 
@@ -67,8 +67,8 @@ impl Wires {
         processes: Vec<(Party, u32)>,
     ) -> Option<Party> {
         match self {
-            Wires::Switch(switch) => switch.party_at(peer.ip()),
-            Wires::Loopback => {
+            Transport::Switch(switch) => switch.party_at(peer.ip()),
+            Transport::Loopback => {
                 // Scanning `/proc` takes milliseconds, so keep it off the async worker threads.
                 tokio::task::spawn_blocking(move || owner(peer, local, &processes)).await.ok()?
             }

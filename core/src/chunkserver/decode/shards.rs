@@ -6,7 +6,7 @@ use bytes::Bytes;
 
 use super::peers::Peers;
 use crate::access::{ShardSource, Ticket, TicketShard};
-use crate::erasure::Adder;
+use crate::erasure::GfKernel;
 use crate::error::ChunkError;
 use crate::id::{ChunkId, Peer, ServerId};
 use crate::payload::Payload;
@@ -133,7 +133,7 @@ impl Decode {
     }
 
     /// The requested bytes, once k shards have arrived.
-    pub(super) fn decode(&self, adder: Adder) -> Option<Payload> {
+    pub(super) fn decode(&self, adder: GfKernel) -> Option<Payload> {
         let arrived = self.order.iter().filter_map(|shard| Some((*shard, &self.bytes[*shard].as_ref()?[..])));
         let (shards, bytes): (Vec<usize>, Vec<&[u8]>) = arrived.take(self.needed()).unzip();
         let factors = self.ticket.code.factors(self.ticket.wanted.into(), &shards)?;

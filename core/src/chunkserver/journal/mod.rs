@@ -20,8 +20,8 @@ use super::volume::{PerVolume, names};
 use crate::codec::{self, DecodeError};
 use crate::disk::{DiskPath, DiskRequest};
 use crate::id::{BootId, ChunkId, ChunkVersion, SessionId, VolumeId, WriterId};
-use crate::limits::JOURNAL_GROUP;
-use crate::log::{FileHeader, GroupWriter, HEADER_BYTES, LogKind, MAX_RECORD};
+use crate::limits::JOURNAL_BATCH_BYTES;
+use crate::log::{BatchWriter, FileHeader, HEADER_BYTES, LogKind, MAX_RECORD};
 use crate::message::{Grant, SealedChunk, WriterMark};
 
 /// The journals of all volumes.
@@ -108,7 +108,7 @@ struct Pending {
 
 /// A batch that is being written or synced.
 #[derive(Clone, Debug, Hash)]
-struct Flying {
+struct InFlightBatch {
     start: u64,
     end: u64,
     /// Retained so that the write can be retried if the disk is full.
@@ -136,7 +136,7 @@ pub(super) struct Journal {
     durable_end: u64,
     next_index: u64,
     pending: VecDeque<Pending>,
-    flying: Option<Flying>,
+    in_flight: Option<InFlightBatch>,
     /// The write of the in-flight batch failed because the disk is full.
     blocked: bool,
     /// Whether the file ends with an end marker, which states that everything before it is durable.
@@ -209,17 +209,17 @@ impl Journal {
 
     /// Returns whether a batch or a rewrite may start.
     pub(super) fn is_idle(&self) -> bool {
-        self.flying.is_none() && !self.rewriting && !self.waking
+        self.in_flight.is_none() && !self.rewriting && !self.waking
     }
 
     /// Returns whether a batch is being written or synced.
     fn is_syncing(&self) -> bool {
-        self.flying.is_some() && !self.blocked
+        self.in_flight.is_some() && !self.blocked
     }
 
     /// Returns whether no record is queued or in flight.
     pub(super) fn is_quiet(&self) -> bool {
-        self.flying.is_none() && self.pending.is_empty()
+        self.in_flight.is_none() && self.pending.is_empty()
     }
 
     /// Returns whether every record logged so far is durable.
@@ -236,22 +236,22 @@ impl Journal {
     }
 
     /// Starts the next batch, if possible, and returns its offset and bytes.
-    fn next_group(&mut self) -> Option<(u64, Bytes)> {
+    fn next_batch(&mut self) -> Option<(u64, Bytes)> {
         if !self.is_idle() || self.pending.is_empty() {
             return None;
         }
-        let mut group = GroupWriter::new(self.end, self.durable_end, self.next_index);
+        let mut group = BatchWriter::new(self.end, self.durable_end, self.next_index);
         let (mut waiters, mut sync) = (Vec::new(), false);
-        while group.len() < JOURNAL_GROUP {
+        while group.len() < JOURNAL_BATCH_BYTES {
             let Some(pending) = self.pending.pop_front() else { break };
             let (op, payload) = pending.record.encode();
             group.push(op, &payload);
             sync |= pending.sync;
-            if pending.waiter != Waiter::Nobody {
+            if pending.waiter != Waiter::None {
                 waiters.push((pending.waiter, pending.sync));
             }
         }
-        Some(self.launch(group, waiters, sync))
+        Some(self.start_batch(group, waiters, sync))
     }
 
     /// Starts an end marker, an empty batch written when the journal is idle. It lets recovery distinguish
@@ -260,19 +260,19 @@ impl Journal {
         if self.marked || !self.is_idle() || self.durable_end != self.end {
             return None;
         }
-        let group = GroupWriter::new(self.end, self.durable_end, self.next_index);
-        let launched = self.launch(group, Vec::new(), false);
+        let group = BatchWriter::new(self.end, self.durable_end, self.next_index);
+        let launched = self.start_batch(group, Vec::new(), false);
         self.marked = true;
         Some(launched)
     }
 
-    fn launch(&mut self, group: GroupWriter, waiters: Vec<(Waiter, bool)>, sync: bool) -> (u64, Bytes) {
+    fn start_batch(&mut self, group: BatchWriter, waiters: Vec<(Waiter, bool)>, sync: bool) -> (u64, Bytes) {
         let start = group.start();
         let records = group.records();
         let bytes = Bytes::from(group.finish());
         self.marked = false;
         let end = start + bytes.len() as u64;
-        self.flying = Some(Flying { start, end, bytes: bytes.clone(), records, waiters, sync });
+        self.in_flight = Some(InFlightBatch { start, end, bytes: bytes.clone(), records, waiters, sync });
         (start, bytes)
     }
 
@@ -285,22 +285,25 @@ impl Journal {
     /// Returns the batch that failed for lack of space, to be retried.
     fn unblock(&mut self) -> Option<(u64, Bytes)> {
         let blocked = core::mem::take(&mut self.blocked);
-        self.flying.as_ref().filter(|_| blocked).map(|flying| (flying.start, flying.bytes.clone()))
+        self.in_flight
+            .as_ref()
+            .filter(|_| blocked)
+            .map(|in_flight| (in_flight.start, in_flight.bytes.clone()))
     }
 
     /// Completes the write of the batch. Returns the waiters to resume, and whether a sync must follow.
     fn on_written(&mut self) -> (Vec<Waiter>, bool) {
-        let Some(flying) = self.flying.as_mut() else { return (Vec::new(), false) };
+        let Some(in_flight) = self.in_flight.as_mut() else { return (Vec::new(), false) };
         let mut told = Vec::new();
-        flying.waiters.retain(|(waiter, sync)| {
+        in_flight.waiters.retain(|(waiter, sync)| {
             if !sync {
                 told.push(*waiter);
             }
             *sync
         });
-        let sync = flying.sync;
+        let sync = in_flight.sync;
         if !sync {
-            self.land();
+            self.complete_batch();
         }
         (told, sync)
     }
@@ -308,16 +311,16 @@ impl Journal {
     /// Completes the sync of the batch and returns the waiters to resume.
     fn on_synced(&mut self) -> Vec<Waiter> {
         self.syncs += 1;
-        let Some(flying) = self.land() else { return Vec::new() };
+        let Some(in_flight) = self.complete_batch() else { return Vec::new() };
         self.durable_end = self.end;
-        flying.waiters.into_iter().map(|(waiter, _)| waiter).collect()
+        in_flight.waiters.into_iter().map(|(waiter, _)| waiter).collect()
     }
 
-    fn land(&mut self) -> Option<Flying> {
-        let flying = self.flying.take()?;
-        self.end = flying.end;
-        self.next_index += flying.records;
-        Some(flying)
+    fn complete_batch(&mut self) -> Option<InFlightBatch> {
+        let in_flight = self.in_flight.take()?;
+        self.end = in_flight.end;
+        self.next_index += in_flight.records;
+        Some(in_flight)
     }
 
     /// Switches to the rewritten file.
@@ -356,8 +359,8 @@ pub(super) fn whole_file(
     let begun = Record::Begun { boot };
     let mut records = core::iter::once(&begun).chain(records).peekable();
     while records.peek().is_some() {
-        let mut group = GroupWriter::new(end, end, index);
-        while group.len() < JOURNAL_GROUP {
+        let mut group = BatchWriter::new(end, end, index);
+        while group.len() < JOURNAL_BATCH_BYTES {
             let Some(record) = records.next() else { break };
             let (op, payload) = record.encode();
             index = group.push(op, &payload) + 1;
@@ -367,7 +370,7 @@ pub(super) fn whole_file(
         pieces.push(Bytes::from(bytes));
     }
     // The end marker lets recovery distinguish corruption in the last batch from a torn write.
-    let mark = GroupWriter::new(end, end, index).finish();
+    let mark = BatchWriter::new(end, end, index).finish();
     end += mark.len() as u64;
     pieces.push(Bytes::from(mark));
     (pieces, End { offset: end, next_index: index, marked: true })

@@ -34,18 +34,18 @@ pub(in crate::chunkserver) struct WriteBack {
     bytes: u64,
     due: Option<Time>,
     /// The replicas and the number of bytes that the in-flight sync covers.
-    under_way: Option<(Vec<Covered>, u64)>,
+    in_flight: Option<(Vec<Covered>, u64)>,
 }
 
 impl WriteBack {
     /// Returns when the next volume sync may start.
     pub(in crate::chunkserver) fn wake(&self) -> Option<Time> {
-        self.due.filter(|_| self.under_way.is_none())
+        self.due.filter(|_| self.in_flight.is_none())
     }
 
     /// The bytes that only the journal has durably, including those that the sync in flight covers.
     pub(in crate::chunkserver) fn waiting_bytes(&self) -> u64 {
-        self.bytes + self.under_way.as_ref().map_or(0, |(_, bytes)| *bytes)
+        self.bytes + self.in_flight.as_ref().map_or(0, |(_, bytes)| *bytes)
     }
 
     /// Adds a replica to the next sync of the volume, which is due at once if many bytes wait.
@@ -66,11 +66,11 @@ impl WriteBack {
 
     /// Records the start of a sync.
     pub(in crate::chunkserver) fn start_sync(&mut self, covered: Vec<Covered>, bytes: u64) {
-        self.under_way = Some((covered, bytes));
+        self.in_flight = Some((covered, bytes));
     }
 
     /// Records the end of the sync in flight, and returns what it covered.
     pub(in crate::chunkserver) fn end_sync(&mut self) -> Option<Vec<Covered>> {
-        self.under_way.take().map(|(covered, _)| covered)
+        self.in_flight.take().map(|(covered, _)| covered)
     }
 }

@@ -23,13 +23,13 @@ use crate::reached;
 impl Journals {
     /// Starts to write the queued records, unless the journal is busy.
     pub(in crate::chunkserver) fn write_next_batch(&mut self, cx: &mut Context, index: u16) {
-        if let Some((offset, bytes)) = self[index].next_group() {
+        if let Some((offset, bytes)) = self[index].next_batch() {
             self.write_journal(cx, index, offset, bytes);
         }
     }
 
     /// Retries batches that failed for lack of space, and writes an end marker to each idle journal.
-    pub(in crate::chunkserver) fn mark_journals(&mut self, cx: &mut Context, volumes: &Volumes) {
+    pub(in crate::chunkserver) fn write_end_markers(&mut self, cx: &mut Context, volumes: &Volumes) {
         for index in 0..cx.setup.volumes {
             if let Some((offset, bytes)) = self[index].unblock() {
                 self.write_journal(cx, index, offset, bytes);
@@ -145,11 +145,11 @@ impl Journals {
             Err(error) if switched.is_none() || script.will_rename() => {
                 // The new file has not been renamed yet, so remove it and continue with the old one.
                 reached!("chunkserver.journal_kept");
-                let mut cleaning = Script::default();
+                let mut cleanup = Script::default();
                 if switched.take().is_some() {
-                    cleaning.attempt(DiskRequest::Remove(names::journal_new(index)));
+                    cleanup.attempt(DiskRequest::Remove(names::journal_new(index)));
                 }
-                *script = cleaning;
+                *script = cleanup;
                 cx.out.note(
                     Level::Warn,
                     format!("volume {index}: its journal can't be rewritten yet: {error}"),

@@ -28,7 +28,7 @@ struct Scan {
     id: u64,
     /// The change counter when the scan started. Replicas that changed later are not checked.
     started: u64,
-    under_way: u32,
+    in_flight: u32,
     /// Volumes that could not be listed. Their replicas are reported unchecked.
     blind: BTreeSet<u16>,
     /// Length of the data file, and whether there is a sidecar.
@@ -59,7 +59,7 @@ pub(in crate::chunkserver) struct Reports {
 
 impl Reports {
     /// Restarts the numbering of reports for a new session.
-    pub(in crate::chunkserver) fn start_anew(&mut self) {
+    pub(in crate::chunkserver) fn reset_numbering(&mut self) {
         self.number = 0;
     }
 
@@ -86,14 +86,14 @@ impl Reports {
         let mut scan = Scan { id, started: store.changes.count(), ..Scan::default() };
         for volume in 0..cx.setup.volumes {
             if store.volumes[volume].is_ready() {
-                scan.under_way += 1;
+                scan.in_flight += 1;
                 let then = Then::Report { scan: id, volume, dir: None };
                 cx.out.disk(DiskRequest::List(DiskPath::new(volume, "chunks")), then);
             } else {
                 scan.blind.insert(volume);
             }
         }
-        let empty = scan.under_way == 0;
+        let empty = scan.in_flight == 0;
         self.scan = Some(scan);
         if empty {
             self.finish_report(cx, store);
@@ -110,7 +110,7 @@ impl Reports {
         result: DiskResult,
     ) {
         let Some(scan) = self.scan.as_mut().filter(|s| s.id == id) else { return };
-        scan.under_way -= 1;
+        scan.in_flight -= 1;
         match (result, dir) {
             (Ok(DiskOk::Entries(entries)), None) => {
                 for entry in entries {
@@ -118,7 +118,7 @@ impl Reports {
                     else {
                         continue;
                     };
-                    scan.under_way += 1;
+                    scan.in_flight += 1;
                     let then = Then::ReportStamp { scan: id, volume, dir };
                     cx.out.disk(DiskRequest::Stamp(directory(volume, dir)), then);
                 }
@@ -142,7 +142,7 @@ impl Reports {
                 scan.blind.insert(volume);
             }
         }
-        if scan.under_way == 0 {
+        if scan.in_flight == 0 {
             self.finish_report(cx, store);
         }
     }
@@ -161,8 +161,8 @@ impl Reports {
         if let Ok(DiskOk::Stamp(Some(stamp))) = result {
             if self.whole.get(&place) == Some(&stamp) {
                 scan.unchanged.insert(place);
-                scan.under_way -= 1;
-                if scan.under_way == 0 {
+                scan.in_flight -= 1;
+                if scan.in_flight == 0 {
                     self.finish_report(cx, store);
                 }
                 return;
@@ -176,7 +176,7 @@ impl Reports {
     fn finish_report(&mut self, cx: &mut Context, store: &mut Store) {
         let Some(scan) = self.scan.take() else { return };
         let started = scan.started;
-        self.judge(cx, store, scan);
+        self.check_scanned_files(cx, store, scan);
         store.changes.forget_until(started);
         if cx.session_id().is_none() {
             return;
@@ -195,13 +195,13 @@ impl Reports {
         }
         let count = parts.len();
         for (i, replicas) in parts.into_iter().enumerate() {
-            cx.tell_master(FromServer::BlockReport { report, replicas, last: i + 1 == count });
+            cx.send_to_master(FromServer::BlockReport { report, replicas, last: i + 1 == count });
         }
         self.on_reported(cx);
     }
 
     /// Marks the replicas whose files are missing or have the wrong length as damaged.
-    fn judge(&mut self, cx: &mut Context, store: &mut Store, mut scan: Scan) {
+    fn check_scanned_files(&mut self, cx: &mut Context, store: &mut Store, mut scan: Scan) {
         let mut bad = Vec::new();
         for (chunk, r) in store.replicas.iter() {
             let place = (r.volume, chunk.0 as u8);

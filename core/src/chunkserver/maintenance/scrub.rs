@@ -23,7 +23,7 @@ use crate::time::{Span, Time};
 
 /// The minimum cost of a read against the rate limit, in bytes, so that tiny chunks cannot make the scrubber
 /// spin.
-const READ_COST_MIN: u64 = 512 * 1024;
+const MIN_READ_COST: u64 = 512 * 1024;
 /// Pause between two passes over a volume.
 const PASS_PAUSE: Span = Span::from_ms(10_000);
 
@@ -154,11 +154,11 @@ impl Scrubs {
         version: ChunkVersion,
     ) {
         let Some(replica) = store.replicas.get(&chunk) else {
-            return store.tell_gone(cx, chunk, version, None);
+            return store.report_replica_gone(cx, chunk, version, None);
         };
         let ready = store.volumes[replica.volume].is_ready();
         if replica.version != version || replica.state == ReplicaState::Open || !ready {
-            return store.tell_changed(cx, chunk);
+            return store.report_replica_state(cx, chunk);
         }
         match self.checks.get_mut(&chunk) {
             Some(check) => {
@@ -256,12 +256,12 @@ impl Scrubs {
         if ordered {
             return self.check_step(cx, store, chunk);
         }
-        self.scrubber_pays(cx, volume, expected);
+        self.throttle_scrubber(cx, volume, expected);
     }
 
-    fn scrubber_pays(&mut self, cx: &Context, volume: u16, bytes: u64) {
+    fn throttle_scrubber(&mut self, cx: &Context, volume: u16, bytes: u64) {
         let rate = cx.setup.config.scrub_bytes_per_second;
-        let cost = bytes.max(READ_COST_MIN).saturating_mul(1_000_000_000);
+        let cost = bytes.max(MIN_READ_COST).saturating_mul(1_000_000_000);
         if let Some(nanos) = cost.checked_div(rate) {
             self.scrubbers[usize::from(volume)].next = Some(cx.now + Span(nanos));
         }
@@ -280,17 +280,19 @@ impl Scrubs {
         let scrubber = &mut self.scrubbers[usize::from(check.volume)];
         if scrubber.current == Some(chunk) {
             scrubber.current = None;
-            self.scrubber_pays(cx, check.volume, 0);
+            self.throttle_scrubber(cx, check.volume, 0);
         }
         match verdict {
             Some(Err(error)) if !store.locks.is_locked(chunk) => {
                 store.mark_damaged(cx, chunk, &error.to_string())
             }
-            Some(Ok(())) if found_sound(cx, store, chunk) && !check.ordered => store.tell_changed(cx, chunk),
+            Some(Ok(())) if reinstate_if_damaged(cx, store, chunk) && !check.ordered => {
+                store.report_replica_state(cx, chunk)
+            }
             _ => {}
         }
         if check.ordered {
-            store.tell_changed(cx, chunk);
+            store.report_replica_state(cx, chunk);
         }
     }
 }
@@ -323,7 +325,7 @@ fn learn_identity(cx: &Context, store: &mut Store, chunk: ChunkId, result: &Disk
 
 /// Handles a replica that verified in full. Returns true if it was marked as damaged by a transient error and
 /// is now reinstated.
-fn found_sound(cx: &mut Context, store: &mut Store, chunk: ChunkId) -> bool {
+fn reinstate_if_damaged(cx: &mut Context, store: &mut Store, chunk: ChunkId) -> bool {
     let running = store.locks.is_locked(chunk);
     let Some(replica) = store.replicas.get_mut(&chunk).filter(|_| !running) else { return false };
     if replica.state != ReplicaState::Damaged || replica.unsealed.is_some() {
@@ -341,6 +343,6 @@ fn found_sound(cx: &mut Context, store: &mut Store, chunk: ChunkId) -> bool {
         return false;
     }
     reached!("scrub.found_sound");
-    store.take_back(cx, chunk);
+    store.reinstate(cx, chunk);
     true
 }

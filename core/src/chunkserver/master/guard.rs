@@ -21,8 +21,8 @@ use crate::time::{Span, Time};
 
 /// The maximum number of rejections reported individually to the master per interval. The rest are only
 /// counted.
-const TOLD_MAX: u32 = 5;
-const ROUND: Span = Span::from_ms(60_000);
+const MAX_REPORTS_PER_INTERVAL: u32 = 5;
+const REPORT_INTERVAL: Span = Span::from_ms(60_000);
 /// The reason for rejecting a private token on an unauthenticated connection.
 const IN_THE_CLEAR: &str = "a token that must not travel in the clear";
 
@@ -34,7 +34,7 @@ pub(in crate::chunkserver) struct Guard {
     /// Whether the master requires tokens. `None` until it has sent keys.
     is_closed: Option<bool>,
     /// Whether the current master understands rejection reports.
-    hears: bool,
+    master_accepts_reports: bool,
     /// Authenticated connections. `known` holds the unauthenticated ones that presented a valid token.
     proven: BTreeSet<Peer>,
     known: BTreeSet<Peer>,
@@ -43,7 +43,7 @@ pub(in crate::chunkserver) struct Guard {
     /// The start of the current reporting interval, and the number of rejections reported in it.
     round: (Time, u32),
     /// The latest unreported rejection, and the number of unreported ones.
-    untold: Option<(Refusal, u64)>,
+    unreported: Option<(Refusal, u64)>,
 }
 
 #[derive(Clone, Debug, Hash)]
@@ -70,7 +70,7 @@ impl Guard {
 
     /// Suspends rejection reports when a session ends, because the next master may be an older release.
     pub(super) fn session_lost(&mut self) {
-        self.hears = false;
+        self.master_accepts_reports = false;
     }
 
     pub(in crate::chunkserver) fn table_sizes(&self) -> [(&'static str, usize); 2] {
@@ -86,7 +86,7 @@ impl Guard {
             let until = self.keys.get(&number).map_or(until, |(_, known)| until.max(*known));
             self.keys.insert(number, (secret, until));
         }
-        (self.is_closed, self.hears) = (Some(closed), true);
+        (self.is_closed, self.master_accepts_reports) = (Some(closed), true);
     }
 
     /// Checks that this connection may read `length` bytes of the chunk at `offset`.
@@ -98,7 +98,7 @@ impl Guard {
         (chunk, version): (ChunkId, ChunkVersion),
         (offset, length): (u64, u32),
     ) -> Result<(), ChunkError> {
-        if !self.asks_for_tokens(cx) {
+        if !self.requires_tokens(cx) {
             return Ok(());
         }
         // For a read outside its byte range, the token is verified as a whole-chunk token, which fails.
@@ -120,7 +120,7 @@ impl Guard {
         let digest = ticket.digest();
         // The master signs no empty range, so a request outside the token's range fails the check.
         let right = digest.right(key, window_around(token, range).unwrap_or(0..0));
-        if self.asks_for_tokens(cx) {
+        if self.requires_tokens(cx) {
             self.check_token(cx, from, token, ticket.wanted_shard().chunk, &right)?;
         }
         // While authentication is being enabled, the sources may require tokens although this chunkserver does not.
@@ -139,14 +139,14 @@ impl Guard {
         grant: &Grant,
         position: u8,
     ) -> Result<(), ChunkError> {
-        if !self.asks_for_tokens(cx) {
+        if !self.requires_tokens(cx) {
             return Ok(());
         }
         let token = grant.tokens.at(usize::from(position));
         self.check_token(cx, from, token, grant.chunk, &Right::write(grant))
     }
 
-    fn asks_for_tokens(&self, cx: &Context) -> bool {
+    fn requires_tokens(&self, cx: &Context) -> bool {
         // A server with a certificate requires tokens until the master says whether the cluster is secure.
         let is_closed = self.is_closed.unwrap_or(cx.setup.certified.is_some());
         cx.setup.closed || is_closed
@@ -162,22 +162,22 @@ impl Guard {
     ) -> Result<(), ChunkError> {
         if self.keys.values().all(|(_, until)| *until <= cx.now) {
             reached!("guard.no_keys");
-            self.show_out(from);
+            self.close_if_unauthenticated(from);
             return Err(ChunkError::NotReady("the master has not sent the keys of chunk tokens yet".into()));
         }
-        let Err(reason) = self.judge_token(cx, from, token, right) else {
+        let Err(reason) = self.verify_token(cx, from, token, right) else {
             if !self.proven.contains(from) {
                 self.known.insert(from.clone());
             }
             return Ok(());
         };
         reached!("guard.turned_away");
-        self.tell_of(cx, Refusal { peer: from.to_string(), chunk, reason });
+        self.report_rejection(cx, Refusal { peer: from.to_string(), chunk, reason });
         if reason == IN_THE_CLEAR {
             // The client connected before it had a private token. Its next connection will be encrypted.
             self.known.remove(from);
         }
-        self.show_out(from);
+        self.close_if_unauthenticated(from);
         // On `Busy`, clients of every release try other replicas and then query the master again.
         Err(ChunkError::Busy(format!(
             "{chunk} was asked for with {reason}; get its location from the master again"
@@ -186,13 +186,13 @@ impl Guard {
 
     /// Schedules a connection for closing if it has neither authenticated nor presented a valid token.
     /// Unauthenticated peers must not use up the connection limit.
-    fn show_out(&mut self, from: &Peer) {
+    fn close_if_unauthenticated(&mut self, from: &Peer) {
         if !self.proven.contains(from) && !self.known.contains(from) {
             self.leaving.push(from.clone());
         }
     }
 
-    fn judge_token(
+    fn verify_token(
         &self,
         cx: &Context,
         from: &Peer,
@@ -220,29 +220,32 @@ impl Guard {
 
     /// Reports a rejection to the master at once, or only counts it if this interval's limit is reached or no
     /// master can take the report.
-    fn tell_of(&mut self, cx: &mut Context, refusal: Refusal) {
-        let others = self.untold.take().map_or(0, |(_, others)| others);
+    fn report_rejection(&mut self, cx: &mut Context, refusal: Refusal) {
+        let others = self.unreported.take().map_or(0, |(_, others)| others);
         let (began, told) = self.round;
-        let is_new = cx.now >= began + ROUND;
-        if (told >= TOLD_MAX && !is_new) || !self.hears || cx.session_id().is_none() {
-            self.untold = Some((refusal, others + 1));
+        let is_new = cx.now >= began + REPORT_INTERVAL;
+        if (told >= MAX_REPORTS_PER_INTERVAL && !is_new)
+            || !self.master_accepts_reports
+            || cx.session_id().is_none()
+        {
+            self.unreported = Some((refusal, others + 1));
             return;
         }
         self.round = if is_new { (cx.now, 1) } else { (began, told + 1) };
         let Refusal { peer, chunk, reason } = refusal;
-        cx.tell_master(FromServer::TurnedAway { peer, chunk, reason: reason.into(), others });
+        cx.send_to_master(FromServer::TurnedAway { peer, chunk, reason: reason.into(), others });
     }
 
     /// Removes expired keys and reports deferred rejections to the master.
-    pub(in crate::chunkserver) fn tend_guard(&mut self, cx: &mut Context) {
+    pub(in crate::chunkserver) fn guard_housekeeping(&mut self, cx: &mut Context) {
         let now = cx.now;
         self.keys.retain(|_, (_, until)| now < *until);
-        if self.untold.is_some()
-            && now >= self.round.0 + ROUND
-            && let Some((refusal, others)) = self.untold.take()
+        if self.unreported.is_some()
+            && now >= self.round.0 + REPORT_INTERVAL
+            && let Some((refusal, others)) = self.unreported.take()
         {
-            self.untold = (others > 1).then(|| (refusal.clone(), others - 1));
-            self.tell_of(cx, refusal);
+            self.unreported = (others > 1).then(|| (refusal.clone(), others - 1));
+            self.report_rejection(cx, refusal);
         }
     }
 }

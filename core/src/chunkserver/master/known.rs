@@ -23,13 +23,13 @@ const MAGIC: &[u8; 8] = b"CAIRNMAS";
 const VERSION: u32 = 1;
 const HEAD_BYTES: usize = 20;
 /// The maximum file size.
-pub(in crate::chunkserver) const BYTES_MAX: usize = 4_096;
+pub(in crate::chunkserver) const MAX_FILE_BYTES: usize = 4_096;
 /// The minimum time between two writes of the file.
-const EVERY: Span = Span::from_ms(10_000);
+const MIN_WRITE_INTERVAL: Span = Span::from_ms(10_000);
 
 /// The persisted master addresses and the progress of updating them.
 #[derive(Clone, Debug, Default, Hash)]
-pub(super) struct Known {
+pub(super) struct MasterAddresses {
     number: u64,
     written: Vec<Address>,
     next_write: Time,
@@ -44,7 +44,7 @@ pub(crate) fn encode(number: u64, masters: &[Address]) -> Vec<u8> {
     bytes.extend_from_slice(&VERSION.to_le_bytes());
     bytes.extend_from_slice(&number.to_le_bytes());
     for master in masters.iter().take(MASTERS_MAX) {
-        if bytes.len() + master.0.len() + 5 <= BYTES_MAX {
+        if bytes.len() + master.0.len() + 5 <= MAX_FILE_BYTES {
             bytes.extend_from_slice(master.0.as_bytes());
             bytes.push(b'\n');
         }
@@ -59,7 +59,7 @@ pub(crate) fn decode(bytes: &[u8]) -> Option<(u64, Vec<Address>)> {
     let (content, crc) = bytes.split_at_checked(bytes.len().checked_sub(4)?)?;
     let (head, addresses) = content.split_at_checked(HEAD_BYTES)?;
     let is_ours = head[..8] == *MAGIC && head[8..12] == VERSION.to_le_bytes();
-    if !is_ours || bytes.len() > BYTES_MAX || *crc != crc32fast::hash(content).to_le_bytes() {
+    if !is_ours || bytes.len() > MAX_FILE_BYTES || *crc != crc32fast::hash(content).to_le_bytes() {
         return None;
     }
     let number = head[12..].iter().rev().fold(0, |n, byte| n << 8 | u64::from(*byte));
@@ -69,7 +69,7 @@ pub(crate) fn decode(bytes: &[u8]) -> Option<(u64, Vec<Address>)> {
     is_sound.then_some((number, masters))
 }
 
-impl Known {
+impl MasterAddresses {
     /// Loads the file found on a volume at startup, if it is the newest so far.
     pub(super) fn found_masters(&mut self, list: &mut Masters, bytes: &[u8]) {
         let Some((number, masters)) = decode(bytes).filter(|(number, _)| *number > self.number) else {
@@ -81,7 +81,7 @@ impl Known {
     }
 
     /// Handles the list of masters from the leader, and persists it if it has changed.
-    pub(super) fn on_masters_told(
+    pub(super) fn on_master_addresses(
         &mut self,
         cx: &mut Context,
         volumes: &Volumes,
@@ -91,11 +91,11 @@ impl Known {
         if list.learn(masters) {
             reached!("session.told_of_masters");
         }
-        let is_news = list.told() != self.written;
-        if !is_news || self.writing.is_some() || cx.now < self.next_write {
+        let has_changed = list.told() != self.written;
+        if !has_changed || self.writing.is_some() || cx.now < self.next_write {
             return;
         }
-        self.next_write = cx.now + EVERY;
+        self.next_write = cx.now + MIN_WRITE_INTERVAL;
         self.number += 1;
         self.written = list.told().to_vec();
         self.left = (0..cx.setup.volumes).filter(|index| volumes[*index].is_ready()).collect();
@@ -132,7 +132,7 @@ mod tests {
     use proptest::prelude::*;
 
     #[test]
-    fn addresses_are_the_documented_bytes() {
+    fn master_addresses_encode_as_documented() {
         let masters = ["a:1", "b:2"].map(Address::new);
         let bytes = encode(3, &masters);
         assert_eq!(&bytes[..bytes.len() - 4], b"CAIRNMAS\x01\0\0\0\x03\0\0\0\0\0\0\0a:1\nb:2\n");
@@ -141,7 +141,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn addresses_come_back_and_every_flipped_bit_is_noticed(
+        fn master_addresses_round_trip_and_any_bit_flip_is_detected(
             number in any::<u64>(),
             names in proptest::collection::vec("[a-z0-9.:-]{1,253}", 0..20),
             bit in any::<prop::sample::Index>(),

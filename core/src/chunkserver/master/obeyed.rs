@@ -27,11 +27,11 @@ const PLAIN: (u32, usize) = (1, 40);
 const WITH_LINEAGE: (u32, usize) = (2, 56);
 /// The minimum time between writes within one run of the master. Chunks stored in between are themselves
 /// evidence that an older log is out of date.
-const EVERY: Span = Span::from_ms(3_000);
+const MIN_WRITE_INTERVAL: Span = Span::from_ms(3_000);
 
 /// The last known leader's log position, and how much of that is durable.
 #[derive(Clone, Debug, Default, Hash)]
-pub(in crate::chunkserver) struct Obeyed {
+pub(in crate::chunkserver) struct LastKnownLeader {
     position: Option<LogPosition>,
     /// The history that `position` belongs to. Masters of earlier releases do not report it.
     lineage: Option<Lineage>,
@@ -51,7 +51,7 @@ struct Written {
     volume: u16,
 }
 
-impl Obeyed {
+impl LastKnownLeader {
     pub(in crate::chunkserver) fn position(&self) -> Option<LogPosition> {
         self.position
     }
@@ -117,7 +117,7 @@ impl Obeyed {
             // Until the last step completes, the disk may hold either run.
             self.written = None;
         }
-        self.next_write = cx.now + EVERY;
+        self.next_write = cx.now + MIN_WRITE_INTERVAL;
         self.writing = Some((script, Written { position, volume }));
         self.position_step(cx, None);
     }
@@ -188,7 +188,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_position_is_the_documented_bytes_and_every_flipped_bit_is_noticed() {
+    fn position_encodes_as_documented_and_any_bit_flip_is_detected() {
         let position = LogPosition { run: 0x0102, began: UnixMs(3), index: 4 };
         let bytes = encode(position, None);
         let hex: alloc::string::String = bytes.iter().map(|b| alloc::format!("{b:02x}")).collect();
@@ -209,7 +209,7 @@ mod tests {
             let lineage = Some(Lineage { accepted, changed: UnixMs(5) });
             let bytes = encode(position, lineage);
             assert_eq!((bytes.len(), bytes[8], bytes[44]), (56, 2, 5));
-            let mut obeyed = Obeyed::default();
+            let mut obeyed = LastKnownLeader::default();
             obeyed.found(&bytes);
             assert_eq!((obeyed.position(), obeyed.lineage()), (Some(position), lineage));
             assert_eq!(decode(&bytes[..40]), None);
@@ -217,11 +217,11 @@ mod tests {
     }
 
     #[test]
-    fn of_several_the_youngest_run_counts() {
+    fn most_recent_run_wins_among_several_files() {
         let at = |run, began, index| LogPosition { run, began: UnixMs(began), index };
         let (old, young) = (at(90, 1_000, 95), at(50, 2_000, 60));
         for order in [[old, young], [young, old]] {
-            let mut obeyed = Obeyed::default();
+            let mut obeyed = LastKnownLeader::default();
             order.into_iter().for_each(|position| obeyed.found(&encode(position, None)));
             obeyed.found(b"something else");
             assert_eq!(

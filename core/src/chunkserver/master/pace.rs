@@ -7,24 +7,24 @@ use crate::message::Pace;
 use crate::time::Span;
 
 /// The number of samples kept of each kind, enough for the median to ignore two outliers.
-const KEPT: usize = 5;
+const MAX_SAMPLES: usize = 5;
 
 /// The latest samples of one kind, in microseconds.
 #[derive(Clone, Debug, Default)]
-struct Last {
-    values: [u64; KEPT],
+struct Samples {
+    values: [u64; MAX_SAMPLES],
     count: usize,
 }
 
-impl Last {
+impl Samples {
     fn note(&mut self, span: Span) {
-        self.values[self.count % KEPT] = span.0 / 1_000;
+        self.values[self.count % MAX_SAMPLES] = span.0 / 1_000;
         self.count += 1;
     }
 
     /// Returns the median, or 0 without samples.
     fn median(&self) -> u64 {
-        let known = self.count.min(KEPT);
+        let known = self.count.min(MAX_SAMPLES);
         let mut values = self.values;
         values[..known].sort_unstable();
         values[known.saturating_sub(1) / 2]
@@ -34,11 +34,11 @@ impl Last {
 /// Recent latency measurements.
 #[derive(Clone, Debug, Default)]
 pub(in crate::chunkserver) struct Pacing {
-    answers: Last,
+    answers: Samples,
     /// How late the last heartbeat was sent. This counts toward its round trip, because a starved process may
     /// still receive a response quickly.
     late: Span,
-    syncs: Last,
+    syncs: Samples,
     /// The number and total duration of the syncs since the last heartbeat.
     now: (u32, Span),
     /// The number of consecutive heartbeats without a sync.
@@ -77,18 +77,18 @@ impl Pacing {
                 self.syncs.note(Span(sum.0 / count));
             }
         }
-        if self.idle >= KEPT {
+        if self.idle >= MAX_SAMPLES {
             // Otherwise a slow server that gets no writes would count as slow forever.
-            self.syncs = Last::default();
+            self.syncs = Samples::default();
         }
         self.pace()
     }
 
-    /// Returns a volume whose last sync took at least `least` and that has been idle since. The master avoids
+    /// Returns a volume whose last sync took at least `min` and that has been idle since. The master avoids
     /// slow servers, so only a probe sync can show that it has recovered.
-    pub(in crate::chunkserver) fn untried(&self, least: Span) -> Option<u16> {
+    pub(in crate::chunkserver) fn volume_to_probe(&self, min: Span) -> Option<u16> {
         let (volume, took) = self.slowest;
-        (self.idle > 0 && took >= least).then_some(volume)
+        (self.idle > 0 && took >= min).then_some(volume)
     }
 
     pub(super) fn pace(&self) -> Pace {
@@ -108,7 +108,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_is_out_of_line_does_not_count_and_what_is_old_is_forgotten() {
+    fn outliers_are_ignored_and_old_samples_expire() {
         let mut pacing = Pacing::default();
         let mut beats = Vec::new();
         for (answer, sync) in [(1, 4), (1, 4), (900, 700), (1, 4), (1, 0), (1, 0)] {

@@ -11,8 +11,8 @@ use alloc::string::String;
 use alloc::vec::Vec;
 
 use super::guard::Guard;
-use super::known::Known;
-use super::obeyed::Obeyed;
+use super::known::MasterAddresses;
+use super::obeyed::LastKnownLeader;
 use super::pace::Pacing;
 use crate::chunkserver::context::Context;
 use crate::chunkserver::event::{Event, Waiter};
@@ -24,23 +24,24 @@ use crate::id::{Address, ChunkId, ClusterId, Peer, SessionId};
 use crate::machine::{Effect, Level};
 use crate::masters::Masters;
 use crate::message::{
-    BEAT, CHECKS_WINDOWS, CONFIRMS_RUNS, DECODES, DERIVES, FromServer, LEAST_SYNC, PROBES, Pace, ToServer,
+    CHECKS_BYTE_RANGES, CONFIRMS_RUNS, DECODES, FromServer, MAX_HEARTBEAT_INTERVAL, MIN_SLOW_SYNC_PERMILLE,
+    PROBES, Pace, RECONSTRUCTS, ToServer,
 };
 use crate::reached;
 use crate::time::{Span, Time};
 
 /// The connection counts as lost after this many heartbeat intervals without a message from the master.
-const SILENT_HEARTBEATS: u64 = 5;
+const MAX_MISSED_HEARTBEATS: u64 = 5;
 /// A master counts as silent once a response has been outstanding for this long, in percent of `reconnect_ms`
 /// (0.7 s by default).
-const QUIET: u64 = 70;
+const SILENCE_PERCENT: u64 = 70;
 /// The time that a candidate master has to respond (1 s by default), and the delay before the next candidate
 /// is tried after a rejection (0.2 s), both in percent of `reconnect_ms`.
-const SCOUTED_WITHIN: u64 = 100;
-const TURN: u64 = 20;
+const CANDIDATE_TIMEOUT_PERCENT: u64 = 100;
+const CANDIDATE_DELAY_PERCENT: u64 = 20;
 /// Reconnection attempts are faster for this long after the last response from a master, in percent of
 /// `reconnect_ms` (10 s by default).
-const HURRY: u64 = 1_000;
+const FAST_RETRY_PERCENT: u64 = 1_000;
 /// The share of the lease that the chunkserver uses, in tenths. The rest allows for clock drift.
 const LEASE_TENTHS: u64 = 9;
 /// The time between two probes of the other masters. A master remembers a probe for more than twice as long.
@@ -55,13 +56,13 @@ enum Phase {
     /// Register at this time.
     Idle(Time),
     /// The registration was sent at this time and awaits a response.
-    Asked(Time),
+    Registering(Time),
     Open(SessionId),
 }
 
 /// Another master that is tried while the current one is silent.
 #[derive(Clone, Debug, Hash)]
-struct Scout {
+struct CandidateMaster {
     master: Address,
     /// When the registration was sent. `None` once it was rejected.
     asked: Option<Time>,
@@ -69,7 +70,7 @@ struct Scout {
     until: Time,
 }
 
-impl Scout {
+impl CandidateMaster {
     fn is_at(&self, peer: &Peer) -> bool {
         self.asked.is_some() && matches!(peer, Peer::Dial(address) if *address == self.master)
     }
@@ -81,7 +82,7 @@ pub(in crate::chunkserver) struct Session {
     masters: Masters,
     /// The current master. `None` before the first registration.
     master: Option<Address>,
-    scout: Option<Scout>,
+    candidate: Option<CandidateMaster>,
     heartbeat: Span,
     block_report: Span,
     next_heartbeat: Time,
@@ -98,13 +99,13 @@ pub(in crate::chunkserver) struct Session {
     declined: Option<String>,
     /// The number of rejected registrations since the last successful one.
     refusals: u32,
-    known: Known,
-    obeyed: Obeyed,
+    known: MasterAddresses,
+    obeyed: LastKnownLeader,
     pacing: Pacing,
 }
 
 /// The chunkserver exits after this many rejected registrations without a successful one.
-const MOST_REFUSALS: u32 = 10;
+const MAX_REJECTIONS: u32 = 10;
 
 impl Session {
     pub(in crate::chunkserver) fn new(masters: Vec<Address>) -> Session {
@@ -114,16 +115,16 @@ impl Session {
     /// Returns the time since which a response is outstanding and the master has sent nothing.
     fn quiet_since(&self) -> Option<Time> {
         match self.phase {
-            Phase::Asked(at) => Some(at),
+            Phase::Registering(at) => Some(at),
             Phase::Open(_) => self.sent.front().map(|(_, sent)| self.last_heard.max(*sent)),
             Phase::Closed | Phase::Idle(_) => None,
         }
     }
 
     /// Returns when to try another master if the current one stays silent.
-    fn next_scout(&self, quiet: Span) -> Option<Time> {
+    fn next_candidate_at(&self, quiet: Span) -> Option<Time> {
         let quiet = self.quiet_since().filter(|_| self.masters.len() > 1)? + quiet;
-        Some(self.scout.as_ref().map_or(quiet, |scout| scout.until.max(quiet)))
+        Some(self.candidate.as_ref().map_or(quiet, |candidate| candidate.until.max(quiet)))
     }
 
     /// Why the master declined the latest registration.
@@ -146,10 +147,10 @@ impl Session {
         let due = match self.phase {
             Phase::Closed => None,
             Phase::Idle(at) => Some(at),
-            Phase::Asked(at) => Some(at + timeout),
+            Phase::Registering(at) => Some(at + timeout),
             Phase::Open(_) => Some(self.next_heartbeat.min(self.next_report)),
         };
-        due.into_iter().chain(self.next_scout(quiet)).min()
+        due.into_iter().chain(self.next_candidate_at(quiet)).min()
     }
 
     /// Returns the send time of the latest message that the master responded to.
@@ -206,17 +207,17 @@ impl Session {
     }
 
     pub(in crate::chunkserver) fn session_wake(&self, cx: &Context) -> Option<Time> {
-        self.wake(register_timeout(cx), patience(cx, QUIET))
+        self.wake(register_timeout(cx), timeout(cx, SILENCE_PERCENT))
     }
 
     pub(in crate::chunkserver) fn session_due(&mut self, cx: &mut Context, store: &Store, guard: &mut Guard) {
         let now = cx.now;
         match self.phase {
             Phase::Idle(at) if at <= now => self.register(cx, store),
-            Phase::Asked(at) if at + register_timeout(cx) <= now => self.hang_up(cx, guard),
+            Phase::Registering(at) if at + register_timeout(cx) <= now => self.hang_up(cx, guard),
             Phase::Open(_) => {
-                let patience = Span(self.heartbeat.0.saturating_mul(SILENT_HEARTBEATS));
-                if now.since(self.last_heard) > patience {
+                let timeout = Span(self.heartbeat.0.saturating_mul(MAX_MISSED_HEARTBEATS));
+                if now.since(self.last_heard) > timeout {
                     reached!("session.master_silent");
                     return self.hang_up(cx, guard);
                 }
@@ -229,14 +230,14 @@ impl Session {
                 }
                 cx.emit(Event::FailoverCheckDue);
             }
-            Phase::Asked(_) => self.ask_another(cx, store, guard),
+            Phase::Registering(_) => self.try_another_master(cx, store, guard),
             _ => {}
         }
     }
 
     fn register(&mut self, cx: &mut Context, store: &Store) {
         let Some(Peer::Dial(master)) = self.master_peer() else { return };
-        self.set_phase(cx, Phase::Asked(cx.now));
+        self.set_phase(cx, Phase::Registering(cx.now));
         // Pin the choice, so that it does not change when the list of masters does.
         self.master = Some(master.clone());
         self.register_with(cx, store, Peer::Dial(master), 0);
@@ -252,7 +253,7 @@ impl Session {
             rack: cx.setup.rack.clone(),
             volumes: store.volume_statuses(cx),
             obeyed: self.obeyed.position(),
-            knows: CONFIRMS_RUNS | CHECKS_WINDOWS | DERIVES | DECODES | flags,
+            knows: CONFIRMS_RUNS | CHECKS_BYTE_RANGES | RECONSTRUCTS | DECODES | flags,
             paths: cx.setup.paths.clone(),
             lineage: self.obeyed.lineage(),
         };
@@ -275,44 +276,49 @@ impl Session {
     }
 
     /// Tries to register with the next master if the current one has been silent for long enough.
-    pub(in crate::chunkserver) fn ask_another(&mut self, cx: &mut Context, store: &Store, guard: &mut Guard) {
+    pub(in crate::chunkserver) fn try_another_master(
+        &mut self,
+        cx: &mut Context,
+        store: &Store,
+        guard: &mut Guard,
+    ) {
         let now = cx.now;
-        if self.next_scout(patience(cx, QUIET)).is_none_or(|at| now < at) {
+        if self.next_candidate_at(timeout(cx, SILENCE_PERCENT)).is_none_or(|at| now < at) {
             return;
         }
         let Some(Peer::Dial(silent)) = self.master_peer() else { return };
-        let last = self.scout.as_ref().map_or(&silent, |scout| &scout.master);
+        let last = self.candidate.as_ref().map_or(&silent, |candidate| &candidate.master);
         let masters = &self.masters;
         let next =
             masters.after(last).filter(|next| **next != silent).or_else(|| masters.after(&silent)).cloned();
-        self.dismiss_scout(cx, guard);
-        let until = now + patience(cx, SCOUTED_WITHIN);
+        self.close_candidate(cx, guard);
+        let until = now + timeout(cx, CANDIDATE_TIMEOUT_PERCENT);
         if let Some(master) = next {
             reached!("session.asks_another_master");
             self.register_with(cx, store, Peer::Dial(master.clone()), 0);
-            self.scout = Some(Scout { master, asked: Some(now), until });
+            self.candidate = Some(CandidateMaster { master, asked: Some(now), until });
         }
     }
 
-    fn dismiss_scout(&mut self, cx: &mut Context, guard: &mut Guard) {
-        if let Some(Scout { master, asked: Some(_), .. }) = self.scout.take() {
+    fn close_candidate(&mut self, cx: &mut Context, guard: &mut Guard) {
+        if let Some(CandidateMaster { master, asked: Some(_), .. }) = self.candidate.take() {
             close_master(cx, guard, Peer::Dial(master));
         }
     }
 
     /// Handles a candidate master that is not the leader or rejects this server.
-    fn on_scout_refused(&mut self, cx: &Context) {
-        let next_turn = cx.now + patience(cx, TURN);
-        if let Some(scout) = &mut self.scout {
-            (scout.asked, scout.until) = (None, next_turn);
+    fn on_candidate_rejected(&mut self, cx: &Context) {
+        let next_turn = cx.now + timeout(cx, CANDIDATE_DELAY_PERCENT);
+        if let Some(candidate) = &mut self.candidate {
+            (candidate.asked, candidate.until) = (None, next_turn);
         }
     }
 
     /// Makes the candidate the current master.
-    fn turn_to_scout(&mut self, cx: &mut Context, guard: &mut Guard) {
-        let Some(Scout { master, asked: Some(asked), .. }) = self.scout.take() else { return };
+    fn switch_to_candidate(&mut self, cx: &mut Context, guard: &mut Guard) {
+        let Some(CandidateMaster { master, asked: Some(asked), .. }) = self.candidate.take() else { return };
         self.master = Some(master);
-        self.set_phase(cx, Phase::Asked(asked));
+        self.set_phase(cx, Phase::Registering(asked));
         self.sent.clear();
         guard.session_lost();
     }
@@ -329,15 +335,15 @@ impl Session {
         if matches!(self.phase, Phase::Closed) {
             return;
         }
-        if self.scout.as_ref().is_some_and(|scout| scout.asked.is_some()) {
-            return self.turn_to_scout(cx, guard);
+        if self.candidate.as_ref().is_some_and(|candidate| candidate.asked.is_some()) {
+            return self.switch_to_candidate(cx, guard);
         }
-        self.scout = None;
+        self.candidate = None;
         // Another master may be the leader, so the delay is divided among all of them. It is shorter at
         // first, because an election is quick.
         let others = self.masters.len().saturating_sub(1) as u64;
-        let hurries = others > 0 && cx.now < self.answered + patience(cx, HURRY);
-        let round = ms(cx.setup.config.reconnect_ms).0 / if hurries { 2 } else { 1 };
+        let is_fast_retry = others > 0 && cx.now < self.answered + timeout(cx, FAST_RETRY_PERCENT);
+        let round = ms(cx.setup.config.reconnect_ms).0 / if is_fast_retry { 2 } else { 1 };
         let pause = Span(round / (others + 1));
         let jitter = Span(cx.rng.below(pause.0 / 2 + 1));
         // Keep the lease: it is time-based, and stays valid although the master is gone.
@@ -355,10 +361,10 @@ impl Session {
         guard: &mut Guard,
         peer: &Peer,
     ) {
-        if self.scout.as_ref().is_some_and(|scout| scout.is_at(peer)) {
-            return self.on_scout_refused(cx);
+        if self.candidate.as_ref().is_some_and(|candidate| candidate.is_at(peer)) {
+            return self.on_candidate_rejected(cx);
         }
-        let talking = matches!(self.phase, Phase::Asked(_) | Phase::Open(_));
+        let talking = matches!(self.phase, Phase::Registering(_) | Phase::Open(_));
         if talking && self.master_peer().as_ref() == Some(peer) {
             self.session_lost(cx, guard);
         }
@@ -373,18 +379,18 @@ impl Session {
         from: &Peer,
         message: ToServer,
     ) {
-        if self.scout.as_ref().is_some_and(|scout| scout.is_at(from)) {
+        if self.candidate.as_ref().is_some_and(|candidate| candidate.is_at(from)) {
             let ours = |cluster: ClusterId| cx.cluster.0 == 0 || cx.cluster == cluster;
             if !matches!(message, ToServer::Registered { cluster, .. } if ours(cluster)) {
                 // Whatever the candidate's objection, the current master may still respond.
                 close_master(cx, guard, from.clone());
-                return self.on_scout_refused(cx);
+                return self.on_candidate_rejected(cx);
             }
             reached!("session.another_master_answered");
             if let Some(silent) = self.master_peer() {
                 close_master(cx, guard, silent);
             }
-            self.turn_to_scout(cx, guard);
+            self.switch_to_candidate(cx, guard);
         }
         if self.master_peer().as_ref() != Some(from) {
             cx.out
@@ -392,7 +398,7 @@ impl Session {
             return;
         }
         self.last_heard = cx.now;
-        self.dismiss_scout(cx, guard);
+        self.close_candidate(cx, guard);
         match message {
             ToServer::Registered { cluster, session, heartbeat_ms, block_report_ms } => {
                 self.on_registered(cx, guard, cluster, session, heartbeat_ms, block_report_ms);
@@ -402,7 +408,7 @@ impl Session {
             _ if cx.session_id().is_none() => {}
             ToServer::HeartbeatAck { sequence, lease_ms, position, masters, lineage, probe } => {
                 self.on_heartbeat_ack(cx, sequence, lease_ms);
-                self.known.on_masters_told(cx, &store.volumes, &mut self.masters, masters);
+                self.known.on_master_addresses(cx, &store.volumes, &mut self.masters, masters);
                 if let Some(position) = position {
                     self.obeyed.on_position(cx, &store.volumes, position, lineage);
                 }
@@ -419,8 +425,8 @@ impl Session {
     /// cluster's directory, so the others are tried first.
     fn on_refused(&mut self, cx: &mut Context, guard: &mut Guard, from: &Peer, reason: String) {
         self.refusals += 1;
-        let has_others = self.masters.len() > 1 && self.refusals < MOST_REFUSALS;
-        if has_others && matches!(self.phase, Phase::Asked(_)) {
+        let has_others = self.masters.len() > 1 && self.refusals < MAX_REJECTIONS;
+        if has_others && matches!(self.phase, Phase::Registering(_)) {
             return self.on_declined(cx, guard, from, reason);
         }
         cx.out.halt(format!("the master at {from} refused this chunkserver: {reason}"), true);
@@ -429,7 +435,7 @@ impl Session {
     /// Handles a declined registration. The chunkserver takes no orders from this master and keeps all data,
     /// since this master or another one may accept it later.
     fn on_declined(&mut self, cx: &mut Context, guard: &mut Guard, from: &Peer, reason: String) {
-        if !matches!(self.phase, Phase::Asked(_)) {
+        if !matches!(self.phase, Phase::Registering(_)) {
             return;
         }
         reached!("session.declined");
@@ -450,7 +456,7 @@ impl Session {
         report_ms: u64,
     ) {
         let asked = match self.phase {
-            Phase::Asked(asked) => {
+            Phase::Registering(asked) => {
                 self.sequence = 0;
                 asked
             }
@@ -510,11 +516,13 @@ impl Session {
         let written = self.obeyed.written_run(&store.volumes);
         let owed = self.sent.front().map_or(Span::ZERO, |(_, sent)| now.since(*sent));
         let pace = Some(self.pacing.beat(late, owed));
-        cx.tell_master(FromServer::Heartbeat { sequence, acked, volumes, load, traffic, written, pace });
-        let least = Span(self.heartbeat.0 / 1_000 * LEAST_SYNC);
-        if let Some(volume) = self.pacing.untried(least).filter(|volume| store.volumes[*volume].is_ready()) {
+        cx.send_to_master(FromServer::Heartbeat { sequence, acked, volumes, load, traffic, written, pace });
+        let min = Span(self.heartbeat.0 / 1_000 * MIN_SLOW_SYNC_PERMILLE);
+        if let Some(volume) =
+            self.pacing.volume_to_probe(min).filter(|volume| store.volumes[*volume].is_ready())
+        {
             // Measure the volume's sync time with a no-op record. No chunk has id 0.
-            store.log(cx, volume, alloc::vec![Record::Forget { chunk: ChunkId(0) }], Waiter::Nobody, true);
+            store.log(cx, volume, alloc::vec![Record::Forget { chunk: ChunkId(0) }], Waiter::None, true);
         }
     }
 
@@ -533,12 +541,12 @@ impl Session {
 /// Returns the delay after heartbeat `number`. Consecutive delays always differ, so that periodic stalls of
 /// the process cannot stay in phase with the heartbeats and go undetected.
 fn until_next(heartbeat: Span, number: u64) -> Span {
-    let longest = heartbeat.min(BEAT).0;
+    let longest = heartbeat.min(MAX_HEARTBEAT_INTERVAL).0;
     Span(longest - longest / 100 * (number * 7 % 25))
 }
 
 /// Returns the given percentage of `reconnect_ms`.
-fn patience(cx: &Context, hundredths: u64) -> Span {
+fn timeout(cx: &Context, hundredths: u64) -> Span {
     Span(ms(cx.setup.config.reconnect_ms).0 / 100 * hundredths)
 }
 

@@ -71,7 +71,7 @@ impl Work for Completing {
                 drive_pull(env, self.job.chunk, pull);
                 if pull.is_over() {
                     reached!("complete.given_up");
-                    return self.granted.vote_as_it_is(env, self.job.volume);
+                    return self.granted.vote_current_prefix(env, self.job.volume);
                 }
                 if !pull.is_done() {
                     return Some(Waits);
@@ -91,9 +91,9 @@ impl Work for Completing {
                     self.job.chunk,
                     &alloc::format!("its bytes can't be synced: {error}"),
                 );
-                self.granted.vote_as_it_is(env, self.job.volume)
+                self.granted.vote_current_prefix(env, self.job.volume)
             }
-            (Phase::Logging, _) => self.granted.vote_as_it_is(env, self.job.volume),
+            (Phase::Logging, _) => self.granted.vote_current_prefix(env, self.job.volume),
             _ => Some(Waits),
         }
     }
@@ -127,7 +127,7 @@ impl Completing {
             reached!("complete.absent_member");
             adopt_absent(env, chunk, version, volume, length);
         }
-        if let Some(vote) = granted.foregone_vote(env, volume) {
+        if let Some(vote) = granted.immediate_vote(env, volume) {
             return granted.vote(env, vote);
         }
         let replica = env.store.replicas.get(&chunk)?;
@@ -149,13 +149,13 @@ impl Completing {
         }
         if replica.length >= length {
             reached!("complete.long_enough");
-            return granted.vote_as_it_is(env, volume);
+            return granted.vote_current_prefix(env, volume);
         }
         if replica.length == 0 {
             job.empty_file(env, true);
         }
         // The new length will be journaled without data, so the file must hold all of it durably.
-        job.write_back_alone(env);
+        job.write_back_replica(env);
         let mut completion =
             Completing { job, granted, length, crc, sources, marks, phase: Phase::Preparing };
         completion.complete_step(env, None)?;
@@ -169,7 +169,7 @@ impl Completing {
                 let Granted { chunk, version, .. } = self.granted;
                 let volume = self.job.volume;
                 env.store.volumes[volume].add_dir_of(chunk);
-                env.store.replicas.written_back_alone(chunk);
+                env.store.replicas.on_replica_written_back(chunk);
                 let range = (env.store.replicas.get(&chunk)?.length, self.length);
                 let path = names::data(volume, env.cx.cluster, chunk);
                 let sources = core::mem::take(&mut self.sources);
@@ -181,7 +181,7 @@ impl Completing {
             Err(error) => {
                 reached!("complete.no_file");
                 self.job.note_job_error(env, "can't be completed", &error);
-                self.granted.vote_as_it_is(env, self.job.volume)
+                self.granted.vote_current_prefix(env, self.job.volume)
             }
         }
     }
@@ -191,7 +191,7 @@ impl Completing {
         let (chunk, volume) = (self.job.chunk, self.job.volume);
         if whole_crc(&table, self.length) != Some(self.crc) {
             reached!("complete.other_bytes");
-            return self.granted.vote_as_it_is(env, volume);
+            return self.granted.vote_current_prefix(env, volume);
         }
         self.phase = Phase::Syncing(table);
         self.job.job_disk(env, DiskRequest::Sync(names::data(volume, env.cx.cluster, chunk)))

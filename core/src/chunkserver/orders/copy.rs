@@ -12,7 +12,7 @@ use alloc::vec::Vec;
 
 use super::job::{Job, JobContext, JobEvent, Waits, Work};
 use super::pull::{Pull, Sink, drive_pull};
-use super::reconstruct::Sum;
+use super::reconstruct::ShardComputation;
 use crate::access::Tokens;
 use crate::chunkserver::quarantine::quarantine_steps;
 use crate::chunkserver::replica::blocks::read_step;
@@ -49,7 +49,7 @@ pub(super) enum Origin {
     Replicas(Vec<Address>, Tokens),
     /// Computed from other shards of a stripe. With `is_new` (new parity) there is no expected checksum, and
     /// the computed one is reported.
-    Sum { sum: Sum, is_new: bool },
+    ShardComputation { sum: ShardComputation, is_new: bool },
 }
 
 #[derive(Clone, Debug, Hash)]
@@ -59,7 +59,7 @@ enum Phase {
     /// Fetching the data from another server.
     Pulling(Pull),
     /// Computing the data from other shards.
-    Summing,
+    Computing,
     /// Syncing the staging file.
     Syncing,
     /// Reading the staging file back to verify it.
@@ -67,7 +67,7 @@ enum Phase {
     /// Writing the sidecar to staging.
     Describing,
     /// Waiting for the in-flight disk operations of the old replica's stream.
-    Quieting,
+    AwaitingStreamIdle,
     /// Waiting for the journal of an old, unsealed replica to forget it.
     Releasing,
     /// Moving the old replica to the quarantine.
@@ -102,12 +102,12 @@ impl Work for Copying {
                     Some(Waits)
                 }
             }
-            (Phase::Summing, event) => self.sum_copy(env, event),
+            (Phase::Computing, event) => self.compute_copy(env, event),
             (Phase::ReadingBack { offset }, JobEvent::Disk { result }) => {
                 let offset = *offset;
                 self.read_back(env, offset, result)
             }
-            (Phase::Quieting, _) => self.adopt_copy(env),
+            (Phase::AwaitingStreamIdle, _) => self.adopt_copy(env),
             (Phase::Releasing, JobEvent::Journalled) => self.clear_names(env),
             (Phase::Forgetting, JobEvent::Journalled) => self.name_copy(env),
             (Phase::Cleaning, _) => self.copy_script(env, None),
@@ -116,14 +116,14 @@ impl Work for Copying {
         }
     }
 
-    fn is_quieting(&self) -> bool {
-        matches!(self.phase, Phase::Quieting)
+    fn awaits_stream_idle(&self) -> bool {
+        matches!(self.phase, Phase::AwaitingStreamIdle)
     }
 
     fn pulls(&mut self) -> &mut [Pull] {
         match (&mut self.phase, &mut self.origin) {
             (Phase::Pulling(pull), _) => core::slice::from_mut(pull),
-            (Phase::Summing, Origin::Sum { sum, .. }) => &mut sum.pulls,
+            (Phase::Computing, Origin::ShardComputation { sum, .. }) => &mut sum.pulls,
             _ => &mut [],
         }
     }
@@ -166,7 +166,7 @@ impl Copying {
         if env.store.replicas.has_good(&sealed) && (!moves || here == Some(volume)) {
             // The master may not know which volume holds it.
             reached!("copy.here_already");
-            env.store.tell_changed(env.cx, sealed.chunk);
+            env.store.report_replica_state(env.cx, sealed.chunk);
             copy_done(env, &sealed, None);
             return None;
         }
@@ -177,7 +177,7 @@ impl Copying {
             copy_done(env, &sealed, Some("the replica here is still being synced".into()));
             return None;
         }
-        if env.quarantine.is_losing(sealed.chunk) {
+        if env.quarantine.has_pending_duplicate(sealed.chunk) {
             // The duplicate may be on the target volume, and the new copy must not be quarantined with it.
             reached!("copy.refused");
             copy_done(
@@ -250,13 +250,13 @@ impl Copying {
                 let sources = (core::mem::take(sources), core::mem::take(tokens));
                 Phase::Pulling(Pull::new(&env.cx.setup.config, Sink::File(path), what, range, sources))
             }
-            Origin::Sum { .. } => Phase::Summing,
+            Origin::ShardComputation { .. } => Phase::Computing,
         };
         self.on_event(env, JobEvent::Pull)
     }
 
-    fn sum_copy(&mut self, env: &mut JobContext, event: JobEvent) -> Option<Waits> {
-        let Origin::Sum { sum, is_new } = &mut self.origin else { return Some(Waits) };
+    fn compute_copy(&mut self, env: &mut JobContext, event: JobEvent) -> Option<Waits> {
+        let Origin::ShardComputation { sum, is_new } = &mut self.origin else { return Some(Waits) };
         let path = names::staged_data(self.job.volume, env.cx.cluster, self.job.chunk);
         match sum.on_event(env, (&self.job, Some(&path)), event) {
             None => Some(Waits),
@@ -340,9 +340,9 @@ impl Copying {
             return self.name_copy(env);
         }
         let old = env.store.replicas.get(&chunk).map(|r| r.version);
-        self.phase = Phase::Quieting;
+        self.phase = Phase::AwaitingStreamIdle;
         match old {
-            Some(version) if !env.store.stop_for_good(env.cx, chunk, version) => Some(Waits),
+            Some(version) if !env.store.fence_in_memory(env.cx, chunk, version) => Some(Waits),
             _ => self.adopt_copy(env),
         }
     }
@@ -403,7 +403,7 @@ impl Copying {
             }
         }
         if self.keeps_old {
-            env.store.tell_gone(env.cx, chunk, self.sealed.version, old);
+            env.store.report_replica_gone(env.cx, chunk, self.sealed.version, old);
         }
         env.store.become_sealed(
             env.cx,
@@ -424,7 +424,7 @@ impl Copying {
         env.cx.out.note(Level::Warn, format!("{chunk} could not be copied: {error}"));
         if matches!(self.phase, Phase::Clearing | Phase::Finishing) {
             reached!("copy.failed_late");
-            env.store.tell_changed(env.cx, chunk);
+            env.store.report_replica_state(env.cx, chunk);
         }
         copy_done(env, &self.sealed, Some(error));
         let mut script = Script::default();
@@ -445,5 +445,5 @@ fn volume_for_copy(env: &JobContext, wanted: VolumeId, length: u64) -> Option<u1
 }
 
 fn copy_done(env: &mut JobContext, target: &SealedChunk, error: Option<String>) {
-    env.cx.tell_master(FromServer::CopyDone { target: *target, error });
+    env.cx.send_to_master(FromServer::CopyDone { target: *target, error });
 }

@@ -23,7 +23,7 @@ pub(super) struct Dropping {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 enum Phase {
     /// Waiting for the stream's in-flight disk operations.
-    Quieting,
+    AwaitingStreamIdle,
     /// Waiting for the journal to forget an unsealed replica.
     Forgetting,
     /// Moving the files.
@@ -33,7 +33,7 @@ enum Phase {
 impl Work for Dropping {
     fn on_event(&mut self, env: &mut JobContext, event: JobEvent) -> Option<Waits> {
         match (self.phase, event) {
-            (Phase::Quieting, _) => self.drop_quiet(env),
+            (Phase::AwaitingStreamIdle, _) => self.drop_quiet(env),
             (Phase::Forgetting, JobEvent::Journalled) => {
                 self.phase = Phase::Finishing;
                 self.drop_script(env, None)
@@ -43,8 +43,8 @@ impl Work for Dropping {
         }
     }
 
-    fn is_quieting(&self) -> bool {
-        self.phase == Phase::Quieting
+    fn awaits_stream_idle(&self) -> bool {
+        self.phase == Phase::AwaitingStreamIdle
     }
 
     fn is_moving(&self) -> bool {
@@ -56,7 +56,7 @@ impl Work for Dropping {
     }
 
     fn is_forgotten(&self, is_unsealed: bool) -> bool {
-        self.phase != Phase::Quieting && is_unsealed
+        self.phase != Phase::AwaitingStreamIdle && is_unsealed
     }
 }
 
@@ -87,8 +87,8 @@ impl Dropping {
             return drop_done(env, chunk, version, false);
         }
         let fence = replica.version;
-        let mut drop = Dropping { job, version, reason, phase: Phase::Quieting };
-        if env.store.stop_for_good(env.cx, chunk, fence) {
+        let mut drop = Dropping { job, version, reason, phase: Phase::AwaitingStreamIdle };
+        if env.store.fence_in_memory(env.cx, chunk, fence) {
             drop.on_event(env, JobEvent::Quiet)?;
         } else {
             reached!("drop.waits_for_stream");
@@ -140,6 +140,6 @@ impl Dropping {
 
 /// Responds to the master and ends the job.
 fn drop_done<T>(env: &mut JobContext, chunk: ChunkId, version: ChunkVersion, dropped: bool) -> Option<T> {
-    env.cx.tell_master(FromServer::DropDone { chunk, version, dropped });
+    env.cx.send_to_master(FromServer::DropDone { chunk, version, dropped });
     None
 }

@@ -38,14 +38,14 @@ pub(super) struct Fencing {
 }
 
 /// How long a lagging replica keeps accepting committed data before it votes. The rest is then copied.
-const FOLLOWS: Span = Span::from_ms(3_000);
+const CATCH_UP_TIMEOUT: Span = Span::from_ms(3_000);
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 enum Phase {
     /// Waiting for the remaining committed data to arrive through the pipeline.
-    Following,
+    CatchingUp,
     /// Waiting for the stream's in-flight disk operations.
-    Quieting,
+    AwaitingStreamIdle,
     /// Syncing the chunk file.
     Syncing,
     /// Journaling the fence.
@@ -55,21 +55,21 @@ enum Phase {
 impl Work for Fencing {
     fn on_event(&mut self, env: &mut JobContext, event: JobEvent) -> Option<Waits> {
         let Granted { chunk, version, .. } = self.granted;
-        if self.phase == Phase::Following {
-            return self.follow(env);
+        if self.phase == Phase::CatchingUp {
+            return self.catch_up_then_fence(env);
         }
         if self.phase == Phase::Logging {
             if env.store.tombstones.mark_durable(chunk, version) {
                 return self.granted.vote(env, Vote::Absent);
             }
-            return self.granted.vote_as_it_is(env, self.job.volume);
+            return self.granted.vote_current_prefix(env, self.job.volume);
         }
-        if let Some(vote) = self.granted.foregone_vote(env, self.job.volume) {
+        if let Some(vote) = self.granted.immediate_vote(env, self.job.volume) {
             return self.granted.vote(env, vote);
         }
         match event {
             JobEvent::Quiet => {
-                if !env.store.may_log(env.cx, chunk) && self.job.secure_written(env) {
+                if !env.store.can_journal_data(env.cx, chunk) && self.job.sync_written_data(env) {
                     reached!("fence.syncs_staged");
                     self.phase = Phase::Syncing;
                     return self.fence_script(env, None);
@@ -81,12 +81,12 @@ impl Work for Fencing {
         }
     }
 
-    fn is_quieting(&self) -> bool {
-        matches!(self.phase, Phase::Following | Phase::Quieting)
+    fn awaits_stream_idle(&self) -> bool {
+        matches!(self.phase, Phase::CatchingUp | Phase::AwaitingStreamIdle)
     }
 
-    fn follows_until(&self) -> Option<Time> {
-        (self.phase == Phase::Following).then_some(self.until)
+    fn catch_up_deadline(&self) -> Option<Time> {
+        (self.phase == Phase::CatchingUp).then_some(self.until)
     }
 }
 
@@ -99,19 +99,19 @@ impl Fencing {
         awaits: u64,
     ) -> Option<Fencing> {
         let Granted { chunk, incarnation, .. } = granted;
-        let Some(volume) = standing_volume(env, incarnation, durability) else {
+        let Some(volume) = volume_of_incarnation(env, incarnation, durability) else {
             reached!("fence.other_incarnation");
             return granted.vote(env, Vote::OtherIncarnation);
         };
         job.volume = volume;
-        let (phase, until) = (Phase::Quieting, env.cx.now + FOLLOWS);
+        let (phase, until) = (Phase::AwaitingStreamIdle, env.cx.now + CATCH_UP_TIMEOUT);
         let mut fence = Fencing { job, granted, durability, phase, awaits, until };
         if !env.store.replicas.contains_key(&chunk) {
             fence.fence_absent(env)?;
-        } else if let Some(vote) = granted.foregone_vote(env, volume) {
+        } else if let Some(vote) = granted.immediate_vote(env, volume) {
             return granted.vote(env, vote);
         } else {
-            fence.follow(env)?;
+            fence.catch_up_then_fence(env)?;
         }
         Some(fence)
     }
@@ -119,7 +119,7 @@ impl Fencing {
     /// Lets a lagging replica receive the remaining committed data before it is fenced. This is equivalent to
     /// the order arriving later. An earlier vote would leave the replica short, and the whole chunk would
     /// have to be copied.
-    fn follow(&mut self, env: &mut JobContext) -> Option<Waits> {
+    fn catch_up_then_fence(&mut self, env: &mut JobContext) -> Option<Waits> {
         let Granted { chunk, version, .. } = self.granted;
         if let Some(replica) = env.store.replicas.get_mut(&chunk).filter(|replica| replica.version == version)
         {
@@ -127,12 +127,12 @@ impl Fencing {
             let is_coming = replica.stream().is_some_and(|stream| !stream.stopped && stream.gate.is_none());
             if length < self.awaits && is_coming && env.cx.now < self.until {
                 reached!("fence.follows");
-                self.phase = Phase::Following;
+                self.phase = Phase::CatchingUp;
                 return Some(Waits);
             }
         }
-        self.phase = Phase::Quieting;
-        if env.store.stop_for_good(env.cx, chunk, version) {
+        self.phase = Phase::AwaitingStreamIdle;
+        if env.store.fence_in_memory(env.cx, chunk, version) {
             return self.on_event(env, JobEvent::Quiet);
         }
         reached!("fence.waits_for_stream");
@@ -160,7 +160,7 @@ impl Fencing {
         let is_durable = replica.unsealed.as_ref().is_some_and(|u| u.fence_logged);
         if is_durable && records.is_empty() {
             reached!("fence.asked_again");
-            return self.granted.vote_as_it_is(env, self.job.volume);
+            return self.granted.vote_current_prefix(env, self.job.volume);
         }
         records.extend(replica.opened_records());
         records.push(Record::Fenced { chunk, fence: version });
@@ -189,7 +189,7 @@ impl Fencing {
 
 impl Granted {
     /// Returns the vote if it is already determined without any disk operation.
-    pub(super) fn foregone_vote(self, env: &JobContext, volume: u16) -> Option<Vote> {
+    pub(super) fn immediate_vote(self, env: &JobContext, volume: u16) -> Option<Vote> {
         let Granted { chunk, version, .. } = self;
         let replica = env.store.replicas.get(&chunk)?;
         if replica.volume != volume {
@@ -211,8 +211,8 @@ impl Granted {
     }
 
     /// Votes with the acknowledged prefix.
-    pub(super) fn vote_as_it_is<T>(self, env: &mut JobContext, volume: u16) -> Option<T> {
-        if let Some(vote) = self.foregone_vote(env, volume) {
+    pub(super) fn vote_current_prefix<T>(self, env: &mut JobContext, volume: u16) -> Option<T> {
+        if let Some(vote) = self.immediate_vote(env, volume) {
             return self.vote(env, vote);
         }
         let Some(replica) = env.store.replicas.get_mut(&self.chunk) else {
@@ -224,20 +224,20 @@ impl Granted {
         let vote = Vote::Prefix { length: replica.length, crc: replica.prefix_crc() };
         let marks = replica.unsealed.as_ref().map_or_else(Vec::new, |u| u.marks.within(replica.length));
         let Granted { chunk, version, incarnation } = self;
-        env.cx.tell_master(FromServer::Vote { chunk, version, incarnation, vote, marks });
+        env.cx.send_to_master(FromServer::Vote { chunk, version, incarnation, vote, marks });
         None
     }
 
     /// Sends a vote. Always ends the job.
     pub(super) fn vote<T>(self, env: &mut JobContext, vote: Vote) -> Option<T> {
         let Granted { chunk, version, incarnation } = self;
-        env.cx.tell_master(FromServer::Vote { chunk, version, incarnation, vote, marks: Vec::new() });
+        env.cx.send_to_master(FromServer::Vote { chunk, version, incarnation, vote, marks: Vec::new() });
         None
     }
 }
 
 /// Returns the index of the volume if `incarnation` is still valid for it.
-fn standing_volume(env: &JobContext, incarnation: Incarnation, durability: Durability) -> Option<u16> {
+fn volume_of_incarnation(env: &JobContext, incarnation: Incarnation, durability: Durability) -> Option<u16> {
     let volume = env.store.volumes.volume_index(incarnation.volume)?;
     incarnation.stands(durability, env.store.volumes.incarnation(env.cx, volume)).then_some(volume)
 }

@@ -39,8 +39,8 @@ use crate::reached;
 use crate::time::Span;
 
 /// The delay before a postponed flush is retried.
-const AGAIN: Span = Span::from_ms(1_000);
-const AGAIN_IF_DAMAGED: Span = Span::from_ms(10_000);
+const RETRY_INTERVAL: Span = Span::from_ms(1_000);
+const DAMAGED_RETRY_INTERVAL: Span = Span::from_ms(10_000);
 
 /// A job that makes a sealed replica durable.
 #[derive(Clone, Debug, Hash)]
@@ -76,7 +76,7 @@ impl Work for Flushing {
             Phase::ReadingAgain { offset } => self.flush_write_again(env, offset, result),
             Phase::WritingAgain { offset } => match result {
                 Ok(_) => self.flush_read_again(env, offset),
-                Err(error) => flush_put_off(env, &self.job, &error.to_string()),
+                Err(error) => postpone_flush(env, &self.job, &error.to_string()),
             },
             Phase::Syncing => match result {
                 Ok(_) => self.flush_sidecar(env),
@@ -123,13 +123,13 @@ impl Jobs {
         index: u16,
         chunk: ChunkId,
     ) {
-        let replica = store.replicas.get(&chunk).filter(|r| r.volume == index && r.stored.is_flushed_alone());
+        let replica = store.replicas.get(&chunk).filter(|r| r.volume == index && r.stored.needs_own_flush());
         let Some(replica) = replica.filter(|r| r.unsealed.is_none()) else {
             // The replica was dropped or replaced in the meantime.
             return store.flushers[index].end(None);
         };
         if store.locks.is_locked(chunk) {
-            let again = cx.now + AGAIN;
+            let again = cx.now + RETRY_INTERVAL;
             return store.flushers[index].end(Some(again));
         }
         let (version, length, crc) = (replica.version, replica.length, replica.crc);
@@ -151,7 +151,7 @@ impl Flushing {
     fn flush_data(&mut self, env: &mut JobContext, result: DiskResult) -> Option<Waits> {
         let payload = match data_of(result) {
             Ok(payload) => payload,
-            Err(error) => return flush_put_off(env, &self.job, &error.to_string()),
+            Err(error) => return postpone_flush(env, &self.job, &error.to_string()),
         };
         let replica = env.store.replicas.get(&self.job.chunk);
         match Sidecar::decode(&payload.bytes) {
@@ -197,7 +197,7 @@ impl Flushing {
         let Job { chunk, volume, .. } = self.job;
         let payload = match data_of(result) {
             Ok(payload) => payload,
-            Err(error) => return flush_put_off(env, &self.job, &error.to_string()),
+            Err(error) => return postpone_flush(env, &self.job, &error.to_string()),
         };
         let expected = u64::from(FILE_PIECE).min(env.store.replicas.get(&chunk)?.length - offset);
         if first_bad_block(&payload, expected, &self.table).is_some() {
@@ -248,7 +248,7 @@ impl Flushing {
                         env.cx,
                         self.job.volume,
                         alloc::vec![Record::Forget { chunk }],
-                        Waiter::Nobody,
+                        Waiter::None,
                         false,
                     );
                 }
@@ -257,18 +257,18 @@ impl Flushing {
                 env.store.changes.touch(chunk);
                 if self.verified && damaged {
                     reached!("flush.written_again");
-                    env.store.take_back(env.cx, chunk);
-                    env.store.tell_changed(env.cx, chunk);
+                    env.store.reinstate(env.cx, chunk);
+                    env.store.report_replica_state(env.cx, chunk);
                 }
                 end_flush(env, &self.job, false)
             }
-            Err(error) => flush_put_off(env, &self.job, &error.to_string()),
+            Err(error) => postpone_flush(env, &self.job, &error.to_string()),
         }
     }
 }
 
 /// Postpones a flush after a disk error. Data that was synced stays durable.
-fn flush_put_off(env: &mut JobContext, job: &Job, why: &str) -> Option<Waits> {
+fn postpone_flush(env: &mut JobContext, job: &Job, why: &str) -> Option<Waits> {
     reached!("flush.put_off");
     env.cx.out.note(Level::Warn, format!("{} can't be made durable yet: {why}", job.chunk));
     end_flush(env, job, true)
@@ -278,7 +278,7 @@ fn flush_put_off(env: &mut JobContext, job: &Job, why: &str) -> Option<Waits> {
 fn end_flush(env: &mut JobContext, job: &Job, again: bool) -> Option<Waits> {
     let sealed = env.store.replicas.get(&job.chunk).is_some_and(|r| r.state == ReplicaState::Sealed);
     // A damaged replica is retried too, because it can return to service only once it is durable.
-    let again = again.then_some(env.cx.now + if sealed { AGAIN } else { AGAIN_IF_DAMAGED });
+    let again = again.then_some(env.cx.now + if sealed { RETRY_INTERVAL } else { DAMAGED_RETRY_INTERVAL });
     env.store.flushers[job.volume].end(again);
     None
 }

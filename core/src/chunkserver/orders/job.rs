@@ -13,7 +13,7 @@ use super::drop::Dropping;
 use super::fence::Fencing;
 use super::flush::Flushing;
 use super::pull::{Pull, Pulls};
-use super::reconstruct::Trying;
+use super::reconstruct::VerifyingParity;
 use super::seal::Sealing;
 use crate::chunkserver::context::Context;
 use crate::chunkserver::event::Waiter;
@@ -65,7 +65,7 @@ impl Job {
         if let Some(Err(error)) = result.map(|result| self.script.check(&result)) {
             // A failed sync may leave pages marked clean, so that no later sync writes them. The journal must
             // keep the data.
-            env.store.doubt(env.cx, self.volume, self.chunk, &alloc::format!("{error}"));
+            env.store.mark_not_durable(env.cx, self.volume, self.chunk, &alloc::format!("{error}"));
             return Err(error);
         }
         let Some(request) = self.script.next() else { return Ok(true) };
@@ -87,7 +87,7 @@ impl Job {
 
     /// Adds the steps that make written but unacknowledged data durable in the chunk file. Returns false if
     /// none are needed.
-    pub(super) fn secure_written(&mut self, env: &mut JobContext) -> bool {
+    pub(super) fn sync_written_data(&mut self, env: &mut JobContext) -> bool {
         let (chunk, cluster) = (self.chunk, env.cx.cluster);
         let Some(replica) = env.store.replicas.get_mut(&chunk) else { return false };
         let (volume, length) = (replica.volume, replica.length);
@@ -118,7 +118,7 @@ impl Job {
     }
 
     /// Adds the steps that write an unsealed replica's journaled data to its chunk file and sync it.
-    pub(super) fn write_back_alone(&mut self, env: &JobContext) {
+    pub(super) fn write_back_replica(&mut self, env: &JobContext) {
         let Job { chunk, volume, ref mut script, .. } = *self;
         let logged = env.store.replicas.get(&chunk).and_then(|replica| replica.logged.as_deref());
         let Some(Logged::Pieces(pieces)) = logged else { return };
@@ -162,12 +162,12 @@ pub(super) trait Work {
     fn on_event(&mut self, env: &mut JobContext, event: JobEvent) -> Option<Waits>;
 
     /// Returns whether the job is waiting for the chunk's stream to become idle.
-    fn is_quieting(&self) -> bool {
+    fn awaits_stream_idle(&self) -> bool {
         false
     }
 
     /// Returns the deadline if the job is waiting for committed data from the pipeline.
-    fn follows_until(&self) -> Option<Time> {
+    fn catch_up_deadline(&self) -> Option<Time> {
         None
     }
 
@@ -239,4 +239,4 @@ macro_rules! tasks {
     };
 }
 
-tasks!(Fencing, Completing, Sealing, Copying, Dropping, Flushing, Trying);
+tasks!(Fencing, Completing, Sealing, Copying, Dropping, Flushing, VerifyingParity);

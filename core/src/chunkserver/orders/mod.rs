@@ -21,7 +21,7 @@ use self::drop::Dropping;
 use self::fence::{Fencing, Granted};
 use self::job::{Job, JobContext, JobEvent, Task, Waits};
 use self::pull::Pulls;
-use self::reconstruct::{Sum, Trying};
+use self::reconstruct::{ShardComputation, VerifyingParity};
 use self::seal::Sealing;
 use super::context::Context;
 use super::quarantine::Quarantine;
@@ -34,7 +34,7 @@ use crate::time::Time;
 
 /// The maximum number of queued orders per chunk. Further orders are dropped, and the master repeats those
 /// that it still needs.
-const WAITING_MAX: usize = 16;
+const MAX_QUEUED_ORDERS: usize = 16;
 
 /// The running job and the queued orders of each chunk.
 #[derive(Clone, Debug, Default)]
@@ -77,13 +77,13 @@ impl Jobs {
     }
 
     /// Returns whether the chunk's fence job is waiting for committed data from the pipeline.
-    pub(super) fn follows(&self, chunk: ChunkId) -> bool {
-        self.get(chunk).is_some_and(|task| task.follows_until().is_some())
+    pub(super) fn is_catching_up(&self, chunk: ChunkId) -> bool {
+        self.get(chunk).is_some_and(|task| task.catch_up_deadline().is_some())
     }
 
     /// Returns the chunks whose wait for committed data has timed out.
     fn followers(&self, now: Time) -> Vec<ChunkId> {
-        let is_over = |task: &&Task| task.follows_until().is_some_and(|until| until <= now);
+        let is_over = |task: &&Task| task.catch_up_deadline().is_some_and(|until| until <= now);
         self.iter().filter(is_over).map(|task| task.job().chunk).collect()
     }
 
@@ -142,12 +142,12 @@ impl Jobs {
             // every order would fail.
             waiting.retain(|older| core::mem::discriminant(older) != core::mem::discriminant(&order));
         }
-        if waiting.len() < WAITING_MAX {
+        if waiting.len() < MAX_QUEUED_ORDERS {
             waiting.push_back(order);
             self.publish(&mut store.locks, chunk);
         } else if let ToServer::Drop { chunk, version, .. } = order {
             // The master does not count the replica until it gets a response.
-            cx.tell_master(FromServer::DropDone { chunk, version, dropped: false });
+            cx.send_to_master(FromServer::DropDone { chunk, version, dropped: false });
         }
     }
 
@@ -176,12 +176,19 @@ impl Jobs {
                     .map(Task::Copying)
             }
             ToServer::Derive { sealed, is_new, terms, trailer, volume } => {
-                let sum = Sum::new(&env.cx.setup.config, terms, sealed.length, trailer);
-                Copying::start_copy(env, job, sealed, Origin::Sum { sum, is_new }, (volume, false))
-                    .map(Task::Copying)
+                let sum = ShardComputation::new(&env.cx.setup.config, terms, sealed.length, trailer);
+                Copying::start_copy(
+                    env,
+                    job,
+                    sealed,
+                    Origin::ShardComputation { sum, is_new },
+                    (volume, false),
+                )
+                .map(Task::Copying)
             }
             ToServer::Try { group, sealed, terms } => {
-                Trying::start_trial(env, job, group, sealed, terms).map(Task::Trying)
+                VerifyingParity::start_parity_verification(env, job, group, sealed, terms)
+                    .map(Task::VerifyingParity)
             }
             ToServer::Drop { version, volume, reason, .. } => {
                 Dropping::start_drop(env, job, version, volume, reason).map(Task::Dropping)
@@ -259,7 +266,7 @@ impl Jobs {
         quarantine: &mut Quarantine,
         chunk: ChunkId,
     ) {
-        if let Some(task) = self.get(chunk).filter(|task| task.is_quieting()) {
+        if let Some(task) = self.get(chunk).filter(|task| task.awaits_stream_idle()) {
             self.on_job_event(cx, store, quarantine, chunk, task.job().id, JobEvent::Quiet);
         }
     }
@@ -295,7 +302,7 @@ impl Jobs {
     }
 
     /// Resumes the fence jobs whose wait for committed data has timed out.
-    pub(super) fn tend_followers(
+    pub(super) fn expire_catch_ups(
         &mut self,
         cx: &mut Context,
         store: &mut Store,

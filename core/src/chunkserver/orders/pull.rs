@@ -22,7 +22,7 @@ use crate::reached;
 use crate::time::{Span, Time};
 
 /// A pull fails once its failures exceed this number times the number of sources.
-const FAILURES_EACH: u32 = 4;
+const MAX_FAILURES_PER_SOURCE: u32 = 4;
 
 /// Where pulled bytes go.
 #[derive(Clone, Debug, Hash)]
@@ -47,7 +47,7 @@ pub(super) struct Pull {
     sources: Vec<(Address, Option<Token>)>,
     source: usize,
     failures: u32,
-    asked: BTreeMap<u64, Asked>,
+    asked: BTreeMap<u64, PendingRead>,
     again: Vec<(u64, u64)>,
     /// The source is busy, so no read is sent until the next housekeeping.
     waits: bool,
@@ -58,7 +58,7 @@ pub(super) struct Pull {
 }
 
 #[derive(Clone, Copy, Debug, Hash)]
-struct Asked {
+struct PendingRead {
     offset: u64,
     length: u64,
     source: usize,
@@ -67,7 +67,7 @@ struct Asked {
 
 impl Pull {
     /// Creates a pull of a chunk's first `end` bytes for a consumer that takes one piece at a time.
-    pub(super) fn one_by_one(
+    pub(super) fn sequential(
         config: &crate::config::ChunkserverConfig,
         what: (ChunkId, ChunkVersion),
         end: u64,
@@ -139,7 +139,7 @@ impl Pull {
     }
 
     pub(super) fn has_failed(&self) -> bool {
-        self.sources.is_empty() || self.failures > FAILURES_EACH * self.sources.len() as u32
+        self.sources.is_empty() || self.failures > MAX_FAILURES_PER_SOURCE * self.sources.len() as u32
     }
 
     /// Returns the reads to send now.
@@ -158,7 +158,7 @@ impl Pull {
                 None => break,
             };
             let read = next_read();
-            let asked = Asked { offset, length, source: self.source, deadline: now + self.timeout };
+            let asked = PendingRead { offset, length, source: self.source, deadline: now + self.timeout };
             self.asked.insert(read, asked);
             let (chunk, version) = (self.chunk, self.version);
             let (address, token) = self.sources[self.source].clone();
@@ -203,7 +203,7 @@ impl Pull {
             self.fail(asked);
         } else {
             self.width = admitted;
-            self.ask_again(asked);
+            self.retry_range(asked);
         }
     }
 
@@ -212,14 +212,14 @@ impl Pull {
         core::mem::take(&mut self.waits)
     }
 
-    fn fail(&mut self, asked: Asked) {
+    fn fail(&mut self, asked: PendingRead) {
         reached!("pull.source_failed");
         self.failures += 1;
-        self.ask_again(asked);
+        self.retry_range(asked);
     }
 
     /// Queues the range for a retry at the next source.
-    fn ask_again(&mut self, asked: Asked) {
+    fn retry_range(&mut self, asked: PendingRead) {
         if self.sources.is_empty() {
             return;
         }
@@ -229,7 +229,7 @@ impl Pull {
         }
     }
 
-    fn fail_all(&mut self, which: impl Fn(&Asked, &Address) -> bool) -> bool {
+    fn fail_all(&mut self, which: impl Fn(&PendingRead, &Address) -> bool) -> bool {
         let reads: Vec<u64> = self
             .asked
             .iter()
@@ -262,12 +262,12 @@ impl Pull {
 #[derive(Clone, Debug, Default, Hash)]
 pub(super) struct Pulls {
     /// The chunk whose job each read belongs to.
-    under_way: BTreeMap<u64, ChunkId>,
+    in_flight: BTreeMap<u64, ChunkId>,
 }
 
 impl Pulls {
     pub(super) fn len(&self) -> usize {
-        self.under_way.len()
+        self.in_flight.len()
     }
 }
 
@@ -276,7 +276,7 @@ pub(super) fn drive_pull(env: &mut JobContext, chunk: ChunkId, pull: &mut Pull) 
     let now = env.cx.now;
     for (to, message) in pull.requests(now, || env.cx.next_read()) {
         if let ReadMessage::Request { read, .. } = message {
-            env.pulls.under_way.insert(read, chunk);
+            env.pulls.in_flight.insert(read, chunk);
         }
         env.cx.out.send(to, message);
     }
@@ -293,18 +293,18 @@ impl Jobs {
         read: u64,
         result: Result<Payload, ChunkError>,
     ) {
-        let Some(chunk) = self.pulls.under_way.get(&read).copied() else { return };
+        let Some(chunk) = self.pulls.in_flight.get(&read).copied() else { return };
         let Some(task) = self.running.get_mut(&chunk).and_then(Option::as_mut) else { return };
         let id = task.job().id;
         let Some(pull) = task.pulls().iter_mut().find(|pull| pull.asked.contains_key(&read)) else { return };
-        let asked_there = pull
+        let is_expected_source = pull
             .asked
             .get(&read)
             .is_some_and(|a| pull.sources.get(a.source).is_some_and(|(s, _)| Peer::Dial(s.clone()) == *from));
-        if !asked_there {
+        if !is_expected_source {
             return;
         }
-        self.pulls.under_way.remove(&read);
+        self.pulls.in_flight.remove(&read);
         if matches!(result, Err(ChunkError::Busy(_))) {
             pull.on_busy(read);
         } else if let Some(payload) = pull.on_reply(read, result) {
@@ -368,11 +368,11 @@ impl Jobs {
         cx: &mut Context,
         store: &mut Store,
         quarantine: &mut Quarantine,
-        which: impl Fn(&Asked, &Address) -> bool,
+        which: impl Fn(&PendingRead, &Address) -> bool,
     ) {
         self.change_pulls(cx, store, quarantine, |pull| pull.fail_all(&which));
         let pulls = self.iter_mut().flat_map(|task| task.pulls());
         let asked: BTreeSet<u64> = pulls.flat_map(|pull| pull.asked.keys().copied()).collect();
-        self.pulls.under_way.retain(|read, _| asked.contains(read));
+        self.pulls.in_flight.retain(|read, _| asked.contains(read));
     }
 }

@@ -21,11 +21,11 @@ use crate::message::{FromServer, SealedChunk, Term};
 use crate::payload::Payload;
 
 /// The maximum number of computed pieces that may be waiting for the disk.
-const WRITES: u32 = 2;
+const MAX_PENDING_WRITES: u32 = 2;
 
 /// A linear combination of shards, computed piece by piece.
 #[derive(Clone, Debug, Hash)]
-pub(super) struct Sum {
+pub(super) struct ShardComputation {
     terms: Vec<(u8, SealedChunk)>,
     pub(super) pulls: Vec<Pull>,
     trailer: Vec<u8>,
@@ -40,16 +40,21 @@ pub(super) struct Sum {
     error: Option<String>,
 }
 
-impl Sum {
+impl ShardComputation {
     /// Starts computing a result of `length` bytes that ends with `trailer`.
-    pub(super) fn new(config: &ChunkserverConfig, terms: Vec<Term>, length: u64, trailer: Vec<u8>) -> Sum {
+    pub(super) fn new(
+        config: &ChunkserverConfig,
+        terms: Vec<Term>,
+        length: u64,
+        trailer: Vec<u8>,
+    ) -> ShardComputation {
         let summed = length.checked_sub(trailer.len() as u64).filter(|_| length <= MAX_CHUNK_BYTES);
         let pull = |term: &Term| {
             let (what, end) =
                 ((term.chunk.chunk, term.chunk.version), term.chunk.length.min(summed.unwrap_or(0)));
-            Pull::one_by_one(config, what, end, (term.sources.clone(), term.tokens.clone()))
+            Pull::sequential(config, what, end, (term.sources.clone(), term.tokens.clone()))
         };
-        Sum {
+        ShardComputation {
             pulls: terms.iter().map(pull).collect(),
             terms: terms.iter().map(|term| (term.factor, term.chunk)).collect(),
             trailer,
@@ -74,8 +79,8 @@ impl Sum {
             self.writing -= 1;
             self.error = self.error.take().or(result.err().map(|error| format!("{error}")));
         }
-        while self.error.is_none() && self.writing < WRITES && self.is_piece_there() {
-            let piece = self.add_up(env);
+        while self.error.is_none() && self.writing < MAX_PENDING_WRITES && self.has_next_inputs() {
+            let piece = self.compute_piece(env);
             self.table.extend(&piece.crcs);
             if let Some(path) = path.cloned() {
                 self.writing += 1;
@@ -94,16 +99,16 @@ impl Sum {
         is_over.then(|| {
             self.error
                 .take()
-                .or_else(|| self.wrong_term())
+                .or_else(|| self.corrupt_input())
                 .map_or_else(|| Ok(core::mem::take(&mut self.table)), Err)
         })
     }
 
-    fn is_piece_there(&self) -> bool {
+    fn has_next_inputs(&self) -> bool {
         self.next < self.length && self.pulls.iter().all(|pull| pull.end() <= self.next || pull.has_piece())
     }
 
-    fn add_up(&mut self, env: &JobContext) -> Payload {
+    fn compute_piece(&mut self, env: &JobContext) -> Payload {
         let (offset, length) = (self.next, self.step.min(self.length - self.next));
         let pieces: Vec<Bytes> = self.pulls.iter_mut().map(Pull::take_piece).collect();
         let terms: Vec<(u8, &[u8])> =
@@ -117,7 +122,7 @@ impl Sum {
         Payload::new(offset, bytes.into())
     }
 
-    fn wrong_term(&self) -> Option<String> {
+    fn corrupt_input(&self) -> Option<String> {
         let is_wrong = |((_, chunk), pull): &(&(u8, SealedChunk), &Pull)| {
             pull.end() == chunk.length && whole_crc(&pull.join(Vec::new()), chunk.length) != Some(chunk.crc)
         };
@@ -128,14 +133,14 @@ impl Sum {
 
 /// A parity verification job: it decodes a shard only to compare its checksum.
 #[derive(Clone, Debug, Hash)]
-pub(super) struct Trying {
+pub(super) struct VerifyingParity {
     pub(super) job: Job,
     group: ChunkId,
     sealed: SealedChunk,
-    sum: Sum,
+    sum: ShardComputation,
 }
 
-impl Work for Trying {
+impl Work for VerifyingParity {
     fn on_event(&mut self, env: &mut JobContext, event: JobEvent) -> Option<Waits> {
         let Some(table) = self.sum.on_event(env, (&self.job, None), event) else { return Some(Waits) };
         let error = match table.map(|table| whole_crc(&table, self.sealed.length)) {
@@ -143,7 +148,7 @@ impl Work for Trying {
             Ok(_) => Some("the data decoded from the parity does not match the sealed checksum".into()),
             Err(error) => Some(error),
         };
-        env.cx.tell_master(FromServer::Checked { group: self.group, chunk: self.sealed.chunk, error });
+        env.cx.send_to_master(FromServer::Checked { group: self.group, chunk: self.sealed.chunk, error });
         None
     }
 
@@ -152,17 +157,17 @@ impl Work for Trying {
     }
 }
 
-impl Trying {
+impl VerifyingParity {
     /// [`crate::message::ToServer::Try`].
-    pub(super) fn start_trial(
+    pub(super) fn start_parity_verification(
         env: &mut JobContext,
         job: Job,
         group: ChunkId,
         sealed: SealedChunk,
         terms: Vec<Term>,
-    ) -> Option<Trying> {
-        let sum = Sum::new(&env.cx.setup.config, terms, sealed.length, Vec::new());
-        let mut trial = Trying { job, group, sealed, sum };
+    ) -> Option<VerifyingParity> {
+        let sum = ShardComputation::new(&env.cx.setup.config, terms, sealed.length, Vec::new());
+        let mut trial = VerifyingParity { job, group, sealed, sum };
         trial.on_event(env, JobEvent::Pull)?;
         Some(trial)
     }

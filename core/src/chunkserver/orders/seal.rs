@@ -47,7 +47,7 @@ pub(super) struct Sealing {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 enum Phase {
     /// Waiting for the stream's in-flight disk operations.
-    Quieting,
+    AwaitingStreamIdle,
     /// Syncing the chunk file, if needed.
     Syncing,
     /// Reading the block that the seal truncates, to compute its checksum.
@@ -65,7 +65,7 @@ impl Work for Sealing {
             return None;
         }
         match (self.phase, event) {
-            (Phase::Quieting, _) => self.sync_sealed(env),
+            (Phase::AwaitingStreamIdle, _) => self.sync_sealed(env),
             (Phase::ReadingCut, JobEvent::Disk { result }) => match data_of(result) {
                 Ok(payload) if payload.len() == sealed.length % BLOCK_BYTES => {
                     self.write_sidecar(env, Some(payload.crc()))
@@ -83,8 +83,8 @@ impl Work for Sealing {
         }
     }
 
-    fn is_quieting(&self) -> bool {
-        self.phase == Phase::Quieting
+    fn awaits_stream_idle(&self) -> bool {
+        self.phase == Phase::AwaitingStreamIdle
     }
 }
 
@@ -98,7 +98,7 @@ impl Sealing {
         let chunk = sealed.chunk;
         let Some(replica) = env.store.replicas.get(&chunk) else {
             reached!("seal.absent");
-            env.store.tell_gone(env.cx, chunk, sealed.version, None);
+            env.store.report_replica_gone(env.cx, chunk, sealed.version, None);
             return None;
         };
         job.volume = replica.volume;
@@ -112,12 +112,18 @@ impl Sealing {
             // The replica is already sealed (perhaps differently), newer than the order, or unusable. The
             // report says which.
             reached!("seal.not_at_base");
-            env.store.tell_changed(env.cx, chunk);
+            env.store.report_replica_state(env.cx, chunk);
             return None;
         }
-        let mut seal =
-            Sealing { job, sealed, lazy: false, logged: false, table: Vec::new(), phase: Phase::Quieting };
-        if env.store.stop_for_good(env.cx, chunk, base) {
+        let mut seal = Sealing {
+            job,
+            sealed,
+            lazy: false,
+            logged: false,
+            table: Vec::new(),
+            phase: Phase::AwaitingStreamIdle,
+        };
+        if env.store.fence_in_memory(env.cx, chunk, base) {
             seal.on_event(env, JobEvent::Quiet)?;
         } else {
             reached!("seal.waits_for_stream");
@@ -140,9 +146,9 @@ impl Sealing {
         }
         self.logged = env.store.replicas.is_all_logged(chunk, length);
         if !self.logged {
-            self.job.write_back_alone(env);
+            self.job.write_back_replica(env);
         }
-        if !self.job.secure_written(env) && relaxed && !self.lazy {
+        if !self.job.sync_written_data(env) && relaxed && !self.lazy {
             self.job.script.step(DiskRequest::Sync(names::data(volume, env.cx.cluster, chunk)));
         }
         self.seal_script(env, None)
@@ -194,12 +200,12 @@ impl Sealing {
     fn seal_synced(&mut self, env: &mut JobContext) -> Option<Waits> {
         let (chunk, volume, sealed) = (self.job.chunk, self.job.volume, self.sealed);
         if !self.logged {
-            env.store.replicas.written_back_alone(chunk);
+            env.store.replicas.on_replica_written_back(chunk);
         }
         // The sidecar is about to supersede these records, so nothing waits for them. They are logged in case
         // writing the sidecar fails.
         let records = env.store.end_stream(env.cx, chunk);
-        env.store.log(env.cx, volume, records, Waiter::Nobody, false);
+        env.store.log(env.cx, volume, records, Waiter::None, false);
         let replica = env.store.replicas.get(&chunk)?;
         if replica.length < sealed.length {
             reached!("seal.short_replica");
@@ -292,7 +298,7 @@ impl Sealing {
             return None;
         }
         // No sync is needed: the sidecar already supersedes the journal's records of the unsealed replica.
-        env.store.log(env.cx, volume, alloc::vec![Record::Forget { chunk }], Waiter::Nobody, false);
+        env.store.log(env.cx, volume, alloc::vec![Record::Forget { chunk }], Waiter::None, false);
         None
     }
 }

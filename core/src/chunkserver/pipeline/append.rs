@@ -28,7 +28,7 @@ use crate::reached;
 
 /// The maximum number of in-flight records per chunk. Without it, tiny records would use far more memory than
 /// the window allows in bytes.
-const STAGED_MAX: usize = 16 * 1024;
+const MAX_STAGED_RECORDS: usize = 16 * 1024;
 
 /// A record to be appended to a chunk.
 #[derive(Debug)]
@@ -127,9 +127,9 @@ pub(in crate::chunkserver) fn on_data(
         let error = ChunkError::WrongVersion { chunk, asked: version, have };
         return cx.send_failed(from.clone(), chunk, version, error);
     };
-    let is_anothers = unsealed.writer != incoming.writer;
+    let is_other_writer = unsealed.writer != incoming.writer;
     let stream = unsealed.stream.as_mut();
-    let stream = stream.filter(|s| !s.stopped && s.upstream == *from && s.gate.is_none() && !is_anothers);
+    let stream = stream.filter(|s| !s.stopped && s.upstream == *from && s.gate.is_none() && !is_other_writer);
     let Some(stream) = stream else {
         let error = ChunkError::Fenced { chunk, version };
         return cx.send_failed(from.clone(), chunk, version, error);
@@ -166,7 +166,9 @@ pub(super) fn take_record(cx: &mut Context, store: &mut Store, chunk: ChunkId, i
         Some(ChunkError::Gap { chunk, expected })
     } else if !shaped || payload.offset != stream.staged_end || payload.len() > capacity - payload.offset {
         Some(ChunkError::OutOfBounds(chunk))
-    } else if window_from - ready > window || stream.queue.len().max(stream.uncommitted.len()) >= STAGED_MAX {
+    } else if window_from - ready > window
+        || stream.queue.len().max(stream.uncommitted.len()) >= MAX_STAGED_RECORDS
+    {
         reached!("append.window_full");
         Some(ChunkError::Busy(format!("{chunk}: append window is full")))
     } else {
@@ -235,7 +237,7 @@ pub(in crate::chunkserver) fn on_appended(
 
 /// Starts the next step toward READY for the written data: a sync or a journal record.
 fn advance(cx: &mut Context, store: &mut Store, chunk: ChunkId, generation: u64) {
-    let is_logged = store.may_log(cx, chunk);
+    let is_logged = store.can_journal_data(cx, chunk);
     let Some(replica) = store.replicas.get_mut(&chunk).filter(|r| r.generation == generation) else {
         return;
     };
@@ -320,7 +322,7 @@ fn op_ended(
         if let Some(volume) = store.replicas.get(&chunk).map(|replica| replica.volume).filter(|_| sync) {
             // The failed sync may also have lost small writes that were acknowledged from the journal, so the
             // journal must keep them.
-            store.doubt(cx, volume, chunk, &error.to_string());
+            store.mark_not_durable(cx, volume, chunk, &error.to_string());
         }
     } else {
         store.fail_stream(cx, chunk, ChunkError::Disk { chunk, error: error.to_string() });

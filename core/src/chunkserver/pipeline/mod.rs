@@ -12,7 +12,7 @@ pub(super) use self::append::{Incoming, on_append_synced, on_appended, on_create
 pub(super) use self::ready::{
     on_committed_above, on_failed_below, on_ready, on_ready_below, on_stream_peer_lost,
 };
-pub(super) use self::tail::{leave_gates, on_batch, on_measure, on_next, tend_gates};
+pub(super) use self::tail::{gate_housekeeping, leave_gates, on_batch, on_measure, on_next};
 
 use alloc::collections::BTreeMap;
 use alloc::format;

@@ -3,7 +3,7 @@
 
 use alloc::vec::Vec;
 
-use super::tail::{admit, answer_gate};
+use super::tail::{admit, notify_gate_clients};
 use crate::chunkserver::context::Context;
 use crate::chunkserver::event::Event;
 use crate::chunkserver::read::Reads;
@@ -82,7 +82,7 @@ fn pass_ready(cx: &mut Context, store: &mut Store, reads: &mut Reads, chunk: Chu
     // follow, so that none is overrun. After a downstream failure, only the quorum counts.
     let paced = ends[ends.len() - 1].saturating_add(window / 2);
     let is_tail = stream.gate.is_some();
-    if !stream.trouble_below && paced < end && !is_tail {
+    if !stream.downstream_failed && paced < end && !is_tail {
         let whole = stream.uncommitted.iter().take_while(|(_, at)| *at <= paced).last();
         end = whole.map_or(stream.committed, |(_, at)| *at);
     }
@@ -92,7 +92,7 @@ fn pass_ready(cx: &mut Context, store: &mut Store, reads: &mut Reads, chunk: Chu
     let caught_up = everywhere == stream.committed && everywhere > stream.everywhere && !is_tail;
     if end <= stream.committed && !caught_up {
         // The committed data may only now have become readable on this server.
-        return answer_gate(cx, store, reads, chunk, version);
+        return notify_gate_clients(cx, store, reads, chunk, version);
     }
     if !leased {
         reached!("append.lease_expired");
@@ -110,7 +110,7 @@ fn pass_ready(cx: &mut Context, store: &mut Store, reads: &mut Reads, chunk: Chu
         let to = stream.upstream.clone();
         return cx.out.send(to, committed);
     }
-    answer_gate(cx, store, reads, chunk, version);
+    notify_gate_clients(cx, store, reads, chunk, version);
     admit(cx, store, reads, chunk, version);
     // A record that was just forwarded carries the committed length. Otherwise send it now, so that every
     // replica knows it.
@@ -186,11 +186,11 @@ pub(in crate::chunkserver) fn on_failed_below(
     if next == Some(server) {
         stream.passing = false;
     }
-    stream.trouble_below = true;
+    stream.downstream_failed = true;
     let (upstream, is_tail) = (stream.upstream.clone(), stream.gate.is_some());
     match is_tail {
         // The quorum continues. Request a seal, so that the next tail gets a full set of replicas.
-        true => cx.tell_master(FromServer::Retire { chunk, version }),
+        true => cx.send_to_master(FromServer::Retire { chunk, version }),
         false => cx.out.send(upstream, AppendMessage::Failed { chunk, version, server, error }),
     }
     pass_ready(cx, store, reads, chunk);
@@ -221,11 +221,11 @@ pub(in crate::chunkserver) fn on_stream_peer_lost(
     {
         reached!("append.downstream_lost");
         stream.downstream = None;
-        stream.trouble_below = true;
+        stream.downstream_failed = true;
         let (upstream, is_tail) = (stream.upstream.clone(), stream.gate.is_some());
         let error = ChunkError::ReplicaLost { chunk, server };
         match is_tail {
-            true => cx.tell_master(FromServer::Retire { chunk, version }),
+            true => cx.send_to_master(FromServer::Retire { chunk, version }),
             false => cx.out.send(upstream, AppendMessage::Failed { chunk, version, server, error }),
         }
         pass_ready(cx, store, reads, chunk);

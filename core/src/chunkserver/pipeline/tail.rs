@@ -17,7 +17,7 @@ use crate::payload::{MAX_PAYLOAD, Payload};
 use crate::reached;
 
 /// The number of uncommitted merged records at which further batches wait.
-const UNDER_WAY: usize = 2;
+const MAX_UNCOMMITTED_RECORDS: usize = 2;
 
 /// Handles [`AppendMessage::Batch`].
 pub(in crate::chunkserver) fn on_batch(
@@ -55,14 +55,14 @@ pub(super) fn admit(
             None => return,
         };
         let Some(stream) = store.replicas.open_stream(chunk, version) else { return };
-        if stream.uncommitted.len() >= UNDER_WAY {
+        if stream.uncommitted.len() >= MAX_UNCOMMITTED_RECORDS {
             return;
         }
         let (start, mut record) = (stream.staged_end, stream.next_record);
         let Some(gate) = stream.gate.as_deref_mut() else { return };
         let Merged { mut marks, parts, end } = gate.place(cx, (chunk, version), start, capacity);
         if marks.is_empty() {
-            return answer_gate(cx, store, reads, chunk, version);
+            return notify_gate_clients(cx, store, reads, chunk, version);
         }
         let mut at = start;
         let mut pieces = pieces_of(parts, end - start).into_iter().peekable();
@@ -78,7 +78,7 @@ pub(super) fn admit(
 }
 
 /// Responds to the writers and waiting readers that newly committed data concerns.
-pub(super) fn answer_gate(
+pub(super) fn notify_gate_clients(
     cx: &mut Context,
     store: &mut Store,
     reads: &mut Reads,
@@ -110,7 +110,7 @@ pub(in crate::chunkserver) fn on_next(
     let error = match store.replicas.gate(chunk, version).filter(|_| is_leased) {
         Some(gate) if gate.has_room_for_follower() => {
             gate.add_follower(Follower { peer, read, offset, length: length.min(MAX_PAYLOAD) });
-            return answer_gate(cx, store, reads, chunk, version);
+            return notify_gate_clients(cx, store, reads, chunk, version);
         }
         Some(_) => ChunkError::Busy(format!("too many readers are following {chunk}")),
         None => ChunkError::Fenced { chunk, version },
@@ -132,7 +132,7 @@ pub(in crate::chunkserver) fn on_measure(
         Some((stream.committed, now.since(quiet_since).as_ms()))
     });
     let (committed, idle_ms) = (told.map(|(committed, _)| committed), told.map_or(0, |(_, idle)| idle));
-    cx.tell_master(FromServer::Measured { chunk, version, question, committed, idle_ms });
+    cx.send_to_master(FromServer::Measured { chunk, version, question, committed, idle_ms });
 }
 
 /// Removes the writers and readers of a lost connection from all gates.
@@ -147,36 +147,36 @@ pub(in crate::chunkserver) fn leave_gates(store: &mut Store, peer: &Peer) {
 
 /// Requests a seal of each idle tail. Also fails waiting readers if the lease has expired, since this server
 /// may then not know the committed length.
-pub(in crate::chunkserver) fn tend_gates(cx: &mut Context, store: &mut Store) {
+pub(in crate::chunkserver) fn gate_housekeeping(cx: &mut Context, store: &mut Store) {
     let (now, is_leased) = (cx.now, cx.is_leased());
-    let patience = ms(cx.setup.config.tail_idle_ms);
+    let timeout = ms(cx.setup.config.tail_idle_ms);
     for chunk in store.replicas.open().iter().copied().collect::<Vec<ChunkId>>() {
         let Some(replica) = store.replicas.get_mut(&chunk) else { continue };
         let version = replica.version;
         let Some(gate) = replica.stream().filter(|s| !s.stopped).and_then(|s| s.gate.as_deref_mut()) else {
             continue;
         };
-        let is_idle = now >= gate.quiet_since() + patience;
+        let is_idle = now >= gate.quiet_since() + timeout;
         if !is_leased {
             gate.dismiss_followers(cx, chunk);
         }
         if is_idle {
             reached!("gate.idle");
-            cx.tell_master(FromServer::Retire { chunk, version });
+            cx.send_to_master(FromServer::Retire { chunk, version });
         }
     }
 }
 
 /// Splits the data of merged batches into payloads.
 fn pieces_of(parts: Vec<Bytes>, length: u64) -> Vec<Bytes> {
-    let most = MAX_PAYLOAD as usize;
-    if parts.len() == 1 && length as usize <= most {
+    let max = MAX_PAYLOAD as usize;
+    if parts.len() == 1 && length as usize <= max {
         return parts;
     }
     let mut whole = Bytes::from(parts.concat());
-    let mut pieces = Vec::with_capacity(whole.len().div_ceil(most));
+    let mut pieces = Vec::with_capacity(whole.len().div_ceil(max));
     while !whole.is_empty() {
-        pieces.push(whole.split_to(whole.len().min(most)));
+        pieces.push(whole.split_to(whole.len().min(max)));
     }
     pieces
 }

@@ -95,7 +95,7 @@ impl Quarantine {
     }
 
     /// Returns whether a duplicate of the chunk still awaits its move to the quarantine.
-    pub(in crate::chunkserver) fn is_losing(&self, chunk: ChunkId) -> bool {
+    pub(in crate::chunkserver) fn has_pending_duplicate(&self, chunk: ChunkId) -> bool {
         self.duplicates.waiting.iter().any(|duplicate| duplicate.chunk == chunk)
     }
 

@@ -28,7 +28,7 @@ use crate::time::{Span, Time};
 const PURGE_BATCH: usize = 512;
 
 /// The delay before a postponed or failed purge is retried.
-const PURGE_AGAIN: Span = Span::from_ms(1_000);
+const PURGE_RETRY_INTERVAL: Span = Span::from_ms(1_000);
 
 /// A quarantined file that awaits purging.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
@@ -71,12 +71,12 @@ impl Quarantine {
             let data = names::quarantined_chunk(to).filter(|(_, meta)| !meta);
             let bytes = data.and_then(|(chunk, _)| Some(store.replicas.get(&chunk)?.length)).unwrap_or(0);
             let due = purge_due(cx);
-            self.put_aside(store, Purge { due, path: to.clone(), bytes });
+            self.queue_purge(store, Purge { due, path: to.clone(), bytes });
         }
     }
 
     /// Queues the purge of a file that is in the quarantine or is being moved there.
-    pub(super) fn put_aside(&mut self, store: &mut Store, purge: Purge) {
+    pub(super) fn queue_purge(&mut self, store: &mut Store, purge: Purge) {
         store.volumes[purge.path.volume].add_quarantined(purge.bytes);
         self.purges.push_back(purge);
     }
@@ -111,7 +111,7 @@ impl Quarantine {
             due.push(purge);
         }
         for Purge { path, bytes, .. } in due {
-            let again = Purge { due: now + PURGE_AGAIN, path: path.clone(), bytes };
+            let again = Purge { due: now + PURGE_RETRY_INTERVAL, path: path.clone(), bytes };
             let (volume, journal) = (&store.volumes[path.volume], &store.journals[path.volume]);
             if volume.is_starting() {
                 reached!("quarantine.volume_starts");
@@ -154,7 +154,7 @@ impl Quarantine {
         let is_left = result.as_ref().is_err_and(|error| *error != DiskError::NotFound || is_moving());
         if is_left && store.volumes[path.volume].is_ready() {
             reached!("quarantine.not_purged");
-            self.purges.push_back(Purge { due: cx.now + PURGE_AGAIN, path, bytes });
+            self.purges.push_back(Purge { due: cx.now + PURGE_RETRY_INTERVAL, path, bytes });
         } else {
             store.volumes[path.volume].remove_quarantined(bytes);
         }

@@ -43,14 +43,14 @@ struct Read {
 /// All reads in flight.
 #[derive(Clone, Debug, Default, Hash)]
 pub(super) struct Reads {
-    under_way: BTreeMap<u64, Read>,
+    in_flight: BTreeMap<u64, Read>,
     /// The number of reads in flight on each connection.
     of: BTreeMap<Peer, u32>,
 }
 
 impl Reads {
     pub(super) fn len(&self) -> usize {
-        self.under_way.len()
+        self.in_flight.len()
     }
 
     pub(super) fn readers(&self) -> usize {
@@ -66,8 +66,8 @@ impl Reads {
         (chunk, version): (ChunkId, ChunkVersion),
         (offset, length): (u64, u32),
     ) {
-        let under_way = self.of.get(&from).copied().unwrap_or(0);
-        let checked = if under_way >= cx.setup.config.reads_per_connection {
+        let in_flight = self.of.get(&from).copied().unwrap_or(0);
+        let checked = if in_flight >= cx.setup.config.reads_per_connection {
             reached!("read.busy");
             Err(ChunkError::Busy("too many reads on this connection".into()))
         } else {
@@ -111,7 +111,7 @@ impl Reads {
         let (length, table, parts) = (u64::from(length), Arc::default(), Vec::new());
         let limit = store.replicas.get(&chunk).map_or(0, |replica| replica.length);
         let read = Read { peer, read, chunk, generation, offset, length, limit, table, parts };
-        self.under_way.insert(key, read);
+        self.in_flight.insert(key, read);
         match store.table_of(chunk) {
             Some(table) => self.start_parts(cx, store, key, table),
             None => store.read_sidecar(cx, chunk, Then::ReadTable { key }),
@@ -125,7 +125,7 @@ impl Reads {
         key: u64,
         result: DiskResult,
     ) {
-        let Some(read) = self.under_way.get(&key) else { return };
+        let Some(read) = self.in_flight.get(&key) else { return };
         let chunk = read.chunk;
         if !store.replicas.is_same(chunk, read.generation) {
             return self.read_moved(cx, key);
@@ -138,7 +138,7 @@ impl Reads {
 
     /// Reads the blocks that overlap the range, split into disk operations of bounded size.
     fn start_parts(&mut self, cx: &mut Context, store: &Store, key: u64, table: Arc<Vec<u32>>) {
-        let Some(read) = self.under_way.get_mut(&key) else { return };
+        let Some(read) = self.in_flight.get_mut(&key) else { return };
         let Some(replica) = store.replicas.get(&read.chunk) else { return };
         let path = names::data(replica.volume, cx.cluster, read.chunk);
         let start = read.offset / BLOCK_BYTES * BLOCK_BYTES;
@@ -163,7 +163,7 @@ impl Reads {
         part: u8,
         result: DiskResult,
     ) {
-        let Some(read) = self.under_way.get(&key) else { return };
+        let Some(read) = self.in_flight.get(&key) else { return };
         let (chunk, generation) = (read.chunk, read.generation);
         if !store.replicas.is_same(chunk, generation) {
             return self.read_moved(cx, key);
@@ -172,7 +172,7 @@ impl Reads {
             Ok(payload) => payload,
             Err(error) => return self.read_failed(cx, store, key, &error),
         };
-        let Some(read) = self.under_way.get_mut(&key) else { return };
+        let Some(read) = self.in_flight.get_mut(&key) else { return };
         let start = read.offset / BLOCK_BYTES * BLOCK_BYTES + u64::from(part) * u64::from(FILE_PIECE);
         let end = ((read.offset + read.length).div_ceil(BLOCK_BYTES) * BLOCK_BYTES).min(read.limit);
         let expected = (end - start).min(u64::from(FILE_PIECE));
@@ -182,7 +182,7 @@ impl Reads {
             if store.locks.is_locked(chunk) {
                 return self.read_moved(cx, key);
             }
-            self.answer_read(cx, key, Err(ChunkError::DataCorrupt { chunk, offset }));
+            self.finish_read(cx, key, Err(ChunkError::DataCorrupt { chunk, offset }));
             let why = alloc::format!("block at offset {offset} fails its checksum");
             return cx.emit(Event::ReadFoundDamage { chunk, why });
         }
@@ -190,23 +190,23 @@ impl Reads {
         if read.parts.iter().all(Option::is_some) {
             let parts: Vec<Payload> = read.parts.drain(..).flatten().collect();
             let (offset, length) = (read.offset, read.length);
-            self.answer_read(cx, key, Ok(join(parts).slice(offset, length)));
+            self.finish_read(cx, key, Ok(join(parts).slice(offset, length)));
         }
     }
 
     /// Fails a read with `Busy` because the replica changed during it. A retry sees the new state.
     fn read_moved(&mut self, cx: &mut Context, key: u64) {
         reached!("read.moved");
-        self.answer_read(cx, key, Err(ChunkError::Busy("the replica is being changed".into())));
+        self.finish_read(cx, key, Err(ChunkError::Busy("the replica is being changed".into())));
     }
 
     fn read_failed(&mut self, cx: &mut Context, store: &Store, key: u64, error: &DiskError) {
-        let Some(read) = self.under_way.get(&key) else { return };
+        let Some(read) = self.in_flight.get(&key) else { return };
         let chunk = read.chunk;
         if store.locks.is_locked(chunk) {
             return self.read_moved(cx, key);
         }
-        self.answer_read(cx, key, Err(ChunkError::Disk { chunk, error: error.to_string() }));
+        self.finish_read(cx, key, Err(ChunkError::Disk { chunk, error: error.to_string() }));
         // The scrubber rechecks a sealed replica, but an unsealed one would stay damaged after a transient
         // error.
         if store.replicas.get(&chunk).is_some_and(|r| r.unsealed.is_none()) {
@@ -214,8 +214,8 @@ impl Reads {
         }
     }
 
-    fn answer_read(&mut self, cx: &mut Context, key: u64, result: Result<Payload, ChunkError>) {
-        let Some(read) = self.under_way.remove(&key) else { return };
+    fn finish_read(&mut self, cx: &mut Context, key: u64, result: Result<Payload, ChunkError>) {
+        let Some(read) = self.in_flight.remove(&key) else { return };
         let Some(peer) = read.peer else { return cx.emit(Event::ShardRead { read: read.read, result }) };
         if let Some(count) = self.of.get_mut(&peer) {
             *count -= 1;
@@ -230,7 +230,7 @@ impl Reads {
     /// Cancels the reads of a lost connection.
     pub(super) fn on_reader_lost(&mut self, peer: &Peer) {
         if self.of.remove(peer).is_some() {
-            self.under_way.retain(|_, read| read.peer.as_ref() != Some(peer));
+            self.in_flight.retain(|_, read| read.peer.as_ref() != Some(peer));
         }
     }
 }

@@ -51,7 +51,7 @@ impl Recovery {
 
     /// Discards damage records that have no replica, as when the damage was found before anything was
     /// acknowledged. They must not apply to a later replica of the chunk.
-    fn forget_notes_of_nothing(&mut self) {
+    fn forget_orphaned_damage_records(&mut self) {
         let (replicas, files) = (&self.replay.replicas, &self.files);
         let is_there = |chunk: &ChunkId| {
             replicas.contains_key(chunk) || files.get(chunk).is_some_and(|found| found.meta)
@@ -133,7 +133,7 @@ impl Recovery {
             ),
             None => self.read_journal(cx, index),
             Some(Err(damage)) => self.journal_damaged(cx, store, quarantine, index, &damage.to_string()),
-            Some(Ok(end)) if self.is_rotten(cx, &end) => {
+            Some(Ok(end)) if self.is_corrupt(cx, &end) => {
                 reached!("recovery.journal_holed");
                 let why = format!("byte {} is corrupt, which a crash cannot explain", end.valid_end);
                 self.journal_damaged(cx, store, quarantine, index, &why);
@@ -159,13 +159,13 @@ impl Recovery {
     ) {
         // The old journal may be only in the page cache, marked clean by a failed sync, so syncing it again
         // would guarantee nothing. Only a new file is certain to be durable.
-        let (offset, next_index, marked) = (end.valid_end, end.next_index, end.ends_with_mark);
+        let (offset, next_index, marked) = (end.valid_end, end.next_index, end.ends_with_end_marker);
         self.sound = self.journal.map(|number| (number, End { offset, next_index, marked }));
         // Keep obsolete records in the new journal and forget them later. The removal of their files may be
         // only in the page cache, so the files could reappear.
         let records = self.replay.records();
         self.forget_dropped();
-        self.forget_notes_of_nothing();
+        self.forget_orphaned_damage_records();
         let (owner, boot) = (store.volumes[index].identity().volume, cx.setup.boot);
         self.replace_journal(index, journal::whole_file(owner, boot, end.next_index, &records));
         self.phase = Phase::Tails;
@@ -175,7 +175,7 @@ impl Recovery {
     /// Returns whether invalid bytes at the end of a journal are corruption rather than a torn write. The
     /// first record was durable before the file was renamed into place, and a process crash without a reboot
     /// leaves no holes.
-    fn is_rotten(&self, cx: &Context, end: &ScanEnd) -> bool {
+    fn is_corrupt(&self, cx: &Context, end: &ScanEnd) -> bool {
         let unbroken = self.replay.begun.is_none_or(|boot| boot == cx.setup.boot && end.holed);
         end.torn > 0 && unbroken
     }
@@ -224,7 +224,7 @@ impl Recovery {
         self.distrust_journaled(cx, store, index);
         // Then quarantine the files that only the lost records may have described. With the new journal in
         // place, they would look like ordinary orphans and be purged.
-        self.put_orphans_aside(store, index);
+        self.quarantine_orphans(store, index);
         self.script.step(DiskRequest::SyncDir(dir));
         self.sync_dirs(index);
         self.replace_journal(index, journal::whole_file(identity.volume, cx.setup.boot, 1, &records));

@@ -30,7 +30,7 @@ pub(super) struct Redo {
     waiting: Vec<ChunkId>,
     /// Rewritten but not yet synced.
     written: Vec<ChunkId>,
-    under_way: Option<ChunkId>,
+    in_flight: Option<ChunkId>,
     /// The volume is being synced.
     syncs: bool,
     end: Option<ScanEnd>,
@@ -136,10 +136,10 @@ impl Recovery {
             if let Some(request) = self.script.next() {
                 return recovery_disk(cx, index, 0, request);
             }
-            self.redo.written.extend(self.redo.under_way.take());
+            self.redo.written.extend(self.redo.in_flight.take());
             let Some(chunk) = self.redo.waiting.pop() else { break };
             reached!("recovery.redone");
-            self.redo.under_way = Some(chunk);
+            self.redo.in_flight = Some(chunk);
             self.script =
                 self.redo_steps(index, store.volumes[index].identity().cluster, cx.setup.boot, chunk);
         }
@@ -177,7 +177,7 @@ impl Recovery {
             reached!("recovery.not_redone");
             self.script = Script::default();
             let failed = if self.redo.syncs { core::mem::take(&mut self.redo.written) } else { Vec::new() };
-            for chunk in failed.into_iter().chain(self.redo.under_way.take()) {
+            for chunk in failed.into_iter().chain(self.redo.in_flight.take()) {
                 self.leave_logged(cx, index, chunk, &error);
             }
         }

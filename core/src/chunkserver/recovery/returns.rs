@@ -14,10 +14,10 @@ impl Recovery {
     /// Adds the steps that restore each such replica, unless the volume has a data file for the chunk.
     pub(super) fn plan_returns(&mut self, store: &Store, index: u16) {
         let cluster = store.volumes[index].identity().cluster;
-        let set_aside = core::mem::take(&mut self.set_aside);
-        for data in set_aside.iter().filter(|file| !file.meta) {
+        let retained_files = core::mem::take(&mut self.retained_files);
+        for data in retained_files.iter().filter(|file| !file.meta) {
             let chunk = data.chunk;
-            let sidecar = set_aside.iter().find(|file| file.meta && file.chunk == chunk);
+            let sidecar = retained_files.iter().find(|file| file.meta && file.chunk == chunk);
             let found = self.files.entry(chunk).or_default();
             if found.data.is_some() || !found.meta && sidecar.is_none() {
                 continue;

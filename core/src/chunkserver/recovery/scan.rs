@@ -34,7 +34,7 @@ use crate::payload::MAX_PAYLOAD;
 use crate::reached;
 
 /// The maximum number of directory listings or sidecar reads in flight.
-const WIDTH: usize = 16;
+const MAX_IN_FLIGHT: usize = 16;
 
 /// The phase of a volume's recovery.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
@@ -48,7 +48,7 @@ pub(super) enum Phase {
     Formatting,
     Root,
     /// Reading the stored master addresses and log position.
-    Memories,
+    MasterFiles,
     Staging,
     Quarantine,
     Chunks,
@@ -81,7 +81,7 @@ pub(super) struct Found {
 
 /// A file in the quarantine that is never purged.
 #[derive(Clone, Debug, Hash)]
-pub(super) struct SetAside {
+pub(super) struct RetainedFile {
     pub(super) chunk: ChunkId,
     pub(super) meta: bool,
     pub(super) length: u64,
@@ -94,7 +94,7 @@ pub(in crate::chunkserver) struct Recovery {
     pub(super) phase: Phase,
     pub(super) identity: Option<Identity>,
     pub(super) script: Script,
-    under_way: u32,
+    in_flight: u32,
     queue: Vec<u64>,
     pub(super) files: BTreeMap<ChunkId, Found>,
     pub(super) dirs: BTreeSet<u8>,
@@ -102,7 +102,7 @@ pub(in crate::chunkserver) struct Recovery {
     pub(super) journal: Option<u64>,
     pub(super) stale_journals: Vec<u64>,
     /// The files with master addresses or the log position that are still to be read.
-    memories: Vec<&'static str>,
+    master_files: Vec<&'static str>,
     pub(super) scan: Option<Scan>,
     pub(super) journal_at: u64,
     /// The number and end of the journal that was read, if it is intact.
@@ -112,7 +112,7 @@ pub(in crate::chunkserver) struct Recovery {
     pub(super) replay: Replay,
     pub(super) redo: Redo,
     /// Permanently quarantined files.
-    pub(super) set_aside: Vec<SetAside>,
+    pub(super) retained_files: Vec<RetainedFile>,
     /// Chunks that have a sidecar in the quarantine, because a sealed replica was dropped recently.
     pub(super) dropped: BTreeSet<ChunkId>,
     /// Chunks with obsolete journal records, which are forgotten once the volume is in service.
@@ -183,15 +183,15 @@ impl Recovery {
                 self.journal = numbers.pop();
                 self.stale_journals = numbers;
                 let is_there = |name: &&str| entries.iter().any(|entry| entry.name == **name);
-                self.memories = [obeyed::FILE, known::FILE].into_iter().filter(is_there).collect();
-                self.phase = Phase::Memories;
-                self.read_memory(cx, index);
+                self.master_files = [obeyed::FILE, known::FILE].into_iter().filter(is_there).collect();
+                self.phase = Phase::MasterFiles;
+                self.read_master_file(cx, index);
             }
-            Phase::Memories => {
+            Phase::MasterFiles => {
                 if let Ok(payload) = data_of(result) {
                     cx.emit(Event::MasterFileRead(payload.bytes));
                 }
-                self.read_memory(cx, index);
+                self.read_master_file(cx, index);
             }
             Phase::Staging => {
                 for entry in entries_or_none(result)? {
@@ -218,12 +218,12 @@ impl Recovery {
                 self.recovery_pump(cx, store, quarantine, index);
             }
             Phase::Dirs => {
-                self.under_way -= 1;
+                self.in_flight -= 1;
                 self.on_dir_list(cx, store, index, &entries_or_none(result)?);
                 self.recovery_pump(cx, store, quarantine, index);
             }
             Phase::Sidecars => {
-                self.under_way -= 1;
+                self.in_flight -= 1;
                 self.on_sidecar(cx, index, ChunkId(tag), result)?;
                 self.recovery_pump(cx, store, quarantine, index);
             }
@@ -317,12 +317,12 @@ impl Recovery {
         }
     }
 
-    fn read_memory(&mut self, cx: &mut Context, index: u16) {
-        let Some(name) = self.memories.pop() else { return self.read_staging(cx, index) };
+    fn read_master_file(&mut self, cx: &mut Context, index: u16) {
+        let Some(name) = self.master_files.pop() else { return self.read_staging(cx, index) };
         let read = DiskRequest::Read {
             path: DiskPath::new(index, name),
             offset: 0,
-            length: known::BYTES_MAX as u32,
+            length: known::MAX_FILE_BYTES as u32,
         };
         recovery_disk(cx, index, 0, read);
     }
@@ -363,7 +363,7 @@ impl Recovery {
                     self.dropped.insert(chunk);
                 }
                 if keep {
-                    self.set_aside.push(SetAside {
+                    self.retained_files.push(RetainedFile {
                         chunk,
                         meta,
                         length: entry.length,
@@ -375,7 +375,7 @@ impl Recovery {
             if !keep {
                 reached!("recovery.quarantine_left");
                 let path = DiskPath::new(index, &format!("quarantine/{}", entry.name));
-                quarantine.put_aside(store, Purge { due, path, bytes: entry.length });
+                quarantine.queue_purge(store, Purge { due, path, bytes: entry.length });
             }
         }
     }
@@ -442,7 +442,7 @@ impl Recovery {
         quarantine: &mut Quarantine,
         index: u16,
     ) {
-        while (self.under_way as usize) < WIDTH {
+        while (self.in_flight as usize) < MAX_IN_FLIGHT {
             let Some(next) = self.queue.pop() else { break };
             let request = if self.phase == Phase::Dirs {
                 DiskRequest::List(DiskPath::new(index, &format!("chunks/{next:02x}")))
@@ -450,10 +450,10 @@ impl Recovery {
                 let path = names::meta(index, store.volumes[index].identity().cluster, ChunkId(next));
                 DiskRequest::Read { path, offset: 0, length: MAX_PAYLOAD }
             };
-            self.under_way += 1;
+            self.in_flight += 1;
             recovery_disk(cx, index, next, request);
         }
-        if self.under_way > 0 {
+        if self.in_flight > 0 {
             return;
         }
         if self.phase == Phase::Dirs {
@@ -488,7 +488,7 @@ impl Recovery {
             self.script.attempt(DiskRequest::Remove(names::journal(index, number)));
         }
         self.plan_cuts(store, index);
-        self.put_orphans_aside(store, index);
+        self.quarantine_orphans(store, index);
         self.sync_dirs(index);
         for dir in ["staging", "quarantine"] {
             self.script.step(DiskRequest::MakeDir(DiskPath::new(index, dir)));

@@ -56,7 +56,7 @@ impl Recovery {
     }
 
     /// Returns the next replica that may need verification.
-    fn doubtful_after(&self, chunk: Option<ChunkId>) -> Option<ChunkId> {
+    fn next_to_verify(&self, chunk: Option<ChunkId>) -> Option<ChunkId> {
         let from = (chunk.map_or(Bound::Unbounded, Bound::Excluded), Bound::Unbounded);
         let unsealed = self.replay.replicas.range(from).next().map(|(chunk, _)| *chunk);
         let unverified = self.unverified.range(from).next().copied();
@@ -72,7 +72,7 @@ impl Recovery {
         index: u16,
     ) {
         loop {
-            let Some(chunk) = self.doubtful_after(self.tail.map(|tail| tail.chunk)) else {
+            let Some(chunk) = self.next_to_verify(self.tail.map(|tail| tail.chunk)) else {
                 return self.start_repairs(cx, store, quarantine, index);
             };
             self.tail = Some(Tail { chunk, offset: 0 });
@@ -164,13 +164,13 @@ impl Recovery {
                 self.script.attempt(DiskRequest::Truncate { path: path.clone(), length });
                 // Ignore errors: this sync may report a failed volume sync of an earlier process, and the
                 // next startup repeats a lost truncation.
-                self.script.hope(DiskRequest::Sync(path));
+                self.script.best_effort(DiskRequest::Sync(path));
             }
         }
     }
 
     /// Adds the steps that quarantine orphans: data files that neither a sidecar nor the journal describes.
-    pub(super) fn put_orphans_aside(&mut self, store: &mut Store, index: u16) {
+    pub(super) fn quarantine_orphans(&mut self, store: &mut Store, index: u16) {
         let cluster = store.volumes[index].identity().cluster;
         let is_orphan =
             |chunk: &ChunkId, found: &Found| !found.meta && !self.replay.replicas.contains_key(chunk);
@@ -261,7 +261,7 @@ impl Recovery {
             let replica = store.replicas.get(&chunk).filter(|replica| replica.volume == index);
             let known = replica.into_iter().flat_map(|replica| replica.snapshot(chunk));
             let records = [Record::Forget { chunk }].into_iter().chain(known).collect();
-            store.log(cx, index, records, Waiter::Nobody, true);
+            store.log(cx, index, records, Waiter::None, true);
         }
         quarantine.start_duplicates(cx, store);
     }

@@ -78,7 +78,7 @@ impl Stored {
     }
 
     /// Returns whether the replica needs an individual flush to become durable.
-    pub(super) fn is_flushed_alone(self) -> bool {
+    pub(super) fn needs_own_flush(self) -> bool {
         !matches!(self, Stored::Durable | Stored::Logged)
     }
 }

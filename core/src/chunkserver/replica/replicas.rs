@@ -131,8 +131,8 @@ impl Replicas {
         unsealed.is_some_and(|u| u.grant.durability == Durability::Async)
     }
 
-    /// Releases the replica's journaled data after the steps of `write_back_alone` have succeeded.
-    pub(in crate::chunkserver) fn written_back_alone(&mut self, chunk: ChunkId) {
+    /// Releases the replica's journaled data after the steps of `write_back_replica` have succeeded.
+    pub(in crate::chunkserver) fn on_replica_written_back(&mut self, chunk: ChunkId) {
         if let Some(replica) = self.get_mut(&chunk)
             && let Some(Logged::Pieces(_)) = replica.logged.as_deref()
         {

@@ -152,7 +152,7 @@ mod tests {
     }
 
     #[test]
-    fn a_sidecar_comes_back_and_every_flipped_bit_is_noticed() {
+    fn sidecar_round_trips_and_any_bit_flip_or_truncation_is_detected() {
         let provisional = Sidecar { unsynced: Some(BootId(0x0d0c_0b0a)), ..sample() };
         let journaled = Sidecar { journaled: true, ..provisional.clone() };
         for sidecar in [sample(), provisional, journaled] {
@@ -170,7 +170,7 @@ mod tests {
     }
 
     #[test]
-    fn the_largest_chunk_has_a_sidecar() {
+    fn sidecar_of_the_largest_chunk_round_trips() {
         let length = crate::config::MAX_CHUNK_BYTES;
         let blocks = vec![0x0102_0304; (length / BLOCK_BYTES) as usize];
         let crc = whole_crc(&blocks, length).unwrap();

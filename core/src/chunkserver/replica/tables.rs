@@ -8,7 +8,7 @@ use core::hash::{Hash, Hasher};
 use crate::id::ChunkId;
 
 /// The capacity in checksums: 16 MiB of memory, which covers 256 GiB of chunks.
-const BLOCKS_MAX: usize = 4 * 1024 * 1024;
+const MAX_CACHED_BLOCKS: usize = 4 * 1024 * 1024;
 
 /// The cached checksum tables, by chunk.
 #[derive(Clone, Debug, Default)]
@@ -26,7 +26,7 @@ impl Tables {
         self.blocks += table.len() + 1;
         self.entries.insert(chunk, (self.clock, Arc::new(table)));
         self.order.insert(self.clock, chunk);
-        while self.blocks > BLOCKS_MAX {
+        while self.blocks > MAX_CACHED_BLOCKS {
             let Some((_, oldest)) = self.order.pop_first() else { break };
             if let Some((_, table)) = self.entries.remove(&oldest) {
                 self.blocks -= table.len() + 1;
@@ -71,9 +71,9 @@ mod tests {
     use alloc::vec;
 
     #[test]
-    fn the_least_recently_used_table_goes_first() {
+    fn full_cache_evicts_the_lru_table() {
         let mut tables = Tables::default();
-        let third = BLOCKS_MAX / 3;
+        let third = MAX_CACHED_BLOCKS / 3;
         for chunk in 1..=2 {
             tables.put(ChunkId(chunk), vec![0; third]);
         }
@@ -82,7 +82,7 @@ mod tests {
         tables.put(ChunkId(4), vec![0; 16]);
         assert!(tables.lookup(ChunkId(2)).is_none());
         assert!(tables.lookup(ChunkId(1)).is_some());
-        assert!(tables.blocks <= BLOCKS_MAX);
+        assert!(tables.blocks <= MAX_CACHED_BLOCKS);
         for chunk in 1..=4 {
             tables.forget(ChunkId(chunk));
         }

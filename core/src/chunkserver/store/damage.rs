@@ -60,7 +60,7 @@ impl Store {
         let (volume, version) = (replica.volume, replica.version);
         cx.out.note(Level::Alarm, format!("{chunk} {version} on volume {volume} is damaged: {why}"));
         cx.counters.damage_found += 1;
-        self.write_off(cx, chunk, volume, version);
+        self.record_damage(cx, chunk, volume, version);
     }
 
     /// Marks a replica as damaged because the chunk was sealed at a greater length. No acknowledged data is
@@ -75,14 +75,14 @@ impl Store {
             will be replaced by a copy"
         );
         cx.out.note(Level::Info, text);
-        self.write_off(cx, chunk, volume, version);
+        self.record_damage(cx, chunk, volume, version);
     }
 
-    fn write_off(&mut self, cx: &mut Context, chunk: ChunkId, volume: u16, version: ChunkVersion) {
+    fn record_damage(&mut self, cx: &mut Context, chunk: ChunkId, volume: u16, version: ChunkVersion) {
         self.mark_damaged_unlogged(cx, chunk);
         if self.volumes[volume].is_ready() {
             let records = alloc::vec![Record::Damaged { chunk, version }];
-            self.log(cx, volume, records, Waiter::Nobody, true);
+            self.log(cx, volume, records, Waiter::None, true);
         }
     }
 
@@ -90,12 +90,12 @@ impl Store {
         if let Some(replica) = self.replicas.get_mut(&chunk) {
             replica.state = ReplicaState::Damaged;
             self.tables.forget(chunk);
-            self.tell_changed(cx, chunk);
+            self.report_replica_state(cx, chunk);
         }
     }
 
     /// Returns a replica that was marked as damaged to service.
-    pub(in crate::chunkserver) fn take_back(&mut self, cx: &mut Context, chunk: ChunkId) {
+    pub(in crate::chunkserver) fn reinstate(&mut self, cx: &mut Context, chunk: ChunkId) {
         let Some(replica) = self.replicas.get_mut(&chunk) else { return };
         (replica.state, replica.unread) = (ReplicaState::Sealed, false);
         let volume = replica.volume;

@@ -10,7 +10,7 @@ use crate::reached;
 use crate::time::Time;
 
 /// The minimum cost of a chunk in bytes, so that tiny chunks cannot make the queue long.
-const COST_MIN: u64 = 1024 * 1024;
+const MIN_COST: u64 = 1024 * 1024;
 
 #[derive(Clone, Copy, Debug, Hash)]
 struct Waiting {
@@ -23,7 +23,7 @@ struct Waiting {
 #[derive(Clone, Debug, Default, Hash)]
 pub(in crate::chunkserver) struct Flusher {
     queue: VecDeque<Waiting>,
-    under_way: Option<Waiting>,
+    in_flight: Option<Waiting>,
     /// The total cost of the queued and in-flight chunks.
     cost: u64,
 }
@@ -36,24 +36,24 @@ impl Flusher {
 
     /// Returns when the next flush may start.
     pub(in crate::chunkserver) fn wake(&self) -> Option<Time> {
-        self.queue.front().filter(|_| self.under_way.is_none()).map(|waiting| waiting.due)
+        self.queue.front().filter(|_| self.in_flight.is_none()).map(|waiting| waiting.due)
     }
 
     pub(in crate::chunkserver) fn start(&mut self, now: Time) -> Option<ChunkId> {
         if self.wake().is_none_or(|due| due > now) {
             return None;
         }
-        self.under_way = self.queue.pop_front();
-        self.under_way.map(|waiting| waiting.chunk)
+        self.in_flight = self.queue.pop_front();
+        self.in_flight.map(|waiting| waiting.chunk)
     }
 
     fn has(&self, chunk: ChunkId) -> bool {
-        self.queue.iter().chain(&self.under_way).any(|waiting| waiting.chunk == chunk)
+        self.queue.iter().chain(&self.in_flight).any(|waiting| waiting.chunk == chunk)
     }
 
     /// Ends the in-flight flush. If `again` is set, queues it for a retry at that time.
     pub(in crate::chunkserver) fn end(&mut self, again: Option<Time>) {
-        let Some(waiting) = self.under_way.take() else { return };
+        let Some(waiting) = self.in_flight.take() else { return };
         match again {
             Some(due) => self.queue.push_back(Waiting { due, ..waiting }),
             None => self.cost -= waiting.cost,
@@ -67,7 +67,7 @@ impl Flusher {
 }
 
 fn cost_of(length: u64) -> u64 {
-    length.max(COST_MIN)
+    length.max(MIN_COST)
 }
 
 impl Store {
@@ -86,7 +86,7 @@ impl Store {
     /// Queues a flush if the replica is sealed only in the page cache, or was recovered with a provisional
     /// sidecar.
     pub(in crate::chunkserver) fn flush_later(&mut self, cx: &Context, chunk: ChunkId) {
-        let Some(replica) = self.replicas.get(&chunk).filter(|r| r.stored.is_flushed_alone()) else { return };
+        let Some(replica) = self.replicas.get(&chunk).filter(|r| r.stored.needs_own_flush()) else { return };
         let due = cx.now + ms(cx.setup.config.lazy_sync_ms);
         let (volume, cost) = (replica.volume, cost_of(replica.length));
         let flusher = &mut self.flushers[volume];

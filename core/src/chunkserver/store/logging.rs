@@ -23,7 +23,7 @@ impl Store {
         let count = records.len();
         for (i, record) in records.into_iter().enumerate() {
             let last = i + 1 == count;
-            let waiter = if last { waiter } else { Waiter::Nobody };
+            let waiter = if last { waiter } else { Waiter::None };
             self.journals[volume].push(record, waiter, sync);
         }
         self.pump_journal(cx, volume);
@@ -36,7 +36,7 @@ impl Store {
         volume: u16,
         chunk: ChunkId,
     ) {
-        self.log(cx, volume, alloc::vec![Record::Forget { chunk }], Waiter::Nobody, true);
+        self.log(cx, volume, alloc::vec![Record::Forget { chunk }], Waiter::None, true);
     }
 
     /// Starts the next batch, unless one is in flight.

@@ -106,7 +106,7 @@ impl Store {
         self.replicas.insert(chunk, Replica::sealed(volume, generation, sealed, stored));
         self.flush_later(cx, chunk);
         self.tables.put(chunk, table);
-        self.tell_changed(cx, chunk);
+        self.report_replica_state(cx, chunk);
     }
 
     /// Returns a replica's block checksums if they are in memory.

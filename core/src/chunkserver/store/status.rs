@@ -54,7 +54,7 @@ impl Store {
     }
 
     /// Reports a replica's current state to the master.
-    pub(in crate::chunkserver) fn tell_changed(&mut self, cx: &mut Context, chunk: ChunkId) {
+    pub(in crate::chunkserver) fn report_replica_state(&mut self, cx: &mut Context, chunk: ChunkId) {
         let leaving = self.locks.is_leaving(chunk);
         self.changes.touch(chunk);
         if let Some(replica) = self.replicas.get_mut(&chunk) {
@@ -64,12 +64,12 @@ impl Store {
             }
             let volume = self.volumes[replica.volume].identity().volume;
             let report = describe(chunk, replica, volume);
-            cx.tell_master(FromServer::ReplicaChanged(report));
+            cx.send_to_master(FromServer::ReplicaChanged(report));
         }
     }
 
     /// Reports to the master that this server does not have the replica.
-    pub(in crate::chunkserver) fn tell_gone(
+    pub(in crate::chunkserver) fn report_replica_gone(
         &mut self,
         cx: &mut Context,
         chunk: ChunkId,
@@ -79,7 +79,7 @@ impl Store {
         let volume = volume.map_or_else(Default::default, |index| self.volumes[index].identity().volume);
         let state = ReplicaState::Gone;
         let report = ReplicaReport { chunk, volume, version, length: 0, crc: 0, state };
-        cx.tell_master(FromServer::ReplicaChanged(report));
+        cx.send_to_master(FromServer::ReplicaChanged(report));
     }
 
     /// Handles [`crate::message::ToServer::Confirm`]: reports whether this server holds the shard durably.
@@ -95,7 +95,7 @@ impl Store {
             Some(replica) if replica.stored.is_at_risk() => Some("the replica is still being synced"),
             _ => None,
         };
-        cx.tell_master(FromServer::Checked { group, chunk, error: error.map(String::from) });
+        cx.send_to_master(FromServer::Checked { group, chunk, error: error.map(String::from) });
     }
 }
 

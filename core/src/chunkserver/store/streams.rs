@@ -58,7 +58,7 @@ impl Store {
     }
 
     /// Fences the replica in memory. Returns true if its stream has no disk operation in flight.
-    pub(in crate::chunkserver) fn stop_for_good(
+    pub(in crate::chunkserver) fn fence_in_memory(
         &mut self,
         cx: &mut Context,
         chunk: ChunkId,
@@ -89,7 +89,7 @@ impl Store {
         chunk: ChunkId,
     ) -> alloc::vec::Vec<Record> {
         let is_secured = self.replicas.get_mut(&chunk).and_then(|r| r.stream()).is_some_and(|s| s.secured);
-        let with_bytes = !is_secured && self.may_log(cx, chunk);
+        let with_bytes = !is_secured && self.can_journal_data(cx, chunk);
         let records = self.absorb(cx, chunk, u64::MAX, with_bytes);
         if !records.is_empty() {
             self.note_growth(chunk);

@@ -19,7 +19,7 @@ use crate::reached;
 impl Store {
     /// Returns whether a replica's written but unacknowledged data may be journaled instead of syncing the
     /// chunk file.
-    pub(in crate::chunkserver) fn may_log(&self, cx: &Context, chunk: ChunkId) -> bool {
+    pub(in crate::chunkserver) fn can_journal_data(&self, cx: &Context, chunk: ChunkId) -> bool {
         let Some(replica) = self.replicas.get(&chunk).filter(|r| r.stored == Stored::Durable) else {
             return false;
         };
@@ -90,7 +90,7 @@ impl Store {
                 // The failure may also concern data that was written after the sync started.
                 let since = self.write_back[index].take_chunks();
                 for chunk in covered.into_iter().map(|covered| covered.chunk).chain(since) {
-                    self.doubt(cx, index, chunk, &error.to_string());
+                    self.mark_not_durable(cx, index, chunk, &error.to_string());
                 }
             }
             Ok(_) => self.written_back(cx, index, &covered),
@@ -123,14 +123,14 @@ impl Store {
                 let known = replica.snapshot(*chunk);
                 cx.counters.flushed += 1;
                 let records = [Record::Forget { chunk: *chunk }].into_iter().chain(known).collect();
-                self.log(cx, index, records, Waiter::Nobody, false);
+                self.log(cx, index, records, Waiter::None, false);
             }
         }
     }
 
     /// Records that a replica's files may not be durable after a failed sync, so the journal must keep its
     /// data.
-    pub(in crate::chunkserver) fn doubt(
+    pub(in crate::chunkserver) fn mark_not_durable(
         &mut self,
         cx: &mut Context,
         index: u16,

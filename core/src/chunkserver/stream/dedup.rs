@@ -10,7 +10,7 @@ use crate::message::WriterMark;
 
 /// The number of writers to remember. This exceeds what a vote reports, because a seal may truncate the
 /// latest batches.
-const KEPT: usize = 4 * MAX_MARKS;
+const RETAINED_WRITERS: usize = 4 * MAX_MARKS;
 
 /// The last batch of each writer.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
@@ -24,9 +24,9 @@ impl Marks {
         for mark in marks {
             self.last.insert(mark.writer, (mark.number, mark.end));
         }
-        if self.last.len() > 2 * KEPT {
+        if self.last.len() > 2 * RETAINED_WRITERS {
             let mut ends: Vec<u64> = self.last.values().map(|(_, end)| *end).collect();
-            let (_, oldest, _) = ends.select_nth_unstable_by(KEPT, |a, b| b.cmp(a));
+            let (_, oldest, _) = ends.select_nth_unstable_by(RETAINED_WRITERS, |a, b| b.cmp(a));
             let oldest = *oldest;
             self.last.retain(|_, (_, end)| *end > oldest);
         }
@@ -56,12 +56,12 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_latest_writers_are_remembered() {
+    fn table_stays_bounded_and_keeps_the_latest_writers() {
         let mut marks = Marks::default();
         let mark = |n: u64| WriterMark { writer: WriterId(n % 20_000), number: n, end: n * 10 };
         for n in 1..=50_000 {
             marks.take(&[mark(n)]);
-            assert!(marks.last.len() <= 2 * KEPT);
+            assert!(marks.last.len() <= 2 * RETAINED_WRITERS);
         }
         assert_eq!(marks.of(WriterId(50_000 % 20_000)), Some(mark(50_000)));
         let within = marks.within(499_000);

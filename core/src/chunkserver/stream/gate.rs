@@ -21,9 +21,9 @@ use crate::time::Time;
 
 /// The maximum number of batches in one merged record, so that their sequence numbers fit into a message
 /// header.
-const MERGED_MAX: usize = 1_000;
+const MAX_MERGED_BATCHES: usize = 1_000;
 /// The maximum number of readers that may wait for one tail to grow.
-const FOLLOWERS_MAX: usize = 10_000;
+const MAX_WAITING_READERS: usize = 10_000;
 
 /// The state that the primary of a file's tail keeps in addition to the stream.
 #[derive(Clone, Debug, Default, Hash)]
@@ -108,7 +108,7 @@ impl Gate {
     }
 
     pub(in crate::chunkserver) fn has_room_for_follower(&self) -> bool {
-        self.followers.len() < FOLLOWERS_MAX
+        self.followers.len() < MAX_WAITING_READERS
     }
 
     pub(in crate::chunkserver) fn add_follower(&mut self, follower: Follower) {
@@ -176,7 +176,7 @@ impl Gate {
         let mut answers = Vec::new();
         while let Some(batch) = self.waiting.front() {
             let merged = end - start + batch.length;
-            if !marks.is_empty() && (merged > u64::from(MAX_PAYLOAD) || marks.len() >= MERGED_MAX) {
+            if !marks.is_empty() && (merged > u64::from(MAX_PAYLOAD) || marks.len() >= MAX_MERGED_BATCHES) {
                 break;
             }
             let Some(batch) = self.waiting.pop_front() else { break };

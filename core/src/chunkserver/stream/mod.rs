@@ -25,7 +25,7 @@ pub(super) struct Stream {
     /// READY from those after it.
     pub(super) passing: bool,
     /// A downstream replica was lost or has failed, so the slowest replica no longer paces the writer.
-    pub(super) trouble_below: bool,
+    pub(super) downstream_failed: bool,
     /// Accepts no more records.
     pub(super) stopped: bool,
     /// The file exists, so writes may start.
@@ -89,7 +89,7 @@ impl Stream {
             upstream,
             downstream,
             passing: true,
-            trouble_below: false,
+            downstream_failed: false,
             stopped: false,
             made: false,
             created: false,

@@ -4,9 +4,9 @@ use alloc::boxed::Box;
 use core::ops::Range;
 
 use super::*;
-use crate::access::{Right, Secret, ShardSource, Ticket, TicketShard, Token, TokenKey, part_of_key};
+use crate::access::{Right, Secret, ShardSource, Ticket, TicketShard, Token, TokenKey, derive_server_key};
 use crate::chunkserver::decode::MAX_ACTIVE;
-use crate::erasure::{Adder, Code};
+use crate::erasure::{Code, GfKernel};
 
 const SECRET: Secret = Secret([5; 32]);
 const CODE: Code = Code { data: 2, parity: 2 };
@@ -28,7 +28,7 @@ impl Stripe {
         let data = [pattern(LENGTH), pattern(100_007).split_off(7)];
         let parity = |index| {
             let factors = CODE.factors(index, &[0, 1]).unwrap();
-            Adder::PLAIN.sum(&[(factors[0], &data[0]), (factors[1], &data[1])], LENGTH)
+            GfKernel::PLAIN.sum(&[(factors[0], &data[0]), (factors[1], &data[1])], LENGTH)
         };
         let mut shards = Vec::from([TicketShard {
             chunk: ChunkId(4),
@@ -82,7 +82,7 @@ impl Stripe {
 }
 
 fn key_of(world: &World, node: usize) -> Secret {
-    part_of_key(&SECRET, 1, world.nodes[node].server)
+    derive_server_key(&SECRET, 1, world.nodes[node].server)
 }
 
 fn sign(world: &World, node: usize, right: &Right) -> Token {
@@ -147,7 +147,7 @@ fn tokens_in_a_decode_request_open_no_shard_to_the_client() {
 }
 
 #[test]
-fn hung_source_delays_only_the_first_read_that_meets_it() {
+fn hung_source_delays_only_the_first_read_that_uses_it() {
     let mut stripe = Stripe::new();
     stripe.hang(1);
     stripe.replies();

@@ -8,11 +8,11 @@ fn read_only() -> DiskError {
 
 /// Returns the condition that server 0 last reported for its first volume.
 fn condition(world: &World) -> Option<VolumeCondition> {
-    world.volumes_told()[0].condition
+    world.reported_volumes()[0].condition
 }
 
 #[test]
-fn a_disk_that_turns_read_only_goes_on_serving_what_is_sealed() {
+fn disk_that_turns_read_only_still_serves_sealed_replicas() {
     let mut world = World::with_sealed(b"kept");
     world.write(6, b"open");
     world.nodes[0].disk.failing = Some(("journal-", read_only()));
@@ -31,7 +31,7 @@ fn a_disk_that_turns_read_only_goes_on_serving_what_is_sealed() {
 }
 
 #[test]
-fn a_disk_that_is_read_only_at_the_start_serves_what_is_sealed() {
+fn disk_that_is_read_only_at_startup_serves_sealed_replicas() {
     let mut world = World::with_sealed(b"kept");
     world.write(6, b"open");
     world.nodes[0].disk.failing = Some(("journal.new", read_only()));
@@ -48,7 +48,7 @@ fn a_disk_that_is_read_only_at_the_start_serves_what_is_sealed() {
 }
 
 #[test]
-fn a_disk_without_inodes_takes_no_new_chunk_and_has_a_word_for_it() {
+fn disk_without_inodes_rejects_new_chunks_and_reports_its_condition() {
     let mut world = World::with_sealed(b"kept");
     world.nodes[0].disk.more_files = 20;
     world.pass(3_100);
@@ -62,7 +62,7 @@ fn a_disk_without_inodes_takes_no_new_chunk_and_has_a_word_for_it() {
 }
 
 #[test]
-fn a_missing_disk_keeps_nobody_from_serving_the_others() {
+fn missing_disk_does_not_affect_the_other_volumes() {
     let mut world = World::with_two_volumes();
     let kept = world.nodes[0].machine.replicas().count();
     world.nodes[0].disk.failing = Some(("volume: 1", DiskError::Gone("its disk is not mounted".into())));
@@ -71,12 +71,12 @@ fn a_missing_disk_keeps_nobody_from_serving_the_others() {
     assert_eq!(world.nodes[0].machine.replicas().count(), kept);
     world.store(&[0], 5, b"goes on");
     assert_eq!(world.read(0, 5, V2, 0, 7).unwrap().bytes, &b"goes on"[..]);
-    let conditions: Vec<_> = world.volumes_told().iter().map(|volume| volume.condition).collect();
+    let conditions: Vec<_> = world.reported_volumes().iter().map(|volume| volume.condition).collect();
     assert_eq!(conditions, [Some(VolumeCondition::Good), Some(VolumeCondition::Missing)]);
 }
 
 #[test]
-fn space_that_is_needed_is_not_kept_in_the_quarantine() {
+fn quarantine_is_purged_at_once_when_space_is_needed() {
     let mut world = World::new();
     for (chunk, reason) in [(5, DropReason::Reclaimed), (6, DropReason::SpaceNeeded)] {
         world.store(&[0], chunk, b"bytes");
@@ -94,7 +94,7 @@ fn space_that_is_needed_is_not_kept_in_the_quarantine() {
 }
 
 #[test]
-fn a_replica_that_moves_to_another_disk_is_there_all_the_time() {
+fn replica_stays_readable_while_it_moves_to_another_disk() {
     let bytes = pattern(100_000);
     for stuck in [
         "staging/",

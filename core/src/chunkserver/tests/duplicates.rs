@@ -16,7 +16,7 @@ fn two_replicas(bytes: &[u8]) -> (World, u16) {
 }
 
 #[test]
-fn of_two_replicas_one_goes() {
+fn one_of_two_duplicate_replicas_is_quarantined() {
     let bytes = pattern(10_000);
     let (mut world, duplicate) = two_replicas(&bytes);
     world.answer_late(0);
@@ -27,7 +27,7 @@ fn of_two_replicas_one_goes() {
 }
 
 #[test]
-fn no_copy_comes_to_a_duplicates_place_before_the_duplicate_is_gone() {
+fn copy_is_rejected_until_the_duplicate_is_quarantined() {
     let bytes = pattern(10_000);
     let (mut world, duplicate) = two_replicas(&bytes);
     let (chunk, volume) = (ChunkId(5), world.nodes[0].volumes[usize::from(1 - duplicate)]);
@@ -63,7 +63,7 @@ fn alarms_after(steps: usize) -> Option<Vec<String>> {
 }
 
 #[test]
-fn an_unsealed_duplicate_is_forgotten_before_its_file_goes() {
+fn journal_forgets_an_unsealed_duplicate_before_its_file_is_moved() {
     let ends: Vec<_> = (0..).map_while(alarms_after).collect();
     assert!(ends.len() > 20, "{} steps", ends.len());
     assert!(ends.iter().all(Vec::is_empty), "{ends:?}");

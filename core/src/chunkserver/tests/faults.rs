@@ -5,7 +5,7 @@ use super::*;
 use crate::chunkserver::{Chunkserver, ChunkserverSetup};
 
 #[test]
-fn a_seal_that_the_disk_refuses_is_carried_out_when_asked_again() {
+fn seal_that_hits_a_disk_error_succeeds_on_retry() {
     let bytes = pattern(100_000);
     for failing in ["staging/", "Rename", "chunks/05\"", "Truncate", "Read {"] {
         for error in [io(), DiskError::NoSpace] {
@@ -26,7 +26,7 @@ fn a_seal_that_the_disk_refuses_is_carried_out_when_asked_again() {
 }
 
 #[test]
-fn a_lost_cut_of_what_the_journal_never_knew_is_made_again() {
+fn recovery_repeats_a_lost_truncation_of_unjournaled_bytes() {
     let mut world = World::new();
     world.begin(5, Durability::Sync);
     world.nodes[0].disk.failing = Some((DATA_SYNC, DiskError::NoSpace));
@@ -41,7 +41,7 @@ fn a_lost_cut_of_what_the_journal_never_knew_is_made_again() {
 }
 
 #[test]
-fn a_seal_whose_file_was_removed_by_hand_ends_as_damage() {
+fn sealing_a_removed_file_marks_the_replica_damaged() {
     let bytes = pattern(100_000);
     for sealed in [&bytes[..], &bytes[..90_000]] {
         let (mut world, _) = World::with_written(&bytes);
@@ -62,14 +62,14 @@ fn a_seal_after_a_fence_needs_no_sync_of_the_bytes() {
 }
 
 #[test]
-fn what_a_sync_without_space_lost_is_not_voted_for() {
+fn vote_excludes_bytes_whose_sync_ran_out_of_space() {
     let (mut world, grant) = World::with_written(b"kept");
     world.while_failing(0, DATA_SYNC, DiskError::NoSpace, |world| world.append(5, 2, 4, b" and lost"));
     assert_eq!(world.fence(0, &grant), prefix(b"kept"));
 }
 
 #[test]
-fn a_server_that_starts_on_a_full_disk_serves_what_it_has_and_keeps_its_promises() {
+fn startup_on_a_full_disk_serves_reads_and_keeps_acknowledged_data() {
     let mut world = World::new();
     world.store(&[0], 4, b"sealed");
     let grant = world.write(5, b"promised");
@@ -97,11 +97,11 @@ fn a_new_volume_on_a_full_disk_takes_chunks_when_there_is_space() {
     world.nodes[0].disk.failing = Some((ITS_CLUSTER, DiskError::NoSpace));
     world.restart(0, false);
     world.pass(3_000);
-    assert!(!world.volumes_told()[0].writable);
+    assert!(!world.reported_volumes()[0].writable);
     assert!(world.nodes[0].alarms.is_empty(), "{:?}", world.nodes[0].alarms);
     world.nodes[0].disk.failing = None;
     world.pass(3_000);
-    assert!(world.volumes_told()[0].writable);
+    assert!(world.reported_volumes()[0].writable);
 }
 
 #[test]
@@ -134,7 +134,7 @@ fn a_drop_on_a_full_disk_is_not_taken_for_damage_by_the_next_process() {
 /// The chunk is sealed below its acknowledged length and dropped. The process dies between the moves of the
 /// sidecar and the data file, before the journal has forgotten the unsealed replica.
 #[test]
-fn half_a_drop_is_carried_on_by_the_next_process() {
+fn recovery_finishes_an_interrupted_drop() {
     let (mut world, _) = World::with_written(&pattern(10_000));
     world.nodes[0].stuck = Some(JOURNAL_WRITE);
     world.seal(&[0], 5, &pattern(100));
@@ -160,7 +160,7 @@ fn a_volume_whose_space_cannot_be_measured_is_out_of_use_until_a_restart() {
 }
 
 #[test]
-fn a_sealed_replica_with_a_passing_read_error_is_taken_back_by_the_scrubber() {
+fn scrubber_reinstates_a_sealed_replica_after_a_transient_read_error() {
     let mut world = World::with_sealed(b"sound");
     world.nodes[0].disk.failing = Some((reads_of_5(0), io()));
     assert!(world.read(0, 5, V2, 0, 5).is_err());
@@ -177,7 +177,7 @@ fn a_sealed_replica_with_a_passing_read_error_is_taken_back_by_the_scrubber() {
 }
 
 #[test]
-fn no_scrub_takes_a_replica_back_whose_volume_is_out_of_use() {
+fn scrubber_does_not_reinstate_a_replica_on_a_failed_volume() {
     let mut world = World::with_sealed(b"sound");
     world.nodes[0].late = &["Read { path: DiskPath { volume: 0, name: \"chunks/05/"];
     world.pass(30_000);
@@ -192,7 +192,7 @@ fn no_scrub_takes_a_replica_back_whose_volume_is_out_of_use() {
 }
 
 #[test]
-fn a_passing_read_error_does_not_cost_an_unsealed_replica_its_vote() {
+fn unsealed_replica_keeps_its_vote_after_a_transient_read_error() {
     let (mut world, grant) = World::with_written(b"sound");
     let vote = world.fence(0, &grant);
     assert!(world.while_failing(0, reads_of_5(0), io(), |world| world.read(0, 5, V1, 0, 5)).is_err());
@@ -214,7 +214,7 @@ fn damage_found_in_a_half_sealed_replica_is_remembered_over_every_restart() {
 }
 
 #[test]
-fn a_note_of_damage_does_not_outlive_what_it_is_about() {
+fn damage_record_does_not_apply_to_a_later_replica() {
     let mut world = World::new();
     world.nodes[2].disk.failing = Some((DATA_SYNC, io()));
     let grant = world.write(5, b"promised");
@@ -252,7 +252,7 @@ fn a_file_removed_while_it_is_written_is_damage_and_never_gets_a_hole() {
 }
 
 #[test]
-fn a_failing_write_costs_only_what_it_was_to_write() {
+fn failed_write_leaves_acknowledged_data_intact() {
     for durability in [Durability::Sync, Durability::Async] {
         let mut world = World::new();
         let grant = world.begin(5, durability);
@@ -272,7 +272,7 @@ fn a_failing_write_costs_only_what_it_was_to_write() {
 }
 
 #[test]
-fn a_rotten_sidecar_is_found_although_its_checksums_are_in_memory() {
+fn scrubber_finds_a_corrupt_sidecar_although_its_checksums_are_cached() {
     let mut world = World::with_sealed(b"sound");
     world.flip(0, ".meta", 30);
     assert!(world.read(0, 5, V2, 0, 5).is_ok());
@@ -352,7 +352,7 @@ fn two_copies_of_one_volume_are_refused() {
 }
 
 #[test]
-fn a_writer_of_tiny_records_or_false_claims_is_held_to_its_window() {
+fn false_commit_claim_is_ignored_and_tiny_records_are_limited() {
     let mut world = World::new();
     let mut grant = world.grant(5, Durability::Sync);
     grant.members.truncate(1);

@@ -50,7 +50,7 @@ fn claims(world: &World) -> Vec<ReplicaState> {
 }
 
 #[test]
-fn a_list_that_leaves_out_a_name_that_is_being_replaced_condemns_nothing() {
+fn listing_that_omits_a_sidecar_being_replaced_causes_no_damage() {
     let mut world = sealed_in_the_page_cache(b"replaced");
     world.pass(4_500);
     world.nodes[0].disk.unlisted = Some(".meta");
@@ -65,7 +65,7 @@ fn a_list_that_leaves_out_a_name_that_is_being_replaced_condemns_nothing() {
 }
 
 #[test]
-fn a_seal_syncs_nothing_and_a_while_later_a_power_cut_takes_nothing() {
+fn async_seal_does_not_sync_and_survives_power_loss_after_the_flush() {
     let bytes = pattern(150_000);
     let mut world = World::new();
     write(&mut world, 5, &bytes);
@@ -85,7 +85,7 @@ fn a_seal_syncs_nothing_and_a_while_later_a_power_cut_takes_nothing() {
 }
 
 #[test]
-fn after_a_power_cut_a_seal_counts_only_if_every_byte_is_there() {
+fn unflushed_seal_survives_power_loss_only_if_every_byte_is_intact() {
     let bytes = pattern(150_000);
     // Each case keeps a different set of unsynced files.
     let mut world = sealed_in_the_page_cache(&bytes);
@@ -131,7 +131,7 @@ fn a_torn_replica_is_damaged_after_a_power_cut_and_stays_so() {
 }
 
 #[test]
-fn what_cannot_be_read_after_a_power_cut_is_judged_anew_by_the_next_start() {
+fn replica_unreadable_after_power_loss_is_rechecked_at_the_next_startup() {
     let mut world = sealed_in(World::with(|config| config.journal_bytes = 300), b"promised");
     world.while_failing(0, "05\" }, offset: 0, length", io(), |world| {
         power_cut(world, |_| true);
@@ -146,7 +146,7 @@ fn what_cannot_be_read_after_a_power_cut_is_judged_anew_by_the_next_start() {
 }
 
 #[test]
-fn a_lost_cut_is_made_again() {
+fn recovery_repeats_a_lost_truncation() {
     let bytes = pattern(150_000);
     let mut world = World::new();
     write(&mut world, 5, &bytes);
@@ -160,7 +160,7 @@ fn a_lost_cut_is_made_again() {
 }
 
 #[test]
-fn the_death_of_the_process_at_every_step_costs_nothing() {
+fn process_crash_at_any_step_of_an_async_seal_loses_no_data() {
     let bytes = pattern(150_000);
     for stuck in ["staging/", "Rename", "Truncate"] {
         let mut world = World::new();
@@ -178,7 +178,7 @@ fn the_death_of_the_process_at_every_step_costs_nothing() {
 }
 
 #[test]
-fn a_crash_at_every_step_of_a_flush_claims_nothing_that_is_not_there() {
+fn crash_at_any_step_of_a_flush_never_reports_lost_data_as_sealed() {
     let bytes = pattern(150_000);
     let steps = [
         "Read {",
@@ -220,7 +220,7 @@ fn a_crash_at_every_step_of_a_flush_claims_nothing_that_is_not_there() {
 }
 
 #[test]
-fn what_a_sync_could_not_save_counts_only_after_it_was_written_again() {
+fn replica_is_reinstated_after_a_failed_sync_only_once_rewritten() {
     let bytes = pattern(2_500_000);
     let mut world = sealed_in_the_page_cache(&bytes);
     let failing = |what| Some((what, DiskError::Io("EIO".into())));
@@ -241,7 +241,7 @@ fn what_a_sync_could_not_save_counts_only_after_it_was_written_again() {
 }
 
 #[test]
-fn what_a_process_left_in_the_page_cache_is_written_again_by_the_next_one() {
+fn restarted_process_rewrites_data_left_in_the_page_cache() {
     let bytes = pattern(2_500_000);
     let mut world = sealed_in_the_page_cache(&bytes);
     world.nodes[0].disk.failing = Some((DATA_SYNC, DiskError::Io("EIO".into())));
@@ -258,7 +258,7 @@ fn what_a_process_left_in_the_page_cache_is_written_again_by_the_next_one() {
 }
 
 #[test]
-fn what_a_sync_could_not_save_and_has_rotted_stays_damaged() {
+fn corrupt_replica_stays_damaged_after_a_failed_sync() {
     let bytes = pattern(150_000);
     let mut world = sealed_in_the_page_cache(&bytes);
     world.while_failing(0, DATA_SYNC, DiskError::Io("EIO".into()), |world| world.pass(6_000));
@@ -268,7 +268,7 @@ fn what_a_sync_could_not_save_and_has_rotted_stays_damaged() {
 }
 
 #[test]
-fn a_passing_read_error_is_forgiven_once_the_chunk_is_durable() {
+fn replica_with_a_transient_read_error_is_reinstated_once_durable() {
     let bytes = pattern(1_000);
     let mut world = sealed_in_the_page_cache(&bytes);
     assert!(world.while_failing(0, reads_of_5(0), io(), |world| world.read(0, 5, V2, 0, 5)).is_err());
@@ -280,7 +280,7 @@ fn a_passing_read_error_is_forgiven_once_the_chunk_is_durable() {
 }
 
 #[test]
-fn a_flush_that_the_disk_puts_off_is_made_up_for() {
+fn flush_is_retried_after_a_disk_error() {
     let bytes = pattern(150_000);
     for failing in
         ["Read { path: DiskPath { volume: 0, name: \"chunks/05/", "staging/", "Rename", "chunks/05\""]
@@ -312,7 +312,7 @@ fn a_dropped_chunk_is_not_flushed_and_the_next_one_is() {
 }
 
 #[test]
-fn a_volume_that_fails_during_a_flush_leaves_nothing_under_way() {
+fn replica_recovers_after_its_volume_fails_during_a_flush() {
     let mut world = sealed_in_the_page_cache(b"bytes");
     world.nodes[0].stuck = Some(DATA_SYNC);
     world.pass(6_000);
@@ -328,7 +328,7 @@ fn a_volume_that_fails_during_a_flush_leaves_nothing_under_way() {
 }
 
 #[test]
-fn more_than_may_wait_is_synced_as_it_is_sealed() {
+fn seal_syncs_at_once_when_the_flush_queue_is_full() {
     let mut world = World::with(|config| config.lazy_sync_bytes = 1 << 20);
     for chunk in [5, 6] {
         write(&mut world, chunk, b"bytes");
@@ -370,7 +370,7 @@ fn cached_and_durable(readable: bool) -> (World, u16) {
 
 /// The volume with the durable replica recovers long after the other one.
 #[test]
-fn nothing_is_flushed_before_all_volumes_are_looked_at() {
+fn no_flush_starts_before_all_volumes_have_recovered() {
     let (mut world, cached) = about_to_find_two();
     let late: [&'static [&'static str]; 2] = [
         &[
@@ -388,38 +388,38 @@ fn nothing_is_flushed_before_all_volumes_are_looked_at() {
     assert_eq!(world.state(0, 5), Some(ReplicaState::Sealed));
 }
 
-fn put_aside(world: &World) -> usize {
+fn quarantined_files(world: &World) -> usize {
     world.nodes[0].disk.find("quarantine/chunk-").len()
 }
 
 #[test]
 fn of_two_equal_replicas_the_durable_one_stays() {
     let (mut world, cached) = cached_and_durable(true);
-    assert_eq!(put_aside(&world), 2, "the duplicate was quarantined");
+    assert_eq!(quarantined_files(&world), 2, "the duplicate was quarantined");
     assert_ne!(world.view(0, 5).unwrap().volume_index, cached);
     power_cut(&mut world, |_| false);
     assert_eq!(world.state(0, 5), Some(ReplicaState::Sealed));
 }
 
 #[test]
-fn what_cannot_be_read_stays_until_what_can_is_durable() {
+fn unreadable_duplicate_is_kept_until_the_readable_replica_is_durable() {
     let (mut world, cached) = cached_and_durable(false);
     assert_eq!(world.view(0, 5).map(|r| (r.state, r.volume_index)), Some((ReplicaState::Sealed, cached)));
     power_cut(&mut world, |_| false);
     assert_eq!(world.state(0, 5), Some(ReplicaState::Sealed));
     let (mut world, cached) = cached_and_durable(false);
-    assert_eq!(put_aside(&world), 0);
+    assert_eq!(quarantined_files(&world), 0);
     world.pass(6_000);
     assert!(world.view(0, 5).unwrap().is_durable);
-    assert_eq!((put_aside(&world), world.view(0, 5).unwrap().volume_index), (2, cached));
+    assert_eq!((quarantined_files(&world), world.view(0, 5).unwrap().volume_index), (2, cached));
 }
 
 #[test]
-fn what_cannot_be_read_stays_if_what_can_turns_out_to_be_damaged() {
+fn unreadable_duplicate_is_kept_if_the_readable_replica_is_damaged() {
     let (mut world, cached) = cached_and_durable(false);
     let syncs = [DATA_SYNC, "Sync(DiskPath { volume: 1, name: \"chunks/05/"];
     world.while_failing(0, syncs[usize::from(cached)], io(), |world| world.pass(6_000));
-    assert_eq!((world.state(0, 5), put_aside(&world)), (Some(ReplicaState::Damaged), 0));
+    assert_eq!((world.state(0, 5), quarantined_files(&world)), (Some(ReplicaState::Damaged), 0));
     world.restart(0, false);
     assert_eq!(world.view(0, 5).map(|r| (r.state, r.volume_index)), Some((ReplicaState::Sealed, 1 - cached)));
 }

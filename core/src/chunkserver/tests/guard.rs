@@ -3,7 +3,7 @@
 use bytes::Bytes;
 
 use super::*;
-use crate::access::{Right, Secret, Token, TokenKey, part_of_key};
+use crate::access::{Right, Secret, Token, TokenKey, derive_server_key};
 use crate::payload::Payload;
 
 const SECRET: Secret = Secret([5; 32]);
@@ -16,7 +16,7 @@ fn closed() -> World {
     for node in 0..3 {
         let key = |number: u64, left_ms| TokenKey {
             number,
-            secret: part_of_key(&SECRET, number, world.nodes[node].server),
+            secret: derive_server_key(&SECRET, number, world.nodes[node].server),
             left_ms,
         };
         let keys = alloc::vec![key(1, LIFE_MS), key(2, LIFE_MS * 10)];
@@ -28,7 +28,7 @@ fn closed() -> World {
 
 fn sign(world: &World, node: usize, number: u64, is_private: bool, right: &Right) -> Token {
     let server = world.nodes[node].server;
-    Token::sign(&part_of_key(&SECRET, number, server), number, server, is_private, right)
+    Token::sign(&derive_server_key(&SECRET, number, server), number, server, is_private, right)
 }
 
 fn signed(world: &World, grant: Grant) -> Grant {
@@ -96,7 +96,7 @@ fn a_chunk_is_opened_only_as_granted() {
 }
 
 #[test]
-fn a_private_token_opens_nothing_in_the_clear() {
+fn private_token_is_rejected_on_an_unauthenticated_connection() {
     let mut world = written();
     let right = Right::read(ChunkId(5), V1);
     let token = Some(sign(&world, 0, 1, true, &right));
@@ -106,7 +106,7 @@ fn a_private_token_opens_nothing_in_the_clear() {
 }
 
 #[test]
-fn the_master_hears_of_some_refusals_and_how_many_there_were() {
+fn first_rejections_are_reported_individually_and_the_rest_are_counted() {
     let mut world = written();
     for _ in 0..9 {
         refused(read(&mut world, None), "no token");
@@ -124,7 +124,7 @@ fn the_master_hears_of_some_refusals_and_how_many_there_were() {
 }
 
 #[test]
-fn records_are_taken_only_from_who_joined() {
+fn batches_are_accepted_only_from_writers_that_joined() {
     let mut world = closed();
     let grant = signed(&world, world.grant(5, Durability::Sync));
     world.client(0, AppendMessage::Join { grant, writer: WriterId(7) });
@@ -145,7 +145,7 @@ fn records_are_taken_only_from_who_joined() {
 }
 
 #[test]
-fn a_blank_server_is_who_its_certificate_says_and_no_other_goes_on_with_it() {
+fn blank_server_adopts_its_certificate_id_and_a_mismatch_halts() {
     let mut world = World::new();
     world.certified = Some(ServerId(9));
     world.restart(0, false);
@@ -157,7 +157,7 @@ fn a_blank_server_is_who_its_certificate_says_and_no_other_goes_on_with_it() {
 }
 
 #[test]
-fn who_asks_for_no_bytes_behind_a_window_is_not_given_one() {
+fn empty_read_at_the_end_of_a_token_range_is_rejected() {
     let mut world = written();
     let token = Some(sign(&world, 0, 1, false, &Right::read_within(ChunkId(5), V1, 0..2)));
     let next = ReadMessage::Next { read: 1, chunk: ChunkId(5), version: V1, offset: 2, length: 0, token };
@@ -167,7 +167,7 @@ fn who_asks_for_no_bytes_behind_a_window_is_not_given_one() {
 
 proptest::proptest! {
     #[test]
-    fn no_byte_outside_of_a_window_is_told(first in 0_u32..5, end in 0_u32..6, offset in 0_u32..6, length in 1_u32..6, key in 1_u64..4) {
+    fn no_byte_outside_a_token_range_is_served(first in 0_u32..5, end in 0_u32..6, offset in 0_u32..6, length in 1_u32..6, key in 1_u64..4) {
         let mut world = written();
         let token = Some(sign(&world, 0, key, false, &Right::read_within(ChunkId(5), V1, first..end)));
         let result = world.ask(0, ReadMessage::Request { read: 1, chunk: ChunkId(5), version: V1, offset: offset.into(), length, token });
@@ -179,7 +179,7 @@ proptest::proptest! {
 }
 
 #[test]
-fn a_window_closes_with_its_key_also_for_who_has_read_through_it() {
+fn range_token_expires_with_its_key_even_after_use() {
     let mut world = written();
     let right = Right::read_within(ChunkId(5), V1, 0..3);
     let [old, new] = [1, 2].map(|key| Some(sign(&world, 0, key, false, &right)));

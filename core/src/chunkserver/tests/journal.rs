@@ -5,7 +5,7 @@ use super::*;
 use crate::log::{FileHeader, HEADER_BYTES, Scan};
 
 #[test]
-fn a_journal_is_not_rewritten_before_all_who_waited_for_it_are_told() {
+fn journal_is_not_rewritten_until_all_waiters_have_resumed() {
     let mut world = World::with(|config| config.journal_bytes = 300);
     (0..3).for_each(|node| world.restart(node, false));
     let bytes = pattern(1_000);
@@ -29,7 +29,7 @@ fn a_journal_is_not_rewritten_before_all_who_waited_for_it_are_told() {
 }
 
 #[test]
-fn the_journal_is_rewritten_and_keeps_every_promise() {
+fn journal_rewrite_keeps_every_acknowledged_length() {
     let mut world = World::with(|config| config.journal_bytes = 2_000);
     let mut grants = Vec::new();
     for chunk in 1..=20 {
@@ -55,7 +55,7 @@ fn the_journal_is_rewritten_and_keeps_every_promise() {
 }
 
 #[test]
-fn a_journal_without_space_waits_and_goes_on() {
+fn journal_write_is_retried_once_there_is_space() {
     let mut world = World::new();
     let grant = world.begin(5, Durability::Sync);
     world.nodes[0].disk.failing = Some((JOURNAL_WRITE, DiskError::NoSpace));
@@ -72,7 +72,7 @@ fn a_journal_without_space_waits_and_goes_on() {
 }
 
 #[test]
-fn a_journal_that_goes_on_is_cut_behind_what_counts() {
+fn journal_kept_on_a_full_disk_is_truncated_to_its_valid_records() {
     let (mut world, grant) = World::with_written(b"promised");
     world.nodes[0].disk.full = true;
     world.restart(0, false);
@@ -94,7 +94,7 @@ const FORGOTTEN: Vote = Vote::Prefix { length: 0, crc: 0 };
 
 /// Corrupts one byte of server 0's journal and restarts it. Returns its vote on an acknowledged chunk, and
 /// whether it raised an alarm.
-fn vote_after_rot(place: impl Fn(usize) -> usize, power: bool) -> (Vote, bool) {
+fn vote_after_corruption(place: impl Fn(usize) -> usize, power: bool) -> (Vote, bool) {
     let (mut world, grant) = World::with_written(b"promised");
     assert_eq!(world.nodes[0].disk.find("journal-").len(), 1);
     world.flip(0, "journal-", place(world.contents(0, "journal-").len()));
@@ -103,22 +103,22 @@ fn vote_after_rot(place: impl Fn(usize) -> usize, power: bool) -> (Vote, bool) {
 }
 
 #[test]
-fn rot_at_the_end_of_a_journal_is_a_torn_write_only_if_the_power_failed() {
-    let rotten = |power| vote_after_rot(|length| length - 1, power);
+fn corrupt_journal_end_counts_as_a_torn_write_only_after_power_loss() {
+    let rotten = |power| vote_after_corruption(|length| length - 1, power);
     assert_eq!(rotten(false), (Vote::OtherIncarnation, true));
     assert_eq!(rotten(true), (FORGOTTEN, false), "the documented limit");
 }
 
 #[test]
-fn rot_at_the_beginning_of_a_journal_is_never_a_torn_write() {
+fn corrupt_journal_start_never_counts_as_a_torn_write() {
     let first = |_| HEADER_BYTES as usize + 1;
     for power in [false, true] {
-        assert_eq!(vote_after_rot(first, power), (Vote::OtherIncarnation, true));
+        assert_eq!(vote_after_corruption(first, power), (Vote::OtherIncarnation, true));
     }
 }
 
 #[test]
-fn a_journal_that_cannot_be_rewritten_goes_on_as_it_is() {
+fn old_journal_stays_in_use_if_the_rewrite_fails() {
     for error in [io(), DiskError::NoSpace] {
         let mut world = World::with(|config| config.journal_bytes = 2_000);
         world.nodes[0].disk.failing = Some(("journal.new", error));
@@ -139,7 +139,7 @@ fn a_journal_that_cannot_be_rewritten_goes_on_as_it_is() {
 }
 
 #[test]
-fn a_journal_is_not_rewritten_before_every_replica_is_in_its_place() {
+fn journal_is_not_rewritten_until_recovery_has_installed_all_replicas() {
     let mut world = World::with(|config| config.journal_bytes = 500);
     let grants: Vec<_> = (10..20).map(|chunk| world.write(chunk, b"promised")).collect();
     world.while_failing(2, DATA_SYNC, io(), |world| world.write(5, b"never READY"));
@@ -153,7 +153,7 @@ fn a_journal_is_not_rewritten_before_every_replica_is_in_its_place() {
 }
 
 #[test]
-fn bytes_that_a_damaged_journal_does_not_know_are_never_purged() {
+fn orphans_of_a_damaged_journal_are_never_purged() {
     let mut world = World::with(|config| config.quarantine_ms = 1_000);
     world.write(5, b"perhaps promised");
     world.flip(0, "journal-", 60);
@@ -180,7 +180,7 @@ fn kept_after(steps: usize) -> Option<Vec<Vec<u8>>> {
 }
 
 #[test]
-fn bytes_that_a_damaged_journal_does_not_know_are_kept_wherever_the_start_is_cut_short() {
+fn orphans_of_a_damaged_journal_survive_a_crash_at_any_recovery_step() {
     let ends = (0..).map_while(kept_after);
     let kept: Vec<_> = ends.collect();
     assert!(kept.len() > 20, "{} steps", kept.len());
@@ -194,7 +194,7 @@ fn bytes_that_a_damaged_journal_does_not_know_are_kept_wherever_the_start_is_cut
 }
 
 #[test]
-fn a_file_that_is_removed_while_a_server_starts_costs_no_volume() {
+fn file_removed_during_recovery_does_not_fail_the_volume() {
     for steps in 0.. {
         let (mut world, _) = World::with_written(b"promised");
         let path = world.nodes[0].disk.first("chunks/05/");
@@ -211,7 +211,7 @@ fn a_file_that_is_removed_while_a_server_starts_costs_no_volume() {
 }
 
 #[test]
-fn what_a_failed_sync_of_the_journal_left_in_the_page_cache_is_made_durable_by_a_restart() {
+fn restart_makes_the_journal_durable_after_a_failed_sync() {
     let (mut world, grant) = World::with_written(b"first");
     world.while_failing(0, JOURNAL_SYNC, io(), |world| world.append(5, 2, 5, b", second"));
     world.restart(0, false);
@@ -222,7 +222,7 @@ fn what_a_failed_sync_of_the_journal_left_in_the_page_cache_is_made_durable_by_a
 }
 
 #[test]
-fn a_journal_that_a_full_disk_kept_is_marked_when_there_is_room() {
+fn journal_kept_on_a_full_disk_gets_an_end_marker_once_there_is_space() {
     let (mut world, _) = World::with_written(b"promised");
     world.nodes[0].disk.full = true;
     world.restart(0, false);
@@ -232,7 +232,7 @@ fn a_journal_that_a_full_disk_kept_is_marked_when_there_is_room() {
     let mut scan = Scan::new(FileHeader::decode(&journal).unwrap().first_index);
     scan.feed(&journal[HEADER_BYTES as usize..]);
     assert!(
-        scan.finish().unwrap().ends_with_mark,
+        scan.finish().unwrap().ends_with_end_marker,
         "corruption in the last batch must not look like a torn write"
     );
 }

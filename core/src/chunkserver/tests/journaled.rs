@@ -21,7 +21,7 @@ fn syncs(world: &World, since: u64) -> u64 {
 }
 
 #[test]
-fn a_small_file_takes_one_sync_for_each_promise() {
+fn small_file_takes_one_sync_each_for_ready_vote_and_seal() {
     let mut world = world();
     world.write(4, b"tiny");
     // The first write has already made the shared chunk directory durable.
@@ -35,7 +35,7 @@ fn a_small_file_takes_one_sync_for_each_promise() {
 }
 
 #[test]
-fn small_files_survive_the_power_of_all_at_every_stage() {
+fn small_files_survive_power_loss_at_every_stage() {
     for stage in 0..4 {
         let mut world = world();
         let grant = world.write(9, b"first");
@@ -60,7 +60,7 @@ fn small_files_survive_the_power_of_all_at_every_stage() {
 }
 
 #[test]
-fn large_writes_go_to_their_file_alone() {
+fn large_write_waits_for_a_sync_of_its_chunk_file() {
     let mut world = world();
     let bytes = pattern(200_000);
     world.nodes[0].stuck = Some(DATA_SYNC);
@@ -70,7 +70,7 @@ fn large_writes_go_to_their_file_alone() {
 }
 
 #[test]
-fn a_sync_of_the_volume_that_fails_is_followed_by_one_of_each_file() {
+fn failed_volume_sync_is_followed_by_a_sync_of_each_file() {
     let mut world = sealed_world();
     world.nodes[0].disk.failing = Some(("SyncAll", io()));
     world.pass(ChunkserverConfig::default().lazy_sync_ms + 200);
@@ -83,7 +83,7 @@ fn a_sync_of_the_volume_that_fails_is_followed_by_one_of_each_file() {
 }
 
 #[test]
-fn what_was_sealed_outlives_a_damaged_journal() {
+fn sealed_replica_survives_a_damaged_journal() {
     let mut world = sealed_world();
     world.flip(0, "journal-", 30);
     world.restart(0, false);
@@ -111,7 +111,7 @@ fn a_file_that_was_removed_does_not_come_back_with_a_hole() {
 
 /// The voted bytes must survive if a sync of their file fails and a later volume sync succeeds.
 #[test]
-fn a_failed_sync_of_one_file_is_not_made_good_by_one_of_the_volume() {
+fn journal_keeps_data_after_a_failed_file_sync_despite_a_volume_sync() {
     let mut world = World::journaling(ChunkserverConfig { journal_bytes: 4_096, ..<_>::default() });
     let grant = world.write(9, b"bytes");
     world.fence(0, &grant);
@@ -159,7 +159,7 @@ fn half_sealed_world(config: ChunkserverConfig) -> World {
 #[test]
 fn a_sidecar_whose_sync_failed_is_written_again_even_if_the_journal_does_not_know_the_seal() {
     let mut world = half_sealed_world(ChunkserverConfig::default());
-    world.nodes[0].disk.call_clean(".meta");
+    world.nodes[0].disk.fail_sync_unreported(".meta");
     for power in [false, true] {
         world.restart(0, power);
         assert_eq!(world.state(0, 9), Some(ReplicaState::Sealed), "power lost: {power}");
@@ -167,19 +167,19 @@ fn a_sidecar_whose_sync_failed_is_written_again_even_if_the_journal_does_not_kno
 }
 
 #[test]
-fn a_sync_that_failed_under_an_earlier_process_does_not_cost_the_volume() {
+fn failed_sync_of_an_earlier_process_does_not_fail_the_volume() {
     let mut world = world();
     world.write(9, b"promised");
     world.nodes[0].stuck = Some(JOURNAL_WRITE);
     world.append(9, 2, 8, b", and this not yet");
-    world.nodes[0].disk.call_clean("chunks/09/");
+    world.nodes[0].disk.fail_sync_unreported("chunks/09/");
     world.restart(0, false);
     assert_eq!(world.nodes[0].halted, None);
     assert_eq!(world.state(0, 9), Some(ReplicaState::Fenced));
 }
 
 #[test]
-fn a_new_journal_says_what_is_promised_of_a_replica_whose_sidecar_cannot_be_read() {
+fn journal_rewrite_keeps_the_records_of_a_replica_with_an_unreadable_sidecar() {
     let mut world = half_sealed_world(ChunkserverConfig { journal_bytes: 4_096, ..<_>::default() });
     world.nodes[0].disk.failing = Some((READS_OF_9, io()));
     world.restart(0, false);
@@ -192,7 +192,7 @@ fn a_new_journal_says_what_is_promised_of_a_replica_whose_sidecar_cannot_be_read
 }
 
 #[test]
-fn a_sidecar_that_can_be_read_again_says_nothing_about_the_disk_as_long_as_the_journal_has_the_bytes() {
+fn journal_keeps_the_data_when_an_unsynced_sidecar_becomes_readable_again() {
     for power in [false, true] {
         let mut world = half_sealed_world(ChunkserverConfig::default());
         // The sidecar happens to survive a power loss, but none of the data does.
@@ -217,7 +217,7 @@ fn damaged_world() -> World {
 }
 
 #[test]
-fn known_damage_outlives_the_sync_that_the_journal_has_waited_for() {
+fn damage_record_survives_write_back() {
     let mut world = damaged_world();
     world.pass(ChunkserverConfig::default().lazy_sync_ms + 200);
     world.restart(0, false);
@@ -225,7 +225,7 @@ fn known_damage_outlives_the_sync_that_the_journal_has_waited_for() {
 }
 
 #[test]
-fn known_damage_outlives_the_sidecar_and_both_are_mended_from_the_journal() {
+fn damaged_replica_without_a_sidecar_is_repaired_from_the_journal() {
     let mut world = damaged_world();
     world.delete(0, ".meta");
     world.restart(0, false);

@@ -30,7 +30,7 @@ fn a_corrupt_block_is_never_served_and_is_repaired_by_copy() {
 }
 
 #[test]
-fn a_copy_goes_on_at_another_source() {
+fn copy_fails_over_to_another_source() {
     let mut world = World::new();
     let bytes = pattern(300_000);
     let sealed = world.store(&[1, 2], 5, &bytes);
@@ -41,7 +41,7 @@ fn a_copy_goes_on_at_another_source() {
 }
 
 #[test]
-fn heartbeats_tell_what_went_through() {
+fn heartbeats_report_read_written_and_copied_bytes() {
     let mut world = World::new();
     let bytes = pattern(100_000);
     let sealed = world.store(&[0, 1], 5, &bytes);
@@ -61,7 +61,7 @@ fn heartbeats_tell_what_went_through() {
 }
 
 #[test]
-fn a_copy_that_is_here_already_is_told_with_its_place() {
+fn copy_of_an_existing_replica_reports_its_volume() {
     let mut world = World::new();
     let bytes = pattern(10_000);
     let sealed = world.store(&[0, 1], 5, &bytes);
@@ -113,7 +113,7 @@ fn a_crash_at_every_step_of_a_copy_leaves_the_old_or_the_new_or_none() {
 }
 
 #[test]
-fn a_crash_before_the_journal_forgot_the_damage_does_not_condemn_the_copy() {
+fn crash_before_the_journal_forgets_the_damage_does_not_affect_the_copy() {
     let bytes = pattern(100_000);
     for fell_behind in [true, false] {
         for (stuck, power) in
@@ -174,7 +174,7 @@ fn a_file_removed_by_hand_is_noticed_by_the_report() {
 /// A copy replaces a missing replica while a block report's listing is in flight and a drop of the old
 /// replica is queued.
 #[test]
-fn a_list_from_before_a_copy_says_nothing_of_the_copy() {
+fn listing_from_before_a_copy_does_not_mark_the_copy_damaged() {
     let mut world = World::with(|config| config.scrub_bytes_per_second = 0);
     let sealed = world.store(&[0, 1, 2], 5, b"here");
     for path in world.nodes[0].disk.find("chunks/05/") {
@@ -210,7 +210,7 @@ fn an_ordered_check_reports_the_outcome() {
 }
 
 #[test]
-fn a_drop_goes_through_quarantine_and_the_unknown_is_not_dropped() {
+fn drop_quarantines_the_replica_unless_the_reason_is_unknown() {
     let mut world = World::with(|config| config.quarantine_ms = 2_000);
     let volume = world.nodes[0].volumes[0];
     for (chunk, reason) in [(5, DropReason::Reclaimed), (6, DropReason::Unknown)] {
@@ -255,7 +255,7 @@ fn sealed_replicas_that_were_kept_in_the_quarantine_come_back_with_the_next_star
 }
 
 #[test]
-fn how_far_the_master_was_is_remembered_over_a_restart() {
+fn master_log_position_survives_a_restart() {
     let mut world = World::new();
     let position = LogPosition { run: 7, began: UnixMs(8), index: 9 };
     world.obey(0, acknowledged(1, Some(position)));
@@ -277,7 +277,7 @@ fn confirmed(world: &World) -> (Option<u64>, usize) {
 }
 
 #[test]
-fn the_run_that_is_obeyed_is_confirmed_as_soon_as_a_disk_durably_names_it() {
+fn leader_run_is_confirmed_as_soon_as_it_is_durable() {
     let mut world = World::new();
     let obey = |world: &mut World, run| {
         world.obey(0, acknowledged(1, Some(LogPosition { run, began: UnixMs(run), index: run })));
@@ -301,7 +301,7 @@ fn the_run_that_is_obeyed_is_confirmed_as_soon_as_a_disk_durably_names_it() {
 }
 
 #[test]
-fn a_run_that_one_disk_does_not_take_is_written_to_another() {
+fn leader_run_is_written_to_another_volume_after_a_failure() {
     let mut world = World::with_two_volumes();
     let position = LogPosition { run: 7, began: UnixMs(8), index: 9 };
     let ack = acknowledged(1, Some(position));
@@ -315,7 +315,7 @@ fn a_run_that_one_disk_does_not_take_is_written_to_another() {
 }
 
 #[test]
-fn an_unsealed_replica_is_forgotten_before_its_file_goes() {
+fn journal_forgets_an_unsealed_replica_before_its_file_is_moved() {
     let (mut world, _) = World::with_written(b"bytes");
     world.nodes[0].stuck = Some(JOURNAL_SYNC);
     world.drop_replica(5, V1, DropReason::Reclaimed);
@@ -328,7 +328,7 @@ fn an_unsealed_replica_is_forgotten_before_its_file_goes() {
 }
 
 #[test]
-fn the_quarantine_is_emptied_although_the_journals_last_words_are_not_synced() {
+fn quarantine_is_purged_although_the_last_journal_records_are_unsynced() {
     let mut world = World::with(|config| config.quarantine_ms = 1_000);
     for chunk in [5, 6] {
         world.write(chunk, b"bytes");
@@ -342,7 +342,7 @@ fn the_quarantine_is_emptied_although_the_journals_last_words_are_not_synced() {
 }
 
 #[test]
-fn purging_an_older_replica_forgets_no_damage_of_the_present_one() {
+fn purging_an_old_replica_keeps_the_damage_record_of_the_current_one() {
     let mut world = World::with(|config| config.quarantine_ms = 1_000);
     for chunk in [5, 6] {
         world.write(chunk, b"bytes");
@@ -378,7 +378,7 @@ fn an_unsealed_replica_is_forgotten_before_a_copy_takes_its_place() {
 }
 
 #[test]
-fn of_orders_to_copy_that_wait_only_the_last_is_carried_out() {
+fn only_the_newest_queued_copy_order_is_executed() {
     let mut world = World::new();
     let sealed = world.store(&[1, 2], 5, b"bytes");
     world.nodes[0].late = &["staging"];
@@ -424,7 +424,7 @@ fn too_many_reads_of_one_connection_are_refused() {
 
 /// A copy requests all of its 16 pieces at once from two servers that each accept one read at a time.
 #[test]
-fn a_copy_asks_for_no_more_at_once_than_its_sources_take() {
+fn copy_reduces_its_concurrency_to_what_the_sources_accept() {
     let mut world = World::with(|config| {
         config.reads_per_connection = 1;
         config.copy_reads = 16;
@@ -437,7 +437,7 @@ fn a_copy_asks_for_no_more_at_once_than_its_sources_take() {
 }
 
 #[test]
-fn a_copy_waits_while_others_have_all_the_room() {
+fn copy_waits_while_its_source_is_busy() {
     let mut world = World::with(|config| config.reads_per_connection = 1);
     for (chunk, bytes) in [(5, b"first"), (6, b"later")] {
         world.store(&[1], chunk, bytes);
@@ -454,7 +454,7 @@ fn a_copy_waits_while_others_have_all_the_room() {
 }
 
 #[test]
-fn a_copy_that_never_gets_room_ends() {
+fn copy_fails_if_its_source_stays_busy() {
     let mut world = World::with(|config| config.reads_per_connection = 0);
     let sealed = world.store(&[1], 5, b"bytes");
     world.order(0, copy(&world, 0, sealed, &["cs1"]));
@@ -477,7 +477,7 @@ fn another_clusters_master_is_refused() {
 }
 
 #[test]
-fn of_two_answers_to_a_registration_the_later_session_counts() {
+fn later_session_wins_when_two_registrations_are_accepted() {
     let mut world = World::new();
     let asked = |world: &World| world.nodes[0].machine.cx.session_id().unwrap();
     let (first, heartbeat_ms, block_report_ms) = (asked(&world), 1_000, 5_000);
@@ -490,7 +490,7 @@ fn of_two_answers_to_a_registration_the_later_session_counts() {
 }
 
 #[test]
-fn bytes_that_nobody_describes_are_moved_when_the_move_of_their_sidecar_is_durable() {
+fn orphan_is_quarantined_only_after_the_move_of_its_sidecar_is_durable() {
     let mut world = World::new();
     let bytes = pattern(10_000);
     world.store(&[0, 1, 2], 5, &bytes);
@@ -505,7 +505,7 @@ fn bytes_that_nobody_describes_are_moved_when_the_move_of_their_sidecar_is_durab
 
 /// The master orders a verification of the chunk that is being scrubbed, and then another chunk is corrupted.
 #[test]
-fn a_scrubber_goes_on_after_an_order_about_what_it_reads() {
+fn scrubber_continues_after_a_verify_order_for_its_current_chunk() {
     let mut world = World::new();
     for chunk in [5, 6] {
         world.store(&[0], chunk, b"sound");
@@ -522,7 +522,7 @@ fn a_scrubber_goes_on_after_an_order_about_what_it_reads() {
 }
 
 #[test]
-fn a_copy_goes_on_when_the_volume_fails_that_it_waits_for() {
+fn copy_completes_when_the_old_replicas_volume_fails() {
     let mut world = World::with_two_volumes();
     let sealed = world.store(&[1, 2], 5, b"sealed without it");
     assert_eq!(world.view(0, 5).map(|replica| replica.volume_index), Some(0));

@@ -127,7 +127,7 @@ impl Masters {
 }
 
 #[test]
-fn a_master_on_another_clusters_directory_ends_nobody_whom_another_one_takes() {
+fn rejection_by_a_foreign_master_is_fatal_only_if_no_other_accepts() {
     let mut masters = Masters::new();
     (masters.foreign, masters.leader) = (Some("m1"), "m2");
     for _ in 0..20 {
@@ -140,7 +140,7 @@ fn a_master_on_another_clusters_directory_ends_nobody_whom_another_one_takes() {
 }
 
 #[test]
-fn a_leader_that_vanishes_is_left_as_soon_as_another_one_leads() {
+fn server_leaves_a_silent_leader_as_soon_as_there_is_a_new_one() {
     let mut masters = Masters::new();
     assert!(masters.until_led(1_000) < 10);
     masters.pass(10_300);
@@ -175,7 +175,7 @@ fn a_leader_that_was_silent_for_a_moment_keeps_its_chunkserver() {
 }
 
 #[test]
-fn a_leader_that_ends_is_followed_by_the_next_within_half_a_second() {
+fn server_finds_the_new_leader_within_half_a_second_of_a_disconnect() {
     let mut masters = Masters::new();
     masters.pass(10_000);
     for (gone, next) in [("m1", "m3"), ("m3", "m2"), ("m2", "m1")] {
@@ -188,7 +188,7 @@ fn a_leader_that_ends_is_followed_by_the_next_within_half_a_second() {
 }
 
 #[test]
-fn masters_that_were_added_are_found_after_a_restart_though_no_setting_names_them() {
+fn added_masters_are_found_after_a_restart_without_being_configured() {
     let mut masters = Masters::new();
     masters.told = addresses(&["m4", "m1"]);
     masters.pass(10_000);

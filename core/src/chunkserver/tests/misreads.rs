@@ -20,7 +20,7 @@ fn a_sidecar_that_could_not_be_read_at_the_start_is_read_again_by_the_scrubber()
 /// Server 0 seals the chunk beyond the length in its journal, and is killed. The sidecar is unreadable at the
 /// next startup, and readable at the one after.
 #[test]
-fn a_sidecar_that_cannot_be_read_costs_no_bytes_that_were_sealed() {
+fn unreadable_sidecar_does_not_truncate_sealed_bytes() {
     let (mut world, _) = World::with_written(b"promised");
     world.nodes[0].stuck = Some(JOURNAL_SYNC);
     world.append(5, 2, 8, b", under way");
@@ -36,7 +36,7 @@ fn a_sidecar_that_cannot_be_read_costs_no_bytes_that_were_sealed() {
 }
 
 #[test]
-fn a_journal_that_is_rewritten_meanwhile_has_no_note_of_what_could_not_be_read() {
+fn journal_rewrite_records_no_damage_for_an_unreadable_replica() {
     for state in [ReplicaState::Sealed, ReplicaState::Fenced] {
         let mut world = World::with(|config| config.journal_bytes = 300);
         world.write(5, b"promised");
@@ -65,7 +65,7 @@ fn known_to_be_damaged(mut world: World) -> (World, Vec<DiskPath>) {
 /// Server 0 has marked chunk 5 as damaged, cannot read its sidecar at the next startup, and then rewrites its
 /// journal.
 #[test]
-fn what_is_known_to_be_damaged_stays_so_while_its_sidecar_cannot_be_read() {
+fn damage_record_is_kept_while_the_sidecar_is_unreadable() {
     let (mut world, _) = known_to_be_damaged(World::with(|config| config.journal_bytes = 300));
     world.nodes[0].disk.failing = Some((SIDECAR_READ, io()));
     world.restart(0, false);
@@ -78,7 +78,7 @@ fn what_is_known_to_be_damaged_stays_so_while_its_sidecar_cannot_be_read() {
 /// Server 0 is killed after moving the damaged chunk 5 to the quarantine in the page cache only. The next
 /// process loses power after each of its disk operations in turn.
 #[test]
-fn what_is_known_to_be_damaged_is_forgotten_when_it_is_gone_for_good() {
+fn damage_record_is_kept_until_the_replica_is_durably_removed() {
     for steps in 0.. {
         let (mut world, paths) = known_to_be_damaged(World::new());
         for from in paths {
@@ -86,17 +86,17 @@ fn what_is_known_to_be_damaged_is_forgotten_when_it_is_gone_for_good() {
             let to = DiskPath::new(0, &alloc::format!("{name}.1"));
             world.nodes[0].disk.perform(&DiskRequest::Rename { from, to }).unwrap();
         }
-        let is_under_way = world.restart_by_steps(0, false, steps);
+        let is_in_flight = world.restart_by_steps(0, false, steps);
         world.restart(0, true);
         assert_ne!(world.state(0, 5), Some(ReplicaState::Sealed), "after {steps} steps");
-        if !is_under_way {
+        if !is_in_flight {
             break;
         }
     }
 }
 
 #[test]
-fn what_cannot_be_read_may_be_the_better_one_of_two_replicas() {
+fn replica_with_an_unreadable_sidecar_is_preferred_to_an_unsealed_one() {
     let bytes = pattern(10_000);
     let mut world = World::with_two_volumes();
     world.store(&[1], 6, &bytes);
@@ -113,7 +113,7 @@ fn what_cannot_be_read_may_be_the_better_one_of_two_replicas() {
 /// Server 0 starts with a corrupt sidecar of chunk 5 on one volume and an unreadable one on the other, and
 /// restarts once the latter is readable.
 #[test]
-fn what_cannot_be_read_goes_before_what_is_known_to_be_broken() {
+fn replica_with_an_unreadable_sidecar_is_preferred_to_a_corrupt_one() {
     let bytes = pattern(10_000);
     for broken in [0, 1] {
         let mut world = World::with_two_volumes();
@@ -136,7 +136,7 @@ fn what_cannot_be_read_goes_before_what_is_known_to_be_broken() {
 }
 
 #[test]
-fn a_server_with_an_unreadable_volume_and_a_blank_one_does_not_become_another() {
+fn server_with_an_unreadable_and_a_blank_volume_does_not_get_a_new_id() {
     let mut world = World::new();
     let server = world.nodes[0].server;
     world.volumes = 2;

@@ -14,7 +14,7 @@ fn dropped(late: &'static [&'static str]) -> World {
 }
 
 #[test]
-fn what_is_due_while_a_volume_starts_is_purged_when_it_is_in_use() {
+fn purge_due_during_recovery_runs_once_the_volume_is_ready() {
     let mut world = dropped(&[]);
     assert_eq!(world.nodes[0].disk.find("quarantine/").len(), 2);
     world.restart_late(0, false, &["journal"]);
@@ -28,7 +28,7 @@ fn what_is_due_while_a_volume_starts_is_purged_when_it_is_in_use() {
 
 /// Server 0 loses power in the middle of a drop whose directory sync hangs.
 #[test]
-fn the_sidecar_of_a_drop_that_hangs_stays_until_the_journal_has_forgotten() {
+fn sidecar_of_a_stalled_drop_is_kept_until_the_journal_forgets_the_chunk() {
     let mut world = dropped(&[DIRECTORY_SYNC]);
     world.pass(5_000);
     assert!(world.has_late_answers(0));
@@ -42,7 +42,7 @@ fn the_sidecar_of_a_drop_that_hangs_stays_until_the_journal_has_forgotten() {
 }
 
 #[test]
-fn what_could_not_be_purged_is_purged_later() {
+fn failed_purge_is_retried() {
     let mut world = dropped(&[]);
     assert_eq!(world.nodes[0].disk.find("quarantine/").len(), 2);
     world.nodes[0].disk.failing = Some(("Remove", io()));
@@ -54,7 +54,7 @@ fn what_could_not_be_purged_is_purged_later() {
 }
 
 #[test]
-fn what_is_due_before_it_is_moved_is_purged_later() {
+fn purge_due_before_the_move_is_retried() {
     let mut world = dropped(&["quarantine/chunk-"]);
     assert!(world.has_late_answers(0), "it is being moved");
     world.while_failing(0, "Remove", DiskError::NotFound, |world| world.pass(5_000));
@@ -64,7 +64,7 @@ fn what_is_due_before_it_is_moved_is_purged_later() {
 }
 
 #[test]
-fn the_sidecar_of_a_drop_that_hangs_stays_while_a_quiet_journal_has_the_replica() {
+fn sidecar_of_a_stalled_drop_is_kept_while_an_idle_journal_has_the_replica() {
     let config = ChunkserverConfig { quarantine_ms: 1_000, lazy_sync_ms: 60_000, ..Default::default() };
     let mut world = World::journaling(config);
     let (chunk, volume) = (ChunkId(5), world.nodes[0].volumes[0]);

@@ -38,7 +38,7 @@ fn derive(world: &mut World, sealed: SealedChunk, is_new: bool, terms: [Term; 2]
 }
 
 #[test]
-fn parity_is_the_sum_and_its_trailer_and_a_trial_tells_whether_it_is_right() {
+fn parity_is_encoded_with_its_trailer_and_verification_detects_a_mismatch() {
     let (mut world, [long, short], bytes) = two_chunks();
     let parity = sealed(7, &bytes);
     let made = derive(
@@ -58,7 +58,7 @@ fn parity_is_the_sum_and_its_trailer_and_a_trial_tells_whether_it_is_right() {
 }
 
 #[test]
-fn nothing_is_made_of_other_bytes_than_were_sealed_or_with_another_checksum() {
+fn encoding_fails_and_leaves_no_files_on_bad_input_or_checksum_mismatch() {
     let (mut world, [long, short], bytes) = two_chunks();
     let (parity, other) = (sealed(7, &bytes), SealedChunk { crc: 1, ..short });
     for (sealed, is_new, second, why) in [

@@ -29,7 +29,7 @@ fn a_vote_syncs_what_was_staged_first() {
 }
 
 #[test]
-fn fencing_an_absent_chunk_refuses_it_for_good() {
+fn fencing_an_absent_chunk_rejects_later_opens_even_after_a_restart() {
     let mut world = World::new();
     let grant = world.grant(5, Durability::Sync);
     assert_eq!(world.fence(0, &grant), Vote::Absent);
@@ -45,7 +45,7 @@ fn fencing_an_absent_chunk_refuses_it_for_good() {
 }
 
 #[test]
-fn a_shorter_member_is_completed_from_a_longer_one() {
+fn shorter_replica_is_completed_from_a_longer_one() {
     let bytes = pattern(200_000);
     let (mut world, grant) = World::with_written(&bytes[..10_000]);
     world.lose(1, World::dial(2));
@@ -59,7 +59,7 @@ fn a_shorter_member_is_completed_from_a_longer_one() {
 }
 
 #[test]
-fn a_member_that_voted_absent_can_be_completed() {
+fn replica_that_voted_absent_can_be_completed() {
     let mut world = World::new();
     let bytes = pattern(70_000);
     let mut grant = world.grant(5, Durability::Sync);
@@ -147,7 +147,7 @@ fn named_and_killed(steps: usize) -> Option<ReplicaState> {
 }
 
 #[test]
-fn a_start_cuts_what_was_sealed_when_the_name_of_its_sidecar_is_durable() {
+fn recovery_truncates_a_sealed_file_only_once_its_sidecar_is_durable() {
     let ends: Vec<_> = (0..).map_while(named_and_killed).collect();
     assert!(ends.len() > 20, "{} steps", ends.len());
     assert!(ends.contains(&ReplicaState::Fenced) && ends.contains(&ReplicaState::Sealed), "{ends:?}");
@@ -155,7 +155,7 @@ fn a_start_cuts_what_was_sealed_when_the_name_of_its_sidecar_is_durable() {
 }
 
 #[test]
-fn a_cut_that_only_the_page_cache_had_is_made_again_when_the_journal_has_forgotten_why() {
+fn lost_truncation_is_repeated_after_the_journal_forgot_the_replica() {
     let bytes = pattern(100_000);
     let (mut world, _) = World::with_written(&bytes);
     world.nodes[1].late = &["Truncate"];
@@ -171,7 +171,7 @@ fn a_cut_that_only_the_page_cache_had_is_made_again_when_the_journal_has_forgott
 }
 
 #[test]
-fn a_damaged_journal_condemns_no_sealed_replica_whatever_happens_next() {
+fn damaged_journal_never_marks_a_sealed_replica_damaged() {
     let bytes = pattern(100_000);
     for late in ["Truncate", "journal-"] {
         let (mut world, _) = World::with_written(&bytes);
@@ -197,7 +197,7 @@ fn a_damaged_journal_condemns_no_sealed_replica_whatever_happens_next() {
 }
 
 #[test]
-fn what_is_on_its_way_when_a_chunk_is_sealed_still_arrives() {
+fn lagging_replica_receives_in_flight_data_before_it_is_sealed() {
     let bytes = pattern(300_000);
     for durability in [Durability::Sync, Durability::Async] {
         let mut world = World::new();
@@ -245,7 +245,7 @@ fn an_empty_chunk_can_be_sealed() {
 /// Server 0 loses power while it seals an empty chunk. Of the unsynced directory entries, only the sidecar's
 /// survives.
 #[test]
-fn the_file_of_an_empty_chunk_has_a_name_before_its_sidecar_has() {
+fn file_of_an_empty_chunk_is_durable_before_its_sidecar() {
     let mut world = World::new();
     let grant = world.grant(5, Durability::Sync);
     world.nodes[0].disk.failing = Some(("chunks/05", DiskError::NoSpace));
@@ -269,7 +269,7 @@ fn an_older_fence_is_superseded_by_the_seal() {
 }
 
 #[test]
-fn damage_below_the_promise_is_never_hidden() {
+fn damage_below_the_acknowledged_length_causes_a_damaged_vote() {
     let bytes = pattern(100_000);
     let (mut world, grant) = World::with_written(&bytes);
     world.flip(0, "chunks/05/", 70_000);
@@ -281,7 +281,7 @@ fn damage_below_the_promise_is_never_hidden() {
 }
 
 #[test]
-fn a_damaged_journal_makes_another_volume_of_it() {
+fn damaged_journal_gives_the_volume_a_new_id() {
     let (mut world, grant) = World::with_written(b"unsealed");
     world.store(&[0], 6, b"sealed");
     world.flip(0, "journal-", 60);

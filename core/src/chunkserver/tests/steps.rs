@@ -110,10 +110,10 @@ impl World {
         node: usize,
         part: &'static str,
         error: DiskError,
-        story: impl FnOnce(&mut World) -> T,
+        fixture: impl FnOnce(&mut World) -> T,
     ) -> T {
         self.nodes[node].disk.failing = Some((part, error));
-        let outcome = story(self);
+        let outcome = fixture(self);
         self.nodes[node].disk.failing = None;
         outcome
     }

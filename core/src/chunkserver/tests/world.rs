@@ -278,7 +278,7 @@ impl World {
     }
 
     /// Returns the volume statuses in server 0's last heartbeat.
-    pub(super) fn volumes_told(&self) -> &[VolumeStatus] {
+    pub(super) fn reported_volumes(&self) -> &[VolumeStatus] {
         let volumes = self.told(0).find_map(|message| match message {
             FromServer::Heartbeat { volumes, .. } => Some(volumes),
             _ => None,
@@ -309,11 +309,11 @@ impl World {
     pub(super) fn restart_by_steps(&mut self, node: usize, power: bool, steps: usize) -> bool {
         self.restart_late(node, power, &[""]);
         (0..steps).all(|_| {
-            let is_under_way = self.has_late_answers(node);
-            if is_under_way {
+            let is_in_flight = self.has_late_answers(node);
+            if is_in_flight {
                 self.answer_late(node);
             }
-            is_under_way
+            is_in_flight
         })
     }
 

@@ -31,7 +31,7 @@ fn ready_waits_for_the_journal() {
 }
 
 #[test]
-fn what_was_committed_survives_power_loss_of_all() {
+fn committed_data_survives_power_loss_on_all_servers() {
     let mut world = World::new();
     let bytes = pattern(300_000);
     let grant = world.write(9, &bytes[..70_000]);
@@ -105,7 +105,7 @@ fn without_a_lease_nothing_is_committed() {
 }
 
 #[test]
-fn a_lost_member_is_told_and_the_others_go_on() {
+fn lost_replica_is_reported_and_the_quorum_continues() {
     let mut world = World::new();
     world.begin(5, Durability::Sync);
     world.lose(1, World::dial(2));
@@ -168,7 +168,7 @@ fn a_full_volume_takes_no_chunk() {
 }
 
 #[test]
-fn what_was_written_since_the_space_was_measured_is_not_free() {
+fn bytes_written_since_the_last_measurement_reduce_free_space() {
     let mut world = World::new();
     world.nodes[0].disk.free = (1 << 30) + (1 << 20) + 500_000;
     world.pass(3_100);

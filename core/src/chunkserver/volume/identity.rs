@@ -83,7 +83,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_identity_is_the_documented_bytes_and_every_flipped_bit_is_noticed() {
+    fn identity_encodes_as_documented_and_any_bit_flip_is_detected() {
         let identity = Identity { cluster: ClusterId(0x0102), server: ServerId(3), volume: VolumeId(4) };
         let bytes = identity.encode();
         let hex: alloc::string::String = bytes.iter().map(|b| alloc::format!("{b:02x}")).collect();

@@ -67,9 +67,9 @@ pub(super) enum VolumeState {
 }
 
 /// A volume with fewer free inodes than this counts as full, because writes in progress still need some.
-const LEAST_FILES: u64 = 32;
+const MIN_FREE_INODES: u64 = 32;
 /// The inodes that a new chunk may need: its directory, data file and sidecar, and one temporary file.
-const FILES_OF_CHUNK: u64 = 4;
+const INODES_PER_CHUNK: u64 = 4;
 
 /// One data directory.
 #[derive(Clone, Debug, Hash)]
@@ -203,7 +203,7 @@ impl Volume {
 
     /// Returns whether the file system has too few free inodes for another chunk.
     fn lacks_files(&self) -> bool {
-        self.files.saturating_sub(self.made) < LEAST_FILES
+        self.files.saturating_sub(self.made) < MIN_FREE_INODES
     }
 
     /// Returns the condition to report, given `room` available bytes.
@@ -252,7 +252,7 @@ impl Volumes {
 
     /// Accounts for the inodes of a new chunk.
     pub(super) fn spend_files(&mut self, index: u16) {
-        self[index].made += FILES_OF_CHUNK;
+        self[index].made += INODES_PER_CHUNK;
     }
 
     /// Starts measuring the free space of every usable volume.

@@ -38,7 +38,7 @@ impl Script {
     }
 
     /// Adds a step whose errors are ignored.
-    pub(in crate::chunkserver) fn hope(&mut self, request: DiskRequest) {
+    pub(in crate::chunkserver) fn best_effort(&mut self, request: DiskRequest) {
         self.steps.push_back((request, Allowed::Failure));
     }
 

@@ -16,7 +16,7 @@ use crate::time::Time;
 /// A file counts as large if one edit writes this much: a full batch of 8 MiB, minus a write that did not
 /// fit.
 const LARGE: u64 = 7 << 20;
-const MOST_RESTING: usize = 2;
+const MAX_IDLE_PACKS: usize = 2;
 
 fn is_large(job: &Job) -> bool {
     job.changes.iter().any(|change| {
@@ -53,21 +53,21 @@ impl Client {
             Some(_) => self.pump_pack(now, number, fx),
             None => {
                 self.begin_pack(now, number, fx);
-                self.end_resting(now, fx);
+                self.end_idle_packs(now, fx);
             }
         }
     }
 
     /// Ends the idle packs of large files, except the latest few, because each one reserves space for a whole
     /// chunk.
-    fn end_resting(&mut self, now: Time, fx: &mut Fx) {
+    fn end_idle_packs(&mut self, now: Time, fx: &mut Fx) {
         let rests = |pack: &Pack| {
             pack.only.is_some()
                 && pack.jobs.is_empty()
                 && pack.open.is_some_and(|open| open.appended >= LARGE)
         };
         let resting = self.packs.packs.iter().rev().filter(|(_, pack)| rests(pack));
-        for number in resting.skip(MOST_RESTING).map(|(number, _)| *number).collect::<Vec<u64>>() {
+        for number in resting.skip(MAX_IDLE_PACKS).map(|(number, _)| *number).collect::<Vec<u64>>() {
             self.packs.packs.entry(number).and_modify(|pack| pack.is_full = true);
             self.tend_pack(now, number, fx);
         }

@@ -12,7 +12,7 @@ use crate::client::timers::Sleeper;
 use crate::config::ms;
 use crate::error::{ClientError, MasterError};
 use crate::id::UploadId;
-use crate::message::{MasterReply, MasterRequest, PACK_SILENCE};
+use crate::message::{MasterReply, MasterRequest, PACK_TIMEOUT};
 use crate::time::{Span, Time};
 
 /// Allows for the difference between the master's and the client's measurement of the silence.
@@ -20,7 +20,7 @@ const MARGIN: Span = Span::from_ms(2_000);
 
 impl Client {
     /// Ends a pack after the request for `jobs` timed out.
-    pub(super) fn end_unheard(
+    pub(super) fn end_timed_out_pack(
         &mut self,
         now: Time,
         number: u64,
@@ -33,12 +33,12 @@ impl Client {
         // Later edits of the same files wait for these jobs, whichever pack they are in.
         pack.asked = jobs.len();
         jobs.append(&mut pack.jobs);
-        (pack.jobs, pack.is_full, pack.unheard) = (jobs, true, Some(error));
+        (pack.jobs, pack.is_full, pack.timed_out) = (jobs, true, Some(error));
         let (identity, body) = (pack.identity.clone(), MasterRequest::EndPack { pack: open.file });
         self.timers.set(Sleeper::Pack(number), None);
-        // An unreachable master ends the pack itself after `PACK_SILENCE`, so wait at least that long.
-        let patience = ms(self.config.operation_deadline_ms).max(PACK_SILENCE + MARGIN);
-        let (then, deadline) = (Origin::PackEnded(number), now + patience);
+        // An unreachable master ends the pack itself after `PACK_TIMEOUT`, so wait at least that long.
+        let timeout = ms(self.config.operation_deadline_ms).max(PACK_TIMEOUT + MARGIN);
+        let (then, deadline) = (Origin::PackEnded(number), now + timeout);
         self.perform(now, Vec::from([Action::Ask { identity, body, then, deadline }]), fx);
     }
 
@@ -51,7 +51,7 @@ impl Client {
         fx: &mut Fx,
     ) {
         let Some(pack) = self.packs.packs.get_mut(&number) else { return };
-        let Some(error) = pack.unheard.take() else { return };
+        let Some(error) = pack.timed_out.take() else { return };
         let rest = pack.jobs.split_off(core::mem::take(&mut pack.asked));
         for job in core::mem::replace(&mut pack.jobs, rest) {
             fx.reply(job.call, Err(error.clone()));

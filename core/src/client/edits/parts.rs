@@ -5,17 +5,17 @@ use alloc::vec::Vec;
 use bytes::Bytes;
 
 use crate::client::FileEdit;
-use crate::config::MAX_PARTS;
+use crate::config::MAX_EDITED_EXTENTS;
 use crate::id::{ChunkId, FileId};
 use crate::message::{Edit, Piece};
 
-/// A hole is filled with blocks of at least `LEAST_ZEROS` zeros, and with at most `MOST_FILLS` blocks if the
+/// A hole is filled with blocks of at least `MIN_ZEROS` zeros, and with at most `MAX_FILLS` blocks if the
 /// record size allows it.
-const LEAST_ZEROS: u64 = 4_096;
-const MOST_FILLS: u64 = 4_096;
+const MIN_ZEROS: u64 = 4_096;
+const MAX_FILLS: u64 = 4_096;
 /// Blocks per fill step. The master applies at most twice this many in one log record and rejects the
 /// remaining steps as busy. Completed steps cost nothing on the retry.
-const FILLS_AT_ONCE: u64 = 100_000;
+const FILLS_PER_STEP: u64 = 100_000;
 
 /// One edit, with the bytes that still have to be appended to the pack.
 #[derive(Debug)]
@@ -63,11 +63,12 @@ pub(super) fn parts_of(file: FileId, change: &FileEdit, record_bytes: u64) -> Ve
         FileEdit::Append { data } => cut(data, &|_, piece| Edit::Append { file, piece }),
         FileEdit::Grow { from, length } => {
             let missing = length.saturating_sub(*from);
-            let zeros = (missing / MOST_FILLS).next_power_of_two().max(LEAST_ZEROS).min(missing.max(1));
+            let zeros = (missing / MAX_FILLS).next_power_of_two().max(MIN_ZEROS).min(missing.max(1));
             let bytes = Bytes::from(alloc::vec![0; zeros.min(record_bytes) as usize]);
             // A size that no file can reach is sent as one step, so that it is rejected as a whole.
-            let step = FILLS_AT_ONCE * bytes.len() as u64;
-            let steps = if missing / bytes.len() as u64 > MAX_PARTS { 1 } else { missing.div_ceil(step) };
+            let step = FILLS_PER_STEP * bytes.len() as u64;
+            let steps =
+                if missing / bytes.len() as u64 > MAX_EDITED_EXTENTS { 1 } else { missing.div_ceil(step) };
             let fill = |length| Part {
                 edit: Edit::Fill { file, length, piece: piece(&bytes) },
                 bytes: bytes.clone(),

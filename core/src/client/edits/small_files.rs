@@ -36,11 +36,11 @@ pub(in crate::client) struct Draft {
     data: Vec<Bytes>,
     length: u64,
     /// Set while the file is being converted to an upload: the calls received since then.
-    asked: Option<Vec<Asked>>,
+    asked: Option<Vec<DeferredCall>>,
 }
 
 #[derive(Clone, Debug)]
-enum Asked {
+enum DeferredCall {
     Write(CallId, Bytes),
     Close(CallId),
 }
@@ -115,15 +115,15 @@ impl Client {
     ) {
         let Some(draft) = self.drafts.get_mut(&handle) else { return };
         if let Some(asked) = &mut draft.asked {
-            return asked.push(Asked::Write(call, data));
+            return asked.push(DeferredCall::Write(call, data));
         }
-        let most = match draft.options.chunk_bytes {
+        let max = match draft.options.chunk_bytes {
             0 => SMALL,
             chunk_bytes => SMALL.min(chunk_bytes),
         };
-        if draft.length + data.len() as u64 >= most {
+        if draft.length + data.len() as u64 >= max {
             reached!("client.draft_grows");
-            return self.grow_draft(now, handle, Vec::from([Asked::Write(call, data)]), fx);
+            return self.grow_draft(now, handle, Vec::from([DeferredCall::Write(call, data)]), fx);
         }
         draft.length += data.len() as u64;
         draft.data.push(data);
@@ -131,7 +131,7 @@ impl Client {
     }
 
     /// Converts a buffered file to an upload with its own chunks.
-    fn grow_draft(&mut self, now: Time, handle: HandleId, asked: Vec<Asked>, fx: &mut Fx) {
+    fn grow_draft(&mut self, now: Time, handle: HandleId, asked: Vec<DeferredCall>, fx: &mut Fx) {
         let Some(draft) = self.drafts.get_mut(&handle) else { return };
         draft.asked = Some(asked);
         let (path, replace, mode, options) = (draft.path.clone(), draft.replace, draft.mode, draft.options);
@@ -158,12 +158,12 @@ impl Client {
         self.add_writer(now, handle, upload, draft.identity);
         // These writes were already acknowledged.
         for data in draft.data {
-            self.with_writer(now, handle, fx, |writer, cx| writer.on_write(cx, Packs::NOBODY, data));
+            self.with_writer(now, handle, fx, |writer, cx| writer.on_write(cx, Packs::IGNORED_CALL, data));
         }
         for one in asked {
             self.with_writer(now, handle, fx, |writer, cx| match one {
-                Asked::Write(call, data) => writer.on_write(cx, call, data),
-                Asked::Close(call) => writer.on_close(cx, call),
+                DeferredCall::Write(call, data) => writer.on_write(cx, call, data),
+                DeferredCall::Close(call) => writer.on_close(cx, call),
             });
         }
     }
@@ -176,7 +176,7 @@ impl Client {
         fx: &mut Fx,
     ) {
         if let Some(asked) = self.drafts.get_mut(&handle).and_then(|draft| draft.asked.as_mut()) {
-            return asked.push(Asked::Close(call));
+            return asked.push(DeferredCall::Close(call));
         }
         let Some(draft) = self.drafts.remove(&handle) else { return };
         match draft.pack_key {
@@ -200,14 +200,14 @@ impl Client {
     }
 }
 
-fn refuse(asked: Vec<Asked>, error: &ClientError, fx: &mut Fx) {
-    for Asked::Write(call, _) | Asked::Close(call) in asked {
+fn refuse(asked: Vec<DeferredCall>, error: &ClientError, fx: &mut Fx) {
+    for DeferredCall::Write(call, _) | DeferredCall::Close(call) in asked {
         fx.reply(call, Err(error.clone()));
     }
 }
 
 /// Returns the error for a small file that can no longer be packed because authentication was enabled.
-pub(super) fn was_closed() -> ClientError {
+pub(super) fn became_secure() -> ClientError {
     ClientError::Master(MasterError::Busy(
         "authentication was just enabled on the cluster; store the file again".into(),
     ))

@@ -111,7 +111,7 @@ mod tests {
     }
 
     #[test]
-    fn where_a_plan_says_otherwise_nothing_older_is_left() {
+    fn inserting_a_plan_evicts_overlapping_extents() {
         let mut cache = LocationCache::new(9);
         let part = |file_offset, length, chunk| {
             let mut plan = plan(7, 0, 1);
@@ -130,7 +130,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn behaves_like_a_list_in_order_of_use(
+        fn cache_matches_an_lru_list_model(
             capacity in 1_u32..6,
             steps in proptest::collection::vec((0_u8..3, 0_u64..2, 0_u32..8, 1_u32..4), 1..100),
         ) {

@@ -17,7 +17,7 @@ pub(super) type Range = (u64, u32);
 /// A degraded read in progress. Shards are immutable, so received data stays valid when the locations are
 /// refreshed.
 #[derive(Debug)]
-pub(super) struct Sum {
+pub(super) struct DegradedRead {
     pub(super) of: (ChunkId, Range),
     arrived: BTreeMap<ChunkId, Bytes>,
     /// Each read in flight, with its shard and length.
@@ -25,9 +25,9 @@ pub(super) struct Sum {
     pub(super) failed: Vec<(ChunkId, ServerId)>,
 }
 
-impl Sum {
-    pub(super) fn new(of: (ChunkId, Range)) -> Sum {
-        Sum { of, arrived: BTreeMap::new(), flights: Vec::new(), failed: Vec::new() }
+impl DegradedRead {
+    pub(super) fn new(of: (ChunkId, Range)) -> DegradedRead {
+        DegradedRead { of, arrived: BTreeMap::new(), flights: Vec::new(), failed: Vec::new() }
     }
 
     pub(super) fn flights(&self) -> impl Iterator<Item = &Flight> {
@@ -83,7 +83,7 @@ impl Sum {
         let late_at = Some(cx.now + sources.late_after(cx.config));
         for (member, replica) in open.into_iter().take(enough) {
             let length = length.min((member.length - offset).min(u32::MAX.into()) as u32);
-            let flight = sources.fly(cx, call, replica, member, (offset, length));
+            let flight = sources.request_range(cx, call, replica, member, (offset, length));
             self.flights.push((member.chunk, length, Flight { late_at, ..flight }));
         }
         !self.flights.is_empty()
@@ -98,7 +98,7 @@ impl Sum {
     ) -> Option<(Flight, bool)> {
         let at = self.flights.iter().position(|(.., flight)| flight.read == read)?;
         let (member, length, flight) = self.flights.swap_remove(at);
-        sources.landed(read, &flight.replica);
+        sources.finish_read(read, &flight.replica);
         let payload =
             payload.filter(|payload| (payload.offset, payload.len()) == (self.of.1.0, length.into()));
         let has_come = payload.is_some();

@@ -4,8 +4,8 @@ use alloc::sync::Arc;
 use alloc::vec::Vec;
 
 use super::decode::Decoding;
+use super::degraded_read::DegradedRead;
 use super::sources::{Flight, Sources};
-use super::degraded_read::Sum;
 use crate::client::action::Context;
 use crate::config::ms;
 use crate::id::ServerId;
@@ -22,7 +22,7 @@ pub(super) struct Piece {
     /// Reads of its replicas, oldest first. There are several if the earlier ones are late.
     pub(super) direct: Vec<Flight>,
     /// The degraded read of the other shards, started because the replica is late or failed.
-    pub(super) sum: Option<Sum>,
+    pub(super) sum: Option<DegradedRead>,
     /// Takes the place of `sum` if a chunkserver has to decode.
     pub(super) decoding: Decoding,
     /// The last replica was overloaded. Do not start a degraded read at once, which would cause k times the
@@ -58,7 +58,10 @@ impl Piece {
     }
 
     pub(super) fn flights(&self) -> impl Iterator<Item = &Flight> {
-        self.direct.iter().chain(&self.decoding.flights).chain(self.sum.iter().flat_map(Sum::flights))
+        self.direct
+            .iter()
+            .chain(&self.decoding.flights)
+            .chain(self.sum.iter().flat_map(DegradedRead::flights))
     }
 
     /// The number of the first read in flight that matches.
@@ -73,7 +76,7 @@ impl Piece {
 
     /// Marks the overdue reads for which another source may be tried now, and returns whether there are any. The others are checked again later.
     pub(super) fn mark_late(&mut self, cx: &Context<'_>, sources: &mut Sources) -> bool {
-        let terms = self.sum.iter_mut().flat_map(Sum::flights_mut);
+        let terms = self.sum.iter_mut().flat_map(DegradedRead::flights_mut);
         let plain = self.direct.iter_mut().chain(terms).map(|flight| (flight, false));
         let flights = plain.chain(self.decoding.flights.iter_mut().map(|flight| (flight, true)));
         let mut any = false;
@@ -90,7 +93,7 @@ impl Piece {
     pub(super) fn abandon_others(&self, cx: &Context<'_>, sources: &mut Sources, winner: &Flight) {
         let until = cx.now + ms(cx.config.read_timeout_ms);
         for other in self.flights() {
-            sources.landed(other.read, &other.replica);
+            sources.finish_read(other.read, &other.replica);
             if other.is_late() && other.read < winner.read {
                 reached!("client.second_read_won");
                 match self.is_in_stripe() {

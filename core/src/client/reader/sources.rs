@@ -5,8 +5,8 @@ use alloc::vec::Vec;
 
 use super::cache::LocationCache;
 use crate::client::action::Context;
-use crate::erasure::Adder;
 use crate::config::{ClientConfig, ms};
+use crate::erasure::GfKernel;
 use crate::id::{CallId, Peer, ServerId};
 use crate::message::{ReadMessage, ReplicaPlace, SealedChunk};
 use crate::time::{Span, Time};
@@ -15,7 +15,7 @@ use crate::time::{Span, Time};
 #[derive(Debug)]
 pub(in crate::client) struct Sources {
     pub(in crate::client) cache: LocationCache,
-    pub(in crate::client) adder: Adder,
+    pub(in crate::client) adder: GfKernel,
     last_read: u64,
     /// The call that is waiting for each read in flight.
     owners: BTreeMap<u64, CallId>,
@@ -31,7 +31,7 @@ pub(in crate::client) struct Sources {
     /// The same for a read that a chunkserver decodes.
     usual_decode: Option<Span>,
     /// The remaining budget for hedged reads, in tenths of a read.
-    spare: u32,
+    hedge_budget: u32,
 }
 
 /// The reads in flight at one server.
@@ -62,13 +62,13 @@ impl Flight {
 
 /// The maximum burst of hedged reads. The long-term rate is one read in ten, so that hedging does not
 /// overload a busy cluster.
-const SPARE: u32 = 8;
+const MAX_HEDGE_BURST: u32 = 8;
 
 impl Sources {
     pub(in crate::client) fn new(cache_entries: u32) -> Sources {
         Sources {
             cache: LocationCache::new(cache_entries),
-            adder: Adder::PLAIN,
+            adder: GfKernel::PLAIN,
             last_read: 0,
             owners: BTreeMap::new(),
             load: BTreeMap::new(),
@@ -76,7 +76,7 @@ impl Sources {
             failovers: 0,
             usual: None,
             usual_decode: None,
-            spare: SPARE * 10,
+            hedge_budget: MAX_HEDGE_BURST * 10,
         }
     }
 
@@ -146,9 +146,9 @@ impl Sources {
 
     /// Takes one hedged read from the budget. Returns false if the budget is exhausted.
     fn spend(&mut self) -> bool {
-        let may = self.spare >= 10;
+        let may = self.hedge_budget >= 10;
         if may {
-            self.spare -= 10;
+            self.hedge_budget -= 10;
         }
         may
     }
@@ -156,17 +156,17 @@ impl Sources {
     /// Records the latency of a successful read.
     pub(super) fn answered(&mut self, took: Span) {
         self.usual = Some(moving_average(self.usual, took));
-        self.spare = (self.spare + 1).min(SPARE * 10);
+        self.hedge_budget = (self.hedge_budget + 1).min(MAX_HEDGE_BURST * 10);
     }
 
     /// Records the latency of a successful decode request.
     pub(super) fn decoded(&mut self, took: Span) {
         self.usual_decode = Some(moving_average(self.usual_decode, took));
-        self.spare = (self.spare + 1).min(SPARE * 10);
+        self.hedge_budget = (self.hedge_budget + 1).min(MAX_HEDGE_BURST * 10);
     }
 
     /// Registers a new read and returns its number.
-    pub(in crate::client) fn take_off(&mut self, call: CallId, replica: &ReplicaPlace) -> u64 {
+    pub(in crate::client) fn start_read(&mut self, call: CallId, replica: &ReplicaPlace) -> u64 {
         self.last_read += 1;
         self.owners.insert(self.last_read, call);
         self.load.entry(replica.server).or_default().reads += 1;
@@ -174,7 +174,7 @@ impl Sources {
     }
 
     /// Requests a byte range from a replica.
-    pub(super) fn fly(
+    pub(super) fn request_range(
         &mut self,
         cx: &mut Context<'_>,
         call: CallId,
@@ -201,14 +201,14 @@ impl Sources {
         replica: ReplicaPlace,
         request: impl FnOnce(u64) -> ReadMessage,
     ) -> Flight {
-        let read = self.take_off(call, &replica);
+        let read = self.start_read(call, &replica);
         cx.send(Peer::Dial(replica.address.clone()), request(read));
         let expires = cx.now + ms(cx.config.read_timeout_ms.max(1));
         Flight { read, replica, began: cx.now, expires, late_at: None }
     }
 
     /// Unregisters a read that has completed or was abandoned.
-    pub(in crate::client) fn landed(&mut self, read: u64, replica: &ReplicaPlace) {
+    pub(in crate::client) fn finish_read(&mut self, read: u64, replica: &ReplicaPlace) {
         if self.owners.remove(&read).is_none() {
             return;
         }
@@ -221,7 +221,7 @@ impl Sources {
     }
 
     /// Returns the number of reads in flight, and the number of servers that they go to.
-    pub(in crate::client) fn under_way(&self) -> (usize, usize) {
+    pub(in crate::client) fn in_flight(&self) -> (usize, usize) {
         (self.owners.len(), self.load.len())
     }
 

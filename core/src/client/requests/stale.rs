@@ -5,7 +5,7 @@ use crate::message::ANY_AGE;
 use crate::time::{Span, Time};
 
 /// How long to use a fallback master before searching for a leader again.
-const HOLDS: Span = Span::from_ms(30_000);
+const FALLBACK_TTL: Span = Span::from_ms(30_000);
 
 /// The client's state for stale reads.
 #[derive(Debug, Default)]
@@ -42,7 +42,7 @@ impl Staleness {
     /// Records that a master has no leader and a catalog of age `age_ms`. `looks` is the time needed to try
     /// all masters.
     pub(super) fn on_behind(&mut self, now: Time, master: &Address, age_ms: u64, looks: Span) {
-        let known = self.offer.take().filter(|offer| now < offer.taken_from + HOLDS);
+        let known = self.offer.take().filter(|offer| now < offer.taken_from + FALLBACK_TTL);
         let taken_from = known.as_ref().map_or(now + looks, |offer| offer.taken_from);
         let newer = known.filter(|offer| offer.master != *master && offer.age_ms(now) <= age_ms);
         self.offer = newer.or_else(|| Some(Offer { master: master.clone(), age_ms, at: now, taken_from }));
@@ -57,7 +57,7 @@ impl Staleness {
     /// Returns the fallback master, if one is in use, and the age of its catalog.
     pub(super) fn source(&self, now: Time) -> Option<(&Address, u64)> {
         let offer = self.offer.as_ref()?;
-        (offer.taken_from..offer.taken_from + HOLDS)
+        (offer.taken_from..offer.taken_from + FALLBACK_TTL)
             .contains(&now)
             .then(|| (&offer.master, offer.age_ms(now)))
     }

@@ -6,7 +6,7 @@ use super::*;
 use crate::client::AppendMode;
 
 #[test]
-fn chunkservers_that_know_no_logs_end_in_a_refusal() {
+fn append_is_rejected_when_chunkservers_do_not_support_it() {
     // A release without record append closes the connection on such a message.
     let mut cluster = Cluster::scripted(|_, message| match message {
         Message::Append(_) => Fate::Broken,

@@ -50,7 +50,7 @@ fn deaf(heard: usize) -> Cluster {
 }
 
 #[test]
-fn an_edit_lands_no_more_once_its_caller_was_told_that_nobody_answered() {
+fn timed_out_edit_is_not_applied_when_it_arrives_late() {
     let mut cluster = deaf(3);
     let older = cluster.ask(write(b"older"));
     assert!(is_timeout(&older), "{older:?}");
@@ -62,7 +62,7 @@ fn an_edit_lands_no_more_once_its_caller_was_told_that_nobody_answered() {
 }
 
 #[test]
-fn what_waited_behind_an_edit_that_nobody_answered_is_done_after_it() {
+fn edits_queued_behind_a_timed_out_edit_are_applied() {
     let mut cluster = deaf(3);
     let calls = [&b"older"[..], b"behind", b"at last"].map(|data| cluster.call(write(data)));
     let [older, behind, last] = calls.map(|call| cluster.settle(call));
@@ -75,7 +75,7 @@ fn what_waited_behind_an_edit_that_nobody_answered_is_done_after_it() {
 }
 
 #[test]
-fn a_client_does_nothing_while_it_waits_for_a_pack() {
+fn client_does_not_spin_while_waiting_for_a_pack() {
     let mut begun = 0;
     let mut cluster = Cluster::scripted(move |_, message| {
         let begins = matches!(body(message), Some(MasterRequest::BeginPack { .. }));
@@ -94,7 +94,7 @@ fn a_client_does_nothing_while_it_waits_for_a_pack() {
 }
 
 #[test]
-fn nobody_waits_for_ever_for_a_master_that_is_gone() {
+fn edit_times_out_when_the_master_is_unreachable() {
     let mut cluster = deaf(usize::MAX);
     let older = cluster.ask(write(b"older"));
     assert!(is_timeout(&older), "{older:?}");
@@ -102,7 +102,7 @@ fn nobody_waits_for_ever_for_a_master_that_is_gone() {
 }
 
 #[test]
-fn each_call_gets_its_own_answers_whatever_was_refused_to_others() {
+fn batched_calls_get_their_own_results_when_others_are_rejected() {
     // The other calls queue behind the first one, which has to be retried.
     let mut is_first = true;
     let mut cluster = Cluster::scripted(move |_, message| {
@@ -172,7 +172,7 @@ fn change_three(cluster: &mut Cluster) -> usize {
 }
 
 #[test]
-fn a_client_that_came_before_the_windows_packs_as_soon_as_they_are_there() {
+fn client_shares_packs_once_tokens_support_byte_ranges() {
     let mut cluster = Cluster::fine();
     cluster.alone = true;
     assert_eq!([(); 3].map(|()| store_small(&mut cluster)), [0; 3]);
@@ -183,7 +183,7 @@ fn a_client_that_came_before_the_windows_packs_as_soon_as_they_are_there() {
 }
 
 #[test]
-fn a_pack_from_before_the_members_is_shared_no_more() {
+fn existing_pack_is_not_shared_after_authentication_is_enabled() {
     let mut cluster = Cluster::fine();
     assert_eq!(change_three(&mut cluster), 1);
     cluster.alone = true;
@@ -212,7 +212,7 @@ fn add(cluster: &mut Cluster, file: u64, length: usize) -> FileId {
 }
 
 #[test]
-fn a_large_file_has_a_pack_of_its_own_and_few_of_those_wait_for_more() {
+fn large_files_get_their_own_packs_and_idle_ones_are_limited() {
     let mut cluster = Cluster::new(ClientConfig::default(), |_, _| Fate::Fine);
     cluster.capacity = 64 << 20;
     let shared = add(&mut cluster, 1, 5);

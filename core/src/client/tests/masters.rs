@@ -99,7 +99,7 @@ impl Masters {
 }
 
 #[test]
-fn a_master_that_follows_sends_the_client_on_at_once() {
+fn follower_redirects_the_client_without_delay() {
     let mut masters = Masters::new();
     (masters.leader, masters.believed) = ("m3", "m3");
     assert_eq!(masters.ask(), 0);
@@ -109,7 +109,7 @@ fn a_master_that_follows_sends_the_client_on_at_once() {
 }
 
 #[test]
-fn a_leader_that_vanishes_costs_no_more_than_its_successors_election() {
+fn silent_leader_delays_calls_only_until_the_next_election() {
     let mut masters = Masters::new();
     masters.ask();
     masters.pass(3_000);
@@ -128,7 +128,7 @@ fn a_leader_that_vanishes_costs_no_more_than_its_successors_election() {
 }
 
 #[test]
-fn a_slow_answer_of_the_leader_is_waited_for() {
+fn slow_response_from_the_leader_is_accepted() {
     let mut masters = Masters::new();
     masters.ask();
     masters.silent.push("m1");
@@ -142,7 +142,7 @@ fn a_slow_answer_of_the_leader_is_waited_for() {
 }
 
 #[test]
-fn a_client_outlives_all_masters_that_its_settings_name() {
+fn client_survives_replacement_of_all_configured_masters() {
     let mut masters = Masters::new();
     masters.told = addresses(&["m3", "m4"]);
     masters.ask();

@@ -4,8 +4,8 @@ mod appending;
 mod cluster;
 mod edits;
 mod masters;
-mod reading;
 mod random_faults;
+mod reading;
 mod writing;
 
 use std::vec::Vec;

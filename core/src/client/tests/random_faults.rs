@@ -22,7 +22,7 @@ fn fate(draw: u8, message: &Message) -> Fate {
     }
 }
 
-fn storm(draws: Vec<u8>) -> impl FnMut(&Address, &Message) -> Fate + 'static {
+fn chaos(draws: Vec<u8>) -> impl FnMut(&Address, &Message) -> Fate + 'static {
     let mut draws = draws.into_iter();
     move |_, message| fate(draws.next().unwrap_or(u8::MAX), message)
 }
@@ -42,7 +42,7 @@ proptest! {
     ) {
         let is_harsh = writing.iter().filter(|draw| **draw < 8).count() >= HARSH;
         let config = ClientConfig { cache_entries: cache, ..Cluster::config() };
-        let mut cluster = Cluster::new(config, storm(writing));
+        let mut cluster = Cluster::new(config, chaos(writing));
         cluster.seal_keeps = keeps;
         let data = bytes(sizes.iter().sum());
         let handle = cluster.create("/a");
@@ -65,7 +65,7 @@ proptest! {
             other => prop_assert!(false, "close: {:?}", other),
         }
         prop_assert_eq!(&cluster.stored("/a"), &data);
-        cluster.follow(storm(reading));
+        cluster.follow(chaos(reading));
         prop_assert_eq!(cluster.get("/a"), Ok(data));
     }
 }

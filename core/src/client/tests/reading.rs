@@ -32,7 +32,7 @@ fn reads_are_bounded_and_spread() {
 }
 
 #[test]
-fn a_long_read_has_as_many_parts_under_way_as_it_may() {
+fn long_read_uses_the_configured_parallelism() {
     let mut cluster = stored(90);
     let (handle, _) = cluster.open("/a");
     cluster.read(handle, 89, 1).unwrap();
@@ -85,7 +85,7 @@ fn replicas_that_come_back_are_found_again() {
 }
 
 #[test]
-fn an_unreadable_chunk_is_told_after_the_deadline() {
+fn unreadable_chunk_fails_at_the_deadline() {
     let mut cluster = stored(40);
     cluster.follow(|_, message| if is_read(message) { Fate::Broken } else { Fate::Fine });
     let error = cluster.get("/a").unwrap_err();
@@ -94,7 +94,7 @@ fn an_unreadable_chunk_is_told_after_the_deadline() {
 }
 
 #[test]
-fn connections_that_died_without_a_word_are_given_up_in_time() {
+fn silently_dead_connections_are_replaced_before_the_deadline() {
     let mut cluster = stored(300);
     cluster.dead = (0..=3).map(|server| Address::new(&std::format!("s{server}"))).collect();
     assert_eq!(cluster.get("/a").unwrap(), bytes(300));
@@ -102,7 +102,7 @@ fn connections_that_died_without_a_word_are_given_up_in_time() {
 }
 
 #[test]
-fn late_and_repeated_answers_are_ignored() {
+fn late_and_duplicate_read_responses_are_ignored() {
     let mut cluster = stored(300);
     cluster.follow(|_, _| Fate::Twice);
     assert_eq!(cluster.get("/a").unwrap(), bytes(300));
@@ -118,7 +118,7 @@ fn unsettle(cluster: &mut Cluster) {
 }
 
 #[test]
-fn what_is_moved_in_parts_while_it_is_read_is_read_whole() {
+fn read_succeeds_when_compaction_splits_its_extent() {
     for step in [7, 16, 33, 89] {
         let mut cluster = stored(90);
         let (handle, _) = cluster.open("/a");
@@ -129,7 +129,7 @@ fn what_is_moved_in_parts_while_it_is_read_is_read_whole() {
 }
 
 #[test]
-fn an_open_file_is_read_on_whatever_becomes_of_its_name() {
+fn open_file_stays_readable_after_it_is_replaced() {
     let mut cluster = stored(40);
     let (handle, _) = cluster.open("/a");
     let old = cluster.files["/a"].0;
@@ -144,7 +144,7 @@ fn an_open_file_is_read_on_whatever_becomes_of_its_name() {
 }
 
 #[test]
-fn a_master_of_an_older_release_is_asked_by_path() {
+fn locate_falls_back_to_the_path_on_an_older_master() {
     let mut cluster = stored(40);
     let (handle, _) = cluster.open("/a");
     let mut located = false;
@@ -162,7 +162,7 @@ fn a_master_of_an_older_release_is_asked_by_path() {
 }
 
 #[test]
-fn what_is_opened_as_somebody_stays_theirs() {
+fn handle_keeps_the_identity_that_opened_it() {
     let mut cluster = stored(40);
     let ann = Identity { user: "ann".into(), groups: Vec::new() };
     let as_ann =
@@ -184,19 +184,19 @@ fn what_is_opened_as_somebody_stays_theirs() {
             asked.push((identity.user.as_str(), body));
         }
     }
-    let as_whom = |which: &dyn Fn(&MasterRequest) -> bool| -> Vec<&str> {
+    let users_of = |which: &dyn Fn(&MasterRequest) -> bool| -> Vec<&str> {
         asked.iter().filter(|(_, body)| which(body)).map(|(user, _)| *user).collect()
     };
-    assert_eq!(as_whom(&|body| matches!(body, MasterRequest::LocateFile { .. })), ["ann"]);
-    assert_eq!(as_whom(&|body| matches!(body, MasterRequest::CompleteUpload { .. })), ["", "ann"]);
-    let seals = as_whom(&|body| matches!(body, MasterRequest::SealChunk { .. }));
+    assert_eq!(users_of(&|body| matches!(body, MasterRequest::LocateFile { .. })), ["ann"]);
+    assert_eq!(users_of(&|body| matches!(body, MasterRequest::CompleteUpload { .. })), ["", "ann"]);
+    let seals = users_of(&|body| matches!(body, MasterRequest::SealChunk { .. }));
     // The last chunk is sealed as the upload completes.
     assert_eq!(seals.iter().filter(|user| **user == "ann").count(), 2);
-    assert_eq!(as_whom(&|body| matches!(body, MasterRequest::Locate { .. })), ["ann", ""]);
+    assert_eq!(users_of(&|body| matches!(body, MasterRequest::Locate { .. })), ["ann", ""]);
 }
 
 #[test]
-fn a_master_that_is_away_delays_an_open() {
+fn open_retries_while_the_master_is_unavailable() {
     let mut cluster = stored(40);
     let mut left = 3;
     cluster.follow(move |_, message: &Message| {

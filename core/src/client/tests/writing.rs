@@ -29,7 +29,7 @@ fn a_file_spans_chunks_and_is_read_back() {
 }
 
 #[test]
-fn a_client_asks_for_what_its_settings_say() {
+fn upload_uses_the_configured_replication_and_quorum() {
     let config = ClientConfig { replication: 5, quorum: 4, ..Cluster::config() };
     let mut cluster = Cluster::new(config, |_, _| Fate::Fine);
     closed_with(cluster.put("/a", b"bytes", 5), 5);
@@ -95,12 +95,12 @@ fn a_silent_primary_is_given_up_after_the_append_timeout() {
     });
     closed_with(cluster.put("/a", &data, 20), 60);
     assert_eq!(cluster.stored("/a"), data);
-    let patience = Cluster::config().append_timeout_ms;
-    assert!(cluster.now.0 >= patience * 1_000_000, "closed at {}", cluster.now);
+    let timeout = Cluster::config().append_timeout_ms;
+    assert!(cluster.now.0 >= timeout * 1_000_000, "closed at {}", cluster.now);
 }
 
 #[test]
-fn a_master_that_is_away_delays_every_phase_and_changes_nothing() {
+fn upload_survives_an_unavailable_master_in_every_phase() {
     let phases: [fn(&MasterRequest) -> bool; 4] = [
         |b| matches!(b, MasterRequest::BeginUpload { .. }),
         |b| matches!(b, MasterRequest::OpenChunk { .. }),
@@ -128,7 +128,7 @@ fn a_master_that_is_away_delays_every_phase_and_changes_nothing() {
 }
 
 #[test]
-fn repeated_answers_change_nothing() {
+fn duplicate_responses_do_not_affect_an_upload() {
     let data = bytes(350);
     let mut cluster = Cluster::scripted(|_, _| Fate::Twice);
     closed_with(cluster.put("/a", &data, 30), 350);
@@ -137,7 +137,7 @@ fn repeated_answers_change_nothing() {
 }
 
 #[test]
-fn writes_wait_for_the_window_and_are_answered_in_order() {
+fn writes_wait_for_the_window_and_complete_in_order() {
     let mut cluster =
         Cluster::scripted(|_, message| if is_data(message) { Fate::Unanswered } else { Fate::Fine });
     let handle = cluster.create("/a");
@@ -152,7 +152,7 @@ fn writes_wait_for_the_window_and_are_answered_in_order() {
 }
 
 #[test]
-fn small_writes_travel_together_while_something_is_under_way() {
+fn small_writes_are_coalesced_while_data_is_in_flight() {
     let mut cluster = Cluster::fine();
     let handle = cluster.create("/a");
     for byte in bytes(32) {
@@ -164,7 +164,7 @@ fn small_writes_travel_together_while_something_is_under_way() {
 }
 
 #[test]
-fn a_cluster_without_enough_servers_refuses_with_the_masters_sentence() {
+fn upload_without_enough_servers_fails_with_the_masters_message() {
     let mut cluster = Cluster::scripted(|_, message| match body(message) {
         Some(MasterRequest::OpenChunk { .. }) => {
             Fate::Refused(MasterError::NotEnoughServers { needed: 2, live: 1 })
@@ -184,7 +184,7 @@ fn a_cluster_without_enough_servers_refuses_with_the_masters_sentence() {
 }
 
 #[test]
-fn a_grant_that_never_works_ends_in_a_refusal() {
+fn upload_is_rejected_when_no_grant_works() {
     let mut cluster = Cluster::scripted(|_, message| match message {
         Message::Append(AppendMessage::Open { .. }) => Fate::Broken,
         _ => Fate::Fine,
@@ -209,7 +209,7 @@ fn an_unknown_outcome_is_a_timeout() {
 }
 
 #[test]
-fn an_idle_upload_is_kept_alive_and_its_end_is_told() {
+fn idle_upload_is_kept_alive_and_its_expiry_is_reported() {
     let mut cluster = Cluster::fine();
     let handle = cluster.create("/a");
     for _ in 0..30 {
@@ -229,7 +229,7 @@ fn an_idle_upload_is_kept_alive_and_its_end_is_told() {
 }
 
 #[test]
-fn an_abort_ends_everything() {
+fn abort_fails_pending_writes_and_discards_the_upload() {
     let mut cluster = Cluster::fine();
     let handle = cluster.create("/a");
     let blocked: Vec<_> =
@@ -244,7 +244,7 @@ fn an_abort_ends_everything() {
 /// A master remembers the outcomes of a client's latest 64 changes, so it could not deduplicate more than
 /// that in flight.
 #[test]
-fn no_more_changes_are_under_way_than_a_master_remembers() {
+fn changes_in_flight_stay_within_the_deduplication_window() {
     let mkdir = |n: u64| {
         let path = std::format!("/{n}");
         ClientRequest::Master(MasterRequest::Mkdir { path, parents: false, mode: 0o755 })

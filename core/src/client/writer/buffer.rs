@@ -135,7 +135,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn what_is_taken_is_what_was_pushed(
+        fn frames_match_the_pushed_bytes(
             steps in proptest::collection::vec((0_u8..4, 0_usize..200, any::<bool>()), 1..80),
         ) {
             let mut buffer = SendBuffer::new(64);

@@ -106,8 +106,8 @@ impl Writer {
             return;
         }
         let mut due = cx.now;
-        if self.strikes > 1 {
-            due = due + pause(self.strikes - 2, cx.config.retry_ms, cx.rng);
+        if self.consecutive_failures > 1 {
+            due = due + pause(self.consecutive_failures - 2, cx.config.retry_ms, cx.rng);
         }
         self.streams.push_back(Stream::new(self.next_ordinal, due));
         self.next_ordinal += 1;
@@ -116,7 +116,7 @@ impl Writer {
     /// Sends the open and seal requests that are due.
     fn ask(&mut self, cx: &mut Context<'_>) {
         // Allow one attempt even at the deadline, so that the error carries the master's reason.
-        let deadline = (self.progress + cx.patience()).max(cx.now + ms(cx.config.request_timeout_ms.max(1)));
+        let deadline = (self.progress + cx.timeout()).max(cx.now + ms(cx.config.request_timeout_ms.max(1)));
         for stream in &mut self.streams {
             if stream.asked || stream.due > cx.now {
                 continue;
@@ -148,10 +148,10 @@ impl Writer {
         if !ends || !last.is_settled() || last.asked || last.attempt > 0 || last.due > cx.now {
             return;
         }
-        (self.completing, self.is_offered) = (true, true);
+        (self.completing, self.completion_sent) = (true, true);
         let length = self.sealed_bytes + last.sent;
         let body = MasterRequest::CompleteUpload { upload: self.upload, length };
-        cx.ask(body, Origin::Complete(self.handle), cx.now + cx.patience());
+        cx.ask(body, Origin::Complete(self.handle), cx.now + cx.timeout());
     }
 
     /// Makes the file visible once all its bytes are sealed.
@@ -160,8 +160,8 @@ impl Writer {
         if self.closing.is_none() || !ends {
             return;
         }
-        (self.completing, self.is_offered) = (true, true);
+        (self.completing, self.completion_sent) = (true, true);
         let body = MasterRequest::CompleteUpload { upload: self.upload, length: self.sealed_bytes };
-        cx.ask(body, Origin::Complete(self.handle), cx.now + cx.patience());
+        cx.ask(body, Origin::Complete(self.handle), cx.now + cx.timeout());
     }
 }

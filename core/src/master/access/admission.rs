@@ -10,13 +10,13 @@ use core::ops::ControlFlow;
 use sha2::{Digest, Sha256};
 
 use super::Access;
-use crate::access::{Proof, Role, Secret, Sum, for_others};
+use crate::access::{Proof, Role, Secret, Sum, impersonating_client_id};
 use crate::error::MasterError;
 use crate::id::{Address, ClientId, Peer, RequestId, ServerId};
 use crate::master::catalog::{Catalog, ROOT_USER, as_root};
 use crate::master::command::Change;
 use crate::message::{Identity, MasterReply, MasterRequest};
-use crate::requests::Who;
+use crate::requests::AllowedCallers;
 use crate::time::{Time, UnixMs};
 
 /// The `needs` text of the error that a secure cluster returns to unauthenticated clients.
@@ -25,7 +25,7 @@ const CLOSED: &str =
 
 /// Derives the id under which a client's requests are deduplicated from its own id and its owner. Knowing
 /// another user's client id is therefore not enough to plant or read that client's responses.
-fn personal(client: ClientId, owner: &[&[u8]]) -> ClientId {
+fn scoped_client_id(client: ClientId, owner: &[&[u8]]) -> ClientId {
     let mut hash = Sha256::new_with_prefix(client.0.to_le_bytes());
     for part in owner {
         hash.update((part.len() as u64).to_le_bytes());
@@ -48,7 +48,7 @@ fn revoked(name: &str) -> String {
 }
 
 /// Returns whether a master's built-in compactor needs this request.
-fn is_cleaners(body: &MasterRequest) -> bool {
+fn is_compactor_request(body: &MasterRequest) -> bool {
     use MasterRequest::*;
     match body {
         Edit { edits, .. } => edits.iter().all(|edit| matches!(edit, crate::message::Edit::Move { .. })),
@@ -88,13 +88,13 @@ impl Access {
         }
         if let MasterRequest::Join { secret, key, .. } = body {
             // The response grants membership to its receiver, so only the same joiner may get it on a retry.
-            return Ok((personal(client, &[&secret.0, key]), Identity::default()));
+            return Ok((scoped_client_id(client, &[&secret.0, key]), Identity::default()));
         }
         let Some(proof) = self.caller(from) else {
-            self.on_stranger(Role::User, &asserted.user, at);
+            self.on_unauthenticated_peer(Role::User, &asserted.user, at);
             return match body {
                 _ if self.is_closed() => denied("this cluster", CLOSED),
-                _ if body.rules().who == Who::Members => refused(
+                _ if body.rules().caller == AllowedCallers::Members => refused(
                     "only a principal that has joined can manage principals: run `cairn join` first"
                         .to_string(),
                 ),
@@ -102,10 +102,10 @@ impl Access {
             };
         };
         let identity = self.identify(catalog, proof, asserted, body)?;
-        if self.is_closed() && body.rules().who == Who::Root && identity.user != ROOT_USER {
+        if self.is_closed() && body.rules().caller == AllowedCallers::Root && identity.user != ROOT_USER {
             return denied("every file's chunks", "root, since paths of all users are told");
         }
-        let own = personal(client, &[proof.name.as_bytes()]);
+        let own = scoped_client_id(client, &[proof.name.as_bytes()]);
         if identity.user == proof.name {
             return Ok((own, identity));
         }
@@ -113,7 +113,7 @@ impl Access {
         // Earlier releases did not mark requests made on behalf of other users. Their outcomes are stored
         // under the client's own id.
         let is_own = catalog.outcome_of(own, request).is_some();
-        Ok((if is_own { own } else { for_others(own) }, identity))
+        Ok((if is_own { own } else { impersonating_client_id(own) }, identity))
     }
 
     /// Returns the identity under which an authenticated principal's request runs.
@@ -129,7 +129,7 @@ impl Access {
             // The master needs this for its status page.
             return Ok(Identity { user: name.clone(), groups: Vec::new() });
         }
-        if proof.role == Role::Master && is_cleaners(body) {
+        if proof.role == Role::Master && is_compactor_request(body) {
             return Ok(as_root());
         }
         if proof.role != Role::User {
@@ -150,7 +150,7 @@ impl Access {
 
     /// Checks a registering chunkserver, and returns the reason if it is rejected. `catalog` is `None` until
     /// the log has been read.
-    pub(in crate::master) fn turns_away(
+    pub(in crate::master) fn check_server_admission(
         &mut self,
         catalog: Option<&Catalog>,
         (now, at): (Time, UnixMs),
@@ -160,7 +160,7 @@ impl Access {
         let id = server.to_string();
         let reason = match self.caller(peer) {
             None => {
-                self.on_stranger(Role::Server, &address.0, at);
+                self.on_unauthenticated_peer(Role::Server, &address.0, at);
                 self.is_closed().then(|| {
                     "the cluster is secure and requires a certificate: start this chunkserver with `--join` and \
             an invitation, which root gets with `cairn invite servers`"
@@ -186,7 +186,7 @@ impl Access {
             }
         }?;
         // A rejected chunkserver retries about once a second until an operator intervenes.
-        let is_due = self.is_newly_refused(now, server);
+        let is_due = self.should_log_rejection(now, server);
         let what = format!(" Register {id} at {address}");
         let line = if is_due { self.on_refusal(peer, &what, &reason) } else { None };
         Some(Refusal { reason, line })

@@ -19,7 +19,7 @@ use crate::time::{Span, Time};
 /// Maximum rejections logged per [`PERIOD`], counted separately for unauthenticated peers and for principals.
 /// The next limit is per principal.
 const MAX_LINES: u64 = 60;
-const MAX_OF_ONE: u64 = 10;
+const MAX_LINES_PER_PRINCIPAL: u64 = 10;
 const PERIOD: Span = Span::from_ms(60_000);
 /// Maximum line length in characters.
 const MAX_CHARS: usize = 1_000;
@@ -49,7 +49,7 @@ impl Audit {
         };
         let of_one = self.each.entry(name).or_default();
         *of_one += 1;
-        let has_room = *of_one <= MAX_OF_ONE && self.members < MAX_LINES;
+        let has_room = *of_one <= MAX_LINES_PER_PRINCIPAL && self.members < MAX_LINES;
         self.members += u64::from(has_room);
         self.left_out += u64::from(!has_room);
         has_room
@@ -111,13 +111,13 @@ impl Access {
             (Change::Revoke { name, .. }, _) => format!("revoked {name:?}"),
             _ => return None,
         };
-        let who =
+        let caller =
             from().map_or_else(|| "a client that has disconnected".to_string(), |from| self.name_of(from));
-        Some(line(&format!("{who} {what}")))
+        Some(line(&format!("{caller} {what}")))
     }
 
     /// Once per period, reports how many rejections were not logged.
-    pub(in crate::master) fn sum_up(&mut self, now: Time) -> Vec<String> {
+    pub(in crate::master) fn summarize_suppressed(&mut self, now: Time) -> Vec<String> {
         if !self.has_members() || now < self.audit.ends {
             return Vec::new();
         }

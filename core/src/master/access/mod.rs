@@ -16,16 +16,16 @@ use self::tokens::Signer;
 use crate::access::{self, Proof, Role};
 use crate::config::MAX_NAME_BYTES;
 use crate::id::{ChunkId, Peer, RequestId, ServerId};
-use crate::message::{AccessStatus, Stranger};
+use crate::message::{AccessStatus, UnauthenticatedPeer};
 use crate::time::{Span, Time, UnixMs};
 
 /// Maximum number of unauthenticated peers reported to operators.
-const MAX_STRANGERS: usize = 100;
+const MAX_UNAUTHENTICATED_PEERS: usize = 100;
 /// How often the rejection of a chunkserver that keeps retrying is logged.
-const REFUSED_AGAIN_AFTER: Span = Span::from_ms(600_000);
+const REJECTION_LOG_INTERVAL: Span = Span::from_ms(600_000);
 /// Minimum time between two verifications of a replica that clients report as corrupt.
-const REREAD_AFTER: Span = Span::from_ms(60_000);
-/// Maximum number of replicas verified for clients within [`REREAD_AFTER`].
+const REREAD_INTERVAL: Span = Span::from_ms(60_000);
+/// Maximum number of replicas verified for clients within [`REREAD_INTERVAL`].
 const MAX_REREAD: usize = 250;
 
 /// The master's authentication and authorization state.
@@ -40,7 +40,7 @@ pub(super) struct Access {
     /// SHA-256 of the secret of root's invitation, and its expiry.
     root_invitation: Option<([u8; 32], UnixMs)>,
     audit: Audit,
-    strangers: Vec<Stranger>,
+    strangers: Vec<UnauthenticatedPeer>,
     /// Chunkservers whose rejection was logged, and when it may be logged again.
     refused_servers: BTreeMap<ServerId, Time>,
     /// Replicas that were verified after a client's report, and when each may be verified again.
@@ -112,7 +112,7 @@ impl Access {
     }
 
     /// Records an unauthenticated peer.
-    fn on_stranger(&mut self, role: Role, name: &str, at: UnixMs) {
+    fn on_unauthenticated_peer(&mut self, role: Role, name: &str, at: UnixMs) {
         if let Some(known) = self.strangers.iter_mut().find(|known| known.role == role && known.name == name)
         {
             known.at = at;
@@ -121,11 +121,11 @@ impl Access {
         if name.len() > MAX_NAME_BYTES {
             return;
         }
-        if self.strangers.len() == MAX_STRANGERS {
+        if self.strangers.len() == MAX_UNAUTHENTICATED_PEERS {
             self.strangers.sort_by_key(latest_first);
             self.strangers.pop();
         }
-        self.strangers.push(Stranger { role, name: name.to_string(), at });
+        self.strangers.push(UnauthenticatedPeer { role, name: name.to_string(), at });
     }
 
     /// Removes a chunkserver that has authenticated from the unauthenticated peers.
@@ -134,12 +134,12 @@ impl Access {
     }
 
     /// Returns whether to log a chunkserver's rejection, which is not done if it was logged recently.
-    fn is_newly_refused(&mut self, now: Time, server: ServerId) -> bool {
+    fn should_log_rejection(&mut self, now: Time, server: ServerId) -> bool {
         self.refused_servers.retain(|_, again| now < *again);
-        let is_new =
-            !self.refused_servers.contains_key(&server) && self.refused_servers.len() < MAX_STRANGERS;
+        let is_new = !self.refused_servers.contains_key(&server)
+            && self.refused_servers.len() < MAX_UNAUTHENTICATED_PEERS;
         if is_new {
-            self.refused_servers.insert(server, now + REFUSED_AGAIN_AFTER);
+            self.refused_servers.insert(server, now + REJECTION_LOG_INTERVAL);
         }
         is_new
     }
@@ -161,12 +161,12 @@ impl Access {
         self.rereads.retain(|_, again| now < *again);
         let may = self.rereads.len() < MAX_REREAD && !self.rereads.contains_key(&(chunk, server));
         if may {
-            self.rereads.insert((chunk, server), now + REREAD_AFTER);
+            self.rereads.insert((chunk, server), now + REREAD_INTERVAL);
         }
         may
     }
 }
 
-fn latest_first(stranger: &Stranger) -> core::cmp::Reverse<UnixMs> {
-    core::cmp::Reverse(stranger.at)
+fn latest_first(outsider: &UnauthenticatedPeer) -> core::cmp::Reverse<UnixMs> {
+    core::cmp::Reverse(outsider.at)
 }

@@ -12,7 +12,8 @@ use core::ops::Range;
 
 use super::Access;
 use crate::access::{
-    Right, Role, Secret, SigningKey, Token, TokenKey, Tokens, part_of, part_of_key, whole_key,
+    Right, Role, Secret, SigningKey, Token, TokenKey, Tokens, derive_server_key, derive_signing_key,
+    server_key_from,
 };
 use crate::id::{ChunkId, ChunkVersion, Peer, ServerId};
 use crate::message::{DecodePlan, FilePlan, Grant, SealedChunk, ToServer};
@@ -60,7 +61,7 @@ impl Access {
 
     /// Returns the message that gives a chunkserver the valid keys and the next one, if its connection is
     /// authenticated as that server.
-    pub(in crate::master) fn give_keys(
+    pub(in crate::master) fn issue_keys(
         &mut self,
         now: Time,
         server: ServerId,
@@ -79,11 +80,11 @@ impl Access {
         // A key is valid until the end of the period after its own.
         let key = |n: u64| TokenKey {
             number: first + n,
-            secret: part_of_key(&authority.secret, first + n, server),
+            secret: derive_server_key(&authority.secret, first + n, server),
             left_ms: left.saturating_add((n + 1 - period).saturating_mul(lasts)),
         };
         let keys: Vec<TokenKey> = (period.saturating_sub(1)..=period + 1).map(key).collect();
-        let secret = part_of_key(&authority.secret, first + period, server);
+        let secret = derive_server_key(&authority.secret, first + period, server);
         signer.given.insert(server, Given { last: period + 1, signs: period, secret });
         Some(ToServer::Keys { keys, closed: authority.closed })
     }
@@ -96,7 +97,7 @@ impl Access {
     /// Rotates the keys at the end of a period: the next key signs, and the one after it is distributed. No
     /// key is skipped, however late the call is or far the clock has jumped, because chunkservers have only
     /// the next one. Returns the messages for `sessions`.
-    pub(in crate::master) fn turn_keys(
+    pub(in crate::master) fn rotate_keys(
         &mut self,
         now: Time,
         sessions: impl Iterator<Item = (ServerId, Peer)>,
@@ -112,9 +113,9 @@ impl Access {
         signer.given.retain(|_, given| given.last >= period);
         for (server, given) in &mut signer.given {
             given.signs = period;
-            given.secret = part_of_key(&authority.secret, signer.first + period, *server);
+            given.secret = derive_server_key(&authority.secret, signer.first + period, *server);
         }
-        let keys = sessions.map(|(server, peer)| (self.give_keys(now, server, &peer), peer));
+        let keys = sessions.map(|(server, peer)| (self.issue_keys(now, server, &peer), peer));
         keys.filter_map(|(keys, peer)| Some((peer, keys?))).collect()
     }
 
@@ -156,7 +157,7 @@ impl Access {
             self.authority.as_ref().filter(|authority| authority.closed)?,
             self.signer.first + self.signer.period,
         );
-        Some((number, whole_key(&authority.secret, number)))
+        Some((number, derive_signing_key(&authority.secret, number)))
     }
 
     /// Like [`Access::sign_plan`], for a follower that signs with a leader's key. Chunkservers accept that
@@ -168,7 +169,7 @@ impl Access {
         windows: bool,
     ) {
         let is_private = self.authority.as_ref().is_some_and(|authority| authority.private);
-        let key_of = |server| Some((*number, part_of(key, server)));
+        let key_of = |server| Some((*number, server_key_from(key, server)));
         sign(plan, windows, &PlanKeys { key_of: &key_of, master_secret: key, is_private });
     }
 

@@ -17,7 +17,7 @@ use crate::master::cluster::racks::Spread;
 use crate::master::cluster::{Cluster, placement};
 use crate::master::context::Context;
 use crate::master::context::outbox::Outbox;
-use crate::master::locations::{Goal, Quality, Replica};
+use crate::master::locations::{Quality, Replica, StorageTarget};
 use crate::master::repair::Repair;
 use crate::master::stripes::copy_places::could_repair;
 use crate::master::stripes::{Stripes, shards};
@@ -25,10 +25,10 @@ use crate::message::{Medium, SealedChunk, StorageClass, VolumeCondition, VolumeS
 use crate::reached;
 
 /// The tolerated difference in utilization between disks of one medium, in thousandths.
-const UNEVEN: u64 = 100;
+const IMBALANCE_THRESHOLD: u64 = 100;
 /// After this many fruitless passes, the remaining imbalance is assumed to be permanent: every chunk that
 /// could move is already on all emptier servers.
-const IDLE: u32 = 50;
+const MAX_IDLE_PASSES: u32 = 50;
 /// The number of fullest disks, and of emptiest disks, that are considered in one pass.
 const TRIES: usize = 8;
 
@@ -94,7 +94,7 @@ impl Balancer {
         let few_racks = self.find_few_racks(cx, cluster);
         if cx.config.background_bytes_per_second == 0
             || could_repair(cx, cluster, repair)
-            || !cluster.locations.is_judged()
+            || !cluster.locations.is_indexed()
             || !repair.has_room_for_moves(cx)
         {
             return;
@@ -105,9 +105,9 @@ impl Balancer {
             }
         }
         self.move_to_medium(cx, cluster, repair, stripes, out);
-        let is_resting = repair.moves().is_throttling();
+        let is_throttled = repair.moves().is_throttling();
         let goes = self.balance(cx, cluster, repair, stripes, out);
-        self.idle = if is_resting || goes { 0 } else { self.idle.saturating_add(1) };
+        self.idle = if is_throttled || goes { 0 } else { self.idle.saturating_add(1) };
     }
 
     /// Returns whether replicas may still have to move to the medium of their storage class.
@@ -166,7 +166,7 @@ impl Balancer {
     }
 
     /// Moves chunks from the fullest to the emptiest disks of each medium, if they differ by more than
-    /// `UNEVEN`. Returns whether any move started.
+    /// `IMBALANCE_THRESHOLD`. Returns whether any move started.
     fn balance(
         &mut self,
         cx: &Context,
@@ -182,7 +182,7 @@ impl Balancer {
             // Try several disks: the chunks of the fullest one may already be on all other servers, or be
             // busy.
             let mut fullest: Vec<usize> =
-                (0..disks.len()).filter(|disk| !repair.is_resting(cx, disks[*disk].server)).collect();
+                (0..disks.len()).filter(|disk| !repair.is_throttled(cx, disks[*disk].server)).collect();
             fullest.sort_by_key(|disk| Reverse(disks[*disk].rest()));
             for full in fullest.into_iter().take(TRIES) {
                 while repair.has_room_for_moves(cx)
@@ -211,10 +211,12 @@ impl Balancer {
         out: &mut Outbox,
     ) -> Option<(usize, u64)> {
         let goes_there = |disk: &&Disk| {
-            disk.writable && disk.use_with(0) + UNEVEN < full.rest() && !repair.is_resting(cx, disk.server)
+            disk.writable
+                && disk.use_with(0) + IMBALANCE_THRESHOLD < full.rest()
+                && !repair.is_throttled(cx, disk.server)
         };
         let empty: Vec<&Disk> = disks.iter().filter(goes_there).take(TRIES).collect();
-        if empty.is_empty() || repair.is_resting(cx, full.server) {
+        if empty.is_empty() || repair.is_throttled(cx, full.server) {
             return None;
         }
         let (sealed, from, to) = self.find_to_move(cx, cluster, repair, stripes, full, &empty)?;
@@ -267,7 +269,7 @@ impl Balancer {
 
     /// Returns the number of moves in flight, and the bytes that still have to leave overfull disks.
     pub(super) fn to_move(&self, cluster: &Cluster, repair: &Repair) -> (u64, u64) {
-        if self.idle > IDLE {
+        if self.idle > MAX_IDLE_PASSES {
             return (repair.moves().count() as u64, 0);
         }
         let mut left = 0_u64;
@@ -277,13 +279,15 @@ impl Balancer {
                 (used + u128::from(d.used), total + u128::from(d.total))
             });
             let uses = disks.iter().map(|disk| disk.use_with(0));
-            let (Some(least), Some(most)) = (uses.clone().min(), uses.max()) else { continue };
-            if most - least <= UNEVEN {
+            let (Some(min), Some(max)) = (uses.clone().min(), uses.max()) else { continue };
+            if max - min <= IMBALANCE_THRESHOLD {
                 continue;
             }
             let fair = |disk: &Disk| (u128::from(disk.total).saturating_mul(used) / total.max(1)) as u64;
             let surplus = |disk: &Disk| {
-                disk.used.saturating_sub(fair(disk)).saturating_sub(disk.total / 1_000 * (UNEVEN / 2))
+                disk.used
+                    .saturating_sub(fair(disk))
+                    .saturating_sub(disk.total / 1_000 * (IMBALANCE_THRESHOLD / 2))
             };
             left = disks.iter().map(surplus).fold(left, u64::saturating_add);
         }
@@ -304,11 +308,11 @@ fn move_to_rack(
     let racks = cluster.racks_of(holders.iter().map(|r| r.server));
     let spread: Spread<'_> = racks.iter().map(|rack| rack.as_str()).collect();
     let mut candidates = cluster.candidates(cx, sealed.length, goal.class, &[], |_| true);
-    candidates.retain(|to| spread.crowd(&to.rack) == 0 && !repair.is_resting(cx, to.server));
-    let crowd = |r: &&Replica| {
-        (cluster.rack_of(r.server).map(|rack| spread.crowd(rack)), !repair.is_resting(cx, r.server))
+    candidates.retain(|to| spread.rack_load(&to.rack) == 0 && !repair.is_throttled(cx, to.server));
+    let rack_load = |r: &&Replica| {
+        (cluster.rack_of(r.server).map(|rack| spread.rack_load(rack)), !repair.is_throttled(cx, r.server))
     };
-    let Some(from) = holders.iter().max_by_key(crowd) else { return };
+    let Some(from) = holders.iter().max_by_key(rack_load) else { return };
     if let Some(to) = placement::choose(&candidates, 1, &racks, &mut cluster.rng).first()
         && repair.begin_move(cx, cluster, sealed, from, (to.server, to.volume), out)
     {
@@ -321,7 +325,7 @@ fn better_place(
     cx: &Context,
     cluster: &mut Cluster,
     sealed: SealedChunk,
-    goal: Goal,
+    goal: StorageTarget,
     holders: &[Replica],
     from: &Replica,
 ) -> Option<(ServerId, VolumeId)> {
@@ -342,15 +346,16 @@ fn movable(
     repair: &Repair,
     stripes: &Stripes,
     chunk: ChunkId,
-) -> Option<(SealedChunk, Goal, Vec<Replica>)> {
+) -> Option<(SealedChunk, StorageTarget, Vec<Replica>)> {
     let expected = cx.expected(chunk);
     let (sealed, goal) = expected?;
     let is_busy = repair.moves().source(chunk).is_some()
         || repair.targets(chunk).next().is_some()
         || stripes.is_encoding(chunk);
     let replicas = cluster.locations.replicas(chunk, expected);
-    let good =
-        replicas.iter().filter(|(quality, r)| *quality == Quality::Good && cluster.stays_with(r, goal));
+    let good = replicas
+        .iter()
+        .filter(|(quality, r)| *quality == Quality::Good && cluster.counts_towards_target(r, goal));
     let holders: Vec<Replica> = good.map(|(_, r)| *r).collect();
     (!is_busy && holders.len() == usize::from(goal.replicas) && holders.len() == replicas.len())
         .then_some((sealed, goal, holders))

@@ -48,9 +48,9 @@ impl Balancer {
             .copied()
             .collect();
         racks.turn = next(&page);
-        let (few, mended): (Vec<ChunkId>, Vec<ChunkId>) =
+        let (few, repaired): (Vec<ChunkId>, Vec<ChunkId>) =
             page.into_iter().partition(|chunk| cluster.lacks_racks(cx, *chunk) > 0);
-        for chunk in mended {
+        for chunk in repaired {
             self.racks.chunks.remove(&chunk);
         }
         few

@@ -8,22 +8,22 @@ use alloc::boxed::Box;
 use alloc::string::{String, ToString};
 use alloc::vec::Vec;
 
+use super::delegations::{Steps, recall_pending};
 use super::files::ages::ColdAge;
 use super::files::chunks::{OpenChunk, Owner};
 use super::files::concat::Concat;
 use super::files::deletes::DeleteFiles;
-use super::files::stripes::Group;
 use super::files::packs::EditFiles;
 use super::files::publish::Publish;
+use super::files::stripes::Stripe;
 use super::files::tails;
 use super::files::uploads::Completion;
 use super::id_leap::Leap;
-use super::delegations::{Steps, on_loan};
-use super::principals::{Invited, Joining};
 use super::mounts::{MakeNode, NO_ENTRY};
 use super::names::namespace::{self, NOWHERE};
 use super::names::node::Kind;
-use super::snapshots::{Loan, Restoration};
+use super::principals::{Invited, Joining};
+use super::snapshots::{Restoration, TemporarySnapshot};
 use super::{Applied, Catalog, Event, Place, Rules, Seat, Upload, changes};
 use crate::access::Sum;
 use crate::error::MasterError;
@@ -96,7 +96,7 @@ pub(super) enum Plan<'a> {
     Link(FileId, namespace::Place, &'a str, &'a Identity),
     SetAttributes(&'a Identity, changes::NewAttributes<'a>),
     SetClass(FileId, Option<Keeping>, Option<ColdAge>),
-    BeginGroup(Group),
+    BeginGroup(Stripe),
     SealGroup(ChunkId, &'a [u32]),
     EndGroup(ChunkId),
     DissolveGroup(ChunkId),
@@ -109,7 +109,7 @@ pub(super) enum Plan<'a> {
     RenameSnapshot(u16, &'a str),
     RestoreSnapshot(Restoration<'a>),
     DeleteWithSnapshots(changes::Discard<'a>, Vec<u16>),
-    BorrowSnapshot(FileId, &'a str, FileId, Loan),
+    BorrowSnapshot(FileId, &'a str, FileId, TemporarySnapshot),
     LowerGoals(&'a [ChunkGoal], u64),
     SetMemoryOnly(bool),
 }
@@ -130,10 +130,13 @@ impl Catalog {
             return Applied { reply, events: Vec::new() };
         }
         let client = command.origin.map(|(client, _)| client);
-        let holders = self.lent_against(client, &command.change);
+        let holders = self.conflicting_holders(client, &command.change);
         if !holders.is_empty() {
             crate::reached!("loans.turned_away_late");
-            return Applied { reply: Err(on_loan()), events: Vec::from([Event::LoansWanted(holders)]) };
+            return Applied {
+                reply: Err(recall_pending()),
+                events: Vec::from([Event::RecallNeeded(holders)]),
+            };
         }
         let mut events = Vec::new();
         let conflicts = self.replay_conflicts(client, &command.change);
@@ -157,7 +160,7 @@ impl Catalog {
         let plan = self.prepare(change)?;
         // With this number of replicas, the comparison also shows whether the default class has started or
         // ceased to apply.
-        let class_of = |catalog: &Catalog, node| catalog.said_of(node, u8::MAX).0;
+        let class_of = |catalog: &Catalog, node| catalog.resolve_class(node, u8::MAX).0;
         let moved = self.moved_by(&plan).map(|node| (node, class_of(self, node)));
         let restricted = self.restricted_by(&plan);
         self.update_floor(change, &plan);
@@ -201,7 +204,7 @@ impl Catalog {
         let [path, other] = Self::checked(change)?.1;
         // A symbolic link may point into a snapshot.
         let is_target = matches!(change, Change::MakeNode { .. }) && self.rules.level >= levels::JOINED;
-        self.check_present([path, if is_target { "" } else { other }])?;
+        self.check_not_in_snapshot([path, if is_target { "" } else { other }])?;
         match change {
             Change::Format { cluster } => self.prepare_format(*cluster),
             Change::Start {} => Ok(Plan::Start),
@@ -331,9 +334,9 @@ impl Catalog {
             Change::SetCold { identity, path, replicas, after_ms, at_once } => {
                 self.prepare_set_cold(identity, path, *replicas, *after_ms, *at_once)
             }
-            Change::BeginGroup { data, parity } => self.prepare_begin_group(data, *parity),
-            Change::SealGroup { group, crcs } => self.prepare_seal_group(*group, crcs),
-            Change::EndGroup { group } => self.prepare_end_group(*group),
+            Change::BeginGroup { data, parity } => self.prepare_begin_stripe(data, *parity),
+            Change::SealGroup { group, crcs } => self.prepare_seal_stripe(*group, crcs),
+            Change::EndGroup { group } => self.prepare_end_stripe(*group),
             Change::DissolveGroup { group } => Ok(Plan::DissolveGroup(*group)),
             Change::Snapshot { identity, path, name, by_schedule } => {
                 self.prepare_snapshot(identity, path, name, *by_schedule)
@@ -355,7 +358,7 @@ impl Catalog {
                 self.prepare_delete_with_snapshots(identity, path, *recursive, *undelete_ms)
             }
             Change::BorrowSnapshot { identity, path, name, pack, copy } => {
-                self.prepare_borrow(identity, (path, name), *pack, copy)
+                self.prepare_temporary_snapshot(identity, (path, name), *pack, copy)
             }
             Change::LowerGoals { chunks, since } => Ok(Plan::LowerGoals(chunks, *since)),
             Change::SetMemoryOnly { is_so } => Ok(Plan::SetMemoryOnly(*is_so)),
@@ -403,7 +406,7 @@ impl Catalog {
             Plan::Start => {
                 self.epoch += 1;
                 self.history.begin(self.applied, at);
-                self.end_begun_groups(events);
+                self.abandon_pending_stripes(events);
             }
             Plan::SkipChunkIds(drawn) => self.chunks.skip(Leap::Drawn { at, drawn }),
             Plan::Adopt(drawn) => {
@@ -422,17 +425,17 @@ impl Catalog {
                 self.masters.clear();
                 // The packs' writers may continue at offsets that this log records differently.
                 for pack in self.packs.clone() {
-                    self.end_loan(pack, at);
+                    self.end_temporary_snapshot(pack, at);
                     self.commit_end_pack(pack, at, events);
                 }
             }
             Plan::Mkdir(plan) => self.commit_mkdir(&plan, at),
             Plan::Attributes(plan) => self.commit_attributes(&plan, at),
             Plan::SetClass(id, keeping, age) => self.commit_set_class(id, keeping, age, events),
-            Plan::BeginGroup(group) => self.commit_begin_group(group),
-            Plan::SealGroup(group, crcs) => self.commit_seal_group(group, crcs, events),
-            Plan::EndGroup(group) => self.end_group(group, false, events),
-            Plan::DissolveGroup(group) => self.commit_dissolve_group(group, events),
+            Plan::BeginGroup(group) => self.commit_begin_stripe(group),
+            Plan::SealGroup(group, crcs) => self.commit_seal_stripe(group, crcs, events),
+            Plan::EndGroup(group) => self.end_stripe(group, false, events),
+            Plan::DissolveGroup(group) => self.commit_dissolve_stripe(group, events),
             Plan::Snapshot(id, name, by_schedule) => drop(self.commit_snapshot(id, name, by_schedule, at)),
             Plan::ScheduledSnapshot(id, name, period) => self.commit_scheduled(id, &name, period, at),
             Plan::RenameSnapshot(number, name) => self.commit_rename_snapshot(number, name),
@@ -441,12 +444,14 @@ impl Catalog {
                 numbers.into_iter().for_each(|number| self.commit_drop_snapshot(number));
                 return MasterReply::Trashed(self.commit_discard(&plan, at));
             }
-            Plan::BorrowSnapshot(id, name, pack, loan) => self.commit_borrow(id, name, (pack, loan), at),
+            Plan::BorrowSnapshot(id, name, pack, loan) => {
+                self.commit_temporary_snapshot(id, name, (pack, loan), at)
+            }
             Plan::LowerGoals(chunks, since) => self.commit_lower_goals(chunks, since, events),
             Plan::SetMemoryOnly(is_so) => self.memory_only = is_so,
             Plan::DropSnapshot(number) => self.commit_drop_snapshot(number),
             Plan::Schedule(id, schedule) => self.commit_schedule(id, schedule),
-            Plan::FreeKept(chunks, since) => self.commit_free_kept(chunks, since, events),
+            Plan::FreeKept(chunks, since) => self.commit_free_snapshot_only(chunks, since, events),
             Plan::SetGoals(files, chunks) => self.commit_set_goals(files, chunks, events),
             Plan::Link(file, to, path, identity) => return self.commit_link(identity, file, to, path, at),
             Plan::SetXattr(file, name, value) => self.commit_set_xattr(file, name, value, at),
@@ -499,7 +504,7 @@ impl Catalog {
                 return self.commit_begin_pack(identity, options, at, events);
             }
             Plan::EndPack(pack) => {
-                self.end_loan(pack, at);
+                self.end_temporary_snapshot(pack, at);
                 self.commit_end_pack(pack, at, events);
             }
             Plan::RevokeDelegations(holder) => self.commit_revoke_delegations(holder, at, events),
@@ -577,6 +582,6 @@ impl Catalog {
         let gone =
             references.into_iter().filter(|(chunk, by, length)| self.chunks.release(*chunk, *by, *length));
         let chunks: Vec<ChunkId> = gone.map(|(chunk, ..)| chunk).collect();
-        self.bury(chunks, at_once, events);
+        self.retire_chunks(chunks, at_once, events);
     }
 }

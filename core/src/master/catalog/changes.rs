@@ -19,7 +19,7 @@ use crate::message::{Identity, MasterReply};
 use crate::time::UnixMs;
 
 /// The maximum number of nodes visited to measure the longest path in a tree.
-pub(super) const REACH_STEPS: usize = 100_000;
+pub(super) const MAX_PATH_SCAN_NODES: usize = 100_000;
 
 const SET_GROUP: u16 = 0o2000;
 /// The mode bits that a directory's owner needs to create subdirectories in it.
@@ -64,13 +64,13 @@ pub(super) struct Discard<'a> {
     pub(super) undelete_ms: u64,
     /// The entry cannot be restored. It is retained for `undelete_ms` only for clients that have the file
     /// open.
-    pub(super) for_good: bool,
+    pub(super) is_permanent: bool,
 }
 
 impl<'a> Discard<'a> {
     /// Returns a plan for a restorable trash entry.
     pub(super) fn new(node: FileId, path: &str, by: &'a Identity, undelete_ms: u64) -> Self {
-        Discard { node, path: path.into(), by, undelete_ms, for_good: false }
+        Discard { node, path: path.into(), by, undelete_ms, is_permanent: false }
     }
 }
 
@@ -123,7 +123,7 @@ impl Catalog {
     /// subdirectory also inherits the bit.
     pub(super) fn inherited(&self, parent: FileId, attributes: Attributes, is_directory: bool) -> Attributes {
         let above =
-            self.namespace.node(parent).filter(|above| above.mode & SET_GROUP != 0 && self.knows_mounts());
+            self.namespace.node(parent).filter(|above| above.mode & SET_GROUP != 0 && self.supports_mounts());
         let Some(above) = above else { return attributes };
         let bit = if is_directory { SET_GROUP } else { 0 };
         Attributes { group: above.group, mode: attributes.mode | bit, ..attributes }
@@ -215,7 +215,7 @@ impl Catalog {
         node.group = group.unwrap_or(node.group);
         node.mode = plan.mode.unwrap_or(node.mode);
         node.modified = plan.modified.unwrap_or(node.modified);
-        node.changed = Some(at).filter(|_| self.knows_mounts());
+        node.changed = Some(at).filter(|_| self.supports_mounts());
         self.namespace.put(plan.node, &node);
     }
 
@@ -274,7 +274,7 @@ impl Catalog {
         let Some(node) = node else { return Ok(()) };
         let own = self.namespace.node(node).map_or(0, |node| node.name.len() + 1);
         let limit = (MAX_PATH_BYTES + own).saturating_sub(to.len());
-        if self.namespace.reach(node, limit as u32, REACH_STEPS) as usize <= limit {
+        if self.namespace.reach(node, limit as u32, MAX_PATH_SCAN_NODES) as usize <= limit {
             return Ok(());
         }
         let detail = alloc::format!("paths below {to:?} would be longer than {MAX_PATH_BYTES} bytes");
@@ -357,7 +357,7 @@ impl Catalog {
             by: self.namespace.names.intern(&plan.by.user),
             owner,
             bytes,
-            is_purged: plan.for_good,
+            is_purged: plan.is_permanent,
             reclaiming: None,
         })
     }

@@ -35,7 +35,7 @@ use crate::tree::number::key;
 /// The storage classes that are set on directories and files.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub(super) struct Classes {
-    said: BTreeMap<FileId, Keeping>,
+    assigned: BTreeMap<FileId, Keeping>,
     /// A class has been set at some time. Even if it was removed since, some data may still be stored
     /// according to it.
     is_used: bool,
@@ -51,7 +51,7 @@ pub(super) struct Classes {
 /// Skips unused tables, so that logs of earlier feature levels keep their digests.
 impl Hash for Classes {
     fn hash<H: Hasher>(&self, state: &mut H) {
-        (&self.said, self.is_used).hash(state);
+        (&self.assigned, self.is_used).hash(state);
         if !self.stored.is_empty() {
             self.stored.hash(state);
         }
@@ -67,15 +67,15 @@ impl Hash for Classes {
 impl Classes {
     /// Removes all entries of an erased file or directory.
     pub(super) fn erase(&mut self, id: FileId) {
-        self.said.remove(&id);
-        self.ages.said.remove(&id);
+        self.assigned.remove(&id);
+        self.ages.assigned.remove(&id);
         self.stored.remove(&key(id.0));
         self.floors.remove(id);
     }
 
     /// Whether every file has the default class.
     fn is_empty(&self) -> bool {
-        !self.is_used || self.said.is_empty() && self.floors.is_empty()
+        !self.is_used || self.assigned.is_empty() && self.floors.is_empty()
     }
 
     /// Returns the options with which a file was originally stored, given its current `options`.
@@ -93,8 +93,8 @@ impl Classes {
         }
     }
 
-    pub(super) fn is_said_of(&self, id: FileId) -> bool {
-        self.said.contains_key(&id)
+    pub(super) fn has_own_class(&self, id: FileId) -> bool {
+        self.assigned.contains_key(&id)
     }
 
     pub(super) fn is_used(&self) -> bool {
@@ -125,13 +125,14 @@ impl Demand {
 }
 
 /// Every erasure code tolerates at least as many losses as this number of replicas.
-const AS_SAFE_AS_CODED: u8 = 3;
+const ERASURE_CODE_EQUIVALENT_REPLICAS: u8 = 3;
 
 /// Returns the target for a chunk that a snapshot may contain, when its files require `asked`. The result is
 /// never less safe than the current target `is`.
-pub(in crate::master) fn if_held(asked: Keeping, is: Keeping) -> Keeping {
+pub(in crate::master) fn target_if_in_snapshot(asked: Keeping, is: Keeping) -> Keeping {
     let goal = best(asked, is);
-    let is_as_safe = goal.class == StorageClass::Standard && goal.replicas <= AS_SAFE_AS_CODED;
+    let is_as_safe =
+        goal.class == StorageClass::Standard && goal.replicas <= ERASURE_CODE_EQUIVALENT_REPLICAS;
     if asked.class == StorageClass::Cold && is_as_safe {
         Keeping { class: asked.class, ..goal }
     } else {
@@ -145,7 +146,7 @@ fn best(a: Keeping, b: Keeping) -> Keeping {
 }
 
 /// One chunk of a file, with the class and replica count that it should have.
-pub(in crate::master) struct Wish {
+pub(in crate::master) struct ChunkTarget {
     pub(in crate::master) id: ChunkId,
     pub(in crate::master) chunk: Chunk,
     /// What the chunk's files require. For a partially referenced chunk, what this file alone requires.
@@ -212,7 +213,7 @@ impl Catalog {
         if self.classes.is_empty() {
             return None;
         }
-        self.said_of(self.directory_for(path)?, replicas).0.map(|(_, keeping)| keeping)
+        self.resolve_class(self.directory_for(path)?, replicas).0.map(|(_, keeping)| keeping)
     }
 
     /// Returns the class of a new file at `path`, if one applies.
@@ -231,7 +232,7 @@ impl Catalog {
     }
 
     fn keeping_for(&self, id: FileId) -> Option<Keeping> {
-        if self.classes.is_empty() { None } else { self.said_of(id, 0).0.map(|(_, keeping)| keeping) }
+        if self.classes.is_empty() { None } else { self.resolve_class(id, 0).0.map(|(_, keeping)| keeping) }
     }
 
     /// Returns the class and grant options for a new chunk of `file`.
@@ -251,12 +252,12 @@ impl Catalog {
 
     /// As [`Catalog::inherit_class`]. `is_by_owner` is false if a user other than its owner or root has moved the file there.
     pub(super) fn inherit_class_from(&mut self, from: FileId, to: FileId, is_by_owner: bool) {
-        let class = self.classes.said.get(&from).copied().filter(|_| !self.classes.is_said_of(to));
+        let class = self.classes.assigned.get(&from).copied().filter(|_| !self.classes.has_own_class(to));
         if let Some(keeping) = class.filter(|keeping| self.may_inherit((from, *keeping), to, is_by_owner)) {
-            let Classes { said, ages, .. } = &mut self.classes;
-            said.insert(to, keeping);
-            let age = ages.said.get(&from).copied();
-            ages.said.extend(age.map(|age| (to, age)));
+            let Classes { assigned, ages, .. } = &mut self.classes;
+            assigned.insert(to, keeping);
+            let age = ages.assigned.get(&from).copied();
+            ages.assigned.extend(age.map(|age| (to, age)));
         }
     }
 
@@ -312,14 +313,14 @@ impl Catalog {
         events: &mut Vec<Event>,
     ) {
         self.remove_all_floors(id);
-        self.classes.ages.said.remove(&id);
+        self.classes.ages.assigned.remove(&id);
         if let Some(age) = age {
-            self.classes.ages.said.insert(id, age);
+            self.classes.ages.assigned.insert(id, age);
             self.classes.ages.note(self.latest, self.chunks.next());
         }
         match keeping {
-            Some(keeping) => drop(self.classes.said.insert(id, keeping)),
-            None => drop(self.classes.said.remove(&id)),
+            Some(keeping) => drop(self.classes.assigned.insert(id, keeping)),
+            None => drop(self.classes.assigned.remove(&id)),
         }
         self.classes.is_used = true;
         events.push(Event::ClassSet(id));
@@ -330,21 +331,29 @@ impl Catalog {
         let (id, node) = self.namespace.find(identity, &Path::parse(path)?)?;
         let own = node.file().map_or(0, |file| self.classes.as_stored(id, file.options).replication);
         let none = Keeping { class: StorageClass::Standard, replicas: own };
-        Ok(match self.said_of(id, own).0 {
-            Some((from, keeping)) => self.said_at_path(from, keeping, self.path_of(from).unwrap_or_default()),
+        Ok(match self.resolve_class(id, own).0 {
+            Some((from, keeping)) => {
+                self.class_status_from(from, keeping, self.path_of(from).unwrap_or_default())
+            }
             None => ClassStatus { from: String::new(), keeping: none, cold_after_ms: None },
         })
     }
 
-    fn said_at_path(&self, id: FileId, keeping: Keeping, from: String) -> ClassStatus {
-        ClassStatus { from, keeping, cold_after_ms: self.classes.ages.said.get(&id).map(|age| age.after_ms) }
+    fn class_status_from(&self, id: FileId, keeping: Keeping, from: String) -> ClassStatus {
+        ClassStatus {
+            from,
+            keeping,
+            cold_after_ms: self.classes.ages.assigned.get(&id).map(|age| age.after_ms),
+        }
     }
 
     /// Lists all classes that are set on nodes that `identity` may reach.
     pub fn all_classes(&self, identity: &Identity) -> Vec<ClassStatus> {
-        let visible = self.classes.said.iter().filter(|(id, _)| self.check_way(identity, **id) == Ok(false));
-        let status =
-            |(id, keeping): (&FileId, &Keeping)| Some(self.said_at_path(*id, *keeping, self.path_of(*id)?));
+        let visible =
+            self.classes.assigned.iter().filter(|(id, _)| self.check_ancestors(identity, **id) == Ok(false));
+        let status = |(id, keeping): (&FileId, &Keeping)| {
+            Some(self.class_status_from(*id, *keeping, self.path_of(*id)?))
+        };
         visible.filter_map(status).collect()
     }
 
@@ -352,9 +361,9 @@ impl Catalog {
     /// `None` for a deleted file, whose chunks stay as they are.
     fn keeping_of(&self, id: FileId, file: &File) -> Option<Keeping> {
         let replicas = self.classes.as_stored(id, file.options).replication;
-        let (said, is_there) = self.said_of(id, replicas);
+        let (assigned, is_there) = self.resolve_class(id, replicas);
         let own = Keeping { class: StorageClass::Standard, replicas };
-        is_there.then(|| said.map_or(own, |(_, keeping)| keeping))
+        is_there.then(|| assigned.map_or(own, |(_, keeping)| keeping))
     }
 
     /// Returns what a file of class `keeping` requires of its chunks at time `now`.
@@ -388,12 +397,12 @@ impl Catalog {
 
     /// Whether a snapshot may contain `chunk`. If so, only
     /// [`Change::LowerGoals`](crate::master::command::Change::LowerGoals) can lower its target.
-    pub(in crate::master) fn may_be_held(&self, chunk: ChunkId) -> bool {
-        self.joins_parts() && !self.is_after_snapshots(chunk)
+    pub(in crate::master) fn may_be_in_snapshot(&self, chunk: ChunkId) -> bool {
+        self.has_joined_level() && !self.is_after_snapshots(chunk)
     }
 
     /// Returns the chunks of a file of class `wanted`, each with its target.
-    fn wishes(&self, id: FileId, file: &File, wanted: Keeping, now: UnixMs) -> Vec<Wish> {
+    fn chunk_targets(&self, id: FileId, file: &File, wanted: Keeping, now: UnixMs) -> Vec<ChunkTarget> {
         let wanted = self.demand_of(id, wanted, now);
         let chunks: BTreeSet<ChunkId> =
             self.namespace.extents.from(id, file, 0).map(|(_, _, extent)| extent.chunk).collect();
@@ -407,19 +416,19 @@ impl Catalog {
             };
             let goal = match chunk.in_parts {
                 true => best(asked, chunk.keeping()),
-                false if self.may_be_held(id) => if_held(asked, chunk.keeping()),
+                false if self.may_be_in_snapshot(id) => target_if_in_snapshot(asked, chunk.keeping()),
                 false => asked,
             };
-            Some(Wish { id, chunk, asked, goal })
+            Some(ChunkTarget { id, chunk, asked, goal })
         };
         chunks.into_iter().filter_map(wish).collect()
     }
 
     /// Returns the chunks of a file, each with its target. The list is empty if the file is deleted.
-    pub(in crate::master) fn wishes_of(&self, id: FileId, now: UnixMs) -> Vec<Wish> {
+    pub(in crate::master) fn chunk_targets_of(&self, id: FileId, now: UnixMs) -> Vec<ChunkTarget> {
         let node = self.namespace.node(id);
         let Some(file) = node.as_ref().and_then(Node::file) else { return Vec::new() };
-        self.keeping_of(id, file).map_or_else(Vec::new, |wanted| self.wishes(id, file, wanted, now))
+        self.keeping_of(id, file).map_or_else(Vec::new, |wanted| self.chunk_targets(id, file, wanted, now))
     }
 
     /// Returns the storage options that a file should have under the class `wanted`.
@@ -437,7 +446,7 @@ impl Catalog {
     /// Requirements for partially referenced chunks are accumulated in `shared`, because only a scan of all
     /// files shows how few replicas suffice. `spare` receives the chunks whose target could be lowered unless
     /// a snapshot contains them.
-    pub(in crate::master) fn is_kept_right(
+    pub(in crate::master) fn matches_class(
         &self,
         id: FileId,
         now: UnixMs,
@@ -457,7 +466,7 @@ impl Catalog {
         };
         let mut is_right = self.options_for(id, file, wanted) == file.options;
         let key = self.class_key(id, wanted);
-        for Wish { id, chunk, asked, goal } in self.wishes(id, file, wanted, now) {
+        for ChunkTarget { id, chunk, asked, goal } in self.chunk_targets(id, file, wanted, now) {
             is_right &= goal == chunk.keeping();
             if chunk.in_parts {
                 let demand = shared.entry(id).or_default();
@@ -537,14 +546,14 @@ impl Catalog {
             return;
         };
         let raised = parts.iter().map(|part| part.chunk).filter(|chunk| self.raise_goal(*chunk, wanted));
-        tell(raised.collect(), events);
+        emit_goals_set(raised.collect(), events);
     }
 
-    /// Raises a chunk's target to at least `least`. Returns whether it changed.
-    pub(super) fn raise_goal(&mut self, id: ChunkId, least: Keeping) -> bool {
-        let least = Demand { keeping: least, young: ChunkId(0) };
+    /// Raises a chunk's target to at least `min`. Returns whether it changed.
+    pub(super) fn raise_goal(&mut self, id: ChunkId, min: Keeping) -> bool {
+        let min = Demand { keeping: min, young: ChunkId(0) };
         self.chunk(id)
-            .is_some_and(|chunk| self.chunks.set_goal(id, best(chunk.keeping(), least.of(id, &chunk))))
+            .is_some_and(|chunk| self.chunks.set_goal(id, best(chunk.keeping(), min.of(id, &chunk))))
     }
 
     /// Applies [`Change::SetGoals`](crate::master::command::Change::SetGoals).
@@ -563,23 +572,23 @@ impl Catalog {
                 (self.classes.as_stored(*id, file.options), self.options_for(*id, &file, wanted));
             if options == stored {
                 self.classes.stored.remove(&key(id.0));
-            } else if self.joins_parts() {
+            } else if self.has_joined_level() {
                 self.classes.stored.insert(&key(id.0), &[stored.replication, stored.quorum]);
             }
             self.namespace.adapt(*id, node, options);
-            for Wish { id, goal, .. } in self.wishes(*id, &file, wanted, self.latest) {
+            for ChunkTarget { id, goal, .. } in self.chunk_targets(*id, &file, wanted, self.latest) {
                 changed.extend(self.chunks.set_goal(id, goal).then_some(id));
             }
         }
         for goal in chunks {
             let only_cools = |chunk: Chunk| {
                 goal.keeping.class == StorageClass::Cold
-                    && if_held(goal.keeping, chunk.keeping()) == goal.keeping
+                    && target_if_in_snapshot(goal.keeping, chunk.keeping()) == goal.keeping
             };
-            let may = !self.may_be_held(goal.chunk) || self.chunk(goal.chunk).is_some_and(only_cools);
+            let may = !self.may_be_in_snapshot(goal.chunk) || self.chunk(goal.chunk).is_some_and(only_cools);
             changed.extend((may && self.lower_shared(goal)).then_some(goal.chunk));
         }
-        tell(changed, events);
+        emit_goals_set(changed, events);
     }
 
     /// Lowers the target of a partially referenced chunk, unless its references have changed since the scan.
@@ -602,11 +611,11 @@ impl Catalog {
             }
             _ => self.lower_shared(goal),
         });
-        tell(lowered.map(|goal| goal.chunk).collect(), events);
+        emit_goals_set(lowered.map(|goal| goal.chunk).collect(), events);
     }
 }
 
-fn tell(changed: BTreeSet<ChunkId>, events: &mut Vec<Event>) {
+fn emit_goals_set(changed: BTreeSet<ChunkId>, events: &mut Vec<Event>) {
     if !changed.is_empty() {
         events.push(Event::GoalsSet(changed.into_iter().collect()));
     }

@@ -19,7 +19,7 @@ use crate::id::{ClientId, RequestId};
 use crate::message::{MasterReply, Message};
 use crate::wire::control::{decode_control, encode_control};
 
-const OUTCOMES: usize = 64;
+const MAX_OUTCOMES_PER_CLIENT: usize = 64;
 
 /// The result of a request.
 pub(in crate::master) type Outcome = Result<MasterReply, MasterError>;
@@ -54,7 +54,7 @@ pub(in crate::master) struct Dedup {
     clients: BTreeMap<ClientId, Window>,
     by_use: BTreeMap<u64, ClientId>,
     /// The maximum number of clients in the table.
-    most: u32,
+    max: u32,
 }
 
 impl Default for Dedup {
@@ -64,18 +64,18 @@ impl Default for Dedup {
 }
 
 impl Dedup {
-    pub(in crate::master) fn new(most: u32) -> Dedup {
-        Dedup { clients: BTreeMap::new(), by_use: BTreeMap::new(), most }
+    pub(in crate::master) fn new(max: u32) -> Dedup {
+        Dedup { clients: BTreeMap::new(), by_use: BTreeMap::new(), max }
     }
 
     /// Sets the maximum number of clients, evicting any excess.
-    pub(super) fn keep(&mut self, most: u32) {
-        self.most = most;
-        self.forget_quiet();
+    pub(super) fn keep(&mut self, max: u32) {
+        self.max = max;
+        self.evict_idle_clients();
     }
 
-    fn forget_quiet(&mut self) {
-        while self.clients.len() > self.most as usize
+    fn evict_idle_clients(&mut self) {
+        while self.clients.len() > self.max as usize
             && let Some((_, quiet)) = self.by_use.pop_first()
         {
             crate::reached!("requests.client_forgotten");
@@ -112,12 +112,12 @@ impl Dedup {
         window.last_used = index;
         self.by_use.insert(window.last_used, client);
         window.outcomes.insert(request, write(request, outcome));
-        if window.outcomes.len() > OUTCOMES
+        if window.outcomes.len() > MAX_OUTCOMES_PER_CLIENT
             && let Some((dropped, _)) = window.outcomes.pop_first()
         {
             window.floor = window.floor.max(dropped);
         }
-        self.forget_quiet();
+        self.evict_idle_clients();
     }
 }
 
@@ -143,7 +143,7 @@ mod tests {
     }
 
     #[test]
-    fn the_last_outcomes_of_a_client_are_remembered_and_older_ones_refused() {
+    fn recent_outcomes_are_retained_and_older_requests_are_rejected() {
         let mut dedup = Dedup::new(1);
         for n in 1..=100 {
             dedup.remember(ClientId(7), RequestId(n), reply(n), n);
@@ -159,7 +159,7 @@ mod tests {
     }
 
     #[test]
-    fn the_client_quiet_for_longest_is_forgotten() {
+    fn least_recently_used_client_is_evicted() {
         let mut dedup = Dedup::new(20);
         for n in 0..20 {
             dedup.remember(ClientId(n), RequestId(1), reply(n), n + 1);

@@ -24,27 +24,27 @@ use crate::error::MasterError;
 use crate::id::{ClientId, Durability, FileId, UploadId};
 use crate::master::command::Change;
 use crate::message::{
-    Changed, Edit, Edited, FileKind, FileStatus, Identity, LentChange, Loan, MAX_STEPS, MAX_WEIGHT,
-    MasterReply, Numbers, SKEW_MS, Step, StorageOptions,
+    Changed, DelegatedChange, Delegation, Edit, Edited, FileKind, FileStatus, Identity, MAX_STEPS,
+    MAX_WEIGHT, MasterReply, Numbers, SKEW_MS, Step, StorageOptions,
 };
 use crate::mount::numbered;
 use crate::time::UnixMs;
 
 pub(super) use self::revoked::Revoked;
-pub use self::trees::not_lent;
+pub use self::trees::not_delegated;
 
 /// The maximum number of delegations. A change to an ancestor directory is checked against all of them.
-const MAX_LOANS: usize = 4_096;
+const MAX_DELEGATIONS: usize = 4_096;
 
 /// The minimum number of ids reserved for a holder. It also gets enough for four requests like its last one.
-const LEAST_NUMBERS: u64 = 128;
+const MIN_RESERVED_IDS: u64 = 128;
 
 /// All delegations and their holders.
 #[derive(Clone, Debug, Default, Hash, Serialize, Deserialize)]
-pub(super) struct Loans {
+pub(super) struct Delegations {
     holders: BTreeMap<FileId, Holder>,
     /// The holder of each delegated directory.
-    lent: BTreeMap<FileId, FileId>,
+    delegated: BTreeMap<FileId, FileId>,
 }
 
 #[derive(Clone, Debug, Hash, Serialize, Deserialize)]
@@ -56,7 +56,7 @@ struct Holder {
     numbers: Vec<Numbers>,
 }
 
-impl Loans {
+impl Delegations {
     pub(super) fn is_empty(&self) -> bool {
         self.holders.is_empty()
     }
@@ -64,7 +64,7 @@ impl Loans {
     /// Removes the delegations of a pack that has ended.
     pub(super) fn end(&mut self, pack: FileId) {
         if self.holders.remove(&pack).is_some() {
-            self.lent.retain(|_, holder| *holder != pack);
+            self.delegated.retain(|_, holder| *holder != pack);
         }
     }
 }
@@ -97,10 +97,10 @@ pub(super) struct Steps<'a> {
 
 impl Steps<'_> {
     /// Converts a step to the equivalent ordinary change.
-    fn change(&self, step: &LentChange) -> Result<Change, MasterError> {
+    fn change(&self, step: &DelegatedChange) -> Result<Change, MasterError> {
         let (identity, options, undelete_ms) = (self.identity.clone(), self.options, self.undelete_ms);
         Ok(match step.clone() {
-            LentChange::Borrow { path, mode, .. } => Change::MakeNode {
+            DelegatedChange::Borrow { path, mode, .. } => Change::MakeNode {
                 identity,
                 path,
                 mode,
@@ -108,27 +108,29 @@ impl Steps<'_> {
                 target: String::new(),
                 options,
             },
-            LentChange::Make { path, mode, kind, target } => {
+            DelegatedChange::Make { path, mode, kind, target } => {
                 Change::MakeNode { identity, path, mode, kind, target, options }
             }
-            LentChange::Unlink { path, directory, keep_ms } => {
+            DelegatedChange::Unlink { path, directory, keep_ms } => {
                 Change::Unlink { identity, path, directory, keep_ms, undelete_ms }
             }
-            LentChange::Move { from, to, keep_ms } => {
+            DelegatedChange::Move { from, to, keep_ms } => {
                 Change::Move { identity, from, to, replace: true, keep_ms, undelete_ms }
             }
-            LentChange::Attributes { file, mode, owner, group, modified } => {
+            DelegatedChange::Attributes { file, mode, owner, group, modified } => {
                 Change::SetAttributes { identity, file, mode, owner, group, modified }
             }
-            LentChange::Edits { edits } => Change::Edit { identity, pack: self.pack, edits, undelete_ms },
-            LentChange::BorrowTree { .. } => return Err(not_lent()),
+            DelegatedChange::Edits { edits } => {
+                Change::Edit { identity, pack: self.pack, edits, undelete_ms }
+            }
+            DelegatedChange::BorrowTree { .. } => return Err(not_delegated()),
         })
     }
 }
 
 /// Returns the error for a request that must wait for a recall. It is not stored as the request's outcome, so
 /// a later retry is executed.
-pub fn on_loan() -> MasterError {
+pub fn recall_pending() -> MasterError {
     MasterError::Busy(
         "a write-back mount holds a delegation on that directory, which is being recalled; `cairn status` names the mount".into(),
     )
@@ -144,10 +146,10 @@ pub(super) fn check_steps(steps: &[Step]) -> Result<(), MasterError> {
         return Err(MasterError::InvalidArgument(text));
     }
     match steps {
-        [Step { change: LentChange::Borrow { path, host, .. }, .. }] => {
+        [Step { change: DelegatedChange::Borrow { path, host, .. }, .. }] => {
             check_length(path).and(permission::check_principal(host))
         }
-        [Step { change: LentChange::BorrowTree { host, .. }, .. }] => permission::check_principal(host),
+        [Step { change: DelegatedChange::BorrowTree { host, .. }, .. }] => permission::check_principal(host),
         _ => Ok(()),
     }
 }
@@ -155,12 +157,12 @@ pub(super) fn check_steps(steps: &[Step]) -> Result<(), MasterError> {
 impl Catalog {
     /// Whether `pack` is a holder of delegations.
     pub fn is_holder(&self, pack: FileId) -> bool {
-        self.loans.holders.contains_key(&pack)
+        self.delegations.holders.contains_key(&pack)
     }
 
     /// All holders of delegations, including revoked ones.
     pub fn holders(&self) -> impl Iterator<Item = HolderStatus<'_>> {
-        self.loans.holders.iter().map(|(id, Holder { host, done, .. })| HolderStatus {
+        self.delegations.holders.iter().map(|(id, Holder { host, done, .. })| HolderStatus {
             holder: *id,
             host,
             done: *done,
@@ -170,19 +172,19 @@ impl Catalog {
 
     /// The number of holders whose delegations are in force.
     pub(in crate::master) fn active_holders(&self) -> usize {
-        self.loans.holders.len() - self.revoked.len()
+        self.delegations.holders.len() - self.revoked.len()
     }
 
     /// Whether a requested directory has the storage class of those that are delegated to a holder already. A holder writes all of them into one pack.
-    pub(in crate::master) fn has_class_of_holder(&self, holder: FileId, request: &LentChange) -> bool {
+    pub(in crate::master) fn has_class_of_holder(&self, holder: FileId, request: &DelegatedChange) -> bool {
         let directory = match request {
             _ if !self.has_classes() => None,
-            LentChange::Borrow { path, .. } => self.start_of(path).map(|(parent, _)| parent),
-            LentChange::BorrowTree { directory, .. } => Some(*directory),
+            DelegatedChange::Borrow { path, .. } => self.start_of(path).map(|(parent, _)| parent),
+            DelegatedChange::BorrowTree { directory, .. } => Some(*directory),
             _ => None,
         };
         directory.is_none_or(|directory| {
-            let held = self.loans.lent.iter().find(|(_, its)| **its == holder);
+            let held = self.delegations.delegated.iter().find(|(_, its)| **its == holder);
             held.is_none_or(|(held, _)| self.pack_key(*held) == self.pack_key(directory))
         })
     }
@@ -190,7 +192,7 @@ impl Catalog {
     /// Returns a holder's host name and user name.
     pub(in crate::master) fn holder_names(&self, holder: FileId) -> Option<(&str, &str)> {
         let user = self.namespace.names.text(self.namespace.node(holder)?.owner);
-        Some((&self.loans.holders.get(&holder)?.host, user))
+        Some((&self.delegations.holders.get(&holder)?.host, user))
     }
 
     /// Checks that a holder exists and belongs to this client.
@@ -200,12 +202,12 @@ impl Catalog {
         holder: FileId,
     ) -> Result<(), MasterError> {
         self.pack_of(identity, holder)?;
-        let is_own = self.loans.holders.get(&holder).is_some_and(|holder| holder.client == client);
+        let is_own = self.delegations.holders.get(&holder).is_some_and(|holder| holder.client == client);
         is_own.then_some(()).ok_or(MasterError::UploadGone(UploadId(holder.0)))
     }
 
     pub(super) fn prepare_steps<'a>(&self, plan: Steps<'a>) -> Result<Plan<'a>, MasterError> {
-        if let [Step { change: borrow @ LentChange::Borrow { path, .. }, .. }] = plan.steps {
+        if let [Step { change: borrow @ DelegatedChange::Borrow { path, .. }, .. }] = plan.steps {
             if self.start_of(path).is_none() || !path.ends_with('/') {
                 return Err(MasterError::InvalidArgument(
                     "this step can only delegate a new directory".into(),
@@ -213,11 +215,11 @@ impl Catalog {
             }
             return self.check(&plan.change(borrow)?).map(|()| Plan::Steps(plan));
         }
-        if let [Step { change: LentChange::BorrowTree { directory, .. }, .. }] = plan.steps {
+        if let [Step { change: DelegatedChange::BorrowTree { directory, .. }, .. }] = plan.steps {
             return self.check_tree(plan, *directory).map(|()| Plan::Steps(plan));
         }
         self.check_holder((plan.identity, plan.client), plan.holder)?;
-        match self.loans.holders.get(&plan.holder).map_or(0, |holder| holder.done) {
+        match self.delegations.holders.get(&plan.holder).map_or(0, |holder| holder.done) {
             done if plan.first > done => Err(MasterError::InvalidArgument(format!(
                 "step {} is out of order: only {done} steps are applied",
                 plan.first
@@ -232,22 +234,22 @@ impl Catalog {
         at: UnixMs,
         events: &mut Vec<Event>,
     ) -> MasterReply {
-        if let [Step { change: borrow @ LentChange::Borrow { host, .. }, .. }] = plan.steps {
+        if let [Step { change: borrow @ DelegatedChange::Borrow { host, .. }, .. }] = plan.steps {
             let made = plan.change(borrow).and_then(|change| self.carry_out(&change, at, events));
             return match made.expect("the plan has validated the directory's creation") {
                 MasterReply::Status(status) if self.may_hold(plan) => {
-                    self.lend(plan, host, status, at, events)
+                    self.delegate(plan, host, status, at, events)
                 }
                 // The directory stays as an ordinary, undelegated one.
                 made => made,
             };
         }
-        if let [Step { change: LentChange::BorrowTree { directory, host }, .. }] = plan.steps {
+        if let [Step { change: DelegatedChange::BorrowTree { directory, host }, .. }] = plan.steps {
             let status =
                 self.stat(plan.identity, &numbered(*directory)).expect("the plan has found the directory");
-            return self.lend(plan, host, status, at, events);
+            return self.delegate(plan, host, status, at, events);
         }
-        let done = self.loans.holders.get(&plan.holder).map_or(0, |holder| holder.done);
+        let done = self.delegations.holders.get(&plan.holder).map_or(0, |holder| holder.done);
         let mut new = plan.steps.iter().skip((done - plan.first).min(MAX_STEPS as u64) as usize);
         let refusal = new.try_for_each(|step| self.take_step(plan, step, at, events)).err();
         let used: u64 = plan.steps.iter().map(|step| step.change.numbers()).sum();
@@ -256,13 +258,13 @@ impl Catalog {
 
     /// Whether the caller may get one more delegation.
     fn may_hold(&self, plan: Steps<'_>) -> bool {
-        self.loans.lent.len() < MAX_LOANS
+        self.delegations.delegated.len() < MAX_DELEGATIONS
             && !self.is_revoked(plan.holder)
             && (plan.holder == FileId(0)
                 || self.check_holder((plan.identity, plan.client), plan.holder).is_ok())
     }
 
-    fn lend(
+    fn delegate(
         &mut self,
         plan: Steps<'_>,
         host: &str,
@@ -275,23 +277,23 @@ impl Catalog {
             let options = StorageOptions { durability: Durability::Sync, ..plan.options };
             holder = self.begin_pack(plan.identity, options, at, events);
             let new = Holder { client: plan.client, host: host.into(), done: 0, numbers: Vec::new() };
-            self.loans.holders.insert(holder, new);
+            self.delegations.holders.insert(holder, new);
         }
-        self.loans.lent.insert(status.node, holder);
+        self.delegations.delegated.insert(status.node, holder);
         let path = self.path_of(status.node).unwrap_or_default();
         let (options, room) =
             (self.options_at(&path, plan.options), MAX_PATH_BYTES.saturating_sub(path.len()) as u32);
         let (user, group) = (plan.identity.user.clone(), permission::first_group(plan.identity).into());
         let (node, below) = (self.namespace.known(status.node), self.tree(plan.identity, status.node));
         let (parent, name, below) = (node.parent, String::from(&*node.name), below.unwrap_or_default());
-        let loan = Loan { holder, status, group, options, room, user, parent, name, below };
+        let loan = Delegation { holder, status, group, options, room, user, parent, name, below };
         MasterReply::Changed(Box::new(Changed { loan: Some(loan), ..self.progress(holder, 0, at) }))
     }
 
     /// Returns a holder's progress, after topping up its reserved ids to at least `wanted`.
     fn progress(&mut self, holder: FileId, wanted: u64, clock: UnixMs) -> Changed {
-        let Some(holder) = self.loans.holders.get_mut(&holder) else { return Changed::default() };
-        let wanted = wanted.clamp(LEAST_NUMBERS, 4 * MAX_STEPS as u64);
+        let Some(holder) = self.delegations.holders.get_mut(&holder) else { return Changed::default() };
+        let wanted = wanted.clamp(MIN_RESERVED_IDS, 4 * MAX_STEPS as u64);
         // A step needs consecutive ids, so only the last range counts.
         if holder.numbers.last().is_none_or(|last| last.to - last.from < wanted) {
             let from = self.namespace.reserve(2 * wanted).0;
@@ -309,10 +311,10 @@ impl Catalog {
     ) -> Result<(), MasterError> {
         let (from, to) = (step.number.0, step.number.0.saturating_add(step.change.numbers()));
         let has_them = |holder: &Holder| holder.numbers.iter().any(|own| own.from <= from && to <= own.to);
-        if from < to && !self.loans.holders.get(&plan.holder).is_some_and(has_them) {
+        if from < to && !self.delegations.holders.get(&plan.holder).is_some_and(has_them) {
             return Err(MasterError::InvalidArgument(format!("id {from} is not reserved for this holder")));
         }
-        if !self.is_lent_to(plan.holder, &step.change) {
+        if !self.is_delegated_to(plan.holder, &step.change) {
             // The catalog stores rejections, so the released text must not change.
             let why = match self.is_revoked(plan.holder) {
                 true => "another client changed the directory after the master revoked its delegation",
@@ -324,7 +326,7 @@ impl Catalog {
         let (change, next) = (plan.change(&step.change)?, self.namespace.number_from(step.number));
         let done = self.carry_out(&change, at, events);
         let reached = self.namespace.number_from(next).0;
-        let Some(holder) = self.loans.holders.get_mut(&plan.holder) else { return done.map(drop) };
+        let Some(holder) = self.delegations.holders.get_mut(&plan.holder) else { return done.map(drop) };
         if reached > from {
             // This also applies to a rejected step, which may have used some ids before it failed.
             holder.numbers.retain(|own| own.to > reached);
@@ -342,13 +344,14 @@ impl Catalog {
 
     /// Whether everything that a step names is inside the holder's directories, and the step removes none of
     /// those directories.
-    fn is_lent_to(&self, holder: FileId, step: &LentChange) -> bool {
+    fn is_delegated_to(&self, holder: FileId, step: &DelegatedChange) -> bool {
         let is_own = |id: FileId| {
             self.holder_above(id).map_or_else(|| self.may_replay_at(holder, id), |its| its == holder)
         };
         let may_remove = |path: &str| {
-            self.node_at(path)
-                .is_none_or(|id| !self.loans.lent.contains_key(&id) && !self.revoked.protects(holder, id))
+            self.node_at(path).is_none_or(|id| {
+                !self.delegations.delegated.contains_key(&id) && !self.revoked.protects(holder, id)
+            })
         };
         let is_inside = |path: &str| self.start_of(path).is_some_and(|(directory, _)| is_own(directory));
         let is_file = |path: &str| {
@@ -357,15 +360,15 @@ impl Catalog {
                 .is_none_or(|node| node.directory().is_none())
         };
         match step {
-            LentChange::Borrow { .. } | LentChange::BorrowTree { .. } => false,
-            LentChange::Make { path, .. } => is_inside(path),
-            LentChange::Unlink { path, .. } => is_inside(path) && may_remove(path),
+            DelegatedChange::Borrow { .. } | DelegatedChange::BorrowTree { .. } => false,
+            DelegatedChange::Make { path, .. } => is_inside(path),
+            DelegatedChange::Unlink { path, .. } => is_inside(path) && may_remove(path),
             // Directories cannot be moved, because the path lengths below them have not been checked.
-            LentChange::Move { from, to, .. } => {
+            DelegatedChange::Move { from, to, .. } => {
                 is_inside(from) && is_inside(to) && is_file(from) && may_remove(to)
             }
-            LentChange::Attributes { file, .. } => is_own(*file),
-            LentChange::Edits { edits } => edits.iter().all(|edit| {
+            DelegatedChange::Attributes { file, .. } => is_own(*file),
+            DelegatedChange::Edits { edits } => edits.iter().all(|edit| {
                 let is_plain = matches!(
                     edit,
                     Edit::Write { .. } | Edit::Append { .. } | Edit::Cut { .. } | Edit::Stamp { .. }

@@ -11,7 +11,7 @@ use crate::message::LogPosition;
 use crate::time::UnixMs;
 
 /// The maximum number of runs retained. No chunkserver is expected to return after missing this many starts.
-const RUNS: usize = 4_096;
+const MAX_RUNS: usize = 4_096;
 
 /// The runs, in log order.
 #[derive(Clone, Debug, Default, Hash, Serialize, Deserialize)]
@@ -30,7 +30,7 @@ struct Run {
 impl History {
     /// Records a run that starts with record `first`.
     pub(super) fn begin(&mut self, first: u64, began: UnixMs) {
-        if self.runs.len() == RUNS {
+        if self.runs.len() == MAX_RUNS {
             self.runs.remove(0);
         }
         self.runs.push(Run { first, began });
@@ -57,7 +57,7 @@ impl History {
                 self.runs[at].began == position.began && position.index <= end
             }
             // The position predates the retained runs.
-            Err(0) => self.runs.len() == RUNS,
+            Err(0) => self.runs.len() == MAX_RUNS,
             Err(_) => false,
         }
     }
@@ -110,7 +110,7 @@ mod tests {
     }
 
     #[test]
-    fn what_this_log_told_it_contains() {
+    fn history_contains_its_own_positions() {
         let history = history();
         assert_eq!(history.position(80), Some(at(50, 2_000, 80)));
         for known in [at(2, 1_000, 2), at(2, 1_000, 49), at(50, 2_000, 50), at(50, 2_000, 80)] {
@@ -119,7 +119,7 @@ mod tests {
     }
 
     #[test]
-    fn a_longer_log_and_one_that_went_another_way_are_not_contained() {
+    fn positions_of_longer_or_diverged_logs_are_not_contained() {
         let history = history();
         let longer = at(50, 2_000, 81);
         let older_run_went_on = at(2, 1_000, 50);
@@ -131,7 +131,7 @@ mod tests {
     }
 
     #[test]
-    fn a_log_that_was_adopted_goes_on_in_place_of_those_before() {
+    fn accepted_log_supersedes_earlier_runs() {
         let mut history = history();
         history.adopt(UnixMs(4_000));
         assert_eq!(history.parted_at(), None, "no run has begun since the log was accepted");
@@ -146,7 +146,7 @@ mod tests {
     }
 
     #[test]
-    fn what_does_not_count_yet_is_in_the_log_all_the_same() {
+    fn will_contain_includes_uncommitted_records() {
         let history = history();
         let later = || [(81, UnixMs(3_000))].into_iter();
         assert!(history.will_contain(at(50, 2_000, 80), later(), 90));
@@ -158,12 +158,12 @@ mod tests {
     }
 
     #[test]
-    fn the_oldest_runs_are_forgotten_and_trusted() {
+    fn positions_older_than_the_retained_runs_are_trusted() {
         let mut history = History::default();
-        for n in 1..=RUNS as u64 + 10 {
+        for n in 1..=MAX_RUNS as u64 + 10 {
             history.begin(n * 10, UnixMs(n));
         }
-        assert_eq!(history.runs.len(), RUNS);
+        assert_eq!(history.runs.len(), MAX_RUNS);
         assert!(history.contains(at(20, 2, 25), 1_000_000));
         assert!(!history.contains(at(995, 99, 996), 1_000_000));
     }

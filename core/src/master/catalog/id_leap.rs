@@ -65,9 +65,9 @@ impl Leap {
 /// from the same backup.
 pub(super) fn behind(next: u64, last: u64, random: u64) -> u64 {
     let few = random & 0xffff;
-    let most = DRAWN_IDS - 1;
-    let least = (last.saturating_sub(next) / IDS_PER_SECOND + 1).min(most);
-    (random >> 32 << 32) | (least + few).min(most)
+    let max = DRAWN_IDS - 1;
+    let min = (last.saturating_sub(next) / IDS_PER_SECOND + 1).min(max);
+    (random >> 32 << 32) | (min + few).min(max)
 }
 
 fn seconds(at: UnixMs) -> u64 {

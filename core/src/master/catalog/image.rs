@@ -6,20 +6,20 @@ use alloc::vec::Vec;
 
 use super::classes::Classes;
 use super::dedup::Dedup;
+use super::delegations::{Delegations, Revoked};
 use super::files::ages::Ages;
 use super::files::chunks::ChunkTable;
-use super::files::stripes::Groups;
 use super::files::packs::Packs;
 use super::files::snapshot_only::SnapshotOnly;
+use super::files::stripes::Stripes;
 use super::files::tails::Tails;
 use super::files::uploads::Uploads;
 use super::history::History;
-use super::delegations::{Loans, Revoked};
 use super::locks::Locks;
 use super::masters::Masters;
-use super::principals::Members;
 use super::names::namespace::Namespace;
 use super::names::trash::Trash;
+use super::principals::Members;
 use super::servers::Places;
 use super::snapshots::{Generations, Ledger, Snapshots};
 use super::{Catalog, Rules};
@@ -55,17 +55,17 @@ type Later = (Classes, u64, Snapshots, SnapshotOnly);
 type Latest = (Ledger, bool, bool);
 
 /// The fields added in version 8, except the delegations.
-type Cold = (Ages, Groups);
+type Cold = (Ages, Stripes);
 
 /// All of version 8 except the trees.
-type Version8 = (Rest<(Head, u64, Masters, Members)>, (Packs, u64, Locks, Later), Latest, Cold, Loans);
+type Version8 = (Rest<(Head, u64, Masters, Members)>, (Packs, u64, Locks, Later), Latest, Cold, Delegations);
 
 /// The number of trees of the live state. The trees of snapshots follow them.
 const TREES: usize = 10;
 
 /// A decoding limit above the size of any record. The file's size already bounds the lengths that it can
 /// claim.
-const MOST_BYTES: usize = 1 << 40;
+const MAX_DECODED_BYTES: usize = 1 << 40;
 
 impl Catalog {
     /// Returns an image of the current state. This is cheap, however many files there are.
@@ -85,12 +85,12 @@ impl Catalog {
             &self.places,
         );
         let mut rest = match self.has_members() {
-            _ if self.knows_mounts() => {
+            _ if self.supports_mounts() => {
                 let later = (&self.classes, self.chunks.scratch, &self.snapshots, &self.chunks.kept);
                 let changed = (&self.packs, self.chunks.dead_bytes, &self.locks, later);
                 codec::encode(&(head, term, masters, &self.members, others, changed))
             }
-            _ if self.knows_packs() => {
+            _ if self.supports_packs() => {
                 let changed = (&self.packs, self.chunks.dead_bytes);
                 codec::encode(&(head, term, masters, &self.members, others, changed))
             }
@@ -101,7 +101,7 @@ impl Catalog {
             rest.extend(codec::encode(&(&self.snapshots.ledger, self.memory_only, self.windows)));
         }
         if self.image_version() >= 8 {
-            rest.extend(codec::encode(&(&self.classes.ages, &self.chunks.groups, &self.loans)));
+            rest.extend(codec::encode(&(&self.classes.ages, &self.chunks.groups, &self.delegations)));
         }
         if self.image_version() >= 9 {
             rest.extend(codec::encode(&(&self.snapshots.generations, &self.revoked)));
@@ -140,10 +140,10 @@ impl Catalog {
         match self.has_members() {
             _ if !self.revoked.is_empty() => 9,
             _ if self.snapshots.generations.is_used() || !self.classes.floors.is_empty() => 9,
-            _ if self.has_cold() || !self.loans.is_empty() => 8,
-            _ if self.joins_parts() => 7,
-            _ if self.knows_mounts() => 6,
-            _ if self.knows_packs() => 5,
+            _ if self.has_cold() || !self.delegations.is_empty() => 8,
+            _ if self.has_joined_level() => 7,
+            _ if self.supports_mounts() => 6,
+            _ if self.supports_packs() => 5,
             true => 4,
             false => 3,
         }
@@ -182,53 +182,53 @@ impl Catalog {
             <[_; TREES]>::try_from(trees).ok()?;
         let mut changed = (Packs::new(), 0, Locks::default(), Later::default());
         let mut latest_part = Latest::default();
-        let (mut cold, mut loans, mut revoked) = <(Cold, Loans, Revoked)>::default();
+        let (mut cold, mut delegations, mut revoked) = <(Cold, Delegations, Revoked)>::default();
         let mut generations = Generations::default();
         let rest = match version {
             1 => {
                 let (head, a, b, c, d, e, f, g, h, i) =
-                    codec::decode::<Rest<Head>, MOST_BYTES>(&image.rest).ok()?;
+                    codec::decode::<Rest<Head>, MAX_DECODED_BYTES>(&image.rest).ok()?;
                 ((head, 0, Masters::new(), Members::default()), a, b, c, d, e, f, g, h, i)
             }
             2 => {
                 let ((head, term), a, b, c, d, e, f, g, h, i) =
-                    codec::decode::<Rest<(Head, u64)>, MOST_BYTES>(&image.rest).ok()?;
+                    codec::decode::<Rest<(Head, u64)>, MAX_DECODED_BYTES>(&image.rest).ok()?;
                 ((head, term, Masters::new(), Members::default()), a, b, c, d, e, f, g, h, i)
             }
             3 => {
                 let ((head, term, masters), a, b, c, d, e, f, g, h, i) =
-                    codec::decode::<Rest<(Head, u64, Masters)>, MOST_BYTES>(&image.rest).ok()?;
+                    codec::decode::<Rest<(Head, u64, Masters)>, MAX_DECODED_BYTES>(&image.rest).ok()?;
                 ((head, term, masters, Members::default()), a, b, c, d, e, f, g, h, i)
             }
-            4 => codec::decode::<Rest<(Head, u64, Masters, Members)>, MOST_BYTES>(&image.rest).ok()?,
+            4 => codec::decode::<Rest<(Head, u64, Masters, Members)>, MAX_DECODED_BYTES>(&image.rest).ok()?,
             5 => {
                 type All = (Rest<(Head, u64, Masters, Members)>, (Packs, u64));
-                let (rest, of_packs) = codec::decode::<All, MOST_BYTES>(&image.rest).ok()?;
+                let (rest, of_packs) = codec::decode::<All, MAX_DECODED_BYTES>(&image.rest).ok()?;
                 (changed.0, changed.1) = of_packs;
                 rest
             }
             6 => {
                 type All = (Rest<(Head, u64, Masters, Members)>, (Packs, u64, Locks, Later));
-                let (rest, of_packs) = codec::decode::<All, MOST_BYTES>(&image.rest).ok()?;
+                let (rest, of_packs) = codec::decode::<All, MAX_DECODED_BYTES>(&image.rest).ok()?;
                 changed = of_packs;
                 rest
             }
             7 => {
                 type All = (Rest<(Head, u64, Masters, Members)>, (Packs, u64, Locks, Later), Latest);
                 let rest;
-                (rest, changed, latest_part) = codec::decode::<All, MOST_BYTES>(&image.rest).ok()?;
+                (rest, changed, latest_part) = codec::decode::<All, MAX_DECODED_BYTES>(&image.rest).ok()?;
                 rest
             }
             8 => {
                 let rest;
-                (rest, changed, latest_part, cold, loans) =
-                    codec::decode::<Version8, MOST_BYTES>(&image.rest).ok()?;
+                (rest, changed, latest_part, cold, delegations) =
+                    codec::decode::<Version8, MAX_DECODED_BYTES>(&image.rest).ok()?;
                 rest
             }
             _ => {
                 let rest;
-                ((rest, changed, latest_part, cold, loans), generations, revoked) =
-                    codec::decode::<(Version8, Generations, Revoked), MOST_BYTES>(&image.rest).ok()?;
+                ((rest, changed, latest_part, cold, delegations), generations, revoked) =
+                    codec::decode::<(Version8, Generations, Revoked), MAX_DECODED_BYTES>(&image.rest).ok()?;
                 rest
             }
         };
@@ -266,7 +266,7 @@ impl Catalog {
             members,
             packs,
             locks,
-            loans,
+            delegations,
             revoked,
             classes,
             snapshots,

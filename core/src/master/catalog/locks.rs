@@ -95,8 +95,8 @@ impl Catalog {
         }
         if lock.kind != LockKind::Free {
             // Databases also lock files that they only read, including files in a snapshot.
-            let is_past = self.rules.level >= levels::JOINED && self.past_of(identity, file)?.is_some();
-            if !is_past && self.check_way(identity, file)? && !self.is_unlinked(file) {
+            let is_past = self.rules.level >= levels::JOINED && self.snapshot_node(identity, file)?.is_some();
+            if !is_past && self.check_ancestors(identity, file)? && !self.is_unlinked(file) {
                 return Err(MasterError::NotFound(format!("{file}")));
             }
             if self.locks.of(file).len() >= MAX_LOCKS {

@@ -54,7 +54,7 @@ impl Catalog {
 
     /// Whether the log will have passed `position` once all its records are committed. It then ends with
     /// record `last` and includes the runs in `later`.
-    pub(in crate::master) fn will_have_come_by(
+    pub(in crate::master) fn will_have_passed(
         &self,
         position: LogPosition,
         later: impl Iterator<Item = (u64, UnixMs)>,

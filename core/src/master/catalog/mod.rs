@@ -6,35 +6,35 @@ mod apply;
 mod changes;
 mod classes;
 pub(super) mod dedup;
+mod delegations;
 mod digest;
 mod drain;
 mod files;
 mod history;
 mod id_leap;
 mod image;
-mod delegations;
 mod locks;
 mod masters;
-mod principals;
 mod mounts;
 mod names;
+mod principals;
 mod read;
 mod servers;
 mod snapshots;
 mod xattrs;
 
 pub(super) use classes::packing::{Requirement, SharedDemand};
-pub(super) use classes::{Wish, if_held};
+pub(super) use classes::{ChunkTarget, target_if_in_snapshot};
+pub use delegations::{HolderStatus, not_delegated, recall_pending};
 pub use files::chunks::{Chunk, ChunkState, OpenChunk, Owner};
 pub(super) use files::stripes::parity_of;
-pub use files::stripes::{Group, GroupBytes, GroupRole};
+pub use files::stripes::{ShardRole, Stripe, StripeBytes};
 pub use files::uploads::{Upload, resolve_options};
-pub use delegations::{HolderStatus, not_lent, on_loan};
 pub use masters::Seat;
-pub use principals::{Account, MAX_INVITATIONS, MAX_MEMBERS, MAX_VALID_MS};
 pub(super) use names::permission::{ROOT_USER, as_root};
+pub use principals::{Account, MAX_INVITATIONS, MAX_PRINCIPALS, MAX_VALID_MS};
 pub use servers::Place;
-pub(super) use snapshots::{Diff, Finder, Holders, Survey, Uses};
+pub(super) use snapshots::{Diff, Finder, GcPass, Holders, Uses};
 
 use alloc::collections::BTreeSet;
 use alloc::string::String;
@@ -43,18 +43,18 @@ use core::hash::{Hash, Hasher};
 
 use self::classes::Classes;
 use self::dedup::Dedup;
+use self::delegations::{Delegations, Revoked};
 use self::digest::Digest;
 use self::files::chunks::ChunkTable;
 use self::files::packs::Packs;
 use self::files::tails::Tails;
 use self::files::uploads::Uploads;
 use self::history::History;
-use self::delegations::{Loans, Revoked};
 use self::locks::Locks;
 use self::masters::Masters;
-use self::principals::Members;
 use self::names::namespace::Namespace;
 use self::names::trash::Trash;
+use self::principals::Members;
 use self::servers::Places;
 use self::snapshots::Snapshots;
 use crate::error::MasterError;
@@ -94,7 +94,7 @@ pub enum Event {
     /// A pack ended.
     PackGone(FileId),
     /// A change was rejected because it conflicts with the delegations of these holders.
-    LoansWanted(BTreeSet<FileId>),
+    RecallNeeded(BTreeSet<FileId>),
     /// The storage class of a file or directory has changed.
     ClassSet(FileId),
     /// The mode, owner or group of a file with an open tail has changed, or that of a directory that may be above such a file.
@@ -102,7 +102,7 @@ pub enum Event {
     /// The class or replication target of these chunks has changed.
     GoalsSet(Vec<ChunkId>),
     /// A stripe has ended.
-    GroupEnded(ChunkId),
+    StripeEnded(ChunkId),
     /// A server's drain has started (`true`) or was cancelled (`false`).
     Drain(ServerId, bool),
     /// A principal was revoked. For root, all keys except the newest were revoked.
@@ -185,7 +185,7 @@ pub struct Catalog {
     members: Members,
     packs: Packs,
     locks: Locks,
-    loans: Loans,
+    delegations: Delegations,
     revoked: Revoked,
     /// See [`Change::Windows`](super::command::Change::Windows).
     windows: bool,
@@ -231,7 +231,7 @@ impl Catalog {
     }
 
     /// Whether this log has passed `position`, or supersedes a log that has.
-    pub fn has_come_by(&self, position: LogPosition) -> bool {
+    pub fn has_passed(&self, position: LogPosition) -> bool {
         self.history.contains(position, self.applied)
     }
 
@@ -280,7 +280,7 @@ impl Catalog {
             uploads,
             shared: self.chunks.shared_bytes(),
             dead,
-            snapshots: self.kept_bytes(),
+            snapshots: self.snapshot_only_bytes(),
         }
     }
 
@@ -294,8 +294,8 @@ impl Catalog {
         if !self.locks.is_empty() {
             self.locks.hash(&mut hasher);
         }
-        if !self.loans.is_empty() {
-            self.loans.hash(&mut hasher);
+        if !self.delegations.is_empty() {
+            self.delegations.hash(&mut hasher);
         }
         if !self.revoked.is_empty() {
             self.revoked.hash(&mut hasher);

@@ -2,7 +2,7 @@
 //! entries, and compares them. Also checks that replaying the log, or restoring a checkpoint, yields the same
 //! catalog.
 
-use super::tests::{DAY, OPTIONS, who};
+use super::tests::{DAY, OPTIONS, caller};
 use super::*;
 use crate::id::{FileId, TrashId};
 use crate::master::command::{Change, Command};
@@ -15,12 +15,12 @@ use proptest::prelude::*;
 
 /// An entry of the model: a directory, or a file with the upload that created it.
 #[derive(Clone, Copy, Debug, PartialEq)]
-enum Thing {
+enum ModelEntry {
     Directory,
     File(UploadId),
 }
 
-type Tree = BTreeMap<String, Thing>;
+type Tree = BTreeMap<String, ModelEntry>;
 
 #[derive(Default)]
 struct Model {
@@ -82,10 +82,10 @@ fn parent(path: &str) -> &str {
 
 impl Model {
     fn is_directory(&self, path: &str) -> bool {
-        path.is_empty() || self.tree.get(path) == Some(&Thing::Directory)
+        path.is_empty() || self.tree.get(path) == Some(&ModelEntry::Directory)
     }
 
-    fn within<'a>(&'a self, path: &'a str) -> impl Iterator<Item = (&'a String, &'a Thing)> {
+    fn within<'a>(&'a self, path: &'a str) -> impl Iterator<Item = (&'a String, &'a ModelEntry)> {
         self.tree
             .iter()
             .filter(move |(p, _)| p.strip_prefix(path).is_some_and(|r| r.is_empty() || r.starts_with('/')))
@@ -105,12 +105,12 @@ impl Model {
         let ends = path.match_indices('/').map(|(i, _)| i).skip(1).chain([path.len()]);
         let steps: Vec<&str> = ends.map(|end| &path[..end]).collect();
         let missing: Vec<&str> = steps.iter().copied().filter(|p| !self.tree.contains_key(*p)).collect();
-        let blocked = steps.iter().any(|p| matches!(self.tree.get(*p), Some(Thing::File(_))));
+        let blocked = steps.iter().any(|p| matches!(self.tree.get(*p), Some(ModelEntry::File(_))));
         let allowed = if parents { true } else { missing == [path] };
         if blocked || !allowed {
             return false;
         }
-        self.tree.extend(missing.into_iter().map(|p| (p.into(), Thing::Directory)));
+        self.tree.extend(missing.into_iter().map(|p| (p.into(), ModelEntry::Directory)));
         true
     }
 
@@ -118,8 +118,8 @@ impl Model {
         self.is_directory(parent(path))
             && match self.tree.get(path) {
                 None => true,
-                Some(Thing::File(_)) => replace,
-                Some(Thing::Directory) => false,
+                Some(ModelEntry::File(_)) => replace,
+                Some(ModelEntry::Directory) => false,
             }
     }
 
@@ -131,7 +131,7 @@ impl Model {
                 && self.is_directory(parent(to))
                 && match (source, self.tree.get(to)) {
                     (_, None) => true,
-                    (Thing::File(_), Some(Thing::File(_))) => replace,
+                    (ModelEntry::File(_), Some(ModelEntry::File(_))) => replace,
                     _ => false,
                 }
     }
@@ -158,7 +158,7 @@ impl Run {
 
     /// Moves `path` to the model's trash, under the entry that the catalog has just created.
     fn discard(&mut self, path: &str) -> TrashId {
-        let (entries, _) = self.catalog.list_trash(&who("u"), None, 1000, u64::MAX);
+        let (entries, _) = self.catalog.list_trash(&caller("u"), None, 1000, u64::MAX);
         let entry = entries.last().expect("the catalog has created a trash entry").id;
         let tree = self.model.cut(path);
         assert!(self.model.trash.insert(entry, (path.into(), tree)).is_none());
@@ -166,7 +166,7 @@ impl Run {
     }
 
     fn step(&mut self, op: &Op) {
-        let identity = who("u");
+        let identity = caller("u");
         match op.clone() {
             Op::Mkdir { path, parents } => {
                 let expected = self.model.mkdir(&path, parents);
@@ -215,15 +215,15 @@ impl Run {
             only: meant.map(|is_meant| only(path, is_meant)),
         });
         let asked = asked.collect();
-        let reply = self.apply(Change::DeleteFiles { identity: who("u"), files: asked, undelete_ms: DAY });
+        let reply = self.apply(Change::DeleteFiles { identity: caller("u"), files: asked, undelete_ms: DAY });
         let Ok(MasterReply::Deleted { files: answers }) = reply else { panic!("{reply:?}") };
         assert_eq!(answers.len(), files.len());
         for ((path, meant), answer) in files.iter().zip(answers) {
             match (self.model.tree.get(path), answer) {
                 (None, Deletion::NotThere) => {}
-                (Some(Thing::Directory), Deletion::Refused(MasterError::IsADirectory(_))) => {}
-                (Some(Thing::File(_)), Deletion::Changed) => assert_eq!(*meant, Some(false)),
-                (Some(Thing::File(_)), Deletion::Trashed(entry)) => {
+                (Some(ModelEntry::Directory), Deletion::Refused(MasterError::IsADirectory(_))) => {}
+                (Some(ModelEntry::File(_)), Deletion::Changed) => assert_eq!(*meant, Some(false)),
+                (Some(ModelEntry::File(_)), Deletion::Trashed(entry)) => {
                     assert_ne!(*meant, Some(false));
                     let tree = self.model.cut(path);
                     assert!(self.model.trash.insert(entry, (path.clone(), tree)).is_none());
@@ -234,7 +234,7 @@ impl Run {
     }
 
     fn put(&mut self, path: String, replace: bool) {
-        let identity = who("u");
+        let identity = caller("u");
         let expected = self.model.may_put(&path, replace);
         let name = path.clone();
         let begin =
@@ -246,7 +246,7 @@ impl Run {
             if self.model.tree.contains_key(&name) {
                 self.discard(&name);
             }
-            self.model.tree.insert(name, Thing::File(upload));
+            self.model.tree.insert(name, ModelEntry::File(upload));
         }
     }
 
@@ -254,7 +254,7 @@ impl Run {
         let latest = self.model.trash.iter().rev().find(|(_, (from, _))| *from == path).map(|(id, _)| *id);
         let target = to.clone().unwrap_or_else(|| path.clone());
         let free = self.model.is_directory(parent(&target)) && !self.model.tree.contains_key(&target);
-        let reply = self.apply(Change::Restore { identity: who("u"), entry: None, path, to });
+        let reply = self.apply(Change::Restore { identity: caller("u"), entry: None, path, to });
         assert_eq!(reply.is_ok(), latest.is_some() && free);
         if let (Ok(_), Some(entry)) = (reply, latest) {
             let (_, tree) = self.model.trash.remove(&entry).unwrap();
@@ -265,7 +265,7 @@ impl Run {
     /// Collects all paths of the catalog, each with whether it is a directory.
     fn walk(&self, path: &str, found: &mut BTreeMap<String, bool>) {
         let listed = if path.is_empty() { "/" } else { path };
-        let (entries, _) = self.catalog.list(&who("u"), listed, None, 1000).unwrap();
+        let (entries, _) = self.catalog.list(&caller("u"), listed, None, 1000).unwrap();
         for entry in entries {
             let child = format!("{path}/{}", entry.path);
             found.insert(child.clone(), entry.directory);
@@ -280,7 +280,7 @@ impl Run {
         self.walk("", &mut found);
         let tree = self.model.tree.iter();
         let expected: BTreeMap<String, bool> =
-            tree.map(|(path, thing)| (path.clone(), *thing == Thing::Directory)).collect();
+            tree.map(|(path, thing)| (path.clone(), *thing == ModelEntry::Directory)).collect();
         assert_eq!(found, expected);
         let directories = found.values().filter(|directory| **directory).count() as u64;
         let counts = self.catalog.counts();
@@ -292,7 +292,7 @@ impl Run {
 proptest! {
     #![proptest_config(ProptestConfig::with_cases(128))]
     #[test]
-    fn the_namespace_equals_the_model_and_its_log_has_one_outcome(
+    fn namespace_matches_the_model_and_replay_is_deterministic(
         ops in proptest::collection::vec(op(), 1..80),
     ) {
         let mut run = Run { catalog: Catalog::default(), log: Vec::new(), model: Model::default() };

@@ -44,7 +44,7 @@ pub(super) struct MakeNode<'a> {
 
 impl Catalog {
     /// Whether the log's feature level supports the operations of mounts.
-    pub fn knows_mounts(&self) -> bool {
+    pub fn supports_mounts(&self) -> bool {
         self.rules.level >= levels::MOUNTS
     }
 
@@ -158,8 +158,8 @@ impl Catalog {
             Some(found) if found.entries > 0 => return Err(MasterError::NotEmpty(path.into())),
             _ => {}
         }
-        let (undelete_ms, for_good) = (keep_ms.unwrap_or(undelete_ms), keep_ms.is_some());
-        Ok(Plan::Unlink(Discard { node, path: path.into(), by: identity, undelete_ms, for_good }))
+        let (undelete_ms, is_permanent) = (keep_ms.unwrap_or(undelete_ms), keep_ms.is_some());
+        Ok(Plan::Unlink(Discard { node, path: path.into(), by: identity, undelete_ms, is_permanent }))
     }
 
     pub(super) fn prepare_move<'a>(
@@ -209,8 +209,8 @@ impl Catalog {
         }
         self.check_without_snapshots(identity, (existing, &there), path)?;
         self.namespace.require_unsticky(identity, existing, path)?;
-        let (undelete_ms, for_good) = (keep_ms.unwrap_or(undelete_ms), keep_ms.is_some());
-        let replaced = Discard { node: existing, path: path.into(), by: identity, undelete_ms, for_good };
+        let (undelete_ms, is_permanent) = (keep_ms.unwrap_or(undelete_ms), keep_ms.is_some());
+        let replaced = Discard { node: existing, path: path.into(), by: identity, undelete_ms, is_permanent };
         Ok(Plan::Move(Rename { node, to: place, replaced: Some(replaced) }))
     }
 
@@ -221,7 +221,7 @@ impl Catalog {
         to: &'a str,
     ) -> Result<Plan<'a>, MasterError> {
         let missing = || MasterError::NotFound(file.to_string());
-        if self.check_way(identity, file)? || self.packs.contains(&file) {
+        if self.check_ancestors(identity, file)? || self.packs.contains(&file) {
             return Err(missing());
         }
         let node = self.namespace.node(file).ok_or_else(missing)?;
@@ -262,7 +262,7 @@ impl Catalog {
         at: UnixMs,
     ) -> MasterReply {
         self.namespace.add_name(file, to, at);
-        MasterReply::Status(self.status_told(identity, file, path))
+        MasterReply::Status(self.status_for_reply(identity, file, path))
     }
 
     pub(super) fn prepare_set_attributes<'a>(
@@ -275,7 +275,7 @@ impl Catalog {
     ) -> Result<Plan<'a>, MasterError> {
         mode.map_or(Ok(()), permission::check_mode)?;
         let missing = || MasterError::NotFound(id.to_string());
-        if self.check_way(identity, id)? && !self.is_unlinked(id) || self.packs.contains(&id) {
+        if self.check_ancestors(identity, id)? && !self.is_unlinked(id) || self.packs.contains(&id) {
             return Err(missing());
         }
         let node = self.namespace.node(id).ok_or_else(missing)?;
@@ -314,12 +314,12 @@ impl Catalog {
         let is_now = plan.modified == Some(NOW) && self.rules.level >= levels::JOINED;
         let modified = if is_now { Some(at) } else { plan.modified };
         self.commit_attributes(&NewAttributes { modified, ..*plan }, at);
-        MasterReply::Status(self.status_told(identity, plan.node, ""))
+        MasterReply::Status(self.status_for_reply(identity, plan.node, ""))
     }
 
     /// Returns the status for the response to a change. The length of a file with an open tail is unknown
     /// here, so a client that needs it must query it.
-    fn status_told(&self, identity: &Identity, id: FileId, path: &str) -> FileStatus {
+    fn status_for_reply(&self, identity: &Identity, id: FileId, path: &str) -> FileStatus {
         let node = self.namespace.known(id);
         // Responses are stored in the deduplication table, so they must be the same on all masters.
         if self.rules.level < levels::JOINED {
@@ -343,7 +343,7 @@ impl Catalog {
         node: &Node,
     ) -> Result<(), MasterError> {
         node.bytes_at(|| self.name_for(identity, id))?;
-        if self.knows_mounts() && self.namespace.owns(identity, node) {
+        if self.supports_mounts() && self.namespace.owns(identity, node) {
             return Ok(());
         }
         self.require_of(identity, (id, node), WRITE)

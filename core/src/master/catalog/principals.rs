@@ -25,14 +25,14 @@ use crate::time::UnixMs;
 /// distinguishing them would add no security.
 const MASTER: &str = "master";
 /// The maximum number of principals.
-pub const MAX_MEMBERS: usize = 100_000;
+pub const MAX_PRINCIPALS: usize = 100_000;
 /// The maximum number of unexpired invitations, including used ones.
 pub const MAX_INVITATIONS: usize = 1_000;
 /// The maximum lifetime of an invitation: 30 days.
 pub const MAX_VALID_MS: u64 = 30 * 86_400_000;
 /// The number of keys remembered per principal, so that a repeated join gets the same response. Older keys
 /// remain valid.
-const KEYS: usize = 16;
+const MAX_REMEMBERED_KEYS: usize = 16;
 
 /// A principal: a user or server that has joined the cluster.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
@@ -301,8 +301,8 @@ impl Catalog {
             if that key is lost, run `cairn revoke {name}` first"
             )));
         }
-        if joined.is_none() && self.members.members.len() >= MAX_MEMBERS {
-            return Err(refused(format!("the cluster has reached its limit of {MAX_MEMBERS} principals")));
+        if joined.is_none() && self.members.members.len() >= MAX_PRINCIPALS {
+            return Err(refused(format!("the cluster has reached its limit of {MAX_PRINCIPALS} principals")));
         }
         Ok(Plan::Join(Joining { hash: *hash, key: *key, invited, name }))
     }
@@ -315,7 +315,7 @@ impl Catalog {
         let member = self.members.members.entry(name.clone()).or_insert(new);
         member.keys.retain(|known| known.hash != key);
         member.keys.push(Key { hash: key, joined });
-        if member.keys.len() > KEYS {
+        if member.keys.len() > MAX_REMEMBERED_KEYS {
             member.keys.remove(0);
         }
         (member.groups, member.joined) = (groups, at);

@@ -12,7 +12,7 @@ use super::names::path::Path;
 use super::names::permission::{self, READ};
 use super::names::search_rights::conceal;
 use super::snapshots::past::Past;
-use super::{Catalog, GroupRole};
+use super::{Catalog, ShardRole};
 use crate::access::Tokens;
 use crate::error::MasterError;
 use crate::id::{ChunkId, FileId, TrashId};
@@ -24,13 +24,13 @@ use crate::time::UnixMs;
 const PAGE: u32 = 1_000;
 
 /// How long a mount has an unlinked file retained for programs on other hosts that may have it open.
-const ELSEWHERE_MS: u64 = 60_000;
+const REMOTE_OPEN_TTL_MS: u64 = 60_000;
 
 impl Catalog {
     /// Returns the status of a file or directory.
     pub fn stat(&self, identity: &Identity, path: &str) -> Result<FileStatus, MasterError> {
-        if let Some(past) = self.numbered_past(identity, path)? {
-            return Ok(self.past_status(identity, &past, path));
+        if let Some(past) = self.resolve_relative_in_snapshot(identity, path)? {
+            return Ok(self.snapshot_node_status(identity, &past, path));
         }
         let status = self.by_path(identity, path, |path| self.stat_from_root(identity, path))?;
         Ok(FileStatus { path: path.into(), ..status })
@@ -45,8 +45,8 @@ impl Catalog {
 
     fn stat_from_root(&self, identity: &Identity, path: &str) -> Result<FileStatus, MasterError> {
         let path = Path::parse(path)?;
-        if let Some(past) = self.past_at(identity, &path)? {
-            return Ok(self.past_status(identity, &past, path.text()));
+        if let Some(past) = self.resolve_in_snapshot(identity, &path)? {
+            return Ok(self.snapshot_node_status(identity, &past, path.text()));
         }
         let (id, node) = self.namespace.find(identity, &path)?;
         Ok(self.status_for(identity, id, &node, path.text()))
@@ -62,8 +62,8 @@ impl Catalog {
         limit: u32,
     ) -> Result<(Vec<FileStatus>, bool), MasterError> {
         let limit = limit.clamp(1, PAGE) as usize;
-        match self.numbered_past(identity, path)? {
-            Some(past) => self.past_page(identity, past, path.trim_start_matches('\0'), after, limit),
+        match self.resolve_relative_in_snapshot(identity, path)? {
+            Some(past) => self.snapshot_page(identity, past, path.trim_start_matches('\0'), after, limit),
             None => self.by_path(identity, path, |path| self.list_from_root(identity, path, after, limit)),
         }
     }
@@ -76,8 +76,8 @@ impl Catalog {
         limit: usize,
     ) -> Result<(Vec<FileStatus>, bool), MasterError> {
         let path = Path::parse(path)?;
-        if let Some(past) = self.past_at(identity, &path)? {
-            return self.past_page(identity, past, path.text(), after, limit);
+        if let Some(past) = self.resolve_in_snapshot(identity, &path)? {
+            return self.snapshot_page(identity, past, path.text(), after, limit);
         }
         let (id, node) = self.namespace.find(identity, &path)?;
         match &node.kind {
@@ -170,12 +170,13 @@ impl Catalog {
     /// because programs on other hosts may have them open.
     pub(in crate::master) fn open_elsewhere(&self, until: UnixMs, limit: usize) -> Vec<TrashId> {
         let until = self.trash.time(until);
-        let soon = self.trash.by_expiry().take_while(|(at, _)| at.0 <= until.0.saturating_add(ELSEWHERE_MS));
+        let soon =
+            self.trash.by_expiry().take_while(|(at, _)| at.0 <= until.0.saturating_add(REMOTE_OPEN_TTL_MS));
         let is_it = |id: &TrashId| {
             let entry = self.trash.entry(*id);
             entry.is_some_and(|deleted| {
                 let kept = deleted.expires.0.saturating_sub(deleted.since.0);
-                deleted.is_unlinked() && kept <= ELSEWHERE_MS && deleted.since <= until
+                deleted.is_unlinked() && kept <= REMOTE_OPEN_TTL_MS && deleted.since <= until
             })
         };
         soon.map(|(_, id)| id).filter(is_it).take(limit).collect()
@@ -234,14 +235,14 @@ impl Catalog {
         max: usize,
     ) -> Result<FilePlan, MasterError> {
         let missing = || MasterError::NotFound(id.to_string());
-        if let Some((names, found, node, snapshot)) = self.past_of(identity, id)? {
+        if let Some((names, found, node, snapshot)) = self.snapshot_node(identity, id)? {
             let file = node.bytes_at(|| id.to_string())?;
             names.require(identity, &node, READ, &id.to_string())?;
             return Ok(self.plan_within((names, found, snapshot), file, (offset, length), max));
         }
         let id = self.namespace.of_content(id).ok_or_else(missing)?;
         let node = self.namespace.node(id).ok_or_else(missing)?;
-        if self.check_way(identity, id)? {
+        if self.check_ancestors(identity, id)? {
             crate::reached!("catalog.located_in_trash");
         }
         let file = node.bytes_at(|| self.name_for(identity, id))?;
@@ -296,14 +297,14 @@ impl Catalog {
     pub fn stat_file(&self, identity: &Identity, id: FileId) -> Result<FileStatus, MasterError> {
         let missing = || MasterError::NotFound(id.to_string());
         if let Some(list) = self.list_of_snapshots(identity, id)? {
-            return Ok(self.past_status(identity, &list, &id.to_string()));
+            return Ok(self.snapshot_node_status(identity, &list, &id.to_string()));
         }
-        if let Some((names, found, node, snapshot)) = self.past_of(identity, id)? {
+        if let Some((names, found, node, snapshot)) = self.snapshot_node(identity, id)? {
             let past = Past::Found { number: snapshot, names, id: found, node };
-            return Ok(self.past_status(identity, &past, &id.to_string()));
+            return Ok(self.snapshot_node_status(identity, &past, &id.to_string()));
         }
         let node = self.namespace.node(id).filter(|_| !self.packs.contains(&id)).ok_or_else(missing)?;
-        if self.check_way(identity, id)? && !self.is_unlinked(id) {
+        if self.check_ancestors(identity, id)? && !self.is_unlinked(id) {
             return Err(missing());
         }
         Ok(self.status_for(identity, id, &node, &self.name_for(identity, id)))
@@ -331,14 +332,14 @@ impl Catalog {
 
     /// Returns a `drawn` value that makes this log skip past `chunk`, an id of another log. See
     /// [`Change::Accept`].
-    pub(in crate::master) fn leap_behind(&self, chunk: ChunkId, random: u64) -> u64 {
+    pub(in crate::master) fn skip_past(&self, chunk: ChunkId, random: u64) -> u64 {
         super::id_leap::behind(self.next_chunk().0, chunk.0, random)
     }
 
     /// Whether this log allocated a chunk's id, and may therefore delete its replicas. If not, the id is at
     /// or above [`Catalog::next_chunk`], or belongs to a longer log that this one superseded.
-    pub fn gave_out(&self, chunk: ChunkId) -> bool {
-        self.chunks.gave_out(chunk)
+    pub fn has_allocated(&self, chunk: ChunkId) -> bool {
+        self.chunks.has_allocated(chunk)
     }
 
     /// Whether a chunk existed when an operator last accepted this log in place of a longer one, which may
@@ -373,13 +374,13 @@ impl Catalog {
     /// Describes a chunk's owner for display. This is normally a file's path, with the id of its trash entry
     /// or upload if it has one.
     pub fn chunk_path(&self, chunk: ChunkId) -> Option<String> {
-        if self.is_kept(chunk) {
+        if self.is_snapshot_only(chunk) {
             return Some("only snapshots".into());
         }
         let entry = self.chunks.chunk(chunk)?;
         match entry.group {
-            Some((_, GroupRole::Parity)) => return Some("parity of cold data".into()),
-            Some((_, GroupRole::Dead)) => return Some("deleted; only its stripe needs it".into()),
+            Some((_, ShardRole::Parity)) => return Some("parity of cold data".into()),
+            Some((_, ShardRole::Dead)) => return Some("deleted; only its stripe needs it".into()),
             _ => {}
         }
         match entry.owner {

@@ -4,10 +4,10 @@ mod copies;
 mod deletes;
 mod edits;
 mod generations;
-mod principals;
 mod mounts;
 mod notes;
 mod permissions;
+mod principals;
 mod redundancy;
 mod restores;
 mod schedules;
@@ -30,7 +30,7 @@ pub(super) const OPTIONS: StorageOptions =
     StorageOptions { replication: 3, quorum: 2, chunk_bytes: 4096, durability: Durability::Sync };
 pub(super) const DAY: u64 = 86_400_000;
 
-pub(super) fn who(user: &str) -> Identity {
+pub(super) fn caller(user: &str) -> Identity {
     Identity { user: user.into(), groups: vec![format!("{user}s")] }
 }
 
@@ -45,17 +45,17 @@ pub(super) fn member(n: u64) -> Member {
 }
 
 /// The test fixture: a catalog, and a clock that advances with every command.
-struct Story {
+struct Fixture {
     catalog: Catalog,
     now: u64,
 }
 
-impl Story {
-    fn new() -> Story {
-        let mut story = Story { catalog: Catalog::default(), now: 1_000 };
-        story.ok(Change::Format { cluster: ClusterId(77) });
-        story.ok(Change::Start {});
-        story
+impl Fixture {
+    fn new() -> Fixture {
+        let mut fixture = Fixture { catalog: Catalog::default(), now: 1_000 };
+        fixture.ok(Change::Format { cluster: ClusterId(77) });
+        fixture.ok(Change::Start {});
+        fixture
     }
 
     fn apply(&mut self, change: Change) -> Applied {
@@ -145,12 +145,12 @@ impl Story {
     }
 
     fn trash_of(&self, user: &str) -> Vec<String> {
-        let (entries, _) = self.catalog.list_trash(&who(user), None, 0xffff, u64::MAX);
+        let (entries, _) = self.catalog.list_trash(&caller(user), None, 0xffff, u64::MAX);
         entries.into_iter().map(|entry| format!("{} {} by {}", entry.id, entry.path, entry.by)).collect()
     }
 
     fn names(&self, path: &str) -> Vec<String> {
-        let (entries, _) = self.catalog.list(&who("root"), path, None, 1000).unwrap();
+        let (entries, _) = self.catalog.list(&caller("root"), path, None, 1000).unwrap();
         entries.into_iter().map(|entry| entry.path).collect()
     }
 }
@@ -170,7 +170,7 @@ impl Catalog {
 }
 
 fn mkdir(user: &str, path: &str) -> Change {
-    Change::Mkdir { identity: who(user), path: path.into(), parents: false, mode: 0o755 }
+    Change::Mkdir { identity: caller(user), path: path.into(), parents: false, mode: 0o755 }
 }
 
 fn begin(user: &str, path: &str, replace: bool) -> Change {
@@ -178,16 +178,16 @@ fn begin(user: &str, path: &str, replace: bool) -> Change {
 }
 
 fn begin_with(user: &str, path: &str, replace: bool, options: StorageOptions) -> Change {
-    Change::BeginUpload { identity: who(user), path: path.into(), replace, mode: 0o640, options }
+    Change::BeginUpload { identity: caller(user), path: path.into(), replace, mode: 0o640, options }
 }
 
 fn create(user: &str, path: &str, mode: u16) -> Change {
-    Change::CreateFile { identity: who(user), path: path.into(), mode, options: OPTIONS }
+    Change::CreateFile { identity: caller(user), path: path.into(), mode, options: OPTIONS }
 }
 
 fn grant_tail(user: &str, file: FileId) -> Change {
     let members = vec![member(1), member(2), member(3)];
-    Change::GrantTail { identity: who(user), file, term: ExclusiveWriter::NONE, members }
+    Change::GrantTail { identity: caller(user), file, term: ExclusiveWriter::NONE, members }
 }
 
 fn grant(upload: UploadId, ordinal: u32) -> Change {
@@ -203,66 +203,66 @@ fn grant(upload: UploadId, ordinal: u32) -> Change {
 }
 
 fn complete(user: &str, upload: UploadId, length: u64) -> Change {
-    Change::CompleteUpload { identity: who(user), upload, length, undelete_ms: DAY }
+    Change::CompleteUpload { identity: caller(user), upload, length, undelete_ms: DAY }
 }
 
 fn rename(user: &str, from: &str, to: &str, replace: bool) -> Change {
-    Change::Rename { identity: who(user), from: from.into(), to: to.into(), replace, undelete_ms: DAY }
+    Change::Rename { identity: caller(user), from: from.into(), to: to.into(), replace, undelete_ms: DAY }
 }
 
 fn delete(user: &str, path: &str, recursive: bool) -> Change {
-    Change::Delete { identity: who(user), path: path.into(), recursive, undelete_ms: DAY }
+    Change::Delete { identity: caller(user), path: path.into(), recursive, undelete_ms: DAY }
 }
 
 fn restore(user: &str, entry: Option<u64>, path: &str, to: Option<&str>) -> Change {
     let (entry, to) = (entry.map(TrashId), to.map(String::from));
-    Change::Restore { identity: who(user), entry, path: path.into(), to }
+    Change::Restore { identity: caller(user), entry, path: path.into(), to }
 }
 
 fn chmod(user: &str, path: &str, mode: u16) -> Change {
-    Change::Chmod { identity: who(user), path: path.into(), mode }
+    Change::Chmod { identity: caller(user), path: path.into(), mode }
 }
 
 fn chown(user: &str, path: &str, owner: Option<&str>, group: Option<&str>) -> Change {
     let (owner, group) = (owner.map(String::from), group.map(String::from));
-    Change::Chown { identity: who(user), path: path.into(), owner, group }
+    Change::Chown { identity: caller(user), path: path.into(), owner, group }
 }
 
 #[test]
 fn a_file_is_written_found_replaced_deleted_restored_and_reclaimed() {
-    let mut story = Story::new();
-    let first = story.put("ann", "/f", 10_000, false);
-    let status = story.catalog.stat(&who("ann"), "/f").unwrap();
+    let mut fixture = Fixture::new();
+    let first = fixture.put("ann", "/f", 10_000, false);
+    let status = fixture.catalog.stat(&caller("ann"), "/f").unwrap();
     assert_eq!((status.length, status.extents, status.owner.as_str()), (10_000, 3, "ann"));
     let bytes = [vec![0; 4096], vec![1; 4096], vec![2; 1808]].concat();
     assert_eq!(status.crc, crc32fast::hash(&bytes));
 
-    let plan = story.catalog.plan(&who("ann"), "/f", 4095, 2, 10).unwrap();
+    let plan = fixture.catalog.plan(&caller("ann"), "/f", 4095, 2, 10).unwrap();
     let places: Vec<_> = plan.extents.iter().map(|e| (e.index, e.file_offset, e.chunk.chunk)).collect();
     assert_eq!(places, [(0, 0, first[0]), (1, 4096, first[1])]);
-    assert!(story.catalog.plan(&who("ann"), "/f", 10_000, 5, 10).unwrap().extents.is_empty());
-    assert_eq!(story.catalog.plan(&who("ann"), "/f", 0, u64::MAX, 2).unwrap().extents.len(), 2);
+    assert!(fixture.catalog.plan(&caller("ann"), "/f", 10_000, 5, 10).unwrap().extents.is_empty());
+    assert_eq!(fixture.catalog.plan(&caller("ann"), "/f", 0, u64::MAX, 2).unwrap().extents.len(), 2);
 
-    assert_eq!(story.refused(begin("ann", "/f", false)), "/f: already exists");
-    let second = story.put("ann", "/f", 5, true);
-    assert_eq!(story.catalog.stat(&who("ann"), "/f").unwrap().length, 5);
-    assert_eq!(story.trash_of("ann"), ["trash-1 /f by ann"]);
-    assert_eq!(story.catalog.chunk_path(first[0]).unwrap(), "/f (trash-1)");
-    assert_eq!(story.catalog.chunk_path(second[0]).unwrap(), "/f");
+    assert_eq!(fixture.refused(begin("ann", "/f", false)), "/f: already exists");
+    let second = fixture.put("ann", "/f", 5, true);
+    assert_eq!(fixture.catalog.stat(&caller("ann"), "/f").unwrap().length, 5);
+    assert_eq!(fixture.trash_of("ann"), ["trash-1 /f by ann"]);
+    assert_eq!(fixture.catalog.chunk_path(first[0]).unwrap(), "/f (trash-1)");
+    assert_eq!(fixture.catalog.chunk_path(second[0]).unwrap(), "/f");
 
-    assert_eq!(story.refused(restore("ann", Some(1), "", None)), "/f: already exists");
-    assert_eq!(story.ok(restore("ann", Some(1), "", Some("/old"))), MasterReply::Restored("/old".into()));
-    assert_eq!(story.catalog.stat(&who("ann"), "/old").unwrap().length, 10_000);
-    assert_eq!(story.trash_of("ann"), Vec::<String>::new());
+    assert_eq!(fixture.refused(restore("ann", Some(1), "", None)), "/f: already exists");
+    assert_eq!(fixture.ok(restore("ann", Some(1), "", Some("/old"))), MasterReply::Restored("/old".into()));
+    assert_eq!(fixture.catalog.stat(&caller("ann"), "/old").unwrap().length, 10_000);
+    assert_eq!(fixture.trash_of("ann"), Vec::<String>::new());
 
-    assert_eq!(story.ok(delete("ann", "/old", false)), MasterReply::Trashed(TrashId(2)));
-    let expiry = story.catalog.next_trash_expiry().unwrap();
-    assert_eq!(story.catalog.expired_trash(UnixMs(expiry.0 - 1), u64::MAX, 1).pop(), None);
-    assert_eq!(story.catalog.expired_trash(expiry, u64::MAX, 1).pop(), Some(TrashId(2)));
+    assert_eq!(fixture.ok(delete("ann", "/old", false)), MasterReply::Trashed(TrashId(2)));
+    let expiry = fixture.catalog.next_trash_expiry().unwrap();
+    assert_eq!(fixture.catalog.expired_trash(UnixMs(expiry.0 - 1), u64::MAX, 1).pop(), None);
+    assert_eq!(fixture.catalog.expired_trash(expiry, u64::MAX, 1).pop(), Some(TrashId(2)));
     let mut removed = Vec::new();
     let mut steps = 0;
-    while let Some(entry) = story.catalog.expired_trash(expiry, u64::MAX, 1).pop() {
-        for event in story.apply(Change::ReclaimTrash { entry, budget: 1 }).events {
+    while let Some(entry) = fixture.catalog.expired_trash(expiry, u64::MAX, 1).pop() {
+        for event in fixture.apply(Change::ReclaimTrash { entry, budget: 1 }).events {
             match event {
                 Event::ChunksRemoved { chunks, at_once: false } => removed.extend(chunks),
                 other => panic!("{other:?}"),
@@ -271,38 +271,38 @@ fn a_file_is_written_found_replaced_deleted_restored_and_reclaimed() {
         steps += 1;
         if steps == 1 {
             assert_eq!(
-                story.refused(restore("ann", Some(2), "", None)),
+                fixture.refused(restore("ann", Some(2), "", None)),
                 "trash-2: no such file or directory"
             );
-            assert!(story.refused(restore("ann", None, "/old", None)).contains("no such file"));
+            assert!(fixture.refused(restore("ann", None, "/old", None)).contains("no such file"));
         }
     }
     removed.sort();
     assert_eq!((removed, steps), (first, 4));
-    assert_eq!(story.catalog.counts(), Counts { files: 1, chunks: 1, ..Counts::default() });
+    assert_eq!(fixture.catalog.counts(), Counts { files: 1, chunks: 1, ..Counts::default() });
 }
 
 #[test]
-fn an_upload_is_invisible_until_it_is_complete_and_whole() {
-    let mut story = Story::new();
-    let upload = story.begin("ann", "/f", false);
+fn upload_is_invisible_until_sealed_and_completed() {
+    let mut fixture = Fixture::new();
+    let upload = fixture.begin("ann", "/f", false);
     assert_eq!(
-        story.refused(grant(upload, 1)).split(" can't").next(),
+        fixture.refused(grant(upload, 1)).split(" can't").next(),
         Some("invalid argument: chunk number 1 of upload-1")
     );
-    let a = story.grant(upload, 0);
-    assert_eq!(story.grant(upload, 0), a, "the same grant again (rule 17)");
-    assert!(story.refused(complete("ann", upload, 0)).contains("still open"));
-    story.seal(a, 7, 1);
-    assert!(matches!(story.ok(grant(upload, 0)), MasterReply::Sealed(SealedChunk { length: 7, .. })));
-    let empty = story.grant(upload, 1);
-    story.seal(empty, 0, 0);
-    assert!(story.catalog.stat(&who("ann"), "/f").is_err());
-    assert!(story.refused(complete("ann", upload, 8)).contains("7 bytes in its chunks, not 8"));
-    assert!(story.refused(complete("eve", upload, 7)).contains("who began the upload"));
-    assert_eq!(story.catalog.chunk_path(a).unwrap(), "/f (upload-1)");
+    let a = fixture.grant(upload, 0);
+    assert_eq!(fixture.grant(upload, 0), a, "the same grant again (rule 17)");
+    assert!(fixture.refused(complete("ann", upload, 0)).contains("still open"));
+    fixture.seal(a, 7, 1);
+    assert!(matches!(fixture.ok(grant(upload, 0)), MasterReply::Sealed(SealedChunk { length: 7, .. })));
+    let empty = fixture.grant(upload, 1);
+    fixture.seal(empty, 0, 0);
+    assert!(fixture.catalog.stat(&caller("ann"), "/f").is_err());
+    assert!(fixture.refused(complete("ann", upload, 8)).contains("7 bytes in its chunks, not 8"));
+    assert!(fixture.refused(complete("eve", upload, 7)).contains("who began the upload"));
+    assert_eq!(fixture.catalog.chunk_path(a).unwrap(), "/f (upload-1)");
 
-    let applied = story.apply(complete("ann", upload, 7));
+    let applied = fixture.apply(complete("ann", upload, 7));
     assert_eq!(
         applied.events,
         [Event::ChunksRemoved { chunks: vec![empty], at_once: false }, Event::UploadGone(upload)]
@@ -310,67 +310,67 @@ fn an_upload_is_invisible_until_it_is_complete_and_whole() {
     assert!(
         matches!(applied.reply, Ok(MasterReply::Status(status)) if status.extents == 1 && status.path == "/f")
     );
-    assert!(story.refused(complete("ann", upload, 7)).contains("gone"));
-    assert!(story.refused(grant(upload, 2)).contains("gone"));
+    assert!(fixture.refused(complete("ann", upload, 7)).contains("gone"));
+    assert!(fixture.refused(grant(upload, 2)).contains("gone"));
 }
 
 #[test]
-fn a_name_taken_meanwhile_refuses_completion_and_keeps_the_upload() {
-    let mut story = Story::new();
-    story.ok(mkdir("ann", "/d"));
-    let upload = story.begin("ann", "/d/f", false);
-    story.put("ann", "/d/f", 1, false);
-    assert_eq!(story.refused(complete("ann", upload, 0)), "/d/f: already exists");
-    story.ok(delete("ann", "/d", true));
-    assert_eq!(story.refused(complete("ann", upload, 0)), "/d: no such file or directory");
-    story.ok(mkdir("ann", "/d"));
-    story.ok(complete("ann", upload, 0));
-    assert_eq!(story.names("/d"), ["f"]);
+fn completion_fails_and_keeps_the_upload_if_its_name_was_taken() {
+    let mut fixture = Fixture::new();
+    fixture.ok(mkdir("ann", "/d"));
+    let upload = fixture.begin("ann", "/d/f", false);
+    fixture.put("ann", "/d/f", 1, false);
+    assert_eq!(fixture.refused(complete("ann", upload, 0)), "/d/f: already exists");
+    fixture.ok(delete("ann", "/d", true));
+    assert_eq!(fixture.refused(complete("ann", upload, 0)), "/d: no such file or directory");
+    fixture.ok(mkdir("ann", "/d"));
+    fixture.ok(complete("ann", upload, 0));
+    assert_eq!(fixture.names("/d"), ["f"]);
 }
 
 #[test]
 fn a_seal_applies_only_to_the_open_version() {
-    let mut story = Story::new();
-    let upload = story.begin("ann", "/f", false);
-    let chunk = story.grant(upload, 0);
+    let mut fixture = Fixture::new();
+    let upload = fixture.begin("ann", "/f", false);
+    let chunk = fixture.grant(upload, 0);
     let seal = |version, length| Change::SealChunk { chunk, version: ChunkVersion(version), length, crc: 9 };
-    assert!(story.refused(seal(2, 1)).contains("not open"));
-    assert!(story.refused(seal(1, 4097)).contains("capacity"));
-    assert_eq!(story.catalog.counts().open_chunks, 1);
+    assert!(fixture.refused(seal(2, 1)).contains("not open"));
+    assert!(fixture.refused(seal(1, 4097)).contains("capacity"));
+    assert_eq!(fixture.catalog.counts().open_chunks, 1);
     let sealed = SealedChunk { chunk, version: ChunkVersion(2), length: 10, crc: 9 };
-    assert_eq!(story.apply(seal(1, 10)).events, [Event::ChunkSealed(sealed)]);
+    assert_eq!(fixture.apply(seal(1, 10)).events, [Event::ChunkSealed(sealed)]);
     // A second seal of the same version returns the length of the first (rule 8).
-    let again = story.apply(seal(1, 3));
+    let again = fixture.apply(seal(1, 3));
     assert_eq!((again.reply, again.events), (Ok(MasterReply::Sealed(sealed)), vec![]));
-    assert!(story.refused(seal(2, 3)).contains("not open"));
-    assert!(story.refused(seal(u32::MAX, 3)).contains("not open"));
-    assert_eq!(story.catalog.grant(chunk), None);
+    assert!(fixture.refused(seal(2, 3)).contains("not open"));
+    assert!(fixture.refused(seal(u32::MAX, 3)).contains("not open"));
+    assert_eq!(fixture.catalog.grant(chunk), None);
 }
 
 #[test]
-fn abort_and_expiry_doom_the_chunks() {
-    let mut story = Story::new();
-    let upload = story.begin("ann", "/f", false);
-    let (a, b) = (story.grant(upload, 0), story.grant(upload, 1));
-    story.seal(a, 5, 0);
-    let abort = |user: &str| Change::AbortUpload { identity: who(user), upload };
-    assert!(story.refused(abort("eve")).contains("permission denied"));
-    let gone = story.apply(abort("ann"));
+fn aborted_upload_releases_its_chunks() {
+    let mut fixture = Fixture::new();
+    let upload = fixture.begin("ann", "/f", false);
+    let (a, b) = (fixture.grant(upload, 0), fixture.grant(upload, 1));
+    fixture.seal(a, 5, 0);
+    let abort = |user: &str| Change::AbortUpload { identity: caller(user), upload };
+    assert!(fixture.refused(abort("eve")).contains("permission denied"));
+    let gone = fixture.apply(abort("ann"));
     assert_eq!(
         gone.events,
         [Event::ChunksRemoved { chunks: vec![a, b], at_once: false }, Event::UploadGone(upload)]
     );
-    assert!(story.refused(Change::ExpireUpload { upload }).contains("gone"));
+    assert!(fixture.refused(Change::ExpireUpload { upload }).contains("gone"));
     let seal = Change::SealChunk { chunk: b, version: ChunkVersion(1), length: 0, crc: 0 };
-    story.refused_for("not open", seal);
-    assert_eq!(story.catalog.counts(), Counts::default());
-    assert_eq!(story.catalog.next_chunk(), ChunkId(3), "ids are never reused");
+    fixture.refused_for("not open", seal);
+    assert_eq!(fixture.catalog.counts(), Counts::default());
+    assert_eq!(fixture.catalog.next_chunk(), ChunkId(3), "ids are never reused");
 }
 
 #[test]
 fn grants_are_validated() {
-    let mut story = Story::new();
-    let upload = story.begin("ann", "/f", false);
+    let mut fixture = Fixture::new();
+    let upload = fixture.begin("ann", "/f", false);
     let with = |ids: &[u64], replication, quorum, capacity| Change::GrantChunk {
         upload,
         ordinal: 0,
@@ -390,27 +390,32 @@ fn grants_are_validated() {
         with(&[1], 3, 1, 0),
         with(&[1], 3, 1, (1 << 30) + 1),
     ] {
-        assert!(story.refused(bad).contains("invalid argument"));
+        assert!(fixture.refused(bad).contains("invalid argument"));
     }
-    story.ok(with(&[1, 2], 3, 2, 1));
+    fixture.ok(with(&[1, 2], 3, 2, 1));
 }
 
 #[test]
 fn storage_options_are_validated() {
-    let mut story = Story::new();
+    let mut fixture = Fixture::new();
     for (replication, quorum, chunk_bytes) in
         [(0, 1, 4096), (9, 1, 4096), (3, 0, 4096), (3, 4, 4096), (3, 2, 0), (3, 2, 5000), (3, 2, 1 << 31)]
     {
         let options = StorageOptions { replication, quorum, chunk_bytes, durability: Durability::Sync };
-        let change =
-            Change::BeginUpload { identity: who("a"), path: "/f".into(), replace: false, mode: 0, options };
-        assert!(story.refused(change).contains("invalid argument"));
-        story.refused_for("invalid argument", Change::BeginPack { identity: who("a"), options });
+        let change = Change::BeginUpload {
+            identity: caller("a"),
+            path: "/f".into(),
+            replace: false,
+            mode: 0,
+            options,
+        };
+        assert!(fixture.refused(change).contains("invalid argument"));
+        fixture.refused_for("invalid argument", Change::BeginPack { identity: caller("a"), options });
     }
 }
 
 #[test]
-fn defaults_fill_in_what_is_left_open() {
+fn unset_storage_options_get_the_cluster_defaults() {
     use crate::config::MasterConfig;
     let resolve = |replication, quorum, default| {
         let asked = StorageOptions { replication, quorum, ..StorageOptions::default() };
@@ -427,125 +432,125 @@ fn defaults_fill_in_what_is_left_open() {
 
 #[test]
 fn directories_are_made_listed_in_pages_moved_and_counted() {
-    let mut story = Story::new();
-    assert_eq!(story.refused(mkdir("ann", "/a/b/c")), "/a: no such file or directory");
-    let deep = Change::Mkdir { identity: who("ann"), path: "/a/b/c".into(), parents: true, mode: 0o500 };
-    story.ok(deep.clone());
-    story.ok(deep);
-    let mode = |path: &str| story.catalog.stat(&who("ann"), path).unwrap().mode;
+    let mut fixture = Fixture::new();
+    assert_eq!(fixture.refused(mkdir("ann", "/a/b/c")), "/a: no such file or directory");
+    let deep = Change::Mkdir { identity: caller("ann"), path: "/a/b/c".into(), parents: true, mode: 0o500 };
+    fixture.ok(deep.clone());
+    fixture.ok(deep);
+    let mode = |path: &str| fixture.catalog.stat(&caller("ann"), path).unwrap().mode;
     assert_eq!((mode("/a"), mode("/a/b"), mode("/a/b/c")), (0o700, 0o700, 0o500));
-    assert_eq!(story.refused(mkdir("ann", "/a")), "/a: already exists");
-    assert_eq!(story.refused(mkdir("ann", "/")), "/: already exists");
+    assert_eq!(fixture.refused(mkdir("ann", "/a")), "/a: already exists");
+    assert_eq!(fixture.refused(mkdir("ann", "/")), "/: already exists");
     for n in 0..25 {
-        story.put("ann", &format!("/a/b/f{n:02}"), 0, false);
+        fixture.put("ann", &format!("/a/b/f{n:02}"), 0, false);
     }
-    assert_eq!(story.refused(mkdir("ann", "/a/b/f01/x")), "/a/b/f01: not a directory");
-    let (page, more) = story.catalog.list(&who("ann"), "/a/b", Some("c"), 10).unwrap();
+    assert_eq!(fixture.refused(mkdir("ann", "/a/b/f01/x")), "/a/b/f01: not a directory");
+    let (page, more) = fixture.catalog.list(&caller("ann"), "/a/b", Some("c"), 10).unwrap();
     assert_eq!((page.len(), page[0].path.as_str(), page[9].path.as_str(), more), (10, "f00", "f09", true));
-    let (page, more) = story.catalog.list(&who("ann"), "/a/b", Some("f14"), 10).unwrap();
+    let (page, more) = fixture.catalog.list(&caller("ann"), "/a/b", Some("f14"), 10).unwrap();
     assert_eq!((page.len(), more), (10, false));
-    let (itself, more) = story.catalog.list(&who("ann"), "/a/b/f03", None, 10).unwrap();
+    let (itself, more) = fixture.catalog.list(&caller("ann"), "/a/b/f03", None, 10).unwrap();
     assert_eq!((itself[0].path.as_str(), more), ("f03", false));
-    assert!(story.catalog.list(&who("ann"), "/a/b/f03", Some("f03"), 10).unwrap().0.is_empty());
+    assert!(fixture.catalog.list(&caller("ann"), "/a/b/f03", Some("f03"), 10).unwrap().0.is_empty());
 
-    assert!(story.refused(rename("ann", "/a", "/a/b/d", false)).contains("into itself"));
-    story.ok(rename("ann", "/a", "/a", false));
-    story.ok(mkdir("ann", "/z"));
-    story.ok(rename("ann", "/a/b", "/z/y", false));
+    assert!(fixture.refused(rename("ann", "/a", "/a/b/d", false)).contains("into itself"));
+    fixture.ok(rename("ann", "/a", "/a", false));
+    fixture.ok(mkdir("ann", "/z"));
+    fixture.ok(rename("ann", "/a/b", "/z/y", false));
     let all = Counts { files: 25, directories: 4, ..Counts::default() };
-    assert_eq!(story.catalog.counts(), all);
-    assert_eq!(story.catalog.stat(&who("ann"), "/z/y").unwrap().length, 26);
-    let id = story.catalog.stat(&who("ann"), "/z/y/f07").unwrap().id;
-    assert_eq!(story.catalog.path_of(id).unwrap(), "/z/y/f07");
-    assert_eq!(story.catalog.path_of(FileId(1)).unwrap(), "/");
+    assert_eq!(fixture.catalog.counts(), all);
+    assert_eq!(fixture.catalog.stat(&caller("ann"), "/z/y").unwrap().length, 26);
+    let id = fixture.catalog.stat(&caller("ann"), "/z/y/f07").unwrap().id;
+    assert_eq!(fixture.catalog.path_of(id).unwrap(), "/z/y/f07");
+    assert_eq!(fixture.catalog.path_of(FileId(1)).unwrap(), "/");
 
-    assert!(story.refused(delete("ann", "/z", false)).contains("not empty"));
-    story.ok(delete("ann", "/z", true));
-    assert_eq!(story.catalog.counts(), Counts { directories: 1, trash: 1, ..Counts::default() });
-    assert_eq!(story.catalog.path_of(id).unwrap(), "/z/y/f07 (trash-1)");
-    story.ok(restore("ann", None, "/z", None));
-    assert_eq!(story.catalog.counts(), all);
-    story.ok(delete("ann", "/z", true));
+    assert!(fixture.refused(delete("ann", "/z", false)).contains("not empty"));
+    fixture.ok(delete("ann", "/z", true));
+    assert_eq!(fixture.catalog.counts(), Counts { directories: 1, trash: 1, ..Counts::default() });
+    assert_eq!(fixture.catalog.path_of(id).unwrap(), "/z/y/f07 (trash-1)");
+    fixture.ok(restore("ann", None, "/z", None));
+    assert_eq!(fixture.catalog.counts(), all);
+    fixture.ok(delete("ann", "/z", true));
     let mut steps = 0;
-    while let Some(entry) = story.catalog.expired_trash(UnixMs(u64::MAX), u64::MAX, 1).pop() {
-        story.ok(Change::ReclaimTrash { entry, budget: 5 });
+    while let Some(entry) = fixture.catalog.expired_trash(UnixMs(u64::MAX), u64::MAX, 1).pop() {
+        fixture.ok(Change::ReclaimTrash { entry, budget: 5 });
         steps += 1;
     }
     // 25 files and 3 directories to free, and the way down to the first leaf of each directory.
     assert!((6..20).contains(&steps), "{steps}");
-    assert_eq!(story.catalog.path_of(id), None);
-    assert_eq!(story.catalog.counts(), Counts { directories: 1, ..Counts::default() });
+    assert_eq!(fixture.catalog.path_of(id), None);
+    assert_eq!(fixture.catalog.counts(), Counts { directories: 1, ..Counts::default() });
 }
 
 #[test]
 fn renames_replace_only_files_by_files() {
-    let mut story = Story::new();
-    story.put("ann", "/f", 1, false);
-    story.put("ann", "/g", 2, false);
-    story.ok(mkdir("ann", "/d"));
-    assert_eq!(story.refused(rename("ann", "/f", "/g", false)), "/g: already exists");
-    assert_eq!(story.refused(rename("ann", "/f", "/d", false)), "/d: already exists");
-    assert_eq!(story.refused(rename("ann", "/f", "/d", true)), "/d: is a directory");
-    assert_eq!(story.refused(rename("ann", "/d", "/f", true)), "/f: not a directory");
-    assert_eq!(story.refused(rename("ann", "/x", "/y", true)), "/x: no such file or directory");
-    assert_eq!(story.refused(rename("ann", "/f", "/x/y", true)), "/x: no such file or directory");
-    assert!(story.refused(rename("root", "/", "/x", true)).contains("root directory"));
-    assert!(story.refused(delete("root", "/", true)).contains("root directory"));
-    story.ok(rename("ann", "/f", "/g", true));
-    assert_eq!(story.names("/"), ["d", "g"]);
-    assert_eq!(story.catalog.stat(&who("ann"), "/g").unwrap().length, 1);
-    assert_eq!(story.trash_of("ann"), ["trash-1 /g by ann"]);
+    let mut fixture = Fixture::new();
+    fixture.put("ann", "/f", 1, false);
+    fixture.put("ann", "/g", 2, false);
+    fixture.ok(mkdir("ann", "/d"));
+    assert_eq!(fixture.refused(rename("ann", "/f", "/g", false)), "/g: already exists");
+    assert_eq!(fixture.refused(rename("ann", "/f", "/d", false)), "/d: already exists");
+    assert_eq!(fixture.refused(rename("ann", "/f", "/d", true)), "/d: is a directory");
+    assert_eq!(fixture.refused(rename("ann", "/d", "/f", true)), "/f: not a directory");
+    assert_eq!(fixture.refused(rename("ann", "/x", "/y", true)), "/x: no such file or directory");
+    assert_eq!(fixture.refused(rename("ann", "/f", "/x/y", true)), "/x: no such file or directory");
+    assert!(fixture.refused(rename("root", "/", "/x", true)).contains("root directory"));
+    assert!(fixture.refused(delete("root", "/", true)).contains("root directory"));
+    fixture.ok(rename("ann", "/f", "/g", true));
+    assert_eq!(fixture.names("/"), ["d", "g"]);
+    assert_eq!(fixture.catalog.stat(&caller("ann"), "/g").unwrap().length, 1);
+    assert_eq!(fixture.trash_of("ann"), ["trash-1 /g by ann"]);
 }
 
 #[test]
 fn the_latest_of_several_deletions_is_restored_by_path() {
-    let mut story = Story::new();
+    let mut fixture = Fixture::new();
     for length in [1, 2, 3] {
-        story.put("ann", "/f", length, false);
-        story.ok(delete("ann", "/f", false));
+        fixture.put("ann", "/f", length, false);
+        fixture.ok(delete("ann", "/f", false));
     }
-    let (page, more) = story.catalog.list_trash(&who("ann"), None, 2, u64::MAX);
+    let (page, more) = fixture.catalog.list_trash(&caller("ann"), None, 2, u64::MAX);
     assert_eq!((page.len(), page[0].id, more), (2, TrashId(1), true));
-    let (page, more) = story.catalog.list_trash(&who("root"), Some(TrashId(2)), 2, u64::MAX);
+    let (page, more) = fixture.catalog.list_trash(&caller("root"), Some(TrashId(2)), 2, u64::MAX);
     assert_eq!((page.len(), page[0].id, more), (1, TrashId(3), false));
-    story.ok(restore("ann", None, "/f", None));
-    assert_eq!(story.catalog.stat(&who("ann"), "/f").unwrap().length, 3);
-    assert!(story.refused(restore("ann", Some(1), "", Some("/no/dir"))).contains("/no: no such file"));
+    fixture.ok(restore("ann", None, "/f", None));
+    assert_eq!(fixture.catalog.stat(&caller("ann"), "/f").unwrap().length, 3);
+    assert!(fixture.refused(restore("ann", Some(1), "", Some("/no/dir"))).contains("/no: no such file"));
 }
 
 #[test]
-fn a_retry_gets_the_first_answer_and_changes_nothing() {
-    let mut story = Story::new();
+fn retry_gets_the_original_response_and_changes_nothing() {
+    let mut fixture = Fixture::new();
     let origin = Some((ClientId(5), RequestId(1)));
     let make = Command { origin, at: UnixMs(1), change: mkdir("ann", "/d") };
-    assert_eq!(story.catalog.apply(&make).reply, Ok(MasterReply::Done));
-    assert_eq!(story.catalog.apply(&make), Applied { reply: Ok(MasterReply::Done), events: vec![] });
-    assert_eq!(story.catalog.outcome_of(ClientId(5), RequestId(1)), Some(Ok(MasterReply::Done)));
+    assert_eq!(fixture.catalog.apply(&make).reply, Ok(MasterReply::Done));
+    assert_eq!(fixture.catalog.apply(&make), Applied { reply: Ok(MasterReply::Done), events: vec![] });
+    assert_eq!(fixture.catalog.outcome_of(ClientId(5), RequestId(1)), Some(Ok(MasterReply::Done)));
     let second = Command { origin: Some((ClientId(5), RequestId(2))), ..make };
-    assert!(story.catalog.apply(&second).reply.is_err());
-    story.ok(delete("ann", "/d", false));
-    assert!(story.catalog.apply(&second).reply.is_err(), "rejections are deduplicated too");
-    assert!(story.names("/").is_empty());
+    assert!(fixture.catalog.apply(&second).reply.is_err());
+    fixture.ok(delete("ann", "/d", false));
+    assert!(fixture.catalog.apply(&second).reply.is_err(), "rejections are deduplicated too");
+    assert!(fixture.names("/").is_empty());
 }
 
 #[test]
 fn only_the_first_record_formats() {
-    let mut story = Story::new();
-    assert_eq!((story.catalog.cluster(), story.catalog.epoch()), (ClusterId(77), 1));
-    assert!(story.refused(Change::Format { cluster: ClusterId(78) }).contains("first record"));
-    story.ok(Change::Start {});
-    assert_eq!((story.catalog.cluster(), story.catalog.epoch()), (ClusterId(77), 2));
+    let mut fixture = Fixture::new();
+    assert_eq!((fixture.catalog.cluster(), fixture.catalog.epoch()), (ClusterId(77), 1));
+    assert!(fixture.refused(Change::Format { cluster: ClusterId(78) }).contains("first record"));
+    fixture.ok(Change::Start {});
+    assert_eq!((fixture.catalog.cluster(), fixture.catalog.epoch()), (ClusterId(77), 2));
 }
 
 #[test]
 fn oversized_input_is_refused_before_it_is_logged() {
-    let mut story = Story::new();
+    let mut fixture = Fixture::new();
     let long = "x".repeat(5_000);
-    assert!(story.refused(mkdir("ann", &format!("/{long}"))).contains("not a valid path"));
-    assert!(story.refused(mkdir(&long, "/d")).contains("longer than 255"));
-    assert!(story.refused(restore("ann", Some(1), &long, None)).contains("not a valid path"));
-    assert!(story.refused(chown("root", "/", Some(&long), None)).contains("longer than 255"));
-    assert!(story.refused(complete(&long, UploadId(1), 0)).contains("longer than 255"));
+    assert!(fixture.refused(mkdir("ann", &format!("/{long}"))).contains("not a valid path"));
+    assert!(fixture.refused(mkdir(&long, "/d")).contains("longer than 255"));
+    assert!(fixture.refused(restore("ann", Some(1), &long, None)).contains("not a valid path"));
+    assert!(fixture.refused(chown("root", "/", Some(&long), None)).contains("longer than 255"));
+    assert!(fixture.refused(complete(&long, UploadId(1), 0)).contains("longer than 255"));
     let drop = ReplicaDrop {
         chunk: ChunkId(1),
         version: ChunkVersion(1),
@@ -553,28 +558,28 @@ fn oversized_input_is_refused_before_it_is_logged() {
         volume: VolumeId(1),
         reason: DropReason::Stale,
     };
-    story.ok(Change::DropReplicas { drops: vec![drop; MAX_DROPS] });
-    assert!(story.refused(Change::DropReplicas { drops: vec![drop; MAX_DROPS + 1] }).contains("at most"));
+    fixture.ok(Change::DropReplicas { drops: vec![drop; MAX_DROPS] });
+    assert!(fixture.refused(Change::DropReplicas { drops: vec![drop; MAX_DROPS + 1] }).contains("at most"));
 }
 
 /// Returns the first chunk id, upload id and file id, and the epoch, of a log that an operator accepted at
 /// `now`.
 fn accepted(now: u64, level: u32, change: Change) -> [u64; 4] {
-    let mut story = Story::new();
+    let mut fixture = Fixture::new();
     if level > 2 {
-        story.ok(Change::Raise { level, clients: 6 });
+        fixture.ok(Change::Raise { level, clients: 6 });
     }
-    story.now = now;
-    story.ok(change);
-    let upload = story.begin("ann", "/f", false);
-    let chunk = story.grant(upload, 0);
-    story.ok(mkdir("ann", "/d"));
-    let file = story.catalog.stat(&who("ann"), "/d").unwrap().id;
-    [chunk.0, upload.0, file.0, story.catalog.epoch().into()]
+    fixture.now = now;
+    fixture.ok(change);
+    let upload = fixture.begin("ann", "/f", false);
+    let chunk = fixture.grant(upload, 0);
+    fixture.ok(mkdir("ann", "/d"));
+    let file = fixture.catalog.stat(&caller("ann"), "/d").unwrap().id;
+    [chunk.0, upload.0, file.0, fixture.catalog.epoch().into()]
 }
 
 #[test]
-fn logs_of_one_backup_give_out_different_ids_whatever_the_clock_says() {
+fn logs_from_one_backup_allocate_different_ids_regardless_of_the_clock() {
     let day = 1_766_000_000_000;
     for (now, other) in [(day, day), (day, day + 1_000), (day, 5_000), (5_000, 5_000), (0, u64::MAX / 2)] {
         let one = accepted(now, 4, Change::Accept { drawn: 0x0012_3456_0078_9abc });
@@ -590,7 +595,7 @@ fn logs_of_one_backup_give_out_different_ids_whatever_the_clock_says() {
 
 /// Records of earlier releases contain no random value.
 #[test]
-fn what_an_older_record_of_an_accepted_log_means_stays() {
+fn adopt_records_of_earlier_releases_keep_their_meaning() {
     let (day, second) = (1_766_000_000_000, 1_000);
     let by_time = (day / second) << 20;
     assert_eq!(accepted(day, 3, Change::Adopt {}), [by_time, by_time + 1, by_time, day / second]);
@@ -604,19 +609,19 @@ fn what_an_older_record_of_an_accepted_log_means_stays() {
 }
 
 #[test]
-fn single_chunks_of_a_backup_are_disowned() {
-    let mut story = Story::new();
-    let (one, two) = (story.begin("ann", "/f", false), story.begin("ann", "/g", false));
-    let chunks = [(one, 0), (two, 0), (one, 1), (two, 1)].map(|(upload, n)| story.grant(upload, n));
-    story.ok(Change::Adopt {});
-    story.ok(Change::ExpireUpload { upload: two });
-    let known = chunks.map(|chunk| story.catalog.gave_out(chunk));
+fn chunks_of_uploads_unfinished_in_a_backup_are_disowned_on_expiry() {
+    let mut fixture = Fixture::new();
+    let (one, two) = (fixture.begin("ann", "/f", false), fixture.begin("ann", "/g", false));
+    let chunks = [(one, 0), (two, 0), (one, 1), (two, 1)].map(|(upload, n)| fixture.grant(upload, n));
+    fixture.ok(Change::Adopt {});
+    fixture.ok(Change::ExpireUpload { upload: two });
+    let known = chunks.map(|chunk| fixture.catalog.has_allocated(chunk));
     assert_eq!(known, [true, false, true, false]);
-    assert!(chunks.iter().all(|chunk| story.catalog.is_of_backup(*chunk)));
-    let upload = story.begin("ann", "/h", false);
-    let chunk = story.grant(upload, 0);
-    story.ok(Change::ExpireUpload { upload });
-    assert!(story.catalog.gave_out(chunk) && !story.catalog.is_of_backup(chunk));
-    story.ok(Change::ExpireUpload { upload: one });
-    assert!(chunks.iter().all(|chunk| !story.catalog.gave_out(*chunk)));
+    assert!(chunks.iter().all(|chunk| fixture.catalog.is_of_backup(*chunk)));
+    let upload = fixture.begin("ann", "/h", false);
+    let chunk = fixture.grant(upload, 0);
+    fixture.ok(Change::ExpireUpload { upload });
+    assert!(fixture.catalog.has_allocated(chunk) && !fixture.catalog.is_of_backup(chunk));
+    fixture.ok(Change::ExpireUpload { upload: one });
+    assert!(chunks.iter().all(|chunk| !fixture.catalog.has_allocated(*chunk)));
 }

@@ -36,7 +36,7 @@ impl Catalog {
     /// Checks that `identity` may read a file's extended attributes, or change them if `writes` is set.
     fn check_xattrs(&self, identity: &Identity, file: FileId, writes: bool) -> Result<(), MasterError> {
         let missing = || MasterError::NotFound(file.to_string());
-        if self.check_way(identity, file)? && !self.is_unlinked(file) || self.packs.contains(&file) {
+        if self.check_ancestors(identity, file)? && !self.is_unlinked(file) || self.packs.contains(&file) {
             return Err(missing());
         }
         let node = self.namespace.node(file).ok_or_else(missing)?;
@@ -52,7 +52,7 @@ impl Catalog {
         if self.list_of_snapshots(identity, file)?.is_some() {
             return Ok(Vec::new());
         }
-        match self.past_of(identity, file)? {
+        match self.snapshot_node(identity, file)? {
             Some((names, _, node, _)) => names.require(identity, &node, READ, &file.to_string())?,
             None => self.check_xattrs(identity, file, false)?,
         }

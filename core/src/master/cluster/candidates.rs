@@ -42,10 +42,10 @@ impl Cluster {
         avoid: &[ServerId],
         wanted: impl Fn(ServerId) -> bool,
     ) -> Vec<Candidate> {
-        let memory_must_do = self.locations.memory_must_do();
+        let is_memory_durable = self.locations.is_memory_durable();
         let (rng, standing) = (&mut self.rng, self.locations.index());
         let candidate = |(id, server): (ServerId, &Server)| {
-            let tier = |volume: &VolumeStatus| tier(volume.medium, class, memory_must_do);
+            let tier = |volume: &VolumeStatus| tier(volume.medium, class, is_memory_durable);
             let best = fitting(server, floor).filter_map(tier).min()?;
             let fit: Vec<_> = fitting(server, floor).filter(|volume| tier(volume) == Some(best)).collect();
             let volume = fit.get(placement::weighted(&fit, |v| (v.free_bytes >> 20) + 1, rng))?;
@@ -68,10 +68,10 @@ impl Cluster {
     /// Returns whether a reachable server could take a chunk if only it had more space.
     pub(super) fn is_any_full(&self, cx: &Context, bytes: u64) -> bool {
         use VolumeCondition::{Full, Good, NoInodes};
-        let memory_must_do = self.locations.memory_must_do();
+        let is_memory_durable = self.locations.is_memory_durable();
         let serves = |volume: &VolumeStatus| {
             matches!(volume.condition, Some(Good | Full | NoInodes))
-                && tier(volume.medium, StorageClass::Standard, memory_must_do).is_some()
+                && tier(volume.medium, StorageClass::Standard, is_memory_durable).is_some()
         };
         self.servers.usable().any(|(_, server)| {
             self.fitting_volumes(cx, server, StorageClass::Standard, bytes).next().is_none()
@@ -87,9 +87,9 @@ impl Cluster {
         class: StorageClass,
         bytes: u64,
     ) -> impl Iterator<Item = &'a VolumeStatus> {
-        let memory_must_do = self.locations.memory_must_do();
+        let is_memory_durable = self.locations.is_memory_durable();
         fitting(server, cx.config.min_free_bytes.saturating_add(bytes))
-            .filter(move |volume| tier(volume.medium, class, memory_must_do).is_some())
+            .filter(move |volume| tier(volume.medium, class, is_memory_durable).is_some())
     }
 
     /// Returns whether `replicas` servers could take a chunk of `bytes` now.
@@ -106,12 +106,12 @@ impl Cluster {
 pub(in crate::master) fn tier(
     medium: Option<Medium>,
     class: StorageClass,
-    memory_must_do: bool,
+    is_memory_durable: bool,
 ) -> Option<u8> {
     match (class, medium) {
         (StorageClass::Scratch, Some(Medium::Ram)) => Some(0),
         (StorageClass::Scratch, _) => Some(1),
-        (_, Some(Medium::Ram)) => memory_must_do.then_some(2),
+        (_, Some(Medium::Ram)) => is_memory_durable.then_some(2),
         (StorageClass::Hot, Some(Medium::Ssd)) | (StorageClass::Standard | StorageClass::Cold, _) => Some(0),
         (StorageClass::Hot, _) => Some(1),
     }

@@ -12,9 +12,9 @@ use crate::master::servers::Registration;
 impl Cluster {
     /// In a secure cluster, enables chunk sharing between files once all chunkservers enforce the byte ranges
     /// of tokens.
-    pub(in crate::master) fn open_windows(&self, cx: &Context, raft: &Group, out: &mut Outbox) {
+    pub(in crate::master) fn enable_token_ranges(&self, cx: &Context, raft: &Group, out: &mut Outbox) {
         let is_due = cx.access.has_members()
-            && !cx.catalog.has_windows()
+            && !cx.catalog.has_range_tokens()
             && cx.catalog.rules().level >= levels::JOINED;
         if is_due
             && self.absent(cx).next().is_none()
@@ -35,13 +35,13 @@ impl Cluster {
         let must_do = !has_disk
             && self.servers.iter().next().is_some()
             && (cx.catalog.is_memory_only() || self.absent(cx).all(|(_, place)| is_replaced(place)));
-        self.locations.set_memory_must_do(must_do);
+        self.locations.set_memory_durable(must_do);
     }
 
     /// Logs whether the cluster is memory-only when that changes, because the next leader may not see all
     /// chunkservers.
     pub(in crate::master) fn note_media(&self, cx: &Context, raft: &Group, out: &mut Outbox) {
-        let is_so = self.locations.memory_must_do();
+        let is_so = self.locations.is_memory_durable();
         let has_disk = self.servers.iter().any(|(_, server)| server.has_disk());
         if is_so != cx.catalog.is_memory_only()
             && (is_so || has_disk)
@@ -56,13 +56,14 @@ impl Cluster {
 
 /// Returns the reason to decline a chunkserver that does not enforce byte ranges, if this cluster requires
 /// that.
-pub(in crate::master) fn lacks_windows(
+pub(in crate::master) fn lacks_token_ranges(
     cx: &Context,
     raft: &Group,
     asked: &Registration,
 ) -> Option<alloc::string::String> {
-    let has_windows = cx.catalog.has_windows() || raft.proposes(|change| *change == Change::Windows {});
+    let has_range_tokens =
+        cx.catalog.has_range_tokens() || raft.proposes(|change| *change == Change::Windows {});
     let reason = "files of different users share chunks in this cluster, and a chunkserver of this \
             release would let them read each other's data: upgrade it";
-    (has_windows && !asked.checks_windows).then(|| reason.into())
+    (has_range_tokens && !asked.checks_windows).then(|| reason.into())
 }

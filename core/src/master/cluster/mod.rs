@@ -17,8 +17,8 @@ use crate::id::{Address, ChunkId, ChunkVersion, ServerId};
 use crate::master::catalog::Place;
 use crate::master::command::Change;
 use crate::master::context::outbox::Outbox;
-use crate::master::context::{ARRIVED_WITHIN, Context, Phase};
-use crate::master::locations::{Goal, Locations, Replica};
+use crate::master::context::{Context, Phase, RECONNECT_TIMEOUT};
+use crate::master::locations::{Locations, Replica, StorageTarget};
 use crate::master::servers::Servers;
 use crate::message::{Grant, Member, ToServer};
 use crate::reached;
@@ -74,17 +74,17 @@ impl Cluster {
     }
 
     /// Returns whether every chunkserver in the catalog has sent a complete block report.
-    pub(super) fn has_heard_all(&self, cx: &Context) -> bool {
-        cx.is_ready() && cx.catalog.places().all(|(server, _)| self.locations.has_told_all(server))
+    pub(super) fn have_all_servers_reported(&self, cx: &Context) -> bool {
+        cx.is_ready() && cx.catalog.places().all(|(server, _)| self.locations.has_reported_all(server))
     }
 
     /// Returns whether chunkservers are still registering or reporting, so that a missing chunk may appear in
     /// a moment.
     pub(super) fn awaits_reports(&self, cx: &Context) -> bool {
         let Phase::Ready { since } = cx.phase else { return false };
-        let may_come = cx.now < since + ARRIVED_WITHIN;
+        let may_come = cx.now < since + RECONNECT_TIMEOUT;
         cx.catalog.places().any(|(server, _)| match self.servers.by_id(server) {
-            Some(known) => known.live && !self.locations.has_told_all(server),
+            Some(known) => known.live && !self.locations.has_reported_all(server),
             None => may_come,
         })
     }
@@ -96,13 +96,15 @@ impl Cluster {
 
     /// Returns whether a replica counts towards its chunk's target: its server is not draining, its disk is
     /// writable, and its medium is as durable as the class requires.
-    pub(super) fn stays_with(&self, replica: &Replica, goal: Goal) -> bool {
+    pub(super) fn counts_towards_target(&self, replica: &Replica, goal: StorageTarget) -> bool {
         let locations = &self.locations;
-        self.stays(replica.server) && !locations.ails(replica) && locations.lasts(replica, goal)
+        self.stays(replica.server)
+            && !locations.is_on_read_only_volume(replica)
+            && locations.lasts(replica, goal)
     }
 
     /// Rejects the drain of an unknown server. A drain of a mistyped id would never finish.
-    pub(super) fn check_leaver(&self, cx: &Context, change: &Change) -> Result<(), MasterError> {
+    pub(super) fn check_drain_target(&self, cx: &Context, change: &Change) -> Result<(), MasterError> {
         match change {
             Change::Drain { server, draining: true, .. }
                 if self.servers.by_id(*server).is_none() && cx.catalog.place(*server).is_none() =>

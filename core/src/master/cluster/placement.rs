@@ -42,7 +42,7 @@ pub(in crate::master) fn choose(
     while chosen.len() < want && !left.is_empty() {
         // A writer whose pipeline has a slow server also blames that server's neighbours, so `avoid` ranks
         // last if any server is slow.
-        let rank = |c: &Candidate| (c.avoid && !any_slow, spread.crowd(&c.rack), c.tier, c.slow, c.avoid);
+        let rank = |c: &Candidate| (c.avoid && !any_slow, spread.rack_load(&c.rack), c.tier, c.slow, c.avoid);
         let best = left.iter().map(|c| rank(c)).min().unwrap_or_default();
         let pool: Vec<usize> = (0..left.len()).filter(|&i| rank(left[i]) == best).collect();
         let picked = left.remove(pool[weighted(&pool, |&i| weight(left[i]), rng)]);

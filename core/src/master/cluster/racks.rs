@@ -32,14 +32,14 @@ impl<'a> Spread<'a> {
 
     /// Returns the number of replicas in `rack`. New replicas go where this is lowest, and surplus ones are
     /// dropped where it is highest.
-    pub(in crate::master) fn crowd(&self, rack: &str) -> usize {
+    pub(in crate::master) fn rack_load(&self, rack: &str) -> usize {
         self.0.get(rack).copied().unwrap_or(0)
     }
 
     /// Returns whether a replica in `rack` may be dropped. It may not if it is alone there while another rack
     /// has several.
     pub(in crate::master) fn may_lose(&self, rack: &str) -> bool {
-        self.crowd(rack) > 1 || self.0.values().all(|crowd| *crowd <= 1)
+        self.rack_load(rack) > 1 || self.0.values().all(|rack_load| *rack_load <= 1)
     }
 
     /// Returns how many more racks a chunk with this number of replicas could span, given the racks that have
@@ -49,11 +49,11 @@ impl<'a> Spread<'a> {
         replicas: usize,
         with_room: impl Iterator<Item = &'b str>,
     ) -> usize {
-        let most = replicas.saturating_sub(self.0.len());
-        if most == 0 {
+        let max = replicas.saturating_sub(self.0.len());
+        if max == 0 {
             return 0;
         }
-        with_room.filter(|rack| self.crowd(rack) == 0).collect::<BTreeSet<_>>().len().min(most)
+        with_room.filter(|rack| self.rack_load(rack) == 0).collect::<BTreeSet<_>>().len().min(max)
     }
 }
 
@@ -98,7 +98,7 @@ mod tests {
     }
 
     #[test]
-    fn a_chunk_is_in_as_many_racks_as_there_are() {
+    fn missing_racks_are_limited_by_replicas_and_racks_with_room() {
         for (has, with_room, lacks) in [
             ("a a a", "a", 0),
             ("a a a", "a b b", 1),
@@ -118,7 +118,7 @@ mod tests {
     }
 
     #[test]
-    fn no_rack_is_left_bare_while_another_one_has_several() {
+    fn sole_replica_of_a_rack_is_retained_while_another_rack_has_several() {
         for (has, rack, may) in
             [("a a b c", "a", true), ("a a b c", "b", false), ("a b c d", "d", true), ("a a b b", "b", true)]
         {

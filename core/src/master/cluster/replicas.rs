@@ -64,14 +64,14 @@ impl Cluster {
     pub(in crate::master) fn is_lost_scratch(&self, cx: &Context, chunk: ChunkId) -> bool {
         let is_scratch = |entry: &Chunk| entry.class == StorageClass::Scratch && entry.open().is_none();
         cx.catalog.chunk(chunk).as_ref().is_some_and(is_scratch)
-            && self.has_heard_all(cx)
+            && self.have_all_servers_reported(cx)
             && self.servers.iter().all(|(_, server)| server.live && server.peer.is_some())
             && !self.locations.is_readable(chunk, cx.expected(chunk))
             && self.locations.good(chunk, cx.expected(chunk)) == 0
     }
 
     /// Returns the live servers of an open chunk, primary first.
-    pub(in crate::master) fn members_of(&self, cx: &Context, chunk: ChunkId) -> Vec<ReplicaPlace> {
+    pub(in crate::master) fn open_chunk_places(&self, cx: &Context, chunk: ChunkId) -> Vec<ReplicaPlace> {
         let open = cx.catalog.open_chunk(chunk);
         let place = |member: &Member| {
             let server = member.server;
@@ -92,7 +92,7 @@ impl Cluster {
             server.and_then(|server| server.medium_of(member.volume)) == Some(Medium::Ram)
         };
         let is_scratch = || cx.catalog.chunk(chunk).is_some_and(|entry| entry.class == StorageClass::Scratch);
-        let lasts = self.locations.memory_must_do() || !open.members.iter().any(is_in_memory);
+        let lasts = self.locations.is_memory_durable() || !open.members.iter().any(is_in_memory);
         (!lasts || is_scratch()) && cx.catalog.class_of(file) != StorageClass::Scratch
     }
 
@@ -102,8 +102,9 @@ impl Cluster {
         let expected = cx.expected(chunk);
         let Some((_, goal)) = expected else { return Vec::new() };
         let replicas = self.locations.replicas(chunk, expected);
-        let good =
-            replicas.iter().filter(|(quality, r)| *quality == Quality::Good && self.stays_with(r, goal));
+        let good = replicas
+            .iter()
+            .filter(|(quality, r)| *quality == Quality::Good && self.counts_towards_target(r, goal));
         good.filter_map(|(_, r)| Some((r.server, self.rack_of(r.server)?))).collect()
     }
 }

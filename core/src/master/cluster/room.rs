@@ -8,9 +8,9 @@ use crate::master::context::Context;
 use crate::time::{Span, Time};
 
 /// How long a demand for space stays active. A rejected writer retries within this time.
-const WANTED: Span = Span::from_ms(10_000);
+const DEMAND_TTL: Span = Span::from_ms(10_000);
 /// How long a client counts as a compactor after it has requested extents to move.
-const CLEANS: Span = Span::from_ms(60_000);
+const COMPACTOR_TTL: Span = Span::from_ms(60_000);
 
 /// A writer's unmet demand for space.
 #[derive(Clone, Copy, Debug, Hash)]
@@ -31,7 +31,7 @@ pub(super) struct Room {
     /// Shards are in progress in a nearly full cluster, so erasure coding may use the space that writers leave free.
     needs_reserve: bool,
     /// The clients that count as compactors, and until when.
-    cleaners: BTreeMap<ClientId, Time>,
+    compactors: BTreeMap<ClientId, Time>,
 }
 
 impl Room {
@@ -43,15 +43,15 @@ impl Room {
 
 impl Cluster {
     /// Records that a client is compacting.
-    pub(in crate::master) fn note_cleaner(&mut self, cx: &Context, client: ClientId) {
-        self.room.cleaners.retain(|_, until| cx.now < *until);
-        self.room.cleaners.insert(client, cx.now + CLEANS);
+    pub(in crate::master) fn note_compactor(&mut self, cx: &Context, client: ClientId) {
+        self.room.compactors.retain(|_, until| cx.now < *until);
+        self.room.compactors.insert(client, cx.now + COMPACTOR_TTL);
     }
 
     /// Returns the bytes that must stay free on a volume that gets a chunk of this client. A compactor frees
     /// space, so it may use the reserve.
     pub(in crate::master) fn floor_for(&self, cx: &Context, client: ClientId) -> u64 {
-        let cleans = self.room.cleaners.get(&client).is_some_and(|until| cx.now < *until);
+        let cleans = self.room.compactors.get(&client).is_some_and(|until| cx.now < *until);
         if cleans { 0 } else { cx.config.min_free_bytes }
     }
 
@@ -59,7 +59,7 @@ impl Cluster {
     /// volumes are full. `refused` means that not even a quorum had room.
     pub(in crate::master) fn want_room(&mut self, cx: &Context, bytes: u64, replicas: u8, refused: bool) {
         if cx.config.trash_yields && self.is_any_full(cx, bytes) {
-            self.room.wanted = Some(Wanted { until: cx.now + WANTED, bytes, replicas, refused });
+            self.room.wanted = Some(Wanted { until: cx.now + DEMAND_TTL, bytes, replicas, refused });
         }
     }
 

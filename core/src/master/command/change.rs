@@ -21,9 +21,9 @@ use super::{
     MAX_MARKS, MAX_PURGED, MAX_SOURCES, ReplicaDrop, Role, Touch,
 };
 use crate::access;
-use crate::erasure::Code;
 use crate::codec;
 use crate::config::MAX_REPLICATION;
+use crate::erasure::Code;
 use crate::error::MasterError;
 use crate::id::{
     Address, ChunkId, ChunkVersion, ClientId, ClusterId, Durability, ExclusiveWriter, FileId, RequestId,
@@ -32,8 +32,8 @@ use crate::id::{
 use crate::log::MAX_RECORD;
 use crate::master::levels;
 use crate::message::{
-    Edit, FileKind, FileToDelete, Identity, Keeping, LentChange, Lock, Member, Period, Replaces, Schedule,
-    Step, StorageOptions, WriterMark,
+    DelegatedChange, Edit, FileKind, FileToDelete, Identity, Keeping, Lock, Member, Period, Replaces,
+    Schedule, Step, StorageOptions, WriterMark,
 };
 use crate::time::UnixMs;
 
@@ -605,7 +605,7 @@ changes! {
         limits: [Limit::Steps(steps)],
         // Other steps are applied only inside their holder's directories.
         touches: match steps.first().map(|step| &step.change) {
-            Some(LentChange::Borrow { path, .. }) => Some(Touch::Path(path)),
+            Some(DelegatedChange::Borrow { path, .. }) => Some(Touch::Path(path)),
             _ => None,
         },
     }

@@ -182,18 +182,18 @@ fn examples() -> Vec<Change> {
             pack: FileId(9),
             first: 10,
             steps: [
-                LentChange::Borrow { path: "a".into(), mode: 1, host: "h".into() },
-                LentChange::Make { path: "b".into(), mode: 2, kind: FileKind::Link, target: "t".into() },
-                LentChange::Unlink { path: "c".into(), directory: true, keep_ms: Some(3) },
-                LentChange::Move { from: "d".into(), to: "e".into(), keep_ms: None },
-                LentChange::Attributes {
+                DelegatedChange::Borrow { path: "a".into(), mode: 1, host: "h".into() },
+                DelegatedChange::Make { path: "b".into(), mode: 2, kind: FileKind::Link, target: "t".into() },
+                DelegatedChange::Unlink { path: "c".into(), directory: true, keep_ms: Some(3) },
+                DelegatedChange::Move { from: "d".into(), to: "e".into(), keep_ms: None },
+                DelegatedChange::Attributes {
                     file: FileId(4),
                     mode: Some(5),
                     owner: None,
                     group: Some("g".into()),
                     modified: None,
                 },
-                LentChange::Edits { edits: vec![Edit::Cut { file: FileId(4), length: 6 }] },
+                DelegatedChange::Edits { edits: vec![Edit::Cut { file: FileId(4), length: 6 }] },
             ]
             .map(|change| Step { number: FileId(11), at: UnixMs(12), change })
             .into(),
@@ -261,7 +261,7 @@ fn examples() -> Vec<Change> {
 }
 
 #[test]
-fn every_record_is_the_documented_bytes() {
+fn every_record_matches_its_golden_bytes() {
     let mut lines = String::new();
     for (change, op) in examples().into_iter().zip(Command::OPS) {
         let with_origin = *op == 3;
@@ -374,7 +374,7 @@ fn op_codes_keep_the_level_that_introduced_them() {
 }
 
 #[test]
-fn foreign_records_are_refused_with_a_reason() {
+fn unknown_and_malformed_records_are_rejected() {
     let (op, payload) = Command { origin: None, at: UnixMs(1), change: Change::Start {} }.encode();
     assert_eq!(Command::decode(200, &payload), Err(CommandError::UnknownOp(200)));
     let cut = Command::decode(op, &payload[..payload.len() - 1]);

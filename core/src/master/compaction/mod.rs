@@ -9,8 +9,8 @@ use alloc::vec::Vec;
 
 use self::plan::{Limits, Plan, Source, Step, Stripe};
 use self::targets::Targets;
-use crate::erasure::Code;
 use crate::config::ms;
+use crate::erasure::Code;
 use crate::id::{ChunkId, ClientId};
 use crate::master::catalog::{Chunk, Finder, Uses};
 use crate::master::class_scan::ClassScan;
@@ -147,7 +147,7 @@ impl Compaction {
             true => dead_percent.min(FULL_STRIPE_DEAD_PERCENT),
             false => dead_percent,
         };
-        let stripe_of = |chunk: &ChunkId| Some(cx.catalog.chunk(*chunk).filter(Chunk::is_coded)?.group?.0);
+        let stripe_of = |chunk: &ChunkId| Some(cx.catalog.chunk(*chunk).filter(Chunk::is_encoded)?.group?.0);
         for name in dead.keys().filter_map(stripe_of).collect::<BTreeSet<ChunkId>>() {
             // Emptying all shards frees the parity, too, and saves encoding the remaining ones again.
             let (shards, percent) = packed_shards(cx, name, uses);
@@ -196,7 +196,7 @@ impl Compaction {
             length: chunk.sealed(id)?.length,
             keeping: chunk.keeping(),
             is_sparse: self.sparse.contains(&id),
-            stripe: chunk.group.filter(|_| chunk.is_coded()).and_then(|(name, _)| source_stripe(cx, name)),
+            stripe: chunk.group.filter(|_| chunk.is_encoded()).and_then(|(name, _)| source_stripe(cx, name)),
             extents: parts.iter().map(extent).collect(),
         })
     }
@@ -294,7 +294,7 @@ fn packed_shards(cx: &Context, name: ChunkId, uses: &Uses) -> (Vec<ChunkId>, u8)
         false => 100,
     };
     let dead = data.iter().map(percent).sum::<u64>() / data.len().max(1) as u64;
-    let is_packed = |id: &ChunkId| cx.catalog.chunk(*id).is_some_and(|it| it.is_coded() && it.in_parts);
+    let is_packed = |id: &ChunkId| cx.catalog.chunk(*id).is_some_and(|it| it.is_encoded() && it.in_parts);
     (data.into_iter().filter(is_packed).collect(), dead as u8)
 }
 

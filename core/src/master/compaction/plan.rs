@@ -9,7 +9,7 @@ use core::cmp::Reverse;
 
 use crate::erasure::Code;
 use crate::id::ChunkId;
-use crate::master::catalog::{Requirement, if_held};
+use crate::master::catalog::{Requirement, target_if_in_snapshot};
 use crate::message::{Keeping, LivePart, PackKey, StorageClass};
 
 /// If other classes take less than this fraction of a mixed chunk, only they move. Otherwise the chunk is emptied, since too much of it would be dead.
@@ -126,7 +126,7 @@ impl Source {
             let highest = extents.iter().filter_map(|(_, it)| *it).max_by_key(|it| (it.storage(), it.key));
             let is_held = extents.iter().any(|(_, requirement)| requirement.is_none());
             let keeping = match highest {
-                Some(file) if is_held => if_held(file.keeping, self.keeping),
+                Some(file) if is_held => target_if_in_snapshot(file.keeping, self.keeping),
                 Some(file) => file.keeping,
                 None => self.keeping,
             };

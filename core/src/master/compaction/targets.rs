@@ -155,7 +155,7 @@ impl Compaction {
         // The search for stripes also rests while the other shards of a step are still being written.
         let is_step_complete = self.writer.is_none()
             && !targets.0.values().any(|it| it.is_shard && matches!(it.stage, Stage::Cooling { .. }));
-        let is_search_over = is_step_complete && stripes.is_at_rest();
+        let is_search_over = is_step_complete && stripes.is_idle();
         targets.0.retain(|id, target| {
             let Some(chunk) = cx.catalog.chunk(*id).filter(Chunk::is_living) else { return false };
             let Some(stage) = next_stage(cx, cluster, clients, *id, &chunk, target, is_search_over) else {
@@ -207,12 +207,12 @@ fn next_stage(
             failed
         }
         stage @ Stage::Cooling { .. } => Some(stage),
-        Stage::Encoding if chunk.is_coded() => {
-            (cluster.locations.index().is_crowded(id) && !is_late).then_some(Stage::Encoding)
+        Stage::Encoding if chunk.is_encoded() => {
+            (cluster.locations.index().is_over_replicated(id) && !is_late).then_some(Stage::Encoding)
         }
         Stage::Encoding if !is_cold => None,
         Stage::Encoding if is_late || is_search_over => failed,
         Stage::Encoding => Some(Stage::Encoding),
-        Stage::Failed(_) => failed.filter(|_| !chunk.is_coded() && cx.now < target.written + FAILURE_TTL),
+        Stage::Failed(_) => failed.filter(|_| !chunk.is_encoded() && cx.now < target.written + FAILURE_TTL),
     }
 }

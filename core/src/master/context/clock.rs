@@ -11,7 +11,7 @@ const DRIFT_MS: u64 = 2_000;
 /// runs.
 const DOWNTIME_MS: u64 = 60 * 60 * 1000;
 /// While the trash is not empty, the time is logged at least this often.
-const TOLD_EVERY_MS: u64 = 30 * 60 * 1000;
+const TIME_LOG_INTERVAL_MS: u64 = 30 * 60 * 1000;
 
 /// The wall clock, and the number of its steps that are not logged yet.
 #[derive(Clone, Copy, Debug, Default, Hash)]
@@ -71,7 +71,7 @@ impl Wall {
 
     /// Logs the time periodically, so that the next start can distinguish an idle period from downtime.
     pub(in crate::master) fn must_log_time(&self, now: Time, catalog: &Catalog) -> bool {
-        let due = catalog.latest().0.saturating_add(TOLD_EVERY_MS);
+        let due = catalog.latest().0.saturating_add(TIME_LOG_INTERVAL_MS);
         catalog.counts().trash > 0 && self.at(now).0 >= due
     }
 }

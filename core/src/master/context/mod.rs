@@ -13,7 +13,7 @@ use crate::error::MasterError;
 use crate::id::{Address, ChunkId};
 use crate::master::access::Access;
 use crate::master::catalog::Catalog;
-use crate::master::locations::{Expected, Goal};
+use crate::master::locations::{Expected, StorageTarget};
 use crate::master::log::oplog::Oplog;
 use crate::time::{Span, Time};
 
@@ -24,7 +24,7 @@ pub(super) const MAX_EXTENTS: usize = 1_000;
 /// The error text for a full log disk.
 pub(super) const NO_SPACE: &str = "no space for the operation log; free some on the master's disk";
 /// Chunkservers reconnect to a new or restarted leader within this time.
-pub(super) const ARRIVED_WITHIN: Span = Span::from_ms(2_000);
+pub(super) const RECONNECT_TIMEOUT: Span = Span::from_ms(2_000);
 
 /// The lifecycle phase of a master.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
@@ -68,7 +68,7 @@ impl Context {
     /// Returns the catalog's identity and replication target of a sealed chunk.
     pub(in crate::master) fn expected(&self, chunk: ChunkId) -> Expected {
         let entry = self.catalog.chunk(chunk)?;
-        Some((entry.sealed(chunk)?, Goal::of(&entry)))
+        Some((entry.sealed(chunk)?, StorageTarget::of(&entry)))
     }
 
     /// Returns the interval between background steps.

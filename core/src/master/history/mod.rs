@@ -36,17 +36,17 @@ const AHEAD_MS: u64 = 10 * 60 * 1000;
 pub(in crate::master) struct Witnesses {
     /// Whether each server votes for this log. A server that never followed a leader abstains until its block
     /// report is complete.
-    voices: BTreeMap<ServerId, bool>,
+    votes_by_server: BTreeMap<ServerId, bool>,
     /// If this log is considered outdated, the reason. The master then serves no requests.
     outdated: Option<String>,
     /// Whether the cluster had chunkservers when this master started, and none has registered yet.
     awaited: bool,
     /// Whether a chunkserver has followed this log since the process started.
-    was_obeyed: bool,
+    was_followed: bool,
     /// Another cluster whose chunkservers have tried to register here.
     foreign: Option<ClusterId>,
     /// The highest chunk id issued by a log that this accepted one replaced.
-    outranked: ChunkId,
+    replaced_max_chunk: ChunkId,
     returned: Returned,
 }
 
@@ -58,12 +58,12 @@ impl Witnesses {
 
     /// Returns whether a chunkserver votes against this log.
     pub(in crate::master) fn is_against(&self, server: ServerId) -> bool {
-        self.voices.get(&server) == Some(&false)
+        self.votes_by_server.get(&server) == Some(&false)
     }
 
     /// Returns whether a chunkserver has followed this log since the process started.
-    pub(in crate::master) fn was_obeyed(&self) -> bool {
-        self.was_obeyed
+    pub(in crate::master) fn was_followed(&self) -> bool {
+        self.was_followed
     }
 
     /// Returns another cluster whose chunkservers have tried to register here.
@@ -77,38 +77,38 @@ impl Witnesses {
     }
 
     pub(in crate::master) fn len(&self) -> usize {
-        self.voices.len()
+        self.votes_by_server.len()
     }
 
     /// Starts a leadership term. `has_witnesses` means that the log lists chunkservers, and `is_agreed` that
     /// other masters have the same log.
     pub(in crate::master) fn begin(&mut self, has_witnesses: bool, is_agreed: bool) {
-        self.awaited = has_witnesses && !is_agreed && !self.was_obeyed;
+        self.awaited = has_witnesses && !is_agreed && !self.was_followed;
     }
 
     /// Resets the votes when this master steps down.
     pub(in crate::master) fn end(&mut self) {
-        *self = Witnesses { was_obeyed: self.was_obeyed, ..Witnesses::default() };
+        *self = Witnesses { was_followed: self.was_followed, ..Witnesses::default() };
     }
 
     /// Discards the supporting votes of removed servers. Opposing votes stay, because their servers may never
     /// have been admitted.
     pub(in crate::master) fn forget_gone(&mut self, is_here: impl Fn(ServerId) -> bool) {
-        self.voices.retain(|server, speaks_for| !*speaks_for || is_here(*server));
+        self.votes_by_server.retain(|server, speaks_for| !*speaks_for || is_here(*server));
     }
 
     /// Records that a chunkserver was admitted, whichever log it followed.
     pub(in crate::master) fn on_admitted(&mut self) {
-        (self.awaited, self.was_obeyed) = (false, true);
+        (self.awaited, self.was_followed) = (false, true);
     }
 
     fn are_against(&self) -> bool {
-        let against = self.voices.values().filter(|speaks_for| !**speaks_for).count();
-        against * 2 > self.voices.len()
+        let against = self.votes_by_server.values().filter(|speaks_for| !**speaks_for).count();
+        against * 2 > self.votes_by_server.len()
     }
 
     /// Counts the vote of a registering chunkserver. Returns the reason to decline it, if there is one.
-    fn hear_witness(
+    fn count_registration_vote(
         &mut self,
         cx: &Context,
         (server, address): (ServerId, &Address),
@@ -116,12 +116,12 @@ impl Witnesses {
         out: &mut Outbox,
     ) -> Option<String> {
         let obeyed = obeyed?;
-        let knows = cx.catalog.has_come_by(obeyed) || was_ahead(cx, obeyed);
+        let knows = cx.catalog.has_passed(obeyed) || was_ahead(cx, obeyed);
         let what = match knows {
             true => String::new(),
             false => format!("{server} at {address} has followed it up to record {}", obeyed.index),
         };
-        self.weigh(server, knows, &what, out);
+        self.record_vote(server, knows, &what, out);
         if knows {
             return None;
         }
@@ -140,7 +140,7 @@ impl Witnesses {
 
     /// Handles a reported chunk whose id only another log can have issued. If this log was just accepted in
     /// place of that one, it skips past the id.
-    pub(super) fn hear_of_later(
+    pub(super) fn on_foreign_chunk_id(
         &mut self,
         cx: &Context,
         raft: &Group,
@@ -150,14 +150,14 @@ impl Witnesses {
         out: &mut Outbox,
     ) {
         if !cx.catalog.is_newly_accepted() {
-            return self.hear_of_unknown(server, &chunk.to_string(), out);
+            return self.on_unknown_replica(server, &chunk.to_string(), out);
         }
-        self.outranked = self.outranked.max(chunk);
-        self.leap_behind_outranked(cx, raft, cluster, out);
+        self.replaced_max_chunk = self.replaced_max_chunk.max(chunk);
+        self.skip_replaced_log_ids(cx, raft, cluster, out);
     }
 
     /// Skips past the chunk ids that the replaced log issued, so that none is reused.
-    pub(super) fn leap_behind_outranked(
+    pub(super) fn skip_replaced_log_ids(
         &self,
         cx: &Context,
         raft: &Group,
@@ -165,9 +165,10 @@ impl Witnesses {
         out: &mut Outbox,
     ) {
         let next = cx.catalog.next_chunk();
-        if self.outranked >= next && !raft.proposes(|change| matches!(change, Change::Accept { .. })) {
+        if self.replaced_max_chunk >= next && !raft.proposes(|change| matches!(change, Change::Accept { .. }))
+        {
             reached!("witnesses.outranked");
-            let drawn = cx.catalog.leap_behind(self.outranked, cluster.rng.u64());
+            let drawn = cx.catalog.skip_past(self.replaced_max_chunk, cluster.rng.u64());
             out.propose(Change::Accept { drawn });
         }
     }
@@ -180,7 +181,8 @@ impl Witnesses {
             return;
         }
         let known = cx.catalog.places().count();
-        let told = cx.catalog.places().filter(|(server, _)| cluster.locations.has_told_all(*server)).count();
+        let told =
+            cx.catalog.places().filter(|(server, _)| cluster.locations.has_reported_all(*server)).count();
         let is_late = cx.now >= since + ms(cx.config.dead_after_ms);
         let is_settled = told * 2 > known || is_late;
         if is_settled
@@ -193,26 +195,26 @@ impl Witnesses {
 
     /// Counts a vote against this log, because a chunkserver has a replica that only a longer log can
     /// explain.
-    pub(super) fn hear_of_unknown(&mut self, server: ServerId, what: &str, out: &mut Outbox) {
-        if self.voices.get(&server) != Some(&false) {
+    pub(super) fn on_unknown_replica(&mut self, server: ServerId, what: &str, out: &mut Outbox) {
+        if self.votes_by_server.get(&server) != Some(&false) {
             out.note(
                 Level::Alarm,
                 format!("{server} has {what}, which this log does not know: it is left alone"),
             );
-            self.weigh(server, false, &format!("{server} has {what}"), out);
+            self.record_vote(server, false, &format!("{server} has {what}"), out);
         }
     }
 
     /// Handles a complete block report. A server without unknown replicas votes for this log, unless it
     /// followed another one.
-    pub(super) fn hear_of_all(&mut self, server: ServerId, out: &mut Outbox) {
-        if !self.voices.contains_key(&server) {
-            self.weigh(server, true, "", out);
+    pub(super) fn on_full_report(&mut self, server: ServerId, out: &mut Outbox) {
+        if !self.votes_by_server.contains_key(&server) {
+            self.record_vote(server, true, "", out);
         }
     }
 
-    fn weigh(&mut self, server: ServerId, speaks_for: bool, what: &str, out: &mut Outbox) {
-        self.voices.insert(server, speaks_for);
+    fn record_vote(&mut self, server: ServerId, speaks_for: bool, what: &str, out: &mut Outbox) {
+        self.votes_by_server.insert(server, speaks_for);
         let are_against = self.are_against();
         if are_against && self.outdated.is_none() {
             let reason = format!(

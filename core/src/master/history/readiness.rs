@@ -76,7 +76,7 @@ impl Witnesses {
 
     /// Returns whether no chunkserver has ever belonged to this cluster.
     pub(in crate::master) fn awaits_first_server(&self, cx: &Context) -> bool {
-        !self.was_obeyed() && cx.catalog.places().next().is_none()
+        !self.was_followed() && cx.catalog.places().next().is_none()
     }
 
     /// Returns the reason to suspect that this master's metadata is not the cluster's latest, if there is
@@ -96,20 +96,20 @@ impl Witnesses {
 
     /// Returns the error for a request that arrives during a leader election or takeover, and `None` at other
     /// times.
-    pub(in crate::master) fn who_leads(&self, cx: &Context, raft: &Group) -> Option<MasterError> {
+    pub(in crate::master) fn election_error(&self, cx: &Context, raft: &Group) -> Option<MasterError> {
         let may_lead =
             cx.catalog.has_masters() && raft.membership.trouble().is_none() && !cx.log.is_recovering();
         if cx.phase != Phase::Starting || !may_lead || cx.log.is_full() {
             return None;
         }
-        if raft.leads_in.is_some() {
+        if raft.leader_term.is_some() {
             return Some(MasterError::Busy("this master is becoming the leader".into()));
         }
         let masters = raft.masters_status(self.view(cx));
         let voters = masters.iter().filter(|master| master.votes);
         let silent = voters.clone().filter(|master| !master.live).count();
         let is_choosing = raft.consensus.standing().leader == 0 && silent * 2 < voters.count();
-        is_choosing.then(|| MasterError::Unavailable(raft.why_nobody_leads(self.view(cx))))
+        is_choosing.then(|| MasterError::Unavailable(raft.why_no_leader(self.view(cx))))
     }
 
     /// Returns whether this log may still turn out to be an older copy, in which case responses and changes

@@ -54,11 +54,11 @@ impl Witnesses {
     ) -> Option<String> {
         if self.comes_from_mistaken_history(cx, raft, asked) {
             self.returned.servers.insert(asked.server);
-            self.weigh(asked.server, true, "", out);
+            self.record_vote(asked.server, true, "", out);
             return None;
         }
         belongs_to_surviving_group(cx, asked)
-            .or_else(|| self.hear_witness(cx, (asked.server, &asked.address), asked.obeyed, out))
+            .or_else(|| self.count_registration_vote(cx, (asked.server, &asked.address), asked.obeyed, out))
     }
 
     /// Handles a replica that this log cannot explain. Returns whether its server came back from a mistaken
@@ -87,7 +87,7 @@ impl Witnesses {
         if let Some(chunk) = self.returned.unskipped
             && !raft.proposes(|change| matches!(change, Change::SkipChunkIds { .. }))
         {
-            let drawn = cx.catalog.leap_behind(chunk, cluster.rng.u64());
+            let drawn = cx.catalog.skip_past(chunk, cluster.rng.u64());
             out.propose(Change::SkipChunkIds { drawn });
         }
     }

@@ -16,7 +16,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn the_order_is_that_of_the_library(mut items in proptest::collection::vec((0_u8..4, any::<u8>()), 0..12)) {
+        fn sort_few_matches_the_standard_stable_sort(mut items in proptest::collection::vec((0_u8..4, any::<u8>()), 0..12)) {
             let mut sorted = items.clone();
             sorted.sort_by_key(|item| item.0);
             super::sort_few(&mut items, |item| item.0);

@@ -155,12 +155,12 @@ impl Index {
     }
 
     /// Returns the over-replicated chunks after `after`.
-    pub(in crate::master) fn crowded_after(&self, after: ChunkId) -> impl Iterator<Item = ChunkId> {
+    pub(in crate::master) fn over_replicated_after(&self, after: ChunkId) -> impl Iterator<Item = ChunkId> {
         self.over.after(after)
     }
 
     /// Returns whether a chunk is over-replicated.
-    pub(in crate::master) fn is_crowded(&self, chunk: ChunkId) -> bool {
+    pub(in crate::master) fn is_over_replicated(&self, chunk: ChunkId) -> bool {
         self.over.contains(chunk)
     }
 

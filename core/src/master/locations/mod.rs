@@ -36,24 +36,28 @@ use crate::reached;
 
 /// The catalog's entry for a sealed chunk: its identity and its replication target. `None` for open and
 /// unknown chunks.
-pub(in crate::master) type Expected = Option<(SealedChunk, Goal)>;
+pub(in crate::master) type Expected = Option<(SealedChunk, StorageTarget)>;
 
 /// How a sealed chunk is to be stored.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
-pub(in crate::master) struct Goal {
+pub(in crate::master) struct StorageTarget {
     pub(in crate::master) replicas: u8,
     pub(in crate::master) class: StorageClass,
     /// The stripe of which the chunk is a shard. With a target of one replica, the chunk depends on it.
     pub(in crate::master) group: Option<ChunkId>,
 }
 
-impl Goal {
-    pub(in crate::master) fn of(chunk: &Chunk) -> Goal {
-        Goal { replicas: chunk.replicas(), class: chunk.class, group: chunk.group.map(|(name, _)| name) }
+impl StorageTarget {
+    pub(in crate::master) fn of(chunk: &Chunk) -> StorageTarget {
+        StorageTarget {
+            replicas: chunk.replicas(),
+            class: chunk.class,
+            group: chunk.group.map(|(name, _)| name),
+        }
     }
 
     /// Returns the chunk's stripe if that is its only redundancy.
-    pub(in crate::master) fn only_group(self) -> Option<ChunkId> {
+    pub(in crate::master) fn sole_stripe(self) -> Option<ChunkId> {
         self.group.filter(|_| self.replicas == 1)
     }
 }
@@ -91,7 +95,7 @@ pub(in crate::master) enum Quality {
 }
 
 /// A chunk's replicas with their quality, best first.
-pub(in crate::master) type Judged = SmallVec<[(Quality, Replica); 4]>;
+pub(in crate::master) type RatedReplicas = SmallVec<[(Quality, Replica); 4]>;
 
 #[derive(Clone, Copy, Debug, Default, Hash)]
 struct ReportProgress {
@@ -102,7 +106,7 @@ struct ReportProgress {
     /// Whether the report began before the server was declared dead.
     is_torn: bool,
     /// Whether a complete report has been received.
-    told_all: bool,
+    has_full_report: bool,
 }
 
 /// The chunks to reindex after an event that affected a whole server.
@@ -127,11 +131,11 @@ pub(in crate::master) struct Locations {
     unsettled: BTreeMap<ServerId, Unsettled>,
     /// Read-only volumes. Their replicas serve reads and copies, but do not count towards the replication
     /// target.
-    ailing: BTreeSet<VolumeId>,
+    read_only_volumes: BTreeSet<VolumeId>,
     /// The medium of each volume that is not a spinning disk.
     media: BTreeMap<VolumeId, Medium>,
     /// Whether replicas in memory count as durable, because the cluster has no other media.
-    memory_must_do: bool,
+    is_memory_durable: bool,
     /// Stripes to reassess because the state of a shard changed.
     touched: ChunkSet,
 }
@@ -151,7 +155,7 @@ fn quality(replica: &ReplicaReport, expected: Expected) -> Quality {
 }
 
 /// Returns the number of distinct servers among the replicas that satisfy `counts`.
-fn distinct(replicas: &Judged, counts: impl Fn(&(Quality, Replica)) -> bool) -> u8 {
+fn distinct(replicas: &RatedReplicas, counts: impl Fn(&(Quality, Replica)) -> bool) -> u8 {
     let is_first = |(at, found): &(usize, &(Quality, Replica))| {
         counts(found) && !replicas[..*at].iter().any(|(_, other)| other.server == found.1.server)
     };
@@ -159,14 +163,14 @@ fn distinct(replicas: &Judged, counts: impl Fn(&(Quality, Replica)) -> bool) -> 
 }
 
 impl Locations {
-    fn judge(&self, replicas: &Replicas, expected: Expected) -> Judged {
-        let mut judged: Judged = replicas.iter().map(|r| (quality(&r.report, expected), *r)).collect();
+    fn judge(&self, replicas: &Replicas, expected: Expected) -> RatedReplicas {
+        let mut judged: RatedReplicas = replicas.iter().map(|r| (quality(&r.report, expected), *r)).collect();
         sort_few(&mut judged, |(quality, replica)| (*quality, replica.server));
         judged
     }
 
     /// Returns the replicas of a chunk with their quality, best first.
-    pub(in crate::master) fn replicas(&self, chunk: ChunkId, expected: Expected) -> Judged {
+    pub(in crate::master) fn replicas(&self, chunk: ChunkId, expected: Expected) -> RatedReplicas {
         self.judge(&self.rows.get(chunk).replicas, expected)
     }
 
@@ -184,7 +188,7 @@ impl Locations {
         self.progress.insert(server, ReportProgress::default());
         self.leaving.retain(|(leaver, _)| *leaver != server);
         if self.rows.new_session(server, has) {
-            self.look_again(server, true);
+            self.queue_reindex(server, true);
         }
     }
 
@@ -197,12 +201,12 @@ impl Locations {
                 ReportProgress { number: progress.number, is_torn: true, ..ReportProgress::default() };
         }
         self.rows.server_died(server);
-        self.look_again(server, true);
+        self.queue_reindex(server, true);
         self.by_server.remove(&server);
     }
 
     /// Queues all chunks of a server for reindexing.
-    fn look_again(&mut self, server: ServerId, is_loss: bool) {
+    fn queue_reindex(&mut self, server: ServerId, is_loss: bool) {
         let Some(chunks) = self.by_server.get(&server).filter(|chunks| !chunks.is_empty()) else { return };
         let unsettled = self.unsettled.entry(server).or_default();
         unsettled.chunks.unite(chunks);
@@ -210,7 +214,7 @@ impl Locations {
     }
 
     /// Reindexes up to `budget` queued chunks, starting with those that may have lost a replica.
-    pub(in crate::master) fn judge_some(&mut self, budget: usize, expected: impl Fn(ChunkId) -> Expected) {
+    pub(in crate::master) fn reindex_some(&mut self, budget: usize, expected: impl Fn(ChunkId) -> Expected) {
         let next = self.unsettled.iter().max_by_key(|(_, unsettled)| unsettled.is_loss);
         let Some((&server, unsettled)) = next else { return };
         for chunk in unsettled.chunks.from(ChunkId(0)).take(budget).collect::<Vec<ChunkId>>() {
@@ -225,7 +229,7 @@ impl Locations {
     }
 
     /// Returns whether the index agrees with the rows.
-    pub(in crate::master) fn is_judged(&self) -> bool {
+    pub(in crate::master) fn is_indexed(&self) -> bool {
         self.unsettled.is_empty()
     }
 
@@ -235,7 +239,7 @@ impl Locations {
     }
 
     /// Forgets the pending drops and report progress of servers that will never respond.
-    pub(in crate::master) fn forget_leavers(&mut self, gone: impl Fn(ServerId) -> bool) {
+    pub(in crate::master) fn forget_servers(&mut self, gone: impl Fn(ServerId) -> bool) {
         self.leaving.retain(|(server, _)| !gone(*server));
         self.progress.retain(|server, _| !gone(*server));
     }
@@ -312,7 +316,7 @@ impl Locations {
         if progress.number != number {
             progress = ReportProgress { number, compared: None, is_torn: false, ..progress };
         }
-        progress.told_all |= last && !progress.is_torn;
+        progress.has_full_report |= last && !progress.is_torn;
         let mut replicas = Cow::Borrowed(replicas);
         if !replicas.is_sorted_by_key(|replica| replica.chunk) {
             replicas.to_mut().sort_by_key(|replica| replica.chunk);
@@ -442,7 +446,7 @@ impl Locations {
             judged.iter().filter(|(quality, _)| *quality == Quality::Good).count() > usize::from(good);
         self.index.file(chunk, old, class);
         if let Some(group) = expected.and_then(|(_, goal)| goal.group) {
-            self.touch_group(group);
+            self.touch_stripe(group);
         }
         let is_scratch = expected.is_some_and(|(_, goal)| goal.class == StorageClass::Scratch);
         self.index.set_scratch(chunk, is_scratch && class.is_readable());
@@ -452,28 +456,28 @@ impl Locations {
     }
 
     /// Queues a stripe for reassessment.
-    pub(in crate::master) fn touch_group(&mut self, group: ChunkId) {
+    pub(in crate::master) fn touch_stripe(&mut self, group: ChunkId) {
         self.touched.insert(group);
     }
 
-    pub(in crate::master) fn has_touched_groups(&self) -> bool {
+    pub(in crate::master) fn has_touched_stripes(&self) -> bool {
         !self.touched.is_empty()
     }
 
     /// Removes and returns a batch of the stripes that are queued for reassessment.
-    pub(in crate::master) fn take_touched_groups(&mut self, most: usize) -> Vec<ChunkId> {
-        let groups: Vec<ChunkId> = self.touched.from(ChunkId(0)).take(most).collect();
+    pub(in crate::master) fn take_touched_stripes(&mut self, max: usize) -> Vec<ChunkId> {
+        let groups: Vec<ChunkId> = self.touched.from(ChunkId(0)).take(max).collect();
         groups.iter().for_each(|group| self.touched.remove(*group));
         groups
     }
 
     fn counts(&self, replica: &Replica) -> bool {
-        !self.index.is_draining(replica.server) && !self.ails(replica)
+        !self.index.is_draining(replica.server) && !self.is_on_read_only_volume(replica)
     }
 
     /// Returns whether a replica's volume is read-only.
-    pub(in crate::master) fn ails(&self, replica: &Replica) -> bool {
-        self.ailing.contains(&replica.report.volume)
+    pub(in crate::master) fn is_on_read_only_volume(&self, replica: &Replica) -> bool {
+        self.read_only_volumes.contains(&replica.report.volume)
     }
 
     /// Returns the medium of a replica, unless it is a spinning disk.
@@ -483,22 +487,22 @@ impl Locations {
 
     /// Returns whether a replica is as durable as its chunk's class requires: durable data must survive a
     /// power failure.
-    pub(in crate::master) fn lasts(&self, replica: &Replica, goal: Goal) -> bool {
+    pub(in crate::master) fn lasts(&self, replica: &Replica, goal: StorageTarget) -> bool {
         goal.class == StorageClass::Scratch
-            || self.memory_must_do
+            || self.is_memory_durable
             || self.medium(replica) != Some(Medium::Ram)
     }
 
     /// Returns whether replicas in memory count as durable.
-    pub(in crate::master) fn memory_must_do(&self) -> bool {
-        self.memory_must_do
+    pub(in crate::master) fn is_memory_durable(&self) -> bool {
+        self.is_memory_durable
     }
 
     /// Sets whether the cluster has only RAM volumes, and reindexes all chunks if that changed.
-    pub(in crate::master) fn set_memory_must_do(&mut self, must_do: bool) {
-        if core::mem::replace(&mut self.memory_must_do, must_do) != must_do {
+    pub(in crate::master) fn set_memory_durable(&mut self, must_do: bool) {
+        if core::mem::replace(&mut self.is_memory_durable, must_do) != must_do {
             for server in self.by_server.keys().copied().collect::<Vec<ServerId>>() {
-                self.look_again(server, !must_do);
+                self.queue_reindex(server, !must_do);
             }
         }
     }
@@ -508,10 +512,10 @@ impl Locations {
         let (mut changed, mut is_loss) = (false, false);
         // Unreadable volumes have no id yet.
         for volume in volumes.iter().filter(|volume| volume.volume != VolumeId(0)) {
-            let ails = volume.condition == Some(VolumeCondition::ReadOnly);
-            changed |= match ails {
-                true => self.ailing.insert(volume.volume),
-                false => self.ailing.remove(&volume.volume),
+            let is_on_read_only_volume = volume.condition == Some(VolumeCondition::ReadOnly);
+            changed |= match is_on_read_only_volume {
+                true => self.read_only_volumes.insert(volume.volume),
+                false => self.read_only_volumes.remove(&volume.volume),
             };
             let medium = volume.medium.filter(|medium| *medium != Medium::Hdd);
             if self.media.get(&volume.volume).copied() != medium {
@@ -523,7 +527,7 @@ impl Locations {
             }
         }
         if changed {
-            self.look_again(server, is_loss);
+            self.queue_reindex(server, is_loss);
         }
     }
 
@@ -546,12 +550,12 @@ impl Locations {
             return;
         }
         self.index.set_draining(server, draining);
-        self.look_again(server, false);
+        self.queue_reindex(server, false);
     }
 
     /// Returns whether a server has sent a complete block report in its current session.
-    pub(in crate::master) fn has_told_all(&self, server: ServerId) -> bool {
-        self.progress.get(&server).is_some_and(|progress| progress.told_all)
+    pub(in crate::master) fn has_reported_all(&self, server: ServerId) -> bool {
+        self.progress.get(&server).is_some_and(|progress| progress.has_full_report)
     }
 
     /// Returns whether a live server can serve a sealed chunk, from a good replica or from one that is still

@@ -286,7 +286,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn rows_are_what_a_plain_map_would_be(steps in proptest::collection::vec(any_step(), 1..60)) {
+        fn rows_match_a_plain_map_model(steps in proptest::collection::vec(any_step(), 1..60)) {
             let mut rows = Rows::default();
             let mut model: BTreeMap<u64, Row> = BTreeMap::new();
             for step in steps {

@@ -8,7 +8,7 @@ const SEALED: SealedChunk = SealedChunk { chunk: ChunkId(5), version: ChunkVersi
 
 fn expected(chunk: ChunkId) -> Expected {
     (chunk == SEALED.chunk)
-        .then_some((SEALED, Goal { replicas: 2, class: StorageClass::Standard, group: None }))
+        .then_some((SEALED, StorageTarget { replicas: 2, class: StorageClass::Standard, group: None }))
 }
 
 fn replica(chunk: u64, volume: u64, version: u32, state: ReplicaState) -> ReplicaReport {
@@ -47,12 +47,12 @@ fn counts_follow_reports_and_deaths() {
     report(&mut locations, 2, 1, &[good]);
     assert_eq!(locations.class_counts(1, 0), (0, 0, 0, 0));
     report(&mut locations, 3, 1, &[good]);
-    assert!(locations.index().crowded_after(ChunkId(0)).eq([SEALED.chunk]));
+    assert!(locations.index().over_replicated_after(ChunkId(0)).eq([SEALED.chunk]));
     locations.server_died(ServerId(2));
     locations.server_died(ServerId(3));
     assert_eq!(locations.class_counts(1, 0), (2, 0, 1, 0), "each dead server may have lost a replica");
-    locations.judge_some(1, expected);
-    locations.judge_some(1, expected);
+    locations.reindex_some(1, expected);
+    locations.reindex_some(1, expected);
     assert_eq!(
         (locations.class_counts(1, 0), locations.good(SEALED.chunk, expected(SEALED.chunk))),
         ((1, 0, 0, 0), 1)
@@ -85,7 +85,7 @@ fn only_the_logged_version_length_and_checksum_are_good() {
 }
 
 #[test]
-fn a_report_in_parts_removes_what_it_leaves_out() {
+fn multi_part_block_report_removes_omitted_replicas() {
     let mut locations = locations();
     let all: Vec<ReplicaReport> = (1..9).map(|c| replica(c, 1, 1, ReplicaState::Sealed)).collect();
     report(&mut locations, 1, 1, &all);
@@ -119,7 +119,7 @@ fn a_new_session_forgets_lost_volumes() {
         &[replica(5, 1, 2, ReplicaState::Sealed), replica(6, 2, 1, ReplicaState::Open)],
     );
     locations.new_session(ServerId(1), |volume| volume == VolumeId(2));
-    locations.judge_some(9, expected);
+    locations.reindex_some(9, expected);
     assert_eq!(locations.held_by(ServerId(1)), 1);
     assert_eq!(locations.class_counts(1, 0), (1, 1, 0, 0));
     report(&mut locations, 1, 1, &[]);

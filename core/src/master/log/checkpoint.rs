@@ -52,12 +52,12 @@ pub fn index(name: &str) -> Option<u64> {
 
 /// Returns the file name of a checkpoint that was completely received from another master and is waiting to
 /// be installed.
-pub(in crate::master) fn taken_name(index: u64) -> String {
+pub(in crate::master) fn received_name(index: u64) -> String {
     format!("checkpoint-{index:020}.taken")
 }
 
 /// Parses the last log index from the file name of a received checkpoint.
-pub(in crate::master) fn taken_index(name: &str) -> Option<u64> {
+pub(in crate::master) fn received_index(name: &str) -> Option<u64> {
     number_in(name, "checkpoint-", ".taken")
 }
 
@@ -208,7 +208,7 @@ impl Checkpoints {
     }
 
     /// Writes the next piece, or syncs the file after the last one.
-    fn go_on(&mut self, mut writer: Box<ImageWriter>, mut data: Vec<Bytes>, fx: &mut Fx) {
+    fn write_next_piece(&mut self, mut writer: Box<ImageWriter>, mut data: Vec<Bytes>, fx: &mut Fx) {
         let offset = if data.is_empty() { writer.offset() } else { 0 };
         match writer.next_piece(PIECE) {
             Some(piece) => {
@@ -274,7 +274,7 @@ impl Checkpoints {
             }
             (State::Clearing(writer), Ok(_) | Err(DiskError::NotFound)) => {
                 let head = Bytes::from(header(self.version, cluster, self.index));
-                self.go_on(writer, Vec::from([head]), fx);
+                self.write_next_piece(writer, Vec::from([head]), fx);
             }
             (_, Err(error)) => {
                 reached!("checkpoint.failed");
@@ -284,7 +284,7 @@ impl Checkpoints {
                 self.retry_at = Some(now + RETRY_AFTER);
                 self.start(State::GivingUp, DiskRequest::Remove(path(NEW)), fx);
             }
-            (State::Writing(writer), Ok(_)) => self.go_on(writer, Vec::new(), fx),
+            (State::Writing(writer), Ok(_)) => self.write_next_piece(writer, Vec::new(), fx),
             (State::Syncing, Ok(_)) => {
                 let to = path(&name(self.index));
                 self.start(State::Renaming, DiskRequest::Rename { from: path(NEW), to }, fx);
@@ -301,7 +301,7 @@ impl Checkpoints {
                 let mut old: VecDeque<_> =
                     self.there.extract_if(.., is_old).map(|old| path(&name(old))).collect();
                 self.there.push(self.index);
-                old.extend(kept.map_or_else(Vec::new, |kept| log.cut_behind(kept)));
+                old.extend(kept.map_or_else(Vec::new, |kept| log.remove_segments_through(kept)));
                 self.tidy_checkpoints(old, fx);
                 return kept;
             }

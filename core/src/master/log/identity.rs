@@ -45,7 +45,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_identity_file_is_the_documented_bytes() {
+    fn identity_file_matches_its_golden_bytes_and_detects_corruption() {
         let bytes = encode(ClusterId(0x0102_0304_0506_0708));
         let hex: String = bytes.iter().map(|b| format!("{b:02x}")).collect();
         assert_eq!(&hex[..40], "434149524e4d5354010000000807060504030201");

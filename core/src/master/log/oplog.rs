@@ -17,13 +17,15 @@ use super::recovery::{Found, Recovery, Step};
 use crate::consensus::Entry;
 use crate::disk::{DiskError, DiskPath, DiskRequest, DiskResult};
 use crate::id::{ClusterId, OpId};
-use crate::limits::LOG_GROUP;
-use crate::log::{DECIDES, FileHeader, GroupWriter, HEADER_BYTES, LogKind, RECORD_OVERHEAD, VERSION};
+use crate::limits::LOG_BATCH_BYTES;
+use crate::log::{
+    BatchWriter, COMMIT_INDEX_VERSION, FileHeader, HEADER_BYTES, LogKind, RECORD_OVERHEAD, VERSION,
+};
 use crate::reached;
 use crate::time::{Span, Time};
 
 /// Idle time after which the end marker is written.
-const MARK_AFTER: Span = Span::from_ms(1_000);
+const END_MARKER_DELAY: Span = Span::from_ms(1_000);
 /// Delay before retrying a write that failed because the disk was full.
 const RETRY_AFTER: Span = Span::from_ms(1_000);
 
@@ -160,8 +162,8 @@ pub(in crate::master) struct Oplog {
     /// The number of records appended, and how many of them are durable.
     taken: u64,
     written: u64,
-    group_end: u64,
-    group_empty: bool,
+    batch_end: u64,
+    batch_empty: bool,
     idle_since: Time,
     closing: bool,
     /// Whether new segments carry the commit index, and that index.
@@ -187,7 +189,7 @@ impl Oplog {
             cluster,
             next_index: 1,
             next_op: 1,
-            group_empty: true,
+            batch_empty: true,
             ..Oplog::default()
         }
     }
@@ -208,7 +210,7 @@ impl Oplog {
     }
 
     /// Restarts recovery. If `replaces` is set, the checkpoint received from another master replaces the log.
-    pub(in crate::master) fn open_again(&mut self, replaces: bool) {
+    pub(in crate::master) fn reopen(&mut self, replaces: bool) {
         let (next_op, stats) = (self.next_op, self.stats);
         // The directory is not empty, so no first record is needed.
         let recovery = Recovery::new(self.cluster, (0, Vec::new()), true);
@@ -244,7 +246,7 @@ impl Oplog {
     }
 
     /// Forgets the segments that have no record after `index`, and returns their paths for removal.
-    pub(in crate::master) fn cut_behind(&mut self, index: u64) -> Vec<DiskPath> {
+    pub(in crate::master) fn remove_segments_through(&mut self, index: u64) -> Vec<DiskPath> {
         let nexts = self.closed.iter().skip(1).map(|(first, _)| *first).chain([self.segment.first_index]);
         let nexts = nexts.take(self.closed.len());
         let count = nexts.take_while(|next| *next <= index + 1).count();
@@ -297,7 +299,7 @@ impl Oplog {
     pub(in crate::master) fn next_wake(&self) -> Option<Time> {
         match &self.state {
             State::Full(at, ..) => Some(*at),
-            State::Idle => (!self.segment.marked).then(|| self.idle_since + MARK_AFTER),
+            State::Idle => (!self.segment.marked).then(|| self.idle_since + END_MARKER_DELAY),
             _ => None,
         }
     }
@@ -375,10 +377,10 @@ impl Oplog {
             }
             State::Syncing => {
                 self.stats.syncs += 1;
-                self.segment.end = self.group_end;
-                self.segment.durable_end = self.group_end;
-                self.segment.marked = self.group_empty;
-                outcome.written = self.end_group();
+                self.segment.end = self.batch_end;
+                self.segment.durable_end = self.batch_end;
+                self.segment.marked = self.batch_empty;
+                outcome.written = self.end_batch();
                 self.idle_since = now;
                 self.begin(now, &mut outcome);
             }
@@ -425,17 +427,17 @@ impl Oplog {
             reached!("oplog.rotate");
             self.rotate(outcome);
         } else if !self.queue.is_empty() {
-            self.write_group(outcome);
-        } else if !self.segment.marked && (self.closing || now >= self.idle_since + MARK_AFTER) {
+            self.write_batch(outcome);
+        } else if !self.segment.marked && (self.closing || now >= self.idle_since + END_MARKER_DELAY) {
             reached!("oplog.mark");
-            self.write_group(outcome);
+            self.write_batch(outcome);
         } else if self.closing {
             self.state = State::Ended;
             outcome.closed = true;
         }
     }
 
-    fn end_group(&mut self) -> bool {
+    fn end_batch(&mut self) -> bool {
         let count = core::mem::take(&mut self.in_flight);
         self.written += count;
         count > 0
@@ -444,7 +446,7 @@ impl Oplog {
     fn rotate(&mut self, outcome: &mut Outcome) {
         let first_index = self.queue.front().map_or(self.next_index, |entry| entry.index);
         let segment = Segment { decides: self.decides, ..Segment::blank(first_index) };
-        let version = if segment.decides { DECIDES } else { VERSION };
+        let version = if segment.decides { COMMIT_INDEX_VERSION } else { VERSION };
         let request = DiskRequest::Write {
             path: segment.path.clone(),
             offset: 0,
@@ -457,20 +459,20 @@ impl Oplog {
         self.start(request, outcome);
     }
 
-    fn write_group(&mut self, outcome: &mut Outcome) {
+    fn write_batch(&mut self, outcome: &mut Outcome) {
         let first = self.queue.front().map_or(self.next_index, |entry| entry.index);
         let Segment { end, durable_end, decides, .. } = self.segment;
         let mut group = match decides {
             true => {
                 self.told = self.decided;
-                GroupWriter::deciding(end, durable_end, first, self.decided)
+                BatchWriter::deciding(end, durable_end, first, self.decided)
             }
-            false => GroupWriter::new(end, durable_end, first),
+            false => BatchWriter::new(end, durable_end, first),
         };
         while let Some(record) = self.queue.front() {
             let more = record.payload.len() + RECORD_OVERHEAD;
             let follows = record.index == first + group.records();
-            if !group.is_empty() && group.len() + more > LOG_GROUP || !follows {
+            if !group.is_empty() && group.len() + more > LOG_BATCH_BYTES || !follows {
                 break;
             }
             let Some(record) = self.queue.pop_front() else { break };
@@ -478,8 +480,8 @@ impl Oplog {
         }
         self.in_flight = group.records();
         self.next_index = first + group.records();
-        self.group_empty = group.is_empty();
-        self.group_end = self.segment.end + group.len() as u64;
+        self.batch_empty = group.is_empty();
+        self.batch_end = self.segment.end + group.len() as u64;
         self.stats.groups += 1;
         self.stats.records += group.records();
         self.stats.bytes_written += group.len() as u64;
@@ -543,7 +545,7 @@ impl Oplog {
 impl Hash for Oplog {
     fn hash<H: Hasher>(&self, state: &mut H) {
         (&self.state, self.cluster, &self.segment, self.next_index, self.pending_op.is_some()).hash(state);
-        (&self.queue, &self.in_flight, self.group_end, self.group_empty).hash(state);
+        (&self.queue, &self.in_flight, self.batch_end, self.batch_empty).hash(state);
         (self.idle_since, self.closing, self.full).hash(state);
     }
 }

@@ -39,7 +39,7 @@ impl Master {
         if let Some(reason) = outcome.unreadable {
             if outcome.has_copy {
                 fx.note(Level::Alarm, format!("{reason}. Replacing it with another master's checkpoint"));
-                return self.drive(now, fx, |group, _, out| group.begin_again(true, out));
+                return self.drive(now, fx, |group, _, out| group.restart_recovery(true, out));
             }
             return self.drive(now, fx, |group, _, out| group.on_log_unreadable(reason, out));
         }
@@ -109,7 +109,7 @@ impl Master {
                 self.run(fx, |m, out| m.witnesses.on_ids_skipped(&m.cx, &m.group, &mut m.cluster, out))
             }
             Change::Accept { .. } if !self.group.adopts => {
-                self.run(fx, |m, out| m.witnesses.leap_behind_outranked(&m.cx, &m.group, &mut m.cluster, out))
+                self.run(fx, |m, out| m.witnesses.skip_replaced_log_ids(&m.cx, &m.group, &mut m.cluster, out))
             }
             Change::Accept { .. } => {
                 let text = format!(
@@ -129,7 +129,7 @@ impl Master {
             Change::ReclaimTrash { .. } => self.run(fx, |m, out| m.deletion.on_trash_reclaimed(&m.cx, out)),
             Change::SetGoals { .. } => self.scan.on_ordered(),
             Change::BeginGroup { data, .. } => self.run(fx, |m, out| {
-                m.stripes.on_group_begun(
+                m.stripes.on_stripe_begun(
                     &m.cx,
                     &mut m.cluster,
                     &mut m.repair,
@@ -171,8 +171,8 @@ impl Master {
                 self.clients.on_pack_gone(pack);
                 self.delegations.end_recall(pack);
             }
-            Event::LoansWanted(holders) => drop(self.run(fx, |m, out| {
-                m.delegations.recall_loans(&m.cx, &m.cluster, &m.clients, holders, "somebody", out)
+            Event::RecallNeeded(holders) => drop(self.run(fx, |m, out| {
+                m.delegations.recall_delegations(&m.cx, &m.cluster, &m.clients, holders, "somebody", out)
             })),
             Event::ClassSet(id) => {
                 self.scan.begin_at(id);
@@ -183,7 +183,7 @@ impl Master {
             Event::PermissionsChanged(id) => {
                 self.run(fx, |m, out| m.tails.on_permissions_changed(&m.cx, id, out))
             }
-            Event::GroupEnded(group) => self.cluster.locations.touch_group(group),
+            Event::StripeEnded(group) => self.cluster.locations.touch_stripe(group),
             Event::GoalsSet(chunks) => {
                 self.stripes.on_goals_changed();
                 for chunk in chunks {
@@ -218,7 +218,7 @@ impl Master {
         }
         self.next_tick = now;
         self.cx.access.begin_keys(now, self.cx.catalog.epoch(), ms(self.cx.config.token_key_ms));
-        self.with_group(now, Group::raise_rules);
+        self.with_group(now, Group::raise_feature_level);
         self.cluster.servers.begin(self.cx.catalog.epoch());
         self.witnesses.begin(self.cx.catalog.places().next().is_some(), self.cx.catalog.voters() > 1);
         self.clients.begin(now, &self.cx.catalog);

@@ -31,8 +31,8 @@ impl Master {
     }
 
     /// Fails the changes that were not accepted because leadership is moving, so that their clients retry.
-    pub(super) fn answer_not_taken(&mut self, fx: &mut Fx) {
-        for asked in core::mem::take(&mut self.group.not_taken) {
+    pub(super) fn fail_unaccepted_changes(&mut self, fx: &mut Fx) {
+        for asked in core::mem::take(&mut self.group.rejected_requests) {
             let error = MasterError::Unavailable("the masters are electing a leader".to_string());
             self.answer(asked, Err(error), fx);
         }
@@ -122,7 +122,7 @@ impl Master {
             ComponentEvent::Reply(to, request, result) => self.reply(to, request, result, fx),
             ComponentEvent::Reject(to, asked, error) => self.refuse(to, asked, error, fx),
             ComponentEvent::Resume((from, asked, identity, body), before) => {
-                self.carry_out(now, from, asked, &identity, body, before, fx);
+                self.execute_request(now, from, asked, &identity, body, before, fx);
             }
             ComponentEvent::CompleteUpload((from, asked, identity, body)) => {
                 if let Ok(change) = to_change(&self.cx.catalog, &self.cx.config, &identity, body) {
@@ -136,7 +136,7 @@ impl Master {
             ComponentEvent::ResumeAfterSeal(request, chunk) => self
                 .run(fx, |m, out| m.seals.after_seal(&m.cx, &mut m.cluster, &m.tails, request, chunk, out)),
             ComponentEvent::Recall(holders, by) => drop(self.run(fx, |m, out| {
-                m.delegations.recall_loans(&m.cx, &m.cluster, &m.clients, holders, by, out)
+                m.delegations.recall_delegations(&m.cx, &m.cluster, &m.clients, holders, by, out)
             })),
         }
     }

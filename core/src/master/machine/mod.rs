@@ -19,7 +19,7 @@ use crate::id::{ChunkId, Peer};
 use crate::machine::{Effect, Input, Level, Machine, WakeReason};
 use crate::master::command::Change;
 use crate::master::context::Phase;
-use crate::master::delegations::end_abandoned_loans;
+use crate::master::delegations::end_abandoned_delegations;
 use crate::master::history::hold::holds_older_replicas;
 use crate::master::raft::Group;
 use crate::master::stripes::shards;
@@ -49,7 +49,7 @@ impl Machine for Master {
                 self.drive(now, fx, |group, view, out| group.on_vote_disk(view, result, out));
             }
             Input::DiskDone { op, result } if self.group.transfer.owns(op) => {
-                self.drive(now, fx, |group, view, out| group.on_supply_disk(view, op, result, out));
+                self.drive(now, fx, |group, view, out| group.on_transfer_disk(view, op, result, out));
             }
             Input::DiskDone { op, result } => {
                 let outcome = self.cx.log.on_disk(now, op, result);
@@ -67,7 +67,7 @@ impl Machine for Master {
             Input::Proven { peer, by } => self.cx.access.proven(peer, by),
             Input::PeerLost { peer } => self.on_peer_lost(now, &peer, fx),
         }
-        self.judge_replicas();
+        self.reindex_replicas();
         if self.cx.phase != Phase::Halted && !self.group.transfer.takes_over() {
             self.advance_group(now, fx);
             self.cx
@@ -77,7 +77,7 @@ impl Machine for Master {
             self.take_log_outcome(now, outcome, fx);
         }
         if self.stripes.has_stripes_to_assess(&self.cluster) {
-            self.judge_replicas();
+            self.reindex_replicas();
         }
     }
 
@@ -97,11 +97,11 @@ impl Machine for Master {
             self.seals.next_wake().map(|at| (at, "seal")),
             self.cluster.servers.next_death(dead_after).map(|at| (at, "server silent")),
             ready.then_some((self.next_tick, "background")),
-            self.scan.next_walk_step(&self.cx).filter(|_| ready).map(|at| (at, "classes")),
-            self.stripes.next_coding_step(&self.cx).filter(|_| ready).map(|at| (at, "cold data")),
+            self.scan.next_class_scan_step(&self.cx).filter(|_| ready).map(|at| (at, "classes")),
+            self.stripes.next_encoding_step(&self.cx).filter(|_| ready).map(|at| (at, "cold data")),
             self.assessment.next_stripes().map(|at| (at, "groups")),
-            self.gc.next_survey_step().filter(|_| ready).map(|at| (at, "what is needed")),
-            (!self.cluster.locations.is_judged())
+            self.gc.next_gc_step().filter(|_| ready).map(|at| (at, "what is needed")),
+            (!self.cluster.locations.is_indexed())
                 .then_some((self.assessment.next_chunks(), "replicas of a server")),
         ]
         .into_iter()
@@ -120,9 +120,11 @@ impl Master {
                 self.delegations.note_contact(&self.cx);
                 self.on_server_message(now, from, message, fx);
             }
-            Message::Masters(letter) if self.cx.access.is_master(&from) => {
+            Message::Masters(peer_message) if self.cx.access.is_master(&from) => {
                 let is_asked = !self.clients.is_idle();
-                self.drive(now, fx, |group, view, out| group.hear_master(view, &letter, is_asked, out));
+                self.drive(now, fx, |group, view, out| {
+                    group.on_peer_message(view, &peer_message, is_asked, out)
+                });
             }
             Message::Masters(_) => {
                 let why = "it is not a master of this secure cluster, or its `secure` and `data_plane` \
@@ -147,21 +149,21 @@ impl Master {
     }
 
     fn on_wake(&mut self, now: Time, fx: &mut Fx) {
-        audit(self.cx.access.sum_up(now), fx);
+        audit(self.cx.access.summarize_suppressed(now), fx);
         self.count_raft_ticks(now, fx);
-        self.bury_silent_servers(now, fx);
+        self.declare_silent_servers_dead(now, fx);
         self.run(fx, |m, out| m.seals.advance_due_seals(&m.cx, &mut m.cluster, &m.tails, out));
-        if self.is_ready() && self.scan.next_walk_step(&self.cx).is_some_and(|at| now >= at) {
+        if self.is_ready() && self.scan.next_class_scan_step(&self.cx).is_some_and(|at| now >= at) {
             self.scan.rest(now);
             if self.cx.grace_is_over() && self.is_trusted() {
-                self.run(fx, |m, out| m.scan.step_walk(&m.cx, &m.cluster, out));
+                self.run(fx, |m, out| m.scan.step_class_scan(&m.cx, &m.cluster, out));
             }
         }
-        if self.is_ready() && self.gc.next_survey_step().is_some_and(|at| now >= at) {
-            self.run(fx, |m, out| m.gc.survey(&m.cx, &mut m.cluster, &mut m.scan, &mut m.compaction, out));
+        if self.is_ready() && self.gc.next_gc_step().is_some_and(|at| now >= at) {
+            self.run(fx, |m, out| m.gc.gc_pass(&m.cx, &mut m.cluster, &mut m.scan, &mut m.compaction, out));
         }
-        if self.is_ready() && self.stripes.next_coding_step(&self.cx).is_some() {
-            self.step_coding(fx);
+        if self.is_ready() && self.stripes.next_encoding_step(&self.cx).is_some() {
+            self.step_encoding(fx);
         }
         if self.is_ready() && now >= self.next_tick {
             self.next_tick = now + self.cx.tick();
@@ -173,10 +175,10 @@ impl Master {
             }
             self.cluster.compare_media(&self.cx);
             self.stripes.compare_layout(&self.cx, &self.cluster);
-            self.meters.measure(now, self.report().chores());
+            self.meters.measure(now, self.report().background_work());
             let sessions =
                 self.cluster.servers.iter().filter_map(|(id, server)| Some((id, server.peer.clone()?)));
-            for (peer, keys) in self.cx.access.turn_keys(now, sessions) {
+            for (peer, keys) in self.cx.access.rotate_keys(now, sessions) {
                 fx.send(peer, keys);
             }
             self.group.leaders_key = self.cx.access.key();
@@ -185,11 +187,11 @@ impl Master {
             let is_trusted = self.is_trusted();
             if !self.cx.log.is_full() && is_trusted {
                 self.run(fx, |m, out| m.clients.expire_uploads(&m.cx, out));
-                self.run(fx, |m, out| end_abandoned_loans(&m.cx, &mut m.clients, out));
-                self.run(fx, |m, out| m.cluster.open_windows(&m.cx, &m.group, out));
+                self.run(fx, |m, out| end_abandoned_delegations(&m.cx, &mut m.clients, out));
+                self.run(fx, |m, out| m.cluster.enable_token_ranges(&m.cx, &m.group, out));
             }
             self.start_checkpoint(now, fx);
-            self.step_questions(fx);
+            self.step_length_queries(fx);
             self.step_compaction(fx);
             if is_trusted {
                 self.run(fx, |m, out| m.tails.step_growing(&m.cx, &m.cluster, out));
@@ -199,11 +201,11 @@ impl Master {
                 self.run(fx, |m, out| {
                     m.balancer.step_moves(&m.cx, &mut m.cluster, &mut m.repair, &m.stripes, out)
                 });
-                self.run(fx, |m, out| m.stripes.tend_makings(&m.cx, out));
-                self.stripes.touch_some_groups(&self.cx, &mut self.cluster);
-                self.step_coding(fx);
+                self.run(fx, |m, out| m.stripes.expire_encodings(&m.cx, out));
+                self.stripes.touch_some_stripes(&self.cx, &mut self.cluster);
+                self.step_encoding(fx);
                 self.run(fx, |m, out| m.cluster.note_media(&m.cx, &m.group, out));
-                self.run(fx, |m, out| m.scan.step_walk(&m.cx, &m.cluster, out));
+                self.run(fx, |m, out| m.scan.step_class_scan(&m.cx, &m.cluster, out));
                 self.step_snapshots(now, fx);
                 // Purging the trash frees no space while replicas are held.
                 if !holds_older_replicas(&self.cx) {
@@ -250,13 +252,13 @@ impl Master {
         self.run(fx, |m, out| m.seals.want_seal(&m.cx, &mut m.cluster, &m.tails, chunk, out));
     }
 
-    fn judge_replicas(&mut self) {
-        self.assessment.judge_replicas(&self.cx, &mut self.cluster, &self.repair, &mut self.stripes);
+    fn reindex_replicas(&mut self) {
+        self.assessment.reindex_replicas(&self.cx, &mut self.cluster, &self.repair, &mut self.stripes);
     }
 
-    fn step_coding(&mut self, fx: &mut Fx) {
+    fn step_encoding(&mut self, fx: &mut Fx) {
         let is_trusted = self.is_trusted();
-        self.run(fx, |m, out| m.stripes.step_coding(&m.cx, &mut m.cluster, &mut m.repair, is_trusted, out));
+        self.run(fx, |m, out| m.stripes.step_encoding(&m.cx, &mut m.cluster, &mut m.repair, is_trusted, out));
     }
 
     fn start_checkpoint(&mut self, now: Time, fx: &mut Fx) {
@@ -302,20 +304,24 @@ impl Master {
         self.diffs.forget(now);
         if !self.cx.log.is_full() {
             self.run(fx, |m, out| m.snapshots.step_schedules(&m.cx, &m.cluster, &m.seals, out));
-            self.run(fx, |m, out| m.gc.survey(&m.cx, &mut m.cluster, &mut m.scan, &mut m.compaction, out));
+            self.run(fx, |m, out| m.gc.gc_pass(&m.cx, &mut m.cluster, &mut m.scan, &mut m.compaction, out));
         }
     }
 
     /// Seals the tails whose primaries have not answered a length query in time. This also runs on a new
     /// leader, where absence means nothing yet, because sealing loses no data.
-    fn step_questions(&mut self, fx: &mut Fx) {
+    fn step_length_queries(&mut self, fx: &mut Fx) {
         for chunk in self.tails.unanswered(&self.cx, &self.cluster) {
             reached!("growing.primary_silent");
             self.want_seal(chunk, fx);
             if let Some((needed, answered)) = self.seals.is_stuck(&self.cx, &self.cluster, chunk) {
                 reached!("growing.length_unknown");
                 self.run(fx, |m, out| {
-                    m.tails.tell_lost(&MasterError::QuorumLost { chunk, needed, answered }, chunk, out)
+                    m.tails.fail_length_queries(
+                        &MasterError::QuorumLost { chunk, needed, answered },
+                        chunk,
+                        out,
+                    )
                 });
             }
         }
@@ -326,7 +332,7 @@ impl Master {
         self.run(fx, |m, out| m.repair.expire_copies(&m.cx, out));
         let limit = self.cx.config.repair_streams as usize;
         let budget = self.cx.config.step_budget as usize;
-        self.run(fx, |m, out| m.stripes.derive_asked(&m.cx, &mut m.cluster, &mut m.repair, out));
+        self.run(fx, |m, out| m.stripes.reconstruct_requested(&m.cx, &mut m.cluster, &mut m.repair, out));
         let mut groups = self.stripes.repair_round();
         for chunk in self.repair.round(&self.cluster.locations, budget.max(limit)) {
             // Interleave stripes and replicated chunks, so that the data that survives the fewest failures is
@@ -334,20 +340,22 @@ impl Master {
             while let Some((_, group)) =
                 groups.pop_if(|(survives, _)| *survives < self.cluster.good_replicas(&self.cx, chunk))
             {
-                self.run(fx, |m, out| m.stripes.mend_group(&m.cx, &mut m.cluster, &mut m.repair, group, out));
+                self.run(fx, |m, out| {
+                    m.stripes.repair_stripe(&m.cx, &mut m.cluster, &mut m.repair, group, out)
+                });
             }
-            if self.repair.under_way() >= limit {
+            if self.repair.in_flight() >= limit {
                 break;
             }
-            let stripe = self.cx.expected(chunk).and_then(|(_, goal)| goal.only_group());
-            if stripe.is_some_and(|group| shards::is_needed_group(&self.cx, group)) {
+            let stripe = self.cx.expected(chunk).and_then(|(_, goal)| goal.sole_stripe());
+            if stripe.is_some_and(|group| shards::is_stripe_needed(&self.cx, group)) {
                 // The placement of a shard depends on the other shards, so stripe repair handles it.
                 continue;
             }
             self.run(fx, |m, out| m.repair.repair_chunk(&m.cx, &mut m.cluster, chunk, out));
         }
         groups.into_iter().rev().for_each(|(_, group)| {
-            self.run(fx, |m, out| m.stripes.mend_group(&m.cx, &mut m.cluster, &mut m.repair, group, out))
+            self.run(fx, |m, out| m.stripes.repair_stripe(&m.cx, &mut m.cluster, &mut m.repair, group, out))
         });
     }
 }

@@ -12,9 +12,9 @@ use crate::master::catalog::ROOT_USER;
 use crate::master::class_progress::ProgressCheck;
 use crate::master::context::outbox::Parked;
 use crate::master::context::{MAX_EXTENTS, MAX_PAGE};
-use crate::master::reads::stale::{self, MOST_PLACES};
+use crate::master::reads::stale::{self, MAX_PLACES};
 use crate::master::reads::{self};
-use crate::master::tails::{tails_in, without_end};
+use crate::master::tails::{sealed_part_of, tails_in};
 use crate::master::{Fx, Master};
 use crate::message::{
     ANY_AGE, ClassStatus, Identity, Keeping, Lock, LockKind, MasterReply, MasterRequest, StorageClass,
@@ -171,7 +171,7 @@ impl Master {
         }
         // For an erasure-coded extent, every chunkserver is named once for each shard.
         let shards = if self.cx.catalog.has_cold() { Code::MOST.width() } else { 1 };
-        let extents = (MOST_PLACES / shards / self.cx.catalog.places().count().max(1)).clamp(1, MAX_EXTENTS);
+        let extents = (MAX_PLACES / shards / self.cx.catalog.places().count().max(1)).clamp(1, MAX_EXTENTS);
         let reply = match &body {
             MasterRequest::Locate { path, offset, length } => stale::anywhere(
                 &self.cx,
@@ -192,7 +192,7 @@ impl Master {
         match reply {
             _ if self.group.is_served(view) => Err(MasterError::Unavailable(self.group.leader_name(view))),
             _ if stale_ms != ANY_AGE => Err(behind),
-            MasterReply::Located(_) => without_end(&self.cx, reply).ok_or_else(|| {
+            MasterReply::Located(_) => sealed_part_of(&self.cx, reply).ok_or_else(|| {
                 let why = "only the leader knows the length of a file that is being appended to, and there \
             is no leader";
                 MasterError::Outdated(why.into())
@@ -237,7 +237,7 @@ impl Master {
     ) {
         let mut result = self.on_read(now, &identity, body);
         match length_error {
-            Some(error) => result = result.and_then(|reply| without_end(&self.cx, reply).ok_or(error)),
+            Some(error) => result = result.and_then(|reply| sealed_part_of(&self.cx, reply).ok_or(error)),
             None => self.tails.fill_lengths(&self.cx, &mut result),
         }
         self.reply(from, asked.1, result, fx);

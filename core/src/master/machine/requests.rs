@@ -9,7 +9,7 @@ use crate::error::MasterError;
 use crate::id::{ChunkId, ClientId, Peer, RequestId, TrashId};
 use crate::master::catalog::Catalog;
 use crate::master::command::Change;
-use crate::master::gc::About;
+use crate::master::gc::ScanQuery;
 use crate::master::reads::stale;
 use crate::master::requests::changes::to_change;
 use crate::master::requests::{deletes, sources};
@@ -48,7 +48,7 @@ impl Master {
             if let Err(error) = self.witnesses.readiness(&self.cx, &self.group)
                 && !(self.is_ready() && self.witnesses.is_served_early(&self.cx, &body))
             {
-                let error = self.witnesses.who_leads(&self.cx, &self.group).unwrap_or(error);
+                let error = self.witnesses.election_error(&self.cx, &self.group).unwrap_or(error);
                 return self.reply(from, asked.1, Err(error), fx);
             }
         }
@@ -74,12 +74,12 @@ impl Master {
         {
             return;
         }
-        self.carry_out(now, from, asked, &identity, body, ChunkId(u64::MAX), fx);
+        self.execute_request(now, from, asked, &identity, body, ChunkId(u64::MAX), fx);
     }
 
     /// Executes a request. Tails from chunk `before` on were opened after it arrived, and it does not wait
     /// for them.
-    pub(super) fn carry_out(
+    pub(super) fn execute_request(
         &mut self,
         now: Time,
         from: Peer,
@@ -89,9 +89,9 @@ impl Master {
         before: ChunkId,
         fx: &mut Fx,
     ) {
-        let holders = self.cx.catalog.lent_against_read(asked.0, &body);
+        let holders = self.cx.catalog.conflicting_holders_for_read(asked.0, &body);
         if let Err(error) = self.run(fx, |m, out| {
-            m.delegations.recall_loans(&m.cx, &m.cluster, &m.clients, holders, &identity.user, out)
+            m.delegations.recall_delegations(&m.cx, &m.cluster, &m.clients, holders, &identity.user, out)
         }) {
             return self.reply(from, asked.1, Err(error), fx);
         }
@@ -151,12 +151,12 @@ impl Master {
                 });
             }
             MasterRequest::FindUsers { chunk } => {
-                self.run(fx, |m, out| m.gc.on_question(&m.cx, from, asked, About::Users(chunk), out))
+                self.run(fx, |m, out| m.gc.on_scan_query(&m.cx, from, asked, ScanQuery::Users(chunk), out))
             }
             MasterRequest::WeighSnapshots { path, names } => {
                 match self.cx.catalog.snapshot_numbers(identity, &path, &names) {
                     Ok(numbers) => self.run(fx, |m, out| {
-                        m.gc.on_question(&m.cx, from, asked, About::Snapshots(numbers), out)
+                        m.gc.on_scan_query(&m.cx, from, asked, ScanQuery::Snapshots(numbers), out)
                     }),
                     Err(error) => self.reply(from, asked.1, Err(error), fx),
                 }
@@ -347,7 +347,7 @@ impl Master {
         change: Change,
         fx: &mut Fx,
     ) {
-        let holders = self.cx.catalog.lent_against(Some(asked.0), &change);
+        let holders = self.cx.catalog.conflicting_holders(Some(asked.0), &change);
         if !holders.is_empty() {
             // While changes are in flight, the caller may be about to gain the permission.
             if let Some(error) = self.cx.catalog.denied_anyway(&change).filter(|_| self.group.backlog() == 0)
@@ -355,7 +355,7 @@ impl Master {
                 return self.refuse(from, asked, error, fx);
             }
             if let Err(error) = self.run(fx, |m, out| {
-                m.delegations.recall_loans(
+                m.delegations.recall_delegations(
                     &m.cx,
                     &m.cluster,
                     &m.clients,
@@ -372,7 +372,7 @@ impl Master {
         let settled = self.group.backlog() == 0;
         let checked = if settled { self.cx.catalog.check(&change) } else { Catalog::check_bounds(&change) };
         let checked = checked
-            .and_then(|()| self.cluster.check_leaver(&self.cx, &change))
+            .and_then(|()| self.cluster.check_drain_target(&self.cx, &change))
             .and_then(|()| self.cx.catalog.check_of_mount(&change))
             .and_then(|()| self.cx.catalog.check_reach(&change));
         if let Err(error) = checked {

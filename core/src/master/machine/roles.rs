@@ -69,11 +69,11 @@ impl Master {
                 let me = self.cluster.rng.u64().max(1);
                 self.drive(now, fx, |group, _, out| group.await_copy(me, &reason, out));
             }
-            Action::StepDown(askers) => self.forget_all_but_log(askers, fx),
+            Action::StepDown(askers) => self.discard_leader_state(askers, fx),
             Action::ReadAgain(replaces) => {
                 self.checkpoints = Checkpoints::default();
                 self.cx.catalog = Catalog::default();
-                self.cx.log.open_again(replaces);
+                self.cx.log.reopen(replaces);
             }
         }
     }
@@ -108,16 +108,16 @@ impl Master {
         }
         self.drive(now, fx, Group::tick);
         self.cluster.servers.count_reach(&self.cx, &mut self.group);
-        if self.group.takes_part() && !self.is_ready() {
+        if self.group.runs_raft() && !self.is_ready() {
             self.start_checkpoint(now, fx);
         }
-        self.drive(now, fx, Group::tend_roll);
-        self.drive(now, fx, Group::adopt_if_alone);
-        self.drive(now, fx, Group::tend_contest);
+        self.drive(now, fx, Group::advance_startup_quorum);
+        self.drive(now, fx, Group::accept_backup_if_alone);
+        self.drive(now, fx, Group::resolve_split_brain);
         let is_ready = self.is_ready();
-        self.drive(now, fx, |group, view, out| group.tend_members(view, is_ready, out));
+        self.drive(now, fx, |group, view, out| group.advance_membership(view, is_ready, out));
         let is_quiet = self.checkpoints.is_idle();
-        self.drive(now, fx, |group, view, out| group.tend_supply(view, is_quiet, out));
+        self.drive(now, fx, |group, view, out| group.advance_transfers(view, is_quiet, out));
         if self.group.is_over(now) {
             self.close_log();
         }
@@ -142,10 +142,10 @@ impl Master {
                 break;
             }
         }
-        if !self.drive(now, fx, Group::compare_leader) {
+        if !self.drive(now, fx, Group::check_leadership) {
             return false;
         }
-        self.answer_not_taken(fx);
+        self.fail_unaccepted_changes(fx);
         self.drive(now, fx, Group::release_held)
     }
 
@@ -153,8 +153,8 @@ impl Master {
     /// was any progress.
     fn finish_work(&mut self, now: Time, fx: &mut Fx) -> bool {
         let any = self.drive(now, fx, Group::finish_work);
-        let was_member = self.group.is_seated(&self.cx.catalog);
-        let decided = self.group.take_decided();
+        let was_member = self.group.is_raft_member(&self.cx.catalog);
+        let decided = self.group.take_committed();
         let count = decided.len();
         for record in decided {
             match record {
@@ -166,16 +166,16 @@ impl Master {
                     }
                 }
             }
-            if self.cx.catalog.has_masters() && !self.group.takes_part() && !self.group.adopts {
+            if self.cx.catalog.has_masters() && !self.group.runs_raft() && !self.group.adopts {
                 // This record makes the master part of a Raft group, which must commit the later records
                 // anew. No client has seen their outcome.
                 reached!("group.founded");
-                self.drive(now, fx, Group::take_part);
+                self.drive(now, fx, Group::start_raft);
                 return true;
             }
         }
         self.send_drops(fx);
-        if was_member && !self.group.is_seated(&self.cx.catalog) && self.group.takes_part() {
+        if was_member && !self.group.is_raft_member(&self.cx.catalog) && self.group.runs_raft() {
             self.drive(now, fx, |group, _, out| group.on_removed(now, out));
         }
         any || count > 0
@@ -200,7 +200,7 @@ impl Master {
 
     /// Discards all leader-only state. Disconnects every waiting peer, including `askers`, so that it retries
     /// at the new leader.
-    fn forget_all_but_log(&mut self, askers: Vec<Peer>, fx: &mut Fx) {
+    fn discard_leader_state(&mut self, askers: Vec<Peer>, fx: &mut Fx) {
         let sessions = self.cluster.servers.iter().filter_map(|(_, server)| server.peer.clone());
         let waiting = self.clients.waiting_peers();
         let sealing = self.seals.waiting_peers();
@@ -226,7 +226,7 @@ impl Master {
 
     /// Takes over as the leader.
     fn begin_to_lead(&mut self, now: Time) {
-        self.group.leads_in = Some(self.group.consensus.standing().term);
+        self.group.leader_term = Some(self.group.consensus.standing().term);
         self.with_group(now, Group::begin_run);
         if let Some(step) = self.cx.wall.compare_clock(now, &self.cx.catalog) {
             self.propose(now, step);
@@ -234,7 +234,7 @@ impl Master {
         if self.group.adopts {
             // Determining which ids the longer log may have issued needs rules that the backup may not have
             // yet.
-            self.with_group(now, Group::propose_rules);
+            self.with_group(now, Group::propose_feature_level);
             let drawn = self.cluster.rng.u64();
             return self.propose(now, Change::Accept { drawn });
         }

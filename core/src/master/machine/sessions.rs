@@ -17,7 +17,7 @@ use crate::master::seal::backup::is_accepted;
 use crate::master::servers::{Admission, Registration};
 use crate::master::{Fx, Master, drain};
 use crate::message::{
-    CHECKS_WINDOWS, CONFIRMS_RUNS, DECODES, DERIVES, DropReason, FromServer, PROBES, ReplicaReport,
+    CHECKS_BYTE_RANGES, CONFIRMS_RUNS, DECODES, DropReason, FromServer, PROBES, RECONSTRUCTS, ReplicaReport,
     ReplicaState, ToServer, VolumeStatus,
 };
 use crate::reached;
@@ -59,8 +59,8 @@ impl Master {
                 obeyed,
                 lineage,
                 confirms,
-                checks_windows: knows & CHECKS_WINDOWS != 0,
-                derives: knows & DERIVES != 0,
+                checks_windows: knows & CHECKS_BYTE_RANGES != 0,
+                derives: knows & RECONSTRUCTS != 0,
                 decodes: knows & DECODES != 0,
                 paths: paths.into_iter().take(MAX_PATHS).collect(),
             };
@@ -77,17 +77,17 @@ impl Master {
                 self.on_heartbeat(now, server, from, (sequence, acked), volumes, load, fx);
                 if !self.witnesses.is_against(server) {
                     let confirms = self.cluster.servers.by_id(server).is_some_and(|known| known.confirms);
-                    self.group.hear_obeys(now, &self.cx.catalog, (server, confirms), acked, written);
+                    self.group.on_leader_recorded(now, &self.cx.catalog, (server, confirms), acked, written);
                 }
             }
             FromServer::BlockReport { report, replicas, last } => {
                 let expected = |chunk| self.cx.expected(chunk);
                 let concerns = self.cluster.locations.report_part(server, report, &replicas, last, expected);
                 for replica in &concerns {
-                    self.judge_replica(server, replica, fx);
+                    self.handle_reported_replica(server, replica, fx);
                 }
                 if last {
-                    self.run(fx, |m, out| m.witnesses.hear_of_all(server, out));
+                    self.run(fx, |m, out| m.witnesses.on_full_report(server, out));
                 }
             }
             FromServer::ReplicaChanged(replica) => self.on_replica_changed(server, &replica, fx),
@@ -119,7 +119,7 @@ impl Master {
             }
             FromServer::CopyDone { target, error } => {
                 self.run(fx, |m, out| {
-                    m.stripes.on_member_made(
+                    m.stripes.on_shard_created(
                         &m.cx,
                         &mut m.cluster,
                         &mut m.repair,
@@ -177,18 +177,18 @@ impl Master {
     pub(super) fn on_register(&mut self, now: Time, asked: Registration, fx: &mut Fx) {
         self.group.callers.on_server(now, asked.server);
         if self.cx.phase == Phase::Starting
-            && self.group.leads_in.is_none()
+            && self.group.leader_term.is_none()
             && (self.cx.catalog.has_masters() || self.group.membership.awaits().is_some())
         {
             // This master is not the leader, so the chunkserver tries the next one.
             if asked.cluster == Some(self.cx.catalog.cluster()) && self.cx.catalog.has_masters() {
                 let is_returning = self.witnesses.comes_from_mistaken_history(&self.cx, &self.group, &asked);
                 let obeyed = if is_returning { self.cx.catalog.position() } else { asked.obeyed };
-                return self.group.hear_caller(asked.peer, asked.server, obeyed);
+                return self.group.on_leader_search(asked.peer, asked.server, obeyed);
             }
             return self.hang_up(asked.peer, fx);
         }
-        if let Some(reason) = self.turns_away(now, &asked, fx) {
+        if let Some(reason) = self.check_server_admission(now, &asked, fx) {
             return fx.send(asked.peer, ToServer::Declined { reason });
         }
         if self.cx.phase == Phase::Starting {
@@ -196,7 +196,7 @@ impl Master {
             self.early.push(asked);
             return;
         }
-        if let Some(reason) = features::lacks_windows(&self.cx, &self.group, &asked) {
+        if let Some(reason) = features::lacks_token_ranges(&self.cx, &self.group, &asked) {
             return fx.send(asked.peer, ToServer::Declined { reason });
         }
         if asked.cluster == Some(self.cx.log.cluster())
@@ -257,13 +257,13 @@ impl Master {
                         block_report_ms: self.cx.config.block_report_ms,
                     },
                 );
-                if let Some(keys) = self.cx.access.give_keys(now, server, &asked.peer) {
+                if let Some(keys) = self.cx.access.issue_keys(now, server, &asked.peer) {
                     fx.send(asked.peer.clone(), keys);
                 }
                 self.repair.copies_lost_with(&self.cx, server);
-                self.run(fx, |m, out| m.stripes.makings_lost_with(&m.cx, server, out));
+                self.run(fx, |m, out| m.stripes.abort_encodings_on(&m.cx, server, out));
                 self.run(fx, |m, out| m.seals.fence_again(&m.cx, &mut m.cluster, &m.tails, server, out));
-                self.run(fx, |m, out| m.tails.ask_lengths_of(&m.cx, &m.cluster, server, out));
+                self.run(fx, |m, out| m.tails.query_lengths_on(&m.cx, &m.cluster, server, out));
                 let place = Place { address: asked.address.clone(), rack: asked.rack.clone() };
                 if self.cx.catalog.place(server) != Some(&place) {
                     let Place { address, rack } = place;
@@ -278,10 +278,11 @@ impl Master {
         if !self.cluster.servers.has_contenders() {
             return;
         }
-        for asked in self.cluster.servers.ripe_contenders(now, ms(self.cx.config.heartbeat_ms * 2)) {
+        for asked in self.cluster.servers.take_admissible_contenders(now, ms(self.cx.config.heartbeat_ms * 2))
+        {
             if let Some(reason) = self
-                .turns_away(now, &asked, fx)
-                .or_else(|| features::lacks_windows(&self.cx, &self.group, &asked))
+                .check_server_admission(now, &asked, fx)
+                .or_else(|| features::lacks_token_ranges(&self.cx, &self.group, &asked))
             {
                 fx.send(asked.peer, ToServer::Declined { reason });
                 continue;
@@ -316,7 +317,7 @@ impl Master {
         }
         // Send this log's position only once it is verified, so that a server with data unknown to this log
         // does not adopt it as authoritative.
-        let is_trusted = self.cluster.locations.has_told_all(server)
+        let is_trusted = self.cluster.locations.has_reported_all(server)
             && self.witnesses.outdated().is_none()
             && !self.witnesses.awaits_skipped_ids(server)
             && self.group.objector(self.witnesses.view(&self.cx)).is_none();
@@ -358,17 +359,17 @@ impl Master {
             fx.note(level, format!("{server} reports its replica of {} {what}", replica.chunk));
         }
         self.cluster.locations.set(server, *replica, expected);
-        self.judge_replica(server, replica, fx);
+        self.handle_reported_replica(server, replica, fx);
     }
 
     /// Acts on a reported replica: orders it sealed, queues it for dropping if its chunk is gone, or treats
     /// it as evidence of another log.
-    fn judge_replica(&mut self, server: ServerId, replica: &ReplicaReport, fx: &mut Fx) {
+    fn handle_reported_replica(&mut self, server: ServerId, replica: &ReplicaReport, fx: &mut Fx) {
         let chunk = replica.chunk;
         if replica.state == ReplicaState::Damaged {
-            self.seals.take_vote_back(server, chunk);
+            self.seals.void_vote(server, chunk);
         }
-        if !self.cx.catalog.gave_out(chunk) {
+        if !self.cx.catalog.has_allocated(chunk) {
             if chunk >= self.cx.catalog.next_chunk()
                 && !self.run(fx, |m, out| {
                     m.witnesses.skip_if_of_mistaken_history(
@@ -382,12 +383,12 @@ impl Master {
                 })
             {
                 self.run(fx, |m, out| {
-                    m.witnesses.hear_of_later(&m.cx, &m.group, &mut m.cluster, server, chunk, out)
+                    m.witnesses.on_foreign_chunk_id(&m.cx, &m.group, &mut m.cluster, server, chunk, out)
                 });
             }
             return;
         }
-        if self.cx.catalog.is_begun_parity(chunk) {
+        if self.cx.catalog.is_pending_parity(chunk) {
             return;
         }
         let Some(entry) = self.cx.catalog.chunk(chunk) else {
@@ -406,7 +407,7 @@ impl Master {
                     // Another log may still turn out to be the authoritative one.
                     if self.witnesses.outdated().is_none() {
                         self.run(fx, |m, out| {
-                            m.seals.take_seal_over(&m.cx, &mut m.cluster, &m.tails, chunk, out)
+                            m.seals.adopt_seal(&m.cx, &mut m.cluster, &m.tails, chunk, out)
                         });
                     }
                     return;
@@ -424,7 +425,7 @@ impl Master {
                     return;
                 }
                 let what = format!("{chunk} {:?} at {}", replica.state, replica.version);
-                self.run(fx, |m, out| m.witnesses.hear_of_unknown(server, &what, out));
+                self.run(fx, |m, out| m.witnesses.on_unknown_replica(server, &what, out));
             }
             None => {}
         }
@@ -432,45 +433,45 @@ impl Master {
 
     pub(super) fn on_peer_lost(&mut self, now: Time, peer: &Peer, fx: &mut Fx) {
         self.cx.access.lost(peer);
-        self.group.lose_caller(peer);
+        self.group.on_searcher_lost(peer);
         self.early.retain(|asked| asked.peer != *peer);
         self.seals.on_peer_lost(peer);
         self.tails.on_peer_lost(peer);
         let Some(server) = self.cluster.servers.lose(peer) else { return };
         fx.note(Level::Info, format!("connection to {server} lost"));
         self.repair.copies_lost_with(&self.cx, server);
-        self.run(fx, |m, out| m.stripes.makings_lost_with(&m.cx, server, out));
+        self.run(fx, |m, out| m.stripes.abort_encodings_on(&m.cx, server, out));
         if self.is_ready() {
             self.admit_contenders(now, fx);
             self.run(fx, |m, out| m.seals.advance_seals_of(&m.cx, &mut m.cluster, &m.tails, server, out));
         }
     }
 
-    pub(super) fn bury_silent_servers(&mut self, now: Time, fx: &mut Fx) {
-        let mut dead = self.cluster.servers.bury(now, ms(self.cx.config.dead_after_ms));
+    pub(super) fn declare_silent_servers_dead(&mut self, now: Time, fx: &mut Fx) {
+        let mut dead = self.cluster.servers.declare_dead(now, ms(self.cx.config.dead_after_ms));
         // Process draining servers last, so that replicas on the other dead servers no longer count when
         // their drain is evaluated.
         dead.sort_by_key(|server| !self.cluster.stays(*server));
         for &server in &dead {
             reached!("servers.dead");
-            let is_emptied = drain::is_emptied(&self.cx, &self.cluster, &self.stripes, server);
-            if is_emptied {
-                self.run(fx, |m, out| drain::let_leave(&mut m.cluster, server, out));
+            let is_drained = drain::is_drained(&self.cx, &self.cluster, &self.stripes, server);
+            if is_drained {
+                self.run(fx, |m, out| drain::remove_drained_server(&mut m.cluster, server, out));
             } else {
                 let replicas = self.cluster.locations.held_by(server);
                 let text = format!("{server} is dead: silent for too long; it had {replicas} replicas");
                 fx.note(Level::Warn, text);
             }
             self.cluster.locations.server_died(server);
-            if is_emptied {
+            if is_drained {
                 self.cluster.locations.set_draining(server, false);
             }
             // With few replicas per server, this finishes reindexing before the next dead server is
             // evaluated.
-            self.assessment.hurry(now);
-            self.judge_replicas();
+            self.assessment.prioritize(now);
+            self.reindex_replicas();
             self.repair.copies_lost_with(&self.cx, server);
-            self.run(fx, |m, out| m.stripes.makings_lost_with(&m.cx, server, out));
+            self.run(fx, |m, out| m.stripes.abort_encodings_on(&m.cx, server, out));
             self.run(fx, |m, out| m.seals.advance_seals_of(&m.cx, &mut m.cluster, &m.tails, server, out));
         }
         if !dead.is_empty() {
@@ -480,7 +481,7 @@ impl Master {
 
     pub(super) fn forget_absent(&mut self, fx: &mut Fx) {
         if let Some(server) = drain::drained_absentee(&self.cx, &self.group, &self.cluster, &self.stripes) {
-            self.run(fx, |m, out| drain::let_leave(&mut m.cluster, server, out));
+            self.run(fx, |m, out| drain::remove_drained_server(&mut m.cluster, server, out));
             self.cluster.locations.set_draining(server, false);
             self.forget_gone_servers(fx);
         }
@@ -494,15 +495,15 @@ impl Master {
         let servers = &self.cluster.servers;
         self.cx.access.forget_keys(|server| servers.by_id(server).is_some());
         self.witnesses.forget_gone(|server| servers.by_id(server).is_some());
-        self.cluster.locations.forget_leavers(|server| servers.by_id(server).is_none());
+        self.cluster.locations.forget_servers(|server| servers.by_id(server).is_none());
     }
 
     /// Returns the reason to reject a chunkserver's registration, if there is one.
-    fn turns_away(&mut self, now: Time, asked: &Registration, fx: &mut Fx) -> Option<String> {
+    fn check_server_admission(&mut self, now: Time, asked: &Registration, fx: &mut Fx) -> Option<String> {
         let catalog = (self.cx.phase != Phase::Starting).then_some(&self.cx.catalog);
-        let who = (&asked.peer, asked.server, &asked.address);
+        let caller = (&asked.peer, asked.server, &asked.address);
         let Refusal { reason, line } =
-            self.cx.access.turns_away(catalog, (now, self.cx.wall.at(now)), who)?;
+            self.cx.access.check_server_admission(catalog, (now, self.cx.wall.at(now)), caller)?;
         audit(line, fx);
         Some(reason)
     }
@@ -511,7 +512,7 @@ impl Master {
     /// this master.
     fn on_probe(&mut self, now: Time, from: Peer, server: ServerId, cluster: Option<ClusterId>, fx: &mut Fx) {
         // The leader is probed by servers that know it under another address, and counts them as connected already.
-        if self.group.leads_in.is_none() && cluster == Some(self.cx.catalog.cluster()) {
+        if self.group.leader_term.is_none() && cluster == Some(self.cx.catalog.cluster()) {
             self.group.callers.on_server(now, server);
         }
         self.on_peer_lost(now, &from, fx);

@@ -5,29 +5,29 @@ use alloc::format;
 use alloc::string::{String, ToString};
 
 use super::actions::{Action, Actions};
-use super::messages::Letter;
-use super::startup_quorum::KNOWS;
+use super::messages::PeerMessage;
+use super::startup_quorum::STATUS_LEVEL;
 use super::{Group, View};
 use crate::id::Address;
 use crate::reached;
 use crate::time::{Span, Time};
 
 /// How long the other masters have to report that they are serving.
-const ANSWERS_WITHIN: Span = Span::from_ms(2_000);
+const RESPONSE_TIMEOUT: Span = Span::from_ms(2_000);
 /// Additional wait if a majority of them is running and may be about to elect a leader.
-const CHOOSE_WITHIN: Span = Span::from_ms(8_000);
+const ELECTION_WAIT: Span = Span::from_ms(8_000);
 
 impl Group {
-    pub(super) fn ask_before_adopting(&mut self, now: Time) {
-        self.restored.iter().for_each(|entry| self.roll.on_record(entry));
-        self.membership.asks_until = Some(now + ANSWERS_WITHIN);
+    pub(super) fn begin_accept_backup(&mut self, now: Time) {
+        self.restored.iter().for_each(|entry| self.startup.on_record(entry));
+        self.membership.accept_deadline = Some(now + RESPONSE_TIMEOUT);
         self.membership.next_raft_tick = now;
     }
 
     /// Continues alone once the other masters have had time to respond, unless one of them is serving.
-    pub(in crate::master) fn adopt_if_alone(&mut self, view: View<'_>, out: &mut Actions) {
-        let Some(until) = self.membership.asks_until else { return };
-        let serves = self.roll.stands.heard(view.now).find(|(_, _, stand)| stand.serves);
+    pub(in crate::master) fn accept_backup_if_alone(&mut self, view: View<'_>, out: &mut Actions) {
+        let Some(until) = self.membership.accept_deadline else { return };
+        let serves = self.startup.stands.heard(view.now).find(|(_, _, stand)| stand.serves);
         if let Some((_, address, _)) = serves {
             reached!("group.adoption_refused");
             let text = format!(
@@ -40,8 +40,8 @@ impl Group {
         // is running.
         let others = view.catalog.masters().keys().filter(|master| **master != self.membership.me);
         let old = others.filter(|master| {
-            self.level_of(**master).is_some_and(|level| level < KNOWS)
-                && !self.roll.stands.heard(view.now).any(|(other, ..)| other == **master)
+            self.level_of(**master).is_some_and(|level| level < STATUS_LEVEL)
+                && !self.startup.stands.heard(view.now).any(|(other, ..)| other == **master)
         });
         if (old.count() + 1) * 2 > view.catalog.voters() && view.catalog.voters() > 1 {
             let text = "a majority of the masters is running and will recover automatically: nothing was changed. \
@@ -51,8 +51,8 @@ impl Group {
         if view.now < until {
             return;
         }
-        if self.may_choose_without_this(view) {
-            if view.now < until + CHOOSE_WITHIN {
+        if self.others_can_elect_leader(view) {
+            if view.now < until + ELECTION_WAIT {
                 return;
             }
             let text = "a majority of the masters is running and about to elect a leader: nothing was changed. \
@@ -60,19 +60,19 @@ impl Group {
             masters, stop them first";
             return out.halt(text, true);
         }
-        self.membership.asks_until = None;
+        self.membership.accept_deadline = None;
         out.push(Action::BeginAlone);
     }
 
     /// Returns whether the other masters that are running form a majority that can elect a leader.
-    fn may_choose_without_this(&self, view: View<'_>) -> bool {
-        let heard = self.roll.stands.heard(view.now);
+    fn others_can_elect_leader(&self, view: View<'_>) -> bool {
+        let heard = self.startup.stands.heard(view.now);
         heard.filter(|(_, _, stand)| !stand.lacks && stand.parted.is_none()).count() * 2
             > view.catalog.voters()
     }
 
     /// Responds to a master of the Raft group that this master left with `--accept-backup`.
-    pub(super) fn answer_given_up(
+    pub(super) fn respond_to_former_peer(
         &self,
         view: View<'_>,
         (from, address): (u64, &Address),
@@ -83,12 +83,12 @@ impl Group {
             return;
         }
         // From this master's status, the sender works out which history wins.
-        if level >= KNOWS {
-            return self.answer_with_stand(view, (from, address, level), self.own_stand(view), out);
+        if level >= STATUS_LEVEL {
+            return self.respond_with_status(view, (from, address, level), self.own_status(view), out);
         }
         // `Gone` leads an operator to erase the directory, so only a serving master may send it.
         if self.serves(view) {
-            self.write_at(view, address, from, Letter::Gone, out);
+            self.send_at(view, address, from, PeerMessage::Gone, out);
         }
     }
 }

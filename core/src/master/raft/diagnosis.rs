@@ -5,9 +5,9 @@ use alloc::format;
 use alloc::string::{String, ToString};
 use alloc::vec::Vec;
 
-use super::startup_quorum::enough_of;
+use super::startup_quorum::witness_quorum;
 use super::{Group, View};
-use crate::consensus::Parted;
+use crate::consensus::DivergedLeader;
 use crate::error::MasterError;
 use crate::id::Address;
 use crate::time::UnixMs;
@@ -38,7 +38,7 @@ impl Group {
     pub(in crate::master) fn leader_name(&self, view: View<'_>) -> String {
         match view.catalog.masters().get(&self.consensus.standing().leader) {
             Some(seat) => crate::error::redirect(&seat.address),
-            None => self.why_nobody_leads(view),
+            None => self.why_no_leader(view),
         }
     }
 
@@ -68,7 +68,7 @@ impl Group {
                 ),
             }));
         }
-        if let Some((more, known)) = self.awaits_run(view) {
+        if let Some((more, known)) = self.missing_witnesses(view) {
             return Err(MasterError::Unavailable(format!(
                 "the masters have just started: waiting for {more} more of {known} chunkservers"
             )));
@@ -77,11 +77,11 @@ impl Group {
     }
 
     /// Explains why there is no leader, as far as this master can tell, and what to do.
-    pub(in crate::master) fn why_nobody_leads(&self, view: View<'_>) -> String {
+    pub(in crate::master) fn why_no_leader(&self, view: View<'_>) -> String {
         if let Some(why) = self.why_superseded(view) {
             return why;
         }
-        if let Some(Parted { same, .. }) = self.consensus.standing().parted {
+        if let Some(DivergedLeader { same, .. }) = self.consensus.standing().parted {
             return format!(
                 "after record {same} this master's log differs from the other masters', and both were \
             committed: {COMPARE}"
@@ -99,7 +99,7 @@ impl Group {
                 self.log_end(view)
             );
         }
-        let (here, all) = (self.voters_here(view), view.catalog.voters());
+        let (here, all) = (self.live_voter_count(view), view.catalog.voters());
         let away = "if their addresses have changed, list them in the setting `masters`; if they are lost \
             permanently, continue with one master: see --accept-backup";
         if here * 2 <= all {
@@ -111,8 +111,8 @@ impl Group {
         if self.consensus.standing().vouched || here == all && all > 1 {
             return "the masters are electing a leader".to_string();
         }
-        let (servers, words) = self.words(view);
-        let more = (enough_of(servers as usize) as u32).saturating_sub(words).max(1);
+        let (servers, server_reports) = self.server_reports(view);
+        let more = (witness_quorum(servers as usize) as u32).saturating_sub(server_reports).max(1);
         format!(
             "the masters have just started: waiting for {}, or for {more} more of {servers} chunkservers",
             list(&silent)

@@ -14,8 +14,8 @@ use alloc::vec::Vec;
 use serde::{Deserialize, Serialize};
 
 use super::actions::Actions;
-use super::messages::Letter;
-use super::peers::Stand;
+use super::messages::PeerMessage;
+use super::peers::PeerStatus;
 use super::{Group, View};
 use crate::id::{ClientId, ServerId};
 use crate::machine::Level;
@@ -24,28 +24,28 @@ use crate::reached;
 use crate::time::{Span, Time};
 
 /// A disk that takes this long for one write is too slow for a leader.
-const SLOW_AFTER: Span = Span::from_ms(1_500);
+const SLOW_WRITE_THRESHOLD: Span = Span::from_ms(1_500);
 /// A disk stops counting as slow after this long without a slow write.
-const RECOVERS: Span = Span::from_ms(30_000);
+const SLOW_DISK_TTL: Span = Span::from_ms(30_000);
 /// A chunkserver, client or master that has been silent for this long is no longer counted.
-const HOLDS: Span = Span::from_ms(5_000);
+const CONTACT_TTL: Span = Span::from_ms(5_000);
 /// A client that is still trying a follower after this time has had no response from the leader.
-const WAITED: Span = Span::from_ms(900);
+const UNSERVED_CLIENT_THRESHOLD: Span = Span::from_ms(900);
 /// Chunkservers and clients find a new leader within this time.
-const FOUND_WITHIN: Span = Span::from_ms(5_000);
+const MIN_LEADER_TENURE: Span = Span::from_ms(5_000);
 /// How long another master must be the better leader before a transfer. Also the time between two attempts.
 const SUSTAINED: Span = Span::from_ms(2_000);
-/// A shortage of chunkservers must last this long: followers go on counting a chunkserver that has died for [`HOLDS`].
-const SHORTAGE_SUSTAINED: Span = Span(HOLDS.0 + SUSTAINED.0);
+/// A shortage of chunkservers must last this long: followers go on counting a chunkserver that has died for [`CONTACT_TTL`].
+const SHORTAGE_SUSTAINED: Span = Span(CONTACT_TTL.0 + SUSTAINED.0);
 /// Maximum number of clients, and of chunkservers, to track.
-const MOST_CALLERS: usize = 10_000;
+const MAX_CALLERS: usize = 10_000;
 /// Limits the backoff. A master's minimum time as leader doubles with each transfer that it makes, so that
 /// leadership does not keep moving when no master reaches all nodes.
-const MOST_DOUBLINGS: u32 = 8;
+const MAX_DOUBLINGS: u32 = 8;
 
 /// A master's report of its fitness to lead.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
-pub(super) struct Able {
+pub(super) struct Fitness {
     /// Whether its disk is fast enough.
     pub(super) is_quick: bool,
     /// The chunkservers and clients that contacted it recently. A follower counts only those that the leader
@@ -70,7 +70,7 @@ pub(in crate::master) struct Callers {
     /// Until when this master's disk counts as slow.
     slow_until: Option<Time>,
     /// The latest fitness report of each other master.
-    others: BTreeMap<u64, (Time, Able)>,
+    others: BTreeMap<u64, (Time, Fitness)>,
     /// Since when another master has been the better leader.
     outdone: Option<Time>,
     /// How often this master has transferred leadership to one that more nodes reach.
@@ -79,14 +79,14 @@ pub(in crate::master) struct Callers {
 
 impl Callers {
     fn forget_old(&mut self, now: Time) {
-        self.servers.retain(|_, at| now < *at + HOLDS);
-        self.clients.retain(|_, (_, last)| now < *last + HOLDS);
-        self.others.retain(|_, (at, _)| now < *at + HOLDS);
+        self.servers.retain(|_, at| now < *at + CONTACT_TTL);
+        self.clients.retain(|_, (_, last)| now < *last + CONTACT_TTL);
+        self.others.retain(|_, (at, _)| now < *at + CONTACT_TTL);
     }
 
     /// Counts a chunkserver that is looking for the leader.
     pub(in crate::master) fn on_server(&mut self, now: Time, server: ServerId) {
-        if self.servers.len() < MOST_CALLERS {
+        if self.servers.len() < MAX_CALLERS {
             self.servers.insert(server, now);
         }
     }
@@ -98,7 +98,7 @@ impl Callers {
         }
         if let Some((_, last)) = self.clients.get_mut(&client) {
             *last = now;
-        } else if self.clients.len() < MOST_CALLERS {
+        } else if self.clients.len() < MAX_CALLERS {
             self.clients.insert(client, (now, now));
         }
     }
@@ -121,8 +121,8 @@ impl Callers {
 
     /// Records how long a write took, or has taken so far.
     pub(super) fn on_write(&mut self, now: Time, took: Span) {
-        if took >= SLOW_AFTER {
-            self.slow_until = Some(now + RECOVERS);
+        if took >= SLOW_WRITE_THRESHOLD {
+            self.slow_until = Some(now + SLOW_DISK_TTL);
         }
     }
 
@@ -131,9 +131,10 @@ impl Callers {
     }
 
     /// Returns this master's fitness report. A leader counts all nodes that contact it.
-    fn own(&self, now: Time, leads: bool) -> Able {
-        let is_left_alone = |(since, last): &&(Time, Time)| leads || *last >= *since + WAITED;
-        Able {
+    fn own(&self, now: Time, leads: bool) -> Fitness {
+        let is_left_alone =
+            |(since, last): &&(Time, Time)| leads || *last >= *since + UNSERVED_CLIENT_THRESHOLD;
+        Fitness {
             is_quick: !self.is_slow(now),
             servers: self.servers.len() as u32 + if leads { self.connected } else { 0 },
             clients: self.clients.values().filter(is_left_alone).count() as u32,
@@ -142,31 +143,31 @@ impl Callers {
     }
 
     /// Stores another master's fitness report.
-    pub(super) fn hear(&mut self, now: Time, master: u64, able: Able) {
+    pub(super) fn hear(&mut self, now: Time, master: u64, able: Fitness) {
         self.others.insert(master, (now, able));
     }
 
     /// Returns whether another master's disk is fast enough, or `None` without a recent report.
     pub(super) fn is_quick(&self, now: Time, master: u64) -> Option<bool> {
-        self.others.get(&master).filter(|(at, _)| now < *at + HOLDS).map(|(_, able)| able.is_quick)
+        self.others.get(&master).filter(|(at, _)| now < *at + CONTACT_TTL).map(|(_, able)| able.is_quick)
     }
 }
 
 impl Group {
     /// Sends this master's fitness report to the others. A leader also shares its token signing key.
-    pub(super) fn tell_callers(&mut self, view: View<'_>, out: &mut Actions) {
-        let leads = self.leads_in.is_some();
+    pub(super) fn send_fitness(&mut self, view: View<'_>, out: &mut Actions) {
+        let leads = self.leader_term.is_some();
         self.callers.forget_old(view.now);
         if self.is_served(view) {
             self.contest.on_served(view.now);
         }
         let served_ms = self.contest.served_ms(view.now);
-        let own = Able { served_ms, ..self.callers.own(view.now, leads) };
+        let own = Fitness { served_ms, ..self.callers.own(view.now, leads) };
         let others = view.catalog.masters().keys().filter(|master| **master != self.membership.me);
         for master in others.filter(|master| self.level_of(**master) >= Some(levels::JOINED)) {
-            self.write_to(view, *master, Letter::Able(own), out);
+            self.send_to(view, *master, PeerMessage::Fitness(own), out);
             if let Some(key) = self.leaders_key.clone().filter(|_| leads) {
-                self.write_to(view, *master, Letter::Signs(key), out);
+                self.send_to(view, *master, PeerMessage::Signs(key), out);
             }
         }
     }
@@ -179,7 +180,7 @@ impl Group {
     }
 
     /// Transfers leadership if another master would be the better leader.
-    pub(super) fn yield_if_unable(&mut self, view: View<'_>, out: &mut Actions) {
+    pub(super) fn transfer_if_unfit(&mut self, view: View<'_>, out: &mut Actions) {
         // A hung write never completes, so measure it while it is in flight.
         if let Some(oldest) = self.writing.front() {
             self.callers.on_write(view.now, view.now.since(oldest.since));
@@ -188,7 +189,7 @@ impl Group {
             self.callers.outdone = None;
             return;
         }
-        let (why, better) = self.outdone_by(view);
+        let (why, better) = self.better_leaders(view);
         if better.is_empty() {
             self.callers.outdone = None;
             return;
@@ -203,7 +204,7 @@ impl Group {
         out.note(Level::Warn, why);
         self.callers.outdone = Some(view.now);
         if !self.callers.is_slow(view.now) {
-            self.callers.yielded = (self.callers.yielded + 1).min(MOST_DOUBLINGS);
+            self.callers.yielded = (self.callers.yielded + 1).min(MAX_DOUBLINGS);
         }
         let others = view.catalog.masters().keys().copied();
         let unable: Vec<u64> = others.filter(|master| !better.contains(master)).collect();
@@ -212,18 +213,18 @@ impl Group {
 
     /// Returns whether this master should not campaign: its disk is slow, and another voter has a fast disk
     /// and a log that is at least as recent.
-    pub(super) fn leaves_it_to_others(&self, view: View<'_>) -> bool {
+    pub(super) fn should_not_campaign(&self, view: View<'_>) -> bool {
         let end = self.consensus.standing().end;
-        let is_better = |(master, stand): (u64, &Stand)| {
+        let is_better = |(master, stand): (u64, &PeerStatus)| {
             stand.end >= end && self.callers.is_quick(view.now, master) == Some(true)
         };
-        self.callers.is_slow(view.now) && self.heard_voters(view).any(is_better)
+        self.callers.is_slow(view.now) && self.live_voters(view).any(is_better)
     }
 
     /// Returns the masters that would be better leaders, with the reason.
-    fn outdone_by(&self, view: View<'_>) -> (&'static str, Vec<u64>) {
-        let able = |is_better: &dyn Fn(&Able) -> bool| -> Vec<u64> {
-            let there = self.heard_voters(view).filter(|(_, stand)| !stand.full).map(|(master, _)| master);
+    fn better_leaders(&self, view: View<'_>) -> (&'static str, Vec<u64>) {
+        let able = |is_better: &dyn Fn(&Fitness) -> bool| -> Vec<u64> {
+            let there = self.live_voters(view).filter(|(_, stand)| !stand.full).map(|(master, _)| master);
             let says = |master: &u64| self.callers.others.get(master).map(|(_, able)| *able);
             there
                 .filter(|master| says(master).is_some_and(|able| able.is_quick && is_better(&able)))
@@ -233,7 +234,7 @@ impl Group {
             let why = "this master's disk takes seconds for a write: transferring leadership";
             return (why, able(&|_| true));
         }
-        if view.now < self.roll.leads_since() + Span(FOUND_WITHIN.0 << self.callers.yielded) {
+        if view.now < self.startup.leads_since() + Span(MIN_LEADER_TENURE.0 << self.callers.yielded) {
             return ("", Vec::new());
         }
         let own = self.callers.own(view.now, true);
@@ -262,18 +263,18 @@ mod tests {
     }
 
     #[test]
-    fn who_asks_again_has_got_nothing_from_the_leader() {
+    fn follower_counts_only_clients_that_keep_retrying() {
         let mut callers = Callers::default();
         callers.on_client(at(0), ClientId(1));
         callers.on_client(at(0), ClientId(2));
         callers.on_client(at(1_000), ClientId(2));
         callers.on_server(at(0), ServerId(1));
         let says = |callers: &Callers, leads| callers.own(at(1_000), leads);
-        assert_eq!(says(&callers, false), Able { is_quick: true, servers: 1, clients: 1, served_ms: 0 });
+        assert_eq!(says(&callers, false), Fitness { is_quick: true, servers: 1, clients: 1, served_ms: 0 });
         callers.set_connected(3);
-        assert_eq!(says(&callers, true), Able { is_quick: true, servers: 4, clients: 2, served_ms: 0 });
+        assert_eq!(says(&callers, true), Fitness { is_quick: true, servers: 4, clients: 2, served_ms: 0 });
         callers.forget_old(at(5_500));
-        assert_eq!(says(&callers, false), Able { is_quick: true, servers: 0, clients: 1, served_ms: 0 });
+        assert_eq!(says(&callers, false), Fitness { is_quick: true, servers: 0, clients: 1, served_ms: 0 });
     }
 
     #[test]

@@ -9,7 +9,7 @@ use alloc::string::ToString;
 use alloc::vec::Vec;
 
 use super::actions::{Action, Actions};
-use super::messages::{Envelope, Letter};
+use super::messages::{Envelope, PeerMessage};
 use super::vote_file::Vote;
 use super::{Group, Membership, View};
 use crate::consensus::Ballot;
@@ -24,11 +24,11 @@ use crate::reached;
 use crate::time::{Span, Time};
 
 /// A master counts as unreachable after this long without a message.
-const SILENT_AFTER: Span = Span::from_ms(2_000);
+const PEER_TIMEOUT: Span = Span::from_ms(2_000);
 /// How long an invited master has to respond.
-const ANSWERS_WITHIN: Span = Span::from_ms(10_000);
+const INVITE_TIMEOUT: Span = Span::from_ms(10_000);
 /// A learner has caught up once it lags by at most this many records.
-const CAUGHT_UP: u64 = 1_000;
+const MAX_PROMOTION_LAG: u64 = 1_000;
 
 /// The time of a master's latest message, and the feature level that it supports.
 #[derive(Clone, Debug, Hash)]
@@ -53,27 +53,27 @@ pub(super) struct Invite {
 
 impl Group {
     /// Sends a message to a master of the Raft group.
-    pub(super) fn write_to(&self, view: View<'_>, master: u64, letter: Letter, out: &mut Actions) {
+    pub(super) fn send_to(&self, view: View<'_>, master: u64, peer_message: PeerMessage, out: &mut Actions) {
         let seat = view.catalog.masters().get(&master).map(|seat| &seat.address);
         let heard = self.membership.heard.get(&master).map(|heard| &heard.address);
         if let Some(address) = heard.or(seat) {
-            self.write_at(view, address, master, letter, out);
+            self.send_at(view, address, master, peer_message, out);
         }
     }
 
     /// Sends a message to `master` at `address`. Id 0 means any master there.
-    pub(super) fn write_at(
+    pub(super) fn send_at(
         &self,
         view: View<'_>,
         address: &Address,
         master: u64,
-        letter: Letter,
+        peer_message: PeerMessage,
         out: &mut Actions,
     ) {
-        out.send(Peer::Dial(address.clone()), self.enclose(view, master, letter));
+        out.send(Peer::Dial(address.clone()), self.enclose(view, master, peer_message));
     }
 
-    fn enclose(&self, view: View<'_>, master: u64, letter: Letter) -> Message {
+    fn enclose(&self, view: View<'_>, master: u64, peer_message: PeerMessage) -> Message {
         let has_log = self.membership.awaits.is_none() && !view.log.is_recovering();
         let envelope = Envelope {
             cluster: if has_log { view.catalog.cluster() } else { ClusterId(0) },
@@ -81,13 +81,13 @@ impl Group {
             address: self.membership.address.clone(),
             level: levels::LATEST,
             to: master,
-            letter,
+            peer_message,
         };
         Message::Masters(envelope.write())
     }
 
     /// Handles a message from another master. `is_asked` is set while a client waits for a response.
-    pub(in crate::master) fn hear_master(
+    pub(in crate::master) fn on_peer_message(
         &mut self,
         view: View<'_>,
         bytes: &[u8],
@@ -97,38 +97,40 @@ impl Group {
         let Some(envelope) = Envelope::read(bytes) else {
             return out.note(Level::Warn, "ignored a malformed message from another master");
         };
-        let Envelope { cluster, from, address, level, to, letter } = envelope;
+        let Envelope { cluster, from, address, level, to, peer_message } = envelope;
         let me = self.membership.me;
         if self.membership.awaits.is_some() {
             let is_foreign = view.log.owner().is_some_and(|own| own != cluster);
-            return match letter {
+            return match peer_message {
                 // A damaged log may still be of use to the cluster that it belongs to.
-                Letter::Invite if is_foreign => self.write_at(view, &address, from, Letter::Taken, out),
+                PeerMessage::Invite if is_foreign => {
+                    self.send_at(view, &address, from, PeerMessage::Taken, out)
+                }
                 _ if is_foreign => {}
-                Letter::Invite => self.write_at(view, &address, from, Letter::Free, out),
-                Letter::Offer { index, term } if to == me => {
+                PeerMessage::Invite => self.send_at(view, &address, from, PeerMessage::Free, out),
+                PeerMessage::Offer { index, term } if to == me => {
                     self.on_offer(view, (from, address), (index, term), out);
                 }
-                Letter::Piece { index, offset, bytes } if to == me => {
+                PeerMessage::Piece { index, offset, bytes } if to == me => {
                     self.on_piece(view.now, index, offset, bytes, out)
                 }
-                Letter::Agree(_) => self.answer_without_log(view, from, &address, to, out),
+                PeerMessage::Agree(_) => self.answer_without_log(view, from, &address, to, out),
                 _ => {}
             };
         }
         // The master's id is read last. A response before that would carry an id that never existed.
-        let takes_part = self.membership.takes_part || self.membership.asks_until.is_some();
-        let is_nameless = self.membership.unreadable.is_some() || view.catalog.has_masters() && !takes_part;
+        let runs_raft = self.membership.runs_raft || self.membership.accept_deadline.is_some();
+        let is_nameless = self.membership.unreadable.is_some() || view.catalog.has_masters() && !runs_raft;
         if view.log.is_recovering() || is_nameless {
             return;
         }
         if cluster != view.catalog.cluster() && !is_asked && is_unused(view.catalog) {
             // A disk was replaced, or an operator is moving this master. Its own cluster was never used, so
             // nothing is lost.
-            match letter {
-                Letter::Invite => return self.write_at(view, &address, from, Letter::Free, out),
-                Letter::Agree(_) => return self.answer_without_log(view, from, &address, to, out),
-                Letter::Offer { index, term } if to == me => {
+            match peer_message {
+                PeerMessage::Invite => return self.send_at(view, &address, from, PeerMessage::Free, out),
+                PeerMessage::Agree(_) => return self.answer_without_log(view, from, &address, to, out),
+                PeerMessage::Offer { index, term } if to == me => {
                     self.give_up_cluster(out);
                     return self.on_offer(view, (from, address), (index, term), out);
                 }
@@ -137,27 +139,27 @@ impl Group {
         }
         let is_own = cluster == view.catalog.cluster() && from != me;
         let is_outsider = is_own && !view.catalog.masters().contains_key(&from);
-        let letter = match letter {
-            Letter::AcceptedStand { stand, clock } => {
+        let peer_message = match peer_message {
+            PeerMessage::AcceptedStatus { stand, clock } => {
                 if is_own && stand.adopted > view.catalog.adopted() {
                     self.contest.place_acceptance(stand.adopted, clock, view.at);
                 }
-                Letter::Stand(stand)
+                PeerMessage::PeerStatus(stand)
             }
-            letter => letter,
+            peer_message => peer_message,
         };
-        if is_own && self.is_double(view, from, &address) {
-            return self.meet_double(view, from, address, out);
+        if is_own && self.is_clone(view, from, &address) {
+            return self.on_clone(view, from, address, out);
         }
         if is_own
             && view.catalog.masters().contains_key(&from)
-            && matches!(letter, Letter::Free | Letter::Stand(_))
+            && matches!(peer_message, PeerMessage::Free | PeerMessage::PeerStatus(_))
         {
-            self.hear_of(view, from, level, &address);
+            self.record_contact(view, from, level, &address);
         }
-        match letter {
+        match peer_message {
             // A master that is serving is not dismissed, even if this one was accepted in its place.
-            Letter::Stand(ref stand)
+            PeerMessage::PeerStatus(ref stand)
                 if is_own
                     && !stand.serves
                     && stand.adopted == view.catalog.adopted()
@@ -165,113 +167,119 @@ impl Group {
             {
                 // The receiver may not know this leader, and trusts it only if both have the same history.
                 if stand.asks.is_some() {
-                    self.write_at(view, &address, from, Letter::Stand(self.own_stand(view)), out);
+                    self.send_at(view, &address, from, PeerMessage::PeerStatus(self.own_status(view)), out);
                 }
-                return self.turn_away(view, (from, level), address, out);
+                return self.dismiss(view, (from, level), address, out);
             }
-            Letter::Stand(stand) if is_own => {
-                return self.hear_stand(view, (from, address, level), stand, out);
+            PeerMessage::PeerStatus(stand) if is_own => {
+                return self.on_peer_status(view, (from, address, level), stand, out);
             }
-            Letter::Stand(_) => return,
-            Letter::Overruled(theirs) if is_own && to == me => {
+            PeerMessage::PeerStatus(_) => return,
+            PeerMessage::Overruled(theirs) if is_own && to == me => {
                 return self.on_overruled(view, &address, theirs, out);
             }
-            Letter::Agree(_) if is_own && !view.catalog.has_masters() => {
-                return self.answer_given_up(view, (from, &address), level, out);
+            PeerMessage::Agree(_) if is_own && !view.catalog.has_masters() => {
+                return self.respond_to_former_peer(view, (from, &address), level, out);
             }
             // The group that this master left still writes to its old id. It must not take this master in as a successor.
-            Letter::Agree(_) if is_outsider && to != me && view.catalog.adopted().is_some() => {
-                return self.answer_given_up(view, (from, &address), level, out);
+            PeerMessage::Agree(_) if is_outsider && to != me && view.catalog.adopted().is_some() => {
+                return self.respond_to_former_peer(view, (from, &address), level, out);
             }
             // A successor starts without a log. Adding one that has its own log would mix two histories.
-            Letter::Moved { .. } if is_outsider => return,
-            Letter::Gone | Letter::Succeeded if is_outsider && !self.has_same_history(view, from) => return,
-            Letter::Free => return self.on_invited(view, &address, Some(from), to, out),
-            Letter::Taken => return self.on_invited(view, &address, None, to, out),
-            Letter::Invite => {
+            PeerMessage::Moved { .. } if is_outsider => return,
+            PeerMessage::Gone | PeerMessage::Succeeded
+                if is_outsider && !self.has_same_history(view, from) =>
+            {
+                return;
+            }
+            PeerMessage::Free => return self.on_invited(view, &address, Some(from), to, out),
+            PeerMessage::Taken => return self.on_invited(view, &address, None, to, out),
+            PeerMessage::Invite => {
                 // The operator may have used another address for a master that is already in the group.
                 let is_member = cluster == view.catalog.cluster() && view.catalog.has_masters();
                 let is_member = is_member && (!is_outsider || self.has_same_history(view, from));
-                let letter = if is_member { Letter::Free } else { Letter::Taken };
-                return self.write_at(view, &address, from, letter, out);
+                let peer_message = if is_member { PeerMessage::Free } else { PeerMessage::Taken };
+                return self.send_at(view, &address, from, peer_message, out);
             }
             // These may come from another cluster: the sender has no log yet, or has an unused cluster that
             // it will abandon.
-            Letter::Moved { .. } | Letter::Lacks => {}
+            PeerMessage::Moved { .. } | PeerMessage::Lacks => {}
             _ if cluster != view.catalog.cluster() && cluster != ClusterId(0) => return,
-            Letter::Agree(_) if to != me => {
-                return self.write_at(view, &address, from, Letter::Moved { who: to }, out);
+            PeerMessage::Agree(_) if to != me => {
+                return self.send_at(view, &address, from, PeerMessage::Moved { old_id: to }, out);
             }
             _ if to != me && to != 0 => return,
             _ => {}
         }
         // A master that was offline may not know yet that the leader has joined the group, but must still
         // respond to it.
-        let may_lead = self.leads_in.is_none() && matches!(letter, Letter::Agree(_));
+        let may_lead = self.leader_term.is_none() && matches!(peer_message, PeerMessage::Agree(_));
         if may_lead || view.catalog.masters().contains_key(&from) {
-            self.hear_of(view, from, level, &address);
+            self.record_contact(view, from, level, &address);
         }
-        match letter {
-            Letter::Agree(body) if self.membership.takes_part => {
+        match peer_message {
+            PeerMessage::Agree(body) if self.membership.runs_raft => {
                 if self.is_foreign(view, from) {
                     // Only the leader dismisses: a follower may not know the newest members yet.
-                    return self.turn_away(view, (from, level), address, out);
+                    return self.dismiss(view, (from, level), address, out);
                 }
-                match self.is_at_home(view, from, &address) {
+                match self.is_at_logged_address(view, from, &address) {
                     true => self.consensus.hear(&body),
-                    false => self.consensus.hear_stranger(&body),
+                    false => self.consensus.receive_unverified(&body),
                 }
             }
-            Letter::Moved { who } if self.leads_in.is_some() => {
+            PeerMessage::Moved { old_id } if self.leader_term.is_some() => {
                 self.membership.successors.remove(&from);
-                drop(self.membership.successors.insert(who, (from, address)));
+                drop(self.membership.successors.insert(old_id, (from, address)));
             }
-            Letter::Succeeded if self.is_served(view) || self.adopts => {}
-            Letter::Succeeded => {
+            PeerMessage::Succeeded if self.is_served(view) || self.adopts => {}
+            PeerMessage::Succeeded => {
                 reached!("group.succeeded");
                 self.leave(out);
                 let reason = "this directory is an older copy: another master has since replaced the one at this address";
                 out.push(Action::AwaitCopy(reason.into()));
             }
             // The sender does not know that this Raft group is serving clients.
-            Letter::Gone if self.is_served(view) => {}
-            Letter::Gone => {
+            PeerMessage::Gone if self.is_served(view) => {}
+            PeerMessage::Gone => {
                 let text = super::accept_backup::gone();
                 out.note(Level::Info, text.clone());
                 out.halt(text, false);
             }
-            Letter::Offer { index, term } => self.on_offer(view, (from, address), (index, term), out),
-            Letter::Piece { index, offset, bytes } => self.on_piece(view.now, index, offset, bytes, out),
-            Letter::Lacks if self.leads_in.is_some() && !self.transfer.is_sending_to(from) => {
+            PeerMessage::Offer { index, term } => self.on_offer(view, (from, address), (index, term), out),
+            PeerMessage::Piece { index, offset, bytes } => self.on_piece(view.now, index, offset, bytes, out),
+            PeerMessage::Lacks if self.leader_term.is_some() && !self.transfer.is_sending_to(from) => {
                 self.offer_checkpoint(view, from, out);
             }
-            Letter::Next { index, offset } => self.on_next(view, from, index, offset, out),
-            Letter::Supplied { index } => self.on_supplied(from, index),
-            Letter::Able(able) => {
+            PeerMessage::Next { index, offset } => self.on_next(view, from, index, offset, out),
+            PeerMessage::Supplied { index } => self.on_transfer_done(from, index),
+            PeerMessage::Fitness(able) => {
                 self.callers.hear(view.now, from, able);
-                self.contest.hear_served(view.now, able.served_ms);
+                self.contest.merge_served(view.now, able.served_ms);
             }
-            Letter::Signs(key) if from == self.consensus.standing().leader => self.leaders_key = Some(key),
+            PeerMessage::Signs(key) if from == self.consensus.standing().leader => {
+                self.leaders_key = Some(key)
+            }
             _ => {}
         }
     }
 
     /// Returns whether another process with the same id is active at the address in the membership entry.
-    fn is_double(&self, view: View<'_>, master: u64, address: &Address) -> bool {
+    fn is_clone(&self, view: View<'_>, master: u64, address: &Address) -> bool {
         let Some(seat) = view.catalog.masters().get(&master).filter(|seat| seat.address != *address) else {
             return false;
         };
         let heard = self.membership.heard.get(&master).filter(|heard| heard.address == seat.address);
-        heard.is_some_and(|heard| view.now < heard.at + SILENT_AFTER)
+        heard.is_some_and(|heard| view.now < heard.at + PEER_TIMEOUT)
     }
 
     /// Handles a second process with a master's id, which was started on a clone of its disk. The process at
     /// the logged address keeps the identity. The clone would vote a second time, so it is told to stop once
     /// both are certain to be running.
-    fn meet_double(&mut self, view: View<'_>, master: u64, address: Address, out: &mut Actions) {
-        let doubles = &mut self.membership.doubles;
-        doubles.retain(|_, (.., last)| view.now < *last + SILENT_AFTER);
-        let (known, since, last) = doubles.entry(master).or_insert((address.clone(), view.now, view.now));
+    fn on_clone(&mut self, view: View<'_>, master: u64, address: Address, out: &mut Actions) {
+        let clones = &mut self.membership.clones;
+        clones.retain(|_, (.., last)| view.now < *last + PEER_TIMEOUT);
+        let (known, since, last) = clones.entry(master).or_insert((address.clone(), view.now, view.now));
         *last = view.now;
         if *known != address {
             (*known, *since) = (address, view.now);
@@ -279,55 +287,52 @@ impl Group {
         }
         let since = *since;
         let heard = self.membership.heard.get(&master).map(|heard| (heard.at, heard.address.clone()));
-        let Some((_, home)) = heard.filter(|(at, _)| *at > since + SILENT_AFTER) else { return };
-        if self.leads_in.is_some() {
+        let Some((_, home)) = heard.filter(|(at, _)| *at > since + PEER_TIMEOUT) else { return };
+        if self.leader_term.is_some() {
             reached!("group.double_turned_away");
-            self.membership.doubles.remove(&master);
+            self.membership.clones.remove(&master);
             let text = format!(
                 "the processes at {home} and {address} say that they are the same master: one of them was \
             started on a copy of the other's directory. Keeping the one at {home} and telling the other \
             to stop"
             );
             out.note(Level::Alarm, text);
-            self.turn_away(view, (master, 0), address, out);
+            self.dismiss(view, (master, 0), address, out);
         }
     }
 
     /// Returns whether a master's votes and acknowledgements count. A sender that is not at its logged
     /// address may be a clone, so it counts only once the other voters have logged the move, or when all
     /// voters are present.
-    fn is_at_home(&self, view: View<'_>, master: u64, address: &Address) -> bool {
+    fn is_at_logged_address(&self, view: View<'_>, master: u64, address: &Address) -> bool {
         let seat = view.catalog.masters().get(&master);
-        seat.is_none_or(|seat| seat.address == *address) || self.voters_here(view) == view.catalog.voters()
+        seat.is_none_or(|seat| seat.address == *address)
+            || self.live_voter_count(view) == view.catalog.voters()
     }
 
     /// Returns whether this master leads a Raft group that does not include `master`.
     fn is_foreign(&self, view: View<'_>, master: u64) -> bool {
-        self.leads_in.is_some() && view.catalog.has_masters() && !view.catalog.masters().contains_key(&master)
+        self.leader_term.is_some()
+            && view.catalog.has_masters()
+            && !view.catalog.masters().contains_key(&master)
     }
 
     /// Tells a master that it was removed from the cluster. If a successor has taken over its address, it is
     /// running on a restored disk, and is told to fetch a checkpoint instead, provided that its feature level
     /// allows.
-    fn turn_away(
-        &mut self,
-        view: View<'_>,
-        (master, level): (u64, u32),
-        address: Address,
-        out: &mut Actions,
-    ) {
+    fn dismiss(&mut self, view: View<'_>, (master, level): (u64, u32), address: Address, out: &mut Actions) {
         let is_member = view.catalog.masters().contains_key(&master);
         let is_its_place = |seat: &Seat| seat.address == address;
         let is_old_disk =
             level >= levels::JOINED && !is_member && view.catalog.masters().values().any(is_its_place);
-        let letter = if is_old_disk { Letter::Succeeded } else { Letter::Gone };
-        let gone = self.enclose(view, master, letter);
+        let peer_message = if is_old_disk { PeerMessage::Succeeded } else { PeerMessage::Gone };
+        let gone = self.enclose(view, master, peer_message);
         if let Some((to, gone)) = self.hold(Peer::Dial(address), gone) {
             out.send(to, gone);
         }
     }
 
-    fn hear_of(&mut self, view: View<'_>, master: u64, level: u32, address: &Address) {
+    fn record_contact(&mut self, view: View<'_>, master: u64, level: u32, address: &Address) {
         self.membership.heard.insert(master, Heard { at: view.now, level, address: address.clone() });
         self.note_address(view, master, address);
     }
@@ -340,8 +345,9 @@ impl Group {
     /// Responds to a Raft message while this master has no log. The sender assumes that this master, or its
     /// predecessor at this address, has one.
     fn answer_without_log(&self, view: View<'_>, from: u64, address: &Address, to: u64, out: &mut Actions) {
-        let letter = if to == self.membership.me { Letter::Lacks } else { Letter::Moved { who: to } };
-        self.write_at(view, address, from, letter, out);
+        let peer_message =
+            if to == self.membership.me { PeerMessage::Lacks } else { PeerMessage::Moved { old_id: to } };
+        self.send_at(view, address, from, peer_message, out);
     }
 
     fn give_up_cluster(&mut self, out: &mut Actions) {
@@ -356,7 +362,7 @@ impl Group {
             return;
         };
         let (address, role) = (address.clone(), seat.role);
-        if self.leads_in.is_some() {
+        if self.leader_term.is_some() {
             self.propose(view, Change::SeatMaster { master, address, role });
         }
     }
@@ -377,9 +383,9 @@ impl Group {
         };
         if let Some(master) = free {
             invite.found = Some((master, address.clone()));
-            if !view.catalog.has_masters() && !self.membership.founds {
+            if !view.catalog.has_masters() && !self.membership.is_founding {
                 // This master is about to become a voter, so its id and vote must be durable first.
-                self.membership.founds = true;
+                self.membership.is_founding = true;
                 self.ballot = Ballot { term: 1, vote: 0 };
                 self.votes.write(Vote { me: self.membership.me, ballot: self.ballot }, out);
             }
@@ -394,8 +400,8 @@ impl Group {
 
     /// Continues after this master's id has become durable.
     pub(super) fn on_vote_written(&mut self, view: View<'_>) {
-        self.on_named();
-        if core::mem::take(&mut self.membership.founds) && !view.catalog.has_masters() {
+        self.on_id_persisted();
+        if core::mem::take(&mut self.membership.is_founding) && !view.catalog.has_masters() {
             let Membership { me, address, .. } = &self.membership;
             let (master, address) = (*me, address.clone());
             self.propose(view, Change::SeatMaster { master, address, role: Role::Votes });
@@ -404,13 +410,18 @@ impl Group {
 
     /// Advances pending membership changes. Only one is in flight at a time, because Raft rejects a second
     /// one. `is_ready` is set once this master has started leading.
-    pub(in crate::master) fn tend_members(&mut self, view: View<'_>, is_ready: bool, out: &mut Actions) {
+    pub(in crate::master) fn advance_membership(
+        &mut self,
+        view: View<'_>,
+        is_ready: bool,
+        out: &mut Actions,
+    ) {
         self.ask_to_join(view, out);
-        if self.leads_in.is_none() || !view.catalog.has_masters() || !is_ready {
+        if self.leader_term.is_none() || !view.catalog.has_masters() || !is_ready {
             return;
         }
-        self.raise_rules(view);
-        if let Some(change) = self.next_seating(view) {
+        self.raise_feature_level(view);
+        if let Some(change) = self.next_membership_change(view) {
             self.propose(view, change);
         }
     }
@@ -431,12 +442,12 @@ impl Group {
         }
         if invite.found.is_none() && view.now >= invite.asked_again_at {
             self.membership.invites[0].asked_again_at = view.now + Span::from_ms(500);
-            self.write_at(view, &invite.address, 0, Letter::Invite, out);
+            self.send_at(view, &invite.address, 0, PeerMessage::Invite, out);
         }
     }
 
     /// Returns the next membership change to propose.
-    fn next_seating(&mut self, view: View<'_>) -> Option<Change> {
+    fn next_membership_change(&mut self, view: View<'_>) -> Option<Change> {
         let masters = view.catalog.masters();
         if let Some(Invite { found: Some((master, address)), role, .. }) = self.membership.invites.first() {
             return Some(Change::SeatMaster { master: *master, address: address.clone(), role: *role });
@@ -459,10 +470,12 @@ impl Group {
         let joins = |(master, has): &(u64, u64)| {
             let seat = masters.get(master).filter(|seat| seat.role == Role::Joins)?;
             // A learner without any records does not respond to Raft messages, so it could not vote.
-            let has_all = *has > 0 && has + CAUGHT_UP >= newest;
+            let has_all = *has > 0 && has + MAX_PROMOTION_LAG >= newest;
             (has_all && self.is_heard(view.now, *master)).then(|| (*master, seat.address.clone()))
         };
-        let Some((master, address)) = progress.iter().find_map(joins) else { return self.seat_again(view) };
+        let Some((master, address)) = progress.iter().find_map(joins) else {
+            return self.no_op_membership_change(view);
+        };
         // Remove its lost predecessor at the same address first. If both were voters, more voters could be
         // missing than the group tolerates.
         let mut others = masters.iter().filter(|(other, _)| **other != master);
@@ -476,7 +489,7 @@ impl Group {
     /// Follows each membership change with one that changes nothing. After a restart, a master knows that all
     /// membership changes in its log are committed except the last. If that were a real one, the group might
     /// need a lost master for its quorum.
-    fn seat_again(&mut self, view: View<'_>) -> Option<Change> {
+    fn no_op_membership_change(&mut self, view: View<'_>) -> Option<Change> {
         let masters = view.catalog.masters();
         if self.membership.seated == *masters {
             return None;
@@ -488,12 +501,12 @@ impl Group {
 
     /// Raises the feature level once all masters support it. Until then, a release can run alongside the
     /// previous one.
-    pub(in crate::master) fn raise_rules(&mut self, view: View<'_>) {
+    pub(in crate::master) fn raise_feature_level(&mut self, view: View<'_>) {
         let others = view.catalog.masters().keys().filter(|master| **master != self.membership.me);
         let mut levels =
             others.map(|master| self.membership.heard.get(master).map_or(0, |heard| heard.level));
         if levels.all(|level| level >= levels::LATEST) {
-            self.propose_rules(view);
+            self.propose_feature_level(view);
         }
     }
 
@@ -507,7 +520,7 @@ impl Group {
     }
 
     /// Proposes this release's feature level, unless the log already has it.
-    pub(in crate::master) fn propose_rules(&mut self, view: View<'_>) {
+    pub(in crate::master) fn propose_feature_level(&mut self, view: View<'_>) {
         let rules = Rules { level: levels::LATEST, clients: view.config.remembered_clients };
         if view.catalog.rules() != rules && !self.proposes(|change| matches!(change, Change::Raise { .. })) {
             let Rules { level, clients } = rules;
@@ -517,13 +530,13 @@ impl Group {
 
     pub(super) fn is_heard(&self, now: Time, master: u64) -> bool {
         let heard = self.membership.heard.get(&master);
-        master == self.membership.me || heard.is_some_and(|heard| now < heard.at + SILENT_AFTER)
+        master == self.membership.me || heard.is_some_and(|heard| now < heard.at + PEER_TIMEOUT)
     }
 
     /// Returns whether this master follows a leader that it has heard from recently.
     pub(in crate::master) fn follows(&self, now: Time) -> bool {
         let leader = self.consensus.standing().leader;
-        self.membership.takes_part && self.leads_in.is_none() && leader != 0 && self.is_heard(now, leader)
+        self.membership.runs_raft && self.leader_term.is_none() && leader != 0 && self.is_heard(now, leader)
     }
 
     /// Returns the addresses of the masters that have not been heard from recently.
@@ -549,18 +562,18 @@ impl Group {
             }
             None => (None, false),
         };
-        let checked = Catalog::may_seat(identity).and_then(|()| self.check_reach_of(&address));
+        let checked = Catalog::may_seat(identity).and_then(|()| self.check_reachable_from(&address));
         if checked.is_err() || is_done {
             return Some(checked.map(|()| MasterReply::Done));
         }
-        let until = view.now + ANSWERS_WITHIN;
+        let until = view.now + INVITE_TIMEOUT;
         self.membership.next_raft_tick = view.now;
         self.membership.invites.push(Invite { address, role, asked, until, asked_again_at: view.now, found });
         None
     }
 
     /// Checks that the master at `other` can connect to this master's advertised address.
-    fn check_reach_of(&self, other: &Address) -> Result<(), MasterError> {
+    fn check_reachable_from(&self, other: &Address) -> Result<(), MasterError> {
         let is_local = |address: &Address| {
             ["127.", "localhost:", "[::1]:"].iter().any(|local| address.0.starts_with(local))
         };
@@ -630,7 +643,9 @@ impl Group {
         let leader = self.consensus.standing().leader;
         let is_full = |master: u64| match master == self.membership.me {
             true => view.log.is_full(),
-            false => self.roll.stands.heard(view.now).any(|(other, _, stand)| other == master && stand.full),
+            false => {
+                self.startup.stands.heard(view.now).any(|(other, _, stand)| other == master && stand.full)
+            }
         };
         let seats = view.catalog.masters().iter().map(|(master, seat)| MasterStatus {
             address: seat.address.clone(),

@@ -7,8 +7,8 @@ use alloc::vec::Vec;
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
-use super::fitness::Able;
-use super::peers::Stand;
+use super::fitness::Fitness;
+use super::peers::PeerStatus;
 use crate::access::SigningKey;
 use crate::codec;
 use crate::id::{Address, ClusterId};
@@ -28,12 +28,12 @@ pub struct Envelope {
     pub(super) level: u32,
     /// The receiver's id, or 0 for any master at the address.
     pub(super) to: u64,
-    pub(super) letter: Letter,
+    pub(super) peer_message: PeerMessage,
 }
 
 /// The body of a peer message.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-pub(super) enum Letter {
+pub(super) enum PeerMessage {
     /// A Raft message.
     Agree(Bytes),
     /// The leader asks whether the receiver can join the cluster.
@@ -43,7 +43,7 @@ pub(super) enum Letter {
     /// The sender cannot join: it has a log of its own.
     Taken,
     /// The master with the given id is no longer at this address; the sender is there instead.
-    Moved { who: u64 },
+    Moved { old_id: u64 },
     /// The receiver was removed from the cluster.
     Gone,
     /// The sender belongs to the Raft group but has no log yet.
@@ -57,9 +57,9 @@ pub(super) enum Letter {
     /// The sender has installed the checkpoint, or no longer needs it.
     Supplied { index: u64 },
     /// The sender's status. Requires feature level 3.
-    Stand(Stand),
+    PeerStatus(PeerStatus),
     /// The sender's fitness to lead. Requires feature level 6.
-    Able(Able),
+    Fitness(Fitness),
     /// The receiver was started with `--accept-backup` by mistake: the other masters kept serving, and are at
     /// this position.
     Overruled(LogPosition),
@@ -68,9 +68,9 @@ pub(super) enum Letter {
     /// The token signing key of a secure cluster's leader, so that the receiver can authorize reads while
     /// there is no leader.
     Signs(SigningKey),
-    /// [`Letter::Stand`] from an accepted history, with the sender's wall clock, so that the receiver can place the time of the acceptance on its
+    /// [`PeerMessage::PeerStatus`] from an accepted history, with the sender's wall clock, so that the receiver can place the time of the acceptance on its
     /// own clock. Requires level 7.
-    AcceptedStand { stand: Stand, clock: UnixMs },
+    AcceptedStatus { stand: PeerStatus, clock: UnixMs },
 }
 
 impl Envelope {
@@ -80,21 +80,23 @@ impl Envelope {
 
     /// Returns the Raft message in the envelope, if it holds one.
     pub fn agreement(&self) -> Option<&Bytes> {
-        match &self.letter {
-            Letter::Agree(body) => Some(body),
+        match &self.peer_message {
+            PeerMessage::Agree(body) => Some(body),
             _ => None,
         }
     }
 
     /// Summarizes the message for traces. A Raft message is not decoded.
     pub fn brief(&self) -> String {
-        match &self.letter {
-            Letter::Agree(body) => format!("Agree len={}", body.len()),
-            Letter::Piece { index, offset, bytes } => {
+        match &self.peer_message {
+            PeerMessage::Agree(body) => format!("Agree len={}", body.len()),
+            PeerMessage::Piece { index, offset, bytes } => {
                 format!("Piece index={index} offset={offset} len={}", bytes.len())
             }
-            Letter::Stand(stand) => format!("Stand term={} log={}.{}", stand.term, stand.end.0, stand.end.1),
-            letter => format!("{letter:?}"),
+            PeerMessage::PeerStatus(stand) => {
+                format!("Stand term={} log={}.{}", stand.term, stand.end.0, stand.end.1)
+            }
+            peer_message => format!("{peer_message:?}"),
         }
     }
 
@@ -119,49 +121,49 @@ mod tests {
     use alloc::vec;
     use proptest::prelude::*;
 
-    fn letter() -> impl Strategy<Value = Letter> {
+    fn peer_message() -> impl Strategy<Value = PeerMessage> {
         let bytes = || proptest::collection::vec(any::<u8>(), 0..20).prop_map(Bytes::from);
         prop_oneof![
-            bytes().prop_map(Letter::Agree),
-            Just(Letter::Invite),
-            Just(Letter::Free),
-            Just(Letter::Taken),
-            any::<u64>().prop_map(|who| Letter::Moved { who }),
-            Just(Letter::Gone),
-            Just(Letter::Lacks),
-            Just(Letter::Succeeded),
+            bytes().prop_map(PeerMessage::Agree),
+            Just(PeerMessage::Invite),
+            Just(PeerMessage::Free),
+            Just(PeerMessage::Taken),
+            any::<u64>().prop_map(|old_id| PeerMessage::Moved { old_id }),
+            Just(PeerMessage::Gone),
+            Just(PeerMessage::Lacks),
+            Just(PeerMessage::Succeeded),
             any::<(u64, [u8; 32])>()
-                .prop_map(|(number, key)| Letter::Signs((number, crate::access::Secret(key)))),
-            any::<(u64, u64)>().prop_map(|(index, term)| Letter::Offer { index, term }),
-            any::<(u64, u64)>().prop_map(|(index, offset)| Letter::Next { index, offset }),
-            (any::<(u64, u64)>(), bytes()).prop_map(|((index, offset), bytes)| Letter::Piece {
+                .prop_map(|(number, key)| PeerMessage::Signs((number, crate::access::Secret(key)))),
+            any::<(u64, u64)>().prop_map(|(index, term)| PeerMessage::Offer { index, term }),
+            any::<(u64, u64)>().prop_map(|(index, offset)| PeerMessage::Next { index, offset }),
+            (any::<(u64, u64)>(), bytes()).prop_map(|((index, offset), bytes)| PeerMessage::Piece {
                 index,
                 offset,
                 bytes
             }),
-            any::<u64>().prop_map(|index| Letter::Supplied { index }),
-            stand().prop_map(Letter::Stand),
+            any::<u64>().prop_map(|index| PeerMessage::Supplied { index }),
+            stand().prop_map(PeerMessage::PeerStatus),
             (stand(), any::<u64>())
-                .prop_map(|(stand, at)| Letter::AcceptedStand { stand, clock: UnixMs(at) }),
+                .prop_map(|(stand, at)| PeerMessage::AcceptedStatus { stand, clock: UnixMs(at) }),
             any::<(bool, u32, u32, u64)>().prop_map(|(is_quick, servers, clients, served_ms)| {
-                Letter::Able(Able { is_quick, servers, clients, served_ms })
+                PeerMessage::Fitness(Fitness { is_quick, servers, clients, served_ms })
             }),
             any::<(u64, u64, u64)>().prop_map(|(run, began, index)| {
-                Letter::Overruled(LogPosition { run, began: UnixMs(began), index })
+                PeerMessage::Overruled(LogPosition { run, began: UnixMs(began), index })
             }),
         ]
     }
 
-    fn stand() -> impl Strategy<Value = Stand> {
+    fn stand() -> impl Strategy<Value = PeerStatus> {
         let position = |(run, began, index)| LogPosition { run, began: UnixMs(began), index };
         let decided = proptest::option::of(any::<(u64, u64, u64)>().prop_map(position));
         let flags = any::<[bool; 6]>();
         let clocks = any::<(Option<u64>, Option<u64>)>();
         (any::<(u64, (u64, u64), Option<u64>, u32, u32, u64)>(), decided, flags, clocks).prop_map(
-            |((term, end, adopted, servers, words, ahead), decided, flags, (asks, answers))| {
+            |((term, end, adopted, servers, server_reports, ahead), decided, flags, (asks, answers))| {
                 let [vouched, lacks, serves, full, has_gone_ahead, has_leader] = flags;
                 let adopted = adopted.map(UnixMs);
-                Stand {
+                PeerStatus {
                     term,
                     end,
                     decided,
@@ -169,7 +171,7 @@ mod tests {
                     vouched,
                     lacks,
                     servers,
-                    words,
+                    server_reports,
                     serves,
                     full,
                     has_leader,
@@ -185,12 +187,12 @@ mod tests {
 
     proptest! {
         #[test]
-        fn letters_come_back_and_other_bytes_are_none_or_one(
-            letter in letter(),
+        fn peer_messages_round_trip_and_corrupt_input_does_not_panic(
+            peer_message in peer_message(),
             (from, to, at, bit) in (any::<u64>(), any::<u64>(), any::<prop::sample::Index>(), 0..8_u8),
         ) {
             let address = Address::new("m1:7400");
-            let envelope = Envelope { cluster: ClusterId(7), from, address, level: 2, to, letter };
+            let envelope = Envelope { cluster: ClusterId(7), from, address, level: 2, to, peer_message };
             let bytes = envelope.write();
             prop_assert_eq!(Envelope::read(&bytes), Some(envelope));
             let mut flipped = bytes.to_vec();

@@ -33,21 +33,21 @@ use self::actions::{Action, Actions};
 use self::age::Age;
 use self::fitness::Callers;
 use self::members::{Heard, Invite};
-use self::messages::Letter as Word;
+use self::messages::PeerMessage as Word;
 use self::proposal::Proposal;
 use self::read_barrier::ReadBarrier;
-use self::split_brain::Contest;
-use self::startup_quorum::RollCall;
+use self::split_brain::SplitBrain;
+use self::startup_quorum::StartupQuorum;
 use self::transfer::CheckpointTransfer;
 use self::vote_file::Vote;
 use self::vote_file::Votes;
 use super::catalog::{Catalog, Seat};
-use super::command::{Change, Command, Role, seating};
+use super::command::{Change, Command, Role, membership_change};
 use super::log::oplog::Oplog;
 use super::read_record;
 use crate::access::SigningKey;
 use crate::config::MasterConfig;
-use crate::consensus::{Ballot, Consensus, Entry, RaftMessage, Seating, Start, Work};
+use crate::consensus::{Ballot, Consensus, Entry, MembershipChange, RaftMessage, Start, Work};
 use crate::id::{Address, ClientId, RequestId};
 use crate::machine::Level;
 use crate::reached;
@@ -58,10 +58,10 @@ use crate::time::{Span, Time, UnixMs};
 const TICK: Span = Span::from_ms(50);
 /// A leader that misses its ticks for this long verifies its leadership. A shorter pause leaves no time to
 /// swap a disk, or to elect and lose another leader.
-const NOTICED: Span = Span::from_ms(2_000);
-const TICKS_OF_SILENCE: usize = 21;
+const FREEZE_THRESHOLD: Span = Span::from_ms(2_000);
+const QUORUM_CHECK_TICKS: usize = 21;
 /// How long a leader that is shutting down waits for a successor.
-const HAND_OVER: Span = Span::from_ms(2_000);
+const HAND_OVER_TIMEOUT: Span = Span::from_ms(2_000);
 
 /// A master's replication state, whether it is in a Raft group or alone.
 #[derive(Clone, Debug, Hash)]
@@ -74,9 +74,9 @@ pub(super) struct Group {
     ballot: Ballot,
     pub(super) votes: Votes,
     /// The status of the other masters, and the startup quorum check.
-    roll: RollCall,
+    startup: StartupQuorum,
     pub(super) callers: Callers,
-    contest: Contest,
+    contest: SplitBrain,
     age: Age,
     /// The token signing key of the current or most recent leader.
     pub(super) leaders_key: Option<SigningKey>,
@@ -84,11 +84,11 @@ pub(super) struct Group {
     /// The commit index found in the log at startup.
     pub(super) decided: u64,
     /// The term in which this master leads, if it is the leader.
-    pub(super) leads_in: Option<u64>,
+    pub(super) leader_term: Option<u64>,
     /// This master's uncommitted proposals, each with its log index and term.
     pub(super) proposals: VecDeque<(u64, u64, Proposal)>,
     /// Requests whose proposal Raft rejected.
-    pub(super) not_taken: Vec<(ClientId, RequestId)>,
+    pub(super) rejected_requests: Vec<(ClientId, RequestId)>,
     /// The leader's own commands that Raft rejected during a leadership transfer. They are proposed again if
     /// the transfer fails, because no client retries them.
     pub(super) put_off: VecDeque<Command>,
@@ -111,16 +111,16 @@ impl Group {
             barrier: ReadBarrier::default(),
             ballot: Ballot::default(),
             votes: Votes::default(),
-            roll: RollCall::new(seed),
+            startup: StartupQuorum::new(seed),
             callers: Callers::default(),
-            contest: Contest::default(),
+            contest: SplitBrain::default(),
             age: Age::default(),
             leaders_key: None,
             restored: Vec::new(),
             decided: 0,
-            leads_in: None,
+            leader_term: None,
             proposals: VecDeque::new(),
-            not_taken: Vec::new(),
+            rejected_requests: Vec::new(),
             put_off: VecDeque::new(),
             writing: VecDeque::new(),
             adopts,
@@ -146,13 +146,13 @@ pub(super) struct Membership {
     /// Why this master has no log. Set while it waits for the leader's checkpoint.
     awaits: Option<String>,
     /// Whether this master is running Raft.
-    takes_part: bool,
+    runs_raft: bool,
     /// Set while a single master persists its id in order to form a Raft group.
-    founds: bool,
+    is_founding: bool,
     /// The latest contact with each other master.
     heard: BTreeMap<u64, Heard>,
     /// Suspected clones, by master id: the clone's address and the times of its first and latest message.
-    doubles: BTreeMap<u64, (Address, Time, Time)>,
+    clones: BTreeMap<u64, (Address, Time, Time)>,
     /// Pending invitations of masters.
     invites: Vec<Invite>,
     /// For each master that lost its data, the id and address of the master that replaced it.
@@ -162,7 +162,7 @@ pub(super) struct Membership {
     /// The shutdown deadline. The master stops earlier if it is no longer the leader.
     leaves_at: Option<Time>,
     /// With `--accept-backup`: how long to wait for the other masters to report that they are serving.
-    asks_until: Option<Time>,
+    accept_deadline: Option<Time>,
     /// The time of the next Raft tick.
     next_raft_tick: Time,
 }
@@ -176,15 +176,15 @@ impl Membership {
             joins,
             unreadable: None,
             awaits: None,
-            takes_part: false,
-            founds: false,
+            runs_raft: false,
+            is_founding: false,
             heard: BTreeMap::new(),
-            doubles: BTreeMap::new(),
+            clones: BTreeMap::new(),
             invites: Vec::new(),
             successors: BTreeMap::new(),
             seated: BTreeMap::new(),
             leaves_at: None,
-            asks_until: None,
+            accept_deadline: None,
             next_raft_tick: Time::ZERO,
         }
     }
@@ -254,13 +254,13 @@ impl Group {
         origin: Option<(ClientId, RequestId)>,
     ) {
         let command = Command { origin, at, change };
-        self.propose_put_off();
+        self.propose_deferred();
         let is_seating = matches!(command.change, Change::SeatMaster { .. } | Change::UnseatMaster { .. });
         let refused = if self.put_off.is_empty() { self.offer(command, asked) } else { Some(command) };
         match (refused, asked) {
-            (Some(_), Some(asked)) => self.not_taken.push(asked),
+            (Some(_), Some(asked)) => self.rejected_requests.push(asked),
             // Membership changes need no queue, because they are recomputed regularly.
-            (Some(command), None) if self.leads_in.is_some() && !is_seating => {
+            (Some(command), None) if self.leader_term.is_some() && !is_seating => {
                 self.put_off.push_back(command)
             }
             _ => {}
@@ -268,9 +268,9 @@ impl Group {
     }
 
     /// Proposes the deferred commands in order and before any new one, as if the log had only been slow.
-    fn propose_put_off(&mut self) {
+    fn propose_deferred(&mut self) {
         // They are valid only in the term in which they were deferred.
-        let goes_on = !self.put_off.is_empty() && self.leads_in == Some(self.consensus.standing().term);
+        let goes_on = !self.put_off.is_empty() && self.leader_term == Some(self.consensus.standing().term);
         while let Some(command) = self.put_off.pop_front_if(|_| goes_on) {
             if let Some(command) = self.offer(command, None) {
                 return self.put_off.push_front(command);
@@ -327,7 +327,7 @@ impl Group {
 
     /// Continues startup after the log has been read.
     pub(super) fn join(&mut self, view: View<'_>, out: &mut Actions) {
-        if self.judge_copy(view, out) {
+        if self.install_or_remove_checkpoint(view, out) {
             return;
         }
         match view.catalog.has_masters() {
@@ -341,11 +341,11 @@ impl Group {
             (None, Ok(Vote { me, ballot })) => {
                 (self.membership.me, self.ballot) = (me, ballot);
                 match self.adopts {
-                    true => self.ask_before_adopting(view.now),
-                    false => self.take_part(view, out),
+                    true => self.begin_accept_backup(view.now),
+                    false => self.start_raft(view, out),
                 }
             }
-            (None, Err(_)) if self.adopts => self.ask_before_adopting(view.now),
+            (None, Err(_)) if self.adopts => self.begin_accept_backup(view.now),
             (None, Err(why)) => {
                 reached!("group.vote_lost");
                 let reason =
@@ -389,14 +389,14 @@ impl Group {
     }
 
     /// Starts running Raft.
-    pub(super) fn take_part(&mut self, view: View<'_>, out: &mut Actions) {
+    pub(super) fn start_raft(&mut self, view: View<'_>, out: &mut Actions) {
         // A master that is the only member needs no confirmation, because no other master can know more.
         let me = self.membership.me;
-        let is_other = |seating: Seating| matches!(seating, Seating::Seated { master, .. } if master != me);
-        let seats_other = |entry: &Entry| seating(entry.op, &entry.payload).is_some_and(is_other);
+        let is_other = |membership_change: MembershipChange| matches!(membership_change, MembershipChange::Seated { master, .. } if master != me);
+        let seats_other = |entry: &Entry| membership_change(entry.op, &entry.payload).is_some_and(is_other);
         let is_alone = view.catalog.masters().keys().all(|master| *master == me)
             && !self.restored.iter().any(seats_other);
-        self.restored.iter().for_each(|entry| self.roll.on_record(entry));
+        self.restored.iter().for_each(|entry| self.startup.on_record(entry));
         let seats = view.catalog.masters().iter();
         self.consensus.begin(Start {
             me,
@@ -409,26 +409,26 @@ impl Group {
         });
         self.writing.clear();
         self.barrier = ReadBarrier::default();
-        self.membership.takes_part = true;
+        self.membership.runs_raft = true;
         self.membership.next_raft_tick = view.now + TICK;
-        self.thank_for_copy(view, out);
+        self.acknowledge_checkpoint(view, out);
     }
 
     /// Returns the time of the next Raft tick, if ticks are needed.
     pub(super) fn next_raft_tick(&self) -> Option<Time> {
         let membership = &self.membership;
         let waits = membership.awaits.is_some() || !membership.invites.is_empty();
-        let waits = waits || membership.asks_until.is_some();
-        (membership.takes_part || waits).then_some(membership.next_raft_tick)
+        let waits = waits || membership.accept_deadline.is_some();
+        (membership.runs_raft || waits).then_some(membership.next_raft_tick)
     }
 
     /// Makes a leader that was frozen verify its leadership, because it may have been replaced long ago.
     pub(super) fn wake_up(&mut self, now: Time) {
-        let slept = self.membership.takes_part && now >= self.membership.next_raft_tick + NOTICED;
+        let slept = self.membership.runs_raft && now >= self.membership.next_raft_tick + FREEZE_THRESHOLD;
         if slept && self.consensus.standing().leads {
             reached!("group.leader_slept");
             // Enough ticks for Raft's quorum check to notice that no follower has responded.
-            (0..TICKS_OF_SILENCE).for_each(|_| self.consensus.tick());
+            (0..QUORUM_CHECK_TICKS).for_each(|_| self.consensus.tick());
             self.membership.next_raft_tick = now;
         }
     }
@@ -437,32 +437,32 @@ impl Group {
     pub(super) fn tick(&mut self, view: View<'_>, out: &mut Actions) {
         self.membership.next_raft_tick = view.now + TICK;
         self.votes.go_on(out);
-        if self.membership.takes_part {
+        if self.membership.runs_raft {
             self.consensus.tick();
-            self.propose_put_off();
-            self.count_age(view);
+            self.propose_deferred();
+            self.update_age(view);
         }
     }
 
     /// Returns whether this master is running Raft.
-    pub(super) fn takes_part(&self) -> bool {
-        self.membership.takes_part
+    pub(super) fn runs_raft(&self) -> bool {
+        self.membership.runs_raft
     }
 
     /// Starts a leadership transfer before shutdown. Returns whether one was started.
     pub(super) fn hand_over(&mut self, view: View<'_>) -> bool {
-        if self.leads_in.is_none() || view.catalog.voters() < 2 || self.membership.leaves_at.is_some() {
+        if self.leader_term.is_none() || view.catalog.voters() < 2 || self.membership.leaves_at.is_some() {
             return false;
         }
         reached!("group.hands_over");
         self.consensus.hand_over(&self.unable(view.now));
-        self.membership.leaves_at = Some(view.now + HAND_OVER);
+        self.membership.leaves_at = Some(view.now + HAND_OVER_TIMEOUT);
         true
     }
 
     /// Returns whether to shut down now, because the leadership transfer has completed or timed out.
     pub(super) fn is_over(&mut self, now: Time) -> bool {
-        let leads = self.leads_in.is_some();
+        let leads = self.leader_term.is_some();
         self.membership.leaves_at.take_if(|at| now >= *at || !leads).is_some()
     }
 
@@ -475,14 +475,14 @@ impl Group {
 
     /// Executes Raft's next work: sends messages, and starts writing the vote and the entries.
     pub(super) fn take_work(&mut self, view: View<'_>, work: Work, out: &mut Actions) {
-        self.post(view, work.letters, out);
+        self.post(view, work.peer_messages, out);
         if let Some(ballot) = work.ballot {
             self.ballot = ballot;
             self.votes.write(Vote { me: self.membership.me, ballot }, out);
         }
         let taken = view.log.taken() + work.entries.len() as u64;
         for entry in work.entries {
-            self.roll.on_record(&entry);
+            self.startup.on_record(&entry);
             out.push(Action::Log(to_log(entry)));
         }
         let Work { number, promises, lacking, .. } = work;
@@ -491,9 +491,9 @@ impl Group {
         lacking.into_iter().for_each(|master| self.offer_checkpoint(view, master, out));
     }
 
-    fn post(&self, view: View<'_>, letters: Vec<RaftMessage>, out: &mut Actions) {
-        for letter in letters {
-            self.write_to(view, letter.to, Word::Agree(letter.body), out);
+    fn post(&self, view: View<'_>, peer_messages: Vec<RaftMessage>, out: &mut Actions) {
+        for peer_message in peer_messages {
+            self.send_to(view, peer_message.to, Word::Agree(peer_message.body), out);
         }
     }
 
@@ -514,7 +514,7 @@ impl Group {
 
     /// Returns the newly committed records: `Ok` with the proposal for this master's own, and `Err` with the
     /// entry for all others.
-    pub(super) fn take_decided(&mut self) -> Vec<Result<Proposal, Entry>> {
+    pub(super) fn take_committed(&mut self) -> Vec<Result<Proposal, Entry>> {
         let decided = self.consensus.decided().into_iter();
         let own = decided.map(|entry| {
             let is_own =
@@ -525,13 +525,13 @@ impl Group {
     }
 
     /// Returns whether the catalog lists this master as a member of the Raft group.
-    pub(super) fn is_seated(&self, catalog: &Catalog) -> bool {
+    pub(super) fn is_raft_member(&self, catalog: &Catalog) -> bool {
         catalog.masters().contains_key(&self.membership.me)
     }
 
     /// Steps down if this master is no longer the leader. Returns `false` if it has lost acknowledged records
     /// and must be rebuilt.
-    pub(super) fn compare_leader(&mut self, view: View<'_>, out: &mut Actions) -> bool {
+    pub(super) fn check_leadership(&mut self, view: View<'_>, out: &mut Actions) -> bool {
         let standing = self.consensus.standing();
         if standing.forgot {
             reached!("group.forgot");
@@ -540,7 +540,7 @@ impl Group {
             out.push(Action::AwaitCopy(reason.into()));
             return false;
         }
-        let is_over = self.leads_in.is_some_and(|term| !standing.leads || standing.term != term);
+        let is_over = self.leader_term.is_some_and(|term| !standing.leads || standing.term != term);
         if is_over {
             reached!("group.steps_down");
             out.note(Level::Info, format!("{} from now on", self.leader_name(view)));
@@ -552,9 +552,9 @@ impl Group {
     /// Discards the leader-only state. Waiting clients must retry at the new leader.
     fn step_down(&mut self, out: &mut Actions) {
         out.push(Action::StepDown(self.barrier.askers().collect()));
-        self.leads_in = None;
+        self.leader_term = None;
         self.proposals.clear();
-        self.not_taken.clear();
+        self.rejected_requests.clear();
         self.put_off.clear();
         self.transfer.stop_sending();
         self.end_run();
@@ -568,17 +568,17 @@ impl Group {
     fn leave(&mut self, out: &mut Actions) {
         self.step_down(out);
         self.consensus.begin(Start::default());
-        self.membership.takes_part = false;
+        self.membership.runs_raft = false;
         self.writing.clear();
     }
 
     /// Restarts recovery from disk. If `replaces` is set, the received checkpoint replaces the log.
-    pub(super) fn begin_again(&mut self, replaces: bool, out: &mut Actions) {
+    pub(super) fn restart_recovery(&mut self, replaces: bool, out: &mut Actions) {
         self.leave(out);
         self.membership.awaits = None;
         self.restored.clear();
         self.decided = 0;
-        self.roll.begin_again();
+        self.startup.restart_recovery();
         self.age = Age::default();
         self.ballot = Ballot::default();
         out.push(Action::ReadAgain(replaces));

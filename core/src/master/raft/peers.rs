@@ -11,12 +11,12 @@ use crate::message::LogPosition;
 use crate::time::{Span, Time, UnixMs};
 
 /// How long a status report stays valid.
-const HOLDS: Span = Span::from_ms(2_500);
+const STATUS_TTL: Span = Span::from_ms(2_500);
 
 /// A master's status report.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 #[cfg_attr(test, derive(Default))]
-pub(super) struct Stand {
+pub(super) struct PeerStatus {
     /// Its current term, and the term and index of its last record.
     pub(super) term: u64,
     pub(super) end: (u64, u64),
@@ -31,7 +31,7 @@ pub(super) struct Stand {
     /// The number of chunkservers in its catalog, and how many of them have reported their last known leader
     /// to it.
     pub(super) servers: u32,
-    pub(super) words: u32,
+    pub(super) server_reports: u32,
     /// Whether it, or the leader that it follows, is serving clients.
     pub(super) serves: bool,
     /// Whether its disk is full.
@@ -51,40 +51,40 @@ pub(super) struct Stand {
 }
 
 #[derive(Clone, Debug, Hash)]
-struct Said {
+struct Received {
     at: Time,
     address: Address,
-    stand: Stand,
-    answer: Option<(Time, Stand)>,
+    stand: PeerStatus,
+    answer: Option<(Time, PeerStatus)>,
 }
 
 /// The latest status report of each other master.
 #[derive(Clone, Debug, Default, Hash)]
-pub(super) struct Stands(BTreeMap<u64, Said>);
+pub(super) struct PeerStatuses(BTreeMap<u64, Received>);
 
-impl Stands {
+impl PeerStatuses {
     /// Stores a master's status report.
-    pub(super) fn hear(&mut self, now: Time, master: u64, address: Address, stand: Stand) {
-        self.0.retain(|_, said| now < said.at + HOLDS);
+    pub(super) fn hear(&mut self, now: Time, master: u64, address: Address, stand: PeerStatus) {
+        self.0.retain(|_, said| now < said.at + STATUS_TTL);
         let known = self.0.remove(&master).and_then(|said| said.answer);
         // Ignore a response that is older than the one already stored.
         let answered = stand.answers.filter(|asked| known.as_ref().is_none_or(|(last, _)| asked >= last));
         let answer = answered.map(|asked| (asked, stand.clone())).or(known);
-        self.0.insert(master, Said { at: now, address, stand, answer });
+        self.0.insert(master, Received { at: now, address, stand, answer });
     }
 
     /// Returns the recently received reports, with their senders. A report may have been delayed, but its
     /// commit position remains true.
-    pub(super) fn heard(&self, now: Time) -> impl Iterator<Item = (u64, &Address, &Stand)> {
-        let is_new = move |(_, said): &(&u64, &Said)| now < said.at + HOLDS;
+    pub(super) fn heard(&self, now: Time) -> impl Iterator<Item = (u64, &Address, &PeerStatus)> {
+        let is_new = move |(_, said): &(&u64, &Received)| now < said.at + STATUS_TTL;
         self.0.iter().filter(is_new).map(|(master, said)| (*master, &said.address, &said.stand))
     }
 
     /// Returns the masters that are alive: those that responded to a recent request.
-    pub(super) fn here(&self, now: Time) -> impl Iterator<Item = (u64, &Stand)> {
+    pub(super) fn here(&self, now: Time) -> impl Iterator<Item = (u64, &PeerStatus)> {
         self.0.iter().filter_map(move |(master, said)| {
             let (asked, stand) = said.answer.as_ref()?;
-            (now < *asked + HOLDS).then_some((*master, stand))
+            (now < *asked + STATUS_TTL).then_some((*master, stand))
         })
     }
 }
@@ -94,18 +94,18 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_an_answer_to_a_late_question_shows_that_a_master_is_there() {
+    fn only_a_response_to_a_recent_request_proves_a_master_alive() {
         let at = |seconds: u64| Time(seconds * 1_000_000_000);
-        let said = |end, answers| Stand {
+        let said = |end, answers| PeerStatus {
             term: 1,
             end: (1, end),
             vouched: true,
             ahead: 1,
             answers,
-            ..Stand::default()
+            ..PeerStatus::default()
         };
-        let mut stands = Stands::default();
-        let here = |stands: &Stands, now| {
+        let mut stands = PeerStatuses::default();
+        let here = |stands: &PeerStatuses, now| {
             stands.here(now).map(|(_, stand)| stand.end.1).collect::<alloc::vec::Vec<_>>()
         };
         stands.hear(at(10), 2, Address::new("m2"), said(5, None));

@@ -36,7 +36,7 @@ impl ReadBarrier {
 impl Group {
     /// Holds a response that depends on this master's state. Returns it if it can be sent at once.
     pub(in crate::master) fn hold(&mut self, to: Peer, message: Message) -> Option<(Peer, Message)> {
-        if self.leads_in.is_none_or(|term| term == 0) {
+        if self.leader_term.is_none_or(|term| term == 0) {
             return Some((to, message));
         }
         self.barrier.answers.push_back((self.barrier.asked + 1, to, message));

@@ -12,8 +12,8 @@ use alloc::format;
 use alloc::string::String;
 
 use super::actions::Actions;
-use super::messages::Letter;
-use super::peers::Stand;
+use super::messages::PeerMessage;
+use super::peers::PeerStatus;
 use super::{Group, View};
 use crate::id::Address;
 use crate::machine::Level;
@@ -25,7 +25,7 @@ use crate::time::{Span, Time, UnixMs};
 
 /// An outage shorter than this counts as uninterrupted service: it is too short for an operator to conclude
 /// that the masters are lost.
-const PAUSE: Span = Span::from_ms(60_000);
+const MAX_SERVICE_GAP: Span = Span::from_ms(60_000);
 /// How long a master waits before it stops, so that it can hear from the rest of its group, or warn them.
 const STOP_DELAY: Span = Span::from_ms(2_000);
 
@@ -40,7 +40,7 @@ struct Successor {
 
 /// State for detecting and resolving a split brain.
 #[derive(Clone, Debug, Default, Hash)]
-pub(super) struct Contest {
+pub(super) struct SplitBrain {
     /// Start and end of the latest period in which this master's Raft group served clients without a long
     /// outage.
     served: Option<(Time, Time)>,
@@ -56,7 +56,7 @@ pub(super) struct Contest {
     stops_at: Option<Time>,
 }
 
-impl Contest {
+impl SplitBrain {
     /// A master of the history that was accepted at `accepted` reports its wall clock, while this master's shows `own`.
     pub(super) fn place_acceptance(&mut self, accepted: Option<UnixMs>, theirs: UnixMs, own: UnixMs) {
         let Some(accepted) = accepted else { return };
@@ -74,21 +74,23 @@ impl Contest {
     /// Records that clients are being served now.
     pub(super) fn on_served(&mut self, now: Time) {
         self.served = Some(match self.served {
-            Some((since, last)) if now < last + PAUSE => (since, now),
+            Some((since, last)) if now < last + MAX_SERVICE_GAP => (since, now),
             _ => (now, now),
         });
     }
 
     /// Returns for how long clients have been served without a long outage.
     pub(super) fn served_ms(&self, now: Time) -> u64 {
-        self.served.filter(|(_, last)| now < *last + PAUSE).map_or(0, |(since, _)| now.since(since).as_ms())
+        self.served
+            .filter(|(_, last)| now < *last + MAX_SERVICE_GAP)
+            .map_or(0, |(since, _)| now.since(since).as_ms())
     }
 
     /// Extends the period of service with another master's report, because this master may have restarted
     /// during it.
-    pub(super) fn hear_served(&mut self, now: Time, ms: u64) {
+    pub(super) fn merge_served(&mut self, now: Time, ms: u64) {
         if let Some((since, last)) = &mut self.served
-            && now < *last + PAUSE
+            && now < *last + MAX_SERVICE_GAP
         {
             *since = (*since).min(now - Span::from_ms(ms));
         }
@@ -99,8 +101,8 @@ impl Group {
     /// Returns whether this master, or the leader that it follows, is serving clients.
     pub(in crate::master) fn is_served(&self, view: View<'_>) -> bool {
         let leader = self.consensus.standing().leader;
-        let leads = |(master, _, stand): (u64, &Address, &Stand)| master == leader && stand.serves;
-        self.serves(view) || self.follows(view.now) && self.roll.stands.heard(view.now).any(leads)
+        let leads = |(master, _, stand): (u64, &Address, &PeerStatus)| master == leader && stand.serves;
+        self.serves(view) || self.follows(view.now) && self.startup.stands.heard(view.now).any(leads)
     }
 
     /// Returns whether this master's Raft group served clients after another master's backup was accepted at
@@ -108,35 +110,35 @@ impl Group {
     pub(in crate::master) fn has_outlived(&self, view: View<'_>, accepted: UnixMs) -> bool {
         let accepted = self.contest.on_own_clock(accepted);
         let began = view.at.0.saturating_sub(self.contest.served_ms(view.now));
-        let was_served_since = self.is_served_lately(view) && began <= accepted.0;
-        was_served_since || view.catalog.lineage().changed.max(self.roll.last_request) > accepted
+        let was_served_since = self.was_served_recently(view) && began <= accepted.0;
+        was_served_since || view.catalog.lineage().changed.max(self.startup.last_request) > accepted
     }
 
     /// Returns whether a master that this log does not list has shown that it belongs to the same history.
     pub(super) fn has_same_history(&self, view: View<'_>, master: u64) -> bool {
-        let mut heard = self.roll.stands.heard(view.now);
+        let mut heard = self.startup.stands.heard(view.now);
         heard.any(|(other, _, stand)| other == master && stand.adopted == view.catalog.adopted())
     }
 
     /// Sends this master's status to a master with feature level `level`. Includes the wall clock if the
     /// receiver may belong to the Raft group that this master left.
-    pub(super) fn answer_with_stand(
+    pub(super) fn respond_with_status(
         &self,
         view: View<'_>,
         (to, address, level): (u64, &Address, u32),
-        stand: Stand,
+        stand: PeerStatus,
         out: &mut Actions,
     ) {
         let is_outsider = stand.adopted.is_some() && !view.catalog.masters().contains_key(&to);
-        let letter = match is_outsider && level >= levels::SAFETY {
-            true => Letter::AcceptedStand { stand, clock: view.at },
-            false => Letter::Stand(stand),
+        let peer_message = match is_outsider && level >= levels::SAFETY {
+            true => PeerMessage::AcceptedStatus { stand, clock: view.at },
+            false => PeerMessage::PeerStatus(stand),
         };
-        self.write_at(view, address, to, letter, out);
+        self.send_at(view, address, to, peer_message, out);
     }
 
-    /// Returns whether clients were served within the last [`PAUSE`].
-    pub(super) fn is_served_lately(&self, view: View<'_>) -> bool {
+    /// Returns whether clients were served within the last [`MAX_SERVICE_GAP`].
+    pub(super) fn was_served_recently(&self, view: View<'_>) -> bool {
         self.contest.served_ms(view.now) > 0
     }
 
@@ -146,7 +148,7 @@ impl Group {
         &mut self,
         view: View<'_>,
         (from, address, level): (u64, &Address, u32),
-        stand: &Stand,
+        stand: &PeerStatus,
         out: &mut Actions,
     ) -> bool {
         let own = view.catalog.adopted();
@@ -160,12 +162,12 @@ impl Group {
             }
             return true;
         };
-        if stand.decided.is_none_or(|position| self.log_has_come_by(view, position)) {
+        if stand.decided.is_none_or(|position| self.log_has_passed(view, position)) {
             return true;
         }
         if self.has_outlived(view, accepted) {
             // A leftover disk of a group that has since been lost must not stop the history that replaced it.
-            if self.is_served_lately(view) || self.voters_here(view) * 2 > view.catalog.voters() {
+            if self.was_served_recently(view) || self.live_voter_count(view) * 2 > view.catalog.voters() {
                 self.overrule(view, (from, address, level), stand, out);
             }
         } else if stand.serves {
@@ -186,7 +188,7 @@ impl Group {
         let Successor { accepted, addresses, .. } = self.contest.successor.as_ref()?;
         let stands = Some(*accepted) > view.catalog.adopted()
             && !self.has_outlived(view, *accepted)
-            && !self.is_served_lately(view);
+            && !self.was_served_recently(view);
         addresses.first().filter(|_| stands).map(|address| (address, *accepted))
     }
 
@@ -200,14 +202,14 @@ impl Group {
     }
 
     /// Stops this master if its history has lost.
-    pub(in crate::master) fn tend_contest(&mut self, view: View<'_>, out: &mut Actions) {
+    pub(in crate::master) fn resolve_split_brain(&mut self, view: View<'_>, out: &mut Actions) {
         if let (Some(at), Some((address, theirs))) = (self.contest.stops_at, &self.contest.rival) {
             // The other group may not know the masters that were added here.
             for master in view.catalog.masters().keys().filter(|master| **master != self.membership.me) {
-                self.write_to(view, *master, Letter::Overruled(*theirs), out);
+                self.send_to(view, *master, PeerMessage::Overruled(*theirs), out);
             }
             if view.now >= at {
-                out.halt(self.two_histories(view, address, *theirs), false);
+                out.halt(self.describe_split_brain(view, address, *theirs), false);
             }
         } else if let Some((address, accepted)) = self.superseded_by(view)
             && self.is_group_given_up(view)
@@ -224,7 +226,8 @@ impl Group {
     fn is_group_given_up(&self, view: View<'_>) -> bool {
         let Some(successor) = &self.contest.successor else { return false };
         let members = view.catalog.masters();
-        let heard = || self.roll.stands.heard(view.now).filter(|(master, ..)| members.contains_key(master));
+        let heard =
+            || self.startup.stands.heard(view.now).filter(|(master, ..)| members.contains_key(master));
         let unknown = members.iter().filter(|(master, seat)| {
             view.catalog.has_vote(**master)
                 && **master != self.membership.me
@@ -241,13 +244,13 @@ impl Group {
         &mut self,
         view: View<'_>,
         (from, address, level): (u64, &Address, u32),
-        stand: &Stand,
+        stand: &PeerStatus,
         out: &mut Actions,
     ) {
         if level >= levels::JOINED
             && let Some(position) = view.catalog.position()
         {
-            self.write_at(view, address, from, Letter::Overruled(position), out);
+            self.send_at(view, address, from, PeerMessage::Overruled(position), out);
         }
         if self.contest.overruled != stand.adopted {
             reached!("group.overrules");
@@ -277,7 +280,7 @@ impl Group {
             return;
         }
         reached!("group.overruled");
-        let reason = self.two_histories(view, address, theirs);
+        let reason = self.describe_split_brain(view, address, theirs);
         out.note(Level::Alarm, reason.clone());
         if !view.catalog.has_masters() {
             return out.halt(reason, false);
@@ -289,11 +292,11 @@ impl Group {
     /// Returns why this accepted master does not serve, if the old Raft group is still serving.
     pub(super) fn rivalry(&self, view: View<'_>) -> Option<String> {
         let (address, theirs) = self.contest.rival.as_ref()?;
-        Some(self.two_histories(view, address, *theirs))
+        Some(self.describe_split_brain(view, address, *theirs))
     }
 
     /// Describes how the two histories differ, and what the operator can do.
-    fn two_histories(&self, view: View<'_>, address: &Address, theirs: LogPosition) -> String {
+    fn describe_split_brain(&self, view: View<'_>, address: &Address, theirs: LogPosition) -> String {
         let (parted, when) = view.catalog.parted_at().unwrap_or_default();
         let own = view.catalog.applied().saturating_sub(parted);
         let others = theirs.index.saturating_sub(parted);
@@ -316,8 +319,8 @@ mod tests {
     }
 
     #[test]
-    fn an_election_does_not_interrupt_service_and_an_hour_does() {
-        let mut contest = Contest::default();
+    fn service_period_spans_an_election_but_not_a_long_outage() {
+        let mut contest = SplitBrain::default();
         assert_eq!(contest.served_ms(at(5)), 0);
         [10, 20, 75].into_iter().for_each(|seconds| contest.on_served(at(seconds)));
         assert_eq!((contest.served_ms(at(100)), contest.served_ms(at(136))), (90_000, 0));
@@ -327,7 +330,7 @@ mod tests {
 
     #[test]
     fn an_acceptance_is_placed_on_the_own_clock_despite_skew_and_delayed_messages() {
-        let (mut contest, accepted) = (Contest::default(), UnixMs(400_000));
+        let (mut contest, accepted) = (SplitBrain::default(), UnixMs(400_000));
         assert_eq!(contest.on_own_clock(accepted), accepted);
         // The other clock is 300 s ahead. The second message is delayed by 9 s.
         contest.place_acceptance(Some(accepted), UnixMs(420_000), UnixMs(120_000));
@@ -337,13 +340,13 @@ mod tests {
     }
 
     #[test]
-    fn who_was_started_since_learns_from_the_others_how_long_it_has_been() {
-        let mut contest = Contest::default();
-        contest.hear_served(at(100), 50_000);
+    fn restarted_master_learns_the_service_period_from_its_peers() {
+        let mut contest = SplitBrain::default();
+        contest.merge_served(at(100), 50_000);
         assert_eq!(contest.served_ms(at(100)), 0, "clients are no longer served");
         contest.on_served(at(100));
-        contest.hear_served(at(101), 50_000);
-        contest.hear_served(at(102), 1_000);
+        contest.merge_served(at(101), 50_000);
+        contest.merge_served(at(102), 1_000);
         assert_eq!(contest.served_ms(at(102)), 51_000);
     }
 }

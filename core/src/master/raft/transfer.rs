@@ -12,8 +12,8 @@ use alloc::format;
 use bytes::Bytes;
 
 use super::actions::Actions;
-use super::messages::Letter;
-use super::peers::Stand;
+use super::messages::PeerMessage;
+use super::peers::PeerStatus;
 use super::vote_file::Vote;
 use super::{Group, View};
 use crate::consensus::Entry;
@@ -32,11 +32,11 @@ use crate::tree::image::ImageWriter;
 /// Temporary name of the checkpoint being received.
 const COPY: &str = "checkpoint.copy";
 /// A transfer is abandoned after the peer has been silent for this long.
-const SILENT_AFTER: Span = Span::from_ms(20_000);
+const TRANSFER_TIMEOUT: Span = Span::from_ms(20_000);
 /// How long the receiver has to load the complete checkpoint, which may be large.
-const READ_WITHIN: Span = Span::from_ms(600_000);
+const LOAD_TIMEOUT: Span = Span::from_ms(600_000);
 /// Delay before an unanswered request or offer is repeated.
-const AGAIN_AFTER: Span = Span::from_ms(1_000);
+const RETRY_INTERVAL: Span = Span::from_ms(1_000);
 /// Disk operation ids for transfers. The log, checkpoints and the vote file use other ranges.
 const OPERATIONS: core::ops::Range<u64> = 1 << 61..1 << 62;
 
@@ -44,11 +44,11 @@ const OPERATIONS: core::ops::Range<u64> = 1 << 61..1 << 62;
 #[derive(Clone, Debug, Default, Hash)]
 pub(in crate::master) struct CheckpointTransfer {
     /// Outgoing transfers, by receiver.
-    sending: BTreeMap<u64, Sending>,
+    sending: BTreeMap<u64, Outgoing>,
     /// The incoming transfer.
-    taking: Option<Taking>,
+    incoming: Option<Incoming>,
     /// The sender to notify once the checkpoint is installed, and the checkpoint's last log index.
-    giver: Option<(u64, Address, u64)>,
+    sender_to_notify: Option<(u64, Address, u64)>,
     /// A received checkpoint that recovery found next to the log: its last log index, and its catalog if it
     /// is readable.
     pub(in crate::master) waiting: Option<(u64, Option<Box<Catalog>>)>,
@@ -58,7 +58,7 @@ pub(in crate::master) struct CheckpointTransfer {
 }
 
 #[derive(Clone, Debug, Hash)]
-struct Sending {
+struct Outgoing {
     index: u64,
     term: u64,
     head: Option<Bytes>,
@@ -85,7 +85,7 @@ enum Step {
 }
 
 #[derive(Clone, Debug, Hash)]
-struct Taking {
+struct Incoming {
     from: u64,
     address: Address,
     index: u64,
@@ -103,9 +103,10 @@ impl CheckpointTransfer {
     /// Returns whether the directory's contents are about to be replaced. Nothing may be written or
     /// acknowledged meanwhile.
     pub(in crate::master) fn takes_over(&self) -> bool {
-        let settles =
-            |taking: &Taking| matches!(taking.step, Step::Settling | Step::Renaming | Step::SyncingName);
-        self.taking.as_ref().is_some_and(settles)
+        let settles = |incoming: &Incoming| {
+            matches!(incoming.step, Step::Settling | Step::Renaming | Step::SyncingName)
+        };
+        self.incoming.as_ref().is_some_and(settles)
     }
 
     pub(super) fn is_sending_to(&self, master: u64) -> bool {
@@ -123,8 +124,8 @@ impl CheckpointTransfer {
     }
 
     fn start(&mut self, step: Step, request: DiskRequest, out: &mut Actions) {
-        if let Some(taking) = &mut self.taking {
-            taking.step = step;
+        if let Some(incoming) = &mut self.incoming {
+            incoming.step = step;
             self.operations += 1;
             out.disk(OpId(OPERATIONS.start + self.operations), request);
         }
@@ -137,7 +138,7 @@ impl Group {
         reached!("transfer.offered");
         let (index, term) = (view.catalog.applied(), view.catalog.term().max(1));
         let (head, writer) = checkpoint::begin(view.catalog);
-        let sending = Sending {
+        let sending = Outgoing {
             index,
             term,
             head: Some(head),
@@ -145,10 +146,10 @@ impl Group {
             offset: 0,
             piece: Bytes::new(),
             offered: view.now,
-            until: view.now + SILENT_AFTER,
+            until: view.now + TRANSFER_TIMEOUT,
         };
         self.transfer.sending.insert(master, sending);
-        self.write_to(view, master, Letter::Offer { index, term }, out);
+        self.send_to(view, master, PeerMessage::Offer { index, term }, out);
     }
 
     /// Handles a request for the next piece, or for the previous one again.
@@ -167,12 +168,12 @@ impl Group {
             // The receiver has started over.
             return self.offer_checkpoint(view, from, out);
         }
-        sending.until = view.now + if sending.piece.is_empty() { READ_WITHIN } else { SILENT_AFTER };
+        sending.until = view.now + if sending.piece.is_empty() { LOAD_TIMEOUT } else { TRANSFER_TIMEOUT };
         let bytes = sending.piece.clone();
-        self.write_to(view, from, Letter::Piece { index, offset, bytes }, out);
+        self.send_to(view, from, PeerMessage::Piece { index, offset, bytes }, out);
     }
 
-    pub(super) fn on_supplied(&mut self, from: u64, index: u64) {
+    pub(super) fn on_transfer_done(&mut self, from: u64, index: u64) {
         if self.transfer.sending.get(&from).is_some_and(|sending| sending.index == index) {
             self.transfer.sending.remove(&from);
             self.consensus.supplied(from, true);
@@ -187,30 +188,33 @@ impl Group {
         (index, term): (u64, u64),
         out: &mut Actions,
     ) {
-        let is_under_way = |taking: &Taking| {
+        let is_under_way = |incoming: &Incoming| {
             // The leader offers a newer checkpoint when it is asked again for the start of one that it has
             // already sent.
-            let is_replaced =
-                (taking.from, taking.step, taking.offset) == (from, Step::Asking, 0) && index > taking.index;
-            (taking.from, taking.index) == (from, index)
-                || view.now < taking.heard + SILENT_AFTER && !is_replaced
+            let is_replaced = (incoming.from, incoming.step, incoming.offset) == (from, Step::Asking, 0)
+                && index > incoming.index;
+            (incoming.from, incoming.index) == (from, index)
+                || view.now < incoming.heard + TRANSFER_TIMEOUT && !is_replaced
         };
         // Never replace records that are known to be committed with a log that lacks them.
-        let lacks = |(master, _, stand): (u64, &Address, &Stand)| master == from && stand.lacks;
-        let is_parted =
-            self.consensus.standing().parted.is_some() || self.roll.stands.heard(view.now).any(lacks);
-        if self.transfer.taking.as_ref().is_some_and(is_under_way) || self.leads_in.is_some() || is_parted {
+        let lacks = |(master, _, stand): (u64, &Address, &PeerStatus)| master == from && stand.lacks;
+        let has_diverged =
+            self.consensus.standing().parted.is_some() || self.startup.stands.heard(view.now).any(lacks);
+        if self.transfer.incoming.as_ref().is_some_and(is_under_way)
+            || self.leader_term.is_some()
+            || has_diverged
+        {
             return;
         }
-        let takes_part = self.membership.takes_part;
-        if takes_part && (view.catalog.applied() >= index || self.consensus.has(index, term)) {
-            return self.write_at(view, &address, from, Letter::Supplied { index }, out);
+        let runs_raft = self.membership.runs_raft;
+        if runs_raft && (view.catalog.applied() >= index || self.consensus.has(index, term)) {
+            return self.send_at(view, &address, from, PeerMessage::Supplied { index }, out);
         }
         out.note(
             Level::Info,
             format!("receiving a checkpoint from the master at {address}, up to record {index}"),
         );
-        let taking = Taking {
+        let incoming = Incoming {
             from,
             address,
             index,
@@ -219,23 +223,23 @@ impl Group {
             heard: view.now,
             asked: view.now,
         };
-        self.transfer.taking = Some(taking);
+        self.transfer.incoming = Some(incoming);
         self.transfer.start(Step::Clearing, DiskRequest::Remove(path(COPY)), out);
     }
 
     fn ask_for_piece(&mut self, view: View<'_>, out: &mut Actions) {
-        let Some(taking) = &mut self.transfer.taking else { return };
-        (taking.step, taking.asked) = (Step::Asking, view.now);
-        let Taking { from, address, index, offset, .. } = taking.clone();
-        self.write_at(view, &address, from, Letter::Next { index, offset }, out);
+        let Some(incoming) = &mut self.transfer.incoming else { return };
+        (incoming.step, incoming.asked) = (Step::Asking, view.now);
+        let Incoming { from, address, index, offset, .. } = incoming.clone();
+        self.send_at(view, &address, from, PeerMessage::Next { index, offset }, out);
     }
 
     pub(super) fn on_piece(&mut self, now: Time, index: u64, offset: u64, bytes: Bytes, out: &mut Actions) {
-        let is_next = |taking: &&mut Taking| {
-            taking.step == Step::Asking && (taking.index, taking.offset) == (index, offset)
+        let is_next = |incoming: &&mut Incoming| {
+            incoming.step == Step::Asking && (incoming.index, incoming.offset) == (index, offset)
         };
-        let Some(taking) = self.transfer.taking.as_mut().filter(is_next) else { return };
-        taking.heard = now;
+        let Some(incoming) = self.transfer.incoming.as_mut().filter(is_next) else { return };
+        incoming.heard = now;
         if bytes.is_empty() {
             return self.transfer.start(Step::Syncing, DiskRequest::Sync(path(COPY)), out);
         }
@@ -246,10 +250,10 @@ impl Group {
 
     /// Installs a received checkpoint if the log is behind it, and removes it otherwise. Returns whether it
     /// is being installed.
-    pub(super) fn judge_copy(&mut self, view: View<'_>, out: &mut Actions) -> bool {
+    pub(super) fn install_or_remove_checkpoint(&mut self, view: View<'_>, out: &mut Actions) -> bool {
         let Some((index, catalog)) = self.transfer.waiting.take() else { return false };
         if catalog.is_some_and(|catalog| self.is_behind(view, &catalog)) {
-            self.begin_again(true, out);
+            self.restart_recovery(true, out);
             return true;
         }
         reached!("transfer.needed_no_more");
@@ -261,7 +265,7 @@ impl Group {
         self.transfer.operations += 1;
         let op = OpId(OPERATIONS.start + self.transfer.operations);
         self.transfer.removes = Some(op);
-        out.disk(op, DiskRequest::Remove(path(&checkpoint::taken_name(index))));
+        out.disk(op, DiskRequest::Remove(path(&checkpoint::received_name(index))));
     }
 
     /// Returns whether `copy` has records that the log lacks, and every record that the log knows to be
@@ -274,11 +278,11 @@ impl Group {
         let (index, term) = (copy.applied(), copy.term().max(1));
         let is_there = |entry: &Entry| (entry.index, entry.term) == (index, term);
         let has_it = view.catalog.applied() >= index || self.restored.iter().any(is_there);
-        !has_it && self.decided_position(view).is_none_or(|position| copy.has_come_by(position))
+        !has_it && self.committed_position(view).is_none_or(|position| copy.has_passed(position))
     }
 
     /// Returns the last position that the replayed log knows to be committed.
-    pub(super) fn decided_position(&self, view: View<'_>) -> Option<LogPosition> {
+    pub(super) fn committed_position(&self, view: View<'_>) -> Option<LogPosition> {
         let mut position = view.catalog.position();
         for entry in self.restored.iter().take_while(|entry| entry.index <= self.decided) {
             position = match begun(entry.op, &entry.payload) {
@@ -289,7 +293,7 @@ impl Group {
         position
     }
 
-    pub(in crate::master) fn on_supply_disk(
+    pub(in crate::master) fn on_transfer_disk(
         &mut self,
         view: View<'_>,
         op: OpId,
@@ -300,12 +304,12 @@ impl Group {
             // If the removal failed, the next startup compares the checkpoint again.
             return;
         }
-        let Some(taking) = &mut self.transfer.taking else { return };
-        match (taking.step, result) {
+        let Some(incoming) = &mut self.transfer.incoming else { return };
+        match (incoming.step, result) {
             (Step::Clearing, Ok(_) | Err(DiskError::NotFound)) => self.ask_for_piece(view, out),
             (step, Err(error)) => {
-                let index = taking.index;
-                self.transfer.taking = None;
+                let index = incoming.index;
+                self.transfer.incoming = None;
                 if matches!(step, Step::Renaming | Step::SyncingName) {
                     self.remove_copy(index, out);
                 }
@@ -315,44 +319,49 @@ impl Group {
                 );
             }
             (Step::Writing(length), Ok(_)) => {
-                taking.offset += length;
+                incoming.offset += length;
                 self.ask_for_piece(view, out);
             }
             (Step::Syncing, Ok(_)) if self.membership.awaits.is_some() => {
-                taking.step = Step::Voting;
+                incoming.step = Step::Voting;
                 let vote = Vote { me: self.membership.me, ..Vote::default() };
                 self.votes.write(vote, out);
             }
-            (Step::Syncing, Ok(_)) => taking.step = Step::Settling,
+            (Step::Syncing, Ok(_)) => incoming.step = Step::Settling,
             (Step::Renaming, Ok(_)) => {
                 self.transfer.start(Step::SyncingName, DiskRequest::SyncDir(path("")), out);
             }
             (Step::SyncingName, Ok(_)) => {
                 reached!("transfer.taken");
-                let Taking { from, address, index, .. } = taking.clone();
-                (self.transfer.taking, self.transfer.giver) = (None, Some((from, address, index)));
-                self.begin_again(false, out);
+                let Incoming { from, address, index, .. } = incoming.clone();
+                (self.transfer.incoming, self.transfer.sender_to_notify) =
+                    (None, Some((from, address, index)));
+                self.restart_recovery(false, out);
             }
             (Step::Asking | Step::Voting | Step::Settling, Ok(_)) => {}
         }
     }
 
     /// Continues the transfer after a new master's id has become durable.
-    pub(super) fn on_named(&mut self) {
-        if let Some(taking) = self.transfer.taking.as_mut().filter(|taking| taking.step == Step::Voting) {
-            taking.step = Step::Settling;
+    pub(super) fn on_id_persisted(&mut self) {
+        if let Some(incoming) =
+            self.transfer.incoming.as_mut().filter(|incoming| incoming.step == Step::Voting)
+        {
+            incoming.step = Step::Settling;
         }
     }
 
     /// Handles retries and timeouts, because messages can be lost and peers can die. `is_quiet` is set if no
     /// local checkpoint is being written.
-    pub(in crate::master) fn tend_supply(&mut self, view: View<'_>, is_quiet: bool, out: &mut Actions) {
-        if let Some(taking) = &self.transfer.taking {
-            match taking.step {
-                Step::Asking if view.now >= taking.heard + SILENT_AFTER => self.transfer.taking = None,
-                Step::Asking if view.now >= taking.asked + AGAIN_AFTER => self.ask_for_piece(view, out),
+    pub(in crate::master) fn advance_transfers(&mut self, view: View<'_>, is_quiet: bool, out: &mut Actions) {
+        if let Some(incoming) = &self.transfer.incoming {
+            match incoming.step {
+                Step::Asking if view.now >= incoming.heard + TRANSFER_TIMEOUT => {
+                    self.transfer.incoming = None
+                }
+                Step::Asking if view.now >= incoming.asked + RETRY_INTERVAL => self.ask_for_piece(view, out),
                 Step::Settling if is_quiet && view.log.is_quiet() && self.votes.is_idle() => {
-                    let to = path(&checkpoint::taken_name(taking.index));
+                    let to = path(&checkpoint::received_name(incoming.index));
                     self.transfer.start(Step::Renaming, DiskRequest::Rename { from: path(COPY), to }, out);
                 }
                 _ => {}
@@ -363,21 +372,21 @@ impl Group {
         // Repeat the offer before the first piece and after the last: a receiver that crashed or failed to
         // store the checkpoint does not report it.
         let is_due =
-            |sending: &Sending| sending.piece.is_empty() && view.now >= sending.offered + AGAIN_AFTER;
+            |sending: &Outgoing| sending.piece.is_empty() && view.now >= sending.offered + RETRY_INTERVAL;
         let unheard = self.transfer.sending.iter_mut().filter(|(_, sending)| is_due(sending));
         let offers = unheard.map(|(master, sending)| {
             sending.offered = view.now;
-            (*master, Letter::Offer { index: sending.index, term: sending.term })
+            (*master, PeerMessage::Offer { index: sending.index, term: sending.term })
         });
         for (master, offer) in offers.collect::<alloc::vec::Vec<_>>() {
-            self.write_to(view, master, offer, out);
+            self.send_to(view, master, offer, out);
         }
     }
 
     /// Tells the sender that its checkpoint has been processed.
-    pub(super) fn thank_for_copy(&mut self, view: View<'_>, out: &mut Actions) {
-        if let Some((from, address, index)) = self.transfer.giver.take() {
-            self.write_at(view, &address, from, Letter::Supplied { index }, out);
+    pub(super) fn acknowledge_checkpoint(&mut self, view: View<'_>, out: &mut Actions) {
+        if let Some((from, address, index)) = self.transfer.sender_to_notify.take() {
+            self.send_at(view, &address, from, PeerMessage::Supplied { index }, out);
         }
     }
 }

@@ -157,7 +157,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_damaged_vote_is_none() {
+    fn corrupt_or_truncated_vote_file_is_rejected() {
         let vote = Vote { me: 5, ballot: Ballot { term: 7, vote: 2 } };
         let bytes = encode(vote);
         assert_eq!((bytes.len(), decode(&bytes)), (BYTES, Some(vote)));

@@ -25,7 +25,7 @@ pub(super) fn located(
     for extent in &mut plan.extents {
         // The servers of an open chunk may not have reported it yet.
         extent.replicas = match cx.catalog.open_chunk(extent.chunk.chunk) {
-            Some(_) => cluster.members_of(cx, extent.chunk.chunk),
+            Some(_) => cluster.open_chunk_places(cx, extent.chunk.chunk),
             None => cluster.places(cx, extent.chunk.chunk),
         };
         if extent.replicas.is_empty() {
@@ -34,7 +34,7 @@ pub(super) fn located(
         if cx.catalog.has_cold() {
             // The other shards contain other users' files.
             let reads_all = !cx.access.has_members() || cx.catalog.require_root(identity).is_ok();
-            extent.group = shards::group_plan(cx, cluster, extent.chunk.chunk, reads_all);
+            extent.group = shards::stripe_plan(cx, cluster, extent.chunk.chunk, reads_all);
             if !reads_all {
                 extent.decode = degraded::decode_plan(cx, cluster, extent.chunk.chunk);
             }
@@ -44,7 +44,7 @@ pub(super) fn located(
         |first: &&ExtentPlan| first.replicas.iter().all(|at| cluster.servers.peer(at.server).is_none());
     if let Some(first) = plan.extents.first().filter(|first| first.group.is_some()).filter(is_away) {
         // Clients of earlier releases may be unable to do a degraded read.
-        stripes.ask_for(first.chunk.chunk);
+        stripes.request_reconstruction(first.chunk.chunk);
     }
     let first = plan.extents.first().filter(|first| first.replicas.is_empty());
     if let Some(first) = first
@@ -58,6 +58,6 @@ pub(super) fn located(
         return Err(cx.awaiting_reports());
     }
     tails.fill_plan(cx, cluster, &mut plan, offset);
-    cx.access.sign_plan(&mut plan, cx.catalog.has_windows());
+    cx.access.sign_plan(&mut plan, cx.catalog.has_range_tokens());
     Ok(MasterReply::Located(plan))
 }

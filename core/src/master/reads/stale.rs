@@ -15,9 +15,9 @@ use crate::master::tails::OpenTails;
 use crate::message::{ANY_AGE, FilePlan, MasterReply, MasterRequest, ReplicaPlace};
 use crate::requests::Stale;
 
-/// The maximum number of chunkservers listed for one extent. `MOST_PLACES` is the limit for a whole response.
-const MOST_SERVERS: usize = 1_024;
-pub(in crate::master) const MOST_PLACES: usize = 10_000;
+/// The maximum number of chunkservers listed for one extent. `MAX_PLACES` is the limit for a whole response.
+const MAX_SERVERS: usize = 1_024;
+pub(in crate::master) const MAX_PLACES: usize = 10_000;
 
 /// Returns whether this master handles a request as a stale read.
 pub(in crate::master) fn answers_stale(
@@ -32,7 +32,7 @@ pub(in crate::master) fn answers_stale(
         return false;
     }
     let view = witnesses.view(cx);
-    if !raft.has_a_past(view) {
+    if !raft.can_serve_stale_reads(view) {
         return false;
     }
     // A client that accepts any age has failed to find the leader, and is redirected if there is one.
@@ -57,7 +57,7 @@ pub(in crate::master) fn anywhere(
     raft: &Group,
     mut plan: FilePlan,
 ) -> Result<MasterReply, MasterError> {
-    let servers = cx.catalog.places().take(MOST_SERVERS).map(|(server, place)| {
+    let servers = cx.catalog.places().take(MAX_SERVERS).map(|(server, place)| {
         let (address, rack) = (place.address.clone(), place.rack.clone());
         ReplicaPlace { server, address, rack, token: None, slow: false, medium: None }
     });
@@ -70,7 +70,7 @@ pub(in crate::master) fn anywhere(
         let why = "reading needs the leader's token keys, and this master has not heard from a leader \
             since it started";
         let key = raft.leaders_key.as_ref().ok_or_else(|| MasterError::Outdated(why.into()))?;
-        cx.access.sign_plan_with(key, &mut plan, cx.catalog.has_windows());
+        cx.access.sign_plan_with(key, &mut plan, cx.catalog.has_range_tokens());
     }
     Ok(MasterReply::Located(plan))
 }

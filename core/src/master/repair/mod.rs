@@ -21,16 +21,16 @@ use crate::master::cluster::placement::{self, Candidate};
 use crate::master::context::Context;
 use crate::master::context::outbox::Outbox;
 use crate::master::locations::few::sort_few;
-use crate::master::locations::{Goal, Locations, Quality, Replica};
+use crate::master::locations::{Locations, Quality, Replica, StorageTarget};
 use crate::master::servers::Server;
 use crate::message::{SealedChunk, ToServer};
 use crate::reached;
 use crate::time::{Span, Time};
 
 /// The delay before a chunk is retried after a failed copy.
-const RETRY: Span = Span::from_ms(1_000);
+const RETRY_DELAY: Span = Span::from_ms(1_000);
 /// How long a server that failed to make a copy is avoided for that chunk.
-const AVOID: Span = Span::from_ms(30_000);
+const AVOID_TTL: Span = Span::from_ms(30_000);
 
 #[derive(Clone, Debug, Hash)]
 struct Copy {
@@ -82,7 +82,7 @@ impl Repair {
     }
 
     /// Returns the number of repairs in flight, excluding moves.
-    pub(in crate::master) fn under_way(&self) -> usize {
+    pub(in crate::master) fn in_flight(&self) -> usize {
         self.copies.values().filter(|copy| !copy.moves).count()
     }
 
@@ -110,7 +110,12 @@ impl Repair {
     }
 
     /// Records that a server has started to reconstruct a shard.
-    pub(super) fn begin_sum(&mut self, of: (ChunkId, ServerId), sources: Vec<ServerId>, deadline: Time) {
+    pub(super) fn begin_reconstruction(
+        &mut self,
+        of: (ChunkId, ServerId),
+        sources: Vec<ServerId>,
+        deadline: Time,
+    ) {
         self.copies.insert(of, Copy { sources: sources.into(), deadline, moves: false });
     }
 
@@ -124,8 +129,8 @@ impl Repair {
     fn fail(&mut self, now: Time, chunk: ChunkId, target: ServerId) {
         if self.copies.remove(&(chunk, target)).is_some() {
             self.errors += 1;
-            self.failed.insert((chunk, target), now + AVOID);
-            self.delayed.insert(chunk, now + RETRY);
+            self.failed.insert((chunk, target), now + AVOID_TTL);
+            self.delayed.insert(chunk, now + RETRY_DELAY);
         }
     }
 
@@ -180,7 +185,7 @@ impl Repair {
         let replicas = cluster.locations.replicas(chunk, expected);
         let mut holders = Servers::default();
         for (_, replica) in replicas.iter().filter(|(quality, _)| *quality != Quality::Bad) {
-            if !holders.contains(&replica.server) && cluster.stays_with(replica, goal) {
+            if !holders.contains(&replica.server) && cluster.counts_towards_target(replica, goal) {
                 holders.push(replica.server);
             }
         }
@@ -205,9 +210,9 @@ impl Repair {
         let is_target = |id: &ServerId| self.targets(chunk).any(|target| target == *id);
         let could =
             |id: &ServerId| cluster.stays(*id) && !has(id) && !is_target(id) && !self.is_busy(cx, *id);
-        let takers: Servers = cluster.servers.usable().map(|(id, _)| id).filter(could).collect();
+        let eligible: Servers = cluster.servers.usable().map(|(id, _)| id).filter(could).collect();
         // Return early: while servers are down, there may be many such chunks and no target for any of them.
-        if takers.is_empty() {
+        if eligible.is_empty() {
             return;
         }
         let mut sources: Vec<(Quality, usize, ServerId, Address)> = replicas
@@ -223,7 +228,8 @@ impl Repair {
         sort_few(&mut sources, |(quality, streams, ..)| (*quality, *streams));
         let Some(first) = sources.first().map(|s| s.2) else { return };
         let avoid: Vec<ServerId> = self.failed_for(chunk).collect();
-        let candidates = cluster.candidates(cx, sealed.length, goal.class, &avoid, |id| takers.contains(&id));
+        let candidates =
+            cluster.candidates(cx, sealed.length, goal.class, &avoid, |id| eligible.contains(&id));
         let racks = cluster.racks_of(holders.iter().chain(&targets).copied());
         let chosen = placement::choose(&candidates, wanted, &racks, &mut cluster.rng);
         let count =
@@ -232,7 +238,7 @@ impl Repair {
         let addresses: Vec<Address> = sources.into_iter().map(|s| s.3).collect();
         for target in chosen.into_iter().take(count) {
             let Some(peer) = cluster.servers.peer(target.server) else { continue };
-            if self.under_way() >= cx.config.repair_streams as usize {
+            if self.in_flight() >= cx.config.repair_streams as usize {
                 return;
             }
             reached!("repair.copy");
@@ -290,7 +296,7 @@ impl Repair {
         &self,
         cx: &Context,
         cluster: &Cluster,
-        (sealed, goal): (SealedChunk, Goal),
+        (sealed, goal): (SealedChunk, StorageTarget),
         racks: &[alloc::string::String],
         chosen: &[Candidate],
     ) -> bool {
@@ -315,11 +321,11 @@ mod tests {
     use alloc::collections::BTreeSet;
 
     use crate::id::{ChunkVersion, VolumeId};
-    use crate::master::locations::Goal;
+    use crate::master::locations::StorageTarget;
     use crate::message::{ReplicaReport, ReplicaState, StorageClass};
 
     #[test]
-    fn every_endangered_chunk_has_its_turn() {
+    fn repair_rotation_reaches_every_under_replicated_chunk() {
         let mut locations = Locations::default();
         for chunk in (1..=10).map(ChunkId) {
             let sealed = SealedChunk { chunk, version: ChunkVersion(2), length: 10, crc: 7 };
@@ -331,7 +337,7 @@ mod tests {
                 crc: sealed.crc,
                 state: ReplicaState::Sealed,
             };
-            let goal = Goal { replicas: 3, class: StorageClass::Standard, group: None };
+            let goal = StorageTarget { replicas: 3, class: StorageClass::Standard, group: None };
             locations.set(ServerId(1), replica, Some((sealed, goal)));
         }
         let mut repair = Repair::default();

@@ -70,8 +70,8 @@ impl Moves {
     /// Per volume, the bytes that are moving away, or have moved and may still be reported as used.
     pub(in crate::master) fn leaving_bytes(&self) -> BTreeMap<VolumeId, u64> {
         let mut leaving: BTreeMap<VolumeId, u64> = BTreeMap::new();
-        let under_way = self.moves.values().map(|planned| (planned.volume, planned.bytes));
-        for (volume, bytes) in under_way.chain(self.left.iter().map(|(_, volume, bytes)| (*volume, *bytes))) {
+        let in_flight = self.moves.values().map(|planned| (planned.volume, planned.bytes));
+        for (volume, bytes) in in_flight.chain(self.left.iter().map(|(_, volume, bytes)| (*volume, *bytes))) {
             *leaving.entry(volume).or_default() += bytes;
         }
         leaving
@@ -118,8 +118,8 @@ impl Repair {
         (to, volume): (ServerId, VolumeId),
         out: &mut Outbox,
     ) -> bool {
-        if self.is_resting(cx, from.server)
-            || self.is_resting(cx, to)
+        if self.is_throttled(cx, from.server)
+            || self.is_throttled(cx, to)
             || !self.order_move(cx, cluster, sealed, (to, volume), false, out)
         {
             return false;
@@ -128,8 +128,8 @@ impl Repair {
         [from.server, to].into_iter().for_each(|end| self.pay(cx, end, sealed.length));
         let mover = &mut self.moves;
         mover.moved = mover.moved.saturating_add(sealed.length);
-        let patience = cx.config.repair_timeout_ms.saturating_add(cx.config.dead_after_ms);
-        let (volume, bytes, until) = (from.report.volume, sealed.length, cx.now + Span::from_ms(patience));
+        let timeout = cx.config.repair_timeout_ms.saturating_add(cx.config.dead_after_ms);
+        let (volume, bytes, until) = (from.report.volume, sealed.length, cx.now + Span::from_ms(timeout));
         mover.moves.insert(sealed.chunk, Move { from: from.server, volume, bytes, until });
         true
     }
@@ -143,7 +143,7 @@ impl Repair {
     }
 
     /// Returns whether a server's background bandwidth is used up beyond the next background step.
-    pub(in crate::master) fn is_resting(&self, cx: &Context, server: ServerId) -> bool {
+    pub(in crate::master) fn is_throttled(&self, cx: &Context, server: ServerId) -> bool {
         self.moves.busy.get(&server).is_some_and(|until| *until > cx.now + cx.tick())
     }
 

@@ -157,7 +157,7 @@ pub(in crate::master) fn to_change(
         | MasterRequest::Fsck { .. }
         | MasterRequest::ClusterStatus
         | MasterRequest::Masters) => return Err(read),
-        // `carry_out` handles these, because they need more than the catalog.
+        // `execute_request` handles these, because they need more than the catalog.
         other @ (MasterRequest::OpenChunk { .. }
         | MasterRequest::SealChunk { .. }
         | MasterRequest::OpenTail { .. }

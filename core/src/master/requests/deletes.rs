@@ -42,7 +42,7 @@ pub(in crate::master) fn on_delete_files(
         return out.reply(from, asked.1, Err(MasterError::Busy(why.into())));
     }
     if (is_settled || !is_raised)
-        && cx.catalog.lent_against(Some(asked.0), &change).is_empty()
+        && cx.catalog.conflicting_holders(Some(asked.0), &change).is_empty()
         && let Some(stay) = all_stay(cx, identity, files)
     {
         // Like any rejected change, this need not be logged.
@@ -58,7 +58,7 @@ pub(in crate::master) fn on_delete_files(
 
 /// Returns the response if none of these files would be deleted.
 fn all_stay(cx: &Context, identity: &Identity, files: &[FileToDelete]) -> Option<MasterReply> {
-    let stay: Option<Vec<Deletion>> = cx.catalog.judge_deletes(identity, files).into_iter().collect();
+    let stay: Option<Vec<Deletion>> = cx.catalog.precheck_deletes(identity, files).into_iter().collect();
     stay.map(|files| MasterReply::Deleted { files })
 }
 
@@ -90,7 +90,7 @@ fn is_about_to_change(cx: &Context, raft: &Group, files: &[FileToDelete]) -> boo
 /// Proposes one `Delete` record per file, which every release can read. They are proposed together, so no
 /// other record comes between them and their preconditions cannot change.
 fn delete_one_by_one(cx: &Context, raft: &mut Group, asked: (ClientId, RequestId), all: OneByOne) {
-    let judged = cx.catalog.judge_deletes(&all.0, &all.1);
+    let judged = cx.catalog.precheck_deletes(&all.0, &all.1);
     let go = all.1.iter().zip(judged).filter(|(_, stays)| stays.is_none());
     let paths: Vec<String> = go.map(|(file, _)| file.path.clone()).collect();
     let last = paths.len().saturating_sub(1);

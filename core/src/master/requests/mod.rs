@@ -20,7 +20,7 @@ use crate::master::command::Change;
 use crate::master::context::outbox::Outbox;
 use crate::master::context::{Context, NO_SPACE};
 use crate::master::raft::Group;
-use crate::message::{Identity, MasterRequest, PACK_SILENCE};
+use crate::message::{Identity, MasterRequest, PACK_TIMEOUT};
 use crate::reached;
 use crate::requests::Rules;
 use crate::time::Time;
@@ -230,7 +230,7 @@ impl Clients {
             out.propose(Change::ExpireUpload { upload });
         }
         // Clients end their idle packs long before this timeout.
-        let silence = expiry.min(PACK_SILENCE);
+        let silence = expiry.min(PACK_TIMEOUT);
         let packs = self
             .packs
             .iter()

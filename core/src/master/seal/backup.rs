@@ -19,7 +19,7 @@ use crate::reached;
 
 impl Seals {
     /// Starts logging the seal of such a chunk, after a replica was reported as sealed or newer.
-    pub(in crate::master) fn take_seal_over(
+    pub(in crate::master) fn adopt_seal(
         &mut self,
         cx: &Context,
         cluster: &mut Cluster,
@@ -81,7 +81,8 @@ pub(super) fn awaits_seal_since_backup(cx: &Context, cluster: &Cluster, chunk: C
         return false;
     }
     let is_away = cx.now < since + ms(cx.config.dead_after_ms) && cluster.absent(cx).next().is_some();
-    is_away || cluster.servers.iter().any(|(id, server)| server.live && !cluster.locations.has_told_all(id))
+    is_away
+        || cluster.servers.iter().any(|(id, server)| server.live && !cluster.locations.has_reported_all(id))
 }
 
 /// Returns the decision to keep waiting until all servers have reported.

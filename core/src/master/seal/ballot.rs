@@ -42,7 +42,7 @@ pub(super) enum Decision {
 
 /// How long the seal has been waiting for votes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) enum Patience {
+pub(super) enum Timeouts {
     /// Replicas that have not voted are still awaited.
     Waiting,
     /// The grace period is over: votes beyond the required number are no longer awaited.
@@ -53,7 +53,7 @@ pub(super) enum Patience {
 
 /// Decides the next action. The first `members` ballots belong to the granted replicas, and only those count
 /// towards the required votes. The others belong to stand-ins, which only add durable copies.
-pub(super) fn decide(ballots: &[Ballot], members: usize, quorum: u8, patience: Patience) -> Decision {
+pub(super) fn decide(ballots: &[Ballot], members: usize, quorum: u8, stage: Timeouts) -> Decision {
     let votes: Vec<(usize, u64, u32)> = ballots
         .iter()
         .enumerate()
@@ -66,7 +66,7 @@ pub(super) fn decide(ballots: &[Ballot], members: usize, quorum: u8, patience: P
     let needed = members.saturating_sub(usize::from(quorum)) + 1;
     let wait = Decision::Wait { needed: needed as u8, answered: answered as u8 };
     let waiting = ballots.contains(&Ballot::Waiting);
-    if answered < needed || (waiting && patience == Patience::Waiting) {
+    if answered < needed || (waiting && stage == Timeouts::Waiting) {
         return wait;
     }
     let Some(length) = votes.iter().map(|(_, length, _)| *length).max() else { return wait };
@@ -83,7 +83,7 @@ pub(super) fn decide(ballots: &[Ballot], members: usize, quorum: u8, patience: P
     }
     let short: Vec<usize> = votes.iter().filter(|v| v.1 != length).map(|v| v.0).collect();
     match short.is_empty() {
-        true if patience == Patience::Over && !waiting => Decision::StandIn { length },
+        true if stage == Timeouts::Over && !waiting => Decision::StandIn { length },
         true => wait,
         false => Decision::Complete { length, crc, holders, short },
     }
@@ -138,8 +138,8 @@ mod tests {
         ];
         let line = |(text, quorum): &(&str, u8)| {
             let ballots = parse(text);
-            let early = decide(&ballots, ballots.len(), *quorum, Patience::Waiting);
-            let late = decide(&ballots, ballots.len(), *quorum, Patience::GraceOver);
+            let early = decide(&ballots, ballots.len(), *quorum, Timeouts::Waiting);
+            let late = decide(&ballots, ballots.len(), *quorum, Timeouts::GraceOver);
             let same =
                 if early == late { String::new() } else { format!("\n{:>18}after the grace: {late:?}", "") };
             format!("{text:>10}  W={quorum}  {early:?}{same}")
@@ -148,23 +148,23 @@ mod tests {
     }
 
     #[test]
-    fn a_lone_holder_gets_a_stand_in_when_the_others_are_lost() {
-        let decide = |text, members, patience| decide(&parse(text), members, 2, patience);
+    fn sole_holder_gets_a_stand_in_when_other_replicas_are_lost() {
+        let decide = |text, members, stage| decide(&parse(text), members, 2, stage);
         for text in ["9 x", "9 -"] {
-            assert!(matches!(decide(text, 2, Patience::GraceOver), Decision::Wait { .. }), "{text}");
-            assert_eq!(decide(text, 2, Patience::Over), Decision::StandIn { length: 9 }, "{text}");
+            assert!(matches!(decide(text, 2, Timeouts::GraceOver), Decision::Wait { .. }), "{text}");
+            assert_eq!(decide(text, 2, Timeouts::Over), Decision::StandIn { length: 9 }, "{text}");
         }
         assert!(
-            matches!(decide("9 x ?", 2, Patience::Over), Decision::Wait { .. }),
+            matches!(decide("9 x ?", 2, Timeouts::Over), Decision::Wait { .. }),
             "the stand-in has yet to vote"
         );
         let complete =
             Decision::Complete { length: 9, crc: 9, holders: alloc::vec![0], short: alloc::vec![2] };
-        assert_eq!(decide("9 x 0", 2, Patience::Over), complete, "the stand-in has no data yet");
+        assert_eq!(decide("9 x 0", 2, Timeouts::Over), complete, "the stand-in has no data yet");
         let sealed = Decision::Seal { length: 9, crc: 9, holders: alloc::vec![0, 2] };
-        assert_eq!(decide("9 x 9", 2, Patience::Over), sealed);
+        assert_eq!(decide("9 x 9", 2, Timeouts::Over), sealed);
         assert!(
-            matches!(decide("9 x x 9", 3, Patience::Over), Decision::Wait { .. }),
+            matches!(decide("9 x x 9", 3, Timeouts::Over), Decision::Wait { .. }),
             "a stand-in cannot attest the length"
         );
     }
@@ -173,7 +173,7 @@ mod tests {
         /// Replicas hold prefixes, and at least W hold the committed data. No subset of voters truncates
         /// committed data.
         #[test]
-        fn what_was_committed_is_kept(
+        fn seal_never_truncates_committed_data(
             ends in proptest::collection::vec(0_u64..6, 1..7),
             quorum in 1_u8..7,
             away in proptest::collection::vec(any::<bool>(), 7),
@@ -186,8 +186,8 @@ mod tests {
             let ballots: Vec<Ballot> = ends.iter().zip(&away).map(|(end, away)| {
                 if *away { Ballot::Away } else { Ballot::Prefix { length: *end, crc: *end as u32 } }
             }).collect();
-            let patience = if grace { Patience::GraceOver } else { Patience::Waiting };
-            match decide(&ballots, ballots.len(), quorum, patience) {
+            let stage = if grace { Timeouts::GraceOver } else { Timeouts::Waiting };
+            match decide(&ballots, ballots.len(), quorum, stage) {
                 Decision::Seal { length, holders, .. } => {
                     prop_assert!(length >= committed);
                     prop_assert!(length == 0 || holders.len() >= usize::from(quorum.min(2)));

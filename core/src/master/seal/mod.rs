@@ -14,7 +14,7 @@ use alloc::collections::BTreeMap;
 use alloc::vec::Vec;
 
 use self::backup::{awaits_seal_since_backup, sealed_since_backup, wait_for_all};
-use self::ballot::{Ballot, Decision, Patience};
+use self::ballot::{Ballot, Decision, Timeouts};
 use crate::config::ms;
 use crate::error::MasterError;
 use crate::id::{ChunkId, ChunkVersion, ClientId, FileId, Peer, RequestId, ServerId, UploadId, WriterId};
@@ -28,7 +28,7 @@ use crate::reached;
 use crate::time::{Span, Time};
 
 /// Unanswered orders are resent after this interval.
-const REPEAT: Span = Span::from_ms(2_000);
+const RESEND_INTERVAL: Span = Span::from_ms(2_000);
 /// The vote of a server that has no data of the chunk.
 const ABSENT: Ballot = Ballot::Prefix { length: 0, crc: 0 };
 
@@ -395,16 +395,16 @@ impl Seals {
         let ballots = votes::ballots(cx, cluster, chunk, task);
         let grace = ms(cx.config.seal_grace_ms);
         let grace_end = self::grace_end(cx, cluster, task, &ballots);
-        let patience = match cx.now {
-            _ if cx.now < grace_end => Patience::Waiting,
+        let stage = match cx.now {
+            _ if cx.now < grace_end => Timeouts::Waiting,
             // Only wanted seals use stand-ins. An upload's writer still has the data and gets an error, but a
             // tail may be the only copy.
-            _ if task.is_wanted && cx.now >= patience_end(cx, task) => Patience::Over,
-            _ => Patience::GraceOver,
+            _ if task.is_wanted && cx.now >= presumed_lost_at(cx, task) => Timeouts::Over,
+            _ => Timeouts::GraceOver,
         };
         let decision = match awaits_seal_since_backup(cx, cluster, chunk) {
             true => wait_for_all(task),
-            false => votes::decision(cluster, task, &ballots, patience),
+            false => votes::decision(cluster, task, &ballots, stage),
         };
         self.ask_for_votes(cx, cluster, chunk, &ballots, out);
         let (needed, answered) = match decision {
@@ -419,7 +419,7 @@ impl Seals {
                 (2, holders.len() as u8)
             }
             Decision::StandIn { length } => {
-                self.call_stand_in(cx, cluster, chunk, length, out);
+                self.add_stand_in(cx, cluster, chunk, length, out);
                 (2, 1)
             }
             Decision::Conflict { length } => {
@@ -430,12 +430,16 @@ impl Seals {
                 (needed.max(answered + u8::from(answered >= needed)), answered)
             }
         };
-        self.give_up_waiters(cx, chunk, needed, answered, out);
+        self.fail_expired_waiters(cx, chunk, needed, answered, out);
         let Some(task) = self.tasks.get_mut(&chunk) else { return };
         task.enough_at = Some(grace_end).filter(|end| *end < task.started + grace);
         let deadlines = task.waiters.iter().map(|w| w.deadline);
         let later = (grace_end > cx.now).then_some(grace_end);
-        task.wake = deadlines.chain(later).chain([cx.now + REPEAT]).min().unwrap_or(cx.now + REPEAT);
+        task.wake = deadlines
+            .chain(later)
+            .chain([cx.now + RESEND_INTERVAL])
+            .min()
+            .unwrap_or(cx.now + RESEND_INTERVAL);
     }
 
     /// If a tail cannot be sealed until dead servers return, returns the number of votes needed and the
@@ -449,12 +453,12 @@ impl Seals {
             Ballot::Away => cluster.servers.is_dead(member.server),
         };
         let is_stuck = task.grant.members.iter().zip(&ballots).all(is_lost);
-        let votes = match votes::decision(cluster, task, &ballots, Patience::Over) {
+        let votes = match votes::decision(cluster, task, &ballots, Timeouts::Over) {
             Decision::Wait { needed, answered } => (needed, answered),
             Decision::StandIn { .. } => (2, 1),
             _ => return None,
         };
-        (is_stuck && cx.now >= patience_end(cx, task)).then_some(votes)
+        (is_stuck && cx.now >= presumed_lost_at(cx, task)).then_some(votes)
     }
 }
 
@@ -467,7 +471,7 @@ fn grace_end(cx: &Context, cluster: &Cluster, task: &SealTask, ballots: &[Ballot
     if let Some(end) = task.enough_at {
         return end;
     }
-    let decision = votes::decision(cluster, task, ballots, Patience::GraceOver);
+    let decision = votes::decision(cluster, task, ballots, Timeouts::GraceOver);
     if matches!(decision, Decision::Wait { .. }) || cx.now >= latest {
         return latest;
     }
@@ -485,6 +489,6 @@ fn grace_end(cx: &Context, cluster: &Cluster, task: &SealTask, ballots: &[Ballot
 }
 
 /// Returns the time after which an absent server is presumed lost.
-fn patience_end(cx: &Context, task: &SealTask) -> Time {
+fn presumed_lost_at(cx: &Context, task: &SealTask) -> Time {
     task.started + ms(cx.config.dead_after_ms.max(cx.config.seal_timeout_ms))
 }

@@ -80,7 +80,7 @@ impl Seals {
         }
     }
 
-    pub(super) fn give_up_waiters(
+    pub(super) fn fail_expired_waiters(
         &mut self,
         cx: &Context,
         chunk: ChunkId,

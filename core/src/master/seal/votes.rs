@@ -3,8 +3,8 @@
 use alloc::vec::Vec;
 
 use super::backup::was_moved_on;
-use super::ballot::{Ballot, Decision, Patience, decide};
-use super::{ABSENT, REPEAT, SealTask, Seals};
+use super::ballot::{Ballot, Decision, Timeouts, decide};
+use super::{ABSENT, RESEND_INTERVAL, SealTask, Seals};
 use crate::id::{ChunkId, ChunkVersion, Incarnation, ServerId};
 use crate::master::cluster::{Cluster, placement};
 use crate::master::context::Context;
@@ -87,7 +87,7 @@ impl Seals {
 
     /// Voids a server's vote because its replica turned out to be corrupt, so that other replicas cannot copy
     /// from it.
-    pub(in crate::master) fn take_vote_back(&mut self, server: ServerId, chunk: ChunkId) {
+    pub(in crate::master) fn void_vote(&mut self, server: ServerId, chunk: ChunkId) {
         let Some(task) = self.tasks.get_mut(&chunk).filter(|task| task.proposed.is_none()) else {
             return;
         };
@@ -102,7 +102,7 @@ impl Seals {
 
     /// Adds a server outside the grant to hold the prefix that only one surviving replica has. If the seal
     /// depended on a single disk, its failure would also lose data that other replicas still have.
-    pub(super) fn call_stand_in(
+    pub(super) fn add_stand_in(
         &mut self,
         cx: &Context,
         cluster: &mut Cluster,
@@ -137,7 +137,7 @@ impl Seals {
     ) {
         let Some(task) = self.tasks.get_mut(&chunk) else { return };
         for (i, member) in task.grant.members.iter().enumerate() {
-            let due = task.asked.get(&i).is_none_or(|at| cx.now >= *at + REPEAT);
+            let due = task.asked.get(&i).is_none_or(|at| cx.now >= *at + RESEND_INTERVAL);
             if ballots[i] != Ballot::Waiting || !due {
                 continue;
             }
@@ -177,7 +177,7 @@ impl Seals {
         for &i in short {
             // Completion orders have their own keys, so that one can follow the vote immediately.
             let key = members.len() + i;
-            let due = task.asked.get(&key).is_none_or(|at| cx.now >= *at + REPEAT);
+            let due = task.asked.get(&key).is_none_or(|at| cx.now >= *at + RESEND_INTERVAL);
             let Some(peer) = cluster.servers.peer(members[i].server).filter(|_| due && !sources.is_empty())
             else {
                 continue;
@@ -218,16 +218,11 @@ pub(super) fn ballots(cx: &Context, cluster: &Cluster, chunk: ChunkId, task: &Se
 /// Decides, taking dead servers into account. If all short voters are dead, a stand-in is needed. If all
 /// holders of the longest prefix are dead, their votes are ignored. That is safe: either the other votes
 /// contain all committed data, or they are too few to decide.
-pub(super) fn decision(
-    cluster: &Cluster,
-    task: &SealTask,
-    ballots: &[Ballot],
-    patience: Patience,
-) -> Decision {
+pub(super) fn decision(cluster: &Cluster, task: &SealTask, ballots: &[Ballot], stage: Timeouts) -> Decision {
     let is_dead = |i: &usize| cluster.servers.is_dead(task.grant.members[*i].server);
     let mut ballots = ballots.to_vec();
     loop {
-        let decision = decide(&ballots, task.members, task.grant.quorum, patience);
+        let decision = decide(&ballots, task.members, task.grant.quorum, stage);
         let (Decision::Complete { length, .. } | Decision::StandIn { length }) = decision else {
             return decision;
         };
@@ -240,7 +235,7 @@ pub(super) fn decision(
         }
         return match decision {
             Decision::Complete { short, .. }
-                if patience == Patience::Over
+                if stage == Timeouts::Over
                     && !ballots.contains(&Ballot::Waiting)
                     && short.iter().all(is_dead) =>
             {

@@ -13,7 +13,7 @@ use alloc::string::String;
 use alloc::vec::Vec;
 
 use self::reach::Demand;
-use self::speed::Tempo;
+use self::speed::Speed;
 use crate::id::{
     Address, BootId, ChunkId, ClusterId, Durability, Peer, ProcessId, ServerId, SessionId, VolumeId,
 };
@@ -74,35 +74,35 @@ pub(super) struct Server {
     /// bytes.
     reserved: BTreeMap<VolumeId, u64>,
     /// The reported free space accounts for the chunks below this id.
-    told_before: ChunkId,
+    reported_before: ChunkId,
     pub(super) load: u32,
     /// Its most recently reported traffic.
     pub(super) traffic: Option<Traffic>,
-    pub(super) tempo: Tempo,
+    pub(super) speed: Speed,
     pub(super) last_heard: Time,
     /// Whether it was heard from within `dead_after_ms`.
     pub(super) live: bool,
     /// Whether it was completely drained when it died.
-    is_emptied: bool,
+    is_drained: bool,
     /// Set if another process claims its id or address. Until this process proves that it is alive, its
     /// replica reports are not trusted.
-    doubted: Option<Doubt>,
+    liveness_check: Option<LivenessCheck>,
 }
 
 /// A check of whether a process is still alive after its successor arrived. A message alone proves nothing,
 /// because it may be delayed. The proof is a heartbeat that acknowledges a response sent after the check
 /// began.
 #[derive(Clone, Debug, Hash)]
-struct Doubt {
+struct LivenessCheck {
     /// When the process was last heard from, or when the check began.
     heard: Time,
     /// The sequence number of the first heartbeat that was answered since the check began.
     witness: Option<u64>,
 }
 
-impl Doubt {
-    fn since(now: Time) -> Doubt {
-        Doubt { heard: now, witness: None }
+impl LivenessCheck {
+    fn since(now: Time) -> LivenessCheck {
+        LivenessCheck { heard: now, witness: None }
     }
 }
 
@@ -125,7 +125,7 @@ impl Server {
 
     /// Returns whether it is much slower than the other servers.
     pub(super) fn is_slow(&self) -> bool {
-        self.tempo.is_slow()
+        self.speed.is_slow()
     }
 
     /// Returns the medium of one of its volumes, if reported.
@@ -201,14 +201,14 @@ impl Servers {
 
     fn doubt(&mut self, now: Time, server: ServerId) {
         if let Some(entry) = self.map.get_mut(&server) {
-            entry.doubted = Some(Doubt::since(now));
+            entry.liveness_check = Some(LivenessCheck::since(now));
         }
     }
 
     /// Returns whether a server's reports can be trusted: it is reachable, and no other process claims its
     /// place.
-    pub(super) fn vouches(&self, server: ServerId) -> bool {
-        self.map.get(&server).is_some_and(|s| s.is_usable() && s.doubted.is_none())
+    pub(super) fn has_trusted_reports(&self, server: ServerId) -> bool {
+        self.map.get(&server).is_some_and(|s| s.is_usable() && s.liveness_check.is_none())
     }
 
     /// Returns the connection to a server, if it is usable.
@@ -261,11 +261,11 @@ impl Servers {
 
     fn admit(&mut self, now: Time, asked: Registration) -> Admission {
         self.contenders.remove(&asked.server);
-        self.doubt_replaced(now, &asked);
+        self.check_replaced_servers(now, &asked);
         self.sessions += 1;
         let session = SessionId(u64::from(self.epoch) << 32 | u64::from(self.sessions));
         // Retain the speed history: a restart does not make a disk faster.
-        let tempo = self.map.get(&asked.server).map(|old| old.tempo.clone()).unwrap_or_default();
+        let speed = self.map.get(&asked.server).map(|old| old.speed.clone()).unwrap_or_default();
         let server = Server {
             address: asked.address,
             rack: asked.rack,
@@ -280,14 +280,14 @@ impl Servers {
             decodes: asked.decodes,
             paths: asked.paths,
             reserved: BTreeMap::new(),
-            told_before: ChunkId(0),
+            reported_before: ChunkId(0),
             load: 0,
             traffic: None,
-            tempo,
+            speed,
             last_heard: now,
             live: true,
-            is_emptied: false,
-            doubted: None,
+            is_drained: false,
+            liveness_check: None,
         };
         let replaced = self.map.insert(asked.server, server).and_then(|old| old.peer);
         if let Some(peer) = &replaced {
@@ -300,11 +300,11 @@ impl Servers {
 
     /// Starts a liveness check of other servers at the same address. Two servers cannot share one, so unless
     /// they respond, their disks were replaced.
-    fn doubt_replaced(&mut self, now: Time, asked: &Registration) {
+    fn check_replaced_servers(&mut self, now: Time, asked: &Registration) {
         for (id, other) in &mut self.map {
             if *id != asked.server && other.live && other.address == asked.address {
                 reached!("servers.replaced_while_live");
-                other.doubted = Some(Doubt::since(now));
+                other.liveness_check = Some(LivenessCheck::since(now));
             }
         }
     }
@@ -334,12 +334,12 @@ impl Servers {
         entry.last_heard = now;
         entry.volumes = volumes;
         entry.reserved.clear();
-        entry.told_before = next_chunk;
+        entry.reported_before = next_chunk;
         entry.load = load;
-        let doubt = entry.doubted.as_mut()?;
+        let doubt = entry.liveness_check.as_mut()?;
         doubt.heard = now;
         if doubt.witness.is_some_and(|witness| acked >= witness) {
-            entry.doubted = None;
+            entry.liveness_check = None;
             return self.contenders.remove(&server).map(|asked| asked.peer);
         }
         doubt.witness = doubt.witness.or(Some(sequence));
@@ -350,7 +350,7 @@ impl Servers {
     pub(super) fn count(&mut self, server: ServerId, traffic: Option<Traffic>, pace: Option<Pace>) {
         if let Some(entry) = self.map.get_mut(&server) {
             entry.traffic = traffic;
-            entry.tempo.told = pace;
+            entry.speed.told = pace;
         }
     }
 
@@ -366,12 +366,12 @@ impl Servers {
 
     /// Removes and returns the contenders whose predecessor is disconnected or has been silent for long
     /// enough. The caller admits them with [`Servers::readmit`].
-    pub(super) fn ripe_contenders(&mut self, now: Time, patience: Span) -> Vec<Registration> {
+    pub(super) fn take_admissible_contenders(&mut self, now: Time, timeout: Span) -> Vec<Registration> {
         let map = &self.map;
         let ripe = |id: &ServerId| {
-            map.get(id)
-                .filter(|rival| rival.is_usable())
-                .is_none_or(|rival| rival.doubted.as_ref().is_none_or(|doubt| now >= doubt.heard + patience))
+            map.get(id).filter(|rival| rival.is_usable()).is_none_or(|rival| {
+                rival.liveness_check.as_ref().is_none_or(|doubt| now >= doubt.heard + timeout)
+            })
         };
         let ids: Vec<ServerId> = self.contenders.keys().filter(|id| ripe(id)).copied().collect();
         ids.iter().filter_map(|id| self.contenders.remove(id)).collect()
@@ -389,7 +389,7 @@ impl Servers {
     }
 
     /// Declares silent servers dead and returns them.
-    pub(super) fn bury(&mut self, now: Time, dead_after: Span) -> Vec<ServerId> {
+    pub(super) fn declare_dead(&mut self, now: Time, dead_after: Span) -> Vec<ServerId> {
         let mut dead = Vec::new();
         for (id, server) in &mut self.map {
             if server.live && now >= server.last_heard + dead_after {
@@ -401,9 +401,9 @@ impl Servers {
     }
 
     /// Marks a server that has just died as completely drained.
-    pub(super) fn mark_emptied(&mut self, server: ServerId) {
+    pub(super) fn mark_drained(&mut self, server: ServerId) {
         if let Some(entry) = self.map.get_mut(&server) {
-            entry.is_emptied = true;
+            entry.is_drained = true;
         }
     }
 
@@ -418,7 +418,7 @@ impl Servers {
             if !server.live && replaced {
                 reached!("servers.replaced");
             }
-            server.live || !(replaced || server.is_emptied)
+            server.live || !(replaced || server.is_drained)
         });
         let map = &self.map;
         let mut closed = Vec::new();
@@ -457,7 +457,7 @@ impl Servers {
     /// Subtracts a sealed chunk from a volume's free space until the next heartbeat. Unlike a reservation,
     /// this cannot be released, because a heavy writer quickly fills every chunk.
     pub(super) fn spend(&mut self, server: ServerId, volume: VolumeId, chunk: ChunkId, bytes: u64) {
-        let Some(server) = self.map.get_mut(&server).filter(|server| chunk >= server.told_before) else {
+        let Some(server) = self.map.get_mut(&server).filter(|server| chunk >= server.reported_before) else {
             return;
         };
         if let Some(entry) = server.volumes.iter_mut().find(|v| v.volume == volume) {
@@ -514,42 +514,45 @@ pub(super) mod tests {
     }
 
     #[test]
-    fn a_server_whose_successor_waits_vouches_for_nothing() {
+    fn server_is_not_trusted_while_a_contender_waits() {
         let asked = |peer, process| registration(1, peer, process, "a");
         let beat = |servers: &mut Servers, at, sequence, acked| {
             servers.heartbeat(Time(at), ServerId(1), Vec::new(), 0, (sequence, acked), ChunkId(0))
         };
         let mut servers = Servers::default();
         servers.register(Time(0), ClusterId(1), asked(1, 1));
-        assert!(servers.vouches(ServerId(1)));
+        assert!(servers.has_trusted_reports(ServerId(1)));
         let held = servers.register(Time(10), ClusterId(1), asked(2, 2));
         assert!(matches!(held, Admission::Parked));
-        assert!(!servers.vouches(ServerId(1)));
+        assert!(!servers.has_trusted_reports(ServerId(1)));
         assert_eq!(beat(&mut servers, 12, 7, 6), None);
         assert_eq!(beat(&mut servers, 13, 8, 6), None);
-        assert!(!servers.vouches(ServerId(1)), "it may have sent both heartbeats before it died");
-        assert!(servers.ripe_contenders(Time(22), Span(10)).is_empty(), "it was heard from recently");
+        assert!(!servers.has_trusted_reports(ServerId(1)), "it may have sent both heartbeats before it died");
+        assert!(
+            servers.take_admissible_contenders(Time(22), Span(10)).is_empty(),
+            "it was heard from recently"
+        );
         assert_eq!(beat(&mut servers, 15, 9, 7), Some(Peer::Conn(ConnId(2))));
-        assert!(servers.vouches(ServerId(1)), "it is alive, so the contender is a copy");
+        assert!(servers.has_trusted_reports(ServerId(1)), "it is alive, so the contender is a copy");
         servers.register(Time(20), ClusterId(1), asked(3, 3));
-        assert!(!servers.vouches(ServerId(1)));
-        let ripe = servers.ripe_contenders(Time(30), Span(10));
+        assert!(!servers.has_trusted_reports(ServerId(1)));
+        let ripe = servers.take_admissible_contenders(Time(30), Span(10));
         assert!(matches!(servers.readmit(Time(30), ripe[0].clone()), Admission::Admitted { .. }));
-        assert!(servers.vouches(ServerId(1)));
+        assert!(servers.has_trusted_reports(ServerId(1)));
     }
 
     #[test]
-    fn a_server_whose_address_is_anothers_vouches_for_nothing_until_it_speaks() {
+    fn server_whose_address_is_taken_is_not_trusted_until_it_responds() {
         let mut servers = Servers::default();
         register(&mut servers, 0, 1, "a");
         register(&mut servers, 0, 2, "b");
         register(&mut servers, 5, 3, "a");
-        let vouch = |servers: &Servers| [1, 2, 3].map(|id| servers.vouches(ServerId(id)));
-        assert_eq!(vouch(&servers), [false, true, true], "its disks may be gone");
+        let trusted = |servers: &Servers| [1, 2, 3].map(|id| servers.has_trusted_reports(ServerId(id)));
+        assert_eq!(trusted(&servers), [false, true, true], "its disks may be gone");
         // Both were configured with the same address.
         servers.heartbeat(Time(20), ServerId(1), Vec::new(), 0, (4, 3), ChunkId(0));
         servers.heartbeat(Time(30), ServerId(1), Vec::new(), 0, (5, 4), ChunkId(0));
-        assert_eq!(vouch(&servers), [true, true, true]);
+        assert_eq!(trusted(&servers), [true, true, true]);
     }
 
     #[test]
@@ -564,7 +567,7 @@ pub(super) mod tests {
                 assert_eq!(ids(&servers), [1, 2, 3]);
             }
             servers.heartbeat(Time(8), ServerId(2), Vec::new(), 0, (1, 0), ChunkId(0));
-            assert_eq!(servers.bury(Time(11), Span(10)), [ServerId(1)]);
+            assert_eq!(servers.declare_dead(Time(11), Span(10)), [ServerId(1)]);
             if !replaced_first {
                 assert_eq!(servers.forget_gone(), []);
                 assert_eq!(ids(&servers), [1, 2], "it was not replaced, so operators still see it");

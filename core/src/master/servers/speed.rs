@@ -14,26 +14,26 @@ use crate::id::ServerId;
 use crate::machine::Level;
 use crate::master::context::Context;
 use crate::master::context::outbox::Outbox;
-use crate::message::{BEAT, LEAST_SYNC, Pace};
+use crate::message::{MAX_HEARTBEAT_INTERVAL, MIN_SLOW_SYNC_PERMILLE, Pace};
 use crate::reached;
 use crate::time::{Span, Time};
 
 /// A server is slow if its latency is at least this multiple of the median.
-const TIMES: u64 = 10;
+const SLOW_FACTOR: u64 = 10;
 /// The minimum response latency of a slow server, in thousandths of the heartbeat interval (20 ms by
-/// default). [`LEAST_SYNC`] is the same for syncs (40 ms).
-const LEAST_ANSWER: u64 = 7;
+/// default). [`MIN_SLOW_SYNC_PERMILLE`] is the same for syncs (40 ms).
+const MIN_SLOW_RESPONSE: u64 = 7;
 /// After this many missed heartbeats, a server's silence counts as its response latency.
-const MISSED: u64 = 3;
+const MAX_MISSED_HEARTBEATS: u64 = 3;
 /// The number of heartbeat intervals for which a server counts as slow. The period doubles each time it
 /// relapses soon afterwards.
-const HEARTBEATS: u64 = 10;
+const MIN_SLOW_HEARTBEATS: u64 = 10;
 /// The upper limit of that period.
-const MOST_HEARTBEATS: u64 = 1_000;
+const MAX_SLOW_HEARTBEATS: u64 = 1_000;
 
 /// A chunkserver's reported latency, and whether it counts as slow.
 #[derive(Clone, Debug, Default)]
-pub(in crate::master) struct Tempo {
+pub(in crate::master) struct Speed {
     pub(in crate::master) told: Option<Pace>,
     /// Until when it counts as slow. `lasts` is the length of that period.
     until: Time,
@@ -41,13 +41,13 @@ pub(in crate::master) struct Tempo {
     is_slow: bool,
 }
 
-impl Tempo {
+impl Speed {
     pub(super) fn is_slow(&self) -> bool {
         self.is_slow
     }
 }
 
-impl Hash for Tempo {
+impl Hash for Speed {
     /// Hashes nothing: model checking does not model latency.
     fn hash<H: Hasher>(&self, _: &mut H) {}
 }
@@ -61,11 +61,12 @@ impl Servers {
     /// Compares all reachable servers. Returns those that became slow or recovered, each with a description
     /// for the log.
     fn compare(&mut self, now: Time, heartbeat: Span) -> Vec<(ServerId, bool, String)> {
-        let beat = heartbeat.min(BEAT);
+        let beat = heartbeat.min(MAX_HEARTBEAT_INTERVAL);
         let pace = |server: &Server| {
-            let told = server.tempo.told.filter(|_| server.is_usable())?;
+            let told = server.speed.told.filter(|_| server.is_usable())?;
             // A nearly stalled server may not even manage to report its latency.
-            let silent = Some(now.since(server.last_heard)).filter(|silence| silence.0 > beat.0 * MISSED);
+            let silent = Some(now.since(server.last_heard))
+                .filter(|silence| silence.0 > beat.0 * MAX_MISSED_HEARTBEATS);
             let answer_us = told.answer_us.max(silent.map_or(0, |silence| silence.0 / 1_000));
             Some(Pace { answer_us, ..told })
         };
@@ -77,30 +78,32 @@ impl Servers {
             all.get(all.len().saturating_sub(1) / 2).copied().unwrap_or(0)
         };
         let (answer, sync) = (usual(|pace| pace.answer_us), usual(|pace| pace.sync_us));
-        let least = |thousandths: u64| heartbeat.0 / 1_000_000 * thousandths;
+        let min = |thousandths: u64| heartbeat.0 / 1_000_000 * thousandths;
         let mut changed = Vec::new();
         for (id, server) in &mut self.map {
             let pace = pace(server).unwrap_or_default();
-            let answers = pace.answer_us >= (answer * TIMES).max(least(LEAST_ANSWER)).max(1);
-            let syncs = pace.sync_us >= (sync * TIMES).max(least(LEAST_SYNC)).max(1);
-            let tempo = &mut server.tempo;
-            let was_slow = tempo.is_slow;
+            let answers = pace.answer_us >= (answer * SLOW_FACTOR).max(min(MIN_SLOW_RESPONSE)).max(1);
+            let syncs = pace.sync_us >= (sync * SLOW_FACTOR).max(min(MIN_SLOW_SYNC_PERMILLE)).max(1);
+            let speed = &mut server.speed;
+            let was_slow = speed.is_slow;
             if answers || syncs {
                 if !was_slow {
-                    let again = now < tempo.until + tempo.lasts + tempo.lasts;
-                    let twice = if again { tempo.lasts.0.saturating_mul(2) } else { 0 };
-                    tempo.lasts = Span(twice.clamp(heartbeat.0 * HEARTBEATS, heartbeat.0 * MOST_HEARTBEATS));
+                    let again = now < speed.until + speed.lasts + speed.lasts;
+                    let twice = if again { speed.lasts.0.saturating_mul(2) } else { 0 };
+                    speed.lasts = Span(
+                        twice.clamp(heartbeat.0 * MIN_SLOW_HEARTBEATS, heartbeat.0 * MAX_SLOW_HEARTBEATS),
+                    );
                 }
-                (tempo.is_slow, tempo.until) = (true, now + tempo.lasts);
-            } else if now >= tempo.until {
-                tempo.is_slow = false;
+                (speed.is_slow, speed.until) = (true, now + speed.lasts);
+            } else if now >= speed.until {
+                speed.is_slow = false;
             }
-            if tempo.is_slow != was_slow {
+            if speed.is_slow != was_slow {
                 let what = match answers {
                     true => format!("{} to respond, others {}", shown(pace.answer_us), shown(answer)),
                     false => format!("{} for a sync, others {}", shown(pace.sync_us), shown(sync)),
                 };
-                changed.push((*id, tempo.is_slow, what));
+                changed.push((*id, speed.is_slow, what));
             }
         }
         changed
@@ -139,18 +142,18 @@ mod tests {
     use super::*;
     use crate::master::servers::tests::register;
 
-    const BEAT: Span = Span::from_ms(3_000);
+    const MAX_HEARTBEAT_INTERVAL: Span = Span::from_ms(3_000);
 
     fn tell(servers: &mut Servers, now: Time, paces: &[(u64, u64)]) {
         for (n, (answer_ms, sync_ms)) in (1..).zip(paces) {
             let pace = Pace { answer_us: answer_ms * 1_000, sync_us: sync_ms * 1_000 };
             let server = servers.map.get_mut(&ServerId(n)).unwrap();
-            (server.tempo.told, server.last_heard) = (Some(pace), now);
+            (server.speed.told, server.last_heard) = (Some(pace), now);
         }
     }
 
     #[test]
-    fn one_that_is_much_slower_than_others_stands_out() {
+    fn server_much_slower_than_the_median_is_marked_slow() {
         type Case = (&'static [(u64, u64)], &'static [u64]);
         let cases: [Case; 8] = [
             (&[(1, 2), (1, 2), (1, 2)], &[]),
@@ -170,7 +173,7 @@ mod tests {
                 register(&mut servers, 0, n, &format!("a:{n}"));
             }
             tell(&mut servers, Time(1), paces);
-            servers.compare(Time(1), BEAT);
+            servers.compare(Time(1), MAX_HEARTBEAT_INTERVAL);
             let found: Vec<u64> =
                 (1..=paces.len() as u64).filter(|n| servers.is_slow(ServerId(*n))).collect();
             assert_eq!(found, slow, "{paces:?}");
@@ -178,7 +181,7 @@ mod tests {
     }
 
     #[test]
-    fn who_is_silent_for_several_heartbeats_is_slow() {
+    fn server_silent_for_several_heartbeats_is_marked_slow() {
         let mut servers = Servers::default();
         (1..=3).for_each(|n| register(&mut servers, 0, n, &format!("a:{n}")));
         tell(&mut servers, Time(1), &[(1, 2), (1, 2), (1, 2)]);
@@ -186,24 +189,24 @@ mod tests {
         for n in [1, 3] {
             servers.map.get_mut(&ServerId(n)).unwrap().last_heard = later;
         }
-        servers.compare(later, BEAT);
+        servers.compare(later, MAX_HEARTBEAT_INTERVAL);
         let found: Vec<u64> = (1..=3).filter(|n| servers.is_slow(ServerId(*n))).collect();
         assert_eq!(found, [2]);
     }
 
     #[test]
-    fn who_is_slow_again_and_again_counts_as_slow_for_longer() {
+    fn slow_period_doubles_when_a_server_relapses() {
         let mut servers = Servers::default();
         (1..=3).for_each(|n| register(&mut servers, 0, n, &format!("a:{n}")));
         let (mut now, mut lasted) = (Time::ZERO, Vec::new());
         for _ in 0..3 {
             tell(&mut servers, now, &[(1, 2), (100, 2), (1, 2)]);
-            assert_eq!(servers.compare(now, BEAT).len(), 1);
+            assert_eq!(servers.compare(now, MAX_HEARTBEAT_INTERVAL).len(), 1);
             let began = now;
             while servers.is_slow(ServerId(2)) {
-                now = now + BEAT;
+                now = now + MAX_HEARTBEAT_INTERVAL;
                 tell(&mut servers, now, &[(1, 2), (1, 2), (1, 2)]);
-                servers.compare(now, BEAT);
+                servers.compare(now, MAX_HEARTBEAT_INTERVAL);
             }
             lasted.push(now.since(began).as_ms() / 1_000);
         }

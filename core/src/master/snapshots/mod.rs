@@ -21,17 +21,17 @@ use crate::reached;
 use crate::time::{Span, Time, UnixMs};
 
 /// The interval between checks of the schedules.
-const PAUSE: Span = Span::from_ms(10_000);
+const SCHEDULE_INTERVAL: Span = Span::from_ms(10_000);
 /// The maximum number of scheduled snapshots that are created or deleted at once.
 const MAX_DUE: usize = 100;
 /// Appenders are blocked until no tail has been sealed for this long.
 const HOLD: Span = Span::from_ms(1_000);
 /// The longest time for which appenders are blocked, however many tails there are.
-const LONGEST_HOLD: Span = Span::from_ms(4_000);
+const MAX_HOLD: Span = Span::from_ms(4_000);
 /// After a hold that timed out, appenders are not blocked again for this long.
-const TURN: Span = Span::from_ms(4_000);
+const HOLD_COOLDOWN: Span = Span::from_ms(4_000);
 /// A scheduled snapshot that waits longer than this for a tail is reported to operators.
-const LATE: Span = Span::from_ms(2_000);
+const OVERDUE_AFTER: Span = Span::from_ms(2_000);
 
 /// Blocks new tails below a directory that is about to be snapshotted.
 #[derive(Clone, Debug, Hash)]
@@ -63,7 +63,7 @@ pub(super) struct SnapshotJobs {
 
 impl SnapshotJobs {
     pub(in crate::master) fn expire_holds(&mut self, now: Time) {
-        self.holds.retain(|_, hold| now < hold.until + TURN);
+        self.holds.retain(|_, hold| now < hold.until + HOLD_COOLDOWN);
     }
 
     /// Why a scheduled snapshot is overdue, and since when.
@@ -132,7 +132,7 @@ impl SnapshotJobs {
                 .collect();
             if !slow.is_empty() {
                 open = slow;
-            } else if until.is_some_and(|until| cx.now < until + TURN) {
+            } else if until.is_some_and(|until| cx.now < until + HOLD_COOLDOWN) {
                 return Some(Wait::Turn(open[0]));
             } else {
                 let hold = Hold { open: open.iter().copied().collect(), began: cx.now, until: cx.now + HOLD };
@@ -156,12 +156,12 @@ impl SnapshotJobs {
         let mut was_last = false;
         for hold in self.holds.values_mut().filter(|hold| cx.now < hold.until) {
             if hold.open.remove(&chunk) {
-                hold.until = (cx.now + HOLD).min(hold.began + LONGEST_HOLD);
+                hold.until = (cx.now + HOLD).min(hold.began + MAX_HOLD);
                 was_last |= hold.open.is_empty();
             }
         }
         if was_last && self.late.is_some() && cx.is_ready() && !cx.log.is_full() {
-            self.keep_schedules(cx, cluster, seals, out);
+            self.run_schedules(cx, cluster, seals, out);
         }
     }
 
@@ -179,20 +179,20 @@ impl SnapshotJobs {
         out: &mut Outbox,
     ) {
         if (cx.catalog.has_snapshots() || self.late.is_some()) && cx.now >= self.next_due {
-            self.keep_schedules(cx, cluster, seals, out);
+            self.run_schedules(cx, cluster, seals, out);
         }
     }
 
-    fn keep_schedules(&mut self, cx: &Context, cluster: &Cluster, seals: &Seals, out: &mut Outbox) {
+    fn run_schedules(&mut self, cx: &Context, cluster: &Cluster, seals: &Seals, out: &mut Outbox) {
         if !cx.wall.is_settled() {
             return;
         }
-        self.next_due = cx.now + PAUSE;
+        self.next_due = cx.now + SCHEDULE_INTERVAL;
         let (mut refused, mut awaited, mut room) = (None, None, MAX_DUE);
         for change in cx.catalog.due_snapshots(cx.wall.at(cx.now)) {
             if let Err(error) = cx.catalog.check(&change) {
                 refused.get_or_insert_with(|| error.to_string());
-            } else if let holders = cx.catalog.lent_against(None, &change)
+            } else if let holders = cx.catalog.conflicting_holders(None, &change)
                 && !holders.is_empty()
             {
                 out.push(ComponentEvent::Recall(holders, "a snapshot schedule"));
@@ -209,7 +209,7 @@ impl SnapshotJobs {
         }
         let since = self.late.unwrap_or(cx.now);
         self.late = (refused.is_some() || awaited.is_some()).then_some(since);
-        let awaited = awaited.filter(|_| cx.now >= since + LATE).map(|chunk| {
+        let awaited = awaited.filter(|_| cx.now >= since + OVERDUE_AFTER).map(|chunk| {
             let log = cx.catalog.chunk_path(chunk).unwrap_or_default();
             format!(
                 "the end of {log} ({chunk}) is not sealed, since its chunkservers are unreachable or \

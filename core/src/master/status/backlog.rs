@@ -38,8 +38,8 @@ pub(in crate::master) struct Meters([Meter; 4]);
 
 impl Meters {
     /// Samples the progress of all background work.
-    pub(in crate::master) fn measure(&mut self, now: Time, chores: [(Chore, u64, u64); 4]) {
-        for (meter, (_, left, done)) in self.0.iter_mut().zip(chores) {
+    pub(in crate::master) fn measure(&mut self, now: Time, background_work: [(Chore, u64, u64); 4]) {
+        for (meter, (_, left, done)) in self.0.iter_mut().zip(background_work) {
             meter.read(now, left, done);
         }
     }
@@ -47,7 +47,7 @@ impl Meters {
 
 impl Report<'_> {
     /// Returns each kind of work with the amount remaining and the amount completed so far.
-    pub(in crate::master) fn chores(&self) -> [(Chore, u64, u64); 4] {
+    pub(in crate::master) fn background_work(&self) -> [(Chore, u64, u64); 4] {
         let (to_clean, cleaned) = self.gc.cleaning();
         [
             (Chore::Repairs, self.cluster.locations.index().to_copy(), self.repair.done()),
@@ -58,8 +58,8 @@ impl Report<'_> {
     }
 
     /// Returns the non-empty backlogs and their rates, for `status`.
-    pub(super) fn left_to_do(&self) -> Vec<Backlog> {
-        let all = self.meters.0.iter().zip(self.chores()).filter(|(_, (_, left, _))| *left > 0);
+    pub(super) fn backlogs(&self) -> Vec<Backlog> {
+        let all = self.meters.0.iter().zip(self.background_work()).filter(|(_, (_, left, _))| *left > 0);
         all.map(|(meter, (chore, left, done))| Backlog {
             chore,
             left,
@@ -74,7 +74,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_rate_is_of_the_last_minute_in_which_there_was_work() {
+    fn rate_covers_recent_work_and_ignores_idle_time() {
         let at = |seconds: u64| Time::ZERO + Span::from_ms(seconds * 1_000);
         let mut meter = Meter::default();
         (0..=100).for_each(|second| meter.read(at(second), 0, 7));

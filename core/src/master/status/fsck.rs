@@ -15,13 +15,13 @@ use crate::message::{Finding, GroupProblem, Keeping, MasterReply, Member, Proble
 pub(super) const MAX_FSCK: u32 = 500;
 /// `fsck` checks files after all chunks. Its cursor is then a file id plus this value, which no chunk id
 /// reaches.
-const OF_FILES: u64 = 1 << 63;
+const FILE_CURSOR_BASE: u64 = 1 << 63;
 
 impl Report<'_> {
     pub(in crate::master) fn fsck(&self, after: Option<ChunkId>, limit: u32) -> MasterReply {
         let limit = limit.clamp(1, MAX_FSCK) as usize;
         let mut findings = Vec::new();
-        let first = after.and_then(|after| after.0.checked_sub(OF_FILES));
+        let first = after.and_then(|after| after.0.checked_sub(FILE_CURSOR_BASE));
         if first.is_none() {
             let chunks: Vec<ChunkId> =
                 self.cx.catalog.chunks_after(after).take(limit).map(|(id, _)| id).collect();
@@ -51,7 +51,7 @@ impl Report<'_> {
                 tolerance: None,
             })
         }));
-        MasterReply::Findings { findings, next: next.map(|file| ChunkId(OF_FILES + file.0)) }
+        MasterReply::Findings { findings, next: next.map(|file| ChunkId(FILE_CURSOR_BASE + file.0)) }
     }
 
     /// Returns a page of replicas whose chunk ids this log did not issue.
@@ -63,7 +63,7 @@ impl Report<'_> {
             let ReplicaReport { chunk, volume, length, .. } = replica.report;
             Stray { chunk, server: replica.server, volume, length }
         };
-        let unknown = chunks.into_iter().filter(|chunk| !self.cx.catalog.gave_out(*chunk));
+        let unknown = chunks.into_iter().filter(|chunk| !self.cx.catalog.has_allocated(*chunk));
         let strays = unknown.flat_map(|chunk| {
             self.cluster.locations.replicas(chunk, None).iter().map(stray).collect::<Vec<Stray>>()
         });
@@ -91,7 +91,7 @@ impl Report<'_> {
                 let expected = self.cx.expected(chunk);
                 self.cluster.locations.good(chunk, expected) > 0
                     || self.cluster.locations.is_readable(chunk, expected)
-                    || entry.group.is_some() && shards::is_spared(self.cx, self.cluster, chunk)
+                    || entry.group.is_some() && shards::is_recoverable(self.cx, self.cluster, chunk)
             }
         }
     }
@@ -103,9 +103,11 @@ impl Report<'_> {
         let mut lacks_racks = 0;
         let (in_group, crowds_rack) = match entry.group {
             Some((group, _)) if self.cluster.locations.is_readable(chunk, expected) => {
-                self.stripes.member_problem(self.cx, self.cluster, self.repair, group, chunk)
+                self.stripes.shard_problem(self.cx, self.cluster, self.repair, group, chunk)
             }
-            Some(_) => (shards::is_spared(self.cx, self.cluster, chunk).then_some(GroupProblem::Lost), false),
+            Some(_) => {
+                (shards::is_recoverable(self.cx, self.cluster, chunk).then_some(GroupProblem::Lost), false)
+            }
             None => (None, false),
         };
         let problem = match entry.open() {
@@ -129,7 +131,7 @@ impl Report<'_> {
             },
             None if !self.is_there(chunk, &entry) => Problem::Missing,
             None if good < goal || in_group.is_some() => Problem::UnderReplicated,
-            None if self.cluster.locations.index().is_crowded(chunk) => Problem::OverReplicated,
+            None if self.cluster.locations.index().is_over_replicated(chunk) => Problem::OverReplicated,
             None => {
                 lacks_racks = self.cluster.lacks_racks(self.cx, chunk).max(crowds_rack.into());
                 (lacks_racks > 0).then_some(Problem::UnderReplicated)?

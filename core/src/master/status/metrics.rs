@@ -6,7 +6,7 @@ use crate::message::Medium;
 use crate::stats::{MetricKind, Metrics, put};
 
 /// The number of metrics at the start of the list that a follower can also report.
-const KNOWN_TO_ALL: usize = 17;
+const FOLLOWER_METRICS: usize = 17;
 
 impl Report<'_> {
     pub(in crate::master) fn metrics(&self) -> Metrics {
@@ -151,7 +151,7 @@ impl Report<'_> {
         ];
         let masters = &status.masters;
         let silent = masters.iter().filter(|master| !master.live).count() as u64;
-        let leads = self.group.leads_in.is_some();
+        let leads = self.group.leader_term.is_some();
         let of_group = [
             (Gauge, "cairn_master_leads", "Whether this master is the leader.", u64::from(leads)),
             (Gauge, "cairn_master_term", "The current Raft term.", self.group.consensus.standing().term),
@@ -161,7 +161,7 @@ impl Report<'_> {
         let mut metrics = Metrics::new();
         // Only the leader knows the state of chunkservers, replicas and the other masters.
         let (figures, of_group) = match self.group.follows(self.cx.now) {
-            true => (&figures[..KNOWN_TO_ALL], &of_group[..3]),
+            true => (&figures[..FOLLOWER_METRICS], &of_group[..3]),
             false => (&figures[..], &of_group[..]),
         };
         for (kind, name, help, value) in figures.iter().chain(of_group) {

@@ -57,7 +57,7 @@ pub(in crate::master) struct Report<'a> {
 
 impl Report<'_> {
     fn wanted(&self) -> Option<u8> {
-        if self.repair.under_way() > 0 || !self.cx.grace_is_over() {
+        if self.repair.in_flight() > 0 || !self.cx.grace_is_over() {
             return None;
         }
         let endangered = self.cluster.locations.index().endangered().take(MAX_FSCK as usize);
@@ -66,7 +66,7 @@ impl Report<'_> {
             let (_, goal) = expected?;
             (self.cluster.locations.good(chunk, expected) < goal.replicas).then_some(goal.replicas)
         });
-        below.max().max(self.stripes.wanted_by_groups(self.cx))
+        below.max().max(self.stripes.servers_needed_by_stripes(self.cx))
     }
 
     pub(super) fn cluster_status(&self) -> ClusterStatus {
@@ -98,13 +98,13 @@ impl Report<'_> {
             under_replicated,
             missing,
             over_replicated,
-            repairs: self.repair.under_way() as u64,
+            repairs: self.repair.in_flight() as u64,
             uploads: counts.uploads,
             log_index: self.cx.catalog.applied(),
             log_bytes: self.cx.log.stats().bytes,
             log_full: self.cx.log.is_full(),
-            starting: !self.cx.grace_is_over() && !self.cluster.has_heard_all(self.cx)
-                || !self.stripes.knows_groups(self.cluster),
+            starting: !self.cx.grace_is_over() && !self.cluster.have_all_servers_reported(self.cx)
+                || !self.stripes.are_stripes_assessed(self.cluster),
             uptime_ms: self.cx.uptime().as_ms(),
             dead_after_ms: self.cx.config.dead_after_ms,
             file_bytes: space.files,
@@ -118,7 +118,7 @@ impl Report<'_> {
             masters: self.group.masters_status(self.witnesses.view(self.cx)),
             access: self.cx.access.status(),
             quorum: resolve_options(StorageOptions::default(), &self.cx.config).quorum,
-            backlog: self.left_to_do(),
+            backlog: self.backlogs(),
             cleanings_asked: self.gc.compaction_requests(),
             mixed_chunks: self.compaction.mixed_chunks(self.cx, self.scan),
             moves,
@@ -128,12 +128,12 @@ impl Report<'_> {
             classes_pending: self.cx.catalog.has_classes()
                 && (!self.scan.is_over()
                     || self.balancer.moves_to_media(self.cx)
-                    || self.stripes.next_coding_step(self.cx).is_some()),
+                    || self.stripes.next_encoding_step(self.cx).is_some()),
             snapshots: self.cx.catalog.snapshot_count(),
             snapshot_bytes: space.snapshots,
             snapshot_trouble,
             snapshot_trouble_since,
-            few_racks: self.balancer.chunks_in_few_racks() + self.stripes.harm().few_racks,
+            few_racks: self.balancer.chunks_in_few_racks() + self.stripes.problems().few_racks,
             cold: Some(self.stripes.cold_status(self.cx, self.cluster, self.repair)),
             corrupt: if missing > 0 { self.corrupt_chunks().min(missing) } else { 0 },
             next_repair_ms: self.next_repair().map(|at| at.since(self.cx.now).as_ms()),
@@ -183,7 +183,7 @@ impl Report<'_> {
             needed_for: drain::needed_for(self.cx, self.cluster, self.stripes, id),
             traffic: server.traffic,
             paths: server.paths.clone(),
-            pace: server.tempo.told,
+            pace: server.speed.told,
             slow: server.is_slow(),
         }
     }

@@ -19,7 +19,7 @@ impl Report<'_> {
         let is_lost = |chunk: &ChunkId| {
             !locations.is_readable(*chunk, self.cx.expected(*chunk))
                 && self.cluster.corrupt_replicas(self.cx, *chunk) > 0
-                && !shards::is_spared(self.cx, self.cluster, *chunk)
+                && !shards::is_recoverable(self.cx, self.cluster, *chunk)
         };
         locations.index().untidy_after(ChunkId(0)).take(MAX_EXAMINED).filter(is_lost).count() as u64
     }

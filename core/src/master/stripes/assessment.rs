@@ -10,52 +10,54 @@ use crate::time::{Span, Time};
 
 /// The interval between reindexing steps after an event that affected a whole server. Other requests are
 /// served in between.
-const JUDGING_PAUSE: Span = Span::from_ms(2);
+const REINDEX_INTERVAL: Span = Span::from_ms(2);
 
 /// When the next steps of the reassessment are due.
 #[derive(Clone, Debug, Default, Hash)]
 pub(in crate::master) struct Assessment {
     /// When to reindex the next batch of chunks after an event that affected a whole server.
-    next_judging: Time,
+    next_reindex: Time,
     /// When to assess the next batch of stripes, if any are queued.
-    next_groups: Option<Time>,
+    next_stripe_assessment: Option<Time>,
 }
 
 impl Assessment {
     pub(in crate::master) fn next_chunks(&self) -> Time {
-        self.next_judging
+        self.next_reindex
     }
 
     pub(in crate::master) fn next_stripes(&self) -> Option<Time> {
-        self.next_groups
+        self.next_stripe_assessment
     }
 
     /// Ends the pause before the next step for chunks.
     pub(in crate::master) fn hurry(&mut self, now: Time) {
-        self.next_judging = now;
+        self.next_reindex = now;
     }
 
     /// Reindexes a batch of chunks after an event that affected a whole server, and assesses the affected
     /// stripes. Other requests are served between batches.
-    pub(in crate::master) fn judge_replicas(
+    pub(in crate::master) fn reindex_replicas(
         &mut self,
         cx: &Context,
         cluster: &mut Cluster,
         repair: &Repair,
         stripes: &mut Stripes,
     ) {
-        if self.next_groups.is_some_and(|at| cx.now < at) {
-            self.next_judging = self.next_judging.max(self.next_groups.unwrap_or(cx.now));
+        if self.next_stripe_assessment.is_some_and(|at| cx.now < at) {
+            self.next_reindex = self.next_reindex.max(self.next_stripe_assessment.unwrap_or(cx.now));
             return;
         }
-        if !cluster.locations.is_judged() && cx.now >= self.next_judging {
+        if !cluster.locations.is_indexed() && cx.now >= self.next_reindex {
             // A lost shard counts as missing until its stripe is assessed, so assessment must keep up.
-            let has_groups = !cx.catalog.group_codes().is_empty();
-            let budget = if has_groups { health::groups_a_step(cx) } else { cx.config.step_budget as usize };
-            cluster.locations.judge_some(budget, |chunk| cx.expected(chunk));
-            self.next_judging = cx.now + JUDGING_PAUSE;
+            let has_groups = !cx.catalog.stripe_codes().is_empty();
+            let budget =
+                if has_groups { health::stripes_per_step(cx) } else { cx.config.step_budget as usize };
+            cluster.locations.reindex_some(budget, |chunk| cx.expected(chunk));
+            self.next_reindex = cx.now + REINDEX_INTERVAL;
         }
-        stripes.judge_groups(cx, cluster, repair);
-        self.next_groups = stripes.has_groups_to_judge(cx, cluster).then(|| cx.now + JUDGING_PAUSE);
+        stripes.assess_stripes(cx, cluster, repair);
+        self.next_stripe_assessment =
+            stripes.should_assess_stripes(cx, cluster).then(|| cx.now + REINDEX_INTERVAL);
     }
 }

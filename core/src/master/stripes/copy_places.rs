@@ -27,7 +27,7 @@ pub struct CopyPlaces<'a> {
 pub(in crate::master) fn could_repair(cx: &Context, cluster: &Cluster, repair: &Repair) -> bool {
     let budget = cx.config.step_budget as usize;
     let endangered: Vec<ChunkId> = cluster.locations.index().endangered().take(budget).collect();
-    repair.under_way() > 0
+    repair.in_flight() > 0
         || endangered.len() == budget
         || endangered.into_iter().any(|chunk| !copy_places(cx, cluster, repair, chunk).free.is_empty())
 }

@@ -16,34 +16,34 @@ mod tolerance;
 
 use alloc::vec::Vec;
 
-use self::encode::Coder;
-use self::health::{Harm, Health};
+use self::encode::Encoder;
+use self::health::{Health, StripeProblems};
 use crate::id::ChunkId;
-use crate::master::catalog::{Chunk, GroupRole};
-use crate::master::locations::Goal;
+use crate::master::catalog::{Chunk, ShardRole};
+use crate::master::locations::StorageTarget;
 use crate::message::SealedChunk;
 
 /// A shard of a stripe, or a chunk that is about to become one.
 #[derive(Clone, Copy, Debug, Hash)]
-struct Part {
+struct StripeShard {
     sealed: SealedChunk,
-    goal: Goal,
+    goal: StorageTarget,
     /// Whether files or snapshots may refer to it.
     is_living: bool,
     /// Whether it is live and protected by parity instead of replicas.
-    is_coded: bool,
+    is_encoded: bool,
     /// Whether its stripe is dissolved, so that it returns to replicas.
     is_leaving: bool,
 }
 
-impl Part {
-    fn of(id: ChunkId, chunk: &Chunk) -> Option<Part> {
-        Some(Part {
+impl StripeShard {
+    fn of(id: ChunkId, chunk: &Chunk) -> Option<StripeShard> {
+        Some(StripeShard {
             sealed: chunk.sealed(id)?,
-            goal: Goal::of(chunk),
+            goal: StorageTarget::of(chunk),
             is_living: chunk.is_living(),
-            is_coded: chunk.is_coded(),
-            is_leaving: matches!(chunk.group, Some((_, GroupRole::Leaving))),
+            is_encoded: chunk.is_encoded(),
+            is_leaving: matches!(chunk.group, Some((_, ShardRole::Leaving))),
         })
     }
 
@@ -67,33 +67,33 @@ enum Counting {
 /// Erasure coding: the stripes that are being encoded, and the health of all others.
 #[derive(Clone, Debug, Default, Hash)]
 pub(in crate::master) struct Stripes {
-    coder: Coder,
+    encoder: Encoder,
     health: Health,
 }
 
 impl Stripes {
     pub(in crate::master) fn table_sizes(&self) -> impl Iterator<Item = (&'static str, usize)> {
-        self.coder.table_sizes().into_iter().chain(self.health.table_sizes())
+        self.encoder.table_sizes().into_iter().chain(self.health.table_sizes())
     }
 
     /// The damage to all stripes together.
-    pub(in crate::master) fn harm(&self) -> Harm {
-        self.health.harm
+    pub(in crate::master) fn problems(&self) -> StripeProblems {
+        self.health.problems
     }
 
     /// The number of encodings, verifications and reconstructions that have failed.
     pub(in crate::master) fn errors(&self) -> u64 {
-        self.coder.errors
+        self.encoder.errors
     }
 
     /// Whether a chunk is being encoded into a new stripe. Its replicas must not move meanwhile.
     pub(in crate::master) fn is_encoding(&self, chunk: ChunkId) -> bool {
-        self.coder.has(chunk)
+        self.encoder.has(chunk)
     }
 
     /// Whether the search for new stripes has nothing left to find.
-    pub(in crate::master) fn is_at_rest(&self) -> bool {
-        self.coder.round.is_at_rest()
+    pub(in crate::master) fn is_idle(&self) -> bool {
+        self.encoder.round.is_idle()
     }
 
     /// The stripes for one repair step: see [`Health::round`].
@@ -102,27 +102,27 @@ impl Stripes {
     }
 
     /// A reader waits for a shard whose chunkserver is unreachable.
-    pub(in crate::master) fn ask_for(&mut self, chunk: ChunkId) {
-        self.health.ask_for(chunk);
+    pub(in crate::master) fn request_reconstruction(&mut self, chunk: ChunkId) {
+        self.health.request_reconstruction(chunk);
     }
 
     pub(in crate::master) fn on_goals_changed(&mut self) {
-        self.coder.round.on_change();
+        self.encoder.round.on_change();
     }
 
     pub(in crate::master) fn on_sealed(&mut self, stripe: ChunkId) {
-        self.coder.on_sealed(stripe);
+        self.encoder.on_sealed(stripe);
     }
 
     pub(in crate::master) fn on_ended(&mut self, stripe: ChunkId) {
-        self.coder.on_ended(stripe);
+        self.encoder.on_ended(stripe);
     }
 
     pub(in crate::master) fn count_reconstruction(&mut self, has_succeeded: bool) {
         if has_succeeded {
-            self.coder.derived += 1;
+            self.encoder.derived += 1;
         } else {
-            self.coder.errors += 1;
+            self.encoder.errors += 1;
         }
     }
 }

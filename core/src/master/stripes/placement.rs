@@ -15,7 +15,7 @@ const CODES: [Code; 4] = [
 ];
 
 /// The number of servers that the narrowest code needs, including one spare.
-pub(super) const LEAST_SERVERS: usize = 5;
+pub(super) const MIN_SERVERS: usize = 5;
 
 /// A server and its rack.
 pub(super) type Place<'a> = (ServerId, &'a str);
@@ -45,7 +45,7 @@ pub(super) fn homes<'a>(places: &[Vec<Place<'a>>], per_rack: usize) -> Vec<Optio
 }
 
 /// Returns whether every shard is assigned.
-pub(super) fn is_whole(homes: &[Option<Place<'_>>]) -> bool {
+pub(super) fn is_complete(homes: &[Option<Place<'_>>]) -> bool {
     homes.iter().all(Option::is_some)
 }
 
@@ -101,7 +101,7 @@ mod tests {
     use proptest::prelude::{prop_assert, prop_assert_eq, proptest};
 
     #[test]
-    fn the_code_follows_the_cluster() {
+    fn code_is_chosen_by_server_and_rack_counts() {
         let table: [(&[usize], &str); 11] = [
             (&[4], ""),
             (&[5], "2+2"),
@@ -120,7 +120,7 @@ mod tests {
         }
     }
 
-    fn is_lawful(homes: &[Place<'_>], per_rack: usize) -> bool {
+    fn is_valid_assignment(homes: &[Place<'_>], per_rack: usize) -> bool {
         let count = |is: &dyn Fn(&Place<'_>) -> bool| homes.iter().filter(|home| is(home)).count();
         homes
             .iter()
@@ -128,16 +128,18 @@ mod tests {
     }
 
     /// Returns the size of the largest valid assignment, by brute force.
-    fn most<'a>(places: &[Vec<Place<'a>>], taken: &[Place<'a>], per_rack: usize) -> usize {
+    fn max<'a>(places: &[Vec<Place<'a>>], taken: &[Place<'a>], per_rack: usize) -> usize {
         let Some((first, rest)) = places.split_first() else { return taken.len() };
-        let with =
-            first.iter().map(|place| [taken, &[*place]].concat()).filter(|all| is_lawful(all, per_rack));
-        with.map(|all| most(rest, &all, per_rack)).fold(most(rest, taken, per_rack), usize::max)
+        let with = first
+            .iter()
+            .map(|place| [taken, &[*place]].concat())
+            .filter(|all| is_valid_assignment(all, per_rack));
+        with.map(|all| max(rest, &all, per_rack)).fold(max(rest, taken, per_rack), usize::max)
     }
 
     proptest! {
         #[test]
-        fn as_many_members_as_can_have_a_home_of_their_own(
+        fn assignment_is_valid_and_maximal(
             servers in vec(vec(0_u64..9, 0..4), 1..8),
             racks in vec(0_usize..3, 9),
             per_rack in 2_usize..5,
@@ -147,8 +149,8 @@ mod tests {
             let found = homes(&places, per_rack);
             prop_assert!(found.iter().zip(&places).all(|(home, of)| home.is_none_or(|home| of.contains(&home))));
             let found: Vec<Place<'_>> = found.into_iter().flatten().collect();
-            prop_assert!(is_lawful(&found, per_rack));
-            prop_assert_eq!(found.len(), most(&places, &[], per_rack));
+            prop_assert!(is_valid_assignment(&found, per_rack));
+            prop_assert_eq!(found.len(), max(&places, &[], per_rack));
         }
     }
 }

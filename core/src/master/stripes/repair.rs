@@ -7,11 +7,11 @@
 use alloc::string::String;
 use alloc::vec::Vec;
 
-use super::health::Needy;
+use super::health::StripeAssessment;
 use super::placement::homes;
-use super::restore::{self, AT_EASE, Remedy};
+use super::restore::{self, Remedy, SAFE_TOLERANCE};
 use super::tolerance::on_fullest_server;
-use super::{Counting, Part, Stripes, shards};
+use super::{Counting, StripeShard, Stripes, shards};
 use crate::erasure::Code;
 use crate::id::{ChunkId, ServerId, VolumeId};
 use crate::machine::Level;
@@ -41,7 +41,7 @@ enum Need {
 impl Stripes {
     /// Reconstructs the shards that readers are waiting for, even though their servers are not yet declared
     /// dead.
-    pub(in crate::master) fn derive_asked(
+    pub(in crate::master) fn reconstruct_requested(
         &mut self,
         cx: &Context,
         cluster: &mut Cluster,
@@ -56,13 +56,13 @@ impl Stripes {
                 parts.iter().position(|part| part.id() == chunk && shards::sources(cluster, part).is_empty())
             {
                 reached!("groups.asked_for");
-                derive_member(cx, cluster, repair, (name, code, &parts), member, out);
+                reconstruct_shard(cx, cluster, repair, (name, code, &parts), member, out);
             }
         }
     }
 
     /// Starts the repairs that a stripe needs, as far as the throttles allow.
-    pub(in crate::master) fn mend_group(
+    pub(in crate::master) fn repair_stripe(
         &mut self,
         cx: &Context,
         cluster: &mut Cluster,
@@ -70,15 +70,15 @@ impl Stripes {
         name: ChunkId,
         out: &mut Outbox,
     ) {
-        let needy = self.health.needy.get(&name).copied();
-        let Some((needy, (code, parts))) = needy.zip(shards::parts(cx, name)) else { return };
-        let (Needy { harm, since, .. }, turn) = (needy, needy.tolerance.servers);
-        if parts.iter().all(|part| !part.is_living || shards::stands_alone(cluster, repair, part)) {
-            self.coder.to_encode.extend(parts.iter().filter(|part| part.is_leaving).map(Part::id));
-            return self.end_group(cx, name, out);
+        let flagged = self.health.flagged.get(&name).copied();
+        let Some((flagged, (code, parts))) = flagged.zip(shards::parts(cx, name)) else { return };
+        let (StripeAssessment { problems, since, .. }, turn) = (flagged, flagged.tolerance.servers);
+        if parts.iter().all(|part| !part.is_living || shards::is_fully_replicated(cluster, repair, part)) {
+            self.encoder.to_encode.extend(parts.iter().filter(|part| part.is_leaving).map(StripeShard::id));
+            return self.end_stripe(cx, name, out);
         }
         let waits = restore::awaits_servers_until(cx, cluster, since).is_some();
-        if harm.lost > harm.spared {
+        if problems.lost > problems.recoverable {
             reached!("groups.broken");
             // The surviving shards have one copy each and no parity protection, so replicate them. But a long
             // outage must not fill the cluster.
@@ -88,54 +88,56 @@ impl Stripes {
             }
             return;
         }
-        let can_reconstruct = harm.lost <= code.parity.into();
+        let can_reconstruct = problems.lost <= code.parity.into();
         let lost: Vec<usize> = (0..parts.len())
-            .filter(|member| can_reconstruct && shards::is_lost_part(cluster, &parts[*member]))
+            .filter(|member| can_reconstruct && shards::is_lost_shard(cluster, &parts[*member]))
             .collect();
-        for member in lost.into_iter().filter(|_| turn < AT_EASE || !waits) {
-            derive_member(cx, cluster, repair, (name, code, &parts), member, out);
+        for member in lost.into_iter().filter(|_| turn < SAFE_TOLERANCE || !waits) {
+            reconstruct_shard(cx, cluster, repair, (name, code, &parts), member, out);
         }
-        let remedy = self.remedy(cx, cluster, repair, &needy, code, &parts);
+        let remedy = self.remedy(cx, cluster, repair, &flagged, code, &parts);
         if remedy == Remedy::Dissolve {
-            let is_urgent = turn < AT_EASE || harm.homeless + harm.needs_leaver > 0;
+            let is_urgent = turn < SAFE_TOLERANCE || problems.misplaced + problems.needs_draining_server > 0;
             // Until its turn comes, only moves that separate shards on one server are worth their cost.
-            if self.dissolve_paced(cx, cluster, repair, (name, &parts), is_urgent, out) || harm.shared == 0 {
+            if self.dissolve_paced(cx, cluster, repair, (name, &parts), is_urgent, out)
+                || problems.shared == 0
+            {
                 return;
             }
         }
         let may_change_racks = !matches!(remedy, Remedy::DissolveAt(_))
-            && (cx.config.background_bytes_per_second > 0 || harm.needs_leaver > 0);
-        let (need, per_rack) = match (harm.homeless, harm.few_racks) {
+            && (cx.config.background_bytes_per_second > 0 || problems.needs_draining_server > 0);
+        let (need, per_rack) = match (problems.misplaced, problems.few_racks) {
             (1.., _) => (Need::Own, usize::MAX),
             (0, 1..) if may_change_racks => (Need::Rack, shards::per_rack(cluster, code)),
             _ => return,
         };
         let homes = homes(&shards::places_of(cluster, repair, &parts, Counting::Staying), per_rack);
-        let unhoused: Vec<Part> =
+        let unassigned: Vec<StripeShard> =
             parts.iter().zip(homes).filter(|(_, home)| home.is_none()).map(|(part, _)| *part).collect();
-        for part in unhoused {
-            if !shards::is_lost_part(cluster, &part)
-                && let Some(to) = taker(cx, cluster, repair, code, &parts, &part, need)
-                && (need == Need::Own || !repair.is_resting(cx, to.0))
+        for part in unassigned {
+            if !shards::is_lost_shard(cluster, &part)
+                && let Some(to) = choose_target(cx, cluster, repair, code, &parts, &part, need)
+                && (need == Need::Own || !repair.is_throttled(cx, to.0))
                 && repair.order_move(cx, cluster, part.sealed, to, false, out)
             {
                 reached!("groups.member_moves");
-                repair.pay(cx, to.0, part.sealed.length);
+                repair.charge_bandwidth(cx, to.0, part.sealed.length);
             }
         }
-        if harm.shared > 0 && harm.lost == 0 && remedy != Remedy::Dissolve {
+        if problems.shared > 0 && problems.lost == 0 && remedy != Remedy::Dissolve {
             even_out(cx, cluster, repair, code, &parts, out);
         }
     }
 
     /// Dissolves a stripe, so that its chunks get their replicas back. Only a few stripes are dissolved at a
     /// time, because their chunks are repaired as if they had lost two replicas.
-    pub(super) fn dissolve(&mut self, cx: &Context, name: ChunkId, parts: &[Part], out: &mut Outbox) {
-        let ending = self.health.harm.dissolving as usize + self.coder.ending.len();
-        if parts.iter().any(|part| part.is_coded)
+    pub(super) fn dissolve(&mut self, cx: &Context, name: ChunkId, parts: &[StripeShard], out: &mut Outbox) {
+        let ending = self.health.problems.dissolving as usize + self.encoder.ending.len();
+        if parts.iter().any(|part| part.is_encoded)
             && ending < cx.config.repair_streams as usize
             && !cx.log.is_full()
-            && self.coder.ending.insert(name)
+            && self.encoder.ending.insert(name)
         {
             reached!("groups.dissolved");
             out.note(
@@ -147,8 +149,8 @@ impl Stripes {
     }
 
     /// Proposes to end a stripe on which no chunk depends.
-    pub(super) fn end_group(&mut self, cx: &Context, name: ChunkId, out: &mut Outbox) {
-        if !cx.log.is_full() && self.coder.ending.insert(name) {
+    pub(super) fn end_stripe(&mut self, cx: &Context, name: ChunkId, out: &mut Outbox) {
+        if !cx.log.is_full() && self.encoder.ending.insert(name) {
             out.propose(Change::EndGroup { group: name });
         }
     }
@@ -160,7 +162,7 @@ fn even_out(
     cluster: &mut Cluster,
     repair: &mut Repair,
     code: Code,
-    parts: &[Part],
+    parts: &[StripeShard],
     out: &mut Outbox,
 ) {
     if parts.iter().any(|part| repair.targets(part.id()).next().is_some()) {
@@ -168,23 +170,23 @@ fn even_out(
     }
     let (shards, load) = on_fullest_server(&shards::places_of(cluster, repair, parts, Counting::Staying));
     for part in shards.into_iter().map(|shard| &parts[shard]).filter(|_| load > 2) {
-        if let Some(to) = taker(cx, cluster, repair, code, parts, part, Need::Fewer(load - 1))
+        if let Some(to) = choose_target(cx, cluster, repair, code, parts, part, Need::Fewer(load - 1))
             && repair.order_move(cx, cluster, part.sealed, to, false, out)
         {
-            return repair.pay(cx, to.0, part.sealed.length);
+            return repair.charge_bandwidth(cx, to.0, part.sealed.length);
         }
     }
 }
 
 /// Chooses the target for a shard. Returns `None` if there is none, or if the shard is already being copied
 /// or has to wait.
-fn taker(
+fn choose_target(
     cx: &Context,
     cluster: &mut Cluster,
     repair: &Repair,
     code: Code,
-    parts: &[Part],
-    part: &Part,
+    parts: &[StripeShard],
+    part: &StripeShard,
     need: Need,
 ) -> Option<(ServerId, VolumeId)> {
     let chunk = part.id();
@@ -218,26 +220,27 @@ fn taker(
     (!repair.is_busy(cx, to.server)).then_some((to.server, to.volume))
 }
 
-fn derive_member(
+fn reconstruct_shard(
     cx: &Context,
     cluster: &mut Cluster,
     repair: &mut Repair,
-    (name, code, parts): (ChunkId, Code, &[Part]),
+    (name, code, parts): (ChunkId, Code, &[StripeShard]),
     member: usize,
     out: &mut Outbox,
 ) {
-    if repair.under_way() >= cx.config.repair_streams as usize {
+    if repair.in_flight() >= cx.config.repair_streams as usize {
         return;
     }
-    let Some((to, volume)) = taker(cx, cluster, repair, code, parts, &parts[member], Need::Any) else {
+    let Some((to, volume)) = choose_target(cx, cluster, repair, code, parts, &parts[member], Need::Any)
+    else {
         return;
     };
-    let least_busy = |other: usize| {
+    let min_busy = |other: usize| {
         let free = shards::sources(cluster, &parts[other]).into_iter().filter(|id| !repair.is_busy(cx, *id));
         Some((other, free.min_by_key(|id| repair.streams(*id))?))
     };
     let mut sources: Vec<(usize, ServerId)> =
-        (0..parts.len()).filter(|other| *other != member).filter_map(least_busy).collect();
+        (0..parts.len()).filter(|other| *other != member).filter_map(min_busy).collect();
     // A source may be unresponsive or silently corrupt, so each attempt draws different ones.
     cluster.rng.shuffle(&mut sources);
     sources.truncate(code.data.into());
@@ -251,7 +254,11 @@ fn derive_member(
     let trailer = (member as u8).checked_sub(code.data).map(|place| parity_of(name, code, place, &data).1);
     let sealed = parts[member].sealed;
     reached!("groups.derive");
-    repair.begin_sum((sealed.chunk, to), servers, cx.now + shards::time_for_sum(cx, code));
+    repair.begin_reconstruction(
+        (sealed.chunk, to),
+        servers,
+        cx.now + shards::shard_compute_timeout(cx, code),
+    );
     cluster.servers.reserve(to, volume, sealed.length);
     out.send(
         peer,

@@ -4,13 +4,13 @@
 use alloc::collections::BTreeMap;
 use alloc::vec::Vec;
 
-use super::health::Needy;
+use super::health::StripeAssessment;
 use super::placement::Place;
 use super::select::code;
 use super::tolerance::capacity;
-use super::{Counting, Part, Stripes, shards};
-use crate::erasure::Code;
+use super::{Counting, StripeShard, Stripes, shards};
 use crate::config::ms;
+use crate::erasure::Code;
 use crate::id::{ChunkId, ServerId};
 use crate::master::cluster::Cluster;
 use crate::master::context::outbox::Outbox;
@@ -21,7 +21,7 @@ use crate::message::StorageClass;
 use crate::time::Time;
 
 /// A stripe that survives this many more failures waits for absent servers, because most of them return.
-pub(super) const AT_EASE: u8 = 2;
+pub(super) const SAFE_TOLERANCE: u8 = 2;
 const NO_ROOM: &str = "too few chunkservers have room for a safer layout; add chunkservers (to the smaller racks, if there are several) or free space";
 const MOVES_DISABLED: &str = "`background_bytes_per_second` is 0, so the master moves no data between racks";
 
@@ -53,19 +53,19 @@ impl Stripes {
         cx: &Context,
         cluster: &Cluster,
         repair: &Repair,
-        state: &Needy,
+        state: &StripeAssessment,
         code: Code,
-        parts: &[Part],
+        parts: &[StripeShard],
     ) -> Remedy {
-        if !parts.iter().any(|part| part.is_coded) {
+        if !parts.iter().any(|part| part.is_encoded) {
             return Remedy::Repair;
         }
-        let (harm, racks) = (state.harm, eligible_by_rack(cx, cluster, repair, parts));
-        let is_broken = harm.lost > code.parity.into();
+        let (problems, racks) = (state.problems, eligible_by_rack(cx, cluster, repair, parts));
+        let is_broken = problems.lost > code.parity.into();
         let lacks_servers = is_broken || racks.iter().sum::<usize>() < code.width();
         let lacks_racks = racks.len() > 1 && capacity(&racks, code.parity.into()) < code.width();
-        let is_evacuated = harm.homeless > harm.shared || harm.needs_leaver > 0;
-        let is_only_misplaced = !lacks_servers && harm.hurt == 0 && !is_evacuated;
+        let is_evacuated = problems.misplaced > problems.shared || problems.needs_draining_server > 0;
+        let is_only_misplaced = !lacks_servers && problems.hurt == 0 && !is_evacuated;
         if is_only_misplaced && cx.config.background_bytes_per_second == 0 {
             return Remedy::Blocked(MOVES_DISABLED);
         }
@@ -76,7 +76,7 @@ impl Stripes {
             return Remedy::Blocked(NO_ROOM);
         }
         // While shards can still be reconstructed, that is the cheaper way to regain some tolerance.
-        let is_critical = state.tolerance.servers == 0 && (harm.lost == 0 || is_broken);
+        let is_critical = state.tolerance.servers == 0 && (problems.lost == 0 || is_broken);
         // Writers that run out of space make the master give up the trash and snapshots, and restoration would then take that space too.
         let space = |of: fn(&Server) -> u64| shards::hosts(cluster).map(of).fold(0, u64::saturating_add);
         let is_nearly_full = space(Server::free_bytes) < space(Server::total_bytes) / 10;
@@ -99,31 +99,31 @@ impl Stripes {
         cx: &Context,
         cluster: &Cluster,
         repair: &mut Repair,
-        (name, parts): (ChunkId, &[Part]),
+        (name, parts): (ChunkId, &[StripeShard]),
         is_urgent: bool,
         out: &mut Outbox,
     ) -> bool {
-        let data: Vec<Part> = parts.iter().copied().filter(|part| part.is_coded).collect();
+        let data: Vec<StripeShard> = parts.iter().copied().filter(|part| part.is_encoded).collect();
         let sources: Vec<(ServerId, u64)> = data
             .iter()
             .filter_map(|part| Some((*shards::sources(cluster, part).first()?, part.sealed.length)))
             .collect();
-        let coder = &self.coder;
-        let in_transit = self.health.harm.dissolving as usize
-            + coder.ending.len()
-            + coder.to_encode.len().div_ceil(data.len().max(1));
+        let encoder = &self.encoder;
+        let in_transit = self.health.problems.dissolving as usize
+            + encoder.ending.len()
+            + encoder.to_encode.len().div_ceil(data.len().max(1));
         if in_transit >= cx.config.repair_streams as usize
-            || coder.ending.contains(&name)
-            || data.iter().any(|part| coder.has(part.id()))
-            || !is_urgent && sources.iter().any(|(server, _)| repair.is_resting(cx, *server))
+            || encoder.ending.contains(&name)
+            || data.iter().any(|part| encoder.has(part.id()))
+            || !is_urgent && sources.iter().any(|(server, _)| repair.is_throttled(cx, *server))
             || !has_room_for_replicas(cx, cluster, repair, parts, in_transit + 1, false)
         {
             return false;
         }
         self.dissolve(cx, name, parts, out);
-        let is_dissolved = self.coder.ending.contains(&name);
+        let is_dissolved = self.encoder.ending.contains(&name);
         for (server, bytes) in sources.into_iter().filter(|_| is_dissolved) {
-            repair.pay(cx, server, 2 * bytes);
+            repair.charge_bandwidth(cx, server, 2 * bytes);
         }
         is_dissolved
     }
@@ -135,14 +135,14 @@ impl Stripes {
         cluster: &Cluster,
         repair: &Repair,
     ) -> Option<Time> {
-        let start = |(state, code, parts): (Needy, Code, Vec<Part>)| {
-            let can_reconstruct = (1..=code.parity.into()).contains(&state.harm.lost)
+        let start = |(state, code, parts): (StripeAssessment, Code, Vec<StripeShard>)| {
+            let can_reconstruct = (1..=code.parity.into()).contains(&state.problems.lost)
                 && parts.first().is_some_and(|part| cluster.could_place(cx, part.sealed.length, 1));
-            let waits =
-                awaits_servers_until(cx, cluster, state.since).filter(|_| state.tolerance.servers >= AT_EASE);
+            let waits = awaits_servers_until(cx, cluster, state.since)
+                .filter(|_| state.tolerance.servers >= SAFE_TOLERANCE);
             let reconstruction = can_reconstruct.then_some(waits.unwrap_or(cx.now));
             let other = match self.remedy(cx, cluster, repair, &state, code, &parts) {
-                Remedy::Repair => (state.harm.lost == 0 || state.harm.shared > 0).then_some(cx.now),
+                Remedy::Repair => (state.problems.lost == 0 || state.problems.shared > 0).then_some(cx.now),
                 Remedy::Dissolve => Some(cx.now),
                 Remedy::DissolveAt(at) => Some(at),
                 Remedy::Blocked(_) => None,
@@ -173,7 +173,7 @@ fn replicas_fit<'a>(mut spare: Vec<(Place<'a>, u64)>, chunks: Vec<Demand<'a>>, i
 pub(super) fn awaits_servers_until(cx: &Context, cluster: &Cluster, since: Time) -> Option<Time> {
     let Phase::Ready { since: leads_since } = cx.phase else { return None };
     let away_since = |(id, server): (ServerId, &Server)| match server.is_usable() {
-        true => (!cluster.locations.has_told_all(id)).then_some(cx.now),
+        true => (!cluster.locations.has_reported_all(id)).then_some(cx.now),
         false => Some(server.last_heard + ms(cx.config.dead_after_ms)),
     };
     let absent = cluster.absent(cx).next().map(|_| leads_since + ms(cx.config.startup_grace_ms));
@@ -183,7 +183,7 @@ pub(super) fn awaits_servers_until(cx: &Context, cluster: &Cluster, since: Time)
 }
 
 /// Per rack, the number of servers that hold a shard of this stripe or have room for one.
-fn eligible_by_rack(cx: &Context, cluster: &Cluster, repair: &Repair, parts: &[Part]) -> Vec<usize> {
+fn eligible_by_rack(cx: &Context, cluster: &Cluster, repair: &Repair, parts: &[StripeShard]) -> Vec<usize> {
     let holders = shards::places_of(cluster, repair, parts, Counting::Staying).concat();
     let bytes = parts.iter().map(|part| part.sealed.length).max().unwrap_or(0);
     let mut racks: BTreeMap<&str, usize> = BTreeMap::new();
@@ -200,7 +200,7 @@ fn has_room_for_replicas(
     cx: &Context,
     cluster: &Cluster,
     repair: &Repair,
-    parts: &[Part],
+    parts: &[StripeShard],
     stripes: usize,
     in_two_racks: bool,
 ) -> bool {
@@ -215,8 +215,8 @@ fn has_room_for_replicas(
     let spare: Vec<_> = shards::hosts_with_ids(cluster)
         .map(|(id, server)| ((id, server.rack.as_str()), spare_on(server)))
         .collect();
-    let demand = |(part, holders): (&Part, _)| {
-        let goal = cx.catalog.chunk(part.id()).filter(|_| part.is_coded)?.goal;
+    let demand = |(part, holders): (&StripeShard, _)| {
+        let goal = cx.catalog.chunk(part.id()).filter(|_| part.is_encoded)?.goal;
         let replicas = usize::from(goal).min(spare.len()).max(2);
         Some(Demand { bytes: part.sealed.length, holders, replicas })
     };

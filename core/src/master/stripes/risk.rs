@@ -78,16 +78,16 @@ impl Stripes {
         }
         if changed {
             layout.changed_at = cx.now;
-            self.health.rescan = (!cx.catalog.group_codes().is_empty()).then_some(ChunkId(0));
+            self.health.rescan = (!cx.catalog.stripe_codes().is_empty()).then_some(ChunkId(0));
         }
     }
 
     /// Whether stripes exist whose entries in the index may be out of date.
     pub(super) fn is_assessing_stripes(&self, cx: &Context, cluster: &Cluster) -> bool {
-        !cx.catalog.group_codes().is_empty()
-            && (!self.health.was_judged
+        !cx.catalog.stripe_codes().is_empty()
+            && (!self.health.was_assessed
                 || self.has_stripes_to_assess(cluster)
-                || !cluster.locations.is_judged())
+                || !cluster.locations.is_indexed())
     }
 
     /// The index counts shards on disconnected servers until these are declared dead, but they may be gone already.
@@ -131,13 +131,13 @@ impl Stripes {
     /// The stripes that are below their guarantee, if there are any.
     pub(super) fn stripe_risk(&self, cx: &Context, cluster: &Cluster, repair: &Repair) -> Option<StripeRisk> {
         let health = &self.health;
-        let harm = Some(health.harm).filter(|harm| harm.at_risk > 0)?;
+        let problems = Some(health.problems).filter(|problems| problems.at_risk > 0)?;
         let example = |matches: fn(&FaultTolerance) -> bool| {
             let (code, parts) = shards::parts(cx, health.tolerances.weakest(matches)?)?;
             Some(shards::fatal_failures(cluster, repair, code, &parts, Counting::There))
         };
-        let servers = example(|_| true).filter(|_| harm.server_risk > 0).map(|fatal| fatal.servers);
-        let racks = example(|tolerance| tolerance.racks == 0).filter(|_| harm.rack_risk > 0);
+        let servers = example(|_| true).filter(|_| problems.server_risk > 0).map(|fatal| fatal.servers);
+        let racks = example(|tolerance| tolerance.racks == 0).filter(|_| problems.rack_risk > 0);
         let address = |id: ServerId| Some(cluster.servers.by_id(id)?.address.clone());
         let (mut is_moving, mut obstacle) = (false, None);
         for (state, code, parts) in self.endangered_stripes(cx) {
@@ -147,10 +147,10 @@ impl Stripes {
             }
         }
         Some(StripeRisk {
-            stripes: harm.at_risk,
-            bytes: harm.at_risk_bytes,
-            by_servers: harm.server_risk,
-            by_rack: harm.rack_risk,
+            stripes: problems.at_risk,
+            bytes: problems.at_risk_bytes,
+            by_servers: problems.server_risk,
+            by_rack: problems.rack_risk,
             fatal_servers: servers.into_iter().flatten().filter_map(address).collect(),
             fatal_rack: racks.and_then(|fatal| fatal.racks.first().map(|rack| String::from(*rack))),
             is_moving,
@@ -162,5 +162,5 @@ impl Stripes {
 /// The failures that every stripe should survive.
 pub(super) fn lowest_guarantee(cx: &Context, cluster: &Cluster) -> Option<FaultTolerance> {
     let racks = shards::hosts_by_rack(cluster).len();
-    cx.catalog.group_codes().keys().map(|code| guarantee(*code, racks)).min()
+    cx.catalog.stripe_codes().keys().map(|code| guarantee(*code, racks)).min()
 }

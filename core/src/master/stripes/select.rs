@@ -12,10 +12,10 @@ use core::cmp::Reverse;
 
 use super::copy_places::could_repair;
 use super::merge::{is_narrow, receivers};
-use super::placement::{LEAST_SERVERS, Place, code_for, homes, is_whole};
-use super::{Counting, Part, Stripes, shards};
-use crate::erasure::Code;
+use super::placement::{MIN_SERVERS, Place, code_for, homes, is_complete};
+use super::{Counting, StripeShard, Stripes, shards};
 use crate::config::{MAX_CHUNK_BYTES, ms};
+use crate::erasure::Code;
 use crate::id::{ChunkId, ServerId, VolumeId};
 use crate::master::catalog::Chunk;
 use crate::master::cluster::{Cluster, placement};
@@ -30,24 +30,24 @@ use crate::time::{Span, Time};
 
 /// The maximum length of a data shard. A parity shard is slightly longer than the longest data shard and must
 /// also fit in a chunk.
-const LONGEST: u64 = MAX_CHUNK_BYTES / 2;
+const MAX_SHARD_BYTES: u64 = MAX_CHUNK_BYTES / 2;
 /// The placeholder code of a cluster that cannot use erasure coding. No chunk fits it.
 const NONE: Code = Code { data: 0, parity: 0 };
 /// The pool's capacity: enough for all mutually incompatible lengths.
-const POOL: usize = 256;
+const POOL_CAPACITY: usize = 256;
 /// The maximum number of pool entries that are tried as partners for one unit.
 const TRIES: usize = 24;
 /// The cost of a search for partners, in chunk table rows of the step budget.
-const LOOKS_FOR_PARTNERS: usize = 16;
+const PARTNER_SEARCH_COST: usize = 16;
 /// The interval between steps while the scan may find work.
-const BREATH: Span = Span::from_ms(20);
+const STEP_INTERVAL: Span = Span::from_ms(20);
 
 /// Chunks that join a new stripe together or not at all.
 #[derive(Clone, Debug)]
 struct Unit {
     /// The id of the chunk, or of the stripe that the chunks are in now.
     name: ChunkId,
-    parts: Vec<Part>,
+    parts: Vec<StripeShard>,
     /// Whether that stripe holds so much dead data that even a narrow replacement is better.
     is_due: bool,
     /// Whether even plain replicas are better: they take no more space, or deleted data has been retained for
@@ -57,7 +57,7 @@ struct Unit {
 
 /// The summary of a unit in the pool, sufficient to decide which units are compatible.
 #[derive(Clone, Copy, Debug, Hash)]
-struct Met {
+struct PoolEntry {
     name: ChunkId,
     is_stripe: bool,
     count: usize,
@@ -65,19 +65,19 @@ struct Met {
     longest: u64,
 }
 
-impl Met {
-    fn of(unit: &Unit) -> Met {
+impl PoolEntry {
+    fn of(unit: &Unit) -> PoolEntry {
         let lengths = || unit.parts.iter().map(|part| part.sealed.length);
         let (shortest, longest) = (lengths().min().unwrap_or(0), lengths().max().unwrap_or(0));
-        let is_stripe = unit.parts.iter().any(|part| part.is_coded);
-        Met { name: unit.name, is_stripe, count: unit.parts.len(), shortest, longest }
+        let is_stripe = unit.parts.iter().any(|part| part.is_encoded);
+        PoolEntry { name: unit.name, is_stripe, count: unit.parts.len(), shortest, longest }
     }
 
     /// Combines two entries if they fit in one stripe. The shortest chunk must be at least three quarters as
     /// long as the longest.
-    fn with(self, other: Met, code: Code) -> Option<Met> {
+    fn with(self, other: PoolEntry, code: Code) -> Option<PoolEntry> {
         let (shortest, longest) = (self.shortest.min(other.shortest), self.longest.max(other.longest));
-        let both = Met { count: self.count + other.count, shortest, longest, ..self };
+        let both = PoolEntry { count: self.count + other.count, shortest, longest, ..self };
         (both.count <= code.data.into() && shortest * 4 >= longest * 3).then_some(both)
     }
 }
@@ -87,19 +87,19 @@ impl Met {
 pub(super) struct Round {
     /// The last chunk that was examined.
     cursor: ChunkId,
-    pool: VecDeque<Met>,
+    pool: VecDeque<PoolEntry>,
     /// Whether the scan has reached the end of the table and is draining the pool.
     is_ending: bool,
     /// Whether the last round started no stripe and nothing has changed since it began.
-    is_at_rest: bool,
+    is_idle: bool,
     /// Whether this round has started a stripe or seen a change.
     found: bool,
     /// Whether this round began while space was short, and no chunk has died or changed its replication
     /// target since.
-    is_last_hope: bool,
-    /// Whether the last round ended with `is_last_hope` set, so that rewriting stripes cannot free more
+    is_last_resort: bool,
+    /// Whether the last round ended with `is_last_resort` set, so that rewriting stripes cannot free more
     /// space.
-    was_in_vain: bool,
+    was_fruitless: bool,
     /// No chunks were on their way between stripes when this round began, so none are about to fill the gaps that it finds.
     may_merge: bool,
     next_step: Time,
@@ -107,52 +107,52 @@ pub(super) struct Round {
 
 impl Round {
     /// Notes that there may be new work.
-    pub(super) fn stir(&mut self) {
-        (self.is_at_rest, self.found) = (false, true);
+    pub(super) fn mark_dirty(&mut self) {
+        (self.is_idle, self.found) = (false, true);
     }
 
     /// Notes that chunks have died or changed their replication target.
     pub(super) fn on_change(&mut self) {
-        self.stir();
-        (self.is_last_hope, self.was_in_vain) = (false, false);
+        self.mark_dirty();
+        (self.is_last_resort, self.was_fruitless) = (false, false);
     }
 
     fn add_to_pool(&mut self, unit: &Unit) {
-        if self.pool.len() <= POOL && self.pool.iter().all(|met| met.name != unit.name) {
-            self.pool.push_back(Met::of(unit));
+        if self.pool.len() <= POOL_CAPACITY && self.pool.iter().all(|met| met.name != unit.name) {
+            self.pool.push_back(PoolEntry::of(unit));
         }
     }
 
     /// Returns whether everything that can be encoded has been.
-    pub(super) fn is_at_rest(&self) -> bool {
-        self.is_at_rest
+    pub(super) fn is_idle(&self) -> bool {
+        self.is_idle
     }
 }
 
 /// The plan for a new stripe.
 pub(super) struct Choice {
     pub(super) code: Code,
-    pub(super) data: Vec<Part>,
+    pub(super) data: Vec<StripeShard>,
     /// The server of each shard, and the target volume if the shard is not there yet.
     pub(super) homes: Vec<(ServerId, Option<VolumeId>)>,
 }
 
 impl Stripes {
     /// Returns the time of the next step, if the scan may find work.
-    pub(in crate::master) fn next_coding_step(&self, cx: &Context) -> Option<Time> {
-        let round = &self.coder.round;
-        (cx.catalog.has_cold() && !round.is_at_rest).then_some(round.next_step)
+    pub(in crate::master) fn next_encoding_step(&self, cx: &Context) -> Option<Time> {
+        let round = &self.encoder.round;
+        (cx.catalog.has_cold() && !round.is_idle).then_some(round.next_step)
     }
 
     /// Returns whether rewriting stripes with dead shards may soon free `bytes`, so that nothing else has to
     /// be deleted.
-    pub(in crate::master) fn may_free_dead_members(&self, cx: &Context, bytes: u64) -> bool {
-        let coder = &self.coder;
-        coder.replaces_any() || cx.catalog.group_bytes().dead >= bytes && !coder.round.was_in_vain
+    pub(in crate::master) fn may_free_dead_shards(&self, cx: &Context, bytes: u64) -> bool {
+        let encoder = &self.encoder;
+        encoder.replaces_any() || cx.catalog.stripe_bytes().dead >= bytes && !encoder.round.was_fruitless
     }
 
     /// Starts encoding stripes, up to the concurrency limit.
-    pub(in crate::master) fn step_coding(
+    pub(in crate::master) fn step_encoding(
         &mut self,
         cx: &Context,
         cluster: &mut Cluster,
@@ -160,25 +160,25 @@ impl Stripes {
         is_trusted: bool,
         out: &mut Outbox,
     ) {
-        if !cx.catalog.has_cold() || cx.now < self.coder.round.next_step {
+        if !cx.catalog.has_cold() || cx.now < self.encoder.round.next_step {
             return;
         }
-        self.coder.round.next_step = cx.now + cx.tick();
+        self.encoder.round.next_step = cx.now + cx.tick();
         if !cx.grace_is_over() || !is_trusted || cx.log.is_full() {
             return;
         }
         if cx.config.background_bytes_per_second == 0 {
-            self.coder.round = Round { is_at_rest: true, was_in_vain: true, ..Round::default() };
-            self.coder.to_encode.clear();
+            self.encoder.round = Round { is_idle: true, was_fruitless: true, ..Round::default() };
+            self.encoder.to_encode.clear();
             return;
         }
         // Even without a code, stripes can still be dissolved.
         let code = self::code(cx, cluster).unwrap_or(NONE);
-        if cluster.is_room_wanted() && cx.catalog.group_bytes().dead > 0 {
-            self.coder.round.is_at_rest = false;
+        if cluster.is_room_wanted() && cx.catalog.stripe_bytes().dead > 0 {
+            self.encoder.round.is_idle = false;
         }
         // Wait for a server that is only briefly unreachable: stripes encoded without it would stay narrow.
-        if shards::hosts(cluster).any(|server| !server.is_usable()) || !cluster.locations.is_judged() {
+        if shards::hosts(cluster).any(|server| !server.is_usable()) || !cluster.locations.is_indexed() {
             return;
         }
         self.encode_again(cx, cluster, repair, code, out);
@@ -187,10 +187,10 @@ impl Stripes {
         }
         let mut looks = 0;
         while looks < cx.config.step_budget as usize {
-            let Some(took) = self.look_on(cx, cluster, repair, code, out) else { return };
+            let Some(took) = self.scan_next(cx, cluster, repair, code, out) else { return };
             looks += took;
         }
-        self.coder.round.next_step = cx.now + BREATH;
+        self.encoder.round.next_step = cx.now + STEP_INTERVAL;
     }
 
     /// Offers the chunks of dissolved stripes to new ones. This does not wait for repairs: further stripes are dissolved only as these chunks
@@ -204,30 +204,30 @@ impl Stripes {
         out: &mut Outbox,
     ) {
         let waiting: Vec<ChunkId> =
-            self.coder.to_encode.iter().copied().take(cx.config.step_budget as usize).collect();
+            self.encoder.to_encode.iter().copied().take(cx.config.step_budget as usize).collect();
         for chunk in waiting {
             let stripe = shards::part(cx, chunk).and_then(|part| part.goal.group);
-            if stripe.is_some_and(|stripe| self.coder.ending.contains(&stripe)) {
+            if stripe.is_some_and(|stripe| self.encoder.ending.contains(&stripe)) {
                 continue;
             }
             if let Some(unit) = self.unit_now(cx, cluster, repair, code, chunk) {
                 match self.choose(cx, cluster, repair, code, &unit, true) {
-                    Some(choice) if !self.has_time_for(cx, repair, &choice) => return,
-                    Some(choice) => self.begin_chosen(cx, cluster, repair, choice, out),
-                    None => self.coder.round.add_to_pool(&unit),
+                    Some(choice) if !self.has_capacity_for(cx, repair, &choice) => return,
+                    Some(choice) => self.start_chosen_stripe(cx, cluster, repair, choice, out),
+                    None => self.encoder.round.add_to_pool(&unit),
                 }
             }
-            self.coder.to_encode.remove(&chunk);
+            self.encoder.to_encode.remove(&chunk);
         }
     }
 
     /// Returns whether chunks of dissolved stripes are still waiting to join new ones.
     fn has_chunks_in_transit(&self) -> bool {
-        let (coder, health) = (&self.coder, &self.health);
-        health.harm.dissolving > 0
+        let (encoder, health) = (&self.encoder, &self.health);
+        health.problems.dissolving > 0
             || !health.finished.is_empty()
-            || !coder.to_encode.is_empty()
-            || !coder.ending.is_empty()
+            || !encoder.to_encode.is_empty()
+            || !encoder.ending.is_empty()
     }
 
     /// Dissolves a narrow stripe if its chunks fill other narrow stripes of the pool. Returns whether it did.
@@ -240,7 +240,7 @@ impl Stripes {
         unit: &Unit,
         out: &mut Outbox,
     ) -> bool {
-        let (donor, round) = (Met::of(unit), &self.coder.round);
+        let (donor, round) = (PoolEntry::of(unit), &self.encoder.round);
         if !donor.is_stripe || donor.count >= code.data.into() || !round.may_merge || cluster.is_room_wanted()
         {
             return false;
@@ -248,12 +248,13 @@ impl Stripes {
         let others = || round.pool.iter().filter(|met| met.name != donor.name);
         // Joining units that make a full stripe as they are takes less work.
         let is_partner =
-            |met: &Met| donor.with(*met, code).is_some_and(|both| both.count == code.data.into());
+            |met: &PoolEntry| donor.with(*met, code).is_some_and(|both| both.count == code.data.into());
         let singles = others().filter(|met| met.count == 1 && donor.with(**met, code).is_some()).count();
         if others().any(is_partner) || donor.count + singles >= code.data.into() {
             return false;
         }
-        let fits = |met: &&Met| met.is_stripe && Met { count: 1, ..donor }.with(**met, code).is_some();
+        let fits =
+            |met: &&PoolEntry| met.is_stripe && PoolEntry { count: 1, ..donor }.with(**met, code).is_some();
         let (names, counts): (Vec<ChunkId>, Vec<usize>) =
             others().filter(fits).map(|met| (met.name, met.count)).unzip();
         let Some(chosen) = receivers(code, donor.count, &counts) else { return false };
@@ -261,15 +262,15 @@ impl Stripes {
         if !self.dissolve_paced(cx, cluster, repair, (unit.name, &parts), false, out) {
             return false;
         }
-        self.coder.round.stir();
+        self.encoder.round.mark_dirty();
         // No other stripe may count on the same gaps.
-        self.coder.round.pool.retain(|met| chosen.iter().all(|index| names[*index] != met.name));
+        self.encoder.round.pool.retain(|met| chosen.iter().all(|index| names[*index] != met.name));
         true
     }
 
     /// Examines the next chunk, or gives the oldest pool entry its last chance. Returns the budget used, or
     /// `None` to end this step.
-    fn look_on(
+    fn scan_next(
         &mut self,
         cx: &Context,
         cluster: &mut Cluster,
@@ -277,19 +278,19 @@ impl Stripes {
         code: Code,
         out: &mut Outbox,
     ) -> Option<usize> {
-        let round = &mut self.coder.round;
-        if round.is_ending || round.pool.len() > POOL {
+        let round = &mut self.encoder.round;
+        if round.is_ending || round.pool.len() > POOL_CAPACITY {
             let Some(oldest) = round.pool.pop_front() else {
-                let (found, was_in_vain) = (round.found, round.is_last_hope);
-                let (is_at_rest, is_last_hope) =
-                    (!found && self.coder.making.is_empty(), cluster.is_room_wanted());
-                let may_merge = self.coder.making.is_empty() && !self.has_chunks_in_transit();
-                self.coder.round = Round {
+                let (found, was_fruitless) = (round.found, round.is_last_resort);
+                let (is_idle, is_last_resort) =
+                    (!found && self.encoder.encoding.is_empty(), cluster.is_room_wanted());
+                let may_merge = self.encoder.encoding.is_empty() && !self.has_chunks_in_transit();
+                self.encoder.round = Round {
                     // A round that could not merge may have passed over something.
-                    is_at_rest: is_at_rest && (self.coder.round.may_merge || !may_merge),
+                    is_idle: is_idle && (self.encoder.round.may_merge || !may_merge),
                     may_merge,
-                    is_last_hope,
-                    was_in_vain,
+                    is_last_resort,
+                    was_fruitless,
                     next_step: cx.now + cx.tick(),
                     ..Round::default()
                 };
@@ -299,27 +300,27 @@ impl Stripes {
             // A stripe that chunks in transit may soon fill is not rewritten as a narrow one meanwhile.
             let may_be_filled = unit.is_due && self.has_chunks_in_transit() && !cluster.is_room_wanted();
             if self.merge(cx, cluster, repair, code, &unit, out) || may_be_filled {
-                return Some(LOOKS_FOR_PARTNERS);
+                return Some(PARTNER_SEARCH_COST);
             }
             match self.choose(cx, cluster, repair, code, &unit, true) {
-                Some(choice) if !self.has_time_for(cx, repair, &choice) => {
-                    self.coder.round.pool.push_front(oldest);
+                Some(choice) if !self.has_capacity_for(cx, repair, &choice) => {
+                    self.encoder.round.pool.push_front(oldest);
                     return None;
                 }
-                Some(choice) => self.begin_chosen(cx, cluster, repair, choice, out),
+                Some(choice) => self.start_chosen_stripe(cx, cluster, repair, choice, out),
                 None if unit.may_dissolve && !cluster.is_room_wanted() => {
                     self.dissolve(cx, unit.name, &unit.parts, out)
                 }
                 None => {}
             }
-            return Some(LOOKS_FOR_PARTNERS);
+            return Some(PARTNER_SEARCH_COST);
         }
         let Some((id, chunk)) = cx.catalog.chunks_after(Some(round.cursor)).next() else {
             round.is_ending = true;
             return Some(1);
         };
         let Some(unit) = self.unit(cx, cluster, repair, code, id, &chunk) else {
-            self.coder.round.cursor = id;
+            self.encoder.round.cursor = id;
             return Some(if chunk.group.is_some_and(|(name, _)| name == id) {
                 Code::MOST.width()
             } else {
@@ -327,20 +328,20 @@ impl Stripes {
             });
         };
         match self.choose(cx, cluster, repair, code, &unit, false) {
-            Some(choice) if !self.has_time_for(cx, repair, &choice) => return None,
-            Some(choice) => self.begin_chosen(cx, cluster, repair, choice, out),
-            None => self.coder.round.add_to_pool(&unit),
+            Some(choice) if !self.has_capacity_for(cx, repair, &choice) => return None,
+            Some(choice) => self.start_chosen_stripe(cx, cluster, repair, choice, out),
+            None => self.encoder.round.add_to_pool(&unit),
         }
-        self.coder.round.cursor = id;
-        Some(LOOKS_FOR_PARTNERS)
+        self.encoder.round.cursor = id;
+        Some(PARTNER_SEARCH_COST)
     }
 
-    fn has_time_for(&self, cx: &Context, repair: &Repair, choice: &Choice) -> bool {
-        self.coder.under_way() < cx.config.repair_streams as usize
-            && !choice.homes.iter().any(|(server, _)| repair.is_resting(cx, *server))
+    fn has_capacity_for(&self, cx: &Context, repair: &Repair, choice: &Choice) -> bool {
+        self.encoder.in_flight() < cx.config.repair_streams as usize
+            && !choice.homes.iter().any(|(server, _)| repair.is_throttled(cx, *server))
     }
 
-    fn begin_chosen(
+    fn start_chosen_stripe(
         &mut self,
         cx: &Context,
         cluster: &mut Cluster,
@@ -350,9 +351,9 @@ impl Stripes {
     ) {
         let is_taken =
             |name: ChunkId| choice.data.iter().any(|part| part.goal.group.unwrap_or(part.id()) == name);
-        self.coder.round.pool.retain(|met| !is_taken(met.name));
-        self.coder.round.stir();
-        self.begin_group(cx, cluster, repair, choice, out);
+        self.encoder.round.pool.retain(|met| !is_taken(met.name));
+        self.encoder.round.mark_dirty();
+        self.begin_stripe(cx, cluster, repair, choice, out);
     }
 
     fn unit_now(
@@ -379,15 +380,18 @@ impl Stripes {
     ) -> Option<Unit> {
         let unit = match chunk.group {
             None if chunk.class == StorageClass::Cold && chunk.goal > 1 && code != NONE => {
-                let fits = |part: &Part| (cx.config.cold_least_bytes..=LONGEST).contains(&part.sealed.length);
-                let part = Part::of(id, chunk)
-                    .filter(|part| fits(part) && shards::stands_alone(cluster, repair, part))?;
+                let fits = |part: &StripeShard| {
+                    (cx.config.cold_least_bytes..=MAX_SHARD_BYTES).contains(&part.sealed.length)
+                };
+                let part = StripeShard::of(id, chunk)
+                    .filter(|part| fits(part) && shards::is_fully_replicated(cluster, repair, part))?;
                 Unit { name: id, parts: Vec::from([part]), is_due: false, may_dissolve: false }
             }
             Some((name, _)) if name == id => self.replaceable(cx, cluster, repair, code, name)?,
             _ => return None,
         };
-        let is_free = |part: &Part| !self.coder.has(part.id()) && repair.targets(part.id()).next().is_none();
+        let is_free =
+            |part: &StripeShard| !self.encoder.has(part.id()) && repair.targets(part.id()).next().is_none();
         unit.parts.iter().all(is_free).then_some(unit)
     }
 
@@ -403,8 +407,8 @@ impl Stripes {
         name: ChunkId,
     ) -> Option<Unit> {
         let (dead_since, (old, parts)) = (cx.catalog.group(name)?.dead_since, shards::parts(cx, name)?);
-        let (coded, others): (Vec<Part>, Vec<Part>) =
-            parts[..old.data.into()].iter().copied().partition(|part| part.is_coded);
+        let (encoded, others): (Vec<StripeShard>, Vec<StripeShard>) =
+            parts[..old.data.into()].iter().copied().partition(|part| part.is_encoded);
         // Use the absolute difference, so that a timestamp from a clock that ran ahead does not pin the
         // stripe forever.
         let dead_for = dead_since.map(|since| cx.wall.at(cx.now).0.abs_diff(since.0));
@@ -414,19 +418,21 @@ impl Stripes {
         let is_due = is_overdue
             || others.len() * 3 >= old.data.into() && has_settled
             || dead_for.is_some() && cluster.is_room_wanted();
-        let replicas: usize = coded
+        let replicas: usize = encoded
             .iter()
             .filter_map(|part| cx.catalog.chunk(part.id()))
             .map(|chunk| usize::from(chunk.goal))
             .sum();
         let may_dissolve = is_overdue || is_due && replicas <= old.width();
-        let can = !coded.is_empty()
-            && !self.coder.ending.contains(&name)
-            && coded.iter().all(|part| !shards::sources(cluster, part).is_empty())
-            && others.iter().all(|part| !part.is_living || shards::stands_alone(cluster, repair, part));
+        let can = !encoded.is_empty()
+            && !self.encoder.ending.contains(&name)
+            && encoded.iter().all(|part| !shards::sources(cluster, part).is_empty())
+            && others
+                .iter()
+                .all(|part| !part.is_living || shards::is_fully_replicated(cluster, repair, part));
         (can && (is_due || is_narrow(old, code) && others.is_empty())).then_some(Unit {
             name,
-            parts: coded,
+            parts: encoded,
             is_due,
             may_dissolve,
         })
@@ -443,10 +449,10 @@ impl Stripes {
         unit: &Unit,
         is_last: bool,
     ) -> Option<Choice> {
-        let least = if is_last && unit.is_due { 2 } else { code.data.into() };
-        let mut all = Met::of(unit);
-        let mut fitting: Vec<Met> = self
-            .coder
+        let min = if is_last && unit.is_due { 2 } else { code.data.into() };
+        let mut all = PoolEntry::of(unit);
+        let mut fitting: Vec<PoolEntry> = self
+            .encoder
             .round
             .pool
             .iter()
@@ -454,7 +460,7 @@ impl Stripes {
             .filter(|met| met.name != unit.name && all.with(*met, code).is_some())
             .collect();
         if all.count > code.data.into()
-            || all.count + fitting.iter().map(|met| met.count).sum::<usize>() < least
+            || all.count + fitting.iter().map(|met| met.count).sum::<usize>() < min
         {
             return None;
         }
@@ -468,8 +474,9 @@ impl Stripes {
         let longest = fitting.iter().map(|met| met.longest).fold(all.longest, u64::max);
         let candidates =
             cluster.candidates_with(floor.saturating_add(longest * 2), StorageClass::Standard, &[], |_| true);
-        let takers = placement::choose(&candidates, 2 * code.width(), &[], &mut cluster.rng);
-        let places: Vec<Place<'_>> = takers.iter().map(|taker| (taker.server, taker.rack.as_str())).collect();
+        let targets = placement::choose(&candidates, 2 * code.width(), &[], &mut cluster.rng);
+        let places: Vec<Place<'_>> =
+            targets.iter().map(|target| (target.server, target.rack.as_str())).collect();
         let mut data = unit.parts.clone();
         let mut tries = 0..TRIES;
         for met in fitting {
@@ -480,15 +487,15 @@ impl Stripes {
             let Some(other) = self.unit_now(cx, cluster, repair, code, met.name) else { continue };
             let more = [&data[..], &other.parts[..]].concat();
             if other.parts.len() == met.count
-                && place_group(cluster, repair, code, &more, &places, is_last).is_some()
+                && place_stripe(cluster, repair, code, &more, &places, is_last).is_some()
             {
                 (all, data) = (both, more);
             }
         }
         let code = Code { data: data.len() as u8, parity: code.parity.min(data.len() as u8) };
-        sort_few(&mut data, Part::id);
+        sort_few(&mut data, StripeShard::id);
         let homes =
-            place_group(cluster, repair, code, &data, &places, is_last).filter(|_| data.len() >= least)?;
+            place_stripe(cluster, repair, code, &data, &places, is_last).filter(|_| data.len() >= min)?;
         if data.iter().any(|part| part.goal.group.is_some()) {
             reached!("groups.replaced");
         }
@@ -497,7 +504,10 @@ impl Stripes {
                 data.get(member).is_some_and(|part| shards::sources(cluster, part).contains(&server));
             (
                 server,
-                takers.iter().find(|taker| taker.server == server && !is_there).map(|taker| taker.volume),
+                targets
+                    .iter()
+                    .find(|target| target.server == server && !is_there)
+                    .map(|target| target.volume),
             )
         };
         let homes = homes.into_iter().enumerate().map(home).collect();
@@ -512,8 +522,8 @@ pub(in crate::master) fn code(cx: &Context, cluster: &Cluster) -> Result<Code, S
     let servers: usize = racks.iter().sum();
     match code_for(&racks) {
         _ if cx.catalog.rules().level < levels::JOINED => Err("not all masters run this release".into()),
-        None if servers < LEAST_SERVERS => Err(format!(
-            "erasure coding needs {LEAST_SERVERS} chunkservers with disks, but there are {servers}"
+        None if servers < MIN_SERVERS => Err(format!(
+            "erasure coding needs {MIN_SERVERS} chunkservers with disks, but there are {servers}"
         )),
         None => Err("no code would survive the loss of the largest rack: the other racks have too few \
             chunkservers"
@@ -528,22 +538,22 @@ pub(in crate::master) fn code(cx: &Context, cluster: &Cluster) -> Result<Code, S
 
 /// Chooses a server for each data shard and then for each parity shard. Data shards stay where they are,
 /// unless they must move and `may_move` is set.
-fn place_group(
+fn place_stripe(
     cluster: &Cluster,
     repair: &Repair,
     code: Code,
-    data: &[Part],
-    takers: &[Place<'_>],
+    data: &[StripeShard],
+    targets: &[Place<'_>],
     may_move: bool,
 ) -> Option<Vec<ServerId>> {
     let per_rack = shards::per_rack(cluster, code);
     let mut places = shards::places_of(cluster, repair, data, Counting::Sure);
     if may_move {
         for (member, home) in homes(&places, per_rack).into_iter().enumerate() {
-            places[member].extend(takers.iter().filter(|_| home.is_none()));
+            places[member].extend(targets.iter().filter(|_| home.is_none()));
         }
     }
-    places.extend((0..code.parity).map(|_| takers.to_vec()));
+    places.extend((0..code.parity).map(|_| targets.to_vec()));
     let homes = homes(&places, per_rack);
-    is_whole(&homes).then(|| homes.into_iter().flatten().map(|(server, _)| server).collect())
+    is_complete(&homes).then(|| homes.into_iter().flatten().map(|(server, _)| server).collect())
 }

@@ -4,16 +4,16 @@ use alloc::boxed::Box;
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::vec::Vec;
 
-use super::placement::{Place, homes, is_whole};
+use super::placement::{Place, homes, is_complete};
 use super::tolerance::{FatalFailures, Shard, rack_limit, spread_evenly};
-use super::{Counting, Part, Stripes};
-use crate::erasure::Code;
+use super::{Counting, StripeShard, Stripes};
 use crate::config::ms;
+use crate::erasure::Code;
 use crate::id::{ChunkId, ServerId};
 use crate::master::cluster::Cluster;
 use crate::master::context::Context;
 use crate::master::locations::few::sort_few;
-use crate::master::locations::{Goal, Quality, Replica};
+use crate::master::locations::{Quality, Replica, StorageTarget};
 use crate::master::repair::Repair;
 use crate::master::servers::Server;
 use crate::message::{GroupMember, GroupPlan, Term};
@@ -22,7 +22,7 @@ use crate::time::Span;
 impl Stripes {
     /// Returns whether the copy of a shard on `server` can be dropped: without it the stripe is still
     /// complete, and no worse spread over racks.
-    pub(in crate::master) fn group_spares(
+    pub(in crate::master) fn is_shard_copy_surplus(
         &self,
         cx: &Context,
         cluster: &Cluster,
@@ -33,39 +33,42 @@ impl Stripes {
     ) -> bool {
         let Some((code, parts)) = self::parts(cx, name) else { return false };
         let Some(member) = parts.iter().position(|part| part.id() == chunk) else { return false };
-        if parts[member].goal.replicas > 1 && !parts.iter().any(|part| part.is_coded) {
+        if parts[member].goal.replicas > 1 && !parts.iter().any(|part| part.is_encoded) {
             return true;
         }
-        if self.coder.may_end(name) {
+        if self.encoder.may_end(name) {
             // The stripe may be about to end, which leaves the chunk with only its replicas.
             return false;
         }
         let mut places = places_of(cluster, repair, &parts, Counting::Sure);
-        let (_, was_spread) = best_homes(cluster, code, &places);
+        let (_, was_spread) = best_assignment(cluster, code, &places);
         places[member].retain(|(id, _)| *id != server);
-        let (homes, is_spread) = best_homes(cluster, code, &places);
-        is_whole(&homes) && (is_spread || !was_spread)
+        let (homes, is_spread) = best_assignment(cluster, code, &places);
+        is_complete(&homes) && (is_spread || !was_spread)
     }
 }
 
-pub(super) fn part(cx: &Context, id: ChunkId) -> Option<Part> {
-    Part::of(id, &cx.catalog.chunk(id)?)
+pub(super) fn part(cx: &Context, id: ChunkId) -> Option<StripeShard> {
+    StripeShard::of(id, &cx.catalog.chunk(id)?)
 }
 
 /// Returns the code and the shards of a sealed stripe, data first and then parity.
-pub(super) fn parts(cx: &Context, name: ChunkId) -> Option<(Code, Vec<Part>)> {
+pub(super) fn parts(cx: &Context, name: ChunkId) -> Option<(Code, Vec<StripeShard>)> {
     let group = cx.catalog.group(name)?;
     Some((group.code(), group.members(name).map(|id| part(cx, id)).collect::<Option<_>>()?))
 }
 
 /// Returns the readable replicas of a shard, good ones first.
-pub(super) fn readable(cluster: &Cluster, part: &Part) -> impl Iterator<Item = (Quality, Replica)> + use<> {
+pub(super) fn readable(
+    cluster: &Cluster,
+    part: &StripeShard,
+) -> impl Iterator<Item = (Quality, Replica)> + use<> {
     let replicas = cluster.locations.replicas(part.id(), Some((part.sealed, part.goal)));
     replicas.into_iter().filter(|(quality, _)| *quality != Quality::Bad)
 }
 
 /// Returns the connected servers that have a readable replica of a shard.
-pub(super) fn sources(cluster: &Cluster, part: &Part) -> Vec<ServerId> {
+pub(super) fn sources(cluster: &Cluster, part: &StripeShard) -> Vec<ServerId> {
     readable(cluster, part).map(|(_, r)| r.server).filter(|id| cluster.servers.peer(*id).is_some()).collect()
 }
 
@@ -73,15 +76,17 @@ pub(super) fn sources(cluster: &Cluster, part: &Part) -> Vec<ServerId> {
 pub(super) fn places_of<'a>(
     cluster: &'a Cluster,
     repair: &Repair,
-    parts: &[Part],
+    parts: &[StripeShard],
     counting: Counting,
 ) -> Vec<Vec<Place<'a>>> {
-    let of = |part: &Part| {
+    let of = |part: &StripeShard| {
         let counts = |r: &Replica| match counting {
             Counting::There => cluster.locations.lasts(r, part.goal),
-            Counting::Staying => cluster.stays_with(r, part.goal),
+            Counting::Staying => cluster.counts_towards_target(r, part.goal),
             Counting::Sure => {
-                cluster.stays_with(r, part.goal) && r.is_confirmed() && cluster.servers.vouches(r.server)
+                cluster.counts_towards_target(r, part.goal)
+                    && r.is_confirmed()
+                    && cluster.servers.has_trusted_reports(r.server)
             }
         };
         let good = readable(cluster, part).filter(|(quality, r)| *quality == Quality::Good && counts(r));
@@ -119,30 +124,30 @@ pub(super) fn per_rack(cluster: &Cluster, code: Code) -> usize {
 
 /// Assigns as many shards as possible to distinct servers. Also returns whether all are assigned within the
 /// rack limit.
-pub(super) fn best_homes<'a>(
+pub(super) fn best_assignment<'a>(
     cluster: &Cluster,
     code: Code,
     places: &[Vec<Place<'a>>],
 ) -> (Vec<Option<Place<'a>>>, bool) {
     match homes(places, per_rack(cluster, code)) {
-        spread if is_whole(&spread) => (spread, true),
+        spread if is_complete(&spread) => (spread, true),
         _ => (homes(places, usize::MAX), false),
     }
 }
 
 /// Returns whether a chunk has all its replicas and so does not depend on its stripe.
-pub(super) fn stands_alone(cluster: &Cluster, repair: &Repair, part: &Part) -> bool {
+pub(super) fn is_fully_replicated(cluster: &Cluster, repair: &Repair, part: &StripeShard) -> bool {
     let sure = places_of(cluster, repair, &[*part], Counting::Sure).concat();
-    !part.is_coded && sure.into_iter().collect::<BTreeSet<_>>().len() >= part.goal.replicas.into()
+    !part.is_encoded && sure.into_iter().collect::<BTreeSet<_>>().len() >= part.goal.replicas.into()
 }
 
 /// Returns whether any chunk relies on this stripe instead of replicas.
-pub(in crate::master) fn is_needed_group(cx: &Context, name: ChunkId) -> bool {
-    self::parts(cx, name).is_some_and(|(_, parts)| parts.iter().any(|part| part.is_coded))
+pub(in crate::master) fn is_stripe_needed(cx: &Context, name: ChunkId) -> bool {
+    self::parts(cx, name).is_some_and(|(_, parts)| parts.iter().any(|part| part.is_encoded))
 }
 
 /// Returns the server to which a shard is assigned, if its stripe is complete.
-pub(in crate::master) fn home_of(
+pub(in crate::master) fn assigned_server(
     cx: &Context,
     cluster: &Cluster,
     repair: &Repair,
@@ -150,9 +155,9 @@ pub(in crate::master) fn home_of(
     chunk: ChunkId,
 ) -> Option<ServerId> {
     let (code, parts) = self::parts(cx, name)?;
-    let (homes, _) = best_homes(cluster, code, &places_of(cluster, repair, &parts, Counting::Sure));
+    let (homes, _) = best_assignment(cluster, code, &places_of(cluster, repair, &parts, Counting::Sure));
     let member = parts.iter().position(|part| part.id() == chunk)?;
-    homes[member].filter(|_| is_whole(&homes)).map(|(server, _)| server)
+    homes[member].filter(|_| is_complete(&homes)).map(|(server, _)| server)
 }
 
 /// Returns the servers to which the other shards are assigned or are being copied.
@@ -160,12 +165,12 @@ pub(super) fn others<'a>(
     cluster: &'a Cluster,
     repair: &Repair,
     code: Code,
-    parts: &[Part],
+    parts: &[StripeShard],
     chunk: ChunkId,
 ) -> Vec<Place<'a>> {
-    let others: Vec<Part> = parts.iter().copied().filter(|part| part.id() != chunk).collect();
+    let others: Vec<StripeShard> = parts.iter().copied().filter(|part| part.id() != chunk).collect();
     let places = places_of(cluster, repair, &others, Counting::Staying);
-    let homes = spread_evenly(&places, best_homes(cluster, code, &places).0);
+    let homes = spread_evenly(&places, best_assignment(cluster, code, &places).0);
     let coming = others.iter().flat_map(|part| repair.targets(part.id()));
     homes.into_iter().flatten().chain(coming.filter_map(|id| Some((id, cluster.rack_of(id)?)))).collect()
 }
@@ -177,15 +182,15 @@ pub(in crate::master) fn barred_for(
     cluster: &Cluster,
     repair: &Repair,
     chunk: ChunkId,
-    goal: Goal,
+    goal: StorageTarget,
 ) -> impl Fn(ServerId) -> bool {
-    let group = goal.only_group().and_then(|name| self::parts(cx, name));
+    let group = goal.sole_stripe().and_then(|name| self::parts(cx, name));
     let (taken, per_rack) = group.map_or((Vec::new(), usize::MAX), |(code, parts)| {
         (others(cluster, repair, code, &parts, chunk), self::per_rack(cluster, code))
     });
     move |id| {
-        let crowd = taken.iter().filter(|(_, rack)| Some(*rack) == cluster.rack_of(id)).count();
-        crowd >= per_rack || taken.iter().any(|(server, _)| *server == id)
+        let rack_load = taken.iter().filter(|(_, rack)| Some(*rack) == cluster.rack_of(id)).count();
+        rack_load >= per_rack || taken.iter().any(|(server, _)| *server == id)
     }
 }
 
@@ -195,7 +200,7 @@ pub(super) fn terms(
     cx: &Context,
     cluster: &Cluster,
     repair: &Repair,
-    (code, parts): (Code, &[Part]),
+    (code, parts): (Code, &[StripeShard]),
     wanted: usize,
     from: &[usize],
     adder: ServerId,
@@ -213,7 +218,7 @@ pub(super) fn terms(
 
 /// Returns the description of a chunk's stripe for a reader. With `with_members`, for callers that may read
 /// all files, it includes the locations of all shards.
-pub(in crate::master) fn group_plan(
+pub(in crate::master) fn stripe_plan(
     cx: &Context,
     cluster: &mut Cluster,
     chunk: ChunkId,
@@ -222,7 +227,7 @@ pub(in crate::master) fn group_plan(
     let (code, parts) = self::parts(cx, cx.catalog.chunk(chunk)?.group?.0)?;
     let place = parts.iter().position(|part| part.id() == chunk)? as u8;
     let there = parts.iter().filter(|part| !sources(cluster, part).is_empty()).count() as u8;
-    let member = |part: &Part| {
+    let member = |part: &StripeShard| {
         let mut replicas = cluster.places(cx, part.id());
         replicas.retain(|replica| cluster.servers.peer(replica.server).is_some());
         GroupMember { chunk: part.sealed, replicas }
@@ -232,30 +237,30 @@ pub(in crate::master) fn group_plan(
 }
 
 /// Returns the timeout for computing a shard, which reads k times as much as a copy.
-pub(super) fn time_for_sum(cx: &Context, code: Code) -> Span {
+pub(super) fn shard_compute_timeout(cx: &Context, code: Code) -> Span {
     ms(cx.config.repair_timeout_ms * u64::from(code.data))
 }
 
-pub(super) fn is_lost_part(cluster: &Cluster, part: &Part) -> bool {
+pub(super) fn is_lost_shard(cluster: &Cluster, part: &StripeShard) -> bool {
     readable(cluster, part).next().is_none()
 }
 
 /// Returns whether a lost chunk is a shard that can be reconstructed or that no file needs.
-pub(in crate::master) fn is_spared(cx: &Context, cluster: &Cluster, chunk: ChunkId) -> bool {
+pub(in crate::master) fn is_recoverable(cx: &Context, cluster: &Cluster, chunk: ChunkId) -> bool {
     let Some(entry) = cx.catalog.chunk(chunk) else { return false };
     let Some((code, parts)) = entry.group.and_then(|(name, _)| self::parts(cx, name)) else { return false };
     !entry.is_living()
-        || parts.iter().filter(|part| is_lost_part(cluster, part)).count() <= code.parity.into()
+        || parts.iter().filter(|part| is_lost_shard(cluster, part)).count() <= code.parity.into()
 }
 
 pub(super) fn fatal_failures<'a>(
     cluster: &'a Cluster,
     repair: &Repair,
     code: Code,
-    parts: &[Part],
+    parts: &[StripeShard],
     counting: Counting,
 ) -> FatalFailures<'a> {
-    let shard = |(part, copies): (&Part, _)| Shard { copies, holds_data: part.is_living };
+    let shard = |(part, copies): (&StripeShard, _)| Shard { copies, holds_data: part.is_living };
     let shards: Vec<Shard<'_>> =
         parts.iter().zip(places_of(cluster, repair, parts, counting)).map(shard).collect();
     FatalFailures::of(code, &shards)

@@ -22,7 +22,7 @@ fn started(copy: &Rig, obeyed: Option<LogPosition>, servers: &[u64]) -> Rig {
 
 /// Lets most servers send their block reports, which ends the phase in which the master adopts data from the
 /// lost log.
-fn have_told(rig: &mut Rig) {
+fn send_block_reports(rig: &mut Rig) {
     rig.three_report(&[]);
     rig.pass(1_000, &[1, 2, 3]);
 }
@@ -45,7 +45,7 @@ fn strays(rig: &mut Rig) -> Vec<ChunkId> {
 }
 
 #[test]
-fn a_log_goes_on_behind_what_was_sealed_since_the_backup() {
+fn appends_continue_after_a_tail_sealed_since_the_backup() {
     let (mut rig, file, tail) = Rig::with_log(3);
     let backup = rig.copied(Time(5_000_000_000));
     rig.mkdir("/since").unwrap();
@@ -60,7 +60,7 @@ fn a_log_goes_on_behind_what_was_sealed_since_the_backup() {
 }
 
 #[test]
-fn a_backup_that_is_accepted_twice_at_the_same_time_gives_out_no_id_twice() {
+fn backup_accepted_twice_at_once_allocates_distinct_ids() {
     let backup = Rig::with_servers(3);
     let [one, other] = [1, 2].map(|seed| {
         let mut restored = started(&backup.adopting(seed), position(&backup), &[1, 2, 3]);
@@ -71,7 +71,7 @@ fn a_backup_that_is_accepted_twice_at_the_same_time_gives_out_no_id_twice() {
 }
 
 #[test]
-fn a_log_that_nobody_accepted_is_outvoted_by_the_same_replicas() {
+fn unaccepted_backup_is_detected_as_outdated_from_replicas() {
     let (rig, _, tail) = Rig::with_log(3);
     let mut older = started(&rig, None, &[1, 2, 3]);
     older.three_report(&[sealed(&tail, 9)]);
@@ -79,11 +79,11 @@ fn a_log_that_nobody_accepted_is_outvoted_by_the_same_replicas() {
 }
 
 #[test]
-fn an_older_copy_of_the_accepted_log_is_refused_too() {
+fn older_copy_of_an_accepted_log_is_detected_as_outdated() {
     let mut rig = Rig::with_servers(3);
     let file = rig.create("/log", three_with(2));
     let mut restored = accepted(&rig, position(&rig), &[1, 2, 3]);
-    have_told(&mut restored);
+    send_block_reports(&mut restored);
     let copy = restored.copied(Time(31_000_000_000));
     let (tail, _) = restored.open_tail(file);
     let obeyed = position(&restored);
@@ -105,7 +105,7 @@ fn a_backup_can_be_accepted_after_the_clock_was_set_back() {
 }
 
 #[test]
-fn an_operators_word_counts_more_than_what_came_before_it_and_less_than_what_came_after() {
+fn acceptance_overrides_earlier_histories_but_not_later_ones() {
     let rig = Rig::with_servers(3);
     // As if the clock had been a little ahead.
     let before = position(&rig).map(|it| LogPosition { began: UnixMs(1_009_500), index: 99, ..it });
@@ -114,7 +114,7 @@ fn an_operators_word_counts_more_than_what_came_before_it_and_less_than_what_cam
     restored.report(1, 1, &[later]);
     assert!(restored.mkdir("/d").is_ok(), "{:?}", restored.mkdir("/e"));
     assert!(restored.master.catalog().next_chunk() > later.chunk);
-    have_told(&mut restored);
+    send_block_reports(&mut restored);
     later.chunk = ChunkId(restored.master.catalog().next_chunk().0 + (1 << 46));
     let mut again =
         started(&restored, before.map(|it| LogPosition { began: UnixMs(1_200_000), ..it }), &[1, 2, 3]);
@@ -125,7 +125,7 @@ fn an_operators_word_counts_more_than_what_came_before_it_and_less_than_what_cam
 }
 
 #[test]
-fn members_that_have_nothing_are_not_believed_before_everybody_has_told() {
+fn absent_votes_do_not_seal_a_tail_until_all_servers_have_reported() {
     let (rig, file, tail) = Rig::with_log(3);
     // Since the backup, servers 1 to 3 were emptied and server 4 was added.
     let mut restored = accepted(&rig, position(&rig), &[1, 2, 3, 4]);
@@ -142,7 +142,7 @@ fn members_that_have_nothing_are_not_believed_before_everybody_has_told() {
 }
 
 #[test]
-fn a_tail_that_nobody_has_any_more_is_empty_once_everybody_has_told() {
+fn tail_without_replicas_is_sealed_empty_once_all_servers_have_reported() {
     let (rig, file, tail) = Rig::with_log(3);
     let mut restored = accepted(&rig, position(&rig), &[1, 2, 3]);
     let request = restored.ask(seal_tail(file, &tail));
@@ -161,7 +161,7 @@ fn a_tail_that_nobody_has_any_more_is_empty_once_everybody_has_told() {
 
 /// Since the backup the pack was sealed, and its replicas moved to servers that the backup does not know.
 #[test]
-fn what_files_have_of_a_pack_is_waited_for_however_late_it_comes() {
+fn referenced_pack_chunk_stays_open_until_its_replicas_report() {
     let mut rig = Rig::with_servers(3);
     let (pack, tail) = begin_pack(&mut rig);
     make(&mut rig, pack, &["/a", "/b"]);
@@ -193,7 +193,7 @@ fn what_files_have_of_a_pack_is_waited_for_however_late_it_comes() {
 }
 
 #[test]
-fn a_pack_of_a_backup_ends_once_no_file_has_anything_of_it() {
+fn restored_pack_is_freed_once_no_file_references_it() {
     let mut rig = Rig::with_servers(3);
     let (pack, tail) = begin_pack(&mut rig);
     make(&mut rig, pack, &["/a"]);
@@ -214,7 +214,7 @@ fn a_pack_of_a_backup_ends_once_no_file_has_anything_of_it() {
 }
 
 #[test]
-fn what_became_of_an_upload_since_the_backup_is_left_alone() {
+fn chunks_of_an_upload_continued_after_the_backup_are_not_dropped() {
     let mut rig = Rig::with_servers(3);
     rig.config.upload_expiry_ms = 20_000;
     let (upload, grant) = rig.open_chunk("/f", 2);

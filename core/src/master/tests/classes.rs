@@ -48,7 +48,7 @@ fn copies(rig: &mut Rig, server: u64, sealed: SealedChunk) -> Vec<(VolumeId, boo
 }
 
 #[test]
-fn what_is_in_memory_counts_as_long_as_there_is_nothing_else() {
+fn memory_replicas_count_only_while_the_cluster_has_no_disk() {
     let mut rig = Rig::with_servers(3);
     let sealed = file(&mut rig, "/f");
     let mut servers = one_each(Medium::Ram, &[1; 3]);
@@ -75,7 +75,7 @@ fn what_is_in_memory_counts_as_long_as_there_is_nothing_else() {
 }
 
 #[test]
-fn a_class_says_how_many_replicas_there_are() {
+fn storage_class_sets_the_replication_target() {
     let mut rig = Rig::with_servers(3);
     rig.mkdir("/d").unwrap();
     let sealed = file(&mut rig, "/d/f");
@@ -145,7 +145,7 @@ fn class_with_one_replica_per_server_is_accepted_while_a_server_is_down() {
 }
 
 #[test]
-fn a_cluster_of_memory_goes_on_without_a_server_that_the_next_master_never_meets() {
+fn memory_only_cluster_accepts_writes_after_restart_with_a_server_missing() {
     let mut rig = Rig::with_servers(3);
     let servers = one_each(Medium::Ram, &[1; 3]);
     pass(&mut rig, 4, &servers);
@@ -179,7 +179,7 @@ fn chunks_go_to_racks_that_were_added() {
 }
 
 #[test]
-fn a_copy_that_can_get_on_an_ssd_waits_for_none_that_cannot() {
+fn move_to_an_ssd_is_not_blocked_by_servers_without_one() {
     let mut rig = Rig::with_servers(3);
     let sealed = file(&mut rig, "/f");
     let mut servers = one_each(Medium::Hdd, &[1; 3]);
@@ -210,7 +210,7 @@ fn chunks_leave_a_full_disk_for_an_empty_one() {
 }
 
 #[test]
-fn nothing_moves_while_a_chunk_could_be_repaired() {
+fn balancing_waits_for_repairs() {
     let mut rig = Rig::with_servers(3);
     let (first, second) = (file(&mut rig, "/first"), file(&mut rig, "/second"));
     rig.lose(3);
@@ -251,7 +251,7 @@ fn scratch_file() -> (Rig, Vec<Disks>, SealedChunk, Vec<u64>) {
 }
 
 #[test]
-fn files_in_memory_alone_are_nobodys_loss() {
+fn lost_scratch_chunks_do_not_count_as_missing() {
     let (mut rig, servers, sealed, holders) = scratch_file();
     let status = |rig: &mut Rig| {
         let status = rig.status();
@@ -271,7 +271,7 @@ fn files_in_memory_alone_are_nobodys_loss() {
 }
 
 #[test]
-fn what_was_lost_with_its_memory_goes_after_a_day() {
+fn lost_scratch_files_are_removed_after_a_day() {
     let (mut rig, servers, sealed, holders) = scratch_file();
     for (n, _) in &servers {
         rig.report(*n, 1, &[]);
@@ -286,7 +286,7 @@ fn what_was_lost_with_its_memory_goes_after_a_day() {
 }
 
 #[test]
-fn what_has_left_scratch_is_safe_once_most_replicas_are_on_disks() {
+fn file_moved_out_of_scratch_is_durable_once_a_majority_of_replicas_is_on_disk() {
     let (mut rig, servers, sealed, holders) = scratch_file();
     for (n, _) in &servers {
         rig.report(*n, 1, &[]);
@@ -307,7 +307,7 @@ fn what_has_left_scratch_is_safe_once_most_replicas_are_on_disks() {
 }
 
 #[test]
-fn what_leaves_memory_is_to_last_at_once() {
+fn data_leaving_scratch_gets_a_durable_class_immediately() {
     let (mut rig, servers, sealed, _) = scratch_file();
     let keeping = |rig: &Rig| rig.master.catalog().chunk(sealed.chunk).map(|chunk| chunk.keeping());
     assert_eq!(keeping(&rig), Some(Keeping { class: StorageClass::Scratch, replicas: 2 }));

@@ -21,9 +21,9 @@ struct Fixture {
 impl Fixture {
     /// Four packs of ten cold files in two stripes. Three files of each pack are deleted.
     fn with_sparse_stripes() -> Fixture {
-        let config = MasterConfig { cold_least_bytes: 4_096, chunk_bytes: 1 << 20, ..hasty() };
+        let config = MasterConfig { cold_least_bytes: 4_096, chunk_bytes: 1 << 20, ..fast_start_config() };
         let mut rig = Rig::started(MemoryDisk::new(), config);
-        rig.knows = DERIVES;
+        rig.knows = RECONSTRUCTS;
         for server in SERVERS {
             rig.register(server, server);
             rig.report(server, 1, &[]);

@@ -12,8 +12,8 @@ use bytes::Bytes;
 use super::*;
 use crate::client::{ClientRequest, ClientResponse, ClientResult, FileEdit};
 use crate::error::ClientError;
-use crate::master::catalog::{Catalog, on_loan};
-use crate::mount::{Lent, LoanCall, Out, QueueReport, numbered};
+use crate::master::catalog::{Catalog, recall_pending};
+use crate::mount::{Delegated, DelegationCall, Out, QueueReport, numbered};
 
 const SERVERS: &[u64] = &[1, 2, 3];
 const HOST: u64 = 77;
@@ -21,7 +21,7 @@ const HOST: u64 = 77;
 /// A mount whose requests reach the master only when the test delivers them.
 struct Host {
     rig: Rig,
-    lent: Lent,
+    delegated: Delegated,
     identity: Arc<Identity>,
     unsent: VecDeque<Out>,
     answers: BTreeMap<CallId, ClientResult>,
@@ -34,7 +34,7 @@ struct Host {
 impl Host {
     /// Returns a mount that holds a delegation on `/above/top`, and that directory.
     fn new(user: &str) -> (Host, FileId) {
-        let (mut host, above) = Host::without_loans(user);
+        let (mut host, above) = Host::without_delegations(user);
         let call = host.call(make(above, "top/", 0o2755));
         host.send();
         let top = told(host.answers.remove(&call)).node;
@@ -42,19 +42,19 @@ impl Host {
     }
 
     /// Returns a mount without delegations, and the directory `/above`.
-    fn without_loans(user: &str) -> (Host, FileId) {
+    fn without_delegations(user: &str) -> (Host, FileId) {
         let mut rig = Rig::with_servers(3);
         rig.call(MasterRequest::Mkdir { path: "/above".into(), parents: false, mode: 0o777 }).unwrap();
         let above = rig.stat("/above").node;
         let identity = Arc::new(Identity { user: user.into(), groups: Vec::from(["staff".into()]) });
         let (unsent, answers, calls, appended) = Default::default();
-        let lent = Lent::new("laptop".into(), Span::from_ms(60_000), StorageOptions::default());
-        (Host { rig, lent, identity, unsent, answers, calls, appended, is_full: false }, above)
+        let delegated = Delegated::new("laptop".into(), Span::from_ms(60_000), StorageOptions::default());
+        (Host { rig, delegated, identity, unsent, answers, calls, appended, is_full: false }, above)
     }
 
     fn call(&mut self, request: impl Into<Asked>) -> CallId {
         self.calls += 1;
-        self.lent.on_call(self.rig.now, CallId(self.calls), self.identity.clone(), request.into().0);
+        self.delegated.on_call(self.rig.now, CallId(self.calls), self.identity.clone(), request.into().0);
         self.collect();
         CallId(self.calls)
     }
@@ -66,7 +66,7 @@ impl Host {
     }
 
     fn collect(&mut self) {
-        while let Some(out) = self.lent.next() {
+        while let Some(out) = self.delegated.next() {
             match out {
                 Out::Reply(call, result) => drop(self.answers.insert(call, result)),
                 out => self.unsent.push_back(out),
@@ -82,8 +82,8 @@ impl Host {
 
     fn send(&mut self) {
         // Wait longer than the mount's batching delay.
-        self.rig.pass(30 * u64::from(self.lent.unsent().0 > 0), SERVERS);
-        self.lent.go_on(self.rig.now);
+        self.rig.pass(30 * u64::from(self.delegated.unsent().0 > 0), SERVERS);
+        self.delegated.go_on(self.rig.now);
         self.collect();
         self.deliver();
     }
@@ -106,7 +106,7 @@ impl Host {
                 }
                 Out::Reply(..) => continue,
             };
-            self.lent.on_reply(self.rig.now, call, result);
+            self.delegated.on_reply(self.rig.now, call, result);
             self.collect();
         }
     }
@@ -121,7 +121,7 @@ impl Host {
     }
 
     fn poll(&mut self) -> QueueReport {
-        match self.at_once(LoanCall::Poll { copy: false }) {
+        match self.at_once(DelegationCall::Poll { copy: false }) {
             Some(Ok(ClientResponse::Queue(report))) => report,
             other => panic!("a report, not {other:?}"),
         }
@@ -136,7 +136,7 @@ impl Host {
 
     /// Returns whether another client's request is rejected because of a delegation.
     fn waits(&mut self, request: MasterRequest) -> bool {
-        self.rig.call(request) == Err(on_loan())
+        self.rig.call(request) == Err(recall_pending())
     }
 }
 
@@ -148,9 +148,9 @@ impl From<MasterRequest> for Asked {
     }
 }
 
-impl From<LoanCall> for Asked {
-    fn from(asked: LoanCall) -> Asked {
-        Asked(ClientRequest::Loans(asked))
+impl From<DelegationCall> for Asked {
+    fn from(asked: DelegationCall) -> Asked {
+        Asked(ClientRequest::Delegations(asked))
     }
 }
 
@@ -175,13 +175,13 @@ fn chmod(file: FileId, mode: u16) -> MasterRequest {
     MasterRequest::SetAttributes { file, mode: Some(mode), owner: None, group: None, modified: None }
 }
 
-fn one_step(holder: FileId, first: u64, number: FileId, change: LentChange) -> MasterRequest {
+fn one_step(holder: FileId, first: u64, number: FileId, change: DelegatedChange) -> MasterRequest {
     let (steps, options) = (Vec::from([Step { number, at: UnixMs(0), change }]), StorageOptions::default());
     MasterRequest::Changes { holder, pack: FileId(0), first, steps, options }
 }
 
 /// Returns the request with which a client acquires its first delegation.
-fn borrow(change: LentChange) -> MasterRequest {
+fn borrow(change: DelegatedChange) -> MasterRequest {
     one_step(FileId(0), 0, FileId(0), change)
 }
 
@@ -214,7 +214,7 @@ fn is_lost(answer: Option<ClientResult>) -> bool {
 }
 
 #[test]
-fn the_master_comes_to_what_programs_were_told() {
+fn replayed_changes_match_the_results_returned_by_the_mount() {
     for user in ["root", "ann"] {
         let (mut host, top) = Host::new(user);
         let below = told(host.at_once(make(top, "below/", 0o700))).node;
@@ -256,7 +256,7 @@ fn the_master_comes_to_what_programs_were_told() {
             other => panic!("entries, not {other:?}"),
         });
         let before = host.rig.master.applied_index();
-        let end = host.call(LoanCall::End);
+        let end = host.call(DelegationCall::End);
         host.send();
         assert_eq!(host.answers.remove(&end), Some(Ok(ClientResponse::Done)));
         assert_eq!(believed, [top, below].map(|directory| plain(host.rig.call(list(directory)).unwrap())));
@@ -265,7 +265,7 @@ fn the_master_comes_to_what_programs_were_told() {
 }
 
 #[test]
-fn others_wait_for_what_is_lent_and_for_what_is_above_it() {
+fn other_clients_wait_for_a_delegated_directory_and_its_ancestors() {
     let (mut host, top) = Host::new("ann");
     let file = told(host.at_once(make(top, "file", 0o644))).node;
     host.send();
@@ -310,24 +310,24 @@ fn others_wait_for_what_is_lent_and_for_what_is_above_it() {
 }
 
 #[test]
-fn what_was_on_its_way_when_a_directory_was_lent_is_turned_away_and_comes_again() {
+fn request_in_flight_during_a_delegation_grant_is_rejected_and_can_be_retried() {
     let mut rig = Rig::with_servers(3);
     rig.disk_held = true;
-    let change = LentChange::Borrow { path: at(FileId(1), "top/"), mode: 0o755, host: "h".into() };
+    let change = DelegatedChange::Borrow { path: at(FileId(1), "top/"), mode: 0o755, host: "h".into() };
     let borrow = rig.ask(borrow(change));
     let late = rig.ask(mkdir("/top/mine"));
     rig.release_disk();
     let Some(Ok(MasterReply::Changed(changed))) = rig.answer(borrow) else {
         panic!("no delegation was granted")
     };
-    assert_eq!(rig.answer(late), Some(Err(on_loan())));
+    assert_eq!(rig.answer(late), Some(Err(recall_pending())));
     rig.call(MasterRequest::EndPack { pack: changed.loan.unwrap().holder }).unwrap();
     rig.ask_as(late, mkdir("/top/mine"));
     assert_eq!(rig.answer(late), Some(Ok(MasterReply::Done)));
 }
 
 #[test]
-fn a_silent_holder_goes_on_without_loss_if_nobody_waits() {
+fn silent_holder_loses_nothing_if_no_client_waits() {
     let (mut host, top) = Host::new("ann");
     let file = told(host.at_once(make(top, "file", 0o644))).node;
     host.rig.pass(100_000, SERVERS);
@@ -336,14 +336,14 @@ fn a_silent_holder_goes_on_without_loss_if_nobody_waits() {
     assert!(read.digest() == catalog.digest() && read.is_holder(host.holder().unwrap()));
     let late = host.call(make(top, "late", 0o644));
     assert!(!host.answers.contains_key(&late), "the mount cannot know that it still holds the delegation");
-    let synced = host.call(LoanCall::Settle(Some(file)));
+    let synced = host.call(DelegationCall::Settle(Some(file)));
     host.send();
     assert_eq!(host.answers.remove(&synced), Some(Ok(ClientResponse::Done)));
     assert!(host.rig.exists("/above/top/file") && host.rig.exists("/above/top/late"));
 }
 
 #[test]
-fn a_holder_that_lives_and_gives_nothing_back_ends_too() {
+fn live_holder_that_ignores_a_recall_is_revoked() {
     let (mut host, _) = Host::new("ann");
     let holder = host.holder().unwrap();
     for _ in 0..25 {
@@ -358,7 +358,7 @@ fn a_holder_that_lives_and_gives_nothing_back_ends_too() {
 }
 
 #[test]
-fn who_takes_rights_away_or_syncs_waits_for_the_log() {
+fn restricting_permissions_and_fsync_wait_for_the_master() {
     let (mut host, top) = Host::new("root");
     let file = told(host.at_once(make(top, "file", 0o640))).node;
     told(host.at_once(chmod(file, 0o644)));
@@ -369,7 +369,7 @@ fn who_takes_rights_away_or_syncs_waits_for_the_log() {
         group: Some("g".into()),
         modified: None,
     };
-    let calls = [chmod(file, 0o640).into(), group.into(), Asked::from(LoanCall::Settle(Some(file)))];
+    let calls = [chmod(file, 0o640).into(), group.into(), Asked::from(DelegationCall::Settle(Some(file)))];
     let calls = calls.map(|call| host.call(call));
     assert!(host.answers.is_empty());
     host.send();
@@ -379,12 +379,12 @@ fn who_takes_rights_away_or_syncs_waits_for_the_log() {
 }
 
 #[test]
-fn steps_are_carried_out_once_in_order_with_the_holders_numbers_and_in_its_directories() {
+fn steps_apply_once_in_order_and_only_with_the_holders_ids_and_directories() {
     let (mut host, top) = Host::new("ann");
     let holder = host.holder().unwrap();
     let mut steps = |first, number, directory, name| {
         let (path, kind) = (at(directory, name), FileKind::Regular);
-        let change = LentChange::Make { path, mode: 0o644, kind, target: String::new() };
+        let change = DelegatedChange::Make { path, mode: 0o644, kind, target: String::new() };
         match host.master(one_step(holder, first, number, change)) {
             Ok(MasterReply::Changed(changed)) => Some((changed.done, changed.refusal.is_some())),
             _ => None,
@@ -405,12 +405,12 @@ fn steps_are_carried_out_once_in_order_with_the_holders_numbers_and_in_its_direc
 }
 
 #[test]
-fn links_lead_into_snapshots_and_who_reads_through_one_waits() {
+fn symlinks_may_point_into_snapshots_and_reads_through_one_wait_for_a_recall() {
     let (mut host, top) = Host::new("ann");
     host.rig.mkdir("/kept").unwrap();
     host.rig.call(MasterRequest::CreateSnapshot { path: "/kept".into(), name: "s".into() }).unwrap();
     told(host.at_once(link(at(top, "old"), "/kept/.snapshot/s")));
-    let synced = host.call(LoanCall::Settle(None));
+    let synced = host.call(DelegationCall::Settle(None));
     host.send();
     assert_eq!(host.answers.remove(&synced), Some(Ok(ClientResponse::Done)));
     host.rig.call(link("/latest".into(), "above/top/unsent")).unwrap();
@@ -419,7 +419,7 @@ fn links_lead_into_snapshots_and_who_reads_through_one_waits() {
 }
 
 #[test]
-fn who_has_no_right_calls_nothing_back() {
+fn denied_request_does_not_recall_a_delegation() {
     let (mut host, _) = Host::new("ann");
     let refused = host.master(MasterRequest::Chmod { path: "/above".into(), mode: 0 });
     assert!(matches!(refused, Err(MasterError::PermissionDenied { .. })), "{refused:?}");
@@ -427,7 +427,7 @@ fn who_has_no_right_calls_nothing_back() {
 }
 
 #[test]
-fn a_holder_that_lives_is_not_ended_for_bytes_that_no_chunkserver_is_there_for() {
+fn live_holder_is_not_revoked_while_no_chunkserver_is_available() {
     let (mut host, _) = Host::new("ann");
     let holder = host.holder().unwrap();
     for _ in 0..200 {
@@ -442,8 +442,8 @@ fn a_holder_that_lives_is_not_ended_for_bytes_that_no_chunkserver_is_there_for()
 fn a_new_file_takes_its_time_from_the_hosts_clock() {
     let (mut host, top) = Host::new("ann");
     let ahead = UnixMs(host.rig.master.catalog().latest().0 + 700);
-    host.at_once(LoanCall::Clock(ahead));
+    host.at_once(DelegationCall::Clock(ahead));
     assert_eq!(told(host.at_once(make(top, "stamp", 0o644))).modified, ahead);
-    host.complete(LoanCall::End);
+    host.complete(DelegationCall::End);
     assert_eq!(host.rig.stat("/above/top/stamp").modified, ahead);
 }

@@ -52,17 +52,17 @@ fn deletes_once(is_raised: bool) {
 }
 
 #[test]
-fn a_request_deletes_once_however_often_it_comes() {
+fn retried_batch_delete_is_applied_once() {
     deletes_once(true);
 }
 
 #[test]
-fn beside_a_master_of_an_earlier_release_the_same_comes_of_it() {
+fn retried_batch_delete_is_applied_once_at_an_earlier_feature_level() {
     deletes_once(false);
 }
 
 #[test]
-fn what_would_delete_nothing_is_not_logged() {
+fn batch_delete_without_effect_is_not_logged() {
     let mut rig = Rig::new();
     let a = rig.create("/a", StorageOptions::default());
     rig.mkdir("/d").unwrap();
@@ -81,7 +81,7 @@ fn what_would_delete_nothing_is_not_logged() {
 }
 
 #[test]
-fn beside_an_earlier_release_nothing_comes_between_the_look_and_the_deletion() {
+fn batch_delete_at_an_earlier_feature_level_is_busy_during_a_conflicting_rename() {
     let mut rig = Rig::new();
     rig.mkdir("/d").unwrap();
     for path in ["/a", "/b", "/d/f"] {

@@ -34,7 +34,7 @@ fn one_that_can_go() -> Rig {
 }
 
 #[test]
-fn a_server_can_go_once_others_have_what_it_has() {
+fn draining_server_is_released_once_its_chunks_are_copied() {
     let (mut rig, sealed) = file_on_three(4);
     rig.pass(6_000, &ALL);
     assert_eq!(drain(&mut rig, 1, true), Ok(MasterReply::Done));
@@ -64,7 +64,7 @@ fn a_server_can_go_once_others_have_what_it_has() {
 }
 
 #[test]
-fn a_server_that_was_emptied_and_is_gone_is_missed_by_nobody() {
+fn drained_server_is_forgotten_once_dead_unless_a_chunk_needs_it() {
     let mut rig = Rig::with_servers(4);
     for n in ALL {
         rig.report(n, 1, &[]);
@@ -86,7 +86,7 @@ fn a_server_that_was_emptied_and_is_gone_is_missed_by_nobody() {
 }
 
 #[test]
-fn a_server_that_dies_with_others_may_be_needed_after_all() {
+fn drained_server_is_not_forgotten_if_it_dies_with_other_holders() {
     let mut rig = one_that_can_go();
     rig.pass(20_000, &[4]);
     let status = rig.status();
@@ -97,7 +97,7 @@ fn a_server_that_dies_with_others_may_be_needed_after_all() {
 }
 
 #[test]
-fn no_server_can_go_while_a_chunk_is_missing() {
+fn draining_server_is_not_released_while_a_chunk_is_missing() {
     let (mut rig, sealed) = file_on_three(3);
     rig.pass(6_000, &[1, 2, 3]);
     drain(&mut rig, 1, true).unwrap();
@@ -112,14 +112,14 @@ fn no_server_can_go_while_a_chunk_is_missing() {
 }
 
 #[test]
-fn nothing_is_said_of_a_server_that_is_being_started_again() {
+fn drain_progress_is_unknown_while_the_server_is_disconnected() {
     let mut rig = one_that_can_go();
     rig.lose(1);
     assert_eq!(shown(&mut rig, 1).needed_for, None);
 }
 
 #[test]
-fn a_master_that_starts_remembers_who_is_to_go() {
+fn drain_survives_a_master_restart() {
     let (mut rig, sealed) = file_on_three(4);
     drain(&mut rig, 1, true).unwrap();
     rig.restart();
@@ -133,7 +133,7 @@ fn a_master_that_starts_remembers_who_is_to_go() {
 }
 
 #[test]
-fn a_server_that_is_being_emptied_gets_nothing_new() {
+fn draining_server_gets_no_new_chunks() {
     let mut rig = Rig::with_servers(4);
     drain(&mut rig, 1, true).unwrap();
     let (upload, grant) = rig.open_chunk("/f", 2);
@@ -150,7 +150,7 @@ fn a_server_that_is_being_emptied_gets_nothing_new() {
 }
 
 #[test]
-fn only_root_empties_servers_and_only_such_as_are_there() {
+fn drain_requires_root_and_a_known_server() {
     let mut rig = Rig::with_servers(1);
     assert!(matches!(drain(&mut rig, 9, true), Err(MasterError::InvalidArgument(_))));
     rig.requests += 1;

@@ -49,7 +49,7 @@ fn a_log_needs_two_holders_even_if_one_is_enough_for_its_file() {
 }
 
 #[test]
-fn another_server_stands_in_when_only_one_holder_is_left() {
+fn substitute_server_completes_a_seal_when_one_holder_is_left() {
     let (mut rig, _, grant) = Rig::with_log(2);
     let (kept, lost) = (grant.members[0].server.0, grant.members[1].server.0);
     rig.register(3, 3);
@@ -79,7 +79,7 @@ fn another_server_stands_in_when_only_one_holder_is_left() {
 }
 
 #[test]
-fn another_one_stands_in_for_a_stand_in_that_is_lost() {
+fn lost_substitute_server_is_replaced() {
     let (mut rig, _, grant) = Rig::with_log(2);
     let (kept, lost) = (grant.members[0].server.0, grant.members[1].server.0);
     rig.lose(lost);
@@ -103,7 +103,7 @@ fn another_one_stands_in_for_a_stand_in_that_is_lost() {
 
 /// A restarted master does not know on which volume its predecessor's substitute server stored the bytes.
 #[test]
-fn a_stand_in_is_asked_for_each_of_its_volumes() {
+fn substitute_server_is_fenced_on_each_of_its_volumes() {
     let (mut rig, _, grant) = Rig::with_log(2);
     let (kept, lost) = (grant.members[0].server.0, grant.members[1].server.0);
     rig.register(3, 3);
@@ -126,7 +126,7 @@ fn a_stand_in_is_asked_for_each_of_its_volumes() {
 }
 
 #[test]
-fn an_unknown_length_is_no_length_but_lists_and_sealed_bytes_go_on() {
+fn unknown_tail_length_fails_stat_but_not_listings_or_sealed_reads() {
     let (mut rig, file, first) = Rig::with_log(3);
     let request = rig.ask(seal_tail(file, &first));
     first.members.iter().for_each(|member| rig.vote(&first, member.server.0, prefix(9)));
@@ -163,7 +163,7 @@ fn without_primary(grant: &Grant, rig: &mut Rig) -> Vec<u64> {
 }
 
 #[test]
-fn a_length_is_asked_for_as_soon_as_the_primary_has_come() {
+fn tail_length_is_requested_as_soon_as_the_primary_registers() {
     let (mut rig, _, grant) = Rig::with_log(3);
     without_primary(&grant, &mut rig);
     let request = rig.ask(stat("/log"));
@@ -176,7 +176,7 @@ fn a_length_is_asked_for_as_soon_as_the_primary_has_come() {
 }
 
 #[test]
-fn a_log_whose_primary_went_with_the_last_master_is_sealed_for_whoever_wants_its_length() {
+fn stat_seals_a_tail_whose_primary_is_missing_after_a_restart() {
     let (mut rig, _, grant) = Rig::with_log(3);
     let others = without_primary(&grant, &mut rig);
     let request = rig.ask(stat("/log"));

@@ -6,7 +6,7 @@ use proptest::prelude::{Just, Strategy, any, prop_assert, prop_oneof, proptest};
 
 use super::service::file_on_three;
 use super::*;
-use crate::log::{GroupWriter, HEADER_BYTES, Scan};
+use crate::log::{BatchWriter, HEADER_BYTES, Scan};
 use crate::master::log::identity;
 
 const FIRST_SEGMENT: &str = "master-00000000000000000001.log";
@@ -100,7 +100,7 @@ fn formatting_survives_a_crash_after_every_operation() {
 }
 
 #[test]
-fn nothing_is_answered_before_its_sync() {
+fn no_change_is_acknowledged_before_its_sync() {
     let mut rig = Rig::new();
     // The first change starts a new segment, whose batches carry the commit index.
     rig.mkdir("/first").unwrap();
@@ -114,7 +114,7 @@ fn nothing_is_answered_before_its_sync() {
 }
 
 #[test]
-fn changes_that_come_together_share_a_sync() {
+fn concurrent_changes_share_a_sync() {
     let mut rig = Rig::new();
     // The first change starts a new segment, whose batches carry the commit index.
     rig.mkdir("/first").unwrap();
@@ -147,7 +147,7 @@ fn a_retry_gets_the_first_outcome_even_after_a_restart() {
 }
 
 #[test]
-fn a_torn_tail_is_cut_and_what_was_acknowledged_stays() {
+fn torn_tail_is_truncated_and_acknowledged_changes_survive() {
     let mut rig = Rig::new();
     rig.mkdir("/kept").unwrap();
     let durable = rig.disk.edit(FIRST_SEGMENT).len();
@@ -173,7 +173,7 @@ fn all_files(disk: &MemoryDisk) -> Vec<(Vec<u8>, DiskPath)> {
 }
 
 #[test]
-fn a_flipped_bit_below_the_mark_halts_and_names_the_file() {
+fn flipped_bit_before_the_end_marker_halts_and_names_the_file() {
     let mut rig = Rig::new();
     rig.mkdir("/a").unwrap();
     rig.pass(1_500, &[]);
@@ -189,7 +189,7 @@ fn a_flipped_bit_below_the_mark_halts_and_names_the_file() {
 }
 
 #[test]
-fn missing_or_foreign_parts_are_refused() {
+fn missing_damaged_or_foreign_log_files_prevent_startup() {
     let config = MasterConfig { log_segment_bytes: 300, ..Default::default() };
     let mut rig = Rig::started(MemoryDisk::new(), config.clone());
     for n in 0..12 {
@@ -225,7 +225,7 @@ fn missing_or_foreign_parts_are_refused() {
     refused(rotten);
     let mut newer = rig.disk.clone();
     let log = newer.edit(last);
-    let mut group = GroupWriter::new(log.len() as u64, log.len() as u64, index + 1);
+    let mut group = BatchWriter::new(log.len() as u64, log.len() as u64, index + 1);
     group.push(250, b"of a later release");
     log.extend_from_slice(&group.finish());
     refused(newer);
@@ -245,7 +245,7 @@ fn missing_or_foreign_parts_are_refused() {
 }
 
 #[test]
-fn a_failing_disk_ends_the_master_without_an_answer() {
+fn disk_error_halts_the_master_without_a_response() {
     let mut rig = Rig::new();
     rig.disk_held = true;
     let request = rig.ask(mkdir("/a"));
@@ -256,7 +256,7 @@ fn a_failing_disk_ends_the_master_without_an_answer() {
 }
 
 #[test]
-fn a_full_disk_holds_changes_up_and_nothing_else() {
+fn full_disk_blocks_changes_but_not_reads() {
     let config = MasterConfig { log_segment_bytes: 500, ..MasterConfig::default() };
     let mut rig = Rig::started(MemoryDisk::new(), config);
     rig.mkdir("/before").unwrap();
@@ -291,7 +291,7 @@ fn a_full_disk_holds_changes_up_and_nothing_else() {
 }
 
 #[test]
-fn a_full_disk_holds_up_no_copy_and_no_order_to_seal() {
+fn full_disk_does_not_block_copy_or_seal_orders() {
     let (mut rig, sealed) = file_on_three(4);
     rig.disk_held = true;
     rig.ask(mkdir("/waits"));
@@ -373,7 +373,7 @@ fn a_master_whose_disk_is_full_can_be_stopped() {
 }
 
 #[test]
-fn what_a_failed_sync_left_in_the_page_cache_is_made_durable_by_a_restart() {
+fn restart_makes_records_of_a_failed_sync_durable() {
     let mut rig = Rig::new();
     rig.mkdir("/before").unwrap();
     rig.disk_held = true;
@@ -391,7 +391,7 @@ fn what_a_failed_sync_left_in_the_page_cache_is_made_durable_by_a_restart() {
 }
 
 #[test]
-fn a_shutdown_completes_what_is_under_way() {
+fn shutdown_completes_writes_in_flight() {
     let mut rig = Rig::new();
     // The first change starts a new segment, whose batches carry the commit index.
     rig.mkdir("/first").unwrap();
@@ -408,7 +408,7 @@ fn a_shutdown_completes_what_is_under_way() {
     let last = rig.files("master-0").pop().expect("a segment");
     scan.feed(&rig.disk.edit(&last)[HEADER_BYTES as usize..]);
     assert!(
-        scan.finish().is_ok_and(|end| end.ends_with_mark),
+        scan.finish().is_ok_and(|end| end.ends_with_end_marker),
         "corruption of the last batch can be distinguished from a torn write"
     );
     rig.restart();

@@ -52,7 +52,7 @@ impl Rig {
 
 /// Root is on connection 1.
 fn founded(closed: bool) -> Rig {
-    let mut rig = Rig::guarded(MemoryDisk::new(), closed, hasty());
+    let mut rig = Rig::guarded(MemoryDisk::new(), closed, fast_start_config());
     rig.invite_root(hash(1), UnixMs(u64::MAX));
     assert_eq!(rig.joins(1, 1, 1, None).name, "root");
     rig
@@ -63,7 +63,7 @@ fn text(answer: Answer) -> String {
 }
 
 #[test]
-fn a_closed_cluster_tells_strangers_what_to_do() {
+fn secure_cluster_tells_unauthenticated_clients_to_join() {
     let mut rig = founded(true);
     for body in [mkdir("/d"), MasterRequest::ClusterStatus, invite(2, Role::User, "eve", &[])] {
         let refused = rig.told(9, "root", body);
@@ -78,8 +78,8 @@ fn a_closed_cluster_tells_strangers_what_to_do() {
 }
 
 #[test]
-fn the_invitation_in_the_masters_directory_is_good_for_one_key() {
-    let mut rig = Rig::guarded(MemoryDisk::new(), true, hasty());
+fn root_invitation_admits_only_one_key() {
+    let mut rig = Rig::guarded(MemoryDisk::new(), true, fast_start_config());
     assert!(text(rig.told(1, "", join(1, 1, None))).contains("cairn invite"));
     rig.invite_root(hash(1), UnixMs(u64::MAX));
     let first = rig.joins(1, 1, 1, None);
@@ -93,7 +93,7 @@ fn the_invitation_in_the_masters_directory_is_good_for_one_key() {
 }
 
 #[test]
-fn a_member_is_who_they_are_and_root_alone_is_others() {
+fn only_root_can_act_as_another_user() {
     let mut rig = founded(true);
     rig.told(1, "", invite(2, Role::User, "ann", &["staff"])).unwrap();
     rig.joins(2, 2, 2, None);
@@ -129,7 +129,7 @@ fn a_member_is_who_they_are_and_root_alone_is_others() {
 }
 
 #[test]
-fn who_is_revoked_is_out_at_once_and_old_keys_stay_void() {
+fn revocation_is_immediate_and_old_keys_stay_invalid() {
     let mut rig = founded(false);
     rig.told(1, "", invite(2, Role::User, "ann", &[])).unwrap();
     let old = rig.joins(2, 2, 2, None);
@@ -145,7 +145,7 @@ fn who_is_revoked_is_out_at_once_and_old_keys_stay_void() {
 }
 
 #[test]
-fn root_stays() {
+fn last_key_of_root_cannot_be_revoked() {
     let mut rig = founded(true);
     let revoke = || MasterRequest::Revoke { name: "root".into() };
     assert!(text(rig.told(1, "", revoke())).contains("last key of root"));
@@ -189,7 +189,7 @@ fn a_chunkserver_registers_as_itself_until_it_is_revoked() {
 }
 
 #[test]
-fn before_it_is_closed_a_cluster_says_who_still_has_to_join() {
+fn insecure_cluster_lists_the_peers_that_have_not_joined() {
     let mut rig = founded(false);
     rig.told(9, "bob", MasterRequest::ClusterStatus).unwrap();
     rig.register(11, 1);
@@ -197,7 +197,7 @@ fn before_it_is_closed_a_cluster_says_who_still_has_to_join() {
     let mut strangers = |connection, user| match rig.told(connection, user, MasterRequest::ClusterStatus) {
         Ok(MasterReply::Cluster(ClusterStatus { access: Some(access), .. })) => {
             assert!(!access.closed);
-            access.strangers.into_iter().map(|stranger| stranger.name).collect::<Vec<_>>()
+            access.strangers.into_iter().map(|outsider| outsider.name).collect::<Vec<_>>()
         }
         other => panic!("{other:?}"),
     };
@@ -212,7 +212,7 @@ fn before_it_is_closed_a_cluster_says_who_still_has_to_join() {
 }
 
 #[test]
-fn nobody_is_answered_for_another() {
+fn stolen_client_id_does_not_affect_another_users_requests() {
     let mut rig = founded(true);
     for (n, name) in [(2, "ann"), (3, "eve")] {
         rig.told(1, "", invite(n, Role::User, name, &[])).unwrap();
@@ -231,7 +231,7 @@ fn nobody_is_answered_for_another() {
 }
 
 #[test]
-fn the_trail_says_through_whom_somebody_did_something() {
+fn audit_log_records_when_root_acts_for_a_user() {
     let mut rig = founded(true);
     let options = StorageOptions::default();
     let create = |path: &str| MasterRequest::CreateFile { path: path.into(), mode: 0o600, options };
@@ -261,7 +261,7 @@ fn the_trail_says_through_whom_somebody_did_something() {
 }
 
 #[test]
-fn groups_change_at_once_and_a_name_that_is_invited_anew_is_another_member() {
+fn group_changes_apply_immediately_and_a_reinvited_name_is_a_new_principal() {
     let mut rig = founded(true);
     let standing = |rig: &mut Rig| {
         let list = MasterRequest::ListMembers { after: None, limit: 9 };
@@ -292,7 +292,7 @@ fn groups_change_at_once_and_a_name_that_is_invited_anew_is_another_member() {
 }
 
 #[test]
-fn strangers_cannot_bury_the_audit_trail() {
+fn unauthenticated_peers_cannot_flood_the_audit_log() {
     let mut rig = founded(true);
     let before = rig.audit.len();
     for _ in 0..500 {
@@ -307,7 +307,7 @@ fn strangers_cannot_bury_the_audit_trail() {
 }
 
 #[test]
-fn letters_come_from_masters() {
+fn peer_messages_are_accepted_only_from_masters() {
     let mut rig = founded(true);
     rig.prove(8, Proof { role: Role::Master, name: "closed master".into(), joined: 0 });
     for connection in [8, 9, 1] {
@@ -320,7 +320,7 @@ fn letters_come_from_masters() {
 }
 
 #[test]
-fn the_key_that_joins_is_the_one_that_is_certified() {
+fn join_rejects_a_public_key_that_does_not_match_its_hash() {
     let mut rig = founded(true);
     rig.told(1, "", invite(2, Role::User, "ann", &[])).unwrap();
     let public_key = Vec::from(*b"ann's");
@@ -336,7 +336,7 @@ fn the_key_that_joins_is_the_one_that_is_certified() {
 }
 
 #[test]
-fn members_do_not_keep_disks_busy() {
+fn bad_replica_reports_are_rate_limited() {
     let mut rig = founded(false);
     rig.register(11, 1);
     rig.orders(11);

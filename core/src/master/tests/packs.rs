@@ -44,7 +44,7 @@ pub(super) fn fsck(rig: &mut Rig, limit: u32) -> Vec<(ChunkId, String, Problem)>
 }
 
 #[test]
-fn fsck_names_each_file_whose_bytes_its_chunk_was_sealed_without() {
+fn fsck_names_each_file_beyond_the_sealed_length_of_its_chunk() {
     let mut rig = Rig::with_servers(3);
     let (pack, grant) = begin_pack(&mut rig);
     make(&mut rig, pack, &["/a", "/b", "/c", "/d"]);
@@ -69,7 +69,7 @@ fn fsck_names_each_file_whose_bytes_its_chunk_was_sealed_without() {
 }
 
 #[test]
-fn fsck_names_each_file_of_a_shared_chunk_that_nobody_has() {
+fn fsck_names_each_file_of_a_missing_shared_chunk() {
     let mut rig = Rig::with_servers(3);
     let (pack, grant) = begin_pack(&mut rig);
     make(&mut rig, pack, &["/a", "/b"]);

@@ -29,7 +29,7 @@ fn a_report_from_before_a_drop_does_not_bring_the_replica_back() {
 }
 
 #[test]
-fn a_replica_counts_no_more_from_the_order_to_drop_it_to_the_answer() {
+fn replica_is_not_counted_while_its_drop_is_pending() {
     let (mut rig, sealed) = file_on_three(5);
     let all = [1, 2, 3, 4, 5];
     rig.sealed_on(4, sealed);
@@ -49,7 +49,7 @@ fn a_replica_counts_no_more_from_the_order_to_drop_it_to_the_answer() {
 }
 
 #[test]
-fn a_replica_that_is_gone_from_no_matter_which_volume_counts_no_more() {
+fn replica_reported_gone_without_a_volume_is_not_counted() {
     let (mut rig, sealed) = file_on_three(3);
     let gone = ReplicaReport { volume: VolumeId(0), ..replica(2, sealed, ReplicaState::Gone) };
     rig.message(conn(2), FromServer::ReplicaChanged(gone));
@@ -57,7 +57,7 @@ fn a_replica_that_is_gone_from_no_matter_which_volume_counts_no_more() {
 }
 
 #[test]
-fn a_dead_server_that_speaks_once_and_dies_again_counts_no_more() {
+fn dead_server_that_reports_once_and_dies_again_is_not_counted() {
     let (mut rig, sealed) = file_on_three(3);
     rig.pass(20_000, &[1, 2]);
     assert_eq!(rig.master.good_replicas(sealed.chunk), 2);
@@ -68,7 +68,7 @@ fn a_dead_server_that_speaks_once_and_dies_again_counts_no_more() {
 }
 
 #[test]
-fn a_dead_server_whose_place_was_taken_is_not_heard_before_it_registers() {
+fn dead_server_whose_address_was_reused_is_ignored_until_it_registers() {
     // Another server registers at its address, before or after it is declared dead.
     for replaced_first in [true, false] {
         let (mut rig, sealed) = file_on_three(4);
@@ -97,7 +97,7 @@ fn a_dead_server_whose_place_was_taken_is_not_heard_before_it_registers() {
 }
 
 #[test]
-fn what_only_an_earlier_process_told_lets_no_replica_go() {
+fn report_from_before_a_server_restart_does_not_justify_a_drop() {
     let (mut rig, sealed) = file_on_three(4);
     let all = [1, 2, 3, 4];
     rig.sealed_on(4, sealed);
@@ -115,7 +115,7 @@ fn what_only_an_earlier_process_told_lets_no_replica_go() {
 }
 
 #[test]
-fn two_replicas_on_one_server_are_one_when_another_is_to_be_dropped() {
+fn two_replicas_on_one_server_count_as_one_for_drops() {
     let (mut rig, sealed) = file_on_three(4);
     rig.config.repair_streams = 0;
     rig.restart_with(&[1, 2, 4]);
@@ -129,7 +129,7 @@ fn two_replicas_on_one_server_are_one_when_another_is_to_be_dropped() {
 }
 
 #[test]
-fn a_seal_asked_for_again_and_again_is_still_told_that_the_quorum_is_lost() {
+fn retried_seal_still_times_out_with_quorum_lost() {
     let (mut rig, upload, grant) = Rig::with_open_chunk();
     rig.lose(2);
     rig.lose(3);
@@ -146,7 +146,7 @@ fn a_seal_asked_for_again_and_again_is_still_told_that_the_quorum_is_lost() {
 }
 
 #[test]
-fn a_member_whose_vote_was_void_is_asked_again_after_its_restart() {
+fn replica_with_an_invalid_vote_is_fenced_again_after_its_restart() {
     let (mut rig, upload, grant) = Rig::with_open_chunk();
     rig.lose(3);
     let request = 77;
@@ -162,11 +162,11 @@ fn a_member_whose_vote_was_void_is_asked_again_after_its_restart() {
 }
 
 #[test]
-fn no_figure_of_a_chunkserver_makes_the_master_stumble() {
+fn extreme_heartbeat_values_do_not_panic_the_master() {
     let (mut rig, sealed) = file_on_three(4);
     rig.sealed_on(4, sealed);
-    let most = VolumeStatus { total_bytes: u64::MAX, free_bytes: u64::MAX, ..volumes(1)[0] };
-    let volume = |n| VolumeStatus { volume: VolumeId(n), ..most };
+    let max = VolumeStatus { total_bytes: u64::MAX, free_bytes: u64::MAX, ..volumes(1)[0] };
+    let volume = |n| VolumeStatus { volume: VolumeId(n), ..max };
     for n in 1..=4 {
         let volumes = Vec::from([volume(n * 10), volume(n * 10 + 1)]);
         let heartbeat = FromServer::Heartbeat {
@@ -188,7 +188,7 @@ fn no_figure_of_a_chunkserver_makes_the_master_stumble() {
 }
 
 #[test]
-fn a_grant_asked_for_again_after_a_restart_waits_for_its_servers_to_register() {
+fn grant_retried_after_a_restart_waits_for_its_servers_to_register() {
     let mut rig = Rig::with_servers(3);
     let (upload, grant) = rig.open_chunk("/a", 2);
     let again = || chunk_of(upload, 0);
@@ -210,7 +210,7 @@ fn a_grant_asked_for_again_after_a_restart_waits_for_its_servers_to_register() {
 }
 
 #[test]
-fn a_chunk_is_opened_and_sealed_however_much_later_its_client_asks_again() {
+fn open_and_seal_retries_succeed_after_their_outcomes_are_evicted() {
     let (mut rig, upload, grant) = Rig::with_open_chunk();
     let seals = rig.ask(seal(upload, &grant));
     let open = chunk_of(upload, 1);
@@ -230,7 +230,7 @@ fn a_chunk_is_opened_and_sealed_however_much_later_its_client_asks_again() {
 }
 
 #[test]
-fn a_refused_request_that_comes_again_is_refused_again() {
+fn retry_of_a_rejected_request_is_rejected_again() {
     let mut rig = Rig::new();
     rig.settle();
     let delete = MasterRequest::Delete { path: "/d".into(), recursive: true };

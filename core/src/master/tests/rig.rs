@@ -71,7 +71,7 @@ pub(super) fn root() -> Identity {
 pub(super) const SECRET: Secret = Secret([7; 32]);
 
 /// Returns settings with a short startup grace period.
-pub(super) fn hasty() -> MasterConfig {
+pub(super) fn fast_start_config() -> MasterConfig {
     MasterConfig { startup_grace_ms: 2_000, ..MasterConfig::default() }
 }
 
@@ -92,7 +92,7 @@ fn setup(config: &MasterConfig) -> MasterSetup {
 
 impl Rig {
     pub(super) fn new() -> Rig {
-        Rig::started(MemoryDisk::new(), hasty())
+        Rig::started(MemoryDisk::new(), fast_start_config())
     }
 
     /// A master that has read its disk.

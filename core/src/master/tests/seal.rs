@@ -11,7 +11,7 @@ fn sealed_length(answer: Option<Answer>) -> u64 {
 }
 
 #[test]
-fn the_votes_that_are_needed_seal_what_is_committed_and_everyone_is_told() {
+fn quorum_of_votes_seals_the_committed_length_and_all_replicas_are_notified() {
     let (mut rig, upload, grant) = Rig::with_open_chunk();
     let (chunk, version) = (grant.chunk, grant.version);
     let request = rig.ask(MasterRequest::SealChunk { upload, chunk, version, length: Some(9) });
@@ -47,7 +47,7 @@ fn the_votes_that_are_needed_seal_what_is_committed_and_everyone_is_told() {
 }
 
 #[test]
-fn a_lost_member_is_not_waited_for() {
+fn seal_does_not_wait_for_a_disconnected_replica() {
     let (mut rig, upload, grant) = Rig::with_open_chunk();
     rig.lose(3);
     let request = rig.ask(seal(upload, &grant));
@@ -57,7 +57,7 @@ fn a_lost_member_is_not_waited_for() {
 }
 
 #[test]
-fn a_silent_member_is_waited_for_no_longer_than_the_others_took() {
+fn seal_waits_for_a_silent_replica_only_as_long_as_the_others_took() {
     let (mut rig, upload, grant) = Rig::with_open_chunk();
     let request = rig.ask(seal(upload, &grant));
     rig.vote(&grant, 1, prefix(4));
@@ -70,7 +70,7 @@ fn a_silent_member_is_waited_for_no_longer_than_the_others_took() {
 }
 
 #[test]
-fn a_single_holder_completes_another_first() {
+fn short_replica_is_completed_before_the_seal_if_only_one_has_all_data() {
     let (mut rig, upload, grant) = Rig::with_open_chunk();
     rig.lose(3);
     let request = rig.ask(seal(upload, &grant));
@@ -88,7 +88,7 @@ fn a_single_holder_completes_another_first() {
 }
 
 #[test]
-fn too_few_votes_refuse_and_a_later_retry_succeeds() {
+fn seal_fails_with_too_few_votes_and_a_later_retry_succeeds() {
     let (mut rig, upload, grant) = Rig::with_open_chunk();
     rig.lose(2);
     rig.lose(3);
@@ -120,7 +120,7 @@ fn votes_of_other_incarnations_and_damaged_ones_do_not_count() {
 }
 
 #[test]
-fn a_member_that_forgot_its_absence_is_fenced_again() {
+fn replica_that_forgot_its_absent_vote_is_fenced_again() {
     let (mut rig, upload, grant) = Rig::with_open_chunk();
     rig.lose(3);
     let request = rig.ask(seal(upload, &grant));
@@ -138,7 +138,7 @@ fn a_member_that_forgot_its_absence_is_fenced_again() {
 }
 
 #[test]
-fn absent_members_seal_an_empty_chunk() {
+fn absent_votes_seal_an_empty_chunk() {
     let (mut rig, upload, grant) = Rig::with_open_chunk();
     let request = rig.ask(seal(upload, &grant));
     rig.three_vote(&grant, Vote::Absent);

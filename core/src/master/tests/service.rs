@@ -3,7 +3,7 @@
 use super::*;
 use crate::master::Master;
 use crate::master::command::ReplicaDrop;
-use crate::master::deletion::{self, would_bare_a_rack};
+use crate::master::deletion::{self, would_vacate_rack};
 
 /// A sealed file of one chunk on servers 1 to 3, of which each reported its replica.
 pub(super) fn file_on_three(servers: u64) -> (Rig, SealedChunk) {
@@ -28,7 +28,7 @@ pub(super) fn file_on_three(servers: u64) -> (Rig, SealedChunk) {
 }
 
 #[test]
-fn a_server_whose_connection_broke_is_shown_so_at_once() {
+fn status_shows_a_disconnected_server_immediately() {
     let mut rig = Rig::new();
     rig.register(1, 1);
     rig.register(2, 2);
@@ -43,7 +43,7 @@ fn a_server_whose_connection_broke_is_shown_so_at_once() {
 }
 
 #[test]
-fn what_went_through_a_server_is_shown_as_it_was_told_last() {
+fn status_shows_the_latest_reported_traffic() {
     let mut rig = Rig::with_servers(1);
     let shown = |rig: &mut Rig| rig.status().servers[0].traffic;
     assert_eq!(shown(&mut rig), None);
@@ -95,7 +95,7 @@ fn a_foreign_cluster_is_refused() {
 }
 
 #[test]
-fn a_new_cluster_serves_nobody_before_its_first_chunkserver() {
+fn new_cluster_rejects_changes_until_its_first_chunkserver_registers() {
     let mut rig = Rig::on(MemoryDisk::new(), MasterConfig::default());
     rig.awaits_first = true;
     rig.settle();
@@ -144,7 +144,7 @@ fn a_restarted_server_is_admitted_once_its_old_process_is_silent() {
 }
 
 #[test]
-fn a_grant_names_distinct_servers_and_is_repeated() {
+fn grant_names_distinct_servers_and_is_idempotent() {
     let mut rig = Rig::with_servers(4);
     let (upload, grant) = rig.open_chunk("/f", 2);
     let mut servers: Vec<ServerId> = grant.members.iter().map(|m| m.server).collect();
@@ -163,7 +163,7 @@ fn a_grant_names_distinct_servers_and_is_repeated() {
 }
 
 #[test]
-fn too_few_servers_refuse_a_grant() {
+fn grant_fails_with_too_few_servers() {
     let mut rig = Rig::with_servers(2);
     rig.lose(2);
     let (upload, _) = rig.begin_upload("/f", false, three_with(2));
@@ -180,7 +180,7 @@ fn two_servers_at_one_address_are_no_quorum() {
 }
 
 #[test]
-fn a_dead_servers_chunks_are_copied_and_its_return_makes_an_excess() {
+fn dead_servers_chunks_are_repaired_and_the_surplus_is_dropped_when_it_returns() {
     let (mut rig, sealed) = file_on_three(4);
     rig.pass(3_000, &[1, 2, 3, 4]);
     assert!(rig.orders(4).is_empty(), "nothing to repair");
@@ -211,10 +211,10 @@ fn file_in_three_racks() -> (Rig, SealedChunk) {
 }
 
 #[test]
-fn an_excess_replica_that_came_to_be_alone_in_its_rack_stays() {
+fn surplus_replica_is_kept_if_it_is_alone_in_its_rack() {
     let (rig, sealed) = file_in_three_racks();
     assert_eq!(rig.master.good_replicas(sealed.chunk), 4);
-    let bares = |n| would_bare_a_rack(&rig.master.cx, &rig.master.cluster, sealed.chunk, ServerId(n));
+    let bares = |n| would_vacate_rack(&rig.master.cx, &rig.master.cluster, sealed.chunk, ServerId(n));
     assert_eq!([1, 2, 3, 4].map(bares), [false, false, true, true]);
 }
 
@@ -241,7 +241,7 @@ fn a_stale_replica_that_became_good_is_not_dropped_if_it_is_alone_in_its_rack() 
 }
 
 #[test]
-fn a_finished_copy_counts_by_what_its_server_says_of_it() {
+fn finished_copy_is_recorded_on_the_volume_that_its_server_reports() {
     let (mut rig, sealed) = file_on_three(4);
     rig.pass(19_000, &[1, 2, 4]);
     let ordered_to = rig.orders(4).into_iter().find_map(|order| match order {
@@ -309,7 +309,7 @@ fn orphans_are_dropped() {
 }
 
 #[test]
-fn a_member_that_was_away_is_told_to_seal_when_it_reports() {
+fn replica_that_missed_a_seal_is_sealed_when_it_reports() {
     let (mut rig, sealed) = file_on_three(3);
     rig.lose(3);
     rig.register(3, 3);
@@ -321,7 +321,7 @@ fn a_member_that_was_away_is_told_to_seal_when_it_reports() {
 }
 
 #[test]
-fn silent_uploads_expire_and_their_chunks_go() {
+fn idle_uploads_expire_and_their_chunks_are_freed() {
     let mut rig = Rig::with_servers(3);
     rig.config.upload_expiry_ms = 5_000;
     rig.restart_with(&[1, 2, 3]);
@@ -381,7 +381,7 @@ fn fsck_finds_missing_chunks_after_the_servers_died() {
 }
 
 #[test]
-fn fsck_calls_nothing_missing_that_can_be_read() {
+fn fsck_does_not_report_a_readable_chunk_as_missing() {
     let (mut rig, upload, grant) = Rig::with_open_chunk();
     let request = rig.ask(seal(upload, &grant));
     rig.three_vote(&grant, prefix(9));
@@ -393,7 +393,7 @@ fn fsck_calls_nothing_missing_that_can_be_read() {
 }
 
 #[test]
-fn a_bad_replica_report_has_it_verified() {
+fn bad_replica_report_triggers_verification() {
     let (mut rig, sealed) = file_on_three(3);
     let report =
         MasterRequest::ReportBadReplica { chunk: sealed.chunk, version: sealed.version, server: ServerId(2) };
@@ -403,7 +403,7 @@ fn a_bad_replica_report_has_it_verified() {
 }
 
 #[test]
-fn a_master_that_has_heard_everything_waits_for_nothing() {
+fn startup_grace_ends_once_all_servers_have_reported() {
     let (mut rig, _) = file_on_three(3);
     rig.restart();
     for n in 1..=3 {

@@ -11,7 +11,7 @@ fn create(name: &str) -> MasterRequest {
 }
 
 #[test]
-fn a_log_that_is_not_sealed_holds_others_up_for_a_second_and_once() {
+fn snapshot_blocked_by_one_tail_delays_other_appenders_only_once_for_a_second() {
     let mut rig = Rig::with_servers(3);
     rig.mkdir("/d").unwrap();
     rig.pass(3_000, &ALL);
@@ -48,7 +48,7 @@ fn a_log_that_is_not_sealed_holds_others_up_for_a_second_and_once() {
 }
 
 #[test]
-fn what_a_snapshot_has_is_kept_as_well_as_it_was() {
+fn chunks_in_a_snapshot_keep_their_storage_class() {
     let mut rig = Rig::with_servers(3);
     ["/d", "/less"].into_iter().for_each(|path| drop(rig.mkdir(path)));
     rig.three_report(&[]);
@@ -80,7 +80,7 @@ fn what_a_snapshot_has_is_kept_as_well_as_it_was() {
 }
 
 #[test]
-fn all_pages_of_a_comparison_are_of_one_moment() {
+fn all_pages_of_a_snapshot_diff_show_one_point_in_time() {
     let mut rig = Rig::with_servers(3);
     rig.mkdir("/d").unwrap();
     rig.call(create("s")).unwrap();

@@ -46,7 +46,7 @@ fn have_a_gibibyte(rig: &mut Rig) {
 }
 
 #[test]
-fn what_is_purged_is_gone_and_its_space_comes_back_at_once() {
+fn purging_trash_frees_its_space_immediately() {
     let mut rig = Rig::with_servers(3);
     let (first, second) = (file(&mut rig, "/first"), file(&mut rig, "/second"));
     let entry = rig.delete("/first", true);
@@ -78,7 +78,7 @@ fn many_small_files_at_once_are_not_taken_for_a_full_cluster() {
 }
 
 #[test]
-fn who_fills_one_chunk_after_the_other_leaves_the_reserve() {
+fn writer_filling_chunks_between_heartbeats_leaves_the_reserve_free() {
     let mut rig = Rig::with_servers(3);
     rig.pass(3_000, &[1, 2, 3]);
     have_a_gibibyte(&mut rig);
@@ -101,7 +101,7 @@ fn who_fills_one_chunk_after_the_other_leaves_the_reserve() {
 }
 
 #[test]
-fn a_full_cluster_gives_up_what_is_only_open_elsewhere() {
+fn full_cluster_frees_unlinked_files_that_only_other_clients_may_have_open() {
     let mut rig = Rig::with_servers(3);
     file(&mut rig, "/deleted");
     file(&mut rig, "/in-use");
@@ -127,7 +127,7 @@ fn a_full_cluster_gives_up_what_is_only_open_elsewhere() {
 }
 
 #[test]
-fn a_full_cluster_gives_the_oldest_of_the_trash_up_for_a_writer() {
+fn full_cluster_purges_the_oldest_trash_for_a_writer() {
     let mut rig = Rig::with_servers(3);
     let first = file(&mut rig, "/first");
     file(&mut rig, "/second");
@@ -152,7 +152,7 @@ fn a_full_cluster_gives_the_oldest_of_the_trash_up_for_a_writer() {
 }
 
 #[test]
-fn a_clock_that_is_set_ends_no_time_in_the_trash() {
+fn clock_step_does_not_expire_trash() {
     for step in [DAY_MS * 3_650, 0] {
         let mut rig = Rig::with_servers(3);
         file(&mut rig, "/f");
@@ -175,7 +175,7 @@ fn a_clock_that_is_set_ends_no_time_in_the_trash() {
 }
 
 #[test]
-fn time_without_a_master_counts_for_an_hour_at_the_most() {
+fn master_downtime_counts_at_most_an_hour_towards_trash_expiry() {
     for away_ms in [DAY_MS * 30, 60_000] {
         let mut rig = Rig::with_servers(3);
         file(&mut rig, "/f");
@@ -194,7 +194,7 @@ fn time_without_a_master_counts_for_an_hour_at_the_most() {
 }
 
 #[test]
-fn a_master_that_starts_knows_whom_to_miss() {
+fn restarted_master_reports_known_servers_that_do_not_return() {
     let mut rig = Rig::with_servers(3);
     file(&mut rig, "/f");
     let mut next = rig.copied(Time(5_000_000_000));
@@ -215,7 +215,7 @@ fn a_master_that_starts_knows_whom_to_miss() {
 }
 
 #[test]
-fn what_lies_on_a_read_only_disk_is_copied_elsewhere_and_stays() {
+fn replica_on_a_read_only_disk_is_copied_elsewhere_and_kept() {
     let mut rig = Rig::with_servers(3);
     let sealed = file(&mut rig, "/f");
     rig.register(4, 4);

@@ -3,7 +3,7 @@
 use super::members::{hash, invite};
 use super::packs::{begin_pack, make};
 use super::*;
-use crate::access::{Right, Role, part_of_key};
+use crate::access::{Right, Role, derive_server_key};
 use crate::master::command::Change;
 
 const PERIOD_MS: u64 = 60_000;
@@ -41,13 +41,13 @@ fn three_servers(members: u64) -> Rig {
 fn number(grant: &Grant, server: u64) -> Option<u64> {
     let place = grant.members.iter().position(|member| member.server == ServerId(server)).unwrap();
     let token = grant.tokens.at(place)?;
-    let secret = part_of_key(&SECRET, token.key()?, ServerId(server));
+    let secret = derive_server_key(&SECRET, token.key()?, ServerId(server));
     assert!(token.allows(&secret, &Right::write(grant)));
     Some(token.key()? & 0xffff_ffff)
 }
 
 #[test]
-fn keys_are_sent_a_period_before_they_sign_and_only_to_whom_they_are_for() {
+fn keys_are_sent_a_period_early_and_only_to_authenticated_servers() {
     let mut rig = three_servers(2);
     assert_eq!(keys(&mut rig, 1), [(0, 120), (1, 180)]);
     assert_eq!(keys(&mut rig, 3), []);
@@ -74,7 +74,7 @@ fn two_starts_of_a_master_share_no_key() {
 }
 
 #[test]
-fn who_is_revoked_gets_no_new_window_and_the_old_one_opens_with_no_later_key() {
+fn revoked_user_gets_no_new_token_and_old_tokens_expire() {
     let mut rig = three_servers(3);
     rig.told(101, "", invite(3, Role::User, "ann", &[])).unwrap();
     rig.joins(102, 3, 9, None);

@@ -35,7 +35,7 @@ fn yesterday_and_today() -> (Rig, Rig, Vec<Option<LogPosition>>) {
 }
 
 #[test]
-fn an_older_copy_of_the_log_serves_nobody_but_who_asks_what_is_wrong() {
+fn outdated_log_serves_only_status_requests() {
     let (mut yesterday, _, obeyed) = yesterday_and_today();
     let early = yesterday.mkdir("/before-anybody-came");
     assert!(matches!(early, Err(MasterError::Unavailable(_))), "the log is not confirmed yet: {early:?}");
@@ -47,7 +47,7 @@ fn an_older_copy_of_the_log_serves_nobody_but_who_asks_what_is_wrong() {
 }
 
 #[test]
-fn the_right_log_is_served_whoever_comes_from_a_copied_cluster() {
+fn current_log_is_served_despite_a_server_from_a_cloned_cluster() {
     let (_, mut today, obeyed) = yesterday_and_today();
     today.restart();
     let foreign = LogPosition { run: 77, began: UnixMs(1), index: 99 };
@@ -60,7 +60,7 @@ fn the_right_log_is_served_whoever_comes_from_a_copied_cluster() {
 }
 
 #[test]
-fn a_backup_that_is_accepted_goes_on_and_uses_no_id_twice() {
+fn accepted_backup_serves_and_reuses_no_id() {
     let (yesterday, _, obeyed) = yesterday_and_today();
     let mut restored = yesterday.adopting(7).copied(Time(9_000_000_000));
     restored.settle();
@@ -81,7 +81,7 @@ fn a_backup_that_is_accepted_goes_on_and_uses_no_id_twice() {
 }
 
 #[test]
-fn a_chunk_that_the_log_never_gave_out_is_left_alone() {
+fn chunk_that_the_log_never_allocated_is_not_dropped() {
     let mut rig = Rig::with_servers(3);
     let told = positions(&mut rig, &[2, 3]);
     assert!(told.iter().all(Option::is_some), "{told:?}");

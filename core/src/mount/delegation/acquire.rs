@@ -8,26 +8,28 @@ use alloc::vec::Vec;
 use super::blocked::Shortage;
 use super::memory::{self, Memory};
 use super::queue::Queue;
-use super::{Call, HOLDS, Holding, LONGEST_PAUSE, Lent, Out, Own, RENEW, State, Wait};
+use super::{
+    Call, Delegated, Holding, InternalCall, MAX_RECALL_BACKOFF, Out, RENEW_INTERVAL, RENEWAL_TTL, State, Wait,
+};
 use crate::client::{ClientRequest, ClientResponse, ClientResult};
 use crate::error::{ClientError, MasterError};
 use crate::id::FileId;
-use crate::message::{Changed, FileKind, LentChange, Loan, MasterReply, MasterRequest, Step};
+use crate::message::{Changed, DelegatedChange, Delegation, FileKind, MasterReply, MasterRequest, Step};
 use crate::mount::split_numbered;
 use crate::reached;
 use crate::time::{Span, Time, UnixMs};
 
-/// An existing directory is requested after this many namespace changes within [`STREAK`]. The threshold
+/// An existing directory is requested after this many namespace changes within [`BURST_WINDOW`]. The threshold
 /// doubles after an unprofitable delegation, up to a rate that a program can still reach with synchronous
 /// changes.
-const FEWEST_CHANGES: u32 = 3;
-const MOST_CHANGES: u32 = 96;
-const STREAK: Span = Span::from_ms(1_000);
+const MIN_BURST_CHANGES: u32 = 3;
+const MAX_BURST_CHANGES: u32 = 96;
+const BURST_WINDOW: Span = Span::from_ms(1_000);
 
-/// A delegation was profitable if it carried `STEPS_THAT_PAY` steps, plus one for every `NAMES_FOR_A_STEP`
+/// A delegation was profitable if it carried `BREAK_EVEN_STEPS` steps, plus one for every `NAMES_PER_STEP`
 /// names listed.
-const STEPS_THAT_PAY: u64 = 8;
-const NAMES_FOR_A_STEP: u64 = 100;
+const BREAK_EVEN_STEPS: u64 = 8;
+const NAMES_PER_STEP: u64 = 100;
 
 /// Counts the recent namespace changes that went to the master.
 #[derive(Debug, Default)]
@@ -43,34 +45,34 @@ pub(super) struct Streak {
 impl Streak {
     /// Counts a change. Returns whether to request a delegation on its directory.
     fn count(&mut self, now: Time) -> bool {
-        if now >= self.since + STREAK {
+        if now >= self.since + BURST_WINDOW {
             (self.since, self.changes) = (now, 0);
         }
         self.changes += 1;
-        now >= self.not_before && (self.climbs || self.changes >= FEWEST_CHANGES << self.doublings)
+        now >= self.not_before && (self.climbs || self.changes >= MIN_BURST_CHANGES << self.doublings)
     }
 
     fn judge(&mut self, has_paid: bool) {
-        let most = (MOST_CHANGES / FEWEST_CHANGES).ilog2();
-        self.doublings = if has_paid { 0 } else { most.min(self.doublings + 1) };
+        let max = (MAX_BURST_CHANGES / MIN_BURST_CHANGES).ilog2();
+        self.doublings = if has_paid { 0 } else { max.min(self.doublings + 1) };
     }
 
     /// Suspends requests because a change of a file got no response and may still be applied.
     pub(super) fn doubt(&mut self, now: Time) {
-        self.not_before = now + LONGEST_PAUSE;
+        self.not_before = now + MAX_RECALL_BACKOFF;
     }
 
     /// Adjusts the threshold after the delegations were returned.
     pub(super) fn ended(&mut self, holding: &Holding) {
         if let Some(listed) = holding.memory.listed() {
-            self.judge(holding.queue.end() >= STEPS_THAT_PAY + listed / NAMES_FOR_A_STEP);
+            self.judge(holding.queue.end() >= BREAK_EVEN_STEPS + listed / NAMES_PER_STEP);
         }
     }
 
     /// Records the removal of a delegated directory. A program that has emptied it is likely to continue with
     /// its siblings.
     pub(super) fn removed(&mut self, holding: &Holding) {
-        self.climbs = holding.queue.end() >= STEPS_THAT_PAY;
+        self.climbs = holding.queue.end() >= BREAK_EVEN_STEPS;
     }
 }
 
@@ -97,12 +99,12 @@ fn changed_directory(request: &ClientRequest) -> Option<FileId> {
     Some(split_numbered(path)?.0)
 }
 
-impl Lent {
+impl Delegated {
     /// Executes a call that cannot be served from memory, first requesting a delegation if that is
     /// worthwhile.
     pub(super) fn ask(&mut self, now: Time, call: Call) {
         let takes_more =
-            |holding: &Holding| holding.state == State::Answers && holding.identity == call.identity;
+            |holding: &Holding| holding.state == State::Serving && holding.identity == call.identity;
         let may_borrow =
             !self.is_borrowing && now >= self.paused_until && self.holding.as_ref().is_none_or(takes_more);
         let (Some(host), Some(directory)) =
@@ -114,20 +116,20 @@ impl Lent {
         if self.streak.count(now) {
             // Delegations never nest.
             if let Some(holding) =
-                self.holding.as_mut().filter(|holding| holding.memory.has_loans_in(directory))
+                self.holding.as_mut().filter(|holding| holding.memory.has_delegations_in(directory))
             {
                 holding.leave();
                 self.streak.climbs = true;
                 return self.waiting.push_back((call, Wait::Change));
             }
             (self.streak.changes, self.streak.climbs) = (0, false);
-            return self.borrow(now, call, LentChange::BorrowTree { directory, host });
+            return self.borrow(now, call, DelegatedChange::BorrowTree { directory, host });
         }
         match &call.request {
             ClientRequest::Master(MasterRequest::MakeNode {
                 path, mode, kind: FileKind::Regular, ..
             }) if path.ends_with('/') => {
-                let change = LentChange::Borrow { path: path.clone(), mode: *mode, host };
+                let change = DelegatedChange::Borrow { path: path.clone(), mode: *mode, host };
                 self.borrow(now, call, change);
             }
             _ => self.pass_on(call),
@@ -144,25 +146,27 @@ impl Lent {
         self.out.push_back(Out::Call(call.id, call.identity, call.request));
     }
 
-    fn borrow(&mut self, now: Time, call: Call, change: LentChange) {
+    fn borrow(&mut self, now: Time, call: Call, change: DelegatedChange) {
         let holder = self.holding.as_ref().map_or(FileId(0), |holding| holding.holder);
-        let (is_new, options) = (matches!(change, LentChange::Borrow { .. }), self.options);
+        let (is_new, options) = (matches!(change, DelegatedChange::Borrow { .. }), self.options);
         let steps = Vec::from([Step { number: FileId(0), at: UnixMs(0), change }]);
         let request = MasterRequest::Changes { holder, pack: FileId(0), first: 0, steps, options };
         self.is_borrowing = true;
         self.changed_meanwhile = self.changing.values().copied().collect();
         let identity = call.identity.clone();
         let borrowing = Borrowing { call, holder, sent: now, is_new };
-        self.call(identity, ClientRequest::Master(request), Own::Borrow(Box::new(borrowing)));
+        self.call(identity, ClientRequest::Master(request), InternalCall::Borrow(Box::new(borrowing)));
     }
 
     pub(super) fn on_borrowed(&mut self, now: Time, asked: Borrowing, result: ClientResult) {
         self.is_borrowing = false;
         match result {
-            Ok(ClientResponse::Master(MasterReply::Changed(changed))) => self.on_lent(now, asked, *changed),
+            Ok(ClientResponse::Master(MasterReply::Changed(changed))) => {
+                self.on_granted(now, asked, *changed)
+            }
             // The masters do not support delegations.
             Err(ClientError::Master(MasterError::Protocol(_))) => {
-                self.paused_until = now + LONGEST_PAUSE;
+                self.paused_until = now + MAX_RECALL_BACKOFF;
                 self.pass_on(asked.call);
             }
             Err(ClientError::Master(_)) if !asked.is_new => {
@@ -174,8 +178,8 @@ impl Lent {
         }
     }
 
-    fn on_lent(&mut self, now: Time, asked: Borrowing, Changed { numbers, clock, loan, .. }: Changed) {
-        let Some(loan @ Loan { holder, .. }) = loan else {
+    fn on_granted(&mut self, now: Time, asked: Borrowing, Changed { numbers, clock, loan, .. }: Changed) {
+        let Some(loan @ Delegation { holder, .. }) = loan else {
             let error =
                 MasterError::Protocol("the master neither granted nor rejected the delegation".into());
             return self.out.push_back(Out::Reply(asked.call.id, Err(ClientError::Master(error))));
@@ -187,11 +191,11 @@ impl Lent {
                 identity: asked.call.identity.clone(),
                 memory: Memory::new(&loan, self.options),
                 queue: Queue::new(holder, numbers, loan.options),
-                answers_until: asked.sent + HOLDS,
-                renew_at: Some(now + RENEW),
+                serves_until: asked.sent + RENEWAL_TTL,
+                renew_at: Some(now + RENEW_INTERVAL),
                 clock: (clock, now),
                 used: now,
-                state: State::Answers,
+                state: State::Serving,
                 shortage: Shortage::default(),
             });
         }

@@ -4,7 +4,7 @@
 //! queue. A deletion that overtakes a write departs from the prefix guarantee, which is why the mount saves the queue on a local disk first.
 
 use super::memory::{self, Answer};
-use super::{Call, Holding, Lent, Out, Wait};
+use super::{Call, Delegated, Holding, Out, Wait};
 use crate::client::{ClientRequest, FileEdit};
 use crate::error::MasterError;
 use crate::message::MasterRequest;
@@ -42,7 +42,7 @@ impl Holding {
     }
 }
 
-impl Lent {
+impl Delegated {
     /// Serves a call from memory, forwards it ahead of the queue, rejects it, or makes it wait for free
     /// space.
     pub(super) fn take_while_blocked(&mut self, now: Time, mut call: Call) {
@@ -98,7 +98,7 @@ impl Lent {
         match shortage.error.clone() {
             _ if may_overtake => self.pass_on(call),
             // While a change waits, the kernel holds its directory's lock, which would keep `ls` and `rm` out.
-            Some(full) if memory::goes_on_with(&call.request) && !is_deletion => {
+            Some(full) if memory::depends_on_earlier_changes(&call.request) && !is_deletion => {
                 self.out.push_back(Out::Reply(call.id, Err(full.into())));
             }
             _ => self.waiting.push_back((call, Wait::Change)),

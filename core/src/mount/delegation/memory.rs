@@ -16,18 +16,18 @@ use crate::config::{MAX_NAME_BYTES, MAX_PATH_BYTES};
 use crate::error::{ClientError, MasterError};
 use crate::id::{FileId, TrashId};
 use crate::message::{
-    FileKind, FileStatus, LentChange, Loan, MasterReply, MasterRequest, Step, StorageOptions,
+    DelegatedChange, Delegation, FileKind, FileStatus, MasterReply, MasterRequest, Step, StorageOptions,
 };
 use crate::mount::split_numbered;
 use crate::time::UnixMs;
 
 /// The delegations are returned when either limit is reached.
-const MOST_NODES: usize = 100_000;
-const MOST_LOANS: usize = 256;
+const MAX_NODES: usize = 100_000;
+const MAX_DELEGATIONS: usize = 256;
 
 /// A longer retention means that the deleted file is open. Closing it needs its trash id, which only the
 /// master can assign.
-const LONGEST_KEEP_MS: u64 = 60_000;
+const MAX_KEEP_MS: u64 = 60_000;
 
 const SET_GROUP: u16 = 0o2000;
 
@@ -53,7 +53,7 @@ pub(super) struct Memory {
     options: (StorageOptions, StorageOptions),
     nodes: BTreeMap<FileId, Node>,
     /// The delegated top directories, by parent and name.
-    loans: BTreeMap<FileId, BTreeMap<String, FileId>>,
+    delegations: BTreeMap<FileId, BTreeMap<String, FileId>>,
     /// A lower bound for the ids created under these delegations.
     first: FileId,
     /// The ids of files and contents that existed before their delegation.
@@ -68,7 +68,7 @@ pub(super) enum Answer {
         entry: Entry,
         /// The change removes permissions, which must not reappear after a crash, so the caller waits for the
         /// commit.
-        takes_rights: bool,
+        removes_permissions: bool,
     },
     NoRoom,
 }
@@ -92,7 +92,7 @@ pub(super) fn changes(request: &ClientRequest) -> bool {
 }
 
 /// Whether a call may depend on earlier changes. Locks and their packs must still be taken and released after a loss.
-pub(super) fn goes_on_with(request: &ClientRequest) -> bool {
+pub(super) fn depends_on_earlier_changes(request: &ClientRequest) -> bool {
     use MasterRequest::{BeginPack, EndPack, SetLock};
     changes(request)
         && !matches!(request, ClientRequest::Master(SetLock { .. } | BeginPack { .. } | EndPack { .. }))
@@ -147,24 +147,24 @@ type Turn = (FileId, UnixMs);
 fn done(
     response: ClientResponse,
     (number, at): Turn,
-    change: LentChange,
+    change: DelegatedChange,
     files: &[FileId],
 ) -> Option<Answer> {
     let (numbers, step) = (change.numbers(), Step { number, at, change });
     let entry = Entry { step, bytes: Vec::new(), numbers, files: files.into() };
-    Some(Answer::Done { response, entry, takes_rights: false })
+    Some(Answer::Done { response, entry, removes_permissions: false })
 }
 
 impl Memory {
-    pub(super) fn new(loan: &Loan, asked: StorageOptions) -> Memory {
+    pub(super) fn new(loan: &Delegation, asked: StorageOptions) -> Memory {
         let (user, group, first) = (loan.user.clone(), loan.group.clone(), loan.holder);
-        let (nodes, loans, old) = Default::default();
-        Memory { user, group, options: (asked, loan.options), nodes, loans, first, old }
+        let (nodes, delegations, old) = Default::default();
+        Memory { user, group, options: (asked, loan.options), nodes, delegations, first, old }
     }
 
     pub(super) fn is_full(&self) -> bool {
-        self.nodes.len().max(self.old.len()) >= MOST_NODES
-            || self.loans.values().map(BTreeMap::len).sum::<usize>() >= MOST_LOANS
+        self.nodes.len().max(self.old.len()) >= MAX_NODES
+            || self.delegations.values().map(BTreeMap::len).sum::<usize>() >= MAX_DELEGATIONS
     }
 
     /// Returns whether a step may refer to the file or content with this id.
@@ -211,9 +211,9 @@ impl Memory {
     }
 
     /// Returns the delegated top directory at a path.
-    fn loan_at(&self, path: &str) -> Option<&Node> {
+    fn delegation_at(&self, path: &str) -> Option<&Node> {
         let (parent, name) = place(path)?;
-        self.nodes.get(self.loans.get(&parent)?.get(name)?)
+        self.nodes.get(self.delegations.get(&parent)?.get(name)?)
     }
 
     /// Serves a call from memory if possible. A change allocates ids from `number` onwards, and has to wait
@@ -259,7 +259,7 @@ impl Memory {
         let ClientRequest::Master(request) = request else { return None };
         let reply = match request {
             MasterRequest::Stat { path } => {
-                match self.loan_at(path).map(Some).or_else(|| Some(self.at(path)?.2))? {
+                match self.delegation_at(path).map(Some).or_else(|| Some(self.at(path)?.2))? {
                     Some(node) => MasterReply::Status(status(node, path.clone())?),
                     None => return refused(MasterError::NotFound(path.clone())),
                 }
@@ -318,14 +318,14 @@ impl Memory {
             pack_key: above.status.pack_key,
             ..FileStatus::default()
         };
-        let room = if directory { above.room - name.len() - 1 } else { contents::MOST_EDITS };
+        let room = if directory { above.room - name.len() - 1 } else { contents::MAX_EDITS };
         let response = told(MasterReply::Status(FileStatus { path: path.into(), ..status.clone() }));
         self.nodes.insert(number, Node { status, is_known: true, parent, names: BTreeMap::new(), room });
         self.put(parent, name, Some(number), at);
         done(
             response,
             turn,
-            LentChange::Make { path: path.into(), mode, kind, target: target.into() },
+            DelegatedChange::Make { path: path.into(), mode, kind, target: target.into() },
             &[number, parent],
         )
     }
@@ -344,13 +344,13 @@ impl Memory {
     fn unlink(&mut self, turn: Turn, path: &str, directory: bool, keep_ms: Option<u64>) -> Option<Answer> {
         let (parent, name, there) = self.at(path)?;
         let there =
-            there.filter(|there| there.status.directory == directory && keep_ms <= Some(LONGEST_KEEP_MS))?;
+            there.filter(|there| there.status.directory == directory && keep_ms <= Some(MAX_KEEP_MS))?;
         if !there.names.is_empty() {
             return refused(MasterError::NotEmpty(path.into()));
         }
         let gone = self.put(parent, name, None, turn.1)?;
         self.nodes.remove(&gone);
-        let change = LentChange::Unlink { path: path.into(), directory, keep_ms };
+        let change = DelegatedChange::Unlink { path: path.into(), directory, keep_ms };
         done(told(MasterReply::Trashed(TrashId(0))), turn, change, &[parent])
     }
 
@@ -365,10 +365,7 @@ impl Memory {
         let ((old, name, moved), (new, new_name, there)) = (self.at(from)?, self.at(to)?);
         let moved = moved.filter(|moved| !moved.status.directory)?.status.node;
         let is_replaced = |there: &Node| {
-            replace
-                && !there.status.directory
-                && there.status.node != moved
-                && keep_ms <= Some(LONGEST_KEEP_MS)
+            replace && !there.status.directory && there.status.node != moved && keep_ms <= Some(MAX_KEEP_MS)
         };
         there.is_none_or(is_replaced).then_some(())?;
         self.put(old, name, None, turn.1);
@@ -376,21 +373,22 @@ impl Memory {
         replaced.iter().for_each(|replaced| drop(self.nodes.remove(replaced)));
         let node = self.nodes.get_mut(&moved)?;
         (node.parent, node.status.path) = (new, new_name.into());
-        let change = LentChange::Move { from: from.into(), to: to.into(), keep_ms };
+        let change = DelegatedChange::Move { from: from.into(), to: to.into(), keep_ms };
         // Include the replaced file: if this step is lost, a sync of the new name refers to that one.
         let files: Vec<FileId> = [moved, old, new].into_iter().chain(replaced).collect();
         done(told(MasterReply::Trashed(TrashId(0))), turn, change, &files)
     }
 
-    pub(super) fn is_loan_removed_by(&self, request: &ClientRequest) -> bool {
-        matches!(request, ClientRequest::Master(MasterRequest::Unlink { path, .. }) if self.loan_at(path).is_some())
+    pub(super) fn is_delegation_removed_by(&self, request: &ClientRequest) -> bool {
+        matches!(request, ClientRequest::Master(MasterRequest::Unlink { path, .. }) if self.delegation_at(path).is_some())
     }
 
     /// Returns whether a change refers to anything in the delegated trees.
     fn is_named_by(&self, request: &ClientRequest) -> bool {
         let has = |id: &FileId| self.nodes.contains_key(id);
-        let enters =
-            |path: &str| split_numbered(path).is_some_and(|(id, _)| has(&id)) || self.loan_at(path).is_some();
+        let enters = |path: &str| {
+            split_numbered(path).is_some_and(|(id, _)| has(&id)) || self.delegation_at(path).is_some()
+        };
         match request {
             ClientRequest::Master(
                 MasterRequest::MakeNode { path, .. } | MasterRequest::Unlink { path, .. },
@@ -418,9 +416,9 @@ impl Memory {
             request if let Some(file) = read_file(request) => unless_apart(self.may_have(file)),
             ClientRequest::Master(MasterRequest::Stat { path } | MasterRequest::List { path, .. }) => {
                 let is_near = |(id, rest): (FileId, &str)| {
-                    let shows_loans =
-                        rest.is_empty() && self.loans.contains_key(&id) || self.loan_at(path).is_some();
-                    self.may_have(id) || shows_loans || rest.matches('/').count() > 1
+                    let shows_delegations = rest.is_empty() && self.delegations.contains_key(&id)
+                        || self.delegation_at(path).is_some();
+                    self.may_have(id) || shows_delegations || rest.matches('/').count() > 1
                 };
                 unless_apart(split_numbered(path).is_none_or(is_near))
             }

@@ -13,28 +13,28 @@ use crate::client::{ClientRequest, ClientResponse, ClientResult};
 use crate::error::{ClientError, MasterError};
 use crate::id::{Durability, FileId, HandleId};
 use crate::message::{
-    Changed, Edit, LentChange, MAX_QUEUED_BYTES, MAX_STEPS, MAX_WEIGHT, MasterReply, MasterRequest, Numbers,
-    Pack, Step, StorageOptions,
+    Changed, DelegatedChange, Edit, MAX_QUEUED_BYTES, MAX_STEPS, MAX_WEIGHT, MasterReply, MasterRequest,
+    Numbers, Pack, Step, StorageOptions,
 };
 use crate::reached;
 use crate::time::{Span, Time};
 
 /// Applications block when the queue holds this many steps, or a step of this age.
-const MOST_ENTRIES: usize = 10_000;
-const OLDEST: Span = Span::from_ms(5_000);
+const MAX_ENTRIES: usize = 10_000;
+const MAX_STEP_AGE: Span = Span::from_ms(5_000);
 
 /// How long steps are batched unless a caller is waiting. Sent one by one, each small file would cost four
 /// syncs on other machines.
-const GATHER: Span = Span::from_ms(25);
+const BATCH_DELAY: Span = Span::from_ms(25);
 
 /// The size at which a pack is replaced by a new one, because its chunks cannot be freed until it ends.
 const PACK_BYTES: u64 = 256 << 20;
 
 /// The maximum number of ids that one step allocates.
-pub(super) const MOST_NUMBERS: u64 = 64;
+pub(super) const MAX_IDS_PER_STEP: u64 = 64;
 
 /// The delay before retrying after a failure.
-const AGAIN: Span = Span::from_ms(200);
+const RETRY_INTERVAL: Span = Span::from_ms(200);
 
 /// A step with its data.
 #[derive(Debug)]
@@ -58,7 +58,7 @@ struct Queued {
 
 /// The purpose of a call made by the queue.
 #[derive(Debug)]
-pub(super) enum Errand {
+pub(super) enum QueueCall {
     Begin,
     Open,
     /// Appends a piece: the pack, the step number and the piece's index.
@@ -69,7 +69,7 @@ pub(super) enum Errand {
 }
 
 /// A call to make, or a pack to open.
-pub(super) type Wish = (Errand, Result<ClientRequest, Pack>);
+pub(super) type QueueAction = (QueueCall, Result<ClientRequest, Pack>);
 
 #[derive(Clone, Copy, Debug, Default)]
 enum PackState {
@@ -102,9 +102,9 @@ pub(super) struct Queue {
     next_number: u64,
     pack: PackState,
     /// Calls that end a pack.
-    ending: Vec<Wish>,
+    ending: Vec<QueueAction>,
     retry_at: Option<Time>,
-    trouble: Option<ClientError>,
+    last_failure: Option<ClientError>,
 }
 
 impl Queue {
@@ -114,12 +114,13 @@ impl Queue {
 
     /// Returns the first id that the next step may allocate, or `None` if it has to wait.
     pub(super) fn room(&self) -> Option<FileId> {
-        let is_full = self.entries.len() >= MOST_ENTRIES
+        let is_full = self.entries.len() >= MAX_ENTRIES
             || self.bytes >= MAX_QUEUED_BYTES
             || self.is_late
             || self.is_pack_full();
-        let first =
-            |own: &Numbers| Some(own.from.max(self.next_number)).filter(|from| from + MOST_NUMBERS <= own.to);
+        let first = |own: &Numbers| {
+            Some(own.from.max(self.next_number)).filter(|from| from + MAX_IDS_PER_STEP <= own.to)
+        };
         self.numbers.iter().find_map(first).filter(|_| !is_full).map(FileId)
     }
 
@@ -151,7 +152,7 @@ impl Queue {
     /// The files that queued steps create, write or set attributes of.
     pub(super) fn changed_files(&self) -> impl Iterator<Item = FileId> + '_ {
         let changes_file = |entry: &&Entry| {
-            !matches!(entry.step.change, LentChange::Unlink { .. } | LentChange::Move { .. })
+            !matches!(entry.step.change, DelegatedChange::Unlink { .. } | DelegatedChange::Move { .. })
         };
         self.entries().filter(changes_file).filter_map(|entry| entry.files.first().copied())
     }
@@ -159,7 +160,7 @@ impl Queue {
     /// Drops the queued data of a file that is being deleted. Its steps stay, as timestamps, because the master counts steps.
     pub(super) fn discard_data(&mut self, file: FileId) {
         for Queued { entry, missing, .. } in &mut self.entries {
-            if let LentChange::Edits { edits } = &mut entry.step.change
+            if let DelegatedChange::Edits { edits } = &mut entry.step.change
                 && entry.files.contains(&file)
             {
                 *edits = Vec::from([Edit::Stamp { file, modified: entry.step.at }]);
@@ -170,7 +171,7 @@ impl Queue {
     }
 
     pub(super) fn is_late(&self, now: Time) -> bool {
-        self.entries.front().is_some_and(|oldest| now >= oldest.since + OLDEST)
+        self.entries.front().is_some_and(|oldest| now >= oldest.since + MAX_STEP_AGE)
     }
 
     /// Returns the number of committed steps.
@@ -193,8 +194,8 @@ impl Queue {
     }
 
     /// Describes the latest failure.
-    pub(super) fn trouble(&self) -> Option<String> {
-        self.trouble.as_ref().map(|error| match error {
+    pub(super) fn last_failure(&self) -> Option<String> {
+        self.last_failure.as_ref().map(|error| match error {
             // The argument is the mount's own step, not anything that a user gave.
             ClientError::Master(MasterError::InvalidArgument(why)) => why.clone(),
             error => error.to_string(),
@@ -202,11 +203,11 @@ impl Queue {
     }
 
     pub(super) fn next_wake(&self) -> Option<Time> {
-        self.retry_at.into_iter().chain(self.gathers_until()).min()
+        self.retry_at.into_iter().chain(self.batch_deadline()).min()
     }
 
-    fn gathers_until(&self) -> Option<Time> {
-        Some(self.entries.get(self.due_entries())?.since + GATHER)
+    fn batch_deadline(&self) -> Option<Time> {
+        Some(self.entries.get(self.due_entries())?.since + BATCH_DELAY)
     }
 
     fn due_entries(&self) -> usize {
@@ -219,12 +220,12 @@ impl Queue {
     }
 
     /// Returns the calls that end the pack. Data that is still needed goes into another one.
-    pub(super) fn end_pack(&mut self) -> Vec<Wish> {
+    pub(super) fn end_pack(&mut self) -> Vec<QueueAction> {
         if let PackState::Open(pack, handle, _) = self.pack {
             self.pack = PackState::None;
             let calls =
                 [ClientRequest::Close { handle }, ClientRequest::Master(MasterRequest::EndPack { pack })];
-            self.ending.extend(calls.map(|call| (Errand::Nothing, Ok(call))));
+            self.ending.extend(calls.map(|call| (QueueCall::Nothing, Ok(call))));
             self.entries.iter_mut().for_each(|queued| queued.missing = queued.entry.bytes.len());
             self.appended = self.done;
         }
@@ -233,31 +234,34 @@ impl Queue {
 
     /// Returns the calls that can be made now. `is_awaited` skips the batching delay because a caller is
     /// waiting.
-    pub(super) fn wishes(&mut self, now: Time, is_awaited: bool) -> Vec<Wish> {
-        if is_awaited || self.gathers_until().is_some_and(|until| now >= until) {
+    pub(super) fn actions(&mut self, now: Time, is_awaited: bool) -> Vec<QueueAction> {
+        if is_awaited || self.batch_deadline().is_some_and(|until| now >= until) {
             self.due = self.end();
         }
         self.is_late = self.is_late(now);
         let is_spent = self.is_pack_full() && self.entries.is_empty();
-        let mut wishes = if is_spent { self.end_pack() } else { core::mem::take(&mut self.ending) };
+        let mut actions = if is_spent { self.end_pack() } else { core::mem::take(&mut self.ending) };
         self.retry_at = self.retry_at.filter(|at| *at > now);
         if self.retry_at.is_none() {
-            self.append(&mut wishes);
-            wishes.extend(self.send());
+            self.append(&mut actions);
+            actions.extend(self.send());
         }
-        wishes
+        actions
     }
 
-    fn append(&mut self, wishes: &mut Vec<Wish>) {
+    fn append(&mut self, actions: &mut Vec<QueueAction>) {
         match &mut self.pack {
             PackState::None if self.bytes > 0 => {
                 self.pack = PackState::Beginning;
                 let options = StorageOptions { durability: Durability::Sync, ..self.options };
-                wishes.push((Errand::Begin, Ok(ClientRequest::Master(MasterRequest::BeginPack { options }))));
+                actions.push((
+                    QueueCall::Begin,
+                    Ok(ClientRequest::Master(MasterRequest::BeginPack { options })),
+                ));
             }
             &mut PackState::Begun(pack) => {
                 self.pack = PackState::Opening;
-                wishes.push((Errand::Open, Err(pack)));
+                actions.push((QueueCall::Open, Err(pack)));
             }
             PackState::Open(pack, handle, length) => {
                 let new = self
@@ -269,7 +273,7 @@ impl Queue {
                     for (piece, record) in queued.entry.bytes.iter().cloned().enumerate() {
                         *length += record.len() as u64;
                         let append = ClientRequest::Append { handle: *handle, record, expected: None };
-                        wishes.push((Errand::Append(*pack, step, piece), Ok(append)));
+                        actions.push((QueueCall::Append(*pack, step, piece), Ok(append)));
                     }
                 }
                 self.appended = self.due;
@@ -279,7 +283,7 @@ impl Queue {
     }
 
     /// Builds the next request. One is in flight at a time, and further steps accumulate meanwhile.
-    fn send(&mut self) -> Option<Wish> {
+    fn send(&mut self) -> Option<QueueAction> {
         // A file whose data was dropped must not stay in the cluster, empty, while its deletion waits behind other data.
         if self.has_discarded && self.entries.iter().any(|queued| queued.missing > 0) {
             return None;
@@ -306,58 +310,58 @@ impl Queue {
             steps,
             options: self.options,
         };
-        Some((Errand::Send(pack), Ok(ClientRequest::Master(request))))
+        Some((QueueCall::Send(pack), Ok(ClientRequest::Master(request))))
     }
 
     /// Handles the result of a call. An error means that the master accepts no further steps.
-    pub(super) fn on_reply(&mut self, now: Time, errand: Errand, result: ClientResult) -> Result<(), ()> {
+    pub(super) fn on_reply(&mut self, now: Time, purpose: QueueCall, result: ClientResult) -> Result<(), ()> {
         use MasterError::{InvalidArgument, NotAdmitted, PermissionDenied, UploadGone};
-        self.is_sending &= !matches!(errand, Errand::Send(_));
-        match (errand, result) {
-            (Errand::Begin, Ok(ClientResponse::Master(MasterReply::Pack(pack)))) => {
+        self.is_sending &= !matches!(purpose, QueueCall::Send(_));
+        match (purpose, result) {
+            (QueueCall::Begin, Ok(ClientResponse::Master(MasterReply::Pack(pack)))) => {
                 self.pack = PackState::Begun(pack)
             }
-            (Errand::Open, Ok(ClientResponse::Appending { handle, file, .. })) => {
+            (QueueCall::Open, Ok(ClientResponse::Appending { handle, file, .. })) => {
                 self.pack = PackState::Open(file, handle, 0)
             }
-            (Errand::Begin | Errand::Open, result) => {
+            (QueueCall::Begin | QueueCall::Open, result) => {
                 self.pack = PackState::None;
                 self.fail(now, result.err());
             }
-            (Errand::Append(pack, ..), _) if !self.is_open(pack) => {}
-            (Errand::Append(_, step, piece), Ok(ClientResponse::Appended { offset })) => {
+            (QueueCall::Append(pack, ..), _) if !self.is_open(pack) => {}
+            (QueueCall::Append(_, step, piece), Ok(ClientResponse::Appended { offset })) => {
                 self.on_appended(step, piece, offset)
             }
-            (Errand::Append(pack, ..), result) => self.leave_pack(now, pack, result.err()),
-            (Errand::Send(pack), Ok(ClientResponse::Master(MasterReply::Changed(changed)))) => {
+            (QueueCall::Append(pack, ..), result) => self.leave_pack(now, pack, result.err()),
+            (QueueCall::Send(pack), Ok(ClientResponse::Master(MasterReply::Changed(changed)))) => {
                 let Changed { done, refusal, numbers, .. } = *changed;
                 self.on_done(done);
                 self.numbers = numbers;
                 match refusal {
-                    None => self.trouble = None,
+                    None => self.last_failure = None,
                     Some(gone @ UploadGone(_)) => self.leave_pack(now, pack, Some(ClientError::Master(gone))),
                     Some(refusal) => {
-                        self.trouble = Some(ClientError::Master(refusal));
+                        self.last_failure = Some(ClientError::Master(refusal));
                         return Err(());
                     }
                 }
             }
-            (Errand::Send(_), Err(ClientError::Master(UploadGone(_)))) => {
-                self.trouble = None;
+            (QueueCall::Send(_), Err(ClientError::Master(UploadGone(_)))) => {
+                self.last_failure = None;
                 return Err(());
             }
             (
-                Errand::Send(_),
+                QueueCall::Send(_),
                 Err(
                     error
                     @ ClientError::Master(InvalidArgument(_) | NotAdmitted(_) | PermissionDenied { .. }),
                 ),
             ) => {
-                self.trouble = Some(error);
+                self.last_failure = Some(error);
                 return Err(());
             }
-            (Errand::Send(_), result) => self.fail(now, result.err()),
-            (Errand::Nothing, _) => {}
+            (QueueCall::Send(_), result) => self.fail(now, result.err()),
+            (QueueCall::Nothing, _) => {}
         }
         Ok(())
     }
@@ -367,7 +371,7 @@ impl Queue {
     }
 
     fn fail(&mut self, now: Time, error: Option<ClientError>) {
-        (self.retry_at, self.trouble) = (Some(now + AGAIN), error);
+        (self.retry_at, self.last_failure) = (Some(now + RETRY_INTERVAL), error);
     }
 
     fn leave_pack(&mut self, now: Time, pack: FileId, error: Option<ClientError>) {
@@ -385,7 +389,7 @@ impl Queue {
         else {
             return;
         };
-        if let LentChange::Edits { edits } = &mut queued.entry.step.change
+        if let DelegatedChange::Edits { edits } = &mut queued.entry.step.change
             && let Some(piece) = edits.iter_mut().filter_map(|edit| edit.piece_mut()).nth(piece)
         {
             piece.at = offset;

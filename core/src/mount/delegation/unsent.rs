@@ -10,7 +10,7 @@ use serde::{Deserialize, Serialize};
 use super::Holding;
 use super::queue::Entry;
 use crate::id::FileId;
-use crate::message::{Edit, FileKind, LentChange};
+use crate::message::{DelegatedChange, Edit, FileKind};
 
 /// The state of a mount's write-back queue.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
@@ -85,15 +85,15 @@ impl Holding {
     fn describe(&self, entry: &Entry, files: &mut BTreeMap<FileId, UnsentFile>) -> Operation {
         let (memory, file) = (&self.memory, entry.files.first().copied().unwrap_or_default());
         let (action, paths) = match &entry.step.change {
-            LentChange::Make { path, kind: FileKind::Link, target, .. } => {
+            DelegatedChange::Make { path, kind: FileKind::Link, target, .. } => {
                 (format!("create symbolic link to {target:?}"), Vec::from([path]))
             }
-            LentChange::Make { path, mode, .. } => {
+            DelegatedChange::Make { path, mode, .. } => {
                 (format!("create with mode {mode:04o}"), Vec::from([path]))
             }
-            LentChange::Unlink { path, .. } => ("delete".into(), Vec::from([path])),
-            LentChange::Move { from, to, .. } => ("rename".into(), Vec::from([from, to])),
-            LentChange::Attributes { mode, owner, group, modified, .. } => {
+            DelegatedChange::Unlink { path, .. } => ("delete".into(), Vec::from([path])),
+            DelegatedChange::Move { from, to, .. } => ("rename".into(), Vec::from([from, to])),
+            DelegatedChange::Attributes { mode, owner, group, modified, .. } => {
                 let set = [
                     mode.map(|mode| format!(" mode={mode:04o}")),
                     owner.as_ref().map(|owner| format!(" owner={owner:?}")),
@@ -102,7 +102,7 @@ impl Holding {
                 ];
                 (format!("set{}", set.into_iter().flatten().collect::<String>()), Vec::new())
             }
-            LentChange::Edits { edits } => {
+            DelegatedChange::Edits { edits } => {
                 let new = || UnsentFile {
                     location: memory.location(file),
                     length: memory.length(file),
@@ -110,7 +110,9 @@ impl Holding {
                 };
                 (files.entry(file).or_insert_with(new).apply(edits, &entry.bytes), Vec::new())
             }
-            LentChange::Borrow { .. } | LentChange::BorrowTree { .. } => ("delegate".into(), Vec::new()),
+            DelegatedChange::Borrow { .. } | DelegatedChange::BorrowTree { .. } => {
+                ("delegate".into(), Vec::new())
+            }
         };
         let mut locations: Vec<Location> = paths.into_iter().map(|path| memory.location_of(path)).collect();
         if locations.is_empty() {

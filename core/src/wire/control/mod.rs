@@ -222,7 +222,7 @@ pub fn encode_control(message: &Message) -> Result<Vec<u8>, ConvertError> {
         }
         Message::FromServer(message) => Body::FromServer(message.put()),
         Message::ToServer(message) => Body::ToServer(message.put()),
-        Message::Masters(letter) => Body::Masters(letter.to_vec()),
+        Message::Masters(peer_message) => Body::Masters(peer_message.to_vec()),
         Message::Append(_) | Message::Read(_) => return Err(ConvertError::WrongPlane),
     };
     Ok(proto::Envelope { body: Some(body) }.encode_to_vec())
@@ -246,6 +246,6 @@ pub fn decode_control(bytes: &[u8]) -> Result<Message, ConvertError> {
         }
         Body::FromServer(message) => Message::FromServer(from_server_from_proto(message)?),
         Body::ToServer(message) => Message::ToServer(to_server_from_proto(message)?),
-        Body::Masters(letter) => Message::Masters(letter.into()),
+        Body::Masters(peer_message) => Message::Masters(peer_message.into()),
     })
 }

@@ -6,14 +6,14 @@ use crate::erasure::Code;
 use crate::id::{Durability, Incarnation};
 use crate::message::{
     AccessStatus, Backlog, Changed, Chore, ChunkUser, ChunkUsers, ClassProgress, ClassStatus, ClusterStatus,
-    ColdStatus, Deletion, DiffPlace, Difference, DifferenceKind, DropReason, Edit, Edited, ExtentPlan,
-    FaultTolerance, FileKind, FilePlan, FileStatus, FileToDelete, Finding, Grant, GroupMember, GroupPlan,
-    GroupProblem, Invitation, Keeping, LentChange, Lineage, LivePart, Loan, Lock, LockKind, LockPlace,
+    ColdStatus, DelegatedChange, Delegation, Deletion, DiffPlace, Difference, DifferenceKind, DropReason,
+    Edit, Edited, ExtentPlan, FaultTolerance, FileKind, FilePlan, FileStatus, FileToDelete, Finding, Grant,
+    GroupMember, GroupPlan, GroupProblem, Invitation, Keeping, Lineage, LivePart, Lock, LockKind, LockPlace,
     LogPosition, MasterStatus, Medium, Member, MemberStatus, Numbers, Pace, Pack, PartPlace, Period,
     PeriodKind, Piece, Problem, Recall, Replaces, ReplicaPlace, ReplicaReport, ReplicaState, Schedule,
-    ScheduleStatus, SealedChunk, ServerStatus, SnapshotStatus, Step, StorageClass, StorageOptions, Stranger,
-    Stray, StripeRisk, Term, Traffic, TrashEntry, UserKind, VolumeCondition, VolumeStatus, Vote, WriterMark,
-    Xattr,
+    ScheduleStatus, SealedChunk, ServerStatus, SnapshotStatus, Step, StorageClass, StorageOptions, Stray,
+    StripeRisk, Term, Traffic, TrashEntry, UnauthenticatedPeer, UserKind, VolumeCondition, VolumeStatus,
+    Vote, WriterMark, Xattr,
 };
 use crate::message::{DecodePlan, Decoder};
 use crate::wire::{proto, shape};
@@ -148,7 +148,7 @@ record!(LockPlace = proto::LockPlace { whole, from, to });
 record!(Step = proto::Step { number, at, change });
 record!(Numbers = proto::Numbers { from, to });
 record!(Changed = proto::Changed { done, refusal, numbers, clock, loan });
-record!(Loan = proto::Loan { holder, status, group, options, room, user, parent, name, below });
+record!(Delegation = proto::Loan { holder, status, group, options, room, user, parent, name, below });
 record!(Recall = proto::Recall { host, user, waiter, waited_ms });
 record!(Member = proto::Member { server, session, volume, boot, process });
 record!(Grant = proto::Grant {
@@ -222,7 +222,7 @@ record!(ServerStatus = proto::ServerStatus {
 } max 10_000);
 record!(MasterStatus = proto::MasterStatus { address, leads, votes, live, log_index, full });
 record!(AccessStatus = proto::AccessStatus { closed, strangers });
-record!(Stranger = proto::Stranger { role, name, at });
+record!(UnauthenticatedPeer = proto::Stranger { role, name, at });
 record!(Proof = proto::Proof { role, name, joined });
 record!(MemberStatus = proto::MemberStatus { name, role, groups, joined, since });
 record!(Invitation = proto::Invitation { role, name, groups, by, until });
@@ -274,7 +274,7 @@ variants! {
 }
 
 variants! {
-    LentChange = proto::LentChange, proto::lent_change::Body;
+    DelegatedChange = proto::LentChange, proto::lent_change::Body;
     unit ;
     value ;
     Borrow(proto::lent_change::Borrow) { path, mode, host }

@@ -11,9 +11,9 @@ use crate::rng::Rng;
 const ITEMS: u64 = 5;
 
 /// A deserializer that yields random numbers, random enum variants and short lists.
-pub(super) struct Inventor(pub(super) Rng);
+pub(super) struct RandomDeserializer(pub(super) Rng);
 
-impl Inventor {
+impl RandomDeserializer {
     /// Generates a random value. Fields that serde skips get their defaults.
     pub(super) fn any<T: DeserializeOwned>(&mut self) -> T {
         T::deserialize(self).expect("the type contains only supported field types")
@@ -29,7 +29,7 @@ macro_rules! numbers {
     )*};
 }
 
-impl<'de> Deserializer<'de> for &mut Inventor {
+impl<'de> Deserializer<'de> for &mut RandomDeserializer {
     type Error = Error;
 
     numbers! {
@@ -44,8 +44,8 @@ impl<'de> Deserializer<'de> for &mut Inventor {
     }
 
     fn deserialize_string<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, Error> {
-        let letters = ['a', 'b', 'z', 'é', '7', '.', ':', '/', ' ', '\0'];
-        let text: String = (0..self.0.below(21)).filter_map(|_| self.0.pick(&letters)).collect();
+        let peer_messages = ['a', 'b', 'z', 'é', '7', '.', ':', '/', ' ', '\0'];
+        let text: String = (0..self.0.below(21)).filter_map(|_| self.0.pick(&peer_messages)).collect();
         visitor.visit_string(text)
     }
 
@@ -104,7 +104,7 @@ impl<'de> Deserializer<'de> for &mut Inventor {
 
 /// The items of a list, or the fields of a struct.
 struct Items<'a> {
-    inventor: &'a mut Inventor,
+    inventor: &'a mut RandomDeserializer,
     left: usize,
 }
 
@@ -120,7 +120,7 @@ impl<'de> de::SeqAccess<'de> for Items<'_> {
 
 /// The randomly selected variant.
 struct Variant<'a> {
-    inventor: &'a mut Inventor,
+    inventor: &'a mut RandomDeserializer,
     name: &'a str,
 }
 

@@ -155,7 +155,7 @@ mod tests {
     }
 
     #[test]
-    fn only_short_reads_that_go_on_and_on_are_followed() {
+    fn only_long_runs_of_short_sequential_reads_trigger_read_ahead() {
         assert_eq!(wanted(128 << 10, 0..7), Some(0));
         assert_eq!(wanted(128 << 10, 0..100), Some(5));
         assert_eq!(wanted(128 << 10, (0..100).map(|place| place ^ 1)), Some(5));

@@ -13,7 +13,7 @@ use super::{File, PIECE_BYTES, TRIES};
 use crate::Result;
 
 /// The maximum number of zero ranges remembered.
-const MOST: usize = 256;
+const MAX_ZERO_RANGES: usize = 256;
 /// The size of the first read. Data that is not a hole usually shows that in its first bytes.
 const FIRST_BYTES: u64 = 4_096;
 
@@ -73,7 +73,7 @@ impl File {
                     if is_zeros {
                         let known = &mut zeros().0;
                         known.insert(0, (chunk, from, to));
-                        known.truncate(MOST);
+                        known.truncate(MAX_ZERO_RANGES);
                     } else {
                         uses.remove(&(chunk, from));
                     }

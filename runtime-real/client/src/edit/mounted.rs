@@ -13,7 +13,7 @@ use cairn_core::error::{ClientError, MasterError};
 use cairn_core::id::FileId;
 use cairn_core::mount::WriteBuffer;
 
-use super::{File, KNOWN, State};
+use super::{File, STATUS_TTL, State};
 use crate::Result;
 
 #[derive(Debug)]
@@ -171,7 +171,7 @@ impl File {
 
     /// Returns the stored bytes from the cache, if this mount wrote them recently.
     fn recall(&self, offset: u64, length: usize) -> Option<Bytes> {
-        let (content, end) = Some(self.state()).filter(|state| state.looked.elapsed() < KNOWN)?.stored;
+        let (content, end) = Some(self.state()).filter(|state| state.looked.elapsed() < STATUS_TTL)?.stored;
         let range = (offset, end.min(offset.saturating_add(length as u64)));
         self.cluster.recent().read(&self.cluster.identity().user, content, range)
     }

@@ -9,7 +9,7 @@ use bytes::{Bytes, BytesMut};
 use cairn_core::client::FileEdit;
 use cairn_core::id::FileId;
 
-const MOST_BYTES: usize = 64 << 20;
+const MAX_BYTES: usize = 64 << 20;
 /// A larger batch is treated as streaming and is not cached, because it would evict everything else.
 const STREAM_BYTES: usize = 4 << 20;
 /// The memory overhead charged for each cached range.
@@ -87,7 +87,7 @@ impl Recent {
         self.take(content);
         self.weight += known.weight;
         self.contents.insert(content, known);
-        while self.weight > MOST_BYTES
+        while self.weight > MAX_BYTES
             && let Some((_, oldest)) = self.contents.pop_first()
         {
             self.weight -= oldest.weight;
@@ -125,7 +125,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_told_is_what_was_written_last_and_nothing_is_made_up() {
+    fn reads_return_the_latest_writes_and_miss_on_gaps() {
         let mut rng = Rng::new(1);
         for _ in 0..300 {
             let (mut model, mut edits, mut recent) = ([None; 40], Vec::new(), Recent::default());
@@ -144,7 +144,7 @@ mod tests {
     }
 
     #[test]
-    fn bytes_are_known_of_one_content_and_to_who_wrote_them() {
+    fn cache_is_scoped_to_the_content_id_and_the_writer() {
         let mut recent = Recent::default();
         let append = |data| FileEdit::Append { data: Bytes::from_static(data) };
         recent.stored("ann", (FIRST, FIRST), 0, &[write(0, b"one")]);
@@ -157,7 +157,7 @@ mod tests {
     }
 
     #[test]
-    fn the_oldest_makes_room_and_streams_take_none() {
+    fn oldest_content_is_evicted_and_streams_are_not_cached() {
         let (mut recent, edits) = (Recent::default(), [write(0, &[7; 1 << 20])]);
         for number in 1..=100 {
             recent.stored("ann", (FileId(number), FileId(number)), 0, &edits);

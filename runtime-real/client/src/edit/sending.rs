@@ -18,9 +18,9 @@ impl State {
 
 /// Guards an append in flight. If its future is dropped, the outcome is unknown and resending could duplicate
 /// the data, so the guard records a failure.
-struct Unanswered<'a>(Option<&'a File>);
+struct AppendGuard<'a>(Option<&'a File>);
 
-impl Drop for Unanswered<'_> {
+impl Drop for AppendGuard<'_> {
     fn drop(&mut self) {
         if let Some(file) = self.0 {
             let text = "an append was cancelled in flight, so its outcome is unknown";
@@ -88,13 +88,13 @@ impl File {
             }
             (state.stored, state.pack_key)
         };
-        let mut unanswered = Unanswered(has_appends(&edits).then_some(self));
+        let mut append_guard = AppendGuard(has_appends(&edits).then_some(self));
         let written_here = self.state().mounted.is_some().then(|| edits.clone());
         let answer = self
             .cluster
             .call(ClientRequest::Edit { file: self.node, storage: self.storage, pack_key, edits })
             .await;
-        unanswered.0 = None;
+        append_guard.0 = None;
         match answer? {
             ClientResponse::Edited { offset, length, content } => {
                 if let Some(edits) = written_here {

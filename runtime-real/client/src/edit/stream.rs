@@ -13,7 +13,7 @@ use tokio::task::{JoinError, JoinHandle};
 use super::{File, PIECE_BYTES};
 use crate::Result;
 
-type Doing<T> = JoinHandle<Result<T>>;
+type Task<T> = JoinHandle<Result<T>>;
 
 /// Converts the result of a spawned task.
 fn done<T>(doing: std::result::Result<Result<T>, JoinError>) -> io::Result<T> {
@@ -21,7 +21,7 @@ fn done<T>(doing: std::result::Result<Result<T>, JoinError>) -> io::Result<T> {
 }
 
 /// Waits for a task, if there is one, and clears it.
-fn poll_done<T>(doing: &mut Option<Doing<T>>, cx: &mut Context<'_>) -> Poll<io::Result<Option<T>>> {
+fn poll_done<T>(doing: &mut Option<Task<T>>, cx: &mut Context<'_>) -> Poll<io::Result<Option<T>>> {
     let Some(task) = doing else { return Poll::Ready(Ok(None)) };
     let ended = ready!(Pin::new(task).poll(cx));
     *doing = None;
@@ -34,10 +34,10 @@ pub struct FileStream {
     file: Arc<File>,
     position: u64,
     /// The read in flight and its offset.
-    reading: Option<(u64, Doing<Bytes>)>,
-    writing: Option<Doing<()>>,
-    syncing: Option<Doing<()>>,
-    seeking: Option<Doing<u64>>,
+    reading: Option<(u64, Task<Bytes>)>,
+    writing: Option<Task<()>>,
+    syncing: Option<Task<()>>,
+    seeking: Option<Task<u64>>,
 }
 
 impl std::fmt::Debug for FileStream {

@@ -9,7 +9,7 @@ use axum::http::{HeaderName, HeaderValue, StatusCode};
 use cairn_client::node::conn_limit::Place;
 use s3s::{Body, HttpResponse};
 
-use crate::ids::draw;
+use crate::ids::random_string;
 
 const REQUEST_ID: HeaderName = HeaderName::from_static("x-amz-request-id");
 
@@ -39,7 +39,7 @@ fn set<T>(of: &Mutex<T>, value: T) {
 
 impl LoggedRequest {
     pub(crate) fn new(place: Option<Arc<Place>>) -> LoggedRequest {
-        let id = draw(16).unwrap_or_else(|_| "UNNUMBERED".into());
+        let id = random_string(16).unwrap_or_else(|_| "UNNUMBERED".into());
         LoggedRequest { id, place, user: Mutex::default(), moved: Mutex::new(Instant::now()) }
     }
 
@@ -61,7 +61,7 @@ impl LoggedRequest {
         set(&self.moved, Instant::now());
     }
 
-    pub(crate) fn rests_for(&self) -> Duration {
+    pub(crate) fn idle_for(&self) -> Duration {
         self.moved.lock().unwrap_or_else(PoisonError::into_inner).elapsed()
     }
 
@@ -129,15 +129,15 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_refusal_says_why_and_which_it_was() {
-        let told = LoggedRequest::new(None);
+    fn error_response_has_reason_and_request_id() {
+        let logged = LoggedRequest::new(None);
         let error = s3s::s3_error!(NoSuchKey, "there is no \"a\" & b");
         let mut answer = error.to_http_response().unwrap();
-        assert_eq!(told.finish(&mut answer).as_deref(), Some("NoSuchKey: there is no \"a\" & b"));
+        assert_eq!(logged.finish(&mut answer).as_deref(), Some("NoSuchKey: there is no \"a\" & b"));
         let text = String::from_utf8(answer.body().bytes().unwrap().into()).unwrap();
-        assert!(text.contains(&format!("<RequestId>{}</RequestId></Error>", told.id)), "{text}");
-        assert_eq!(answer.headers()[REQUEST_ID], told.id);
-        assert_eq!(told.finish(&mut HttpResponse::new(Body::empty())), None);
+        assert!(text.contains(&format!("<RequestId>{}</RequestId></Error>", logged.id)), "{text}");
+        assert_eq!(answer.headers()[REQUEST_ID], logged.id);
+        assert_eq!(logged.finish(&mut HttpResponse::new(Body::empty())), None);
     }
 
     #[test]
@@ -148,7 +148,7 @@ mod tests {
     }
 
     #[test]
-    fn what_a_form_stored_has_an_address() {
+    fn form_upload_response_has_full_url() {
         let mut answer = HttpResponse::new("<a><Location>/b/k</Location><Key>k</Key></a>".to_owned().into());
         *answer.status_mut() = StatusCode::CREATED;
         answer.extensions_mut().insert(Location("http://s3/b/k".into()));

@@ -20,7 +20,7 @@ use crate::keys::NOBODY;
 use crate::names::Root;
 use crate::permissions::{READ, is_open};
 use crate::store::Store;
-use crate::ttl_cache::Fresh;
+use crate::ttl_cache::TtlCache;
 
 /// The authorized caller of a request.
 #[derive(Clone, Debug)]
@@ -154,7 +154,7 @@ pub(super) struct Admission {
     store: Store,
     hosts: Hosts,
     /// Pairs of access key and bucket that recently passed the check.
-    passed: Fresh<()>,
+    passed: TtlCache<()>,
 }
 
 fn needs_key() -> S3Error {
@@ -165,21 +165,21 @@ fn needs_key() -> S3Error {
 impl S3Access for Admission {
     async fn check(&self, request: &mut S3AccessContext<'_>) -> S3Result<()> {
         let signer = request.extensions_mut().get().map(|Signer(key)| key.clone());
-        let told = request.extensions_mut().get::<Arc<LoggedRequest>>().cloned();
+        let logged = request.extensions_mut().get::<Arc<LoggedRequest>>().cloned();
         let key = request.credentials().map(|credentials| credentials.access_key.clone()).or(signer);
         let (name, bucket) = (request.s3_op().name(), request.s3_path().get_bucket_name());
         let call = Call::named(name);
         let user = match (key, bucket, call) {
             (Some(key), ..) => {
                 let user = self.acting_for(self.store.keys.find(&key).await?.identity());
-                told.inspect(|told| told.is_of(&user.name));
+                logged.inspect(|logged| logged.is_of(&user.name));
                 if let Some(bucket) = bucket {
                     let host = host_of(request.headers(), request.uri()).unwrap_or_default();
                     self.check_bucket((&user, &key), call.needs(), bucket, host).await?;
                 }
                 user
             }
-            (None, Some(bucket), Call::Public(needs)) => self.stranger(needs, bucket).await?,
+            (None, Some(bucket), Call::Public(needs)) => self.outsider(needs, bucket).await?,
             (None, ..) => return Err(needs_key()),
         };
         match call {
@@ -195,7 +195,7 @@ impl S3Access for Admission {
 
 impl Admission {
     pub(super) fn new(store: Store, hosts: Hosts) -> Admission {
-        Admission { store, hosts, passed: Fresh::default() }
+        Admission { store, hosts, passed: TtlCache::default() }
     }
 
     fn acting_for(&self, identity: Identity) -> User {
@@ -233,7 +233,7 @@ impl Admission {
 
     /// Admits an anonymous client to a public bucket. The error does not reveal whether any other bucket
     /// exists.
-    async fn stranger(&self, needs: Needs, bucket: &str) -> S3Result<User> {
+    async fn outsider(&self, needs: Needs, bucket: &str) -> S3Result<User> {
         match self.store.cluster.stat(self.store.root.bucket(bucket)).await {
             Ok(status) if status.directory && is_open(&status) => {
                 let user = self.acting_for(Identity { user: NOBODY.into(), groups: Vec::new() });

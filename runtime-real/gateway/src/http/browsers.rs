@@ -9,12 +9,12 @@ pub(crate) struct Origins(pub(crate) Vec<String>);
 
 const METHODS: HeaderValue = HeaderValue::from_static("GET, HEAD, PUT, POST, DELETE");
 /// The response headers that scripts may read.
-const SHOWN: HeaderValue = HeaderValue::from_static(
+const EXPOSED_HEADERS: HeaderValue = HeaderValue::from_static(
     "ETag, Content-Range, Accept-Ranges, x-amz-request-id, x-amz-checksum-crc32, x-amz-checksum-crc32c, \
      x-amz-checksum-sha1, x-amz-checksum-sha256, x-amz-checksum-crc64nvme",
 );
 /// How long a browser may cache a preflight response, in seconds.
-const REMEMBERED: HeaderValue = HeaderValue::from_static("3000");
+const PREFLIGHT_MAX_AGE: HeaderValue = HeaderValue::from_static("3000");
 
 impl Origins {
     /// Returns the CORS headers to add to the response or, as `Err`, the complete response to a preflight
@@ -30,7 +30,7 @@ impl Origins {
         let mut headers = HeaderMap::new();
         if let Some(origin) = origin.filter(may) {
             headers.insert(header::ACCESS_CONTROL_ALLOW_ORIGIN, origin.clone());
-            headers.insert(header::ACCESS_CONTROL_EXPOSE_HEADERS, SHOWN);
+            headers.insert(header::ACCESS_CONTROL_EXPOSE_HEADERS, EXPOSED_HEADERS);
             headers.append(header::VARY, HeaderValue::from_static("Origin"));
         }
         if !asks {
@@ -40,7 +40,7 @@ impl Origins {
         *answer.status_mut() = if headers.is_empty() { StatusCode::FORBIDDEN } else { StatusCode::OK };
         if !headers.is_empty() {
             headers.insert(header::ACCESS_CONTROL_ALLOW_METHODS, METHODS);
-            headers.insert(header::ACCESS_CONTROL_MAX_AGE, REMEMBERED);
+            headers.insert(header::ACCESS_CONTROL_MAX_AGE, PREFLIGHT_MAX_AGE);
             if let Some(asked) = header(header::ACCESS_CONTROL_REQUEST_HEADERS) {
                 headers.insert(header::ACCESS_CONTROL_ALLOW_HEADERS, asked.clone());
             }
@@ -55,7 +55,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_pages_of_known_sites_are_let_in() {
+    fn cors_allows_only_configured_origins() {
         let known = Origins(vec!["https://photos.example".into()]);
         let request = |method: &str, origin: &str| {
             let request = Request::builder().method(method).header("origin", origin);

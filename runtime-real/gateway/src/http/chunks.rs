@@ -16,9 +16,9 @@ use s3s::{Body, S3Error, S3Result, s3_error};
 use tokio::sync::oneshot;
 
 /// The maximum size of a signed chunk, in bytes.
-const MOST_SIGNED: u64 = 16 * 1024 * 1024;
+const MAX_SIGNED_CHUNK: u64 = 16 * 1024 * 1024;
 /// The maximum length of a chunk's header line, the same as in `s3s`.
-const MOST_LINE: usize = 1024;
+const MAX_LINE_BYTES: usize = 1024;
 const LINE_END: &[u8] = b"\r\n";
 
 /// Whether the request body is `aws-chunked`.
@@ -27,11 +27,17 @@ pub(super) fn are_in(head: &Parts) -> bool {
     sent.any(|sent| sent.as_bytes().starts_with(b"STREAMING-"))
 }
 
-/// Returns the body with its chunks split up. Errors go to `refuses`, because `s3s` would replace them with
+/// Returns the body with its chunks split up. Errors go to `error_tx`, because `s3s` would replace them with
 /// an error of its own.
-pub(super) fn cut(body: Body, refuses: oneshot::Sender<S3Error>) -> Body {
-    let (body, refuses) = (StreamingBlob::from(body), Some(refuses));
-    StreamingBlob::wrap(Cut { body, cutter: Cutter::default(), ready: VecDeque::new(), refuses }).into()
+pub(super) fn cut(body: Body, error_tx: oneshot::Sender<S3Error>) -> Body {
+    let (body, error_tx) = (StreamingBlob::from(body), Some(error_tx));
+    StreamingBlob::wrap(SplitBody {
+        body,
+        cutter: ChunkSplitter::default(),
+        ready: VecDeque::new(),
+        error_tx,
+    })
+    .into()
 }
 
 fn malformed() -> S3Error {
@@ -58,13 +64,13 @@ enum Next {
 }
 
 #[derive(Debug, Default)]
-struct Cutter {
+struct ChunkSplitter {
     next: Next,
     /// The part of the header line received so far.
     line: Vec<u8>,
 }
 
-impl Cutter {
+impl ChunkSplitter {
     /// Consumes received bytes, and appends the output to `ready`.
     fn take(&mut self, mut bytes: Bytes, ready: &mut VecDeque<Bytes>) -> S3Result<()> {
         while !bytes.is_empty() {
@@ -72,7 +78,7 @@ impl Cutter {
                 Next::Line => {
                     let end = bytes.iter().position(|byte| *byte == b'\n');
                     self.line.extend_from_slice(&bytes.split_to(end.map_or(bytes.len(), |at| at + 1)));
-                    if self.line.len() > MOST_LINE {
+                    if self.line.len() > MAX_LINE_BYTES {
                         return Err(malformed());
                     }
                     if end.is_some() {
@@ -116,10 +122,10 @@ impl Cutter {
         let (length, signature) = line.split_at(line.find(';').unwrap_or(line.len()));
         let left = u64::from_str_radix(length.trim(), 16).map_err(|_| malformed())?;
         let is_signed = !signature.is_empty();
-        if is_signed && left > MOST_SIGNED {
+        if is_signed && left > MAX_SIGNED_CHUNK {
             return Err(s3_error!(
                 EntityTooLarge,
-                "a signed chunk of {left} bytes exceeds the limit of {MOST_SIGNED}: send smaller chunks"
+                "a signed chunk of {left} bytes exceeds the limit of {MAX_SIGNED_CHUNK}: send smaller chunks"
             ));
         }
         if is_signed || left == 0 {
@@ -130,21 +136,21 @@ impl Cutter {
     }
 }
 
-struct Cut {
+struct SplitBody {
     body: StreamingBlob,
-    cutter: Cutter,
+    cutter: ChunkSplitter,
     ready: VecDeque<Bytes>,
     /// Receives the first error. After that, the stream stays pending forever.
-    refuses: Option<oneshot::Sender<S3Error>>,
+    error_tx: Option<oneshot::Sender<S3Error>>,
 }
 
-impl Stream for Cut {
+impl Stream for SplitBody {
     type Item = Result<Bytes, S3Error>;
 
     fn poll_next(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<Self::Item>> {
         let cut = &mut *self;
         loop {
-            if cut.refuses.is_none() {
+            if cut.error_tx.is_none() {
                 return Poll::Pending;
             }
             if let Some(bytes) = cut.ready.pop_front() {
@@ -162,8 +168,8 @@ impl Stream for Cut {
                 }
                 None => return Poll::Ready(None),
             };
-            if let Some(refuses) = cut.refuses.take() {
-                let _ = refuses.send(error);
+            if let Some(error_tx) = cut.error_tx.take() {
+                let _ = error_tx.send(error);
             }
         }
     }
@@ -178,7 +184,7 @@ mod tests {
 
     /// Returns the output for a body that arrives `pieces` bytes at a time.
     fn cut_in(pieces: usize, body: &[u8]) -> Result<Vec<u8>, String> {
-        let (mut cutter, mut ready) = (Cutter::default(), VecDeque::new());
+        let (mut cutter, mut ready) = (ChunkSplitter::default(), VecDeque::new());
         for piece in body.chunks(pieces) {
             let taken = cutter.take(Bytes::copy_from_slice(piece), &mut ready);
             taken.map_err(|error| error.code().as_str().to_owned())?;
@@ -203,7 +209,7 @@ mod tests {
     }
 
     #[test]
-    fn a_chunk_without_a_signature_becomes_those_that_come_in_one_piece() {
+    fn unsigned_chunks_are_split_as_bytes_arrive() {
         let content: Vec<u8> = b"0\r\n\r\nab\r\n5\r\n".iter().copied().cycle().take(700).collect();
         let trailers = b"x-amz-checksum-crc32:AAAAAA==\r\n\r\n";
         let sent = |chunks: &[usize]| {
@@ -227,7 +233,7 @@ mod tests {
     }
 
     #[test]
-    fn a_signed_chunk_stays_as_it_is_and_is_not_long() {
+    fn signed_chunks_pass_unchanged_up_to_the_size_limit() {
         let body = format!("5{SIGNATURE}\r\na\r\nbc\r\n0{SIGNATURE}\r\n\r\n");
         for pieces in 1..=body.len() {
             assert_eq!(cut_in(pieces, body.as_bytes()).as_deref(), Ok(body.as_bytes()), "pieces of {pieces}");
@@ -238,7 +244,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_in_no_chunks_is_refused() {
+    fn malformed_chunked_body_is_rejected() {
         let long = "0".repeat(2_000);
         for body in ["xyz\r\n", "\r\n", "-1\r\n", "3\nabc\r\n", "3\r\nabcd\r\n", "3\r\nabc\rx", &long] {
             for pieces in [1, 4, 10_000] {
@@ -249,14 +255,14 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn who_stops_in_the_middle_of_a_chunk_is_told_so() {
+    async fn truncated_chunk_is_reported_as_incomplete_body() {
         for (body, code) in [
             ("5\r\nabc", Some("IncompleteBody")),
             ("z\r\n", Some("InvalidRequest")),
             ("3\r\nabc\r\n0\r\n", None),
         ] {
-            let (refuses, refused) = oneshot::channel();
-            let mut body = cut(Body::from(body.to_owned()), refuses);
+            let (error_tx, refused) = oneshot::channel();
+            let mut body = cut(Body::from(body.to_owned()), error_tx);
             let all = async { while body.next().await.is_some() {} };
             let refused = tokio::select! {
                 biased;

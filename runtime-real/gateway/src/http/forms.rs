@@ -18,12 +18,12 @@ use s3s::post_policy::{PostPolicy, PostPolicyCondition};
 use s3s::xml::{Deserialize as _, Deserializer};
 use s3s::{Body, S3Error, S3Result, s3_error};
 
-use super::unsupported::is_promise;
+use super::unsupported::is_unsupported;
+use crate::ids::random_name;
 use crate::responses::Encoding;
-use crate::ids::draw_name;
 
 /// The maximum size of the fields before the file. S3 allows 20 KB.
-const MOST_BEFORE: usize = 64 * 1024;
+const MAX_FIELDS_BYTES: usize = 64 * 1024;
 /// The parser searches a part's headers from their start for every piece that arrives, so this bounds the work that tiny pieces can cause.
 const MAX_PART_HEADERS: usize = 4 * 1024;
 /// Padding for the placeholder file that `s3s` receives, which has the minimum size that the policy allows.
@@ -66,7 +66,7 @@ pub(crate) async fn take(head: &mut Parts, body: Body) -> S3Result<Body> {
     let (mut feed, mut parser) = Feed::new(body, boundary.ok_or_else(malformed)?.trim_matches('"'));
     let mut fields: Vec<(String, String)> = Vec::new();
     let (part, file_name) = loop {
-        let limit = MOST_BEFORE.min(feed.received + MAX_PART_HEADERS);
+        let limit = MAX_FIELDS_BYTES.min(feed.received + MAX_PART_HEADERS);
         let part = feed.drive(parser.next_field(), limit).await?.ok_or_else(malformed)?;
         let (name, file_name) = named(&part)?;
         if name == "file" {
@@ -75,7 +75,7 @@ pub(crate) async fn take(head: &mut Parts, body: Body) -> S3Result<Body> {
         if fields.iter().any(|(other, _)| *other == name) {
             return Err(s3_error!(InvalidArgument, "the form field {name} appears more than once"));
         }
-        let value = feed.drive(part.bytes(), MOST_BEFORE).await?;
+        let value = feed.drive(part.bytes(), MAX_FIELDS_BYTES).await?;
         fields.push((name, String::from_utf8(value.into()).map_err(|_| malformed())?));
     };
     // Substitute first, so that the checks below see the same values as `s3s`.
@@ -90,7 +90,7 @@ pub(crate) async fn take(head: &mut Parts, body: Body) -> S3Result<Body> {
             "a form upload requires a policy that is signed with an access key"
         ));
     };
-    if let Some((name, _)) = fields.iter().find(|(name, value)| is_promise(name, value)) {
+    if let Some((name, _)) = fields.iter().find(|(name, value)| is_unsupported(name, value)) {
         return Err(s3_error!(NotImplemented, "the form field {name} requests an unsupported feature"));
     }
     let tagging = field("tagging").map(tags_of_form).transpose()?;
@@ -102,18 +102,21 @@ pub(crate) async fn take(head: &mut Parts, body: Body) -> S3Result<Body> {
     };
     // If the policy is invalid, `s3s` rejects the form later.
     let conditions = PostPolicy::from_base64(policy).map(|policy| policy.conditions).unwrap_or_default();
-    let (least, most) = conditions.iter().fold((0, u64::MAX), |(least, most), condition| match condition {
-        PostPolicyCondition::ContentLengthRange { min, max } => (least.max(*min), most.min(*max)),
-        _ => (least, most),
-    });
-    let form = Written::new(&fields)?;
+    let (min_bytes, max_bytes) =
+        conditions.iter().fold((0, u64::MAX), |(min_bytes, max_bytes), condition| match condition {
+            PostPolicyCondition::ContentLengthRange { min, max } => {
+                (min_bytes.max(*min), max_bytes.min(*max))
+            }
+            _ => (min_bytes, max_bytes),
+        });
+    let form = RewrittenForm::new(&fields)?;
     head.headers.insert(CONTENT_TYPE, form.kind);
-    let file = stream::try_unfold(File { feed, part, length: 0, least, most }, File::next_piece);
+    let file = stream::try_unfold(File { feed, part, length: 0, min_bytes, max_bytes }, File::next_piece);
     let posted = Posted { file: StreamingBlob::wrap(file), tagging, acl };
     head.extensions.insert(Form(Arc::new(Mutex::new(Some(posted)))));
 
-    let zeros = std::iter::repeat_n(Bytes::from_static(&ZEROS), (least / ZEROS.len() as u64) as usize);
-    let some = Bytes::from_static(&ZEROS[..(least % ZEROS.len() as u64) as usize]);
+    let zeros = std::iter::repeat_n(Bytes::from_static(&ZEROS), (min_bytes / ZEROS.len() as u64) as usize);
+    let some = Bytes::from_static(&ZEROS[..(min_bytes % ZEROS.len() as u64) as usize]);
     let parts =
         std::iter::once(form.start).chain(zeros).chain([some, form.end]).filter(|bytes| !bytes.is_empty());
     Ok(StreamingBlob::wrap(stream::iter(parts.map(Ok::<_, Infallible>))).into())
@@ -121,22 +124,22 @@ pub(crate) async fn take(head: &mut Parts, body: Body) -> S3Result<Body> {
 
 /// The form, serialized again for `s3s`. The original cannot be passed on, because `s3s` recognizes other
 /// field terminators than this module, and uses only one of several fields with the same name.
-struct Written {
+struct RewrittenForm {
     kind: HeaderValue,
     /// Everything before the file's content.
     start: Bytes,
     end: Bytes,
 }
 
-impl Written {
-    fn new(fields: &[(String, String)]) -> S3Result<Written> {
+impl RewrittenForm {
+    fn new(fields: &[(String, String)]) -> S3Result<RewrittenForm> {
         // A random boundary, which no client can have put into a field.
-        let boundary = draw_name()?.to_ascii_lowercase();
+        let boundary = random_name()?.to_ascii_lowercase();
         let begin =
             |name: &str| format!("--{boundary}\r\nContent-Disposition: form-data; name=\"{name}\"\r\n\r\n");
         let fields = fields.iter().map(|(name, value)| format!("{}{value}\r\n", begin(name)));
         let kind = HeaderValue::from_str(&format!("multipart/form-data; boundary={boundary}"));
-        Ok(Written {
+        Ok(RewrittenForm {
             kind: kind.map_err(|_| malformed())?,
             start: fields.chain([begin("file")]).collect::<String>().into(),
             end: format!("\r\n--{boundary}--\r\n").into(),
@@ -188,10 +191,10 @@ impl Feed {
                 });
             }
             if self.received > limit {
-                return Err(if self.received > MOST_BEFORE {
+                return Err(if self.received > MAX_FIELDS_BYTES {
                     s3_error!(
                         EntityTooLarge,
-                        "the fields before the file must not exceed {MOST_BEFORE} bytes"
+                        "the fields before the file must not exceed {MAX_FIELDS_BYTES} bytes"
                     )
                 } else {
                     malformed()
@@ -228,23 +231,23 @@ struct File {
     part: Field<'static>,
     length: u64,
     /// The size range that the policy allows.
-    least: u64,
-    most: u64,
+    min_bytes: u64,
+    max_bytes: u64,
 }
 
 impl File {
     async fn next_piece(mut self) -> S3Result<Option<(Bytes, File)>> {
         while let Some(piece) = self.feed.drive(self.part.chunk(), usize::MAX).await? {
             self.length += piece.len() as u64;
-            if self.length > self.most {
-                return Err(s3_error!(EntityTooLarge, "the policy allows at most {} bytes", self.most));
+            if self.length > self.max_bytes {
+                return Err(s3_error!(EntityTooLarge, "the policy allows at most {} bytes", self.max_bytes));
             }
             if !piece.is_empty() {
                 return Ok(Some((piece, self)));
             }
         }
-        if self.length < self.least {
-            return Err(s3_error!(EntityTooSmall, "the policy requires at least {} bytes", self.least));
+        if self.length < self.min_bytes {
+            return Err(s3_error!(EntityTooSmall, "the policy requires at least {} bytes", self.min_bytes));
         }
         Ok(None)
     }
@@ -290,7 +293,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn the_file_of_a_form_is_what_is_before_its_end_however_it_comes() {
+    async fn form_file_is_extracted_for_any_piece_size() {
         use base64::Engine as _;
         let policy = r#"{"expiration":"2099-01-01T00:00:00Z","conditions":[["content-length-range",3,30]]}"#;
         let policy = base64::engine::general_purpose::STANDARD.encode(policy);
@@ -315,7 +318,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn who_has_no_key_is_refused_before_the_file_comes() {
+    async fn invalid_form_is_rejected_before_the_file_is_read() {
         let refusal = async |fields: &[(&str, &str)], file: &str| {
             taken(&form(fields, file), 10_000).await.err().map(|error| error.code().as_str().to_owned())
         };
@@ -359,7 +362,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn what_is_checked_is_what_is_stored() {
+    async fn ambiguous_form_fields_cannot_bypass_the_policy() {
         let signed = [("x-amz-signature", "a"), ("policy", "b")];
         let refusal = async |more: &[(&str, &str)], file: &str| {
             let mut form = form(&[&signed[..], more].concat(), "");

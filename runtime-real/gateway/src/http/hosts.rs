@@ -114,7 +114,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_names_below_a_domain_have_a_bucket() {
+    fn only_subdomains_of_configured_domains_name_a_bucket() {
         let hosts = Hosts::new(&["s3.example".into(), "more.s3.example".into()]).unwrap();
         for (host, bucket) in [
             ("photos.s3.example", Some("photos")),
@@ -135,7 +135,7 @@ mod tests {
     }
 
     #[test]
-    fn a_domain_is_a_name() {
+    fn invalid_domains_are_rejected() {
         for wrong in ["", "s3.example:9000", "10.0.0.1", "a..b", "http://s3.example", "*.s3.example"] {
             assert!(Hosts::new(&[wrong.into()]).is_none(), "{wrong:?}");
         }

@@ -40,12 +40,12 @@ use plain::Plain;
 use received::Received;
 
 /// How long a request waits for an unresponsive master before it fails. Clients time out after a minute.
-const MASTERS_ANSWER_WITHIN: Duration = Duration::from_secs(20);
+const MASTER_TIMEOUT: Duration = Duration::from_secs(20);
 /// How often the master's responsiveness is checked after that time.
-const LOOKS_EVERY: Duration = Duration::from_secs(1);
+const MASTER_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// The maximum size of an XML body, which is buffered in memory. A list of 10,000 parts with checksums takes
 /// half of it.
-const MOST_XML: usize = 8 * 1024 * 1024;
+const MAX_XML: usize = 8 * 1024 * 1024;
 
 /// Request counters for the metrics.
 #[derive(Debug, Default)]
@@ -56,7 +56,7 @@ pub(crate) struct Counts {
 }
 
 /// The entry point for all requests to a gateway.
-pub(crate) struct Door {
+pub(crate) struct Frontend {
     /// Authenticates a request and passes it on to `calls`.
     signatures: S3Service,
     /// Serves requests whose signature has been verified and removed, and forms, which carry their signature
@@ -68,7 +68,7 @@ pub(crate) struct Door {
     counts: Arc<Counts>,
     /// Serves HEAD and listings if stale reads are enabled. It has its own cache of access keys, so that a
     /// stale key never authorizes a write.
-    pub(crate) lagging: Option<Box<Door>>,
+    pub(crate) lagging: Option<Box<Frontend>>,
 }
 
 /// The empty backend of the `s3s` service that only verifies signatures.
@@ -76,8 +76,8 @@ struct NoCalls;
 
 impl S3 for NoCalls {}
 
-impl Door {
-    pub(crate) fn new(store: Store, hosts: Hosts, origins: Vec<String>, counts: Arc<Counts>) -> Door {
+impl Frontend {
+    pub(crate) fn new(store: Store, hosts: Hosts, origins: Vec<String>, counts: Arc<Counts>) -> Frontend {
         let build = |mut service: S3ServiceBuilder, mut config: S3Config| {
             // Without an authenticator, `s3s` would also skip the access check.
             service.set_auth(Verifier(store.keys.clone()));
@@ -85,7 +85,7 @@ impl Door {
                 service.set_host(hosts.clone());
             }
             config.normalize_forward_slash_path = false;
-            config.xml_max_body_size = MOST_XML;
+            config.xml_max_body_size = MAX_XML;
             service.set_config(Arc::new(StaticConfigProvider::new(Arc::new(config))));
             service.build()
         };
@@ -97,7 +97,7 @@ impl Door {
         let mut signatures = S3ServiceBuilder::new(NoCalls);
         signatures.set_route(Plain(calls.clone()));
         let signatures = build(signatures, S3Config::default());
-        Door { signatures, calls, store, hosts, origins: Origins(origins), counts, lagging: None }
+        Frontend { signatures, calls, store, hosts, origins: Origins(origins), counts, lagging: None }
     }
 
     /// Serves a request and writes the access log (level INFO, target `s3`). A successful response to an
@@ -108,15 +108,15 @@ impl Door {
         mut request: HttpRequest<Incoming>,
     ) -> Result<(HttpResponse, Option<Taken>), HttpError> {
         let (method, uri, begin) = (request.method().clone(), request.uri().clone(), Instant::now());
-        let told = Arc::new(LoggedRequest::new(Some(place.clone())));
-        request.extensions_mut().insert(told.clone());
+        let logged = Arc::new(LoggedRequest::new(Some(place.clone())));
+        request.extensions_mut().insert(logged.clone());
         let expects = request.headers().contains_key(EXPECT);
-        let request = request.map(|body| Received::new(body, expects, told.clone()));
+        let request = request.map(|body| Received::new(body, expects, logged.clone()));
         let body = request.body().clone();
         let (mut answer, taken) = match self.origins.before(&request) {
             Ok(headers) => {
-                let (mut answer, mut taken) = (self.serve(request, &told).await?, None);
-                if !told.has_key() && answer.status().as_u16() < 400 {
+                let (mut answer, mut taken) = (self.serve(request, &logged).await?, None);
+                if !logged.has_key() && answer.status().as_u16() < 400 {
                     taken = place.take();
                     if taken.is_none() {
                         answer =
@@ -128,10 +128,10 @@ impl Door {
             }
             Err(answer) => (*answer, None),
         };
-        if !body.hear_out().await {
+        if !body.drain_body().await {
             answer.headers_mut().insert(CONNECTION, HeaderValue::from_static("close"));
         }
-        let reason = told.finish(&mut answer).unwrap_or_default();
+        let reason = logged.finish(&mut answer).unwrap_or_default();
         let status = answer.status().as_u16();
         self.counts.requests.fetch_add(1, Ordering::Relaxed);
         match status {
@@ -142,7 +142,7 @@ impl Door {
         // Clients control the names and reasons, so they are escaped to keep each entry on one line.
         // Signatures are removed, so that readers of the log cannot reuse a presigned URL.
         tracing::info!(
-            target: "s3", %peer, id = %told.id, user = ?told.user(), %method, path = ?uri.path(),
+            target: "s3", %peer, id = %logged.id, user = ?logged.user(), %method, path = ?uri.path(),
             query = ?unsupported::without_signature(uri.query().unwrap_or_default()), status, ?reason,
             ms = begin.elapsed().as_millis() as u64,
         );
@@ -153,15 +153,15 @@ impl Door {
     async fn serve(
         &self,
         request: HttpRequest<Received>,
-        told: &Arc<LoggedRequest>,
+        logged: &Arc<LoggedRequest>,
     ) -> Result<HttpResponse, HttpError> {
         let (mut head, body) = request.into_parts();
         let body = Body::http_body(body);
-        let (refuses, refused) = oneshot::channel();
-        let door = self.lagging.as_deref().filter(|_| self.only_looks(&head)).unwrap_or(self);
+        let (error_tx, refused) = oneshot::channel();
+        let door = self.lagging.as_deref().filter(|_| self.allows_stale(&head)).unwrap_or(self);
         let answer = async {
             let service = if forms::is_form(&head) { &door.calls } else { &door.signatures };
-            match self.examine(&mut head, body, refuses).await {
+            match self.examine(&mut head, body, error_tx).await {
                 Ok(body) => service.call(HttpRequest::from_parts(head, body)).await,
                 Err(error) => refusal(error),
             }
@@ -170,12 +170,12 @@ impl Door {
             biased;
             answer = answer => answer,
             Ok(error) = refused => refusal(error),
-            error = door.no_master(told) => refusal(error),
+            error = door.no_master(logged) => refusal(error),
         }
     }
 
     /// Whether the request is a HEAD, or a GET that names no object.
-    fn only_looks(&self, head: &Parts) -> bool {
+    fn allows_stale(&self, head: &Parts) -> bool {
         let path = self.hosts.path(head);
         // A percent-encoded slash also starts a key.
         let has_key = path.contains('%') || path.splitn(3, '/').nth(2).is_some_and(|key| !key.is_empty());
@@ -183,12 +183,12 @@ impl Door {
     }
 
     /// Validates a request and returns the body for `s3s`. Errors found later, while the body streams, go to
-    /// `refuses`.
+    /// `error_tx`.
     async fn examine(
         &self,
         head: &mut Parts,
         body: Body,
-        refuses: oneshot::Sender<S3Error>,
+        error_tx: oneshot::Sender<S3Error>,
     ) -> S3Result<Body> {
         let path = self.hosts.path(head);
         let query = unsupported::check(head, &path)?;
@@ -201,22 +201,22 @@ impl Door {
         }
         match () {
             () if forms::is_form(head) => forms::take(head, body).await,
-            () if chunks::are_in(head) => Ok(chunks::cut(body, refuses)),
+            () if chunks::are_in(head) => Ok(chunks::cut(body, error_tx)),
             () => Ok(body),
         }
     }
 
     /// Completes once no master has responded, and no bytes of the request have arrived, for
-    /// `MASTERS_ANSWER_WITHIN`.
-    async fn no_master(&self, told: &LoggedRequest) -> S3Error {
-        tokio::time::sleep(MASTERS_ANSWER_WITHIN).await;
+    /// `MASTER_TIMEOUT`.
+    async fn no_master(&self, logged: &LoggedRequest) -> S3Error {
+        tokio::time::sleep(MASTER_TIMEOUT).await;
         loop {
-            let silent = self.store.cluster.silent_for(MASTERS_ANSWER_WITHIN);
-            if let Some((master, why)) = silent.filter(|_| told.rests_for() >= MASTERS_ANSWER_WITHIN) {
+            let silent = self.store.cluster.silent_for(MASTER_TIMEOUT);
+            if let Some((master, why)) = silent.filter(|_| logged.idle_for() >= MASTER_TIMEOUT) {
                 tracing::warn!("S3: the master at {master} does not respond: {why}");
                 return s3_error!(ServiceUnavailable, "no master is responding; retry later");
             }
-            tokio::time::sleep(LOOKS_EVERY).await;
+            tokio::time::sleep(MASTER_CHECK_INTERVAL).await;
         }
     }
 }

@@ -14,10 +14,10 @@ use s3s::service::S3Service;
 use s3s::{Body, HttpRequest, S3Error, S3Request, S3Response, S3Result, TrailingHeaders, s3_error};
 
 use super::unsupported::without_signature;
-use super::{MOST_XML, xml};
+use super::{MAX_XML, xml};
 use crate::checks::pairs;
+use crate::checksums::{DeclaredChecksums, Hashing};
 use crate::errors::broken_body;
-use crate::checksums::{Claim, Hashing};
 use crate::{conditions, expires};
 
 /// The access key with which a request was signed.
@@ -43,14 +43,17 @@ fn unsigned(path: &str, query: &str) -> S3Result<Uri> {
 
 /// Returns the declared checksums of a body that is an XML document for `s3s`. Objects and parts are verified
 /// where they are stored.
-fn of_document(request: &S3Request<Body>) -> S3Result<Option<Claim>> {
+fn of_document(request: &S3Request<Body>) -> S3Result<Option<DeclaredChecksums>> {
     let query = pairs(request.uri.query().unwrap_or_default());
     let has = |wanted: &str| query.iter().any(|(name, _)| name == wanted);
     Ok(if has("delete") || has("tagging") {
-        Some(Claim::of(&request.headers)?)
+        Some(DeclaredChecksums::of(&request.headers)?)
     } else if request.method == Method::POST {
         // In `CompleteMultipartUpload`, the checksum headers describe the object, not the body.
-        Some(Claim { md5: Claim::of(&request.headers)?.md5, ..Claim::default() })
+        Some(DeclaredChecksums {
+            md5: DeclaredChecksums::of(&request.headers)?.md5,
+            ..DeclaredChecksums::default()
+        })
     } else {
         None
     })
@@ -87,8 +90,8 @@ async fn read_document(body: Body, fault: &Fault) -> S3Result<String> {
             let cause = fault.lock().unwrap_or_else(PoisonError::into_inner).take();
             return Err(cause.unwrap_or_else(|| s3_error!(IncompleteBody)));
         };
-        if document.len() + bytes.len() > MOST_XML {
-            return Err(s3_error!(MaxMessageLengthExceeded, "an XML body may have at most {MOST_XML} bytes"));
+        if document.len() + bytes.len() > MAX_XML {
+            return Err(s3_error!(MaxMessageLengthExceeded, "an XML body may have at most {MAX_XML} bytes"));
         }
         document.extend_from_slice(&bytes);
     }
@@ -154,7 +157,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_one_range_of_bytes_is_a_range() {
+    fn only_a_single_valid_byte_range_is_kept() {
         for (asked, is_one) in [
             ("bytes=0-499", true),
             ("Bytes=-5", true),
@@ -172,7 +175,7 @@ mod tests {
     }
 
     #[test]
-    fn an_address_loses_its_signature_alone() {
+    fn only_signature_parameters_are_removed_from_the_uri() {
         let signed = "X-Amz-Signature=a&response-content-type=text%2Fplain&X-Amz-Date=b";
         assert_eq!(unsigned("/b/a%20b", signed).unwrap(), "/b/a%20b?response-content-type=text%2Fplain");
     }

@@ -14,12 +14,12 @@ use tokio::time::{Instant, Sleep, sleep, timeout_at};
 use super::access_log::LoggedRequest;
 
 /// The timeout for the next bytes of a request body. Object uploads have their own, shorter timeout.
-const COMES_WITHIN: Duration = Duration::from_secs(70);
+const BODY_TIMEOUT: Duration = Duration::from_secs(70);
 /// The maximum number of body bytes to drain once the response is ready. Many clients read the response only
 /// after sending the whole body.
-const HEARD_OUT: u64 = 16 * 1024 * 1024;
+const MAX_DRAIN_BYTES: u64 = 16 * 1024 * 1024;
 /// The timeout for the next bytes while draining. For an anonymous client, it covers the whole body.
-const HEARD_WITHIN: Duration = Duration::from_secs(3);
+const DRAIN_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// A request body. Clones share the read position.
 #[derive(Clone)]
@@ -27,7 +27,7 @@ pub(crate) struct Received(Arc<Mutex<Reading>>, Arc<LoggedRequest>);
 
 struct Reading {
     body: Incoming,
-    patience: Pin<Box<Sleep>>,
+    timeout: Pin<Box<Sleep>>,
     waits: bool,
     /// Whether the client may still be waiting for `100 Continue`. `hyper` sends it when the body is first
     /// polled, unless the body is empty.
@@ -36,9 +36,9 @@ struct Reading {
 
 impl Received {
     /// Set `is_held_back` if the request has an `Expect` header.
-    pub(crate) fn new(body: Incoming, is_held_back: bool, told: Arc<LoggedRequest>) -> Received {
-        let reading = Reading { body, patience: Box::pin(sleep(COMES_WITHIN)), waits: false, is_held_back };
-        Received(Arc::new(Mutex::new(reading)), told)
+    pub(crate) fn new(body: Incoming, is_held_back: bool, logged: Arc<LoggedRequest>) -> Received {
+        let reading = Reading { body, timeout: Box::pin(sleep(BODY_TIMEOUT)), waits: false, is_held_back };
+        Received(Arc::new(Mutex::new(reading)), logged)
     }
 
     fn lock(&self) -> MutexGuard<'_, Reading> {
@@ -48,22 +48,22 @@ impl Received {
     /// Drains the rest of the body once the response is ready. Returns whether the connection can be reused.
     /// It cannot if the client never got `100 Continue`: the client may still send the body, and boto3 would
     /// mistake the next response for this one.
-    pub(crate) async fn hear_out(mut self) -> bool {
+    pub(crate) async fn drain_body(mut self) -> bool {
         if self.lock().is_held_back {
             return false;
         }
-        let (mut heard, mut until) = (0, Instant::now() + HEARD_WITHIN);
-        while heard + self.size_hint().lower() <= HEARD_OUT {
+        let (mut drained, mut until) = (0, Instant::now() + DRAIN_TIMEOUT);
+        while drained + self.size_hint().lower() <= MAX_DRAIN_BYTES {
             if self.is_end_stream() {
                 return true;
             }
             match timeout_at(until, std::future::poll_fn(|cx| Pin::new(&mut self).poll_frame(cx))).await {
-                Ok(Some(Ok(frame))) => heard += frame.data_ref().map_or(0, Bytes::len) as u64,
+                Ok(Some(Ok(frame))) => drained += frame.data_ref().map_or(0, Bytes::len) as u64,
                 Ok(None) => return true,
                 Ok(Some(Err(_))) | Err(_) => return false,
             }
             if self.1.has_key() {
-                until = Instant::now() + HEARD_WITHIN;
+                until = Instant::now() + DRAIN_TIMEOUT;
             }
         }
         false
@@ -87,10 +87,10 @@ impl Body for Received {
         }
         if !reading.waits {
             reading.waits = true;
-            reading.patience.as_mut().reset(Instant::now() + COMES_WITHIN);
+            reading.timeout.as_mut().reset(Instant::now() + BODY_TIMEOUT);
         }
         let late = || Some(Err(StdError::from("timed out waiting for the request body")));
-        reading.patience.as_mut().poll(cx).map(|()| late())
+        reading.timeout.as_mut().poll(cx).map(|()| late())
     }
 
     fn is_end_stream(&self) -> bool {

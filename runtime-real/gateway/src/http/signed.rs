@@ -8,11 +8,11 @@ use s3s::{S3Result, s3_error};
 use super::unsupported::Query;
 
 /// The maximum lifetime of a presigned URL in seconds: one week, as in S3.
-const LONGEST: u64 = 7 * 24 * 3600;
+const MAX_PRESIGNED_SECS: u64 = 7 * 24 * 3600;
 
 /// Headers that may be unsigned, because they affect only how a request is sent, or are checksums that can
 /// only cause a rejection. Proxies add some of them.
-const HARMLESS: [&str; 10] = [
+const UNSIGNED_ALLOWED: [&str; 10] = [
     "x-amz-cf-id",
     "x-amz-content-sha256",
     "x-amz-date",
@@ -39,10 +39,10 @@ pub(super) fn check(request: &Parts, query: &Query) -> S3Result<()> {
     }
     let signed = if value("X-Amz-Signature").is_some() {
         let seconds = value("X-Amz-Expires").and_then(|seconds| seconds.parse::<u64>().ok());
-        if seconds.is_none_or(|seconds| seconds > LONGEST) {
+        if seconds.is_none_or(|seconds| seconds > MAX_PRESIGNED_SECS) {
             return Err(s3_error!(
                 AuthorizationQueryParametersError,
-                "X-Amz-Expires must be at most {LONGEST} seconds (one week)"
+                "X-Amz-Expires must be at most {MAX_PRESIGNED_SECS} seconds (one week)"
             ));
         }
         value("X-Amz-SignedHeaders")
@@ -57,7 +57,7 @@ pub(super) fn check(request: &Parts, query: &Query) -> S3Result<()> {
     };
     let is_signed = |name: &str| signed.is_some_and(|signed| signed.split(';').any(|other| other == name));
     let matters = |name: &&str| {
-        name.starts_with("x-amz-") && !name.starts_with("x-amz-checksum-") && !HARMLESS.contains(name)
+        name.starts_with("x-amz-") && !name.starts_with("x-amz-checksum-") && !UNSIGNED_ALLOWED.contains(name)
     };
     // `Host` must be signed: it identifies the store and may name the bucket.
     let sent = request.headers.keys().map(|name| name.as_str()).filter(matters);
@@ -80,7 +80,7 @@ mod tests {
     }
 
     #[test]
-    fn a_signature_covers_what_matters_for_a_week_at_the_most() {
+    fn signature_must_cover_significant_headers_and_expire_within_a_week() {
         let link = |seconds: &str, signed: &str| {
             format!("/b/k?X-Amz-Expires={seconds}&X-Amz-SignedHeaders={signed}&X-Amz-Signature=a")
         };

@@ -12,7 +12,7 @@ use tokio::sync::watch;
 use tokio::time::timeout;
 
 /// How long a connection may stay open without a request.
-const ASKS_WITHIN: Duration = Duration::from_secs(60);
+const IDLE_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Counts the requests in flight on a connection.
 #[derive(Clone, Debug)]
@@ -20,31 +20,31 @@ pub(crate) struct Requests(watch::Sender<usize>);
 
 /// Counts a request as in flight until its response has been sent.
 #[derive(Debug)]
-pub(crate) struct UnderWay(Requests);
+pub(crate) struct InFlight(Requests);
 
 impl Requests {
     pub(crate) fn new() -> Requests {
         Requests(watch::Sender::new(0))
     }
 
-    pub(crate) fn begin(&self) -> UnderWay {
+    pub(crate) fn begin(&self) -> InFlight {
         self.0.send_modify(|count| *count += 1);
-        UnderWay(self.clone())
+        InFlight(self.clone())
     }
 
-    /// Completes once the connection has been idle for `ASKS_WITHIN`.
+    /// Completes once the connection has been idle for `IDLE_TIMEOUT`.
     pub(crate) async fn silence(&self) {
         let mut count = self.0.subscribe();
         // The channel cannot close while `self` holds the sender.
         while count.wait_for(|count| *count == 0).await.is_ok() {
-            if timeout(ASKS_WITHIN, count.wait_for(|count| *count > 0)).await.is_err() {
+            if timeout(IDLE_TIMEOUT, count.wait_for(|count| *count > 0)).await.is_err() {
                 return;
             }
         }
     }
 }
 
-impl Drop for UnderWay {
+impl Drop for InFlight {
     fn drop(&mut self) {
         self.0.0.send_modify(|count| *count -= 1);
     }
@@ -53,7 +53,7 @@ impl Drop for UnderWay {
 /// A response body that keeps its request in flight until it has been sent.
 pub(crate) struct Sent {
     pub(crate) body: Pin<Box<s3s::Body>>,
-    pub(crate) _request: UnderWay,
+    pub(crate) _request: InFlight,
     /// The limiter slot of a response to an anonymous client.
     pub(crate) _taken: Option<Taken>,
 }
@@ -85,15 +85,15 @@ mod tests {
     use super::*;
 
     #[tokio::test(start_paused = true)]
-    async fn a_connection_is_silent_only_while_nothing_is_under_way() {
+    async fn idle_timeout_starts_after_the_last_request_ends() {
         let (requests, begin) = (Requests::new(), Instant::now());
         let request = requests.begin();
-        let long = 10 * ASKS_WITHIN;
+        let long = 10 * IDLE_TIMEOUT;
         let ends = async {
             sleep(long).await;
             drop(request);
         };
         tokio::join!(requests.silence(), ends);
-        assert_eq!(begin.elapsed(), long + ASKS_WITHIN);
+        assert_eq!(begin.elapsed(), long + IDLE_TIMEOUT);
     }
 }

@@ -7,9 +7,9 @@ use axum::http::{HeaderName, HeaderValue, Method};
 use s3s::{S3Result, s3_error};
 
 use super::hosts::BY_PATH;
-use crate::responses::ONLY_VERSION;
 use crate::checks::{decoded, pairs};
-use crate::checksums::is_of_nothing;
+use crate::checksums::is_empty_body_checksum;
+use crate::responses::ONLY_VERSION;
 
 /// The decoded names and values of a query string.
 pub(super) type Query = Vec<(String, String)>;
@@ -34,7 +34,7 @@ impl Level {
 }
 
 /// The query parameters of a presigned URL, in lower case.
-const OF_SIGNATURES: [&str; 8] = [
+const SIGNATURE_PARAMS: [&str; 8] = [
     "x-amz-algorithm",
     "x-amz-credential",
     "x-amz-date",
@@ -65,7 +65,7 @@ const DELETABLE: &[&str] = &[
 const SETTABLE: &[&str] =
     &["accelerate", "acl", "logging", "notification", "object-lock", "requestPayment", "versioning"];
 /// The query parameters of bucket listings.
-const OF_LISTS: &[&str] = &[
+const LIST_PARAMS: &[&str] = &[
     "continuation-token",
     "delimiter",
     "encoding-type",
@@ -89,7 +89,7 @@ fn known(method: &Method, level: Level) -> &'static [&'static [&'static str]] {
         ("GET", Level::Bucket) => &[
             DELETABLE,
             SETTABLE,
-            OF_LISTS,
+            LIST_PARAMS,
             &["location", "metadataTable", "policyStatus", "session", "uploads", "versions"],
         ],
         ("GET" | "HEAD", Level::Object) => &[&[
@@ -127,7 +127,7 @@ fn known(method: &Method, level: Level) -> &'static [&'static [&'static str]] {
 
 /// Whether a header or form field requests an S3 feature that the gateway lacks. Values that match the
 /// gateway's behavior, such as the `STANDARD` storage class that all clients send, are accepted.
-pub(super) fn is_promise(name: &str, value: &str) -> bool {
+pub(super) fn is_unsupported(name: &str, value: &str) -> bool {
     let is_none_of = |kept: &[&str]| !value.is_empty() && !kept.contains(&value);
     match name {
         // These canned ACLs can be expressed as permission bits.
@@ -138,7 +138,7 @@ pub(super) fn is_promise(name: &str, value: &str) -> bool {
         "x-amz-object-ownership" => is_none_of(&["ObjectWriter"]),
         "x-amz-bucket-namespace" => is_none_of(&["global"]),
         // Lists the headers that follow the body.
-        "x-amz-trailer" => value.split(',').any(|name| is_promise(&name.trim().to_ascii_lowercase(), "")),
+        "x-amz-trailer" => value.split(',').any(|name| is_unsupported(&name.trim().to_ascii_lowercase(), "")),
         "x-amz-checksum-sha512"
         | "x-amz-checksum-md5"
         | "x-amz-checksum-xxhash64"
@@ -164,14 +164,14 @@ pub(super) fn is_promise(name: &str, value: &str) -> bool {
 }
 
 /// Whether a lower-case query parameter is part of the signature of a presigned URL.
-fn is_of_signature(name: &str) -> bool {
-    OF_SIGNATURES.contains(&name)
+fn is_signature_param(name: &str) -> bool {
+    SIGNATURE_PARAMS.contains(&name)
 }
 
 /// Removes the signature parameters of a presigned URL from a query.
 pub(super) fn without_signature(query: &str) -> String {
     let name = |pair: &str| decoded(pair.split('=').next().unwrap_or_default()).to_ascii_lowercase();
-    query.split('&').filter(|pair| !is_of_signature(&name(pair))).collect::<Vec<_>>().join("&")
+    query.split('&').filter(|pair| !is_signature_param(&name(pair))).collect::<Vec<_>>().join("&")
 }
 
 /// Rejects a request for an unsupported feature, and otherwise returns its parsed query. `path` starts with
@@ -184,13 +184,13 @@ pub(super) fn check(request: &Parts, path: &str) -> S3Result<Query> {
     for (name, value) in &query {
         let lower = name.to_ascii_lowercase();
         let is_known = known.iter().any(|names| names.contains(&&**name))
-            || is_of_signature(&lower)
+            || is_signature_param(&lower)
             // S3 ignores these: they are meant for its access log, and `x-id` repeats the operation's name.
             || lower.starts_with("x-")
             // On reads, S3 also ignores other parameters, such as a cache-busting `v=2`. Parameters that
             // select an operation have no value.
             || reads && !value.is_empty();
-        if !is_known || is_promise(&lower, value) {
+        if !is_known || is_unsupported(&lower, value) {
             return Err(s3_error!(
                 NotImplemented,
                 "the query parameter {name:?} requests an unsupported feature"
@@ -230,7 +230,7 @@ pub(super) fn check(request: &Parts, path: &str) -> S3Result<Query> {
         return Err(s3_error!(InvalidRequest, "partial uploads with Content-Range are not supported"));
     }
     for (name, value) in &request.headers {
-        if is_promise(name.as_str(), &String::from_utf8_lossy(value.as_bytes())) {
+        if is_unsupported(name.as_str(), &String::from_utf8_lossy(value.as_bytes())) {
             return Err(s3_error!(NotImplemented, "the header {name} requests an unsupported feature"));
         }
     }
@@ -249,7 +249,8 @@ pub(super) fn take_headers(request: &mut Parts, query: &Query) -> S3Result<()> {
     for (name, value) in query {
         let lower = name.to_ascii_lowercase();
         // SDKs add the checksum of an empty body if they presign the URL before the content is known.
-        if !lower.starts_with("x-amz-") || is_of_signature(&lower) || is_of_nothing(&lower, value) {
+        if !lower.starts_with("x-amz-") || is_signature_param(&lower) || is_empty_body_checksum(&lower, value)
+        {
             continue;
         }
         let invalid = || s3_error!(InvalidArgument, "the query parameter {name:?} is not a valid header");
@@ -272,7 +273,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_not_known_is_refused_before_it_is_taken_for_a_plain_request() {
+    fn unknown_operations_and_unsupported_headers_are_rejected() {
         let refused = [
             ("PUT", "/b/k?renameObject", "x-id", ""),
             ("PUT", "/b/k?encryption", "x-id", ""),
@@ -311,7 +312,7 @@ mod tests {
     }
 
     #[test]
-    fn what_clients_send_with_plain_requests_is_let_through() {
+    fn common_client_parameters_and_headers_are_accepted() {
         let signature = "X-Amz-Algorithm=AWS4-HMAC-SHA256&X-Amz-Credential=a&X-Amz-Date=b&X-Amz-Expires=600\
             &X-Amz-SignedHeaders=host&X-Amz-Signature=c&X-Amz-Content-Sha256=UNSIGNED-PAYLOAD";
         let presigned =
@@ -360,7 +361,7 @@ mod tests {
     }
 
     #[test]
-    fn headers_in_a_link_are_headers() {
+    fn presigned_query_parameters_become_headers() {
         let target = "/b/k?X-Amz-Signature=a&x-amz-meta-colour=blue&x-amz-checksum-crc32=AAAAAA%3D%3D";
         let mut request = request("GET", target, &[]);
         let query = check(&request, "/b/k").unwrap();

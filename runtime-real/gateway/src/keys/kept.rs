@@ -17,9 +17,9 @@ use crate::store::purge;
 /// The maximum number of attempts to read a key that is being rewritten.
 const ATTEMPTS: usize = 8;
 /// The maximum size of a key file written by an earlier release.
-const MOST_BYTES: usize = 64 * 1024;
+const MAX_BYTES: usize = 64 * 1024;
 /// The file name suffixes of a key that is being rewritten, and of the file that it replaces.
-const PASSING: [&str; 2] = [".new", ".old"];
+const TEMP_SUFFIXES: [&str; 2] = [".new", ".old"];
 
 /// The object metadata of a key from an earlier release, which stores the other fields in the file's content.
 #[derive(Default, Serialize, Deserialize)]
@@ -33,12 +33,12 @@ fn text(of: &impl Serialize) -> String {
 }
 
 /// Rejects a file or directory that a user other than root owns or can write.
-fn check_roots_alone(path: &str, status: &FileStatus) -> cairn_client::Result<()> {
+fn check_root_only(path: &str, status: &FileStatus) -> cairn_client::Result<()> {
     let FileStatus { owner, mode, .. } = status;
     if owner == "root" && mode & 0o022 == 0 {
         return Ok(());
     }
-    let mend = match status.directory {
+    let remedy = match status.directory {
         true => format!(
             "check the keys in it, then run `cairn chown root {path}` and \
             `cairn chmod go-w {path}` as root"
@@ -47,7 +47,7 @@ fn check_roots_alone(path: &str, status: &FileStatus) -> cairn_client::Result<()
     };
     Err(invalid(format!(
         "{path} belongs to {owner} and has the mode {mode:o}, but any user who can write \
-            access keys can create one for root: {mend}"
+            access keys can create one for root: {remedy}"
     )))
 }
 
@@ -86,8 +86,8 @@ impl Keys {
         // Users need access to the siblings of the key directory.
         above
             .chain([
-                (self.own(), 0o755, check_roots_alone as Check),
-                (self.directory(), 0o700, check_roots_alone),
+                (self.own(), 0o755, check_root_only as Check),
+                (self.directory(), 0o700, check_root_only),
             ])
             .collect()
     }
@@ -137,7 +137,7 @@ impl Keys {
                 there => there.map(|_| false)?,
             };
             let status = self.cluster.stat(&path).await?;
-            if is_new && check_roots_alone(&path, &status).is_err() {
+            if is_new && check_root_only(&path, &status).is_err() {
                 // If left in place, it would stop every gateway from starting.
                 self.cluster.delete(&path, false).await?;
                 return Err(invalid(
@@ -148,14 +148,14 @@ impl Keys {
         }
         let mut listing = self.cluster.list(self.directory());
         while let Some(page) = listing.next_page().await? {
-            page.iter().try_for_each(|status| check_roots_alone(&self.path(&status.path), status))?;
+            page.iter().try_for_each(|status| check_root_only(&self.path(&status.path), status))?;
         }
         Ok(())
     }
 
     async fn check_directories(&self) -> cairn_client::Result<()> {
         for path in [self.own(), self.directory()] {
-            check_roots_alone(&path, &self.cluster.stat(&path).await?)?;
+            check_root_only(&path, &self.cluster.stat(&path).await?)?;
         }
         Ok(())
     }
@@ -172,7 +172,7 @@ impl Keys {
         for _ in 0..ATTEMPTS {
             let Some(status) = if_there(self.cluster.stat(&path).await)? else { return Ok(None) };
             self.check_directories().await?;
-            check_roots_alone(&path, &status)?;
+            check_root_only(&path, &status)?;
             let key = if status.length == 0 {
                 serde_json::from_str(&status.notes).ok()
             } else {
@@ -181,7 +181,7 @@ impl Keys {
                     continue;
                 }
                 let (bytes, noted) =
-                    (reader.read_at(0, MOST_BYTES).await?, serde_json::from_str(&status.notes));
+                    (reader.read_at(0, MAX_BYTES).await?, serde_json::from_str(&status.notes));
                 let Bound { member } = noted.unwrap_or_default();
                 serde_json::from_slice(&bytes).ok().map(|key| AccessKey { member, ..key })
             };
@@ -216,7 +216,7 @@ impl Keys {
         let mut listing = self.cluster.list(self.directory());
         while let Some(page) = listing.next_page().await? {
             for name in page.iter().map(|status| &*status.path) {
-                let is_left = PASSING.iter().any(|end| name.strip_suffix(end).is_some_and(is_id));
+                let is_left = TEMP_SUFFIXES.iter().any(|end| name.strip_suffix(end).is_some_and(is_id));
                 if is_left {
                     purge(&self.cluster, &self.path(name), false).await?;
                 } else if is_id(name)
@@ -232,7 +232,7 @@ impl Keys {
 
     async fn replace(&self, key: &AccessKey, old: &FileStatus) -> cairn_client::Result<()> {
         let path = self.path(&key.id);
-        let [new, was] = PASSING.map(|end| format!("{path}{end}"));
+        let [new, was] = TEMP_SUFFIXES.map(|end| format!("{path}{end}"));
         self.write(&new, key).await?;
         self.cluster.publish(&new, &path, Replaces::File(old.id), text(key)).await?;
         // The replaced file is the newest trash entry for this path, unless the key was revoked concurrently.

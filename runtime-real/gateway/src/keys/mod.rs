@@ -18,10 +18,10 @@ use s3s::auth::{S3Auth, SecretKey};
 use s3s::{S3Result, s3_error};
 use serde::{Deserialize, Serialize};
 
-use crate::ids::draw;
+use crate::ids::random_string;
 use crate::names::Root;
 use crate::store::{entries, purge};
-use crate::ttl_cache::Fresh;
+use crate::ttl_cache::TtlCache;
 
 /// The user that anonymous reads run as.
 pub(crate) const NOBODY: &str = "nobody";
@@ -55,8 +55,8 @@ fn is_none(member: &u64) -> bool {
 pub struct Keys {
     cluster: Cluster,
     root: Root,
-    known: Fresh<Option<AccessKey>>,
-    closed: Fresh<bool>,
+    known: TtlCache<Option<AccessKey>>,
+    closed: TtlCache<bool>,
     /// With stale reads: the leader's last response, which is used while there is no leader.
     was_closed: Option<AtomicBool>,
 }
@@ -68,7 +68,7 @@ impl std::fmt::Debug for Keys {
 }
 
 /// How long a stale read waits for the leader before it uses the last known value.
-const LEADER_WITHIN: Duration = Duration::from_millis(1_500);
+const LEADER_TIMEOUT: Duration = Duration::from_millis(1_500);
 
 fn invalid(text: String) -> ClientError {
     ClientError::Master(MasterError::InvalidArgument(text))
@@ -84,8 +84,8 @@ impl Keys {
         Keys {
             cluster,
             root: Root::new(root),
-            known: Fresh::default(),
-            closed: Fresh::default(),
+            known: TtlCache::default(),
+            closed: TtlCache::default(),
             was_closed: None,
         }
     }
@@ -121,7 +121,7 @@ impl Keys {
             Some(member) if is_closed => member.groups.clone(),
             _ => groups.to_vec(),
         };
-        let drawn = |length| draw(length).map_err(|error| ClientError::Timeout(error.to_string()));
+        let drawn = |length| random_string(length).map_err(|error| ClientError::Timeout(error.to_string()));
         let (id, secret) = (drawn(20)?, drawn(40)?);
         let member = member.map_or(0, |member| member.since);
         let key = AccessKey { id, secret, user: user.into(), groups, member, is_void: false };
@@ -138,7 +138,7 @@ impl Keys {
                 if is_id(&status.path)
                     && let Some(found) = self.read(&status.path).await?
                 {
-                    keys.push(self.judged(found).await?);
+                    keys.push(self.validated(found).await?);
                 }
             }
             Ok(keys)
@@ -165,7 +165,7 @@ impl Keys {
         let is_closed = match &self.was_closed {
             None => self.cluster.is_closed().await?,
             Some(last) => {
-                if let Ok(told) = tokio::time::timeout(LEADER_WITHIN, self.cluster.is_closed()).await {
+                if let Ok(told) = tokio::time::timeout(LEADER_TIMEOUT, self.cluster.is_closed()).await {
                     last.store(told?, Ordering::Relaxed);
                 }
                 last.load(Ordering::Relaxed)
@@ -176,7 +176,7 @@ impl Keys {
     }
 
     /// Updates a key with its user's current groups, and marks it void if the user was revoked.
-    async fn judged(&self, (key, status): (AccessKey, FileStatus)) -> cairn_client::Result<AccessKey> {
+    async fn validated(&self, (key, status): (AccessKey, FileStatus)) -> cairn_client::Result<AccessKey> {
         let (member, is_closed) = (self.member(&key.user).await?, self.is_closed().await?);
         let Some(MemberStatus { since, groups, .. }) = member else {
             // An insecure cluster accepts any user name, but the keys of a revoked principal stay void.
@@ -203,7 +203,7 @@ impl Keys {
         }
         let found = async {
             let Some(found) = self.read(id).await? else { return Ok(None) };
-            self.judged(found).await.map(|key| Some(key).filter(|key| !key.is_void))
+            self.validated(found).await.map(|key| Some(key).filter(|key| !key.is_void))
         };
         let found: cairn_client::Result<_> = found.await;
         let key = found.map_err(|error| s3_error!(ServiceUnavailable, "{error}"))?;

@@ -5,16 +5,16 @@ use cairn_core::message::PackKey;
 use s3s::dto::*;
 use s3s::{S3Request, S3Result, s3_error};
 
-use crate::responses::{Answer, answer, bytes, headers};
-use crate::checks::{check_version, metadata, refuse_promises, tags_of};
+use crate::checks::{check_version, metadata, reject_unsupported, tags_of};
+use crate::checksums::set_checksum;
 use crate::conditions::Conditions;
-use crate::http::User;
 use crate::errors::refused;
-use crate::names::Place;
+use crate::http::User;
 use crate::metadata::{Headers, Notes, etag, modified};
+use crate::names::Place;
 use crate::permissions::of_marker;
+use crate::responses::{Answer, answer, bytes, headers};
 use crate::store::{ATTEMPTS, Content, DIRECTORY_MODE, Store};
-use crate::checksums::tell;
 
 impl Store {
     /// Resolves the source of a copy.
@@ -60,7 +60,7 @@ fn replaces(directive: Option<&str>) -> S3Result<bool> {
 pub(crate) async fn copy(store: &Store, req: S3Request<CopyObjectInput>) -> Answer<CopyObjectOutput> {
     let (conditions, of_source) = (Conditions::of(&req.extensions), Conditions::of_source(&req.extensions));
     let input = req.input;
-    refuse_promises!(input);
+    reject_unsupported!(input);
     let user = User::of(&req.extensions)?;
     let to = store.root.place(&input.bucket, &input.key)?;
     let from = store.source(&input.copy_source)?;
@@ -96,7 +96,7 @@ pub(crate) async fn copy(store: &Store, req: S3Request<CopyObjectInput>) -> Answ
         if let Some(algorithm) = algorithm.filter(|asked| *asked != notes.sums.algorithm && !status.directory)
         {
             // If the source has been replaced in the meantime, that is detected below.
-            (notes.sums, notes.length) = (user.sum_of(&from.path, algorithm).await?, status.length);
+            (notes.sums, notes.length) = (user.compute_checksum(&from.path, algorithm).await?, status.length);
         }
         // By default, the copy gets the source's mode, so that it is no more widely readable.
         let mode = asked_mode.unwrap_or(status.mode & 0o777);
@@ -114,7 +114,7 @@ pub(crate) async fn copy(store: &Store, req: S3Request<CopyObjectInput>) -> Answ
         } else {
             let path = user.own_path()?;
             let copy = || user.cluster.concat([&*from.path], &*path, true, mode);
-            let copied = user.at_home(copy).await.map_err(|error| refused(error, &from.bucket))?;
+            let copied = user.in_private_dir(copy).await.map_err(|error| refused(error, &from.bucket))?;
             // The source may have been replaced since it was read, in which case the hashes do not match.
             if !status.growing && (copied.length, copied.crc) != (status.length, status.crc) {
                 user.discard(&path, false).await;
@@ -128,7 +128,7 @@ pub(crate) async fn copy(store: &Store, req: S3Request<CopyObjectInput>) -> Answ
             last_modified: Some(modified(&copied)),
             ..CopyObjectResult::default()
         };
-        tell!(notes.sums, result);
+        set_checksum!(notes.sums, result);
         return answer(CopyObjectOutput { copy_object_result: Some(result), ..CopyObjectOutput::default() });
     }
     Err(s3_error!(SlowDown, "the source keeps being replaced during the copy; retry later"))

@@ -8,22 +8,22 @@ use futures_util::{StreamExt as _, stream};
 use s3s::dto::*;
 use s3s::{S3Error, S3ErrorCode, S3Request, S3Result, s3_error};
 
-use crate::responses::{Answer, answer};
-use crate::checks::{MOST_KEYS, check_version};
+use crate::checks::{MAX_KEYS, check_version};
 use crate::conditions::Conditions;
-use crate::http::User;
 use crate::errors::{if_there, is_denied, is_missing, refused};
-use crate::names::Place;
+use crate::http::User;
 use crate::metadata::Notes;
+use crate::names::Place;
+use crate::responses::{Answer, answer};
 use crate::store::{ATTEMPTS, DIRECTORY_MODE, Store, parent};
 
 /// The number of concurrent requests to the master for one `DeleteObjects` call.
-const AT_ONCE: usize = 16;
+const DELETE_CONCURRENCY: usize = 16;
 /// The maximum number of empty directories that `DeleteBucket` removes with the bucket.
-const MOST_DIRECTORIES: usize = 1_000;
+const MAX_DIRECTORIES: usize = 1_000;
 
 /// The remaining work for one object in a `DeleteObjects` call.
-enum Left {
+enum Remaining {
     /// Already done, or failed.
     Nothing(S3Result<()>),
     /// Delete this path. With an id, only if it is still that file.
@@ -38,7 +38,7 @@ fn is_superfluous(directory: &FileStatus) -> bool {
 }
 
 /// Returns the code and message of an error, for a `DeleteObjects` response.
-fn told(error: &S3Error) -> (String, Option<String>) {
+fn code_and_message(error: &S3Error) -> (String, Option<String>) {
     (error.code().as_str().to_owned(), error.message().map(str::to_owned))
 }
 
@@ -56,8 +56,8 @@ pub(crate) async fn one(store: &Store, req: S3Request<DeleteObjectInput>) -> Ans
 pub(crate) async fn many(store: &Store, req: S3Request<DeleteObjectsInput>) -> Answer<DeleteObjectsOutput> {
     let user = User::of(&req.extensions)?;
     let Delete { objects, quiet } = req.input.delete;
-    if objects.len() > MOST_KEYS as usize {
-        return Err(s3_error!(MalformedXML, "one request can delete at most {MOST_KEYS} objects"));
+    if objects.len() > MAX_KEYS as usize {
+        return Err(s3_error!(MalformedXML, "one request can delete at most {MAX_KEYS} objects"));
     }
     let bucket = store.root.bucket(&req.input.bucket);
     let (asker, bucket_name) = (&user, &*req.input.bucket);
@@ -65,13 +65,13 @@ pub(crate) async fn many(store: &Store, req: S3Request<DeleteObjectsInput>) -> A
         match store.root.place(bucket_name, &object.key) {
             Ok(place) => asker.look(&place, &object).await,
             // No object can have an invalid key.
-            Err(_) => Left::Nothing(Ok(())),
+            Err(_) => Remaining::Nothing(Ok(())),
         }
     });
-    let looked: Vec<Left> = stream::iter(looks).buffered(AT_ONCE).collect().await;
+    let looked: Vec<Remaining> = stream::iter(looks).buffered(DELETE_CONCURRENCY).collect().await;
     let mut files: Vec<(String, Option<FileId>)> = Vec::new();
     for left in &looked {
-        if let Left::File(path, only) = left {
+        if let Remaining::File(path, only) = left {
             files.push((path.clone(), *only));
         }
     }
@@ -80,9 +80,9 @@ pub(crate) async fn many(store: &Store, req: S3Request<DeleteObjectsInput>) -> A
     let (mut deleted, mut errors) = (Vec::new(), Vec::new());
     for (object, left) in objects.into_iter().zip(&looked) {
         let done = match left {
-            Left::Nothing(Ok(())) => Ok(()),
-            Left::Nothing(Err(error)) => Err(told(error)),
-            Left::File(path, _) => match answers.next() {
+            Remaining::Nothing(Ok(())) => Ok(()),
+            Remaining::Nothing(Err(error)) => Err(code_and_message(error)),
+            Remaining::File(path, _) => match answers.next() {
                 Some(Ok(_)) => {
                     emptied.insert(parent(path).to_owned());
                     Ok(())
@@ -92,7 +92,7 @@ pub(crate) async fn many(store: &Store, req: S3Request<DeleteObjectsInput>) -> A
                     MasterError::NotFound(_) | MasterError::IsADirectory(_) | MasterError::NotADirectory(_),
                 ))
                 | None => Ok(()),
-                Some(Err(error)) => Err(told(&refused(ClientError::Master(error), &bucket))),
+                Some(Err(error)) => Err(code_and_message(&refused(ClientError::Master(error), &bucket))),
             },
         };
         let key = Some(object.key);
@@ -105,7 +105,7 @@ pub(crate) async fn many(store: &Store, req: S3Request<DeleteObjectsInput>) -> A
     }
     let within = &*bucket;
     let tidies = emptied.into_iter().map(|path| async move { asker.tidy(within, &path).await });
-    stream::iter(tidies).buffer_unordered(AT_ONCE).collect::<()>().await;
+    stream::iter(tidies).buffer_unordered(DELETE_CONCURRENCY).collect::<()>().await;
     let deleted = Some(deleted).filter(|_| quiet != Some(true));
     answer(DeleteObjectsOutput { deleted, errors: Some(errors), ..DeleteObjectsOutput::default() })
 }
@@ -113,7 +113,7 @@ pub(crate) async fn many(store: &Store, req: S3Request<DeleteObjectsInput>) -> A
 impl User {
     /// Checks the conditions on one entry of `DeleteObjects`, and returns the remaining work. Directory
     /// markers are deleted here.
-    async fn look(&self, place: &Place, meant: &ObjectIdentifier) -> Left {
+    async fn look(&self, place: &Place, meant: &ObjectIdentifier) -> Remaining {
         let looked = async {
             check_version(meant.version_id.as_deref())?;
             if meant.last_modified_time.is_some() || meant.size.is_some() {
@@ -127,20 +127,20 @@ impl User {
                 ..Conditions::default()
             };
             match (&meant.e_tag, place.is_directory) {
-                (None, false) => Ok(Left::File(place.path.clone(), None)),
-                (None, true) => self.delete(place).await.map(|()| Left::Nothing(Ok(()))),
+                (None, false) => Ok(Remaining::File(place.path.clone(), None)),
+                (None, true) => self.delete(place).await.map(|()| Remaining::Nothing(Ok(()))),
                 (Some(etag), true) => {
-                    self.delete_if(place, &only(etag)).await.map(|()| Left::Nothing(Ok(())))
+                    self.delete_if(place, &only(etag)).await.map(|()| Remaining::Nothing(Ok(())))
                 }
                 (Some(etag), false) => {
                     let (status, notes) = self.find(place).await?;
                     only(etag).check_changing(&status, &notes)?;
-                    Ok(Left::File(place.path.clone(), Some(status.id)))
+                    Ok(Remaining::File(place.path.clone(), Some(status.id)))
                 }
             }
         };
-        let looked: S3Result<Left> = looked.await;
-        looked.unwrap_or_else(|error| Left::Nothing(Err(error)))
+        let looked: S3Result<Remaining> = looked.await;
+        looked.unwrap_or_else(|error| Remaining::Nothing(Err(error)))
     }
 
     /// Deletes an object. Succeeds if it does not exist.
@@ -203,21 +203,21 @@ impl User {
 
     /// Deletes a bucket that contains no objects.
     pub(crate) async fn delete_bucket(&self, bucket: &str) -> S3Result<()> {
-        let of_cairn = |error| refused(error, bucket);
+        let to_s3_error = |error| refused(error, bucket);
         let has_objects = || s3_error!(BucketNotEmpty, "the bucket is not empty");
         match self.cluster.delete(bucket, false).await {
             Err(ClientError::Master(MasterError::NotEmpty(_))) => {}
-            deleted => return deleted.map(drop).map_err(of_cairn),
+            deleted => return deleted.map(drop).map_err(to_s3_error),
         }
         // The bucket may contain only empty directories.
         let (mut directories, mut at) = (vec![bucket.to_owned()], 0);
         while let Some(directory) = directories.get(at).cloned() {
             let mut listing = self.cluster.list(&*directory);
             // A directory that the user cannot list must be assumed to contain objects.
-            let hidden = |error| if is_denied(&error) { has_objects() } else { of_cairn(error) };
+            let hidden = |error| if is_denied(&error) { has_objects() } else { to_s3_error(error) };
             while let Some(page) = listing.next_page().await.map_err(hidden)? {
                 let has_none = |status: &FileStatus| status.directory && !Notes::of(status).marker;
-                if !page.iter().all(has_none) || directories.len() + page.len() > MOST_DIRECTORIES {
+                if !page.iter().all(has_none) || directories.len() + page.len() > MAX_DIRECTORIES {
                     return Err(has_objects());
                 }
                 directories.extend(page.iter().map(|status| format!("{directory}/{}", status.path)));
@@ -229,7 +229,7 @@ impl User {
                 // Another client stored an object there in the meantime.
                 Err(ClientError::Master(MasterError::NotEmpty(_))) => return Err(has_objects()),
                 Err(error) if is_missing(&error) => {}
-                deleted => drop(deleted.map_err(of_cairn)?),
+                deleted => drop(deleted.map_err(to_s3_error)?),
             }
         }
         Ok(())
@@ -256,7 +256,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_directory_with_permissions_of_its_own_stays_without_objects() {
+    fn empty_directory_with_custom_mode_is_kept() {
         let directory = |mode, notes: Notes| FileStatus {
             directory: true,
             mode,

@@ -9,12 +9,12 @@ use async_trait::async_trait;
 use cairn_client::{FileKind, FileStatus};
 use s3s::S3Result;
 
-use crate::names::can_begin_keys;
 use crate::metadata::Notes;
+use crate::names::can_begin_keys;
 
 /// The maximum number of keys scanned for one page. If many share a common prefix, the page may have few
 /// entries.
-pub(crate) const MOST_LOOKED_AT: usize = 50_000;
+pub(crate) const MAX_KEYS_SCANNED: usize = 50_000;
 
 /// The directory reads that a listing needs.
 #[async_trait]
@@ -29,7 +29,7 @@ pub(crate) trait Directories: Sync {
 
 /// The parameters of a listing.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct Wanted {
+pub(crate) struct ListQuery {
     pub(crate) prefix: String,
     /// Keys that contain the delimiter after the prefix are rolled up into one common prefix.
     pub(crate) delimiter: Option<String>,
@@ -65,13 +65,13 @@ struct Level {
     is_read: bool,
 }
 
-/// Lists the bucket whose directory is `top`, scanning about `most` keys at most. Also returns the key after
+/// Lists the bucket whose directory is `top`, scanning about `max` keys at most. Also returns the key after
 /// which to continue, if there may be more.
 pub(crate) async fn list(
     directories: &dyn Directories,
     top: &str,
-    wanted: &Wanted,
-    most: usize,
+    wanted: &ListQuery,
+    max: usize,
 ) -> S3Result<(Vec<Listed>, Option<String>)> {
     let mut found: Vec<Listed> = Vec::new();
     if wanted.limit == 0 {
@@ -94,15 +94,15 @@ pub(crate) async fn list(
         }
     }
     walk.enter(start.to_owned()).await?;
-    let mut looked_at = 0;
+    let mut scanned = 0;
     while let Some((key, status)) = walk.next().await? {
-        looked_at += 1;
+        scanned += 1;
         let common = wanted.common(&key);
         let is_listed =
             |common: &str| common <= &*wanted.after || found.last().is_some_and(|last| last.key() == common);
         if common.is_some_and(is_listed) {
             // When the listing resumes after this key, its common prefix again counts as already listed.
-            if looked_at >= most && key > wanted.after {
+            if scanned >= max && key > wanted.after {
                 return Ok((found, Some(key)));
             }
             continue;
@@ -119,16 +119,16 @@ pub(crate) async fn list(
     Ok((found, None))
 }
 
-impl Wanted {
+impl ListQuery {
     /// Builds the parameters from the fields of a request.
     pub(crate) fn new(
         prefix: &Option<String>,
         delimiter: &Option<String>,
         after: &Option<String>,
         limit: i32,
-    ) -> Wanted {
+    ) -> ListQuery {
         let [prefix, after] = [prefix, after].map(|text| text.clone().unwrap_or_default());
-        Wanted { prefix, delimiter: delimiter.clone(), after, limit: limit as usize }
+        ListQuery { prefix, delimiter: delimiter.clone(), after, limit: limit as usize }
     }
 
     /// Returns the common prefix that a key is rolled up into, if any.
@@ -147,7 +147,7 @@ impl Wanted {
 struct Walk<'a> {
     directories: &'a dyn Directories,
     top: &'a str,
-    wanted: &'a Wanted,
+    wanted: &'a ListQuery,
     /// The stack of directories that leads to the current position.
     levels: Vec<Level>,
 }
@@ -297,7 +297,7 @@ mod tests {
     }
 
     /// The reference model of an S3 listing: all keys in order, rolled up by the delimiter.
-    fn expected(keys: &BTreeSet<String>, wanted: &Wanted) -> (Vec<String>, bool) {
+    fn expected(keys: &BTreeSet<String>, wanted: &ListQuery) -> (Vec<String>, bool) {
         let mut found: Vec<String> = Vec::new();
         for key in keys.iter().filter(|key| key.starts_with(&wanted.prefix)) {
             let entry = wanted.common(key).unwrap_or(key);
@@ -313,12 +313,12 @@ mod tests {
     proptest! {
         #![proptest_config(ProptestConfig { cases: 2_000, ..ProptestConfig::default() })]
         #[test]
-        fn keys_come_as_s3_lists_them(
+        fn listing_matches_the_s3_reference_model(
             keys in proptest::collection::btree_set("[ab.-]{1,2}(/[ab.-]{1,2}){0,2}", 0..14),
             prefix in "([ab.-]{1,2}/)?[ab.-]{0,2}",
             delimiter in proptest::option::of(prop_oneof![Just("/".to_owned()), Just("b".to_owned())]),
             (page, limit) in (1..4_usize, 1..6_usize),
-            most in prop_oneof![Just(MOST_LOOKED_AT), 1..4_usize],
+            max in prop_oneof![Just(MAX_KEYS_SCANNED), 1..4_usize],
         ) {
             let is_name = |name: &str| name != "." && name != "..";
             // A file and a directory can't have the same name.
@@ -328,14 +328,14 @@ mod tests {
             let parents = keys.iter().flat_map(|key| key.match_indices('/').map(|(at, _)| format!("/b/{}", &key[..at])));
             let directories = parents.chain(["/b".to_owned()]).collect();
             let bucket = Bucket { files: keys.iter().map(|key| format!("/b/{key}")).collect(), directories, page };
-            let mut wanted = Wanted { prefix, delimiter, after: String::new(), limit };
-            let (whole, _) = expected(&keys, &Wanted { limit: usize::MAX, ..wanted.clone() });
+            let mut wanted = ListQuery { prefix, delimiter, after: String::new(), limit };
+            let (whole, _) = expected(&keys, &ListQuery { limit: usize::MAX, ..wanted.clone() });
             let mut all = Vec::new();
             // Read all pages.
             loop {
-                let (found, next) = list(&bucket, "/b", &wanted, most).now_or_never().unwrap().unwrap();
+                let (found, next) = list(&bucket, "/b", &wanted, max).now_or_never().unwrap().unwrap();
                 let names: Vec<String> = found.iter().map(|listed| listed.key().to_owned()).collect();
-                if most == MOST_LOOKED_AT {
+                if max == MAX_KEYS_SCANNED {
                     let page = (names.clone(), next.is_some());
                     prop_assert_eq!(page, expected(&keys, &wanted), "{:?} of {:?}", wanted, keys);
                 }
@@ -355,10 +355,10 @@ mod tests {
     }
 
     #[test]
-    fn a_prefix_that_no_key_can_have_lists_none() {
+    fn invalid_prefix_lists_no_keys() {
         let bucket = bucket(&["/b/a/x"], &["/b", "/b/a", "/b/.", "/b/a/.."]);
         let keys = |prefix: &str| {
-            let wanted = Wanted { prefix: prefix.into(), limit: 10, ..Wanted::default() };
+            let wanted = ListQuery { prefix: prefix.into(), limit: 10, ..ListQuery::default() };
             let (found, next) = list(&bucket, "/b", &wanted, 10).now_or_never().unwrap().unwrap();
             assert_eq!(next, None);
             found.iter().map(|listed| listed.key().to_owned()).collect::<Vec<_>>()
@@ -370,11 +370,11 @@ mod tests {
     }
 
     #[test]
-    fn a_page_ends_after_many_keys_with_the_same_beginning() {
+    fn scan_limit_ends_a_page_within_a_common_prefix() {
         let files: Vec<String> =
             (10..40).map(|number| format!("/b/a-{number}")).chain(["/b/b".into()]).collect();
         let bucket = bucket(&files.iter().map(String::as_str).collect::<Vec<_>>(), &["/b"]);
-        let mut wanted = Wanted { delimiter: Some("-".into()), limit: 10, ..Wanted::default() };
+        let mut wanted = ListQuery { delimiter: Some("-".into()), limit: 10, ..ListQuery::default() };
         let mut pages = Vec::new();
         loop {
             let (found, next) = list(&bucket, "/b", &wanted, 12).now_or_never().unwrap().unwrap();

@@ -13,15 +13,15 @@ use futures_util::{Stream, StreamExt as _};
 use s3s::dto::*;
 use s3s::{S3Error, S3Request, S3Response, S3Result, s3_error};
 
-use crate::responses::{Answer, bytes, describe};
 use crate::checks::check_version;
+use crate::checksums::{DeclaredChecksums, Hashing, StoredChecksum, set_checksum};
 use crate::conditions::{Conditions, date};
-use crate::http::User;
 use crate::errors::{custom, is_missing, refused};
-use crate::names::Place;
+use crate::http::User;
 use crate::metadata::{self, Notes, etag, modified};
+use crate::names::Place;
+use crate::responses::{Answer, bytes, describe};
 use crate::store::Store;
-use crate::checksums::{Claim, Hashing, Sums, tell};
 use crate::uploads::parts::check_number;
 
 /// The maximum number of attempts to open an object that is being replaced concurrently.
@@ -46,12 +46,12 @@ impl User {
     }
 
     /// Reads a whole file to compute a checksum that was not computed when it was stored.
-    pub(crate) async fn sum_of(&self, path: &str, algorithm: &str) -> S3Result<Sums> {
-        let of_cairn = |error| refused(error, "");
-        let mut hashing = Hashing::new(Claim::default().or(Some(algorithm)))?;
-        let mut body = Body::new(self.cluster.open(path).await.map_err(of_cairn)?, 0, u64::MAX);
+    pub(crate) async fn compute_checksum(&self, path: &str, algorithm: &str) -> S3Result<StoredChecksum> {
+        let to_s3_error = |error| refused(error, "");
+        let mut hashing = Hashing::new(DeclaredChecksums::default().or(Some(algorithm)))?;
+        let mut body = Body::new(self.cluster.open(path).await.map_err(to_s3_error)?, 0, u64::MAX);
         while let Some(bytes) = body.next().await {
-            hashing.update(&bytes.map_err(of_cairn)?);
+            hashing.update(&bytes.map_err(to_s3_error)?);
         }
         hashing.finish(None).map(|(_, sums)| sums)
     }
@@ -81,7 +81,7 @@ impl Span {
             (None, Some(number)) => Span::of_part(number, length, notes),
             // A suffix range of an empty object is the whole object.
             (Some(Range::Suffix { length: 1.. }), _) if length == 0 => Ok(whole),
-            (Some(range), _) if has_same(headers, status, notes) => {
+            (Some(range), _) if if_range_matches(headers, status, notes) => {
                 let bytes = range.check(length).map_err(|error| beyond(error.into(), length))?;
                 Ok(Span { bytes, is_whole: false, parts: None })
             }
@@ -141,7 +141,7 @@ fn beyond(mut error: S3Error, length: u64) -> S3Error {
 }
 
 /// Evaluates `If-Range`. Returns true if the header is absent.
-fn has_same(headers: &HeaderMap, status: &FileStatus, notes: &Notes) -> bool {
+fn if_range_matches(headers: &HeaderMap, status: &FileStatus, notes: &Notes) -> bool {
     let Some(named) = headers.get(IF_RANGE) else { return true };
     match ETag::parse_http_header(named.as_bytes()) {
         Ok(named) => named.strong_cmp(&etag(status, notes)),
@@ -242,7 +242,7 @@ mod tests {
     }
 
     #[test]
-    fn a_range_is_of_the_object_that_its_asker_has() {
+    fn range_applies_only_if_if_range_matches() {
         let notes = Notes { length: 10, etag: "new".into(), ..Notes::default() };
         let some = |bytes| Ok(Span { bytes, is_whole: false, parts: None });
         let whole = |length| Ok(Span { bytes: 0..length, is_whole: true, parts: None });
@@ -260,7 +260,7 @@ mod tests {
     }
 
     #[test]
-    fn a_part_is_where_its_upload_had_it() {
+    fn part_number_selects_the_uploaded_byte_range() {
         let notes = Notes { length: 27, etag: "a-4".into(), parts: vec![(3, 8), (1, 3)], ..Notes::default() };
         let part = |number| spans(27, &notes, None, Some(number), "").map(|span| (span.bytes, span.parts));
         assert_eq!(part(1), Ok((0..8, Some(4))));

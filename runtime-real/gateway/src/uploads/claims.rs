@@ -4,12 +4,12 @@
 use s3s::dto::{ChecksumType, CompletedPart};
 use s3s::{S3Error, S3Result, s3_error};
 
+use crate::checksums::{Part, Values, fields, multipart_checksum, named};
 use crate::http::User;
 use crate::metadata::{Notes, Upload, checksum_type};
-use crate::checksums::{Part, Values, fields, joined_sums, named};
 
 /// The declared size and checksums of the whole object.
-pub(crate) struct Whole {
+pub(crate) struct DeclaredObject {
     pub(crate) length: Option<i64>,
     pub(crate) sums: Values,
     pub(crate) kind: Option<ChecksumType>,
@@ -24,10 +24,10 @@ fn is_same(claimed: &str, made: &str) -> bool {
     claimed == made || made.rsplit_once('-').is_some_and(|(sum, _)| sum == claimed)
 }
 
-impl Whole {
+impl DeclaredObject {
     /// Checks the declared values against the object's metadata. Nothing else can be checked once the parts
     /// are deleted.
-    pub(crate) fn check_noted(&self, notes: &Notes) -> S3Result<()> {
+    pub(crate) fn check_stored(&self, notes: &Notes) -> S3Result<()> {
         if self.length.is_some_and(|length| u64::try_from(length) != Ok(notes.length)) {
             return Err(s3_error!(
                 InvalidRequest,
@@ -53,10 +53,10 @@ impl Whole {
 
 impl User {
     /// Returns the part at `path` with a checksum of the given algorithm, reading it if necessary.
-    async fn summed(&self, part: &Part, path: &str, algorithm: &str) -> S3Result<Part> {
+    async fn with_checksum(&self, part: &Part, path: &str, algorithm: &str) -> S3Result<Part> {
         let sums = match part.sums.algorithm == algorithm {
             true => part.sums.clone(),
-            false => self.sum_of(path, algorithm).await?,
+            false => self.compute_checksum(path, algorithm).await?,
         };
         Ok(Part { length: part.length, etag: part.etag.clone(), sums })
     }
@@ -65,14 +65,14 @@ impl User {
     /// resulting object's `notes`.
     pub(super) async fn check_claims(
         &self,
-        (of_parts, whole): (&[CompletedPart], &Whole),
+        (of_parts, whole): (&[CompletedPart], &DeclaredObject),
         (parts, paths): (&[Part], &[String]),
         (upload, notes): (&Upload, &Notes),
     ) -> S3Result<()> {
         for ((said, part), path) in of_parts.iter().zip(parts).zip(paths) {
             let values = fields!(said);
             for (algorithm, claimed) in named(&values) {
-                if self.summed(part, path, algorithm).await?.sums.value != claimed {
+                if self.with_checksum(part, path, algorithm).await?.sums.value != claimed {
                     let number = said.part_number.unwrap_or_default();
                     return Err(s3_error!(
                         InvalidPart,
@@ -81,19 +81,19 @@ impl User {
                 }
             }
         }
-        whole.check_noted(notes)?;
+        whole.check_stored(notes)?;
         let kind = whole.kind.clone().or(upload.algorithm.as_ref().map(|_| checksum_type(upload.is_full)));
         for (algorithm, claimed) in named(&whole.sums) {
             if algorithm == notes.sums.algorithm {
                 continue;
             }
-            let mut summed = Vec::new();
+            let mut with_checksum = Vec::new();
             for (part, path) in parts.iter().zip(paths) {
-                summed.push(self.summed(part, path, algorithm).await?);
+                with_checksum.push(self.with_checksum(part, path, algorithm).await?);
             }
             // If no checksum type was specified, accept either.
             let may_be = |is_full: &bool| kind.as_ref().is_none_or(|kind| *kind == checksum_type(*is_full));
-            let made = |is_full| joined_sums(&summed, Some(algorithm), is_full);
+            let made = |is_full| multipart_checksum(&with_checksum, Some(algorithm), is_full);
             if ![true, false]
                 .into_iter()
                 .filter(may_be)

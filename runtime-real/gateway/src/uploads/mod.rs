@@ -8,17 +8,17 @@ use cairn_client::FileStatus;
 use s3s::dto::*;
 use s3s::{S3Request, S3Result, s3_error};
 
-use crate::responses::{Answer, Encoding, answer, bytes, headers, owner};
-use crate::checks::{limit, metadata, refuse_promises, tags_of};
+use crate::checks::{limit, metadata, reject_unsupported, tags_of};
+use crate::checksums::{DeclaredChecksums, check_joinable, fields, set_checksum};
 use crate::conditions::Conditions;
 use crate::http::User;
 use crate::http::hosts::host_of;
 use crate::metadata::{self, Headers, Notes, Upload, modified};
-use crate::objects::listing::Wanted;
+use crate::objects::listing::ListQuery;
 use crate::objects::reading::Body;
+use crate::responses::{Answer, Encoding, answer, bytes, headers, owner};
 use crate::store::{Content, Store};
-use crate::checksums::{Claim, check_joinable, fields, tell};
-use claims::Whole;
+use claims::DeclaredObject;
 
 /// Returns the scheme and host that the client used. A proxy reports HTTPS in `x-forwarded-proto`.
 pub(crate) fn origin(headers: &HeaderMap, uri: &Uri) -> String {
@@ -32,7 +32,7 @@ pub(crate) async fn create(
     req: S3Request<CreateMultipartUploadInput>,
 ) -> Answer<CreateMultipartUploadOutput> {
     let input = req.input;
-    refuse_promises!(input);
+    reject_unsupported!(input);
     let user = User::of(&req.extensions)?;
     let place = store.root.place(&input.bucket, &input.key)?;
     if place.is_directory {
@@ -79,7 +79,10 @@ pub(crate) async fn put_part(req: S3Request<UploadPartInput>) -> Answer<UploadPa
     let under = user.upload_for(&input.upload_id, &input.bucket, &input.key, input.part_number).await?;
     // The object's checksum is computed from part checksums of the algorithm that the upload was created
     // with.
-    let claim = Claim { algorithm: under.upload.algorithm.clone(), ..Claim::of(&req.headers)? };
+    let claim = DeclaredChecksums {
+        algorithm: under.upload.algorithm.clone(),
+        ..DeclaredChecksums::of(&req.headers)?
+    };
     let claim = claim.or(input.checksum_algorithm.as_ref().map(ChecksumAlgorithm::as_str));
     let mut values = claim.values.clone();
     let content = Content { body: input.body, length: input.content_length, claim, trailers };
@@ -128,13 +131,14 @@ pub(crate) async fn copy_part(
     // The part's hash must be computed from its content, so the data is read and written again.
     let length = range.end - range.start;
     let body = reader.map(|reader| StreamingBlob::wrap(Body::new(reader, range.start, length)));
-    let claim = Claim { algorithm: under.upload.algorithm.clone(), ..Claim::default() };
+    let claim =
+        DeclaredChecksums { algorithm: under.upload.algorithm.clone(), ..DeclaredChecksums::default() };
     let content = Content { body, length: Some(length as i64), claim, trailers: None };
     let notes = user.add_part(&under, input.part_number, content).await?;
     let e_tag = Some(ETag::Strong(notes.etag.clone()));
     let mut result =
         CopyPartResult { e_tag, last_modified: Some(modified(&status)), ..CopyPartResult::default() };
-    tell!(notes.sums, result);
+    set_checksum!(notes.sums, result);
     answer(UploadPartCopyOutput { copy_part_result: Some(result), ..UploadPartCopyOutput::default() })
 }
 
@@ -144,7 +148,8 @@ pub(crate) async fn complete(
     let input = req.input;
     let user = User::of(&req.extensions)?;
     let parts = input.multipart_upload.as_ref().and_then(|named| named.parts.clone()).unwrap_or_default();
-    let claimed = Whole { length: input.mpu_object_size, sums: fields!(input), kind: input.checksum_type };
+    let claimed =
+        DeclaredObject { length: input.mpu_object_size, sums: fields!(input), kind: input.checksum_type };
     let conditions = Conditions::of(&req.extensions);
     let upload = (&*input.upload_id, &*input.bucket, &*input.key);
     let notes = user.complete(upload, parts, &conditions, &claimed).await?;
@@ -156,7 +161,7 @@ pub(crate) async fn complete(
         ..CompleteMultipartUploadOutput::default()
     };
     if !notes.sums.value.is_empty() {
-        tell!(notes.sums, output);
+        set_checksum!(notes.sums, output);
         output.checksum_type = Some(metadata::checksum_type(notes.sums.is_full));
     }
     answer(output)
@@ -184,7 +189,7 @@ pub(crate) async fn parts(req: S3Request<ListPartsInput>) -> Answer<ListPartsOut
             last_modified: Some(modified(&status)),
             ..Part::default()
         };
-        tell!(notes.sums, part);
+        set_checksum!(notes.sums, part);
         part
     };
     answer(ListPartsOutput {
@@ -212,7 +217,8 @@ pub(crate) async fn list(req: S3Request<ListMultipartUploadsInput>) -> Answer<Li
         (after, None) => after.is_empty() || key > after,
     };
     let all = user.uploads(&input.bucket).await?;
-    let wanted = Wanted { prefix: prefix.clone(), delimiter: input.delimiter.clone(), ..Wanted::default() };
+    let wanted =
+        ListQuery { prefix: prefix.clone(), delimiter: input.delimiter.clone(), ..ListQuery::default() };
     let (mut page, mut common) = (Vec::new(), Vec::new());
     // The last key or common prefix returned, with the upload id if it was a key.
     let (mut last, mut is_truncated) = (None::<(String, Option<String>)>, false);
@@ -273,7 +279,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_part_is_copied_whole_or_not_at_all() {
+    fn part_copy_range_beyond_the_source_is_rejected() {
         let copied = |range| copied(range, 10).map_err(|error| error.code().as_str().to_owned());
         assert_eq!(copied("bytes=0-9"), Ok(0..10));
         assert_eq!(copied("bytes=7-"), Ok(7..10));

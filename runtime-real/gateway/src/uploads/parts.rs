@@ -13,23 +13,23 @@ use cairn_core::message::PackKey;
 use s3s::dto::CompletedPart;
 use s3s::{S3Error, S3Result, s3_error};
 
-use super::claims::Whole;
+use super::claims::DeclaredObject;
+use crate::checksums::{Part, multipart_checksum, multipart_etag};
 use crate::conditions::Conditions;
-use crate::http::User;
 use crate::errors::{if_there, is_missing, refused};
+use crate::http::User;
 use crate::ids::{self, LENGTH, is_name};
 use crate::metadata::{Joined, Notes, Upload};
 use crate::store::{ATTEMPTS, Content, OBJECT_MODE, Stored, purge};
-use crate::checksums::{Part, joined_etag, joined_sums};
 
 /// The highest valid part number.
-const MOST_PARTS: i32 = 10_000;
+const MAX_PARTS: i32 = 10_000;
 /// The minimum size of every part but the last.
-const LEAST_BYTES: u64 = 5 * 1024 * 1024;
+const MIN_PART_BYTES: u64 = 5 * 1024 * 1024;
 /// The maximum number of files concatenated in one request.
-const JOINED: usize = 1_000;
+const MAX_CONCAT_SOURCES: usize = 1_000;
 /// The part sizes are stored with the object only if their run-length encoding has at most this many runs.
-const MOST_RUNS: usize = 200;
+const MAX_RUNS: usize = 200;
 /// Parts are private, whatever the mode of the final object.
 const PART_MODE: u16 = 0o600;
 /// The subdirectory of an upload that contains its parts.
@@ -38,13 +38,13 @@ pub(crate) const PARTS: &str = "parts";
 /// Validates a part number. Called before the part, which may have gigabytes, is stored.
 pub(crate) fn check_number(number: i32) -> S3Result<()> {
     match number {
-        1..=MOST_PARTS => Ok(()),
-        _ => Err(s3_error!(InvalidArgument, "the part number must be between 1 and {MOST_PARTS}")),
+        1..=MAX_PARTS => Ok(()),
+        _ => Err(s3_error!(InvalidArgument, "the part number must be between 1 and {MAX_PARTS}")),
     }
 }
 
 /// A multipart upload that is in progress or was recently completed.
-pub(crate) struct Under {
+pub(crate) struct UploadState {
     /// The upload's directory.
     path: String,
     /// Whether an earlier release created the upload. Its parts are then directly in `path`.
@@ -67,7 +67,7 @@ fn whole(path: &str, etag: &str) -> String {
     format!("{path}/whole-{etag}")
 }
 
-impl Under {
+impl UploadState {
     fn parts(&self) -> String {
         if self.is_old { self.path.clone() } else { format!("{}/{PARTS}", self.path) }
     }
@@ -82,7 +82,7 @@ fn runs(parts: &[Part]) -> Vec<(u32, u64)> {
             _ => runs.push((1, part.length)),
         }
     }
-    Some(runs).filter(|runs| runs.len() <= MOST_RUNS).unwrap_or_default()
+    Some(runs).filter(|runs| runs.len() <= MAX_RUNS).unwrap_or_default()
 }
 
 impl User {
@@ -99,17 +99,17 @@ impl User {
     }
 
     pub(crate) async fn begin_upload(&self, notes: Notes) -> S3Result<String> {
-        let id = format!("{}{}", ids::of_user(&self.name), ids::draw_name()?);
-        let (path, of_cairn) = (self.upload_path(&id)?, |error| refused(error, ""));
+        let id = format!("{}{}", ids::of_user(&self.name), ids::random_name()?);
+        let (path, to_s3_error) = (self.upload_path(&id)?, |error| refused(error, ""));
         let text = notes.checked_text()?;
         // Create both directories in one request.
         let parts = format!("{path}/{PARTS}");
-        self.at_home(|| self.cluster.mkdir(&*parts, true, 0o700)).await.map_err(of_cairn)?;
-        self.cluster.publish(&path, &path, Replaces::Anything, text).await.map_err(of_cairn)?;
+        self.in_private_dir(|| self.cluster.mkdir(&*parts, true, 0o700)).await.map_err(to_s3_error)?;
+        self.cluster.publish(&path, &path, Replaces::Anything, text).await.map_err(to_s3_error)?;
         Ok(id)
     }
 
-    async fn under(&self, id: &str, bucket: &str, key: &str) -> S3Result<Under> {
+    async fn under(&self, id: &str, bucket: &str, key: &str) -> S3Result<UploadState> {
         let path = self.upload_path(id)?;
         let status = self.status_at(&path).await?.ok_or_else(gone)?;
         let notes = Notes::of(&status);
@@ -117,7 +117,7 @@ impl User {
         let upload = upload
             .ok_or_else(|| s3_error!(NoSuchUpload, "the upload belongs to a different bucket or key"))?;
         let is_over = self.is_over(&path, &notes, &upload).await?;
-        Ok(Under { path, is_old: is_name(id), notes, upload, is_over, pack_key: PackKey::default() })
+        Ok(UploadState { path, is_old: is_name(id), notes, upload, is_over, pack_key: PackKey::default() })
     }
 
     /// Whether the upload's object has been stored; see the module documentation.
@@ -135,7 +135,7 @@ impl User {
     }
 
     /// Looks up a multipart upload that is still in progress.
-    pub(crate) async fn upload(&self, id: &str, bucket: &str, key: &str) -> S3Result<Under> {
+    pub(crate) async fn upload(&self, id: &str, bucket: &str, key: &str) -> S3Result<UploadState> {
         self.under(id, bucket, key)
             .await
             .and_then(|under| if under.is_over { Err(gone()) } else { Ok(under) })
@@ -189,7 +189,7 @@ impl User {
     }
 
     /// Lists the parts of an upload, sorted by number.
-    pub(crate) async fn parts(&self, under: &Under) -> S3Result<Vec<(i32, FileStatus, Notes)>> {
+    pub(crate) async fn parts(&self, under: &UploadState) -> S3Result<Vec<(i32, FileStatus, Notes)>> {
         let mut found = Vec::new();
         self.each_of(&under.parts(), |status| {
             let number = status.path.strip_prefix("part-").and_then(|number| number.parse().ok());
@@ -202,15 +202,26 @@ impl User {
     }
 
     /// Looks up an upload, and checks that a part with this number can be stored for it.
-    pub(crate) async fn upload_for(&self, id: &str, bucket: &str, key: &str, number: i32) -> S3Result<Under> {
+    pub(crate) async fn upload_for(
+        &self,
+        id: &str,
+        bucket: &str,
+        key: &str,
+        number: i32,
+    ) -> S3Result<UploadState> {
         let under = self.upload(id, bucket, key).await?;
         check_number(number)?;
         let pack_key = self.check_place(&self.root.place(bucket, key)?, &Conditions::default()).await?;
-        Ok(Under { pack_key, ..under })
+        Ok(UploadState { pack_key, ..under })
     }
 
     /// Stores a part and returns its metadata. It replaces any earlier part with the same number.
-    pub(crate) async fn add_part(&self, under: &Under, number: i32, content: Content) -> S3Result<Notes> {
+    pub(crate) async fn add_part(
+        &self,
+        under: &UploadState,
+        number: i32,
+        content: Content,
+    ) -> S3Result<Notes> {
         let Stored { path, length, etag, sums } = self.store(content, PART_MODE, under.pack_key).await?;
         let notes = Notes { length, etag, sums, ..Notes::default() };
         let to = format!("{}/part-{number:05}", under.parts());
@@ -241,13 +252,13 @@ impl User {
         (id, bucket, key): (&str, &str, &str),
         named: Vec<CompletedPart>,
         conditions: &Conditions,
-        claimed: &Whole,
+        claimed: &DeclaredObject,
     ) -> S3Result<Notes> {
         for _ in 0..ATTEMPTS {
             let under = self.under(id, bucket, key).await?;
             if under.is_over {
                 return match is_made_of(&under.notes, &named) {
-                    true => claimed.check_noted(&under.notes).map(|()| under.notes),
+                    true => claimed.check_stored(&under.notes).map(|()| under.notes),
                     false => Err(gone()),
                 };
             }
@@ -301,9 +312,9 @@ impl User {
     /// parts.
     async fn whole_of(
         &self,
-        under: &Under,
+        under: &UploadState,
         named: &[CompletedPart],
-        claimed: &Whole,
+        claimed: &DeclaredObject,
     ) -> S3Result<(Notes, Vec<String>)> {
         if named.is_empty() {
             return Err(s3_error!(MalformedXML, "the request lists no parts"));
@@ -327,13 +338,13 @@ impl User {
             let (etag, sums) = (notes.etag.clone(), notes.sums.clone());
             parts.push(Part { length: status.length, etag, sums });
         }
-        if parts.iter().rev().skip(1).any(|part| part.length < LEAST_BYTES) {
+        if parts.iter().rev().skip(1).any(|part| part.length < MIN_PART_BYTES) {
             return Err(s3_error!(EntityTooSmall, "every part but the last must be at least 5 MiB"));
         }
-        let sums = joined_sums(&parts, under.upload.algorithm.as_deref(), under.upload.is_full);
+        let sums = multipart_checksum(&parts, under.upload.algorithm.as_deref(), under.upload.is_full);
         let notes = Notes {
             length: parts.iter().map(|part| part.length).sum(),
-            etag: joined_etag(&parts),
+            etag: multipart_etag(&parts),
             sums: sums.unwrap_or_default(),
             parts: runs(&parts),
             upload: None,
@@ -347,14 +358,14 @@ impl User {
     /// concurrent callers succeeds.
     async fn join(
         &self,
-        under: &Under,
+        under: &UploadState,
         mut sources: Vec<String>,
         to: &str,
     ) -> cairn_client::Result<FileStatus> {
         let mut made = 0;
-        while sources.len() > JOINED {
+        while sources.len() > MAX_CONCAT_SOURCES {
             let mut joined = Vec::new();
-            for some in sources.chunks(JOINED) {
+            for some in sources.chunks(MAX_CONCAT_SOURCES) {
                 made += 1;
                 let to = format!("{}/joined-{made}", under.parts());
                 self.cluster.concat(some.iter().cloned(), &to, true, 0o600).await?;
@@ -374,7 +385,7 @@ fn is_made_of(notes: &Notes, named: &[CompletedPart]) -> bool {
         Some(Part { length: 0, etag, sums: Default::default() })
     };
     let parts: Option<Vec<Part>> = named.iter().map(part).collect();
-    parts.is_none_or(|parts| joined_etag(&parts) == notes.etag)
+    parts.is_none_or(|parts| multipart_etag(&parts) == notes.etag)
 }
 
 pub(crate) fn now_ms() -> u64 {
@@ -388,19 +399,19 @@ mod tests {
     use super::*;
 
     #[test]
-    fn equal_parts_are_noted_together() {
+    fn part_sizes_are_run_length_encoded() {
         let part = |length| Part { length, etag: "00".into(), sums: Default::default() };
         assert_eq!(runs(&[8, 8, 8, 3].map(part)), [(3, 8), (1, 3)]);
         assert_eq!(runs(&(0..300).map(part).collect::<Vec<_>>()), []);
     }
 
     #[test]
-    fn the_same_parts_are_known_again() {
+    fn repeated_completion_is_recognized_by_part_etags() {
         let named =
             |etag: &str| CompletedPart { e_tag: Some(ETag::Strong(etag.into())), ..Default::default() };
         let part =
             Part { length: 1, etag: "0cc175b9c0f1b6a831c399e269772661".into(), sums: Default::default() };
-        let notes = Notes { etag: joined_etag(&[part]), ..Notes::default() };
+        let notes = Notes { etag: multipart_etag(&[part]), ..Notes::default() };
         assert!(is_made_of(&notes, &[named("0cc175b9c0f1b6a831c399e269772661")]));
         assert!(is_made_of(&notes, &[CompletedPart::default()]));
         assert!(!is_made_of(&notes, &[named("92eb5ffee6ae2fec3ad71c777531578f")]));

@@ -10,9 +10,9 @@ use fuser::asynchronous::{AttrResponse, RequestContext, Result, SetAttr};
 use fuser::{AccessFlags, Errno, FileHandle, INodeNo, TimeOrNow};
 
 use super::Kernel;
-use super::requests::SOON;
+use super::errno::{ATTR_TTL, attributes, errno, is_in_snapshot, is_xattr};
+use super::requests::FAST_FAIL_TIMEOUT;
 use super::stale::is_gone;
-use super::errno::{BELIEVED, attributes, errno, is_past, is_xattr};
 use crate::files::is_missing;
 use crate::later::Changes;
 use crate::locked;
@@ -47,7 +47,7 @@ impl Kernel {
         let file = self.file(number);
         let asked = self.answer(context, cluster.file_status(MasterRequest::StatFile { file }));
         let answer = match number.0 {
-            ROOT => match tokio::time::timeout(SOON, asked).await {
+            ROOT => match tokio::time::timeout(FAST_FAIL_TIMEOUT, asked).await {
                 Ok(answer) => answer?,
                 Err(_) => return locked(&self.nodes).known(ROOT).ok_or(Errno::EIO),
             },
@@ -78,8 +78,8 @@ impl Kernel {
         };
         let known = self.tell(number.0, seen, false).await;
         let shown = locked(&self.nodes).shown(number.0, &known);
-        let believed = if self.is_guess(number.0, &known) { Duration::ZERO } else { BELIEVED };
-        Ok(AttrResponse::new(believed, attributes(shown, &known)))
+        let ttl = if self.is_guess(number.0, &known) { Duration::ZERO } else { ATTR_TTL };
+        Ok(AttrResponse::new(ttl, attributes(shown, &known)))
     }
 
     pub(super) async fn change_attributes(
@@ -89,14 +89,14 @@ impl Kernel {
         (changes, drops_set_id): (&SetAttr, bool),
         handle: Option<FileHandle>,
     ) -> Result<AttrResponse> {
-        if is_past(self.file(number)) {
+        if is_in_snapshot(self.file(number)) {
             return Err(Errno::EROFS);
         }
         let mut wanted = self.in_names(changes).await;
         if changes.size.is_none()
             && let Some(known) = self.set_later(context, number, &wanted).await
         {
-            return Ok(AttrResponse::new(BELIEVED, attributes(number.0, &known)));
+            return Ok(AttrResponse::new(ATTR_TTL, attributes(number.0, &known)));
         }
         self.settle_attributes(context, number).await?;
         // A file must not run as its new owner after `chown`, even if another host set the bit a moment ago.
@@ -115,7 +115,7 @@ impl Kernel {
             Some(_) => self.with_written(number.0, seen),
             None => self.tell(number.0, seen, false).await,
         };
-        Ok(AttrResponse::new(BELIEVED, attributes(number.0, &known)))
+        Ok(AttrResponse::new(ATTR_TTL, attributes(number.0, &known)))
     }
 
     /// Converts all changes except the size to the form that the masters accept.
@@ -137,7 +137,7 @@ impl Kernel {
 
     /// Defers attribute changes if that is allowed. Returns the attributes with them applied.
     async fn set_later(&self, context: &RequestContext, number: INodeNo, wanted: &Changes) -> Option<Known> {
-        let made = self.files.sound(number.0).into_iter().find(|file| locked(&file.later).is_allowed)?;
+        let made = self.files.usable(number.0).into_iter().find(|file| locked(&file.later).is_allowed)?;
         let identity = self.cluster(context).await.identity();
         let may_wait = wanted.may_wait(&self.known(number.0)?, identity.user == "root");
         let mut later = locked(&made.later);
@@ -149,7 +149,7 @@ impl Kernel {
 
     /// Sends deferred attributes, before a request that depends on them.
     pub(super) async fn settle_attributes(&self, context: &RequestContext, number: INodeNo) -> Result<()> {
-        let waits = self.files.sound(number.0).iter().any(|file| locked(&file.later).is_waiting());
+        let waits = self.files.usable(number.0).iter().any(|file| locked(&file.later).is_waiting());
         if waits { self.settle(context, number.0).await } else { Ok(()) }
     }
 
@@ -194,7 +194,7 @@ impl Kernel {
     }
 
     async fn is_written_by_others(&self, context: &RequestContext, number: u64) -> bool {
-        let mut written = self.files.sound(number);
+        let mut written = self.files.usable(number);
         written.retain(|file| file.unsent().is_some());
         !written.is_empty() && {
             let user = self.cluster(context).await.identity().user;
@@ -209,7 +209,7 @@ impl Kernel {
         status: &FileStatus,
         wanted: AccessFlags,
     ) -> Result<()> {
-        if wanted.contains(AccessFlags::W_OK) && is_past(status.node) {
+        if wanted.contains(AccessFlags::W_OK) && is_in_snapshot(status.node) {
             return Err(Errno::EROFS);
         }
         let (identity, mode) = (self.cluster(context).await.identity(), status.mode);
@@ -284,7 +284,7 @@ impl Kernel {
     ) -> Result<()> {
         let known = Some(name).filter(|name| is_xattr(name)).and_then(OsStr::to_str);
         let (name, file) = (known.ok_or(Errno::EOPNOTSUPP)?.to_owned(), self.file(number));
-        if is_past(file) {
+        if is_in_snapshot(file) {
             return Err(Errno::EROFS);
         }
         if value.as_ref().is_some_and(|value| value.len() > Xattr::MAX_VALUE) {

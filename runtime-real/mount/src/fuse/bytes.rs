@@ -7,8 +7,8 @@ use fuser::asynchronous::{ReadResponse, RequestContext, Result, WriteData};
 use fuser::{AccessFlags, Errno, FallocateFlags, FileHandle, INodeNo, OpenFlags, Whence};
 
 use super::Kernel;
-use super::errno::of_bytes;
-use crate::files::{Handle, How};
+use super::errno::io_errno;
+use crate::files::{Handle, OpenMode};
 use crate::{CommitMode, delegations};
 
 impl Kernel {
@@ -26,7 +26,7 @@ impl Kernel {
         // zeros.
         self.known(handle.file.number);
         let reading = async move { files.read(thread, &handle.file, offset, size).await };
-        self.on_file(context, Box::pin(reading)).await.map(ReadResponse::new).map_err(of_bytes)
+        self.on_file(context, Box::pin(reading)).await.map(ReadResponse::new).map_err(io_errno)
     }
 
     /// `flags` are the file's open flags, or `None` if the kernel is writing back mapped pages.
@@ -54,7 +54,7 @@ impl Kernel {
         let written = self.on_file(context, Box::pin(writing)).await;
         if written.is_err() {
             self.cached(number, |cached| cached.spoil());
-            return written.map(|()| 0).map_err(of_bytes);
+            return written.map(|()| 0).map_err(io_errno);
         }
         if !is_direct {
             self.cached(number, |cached| cached.written(offset..end));
@@ -67,12 +67,12 @@ impl Kernel {
 
     /// Sends all users' buffered writes to a file.
     pub(super) async fn settle(&self, context: &RequestContext, number: u64) -> Result<()> {
-        if self.files.sound(number).iter().all(|file| !file.is_ahead()) {
+        if self.files.usable(number).iter().all(|file| !file.has_unsent()) {
             return Ok(());
         }
         let (files, thread) = (self.files.clone(), context.pid());
         let sent = self.on_file(context, Box::pin(async move { files.settle(thread, number).await })).await;
-        self.after_sending(number, sent).map_err(of_bytes)
+        self.after_sending(number, sent).map_err(io_errno)
     }
 
     pub(super) async fn sync(&self, context: &RequestContext, handle: FileHandle) -> Result<()> {
@@ -83,7 +83,7 @@ impl Kernel {
             handle.tell(files.settle(thread, number).await)?;
             handle.file.await_log().await
         };
-        self.after_sending(number, self.on_file(context, Box::pin(syncing)).await).map_err(of_bytes)
+        self.after_sending(number, self.on_file(context, Box::pin(syncing)).await).map_err(io_errno)
     }
 
     /// Waits until a directory's changes are committed. For the mount's root, waits for all changes.
@@ -91,7 +91,7 @@ impl Kernel {
         let (cluster, directory) =
             (self.masters.cluster.clone(), (number.0 != ROOT).then(|| self.file(number)));
         let settling = async move { delegations::settle(&cluster, directory).await };
-        self.on_file(context, Box::pin(settling)).await.map_err(of_bytes)
+        self.on_file(context, Box::pin(settling)).await.map_err(io_errno)
     }
 
     /// Invalidates the page cache after a failed send, because it may hold data that was never stored.
@@ -117,7 +117,7 @@ impl Kernel {
         }
         let status = self.status_of(context, number).await?;
         self.check_access(context, &status, AccessFlags::W_OK).await?;
-        let how = How { reads: false, writes: false, is_direct: true };
+        let how = OpenMode { reads: false, writes: false, is_direct: true };
         let (id, open) = self.handle_for(context, status, how).await?;
         let cut = self.cut(context, &open, size).await;
         self.known(number.0);
@@ -132,13 +132,13 @@ impl Kernel {
             return Err(Errno::EFBIG);
         }
         let cutting = async move {
-            files.give_way(thread, &file).await?;
+            files.flush_other_users(thread, &file).await?;
             file.resize(thread, size).await
         };
         match self.on_file(context, Box::pin(cutting)).await {
             Ok(()) => self.cached(handle.file.number, |cached| cached.resized(size)),
             Err(error @ (Errno::EACCES | Errno::EPERM)) => return Err(error),
-            Err(error) => return Err(of_bytes(error)),
+            Err(error) => return Err(io_errno(error)),
         }
         Ok(())
     }
@@ -161,7 +161,7 @@ impl Kernel {
             return Err(Errno::EFBIG);
         }
         let new = end.saturating_sub(file.seen().1.max(offset));
-        if new > 0 && new * u64::from(file.replication) > self.figures(context).await?.space().1 {
+        if new > 0 && new * u64::from(file.replication) > self.cluster_status(context).await?.space().1 {
             return Err(Errno::ENOSPC);
         }
         if mode.is_empty() {
@@ -170,7 +170,7 @@ impl Kernel {
                 files.settle(thread, number).await?;
                 file.grow(end).await
             };
-            self.on_file(context, Box::pin(growing)).await.map_err(of_bytes)?;
+            self.on_file(context, Box::pin(growing)).await.map_err(io_errno)?;
             self.tell_known(number).await;
         }
         Ok(())
@@ -188,7 +188,7 @@ impl Kernel {
         let found = match handle.how.reads && self.settle(context, file.number).await.is_ok() {
             true => {
                 let seeking = async move { file.seek(offset, is_hole).await };
-                self.on_file(context, Box::pin(seeking)).await.map_err(of_bytes)?
+                self.on_file(context, Box::pin(seeking)).await.map_err(io_errno)?
             }
             // Reporting the whole file as data is always valid.
             false => {

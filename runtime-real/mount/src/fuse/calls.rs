@@ -14,11 +14,11 @@ use fuser::{
     LockOwner, LockType, Mode, OpenFlags, Owner, RenameFlags, Whence, WriteFlags, XattrFlags,
 };
 
-use super::requests::SOON;
 use super::directories::Listed;
 use super::locking::kind_of;
 use super::loss::is_loss_attribute;
 use super::names::text;
+use super::requests::FAST_FAIL_TIMEOUT;
 use super::{Kernel, errno};
 use crate::locked;
 
@@ -145,11 +145,11 @@ impl AsyncFilesystem for Kernel {
     }
 
     async fn unlink(&self, context: &RequestContext, parent: INodeNo, name: &OsStr) -> Result<()> {
-        self.take_away(context, (parent, text(name)?), false).await
+        self.remove_name(context, (parent, text(name)?), false).await
     }
 
     async fn rmdir(&self, context: &RequestContext, parent: INodeNo, name: &OsStr) -> Result<()> {
-        self.take_away(context, (parent, text(name)?), true).await
+        self.remove_name(context, (parent, text(name)?), true).await
     }
 
     async fn link(
@@ -159,7 +159,7 @@ impl AsyncFilesystem for Kernel {
         new_parent: INodeNo,
         new_name: &OsStr,
     ) -> Result<EntryResponse> {
-        self.add_name(context, number, (new_parent, text(new_name)?)).await
+        self.hard_link(context, number, (new_parent, text(new_name)?)).await
     }
 
     async fn rename(
@@ -176,7 +176,7 @@ impl AsyncFilesystem for Kernel {
             return Err(Errno::EINVAL);
         }
         let replace = !flags.contains(RenameFlags::RENAME_NOREPLACE);
-        self.give_name(context, (parent, text(name)?), (new_parent, text(new_name)?), replace).await
+        self.rename_entry(context, (parent, text(name)?), (new_parent, text(new_name)?), replace).await
     }
 
     async fn open(
@@ -243,7 +243,7 @@ impl AsyncFilesystem for Kernel {
     async fn syncfs(&self, context: &RequestContext, _number: INodeNo) -> Result<()> {
         let files = self.files.clone();
         let sending = async move { files.send_all().await };
-        self.on_file(context, Box::pin(sending)).await.map_err(errno::of_bytes)?;
+        self.on_file(context, Box::pin(sending)).await.map_err(errno::io_errno)?;
         self.sync_directory(context, INodeNo(cairn_core::mount::ROOT)).await
     }
 
@@ -427,7 +427,9 @@ impl AsyncFilesystem for Kernel {
     }
 
     async fn statfs(&self, context: &RequestContext, _number: INodeNo) -> Result<StatfsResponse> {
-        let status = tokio::time::timeout(SOON, self.figures(context)).await.or(Err(Errno::EIO))??;
+        let status = tokio::time::timeout(FAST_FAIL_TIMEOUT, self.cluster_status(context))
+            .await
+            .or(Err(Errno::EIO))??;
         let (total, free) = status.space();
         let block = 64 * 1024;
         let mut told = StatfsResponse::default();

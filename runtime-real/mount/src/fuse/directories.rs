@@ -10,8 +10,8 @@ use fuser::asynchronous::{OpenResponse, RequestContext, Result};
 use fuser::{Errno, FileHandle, FopenFlags, INodeNo};
 
 use super::Kernel;
+use super::errno::{ATTR_TTL, errno};
 use super::requests::Answer;
-use super::errno::{BELIEVED, errno};
 use crate::files::is_missing;
 use crate::locked;
 
@@ -66,7 +66,7 @@ impl Kernel {
     /// Whether a page may be out of date.
     fn is_old(&self, as_of: Option<(Instant, u64)>) -> bool {
         as_of.is_none_or(|(at, changes)| {
-            at.elapsed() >= BELIEVED || changes != self.changes.load(Ordering::Relaxed)
+            at.elapsed() >= ATTR_TTL || changes != self.changes.load(Ordering::Relaxed)
         })
     }
 

@@ -10,7 +10,7 @@ use fuser::asynchronous::EntryResponse;
 use fuser::{Errno, FileAttr, FileType, Generation, INodeNo};
 
 /// How long the kernel caches names and attributes.
-pub(super) const BELIEVED: Duration = Duration::from_secs(1);
+pub(super) const ATTR_TTL: Duration = Duration::from_secs(1);
 const BLOCK: u64 = 512;
 
 /// Maps an error to an errno. Errors that the errno does not describe are also logged.
@@ -55,7 +55,7 @@ pub(super) fn errno(error: &ClientError) -> Errno {
 
 /// Maps an errno to one that `read`, `write`, `fsync` and `close` may return. Their callers do not expect
 /// name or permission errors.
-pub(super) fn of_bytes(error: Errno) -> Errno {
+pub(super) fn io_errno(error: Errno) -> Errno {
     match error {
         Errno::ENOENT => Errno::ESTALE,
         Errno::ENOSPC | Errno::EFBIG | Errno::EINTR | Errno::ESTALE | Errno::EIO => error,
@@ -67,7 +67,7 @@ pub(super) fn of_bytes(error: Errno) -> Errno {
 }
 
 /// Returns whether a file is in a snapshot, or is a list of snapshots.
-pub(super) fn is_past(file: FileId) -> bool {
+pub(super) fn is_in_snapshot(file: FileId) -> bool {
     file.of_present() != file
 }
 
@@ -141,10 +141,10 @@ pub(super) fn major_minor(device: u32) -> (u32, u32) {
 /// Builds the reply to a lookup. An entry that may be outdated gets a TTL of zero, so the kernel revalidates
 /// it before use.
 pub(super) fn entry(number: u64, known: &Known, is_old: bool) -> EntryResponse {
-    let name = if is_old { Duration::ZERO } else { BELIEVED };
+    let name = if is_old { Duration::ZERO } else { ATTR_TTL };
     // A file in a snapshot shows an `st_ino` that differs from its inode number, and only `getattr` can
     // report that.
-    let file = if is_past(FileId(number)) { Duration::ZERO } else { name };
+    let file = if is_in_snapshot(FileId(number)) { Duration::ZERO } else { name };
     // Inode numbers are never reused.
     EntryResponse::new(file, name, attributes(number, known), Generation(0))
 }
@@ -152,7 +152,7 @@ pub(super) fn entry(number: u64, known: &Known, is_old: bool) -> EntryResponse {
 #[cfg(test)]
 mod tests {
     #[test]
-    fn devices_come_back() {
+    fn device_numbers_round_trip() {
         for numbers in [(8, 1), (0xfff, 0xf_ffff), (0, 0), (259, 300)] {
             assert_eq!(super::major_minor(super::device(numbers)), numbers);
         }

@@ -10,14 +10,14 @@ use fuser::asynchronous::{LockResponse, RequestContext, Result};
 use fuser::{Errno, FileHandle, INodeNo, LockType};
 
 use super::Kernel;
+use super::errno::io_errno;
 use super::requests::Answer;
-use super::errno::of_bytes;
 use crate::files::{Files, Handle};
 use crate::locks::{Locks, Owner};
 
 /// The first and the maximum interval at which a blocked caller retries a lock.
-const AGAIN: Duration = Duration::from_millis(5);
-const LONGEST: Duration = Duration::from_millis(200);
+const MIN_RETRY_INTERVAL: Duration = Duration::from_millis(5);
+const MAX_RETRY_INTERVAL: Duration = Duration::from_millis(200);
 
 pub(super) fn kind_of(lock: LockType) -> LockKind {
     match lock {
@@ -36,7 +36,7 @@ fn no_lock(error: ClientError) -> Errno {
 /// Updates a file's open handles after its locks changed, so that writes succeed only while the remaining
 /// locks are held.
 async fn guard(files: &Files, locks: &Locks, file: FileId) {
-    for open in files.sound(file.0) {
+    for open in files.usable(file.0) {
         open.guard(locks.guard(file)).await;
     }
 }
@@ -99,22 +99,22 @@ impl Kernel {
         {
             let open = handle.file.clone();
             sent = self.on_file(context, Box::pin(async move { open.send_or_give_up(thread).await })).await;
-            sent = self.after_sending(number.0, sent).map_err(of_bytes);
+            sent = self.after_sending(number.0, sent).map_err(io_errno);
         }
         if sent == Err(Errno::EINTR) || sent.is_err() && lock.kind != LockKind::Free {
             return sent;
         }
-        let mut pause = AGAIN;
+        let mut pause = MIN_RETRY_INTERVAL;
         loop {
             let trying = try_lock(self.files.clone(), self.locks.clone(), (file, id.0), lock.clone());
-            match self.to_its_end(context, Box::pin(trying)).await?.map_err(no_lock)? {
+            match self.run_to_completion(context, Box::pin(trying)).await?.map_err(no_lock)? {
                 true => break,
                 false if non_blocking => return Err(Errno::EAGAIN),
                 // Any signal interrupts this wait, as on a local disk. No request is in flight that could
                 // still grant the lock.
                 false => context.interruptible(tokio::time::sleep(pause)).await?,
             }
-            pause = (pause * 2).min(LONGEST);
+            pause = (pause * 2).min(MAX_RETRY_INTERVAL);
         }
         if lock.kind != LockKind::Free {
             // The page cache may predate what other clients wrote under their locks.
@@ -125,7 +125,7 @@ impl Kernel {
     }
 
     /// Flushes a file and releases these owners' locks on it. The caller must hold the file's turn.
-    pub(super) async fn let_go(&self, handle: &Handle, owners: &[Owner]) -> Answer<()> {
+    pub(super) async fn release_locks(&self, handle: &Handle, owners: &[Owner]) -> Answer<()> {
         let mut done = Ok(());
         match handle.file.is_stuck() {
             // A flush has just failed.

@@ -1,18 +1,18 @@
 //! Handles FUSE requests. Only this module depends on `fuser`; `calls` lists the operations and their
 //! handlers.
 
-mod requests;
 mod attributes;
 mod bytes;
 mod calls;
 mod directories;
+mod errno;
 mod locking;
 mod loss;
 mod names;
 mod opening;
 mod pages;
+mod requests;
 mod stale;
-mod errno;
 
 use std::collections::HashMap;
 use std::path::Path;
@@ -30,9 +30,9 @@ use crate::locks::Locks;
 use crate::owners::Owners;
 use crate::write_back::WriteBack;
 use crate::{CommitMode, Masters, MountOptions, SCHEME, locked, rescue};
-use requests::Serves;
 use directories::Directory;
 use pages::Pages;
+use requests::Serves;
 use stale::Stale;
 
 /// The kernel's read-ahead size for sequential reads.
@@ -57,7 +57,7 @@ pub(crate) struct Kernel {
     notifier: Arc<OnceLock<Notifier>>,
     /// The cluster was recently unreachable, so calls fail fast. Otherwise each component of a path would
     /// wait for the full timeout.
-    is_away: AtomicBool,
+    is_unreachable: AtomicBool,
 }
 
 /// Ends a mount.
@@ -86,7 +86,7 @@ impl Kernel {
         let owners = Owners::default();
         let known = Known::of(root, owners.of(root).await);
         let serves = match masters.cluster.identity() {
-            _ if options.everybody => Serves::Everybody,
+            _ if options.everybody => Serves::AllUsers,
             identity if identity == current_identity() => Serves::Account(identity.groups),
             _ => Serves::Named,
         };
@@ -111,7 +111,7 @@ impl Kernel {
             pages: Pages::default(),
             owners,
             notifier: Arc::default(),
-            is_away: AtomicBool::new(false),
+            is_unreachable: AtomicBool::new(false),
         }
     }
 

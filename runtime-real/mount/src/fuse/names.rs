@@ -11,14 +11,14 @@ use fuser::asynchronous::{EntryResponse, RequestContext, Result};
 use fuser::{Errno, INodeNo};
 
 use super::Kernel;
+use super::errno::{entry, is_in_snapshot};
 use super::stale::is_gone;
-use super::errno::{entry, is_past};
-use crate::files::ELSEWHERE;
+use crate::files::REMOTE_UNLINK_GRACE;
 use crate::{delegations, locked};
 
 /// How long an unlinked file is retained if this host has it open. It is purged earlier, when the last local
 /// handle closes.
-const HERE_MS: u64 = 7 * 24 * 3_600_000;
+const OPEN_UNLINKED_KEEP_MS: u64 = 7 * 24 * 3_600_000;
 
 /// A name in a directory.
 pub(super) type Name<'a> = (INodeNo, &'a str);
@@ -43,9 +43,9 @@ impl Kernel {
     fn changeable(&self, (parent, name): Name<'_>) -> Result<String> {
         let there = locked(&self.nodes).at(parent.0, name);
         match () {
-            () if is_past(self.file(parent)) => Err(Errno::EROFS),
+            () if is_in_snapshot(self.file(parent)) => Err(Errno::EROFS),
             // The `.snapshot` directory itself.
-            () if there.is_some_and(|there| is_past(self.file(INodeNo(there)))) => Err(Errno::EROFS),
+            () if there.is_some_and(|there| is_in_snapshot(self.file(INodeNo(there)))) => Err(Errno::EROFS),
             () => self.child((parent, name)),
         }
     }
@@ -151,14 +151,14 @@ impl Kernel {
     }
 
     /// Creates a hard link.
-    pub(super) async fn add_name(
+    pub(super) async fn hard_link(
         &self,
         context: &RequestContext,
         number: INodeNo,
         to: Name<'_>,
     ) -> Result<EntryResponse> {
         let (file, path) = (self.file(number), self.changeable(to)?);
-        if is_past(file) {
+        if is_in_snapshot(file) {
             return Err(Errno::EXDEV);
         }
         // The new name must not show fewer bytes than the old one.
@@ -172,21 +172,21 @@ impl Kernel {
     /// Returns how long to retain a file that is being unlinked. `None` is the normal trash period.
     fn keep_ms(&self, number: Option<u64>) -> Option<u64> {
         match number {
-            Some(number) if !self.files.of(number).is_empty() => Some(HERE_MS),
+            Some(number) if !self.files.of(number).is_empty() => Some(OPEN_UNLINKED_KEEP_MS),
             _ if self.keeps => None,
-            _ => Some(ELSEWHERE.as_millis() as u64),
+            _ => Some(REMOTE_UNLINK_GRACE.as_millis() as u64),
         }
     }
 
     /// Schedules the purge of a file that was unlinked while open.
     fn lose_name(&self, cluster: &Cluster, number: Option<u64>, keep_ms: Option<u64>, entry: TrashId) {
-        if let Some(number) = number.filter(|_| entry.0 != 0 && keep_ms == Some(HERE_MS)) {
+        if let Some(number) = number.filter(|_| entry.0 != 0 && keep_ms == Some(OPEN_UNLINKED_KEEP_MS)) {
             self.files.unlink(number, cluster, entry);
         }
     }
 
     /// Removes a file or an empty directory.
-    pub(super) async fn take_away(
+    pub(super) async fn remove_name(
         &self,
         context: &RequestContext,
         name: Name<'_>,
@@ -207,7 +207,7 @@ impl Kernel {
     }
 
     /// Renames a file or directory. With `replace`, an existing target is replaced.
-    pub(super) async fn give_name(
+    pub(super) async fn rename_entry(
         &self,
         context: &RequestContext,
         from: Name<'_>,

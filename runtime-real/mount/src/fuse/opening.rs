@@ -8,19 +8,19 @@ use fuser::asynchronous::{EntryResponse, OpenResponse, RequestContext, Result};
 use fuser::{AccessFlags, Errno, FileHandle, FopenFlags, INodeNo, OpenAccMode, OpenFlags};
 
 use super::Kernel;
+use super::errno::{entry, errno, io_errno};
 use super::names::Name;
-use super::errno::{entry, errno, of_bytes};
-use crate::files::{Handle, How, is_missing};
+use crate::files::{Handle, OpenMode, is_missing};
 use crate::locks::Owner;
 use crate::{CommitMode, locked};
 
 /// The open flag that the kernel sets for a file that is being executed.
-const TO_RUN: i32 = 0x20;
+const FMODE_EXEC: i32 = 0x20;
 /// How many times to try a name that other clients keep creating and removing.
 const TRIES: u32 = 10;
 
-fn how(flags: OpenFlags) -> How {
-    How {
+fn how(flags: OpenFlags) -> OpenMode {
+    OpenMode {
         reads: flags.acc_mode() != OpenAccMode::O_WRONLY,
         writes: flags.acc_mode() != OpenAccMode::O_RDONLY,
         // The offset of an append is only known once it is stored, so the kernel cannot cache it.
@@ -32,11 +32,11 @@ fn needs(flags: OpenFlags) -> AccessFlags {
     let (how, mut needs) = (how(flags), AccessFlags::empty());
     needs.set(AccessFlags::R_OK, how.reads);
     needs.set(AccessFlags::W_OK, how.writes || flags.0 & libc::O_TRUNC != 0);
-    needs.set(AccessFlags::X_OK, flags.0 & TO_RUN != 0);
+    needs.set(AccessFlags::X_OK, flags.0 & FMODE_EXEC != 0);
     needs
 }
 
-fn opened(id: u64, how: How) -> OpenResponse {
+fn opened(id: u64, how: OpenMode) -> OpenResponse {
     // Stale pages were already invalidated.
     let flags = if how.is_direct { FopenFlags::FOPEN_DIRECT_IO } else { FopenFlags::empty() };
     OpenResponse::new(FileHandle(id), flags | FopenFlags::FOPEN_KEEP_CACHE)
@@ -52,7 +52,7 @@ impl Kernel {
         &self,
         context: &RequestContext,
         status: FileStatus,
-        how: How,
+        how: OpenMode,
     ) -> Result<(u64, Arc<Handle>)> {
         let (file, cluster) = (status.node, self.cluster(context).await);
         let opening = self.files.open(cluster, status, how, self.masters.are_current());
@@ -170,9 +170,9 @@ impl Kernel {
         // Closing any descriptor releases all of the process's `fcntl` locks on the file.
         let _turn = self.locks.turn(owner.file).await;
         if self.locks.has(owner) {
-            sent = sent.and(self.let_go(&handle, &[owner]).await.map_err(|error| errno(&error)));
+            sent = sent.and(self.release_locks(&handle, &[owner]).await.map_err(|error| errno(&error)));
         }
-        self.after_sending(number, sent).map_err(of_bytes)
+        self.after_sending(number, sent).map_err(io_errno)
     }
 
     /// Handles `release`: the last reference to a handle is gone.
@@ -181,7 +181,7 @@ impl Kernel {
         let file = self.file(number);
         let turn = self.locks.turn(file).await;
         let owners = self.locks.orphans(file, id.0);
-        let mut sent = if owners.is_empty() { Ok(()) } else { self.let_go(&handle, &owners).await };
+        let mut sent = if owners.is_empty() { Ok(()) } else { self.release_locks(&handle, &owners).await };
         drop(turn);
         if handle.how.writes && !handle.file.is_stuck() {
             // Mapped pages may have been written after the last close.

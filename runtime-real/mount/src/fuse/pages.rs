@@ -14,14 +14,14 @@ use crate::locked;
 use crate::turns::Turns;
 
 /// How long an attribute request waits for a file's last byte.
-const LAST_BYTE: Duration = Duration::from_secs(1);
+const LAST_BYTE_TIMEOUT: Duration = Duration::from_secs(1);
 /// How long attributes that the kernel ignored can be reused for its next request.
-const FRESH: Duration = Duration::from_millis(100);
+const IGNORED_REPLY_TTL: Duration = Duration::from_millis(100);
 /// How long to wait for a moment with no page I/O on a file.
-const IDLE: Duration = Duration::from_millis(100);
+const IDLE_TIMEOUT: Duration = Duration::from_millis(100);
 
 /// A notification for the kernel. It is boxed so that one task type serves all of them.
-type News = Box<dyn FnOnce(&Notifier) -> std::io::Result<()> + Send>;
+type Notification = Box<dyn FnOnce(&Notifier) -> std::io::Result<()> + Send>;
 
 #[derive(Default)]
 pub(super) struct Pages {
@@ -55,7 +55,7 @@ impl Pages {
         let busy =
             |up_to| locked(&self.busy).range((number, 0)..=(number, up_to)).next_back().map(|busy| busy.1);
         let (Some(last), began) = (busy(u64::MAX), Instant::now()) else { return };
-        while busy(if began.elapsed() < IDLE { u64::MAX } else { last }).is_some() {
+        while busy(if began.elapsed() < IDLE_TIMEOUT { u64::MAX } else { last }).is_some() {
             tokio::time::sleep(Duration::from_millis(1)).await;
         }
     }
@@ -64,7 +64,7 @@ impl Pages {
 impl Kernel {
     /// Returns a file's attributes including local writes. No later read ends before that length.
     pub(super) fn with_written(&self, number: u64, seen: Known) -> Known {
-        let files = self.files.sound(number);
+        let files = self.files.usable(number);
         let mut nodes = locked(&self.nodes);
         let mut known = nodes.with_written((number, seen), &files, |file, told| {
             let sight = file.sight(told);
@@ -84,7 +84,7 @@ impl Kernel {
     /// Returns the cached attributes if they were just reported and the kernel ignored them.
     pub(super) fn ignored(&self, number: u64) -> Option<Known> {
         let dropped = locked(&self.pages.dropped).remove(&number)?;
-        (dropped.elapsed() < FRESH).then(|| locked(&self.nodes).known(number))?
+        (dropped.elapsed() < IGNORED_REPLY_TTL).then(|| locked(&self.nodes).known(number))?
     }
 
     pub(super) fn cached(&self, number: u64, note: impl FnOnce(&mut Cached)) {
@@ -135,7 +135,7 @@ impl Kernel {
         }
         self.cached(number, |cached| cached.dropped(from, known.version()));
         let mut dropped = locked(&self.pages.dropped);
-        dropped.retain(|_, at| at.elapsed() < FRESH);
+        dropped.retain(|_, at| at.elapsed() < IGNORED_REPLY_TTL);
         dropped.insert(number, Instant::now());
         known
     }
@@ -161,14 +161,14 @@ impl Kernel {
             return;
         }
         let reading = tokio::spawn(async move { file.read_through(length - 1, 1).await });
-        let Ok(Ok(Ok(last))) = tokio::time::timeout(LAST_BYTE, reading).await else { return };
+        let Ok(Ok(Ok(last))) = tokio::time::timeout(LAST_BYTE_TIMEOUT, reading).await else { return };
         self.pages.await_idle(number).await;
         if is_same() && !last.is_empty() {
             self.notify(Box::new(move |kernel| kernel.store(INodeNo(number), length - 1, &last))).await;
         }
     }
 
-    pub(super) async fn notify(&self, news: News) {
+    pub(super) async fn notify(&self, news: Notification) {
         let notifier = self.notifier.clone();
         // It fails if the kernel has forgotten the file.
         let _ = tokio::task::spawn_blocking(move || notifier.get().map(news)).await;

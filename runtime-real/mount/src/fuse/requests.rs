@@ -16,7 +16,7 @@ use super::errno::errno;
 use crate::process;
 
 /// The timeout for the root's attributes and for `statfs`: `df` queries all mounts and must not hang.
-pub(super) const SOON: Duration = Duration::from_secs(3);
+pub(super) const FAST_FAIL_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// The result of a request to the cluster.
 pub(super) type Answer<T> = std::result::Result<T, ClientError>;
@@ -27,7 +27,7 @@ type Work<T> = Pin<Box<dyn Future<Output = Answer<T>> + Send>>;
 /// The users that a mount serves.
 pub(super) enum Serves {
     /// Every local user, each under their own identity.
-    Everybody,
+    AllUsers,
     /// The user who mounted it, with the groups that they had at the time.
     Account(Vec<String>),
     /// The identity given by the settings or a certificate.
@@ -36,10 +36,10 @@ pub(super) enum Serves {
 
 /// Waits until the calling thread has a fatal signal pending. Other signals do not interrupt a call: they do
 /// not on a local disk, so few programs retry.
-async fn death(context: &RequestContext) {
+async fn wait_for_fatal_signal(context: &RequestContext) {
     let _ = context.interruptible(std::future::pending::<()>()).await;
     while !process::is_dying(context.pid()) {
-        tokio::time::sleep(WATCH).await;
+        tokio::time::sleep(SIGNAL_POLL_INTERVAL).await;
     }
 }
 
@@ -48,7 +48,7 @@ impl Kernel {
     pub(super) async fn cluster(&self, context: &RequestContext) -> Cluster {
         let cluster = &self.masters.cluster;
         let (ids, besides) = match (&self.serves, context.uid().zip(context.gid())) {
-            (Serves::Everybody, Some(ids)) => (ids, &[][..]),
+            (Serves::AllUsers, Some(ids)) => (ids, &[][..]),
             (Serves::Account(groups), Some(ids @ (1.., _))) => (ids, &groups[..]),
             _ => return cluster.clone(),
         };
@@ -66,18 +66,19 @@ impl Kernel {
         context: &RequestContext,
         work: Pin<&mut (dyn Future<Output = ()> + Send + '_)>,
     ) -> Result<()> {
-        let patience = if self.is_away.load(Ordering::Relaxed) { SOON } else { Duration::MAX };
+        let timeout =
+            if self.is_unreachable.load(Ordering::Relaxed) { FAST_FAIL_TIMEOUT } else { Duration::MAX };
         let mut answered = pin!(async {
             tokio::select! {
                 biased;
                 () = work => Ok(()),
-                () = death(context) => Err(Errno::EINTR),
+                () = wait_for_fatal_signal(context) => Err(Errno::EINTR),
             }
         });
-        match tokio::time::timeout(patience, &mut answered).await {
+        match tokio::time::timeout(timeout, &mut answered).await {
             Ok(answered) => answered,
             // The masters may be back, and only this operation is slow.
-            Err(_) => match tokio::time::timeout(SOON, self.masters.cluster.ping()).await {
+            Err(_) => match tokio::time::timeout(FAST_FAIL_TIMEOUT, self.masters.cluster.ping()).await {
                 Ok(Ok(())) => answered.await,
                 _ => Err(Errno::EIO),
             },
@@ -92,12 +93,12 @@ impl Kernel {
     ) -> Result<Answer<T>> {
         let mut answer = Err(ClientError::Closed);
         self.wait_for(context, pin!(async { answer = work.await })).await?;
-        let is_away = matches!(
+        let is_unreachable = matches!(
             answer,
             Err(ClientError::Timeout(_)
                 | ClientError::Master(MasterError::Unavailable(_) | MasterError::Busy(_)))
         );
-        self.is_away.store(is_away, Ordering::Relaxed);
+        self.is_unreachable.store(is_unreachable, Ordering::Relaxed);
         Ok(answer)
     }
 
@@ -120,7 +121,7 @@ impl Kernel {
     }
 
     /// Runs work to completion, even if the calling thread is killed.
-    pub(super) async fn to_its_end<T: Send + 'static>(
+    pub(super) async fn run_to_completion<T: Send + 'static>(
         &self,
         context: &RequestContext,
         work: Work<T>,
@@ -135,7 +136,7 @@ impl Kernel {
         context: &RequestContext,
         work: Work<T>,
     ) -> Result<T> {
-        match self.to_its_end(context, work).await? {
+        match self.run_to_completion(context, work).await? {
             Ok(done) => Ok(done),
             Err(error) if self.is_full(&error).await => Err(Errno::ENOSPC),
             Err(error) => Err(errno(&error)),
@@ -147,7 +148,8 @@ impl Kernel {
         if error.reason() != Some(Reason::NotEnoughServers) {
             return false;
         }
-        let Ok(Ok(status)) = tokio::time::timeout(SOON, self.masters.cluster.status()).await else {
+        let Ok(Ok(status)) = tokio::time::timeout(FAST_FAIL_TIMEOUT, self.masters.cluster.status()).await
+        else {
             return false;
         };
         let live = status.servers.iter().filter(|server| server.live && !server.draining).count();
@@ -155,7 +157,7 @@ impl Kernel {
     }
 
     /// Returns the cluster's status.
-    pub(super) async fn figures(&self, context: &RequestContext) -> Result<ClusterStatus> {
+    pub(super) async fn cluster_status(&self, context: &RequestContext) -> Result<ClusterStatus> {
         self.answer(context, self.masters.cluster.status()).await?.map_err(|error| errno(&error))
     }
 }

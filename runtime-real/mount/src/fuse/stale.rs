@@ -11,11 +11,11 @@ use fuser::Errno;
 use fuser::asynchronous::RequestContext;
 
 use super::Kernel;
-use super::errno::{BELIEVED, errno};
+use super::errno::{ATTR_TTL, errno};
 use crate::locked;
 
 /// The kernel's retry arrives within this time.
-const AGAIN: Duration = Duration::from_secs(10);
+const RETRY_WINDOW: Duration = Duration::from_secs(10);
 
 /// The threads that recently got `ESTALE`.
 #[derive(Default)]
@@ -42,9 +42,9 @@ impl Stale {
 
     fn tries(&self, thread: u32, file: FileId, opens: Option<FileId>) -> bool {
         let mut all = locked(&self.0);
-        all.retain(|_, told| told.at.elapsed() < AGAIN);
+        all.retain(|_, told| told.at.elapsed() < RETRY_WINDOW);
         let is_found =
-            |told: &StaleAnswer| opens.is_some() && told.opens == opens && told.at.elapsed() < BELIEVED;
+            |told: &StaleAnswer| opens.is_some() && told.opens == opens && told.at.elapsed() < ATTR_TTL;
         let is_again = all.get(&thread).is_some_and(|told| told.of == file || is_found(told));
         if !is_again {
             all.insert(thread, StaleAnswer { at: Instant::now(), of: file, opens });

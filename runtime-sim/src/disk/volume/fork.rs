@@ -8,7 +8,7 @@ impl Volume {
     pub(crate) fn fork(&self) -> Volume {
         let capacity_bytes = self.faults.capacity_bytes;
         let faults = DiskFaults { capacity_bytes, ..DiskFaults::default() };
-        Volume { faults, forgives: true, ..self.clone() }
+        Volume { faults, ignores_pending_errors: true, ..self.clone() }
     }
 }
 
@@ -28,7 +28,7 @@ mod tests {
     }
 
     #[test]
-    fn what_happens_to_a_double_does_not_happen_to_the_volume() {
+    fn changes_to_a_fork_do_not_affect_the_original() {
         let (mut volume, mut rng) = (with_rest(), Rng::new(1));
         let path = |name: &str| DiskPath::new(0, name);
         perform(&mut volume, &mut rng, write("a", b"late")).unwrap();
@@ -50,7 +50,7 @@ mod tests {
     }
 
     #[test]
-    fn what_a_failed_sync_forgot_stays_at_risk() {
+    fn write_dropped_by_a_failed_sync_stays_unsynced() {
         let mut forgotten = 0;
         let sync = || DiskRequest::Sync(DiskPath::new(0, "a"));
         for seed in 0..20 {

@@ -126,13 +126,13 @@ impl Names {
 #[derive(Clone, Debug)]
 pub(super) struct NameChange {
     pub(super) order: u64,
-    pub(super) what: NameWhat,
+    pub(super) what: NameOp,
     /// A one-word Bloom filter of the directories that it touches.
     bits: u64,
 }
 
 impl NameChange {
-    pub(super) fn new(order: u64, what: NameWhat) -> NameChange {
+    pub(super) fn new(order: u64, what: NameOp) -> NameChange {
         let bits = what.touched().map(bit).fold(0, |bits, bit| bits | bit);
         NameChange { order, what, bits }
     }
@@ -149,40 +149,38 @@ pub(super) fn bit(directory: &str) -> u64 {
 }
 
 #[derive(Clone, Debug)]
-pub(super) enum NameWhat {
+pub(super) enum NameOp {
     Make { name: Arc<str>, node: Node },
     Rename { from: Arc<str>, to: Arc<str>, node: Node },
     Remove { name: Arc<str>, node: Node },
 }
 
-impl NameWhat {
+impl NameOp {
     /// Returns the name that the change creates or, for a removal, removes.
     pub(super) fn name(&self) -> &Arc<str> {
         match self {
-            NameWhat::Make { name, .. } | NameWhat::Remove { name, .. } => name,
-            NameWhat::Rename { to, .. } => to,
+            NameOp::Make { name, .. } | NameOp::Remove { name, .. } => name,
+            NameOp::Rename { to, .. } => to,
         }
     }
 
     pub(super) fn node(&self) -> Node {
         match self {
-            NameWhat::Make { node, .. } | NameWhat::Rename { node, .. } | NameWhat::Remove { node, .. } => {
-                *node
-            }
+            NameOp::Make { node, .. } | NameOp::Rename { node, .. } | NameOp::Remove { node, .. } => *node,
         }
     }
 
     /// Returns the name that the change removes, if any.
     pub(super) fn taken(&self) -> Option<&Arc<str>> {
         match self {
-            NameWhat::Make { .. } => None,
-            NameWhat::Rename { from: name, .. } | NameWhat::Remove { name, .. } => Some(name),
+            NameOp::Make { .. } => None,
+            NameOp::Rename { from: name, .. } | NameOp::Remove { name, .. } => Some(name),
         }
     }
 
     /// Returns whether this is a rename to a name that ends in `suffix`.
     pub(super) fn renames_to(&self, suffix: &str) -> bool {
-        matches!(self, NameWhat::Rename { to, .. } if to.ends_with(suffix))
+        matches!(self, NameOp::Rename { to, .. } if to.ends_with(suffix))
     }
 
     /// Returns the directories in which the change creates or removes a name.
@@ -192,18 +190,18 @@ impl NameWhat {
 
     pub(super) fn gives(&self, given: &Arc<str>, to: Node) -> bool {
         match self {
-            NameWhat::Make { name, node } | NameWhat::Rename { to: name, node, .. } => {
+            NameOp::Make { name, node } | NameOp::Rename { to: name, node, .. } => {
                 name == given && *node == to
             }
-            NameWhat::Remove { .. } => false,
+            NameOp::Remove { .. } => false,
         }
     }
 
     pub(super) fn give_nothing(&mut self) {
-        let (NameWhat::Make { name, node } | NameWhat::Rename { from: name, node, .. }) = self else {
+        let (NameOp::Make { name, node } | NameOp::Rename { from: name, node, .. }) = self else {
             return;
         };
-        *self = NameWhat::Remove { name: name.clone(), node: *node };
+        *self = NameOp::Remove { name: name.clone(), node: *node };
     }
 
     pub(super) fn apply(&self, names: &mut Names) {
@@ -213,12 +211,12 @@ impl NameWhat {
             }
         };
         match self {
-            NameWhat::Make { name, node } => names.insert(name, *node),
-            NameWhat::Rename { from, to, node } => {
+            NameOp::Make { name, node } => names.insert(name, *node),
+            NameOp::Rename { from, to, node } => {
                 remove(names, from, node);
                 names.insert(to, *node);
             }
-            NameWhat::Remove { name, node } => remove(names, name, node),
+            NameOp::Remove { name, node } => remove(names, name, node),
         }
     }
 }

@@ -25,7 +25,7 @@ impl Volume {
     }
 
     /// Returns the file at `name` if its whole path is durable.
-    fn surely(&self, name: &str) -> Option<&Inode> {
+    fn durable_inode(&self, name: &str) -> Option<&Inode> {
         let mut above = parent(name);
         while !above.is_empty() {
             if !matches!(self.durable.get(above), Some(Node::Directory)) {
@@ -38,17 +38,17 @@ impl Volume {
 
     /// Returns the durable length of a file whose path is durable.
     pub(crate) fn durable_length(&self, name: &str) -> Option<u64> {
-        self.surely(name).map(|file| file.durable.len())
+        self.durable_inode(name).map(|file| file.durable.len())
     }
 
     /// Returns the length of the synced prefix of a file whose path is durable.
     pub(crate) fn synced_end(&self, name: &str) -> Option<u64> {
-        self.surely(name).map(|file| file.synced_end())
+        self.durable_inode(name).map(|file| file.synced_end())
     }
 
     /// Returns the durable bytes of a file whose path is durable.
     pub(crate) fn durable(&self, name: &str) -> Option<Bytes> {
-        self.surely(name).map(|file| file.durable.whole())
+        self.durable_inode(name).map(|file| file.durable.whole())
     }
 
     /// Returns a range of a file as processes see it, clipped to the file's length.
@@ -58,7 +58,7 @@ impl Volume {
 
     /// Like `cached_part`, for the durable bytes.
     pub(crate) fn durable_part(&self, name: &str, range: Range<u64>) -> Option<Bytes> {
-        self.surely(name).map(|file| part(&file.durable, range))
+        self.durable_inode(name).map(|file| part(&file.durable, range))
     }
 
     /// Returns the length and CRC32 of a file as processes see it.
@@ -69,7 +69,7 @@ impl Volume {
 
     /// Returns the length and CRC32 of up to the first `length` durable bytes of a file.
     pub(crate) fn durable_sum(&self, name: &str, length: u64) -> Option<(u64, u32)> {
-        let file = &self.surely(name)?.durable;
+        let file = &self.durable_inode(name)?.durable;
         let length = length.min(file.len());
         Some((length, file.crc(length)))
     }
@@ -100,7 +100,7 @@ impl Volume {
         }
         insert(name, file);
         self.completed += 1;
-        self.stamp_anew(parent(name));
+        self.update_stamp(parent(name));
         self.used = self.recount();
     }
 
@@ -109,7 +109,7 @@ impl Volume {
         let Ok(gone) = self.file(name) else { return false };
         Arc::make_mut(&mut self.names).remove(name);
         self.completed += 1;
-        self.stamp_anew(parent(name));
+        self.update_stamp(parent(name));
         let durable = Arc::make_mut(&mut self.durable);
         durable.remove(name);
         durable.forget(gone);
@@ -130,7 +130,7 @@ impl Volume {
 
     /// Flips a bit at rest.
     pub(crate) fn flip(&mut self, name: &str, bit: u64) -> bool {
-        self.was_harmed = true;
+        self.was_damaged = true;
         self.file(name).is_ok_and(|file| self.files.get_mut(file).flip(bit))
     }
 
@@ -143,31 +143,31 @@ impl Volume {
         if same || self.files.get(to).sector_at_rest(struck.1).is_none() {
             return false;
         }
-        self.was_harmed = true;
-        self.files.get_mut(to).harm_sector(struck.1, &bytes);
-        self.files.get_mut(from).harm_sector(meant.1, &[0; SECTOR as usize]);
+        self.was_damaged = true;
+        self.files.get_mut(to).corrupt_sector(struck.1, &bytes);
+        self.files.get_mut(from).corrupt_sector(meant.1, &[0; SECTOR as usize]);
         true
     }
 
     /// Restores all corrupted bytes.
-    pub(crate) fn mend(&mut self) {
+    pub(crate) fn repair(&mut self) {
         for file in self.names.nodes().filter_map(Node::file) {
-            self.files.get_mut(file).mend();
+            self.files.get_mut(file).repair();
         }
     }
 
     /// Makes the sector that contains `offset` unreadable.
-    pub(crate) fn spoil(&mut self, name: &str, offset: u64) -> bool {
-        self.was_harmed = true;
-        self.file(name).is_ok_and(|file| self.files.get_mut(file).spoil(offset))
+    pub(crate) fn make_unreadable(&mut self, name: &str, offset: u64) -> bool {
+        self.was_damaged = true;
+        self.file(name).is_ok_and(|file| self.files.get_mut(file).make_unreadable(offset))
     }
 
     /// Returns the remaining damage as (path, offset, whether it is corruption rather than a bad sector).
     pub(crate) fn harm(&self) -> Vec<(String, u64, bool)> {
-        if !self.was_harmed {
+        if !self.was_damaged {
             return Vec::new();
         }
-        let harmed = self.names.choose(|file| Some(self.files.get(file)).filter(|file| file.is_harmed()));
+        let harmed = self.names.choose(|file| Some(self.files.get(file)).filter(|file| file.is_damaged()));
         let each = harmed.into_iter().flat_map(|(name, file)| {
             let flipped = file.flipped().map(|at| (at, true));
             flipped

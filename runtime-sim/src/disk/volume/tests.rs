@@ -4,11 +4,11 @@ use super::*;
 use cairn_core::disk::DiskPath;
 use cairn_core::rng::Rng;
 
-use crate::disk::Hands;
+use crate::disk::ExecContext;
 
 proptest! {
     #[test]
-    fn a_directory_has_the_entries_whose_parent_it_is(
+    fn directory_lists_exactly_its_children(
         paths in proptest::collection::btree_set("[ab.0-]{1,2}(/[ab.0-]{1,2}){0,3}", 0..120),
     ) {
         let mut volume = Volume::new(DiskFaults::default(), None);
@@ -30,7 +30,7 @@ proptest! {
                 names.iter().filter(|name| parent(name) == directory).cloned().collect();
             prop_assert_eq!(listed, wanted);
             for name in &names {
-                let what = NameWhat::Make { name: Arc::from(name.as_str()), node: Node::Directory };
+                let what = NameOp::Make { name: Arc::from(name.as_str()), node: Node::Directory };
                 let touches = NameChange::new(1, what).touches(directory, names::bit(directory));
                 prop_assert_eq!(touches, parent(name) == directory, "{} in {}", name, directory);
             }
@@ -49,14 +49,15 @@ pub(super) fn write(name: &str, bytes: &'static [u8]) -> DiskRequest {
 
 /// Executes a request immediately.
 pub(super) fn perform(volume: &mut Volume, rng: &mut Rng, request: DiskRequest) -> DiskResult {
-    let mut hands = Hands { rng, counts: &mut FaultCounts::default(), sync_lost: false, failed: None };
+    let mut context =
+        ExecContext { rng, counts: &mut FaultCounts::default(), sync_lost: false, failed: None };
     let mark = volume.mark();
-    volume.execute(request, mark, &mut hands)
+    volume.execute(request, mark, &mut context)
 }
 
 /// An external removal also works on a file whose name is not yet durable.
 #[test]
-fn what_a_hand_removed_no_sync_and_no_power_cut_brings_back() {
+fn externally_removed_file_stays_removed_after_sync_and_power_cut() {
     for seed in 0..20 {
         let mut volume = Volume::new(DiskFaults::default(), None);
         let mut rng = Rng::new(seed);
@@ -82,7 +83,7 @@ fn what_a_hand_removed_no_sync_and_no_power_cut_brings_back() {
 
 /// A file is renamed twice. Syncing the intermediate directory late must not restore the name there.
 #[test]
-fn a_name_that_was_passed_on_does_not_come_back_with_its_directory() {
+fn syncing_intermediate_directory_does_not_restore_renamed_file() {
     let rename = |from, to| DiskRequest::Rename { from: path(from), to: path(to) };
     for first in ["to", "between"] {
         let mut volume = Volume::new(DiskFaults::default(), None);
@@ -108,24 +109,24 @@ fn a_name_that_was_passed_on_does_not_come_back_with_its_directory() {
 fn a_sync_of_a_directory_covers_what_was_completed_when_it_was_issued() {
     let mut rng = Rng::new(1);
     let mut volume = Volume::new(DiskFaults::default(), None);
-    let mut hands =
-        Hands { rng: &mut rng, counts: &mut FaultCounts::default(), sync_lost: false, failed: None };
-    let sync = |volume: &mut Volume, mark, hands: &mut Hands<'_>| {
-        volume.execute(DiskRequest::SyncDir(path("")), mark, hands).unwrap();
+    let mut context =
+        ExecContext { rng: &mut rng, counts: &mut FaultCounts::default(), sync_lost: false, failed: None };
+    let sync = |volume: &mut Volume, mark, context: &mut ExecContext<'_>| {
+        volume.execute(DiskRequest::SyncDir(path("")), mark, context).unwrap();
     };
     let is_durable = |volume: &Volume| ["early", "late"].map(|name| volume.durable(name).is_some());
-    volume.execute(write("early", b"1"), 0, &mut hands).unwrap();
+    volume.execute(write("early", b"1"), 0, &mut context).unwrap();
     let mark = volume.mark();
-    volume.execute(write("late", b"2"), 0, &mut hands).unwrap();
-    sync(&mut volume, mark, &mut hands);
+    volume.execute(write("late", b"2"), 0, &mut context).unwrap();
+    sync(&mut volume, mark, &mut context);
     assert_eq!(is_durable(&volume), [true, false]);
     let mark = volume.mark();
-    sync(&mut volume, mark, &mut hands);
+    sync(&mut volume, mark, &mut context);
     assert_eq!(is_durable(&volume), [true, true]);
 }
 
 #[test]
-fn a_file_is_let_go_when_no_name_stands_for_it_any_more() {
+fn inode_is_freed_when_no_name_refers_to_it() {
     let (mut volume, mut rng) = (Volume::new(DiskFaults::default(), None), Rng::new(1));
     perform(&mut volume, &mut rng, write("stays", b"here")).unwrap();
     for round in 0..1000 {
@@ -144,7 +145,7 @@ fn a_file_is_let_go_when_no_name_stands_for_it_any_more() {
 
 /// Read results share buffers with the file, but must not change with it.
 #[test]
-fn what_was_read_does_not_change_with_the_file() {
+fn read_result_is_unaffected_by_later_writes() {
     static OLD: [u8; 8192] = [1; 8192];
     let (mut volume, mut rng) = (Volume::new(DiskFaults::default(), None), Rng::new(1));
     perform(&mut volume, &mut rng, write("file", &OLD)).unwrap();

@@ -20,7 +20,7 @@ pub(crate) fn execute(a: Arguments) -> anyhow::Result<bool> {
     let mut held = true;
     for &(profile, first, seeds) in CI {
         let what = Sweep { first, seeds, jobs: shared::jobs(a.jobs), profile };
-        held &= sweep::told(what)?;
+        held &= sweep::run_and_report(what)?;
     }
     let used = census::all();
     let missed = census::missed(&used);

@@ -8,12 +8,12 @@ use scenarios::explain::data::{Data, Head};
 use scenarios::explain::page::page;
 use scenarios::sweep::commit;
 
-use crate::shared::{self, Which};
+use crate::shared::{self, RunSelection};
 
 #[derive(clap::Args)]
 pub(crate) struct Arguments {
     #[command(flatten)]
-    which: Which,
+    which: RunSelection,
     /// Where to write the page [default: explain-SEED.html].
     #[arg(short, long, value_name = "FILE")]
     output: Option<PathBuf>,
@@ -51,6 +51,12 @@ pub(crate) fn execute(a: Arguments) -> anyhow::Result<bool> {
         Some(violation) => writeln!(out, "{violation}")?,
         None => writeln!(out, "all invariants held")?,
     }
-    writeln!(out, "{}: {} events, {} KiB", output.display(), run.record.happenings.len(), text.len() >> 10)?;
+    writeln!(
+        out,
+        "{}: {} events, {} KiB",
+        output.display(),
+        run.record.trace_events.len(),
+        text.len() >> 10
+    )?;
     Ok(true)
 }

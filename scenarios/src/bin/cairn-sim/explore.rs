@@ -42,7 +42,7 @@ pub(crate) fn execute(a: Arguments) -> anyhow::Result<bool> {
         None => SCOPES.iter().collect(),
     };
     let defect = match &a.defect {
-        Some(name) => shared::planted(Some(shared::defect_called(name)?))?,
+        Some(name) => shared::planted(Some(shared::defect_by_name(name)?))?,
         None => None,
     };
     let mut outcomes = Vec::new();

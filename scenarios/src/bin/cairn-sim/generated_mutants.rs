@@ -70,14 +70,14 @@ pub(crate) fn execute(a: Arguments) -> anyhow::Result<bool> {
 }
 
 fn print_verdict(verdict: &Verdict) -> std::io::Result<()> {
-    let Verdict { mistake, test, storm, runs, differed } = verdict;
+    let Verdict { mistake, test, chaos, runs, differed } = verdict;
     let mut out = std::io::stdout().lock();
-    let noticed = match (test, storm) {
+    let noticed = match (test, chaos) {
         (None, None) if *differed == 0 => "no difference".to_owned(),
         (None, None) => "NOT DETECTED".to_owned(),
-        (test, storm) => {
-            let storm = storm.as_ref().map(|(seed, broken)| format!("seed {seed}: {broken}"));
-            test.iter().cloned().chain(storm).collect::<Vec<_>>().join(", ")
+        (test, chaos) => {
+            let chaos = chaos.as_ref().map(|(seed, broken)| format!("seed {seed}: {broken}"));
+            test.iter().cloned().chain(chaos).collect::<Vec<_>>().join(", ")
         }
     };
     writeln!(out, "{}:{}: {noticed}; {differed} of {runs} runs differed", mistake.file, mistake.line)?;
@@ -111,7 +111,7 @@ fn print_table(places: &[PathBuf], verdicts: &[Verdict]) -> std::io::Result<()> 
             folder.display(),
             verdicts.len(),
             count(|verdict| verdict.test.is_some()),
-            count(|verdict| verdict.storm.is_some()),
+            count(|verdict| verdict.chaos.is_some()),
             (noticed * 100).checked_div(matter).unwrap_or(100),
         )?;
     }

@@ -58,13 +58,13 @@ pub(crate) fn execute(a: Arguments) -> anyhow::Result<bool> {
     }
     let mut defects = Vec::new();
     for name in &a.only {
-        defects.push(shared::defect_called(name)?);
+        defects.push(shared::defect_by_name(name)?);
     }
     if a.tests {
         return tests(defects);
     }
     if defects.is_empty() {
-        defects = Defect::of_storms().collect();
+        defects = Defect::for_simulation().collect();
     }
     shared::need_defects()?;
     if !a.json {

@@ -28,7 +28,7 @@ pub(crate) struct Arguments {
 /// Always returns true, because the plan is not run.
 pub(crate) fn execute(a: Arguments) -> anyhow::Result<bool> {
     if let Some(name) = &a.defect {
-        shared::defect_called(name)?;
+        shared::defect_by_name(name)?;
     }
     let file = PlanFile { defect: a.defect, ..PlanFile::new(Plan::draw(a.seed, a.profile)) };
     match &a.output {

@@ -11,19 +11,19 @@ use scenarios::run::run;
 use scenarios::shrink::WORLDS;
 use scenarios::sweep::commit;
 
-use crate::shared::{self, Which};
+use crate::shared::{self, RunSelection};
 
 #[derive(clap::Args)]
 pub(crate) struct Arguments {
     #[command(flatten)]
-    which: Which,
+    which: RunSelection,
     #[command(flatten)]
-    filter: Only,
+    filter: TraceFilters,
 }
 
 /// Filters for the trace. Injected faults are always printed.
 #[derive(clap::Args)]
-struct Only {
+struct TraceFilters {
     /// Print only the events of this node and the messages to or from it.
     #[arg(long, value_name = "NAME")]
     node: Option<String>,
@@ -47,7 +47,7 @@ struct Only {
 /// Returns whether all invariants held.
 pub(crate) fn execute(a: Arguments) -> anyhow::Result<bool> {
     let file = a.which.load()?;
-    let Only { node, chunk, file: path, client, from, to } = a.filter;
+    let TraceFilters { node, chunk, file: path, client, from, to } = a.filter;
     let filter = Filter { node, chunk: chunk.map(ChunkId), file: path, client, from, until: to };
     let mode = if filter.is_empty() { TraceMode::Full } else { TraceMode::Events };
     let report = run(&file.plan, shared::planted(file.defect())?, mode);

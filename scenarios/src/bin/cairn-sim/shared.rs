@@ -21,7 +21,7 @@ pub(crate) fn print_json<T: serde::Serialize>(value: &T) -> anyhow::Result<()> {
 }
 
 /// Looks up a mutant by name.
-pub(crate) fn defect_called(name: &str) -> anyhow::Result<Defect> {
+pub(crate) fn defect_by_name(name: &str) -> anyhow::Result<Defect> {
     Defect::by_name(name).with_context(|| {
         let names: Vec<_> = Defect::all().map(|d| d.name()).collect();
         format!("unknown mutant {name}; choose one of {}", names.join(", "))
@@ -38,7 +38,7 @@ pub(crate) fn planted(defect: Option<Defect>) -> anyhow::Result<Option<Defect>> 
 
 /// Re-executes the command in the build that contains the mutants, unless this is that build.
 pub(crate) fn need_defects() -> anyhow::Result<()> {
-    if PLANTED { Ok(()) } else { Err(cargo::hand_over()) }
+    if PLANTED { Ok(()) } else { Err(cargo::exec_mutant_build()) }
 }
 
 pub(crate) fn write_file(path: &Path, text: &str) -> anyhow::Result<()> {
@@ -47,7 +47,7 @@ pub(crate) fn write_file(path: &Path, text: &str) -> anyhow::Result<()> {
 
 /// Selects a run, either by seed or by plan file.
 #[derive(clap::Args)]
-pub(crate) struct Which {
+pub(crate) struct RunSelection {
     /// The seed that generates the run.
     #[arg(long)]
     seed: Option<u64>,
@@ -66,7 +66,7 @@ pub(crate) struct Which {
     world: u64,
 }
 
-impl Which {
+impl RunSelection {
     /// Loads or generates the plan, together with the name of its mutant.
     pub(crate) fn load(&self) -> anyhow::Result<PlanFile> {
         let mut file = match (&self.plan, self.seed) {
@@ -76,7 +76,7 @@ impl Which {
         };
         match self.defect.as_deref() {
             Some("none") => file.defect = None,
-            Some(name) => file.defect = Some(defect_called(name)?.name().to_owned()),
+            Some(name) => file.defect = Some(defect_by_name(name)?.name().to_owned()),
             None => {}
         }
         file.plan.seed = file.plan.seed.wrapping_add(self.world);

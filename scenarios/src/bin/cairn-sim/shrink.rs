@@ -11,12 +11,12 @@ use scenarios::mutants::hunt;
 use scenarios::plan::{Plan, PlanFile};
 use scenarios::shrink::{Limits, ShrinkError, Shrunk, WORLDS, shrink};
 
-use crate::shared::{self, Which};
+use crate::shared::{self, RunSelection};
 
 #[derive(clap::Args)]
 pub(crate) struct Arguments {
     #[command(flatten)]
-    which: Which,
+    which: RunSelection,
     /// Find a failing seed for each of these mutants (or `all`) within --seeds runs, and shrink it.
     #[arg(long, value_delimiter = ',', value_name = "DEFECTS", conflicts_with_all = ["seed", "plan", "defect"])]
     mutants: Vec<String>,
@@ -46,8 +46,8 @@ pub(crate) fn execute(a: Arguments) -> anyhow::Result<bool> {
     }
     let file = a.which.load()?;
     shared::planted(file.defect())?;
-    let before = (file.plan.strikes.len(), file.plan.steps() - file.plan.strikes.len());
-    let mut shrunk = watched(&file, limits)?;
+    let before = (file.plan.injections.len(), file.plan.steps() - file.plan.injections.len());
+    let mut shrunk = with_progress_bar(&file, limits)?;
     shrunk.file.about = format!("{} shrunk from {}", shrunk.violation.checker, a.which.to_arguments());
     let path = a.output.unwrap_or_else(|| {
         let defect = file.defect.as_ref().map(|name| format!("-{name}")).unwrap_or_default();
@@ -70,7 +70,7 @@ impl Arguments {
     }
 }
 
-fn watched(file: &PlanFile, limits: Limits) -> Result<Shrunk, ShrinkError> {
+fn with_progress_bar(file: &PlanFile, limits: Limits) -> Result<Shrunk, ShrinkError> {
     let bar = ProgressBar::new(limits.runs);
     if let Ok(style) = ProgressStyle::with_template("{bar:20} {pos}/{len} runs  {msg}  {elapsed}") {
         bar.set_style(style);
@@ -79,7 +79,7 @@ fn watched(file: &PlanFile, limits: Limits) -> Result<Shrunk, ShrinkError> {
         bar.set_position(at.runs);
         bar.set_message(format!(
             "{} faults, {} operations, {} servers; trying {}",
-            at.strikes, at.operations, at.servers, at.trying
+            at.injections, at.operations, at.servers, at.trying
         ));
     });
     bar.finish_and_clear();
@@ -93,9 +93,9 @@ fn mutants(a: &Arguments, limits: Limits) -> anyhow::Result<bool> {
     let mut defects = Vec::new();
     for name in &a.mutants {
         if name == "all" {
-            defects.extend(Defect::of_storms());
+            defects.extend(Defect::for_simulation());
         } else {
-            defects.push(shared::defect_called(name)?);
+            defects.push(shared::defect_by_name(name)?);
         }
     }
     shared::need_defects()?;
@@ -111,14 +111,14 @@ fn mutants(a: &Arguments, limits: Limits) -> anyhow::Result<bool> {
         let plan = Plan::draw(catch.seed, catch.profile);
         let steps = plan.steps();
         let file = PlanFile { defect: Some(name.into()), ..PlanFile::new(plan) };
-        match watched(&file, limits) {
+        match with_progress_bar(&file, limits) {
             Ok(mut shrunk) => {
                 let plan = &shrunk.file.plan;
                 writeln!(
                     out,
                     "{name:26} {steps:4} steps -> {:2} ({} faults) in {:4} runs, fails in {:2} of {WORLDS} worlds, {}{}",
                     plan.steps(),
-                    plan.strikes.len(),
+                    plan.injections.len(),
                     shrunk.runs,
                     shrunk.fails_in,
                     shrunk.violation.checker,
@@ -131,7 +131,7 @@ fn mutants(a: &Arguments, limits: Limits) -> anyhow::Result<bool> {
                 all_steps.push(plan.steps());
                 shrunk.file.about = format!("shrunk from --seed {} --profile {}", catch.seed, catch.profile);
                 shared::write_file(&directory.join(format!("{name}.json")), &shrunk.file.to_json())?;
-                keep_suspect(&shrunk, &directory.join(format!("{name}.suspect")))?;
+                save_suspect(&shrunk, &directory.join(format!("{name}.suspect")))?;
             }
             Err(error) => writeln!(out, "{name:26} seed {} ({}): {error}", catch.seed, catch.profile)?,
         }
@@ -144,7 +144,7 @@ fn mutants(a: &Arguments, limits: Limits) -> anyhow::Result<bool> {
 }
 
 /// Saves the first candidate plan that also violated an invariant without the mutant.
-fn keep_suspect(shrunk: &Shrunk, path: &Path) -> anyhow::Result<()> {
+fn save_suspect(shrunk: &Shrunk, path: &Path) -> anyhow::Result<()> {
     let Some((plan, violation)) = shrunk.suspects.first() else { return Ok(()) };
     let mut file = PlanFile::new(plan.clone());
     file.checker = Some(violation.checker.clone());
@@ -155,13 +155,13 @@ fn keep_suspect(shrunk: &Shrunk, path: &Path) -> anyhow::Result<()> {
 fn print(shrunk: &Shrunk, before: (usize, usize), path: &Path) -> anyhow::Result<()> {
     let mut out = std::io::stdout().lock();
     let plan = &shrunk.file.plan;
-    let operations = plan.steps() - plan.strikes.len();
+    let operations = plan.steps() - plan.injections.len();
     writeln!(
         out,
         "reduced {} faults and {} operations to {} and {operations} ({} steps) in {} runs{}",
         before.0,
         before.1,
-        plan.strikes.len(),
+        plan.injections.len(),
         plan.steps(),
         shrunk.runs,
         match (shrunk.is_minimal, shrunk.out_of_time) {
@@ -170,9 +170,10 @@ fn print(shrunk: &Shrunk, before: (usize, usize), path: &Path) -> anyhow::Result
             (false, false) => "; a smaller plan may exist: the run limit was reached (--runs)",
         }
     )?;
-    for strike in &plan.strikes {
-        let cue = strike.cue.map(|m| format!(", {} µs after {:?}", m.after_us, m.what)).unwrap_or_default();
-        writeln!(out, "  at {} ms{cue}: {:?} for {} ms", strike.at_ms, strike.fault, strike.for_ms)?;
+    for injection in &plan.injections {
+        let cue =
+            injection.cue.map(|m| format!(", {} µs after {:?}", m.after_us, m.what)).unwrap_or_default();
+        writeln!(out, "  at {} ms{cue}: {:?} for {} ms", injection.at_ms, injection.fault, injection.for_ms)?;
     }
     for (user, steps) in plan.users.iter().enumerate() {
         for step in steps {
@@ -186,7 +187,7 @@ fn print(shrunk: &Shrunk, before: (usize, usize), path: &Path) -> anyhow::Result
     }
     if !shrunk.suspects.is_empty() {
         let suspect = path.with_extension("suspect");
-        keep_suspect(shrunk, &suspect)?;
+        save_suspect(shrunk, &suspect)?;
         writeln!(out, "      saved the first as {}: check whether it shows a real bug", suspect.display())?;
     }
     writeln!(out, "replay: cairn-sim replay --plan {}", path.display())?;

@@ -52,7 +52,7 @@ const PARTS: u64 = 10;
 pub(crate) fn execute(a: Arguments) -> anyhow::Result<bool> {
     let what = Sweep { first: a.first, seeds: a.seeds, jobs: shared::jobs(a.jobs), profile: a.profile };
     let demanding = a.require_marks || a.profile == Profile::All && a.seeds >= MARKS_AFTER;
-    let summary = watched(what);
+    let summary = with_progress_bar(what);
     if a.json {
         shared::print_json(&summary)?
     } else {
@@ -71,13 +71,13 @@ pub(crate) fn execute(a: Arguments) -> anyhow::Result<bool> {
 }
 
 /// Runs a sweep, prints its summary, and returns whether all invariants held.
-pub(crate) fn told(what: Sweep) -> anyhow::Result<bool> {
-    let summary = watched(what);
+pub(crate) fn run_and_report(what: Sweep) -> anyhow::Result<bool> {
+    let summary = with_progress_bar(what);
     print_summary(&summary, what.profile, RAREST)?;
     Ok(summary.failing.is_empty())
 }
 
-fn watched(what: Sweep) -> Summary {
+fn with_progress_bar(what: Sweep) -> Summary {
     let style = ProgressStyle::with_template("{bar:30} {pos}/{len} seeds  {msg}  {elapsed}, {eta} to go");
     let bar = ProgressBar::new(what.seeds);
     if let Ok(style) = style {

@@ -20,7 +20,7 @@ const NAME: &str = "ack-durability";
 const TAIL_BYTES: u64 = 512;
 
 /// A volume wipe or page cache loss this recent may have destroyed acknowledged bytes.
-const LOST_LATELY: Span = Span::from_ms(30_000);
+const RECENT_LOSS_WINDOW: Span = Span::from_ms(30_000);
 
 #[derive(Default)]
 struct Memory {
@@ -116,33 +116,34 @@ fn check(cluster: &Cluster, grant: &Grant, end: u64, with_journals: bool) -> Res
     let injected = cluster.world.damage_injected();
     let lost: Vec<String> = injected
         .iter()
-        .filter(|d| lost(d) && now.since(d.at) < LOST_LATELY)
+        .filter(|d| lost(d) && now.since(d.at) < RECENT_LOSS_WINDOW)
         .map(|d| d.node.clone())
         .collect();
     // The acknowledged length of an open chunk is in the journal, and the checker cannot parse a journal past
     // a corruption.
     let mut damaged: BTreeSet<String> = cluster
         .world
-        .damage_standing()
+        .remaining_damage()
         .into_iter()
         .filter(|d| d.path.contains(&name) || is_journal(&d.path))
         .map(|d| d.node)
         .collect();
     damaged.extend(lost);
-    let rotten = |d: &&Damage| is_journal(&d.path) && now.since(d.at) < LOST_LATELY;
+    let rotten = |d: &&Damage| is_journal(&d.path) && now.since(d.at) < RECENT_LOSS_WINDOW;
     damaged.extend(injected.iter().filter(rotten).map(|d| d.node.clone()));
     if grant.durability == Durability::Async {
-        let cut = |node: &str| cluster.power_cut_at(node).is_some_and(|at| now.since(at) < LOST_LATELY);
+        let cut =
+            |node: &str| cluster.power_cut_at(node).is_some_and(|at| now.since(at) < RECENT_LOSS_WINDOW);
         damaged.extend(grant.addresses.iter().filter(|a| cut(&a.0)).map(|a| a.0.to_string()));
     }
     damaged.retain(|node| grant.addresses.iter().any(|a| *a.0 == **node));
     // It is unknown which of the differing versions is correct, so accept any that only damaged replicas
     // contradict.
-    let agree_but_for_harm = |most: &[u8]| {
-        let agrees = |node: &String| tails.iter().any(|(other, tail)| other == node && tail == most);
-        like(most) + damaged.iter().filter(|node| !agrees(node)).count() >= usize::from(grant.quorum)
+    let agree_except_damaged = |max: &[u8]| {
+        let agrees = |node: &String| tails.iter().any(|(other, tail)| other == node && tail == max);
+        like(max) + damaged.iter().filter(|node| !agrees(node)).count() >= usize::from(grant.quorum)
     };
-    if agree_but_for_harm(&[]) || tails.iter().any(|(_, tail)| agree_but_for_harm(tail)) {
+    if agree_except_damaged(&[]) || tails.iter().any(|(_, tail)| agree_except_damaged(tail)) {
         return Ok(());
     }
     let holders: Vec<_> = tails.iter().map(|(node, _)| node.as_str()).collect();

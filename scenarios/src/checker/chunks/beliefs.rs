@@ -14,7 +14,7 @@ use cairn_core::message::{
 };
 
 use super::registered::Registered;
-use super::{stripes, placement};
+use super::{placement, stripes};
 use crate::cluster::{Cluster, lock};
 use crate::masters::is_master;
 use crate::per_node::PerNode;
@@ -27,7 +27,7 @@ type Look<'a> = (&'a Cluster, &'a str);
 
 /// A server's latest report on a replica.
 #[derive(Clone, Copy, Debug)]
-struct Word {
+struct LatestReport {
     report: ReplicaReport,
     /// The first block report that retracts this report by omitting the replica.
     binds_from: u64,
@@ -35,7 +35,7 @@ struct Word {
     present: bool,
 }
 
-impl Word {
+impl LatestReport {
     fn is_good(&self, sealed: &SealedChunk) -> bool {
         let r = &self.report;
         r.state == ReplicaState::Sealed
@@ -45,8 +45,8 @@ impl Word {
 
 /// The reports of one server.
 #[derive(Debug, Default)]
-struct Said {
-    words: BTreeMap<(ChunkId, VolumeId), Word>,
+struct ServerReports {
+    reports: BTreeMap<(ChunkId, VolumeId), LatestReport>,
     /// The number of the latest block report, and the last chunk that it has covered.
     report: u64,
     upto: Option<ChunkId>,
@@ -54,26 +54,27 @@ struct Said {
     leaving: BTreeSet<ChunkId>,
 }
 
-impl Said {
+impl ServerReports {
     fn begin_session(&mut self, volumes: &[VolumeId]) {
-        self.words.retain(|(_, volume), _| volumes.contains(volume));
-        for word in self.words.values_mut() {
-            (word.binds_from, word.present) = (0, false);
+        self.reports.retain(|(_, volume), _| volumes.contains(volume));
+        for latest in self.reports.values_mut() {
+            (latest.binds_from, latest.present) = (0, false);
         }
         (self.report, self.upto) = (0, None);
         self.leaving.clear();
     }
 
-    fn say(&mut self, report: ReplicaReport, binds_from: u64) {
+    fn record(&mut self, report: ReplicaReport, binds_from: u64) {
         if !self.leaving.contains(&report.chunk) {
-            let known = self.words.get(&(report.chunk, report.volume)).map_or(0, |word| word.binds_from);
-            let word = Word { report, binds_from: known.max(binds_from), present: true };
-            self.words.insert((report.chunk, report.volume), word);
+            let known =
+                self.reports.get(&(report.chunk, report.volume)).map_or(0, |latest| latest.binds_from);
+            let latest = LatestReport { report, binds_from: known.max(binds_from), present: true };
+            self.reports.insert((report.chunk, report.volume), latest);
         }
     }
 
-    fn take_back(&mut self, chunk: ChunkId, which: impl Fn(&ReplicaReport) -> bool) {
-        self.words.retain(|(other, _), word| *other != chunk || !which(&word.report));
+    fn retract(&mut self, chunk: ChunkId, which: impl Fn(&ReplicaReport) -> bool) {
+        self.reports.retain(|(other, _), latest| *other != chunk || !which(&latest.report));
     }
 
     /// Handles one part of a block report. Returns the chunks whose replicas it omits.
@@ -84,16 +85,16 @@ impl Said {
         let upto = if last { ChunkId(u64::MAX) } else { replicas.last().map_or(ChunkId(0), |r| r.chunk) };
         let named: BTreeSet<(ChunkId, VolumeId)> = replicas.iter().map(|r| (r.chunk, r.volume)).collect();
         let (upto_before, mut left_out) = (self.upto, Vec::new());
-        self.words.retain(|place, word| {
+        self.reports.retain(|place, latest| {
             let compared = upto_before.is_none_or(|before| place.0 > before) && place.0 <= upto;
-            let stays = !compared || named.contains(place) || word.binds_from > number;
+            let stays = !compared || named.contains(place) || latest.binds_from > number;
             if !stays {
                 left_out.push(place.0);
             }
             stays
         });
         self.upto = Some(upto.max(upto_before.unwrap_or_default()));
-        replicas.iter().for_each(|report| self.say(*report, number + 1));
+        replicas.iter().for_each(|report| self.record(*report, number + 1));
         left_out
     }
 }
@@ -102,33 +103,33 @@ impl Said {
 #[derive(Debug, Default)]
 struct Memory {
     registered: Registered,
-    said: BTreeMap<ServerId, Said>,
+    reported: BTreeMap<ServerId, ServerReports>,
     /// Chunks with new reports since the master was last inspected.
     touched: BTreeSet<ChunkId>,
 }
 
 impl Memory {
     fn hear(&mut self, server: ServerId, message: &FromServer) {
-        let said = self.said.entry(server).or_default();
+        let reported = self.reported.entry(server).or_default();
         match message {
             FromServer::BlockReport { report, replicas, last } => {
-                let left_out = said.report_part(*report, replicas, *last);
+                let left_out = reported.report_part(*report, replicas, *last);
                 self.touched.extend(left_out);
                 self.touched.extend(replicas.iter().map(|r| r.chunk));
             }
             FromServer::ReplicaChanged(report) => {
                 self.touched.insert(report.chunk);
                 if report.state == ReplicaState::Gone {
-                    said.take_back(report.chunk, |_| true);
+                    reported.retract(report.chunk, |_| true);
                 } else {
-                    said.say(*report, said.report + 2);
+                    reported.record(*report, reported.report + 2);
                 }
             }
             FromServer::DropDone { chunk, version, dropped } => {
                 self.touched.insert(*chunk);
-                said.leaving.remove(chunk);
+                reported.leaving.remove(chunk);
                 if *dropped {
-                    said.take_back(*chunk, |report| report.version <= *version);
+                    reported.retract(*chunk, |report| report.version <= *version);
                 }
             }
             _ => {}
@@ -136,14 +137,14 @@ impl Memory {
     }
 
     /// Returns the servers, other than `without`, that have reported a good replica of a chunk.
-    fn vouching(&self, sealed: &SealedChunk, without: Option<ServerId>, presently: bool) -> Vec<ServerId> {
+    fn reporting(&self, sealed: &SealedChunk, without: Option<ServerId>, presently: bool) -> Vec<ServerId> {
         let range = (sealed.chunk, VolumeId(0))..=(sealed.chunk, VolumeId(u64::MAX));
-        let vouches = |said: &Said| {
-            said.words.range(range.clone()).any(|(_, w)| w.is_good(sealed) && (w.present || !presently))
+        let has_good_replica = |reported: &ServerReports| {
+            reported.reports.range(range.clone()).any(|(_, w)| w.is_good(sealed) && (w.present || !presently))
         };
-        self.said
+        self.reported
             .iter()
-            .filter(|(server, said)| Some(**server) != without && vouches(said))
+            .filter(|(server, reported)| Some(**server) != without && has_good_replica(reported))
             .map(|(server, _)| *server)
             .collect()
     }
@@ -154,38 +155,38 @@ impl Memory {
         let server = self.registered.at(to)?;
         let ToServer::Drop { chunk, volume, reason, .. } = order else { return None };
         let wrong = match reason {
-            DropReason::Stale | DropReason::Excess => self.judge_drop(look, server, *chunk, *reason),
+            DropReason::Stale | DropReason::Excess => self.check_drop(look, server, *chunk, *reason),
             DropReason::Reclaimed | DropReason::SpaceNeeded | DropReason::Unknown => None,
         };
-        let said = self.said.entry(server).or_default();
-        said.words.remove(&(*chunk, *volume));
-        said.leaving.insert(*chunk);
+        let reported = self.reported.entry(server).or_default();
+        reported.reports.remove(&(*chunk, *volume));
+        reported.leaving.insert(*chunk);
         self.touched.insert(*chunk);
         wrong
     }
 
-    fn judge_drop(
+    fn check_drop(
         &self,
         (cluster, master): &Look<'_>,
         server: ServerId,
         chunk: ChunkId,
         reason: DropReason,
     ) -> Option<(&'static str, String)> {
-        let wanted = cluster.master_called(master, |master| {
+        let wanted = cluster.inspect_master(master, |master| {
             let entry = master.catalog().chunk(chunk)?;
             let catalog = master.catalog();
             let group = entry
                 .group
                 .and_then(|(name, _)| Some(catalog.group(name)?.members(name).collect::<Vec<_>>()));
             let is_needed = |members: &Vec<ChunkId>| {
-                members.iter().filter_map(|id| catalog.chunk(*id)).any(|member| member.is_coded())
+                members.iter().filter_map(|id| catalog.chunk(*id)).any(|member| member.is_encoded())
             };
             let members = group.filter(is_needed).into_iter().flatten().filter_map(|id| catalog.sealed(id));
             Some((entry.sealed(chunk)?, entry.replicas(), members.collect::<Vec<_>>()))
         });
         let (sealed, goal, members) = wanted??;
         let places = |member: &SealedChunk| {
-            self.vouching(member, Some(server).filter(|_| member.chunk == chunk), true)
+            self.reporting(member, Some(server).filter(|_| member.chunk == chunk), true)
         };
         let places: Vec<Vec<ServerId>> = members.iter().map(places).collect();
         if !stripes::is_whole(&places, &[]) {
@@ -194,7 +195,7 @@ impl Memory {
                 format!("{server} is told to drop {chunk}, which leaves its stripe on {places:?}"),
             ));
         }
-        let others = self.vouching(&sealed, Some(server), true).len();
+        let others = self.reporting(&sealed, Some(server), true).len();
         if others < usize::from(goal) {
             let text = format!(
                 "{server} is told to drop {chunk}, but only {others} of {goal} other replicas \
@@ -203,12 +204,13 @@ impl Memory {
             return Some((NAME, text));
         }
         // A replica that was selected as stale may be good by now.
-        if reason == DropReason::Stale && self.vouching(&sealed, None, true).len() == others
+        if reason == DropReason::Stale && self.reporting(&sealed, None, true).len() == others
             || goal == 1 && !members.is_empty()
         {
             return None;
         }
-        let wrong = cluster.master_called(master, |master| placement::bared(master, chunk, server))??;
+        let wrong =
+            cluster.inspect_master(master, |master| placement::empties_rack(master, chunk, server))??;
         Some((placement::NAME, format!("{chunk} is to be dropped from {server}: {wrong}")))
     }
 }
@@ -239,7 +241,7 @@ pub fn watch(cluster: &Cluster, violations: &Violations) {
         let memory = masters.of(from);
         if let Some(server) = memory.registered.tell(to, message) {
             let volumes = &memory.registered.sessions[&server].volumes;
-            memory.said.entry(server).or_default().begin_session(volumes);
+            memory.reported.entry(server).or_default().begin_session(volumes);
         } else if let Message::ToServer(order) = message
             && let Some((checker, text)) = memory.order(&(&seen, from), to, order)
         {
@@ -253,7 +255,7 @@ pub fn watch(cluster: &Cluster, violations: &Violations) {
         if !master.is_ready() {
             // If it becomes the leader again, it must not rely on earlier reports.
             memory.registered.sessions.clear();
-            memory.said.clear();
+            memory.reported.clear();
         }
         for chunk in std::mem::take(&mut memory.touched) {
             if let Some(text) = compare(memory, master, chunk) {
@@ -265,8 +267,8 @@ pub fn watch(cluster: &Cluster, violations: &Violations) {
 
 fn compare(memory: &Memory, master: &Master, chunk: ChunkId) -> Option<String> {
     let sealed = master.catalog().sealed(chunk)?;
-    let (counted, vouching) = (master.good_replicas(chunk), memory.vouching(&sealed, None, false).len());
-    (usize::from(counted) > vouching).then(|| {
-        format!("the master counts {counted} good replicas of {chunk}, but {vouching} servers report one")
+    let (counted, reporting) = (master.good_replicas(chunk), memory.reporting(&sealed, None, false).len());
+    (usize::from(counted) > reporting).then(|| {
+        format!("the master counts {counted} good replicas of {chunk}, but {reporting} servers report one")
     })
 }

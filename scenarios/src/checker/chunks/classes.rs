@@ -25,7 +25,7 @@ const FRESH: Span = Span::from_ms(3_000);
 
 /// The class changes that operators have requested, in order.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct Said(Arc<Mutex<Vec<Word>>>, Arc<Mutex<Held>>);
+pub(crate) struct RequestedClasses(Arc<Mutex<Vec<ClassChange>>>, Arc<Mutex<Held>>);
 
 /// The storage class of each snapshot's chunks. A snapshot is identified by its path and time.
 type Held = BTreeMap<(ChunkId, String, UnixMs), Keeping>;
@@ -43,7 +43,7 @@ fn in_snapshots(catalog: &Catalog) -> Held {
 }
 
 #[derive(Clone, Debug)]
-struct Word {
+struct ClassChange {
     path: String,
     /// `None` means that the path inherits from its parent.
     keeping: Option<Keeping>,
@@ -57,14 +57,14 @@ struct Word {
 pub fn say(cluster: &Cluster, path: &str, keeping: Option<Keeping>, cold_after_ms: Option<u64>) {
     let Some(client) = cluster.clients.first().cloned() else { return };
     let (said, world, path) = (cluster.said.clone(), cluster.world.clone(), path.to_owned());
-    let word = Word { path: path.clone(), keeping, asked: world.now(), heard: None, refused: false };
+    let change = ClassChange { path: path.clone(), keeping, asked: world.now(), heard: None, refused: false };
     for (chunk, keeping) in cluster.catalog(in_snapshots).unwrap_or_default() {
         lock(&said.1).entry(chunk).or_insert(keeping);
     }
     let number = {
-        let mut words = lock(&said.0);
-        words.push(word);
-        words.len() - 1
+        let mut changes = lock(&said.0);
+        changes.push(change);
+        changes.len() - 1
     };
     let (class, replicas) = (keeping.map(|keeping| keeping.class), keeping.map_or(0, |k| k.replicas));
     cluster.world.spawn(async move {
@@ -73,34 +73,35 @@ pub fn say(cluster: &Cluster, path: &str, keeping: Option<Keeping>, cold_after_m
             None => MasterRequest::SetClass { path, class, replicas },
         };
         let answer = master(&client, request).await;
-        let word = &mut lock(&said.0)[number];
+        let change = &mut lock(&said.0)[number];
         match answer {
-            Ok(_) => word.heard = Some(world.now()),
-            Err(ClientError::Master(error)) => word.refused = is_definite(&error),
+            Ok(_) => change.heard = Some(world.now()),
+            Err(ClientError::Master(error)) => change.refused = is_definite(&error),
             Err(_) => {}
         }
     });
 }
 
-impl Said {
+impl RequestedClasses {
     /// Returns the settings that may be in effect on a path that always names the same directory.
     fn may_hold(&self, path: &str) -> Vec<Option<Keeping>> {
-        let words = lock(&self.0);
-        let of: Vec<&Word> = words.iter().filter(|word| word.path == path && !word.refused).collect();
+        let changes = lock(&self.0);
+        let of: Vec<&ClassChange> =
+            changes.iter().filter(|change| change.path == path && !change.refused).collect();
         let is_over = |heard: Time| of.iter().any(|later| later.heard.is_some() && later.asked > heard);
-        let last = of.iter().filter(|word| !word.heard.is_some_and(is_over)).map(|word| word.keeping);
-        let none = of.iter().all(|word| word.heard.is_none()).then_some(None);
+        let last = of.iter().filter(|change| !change.heard.is_some_and(is_over)).map(|change| change.keeping);
+        let none = of.iter().all(|change| change.heard.is_none()).then_some(None);
         last.chain(none).collect()
     }
 
     /// Returns whether a class was changed so recently that replication targets may still be changing.
     pub(super) fn is_fresh(&self, now: Time) -> bool {
-        lock(&self.0).iter().any(|word| now.since(word.asked) < FRESH)
+        lock(&self.0).iter().any(|change| now.since(change.asked) < FRESH)
     }
 
     /// Returns whether `keeping` was requested for any path that may have been renamed since.
-    fn was_said(&self, keeping: Keeping) -> bool {
-        lock(&self.0).iter().any(|word| word.keeping == Some(keeping) && !is_settled(&word.path))
+    fn was_requested(&self, keeping: Keeping) -> bool {
+        lock(&self.0).iter().any(|change| change.keeping == Some(keeping) && !is_settled(&change.path))
     }
 }
 
@@ -115,13 +116,13 @@ pub fn check(cluster: &Cluster, status: &ClusterStatus) -> Result<(), String> {
         return Err("the master is still scanning for files that do not match their storage class".into());
     }
     let (held, mut wanted) = cluster.catalog(Wanted::of).ok_or("the master is down")?;
-    let paths: BTreeSet<String> = lock(&cluster.said.0).iter().map(|word| word.path.clone()).collect();
+    let paths: BTreeSet<String> = lock(&cluster.said.0).iter().map(|change| change.path.clone()).collect();
     for path in paths.iter().chain(held.keys()) {
         let holds = held.get(path).copied();
         let may = cluster.said.may_hold(path);
         let is_right = match is_settled(path) {
             true => may.contains(&holds),
-            false => holds.is_none_or(|keeping| cluster.said.was_said(keeping)),
+            false => holds.is_none_or(|keeping| cluster.said.was_requested(keeping)),
         };
         if !is_right {
             return Err(format!(
@@ -170,7 +171,7 @@ struct Wanted {
     /// Whether only live files reference the chunk, and not the trash or a snapshot.
     is_all: bool,
     /// Whether the chunk is protected by parity.
-    is_coded: bool,
+    is_encoded: bool,
 }
 
 impl Wanted {
@@ -190,7 +191,7 @@ impl Wanted {
             let stored = Keeping { class: StorageClass::Standard, replicas };
             let keeping = nearest(&held, &path).unwrap_or(stored);
             for part in parts {
-                let new = || (Wanted { keeping, path: path.clone(), is_all: false, is_coded: false }, 0, 0);
+                let new = || (Wanted { keeping, path: path.clone(), is_all: false, is_encoded: false }, 0, 0);
                 let (known, parts, bytes) = wanted.entry(part.chunk.chunk).or_insert_with(new);
                 if keeping.replicas > known.keeping.replicas {
                     known.path = path.clone();
@@ -203,7 +204,7 @@ impl Wanted {
         let judged = wanted.into_iter().filter_map(|(id, (mut wanted, parts, bytes))| {
             let chunk = catalog.chunk(id)?;
             wanted.is_all = chunk.refs == if chunk.in_parts { bytes } else { parts };
-            wanted.is_coded = chunk.is_coded();
+            wanted.is_encoded = chunk.is_encoded();
             Some((id, wanted))
         });
         (held, judged.collect())
@@ -213,9 +214,9 @@ impl Wanted {
         let servers: BTreeSet<&String> = places.iter().map(|(server, _)| server).collect();
         let (have, path) = (servers.len(), &self.path);
         let Keeping { class, replicas } = self.keeping;
-        let is_coded = self.is_coded && class == StorageClass::Cold;
-        let most = if is_coded { 1 } else { usize::from(replicas).min(cluster.server_count()) };
-        if have < most || have > most && self.is_all {
+        let is_encoded = self.is_encoded && class == StorageClass::Cold;
+        let max = if is_encoded { 1 } else { usize::from(replicas).min(cluster.server_count()) };
+        if have < max || have > max && self.is_all {
             return Err(format!("{path} must have {replicas} replicas, but its {chunk} has {have}"));
         }
         let is = |server: &str, volume: u16, wanted| medium(cluster, server, volume) == wanted;

@@ -41,10 +41,12 @@ impl Memory {
         let known = self.committed.entry((chunk, version)).or_insert(first);
         known.end = end.max(known.end);
         if known.server != server || known.process != process {
-            let (who, life) = (&known.server, known.process);
+            let (caller, life) = (&known.server, known.process);
             violations.add(
                 NAME,
-                format!("{chunk} {version} is committed by {server} {process}, but earlier by {who} {life}"),
+                format!(
+                    "{chunk} {version} is committed by {server} {process}, but earlier by {caller} {life}"
+                ),
             );
         }
         self.compare(chunk, violations);

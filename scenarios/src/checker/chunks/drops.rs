@@ -51,7 +51,7 @@ impl Memory {
 /// power loss that discarded unsynced data, or by a volume wipe.
 fn lost_since(cluster: &Cluster, server: &str, since: Time) -> bool {
     let cut = cluster.shape.is_relaxed() && cluster.power_cut_at(server).is_some_and(|at| at > since);
-    cut || cluster.was_harmed(server, |d| d.kind == DamageKind::Wipe && d.at > since)
+    cut || cluster.was_damaged(server, |d| d.kind == DamageKind::Wipe && d.at > since)
 }
 
 /// Counts the good replicas on the disks whenever a server reports a drop.

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use cairn_core::message::{Grant, MasterReply, Message};
 
 /// The number of grants to remember. Older chunks were sealed long ago.
-const KEPT: usize = 4_096;
+const MAX_GRANTS: usize = 4_096;
 
 /// Returns the grant in a master's response, for an upload's chunk or a file's tail.
 pub(crate) fn granted(message: &Message) -> Option<&Grant> {
@@ -17,5 +17,5 @@ pub(crate) fn granted(message: &Message) -> Option<&Grant> {
 /// Adds a grant. Returns the key of the oldest grant if that was evicted.
 pub(super) fn remember<K: Ord>(grants: &mut BTreeMap<K, Grant>, key: K, grant: &Grant) -> Option<K> {
     grants.insert(key, grant.clone());
-    if grants.len() > KEPT { grants.pop_first().map(|(oldest, _)| oldest) } else { None }
+    if grants.len() > MAX_GRANTS { grants.pop_first().map(|(oldest, _)| oldest) } else { None }
 }

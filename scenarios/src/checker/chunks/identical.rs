@@ -12,7 +12,7 @@ const NAME: &str = "identical";
 /// Compares the file of every replica that its server considers sealed with the seal in the log.
 pub fn check(cluster: &Cluster, violations: &Violations) {
     let Some(id) = cluster.catalog(|catalog| catalog.cluster()) else { return };
-    let harmed = cluster.world.damage_standing();
+    let harmed = cluster.world.remaining_damage();
     for server in cluster.server_names() {
         let replicas = cluster
             .world

@@ -44,5 +44,5 @@ pub fn check(cluster: &Cluster) -> Result<(), String> {
 /// Returns whether a chunk may come from a longer log that `--accept-backup` discarded. Such a chunk is
 /// retained and reported to operators.
 pub(crate) fn is_stray(cluster: &Cluster, chunk: ChunkId) -> bool {
-    cluster.catalog(|catalog| catalog.adopted().is_some() && !catalog.gave_out(chunk)).unwrap_or(false)
+    cluster.catalog(|catalog| catalog.adopted().is_some() && !catalog.has_allocated(chunk)).unwrap_or(false)
 }

@@ -66,26 +66,28 @@ fn watch_orders(cluster: &Cluster, violations: Violations) {
         registered.tell(to, message);
         let Some(target) = registered.at(to) else { return };
         let Message::ToServer(ToServer::Copy { sealed, .. }) = message else { return };
-        if let Some(Some(text)) = seen.master_called(from, |master: &Master| hasty(master, sealed.chunk)) {
+        if let Some(Some(text)) =
+            seen.inspect_master(from, |master: &Master| premature_move(master, sealed.chunk))
+        {
             violations.add(classes::NAME, format!("{} is to move to {target}: {text}", sealed.chunk));
         }
         // The placement of a shard depends on the other shards of its stripe.
         let is_member = |master: &Master| {
             let catalog = master.catalog();
             catalog.chunk(sealed.chunk).is_some_and(|chunk| chunk.group.is_some())
-                || catalog.begun_groups().values().any(|group| group.data.contains(&sealed.chunk))
+                || catalog.pending_stripes().values().any(|group| group.data.contains(&sealed.chunk))
         };
         let places = |master: &Master| {
             crowded(&master.copy_places(sealed.chunk), target).filter(|_| !is_member(master))
         };
-        if let Some(Some(text)) = seen.master_called(from, places) {
+        if let Some(Some(text)) = seen.inspect_master(from, places) {
             violations.add(NAME, format!("a copy of {} is to go to {target}: {text}", sealed.chunk));
         }
     });
 }
 
 /// If this copy moves a replica, finds an under-replicated chunk that should have been copied first.
-fn hasty(master: &Master, chunk: ChunkId) -> Option<String> {
+fn premature_move(master: &Master, chunk: ChunkId) -> Option<String> {
     master.copy_places(chunk).leaves?;
     let lacks = |id: ChunkId, goal: u8| {
         let good = master.good_replicas(id);
@@ -116,7 +118,7 @@ fn crowded(places: &CopyPlaces<'_>, target: ServerId) -> Option<String> {
 }
 
 /// Returns the placement violation of a just-ordered drop of a good replica, if any.
-pub(super) fn bared(master: &Master, chunk: ChunkId, target: ServerId) -> Option<String> {
+pub(super) fn empties_rack(master: &Master, chunk: ChunkId, target: ServerId) -> Option<String> {
     let own = master.rack_of(target)?;
     let good = master.good_places(chunk);
     if good.len() < usize::from(master.good_replicas(chunk)) {
@@ -148,7 +150,7 @@ fn check(cluster: &Cluster, grant: &Grant, wary: bool) -> Result<(), String> {
         return Err("they are fewer than its quorum".into());
     }
     // The master correctly skips servers that are unreachable, slow or full.
-    if wary || cluster.was_struck() {
+    if wary || cluster.any_fault_injected() {
         return Ok(());
     }
     let racks = cluster.shape.racks();

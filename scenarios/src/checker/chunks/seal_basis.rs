@@ -155,7 +155,7 @@ pub fn watch(cluster: &Cluster, violations: &Violations) {
             Message::ToServer(ToServer::Fence { chunk, version, .. })
                 if !known.grants.contains_key(&(*chunk, *version)) =>
             {
-                let grant = seen.master_called(from, |master| master.catalog().grant(*chunk)).flatten();
+                let grant = seen.inspect_master(from, |master| master.catalog().grant(*chunk)).flatten();
                 known.grants.extend(grant.map(|grant| ((grant.chunk, grant.version), grant)));
             }
             Message::ToServer(ToServer::Seal { base, sealed }) => {

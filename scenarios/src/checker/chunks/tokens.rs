@@ -26,7 +26,7 @@ const NAME: &str = "tokens";
 
 /// Maximum age of a token, in eighths of a key period. Because clocks drift, a token may outlive its two
 /// periods by a quarter.
-const LONGEST_IN_EIGHTHS: u64 = 20;
+const MAX_AGE_IN_EIGHTHS: u64 = 20;
 
 /// The access that a token grants.
 #[derive(Clone, Debug, PartialEq)]
@@ -142,7 +142,7 @@ pub fn watch(cluster: &Cluster, violations: &Violations) {
                         found.add_err(NAME, memory.on_located(from, plan, is_user));
                     }
                 }
-                for (token, right, address) in gifts(message, memory.windows) {
+                for (token, right, address) in issued_tokens(message, memory.windows) {
                     // After a clock jump, whole key periods have elapsed at once.
                     if !clocks.clock_jumped(from)
                         && let Err(why) = memory.keys.check(now, period, &token, &address)
@@ -245,7 +245,7 @@ fn write(grant: &Grant) -> Right {
 }
 
 /// Returns the tokens that a master issues in a message, each with its access and its server.
-fn gifts(message: &Message, windows: bool) -> Vec<(Token, Right, Address)> {
+fn issued_tokens(message: &Message, windows: bool) -> Vec<(Token, Right, Address)> {
     let each = |tokens: &Tokens, right: Right, addresses: &[Address]| {
         let places = addresses.iter().enumerate();
         places.filter_map(|(i, to)| Some((tokens.at(i)?, right.clone(), to.clone()))).collect()
@@ -256,7 +256,7 @@ fn gifts(message: &Message, windows: bool) -> Vec<(Token, Right, Address)> {
             ..
         } => each(&grant.tokens, write(grant), &grant.addresses),
         Message::MasterReply { result: Ok(MasterReply::Located(plan)), .. } => {
-            let mut gifts = Vec::new();
+            let mut issued_tokens = Vec::new();
             for extent in plan.extents.iter().chain(&plan.tail) {
                 let (chunk, bytes) =
                     (extent.chunk.chunk, extent.chunk_offset..extent.chunk_offset + extent.length);
@@ -264,7 +264,7 @@ fn gifts(message: &Message, windows: bool) -> Vec<(Token, Right, Address)> {
                 if let Some(decode) = &extent.decode {
                     let right = Right::Decode(Box::new(decode.ticket.clone()), bytes.clone());
                     let places = decode.decoders.iter().map(|decoder| &decoder.place);
-                    gifts
+                    issued_tokens
                         .extend(places.filter_map(|at| Some((at.token?, right.clone(), at.address.clone()))));
                 }
                 // Use the file's range of the chunk, whatever range the token itself claims.
@@ -272,7 +272,7 @@ fn gifts(message: &Message, windows: bool) -> Vec<(Token, Right, Address)> {
                     true => Right::Read(chunk, Some(extent.chunk.version), bytes),
                     false => Right::whole(chunk),
                 };
-                gifts.extend(
+                issued_tokens.extend(
                     extent
                         .replicas
                         .iter()
@@ -280,7 +280,7 @@ fn gifts(message: &Message, windows: bool) -> Vec<(Token, Right, Address)> {
                 );
                 for member in extent.group.iter().flat_map(|group| &group.members) {
                     let right = Right::whole(member.chunk.chunk);
-                    gifts.extend(
+                    issued_tokens.extend(
                         member
                             .replicas
                             .iter()
@@ -288,7 +288,7 @@ fn gifts(message: &Message, windows: bool) -> Vec<(Token, Right, Address)> {
                     );
                 }
             }
-            gifts
+            issued_tokens
         }
         Message::ToServer(ToServer::Copy { sealed, sources, tokens, .. }) => {
             each(tokens, Right::whole(sealed.chunk), sources)
@@ -355,7 +355,7 @@ impl Memory {
             return Err("with a token for something else".into());
         }
         let age = now.since(*at);
-        if age.0 > period.0 / 8 * LONGEST_IN_EIGHTHS {
+        if age.0 > period.0 / 8 * MAX_AGE_IN_EIGHTHS {
             return Err(format!("with a token that was issued {} ms ago", age.as_ms()));
         }
         Ok(age)

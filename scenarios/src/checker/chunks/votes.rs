@@ -22,10 +22,10 @@ use crate::violation::Violations;
 const NAME: &str = "votes";
 
 /// A volume that was wiped this recently may have held the missing bytes.
-const WIPED_LATELY: Span = Span::from_ms(30_000);
+const RECENT_WIPE_WINDOW: Span = Span::from_ms(30_000);
 
 #[derive(Clone, Copy)]
-struct Promise {
+struct CastVote {
     version: ChunkVersion,
     incarnation: Incarnation,
     durability: Durability,
@@ -35,7 +35,7 @@ struct Promise {
 #[derive(Default)]
 struct Member {
     ready: u64,
-    vote: Option<Promise>,
+    vote: Option<CastVote>,
 }
 
 #[derive(Default)]
@@ -57,7 +57,7 @@ impl Memory {
     fn lost_journal(&self, cluster: &Cluster, server: &str) -> bool {
         let since = self.starts.get(server).map_or(Time::ZERO, |start| start.1);
         let misled = |d: &Damage| d.at >= since && d.kind != DamageKind::BitFlip && is_journal(&d.path);
-        cluster.is_journal_torn(server, since) || cluster.was_harmed(server, misled)
+        cluster.is_journal_torn(server, since) || cluster.was_damaged(server, misled)
     }
 }
 
@@ -145,9 +145,9 @@ pub fn watch(cluster: &Cluster, violations: &Violations) {
                 let durability = grant.map_or(Durability::Async, |grant| grant.durability);
                 let (version, incarnation) = (*version, *incarnation);
                 let weightier =
-                    |v: Promise| v.length > length && v.incarnation.stands(v.durability, incarnation);
+                    |v: CastVote| v.length > length && v.incarnation.stands(v.durability, incarnation);
                 if !member.vote.is_some_and(weightier) {
-                    member.vote = Some(Promise { version, incarnation, durability, length });
+                    member.vote = Some(CastVote { version, incarnation, durability, length });
                 }
                 if length < ready && memory.lost_journal(&cluster, from) {
                     // Undetectable corruption destroyed the rest, so the vote is the new baseline.
@@ -166,7 +166,7 @@ pub fn watch(cluster: &Cluster, violations: &Violations) {
                 if start.0.insert(*process) {
                     (start.1, start.2) = (start.2, now);
                 }
-                for (chunk, vote) in taken_back(&cluster, (from, *process), memory) {
+                for (chunk, vote) in retracted_votes(&cluster, (from, *process), memory) {
                     violations.add(
                         NAME,
                         format!(
@@ -182,11 +182,11 @@ pub fn watch(cluster: &Cluster, violations: &Violations) {
 }
 
 /// Returns the valid votes for which a restarted server has fewer bytes, or no replica.
-fn taken_back(
+fn retracted_votes(
     cluster: &Cluster,
     (server, process): (&str, ProcessId),
     memory: &Memory,
-) -> Vec<(ChunkId, Promise)> {
+) -> Vec<(ChunkId, CastVote)> {
     let found = cluster.world.inspect(server, |machine: &Chunkserver| {
         let replicas: BTreeMap<ChunkId, _> = machine.replicas().map(|r| (r.chunk, r)).collect();
         let now: Vec<Incarnation> =
@@ -198,7 +198,7 @@ fn taken_back(
     if now.iter().any(|now| now.process != process) {
         return Vec::new();
     }
-    let unharmed = !cluster.disk_errors().contains(server) && !cluster.was_harmed(server, |_| true);
+    let unharmed = !cluster.disk_errors().contains(server) && !cluster.was_damaged(server, |_| true);
     let own = memory.members.iter().filter(|((_, of), _)| of == server);
     let fallen = own.filter_map(|((chunk, _), member)| {
         let vote = member.vote?;
@@ -228,8 +228,8 @@ fn on_disk(cluster: &Cluster, server: &str, grant: &Grant, end: u64) -> bool {
     end == 0
         || (0..cluster.volumes(server)).any(there)
         || durable_bytes(cluster, server, grant.chunk, &path, 0..end).is_some()
-        || cluster.was_harmed(server, |d| {
-            let wiped = d.kind == DamageKind::Wipe && now.since(d.at) < WIPED_LATELY;
+        || cluster.was_damaged(server, |d| {
+            let wiped = d.kind == DamageKind::Wipe && now.since(d.at) < RECENT_WIPE_WINDOW;
             // The checker cannot parse a journal past a corruption.
             wiped || d.path == path || is_journal(&d.path)
         })

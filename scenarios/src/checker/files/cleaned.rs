@@ -169,7 +169,7 @@ impl Needed {
                         replicas: entry.goal.into(),
                         is_hidden: false,
                         is_in_parts: entry.in_parts,
-                        is_encoded: entry.is_coded(),
+                        is_encoded: entry.is_encoded(),
                         files: Vec::new(),
                         classes: Vec::new(),
                         snapshots: BTreeMap::new(),

@@ -20,18 +20,18 @@ const RESTORED: &str = "/halved-restored";
 const DEPTH: usize = 40;
 
 /// The check is skipped if the trash retention is longer than this.
-const SOON: Span = Span::from_ms(10_000);
+const MAX_RETENTION: Span = Span::from_ms(10_000);
 
 /// Allows for clock drift and for incremental freeing.
 const SLACK: Span = Span::from_ms(2_000);
 
 /// The interval for polling whether freeing has begun.
-const LOOK: Span = Span::from_ms(2);
+const POLL_INTERVAL: Span = Span::from_ms(2);
 
 /// Deletes a tree, and tries to restore it once part of it has been freed.
 pub async fn watch(cluster: &Cluster, violations: &Violations) {
     let master = &cluster.shape.master;
-    if Span::from_ms(master.undelete_ms) > SOON || master.step_budget as usize >= DEPTH {
+    if Span::from_ms(master.undelete_ms) > MAX_RETENTION || master.step_budget as usize >= DEPTH {
         return;
     }
     let Some(entry) = delete(&cluster.clients[0]).await else { return };
@@ -40,7 +40,7 @@ pub async fn watch(cluster: &Cluster, violations: &Violations) {
     let world = cluster.world.clone();
     world.spawn(async move {
         while cluster.world.now() < over {
-            cluster.world.sleep(LOOK).await;
+            cluster.world.sleep(POLL_INTERVAL).await;
             if cluster.catalog(|catalog| catalog.is_being_freed(entry)) == Some(true) {
                 return ask(&cluster.clients[0], entry, &violations).await;
             }

@@ -50,8 +50,8 @@ fn life_ms(cluster: &Cluster) -> u64 {
 pub fn follow(cluster: &Cluster, plan: &Plan, violations: &Violations) -> Programs {
     let life_ms = life_ms(cluster);
     let ledger = Arc::new(Mutex::new(Ledger::new(Span::from_ms(life_ms - life_ms / DRIFT))));
-    let strikes = plan.strikes.iter().filter(|strike| strike.fault == Fault::Locks);
-    let programs = strikes.enumerate().map(|(number, strike)| {
+    let injections = plan.injections.iter().filter(|injection| injection.fault == Fault::Locks);
+    let programs = injections.enumerate().map(|(number, injection)| {
         let client = cluster.clients[number % cluster.clients.len()].clone();
         let mut program = Program {
             host: format!("program {number} on {}", client.name()),
@@ -64,7 +64,7 @@ pub fn follow(cluster: &Cluster, plan: &Plan, violations: &Violations) -> Progra
             files: BTreeMap::new(),
             holder: None,
         };
-        let (at, lasts) = (Span::from_ms(strike.at_ms), Span::from_ms(strike.for_ms));
+        let (at, lasts) = (Span::from_ms(injection.at_ms), Span::from_ms(injection.for_ms));
         let task = cluster.world.spawn(async move {
             program.world().sleep(at).await;
             program.run(program.world().now() + lasts).await;
@@ -190,7 +190,7 @@ impl Program {
     /// Checks which conflicting lock the master reports.
     async fn test(&mut self, holder: FileId, file: FileId, wanted: &Lock) -> Result<(), String> {
         let asked = Asked { at: self.now(), holder, file, lock: wanted };
-        let before = self.ledger().certainly_in_way(asked, self.now());
+        let before = self.ledger().certain_conflicts(asked, self.now());
         let request = MasterRequest::TestLock { holder, file, lock: wanted.clone() };
         let found = match master(&self.client, request).await {
             Ok(MasterReply::Lock(found)) => found,
@@ -198,7 +198,7 @@ impl Program {
             Err(error) => return self.over(holder, &error),
         };
         let ledger = self.ledger();
-        let mut still = ledger.certainly_in_way(asked, self.now());
+        let mut still = ledger.certain_conflicts(asked, self.now());
         still.retain(|obstacle| before.contains(obstacle));
         match still.first() {
             Some((other, ..)) if found.kind == LockKind::Free => {
@@ -207,7 +207,7 @@ impl Program {
                     "{host} was told that nothing conflicts with {wanted:?}, but a lock of {other} does"
                 ))
             }
-            _ if found.kind != LockKind::Free && !is_in_way(&found, wanted) => {
+            _ if found.kind != LockKind::Free && !conflicts(&found, wanted) => {
                 Err(format!("{} was told that {found:?} conflicts with {wanted:?}", self.host))
             }
             _ => Ok(()),
@@ -248,7 +248,7 @@ fn ended() -> ClientError {
     ClientError::Master(MasterError::UploadGone(Default::default()))
 }
 
-fn is_in_way(found: &Lock, wanted: &Lock) -> bool {
+fn conflicts(found: &Lock, wanted: &Lock) -> bool {
     let (one, other) = (&found.place, &wanted.place);
     excludes(found.kind, wanted.kind)
         && one.whole == other.whole

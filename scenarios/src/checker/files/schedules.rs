@@ -28,7 +28,7 @@ const TWICE: Span = Span::from_ms(22_000);
 const YEAR: u64 = 365 * 24;
 /// The number of hours to simulate. The master sees the start of all but the first.
 const HOURS: u64 = 3;
-const KEPT: Schedule = Schedule { hourly: 2, daily: 1, weekly: 1 };
+const RETENTION: Schedule = Schedule { hourly: 2, daily: 1, weekly: 1 };
 
 /// Offsets the wall clocks of all masters by `ahead_hours`.
 pub(crate) fn set_clocks(cluster: &Cluster, ahead_hours: i64) {
@@ -42,7 +42,7 @@ pub(crate) fn set_clocks(cluster: &Cluster, ahead_hours: i64) {
 /// If the plan has a schedule, advances the clocks by a few hours and checks the snapshots. Then removes the
 /// schedule.
 pub(super) async fn check(cluster: &Cluster, plan: &Plan, violations: &Violations) {
-    if !plan.strikes.iter().any(|strike| matches!(strike.fault, Fault::KeepSnapshots { .. })) {
+    if !plan.injections.iter().any(|injection| matches!(injection.fault, Fault::KeepSnapshots { .. })) {
         return;
     }
     let client = &cluster.clients[0];
@@ -57,10 +57,10 @@ async fn follow(cluster: &Cluster) -> Result<(), String> {
     // Clear the schedule first: an identical one may exist, whose snapshots were deleted when the cluster was
     // full.
     keep(client, Schedule::default()).await?;
-    keep(client, KEPT).await?;
+    keep(client, RETENTION).await?;
     for hour in 0..HOURS {
         set_clocks(cluster, hour as i64);
-        until_kept(cluster, hour, &old).await?;
+        wait_for_retention(cluster, hour, &old).await?;
     }
     let mut own = list(client).await?;
     own.retain(|found| found.by_schedule && !is_among(found, &old));
@@ -100,13 +100,13 @@ pub(super) async fn list(client: &ClientHandle) -> Result<Vec<SnapshotStatus>, S
     }
 }
 
-async fn until_kept(cluster: &Cluster, hour: u64, old: &[SnapshotStatus]) -> Result<(), String> {
+async fn wait_for_retention(cluster: &Cluster, hour: u64, old: &[SnapshotStatus]) -> Result<(), String> {
     let (world, until) = (&cluster.world, cluster.world.now() + WITHIN);
     loop {
         let snapshots = list(&cluster.clients[0]).await?;
         let leader = cluster.leader();
         let now = world.wall_clock(&leader).at(world.clock(&leader)).0 + hour * HOUR_MS;
-        let result = are_kept(&snapshots, old, now, hour);
+        let result = check_retention(&snapshots, old, now, hour);
         if result.is_ok() || world.now() > until {
             return result;
         }
@@ -116,12 +116,17 @@ async fn until_kept(cluster: &Cluster, hour: u64, old: &[SnapshotStatus]) -> Res
 
 /// Checks that the snapshots of the current hour, day and week exist, and those of as many earlier hours as
 /// are retained. There may be additional `old` ones, which wrong clocks may have created.
-fn are_kept(snapshots: &[SnapshotStatus], old: &[SnapshotStatus], now: u64, hour: u64) -> Result<(), String> {
+fn check_retention(
+    snapshots: &[SnapshotStatus],
+    old: &[SnapshotStatus],
+    now: u64,
+    hour: u64,
+) -> Result<(), String> {
     // Weeks begin on Monday; 1970 began on a Thursday.
     for (kind, keep, lasts, shift) in [
-        ("hourly", KEPT.hourly, HOUR_MS, 0),
-        ("daily", KEPT.daily, 24 * HOUR_MS, 0),
-        ("weekly", KEPT.weekly, 168 * HOUR_MS, 72 * HOUR_MS),
+        ("hourly", RETENTION.hourly, HOUR_MS, 0),
+        ("daily", RETENTION.daily, 24 * HOUR_MS, 0),
+        ("weekly", RETENTION.weekly, 168 * HOUR_MS, 72 * HOUR_MS),
     ] {
         let own = || snapshots.iter().filter(|found| found.by_schedule && found.name.starts_with(kind));
         let there: BTreeSet<u64> = own().map(|found| (found.at.0 + shift) / lasts).collect();

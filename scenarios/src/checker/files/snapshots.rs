@@ -24,7 +24,7 @@ const NAME: &str = "snapshots";
 /// Space retained by snapshots must be freed within this time, plus the time for garbage collection.
 const WITHIN: Span = Span::from_ms(60_000);
 /// The time allowed, in garbage collection passes: one pass, a pause four times as long, and the final pass.
-const SEARCHES: u64 = 6;
+const GC_PASSES: u64 = 6;
 const STEP: Span = Span::from_ms(500);
 
 /// A snapshot's name and what was read from it.
@@ -37,9 +37,9 @@ pub struct Snapshots(Arc<Mutex<Vec<Seen>>>);
 /// Creates the snapshots of a plan at their scheduled times, and reads the shared names in each.
 pub fn follow(cluster: &Cluster, plan: &Plan, names: &[String], recorder: &Recorder) -> Snapshots {
     let snapshots = Snapshots::default();
-    let strikes = plan.strikes.iter().filter(|strike| strike.fault == Fault::Snapshot);
-    for (number, strike) in strikes.enumerate() {
-        let (world, at) = (cluster.world.clone(), Span::from_ms(strike.at_ms));
+    let injections = plan.injections.iter().filter(|injection| injection.fault == Fault::Snapshot);
+    for (number, injection) in injections.enumerate() {
+        let (world, at) = (cluster.world.clone(), Span::from_ms(injection.at_ms));
         let client = cluster.clients[number % cluster.clients.len()].clone();
         let (recorder, seen, looks) = (recorder.clone(), snapshots.clone(), looks(names));
         cluster.world.spawn(async move {
@@ -104,7 +104,7 @@ async fn delete_all(client: &ClientHandle, cluster: &Cluster, are_all: bool) -> 
     loop {
         let status = health::status(client).await?;
         if status.snapshots > 0 {
-            until = until.max(cluster.world.now() + WITHIN + search(cluster, status.snapshots));
+            until = until.max(cluster.world.now() + WITHIN + gc_time(cluster, status.snapshots));
             let all = schedules::list(client).await?;
             for SnapshotStatus { path, name, .. } in all.into_iter().filter(|one| are_all || one.path == "/")
             {
@@ -127,12 +127,12 @@ async fn delete_all(client: &ClientHandle, cluster: &Cluster, are_all: bool) -> 
 
 /// Returns how long garbage collection may take for this number of snapshots, including pauses. Each step
 /// visits only a few names and chunks.
-fn search(cluster: &Cluster, snapshots: u64) -> Span {
+fn gc_time(cluster: &Cluster, snapshots: u64) -> Span {
     let config = &cluster.shape.master;
     let looks = cluster.master(|master| {
         let counts = master.catalog().counts();
         2 * (counts.files + counts.directories) + 4 * counts.chunks
     });
     let steps = looks.unwrap_or(0) * snapshots / u64::from(config.step_budget);
-    Span::from_ms(steps * config.heartbeat_ms / 4 * SEARCHES)
+    Span::from_ms(steps * config.heartbeat_ms / 4 * GC_PASSES)
 }

@@ -32,7 +32,7 @@ const SLACK: Span = Span::from_ms(500);
 /// The size of the wall clock jump.
 const YEARS_MS: u64 = 10 * 365 * 24 * 60 * 60 * 1000;
 /// How long the clock stays wrong, which is enough for the master to free expired entries.
-const MISLED_FOR: Span = Span::from_ms(200);
+const WRONG_CLOCK_DURATION: Span = Span::from_ms(200);
 
 /// The time at which two files were deleted, one of which was restored before it expired.
 #[derive(Debug)]
@@ -48,7 +48,7 @@ pub async fn prepare(cluster: &Cluster, violations: &Violations) -> Option<Trash
     for operation in [mkdir, put(RESTORED), put(DELETED)] {
         did(client, &operation, violations).await?;
     }
-    if is_soon_over(cluster) {
+    if has_short_retention(cluster) {
         // Retention counts from the deletion, however old the file is.
         world.sleep(Span::from_ms(cluster.shape.master.undelete_ms)).await;
     }
@@ -56,13 +56,13 @@ pub async fn prepare(cluster: &Cluster, violations: &Violations) -> Option<Trash
     for operation in [delete(RESTORED), delete(DELETED)] {
         did(client, &operation, violations).await?;
     }
-    if !is_soon_over(cluster) {
+    if !has_short_retention(cluster) {
         let leader = cluster.leader();
         let right = world.wall_clock(&leader);
         let wrong = WallClock { at_zero: UnixMs(right.at_zero.0 + YEARS_MS) };
         for clock in [wrong, right] {
             world.tell(&leader, MasterCall::Clock(clock));
-            world.sleep(MISLED_FOR).await;
+            world.sleep(WRONG_CLOCK_DURATION).await;
         }
     }
     let restored = perform(client, &Operation::Restore { path: RESTORED.to_owned() }).await;
@@ -86,13 +86,13 @@ pub async fn prepare(cluster: &Cluster, violations: &Violations) -> Option<Trash
 /// checking that another user cannot. `restarted` is when the cluster was ready again.
 pub async fn check(
     cluster: &Cluster,
-    stranger: &ClientHandle,
+    other_user: &ClientHandle,
     trashed: &Trashed,
     restarted: Time,
     violations: &Violations,
 ) {
     let (world, client) = (&cluster.world, &cluster.clients[0]);
-    let soon = is_soon_over(cluster);
+    let soon = has_short_retention(cluster);
     // The whole cluster has just restarted, and a master frees nothing during its startup grace period.
     let grace = Span::from_ms(cluster.shape.master.startup_grace_ms);
     let over = trashed.over(cluster).max(restarted + grace) + SLACK + SLACK;
@@ -112,16 +112,16 @@ pub async fn check(
     let expected: &[&str] = if soon { &[] } else { &[DELETED] };
     if listed != expected {
         violations.add(NAME, format!("the trash should hold {expected:?} of {ROOT}, but lists {listed:?}"));
-    } else if !soon && let Err(text) = give_up(client, stranger).await {
+    } else if !soon && let Err(text) = purge_entries(client, other_user).await {
         violations.add(NAME, text);
     }
 }
 
 /// Purges the checker's own trash entries.
-async fn give_up(client: &ClientHandle, stranger: &ClientHandle) -> Result<(), String> {
+async fn purge_entries(client: &ClientHandle, other_user: &ClientHandle) -> Result<(), String> {
     let entries: Vec<TrashId> = below(client, ROOT).await?.iter().map(|entry| entry.id).collect();
     let purge = || MasterRequest::PurgeTrash { entries: entries.clone() };
-    match master(stranger, purge()).await {
+    match master(other_user, purge()).await {
         Err(ClientError::Master(MasterError::PermissionDenied { .. })) => {}
         other => return Err(format!("another user's purge of {DELETED} was not denied: {other:?}")),
     }
@@ -139,7 +139,7 @@ impl Trashed {
     }
 }
 
-fn is_soon_over(cluster: &Cluster) -> bool {
+fn has_short_retention(cluster: &Cluster) -> bool {
     cluster.shape.master.undelete_ms < 60_000
 }
 

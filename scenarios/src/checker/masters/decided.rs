@@ -11,7 +11,7 @@ use cairn_core::time::Span;
 use runtime_sim::World;
 
 use crate::checker::health;
-use crate::cluster::{ANSWER_WITHIN, Cluster, lock, log_segments};
+use crate::cluster::{Cluster, REQUEST_TIMEOUT, lock, log_segments};
 use crate::masters::{Records, read_records};
 use crate::violation::Violations;
 
@@ -19,8 +19,8 @@ use crate::violation::Violations;
 pub const NAME: &str = "decided";
 
 /// The masters must converge within this time after all faults have ended.
-const SETTLES_WITHIN: Span = Span::from_ms(60_000);
-const LOOK_EVERY: Span = Span::from_ms(200);
+const CONVERGENCE_TIMEOUT: Span = Span::from_ms(60_000);
+const POLL_INTERVAL: Span = Span::from_ms(200);
 
 /// The records that masters have applied so far.
 #[derive(Clone, Default)]
@@ -69,7 +69,7 @@ impl Decided {
         }
         for name in cluster.masters() {
             let look = |master: &Master| (master.applied_index(), Some(master.catalog().cluster()));
-            let Some((applied, of)) = cluster.master_called(&name, look) else { continue };
+            let Some((applied, of)) = cluster.inspect_master(&name, look) else { continue };
             // A restarted master has applied less than before, and may have a different disk.
             let seen = known.seen.get(&name).copied().unwrap_or(0).min(applied);
             known.seen.insert(name.clone(), applied);
@@ -126,7 +126,7 @@ pub fn watch(cluster: &Cluster, violations: &Violations) {
             if let Err(text) = check(&cluster) {
                 return violations.add(NAME, text);
             }
-            cluster.world.sleep(LOOK_EVERY).await;
+            cluster.world.sleep(POLL_INTERVAL).await;
         }
     });
 }
@@ -135,9 +135,9 @@ pub fn watch(cluster: &Cluster, violations: &Violations) {
 /// may find two histories without a way to choose between them, and must then report that.
 pub async fn settles(cluster: &Cluster, violations: &Violations) {
     let (world, since) = (&cluster.world, cluster.world.now());
-    while world.now().since(since) < SETTLES_WITHIN {
+    while world.now().since(since) < CONVERGENCE_TIMEOUT {
         let status = match cluster.clients.first() {
-            Some(client) => world.within(ANSWER_WITHIN, health::status(client)).await,
+            Some(client) => world.within(REQUEST_TIMEOUT, health::status(client)).await,
             None => return,
         };
         if let Some(Ok(status)) = status
@@ -145,7 +145,7 @@ pub async fn settles(cluster: &Cluster, violations: &Violations) {
         {
             return;
         }
-        world.sleep(LOOK_EVERY).await;
+        world.sleep(POLL_INTERVAL).await;
     }
     violations.add(NAME, "all nodes are back, but no master serves or reports a reason");
 }

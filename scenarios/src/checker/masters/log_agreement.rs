@@ -43,7 +43,7 @@ pub fn watch(cluster: &Cluster, violations: &Violations) {
 /// Replays each master's durable log and compares the result with its state.
 pub fn check(cluster: &Cluster, violations: &Violations) {
     for name in cluster.masters() {
-        let agreed = match cluster.master_called(&name, applied) {
+        let agreed = match cluster.inspect_master(&name, applied) {
             Some(applied) => compare(cluster, &name, applied),
             None => Err("the master is down".to_owned()),
         };
@@ -70,7 +70,7 @@ fn compare(cluster: &Cluster, name: &str, (applied, digest): (u64, u64)) -> Resu
         catalog.apply(&command);
     }
     // A master with a checkpoint does not need the segments before it, so they may be corrupt.
-    if catalog.applied() < applied && cluster.was_harmed(name, |damage| is_log_segment(&damage.path)) {
+    if catalog.applied() < applied && cluster.was_damaged(name, |damage| is_log_segment(&damage.path)) {
         return Ok(());
     }
     if catalog.applied() < applied {

@@ -63,7 +63,7 @@ pub fn watch(cluster: &Cluster, violations: &Violations) {
         if matches!(result, Err(MasterError::Unavailable(_) | MasterError::Busy(_))) {
             return;
         }
-        let term = seen.master_called(from, |master| master.standing().term);
+        let term = seen.inspect_master(from, |master| master.standing().term);
         // A master that an operator forced to continue alone has no term, and the other masters no longer
         // count.
         if let (Some(asked), Some(term)) = (asked, term)

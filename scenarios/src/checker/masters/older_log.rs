@@ -17,8 +17,8 @@ use crate::workload::perform::master;
 pub const NAME: &str = "older-log";
 
 /// Within this time after a start, most chunkservers have registered and reported their last known leader.
-const PATIENCE: Span = Span::from_ms(20_000);
-const LOOK_EVERY: Span = Span::from_ms(50);
+const DETECTION_TIMEOUT: Span = Span::from_ms(20_000);
+const POLL_INTERVAL: Span = Span::from_ms(50);
 
 /// A copy of the files in a master's directory.
 #[derive(Clone, Debug)]
@@ -77,7 +77,7 @@ pub async fn check(cluster: &Cluster, older: &Copy, ready_within: Span, violatio
     for node in cluster.server_names().iter().map(String::as_str).chain([MASTER]) {
         world.restart(node);
     }
-    violations.add_err(NAME, serves_nobody(cluster).await);
+    violations.add_err(NAME, refuses_to_serve(cluster).await);
     world.kill(MASTER);
     right.put_back(cluster);
     world.restart(MASTER);
@@ -86,14 +86,14 @@ pub async fn check(cluster: &Cluster, older: &Copy, ready_within: Span, violatio
     }
 }
 
-async fn serves_nobody(cluster: &Cluster) -> Result<(), String> {
+async fn refuses_to_serve(cluster: &Cluster) -> Result<(), String> {
     let (world, client) = (&cluster.world, &cluster.clients[0]);
     let since = world.now();
     while health::status(client).await.ok().and_then(|status| status.outdated).is_none() {
-        if world.now().since(since) > PATIENCE {
+        if world.now().since(since) > DETECTION_TIMEOUT {
             return Err("a master does not detect that its directory is outdated".to_owned());
         }
-        world.sleep(LOOK_EVERY).await;
+        world.sleep(POLL_INTERVAL).await;
     }
     let change = MasterRequest::Mkdir { path: "/of-yesterday".to_owned(), parents: false, mode: 0o755 };
     match master(client, change).await {

@@ -6,7 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use cairn_core::id::{ClientId, RequestId};
 use cairn_core::master::Master;
 use cairn_core::master::command::{Change, Command};
-use cairn_core::message::{LentChange, Step};
+use cairn_core::message::{DelegatedChange, Step};
 
 use crate::census;
 use crate::cluster::Cluster;
@@ -15,7 +15,7 @@ use crate::violation::Violations;
 const NAME: &str = "once";
 
 /// Maximum number of records in flight to the log.
-const UNDER_WAY: u64 = 32;
+const MAX_IN_FLIGHT: u64 = 32;
 
 /// Reads the whole log, of which each master may hold a different part.
 pub fn check(cluster: &Cluster, violations: &Violations) {
@@ -31,7 +31,10 @@ pub fn check(cluster: &Cluster, violations: &Violations) {
             if let Change::Changes { steps, .. } = &change
                 && matches!(
                     steps[..],
-                    [Step { change: LentChange::Borrow { .. } | LentChange::BorrowTree { .. }, .. }]
+                    [Step {
+                        change: DelegatedChange::Borrow { .. } | DelegatedChange::BorrowTree { .. },
+                        ..
+                    }]
                 )
             {
                 borrowed.insert(*index);
@@ -40,7 +43,7 @@ pub fn check(cluster: &Cluster, violations: &Violations) {
             let first = carried_out.insert(origin, *index).filter(|first| first != index);
             // A request that was in flight when a directory was delegated is rejected, and is then retried.
             let may_have_waited =
-                |first: &u64| borrowed.range(first.saturating_sub(UNDER_WAY)..*first).next().is_some();
+                |first: &u64| borrowed.range(first.saturating_sub(MAX_IN_FLIGHT)..*first).next().is_some();
             if let Some(first) = first.filter(|first| !may_have_waited(first)) {
                 let text =
                     format!("{request} of {client} is in the log as record {first}, and again as {index}");

@@ -49,7 +49,7 @@ pub fn watch(cluster: &Cluster, violations: &Violations) {
 pub async fn check(cluster: &Cluster, violations: &Violations) {
     let masters = cluster.masters();
     let state = |name: &String| {
-        cluster.master_called(name, |master| (master.applied_index(), master.catalog().digest()))
+        cluster.inspect_master(name, |master| (master.applied_index(), master.catalog().digest()))
     };
     let all = || masters.iter().map(state).collect::<Vec<_>>();
     let agree = || all().windows(2).all(|two| two[0].is_some() && two[0] == two[1]);

@@ -28,11 +28,11 @@ pub fn watch(cluster: &Cluster, violations: &Violations) {
         return;
     }
     let promised: Arc<Mutex<PerNode<u64>>> = Arc::default();
-    let (seen, found, told, mut letters) =
+    let (seen, found, told, mut peer_messages) =
         (cluster.world.clone(), violations.clone(), promised.clone(), 0_u64);
     cluster.world.observe_sends(move |_, name, _, _, message| {
-        let Message::Masters(letter) = message else { return };
-        let envelope = Envelope::read(letter);
+        let Message::Masters(peer_message) = message else { return };
+        let envelope = Envelope::read(peer_message);
         let Some(promise) = envelope.as_ref().and_then(Envelope::agreement).and_then(|body| promise(body))
         else {
             return;
@@ -41,11 +41,11 @@ pub fn watch(cluster: &Cluster, violations: &Violations) {
             // A master that has moved to a later term is no longer bound by its vote in this one.
             Promise::Vote { term, vote } => {
                 let is_kept = |kept: (u64, u64)| kept == (term, vote) || kept.0 > term;
-                (term, !kept_vote(&seen, name).is_some_and(is_kept))
+                (term, !durable_vote(&seen, name).is_some_and(is_kept))
             }
             Promise::Records { term, index } => {
-                letters += 1;
-                (term, letters.is_multiple_of(EVERY) && index > 0 && !has_record(&seen, name, index))
+                peer_messages += 1;
+                (term, peer_messages.is_multiple_of(EVERY) && index > 0 && !has_record(&seen, name, index))
             }
         };
         if lacks {
@@ -75,7 +75,7 @@ fn lost_disk(world: &World, master: &str) -> bool {
 }
 
 /// Returns the term and vote that would survive a power loss.
-fn kept_vote(world: &World, master: &str) -> Option<(u64, u64)> {
+fn durable_vote(world: &World, master: &str) -> Option<(u64, u64)> {
     let number = |bytes: &[u8], at: usize| Some(u64::from_le_bytes(*bytes.get(at..)?.first_chunk()?));
     world.with_durable(master, 0, VOTE, |bytes| Some((number(bytes, 20)?, number(bytes, 28)?)))?
 }

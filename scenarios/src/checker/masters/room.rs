@@ -12,7 +12,7 @@ const NAME: &str = "room";
 
 /// The longest that users may have to wait.
 const WITHIN: Span = Span::from_ms(5_000);
-const LOOK_EVERY: Span = Span::from_ms(100);
+const POLL_INTERVAL: Span = Span::from_ms(100);
 
 /// The simulated world's names for these conditions.
 const FULL: &str = "full";
@@ -26,8 +26,8 @@ pub fn watch(cluster: &Cluster, violations: &Violations) {
     let (cluster, violations) = (cluster.clone(), violations.clone());
     cluster.world.clone().spawn(async move {
         for number in 0_u64.. {
-            while !is_that_alone(&cluster, &cluster.leader()) {
-                cluster.world.sleep(LOOK_EVERY).await;
+            while !is_only_fault(&cluster, &cluster.leader()) {
+                cluster.world.sleep(POLL_INTERVAL).await;
             }
             if let Some(leader) = refuses(&cluster, number).await {
                 let text = format!(
@@ -41,7 +41,7 @@ pub fn watch(cluster: &Cluster, violations: &Violations) {
 }
 
 /// Returns whether the only fault is that this master's disk is full or hung.
-fn is_that_alone(cluster: &Cluster, leader: &str) -> bool {
+fn is_only_fault(cluster: &Cluster, leader: &str) -> bool {
     let faults = cluster.world.disk_faults(leader, 0);
     let is_it = faults.capacity_bytes == 1 || faults.stuck_syncs;
     let nodes = cluster.node_names();
@@ -60,16 +60,16 @@ async fn refuses(cluster: &Cluster, number: u64) -> Option<String> {
         let left = WITHIN.0.saturating_sub(world.now().since(since).0);
         let asked = master(cluster.clients.first()?, change.clone());
         let is_made = world.within(Span(left.max(1)), asked).await.is_some_and(|result| result.is_ok());
-        if is_made || !is_that_alone(cluster, &leader) {
+        if is_made || !is_only_fault(cluster, &leader) {
             // Test only once per occurrence of the fault. The next occurrence may affect another master.
-            while is_that_alone(cluster, &leader) {
-                world.sleep(LOOK_EVERY).await;
+            while is_only_fault(cluster, &leader) {
+                world.sleep(POLL_INTERVAL).await;
             }
             return None;
         }
         if world.now().since(since) >= WITHIN {
             return Some(leader);
         }
-        world.sleep(LOOK_EVERY).await;
+        world.sleep(POLL_INTERVAL).await;
     }
 }

@@ -75,7 +75,7 @@ pub fn watch(cluster: &Cluster, violations: &Violations) {
 /// Returns whether any injected fault may have damaged one of the node's journals.
 fn journal_has_cause(cluster: &Cluster, node: &str) -> bool {
     cluster.disk_errors().contains(node)
-        || cluster.was_harmed(node, |d| is_journal(&d.path) || spreads(d.kind))
+        || cluster.was_damaged(node, |d| is_journal(&d.path) || spreads(d.kind))
 }
 
 /// Returns whether this kind of damage affects more than the file that it was injected into.
@@ -104,6 +104,6 @@ fn has_cause(cluster: &Cluster, node: &str, machine: &Chunkserver, chunk: ChunkI
     };
     // Damage to a replica ends when a good copy replaces it.
     let ends = |d: &Damage| d.path.contains("/chunk-") && !spreads(d.kind) && d.kind != DamageKind::HandEdit;
-    cluster.world.damage_standing().iter().any(is_here)
+    cluster.world.remaining_damage().iter().any(is_here)
         || cluster.world.damage_injected().iter().any(|d| !ends(d) && is_here(d))
 }

@@ -9,7 +9,7 @@ use cairn_core::message::ReplicaState;
 
 use runtime_sim::{Damage, DamageKind};
 
-use crate::cluster::{Cluster, chunk_of_either, is_new, sidecar};
+use crate::cluster::{Cluster, chunk_of_data_or_sidecar, is_new, sidecar};
 use crate::violation::Violations;
 
 const NAME: &str = "claims";
@@ -58,7 +58,7 @@ fn check(cluster: &Cluster, name: &str, server: &Chunkserver, lost_journal: bool
         .map(|(volume, path, _, chunk)| ((volume, chunk), path))
         .collect();
     let harmed: Vec<String> =
-        cluster.world.damage_standing().into_iter().filter(|d| d.node == name).map(|d| d.path).collect();
+        cluster.world.remaining_damage().into_iter().filter(|d| d.node == name).map(|d| d.path).collect();
     // A file that was removed after recovery found it is noticed by the next block report.
     let by_hand = |d: &&Damage| d.node == name && d.kind == DamageKind::HandEdit;
     let removed: BTreeSet<ChunkId> = cluster
@@ -66,7 +66,7 @@ fn check(cluster: &Cluster, name: &str, server: &Chunkserver, lost_journal: bool
         .damage_injected()
         .iter()
         .filter(by_hand)
-        .filter_map(|d| chunk_of_either(&d.path))
+        .filter_map(|d| chunk_of_data_or_sidecar(&d.path))
         .collect();
     for replica in server.replicas().filter(|r| r.state == ReplicaState::Sealed) {
         let path = files.get(&(replica.volume_index, replica.chunk));

@@ -46,7 +46,7 @@ pub async fn check(cluster: &Cluster, seed: u64, violations: &Violations) {
     if shape.users == 1 || !rng.chance(1, 8) || !is_fair {
         return;
     }
-    cluster.note_strike();
+    cluster.note_injection();
     let world = &cluster.world;
     let volumes: Vec<(String, u16)> = cluster
         .server_names()
@@ -88,7 +88,7 @@ async fn fill(cluster: &Cluster, room: u64) -> Result<(), String> {
     let replicas = 2 * u64::from(cluster.shape.storage().replication);
     let stays = |number: &u32| number % 4 == 3 && u64::from(number / 4) < (room / 2 / replicas).max(1);
     let (kept, gone): (Vec<u32>, Vec<u32>) = stored.into_iter().partition(stays);
-    give_up(cluster, &gone).await?;
+    delete_and_purge(cluster, &gone).await?;
     put_soon(cluster, FILES).await?;
     for number in kept.iter().copied().chain([FILES]) {
         let found = perform(client, &Operation::Get { path: path(number) }).await;
@@ -96,13 +96,13 @@ async fn fill(cluster: &Cluster, room: u64) -> Result<(), String> {
             return Err(format!("{} was stored, and is now {}", path(number), short(&found)));
         }
     }
-    give_up(cluster, &kept).await?;
-    give_up(cluster, &[FILES]).await?;
+    delete_and_purge(cluster, &kept).await?;
+    delete_and_purge(cluster, &[FILES]).await?;
     join(cluster).await
 }
 
 /// Deletes files and purges them from the trash.
-async fn give_up(cluster: &Cluster, files: &[u32]) -> Result<(), String> {
+async fn delete_and_purge(cluster: &Cluster, files: &[u32]) -> Result<(), String> {
     let client = &cluster.clients[0];
     for number in files {
         let path = path(*number);
@@ -181,7 +181,7 @@ async fn join(cluster: &Cluster) -> Result<(), String> {
             cluster.world.sleep(STEP).await;
         }
         // The other servers have room for only one file at a time.
-        give_up(cluster, &[number]).await?;
+        delete_and_purge(cluster, &[number]).await?;
     }
     Ok(())
 }

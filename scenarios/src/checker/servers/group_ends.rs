@@ -7,7 +7,7 @@
 use std::collections::BTreeSet;
 
 use cairn_core::disk::DiskRequest;
-use cairn_core::log::{HEADER_BYTES, group_header};
+use cairn_core::log::{HEADER_BYTES, batch_header};
 
 use crate::cluster::{Cluster, is_journal, is_log_segment};
 use crate::violation::Violations;
@@ -27,7 +27,7 @@ pub fn watch(cluster: &Cluster, violations: &Violations) {
             return;
         }
         let Some(group) = data.first() else { return };
-        let Some(header) = group_header(group, *offset) else { return };
+        let Some(header) = batch_header(group, *offset) else { return };
         // A file whose name is not durable yet either survives completely or not at all.
         let Some(synced) = seen.world.synced_end(node, path.volume, &path.name) else { return };
         let (says, synced) = (header.durable_end, synced.max(HEADER_BYTES));

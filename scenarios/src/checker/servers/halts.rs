@@ -34,7 +34,7 @@ fn is_excused(cluster: &Cluster, node: &str, volume: u16, why: &str) -> bool {
     let is_local = |path: &str| chunk_of_any(path).is_some() || is_journal(path) && !is_full;
     let harms =
         |d: &Damage| d.volume == volume && !is_local(&d.path) && (d.kind != DamageKind::Wipe || starts);
-    cluster.disk_errors().contains(node) || cluster.was_harmed(node, harms)
+    cluster.disk_errors().contains(node) || cluster.was_damaged(node, harms)
 }
 
 /// Checks every halt of a state machine at the end of fault injection, including those that have been
@@ -48,7 +48,7 @@ pub fn check(cluster: &Cluster, violations: &Violations) {
             let is_log = is_master(node) && checkpoint::index(&d.path).is_none();
             d.kind == DamageKind::Wipe || is_log
         };
-        met_errors.contains(node) || cluster.was_harmed(node, harms)
+        met_errors.contains(node) || cluster.was_damaged(node, harms)
     };
     // Each failed volume was checked when it failed, and rejecting a harmful operator request is correct.
     let is_judged = |reason: &str| {

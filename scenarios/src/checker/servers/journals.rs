@@ -95,6 +95,6 @@ fn is_rotten(cluster: &Cluster, node: &str, path: &DiskPath, unbroken: bool) -> 
         d.node == node && d.volume == path.volume && d.path == *path.name && d.kind == DamageKind::BitFlip
     };
     let seems_torn = |bytes: &[u8]| ending(bytes).is_some_and(|end| !end.is_holed || !unbroken);
-    cluster.world.damage_standing().iter().any(here)
+    cluster.world.remaining_damage().iter().any(here)
         && cluster.world.with_file(node, path.volume, &path.name, |bytes| !seems_torn(bytes)).unwrap_or(false)
 }

@@ -9,7 +9,7 @@ use cairn_core::disk::{DiskPath, DiskRequest};
 use cairn_core::id::ChunkId;
 use cairn_core::message::ReplicaState;
 
-use crate::cluster::{Cluster, chunk_of_either, is_journal, is_new, is_quarantined, lock};
+use crate::cluster::{Cluster, chunk_of_data_or_sidecar, is_journal, is_new, is_quarantined, lock};
 use crate::per_node::PerNode;
 use crate::violation::Violations;
 
@@ -104,7 +104,7 @@ impl Found {
 
 /// Returns whether a server's journal may have lost records.
 fn is_excused(cluster: &Cluster, node: &str) -> bool {
-    cluster.disk_errors().contains(node) || cluster.was_harmed(node, |d| is_journal(&d.path))
+    cluster.disk_errors().contains(node) || cluster.was_damaged(node, |d| is_journal(&d.path))
 }
 
 /// Returns the damaged replicas, except those being quarantined: a good copy may replace them before the
@@ -140,5 +140,5 @@ fn changes(request: &DiskRequest) -> Vec<&DiskPath> {
 }
 
 fn place(path: &DiskPath) -> Option<Place> {
-    Some((path.volume, chunk_of_either(&path.name)?))
+    Some((path.volume, chunk_of_data_or_sidecar(&path.name)?))
 }

@@ -3,7 +3,6 @@
 pub mod alarms;
 pub(crate) mod changes;
 pub mod claims;
-pub mod recovery_check;
 pub mod full;
 pub mod group_ends;
 pub mod halts;
@@ -13,5 +12,6 @@ pub mod marked_log;
 pub mod purges;
 pub mod quarantine;
 pub mod quick;
+pub mod recovery_check;
 pub mod removed;
 pub mod taken_away;

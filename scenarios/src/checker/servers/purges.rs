@@ -11,7 +11,9 @@ use cairn_core::message::{AppendMessage, FromServer, Message, ReplicaState, ToSe
 use cairn_core::time::Time;
 use runtime_sim::DamageKind;
 
-use crate::cluster::{Cluster, chunk_of, chunk_of_either, is_journal, is_new, is_purged, lock, sidecar};
+use crate::cluster::{
+    Cluster, chunk_of, chunk_of_data_or_sidecar, is_journal, is_new, is_purged, lock, sidecar,
+};
 use crate::per_node::PerNode;
 use crate::violation::Violations;
 
@@ -105,7 +107,7 @@ pub fn watch(cluster: &Cluster, violations: &Violations) {
             }
         }
         DiskRequest::Rename { from, to } if is_purged(&to.name) => {
-            let Some(chunk) = chunk_of_either(&from.name) else { return };
+            let Some(chunk) = chunk_of_data_or_sidecar(&from.name) else { return };
             let mut memory = lock(&memory);
             let server = memory.of(node);
             let second = (from.volume, chunk);
@@ -184,9 +186,9 @@ fn is_second(cluster: &Cluster, node: &str, volume: u16, sidecar: &str) -> bool 
 /// corruption that looks like the torn end of a journal.
 fn is_excused(cluster: &Cluster, node: &str, (volume, chunk): (u16, ChunkId), found: Option<Time>) -> bool {
     let cut = cluster.shape.is_relaxed() && cluster.power_cut_at(node).is_some();
-    let harmed = cluster.was_harmed(node, |d| match d.kind {
+    let harmed = cluster.was_damaged(node, |d| match d.kind {
         DamageKind::HandEdit | DamageKind::SyncFailed => {
-            d.path.is_empty() || chunk_of_either(&d.path) == Some(chunk)
+            d.path.is_empty() || chunk_of_data_or_sidecar(&d.path) == Some(chunk)
         }
         _ => is_journal(&d.path) && d.volume == volume && found.is_none_or(|found| found < d.at),
     });

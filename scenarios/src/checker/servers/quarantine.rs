@@ -39,8 +39,8 @@ impl Needed {
 /// Tracks every move into the quarantine and every removal from it.
 pub fn watch(cluster: &Cluster, violations: &Violations) {
     let (seen, violations) = (cluster.clone(), violations.clone());
-    let least = Span::from_ms(cluster.shape.chunkserver.quarantine_ms);
-    let least = Span((least.0 - least.0 / DRIFT).saturating_sub(TOLERANCE.0));
+    let min = Span::from_ms(cluster.shape.chunkserver.quarantine_ms);
+    let min = Span((min.0 - min.0 / DRIFT).saturating_sub(TOLERANCE.0));
     let mut moved: BTreeMap<(String, DiskPath), Time> = BTreeMap::new();
     let needed: Arc<Mutex<BTreeMap<String, Needed>>> = Arc::default();
     let told = needed.clone();
@@ -65,7 +65,7 @@ pub fn watch(cluster: &Cluster, violations: &Violations) {
             let needed = lock(&needed);
             let is_needed = |at| needed.get(node).is_some_and(|needed| needed.has(at, &path.name));
             if let Some(at) =
-                since.filter(|at| now.since(*at) < least && !seen.clock_jumped(node) && !is_needed(*at))
+                since.filter(|at| now.since(*at) < min && !seen.clock_jumped(node) && !is_needed(*at))
             {
                 let ms = now.since(at).as_ms();
                 violations.add(NAME, format!("{node} removes {} after {ms} ms", path.name));

@@ -24,7 +24,7 @@ const SLOWEST: u32 = 400;
 
 /// Stores files while one server is slow. Applies only to the profile for slow servers.
 pub async fn check(cluster: &Cluster, plan: &Plan, violations: &Violations) {
-    if plan.profile != Profile::Tired {
+    if plan.profile != Profile::Slow {
         return;
     }
     let (world, rng) = (&cluster.world, &mut Rng::stream(plan.seed, NAME));

@@ -14,7 +14,7 @@ use cairn_core::chunkserver::{Chunkserver, ReplicaView};
 use cairn_core::id::ChunkId;
 use cairn_core::message::ReplicaState;
 use cairn_core::rng::Rng;
-use runtime_sim::{Again, Comeback, Crash, Damage, DamageKind};
+use runtime_sim::{Again, Crash, Damage, DamageKind, RecoveryCheck};
 
 use self::cues::{Server, follow};
 use self::second_crash::{doubled, draw_again};
@@ -38,7 +38,7 @@ pub fn watch(cluster: &Cluster, steps: usize, known_damage: KnownDamage, violati
             let of_interest = if moment.of_doubled { doubled(&seen, node) } else { moment.chunk };
             draw_again(machine, power, of_interest, &mut rng)
         });
-        let knows = Knows { server: memory.servers.of(node), damage: &known_damage };
+        let knows = Knowledge { server: memory.servers.of(node), damage: &known_damage };
         if let Err(text) = check(&seen, node, machine, knows, Crash { power, again }, &mut rng) {
             violations.add(NAME, text);
         }
@@ -47,7 +47,7 @@ pub fn watch(cluster: &Cluster, steps: usize, known_damage: KnownDamage, violati
 
 /// What the checkers know about the server.
 #[derive(Clone, Copy)]
-struct Knows<'a> {
+struct Knowledge<'a> {
     server: &'a Server,
     damage: &'a KnownDamage,
 }
@@ -56,7 +56,7 @@ fn check(
     cluster: &Cluster,
     node: &str,
     machine: &Chunkserver,
-    knows: Knows<'_>,
+    knows: Knowledge<'_>,
     crash: Crash,
     rng: &mut Rng,
 ) -> Result<(), String> {
@@ -65,7 +65,7 @@ fn check(
     if failed.len() == usize::from(cluster.volumes(node)) {
         return Ok(());
     }
-    let harm = world.damage_standing_at(node);
+    let harm = world.remaining_damage_at(node);
     if harm.iter().any(|d| is_journal(&d.path)) {
         return Ok(());
     }
@@ -81,7 +81,7 @@ fn check(
         // A journal rewrite can become due at any record.
         config.journal_bytes = 1;
     }
-    let back = world.comeback(node, crash, rng, |birth| cluster.process(node, birth, &config));
+    let back = world.recovery_check(node, crash, rng, |birth| cluster.process(node, birth, &config));
     let named = |power| if power { "lost power" } else { "crashed" };
     let what = match &again {
         Some(Again { power, unreadable: Some(path), .. }) => {
@@ -130,7 +130,7 @@ fn check(
             && !knows.server.copies.is_copy(now.chunk)
             && !machine.is_journaled();
         let survives = !forgiven && (!power || now.is_durable);
-        let was_told = knows.server.told_to_seal.contains(&now.chunk);
+        let was_told = knows.server.ordered_to_seal.contains(&now.chunk);
         let promised = if was_told { voted } else { now.promised.max(voted) };
         if let Some(text) = breach(&now, (promised, voted), then, survives)
             && !is_ghost(cluster, node, machine, &now)
@@ -156,7 +156,7 @@ fn check(
     let was_told = |then: &ReplicaView| {
         then.state == ReplicaState::Damaged
             && machine.replica(then.chunk).is_none()
-            && knows.server.told_damaged.contains(&then.chunk)
+            && knows.server.reported_damaged.contains(&then.chunk)
     };
     for then in back.machine.replicas() {
         // A volume that has failed is read again on restart, and the running server does not know its
@@ -166,10 +166,10 @@ fn check(
         }
         let now = machine.replica(then.chunk);
         // The journal may not have recorded yet that the replica is good again.
-        let is_forgiven = !machine.is_journaled() && knows.server.told_damaged.contains(&then.chunk);
+        let is_forgiven = !machine.is_journaled() && knows.server.reported_damaged.contains(&then.chunk);
         // The better of two replicas was dropped. The other, which the journal may list as damaged, is still
         // being quarantined.
-        let is_duplicate = now.is_none() && machine.is_losing(then.chunk);
+        let is_duplicate = now.is_none() && machine.has_pending_duplicate(then.chunk);
         let is_told = is_duplicate
             || was_told(&then)
             || now.is_some_and(|now| !now.is_moving || is_damaged(&now) || is_torn(&now) || is_forgiven);
@@ -258,6 +258,6 @@ fn breach(
 }
 
 /// Returns whether the recovered server has a sealed replica's bytes.
-fn has(back: &Comeback<Chunkserver>, replica: &ReplicaView, path: &str) -> bool {
+fn has(back: &RecoveryCheck<Chunkserver>, replica: &ReplicaView, path: &str) -> bool {
     back.file_sum(replica.volume_index, path) == Some((replica.ready, replica.crc))
 }

@@ -5,14 +5,14 @@ use cairn_core::id::{ChunkId, ProcessId};
 use cairn_core::message::{FromServer, Message, ReplicaReport, ReplicaState};
 use runtime_sim::DamageKind;
 
-use crate::cluster::{Cluster, chunk_of_either};
+use crate::cluster::{Cluster, chunk_of_data_or_sidecar};
 use crate::per_node::PerNode;
 use crate::violation::Violations;
 
 const NAME: &str = "removed";
 
 /// The number of reports that may still list the replica.
-const PATIENCE: u32 = 2;
+const MAX_STALE_REPORTS: u32 = 2;
 
 /// A removed file.
 #[derive(Debug)]
@@ -52,7 +52,7 @@ pub fn watch(cluster: &Cluster, violations: &Violations) {
         server.look(&seen, node, process);
         for removed in &mut server.removed {
             removed.counted |= replicas.iter().any(|report| report.chunk == removed.chunk && counts(report));
-            if removed.counted && removed.reports >= PATIENCE {
+            if removed.counted && removed.reports >= MAX_STALE_REPORTS {
                 let Removed { chunk, path, .. } = removed;
                 violations
                     .add(NAME, format!("{node} still reports {chunk}, although {path} was removed by hand"));
@@ -91,7 +91,7 @@ impl Server {
         for harm in &all[self.seen..] {
             if harm.node == node
                 && harm.kind == DamageKind::HandEdit
-                && let Some(chunk) = chunk_of_either(&harm.path)
+                && let Some(chunk) = chunk_of_data_or_sidecar(&harm.path)
             {
                 let path = harm.path.clone();
                 self.removed.push(Removed { path, chunk, counted: false, reports: 0 });

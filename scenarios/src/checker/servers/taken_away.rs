@@ -23,8 +23,8 @@ use crate::workload::perform::{master, perform};
 pub const NAME: &str = "taken-away";
 
 /// During a drain, the number of chunks that need the server must fall at least once in this time.
-const PATIENCE: Span = Span::from_ms(60_000);
-const LOOK_EVERY: Span = Span::from_ms(20);
+const DRAIN_PROGRESS_TIMEOUT: Span = Span::from_ms(60_000);
+const POLL_INTERVAL: Span = Span::from_ms(20);
 
 /// The file that is written during the drain.
 const PATH: &str = "/meanwhile";
@@ -32,7 +32,7 @@ const CHUNKS: u64 = 10;
 
 /// Possibly drains and removes a server, and then checks all grants. Returns whether a server was removed.
 pub async fn check(cluster: &Cluster, seed: u64, violations: &Violations) -> bool {
-    let is_gone = take_away(cluster, seed, violations).await;
+    let is_gone = drain_and_remove(cluster, seed, violations).await;
     check_log(cluster, violations);
     is_gone
 }
@@ -40,7 +40,7 @@ pub async fn check(cluster: &Cluster, seed: u64, violations: &Violations) -> boo
 /// Drains a server and removes it. Meanwhile files are written, and either another server is slow to report a
 /// lost replica, a chunk is temporarily missing, or the master restarts. This happens in one run of three,
 /// but never in single-user runs, whose traces are meant to be read. Returns whether a server was removed.
-async fn take_away(cluster: &Cluster, seed: u64, violations: &Violations) -> bool {
+async fn drain_and_remove(cluster: &Cluster, seed: u64, violations: &Violations) -> bool {
     let rng = &mut Rng::stream(seed, NAME);
     if cluster.shape.users == 1 || !rng.chance(1, 3) {
         return false;
@@ -59,8 +59,8 @@ async fn take_away(cluster: &Cluster, seed: u64, violations: &Violations) -> boo
     let world = &cluster.world;
     let Some(server) = world.inspect(leaver, |machine: &Chunkserver| machine.server()) else { return false };
     let client = &cluster.clients[0];
-    cluster.note_strike();
-    change_minds(cluster, client, server, storage, rng).await;
+    cluster.note_injection();
+    toggle_drain(cluster, client, server, storage, rng).await;
     if rng.chance(1, 2) {
         world.kill_and_restart(MASTER);
     } else {
@@ -68,14 +68,14 @@ async fn take_away(cluster: &Cluster, seed: u64, violations: &Violations) -> boo
         // All other chunks of the server have been copied by then.
         let hidden_ms = 10_000 + rng.below(20_000);
         let late_ms = rng.below(cluster.shape.master.dead_after_ms);
-        if !(rng.chance(1, 2) && hide_something(cluster, leaver, hidden_ms, late_ms)) {
-            lose_something(cluster, leaver, other, noticed_ms + 500 + rng.below(4_000));
+        if !(rng.chance(1, 2) && hide_chunk(cluster, leaver, hidden_ms, late_ms)) {
+            lose_replica(cluster, leaver, other, noticed_ms + 500 + rng.below(4_000));
         }
         // Until the master notices that a process is gone, it cannot know that its replicas may be gone too.
         world.sleep(Span::from_ms(noticed_ms)).await;
     }
-    let mut judged = until_needed_no_more(cluster, client, (leaver, server)).await;
-    if judged == Ok(Went::CanGo) && rng.chance(1, 2) {
+    let mut judged = wait_until_drained(cluster, client, (leaver, server)).await;
+    if judged == Ok(DrainOutcome::Drained) && rng.chance(1, 2) {
         judged = die_together(cluster, client, (leaver, server)).await;
     }
     if let Err(text) = judged {
@@ -86,7 +86,7 @@ async fn take_away(cluster: &Cluster, seed: u64, violations: &Violations) -> boo
 }
 
 /// Toggles the drain during a write, so that grants are in flight when their server starts draining.
-async fn change_minds(
+async fn toggle_drain(
     cluster: &Cluster,
     client: &ClientHandle,
     server: ServerId,
@@ -118,7 +118,7 @@ fn hang_lists_for(cluster: &Cluster, server: &str, late_ms: u64) {
 
 /// Makes `other` lose a replica that `leaver` also has, and report that only after its listings have hung for
 /// a while.
-fn lose_something(cluster: &Cluster, leaver: &str, other: &str, late_ms: u64) {
+fn lose_replica(cluster: &Cluster, leaver: &str, other: &str, late_ms: u64) {
     let held = cluster.chunks_on(leaver);
     let files = cluster.chunk_files(other);
     if let Some((volume, path, ..)) = files.iter().find(|(.., chunk)| held.contains(chunk)) {
@@ -132,7 +132,7 @@ fn lose_something(cluster: &Cluster, leaver: &str, other: &str, late_ms: u64) {
 /// Makes a chunk of `leaver` temporarily missing: none of its holders can read the volume that it is on. All
 /// of them then restart with their disks, `leaver` last. Returns whether there is such a chunk whose holders
 /// all have other volumes too.
-fn hide_something(cluster: &Cluster, leaver: &str, hidden_ms: u64, late_ms: u64) -> bool {
+fn hide_chunk(cluster: &Cluster, leaver: &str, hidden_ms: u64, late_ms: u64) -> bool {
     let can_hide = |holders: &Vec<Place>| {
         holders.iter().any(|(server, ..)| server == leaver)
             && holders.iter().all(|(server, ..)| cluster.volumes(server) > 1)
@@ -152,9 +152,9 @@ fn hide_something(cluster: &Cluster, leaver: &str, hidden_ms: u64, late_ms: u64)
 
 /// The outcome of a drain.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Went {
+enum DrainOutcome {
     /// The server is up and no longer needed.
-    CanGo,
+    Drained,
     /// The server was down long enough for the master to consider it removed. If it returns, it stays in the
     /// cluster.
     IsGone,
@@ -166,10 +166,12 @@ async fn die_together(
     cluster: &Cluster,
     client: &ClientHandle,
     (leaver, server): (&str, ServerId),
-) -> Result<Went, String> {
+) -> Result<DrainOutcome, String> {
     let is_relied_on =
         |other: &String| other != leaver && replication::check_without(cluster, leaver, Some(other)).is_err();
-    let Some(other) = cluster.server_names().into_iter().find(is_relied_on) else { return Ok(Went::CanGo) };
+    let Some(other) = cluster.server_names().into_iter().find(is_relied_on) else {
+        return Ok(DrainOutcome::Drained);
+    };
     let (world, dead_after_ms) = (&cluster.world, cluster.shape.master.dead_after_ms);
     world.kill(leaver);
     world.kill(&other);
@@ -181,7 +183,7 @@ async fn die_together(
     loop {
         let servers = health::status(client).await?.servers;
         match servers.iter().find(|shown| shown.server == server) {
-            Some(shown) if shown.live => world.sleep(LOOK_EVERY).await,
+            Some(shown) if shown.live => world.sleep(POLL_INTERVAL).await,
             Some(_) => break,
             None => {
                 return Err(format!(
@@ -192,26 +194,31 @@ async fn die_together(
     }
     world.restart(leaver);
     world.restart(&other);
-    until_needed_no_more(cluster, client, (leaver, server)).await
+    wait_until_drained(cluster, client, (leaver, server)).await
 }
 
-async fn until_needed_no_more(
+async fn wait_until_drained(
     cluster: &Cluster,
     client: &ClientHandle,
     (leaver, server): (&str, ServerId),
-) -> Result<Went, String> {
+) -> Result<DrainOutcome, String> {
     let world = &cluster.world;
-    let (mut least, mut since) = (u64::MAX, world.now());
+    let (mut min, mut since) = (u64::MAX, world.now());
     let mut was_draining = false;
     loop {
         // A master that has just started may not respond in time.
         let servers = health::status(client).await.map(|status| status.servers).unwrap_or_default();
         let shown = servers.iter().find(|shown| shown.server == server);
         match shown.and_then(|shown| shown.needed_for) {
-            Some(0) => return replication::check_without(cluster, leaver, None).map(|()| Went::CanGo),
-            Some(left) if left < least => (least, since) = (left, world.now()),
-            left if world.now().since(since) > PATIENCE => {
-                return Err(format!("still needed after {} s, for {left:?} chunks", PATIENCE.as_ms() / 1000));
+            Some(0) => {
+                return replication::check_without(cluster, leaver, None).map(|()| DrainOutcome::Drained);
+            }
+            Some(left) if left < min => (min, since) = (left, world.now()),
+            left if world.now().since(since) > DRAIN_PROGRESS_TIMEOUT => {
+                return Err(format!(
+                    "still needed after {} s, for {left:?} chunks",
+                    DRAIN_PROGRESS_TIMEOUT.as_ms() / 1000
+                ));
             }
             _ => {}
         }
@@ -219,11 +226,11 @@ async fn until_needed_no_more(
         let known = cluster.master(|master| master.is_ready().then(|| master.catalog().is_draining(server)));
         if let Some(Some(is_draining)) = known {
             if was_draining && !is_draining {
-                return replication::check_without(cluster, leaver, None).map(|()| Went::IsGone);
+                return replication::check_without(cluster, leaver, None).map(|()| DrainOutcome::IsGone);
             }
             was_draining = is_draining;
         }
-        world.sleep(LOOK_EVERY).await;
+        world.sleep(POLL_INTERVAL).await;
     }
 }
 

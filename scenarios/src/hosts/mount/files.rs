@@ -6,7 +6,7 @@ use cairn_core::client::{ClientRequest, ClientResponse, FileEdit};
 use cairn_core::error::{ClientError, MasterError};
 use cairn_core::id::FileId;
 use cairn_core::message::{FileStatus, Lock, LockKind, MasterReply, MasterRequest, StorageOptions};
-use cairn_core::mount::{Known, LoanCall, Owner, QueueReport, Sight, WriteBuffer};
+use cairn_core::mount::{DelegationCall, Known, Owner, QueueReport, Sight, WriteBuffer};
 use cairn_core::time::UnixMs;
 
 use super::{Answer, Mount, known, unexpected};
@@ -235,19 +235,19 @@ impl Mount {
         Vec::new()
     }
 
-    pub(in crate::hosts) async fn loans(&self, asked: LoanCall) -> Answer<ClientResponse> {
-        self.client.call(ClientRequest::Loans(asked)).await
+    pub(in crate::hosts) async fn delegations(&self, asked: DelegationCall) -> Answer<ClientResponse> {
+        self.client.call(ClientRequest::Delegations(asked)).await
     }
 
     /// Reacts to a loss as the real mount does. Returns the open files, which can no longer be used.
     pub(in crate::hosts) async fn take_losses(&mut self) -> Vec<u64> {
         let Ok(ClientResponse::Queue(QueueReport::Lost(loss))) =
-            self.loans(LoanCall::Poll { copy: false }).await
+            self.delegations(DelegationCall::Poll { copy: false }).await
         else {
             return Vec::new();
         };
         let open: Vec<u64> = self.open.keys().copied().collect();
-        open.iter().for_each(|number| self.give_up(*number));
+        open.iter().for_each(|number| self.discard_writes(*number));
         for file in loss.affected {
             self.spoil(file.0);
             self.open.entry(file.0).and_modify(|open| open.stored = Default::default());
@@ -258,12 +258,12 @@ impl Mount {
 
     fn end_locks(&mut self) -> Vec<u64> {
         let numbers: Vec<u64> = self.locks.end().into_iter().map(|file| file.0).collect();
-        numbers.iter().for_each(|number| self.give_up(*number));
+        numbers.iter().for_each(|number| self.discard_writes(*number));
         numbers
     }
 
     /// Discards a file's buffered writes.
-    fn give_up(&mut self, number: u64) {
+    fn discard_writes(&mut self, number: u64) {
         self.open.entry(number).and_modify(|file| file.held = WriteBuffer::default());
         self.spoil(number);
     }

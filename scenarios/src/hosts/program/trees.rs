@@ -3,7 +3,7 @@
 
 use cairn_core::time::{Span, Time};
 
-use super::{Heard, Hosts, NAMES, heard};
+use super::{CallResult, Hosts, NAMES, heard};
 
 impl Hosts {
     pub(super) async fn unpack(&mut self, host: usize) -> Result<(), String> {
@@ -18,9 +18,10 @@ impl Hosts {
             return Ok(());
         };
         // No other host can know the inode number of a directory that has not been sent.
-        self.unpacked = Some((host, (!self.look_at_loans(host)?).then_some(directory)));
+        self.unpacked = Some((host, (!self.update_delegation_state(host)?).then_some(directory)));
         for name in NAMES.into_iter().take(1 + self.rng.below(2) as usize) {
-            let is_made = !self.judge.is_crowded() && self.make(host, (directory, name), false).await?;
+            let is_made =
+                !self.judge.has_too_many_unknowns() && self.make(host, (directory, name), false).await?;
             let Some(handle) = self.hosts[host].handles.last().copied().filter(|_| is_made) else {
                 return Ok(());
             };
@@ -46,9 +47,9 @@ impl Hosts {
         let (directory, _) = self.place(host);
         let log = self.hosts[host].handles.first().copied();
         // No other host can know the inode number of a directory that has not been sent.
-        self.unpacked = Some((host, (!self.look_at_loans(host)?).then_some(directory)));
+        self.unpacked = Some((host, (!self.update_delegation_state(host)?).then_some(directory)));
         for name in NAMES.into_iter().cycle().take(4 + self.rng.below(3) as usize) {
-            if self.judge.is_crowded() {
+            if self.judge.has_too_many_unknowns() {
                 return Ok(());
             }
             match self.find(host, directory, name).await? {
@@ -71,11 +72,11 @@ impl Hosts {
         let (host, world) = ((maker + 1) % self.hosts.len(), self.cluster.world.clone());
         let name = NAMES[self.rng.below(3) as usize];
         let mut looks_first = self.rng.chance(3, 4);
-        while looks_first && world.now() < until && self.is_there(host)? {
-            looks_first = heard(&self.list(host, directory).await?, |_| Heard::Done).is_none();
+        while looks_first && world.now() < until && self.is_available(host)? {
+            looks_first = heard(&self.list(host, directory).await?, |_| CallResult::Done).is_none();
             world.sleep(Span::from_ms(50 * u64::from(looks_first))).await;
         }
-        if world.now() >= until || self.judge.is_crowded() || !self.is_there(host)? {
+        if world.now() >= until || self.judge.has_too_many_unknowns() || !self.is_available(host)? {
             return Ok(());
         }
         self.make(host, (directory, name), false).await?;
@@ -84,7 +85,7 @@ impl Hosts {
             self.find(maker, directory, name).await.map(drop)?;
         }
         world.sleep(self.hosts[maker].away_until.since(world.now()) + Span::from_ms(1)).await;
-        if self.is_there(maker)? {
+        if self.is_available(maker)? {
             self.find(maker, directory, name).await.map(drop)?;
             let open = self.hosts[maker].handles.last().copied();
             if let Some(handle) = open

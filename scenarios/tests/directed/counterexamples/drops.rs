@@ -4,17 +4,17 @@ use super::*;
 
 /// The order is for a short, fenced replica, which is sealed before the order arrives.
 #[test]
-fn rule_14_a_late_order_takes_no_replica_that_advanced() {
-    tell(None, Some(ReplicaState::Sealed));
+fn rule_14_late_drop_order_spares_a_replica_with_a_newer_version() {
+    run_scenario(None, Some(ReplicaState::Sealed));
     if PLANTED {
-        tell(Defect::by_name("drop-any-version"), None);
+        run_scenario(Defect::by_name("drop-any-version"), None);
     }
 }
 
-fn tell(defect: Option<Defect>, left: Option<ReplicaState>) {
+fn run_scenario(defect: Option<Defect>, left: Option<ReplicaState>) {
     world(async move |world| {
         switch(defect);
-        let lonely = Lonely::start(world).await;
+        let lonely = IsolatedServers::start(world).await;
         let grant = lonely.write("cs0", 5, b"abc").await;
         lonely.seal("cs0", &grant, 3, crc32fast::hash(b"abc")).await;
         assert_eq!(lonely.state("cs0", grant.chunk), Some(ReplicaState::Sealed));

@@ -7,25 +7,25 @@ mod drops;
 mod rig;
 
 use super::*;
-use rig::{forced_by, kept};
+use rig::{check_rule, seal_covers_commits};
 
 /// Rule 1: only the replicas that the log names may vote.
 #[test]
-fn rule_1_a_bystander_has_no_vote() {
-    forced_by("rule_1", (1, 1), async move |rig| {
+fn rule_1_server_outside_the_grant_does_not_vote() {
+    check_rule("rule_1", (1, 1), async move |rig| {
         rig.open().await;
         rig.append(1, 0, b"x").await;
         assert_eq!(rig.committed().0, 1);
         // The only replica is unreachable. The other servers have nothing, and must not vote.
         rig.cut(&rig.grant.addresses[0].0, "master");
-        kept(&rig, rig.seal().await)
+        seal_covers_commits(&rig, rig.seal().await)
     });
 }
 
 /// Rule 2: a server that lost its disk is a different incarnation.
 #[test]
 fn rule_2_a_blank_disk_does_not_vote_for_the_one_it_replaced() {
-    forced_by("rule_2", (3, 2), async move |rig| {
+    check_rule("rule_2", (3, 2), async move |rig| {
         let [r0, r1, r2] = rig.members();
         rig.cut(&r1, &r2);
         rig.open().await;
@@ -35,14 +35,14 @@ fn rule_2_a_blank_disk_does_not_vote_for_the_one_it_replaced() {
         rig.world.kill_and_wipe(&r1, volume);
         rig.restart(&r1).await;
         rig.cut(&r0, "master");
-        kept(&rig, rig.seal().await)
+        seal_covers_commits(&rig, rig.seal().await)
     });
 }
 
 /// Rule 3: a server that voted that it never had a chunk rejects that chunk permanently.
 #[test]
 fn rule_3_a_late_open_is_refused_after_the_vote() {
-    forced_by("rule_3", (3, 2), async move |rig| {
+    check_rule("rule_3", (3, 2), async move |rig| {
         let [r0, r1, r2] = rig.members();
         rig.cut(&r1, "master");
         rig.cut(&r2, "master");
@@ -57,14 +57,14 @@ fn rule_3_a_late_open_is_refused_after_the_vote() {
         if sealed.is_none() {
             return Err("two of three replicas can vote, but the chunk is not sealed".into());
         }
-        kept(&rig, sealed)
+        seal_covers_commits(&rig, sealed)
     });
 }
 
 /// Rule 4: a restarted replica votes, but never accepts more writes.
 #[test]
-fn rule_4_a_restarted_primary_begins_no_second_history() {
-    forced_by("rule_4", (3, 1), async move |rig| {
+fn rule_4_restarted_primary_does_not_resume_writing() {
+    check_rule("rule_4", (3, 1), async move |rig| {
         let [r0, r1, r2] = rig.members();
         rig.open().await;
         rig.append(1, 0, b"a").await;
@@ -100,7 +100,7 @@ fn rule_4_a_restarted_primary_begins_no_second_history() {
 /// Rule 5: a replica votes only once its bytes, fence and length are on disk.
 #[test]
 fn rule_5_a_vote_survives_the_loss_of_power() {
-    forced_by("rule_5", (3, 2), async move |rig| {
+    check_rule("rule_5", (3, 2), async move |rig| {
         let servers: [String; 3] = rig.members();
         rig.open().await;
         servers.iter().for_each(|server| rig.slow_disks(server, 2, 40));
@@ -122,15 +122,15 @@ fn rule_5_a_vote_survives_the_loss_of_power() {
         };
         match servers.iter().filter(|server| good(server)).count() {
             0 => Err(format!("it was sealed at {} bytes, but no server has them", sealed.length)),
-            _ => kept(&rig, Some(sealed)),
+            _ => seal_covers_commits(&rig, Some(sealed)),
         }
     });
 }
 
 /// Rule 6: a replica that is shorter than it acknowledged reports that, and its vote does not count.
 #[test]
-fn rule_6_rot_below_the_promise_is_no_short_vote() {
-    forced_by("rule_6", (3, 2), async move |rig| {
+fn rule_6_corrupt_replica_does_not_vote_a_shorter_length() {
+    check_rule("rule_6", (3, 2), async move |rig| {
         let [r0, r1, r2] = rig.members();
         rig.cut(&r1, &r2);
         rig.open().await;
@@ -141,14 +141,14 @@ fn rule_6_rot_below_the_promise_is_no_short_vote() {
         assert!(rig.world.flip_bit(&r0, volume, &path, 3));
         rig.restart(&r0).await;
         rig.cut(&r1, "master");
-        kept(&rig, rig.seal().await)
+        seal_covers_commits(&rig, rig.seal().await)
     });
 }
 
 /// Rule 7: bytes that only one disk holds are never sealed.
 #[test]
 fn rule_7_the_sealed_length_has_two_holders() {
-    forced_by("rule_7", (3, 2), async move |rig| {
+    check_rule("rule_7", (3, 2), async move |rig| {
         let [r0, r1, r2] = rig.members();
         rig.cut(&r0, &r1);
         rig.open().await;
@@ -168,8 +168,8 @@ fn rule_7_the_sealed_length_has_two_holders() {
 
 /// Rule 8: a chunk's seal never changes.
 #[test]
-fn rule_8_a_later_decision_changes_nothing() {
-    forced_by("rule_8", (3, 2), async move |rig| {
+fn rule_8_late_vote_does_not_change_the_seal() {
+    check_rule("rule_8", (3, 2), async move |rig| {
         let [r0, r1] = rig.members();
         rig.open().await;
         rig.append(1, 0, b"a").await;
@@ -190,7 +190,7 @@ fn rule_8_a_later_decision_changes_nothing() {
         };
         rig.pass(10_000).await;
         match rig.seal().await {
-            Some(again) if again == first => kept(&rig, Some(first)),
+            Some(again) if again == first => seal_covers_commits(&rig, Some(first)),
             again => Err(format!("sealed as {first:?}, then as {again:?}")),
         }
     });
@@ -198,22 +198,22 @@ fn rule_8_a_later_decision_changes_nothing() {
 
 /// Rule 10: a retry is acknowledged when its record is committed, not when it is recognized as a duplicate.
 #[test]
-fn rule_10_a_retry_is_not_acknowledged_for_being_known() {
-    forced_by("rule_10", (3, 2), async move |rig| {
+fn rule_10_retry_is_not_acknowledged_before_its_commit() {
+    check_rule("rule_10", (3, 2), async move |rig| {
         let [r0, r1] = rig.members();
         rig.cut(&r0, &r1);
         rig.open().await;
         rig.append(1, 0, b"x").await;
         rig.append(1, 0, b"x").await;
         rig.cut(&r0, "master");
-        kept(&rig, rig.seal().await)
+        seal_covers_commits(&rig, rig.seal().await)
     });
 }
 
 /// Rule 11: the primary accepts only the writer's next record.
 #[test]
-fn rule_11_a_record_that_overtakes_is_not_taken() {
-    forced_by("rule_11", (3, 2), async move |rig| {
+fn rule_11_out_of_order_record_is_rejected() {
+    check_rule("rule_11", (3, 2), async move |rig| {
         rig.open().await;
         rig.append(2, 1, b"2").await;
         rig.append(1, 0, b"1").await;

@@ -23,7 +23,7 @@ const RULES: &[(&str, &str)] = &[
 const WORLDS: u64 = 6;
 
 /// The result of a scenario. An error describes the violated invariant.
-pub(crate) type Told = Result<(), String>;
+pub(crate) type ScenarioResult = Result<(), String>;
 
 /// A cluster with a writer that holds the grant for a file's first chunk.
 pub(crate) struct Rig {
@@ -34,33 +34,33 @@ pub(crate) struct Rig {
 
 /// Runs a rule's scenario. It must pass on the production code, and fail in at least one world with each of
 /// the rule's mutants, or it would prove nothing (`cairn-sim mutants --tests`).
-pub(crate) fn forced_by(
+pub(crate) fn check_rule(
     rule: &str,
     (replicas, quorum): (u8, u8),
-    story: impl AsyncFnOnce(Rig) -> Told + Clone + Send + 'static,
+    scenario: impl AsyncFnOnce(Rig) -> ScenarioResult + Clone + Send + 'static,
 ) {
     for seed in 1..=WORLDS {
-        let (correct, trace) = tell(seed, None, replicas, quorum, story.clone());
+        let (correct, trace) = run_scenario(seed, None, replicas, quorum, scenario.clone());
         assert_eq!(correct, Ok(()), "without a mutant\n{trace}");
     }
     for (_, name) in RULES.iter().filter(|(its, _)| *its == rule) {
         let defect = Some(Defect::by_name(name).expect("the mutant exists"));
-        let breaks = |seed| tell(seed, defect, replicas, quorum, story.clone()).0.is_err();
+        let breaks = |seed| run_scenario(seed, defect, replicas, quorum, scenario.clone()).0.is_err();
         assert!(!PLANTED || (1..=WORLDS).any(breaks), "{name} must make this scenario fail");
     }
 }
 
-fn tell(
+fn run_scenario(
     seed: u64,
     defect: Option<Defect>,
     replicas: u8,
     quorum: u8,
-    story: impl AsyncFnOnce(Rig) -> Told + Send + 'static,
-) -> (Told, String) {
+    scenario: impl AsyncFnOnce(Rig) -> ScenarioResult + Send + 'static,
+) -> (ScenarioResult, String) {
     let options = Options { trace: TraceMode::Full, ..options(&shape()) };
     let outcome = runtime_sim::run(seed, options, move |world| async move {
         switch(defect);
-        story(Rig::start(world, replicas, quorum).await).await
+        scenario(Rig::start(world, replicas, quorum).await).await
     });
     let told = outcome.result.unwrap_or_else(|failure| panic!("{}\n{failure}", outcome.trace));
     (told, outcome.trace)
@@ -197,7 +197,7 @@ async fn until_ready(world: &World) {
 }
 
 /// Checks the invariant of most scenarios: the seal covers everything that was acknowledged to the writer.
-pub(crate) fn kept(rig: &Rig, sealed: Option<SealedChunk>) -> Told {
+pub(crate) fn seal_covers_commits(rig: &Rig, sealed: Option<SealedChunk>) -> ScenarioResult {
     let (end, _) = rig.committed();
     match sealed {
         Some(sealed) if sealed.length < end => {

@@ -34,7 +34,7 @@ pub async fn findings(client: &impl Caller) -> String {
 }
 
 /// Returns an error that describes the first sign that the cluster is not healthy and idle.
-pub fn worries(status: &ClusterStatus, servers: usize) -> Result<(), String> {
+pub fn check_healthy(status: &ClusterStatus, servers: usize) -> Result<(), String> {
     let live = status.servers.iter().filter(|s| s.live).count();
     if live != servers {
         return Err(format!("{live} of {servers} servers are live"));

@@ -87,8 +87,8 @@ impl Ledger {
         }
     }
 
-    /// Checks and records the outcome of an operation. `least` is the value that `begin` returned.
-    pub fn learn(&self, operation: &Operation, outcome: &Outcome, least: u64) -> Result<(), String> {
+    /// Checks and records the outcome of an operation. `min_length` is the value that `begin` returned.
+    pub fn learn(&self, operation: &Operation, outcome: &Outcome, min_length: u64) -> Result<(), String> {
         match (operation, outcome) {
             (
                 Operation::Append { path, first, lengths, .. },
@@ -101,9 +101,11 @@ impl Ledger {
                 }
                 for (record, offset) in records(*first, lengths).zip(offsets) {
                     let Some(offset) = *offset else { continue };
-                    if offset < least {
+                    if offset < min_length {
                         let text = format!("{path}: {} was placed at {offset}", record.brief());
-                        return Err(format!("{text}, but the file had {least} bytes before it was sent"));
+                        return Err(format!(
+                            "{text}, but the file had {min_length} bytes before it was sent"
+                        ));
                     }
                     if let Some(other) = log.placed.insert(offset, record) {
                         let (one, other) = (record.brief(), other.brief());
@@ -114,14 +116,14 @@ impl Ledger {
             }),
             (Operation::ReadLog { path }, Outcome::Log { stat, bytes }) => {
                 let length = (bytes.len() as u64).min(*stat);
-                if length < least {
+                if length < min_length {
                     return Err(format!(
-                        "{path}: {least} bytes were acknowledged, but stat then returned {stat} and a read {}",
+                        "{path}: {min_length} bytes were acknowledged, but stat then returned {stat} and a read {}",
                         bytes.len()
                     ));
                 }
                 self.note_read(path, bytes.len() as u64, crc32fast::hash(bytes));
-                take_apart(path, bytes).map(drop)
+                parse_records(path, bytes).map(drop)
             }
             _ => Ok(()),
         }
@@ -134,7 +136,7 @@ impl Ledger {
 
     /// Checks a whole file after all users have finished, and returns its number of records.
     pub fn judge(&self, path: &str, bytes: &[u8]) -> Result<u64, String> {
-        let found = take_apart(path, bytes)?;
+        let found = parse_records(path, bytes)?;
         self.with(path, |log| {
             let mut places = BTreeMap::new();
             for (offset, record) in &found {
@@ -170,8 +172,8 @@ impl Ledger {
                     ));
                 }
             }
-            if let Some(stranger) = places.keys().find(|record| !sent.contains(record)) {
-                return Err(format!("{path}: {} was never written", stranger.brief()));
+            if let Some(unknown) = places.keys().find(|record| !sent.contains(record)) {
+                return Err(format!("{path}: {} was never written", unknown.brief()));
             }
             // Go in order of length, so that each byte is hashed only once.
             let (mut hasher, mut hashed) = (crc32fast::Hasher::new(), 0);
@@ -196,7 +198,7 @@ pub fn records(first: u32, lengths: &[u32]) -> impl Iterator<Item = Content> + '
 }
 
 /// Parses a file into its records and their offsets.
-fn take_apart(path: &str, bytes: &[u8]) -> Result<Vec<(u64, Content)>, String> {
+fn parse_records(path: &str, bytes: &[u8]) -> Result<Vec<(u64, Content)>, String> {
     let (mut found, mut at) = (Vec::new(), 0);
     while at < bytes.len() {
         let rest = &bytes[at..];
@@ -233,20 +235,20 @@ mod tests {
     fn ledger() -> Ledger {
         let ledger = Ledger::default();
         let session = append(1, &[10, 20, 30]);
-        let least = ledger.begin(&session);
-        ledger.learn(&session, &Outcome::Appended(vec![Some(0), Some(10), None]), least).unwrap();
+        let min_length = ledger.begin(&session);
+        ledger.learn(&session, &Outcome::Appended(vec![Some(0), Some(10), None]), min_length).unwrap();
         ledger
     }
 
     #[test]
-    fn a_log_of_whole_records_in_order_is_right_with_and_without_the_doubtful_one() {
+    fn ordered_log_passes_with_or_without_unacknowledged_record() {
         for records in [&[(1, 10), (2, 20)][..], &[(1, 10), (2, 20), (3, 30)]] {
             assert_eq!(ledger().judge(PATH, &file(records)), Ok(records.len() as u64));
         }
     }
 
     #[test]
-    fn what_is_lost_doubled_torn_moved_or_invented_is_found() {
+    fn lost_duplicated_torn_moved_or_unknown_records_are_detected() {
         let wrong = [
             &[(2, 20), (1, 10)][..],
             &[(1, 10)],
@@ -263,12 +265,12 @@ mod tests {
     }
 
     #[test]
-    fn nobody_else_writes_into_a_file_that_is_taken() {
+    fn foreign_record_in_exclusive_range_is_detected() {
         let judge = |records| {
             let ledger = ledger();
             let taken = append(4, &[10, 10]);
-            let least = ledger.begin(&taken);
-            ledger.learn(&taken, &Outcome::AppendedAlone(30, vec![Some(30), Some(70)]), least).unwrap();
+            let min_length = ledger.begin(&taken);
+            ledger.learn(&taken, &Outcome::AppendedAlone(30, vec![Some(30), Some(70)]), min_length).unwrap();
             ledger.judge(PATH, &file(records))
         };
         assert!(
@@ -277,14 +279,14 @@ mod tests {
     }
 
     #[test]
-    fn what_was_read_stays_the_beginning() {
+    fn earlier_reads_must_be_prefixes_of_the_final_file() {
         let (ledger, whole) = (ledger(), file(&[(1, 10), (2, 20)]));
         let read = Operation::ReadLog { path: PATH.to_owned() };
-        let least = ledger.begin(&read);
+        let min_length = ledger.begin(&read);
         let short = Outcome::Log { stat: 10, bytes: file(&[(1, 10)]) };
-        assert!(ledger.learn(&read, &short, least).is_err(), "30 bytes were acknowledged");
+        assert!(ledger.learn(&read, &short, min_length).is_err(), "30 bytes were acknowledged");
         let all = Outcome::Log { stat: 30, bytes: whole.clone() };
-        assert_eq!(ledger.learn(&read, &all, least), Ok(()));
+        assert_eq!(ledger.learn(&read, &all, min_length), Ok(()));
         assert_eq!(ledger.judge(PATH, &whole), Ok(2));
         ledger.note_read(PATH, 10, 7);
         assert!(ledger.judge(PATH, &whole).is_err());

@@ -20,9 +20,9 @@ use crate::violation::Violations;
 pub const NAME: &str = "permissions";
 
 const ROOT: &str = "/guarded";
-const STRANGER: &str = "stranger";
+const UNPRIVILEGED: &str = "stranger";
 const GUESTS: &str = "guests";
-const OWNERS: [&str; 2] = ["keeper", STRANGER];
+const OWNERS: [&str; 2] = ["keeper", UNPRIVILEGED];
 const GROUPS: [&str; 2] = ["keepers", GUESTS];
 
 const READ: u16 = 4;
@@ -94,29 +94,29 @@ const ATTEMPTS: [Attempt; 20] = [
 
 /// The owner, group and mode of a file.
 #[derive(Clone, Copy, Debug)]
-struct Guard {
+struct Permissions {
     owner: &'static str,
     group: &'static str,
     mode: u16,
 }
 
-impl Guard {
-    fn draw(rng: &mut Rng) -> Guard {
+impl Permissions {
+    fn draw(rng: &mut Rng) -> Permissions {
         let sticky = if rng.chance(1, 4) { STICKY } else { 0 };
-        Guard {
+        Permissions {
             owner: OWNERS[rng.below(2) as usize],
             group: GROUPS[rng.below(2) as usize],
             mode: rng.below(0o1000) as u16 | sticky,
         }
     }
 
-    fn is_strangers(self) -> bool {
-        self.owner == STRANGER
+    fn is_owned_by_user(self) -> bool {
+        self.owner == UNPRIVILEGED
     }
 
     /// Returns whether the first permission class that the user belongs to has all the bits in `needs`.
     fn grants(self, needs: u16) -> bool {
-        let class = match (self.is_strangers(), self.group == GUESTS) {
+        let class = match (self.is_owned_by_user(), self.group == GUESTS) {
             (true, _) => self.mode >> 6,
             (false, true) => self.mode >> 3,
             (false, false) => self.mode,
@@ -133,7 +133,7 @@ impl Guard {
     /// the entry.
     fn removes(self, theirs: bool) -> bool {
         let sticky = self.mode & STICKY != 0;
-        self.grants(WRITE | SEARCH) && (!sticky || self.is_strangers() || theirs)
+        self.grants(WRITE | SEARCH) && (!sticky || self.is_owned_by_user() || theirs)
     }
 }
 
@@ -141,8 +141,8 @@ impl Guard {
 #[derive(Clone, Copy, Debug)]
 struct Case {
     attempt: Attempt,
-    directory: Guard,
-    file: Guard,
+    directory: Permissions,
+    file: Permissions,
 }
 
 impl Case {
@@ -151,7 +151,7 @@ impl Case {
             Attempt::Restore | Attempt::RestoreNumber if !restores => Attempt::Delete,
             attempt => attempt,
         };
-        let (directory, mut file) = (Guard::draw(rng), Guard::draw(rng));
+        let (directory, mut file) = (Permissions::draw(rng), Permissions::draw(rng));
         if attempt == Attempt::Link {
             file.mode |= [0, 0, SET_GROUP, SET_USER][rng.below(4) as usize];
         }
@@ -162,7 +162,7 @@ impl Case {
         let (directory, file) = (self.directory, self.file);
         let enters = directory.grants(SEARCH);
         let changes = directory.grants(WRITE | SEARCH);
-        let removes = directory.removes(file.is_strangers());
+        let removes = directory.removes(file.is_owned_by_user());
         match self.attempt {
             Attempt::Stat => enters,
             Attempt::List => directory.grants(READ),
@@ -170,10 +170,12 @@ impl Case {
             Attempt::Create | Attempt::Mkdir | Attempt::MoveIn => changes,
             Attempt::Replace | Attempt::MoveOut | Attempt::MoveOver | Attempt::Delete => removes,
             Attempt::DeleteTree => removes && file.removes(false),
-            Attempt::Chmod | Attempt::OwnGroup => enters && file.is_strangers(),
-            Attempt::Note => enters && (file.is_strangers() || file.grants(WRITE)),
-            Attempt::Restore | Attempt::RestoreNumber => changes && file.is_strangers(),
-            Attempt::Link => enters && (file.is_strangers() || file.grants(READ | WRITE) && !file.sets_id()),
+            Attempt::Chmod | Attempt::OwnGroup => enters && file.is_owned_by_user(),
+            Attempt::Note => enters && (file.is_owned_by_user() || file.grants(WRITE)),
+            Attempt::Restore | Attempt::RestoreNumber => changes && file.is_owned_by_user(),
+            Attempt::Link => {
+                enters && (file.is_owned_by_user() || file.grants(READ | WRITE) && !file.sets_id())
+            }
             Attempt::GiveAway | Attempt::OtherGroup | Attempt::Upload => false,
         }
     }
@@ -184,20 +186,20 @@ impl Case {
 pub struct Guarded(Vec<(Case, Option<TrashId>)>);
 
 /// Returns the identity of the unprivileged user.
-pub fn stranger() -> Identity {
-    Identity { user: STRANGER.into(), groups: vec![STRANGER.into(), GUESTS.into()] }
+pub fn unprivileged() -> Identity {
+    Identity { user: UNPRIVILEGED.into(), groups: vec![UNPRIVILEGED.into(), GUESTS.into()] }
 }
 
 /// Creates the files for random cases, using root's client and, for the user's own files, the user's.
 /// `restores` means that deleted files stay in the trash long enough to be restored.
 pub async fn prepare<C: Caller>(
     root: &C,
-    stranger: &C,
+    unprivileged: &C,
     (rng, restores): (&mut Rng, bool),
     violations: &Violations,
 ) -> Option<Guarded> {
     let cases: Vec<Case> = (0..TRIED).map(|_| Case::draw(rng, restores)).collect();
-    match lay_out(root, stranger, &cases).await {
+    match lay_out(root, unprivileged, &cases).await {
         Ok(deleted) => Some(Guarded(cases.into_iter().zip(deleted).collect())),
         Err(text) => {
             violations.add(NAME, format!("cannot set up the permission cases: {text}"));
@@ -206,7 +208,11 @@ pub async fn prepare<C: Caller>(
     }
 }
 
-async fn lay_out<C: Caller>(root: &C, stranger: &C, cases: &[Case]) -> Result<Vec<Option<TrashId>>, String> {
+async fn lay_out<C: Caller>(
+    root: &C,
+    unprivileged: &C,
+    cases: &[Case],
+) -> Result<Vec<Option<TrashId>>, String> {
     let mut deleted = Vec::new();
     make(root, ROOT, 0o777).await?;
     for (i, case) in cases.iter().enumerate() {
@@ -231,7 +237,7 @@ async fn lay_out<C: Caller>(root: &C, stranger: &C, cases: &[Case]) -> Result<Ve
         deleted.push(number);
         guard(root, &directory, case.directory).await?;
         if matches!(case.attempt, Attempt::MoveIn | Attempt::MoveOver) {
-            did(perform(stranger, &put(&format!("{place}/own"), false)).await)?;
+            did(perform(unprivileged, &put(&format!("{place}/own"), false)).await)?;
         }
     }
     Ok(deleted)
@@ -242,7 +248,7 @@ async fn make<C: Caller>(client: &C, path: &str, mode: u16) -> Result<(), String
     master(client, request).await.map(drop).map_err(|error| format!("{path}: {error}"))
 }
 
-async fn guard<C: Caller>(root: &C, path: &str, guard: Guard) -> Result<(), String> {
+async fn guard<C: Caller>(root: &C, path: &str, guard: Permissions) -> Result<(), String> {
     let (owner, group) = (Some(guard.owner.to_owned()), Some(guard.group.to_owned()));
     let own = MasterRequest::Chown { path: path.to_owned(), owner, group };
     let mode = MasterRequest::Chmod { path: path.to_owned(), mode: guard.mode };
@@ -266,10 +272,10 @@ fn did(outcome: Outcome) -> Result<(), String> {
 }
 
 /// Runs all cases as the unprivileged user.
-pub async fn check<C: Caller>(root: &C, stranger: &C, guarded: &Guarded, violations: &Violations) {
+pub async fn check<C: Caller>(root: &C, unprivileged: &C, guarded: &Guarded, violations: &Violations) {
     for (i, (case, deleted)) in guarded.0.iter().enumerate() {
         let place = format!("{ROOT}/{i}");
-        let refused = match attempt(root, stranger, case.attempt, (&place, *deleted)).await {
+        let refused = match attempt(root, unprivileged, case.attempt, (&place, *deleted)).await {
             Ok(()) => false,
             Err(ClientError::Master(MasterError::PermissionDenied { .. })) => true,
             // The master hides trash entries that the user may not restore.
@@ -287,7 +293,7 @@ pub async fn check<C: Caller>(root: &C, stranger: &C, guarded: &Guarded, violati
 }
 
 /// Tries each upload request on one of root's uploads. Returns `PermissionDenied` only if all were denied.
-async fn attempt_upload<C: Caller>(root: &C, stranger: &C, place: &str) -> Result<(), ClientError> {
+async fn attempt_upload<C: Caller>(root: &C, unprivileged: &C, place: &str) -> Result<(), ClientError> {
     let (path, options) = (format!("{place}/upload"), StorageOptions::default());
     let begin = MasterRequest::BeginUpload { path, replace: false, mode: 0o644, options };
     let upload = match master(root, begin).await? {
@@ -301,7 +307,7 @@ async fn attempt_upload<C: Caller>(root: &C, stranger: &C, place: &str) -> Resul
         MasterRequest::CompleteUpload { upload, length: 0 },
         MasterRequest::AbortUpload { upload },
     ] {
-        tried = master(stranger, request).await.map(drop);
+        tried = master(unprivileged, request).await.map(drop);
         if !matches!(tried, Err(ClientError::Master(MasterError::PermissionDenied { .. }))) {
             break;
         }
@@ -313,7 +319,7 @@ async fn attempt_upload<C: Caller>(root: &C, stranger: &C, place: &str) -> Resul
 
 async fn attempt<C: Caller>(
     root: &C,
-    stranger: &C,
+    unprivileged: &C,
     attempt: Attempt,
     (place, deleted): (&str, Option<TrashId>),
 ) -> Result<(), ClientError> {
@@ -324,14 +330,14 @@ async fn attempt<C: Caller>(
         group: group.map(str::to_owned),
     };
     let request = match attempt {
-        Attempt::Upload => return attempt_upload(root, stranger, place).await,
+        Attempt::Upload => return attempt_upload(root, unprivileged, place).await,
         Attempt::Read => {
-            return stranger.call(ClientRequest::Open { path: file }).await.map(drop);
+            return unprivileged.call(ClientRequest::Open { path: file }).await.map(drop);
         }
         Attempt::Create | Attempt::Replace => {
             let replace = attempt == Attempt::Replace;
             let path = if replace { file } else { format!("{directory}/new") };
-            return match perform(stranger, &put(&path, replace)).await {
+            return match perform(unprivileged, &put(&path, replace)).await {
                 Outcome::Refused(error) => Err(ClientError::Master(error)),
                 Outcome::Unknown(error) | Outcome::Failed(error) => Err(error),
                 _ => Ok(()),
@@ -368,7 +374,7 @@ async fn attempt<C: Caller>(
         Attempt::Restore => MasterRequest::Restore { entry: None, path: file, to: None },
         Attempt::RestoreNumber => MasterRequest::Restore { entry: deleted, path: file, to: None },
     };
-    master(stranger, request).await.map(drop)
+    master(unprivileged, request).await.map(drop)
 }
 
 #[cfg(test)]
@@ -376,28 +382,28 @@ mod tests {
     use super::*;
 
     fn case(attempt: Attempt, directory: (&'static str, u16), file: (&'static str, u16)) -> bool {
-        let guard = |(owner, mode): (&'static str, u16)| Guard { owner, group: "keepers", mode };
+        let guard = |(owner, mode): (&'static str, u16)| Permissions { owner, group: "keepers", mode };
         Case { attempt, directory: guard(directory), file: guard(file) }.is_allowed()
     }
 
     #[test]
-    fn the_rule_is_posixs() {
+    fn expected_results_follow_posix_rules() {
         let keeper = "keeper";
         assert!(case(Attempt::Read, (keeper, 0o711), (keeper, 0o644)));
         assert!(!case(Attempt::Read, (keeper, 0o700), (keeper, 0o644)), "no search");
         assert!(!case(Attempt::Read, (keeper, 0o711), (keeper, 0o640)), "no read");
-        assert!(!case(Attempt::Read, (keeper, 0o711), (STRANGER, 0o044)), "the owner's class decides");
+        assert!(!case(Attempt::Read, (keeper, 0o711), (UNPRIVILEGED, 0o044)), "the owner's class decides");
         assert!(case(Attempt::List, (keeper, 0o704), (keeper, 0)));
         assert!(case(Attempt::Delete, (keeper, 0o703), (keeper, 0)), "the file's own mode does not matter");
         assert!(!case(Attempt::Delete, (keeper, 0o1703), (keeper, 0o777)), "sticky");
-        assert!(case(Attempt::Delete, (keeper, 0o1703), (STRANGER, 0)), "sticky, but their own");
+        assert!(case(Attempt::Delete, (keeper, 0o1703), (UNPRIVILEGED, 0)), "sticky, but their own");
         assert!(case(Attempt::DeleteTree, (keeper, 0o703), (keeper, 0o703)), "all in it can be deleted");
         assert!(
-            !case(Attempt::DeleteTree, (STRANGER, 0o700), (keeper, 0o755)),
+            !case(Attempt::DeleteTree, (UNPRIVILEGED, 0o700), (keeper, 0o755)),
             "the subdirectory is not writable"
         );
         assert!(
-            !case(Attempt::DeleteTree, (STRANGER, 0o700), (keeper, 0o1777)),
+            !case(Attempt::DeleteTree, (UNPRIVILEGED, 0o700), (keeper, 0o1777)),
             "the subdirectory is sticky"
         );
         assert!(
@@ -405,22 +411,24 @@ mod tests {
             "the sticky bit protects the replaced file"
         );
         assert!(!case(Attempt::Create, (keeper, 0o702), (keeper, 0)), "writing needs search");
-        assert!(case(Attempt::Chmod, (keeper, 0o701), (STRANGER, 0)));
+        assert!(case(Attempt::Chmod, (keeper, 0o701), (UNPRIVILEGED, 0)));
         assert!(
             !case(Attempt::Note, (keeper, 0o755), (keeper, 0o644)),
             "read permission does not allow setting metadata"
         );
         assert!(case(Attempt::Note, (keeper, 0o755), (keeper, 0o606)));
-        assert!(!case(Attempt::GiveAway, (STRANGER, 0o777), (STRANGER, 0o777)), "root only");
+        assert!(!case(Attempt::GiveAway, (UNPRIVILEGED, 0o777), (UNPRIVILEGED, 0o777)), "root only");
     }
 
     #[test]
     fn linking_needs_ownership_or_read_and_write_permission_without_set_id() {
         let may_link = |file| case(Attempt::Link, ("keeper", 0o711), file);
-        assert!(may_link((STRANGER, 0o4000)) && may_link(("keeper", 0o606)) && may_link(("keeper", 0o2606)));
+        assert!(
+            may_link((UNPRIVILEGED, 0o4000)) && may_link(("keeper", 0o606)) && may_link(("keeper", 0o2606))
+        );
         for mode in [0o604, 0o602, 0o4606, 0o2616] {
             assert!(!may_link(("keeper", mode)), "{mode:o}");
         }
-        assert!(!case(Attempt::Link, ("keeper", 0o700), (STRANGER, 0o600)), "no search permission");
+        assert!(!case(Attempt::Link, ("keeper", 0o700), (UNPRIVILEGED, 0o600)), "no search permission");
     }
 }

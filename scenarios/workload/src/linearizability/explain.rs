@@ -7,7 +7,7 @@ use super::search::{each_end, search};
 use super::{Entry, Specification, Verdict};
 
 /// Maximum number of states reported.
-const STATES_TOLD: usize = 6;
+const MAX_REPORTED_STATES: usize = 6;
 
 /// The shortest prefix of a history that is not linearizable.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -56,7 +56,7 @@ where
         if !states.contains(state) {
             states.push(state.clone());
         }
-        if states.len() < STATES_TOLD { ControlFlow::Continue(()) } else { ControlFlow::Break(()) }
+        if states.len() < MAX_REPORTED_STATES { ControlFlow::Continue(()) } else { ControlFlow::Break(()) }
     });
     Some(Contradiction { call, beginning, states })
 }

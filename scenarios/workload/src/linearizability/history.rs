@@ -12,7 +12,7 @@ use crate::operation::{Operation, Outcome};
 #[derive(Clone, Debug, PartialEq)]
 pub struct Call {
     /// The name of the client.
-    pub who: String,
+    pub caller: String,
     pub operation: Operation,
     pub outcome: Outcome,
     /// The invocation time, for display only.
@@ -43,11 +43,11 @@ pub struct Asked(usize);
 impl Recorder {
     /// Records an invocation; call this before sending it. A call that never gets a response keeps an unknown
     /// outcome.
-    pub fn ask(&self, who: &str, operation: &Operation, now: Time) -> Asked {
+    pub fn ask(&self, caller: &str, operation: &Operation, now: Time) -> Asked {
         let mut record = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         let invoked = record.moment();
         let outcome = Outcome::Unknown(cairn_core::error::ClientError::Timeout("never answered".into()));
-        let call = Call { who: who.to_owned(), operation: operation.clone(), outcome, asked: now };
+        let call = Call { caller: caller.to_owned(), operation: operation.clone(), outcome, asked: now };
         record.entries.push(Entry { call, invoked, returned: None });
         Asked(record.entries.len() - 1)
     }
@@ -70,8 +70,8 @@ impl Recorder {
 /// Shows the time, the client, the operation and its outcome.
 impl fmt::Display for Entry<Call> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Call { who, operation, outcome, asked } = &self.call;
-        write!(f, "{asked} {who} {} → {}", operation.brief(), outcome.brief())?;
+        let Call { caller, operation, outcome, asked } = &self.call;
+        write!(f, "{asked} {caller} {} → {}", operation.brief(), outcome.brief())?;
         match self.returned {
             Some(returned) => write!(f, " [{}–{returned}]", self.invoked),
             None => write!(f, " [{}–?]", self.invoked),

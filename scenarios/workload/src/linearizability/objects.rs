@@ -16,7 +16,7 @@ use crate::operation::{Operation, Outcome};
 use crate::tree::{Node, Tree};
 
 /// Maximum number of calls reported before a contradiction.
-const CALLS_TOLD: usize = 14;
+const MAX_REPORTED_CALLS: usize = 14;
 
 /// The result of checking a history.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -34,7 +34,7 @@ pub struct Judgement {
 /// Checks all calls below the directory `root`, which must exist throughout the history.
 pub fn judge(history: &[Entry<Call>], root: &str, steps_max: u64) -> Judgement {
     let spec = Names { root: root.to_owned() };
-    let relevant: Vec<Entry<Call>> = history.iter().filter(|e| tells_something(e, root)).cloned().collect();
+    let relevant: Vec<Entry<Call>> = history.iter().filter(|e| is_relevant(e, root)).cloned().collect();
     let mut judgement = Judgement { calls: relevant.len(), ..Judgement::default() };
     let mut objects: Vec<(String, Vec<Entry<Call>>)> = groups(&relevant, root)
         .into_iter()
@@ -53,7 +53,7 @@ pub fn judge(history: &[Entry<Call>], root: &str, steps_max: u64) -> Judgement {
             Verdict::TooLarge => judgement.undecided += 1,
             Verdict::Violated => {
                 if let Some(found) = contradiction(&spec, &entries, steps_max) {
-                    judgement.contradictions.push(in_words(&title, &entries, &found, root));
+                    judgement.contradictions.push(describe(&title, &entries, &found, root));
                 }
             }
         }
@@ -65,7 +65,7 @@ pub fn judge(history: &[Entry<Call>], root: &str, steps_max: u64) -> Judgement {
 }
 
 /// Returns whether a call constrains the state. Failures without effect and reads without a response do not.
-fn tells_something(entry: &Entry<Call>, root: &str) -> bool {
+fn is_relevant(entry: &Entry<Call>, root: &str) -> bool {
     let Call { operation, outcome, .. } = &entry.call;
     let below = operation.paths().iter().all(|p| *p == root || is_below(p, root));
     below
@@ -121,12 +121,12 @@ fn project(entry: &Entry<Call>, root: &str, names: &BTreeSet<String>) -> Option<
     Some(entry)
 }
 
-fn in_words(title: &str, entries: &[Entry<Call>], found: &Contradiction<Tree>, root: &str) -> String {
+fn describe(title: &str, entries: &[Entry<Call>], found: &Contradiction<Tree>, root: &str) -> String {
     let mut text = format!("{title}: {} fits no order.", entries[found.call]);
     let states: Vec<String> = found.states.iter().map(|tree| state(tree, root)).collect();
     let _ = write!(text, " The possible states before it were {}.", states.join(" or "));
     let before: Vec<&usize> = found.beginning.iter().filter(|i| **i != found.call).collect();
-    let told = &before[before.len().saturating_sub(CALLS_TOLD)..];
+    let told = &before[before.len().saturating_sub(MAX_REPORTED_CALLS)..];
     let _ = write!(text, " {} calls before its response", before.len());
     let _ = if told.len() < before.len() {
         write!(text, ", the last {} of them:", told.len())

@@ -6,9 +6,11 @@ use cairn_core::client::{AppendMode, ClientRequest, ClientResponse, FileEdit};
 use cairn_core::error::{ClientError, MasterError};
 use cairn_core::message::{FileKind, FileStatus, MasterReply, MasterRequest};
 
-use super::compare::{Tried, Trouble, broken, compare, compare_names, in_peace, must, or_later, read_file};
+use super::compare::{
+    CheckError, Tried, broken, compare, compare_all, compare_names, ignore_transient, must, read_file,
+};
 use super::state::{SNAPSHOTS, State};
-use super::{Blank, Deed, Stroke};
+use super::{Blank, PosixOp, Stroke};
 use crate::content::Content;
 use crate::contents::Change;
 use crate::operation::{Outcome, Storage, is_definite};
@@ -38,12 +40,12 @@ pub struct Editor {
     keeps_trash: bool,
     has_open: bool,
     /// The template file whose copies populate each new working directory.
-    form: Option<(String, Content)>,
+    template: Option<(String, Content)>,
     is_made: bool,
     state: State,
     /// The abandoned directories, each with its possible states in chronological order.
     left: Vec<(String, Vec<State>)>,
-    deeds: u32,
+    posix_ops: u32,
 }
 
 impl Editor {
@@ -52,38 +54,38 @@ impl Editor {
         Editor { home, storage, keeps_trash, ..Editor::default() }
     }
 
-    fn desk(&self) -> String {
+    fn posix_session(&self) -> String {
         format!("{}-{}", self.home, self.number)
     }
 
     /// Performs an operation, adapted to the current state if necessary. A violation is returned as
     /// [`Outcome::Broken`].
-    pub async fn act(&mut self, client: &impl Caller, deed: &Deed) -> Outcome {
-        self.deeds += 1;
-        match self.try_act(client, deed).await {
+    pub async fn act(&mut self, client: &impl Caller, posix_op: &PosixOp) -> Outcome {
+        self.posix_ops += 1;
+        match self.try_act(client, posix_op).await {
             Ok(outcome) => outcome,
-            Err(Trouble::Broken(text)) => Outcome::Broken(text),
-            Err(Trouble::Failed(error)) => Outcome::Failed(error),
+            Err(CheckError::Broken(text)) => Outcome::Broken(text),
+            Err(CheckError::Failed(error)) => Outcome::Failed(error),
         }
     }
 
-    async fn try_act(&mut self, client: &impl Caller, deed: &Deed) -> Tried<Outcome> {
+    async fn try_act(&mut self, client: &impl Caller, posix_op: &PosixOp) -> Tried<Outcome> {
         if !self.is_made {
             self.begin(client).await?;
         }
         if let Some(file) = self.state.in_doubt() {
-            let path = format!("{}{file}", self.desk());
+            let path = format!("{}{file}", self.posix_session());
             let bytes = must(&path, read_bytes(client, &path).await)?;
             let seen = self.state.contents_mut(&file).map_or(Ok(()), |contents| contents.see(&bytes));
             seen.or_else(|text| broken(&path, text))?;
         }
-        let deed = self.state.suit(deed);
-        let outcome = match &deed {
-            Deed::Open { file, then } => self.with_open(client, file, then).await?,
-            deed => self.carry_out(client, deed).await?,
+        let posix_op = self.state.suit(posix_op);
+        let outcome = match &posix_op {
+            PosixOp::Open { file, then } => self.with_open(client, file, then).await?,
+            posix_op => self.carry_out(client, posix_op).await?,
         };
         // If the directory was just abandoned, its successor does not exist yet.
-        if self.is_made && self.deeds.is_multiple_of(COMPARE_EVERY) {
+        if self.is_made && self.posix_ops.is_multiple_of(COMPARE_EVERY) {
             self.look(client, false).await?;
         }
         Ok(outcome)
@@ -93,65 +95,69 @@ impl Editor {
     async fn begin(&mut self, client: &impl Caller) -> Tried<()> {
         let mkdir = |path: &str| MasterRequest::Mkdir { path: path.to_owned(), parents: true, mode: 0o755 };
         // This request is harmless if it takes effect late.
-        master(client, mkdir(&self.desk())).await.map_err(Trouble::Failed)?;
-        if self.form.is_none() {
+        master(client, mkdir(&self.posix_session())).await.map_err(CheckError::Failed)?;
+        if self.template.is_none() {
             let (path, number) =
-                (format!("{}-form{}", self.home, self.deeds), crc32fast::hash(self.home.as_bytes()));
-            let form = Content { number, length: 500 + number % 3_000 };
-            let file = NewFile { path: &path, content: form, replace: false, storage: self.storage };
+                (format!("{}-form{}", self.home, self.posix_ops), crc32fast::hash(self.home.as_bytes()));
+            let template = Content { number, length: 500 + number % 3_000 };
+            let file = NewFile { path: &path, content: template, replace: false, storage: self.storage };
             match put(client, file, PIECE).await {
-                Outcome::Stored { .. } => self.form = Some((path, form)),
-                outcome => return Err(Trouble::Failed(unexpected("the put of the template file", &outcome))),
+                Outcome::Stored { .. } => self.template = Some((path, template)),
+                outcome => {
+                    return Err(CheckError::Failed(unexpected("the put of the template file", &outcome)));
+                }
             }
         }
         self.is_made = true;
-        let Some((form, content)) = self.form.clone() else { return Ok(()) };
+        let Some((template, content)) = self.template.clone() else { return Ok(()) };
         for path in ["/d0", "/d1", "/f0", "/f1", "/d0/f0", "/d1/f1"] {
-            let to = format!("{}{path}", self.desk());
-            let (deed, request) = if path.contains('f') {
-                let sources = vec![form.clone()];
+            let to = format!("{}{path}", self.posix_session());
+            let (posix_op, request) = if path.contains('f') {
+                let sources = vec![template.clone()];
                 let request = MasterRequest::Concat { sources, to, replace: false, mode: 0o644 };
-                (Deed::Store { path: path.into(), content, replace: false }, request)
+                (PosixOp::Store { path: path.into(), content, replace: false }, request)
             } else {
-                (Deed::Make { path: path.into(), what: Blank::Directory }, mkdir(&to))
+                (PosixOp::Make { path: path.into(), what: Blank::Directory }, mkdir(&to))
             };
             let mut after = self.state.clone();
             // This cannot fail, because the directory is new.
-            let _ = after.apply(&deed);
+            let _ = after.apply(&posix_op);
             if let Err(error) = master(client, request).await {
                 self.leave(Some(after));
-                return Err(Trouble::Failed(error));
+                return Err(CheckError::Failed(error));
             }
             self.state = after;
         }
         Ok(())
     }
 
-    async fn carry_out(&mut self, client: &impl Caller, deed: &Deed) -> Tried<Outcome> {
-        match deed {
-            deed if !self.state.foresees(deed) => Ok(Outcome::Done),
-            Deed::Edit { file, strokes } => self.edit(client, file, strokes).await,
-            Deed::Append { file, content, mistaken } => self.append(client, file, *content, *mistaken).await,
-            Deed::Clean { keep } => {
+    async fn carry_out(&mut self, client: &impl Caller, posix_op: &PosixOp) -> Tried<Outcome> {
+        match posix_op {
+            posix_op if !self.state.can_predict(posix_op) => Ok(Outcome::Done),
+            PosixOp::Edit { file, strokes } => self.edit(client, file, strokes).await,
+            PosixOp::Append { file, content, mistaken } => {
+                self.append(client, file, *content, *mistaken).await
+            }
+            PosixOp::Clean { keep } => {
                 // The amount that can be moved is not checked.
                 let _ = gather(client, None, 0, *keep, &mut Cleaned::default()).await;
                 let _ = clean(client, DEAD_PERCENT, u64::MAX, *keep).await;
                 Ok(Outcome::Done)
             }
-            Deed::Look => self.look(client, true).await.map(|()| Outcome::Done),
-            deed => self.change(client, deed).await,
+            PosixOp::Look => self.look(client, true).await.map(|()| Outcome::Done),
+            posix_op => self.change(client, posix_op).await,
         }
     }
 
     /// Opens a file, performs `then`, and checks that the handle still reads the original content.
-    async fn with_open(&mut self, client: &impl Caller, file: &str, then: &[Deed]) -> Tried<Outcome> {
-        let path = format!("{}{file}", self.desk());
+    async fn with_open(&mut self, client: &impl Caller, file: &str, then: &[PosixOp]) -> Tried<Outcome> {
+        let path = format!("{}{file}", self.posix_session());
         let Some(was) = self.known(file) else { return Ok(Outcome::Refused(MasterError::NotFound(path))) };
         let (handle, length) = must(&path, open(client, &path).await)?;
         self.has_open = true;
         let mut outcome = Ok(Outcome::Done);
-        for deed in then {
-            outcome = self.carry_out(client, deed).await;
+        for posix_op in then {
+            outcome = self.carry_out(client, posix_op).await;
             if matches!(outcome, Err(_) | Ok(Outcome::Unknown(_))) {
                 break;
             }
@@ -166,12 +172,13 @@ impl Editor {
         if length < was.len() as u64 || length > was.len() as u64 && read.is_ok() {
             return broken(&path, format!("it was opened with {length} bytes, but has {}", was.len()));
         }
-        let may_be_gone = then.iter().any(|deed| match deed {
-            Deed::Edit { .. } => true,
-            Deed::Unlink { kept, .. } | Deed::Move { kept, .. } => !kept && !self.keeps_trash,
-            Deed::Store { .. } | Deed::Delete { .. } | Deed::Rename { .. } | Deed::Concat { .. } => {
-                !self.keeps_trash
-            }
+        let may_be_gone = then.iter().any(|posix_op| match posix_op {
+            PosixOp::Edit { .. } => true,
+            PosixOp::Unlink { kept, .. } | PosixOp::Move { kept, .. } => !kept && !self.keeps_trash,
+            PosixOp::Store { .. }
+            | PosixOp::Delete { .. }
+            | PosixOp::Rename { .. }
+            | PosixOp::Concat { .. } => !self.keeps_trash,
             _ => false,
         });
         match read {
@@ -191,7 +198,7 @@ impl Editor {
 
     /// Fetches and checks the attributes of a path. Returns `None` if it correctly does not exist.
     async fn stat(&self, client: &impl Caller, name: &str) -> Tried<Option<FileStatus>> {
-        let path = format!("{}{name}", self.desk());
+        let path = format!("{}{name}", self.posix_session());
         let answer = master(client, MasterRequest::Stat { path: path.clone() }).await;
         if self.state.node(name).is_none() {
             return match answer {
@@ -199,7 +206,7 @@ impl Editor {
                 Err(ClientError::Master(MasterError::NotFound(_) | MasterError::NotADirectory(_))) => {
                     Ok(None)
                 }
-                Err(error) => Err(Trouble::Failed(error)),
+                Err(error) => Err(CheckError::Failed(error)),
             };
         }
         match must(&path, answer)? {
@@ -208,13 +215,13 @@ impl Editor {
                 self.stat_by_number(client, &status).await?;
                 Ok(Some(status))
             }
-            other => Err(Trouble::Failed(unexpected("Stat", &other))),
+            other => Err(CheckError::Failed(unexpected("Stat", &other))),
         }
     }
 
     /// Occasionally checks that a stat by file id returns the same attributes.
     async fn stat_by_number(&self, client: &impl Caller, status: &FileStatus) -> Tried<()> {
-        if !self.deeds.is_multiple_of(READ_EVERY) {
+        if !self.posix_ops.is_multiple_of(READ_EVERY) {
             return Ok(());
         }
         let answer = perform::status(client, "StatFile", MasterRequest::StatFile { file: status.node }).await;
@@ -237,7 +244,7 @@ impl Editor {
 
     /// Changes a file in place.
     async fn edit(&mut self, client: &impl Caller, file: &str, strokes: &[Stroke]) -> Tried<Outcome> {
-        let path = format!("{}{file}", self.desk());
+        let path = format!("{}{file}", self.posix_session());
         let (Some(status), Some(was)) = (self.stat(client, file).await?, self.known(file)) else {
             return Ok(Outcome::Refused(MasterError::NotFound(path)));
         };
@@ -292,7 +299,7 @@ impl Editor {
             }
         };
         self.state.set_growing(file, false);
-        self.read_now_and_then(client, file).await?;
+        self.maybe_read_back(client, file).await?;
         Ok(outcome)
     }
 
@@ -304,12 +311,12 @@ impl Editor {
         content: Content,
         mistaken: bool,
     ) -> Tried<Outcome> {
-        let path = format!("{}{file}", self.desk());
+        let path = format!("{}{file}", self.posix_session());
         let Some(was) = self.known(file) else { return Ok(Outcome::Done) };
         let request = ClientRequest::OpenAppend { path: path.clone(), mode: AppendMode::default() };
         let (handle, length) = match must(&path, client.call(request).await)? {
             ClientResponse::Appending { handle, length, .. } => (handle, length),
-            other => return Err(Trouble::Failed(unexpected("OpenAppend", &other))),
+            other => return Err(CheckError::Failed(unexpected("OpenAppend", &other))),
         };
         let end = was.len() as u64;
         let (expected, record) = (Some(end + u64::from(mistaken)), content.bytes(0, content.length.into()));
@@ -323,7 +330,7 @@ impl Editor {
         match answer {
             Ok(ClientResponse::Appended { offset }) if !mistaken && offset == end => {
                 self.add(file, record);
-                self.read_now_and_then(client, file).await?;
+                self.maybe_read_back(client, file).await?;
                 Ok(Outcome::Done)
             }
             Ok(answer) => {
@@ -351,12 +358,12 @@ impl Editor {
     }
 
     /// Performs a change of names or attributes, and checks it against the model.
-    async fn change(&mut self, client: &impl Caller, deed: &Deed) -> Tried<Outcome> {
-        let desk = self.desk();
+    async fn change(&mut self, client: &impl Caller, posix_op: &PosixOp) -> Tried<Outcome> {
+        let posix_session = self.posix_session();
         let mut after = self.state.clone();
-        let expected = after.apply(deed);
-        let (outcome, status) = self.ask(client, deed).await?;
-        let what = || format!("{desk}: {}", deed.brief());
+        let expected = after.apply(posix_op);
+        let (outcome, status) = self.ask(client, posix_op).await?;
+        let what = || format!("{posix_session}: {}", posix_op.brief());
         match (expected, &outcome) {
             (Ok(()), Outcome::Done | Outcome::Stored { .. }) => self.state = after,
             (Err(why), Outcome::Done | Outcome::Stored { .. }) => {
@@ -373,25 +380,29 @@ impl Editor {
             (_, Outcome::Broken(text)) => return broken(&what(), text),
             _ => return Ok(outcome),
         }
-        let made = match deed {
-            Deed::Store { path, .. }
-            | Deed::Make { path, .. }
-            | Deed::Restore { path }
-            | Deed::Mode { path, .. }
-            | Deed::Unlink { path, .. }
-            | Deed::Delete { path, .. } => path,
-            Deed::Link { to, .. }
-            | Deed::Concat { to, .. }
-            | Deed::Move { to, .. }
-            | Deed::Rename { to, .. } => to,
+        let made = match posix_op {
+            PosixOp::Store { path, .. }
+            | PosixOp::Make { path, .. }
+            | PosixOp::Restore { path }
+            | PosixOp::Mode { path, .. }
+            | PosixOp::Unlink { path, .. }
+            | PosixOp::Delete { path, .. } => path,
+            PosixOp::Link { to, .. }
+            | PosixOp::Concat { to, .. }
+            | PosixOp::Move { to, .. }
+            | PosixOp::Rename { to, .. } => to,
             // The remaining snapshots must be unchanged.
-            Deed::DropSnapshot { .. } | Deed::RenameSnapshot { .. } | Deed::DeleteWithSnapshots { .. } => {
+            PosixOp::DropSnapshot { .. }
+            | PosixOp::RenameSnapshot { .. }
+            | PosixOp::DeleteWithSnapshots { .. } => {
                 return self.look(client, true).await.map(|()| outcome);
             }
-            Deed::RestoreSnapshot { directory, name, .. } => {
+            PosixOp::RestoreSnapshot { directory, name, .. } => {
                 // A directory with its own snapshots survives a restore, even if it was moved there later.
                 if !self.state.snapshots().any(|(path, _)| path.starts_with(&format!("{directory}/"))) {
-                    or_later(compare_names(client, &format!("{desk}{directory}"), name).await)?;
+                    ignore_transient(
+                        compare_names(client, &format!("{posix_session}{directory}"), name).await,
+                    )?;
                 }
                 return self.look(client, true).await.map(|()| outcome);
             }
@@ -399,22 +410,22 @@ impl Editor {
         };
         if status.as_ref().is_some_and(|status| status.growing) {
             // The length of a growing file needs a separate `stat`.
-            or_later(self.stat(client, made).await.map(drop))?;
+            ignore_transient(self.stat(client, made).await.map(drop))?;
         } else if let Some(status) = status {
             let judged = self.state.judge(made, &status, false);
-            judged.or_else(|text| broken(&format!("{desk}{made}"), text))?;
+            judged.or_else(|text| broken(&format!("{posix_session}{made}"), text))?;
         }
-        self.read_now_and_then(client, made).await?;
+        self.maybe_read_back(client, made).await?;
         Ok(outcome)
     }
 
     /// Sends the request for such a change. Also returns the attributes in the response, if any.
-    async fn ask(&self, client: &impl Caller, deed: &Deed) -> Tried<(Outcome, Option<FileStatus>)> {
-        let desk = self.desk();
-        let at = |path: &str| format!("{desk}{path}");
+    async fn ask(&self, client: &impl Caller, posix_op: &PosixOp) -> Tried<(Outcome, Option<FileStatus>)> {
+        let posix_session = self.posix_session();
+        let at = |path: &str| format!("{posix_session}{path}");
         // Some requests identify files by id, so look the id up first.
-        let node = match deed {
-            Deed::Link { file: path, .. } | Deed::Mode { path, .. } | Deed::Xattr { path, .. } => {
+        let node = match posix_op {
+            PosixOp::Link { file: path, .. } | PosixOp::Mode { path, .. } | PosixOp::Xattr { path, .. } => {
                 match self.stat(client, path).await? {
                     Some(status) => status.node,
                     None => return Ok((Outcome::Refused(MasterError::NotFound(at(path))), None)),
@@ -424,8 +435,8 @@ impl Editor {
         };
         let is_directory = |path: &str| self.state.node(path).is_some_and(|node| node.is_directory());
         let keep_ms = |kept: bool| kept.then_some(if self.has_open { KEEP_MS } else { SOON_MS });
-        let request = match deed {
-            Deed::Store { path, content, replace } => {
+        let request = match posix_op {
+            PosixOp::Store { path, content, replace } => {
                 let (path, storage) = (&at(path), self.storage);
                 let outcome =
                     put(client, NewFile { path, content: *content, replace: *replace, storage }, PIECE).await;
@@ -436,10 +447,10 @@ impl Editor {
                 }
                 return Ok((outcome, None));
             }
-            Deed::Make { path, what: Blank::Directory } => {
+            PosixOp::Make { path, what: Blank::Directory } => {
                 MasterRequest::Mkdir { path: at(path), parents: false, mode: 0o755 }
             }
-            Deed::Make { path, what } => {
+            PosixOp::Make { path, what } => {
                 let (kind, mode, target) = match what {
                     Blank::Link(target) => (FileKind::Link, 0o777, target.clone()),
                     _ => (FileKind::Regular, 0o644, String::new()),
@@ -452,54 +463,58 @@ impl Editor {
                     options: self.storage.options(),
                 }
             }
-            Deed::Link { to, .. } => MasterRequest::Link { file: node, to: at(to) },
-            Deed::Unlink { path, kept, mistaken } => {
+            PosixOp::Link { to, .. } => MasterRequest::Link { file: node, to: at(to) },
+            PosixOp::Unlink { path, kept, mistaken } => {
                 let directory = is_directory(path) != *mistaken;
                 MasterRequest::Unlink { path: at(path), directory, keep_ms: keep_ms(*kept) }
             }
-            Deed::Delete { path, recursive } => {
+            PosixOp::Delete { path, recursive } => {
                 MasterRequest::Delete { path: at(path), recursive: *recursive }
             }
-            Deed::Move { from, to, replace, kept } => {
+            PosixOp::Move { from, to, replace, kept } => {
                 MasterRequest::Move { from: at(from), to: at(to), replace: *replace, keep_ms: keep_ms(*kept) }
             }
-            Deed::Rename { from, to, replace } => {
+            PosixOp::Rename { from, to, replace } => {
                 MasterRequest::Rename { from: at(from), to: at(to), replace: *replace }
             }
-            Deed::Concat { sources, to, replace, .. } => {
+            PosixOp::Concat { sources, to, replace, .. } => {
                 let sources = sources.iter().map(|source| at(source)).collect();
                 MasterRequest::Concat { sources, to: at(to), replace: *replace, mode: 0o644 }
             }
-            Deed::Restore { path } => MasterRequest::Restore { entry: None, path: at(path), to: None },
-            Deed::Mode { mode, .. } => MasterRequest::SetAttributes {
+            PosixOp::Restore { path } => MasterRequest::Restore { entry: None, path: at(path), to: None },
+            PosixOp::Mode { mode, .. } => MasterRequest::SetAttributes {
                 file: node,
                 mode: Some(*mode),
                 owner: None,
                 group: None,
                 modified: None,
             },
-            Deed::Xattr { name, value, exists, .. } => {
+            PosixOp::Xattr { name, value, exists, .. } => {
                 let value = value.as_ref().map(|value| value.as_bytes().to_vec());
                 MasterRequest::SetXattr { file: node, name: name.clone(), value, exists: *exists }
             }
-            Deed::Snapshot { directory, name } => {
+            PosixOp::Snapshot { directory, name } => {
                 MasterRequest::CreateSnapshot { path: at(directory), name: name.clone() }
             }
-            Deed::DropSnapshot { directory, name } => {
+            PosixOp::DropSnapshot { directory, name } => {
                 MasterRequest::DeleteSnapshot { path: at(directory), name: name.clone() }
             }
-            Deed::RenameSnapshot { directory, name, to } => {
+            PosixOp::RenameSnapshot { directory, name, to } => {
                 MasterRequest::RenameSnapshot { path: at(directory), from: name.clone(), to: to.clone() }
             }
-            Deed::RestoreSnapshot { directory, name, keep_as } => MasterRequest::RestoreSnapshot {
+            PosixOp::RestoreSnapshot { directory, name, keep_as } => MasterRequest::RestoreSnapshot {
                 path: at(directory),
                 name: name.clone(),
                 keep_as: keep_as.clone(),
             },
-            Deed::DeleteWithSnapshots { path, recursive } => {
+            PosixOp::DeleteWithSnapshots { path, recursive } => {
                 MasterRequest::DeleteWithSnapshots { path: at(path), recursive: *recursive, dry_run: false }
             }
-            Deed::Edit { .. } | Deed::Append { .. } | Deed::Open { .. } | Deed::Clean { .. } | Deed::Look => {
+            PosixOp::Edit { .. }
+            | PosixOp::Append { .. }
+            | PosixOp::Open { .. }
+            | PosixOp::Clean { .. }
+            | PosixOp::Look => {
                 return Ok((Outcome::Done, None));
             }
         };
@@ -512,43 +527,43 @@ impl Editor {
 
     /// Abandons the working directory, which is in its current state or in `after`.
     fn leave(&mut self, after: Option<State>) {
-        let desk = self.desk();
+        let posix_session = self.posix_session();
         let before = std::mem::take(&mut self.state);
-        self.left.push((desk, std::iter::once(before).chain(after).collect()));
+        self.left.push((posix_session, std::iter::once(before).chain(after).collect()));
         self.number += 1;
         self.is_made = false;
     }
 
     /// Occasionally reads back what was just changed.
-    async fn read_now_and_then(&self, client: &impl Caller, name: &str) -> Tried<()> {
-        if !self.deeds.is_multiple_of(READ_EVERY) {
+    async fn maybe_read_back(&self, client: &impl Caller, name: &str) -> Tried<()> {
+        if !self.posix_ops.is_multiple_of(READ_EVERY) {
             return Ok(());
         }
         let seen = match self.stat(client, name).await {
             Ok(Some(status)) if !status.directory => {
-                read_file(client, &self.state, name, &format!("{}{name}", self.desk())).await
+                read_file(client, &self.state, name, &format!("{}{name}", self.posix_session())).await
             }
             seen => seen.map(drop),
         };
-        or_later(seen)
+        ignore_transient(seen)
     }
 
     /// Compares the tree and one of its snapshots with the model, or all snapshots if `thoroughly` is set.
     async fn look(&self, client: &impl Caller, thoroughly: bool) -> Tried<()> {
-        let turn = (!thoroughly).then_some(self.deeds / COMPARE_EVERY);
-        or_later(compare(client, &self.desk(), &self.state, turn).await)
+        let turn = (!thoroughly).then_some(self.posix_ops / COMPARE_EVERY);
+        ignore_transient(compare(client, &self.posix_session(), &self.state, turn).await)
     }
 
     /// Compares all working directories with their possible states. No operation may be in flight.
     pub async fn settle(&mut self, client: &impl Caller) -> Result<(), String> {
         if self.is_made {
-            in_peace(client, &self.desk(), &self.state).await?;
+            compare_all(client, &self.posix_session(), &self.state).await?;
         }
-        for (desk, states) in &mut self.left {
+        for (posix_session, states) in &mut self.left {
             let mut first = Ok(());
             let mut found = None;
             for (number, state) in states.iter().enumerate() {
-                match in_peace(client, desk, state).await {
+                match compare_all(client, posix_session, state).await {
                     Ok(()) => {
                         found = Some(number);
                         break;
@@ -567,26 +582,32 @@ impl Editor {
 
     /// Deletes all snapshots.
     pub async fn drop_snapshots(&mut self, client: &impl Caller) -> Result<(), String> {
-        let desk = self.desk();
-        let all =
-            self.left.iter_mut().flat_map(|(desk, states)| states.iter_mut().map(|state| (&*desk, state)));
-        for (desk, state) in all.chain([(&desk, &mut self.state)]) {
+        let posix_session = self.posix_session();
+        let all = self
+            .left
+            .iter_mut()
+            .flat_map(|(posix_session, states)| states.iter_mut().map(|state| (&*posix_session, state)));
+        for (posix_session, state) in all.chain([(&posix_session, &mut self.state)]) {
             let of = |(path, all): (&str, &std::collections::BTreeMap<String, _>)| {
                 all.keys().map(|name| (path.to_owned(), name.clone())).collect::<Vec<_>>()
             };
             for (directory, name) in state.snapshots().flat_map(of).collect::<Vec<_>>() {
-                let request =
-                    MasterRequest::DeleteSnapshot { path: format!("{desk}{directory}"), name: name.clone() };
+                let request = MasterRequest::DeleteSnapshot {
+                    path: format!("{posix_session}{directory}"),
+                    name: name.clone(),
+                };
                 match master(client, request).await {
                     // It may never have been created, or may have been deleted for another state of the same
                     // directory.
                     Ok(_) | Err(ClientError::Master(MasterError::NotFound(_))) => {}
                     Err(error) => {
-                        return Err(format!("cannot delete {desk}{directory}{SNAPSHOTS}{name}: {error}"));
+                        return Err(format!(
+                            "cannot delete {posix_session}{directory}{SNAPSHOTS}{name}: {error}"
+                        ));
                     }
                 }
                 // This cannot fail, because the snapshot is in the state.
-                let _ = state.apply(&Deed::DropSnapshot { directory, name });
+                let _ = state.apply(&PosixOp::DropSnapshot { directory, name });
             }
         }
         Ok(())

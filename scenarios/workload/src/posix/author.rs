@@ -3,40 +3,41 @@
 
 use cairn_core::rng::Rng;
 
-use super::{Blank, Deed, NOTHING, Stroke};
+use super::{Blank, NOTHING, PosixOp, Stroke};
 use crate::content::Content;
 use crate::generate::{Habits, Step};
 use crate::operation::Operation;
 
 /// Generates the steps of user number `user`. Content numbers are unique across users.
 pub fn steps(rng: &mut Rng, habits: &Habits, user: usize) -> Vec<Step> {
-    let mut author = Author { rng, restores: habits.restores, next: (user as u32 + 1) << 20 };
-    let deeds: Vec<Deed> = (0..habits.operations).map(|_| author.deed()).collect();
+    let mut author = Generator { rng, restores: habits.restores, next: (user as u32 + 1) << 20 };
+    let posix_ops: Vec<PosixOp> = (0..habits.operations).map(|_| author.posix_op()).collect();
     let rng = &mut *author.rng;
-    let step = |deed| Step { pause_ms: rng.below(habits.pause_ms + 1), operation: Operation::Deed(deed) };
-    deeds.into_iter().map(step).collect()
+    let step =
+        |posix_op| Step { pause_ms: rng.below(habits.pause_ms + 1), operation: Operation::PosixOp(posix_op) };
+    posix_ops.into_iter().map(step).collect()
 }
 
-struct Author<'a> {
+struct Generator<'a> {
     rng: &'a mut Rng,
     restores: bool,
     next: u32,
 }
 
-impl Author<'_> {
-    fn deed(&mut self) -> Deed {
+impl Generator<'_> {
+    fn posix_op(&mut self) -> PosixOp {
         match self.rng.below(100) {
             0..86 => self.plain(),
             86..90 => {
                 let keep_as = format!("before{}", self.rng.below(3));
-                Deed::RestoreSnapshot { directory: self.directory(), name: self.snapshot(), keep_as }
+                PosixOp::RestoreSnapshot { directory: self.directory(), name: self.snapshot(), keep_as }
             }
-            90 => Deed::RenameSnapshot {
+            90 => PosixOp::RenameSnapshot {
                 directory: self.directory(),
                 name: self.snapshot(),
                 to: self.snapshot(),
             },
-            91 => Deed::DeleteWithSnapshots {
+            91 => PosixOp::DeleteWithSnapshots {
                 path: format!("/d{}", self.rng.below(2)),
                 recursive: self.rng.chance(1, 2),
             },
@@ -44,47 +45,47 @@ impl Author<'_> {
                 let file = self.file();
                 let first = self.meanwhile(&file);
                 let others = (0..self.rng.below(4)).map(|_| self.plain()).collect::<Vec<_>>();
-                Deed::Open { file, then: std::iter::once(first).chain(others).collect() }
+                PosixOp::Open { file, then: std::iter::once(first).chain(others).collect() }
             }
-            _ => Deed::Look,
+            _ => PosixOp::Look,
         }
     }
 
-    fn plain(&mut self) -> Deed {
+    fn plain(&mut self) -> PosixOp {
         match self.rng.below(100) {
-            0..30 => Deed::Edit { file: self.file(), strokes: self.strokes() },
+            0..30 => PosixOp::Edit { file: self.file(), strokes: self.strokes() },
             30..33 => {
                 let (file, content) = (self.file(), self.content(1_500));
-                Deed::Append { file, content, mistaken: self.rng.chance(1, 3) }
+                PosixOp::Append { file, content, mistaken: self.rng.chance(1, 3) }
             }
             33..45 => self.store(),
-            45..51 => Deed::Make { path: self.place(), what: self.blank() },
-            51..56 => Deed::Link { file: self.file(), to: self.place() },
+            45..51 => PosixOp::Make { path: self.place(), what: self.blank() },
+            51..56 => PosixOp::Link { file: self.file(), to: self.place() },
             56..61 => self.unlink(None),
-            61..64 => Deed::Delete { path: self.any(), recursive: self.rng.chance(2, 3) },
+            61..64 => PosixOp::Delete { path: self.any(), recursive: self.rng.chance(2, 3) },
             64..71 => self.rename(None),
             71..78 => self.concat(),
-            78..82 if self.restores => Deed::Restore { path: self.any() },
-            78..84 => Deed::Mode {
+            78..82 if self.restores => PosixOp::Restore { path: self.any() },
+            78..84 => PosixOp::Mode {
                 path: self.any(),
                 mode: [0o600, 0o644, 0o755, 0o400][self.rng.below(4) as usize],
             },
             84..89 => self.xattr(),
-            89..94 => Deed::Snapshot { directory: self.directory(), name: self.snapshot() },
-            94..98 => Deed::DropSnapshot { directory: self.directory(), name: self.snapshot() },
-            _ => Deed::Clean { keep: self.rng.chance(1, 2) },
+            89..94 => PosixOp::Snapshot { directory: self.directory(), name: self.snapshot() },
+            94..98 => PosixOp::DropSnapshot { directory: self.directory(), name: self.snapshot() },
+            _ => PosixOp::Clean { keep: self.rng.chance(1, 2) },
         }
     }
 
     /// Returns an operation on a file that is open.
-    fn meanwhile(&mut self, file: &str) -> Deed {
+    fn meanwhile(&mut self, file: &str) -> PosixOp {
         match self.rng.below(10) {
-            0..3 => Deed::Edit { file: file.into(), strokes: self.strokes() },
+            0..3 => PosixOp::Edit { file: file.into(), strokes: self.strokes() },
             3..6 => self.unlink(Some(file.into())),
-            6 => Deed::Store { path: file.into(), content: self.content(3_000), replace: true },
+            6 => PosixOp::Store { path: file.into(), content: self.content(3_000), replace: true },
             7 => self.rename(Some(file.into())),
-            8 => Deed::Clean { keep: false },
-            _ => Deed::Delete { path: file.into(), recursive: false },
+            8 => PosixOp::Clean { keep: false },
+            _ => PosixOp::Delete { path: file.into(), recursive: false },
         }
     }
 
@@ -108,9 +109,9 @@ impl Author<'_> {
         }
     }
 
-    fn store(&mut self) -> Deed {
+    fn store(&mut self) -> PosixOp {
         let longest = if self.rng.chance(1, 10) { 60_000 } else { 6_000 };
-        Deed::Store { path: self.place(), content: self.content(longest), replace: self.rng.chance(2, 3) }
+        PosixOp::Store { path: self.place(), content: self.content(longest), replace: self.rng.chance(2, 3) }
     }
 
     fn blank(&mut self) -> Blank {
@@ -121,23 +122,23 @@ impl Author<'_> {
         }
     }
 
-    fn unlink(&mut self, path: Option<String>) -> Deed {
+    fn unlink(&mut self, path: Option<String>) -> PosixOp {
         let path = path.unwrap_or_else(|| self.any());
-        Deed::Unlink { path, kept: self.rng.chance(1, 2), mistaken: self.rng.chance(1, 12) }
+        PosixOp::Unlink { path, kept: self.rng.chance(1, 2), mistaken: self.rng.chance(1, 12) }
     }
 
-    fn rename(&mut self, onto: Option<String>) -> Deed {
+    fn rename(&mut self, onto: Option<String>) -> PosixOp {
         let (from, to) = (self.any(), onto.unwrap_or_else(|| self.place()));
         let replace = self.rng.chance(3, 4);
         if self.rng.chance(1, 3) {
-            return Deed::Rename { from, to, replace };
+            return PosixOp::Rename { from, to, replace };
         }
-        Deed::Move { from, to, replace, kept: self.rng.chance(1, 2) }
+        PosixOp::Move { from, to, replace, kept: self.rng.chance(1, 2) }
     }
 
-    fn concat(&mut self) -> Deed {
+    fn concat(&mut self) -> PosixOp {
         let sources = (0..1 + self.rng.below(3)).map(|_| self.file()).collect();
-        Deed::Concat {
+        PosixOp::Concat {
             sources,
             past: self.rng.chance(1, 3),
             to: self.place(),
@@ -145,10 +146,10 @@ impl Author<'_> {
         }
     }
 
-    fn xattr(&mut self) -> Deed {
+    fn xattr(&mut self) -> PosixOp {
         let value = self.rng.chance(3, 4).then(|| format!("{}", self.rng.below(1_000)));
         let exists = if self.rng.chance(1, 5) { Some(self.rng.chance(1, 2)) } else { None };
-        Deed::Xattr { path: self.any(), name: format!("user.{}", self.rng.below(3)), value, exists }
+        PosixOp::Xattr { path: self.any(), name: format!("user.{}", self.rng.below(3)), value, exists }
     }
 
     fn content(&mut self, longest: u64) -> Content {

@@ -12,17 +12,17 @@ use crate::perform::{Caller, entries, master, read_bytes, unexpected};
 const PAGE: u32 = 6;
 
 /// Why an operation or a comparison failed.
-pub(super) enum Trouble {
+pub(super) enum CheckError {
     /// An invariant is violated.
     Broken(String),
     /// A transient failure.
     Failed(ClientError),
 }
 
-pub(super) type Tried<T> = Result<T, Trouble>;
+pub(super) type Tried<T> = Result<T, CheckError>;
 
 pub(super) fn broken<T>(path: &str, text: impl std::fmt::Display) -> Tried<T> {
-    Err(Trouble::Broken(format!("{path}: {text}")))
+    Err(CheckError::Broken(format!("{path}: {text}")))
 }
 
 /// Classifies the result of accessing a path that must exist: a definite error is a violation.
@@ -32,29 +32,38 @@ pub(super) fn must<T>(path: &str, result: Result<T, ClientError>) -> Tried<T> {
         Err(ClientError::Master(refusal)) if is_definite(&refusal) => {
             broken(path, format!("it must exist, but: {refusal}"))
         }
-        result => result.map_err(Trouble::Failed),
+        result => result.map_err(CheckError::Failed),
     }
 }
 
 /// Ignores transient failures, which are expected while faults are active.
-pub(super) fn or_later(seen: Tried<()>) -> Tried<()> {
-    if let Err(Trouble::Failed(_)) = seen { Ok(()) } else { seen }
+pub(super) fn ignore_transient(seen: Tried<()>) -> Tried<()> {
+    if let Err(CheckError::Failed(_)) = seen { Ok(()) } else { seen }
 }
 
 /// Compares everything after the faults have ended. Any failure is an error.
-pub(super) async fn in_peace(client: &impl Caller, desk: &str, state: &State) -> Result<(), String> {
-    compare(client, desk, state, None).await.map_err(|trouble| match trouble {
-        Trouble::Broken(text) => text,
-        Trouble::Failed(error) => format!("cannot read a working directory: {error}"),
+pub(super) async fn compare_all(
+    client: &impl Caller,
+    posix_session: &str,
+    state: &State,
+) -> Result<(), String> {
+    compare(client, posix_session, state, None).await.map_err(|trouble| match trouble {
+        CheckError::Broken(text) => text,
+        CheckError::Failed(error) => format!("cannot read a working directory: {error}"),
     })
 }
 
 /// Compares a working directory with `state`, along with all its snapshots or the one that `turn` selects.
-pub(super) async fn compare(client: &impl Caller, desk: &str, state: &State, turn: Option<u32>) -> Tried<()> {
-    compare_tree(client, desk, state, "").await?;
+pub(super) async fn compare(
+    client: &impl Caller,
+    posix_session: &str,
+    state: &State,
+    turn: Option<u32>,
+) -> Tried<()> {
+    compare_tree(client, posix_session, state, "").await?;
     let mut pasts = Vec::new();
     for (directory, snapshots) in state.snapshots() {
-        let path = format!("{desk}{directory}{}", SNAPSHOTS.trim_end_matches('/'));
+        let path = format!("{posix_session}{directory}{}", SNAPSHOTS.trim_end_matches('/'));
         let listed = must(&path, entries(client, &path, PAGE).await)?;
         if !listed.iter().map(|status| &status.path).eq(snapshots.keys()) {
             let listed: Vec<&String> = listed.iter().map(|status| &status.path).collect();
@@ -66,8 +75,9 @@ pub(super) async fn compare(client: &impl Caller, desk: &str, state: &State, tur
         let count = pasts.len().max(1);
         pasts = pasts.into_iter().skip(turn as usize % count).take(1).collect();
     }
-    let compared =
-        at_once(pasts.iter().map(|(path, past)| compare_tree(client, path, &past.state, &past.directory)));
+    let compared = check_concurrently(
+        pasts.iter().map(|(path, past)| compare_tree(client, path, &past.state, &past.directory)),
+    );
     compared.await
 }
 
@@ -90,7 +100,7 @@ async fn compare_tree(client: &impl Caller, root: &str, state: &State, top: &str
                 read_file(client, state, &name, &path).await
             }
         });
-        at_once(compared).await?;
+        check_concurrently(compared).await?;
         let below = listed.iter().filter(|status| status.directory);
         directories.extend(below.map(|status| format!("{directory}/{}", status.path)));
     }
@@ -104,9 +114,9 @@ pub(super) async fn compare_names(client: &impl Caller, path: &str, snapshot: &s
     loop {
         let request =
             MasterRequest::DiffSnapshots { path: path.into(), from: snapshot.into(), to: None, after };
-        let (differences, next) = match master(client, request).await.map_err(Trouble::Failed)? {
+        let (differences, next) = match master(client, request).await.map_err(CheckError::Failed)? {
             MasterReply::Differences { differences, next } => (differences, next),
-            other => return Err(Trouble::Failed(unexpected("DiffSnapshots", &other))),
+            other => return Err(CheckError::Failed(unexpected("DiffSnapshots", &other))),
         };
         if let Some(told) = differences.iter().find(|told| told.kind != DifferenceKind::Changed) {
             return broken(path, format!("it should match {snapshot}, but the diff shows {told:?}"));
@@ -119,11 +129,11 @@ pub(super) async fn compare_names(client: &impl Caller, path: &str, snapshot: &s
 }
 
 /// Runs the checks concurrently. A violation takes precedence over a transient failure.
-async fn at_once(seen: impl Iterator<Item = impl Future<Output = Tried<()>>>) -> Tried<()> {
+async fn check_concurrently(seen: impl Iterator<Item = impl Future<Output = Tried<()>>>) -> Tried<()> {
     let mut failed = Ok(());
     for seen in all(seen).await {
         match seen {
-            Err(Trouble::Failed(_)) => failed = seen,
+            Err(CheckError::Failed(_)) => failed = seen,
             seen => seen?,
         }
     }
@@ -143,7 +153,7 @@ async fn compare_xattrs(
     }
     let found = match must(path, master(client, MasterRequest::Xattrs { file: status.node }).await)? {
         MasterReply::Xattrs { attributes } => attributes,
-        other => return Err(Trouble::Failed(unexpected("Xattrs", &other))),
+        other => return Err(CheckError::Failed(unexpected("Xattrs", &other))),
     };
     let is_same = found
         .iter()
@@ -160,7 +170,7 @@ async fn compare_xattrs(
 pub(super) async fn read_file(client: &impl Caller, state: &State, name: &str, path: &str) -> Tried<()> {
     let Some(node) = state.node(name) else { return Ok(()) };
     let contents = match &node.kind {
-        Kind::Link(_) => state.led_to(name),
+        Kind::Link(_) => state.link_target(name),
         _ => node.contents(),
     };
     let Some(contents) = contents else { return Ok(()) };

@@ -25,7 +25,7 @@ pub const NOTHING: &str = "/nothing";
 /// empty path is the directory itself.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case", deny_unknown_fields)]
-pub enum Deed {
+pub enum PosixOp {
     /// Modifies a file in one request.
     Edit {
         file: String,
@@ -74,7 +74,7 @@ pub enum Deed {
         to: String,
         /// Replace an existing target.
         replace: bool,
-        /// As in [`Deed::Unlink`], for the replaced target.
+        /// As in [`PosixOp::Unlink`], for the replaced target.
         kept: bool,
     },
     /// Renames with the client library's semantics, which replace only files.
@@ -131,7 +131,7 @@ pub enum Deed {
     Open {
         file: String,
         /// The operations to perform meanwhile. None of them is an `Open`.
-        then: Vec<Deed>,
+        then: Vec<PosixOp>,
     },
     /// Runs defragmentation and compaction, concurrently with any other writers.
     Clean {
@@ -169,7 +169,7 @@ pub enum Stroke {
     Cut { to: u32 },
 }
 
-impl Deed {
+impl PosixOp {
     /// Returns a short description.
     pub fn brief(&self) -> String {
         let mut text = format!("{self:?}");

@@ -8,7 +8,7 @@ use std::sync::Arc;
 
 use cairn_core::message::{FileKind, FileStatus};
 
-use super::{Blank, Deed, NOTHING};
+use super::{Blank, NOTHING, PosixOp};
 use crate::contents::Contents;
 
 /// The path component under which a directory's snapshots appear.
@@ -26,7 +26,7 @@ pub struct Node {
 #[derive(Clone, Debug, PartialEq)]
 pub enum Kind {
     /// A directory, with its snapshots by name.
-    Directory(BTreeMap<String, Past>),
+    Directory(BTreeMap<String, SnapshotState>),
     /// A symbolic link.
     Link(String),
     /// A regular file.
@@ -39,7 +39,7 @@ pub enum Kind {
 
 /// A snapshot.
 #[derive(Clone, Debug, PartialEq)]
-pub struct Past {
+pub struct SnapshotState {
     /// The directory's path when the snapshot was taken.
     pub directory: String,
     /// The whole state at that time.
@@ -84,15 +84,15 @@ impl Node {
         if let Kind::File { contents, .. } = &self.kind { Some(contents) } else { None }
     }
 
-    fn snapshots(&self) -> Option<&BTreeMap<String, Past>> {
+    fn snapshots(&self) -> Option<&BTreeMap<String, SnapshotState>> {
         if let Kind::Directory(snapshots) = &self.kind { Some(snapshots) } else { None }
     }
 }
 
 impl Default for State {
     fn default() -> Self {
-        let desk = Node::new(Kind::Directory(BTreeMap::new()));
-        let (names, nodes) = (BTreeMap::from([(String::new(), 0)]), BTreeMap::from([(0, desk)]));
+        let posix_session = Node::new(Kind::Directory(BTreeMap::new()));
+        let (names, nodes) = (BTreeMap::from([(String::new(), 0)]), BTreeMap::from([(0, posix_session)]));
         State { names, nodes, trash: Vec::new(), was_restored: false, last: 0 }
     }
 }
@@ -134,7 +134,7 @@ impl State {
     }
 
     /// Returns each directory that has snapshots, with its snapshots.
-    pub fn snapshots(&self) -> impl Iterator<Item = (&str, &BTreeMap<String, Past>)> {
+    pub fn snapshots(&self) -> impl Iterator<Item = (&str, &BTreeMap<String, SnapshotState>)> {
         let of = |path: &String| self.node(path)?.snapshots().filter(|all| !all.is_empty());
         self.names.keys().filter_map(move |path| Some((path.as_str(), of(path)?)))
     }
@@ -159,7 +159,7 @@ impl State {
     }
 
     /// Returns the contents of a symbolic link's target, which is in the same directory.
-    pub fn led_to(&self, path: &str) -> Option<&Contents> {
+    pub fn link_target(&self, path: &str) -> Option<&Contents> {
         let Kind::Link(target) = &self.node(path)?.kind else { return None };
         let (directory, _) = path.rsplit_once('/')?;
         self.node(&format!("{directory}/{target}"))?.contents()
@@ -207,12 +207,12 @@ impl State {
 
     /// Applies a change of names or attributes, or returns why it must be rejected. After an error, the state
     /// may be partly modified.
-    pub fn apply(&mut self, deed: &Deed) -> Result<(), Why> {
-        match deed {
-            Deed::Store { path, content, replace } => {
+    pub fn apply(&mut self, posix_op: &PosixOp) -> Result<(), Why> {
+        match posix_op {
+            PosixOp::Store { path, content, replace } => {
                 self.put(path, Node::file(content.bytes(0, content.length.into()).to_vec()), *replace)
             }
-            Deed::Make { path, what } => {
+            PosixOp::Make { path, what } => {
                 self.check_free(path)?;
                 let node = match what {
                     Blank::Directory => Node::new(Kind::Directory(BTreeMap::new())),
@@ -222,7 +222,7 @@ impl State {
                 self.add(path, node);
                 Ok(())
             }
-            Deed::Link { file, to } => {
+            PosixOp::Link { file, to } => {
                 let id = *self.names.get(file).ok_or("there is no such file")?;
                 if self.nodes[&id].is_directory() {
                     return Err("a directory cannot be hard-linked");
@@ -231,7 +231,7 @@ impl State {
                 self.names.insert(to.clone(), id);
                 Ok(())
             }
-            Deed::Unlink { path, kept, mistaken } => {
+            PosixOp::Unlink { path, kept, mistaken } => {
                 let is_directory = self.node(path).ok_or("the path does not exist")?.is_directory();
                 if *mistaken {
                     return Err("wrong file type");
@@ -243,7 +243,7 @@ impl State {
                 self.discard(path, *kept);
                 Ok(())
             }
-            Deed::Delete { path, recursive } => {
+            PosixOp::Delete { path, recursive } => {
                 self.node(path).ok_or("the path does not exist")?;
                 self.check_removable(path)?;
                 if !recursive && !self.entries(path).is_empty() {
@@ -252,9 +252,9 @@ impl State {
                 self.discard(path, false);
                 Ok(())
             }
-            Deed::Move { from, to, replace, kept } => self.rename(from, to, *replace, Some(*kept)),
-            Deed::Rename { from, to, replace } => self.rename(from, to, *replace, None),
-            Deed::Concat { sources, to, replace, .. } => {
+            PosixOp::Move { from, to, replace, kept } => self.rename(from, to, *replace, Some(*kept)),
+            PosixOp::Rename { from, to, replace } => self.rename(from, to, *replace, None),
+            PosixOp::Concat { sources, to, replace, .. } => {
                 let mut bytes = Vec::new();
                 for source in sources {
                     let (state, path) = self.find(source).ok_or("a source does not exist")?;
@@ -264,7 +264,7 @@ impl State {
                 }
                 self.put(to, Node::file(bytes), *replace)
             }
-            Deed::Restore { path } => {
+            PosixOp::Restore { path } => {
                 let entry =
                     self.trash.iter().rposition(|(was, _)| was == path).ok_or("it is not in the trash")?;
                 self.check_free(path)?;
@@ -272,11 +272,11 @@ impl State {
                 self.names.extend(names.into_iter().map(|(below, id)| (format!("{path}{below}"), id)));
                 Ok(())
             }
-            Deed::Mode { path, mode } => {
+            PosixOp::Mode { path, mode } => {
                 self.node_mut(path).ok_or("the path does not exist")?.mode = *mode;
                 Ok(())
             }
-            Deed::Xattr { path, name, value, exists } => {
+            PosixOp::Xattr { path, name, value, exists } => {
                 let xattrs = &mut self.node_mut(path).ok_or("the path does not exist")?.xattrs;
                 if exists.is_some_and(|exists| exists != xattrs.contains_key(name)) {
                     return Err("the attribute's existence precondition fails");
@@ -287,21 +287,23 @@ impl State {
                 };
                 Ok(())
             }
-            Deed::Snapshot { directory, name } => self.snapshot(directory, name),
-            Deed::RenameSnapshot { directory, name, to } => self.rename_snapshot(directory, name, to),
-            Deed::RestoreSnapshot { directory, name, keep_as } => {
+            PosixOp::Snapshot { directory, name } => self.snapshot(directory, name),
+            PosixOp::RenameSnapshot { directory, name, to } => self.rename_snapshot(directory, name, to),
+            PosixOp::RestoreSnapshot { directory, name, keep_as } => {
                 self.restore_snapshot(directory, name, keep_as)
             }
-            Deed::DeleteWithSnapshots { path, recursive } => {
+            PosixOp::DeleteWithSnapshots { path, recursive } => {
                 self.drop_snapshots_below(path);
-                self.apply(&Deed::Delete { path: path.clone(), recursive: *recursive })
+                self.apply(&PosixOp::Delete { path: path.clone(), recursive: *recursive })
             }
-            Deed::DropSnapshot { directory, name } => {
+            PosixOp::DropSnapshot { directory, name } => {
                 self.snapshots_of(directory)?.remove(name).map(drop).ok_or("there is no such snapshot")
             }
-            Deed::Edit { .. } | Deed::Append { .. } | Deed::Open { .. } | Deed::Clean { .. } | Deed::Look => {
-                Ok(())
-            }
+            PosixOp::Edit { .. }
+            | PosixOp::Append { .. }
+            | PosixOp::Open { .. }
+            | PosixOp::Clean { .. }
+            | PosixOp::Look => Ok(()),
         }
     }
 
@@ -370,9 +372,9 @@ impl State {
         Ok(())
     }
 
-    fn discard(&mut self, path: &str, for_good: bool) {
+    fn discard(&mut self, path: &str, is_permanent: bool) {
         let names = self.cut(path);
-        if !for_good {
+        if !is_permanent {
             self.trash.push((path.to_owned(), names));
         }
     }
@@ -386,22 +388,22 @@ impl State {
     }
 
     /// Adapts a generated operation to the current state, replacing missing paths with existing ones.
-    pub fn suit(&self, deed: &Deed) -> Deed {
+    pub fn suit(&self, posix_op: &PosixOp) -> PosixOp {
         let is_file = |node: &Node| node.contents().is_some();
-        let mut deed = deed.clone();
-        match &mut deed {
-            Deed::Edit { file, .. } | Deed::Append { file, .. } => self.near(file, is_file),
-            Deed::Store { path, .. } | Deed::Make { path, .. } => self.place(path),
-            Deed::Link { file, to } => {
+        let mut posix_op = posix_op.clone();
+        match &mut posix_op {
+            PosixOp::Edit { file, .. } | PosixOp::Append { file, .. } => self.near(file, is_file),
+            PosixOp::Store { path, .. } | PosixOp::Make { path, .. } => self.place(path),
+            PosixOp::Link { file, to } => {
                 self.near(file, |node| !node.is_directory());
                 self.place(to);
             }
-            Deed::Unlink { path, .. }
-            | Deed::Delete { path, .. }
-            | Deed::DeleteWithSnapshots { path, .. }
-            | Deed::Mode { path, .. }
-            | Deed::Xattr { path, .. } => self.near(path, |_| true),
-            Deed::Move { from, to, .. } | Deed::Rename { from, to, .. } => {
+            PosixOp::Unlink { path, .. }
+            | PosixOp::Delete { path, .. }
+            | PosixOp::DeleteWithSnapshots { path, .. }
+            | PosixOp::Mode { path, .. }
+            | PosixOp::Xattr { path, .. } => self.near(path, |_| true),
+            PosixOp::Move { from, to, .. } | PosixOp::Rename { from, to, .. } => {
                 self.near(from, |_| true);
                 self.place(to);
                 // Sometimes rename onto another hard link of the same file, which is a special case.
@@ -411,25 +413,25 @@ impl State {
                     to.clone_from(twin);
                 }
             }
-            Deed::Concat { sources, past, to, .. } => {
+            PosixOp::Concat { sources, past, to, .. } => {
                 sources.iter_mut().for_each(|source| self.near(source, is_file));
                 if let Some(first) = sources.first_mut().filter(|_| *past) {
-                    self.file_of_past(first);
+                    self.pick_snapshot_file(first);
                 }
                 self.place(to);
             }
-            Deed::Restore { path } => {
+            PosixOp::Restore { path } => {
                 let deleted: Vec<&String> = self.trash.iter().map(|(path, _)| path).collect();
                 choose(path, &deleted);
             }
-            Deed::Snapshot { directory, .. } => {
+            PosixOp::Snapshot { directory, .. } => {
                 if !directory.is_empty() {
                     self.near(directory, Node::is_directory);
                 }
             }
-            Deed::DropSnapshot { directory, name }
-            | Deed::RenameSnapshot { directory, name, .. }
-            | Deed::RestoreSnapshot { directory, name, .. } => {
+            PosixOp::DropSnapshot { directory, name }
+            | PosixOp::RenameSnapshot { directory, name, .. }
+            | PosixOp::RestoreSnapshot { directory, name, .. } => {
                 let all: Vec<(&str, &String)> = self
                     .snapshots()
                     .flat_map(|(path, all)| all.keys().map(move |name| (path, name)))
@@ -438,13 +440,13 @@ impl State {
                     (*directory, *name) = (path.into(), one.clone());
                 }
             }
-            Deed::Open { file, then } => {
+            PosixOp::Open { file, then } => {
                 self.near(file, is_file);
-                then.iter_mut().for_each(|deed| *deed = self.suit(deed));
+                then.iter_mut().for_each(|posix_op| *posix_op = self.suit(posix_op));
             }
-            Deed::Clean { .. } | Deed::Look => {}
+            PosixOp::Clean { .. } | PosixOp::Look => {}
         }
-        deed
+        posix_op
     }
 
     fn near(&self, path: &mut String, is: impl Fn(&Node) -> bool) {
@@ -463,7 +465,7 @@ impl State {
         }
     }
 
-    fn file_of_past(&self, path: &mut String) {
+    fn pick_snapshot_file(&self, path: &mut String) {
         let mut all = Vec::new();
         for (directory, snapshots) in self.snapshots() {
             for (name, past) in snapshots {

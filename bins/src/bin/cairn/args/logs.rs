@@ -102,7 +102,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn places_and_delimiters_are_read_as_people_write_them() {
+    fn tail_positions_and_delimiters_parse() {
         assert_eq!(
             ["5", "-5", "+5"].map(|text| lines(text).unwrap()),
             [Place::Last(5), Place::Last(5), Place::From(5)]

@@ -22,7 +22,7 @@ pub(crate) struct InviteArgs {
     /// A user name, `servers` for any number of chunkservers, or `masters`. Set a user's groups with
     /// `--groups`.
     #[arg(value_name = "NAME")]
-    pub(crate) whom: String,
+    pub(crate) name: String,
     /// How long the invitation stays valid.
     #[arg(long, value_name = "HOURS", default_value_t = 24, value_parser = clap::value_parser!(u64).range(1..=720))]
     pub(crate) valid: u64,
@@ -45,7 +45,7 @@ impl InviteArgs {
 
     /// Returns the invited user's groups. The default is one group named after the user.
     pub(crate) fn groups(&self) -> Vec<String> {
-        match self.whom.as_str() {
+        match self.name.as_str() {
             "servers" | "masters" => Vec::new(),
             name if self.of_groups.is_empty() => vec![name.to_owned()],
             _ => self.of_groups.clone(),

@@ -266,7 +266,7 @@ mod tests {
     }
 
     #[test]
-    fn sizes_say_how_long_a_file_is_to_be() {
+    fn truncate_sizes_parse_as_absolute_or_relative() {
         for (text, size) in [
             ("10", Ok(Size::Exactly(10))),
             ("+1KiB", Ok(Size::More(1024))),
@@ -304,7 +304,7 @@ mod tests {
     }
 
     #[test]
-    fn slashes_at_the_end_are_dropped() {
+    fn trailing_slashes_are_stripped() {
         assert_eq!(
             ["/", "///", "/a/", "/a/b//", "/a", "a/", ""].map(without_slash),
             ["/", "/", "/a", "/a/b", "/a", "a", ""]

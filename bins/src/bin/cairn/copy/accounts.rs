@@ -77,7 +77,7 @@ mod tests {
     }
 
     #[test]
-    fn numbers_stand_in_for_names_both_ways() {
+    fn ids_map_to_names_and_back_with_numeric_fallback() {
         let accounts = Accounts {
             users: register("root:x:0:0::/root:/bin/sh\n+::::::\nann:x:1000:100::/home/ann:/bin/sh\n"),
             groups: register("root:x:0:\nstaff:x:50:bob,ann\n"),

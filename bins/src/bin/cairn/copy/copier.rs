@@ -26,7 +26,7 @@ use super::preserve::{OWNER, Preserve, STICKY};
 use super::progress::Progress;
 use super::results::{Claims, Tally};
 use super::source::local_error;
-use super::walk::{AT_ONCE, walk};
+use super::walk::{MAX_CONCURRENCY, walk};
 use crate::interrupt::Stop;
 
 /// Options of a copy.
@@ -113,7 +113,7 @@ impl<'a> Copier<'a> {
             tally,
             claims: Claims::default(),
             progress: Progress::new(out),
-            places: Semaphore::new(AT_ONCE),
+            places: Semaphore::new(MAX_CONCURRENCY),
             keep: Preserve::new(cluster, options.preserve, options.times),
             open: RefCell::default(),
             servers: OnceCell::new(),
@@ -246,7 +246,7 @@ impl<'a> Copier<'a> {
                 let mode = masked(status.mode & STICKY as u16);
                 match self.cluster.mkdir(to, false, mode | OWNER as u16).await {
                     Ok(()) if self.options.preserve => Ok(Some(Finish::As(Detail::Stored(status)))),
-                    Ok(()) => Ok(is_closed(mode.into()).then_some(Finish::Mode(mode.into()))),
+                    Ok(()) => Ok(denies_owner(mode.into()).then_some(Finish::Mode(mode.into()))),
                     Err(ClientError::Master(MasterError::AlreadyExists(_)))
                         if self.cluster.stat(to).await?.directory =>
                     {
@@ -278,7 +278,7 @@ impl<'a> Copier<'a> {
             return Err(ClientError::Master(MasterError::AlreadyExists(to.to_owned())).into());
         }
         let mode = u32::from(there.mode);
-        let opened = is_closed(mode) && self.cluster.chmod(to, there.mode | OWNER as u16).await.is_ok();
+        let opened = denies_owner(mode) && self.cluster.chmod(to, there.mode | OWNER as u16).await.is_ok();
         Ok(opened.then_some(Finish::Mode(mode)))
     }
 
@@ -296,12 +296,12 @@ impl<'a> Copier<'a> {
         }
         match (made, std::fs::metadata(to)) {
             (Ok(()), _) => {
-                let is_unfinished = self.keep.times || is_closed(mode);
+                let is_unfinished = self.keep.times || denies_owner(mode);
                 Ok(is_unfinished.then_some(Finish::As(Detail::Stored(status))))
             }
             (Err(error), Ok(there)) if error.kind() == ErrorKind::AlreadyExists && there.is_dir() => {
                 let open = Permissions::from_mode(there.mode() | OWNER);
-                let opened = is_closed(there.mode()) && std::fs::set_permissions(to, open).is_ok();
+                let opened = denies_owner(there.mode()) && std::fs::set_permissions(to, open).is_ok();
                 Ok(opened.then(|| Finish::Mode(there.mode())))
             }
             (Err(error), _) => Err(local_error(to, &error)),
@@ -374,7 +374,7 @@ pub(super) const OWN_VOLUME: &str = "a data directory of this cluster";
 const ONE_IS_STORED: &str = "one end is in the cluster, and its entries have a status";
 
 /// Returns whether the owner lacks any of the permissions needed to fill a directory.
-fn is_closed(mode: u32) -> bool {
+fn denies_owner(mode: u32) -> bool {
     mode & OWNER != OWNER
 }
 

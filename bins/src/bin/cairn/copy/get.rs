@@ -14,7 +14,7 @@ use tokio::io::{AsyncSeekExt, AsyncWriteExt};
 
 use super::cat::copy_out;
 use super::copier::{Copier, Options};
-use super::local::Landing;
+use super::local::StagedFile;
 use super::place::Place;
 use super::progress::Part;
 use super::results::{Claims, Tally, each};
@@ -115,7 +115,7 @@ impl Copier<'_> {
             let mut file = file.map_err(|error| local_error(local, &error))?;
             self.read(path, &mut file, local, &bar, false).await?
         } else {
-            let landing = Landing::new(local, self.options.force)?;
+            let landing = StagedFile::new(local, self.options.force)?;
             let mut file = tokio::fs::File::from_std(landing.file.try_clone()?);
             let length = self.read(path, &mut file, local, &bar, true).await?;
             let context = || format!("writing {}", shown(local));

@@ -27,16 +27,16 @@ pub(crate) fn masked(mode: u16) -> u16 {
 
 /// A temporary file next to its destination, accessible only to its owner. It is deleted on drop.
 #[derive(Debug)]
-pub(crate) struct Landing {
+pub(crate) struct StagedFile {
     pub(crate) file: File,
     temporary: TempPath,
     place: PathBuf,
     pub(super) replaced: Option<Metadata>,
 }
 
-impl Landing {
+impl StagedFile {
     /// Creates a temporary file for `local`. Fails if `local` exists, unless `force` is set.
-    pub(crate) fn new(local: &Path, force: bool) -> Result<Landing> {
+    pub(crate) fn new(local: &Path, force: bool) -> Result<StagedFile> {
         let refuse = |what| Exit::Refused.because(format!("{}: {what}", shown(local)));
         let replaced = match std::fs::symlink_metadata(local) {
             Err(_) => None,
@@ -60,7 +60,7 @@ impl Landing {
         // Use a short name: including the file's own name could exceed the length limit.
         let made = tempfile::Builder::new().prefix(".cairn-").tempfile_in(parent);
         let (file, temporary) = made.map_err(|error| local_error(parent, &error))?.into_parts();
-        Ok(Landing { file, temporary, place, replaced })
+        Ok(StagedFile { file, temporary, place, replaced })
     }
 
     /// Renames the file, which must be synced, to its destination. Does not overwrite a file that was created

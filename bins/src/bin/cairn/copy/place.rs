@@ -324,7 +324,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_directory_has_a_name_however_it_is_called() {
+    fn local_name_resolves_dot_components() {
         let directory = tempfile::tempdir().unwrap();
         let path = directory.path().canonicalize().unwrap();
         std::fs::create_dir(path.join("sub")).unwrap();
@@ -335,7 +335,7 @@ mod tests {
     }
 
     #[test]
-    fn each_side_says_where_it_is() {
+    fn sync_operands_parse_as_local_or_cluster_paths() {
         let both = |source, target| Place::both(source, target).map_err(|error| error.to_string());
         assert!(matches!(both("data", "cairn:/a/"), Ok((Place::Local(_), Place::Stored(to))) if to == "/a"));
         assert!(matches!(both("cairn:/", "data"), Ok((Place::Stored(from), Place::Local(_))) if from == "/"));

@@ -97,7 +97,7 @@ async fn source(copier: &Copier<'_>, args: &PutArgs, source: &str, into: bool) -
         }
         copier.progress.expect(metadata.len());
         let _place = copier.places.acquire_many(places(metadata.len())).await?;
-        let (source, metadata) = copier.unless_told(Source::named(local)).await?;
+        let (source, metadata) = copier.unless_interrupted(Source::named(local)).await?;
         return copier.store_source(source, &metadata, local, &to.show()).await;
     }
     if !args.recursive {
@@ -163,7 +163,7 @@ impl Copier<'_> {
     }
 
     /// Runs `work` until it completes or a termination signal arrives.
-    pub(super) async fn unless_told<T>(&self, work: impl Future<Output = Result<T>>) -> Result<T> {
+    pub(super) async fn unless_interrupted<T>(&self, work: impl Future<Output = Result<T>>) -> Result<T> {
         match &self.stop {
             Some(stop) => stop.or(work).await,
             None => work.await,
@@ -185,7 +185,7 @@ impl Copier<'_> {
         let upload = writer.upload();
         self.open.borrow_mut().insert(upload);
         let bar = self.progress.file(target, source.length());
-        match self.unless_told(copy(&mut source, writer, &bar, hint)).await {
+        match self.unless_interrupted(copy(&mut source, writer, &bar, hint)).await {
             Ok(status) => {
                 self.open.borrow_mut().remove(&upload);
                 drop(bar);

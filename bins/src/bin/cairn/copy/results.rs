@@ -6,7 +6,7 @@ use std::collections::{HashMap, HashSet};
 use std::io::ErrorKind;
 
 use anyhow::Result;
-use cairn_common::exit::{Exists, Exit, NobodyReads, exit_of};
+use cairn_common::exit::{Exists, Exit, OutputClosed, exit_of};
 use cairn_common::output::Output;
 use cairn_common::text::escaped;
 
@@ -23,7 +23,7 @@ pub(crate) struct Tally {
 }
 
 /// Maximum number of "already exists" errors to print. Beyond that, the rest of the tree probably exists too.
-const NAMED: u64 = 3;
+const MAX_EXISTS_ERRORS: u64 = 3;
 
 impl Tally {
     /// Counts one more entry.
@@ -35,14 +35,14 @@ impl Tally {
     pub(crate) fn count(&self, out: Output, done: Result<()>) -> Result<()> {
         let Err(error) = done else { return Ok(()) };
         let exit = exit_of(&error);
-        if error.is::<NobodyReads>() && self.failed.get() > 0 {
+        if error.is::<OutputClosed>() && self.failed.get() > 0 {
             // A closed output normally ends the command silently, but an earlier failure must still set the
             // exit code.
             return Err(self.exit.get().unwrap_or(Exit::Failed).because(error));
         }
         if exit == Exit::Unavailable
             || exit.signal().is_some()
-            || error.is::<NobodyReads>()
+            || error.is::<OutputClosed>()
             || is_full(&error)
         {
             return Err(error);
@@ -53,7 +53,7 @@ impl Tally {
         if error.is::<Exists>() {
             self.existing.set(self.existing.get() + 1);
         }
-        if !error.is::<Exists>() || self.existing.get() <= NAMED {
+        if !error.is::<Exists>() || self.existing.get() <= MAX_EXISTS_ERRORS {
             out.complain(&format!("{error:#}"));
         }
         Ok(())
@@ -66,7 +66,7 @@ impl Tally {
             0 => Ok(()),
             failed => {
                 let mut text = format!("{failed} of {} entries were not {done}; see above", self.all.get());
-                if self.existing.get() > NAMED {
+                if self.existing.get() > MAX_EXISTS_ERRORS {
                     let there = self.existing.get();
                     text.push_str(&format!(
                         ". {there} of them already exist: -f replaces them, `cairn sync` copies only what changed"

@@ -150,7 +150,7 @@ impl Source {
         let piece = self.took(piece);
         // Files in /sys may be shorter than their reported length.
         let ended = piece.is_empty() || self.at >= begin.length;
-        if now.length < begin.length || (ended && now != begin && !self.is_still_there().await?) {
+        if now.length < begin.length || (ended && now != begin && !self.prefix_is_unchanged().await?) {
             let text = format!("{}: was changed while it was read; it was not stored", self.name);
             return Err(Exit::Failed.because(text));
         }
@@ -166,7 +166,7 @@ impl Source {
 
     /// Returns whether the file still starts with the bytes that were read, which means that it was only
     /// appended to or touched.
-    async fn is_still_there(&mut self) -> Result<bool> {
+    async fn prefix_is_unchanged(&mut self) -> Result<bool> {
         let (end, sum) = (self.at, std::mem::take(&mut self.sum).finalize());
         self.seek(self.from).await?;
         self.at = self.from;
@@ -191,13 +191,13 @@ impl Source {
     }
 
     async fn read(&mut self) -> Result<Bytes> {
-        let most = match self.begin {
+        let max = match self.begin {
             Some(begin) if begin.length > 0 => PIECE.min(begin.length.saturating_sub(self.at)),
             _ => PIECE,
         };
-        let mut piece = BytesMut::with_capacity(most as usize);
-        while (piece.len() as u64) < most {
-            let left = most - piece.len() as u64;
+        let mut piece = BytesMut::with_capacity(max as usize);
+        while (piece.len() as u64) < max {
+            let left = max - piece.len() as u64;
             let read = (&mut self.file).take(left).read_buf(&mut piece).await;
             if read.with_context(|| format!("reading {}", self.name))? == 0 {
                 break;
@@ -242,7 +242,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn what_is_small_is_there_at_once() {
+    async fn small_file_is_read_completely_at_open() {
         let mut file = tempfile::NamedTempFile::new().unwrap();
         file.write_all(b"all of it").unwrap();
         let (mut source, _) = Source::named(file.path()).await.unwrap();
@@ -252,7 +252,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn what_is_added_meanwhile_is_left_out() {
+    async fn bytes_appended_during_the_read_are_omitted() {
         let (file, source) = begun().await;
         file.as_file().set_modified(SystemTime::now()).unwrap();
         assert_eq!(all(source).await.unwrap(), (PIECE as usize * 3 / 2, false));
@@ -267,7 +267,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_part_of_a_file_is_an_error() {
+    async fn file_changed_during_the_read_is_an_error() {
         let cut: fn(&File) = |file| file.set_len(20).unwrap();
         let overwritten: fn(&File) = |file| {
             use std::os::unix::fs::FileExt;
@@ -290,7 +290,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn files_that_the_kernel_makes_up_have_bytes() {
+    async fn proc_and_sys_files_are_read_despite_wrong_length() {
         let (source, metadata) = Source::named(Path::new("/proc/self/status")).await.unwrap();
         assert_eq!(metadata.len(), 0);
         assert!(all(source).await.unwrap().0 > 100);

@@ -32,7 +32,7 @@ use crate::names::snapshot;
 
 /// Counts of what was done, or would be done in a dry run.
 #[derive(Debug, Default)]
-struct Sums {
+struct SyncTotals {
     copied: Cell<u64>,
     bytes: Cell<u64>,
     deleted: Cell<u64>,
@@ -55,7 +55,7 @@ struct Sync<'a> {
     to: Place,
     excluded: Excluded,
     copier: Copier<'a>,
-    sums: Sums,
+    sums: SyncTotals,
     /// Directories whose attributes are set at the end, each with whether that is needed.
     directories: RefCell<BTreeMap<String, (Entry, bool)>>,
     /// The entries that a dry run would have deleted.
@@ -93,7 +93,7 @@ pub(crate) async fn sync(cluster: &Cluster, out: Output, args: SyncArgs, stop: S
         to,
         excluded: Excluded::new(&args.exclude)?,
         copier: Copier::new(cluster, quiet, &tally, options, Some(stop)),
-        sums: Sums::default(),
+        sums: SyncTotals::default(),
         directories: RefCell::default(),
         spared: RefCell::default(),
     };
@@ -114,7 +114,7 @@ impl Sync<'_> {
         let top = self.from.top(self.cluster).await?;
         self.copier.progress.begin_tree();
         if self.args.delete {
-            self.delete_doomed().await?;
+            self.delete_extraneous().await?;
         }
         if !self.args.dry_run {
             self.make_top(&top).await?;
@@ -162,7 +162,7 @@ impl Sync<'_> {
 
     /// Deletes target entries that are not in the source, unless there are suspiciously many. This runs
     /// before copying, to free space on a full disk and to free names whose entry changes its type.
-    async fn delete_doomed(&self) -> Result<()> {
+    async fn delete_extraneous(&self) -> Result<()> {
         match self.to.top(self.cluster).await {
             Err(error) if exit_of(&error) == Exit::Unavailable => return Err(error),
             // A target that is not a directory is reported later, by `make_top`.
@@ -427,7 +427,7 @@ impl Sync<'_> {
     }
 
     fn tell(&self) -> Result<()> {
-        let Sums { copied, bytes, deleted, changed, unchanged, vanished } = &self.sums;
+        let SyncTotals { copied, bytes, deleted, changed, unchanged, vanished } = &self.sums;
         let would = if self.args.dry_run { "dry run, nothing was changed: " } else { "" };
         let mut text = format!("{would}{} files copied ({})", copied.get(), output::size(bytes.get()));
         for (count, what) in [

@@ -7,14 +7,14 @@ use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
 
 /// Maximum number of entries in flight.
-pub(crate) const AT_ONCE: usize = 16;
+pub(crate) const MAX_CONCURRENCY: usize = 16;
 
 /// Files of at least this size take several permits. More concurrency would use memory without being faster.
 const LARGE: u64 = 8 * 1024 * 1024;
 
-/// Returns how many of the [`AT_ONCE`] permits a file takes.
+/// Returns how many of the [`MAX_CONCURRENCY`] permits a file takes.
 pub(crate) fn places(length: u64) -> u32 {
-    if length < LARGE { 1 } else { AT_ONCE as u32 / 2 }
+    if length < LARGE { 1 } else { MAX_CONCURRENCY as u32 / 2 }
 }
 
 /// Runs `work` on each item and on the items that it returns, so a directory precedes its contents. Each
@@ -27,7 +27,7 @@ pub(crate) async fn walk<T>(
     let mut due: Vec<T> = first.into_iter().rev().collect();
     let mut running = FuturesUnordered::new();
     loop {
-        while running.len() < AT_ONCE
+        while running.len() < MAX_CONCURRENCY
             && let Some(item) = due.pop()
         {
             running.push(work(item));
@@ -52,11 +52,11 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn everything_is_done_once_and_a_failure_stops_only_what_it_should() {
-        let (now, most, done) = (Cell::new(0), Cell::new(0), RefCell::new(Vec::new()));
+    async fn walk_visits_each_item_once_and_stops_only_on_fatal_errors() {
+        let (now, max, done) = (Cell::new(0), Cell::new(0), RefCell::new(Vec::new()));
         let work = async |n: u32| {
             now.set(now.get() + 1);
-            most.set(most.get().max(now.get()));
+            max.set(max.get().max(now.get()));
             tokio::task::yield_now().await;
             now.set(now.get() - 1);
             done.borrow_mut().push(n);
@@ -75,7 +75,7 @@ mod tests {
         let mut seen = done.take();
         seen.sort_unstable();
         assert!(seen.is_sorted_by(|a, b| a < b) && seen.len() > 50, "{seen:?}");
-        assert_eq!(most.get(), AT_ONCE);
+        assert_eq!(max.get(), MAX_CONCURRENCY);
         assert!(walk(vec![0], &work, |failure| failure).await.is_err());
     }
 }

@@ -17,15 +17,15 @@ use crate::copy::local::masked;
 use crate::interrupt::Stop;
 
 /// Bytes in flight at which reading standard input pauses.
-const WINDOW: usize = 32 * 1024 * 1024;
+const MAX_BYTES_IN_FLIGHT: usize = 32 * 1024 * 1024;
 /// Records in flight at which reading standard input pauses.
-const RECORDS: usize = 100_000;
+const MAX_RECORDS_IN_FLIGHT: usize = 100_000;
 /// Read size for standard input, in bytes.
 const PIECE: usize = 256 * 1024;
 
 /// Totals of the acknowledged records.
 #[derive(Debug, Default)]
-struct Sums {
+struct AppendTotals {
     records: u64,
     bytes: u64,
     /// Offset of the first record.
@@ -49,7 +49,7 @@ pub(crate) async fn append(cluster: &Cluster, out: Output, args: AppendArgs, sto
     }
     let open = cluster.append(&args.path).mode(masked(0o666)).exclusive(args.exclusive);
     let appender = stop.or(async { Ok(args.storage.apply_to_log(open).await?) }).await?;
-    let mut sums = Sums::default();
+    let mut sums = AppendTotals::default();
     let appended = match whole {
         Some(record) if record.is_empty() => Ok(()),
         Some(record) => {
@@ -59,7 +59,7 @@ pub(crate) async fn append(cluster: &Cluster, out: Output, args: AppendArgs, sto
                 None => appender.append(record).await,
             };
             if let Ok(offset) = offset {
-                sums = Sums { records: 1, bytes: length, offset: Some(offset) };
+                sums = AppendTotals { records: 1, bytes: length, offset: Some(offset) };
             }
             offset.map(drop).map_err(Into::into)
         }
@@ -96,17 +96,18 @@ async fn stream(
     args: &AppendArgs,
     out: Output,
     stop: &Stop,
-    sums: &mut Sums,
+    sums: &mut AppendTotals,
 ) -> Result<()> {
     let mut records = Records::new(tokio::io::stdin(), args.delimiter);
-    let mut under_way: VecDeque<(Appending, u64)> = VecDeque::new();
+    let mut in_flight: VecDeque<(Appending, u64)> = VecDeque::new();
     let (mut held, mut is_cut, mut ended) = (0, false, None);
-    while ended.is_none() || !under_way.is_empty() {
-        let has_room = ended.is_none() && held < WINDOW && under_way.len() < RECORDS;
+    while ended.is_none() || !in_flight.is_empty() {
+        let has_room =
+            ended.is_none() && held < MAX_BYTES_IN_FLIGHT && in_flight.len() < MAX_RECORDS_IN_FLIGHT;
         tokio::select! {
             biased;
-            Some(placed) = first(&mut under_way) => {
-                let Some((_, length)) = under_way.pop_front() else { continue };
+            Some(placed) = first(&mut in_flight) => {
+                let Some((_, length)) = in_flight.pop_front() else { continue };
                 let offset = placed?;
                 held -= length as usize;
                 sums.records += 1;
@@ -121,7 +122,7 @@ async fn stream(
                     }
                     held += record.len();
                     let length = record.len() as u64;
-                    under_way.push_back((appender.append(record), length));
+                    in_flight.push_back((appender.append(record), length));
                 }
                 Ok(None) => ended = Some(Ok(())),
                 Err(error) => ended = Some(Err(error)),
@@ -132,8 +133,8 @@ async fn stream(
 }
 
 /// Waits for the offset of the oldest record in flight. Returns `None` if there is none.
-async fn first(under_way: &mut VecDeque<(Appending, u64)>) -> Option<runtime_real::client::Result<u64>> {
-    match under_way.front_mut() {
+async fn first(in_flight: &mut VecDeque<(Appending, u64)>) -> Option<runtime_real::client::Result<u64>> {
+    match in_flight.front_mut() {
         Some((placing, _)) => Some(placing.await),
         None => None,
     }

@@ -20,11 +20,11 @@ use crate::copy::cat::copy_rest;
 const STEP: u64 = 256 * 1024;
 
 /// With `-F`, how often to check whether the name refers to another file.
-const LOOKS_EVERY: Duration = Duration::from_secs(1);
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// After a rotation, some writers keep appending to the old file. It is followed until it has been idle for
-/// this long, or for at most `OVER_AFTER`.
+/// this long, or for at most `ROTATION_TIMEOUT`.
 const QUIET: Duration = Duration::from_secs(2);
-const OVER_AFTER: Duration = Duration::from_secs(10);
+const ROTATION_TIMEOUT: Duration = Duration::from_secs(10);
 
 pub(crate) async fn tail(cluster: &Cluster, out: Output, args: TailArgs) -> Result<()> {
     let path = &args.path;
@@ -72,7 +72,7 @@ pub(crate) async fn tail(cluster: &Cluster, out: Output, args: TailArgs) -> Resu
             }
         };
         let begin = Instant::now();
-        while begin.elapsed() < OVER_AFTER
+        while begin.elapsed() < ROTATION_TIMEOUT
             && let Ok(Ok(bytes)) = timeout(QUIET, follower.next_bytes()).await
         {
             write(out, &mut stdout, &bytes).await?;
@@ -100,7 +100,7 @@ async fn successor(cluster: &Cluster, path: &str, known: Option<FileId>) -> File
         {
             return reader;
         }
-        tokio::time::sleep(LOOKS_EVERY).await;
+        tokio::time::sleep(POLL_INTERVAL).await;
     }
 }
 

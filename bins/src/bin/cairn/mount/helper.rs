@@ -112,7 +112,7 @@ mod tests {
     }
 
     #[test]
-    fn what_mount_asks_for_becomes_a_call_of_cairn() {
+    fn mount_helper_arguments_translate_to_cairn_mount() {
         let cases = [
             (
                 "mount.cairn m1,m2:7,[::1]:/data /mnt",

@@ -22,13 +22,13 @@ use tokio::signal::unix::{SignalKind, signal};
 use crate::args::{MountArgs, UmountArgs};
 
 /// Environment variable that marks the background process, which prints [`DONE`] once the mount is ready.
-const BEHIND: &str = "CAIRN_MOUNT_IN_BACKGROUND";
+const BACKGROUND_VAR: &str = "CAIRN_MOUNT_IN_BACKGROUND";
 const DONE: &str = "mounted";
 
 /// Closes inherited file descriptors in the background process. An inherited lock, for example, would
 /// otherwise be held for the life of the mount.
-pub(crate) fn let_go() {
-    if std::env::var_os(BEHIND).is_none() {
+pub(crate) fn close_inherited_fds() {
+    if std::env::var_os(BACKGROUND_VAR).is_none() {
         return;
     }
     let Ok(open) = std::fs::read_dir("/proc/self/fd") else { return };
@@ -42,7 +42,7 @@ pub(crate) fn let_go() {
 
 /// Returns whether this process must start the mount in a background process.
 pub(crate) fn starts_another(args: &MountArgs) -> bool {
-    !args.foreground && std::env::var_os(BEHIND).is_none()
+    !args.foreground && std::env::var_os(BACKGROUND_VAR).is_none()
 }
 
 /// Runs this command again in the background, and waits until it has mounted or failed.
@@ -51,7 +51,11 @@ pub(crate) fn in_background(out: Output, args: &MountArgs) -> Result<()> {
     let mut again = Command::new(std::env::current_exe().context("finding this executable")?);
     // Preserve `argv[0]`, which identifies an invocation as `mount.cairn` with its different arguments.
     std::os::unix::process::CommandExt::arg0(&mut again, std::env::args_os().next().unwrap_or_default());
-    again.args(std::env::args_os().skip(1)).env(BEHIND, "1").stdin(Stdio::null()).stdout(Stdio::piped());
+    again
+        .args(std::env::args_os().skip(1))
+        .env(BACKGROUND_VAR, "1")
+        .stdin(Stdio::null())
+        .stdout(Stdio::piped());
     let mut other = again.spawn().context("starting the mount's process")?;
     let mut said = String::new();
     if let Some(stdout) = other.stdout.take() {
@@ -85,10 +89,10 @@ pub(crate) async fn mount(cluster: &Cluster, masters: &[String], out: Output, ar
         mounted = mount_at(cluster, &at, options) => mounted?,
         _ = interrupt.recv() => return Err(Exit::Interrupted.because("interrupted")),
         _ = terminate.recv() => return Err(Exit::Terminated.because("terminated")),
-        silent = super::tell_of_silence(cluster, out) => return silent,
+        silent = super::report_unresponsive_master(cluster, out) => return silent,
     };
     let device = table::at(&at)?.map(|entry| entry.device);
-    let told = match std::env::var_os(BEHIND) {
+    let told = match std::env::var_os(BACKGROUND_VAR) {
         Some(_) => leave(&log),
         None => out.result(
             &format!("Mounted {} of the cluster at {}. Ctrl-C unmounts it.", args.path, at.display()),
@@ -130,7 +134,7 @@ fn is_served(at: &Path, source: &str) -> Result<bool> {
 fn log_of(args: &MountArgs, options: &MountOptions, at: &Path) -> Result<File> {
     if args.log.is_none()
         && options.mode == cairn_mount::CommitMode::WriteBack
-        && std::env::var_os(BEHIND).is_some()
+        && std::env::var_os(BACKGROUND_VAR).is_some()
         && let Ok(log) = cairn_mount::open_default_log(options.rescue_dir.as_deref(), at)
     {
         return Ok(log);

@@ -15,7 +15,7 @@ const RESCUE: &str = "rescue=";
 
 /// Options of mount(8) that are accepted and ignored: they control when to mount, restate a default, or do
 /// not apply to this file system.
-const NO_MATTER: [&str; 23] = [
+const IGNORED_OPTIONS: [&str; 23] = [
     "rw",
     "defaults",
     "auto",
@@ -44,7 +44,7 @@ const NO_MATTER: [&str; 23] = [
 /// Whether an option of mount(8) is known.
 pub(super) fn is_known(option: &str) -> bool {
     let is_comment = option.starts_with("x-") || option.starts_with("comment=");
-    FLAGS.contains(&option) || option.starts_with(RESCUE) || NO_MATTER.contains(&option) || is_comment
+    FLAGS.contains(&option) || option.starts_with(RESCUE) || IGNORED_OPTIONS.contains(&option) || is_comment
 }
 
 pub(super) fn parse(args: &MountArgs, masters: &[String], at: &Path) -> Result<MountOptions> {

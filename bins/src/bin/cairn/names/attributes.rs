@@ -36,7 +36,7 @@ pub(crate) enum Mode {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Change {
     /// Mask of the bits that belong to the affected classes (user, group, others).
-    whom: u16,
+    class_mask: u16,
     /// `+`, `-` or `=`.
     how: char,
     bits: u16,
@@ -65,10 +65,10 @@ impl Change {
     /// Parses a clause such as `ug+rw-x`: one or more changes for the same classes.
     fn parse(clause: &str) -> Option<Vec<Change>> {
         let begin = clause.find(['+', '-', '='])?;
-        let (who, mut rest) = clause.split_at(begin);
-        let mut whom = 0;
-        for class in who.chars() {
-            whom |= match class {
+        let (caller, mut rest) = clause.split_at(begin);
+        let mut class_mask = 0;
+        for class in caller.chars() {
+            class_mask |= match class {
                 'u' => 0o4700,
                 'g' => 0o2070,
                 'o' => 0o1007,
@@ -77,13 +77,13 @@ impl Change {
             };
         }
         // As in chmod(1), a clause without a class does not affect bits in the umask.
-        let whom = if who.is_empty() { 0o7777 & !(umask() as u16 & 0o777) } else { whom };
+        let class_mask = if caller.is_empty() { 0o7777 & !(umask() as u16 & 0o777) } else { class_mask };
         let mut changes = Vec::new();
         while let Some(how) = rest.chars().next() {
             rest = &rest[1..];
             let end = rest.find(['+', '-', '=']).unwrap_or(rest.len());
             let (what, after) = rest.split_at(end);
-            let mut change = Change { whom, how, bits: 0, cautious: false, like: None };
+            let mut change = Change { class_mask, how, bits: 0, cautious: false, like: None };
             for bit in what.chars() {
                 match bit {
                     'r' => change.bits |= 0o444,
@@ -117,12 +117,12 @@ impl Change {
             let class = mode >> shift & 7;
             bits = class << 6 | class << 3 | class;
         }
-        let bits = bits & self.whom;
+        let bits = bits & self.class_mask;
         match self.how {
             '+' => mode | bits,
             '-' => mode & !bits,
             // As in chmod(1), `=` leaves the setuid, setgid and sticky bits of directories unchanged.
-            _ => mode & !(self.whom & if directory { 0o777 } else { 0o7777 }) | bits,
+            _ => mode & !(self.class_mask & if directory { 0o777 } else { 0o7777 }) | bits,
         }
     }
 }
@@ -307,7 +307,7 @@ mod tests {
     }
 
     #[test]
-    fn times_are_read_as_people_write_them() {
+    fn times_parse_in_all_supported_formats() {
         assert_eq!(moment("@1798000000"), Ok(1_798_000_000_000));
         assert_eq!(moment("2026-12-21T09:30:00+01:00"), Ok(1_797_841_800_000));
         assert_eq!(moment("2026-12-21").unwrap() + 34_200_000, moment("2026-12-21 09:30").unwrap());

@@ -69,7 +69,7 @@ fn age(text: &str) -> Result<u64, String> {
 }
 
 /// Interval between progress checks.
-const PAUSE: Duration = Duration::from_millis(100);
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 impl From<ClassArg> for StorageClass {
     fn from(class: ClassArg) -> StorageClass {
@@ -218,7 +218,7 @@ async fn follow(
     loop {
         let page = cluster.class_progress(path, after).await?;
         if !is_over(&page).await? {
-            tokio::time::sleep(PAUSE).await;
+            tokio::time::sleep(POLL_INTERVAL).await;
             continue;
         }
         (after, all.missing, all.held) = (page.next, all.missing + page.missing, all.held + page.held);
@@ -255,7 +255,7 @@ fn reasons(all: &ClassProgress) -> [(&'static str, u64, &'static str); 5] {
 }
 
 /// Describes how much data at and below `path` is erasure-coded, and why the rest is not.
-async fn coded(cluster: &Cluster, path: &str) -> Result<String> {
+async fn encoded(cluster: &Cluster, path: &str) -> Result<String> {
     let all = follow(cluster, path, async |_| Ok(true)).await?;
     let text = format!("{}: {} erasure-coded", escaped(path), share(all.coded_bytes, all.bytes));
     let rest = all.bytes.saturating_sub(all.coded_bytes);
@@ -299,7 +299,7 @@ async fn settle(cluster: &Cluster, out: Output, path: &str, until: Option<Instan
     };
     let ClassProgress { missing, held, .. } = follow(cluster, path, is_over).await?;
     if cluster.class_of(path).await?.keeping.class == StorageClass::Cold {
-        out.note(&coded(cluster, path).await?)?;
+        out.note(&encoded(cluster, path).await?)?;
     }
     if held > 0 {
         out.note(&format!(
@@ -343,13 +343,13 @@ impl Scratch<'_> {
         if !self.paths.iter().any(|path| path.starts_with(&from) || from.starts_with(path)) {
             return Ok(());
         }
-        let patience = Duration::from_millis(self.cluster.tuning().operation_deadline_ms);
+        let timeout = Duration::from_millis(self.cluster.tuning().operation_deadline_ms);
         let mut last = (0, Instant::now());
         let is_over = async |page: &ClassProgress| {
             if last.0 != page.in_memory {
                 last = (page.in_memory, Instant::now());
             }
-            if page.in_memory > 0 && last.1.elapsed() >= patience {
+            if page.in_memory > 0 && last.1.elapsed() >= timeout {
                 return Err(Exit::Unavailable.because(
                     "it is still only in memory; run `cairn status` to see why it is not being copied",
                 ));

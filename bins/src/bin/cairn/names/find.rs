@@ -123,7 +123,7 @@ pub(crate) async fn find(cluster: &Cluster, out: Output, args: FindArgs) -> Resu
         tell(&top.shown, &status, 0)?;
         let mut due = if status.directory { vec![(top.clone(), 1)] } else { Vec::new() };
         while let Some((directory, depth)) = due.pop() {
-            if args.maxdepth.is_some_and(|most| depth > most) {
+            if args.maxdepth.is_some_and(|max| depth > max) {
                 continue;
             }
             tally.add();
@@ -151,7 +151,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn amounts_are_compared_as_their_signs_say() {
+    fn sign_selects_greater_less_or_equal() {
         let size = |text: &str| text.parse::<Compared<ByteSize>>().unwrap();
         assert!(size("+1KiB").holds(1025) && !size("+1KiB").holds(1024));
         assert!(size("-1KiB").holds(1023) && size("1KiB").holds(1024) && !size("1KiB").holds(1023));

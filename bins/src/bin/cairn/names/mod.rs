@@ -144,14 +144,14 @@ pub(crate) async fn rm(cluster: &Cluster, out: Output, args: RmArgs) -> Result<(
         return snapshot::rm(cluster, out, args).await;
     }
     let remove = async |path: &String| match cluster.delete(path, args.recursive).await {
-        Ok(trash) => tell_deleted(out, &args, path, trash),
+        Ok(trash) => report_deleted(out, &args, path, trash),
         Err(ClientError::Master(MasterError::NotFound(_))) if args.force => Ok(()),
         Err(error) => Err(error.into()),
     };
     each(out, &args.paths.all, "deleted", remove).await
 }
 
-fn tell_deleted(out: Output, args: &RmArgs, path: &str, trash: TrashId) -> Result<()> {
+fn report_deleted(out: Output, args: &RmArgs, path: &str, trash: TrashId) -> Result<()> {
     if args.matched.contains(path) {
         out.say(&format!("deleted {path}"))?;
     }
@@ -272,7 +272,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn contents_are_asked_for_as_of_cp() {
+    fn trailing_dot_selects_directory_contents() {
         assert_eq!(
             ["data/.", "/data/./", "/.", "./."].map(contents_of),
             ["data", "/data", "/", "."].map(Some)

@@ -264,7 +264,7 @@ pub(crate) async fn rm(cluster: &Cluster, out: Output, args: RmArgs) -> Result<(
                 escaped(&snapshot.path)
             ))?;
         }
-        super::tell_deleted(out, &args, path, trash)
+        super::report_deleted(out, &args, path, trash)
     };
     each(out, &args.paths.all, "deleted", remove).await
 }

@@ -26,10 +26,10 @@ const CHUNKSERVER: &str = "/etc/cairn/chunkserver.yaml";
 const SLOW_SYNC: Duration = Duration::from_millis(30);
 const SYNCS: usize = 9;
 /// With a lower file descriptor limit, daemons may have to reject clients.
-const FEW_FILES: u64 = 8_192;
-const CONNECTS_WITHIN: Duration = Duration::from_secs(3);
+const MIN_OPEN_FILES: u64 = 8_192;
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
 /// Files dated further in the future indicate that the clock is wrong.
-const AHEAD: Duration = Duration::from_secs(300);
+const MAX_CLOCK_SKEW: Duration = Duration::from_secs(300);
 /// File systems that lose, or may lose, their files on a restart, or that are not local.
 const UNFIT: [(i64, &str); 5] = [
     (0x0102_1994, "tmpfs, which is in memory"),
@@ -149,7 +149,7 @@ impl Doctor {
         let files = std::fs::read_dir(path).into_iter().flatten().flatten();
         let youngest = files.filter_map(|file| file.metadata().ok()?.modified().ok()).max();
         let ahead = youngest.and_then(|time| time.duration_since(SystemTime::now()).ok());
-        match ahead.filter(|ahead| *ahead > AHEAD) {
+        match ahead.filter(|ahead| *ahead > MAX_CLOCK_SKEW) {
             Some(ahead) => {
                 let finding =
                     format!("{} has files dated {} s in the future", path.display(), ahead.as_secs());
@@ -193,7 +193,7 @@ impl Doctor {
     fn master_reachable(&mut self, about: &str, address: &str) -> Result<()> {
         let connected = match resolve(address) {
             Some(found) => {
-                TcpStream::connect_timeout(&found, CONNECTS_WITHIN).map_err(|error| error.to_string())
+                TcpStream::connect_timeout(&found, CONNECT_TIMEOUT).map_err(|error| error.to_string())
             }
             None => Err("the host name does not resolve".to_owned()),
         };
@@ -213,7 +213,7 @@ impl Doctor {
         let line = limits.lines().find_map(|line| line.strip_prefix("Max open files"));
         // The line has the soft limit and then the hard one. Daemons raise their soft limit to the hard one.
         let hard = line.and_then(|line| line.split_whitespace().nth(1)).and_then(|word| word.parse().ok());
-        match hard.filter(|hard: &u64| *hard < FEW_FILES) {
+        match hard.filter(|hard: &u64| *hard < MIN_OPEN_FILES) {
             Some(hard) => self.advise(
                 about,
                 format!("the limit on open files and connections is only {hard}"),

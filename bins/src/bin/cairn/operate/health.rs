@@ -18,7 +18,7 @@ use crate::args::{CleanArgs, DfArgs, StatusArgs};
 use crate::operate::{cold, masters, tolerance};
 
 /// Interval between status polls while waiting.
-const PAUSE: Duration = Duration::from_millis(500);
+const POLL_INTERVAL: Duration = Duration::from_millis(500);
 
 /// How long `fsck` waits for the master to compute the fault tolerance of stripes.
 const ASSESSMENT_TIMEOUT: Duration = Duration::from_secs(10);
@@ -33,10 +33,10 @@ pub(crate) async fn wait_until(
     let begin = Instant::now();
     loop {
         let status = cluster.status().await?;
-        let left = timeout.map_or(PAUSE, |timeout| timeout.saturating_sub(begin.elapsed()));
+        let left = timeout.map_or(POLL_INTERVAL, |timeout| timeout.saturating_sub(begin.elapsed()));
         match is_over(&status)? {
             is_over if is_over || left.is_zero() => return Ok((status, is_over)),
-            _ => tokio::time::sleep(PAUSE.min(left)).await,
+            _ => tokio::time::sleep(POLL_INTERVAL.min(left)).await,
         }
     }
 }
@@ -68,7 +68,8 @@ fn is_healthy(status: &ClusterStatus) -> bool {
 
 fn status_text(status: &ClusterStatus) -> String {
     let live = usable(status);
-    let (shown, gone): (Vec<_>, Vec<_>) = status.servers.iter().partition(|server| is_missed(status, server));
+    let (shown, gone): (Vec<_>, Vec<_>) =
+        status.servers.iter().partition(|server| needs_listing(status, server));
     let gone: Vec<String> = gone.iter().map(|server| server.address.to_string()).collect();
     let gone = match gone.is_empty() {
         true => String::new(),
@@ -157,11 +158,11 @@ fn status_text(status: &ClusterStatus) -> String {
             false => "\nsecurity      unauthenticated peers are also served",
         });
         if !access.strangers.is_empty() {
-            let rows = access.strangers.iter().map(|stranger| {
+            let rows = access.strangers.iter().map(|outsider| {
                 vec![
-                    escaped(&stranger.name).into_owned(),
-                    stranger.role.to_string(),
-                    output::time(stranger.at),
+                    escaped(&outsider.name).into_owned(),
+                    outsider.role.to_string(),
+                    output::time(outsider.at),
                 ]
             });
             text.push('\n');
@@ -217,7 +218,7 @@ fn about(seconds: u64) -> String {
 
 /// Returns whether a chunkserver belongs in the table. A dead one does not, once all its chunks are
 /// replicated elsewhere.
-fn is_missed(status: &ClusterStatus, server: &ServerStatus) -> bool {
+fn needs_listing(status: &ClusterStatus, server: &ServerStatus) -> bool {
     server.live || status.starting || status.missing > 0 || status.under_replicated > 0
 }
 
@@ -272,7 +273,7 @@ pub(crate) async fn df(cluster: &Cluster, out: Output, args: DfArgs) -> Result<(
             "of the above, stored only once because copies share data".to_owned(),
         ),
         ("dead", status.dead_bytes, "unused bytes in shared chunks; `cairn compact` frees them".to_owned()),
-        ("snapshots", status.snapshot_bytes, most_freed(cluster, &status).await?),
+        ("snapshots", status.snapshot_bytes, snapshot_space_note(cluster, &status).await?),
         (
             "saved",
             cold.saved_bytes,
@@ -322,19 +323,19 @@ pub(crate) async fn df(cluster: &Cluster, out: Output, args: DfArgs) -> Result<(
 
 /// Returns the note for the `snapshots` row of `df`, naming the snapshot whose deletion would free the most
 /// space.
-async fn most_freed(cluster: &Cluster, status: &ClusterStatus) -> Result<String> {
+async fn snapshot_space_note(cluster: &Cluster, status: &ClusterStatus) -> Result<String> {
     if status.snapshot_bytes == 0 {
         return Ok(String::new());
     }
     let (snapshots, _) = cluster.snapshots(None).await?;
-    let most = snapshots.into_iter().max_by_key(|snapshot| snapshot.frees);
-    Ok(match most.filter(|snapshot| snapshot.frees > 0) {
+    let max = snapshots.into_iter().max_by_key(|snapshot| snapshot.frees);
+    Ok(match max.filter(|snapshot| snapshot.frees > 0) {
         None => "used only by snapshots".to_owned(),
-        Some(most) => format!(
+        Some(max) => format!(
             "used only by snapshots; deleting {} of {} would free the most: {}",
-            escaped(&most.name),
-            escaped(&most.path),
-            output::size(most.frees)
+            escaped(&max.name),
+            escaped(&max.path),
+            output::size(max.frees)
         ),
     })
 }

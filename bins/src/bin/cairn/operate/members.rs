@@ -101,10 +101,10 @@ pub(crate) async fn invite(
             "cannot invite to an insecure cluster; run `cairn-master secure` on the master's machine first";
         return Err(Exit::Refused.because(text));
     };
-    if args.whom == "nobody" {
+    if args.name == "nobody" {
         return Err(usage("\"nobody\" is reserved for anonymous S3 requests; choose another name"));
     }
-    let (role, command) = match args.whom.as_str() {
+    let (role, command) = match args.name.as_str() {
         "servers" => (Role::Server, "cairn-chunkserver --join"),
         "masters" => (Role::Master, "cairn-master secure"),
         _ => (Role::User, "cairn join"),
@@ -113,14 +113,14 @@ pub(crate) async fn invite(
     // Inviting an existing user again, for another key, keeps that user's groups.
     let known = match role {
         // Ignore errors: a caller without permission is rejected below.
-        Role::User if args.of_groups.is_empty() => cluster.member(&args.whom).await.unwrap_or(None),
+        Role::User if args.of_groups.is_empty() => cluster.member(&args.name).await.unwrap_or(None),
         _ => None,
     };
     let groups = known.map_or_else(|| args.groups(), |member| member.groups);
-    let who = (if role == Role::User { args.whom.clone() } else { String::new() }, groups);
+    let caller = (if role == Role::User { args.name.clone() } else { String::new() }, groups);
     let masters = masters_for_others(&cluster.status().await?, &options.masters)?;
     let known = (masters, identity.authority_digest());
-    let line = membership::invite(cluster, known, role, who, valid).await?.to_string();
+    let line = membership::invite(cluster, known, role, caller, valid).await?.to_string();
     let times = if role == Role::User { "once, " } else { "" };
     out.note(&format!("valid {times}within {} h; keep it secret, because anyone can use it:", args.valid))?;
     let value = json!({ "invitation": line, "command": format!("{command} {line}"), "role": role.to_string(), "valid_ms": valid.as_millis() as u64 });

@@ -18,9 +18,9 @@ use serde_json::{Value, json};
 use crate::args::StatsArgs;
 
 /// Timeout of a request, and how long to wait for the first data from a master that has just started.
-const PATIENCE: Duration = Duration::from_secs(10);
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
 /// Interval between retries of the first request.
-const PAUSE: Duration = Duration::from_millis(200);
+const RETRY_INTERVAL: Duration = Duration::from_millis(200);
 
 /// The throughput rows: a label and its JSON key.
 const RATES: [(&str, &str); 3] = [
@@ -55,7 +55,7 @@ pub(crate) async fn stats(
             (None, Err(error)) => out.complain(&error.to_string()),
         }
         tokio::time::sleep(Duration::from_secs(args.interval)).await;
-        looked = remote.document(args.minutes, PATIENCE).await;
+        looked = remote.document(args.minutes, REQUEST_TIMEOUT).await;
     }
 }
 
@@ -63,9 +63,9 @@ pub(crate) async fn stats(
 async fn first(remote: &Remote, minutes: u32) -> Result<Value> {
     let begin = Instant::now();
     loop {
-        match remote.document(minutes, PATIENCE).await {
-            Err(RemoteError::Unavailable { .. }) if begin.elapsed() < PATIENCE => {
-                tokio::time::sleep(PAUSE).await;
+        match remote.document(minutes, REQUEST_TIMEOUT).await {
+            Err(RemoteError::Unavailable { .. }) if begin.elapsed() < REQUEST_TIMEOUT => {
+                tokio::time::sleep(RETRY_INTERVAL).await;
             }
             looked => return looked.map_err(failure),
         }
@@ -128,13 +128,8 @@ fn text(state: &Value) -> String {
     let past = &state["history"];
     let rows = RATES.iter().map(|(name, key)| {
         let values = series(&past[*key]);
-        let most = values.iter().copied().max().unwrap_or(0);
-        vec![
-            (*name).to_owned(),
-            rate(state, key),
-            bars(&values, most, 60),
-            format!("{}/s", output::size(most)),
-        ]
+        let max = values.iter().copied().max().unwrap_or(0);
+        vec![(*name).to_owned(), rate(state, key), bars(&values, max, 60), format!("{}/s", output::size(max))]
     });
     let past_header = format!("LAST {}", span(figure_of(past, "minutes")));
     let traffic = output::table(&["", "NOW", &past_header, "MOST"], rows.collect(), &[1, 3]);
@@ -144,14 +139,14 @@ fn text(state: &Value) -> String {
             ["read_bytes_per_second", "written_bytes_per_second"].map(|key| series(&server["history"][key]));
         read.iter().zip(written).map(|(read, written)| read + written).collect::<Vec<u64>>()
     };
-    let most = servers.iter().flat_map(&sums).max().unwrap_or(0);
+    let max = servers.iter().flat_map(&sums).max().unwrap_or(0);
     let rows = servers.iter().map(|server| {
         let total = figure_of(server, "total_bytes");
         let mut row = ["address", "rack", "state"].map(|key| word(server, key)).to_vec();
         row.extend(RATES.map(|(_, key)| rate(server, key)));
         row.push(output::size(total.saturating_sub(figure_of(server, "free_bytes"))));
         row.push(output::size(total));
-        row.push(bars(&sums(server), most, 30));
+        row.push(bars(&sums(server), max, 30));
         row
     });
     let header = ["ADDRESS", "RACK", "STATE", "READS", "WRITES", "COPIES", "USED", "OF", "READS AND WRITES"];
@@ -186,12 +181,12 @@ fn span(minutes: u64) -> String {
 }
 
 /// Draws a sparkline of at most `width` bars, latest on the right. Each bar shows the maximum of its bucket.
-fn bars(values: &[u64], most: u64, width: usize) -> String {
+fn bars(values: &[u64], max: u64, width: usize) -> String {
     const BARS: [char; 8] = ['▁', '▂', '▃', '▄', '▅', '▆', '▇', '█'];
     let part = values.len().div_ceil(width).max(1);
     // Align buckets to the latest value, so that bars shift by whole positions.
     let highest = values.rchunks(part).map(|part| part.iter().copied().max().unwrap_or(0));
-    let bar = |value: u64| BARS[(u128::from(value) * 7).div_ceil(u128::from(most.max(1))).min(7) as usize];
+    let bar = |value: u64| BARS[(u128::from(value) * 7).div_ceil(u128::from(max.max(1))).min(7) as usize];
     highest.map(bar).collect::<Vec<_>>().into_iter().rev().collect()
 }
 
@@ -260,7 +255,7 @@ mod tests {
     }
 
     #[test]
-    fn a_state_reads_like_a_table() {
+    fn status_document_renders_as_tables() {
         let state = json!({
             "cluster": "7", "headline": "fully replicated", "at_ms": 0, "files": 2, "chunks": 3, "under_replicated": 0, "repairs": 0,
             "total_bytes": 4096, "free_bytes": 1024, "read_bytes_per_second": 0, "written_bytes_per_second": 2048,

@@ -13,14 +13,14 @@ use serde_json::json;
 use crate::operate::cold;
 
 /// Maximum number of chunks to explain for one file.
-const MOST: usize = 20;
+const MAX_CHUNKS_SHOWN: usize = 20;
 
 pub(crate) async fn why(cluster: &Cluster, out: Output, what: &str, in_bytes: bool) -> Result<()> {
     let chunks = chunks(cluster, what).await?;
     if chunks.is_empty() {
         return out.note(&format!("{} has no chunks", escaped(what)));
     }
-    for chunk in chunks.iter().take(MOST) {
+    for chunk in chunks.iter().take(MAX_CHUNKS_SHOWN) {
         let users = cluster.users(*chunk).await?;
         let user =
             |user: &ChunkUser| json!({ "kind": kind(user.kind), "path": user.path, "bytes": user.bytes });
@@ -31,7 +31,7 @@ pub(crate) async fn why(cluster: &Cluster, out: Output, what: &str, in_bytes: bo
         });
         out.result(&text(*chunk, &users, in_bytes), &value)?;
     }
-    match chunks.len().saturating_sub(MOST) {
+    match chunks.len().saturating_sub(MAX_CHUNKS_SHOWN) {
         0 => Ok(()),
         more => out.note(&format!("{more} more chunks are not shown")),
     }

@@ -78,12 +78,12 @@ impl Calls {
         self.ask_as(CALLERS, body).await
     }
 
-    /// Retries a request until it succeeds or `patience` elapses.
-    pub(super) async fn wait(&self, body: &MasterRequest, patience: Duration) -> Result<()> {
+    /// Retries a request until it succeeds or `timeout` elapses.
+    pub(super) async fn wait(&self, body: &MasterRequest, timeout: Duration) -> Result<()> {
         let started = Instant::now();
         while let Err(error) = self.ask(body.clone()).await {
-            if started.elapsed() > patience {
-                bail!("the master is not serving after {} s: {error:#}", patience.as_secs());
+            if started.elapsed() > timeout {
+                bail!("the master is not serving after {} s: {error:#}", timeout.as_secs());
             }
             tokio::time::sleep(Duration::from_millis(10)).await;
         }

@@ -14,7 +14,7 @@ use cairn_core::message::{
 use cairn_core::time::UnixMs;
 
 /// Files in a typical directory.
-const TOGETHER: u64 = 1_000;
+const FILES_PER_DIR: u64 = 1_000;
 const CHUNK_BYTES: u64 = 64 * 1024 * 1024;
 /// Storage options of all files.
 const OPTIONS: StorageOptions =
@@ -31,11 +31,11 @@ pub(super) const SERVERS: std::ops::RangeInclusive<u64> = 1..=3;
 /// Size of a packed file in bytes.
 const SMALL: u64 = 4096;
 /// Number of packed files that fill a chunk.
-const SHARERS: u64 = CHUNK_BYTES / SMALL;
+const FILES_PER_CHUNK: u64 = CHUNK_BYTES / SMALL;
 
 /// Describes the catalog to generate.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Stock {
+pub(crate) struct CatalogSpec {
     pub(crate) files: u64,
     /// Whether the files are small and share chunks, as when one client writes many of them.
     pub(crate) packed: bool,
@@ -45,17 +45,17 @@ pub(crate) struct Stock {
     pub(crate) copies: u64,
 }
 
-impl Stock {
+impl CatalogSpec {
     /// Returns the total number of chunks.
     pub(super) fn chunks(self) -> u64 {
-        if self.packed { self.files.div_ceil(SHARERS) } else { self.files }
+        if self.packed { self.files.div_ceil(FILES_PER_CHUNK) } else { self.files }
     }
 
     /// Returns the chunk with the given index.
     pub(super) fn sealed(self, number: u64) -> SealedChunk {
         let random = random(number);
         let length = match self.packed {
-            true => (self.files - number * SHARERS).min(SHARERS) * SMALL,
+            true => (self.files - number * FILES_PER_CHUNK).min(FILES_PER_CHUNK) * SMALL,
             false => 1 + random % CHUNK_BYTES,
         };
         SealedChunk { chunk: ChunkId(number + 1), version: ChunkVersion(2), length, crc: random as u32 }
@@ -68,9 +68,9 @@ impl Stock {
 }
 
 /// Builds a catalog, using a synthetic clock.
-pub(super) struct Maker {
+pub(super) struct CatalogBuilder {
     pub(super) catalog: Catalog,
-    stock: Stock,
+    spec: CatalogSpec,
     at: u64,
     identity: Identity,
     /// The directory of the most recently created file.
@@ -91,24 +91,24 @@ pub(super) fn path(number: u64, files: u64) -> String {
     match number < files / 10 {
         true => format!("{LARGE}/part-{number:08}-{random:08x}.parquet"),
         false => {
-            let (run, part) = (number / TOGETHER, number % TOGETHER);
+            let (run, part) = (number / FILES_PER_DIR, number % FILES_PER_DIR);
             format!("/warehouse/events/run-{run:06}/part-{part:05}-{random:08x}.parquet")
         }
     }
 }
 
-impl Maker {
+impl CatalogBuilder {
     fn apply(&mut self, change: Change) -> Result<MasterReply> {
         self.at += 7;
         let applied = self.catalog.apply(&Command { origin: None, at: UnixMs(self.at), change });
         applied.reply.context("cannot apply a change to the catalog")
     }
 
-    pub(super) fn new(identity: &Identity, stock: Stock) -> Result<Maker> {
+    pub(super) fn new(identity: &Identity, spec: CatalogSpec) -> Result<CatalogBuilder> {
         let catalog = Catalog::default();
-        let mut maker = Maker {
+        let mut maker = CatalogBuilder {
             catalog,
-            stock,
+            spec,
             at: 1_790_000_000_000,
             identity: identity.clone(),
             directory: String::new(),
@@ -121,10 +121,10 @@ impl Maker {
     /// Creates all files, then the copies, snapshots and deletions that accumulate over time.
     pub(super) fn make(&mut self) -> Result<()> {
         self.make_files()?;
-        for copy in 0..self.stock.copies {
+        for copy in 0..self.spec.copies {
             self.copy(copy)?;
         }
-        for number in 0..self.stock.snapshots {
+        for number in 0..self.spec.snapshots {
             let (identity, path, name) = (self.identity.clone(), TREE.to_owned(), number.to_string());
             self.apply(Change::Snapshot { identity, path, name, by_schedule: false })?;
             self.delete_some(number)?;
@@ -134,11 +134,11 @@ impl Maker {
 
     /// Copies a directory.
     fn copy(&mut self, copy: u64) -> Result<()> {
-        let (files, from) = (self.stock.files, self.stock.files / TOGETHER * TOGETHER - TOGETHER);
+        let (files, from) = (self.spec.files, self.spec.files / FILES_PER_DIR * FILES_PER_DIR - FILES_PER_DIR);
         let (identity, path) = (self.identity.clone(), format!("/copies/{copy}"));
         self.apply(Change::Mkdir { identity, path: path.clone(), parents: true, mode: 0o755 })?;
-        for number in from..from + TOGETHER {
-            let (identity, sources) = (self.identity.clone(), vec![self.stock.path(number)]);
+        for number in from..from + FILES_PER_DIR {
+            let (identity, sources) = (self.identity.clone(), vec![self.spec.path(number)]);
             let to = format!("{path}/{number}");
             self.apply(Change::Concat {
                 identity,
@@ -149,15 +149,15 @@ impl Maker {
                 undelete_ms: 0,
             })?;
         }
-        ensure!(files >= 2 * TOGETHER, "there is no directory to copy");
+        ensure!(files >= 2 * FILES_PER_DIR, "there is no directory to copy");
         Ok(())
     }
 
     /// Deletes one file in a thousand, except in the large directory.
     fn delete_some(&mut self, turn: u64) -> Result<()> {
-        let first = self.stock.files.div_ceil(10).next_multiple_of(TOGETHER) + turn % TOGETHER;
-        for number in (first..self.stock.files).step_by(TOGETHER as usize) {
-            let (identity, path) = (self.identity.clone(), self.stock.path(number));
+        let first = self.spec.files.div_ceil(10).next_multiple_of(FILES_PER_DIR) + turn % FILES_PER_DIR;
+        for number in (first..self.spec.files).step_by(FILES_PER_DIR as usize) {
+            let (identity, path) = (self.identity.clone(), self.spec.path(number));
             self.apply(Change::Delete { identity, path, recursive: false, undelete_ms: 0 })?;
         }
         self.empty_trash()
@@ -171,11 +171,11 @@ impl Maker {
     }
 
     fn make_files(&mut self) -> Result<()> {
-        let chunks = 0..self.stock.chunks();
-        if self.stock.packed || self.stock.snapshots > 0 {
+        let chunks = 0..self.spec.chunks();
+        if self.spec.packed || self.spec.snapshots > 0 {
             self.apply(Change::Raise { level: levels::LATEST, clients: CLIENTS })?;
         }
-        match self.stock.packed {
+        match self.spec.packed {
             true => chunks.into_iter().try_for_each(|chunk| self.make_small(chunk)),
             false => chunks.into_iter().try_for_each(|number| self.make_large(number)),
         }
@@ -183,7 +183,7 @@ impl Maker {
 
     /// Returns the path of file `number`, creating its directory if necessary.
     fn place(&mut self, number: u64) -> Result<String> {
-        let path = self.stock.path(number);
+        let path = self.spec.path(number);
         let (directory, name) = path.rsplit_once('/').context("expected an absolute path")?;
         self.names += name.len() as u64;
         if self.directory != directory {
@@ -215,7 +215,7 @@ impl Maker {
             durability,
             capacity,
         })?;
-        let SealedChunk { chunk, length, crc, .. } = self.stock.sealed(number);
+        let SealedChunk { chunk, length, crc, .. } = self.spec.sealed(number);
         self.apply(Change::SealChunk { chunk, version: ChunkVersion(1), length, crc })?;
         self.apply(Change::CompleteUpload { identity, upload, length, undelete_ms: 0 }).map(drop)
     }
@@ -229,8 +229,8 @@ impl Maker {
         };
         let (term, members) = (ExclusiveWriter::NONE, members());
         self.apply(Change::GrantTail { identity: identity.clone(), file: pack, term, members })?;
-        let SealedChunk { chunk, length, crc, .. } = self.stock.sealed(number);
-        let (first, end) = (number * SHARERS, number * SHARERS + length / SMALL);
+        let SealedChunk { chunk, length, crc, .. } = self.spec.sealed(number);
+        let (first, end) = (number * FILES_PER_CHUNK, number * FILES_PER_CHUNK + length / SMALL);
         let mut next = first;
         while next < end {
             let mut edits = Vec::new();

@@ -22,13 +22,13 @@ use cairn_core::message::{ClusterStatus, Identity, MasterReply, MasterRequest, S
 use serde_json::{Map, Value, json};
 
 use self::calls::Calls;
-pub(crate) use self::maker::Stock;
-use self::maker::{LARGE, Maker, SERVERS, TREE, path};
+pub(crate) use self::maker::CatalogSpec;
+use self::maker::{LARGE, CatalogBuilder, SERVERS, TREE, path};
 use self::server::Server;
 use crate::processes::{Daemon, processor_time, resident_memory};
 
 /// Generous enough for any number of files.
-const PATIENCE: Duration = Duration::from_secs(600);
+const TIMEOUT: Duration = Duration::from_secs(600);
 /// Entries per page of a listing.
 const PAGE: u32 = 1_000;
 
@@ -63,8 +63,8 @@ fn memory(master: &Daemon) -> Result<u64> {
     master.pid().and_then(resident_memory).context("cannot read the master's memory usage")
 }
 
-pub(crate) async fn measure(out: Output, dir: &Path, stock: Stock) -> Result<()> {
-    let Stock { files, packed, snapshots, copies } = stock;
+pub(crate) async fn measure(out: Output, dir: &Path, spec: CatalogSpec) -> Result<()> {
+    let CatalogSpec { files, packed, snapshots, copies } = spec;
     ensure!(files >= 10, "the benchmark needs at least 10 files");
     let identity = Identity { user: "ann".into(), groups: vec!["staff".into()] };
     let mut report = Report { out, figures: Map::new() };
@@ -82,7 +82,7 @@ pub(crate) async fn measure(out: Output, dir: &Path, stock: Stock) -> Result<()>
     let calls = Calls::new(master.listen(), &identity)?;
     master.start().await?;
     // A new master answers this request first. Others wait until a chunkserver has confirmed its log.
-    calls.wait(&MasterRequest::ClusterStatus, PATIENCE).await?;
+    calls.wait(&MasterRequest::ClusterStatus, TIMEOUT).await?;
     let empty = memory(&master)?;
     master.kill().await?;
     std::fs::remove_dir_all(dir.join("master"))?;
@@ -90,7 +90,7 @@ pub(crate) async fn measure(out: Output, dir: &Path, stock: Stock) -> Result<()>
 
     let into = dir.join("master");
     let maker = identity.clone();
-    let (rate, names) = tokio::task::spawn_blocking(move || make(&into, &maker, stock)).await??;
+    let (rate, names) = tokio::task::spawn_blocking(move || make(&into, &maker, spec)).await??;
     let changes = if packed { "a thousand per change" } else { "four changes per file" };
     report.say(
         "files_per_second",
@@ -101,7 +101,7 @@ pub(crate) async fn measure(out: Output, dir: &Path, stock: Stock) -> Result<()>
 
     let started = Instant::now();
     master.start().await?;
-    calls.wait(&MasterRequest::ClusterStatus, PATIENCE).await?;
+    calls.wait(&MasterRequest::ClusterStatus, TIMEOUT).await?;
     let seconds = started.elapsed().as_secs_f64();
     report.say("start_seconds", seconds, 1, "s     for a master to start with this catalog")?;
     let each = |bytes: u64| bytes.saturating_sub(empty) as f64 / files as f64;
@@ -110,10 +110,10 @@ pub(crate) async fn measure(out: Output, dir: &Path, stock: Stock) -> Result<()>
     let (mut servers, started) = (Vec::new(), Instant::now());
     for number in SERVERS {
         let mut server = Server::register(master.listen(), number).await?;
-        server.report(stock).await?;
+        server.report(spec).await?;
         servers.push(server);
     }
-    let replicas = (stock.chunks() * servers.len() as u64) as f64;
+    let replicas = (spec.chunks() * servers.len() as u64) as f64;
     let rate = replicas / started.elapsed().as_secs_f64();
     report.say("replicas_per_second", rate, 0, "replicas/s in the first block report")?;
     // Packed files have too few chunks to measure this.
@@ -121,7 +121,7 @@ pub(crate) async fn measure(out: Output, dir: &Path, stock: Stock) -> Result<()>
         // Measure a repeated report of unchanged replicas, which is the steady state.
         let busy = || master.pid().and_then(processor_time).context("cannot read the master's CPU time");
         let before = busy()?;
-        servers[0].report(stock).await?;
+        servers[0].report(spec).await?;
         let share = (busy()? - before).as_secs_f64() / files as f64 * 100_000.0 / 30.0 * 100.0;
         report.say(
             "report_percent",
@@ -138,26 +138,26 @@ pub(crate) async fn measure(out: Output, dir: &Path, stock: Stock) -> Result<()>
     );
     report.say("bytes_each", bytes, 0, &text)?;
 
-    calls.wait(&MasterRequest::Stat { path: "/".into() }, PATIENCE).await?;
+    calls.wait(&MasterRequest::Stat { path: "/".into() }, TIMEOUT).await?;
     rates(&calls, &mut report, files).await?;
-    look_at_all(&calls, &mut report, snapshots).await?;
-    waits(&calls, &mut report, &dir.join("master"), stock.chunks(), servers).await?;
-    ensure!(master.is_running(), "the master exited unexpectedly: {}", master.last_words()?);
+    measure_scans(&calls, &mut report, snapshots).await?;
+    waits(&calls, &mut report, &dir.join("master"), spec.chunks(), servers).await?;
+    ensure!(master.is_running(), "the master exited unexpectedly: {}", master.last_log_line()?);
     master.kill().await?;
     out.done(&Value::Object(report.figures))
 }
 
 /// Writes a master's data directory with the generated catalog. Returns the files created per second and
 /// their average name length.
-fn make(dir: &Path, identity: &Identity, stock: Stock) -> Result<(f64, f64)> {
-    let mut maker = Maker::new(identity, stock)?;
+fn make(dir: &Path, identity: &Identity, spec: CatalogSpec) -> Result<(f64, f64)> {
+    let mut maker = CatalogBuilder::new(identity, spec)?;
     let started = Instant::now();
     maker.make()?;
-    let rate = stock.files as f64 / started.elapsed().as_secs_f64();
+    let rate = spec.files as f64 / started.elapsed().as_secs_f64();
     write_directory(&maker.catalog, |name, bytes| {
         File::options().create(true).append(true).open(dir.join(name))?.write_all(bytes)
     })?;
-    Ok((rate, maker.names as f64 / stock.files as f64))
+    Ok((rate, maker.names as f64 / spec.files as f64))
 }
 
 async fn rates(calls: &Calls, report: &mut Report, files: u64) -> Result<()> {
@@ -200,7 +200,7 @@ fn newest_checkpoint(dir: &Path) -> Result<Option<OsString>> {
 
 /// Measures the operations that scan all files and snapshots: their duration, and their effect on other
 /// clients' latency.
-async fn look_at_all(calls: &Calls, report: &mut Report, snapshots: u64) -> Result<()> {
+async fn measure_scans(calls: &Calls, report: &mut Report, snapshots: u64) -> Result<()> {
     let root = calls.as_root();
     let mut looks = vec![
         (
@@ -223,7 +223,7 @@ async fn look_at_all(calls: &Calls, report: &mut Report, snapshots: u64) -> Resu
     if snapshots == 0 {
         return Ok(());
     }
-    go_back(calls, report).await?;
+    diff_and_restore(calls, report).await?;
     let started = Instant::now();
     let forget = async {
         for name in (0..snapshots).map(|number| number.to_string()).chain(BEFORE.map(String::from)) {
@@ -236,11 +236,11 @@ async fn look_at_all(calls: &Calls, report: &mut Report, snapshots: u64) -> Resu
     report.wait("wait_forget", waited, "they were deleted")
 }
 
-/// The snapshots that [`go_back`] creates.
+/// The snapshots that [`diff_and_restore`] creates.
 const BEFORE: [&str; 2] = ["deleted", "tenth"];
 
 /// Diffs against the first snapshot and restores it, then deletes a tenth of all files and restores it again.
-async fn go_back(calls: &Calls, report: &mut Report) -> Result<()> {
+async fn diff_and_restore(calls: &Calls, report: &mut Report) -> Result<()> {
     let (started, mut lines) = (Instant::now(), 0);
     let diff = async {
         let mut after = None;
@@ -273,10 +273,10 @@ async fn go_back(calls: &Calls, report: &mut Report) -> Result<()> {
 }
 
 /// Waits until the cluster status satisfies a condition.
-async fn until(calls: &Calls, is_so: impl Fn(&ClusterStatus) -> bool) -> Result<()> {
+async fn until(calls: &Calls, condition: impl Fn(&ClusterStatus) -> bool) -> Result<()> {
     loop {
         match calls.ask(MasterRequest::ClusterStatus).await? {
-            MasterReply::Cluster(status) if is_so(&status) => return Ok(()),
+            MasterReply::Cluster(status) if condition(&status) => return Ok(()),
             MasterReply::Cluster(_) => tokio::time::sleep(Duration::from_millis(100)).await,
             other => anyhow::bail!("{other:?}"),
         }

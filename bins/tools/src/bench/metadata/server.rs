@@ -13,7 +13,7 @@ use cairn_node::outgoing::{Inbox, Outgoing};
 use tokio::sync::{Mutex, mpsc, oneshot};
 use tokio::task::AbortHandle;
 
-use super::maker::Stock;
+use super::maker::CatalogSpec;
 
 /// Replicas per block report message, as on a real chunkserver.
 const PART: u64 = 1_000;
@@ -21,9 +21,9 @@ const HEARTBEAT: Duration = Duration::from_secs(1);
 
 /// Forwards the master's messages to the mock server.
 #[derive(Clone, Debug)]
-struct Ear(mpsc::UnboundedSender<ToServer>);
+struct MasterInbox(mpsc::UnboundedSender<ToServer>);
 
-impl Inbox for Ear {
+impl Inbox for MasterInbox {
     fn message(&self, _: Peer, message: Message) {
         if let Message::ToServer(message) = message {
             // The receiver may have been dropped.
@@ -44,7 +44,7 @@ impl Inbox for Ear {
 
 struct Session {
     master: Address,
-    outgoing: Outgoing<Ear>,
+    outgoing: Outgoing<MasterInbox>,
     volume: VolumeStatus,
     beats: u64,
 }
@@ -75,13 +75,13 @@ impl Session {
 pub(super) struct Server {
     session: Arc<Mutex<Session>>,
     heard: mpsc::UnboundedReceiver<ToServer>,
-    heart: AbortHandle,
+    heartbeat_task: AbortHandle,
     reports: u64,
 }
 
 impl Drop for Server {
     fn drop(&mut self) {
-        self.heart.abort();
+        self.heartbeat_task.abort();
     }
 }
 
@@ -99,7 +99,7 @@ impl Server {
             quarantine_bytes: 0,
             medium: None,
         };
-        let outgoing = Outgoing::new(Ear(ear));
+        let outgoing = Outgoing::new(MasterInbox(ear));
         let mut session = Session { master: Address::new(master), outgoing, volume, beats: 0 };
         session.tell(FromServer::Register {
             server: ServerId(number),
@@ -116,13 +116,13 @@ impl Server {
         });
         let session = Arc::new(Mutex::new(session));
         let beating = session.clone();
-        let heart = tokio::spawn(async move {
+        let heartbeat_task = tokio::spawn(async move {
             loop {
                 tokio::time::sleep(HEARTBEAT).await;
                 beating.lock().await.beat();
             }
         });
-        let mut server = Server { session, heard, heart: heart.abort_handle(), reports: 0 };
+        let mut server = Server { session, heard, heartbeat_task: heartbeat_task.abort_handle(), reports: 0 };
         server.wait_for(|message| matches!(message, ToServer::Registered { .. })).await?;
         Ok(server)
     }
@@ -133,15 +133,15 @@ impl Server {
     }
 
     /// Sends a block report of all chunks, and returns when the master has processed it.
-    pub(super) async fn report(&mut self, stock: Stock) -> Result<()> {
+    pub(super) async fn report(&mut self, spec: CatalogSpec) -> Result<()> {
         self.reports += 1;
-        let (mut from, chunks) = (0, stock.chunks());
+        let (mut from, chunks) = (0, spec.chunks());
         while from < chunks {
             let to = chunks.min(from + PART);
             let mut session = self.session.lock().await;
             let volume = session.volume.volume;
             let replica = |number| {
-                let SealedChunk { chunk, version, length, crc } = stock.sealed(number);
+                let SealedChunk { chunk, version, length, crc } = spec.sealed(number);
                 ReplicaReport { chunk, volume, version, length, crc, state: ReplicaState::Sealed }
             };
             let replicas = (from..to).map(replica).collect();

@@ -10,7 +10,7 @@ use clap::ValueEnum;
 use rustix::fs::{Advice, fadvise};
 
 use crate::bench::work::PATTERN;
-use crate::bench::{Figure, PARALLEL, SMALL};
+use crate::bench::{Measurement, PARALLEL, SMALL};
 
 const PIECE: usize = 1 << 20;
 /// Number of `stat` calls per file.
@@ -32,7 +32,7 @@ impl Call {
         self.to_possible_value().map(|value| value.get_name().to_owned()).unwrap_or_default()
     }
 
-    pub(super) fn figure(self, value: f64) -> Figure {
+    pub(super) fn figure(self, value: f64) -> Measurement {
         let (name, unit) = match self {
             Call::Write => ("write a large file, and fsync".into(), "B/s"),
             Call::Read => ("hot read of it, bypassing the mount's page cache".into(), "B/s"),
@@ -41,7 +41,7 @@ impl Call {
             Call::Stat => (format!("stat, {PARALLEL} at once"), "files/s"),
             Call::Mkdir => (format!("make directories, {PARALLEL} at once"), "dirs/s"),
         };
-        Figure { name, value, unit, ceiling: None }
+        Measurement { name, value, unit, ceiling: None }
     }
 
     /// Returns the units of work performed for `amount` bytes, files or directories.
@@ -62,12 +62,12 @@ impl Call {
         let done = match self {
             Call::Write => write(&large, piece, amount, true),
             Call::Read => read(&large, amount),
-            Call::Create => at_once(amount, |number| write(&at("f", number), small, SMALL as u64, false)),
+            Call::Create => in_parallel(amount, |number| write(&at("f", number), small, SMALL as u64, false)),
             Call::CreateSynced => {
-                at_once(amount, |number| write(&at("s", number), small, SMALL as u64, true))
+                in_parallel(amount, |number| write(&at("s", number), small, SMALL as u64, true))
             }
-            Call::Stat => at_once(self.done(amount), |turn| fs::metadata(at("f", turn % amount)).map(drop)),
-            Call::Mkdir => at_once(amount, |number| fs::create_dir(at("d", number))),
+            Call::Stat => in_parallel(self.done(amount), |turn| fs::metadata(at("f", turn % amount)).map(drop)),
+            Call::Mkdir => in_parallel(amount, |number| fs::create_dir(at("d", number))),
         };
         done.with_context(|| dir.display().to_string())?;
         Ok(started.elapsed())
@@ -93,7 +93,7 @@ fn read(path: &Path, length: u64) -> io::Result<()> {
         .try_for_each(|at| file.read_exact(&mut piece[..PIECE.min((length - at) as usize)]))
 }
 
-fn at_once(count: u64, work: impl Fn(u64) -> io::Result<()> + Sync) -> io::Result<()> {
+fn in_parallel(count: u64, work: impl Fn(u64) -> io::Result<()> + Sync) -> io::Result<()> {
     std::thread::scope(|scope| {
         let (work, step) = (&work, PARALLEL as usize);
         let start = |first| scope.spawn(move || (first..count).step_by(step).try_for_each(work));

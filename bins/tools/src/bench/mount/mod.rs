@@ -20,7 +20,7 @@ use runtime_real::client::Cluster;
 use rustix::mount::UnmountFlags;
 use tokio::process::Command;
 
-use super::{Figure, compare, listing, read_all, small_files, store};
+use super::{Measurement, compare, listing, read_all, small_files, store};
 use crate::args::BenchArgs;
 use crate::closed::Entry;
 
@@ -29,15 +29,15 @@ const ROUNDS: usize = 3;
 
 /// A temporary mount of the whole file system.
 pub(super) struct Mount {
-    place: Place,
+    place: MountPoint,
     _mounted: Mounted,
 }
 
 /// A mount point that is unmounted on drop. The unmount is lazy, because a container that started meanwhile
 /// may hold a copy of the mount.
-struct Place(PathBuf);
+struct MountPoint(PathBuf);
 
-impl Drop for Place {
+impl Drop for MountPoint {
     fn drop(&mut self) {
         if rustix::mount::unmount(&self.0, UnmountFlags::DETACH) == Err(rustix::io::Errno::PERM) {
             let _ = std::process::Command::new("fusermount3").arg("-uzq").arg(&self.0).output();
@@ -49,7 +49,7 @@ impl Drop for Place {
 impl Mount {
     /// Mounts the cluster with a dedicated client, as `cairn mount` does.
     pub(super) async fn new(entry: &Entry, everybody: bool, mode: CommitMode) -> Result<Mount> {
-        let place = Place(tempfile::Builder::new().prefix("cairn-bench-mount-").tempdir()?.keep());
+        let place = MountPoint(tempfile::Builder::new().prefix("cairn-bench-mount-").tempdir()?.keep());
         let options =
             MountOptions { source: "bench/".to_owned(), everybody, mode, ..MountOptions::default() };
         let mounted = cairn_mount::mount(entry.client().connect(), &place.0, options).await;
@@ -66,7 +66,7 @@ pub(super) async fn measure(
     dir: &Path,
     entry: &Entry,
     args: &BenchArgs,
-) -> Result<Vec<Figure>> {
+) -> Result<Vec<Measurement>> {
     let beside = args.beside.as_deref().map(programs::directory_in).transpose()?;
     let mode = if args.writeback { CommitMode::WriteBack } else { CommitMode::OnClose };
     let mount = Mount::new(entry, false, mode).await?;
@@ -91,7 +91,7 @@ async fn in_directory(
     (dir, for_all): (&Path, &Path),
     tree: Option<&Tree>,
     args: &BenchArgs,
-) -> Result<Vec<Figure>> {
+) -> Result<Vec<Measurement>> {
     let (files, mut figures) = (u64::from(args.files), Vec::new());
     let calls = [
         (Call::Write, args.size.0),
@@ -118,7 +118,7 @@ async fn in_directory(
 }
 
 /// Runs one round through the client library, which syncs everything it stores.
-async fn by_library(cluster: &Cluster, dir: &Path, args: &BenchArgs) -> Result<Vec<Figure>> {
+async fn by_library(cluster: &Cluster, dir: &Path, args: &BenchArgs) -> Result<Vec<Measurement>> {
     let (mut figures, mut made, mut old) = (Vec::new(), Vec::new(), Vec::new());
     if args.size.0 > 0 {
         let create = cluster.create("/large").durability(Durability::Sync);

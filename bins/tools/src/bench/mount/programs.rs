@@ -14,15 +14,15 @@ use cairn_core::rng::Rng;
 use tempfile::TempDir;
 use tokio::process::Command;
 
-use crate::bench::Figure;
+use crate::bench::Measurement;
 
 /// Files per directory of the tree: one source file and the headers that it includes.
-const NEIGHBOURS: u32 = 20;
+const FILES_PER_DIR: u32 = 20;
 /// Maximum number of lines in a header. Each is about 50 bytes long.
 const LINES: u64 = 400;
 const MAKEFILE: &str = "all.a: $(patsubst %.c,%.o,$(wildcard */*.c))\n\t$(AR) rc $@ $^\n";
 /// The uid and gid for programs that refuse to run as root.
-const NOBODY: u32 = 65_534;
+const UNPRIVILEGED_ID: u32 = 65_534;
 
 /// A generated C project on the local disk, as a tar archive and as a git repository.
 pub(in crate::bench) struct Tree {
@@ -34,10 +34,10 @@ impl Tree {
     pub(in crate::bench) async fn make(dir: &Path, files: u32) -> Result<Tree> {
         let (dir, mut rng) = (std::path::absolute(dir)?, Rng::new(1));
         let top = dir.join("tree");
-        for first in (0..files).step_by(NEIGHBOURS as usize) {
+        for first in (0..files).step_by(FILES_PER_DIR as usize) {
             let (part, mut source) = (top.join(format!("part{first}")), String::new());
             fs::create_dir_all(&part)?;
-            for number in first + 1..files.min(first + NEIGHBOURS) {
+            for number in first + 1..files.min(first + FILES_PER_DIR) {
                 let mut header = String::new();
                 for line in 0..=rng.below(LINES) {
                     writeln!(header, "int call_{number}_{line}(const char *name_{:x});", rng.u64())?;
@@ -61,7 +61,7 @@ impl Tree {
     }
 
     /// Times unpacking, searching, optionally building, and removing the tree.
-    pub(in crate::bench) async fn unpack(&self, dir: &Path, builds: bool) -> Result<Vec<Figure>> {
+    pub(in crate::bench) async fn unpack(&self, dir: &Path, builds: bool) -> Result<Vec<Measurement>> {
         if !["tar", "grep"].into_iter().all(has) {
             return Ok(Vec::new());
         }
@@ -77,7 +77,7 @@ impl Tree {
         Ok(figures)
     }
 
-    pub(super) async fn clone_into(&self, dir: &Path) -> Result<Option<Figure>> {
+    pub(super) async fn clone_into(&self, dir: &Path) -> Result<Option<Measurement>> {
         if !has("git") {
             return Ok(None);
         }
@@ -88,29 +88,29 @@ impl Tree {
         Ok(Some(figure))
     }
 
-    async fn rate(&self, name: &str, command: &mut Command) -> Result<Figure> {
+    async fn rate(&self, name: &str, command: &mut Command) -> Result<Measurement> {
         let value = f64::from(self.files) / seconds(command).await?;
-        Ok(Figure::new(name, value, "files/s"))
+        Ok(Measurement::new(name, value, "files/s"))
     }
 }
 
 /// Times PostgreSQL's `initdb`, and removes the database.
-pub(super) async fn database(dir: &Path) -> Result<Option<Figure>> {
+pub(super) async fn database(dir: &Path) -> Result<Option<Measurement>> {
     if !has("initdb") {
         return Ok(None);
     }
     let (data, mut initdb) = (dir.join("database"), Command::new("initdb"));
     initdb.args(["--no-locale", "--username", "bench"]).arg(&data).current_dir("/");
     if rustix::process::geteuid().is_root() {
-        if run(Command::new("test").arg("-w").arg(dir).uid(NOBODY).gid(NOBODY)).await.is_err() {
+        if run(Command::new("test").arg("-w").arg(dir).uid(UNPRIVILEGED_ID).gid(UNPRIVILEGED_ID)).await.is_err() {
             // A parent directory denies access to other users.
             return Ok(None);
         }
-        initdb.uid(NOBODY).gid(NOBODY);
+        initdb.uid(UNPRIVILEGED_ID).gid(UNPRIVILEGED_ID);
     }
     let value = seconds(&mut initdb).await? * 1e3;
     remove(&data).await?;
-    Ok(Some(Figure::new("initdb", value, "ms")))
+    Ok(Some(Measurement::new("initdb", value, "ms")))
 }
 
 /// Creates a world-writable temporary directory in `other`.

@@ -12,25 +12,25 @@ use runtime_real::client::Cluster;
 use workload::content::Content;
 use workload::violation::Violations;
 
-use super::belongings::Belongings;
+use super::belongings::TrackedFiles;
 use crate::chaos::check::{self, Checked};
-use crate::chaos::cluster::{Processes, client_within};
+use crate::chaos::cluster::{Processes, client_with_deadline};
 use crate::closed::Entry;
 
 /// The checker name for violations.
 const NAME: &str = "cold";
 const HOME: &str = "/archive";
-/// This directory is always cold; `FICKLE` alternates between cold and standard.
+/// This directory is always cold; `ALTERNATING` alternates between cold and standard.
 const COLD: &str = "/archive/cold";
-const FICKLE: &str = "/archive/fickle";
+const ALTERNATING: &str = "/archive/fickle";
 const CHUNK_BYTES: u64 = 256 * 1024;
 /// Shorter files would be packed into shared chunks.
-const LEAST_BYTES: u64 = 1 << 20;
+const MIN_BYTES: u64 = 1 << 20;
 /// Number of files that are stored before the first fault.
 const FIRST_FILES: usize = 6;
-const MOST_FILES: usize = 16;
+const MAX_FILES: usize = 16;
 /// An operation fails after this long without progress.
-const GIVES_UP_MS: u64 = 4_000;
+const OPERATION_TIMEOUT_MS: u64 = 4_000;
 /// Pause between operations.
 const PAUSE: Duration = Duration::from_millis(150);
 
@@ -44,60 +44,60 @@ pub(in crate::chaos) struct Cold {
 }
 
 /// The state of the cold-file workload.
-pub(in crate::chaos) struct Archive {
+pub(in crate::chaos) struct ColdWorkload {
     entry: Entry,
     rng: Rng,
-    own: Belongings,
+    own: TrackedFiles,
     /// The master's last reported count of reconstructed shards.
     derived: u64,
     pub(in crate::chaos) figures: Cold,
 }
 
-impl Archive {
+impl ColdWorkload {
     /// Stores the first files and waits until they are encoded. Returns `None` if the cluster cannot
     /// erasure-code.
-    pub(in crate::chaos) async fn new(cluster: &Processes, seed: u64) -> Result<Option<Archive>> {
+    pub(in crate::chaos) async fn new(cluster: &Processes, seed: u64) -> Result<Option<ColdWorkload>> {
         let client = cluster.client();
         if client.status().await?.cold.is_none_or(|cold| cold.code.is_none()) {
             return Ok(None);
         }
         client.create_dir_all(COLD).await?;
-        client.create_dir_all(FICKLE).await?;
+        client.create_dir_all(ALTERNATING).await?;
         client.set_cold_after(HOME, Duration::ZERO, 0).await?;
-        let mut archive = Archive {
+        let mut archive = ColdWorkload {
             entry: cluster.entry(),
             rng: Rng::stream(seed, "archive"),
-            own: Belongings::below(HOME),
+            own: TrackedFiles::below(HOME),
             derived: 0,
             figures: Cold::default(),
         };
         for _ in 0..FIRST_FILES {
             archive.store(&client).await?;
         }
-        check::until(Instant::now(), || archive.is_as_its_class_says(&client))
+        check::until(Instant::now(), || archive.check_storage_classes(&client))
             .await
             .map_err(anyhow::Error::msg)?;
         Ok(Some(archive))
     }
 
     /// Runs until `end`, ignoring failed operations.
-    pub(in crate::chaos) async fn in_a_storm(mut self, end: Instant, violations: Violations) -> Archive {
+    pub(in crate::chaos) async fn run_with_faults(mut self, end: Instant, violations: Violations) -> ColdWorkload {
         // Dropping this client ends its failed uploads.
-        let client = client_within(&self.entry, GIVES_UP_MS);
+        let client = client_with_deadline(&self.entry, OPERATION_TIMEOUT_MS);
         // In a secure cluster, only root is guaranteed to decode on the client.
         let root = client.with_identity(Identity { user: "root".into(), groups: Vec::new() });
         while Instant::now() < end {
             // The model does not rely on failed operations.
             let _ = match self.rng.below(40) {
-                0 => self.turn_class(&client).await,
+                0 => self.toggle_class(&client).await,
                 1 => self.keep_snapshot(&client).await,
-                2..4 if self.own.files.len() < MOST_FILES => self.copy(&client).await,
-                4..12 if self.own.files.len() < MOST_FILES => self.store(&client).await,
+                2..4 if self.own.files.len() < MAX_FILES => self.copy(&client).await,
+                4..12 if self.own.files.len() < MAX_FILES => self.store(&client).await,
                 12..17 if self.own.files.len() > FIRST_FILES => self.delete_one(&client).await,
                 17..22 => self.read(&client, &violations).await,
                 _ => self.read(&root, &violations).await,
             };
-            self.count_derived(&client).await;
+            self.count_reconstructed(&client).await;
             tokio::time::sleep(PAUSE).await;
         }
         self
@@ -111,14 +111,14 @@ impl Archive {
         violations: &Violations,
     ) -> Checked {
         let client = cluster.client();
-        if let Err(error) = self.own.throw_away(&client).await {
+        if let Err(error) = self.own.delete_unwanted(&client).await {
             violations.add("progress", format!("cannot delete cold files with no fault active: {error}"));
         }
-        if let Err(text) = check::until(start, || self.is_as_its_class_says(&client)).await {
+        if let Err(text) = check::until(start, || self.check_storage_classes(&client)).await {
             violations.add(NAME, text);
         }
         let checked = check::on_disks(cluster, start, &self.own.all(), violations).await;
-        self.count_derived(&client).await;
+        self.count_reconstructed(&client).await;
         checked
     }
 
@@ -127,9 +127,9 @@ impl Archive {
         self.own.delete(client, violations).await;
     }
 
-    async fn is_as_its_class_says(&self, client: &Cluster) -> Result<(), String> {
+    async fn check_storage_classes(&self, client: &Cluster) -> Result<(), String> {
         let look = async {
-            for directory in [COLD, FICKLE] {
+            for directory in [COLD, ALTERNATING] {
                 let is_cold = client.class_of(directory).await?.keeping.class == StorageClass::Cold;
                 let mut after = None;
                 loop {
@@ -161,7 +161,7 @@ impl Archive {
         look.await.map_err(|error: anyhow::Error| format!("{error:#}"))
     }
 
-    async fn count_derived(&mut self, client: &Cluster) {
+    async fn count_reconstructed(&mut self, client: &Cluster) {
         let Some(cold) = client.status().await.ok().and_then(|status| status.cold) else { return };
         // A new leader counts from 0.
         self.figures.derived += cold.derived.checked_sub(self.derived).unwrap_or(cold.derived);
@@ -169,8 +169,8 @@ impl Archive {
     }
 
     async fn store(&mut self, client: &Cluster) -> Result<()> {
-        let (number, length) = (self.own.name(), self.rng.between(LEAST_BYTES, 2 * LEAST_BYTES));
-        let path = format!("{}/{number}", if number % 3 == 0 { FICKLE } else { COLD });
+        let (number, length) = (self.own.name(), self.rng.between(MIN_BYTES, 2 * MIN_BYTES));
+        let path = format!("{}/{number}", if number % 3 == 0 { ALTERNATING } else { COLD });
         let content = Content { number, length: length as u32 };
         let done = async {
             let mut writer = client.create(&path).chunk_bytes(CHUNK_BYTES).await?;
@@ -184,7 +184,7 @@ impl Archive {
     /// Copies a file within its directory, so that always-cold files share no chunk with the others.
     async fn copy(&mut self, client: &Cluster) -> Result<()> {
         let Some((from, content)) = self.rng.pick(&self.own.files).cloned() else { return Ok(()) };
-        let path = format!("{}/{}", if from.starts_with(COLD) { COLD } else { FICKLE }, self.own.name());
+        let path = format!("{}/{}", if from.starts_with(COLD) { COLD } else { ALTERNATING }, self.own.name());
         let done = client.concat([from], &path, false, 0o644).await;
         Ok(self.own.learn((path, content), done.map(drop))?)
     }
@@ -204,22 +204,22 @@ impl Archive {
         Ok(())
     }
 
-    async fn turn_class(&mut self, client: &Cluster) -> Result<()> {
-        let is_cold = client.class_of(FICKLE).await?.keeping.class == StorageClass::Cold;
-        Ok(client.set_class(FICKLE, is_cold.then_some(StorageClass::Standard), 0).await?)
+    async fn toggle_class(&mut self, client: &Cluster) -> Result<()> {
+        let is_cold = client.class_of(ALTERNATING).await?.keeping.class == StorageClass::Cold;
+        Ok(client.set_class(ALTERNATING, is_cold.then_some(StorageClass::Standard), 0).await?)
     }
 
     /// Replaces the previous snapshot with a new one.
     async fn keep_snapshot(&mut self, client: &Cluster) -> Result<()> {
-        self.own.give_up_snapshots();
+        self.own.discard_snapshots();
         // If this fails, the snapshot may still exist, and is deleted too.
         let _ = self.own.snapshot(client).await;
-        Ok(self.own.throw_away(client).await?)
+        Ok(self.own.delete_unwanted(client).await?)
     }
 
     async fn delete_one(&mut self, client: &Cluster) -> Result<()> {
         let (path, _) = self.own.files.swap_remove(self.rng.below(self.own.files.len() as u64) as usize);
         self.own.unwanted.push(path);
-        Ok(self.own.throw_away(client).await?)
+        Ok(self.own.delete_unwanted(client).await?)
     }
 }

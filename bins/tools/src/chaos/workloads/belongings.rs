@@ -8,7 +8,7 @@ use workload::violation::Violations;
 type Files = Vec<(String, Content)>;
 
 #[derive(Default)]
-pub(super) struct Belongings {
+pub(super) struct TrackedFiles {
     home: &'static str,
     names: u32,
     pub(super) files: Files,
@@ -19,9 +19,9 @@ pub(super) struct Belongings {
     unwanted_snapshots: Vec<String>,
 }
 
-impl Belongings {
-    pub(super) fn below(home: &'static str) -> Belongings {
-        Belongings { home, ..Belongings::default() }
+impl TrackedFiles {
+    pub(super) fn below(home: &'static str) -> TrackedFiles {
+        TrackedFiles { home, ..TrackedFiles::default() }
     }
 
     /// Returns an unused number.
@@ -63,13 +63,13 @@ impl Belongings {
         done
     }
 
-    pub(super) fn give_up_snapshots(&mut self) {
+    pub(super) fn discard_snapshots(&mut self) {
         self.unwanted_snapshots.extend(self.snapshots.drain(..).map(|(name, _)| name));
     }
 
     /// Deletes the unwanted snapshots and then the unwanted files, ignoring those that do not exist. After an
     /// error, the rest stay queued.
-    pub(super) async fn throw_away(&mut self, client: &Cluster) -> Result<(), ClientError> {
+    pub(super) async fn delete_unwanted(&mut self, client: &Cluster) -> Result<(), ClientError> {
         let or_gone = |done: Result<(), ClientError>| match done {
             Err(ClientError::Master(MasterError::NotFound(_))) => Ok(()),
             done => done,
@@ -87,8 +87,8 @@ impl Belongings {
 
     /// Deletes all files and snapshots.
     pub(super) async fn delete(&mut self, client: &Cluster, violations: &Violations) {
-        self.give_up_snapshots();
-        if let Err(error) = self.throw_away(client).await.and(client.delete(self.home, true).await) {
+        self.discard_snapshots();
+        if let Err(error) = self.delete_unwanted(client).await.and(client.delete(self.home, true).await) {
             violations.add("progress", format!("cannot delete {} with no fault active: {error}", self.home));
         }
     }

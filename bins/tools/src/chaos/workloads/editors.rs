@@ -25,11 +25,11 @@ const NAME: &str = "edits";
 /// A user moves to a new file after this many steps.
 const STEPS: u32 = 60;
 /// Maximum number of steps before a file is closed and reopened.
-const SITTING: u64 = 20;
+const MAX_STEPS_PER_OPEN: u64 = 20;
 /// Approximate maximum file length.
-const LONGEST: u64 = 300_000;
+const MAX_FILE_BYTES: u64 = 300_000;
 /// Maximum number of unsynced changes. Each adds a possible file content that must be compared.
-const MOST_ASKED: usize = 16;
+const MAX_UNSYNCED: usize = 16;
 
 /// Statistics of the overwrite workload.
 #[derive(Clone, Copy, Debug, Default)]
@@ -65,7 +65,7 @@ impl Editors {
         for editor in 0..EDITORS {
             let mut rng = round.rng(&format!("editor{editor} of round {}", round.number));
             let home = format!("{dir}/{editor}");
-            let life = |worker| Life {
+            let life = |worker| Editor {
                 worker,
                 file: Owned::new(format!("{home}-0"), &habits.storages, &mut rng),
                 others: Vec::new(),
@@ -76,7 +76,7 @@ impl Editors {
                 written: editor as u32 + 1,
                 edits: Edits::default(),
             };
-            team.send(round, |worker| life(worker).lead());
+            team.send(round, |worker| life(worker).run());
         }
         Editors { team, dir }
     }
@@ -87,13 +87,13 @@ impl Editors {
     }
 
     /// Stops the users after they have synced their writes.
-    pub(in crate::chaos) async fn stop(mut self, violations: &Violations) -> (Desk, Edits) {
+    pub(in crate::chaos) async fn stop(mut self, violations: &Violations) -> (EditedFiles, Edits) {
         let (mut files, mut edits) = (Vec::new(), Edits::default());
         for (owned, told) in self.team.stop(violations).await {
             files.extend(owned);
             edits.add(told);
         }
-        (Desk { dir: self.dir, files }, edits)
+        (EditedFiles { dir: self.dir, files }, edits)
     }
 }
 
@@ -115,7 +115,7 @@ impl Owned {
     }
 }
 
-struct Life {
+struct Editor {
     worker: Worker,
     rng: Rng,
     storages: Vec<Storage>,
@@ -131,8 +131,8 @@ struct Life {
     edits: Edits,
 }
 
-impl Life {
-    async fn lead(mut self) -> (Vec<Owned>, Edits) {
+impl Editor {
+    async fn run(mut self) -> (Vec<Owned>, Edits) {
         let killed = self.worker.killed.clone();
         let mut client = client(&self.worker.entry);
         loop {
@@ -146,7 +146,7 @@ impl Life {
                     client = self::client(&self.worker.entry);
                     continue;
                 }
-                is_over = self.sit(&client) => is_over,
+                is_over = self.edit_session(&client) => is_over,
             };
             if is_over || self.worker.violations.any() {
                 self.others.push(self.file);
@@ -177,7 +177,7 @@ impl Life {
     }
 
     /// Opens the file, modifies it for a while, and closes it. Returns whether the round is over.
-    async fn sit(&mut self, client: &Cluster) -> bool {
+    async fn edit_session(&mut self, client: &Cluster) -> bool {
         let pause = self.rng.below(self.pause_ms + 1);
         if self.worker.is_over(pause).await {
             return true;
@@ -192,7 +192,7 @@ impl Life {
             }
         };
         self.file.is_made = true;
-        for _ in 0..self.rng.between(1, SITTING) {
+        for _ in 0..self.rng.between(1, MAX_STEPS_PER_OPEN) {
             let pause = self.rng.below(self.pause_ms + 1);
             let is_over = self.worker.is_over(pause).await;
             let stepped = if is_over { file.sync().await } else { self.step(client, &file).await };
@@ -238,7 +238,7 @@ impl Life {
     /// Performs one random operation. After an error, the outcome of the pending changes is unknown.
     async fn step(&mut self, client: &Cluster, file: &File) -> Result<(), ClientError> {
         self.file.steps += 1;
-        if self.file.contents.asked() >= MOST_ASKED {
+        if self.file.contents.asked() >= MAX_UNSYNCED {
             file.sync().await?;
             self.done();
         }
@@ -260,16 +260,16 @@ impl Life {
     /// Returns unique content for a write.
     fn bytes(&mut self) -> Bytes {
         self.written += EDITORS as u32;
-        let most = if self.rng.chance(1, 6) { 100_000 } else { 5_000 };
-        let length = 1 + self.rng.below(most);
+        let max = if self.rng.chance(1, 6) { 100_000 } else { 5_000 };
+        let length = 1 + self.rng.below(max);
         Content { number: self.written, length: length as u32 }.bytes(0, length)
     }
 
     /// Buffers a write at a random offset or at the end.
     async fn write(&mut self, file: &File) -> Result<(), ClientError> {
         let bytes = self.bytes();
-        let end = self.file.contents.longest().min(LONGEST);
-        if self.rng.chance(1, 5) && end < LONGEST {
+        let end = self.file.contents.longest().min(MAX_FILE_BYTES);
+        if self.rng.chance(1, 5) && end < MAX_FILE_BYTES {
             self.file.contents.ask(Change::Add(bytes.clone()));
             return file.write_end(bytes).await;
         }
@@ -293,7 +293,7 @@ impl Life {
     }
 
     async fn resize(&mut self, file: &File) -> Result<(), ClientError> {
-        let length = self.rng.below(self.file.contents.longest().min(LONGEST) * 3 / 2 + 1);
+        let length = self.rng.below(self.file.contents.longest().min(MAX_FILE_BYTES) * 3 / 2 + 1);
         self.file.contents.ask(Change::Length(length));
         file.set_len(length).await?;
         self.done();
@@ -337,12 +337,12 @@ impl Life {
 }
 
 /// The files of one round and their possible contents.
-pub(in crate::chaos) struct Desk {
+pub(in crate::chaos) struct EditedFiles {
     dir: String,
     files: Vec<Owned>,
 }
 
-impl Desk {
+impl EditedFiles {
     /// Reads all files and verifies every replica. Call this after the cluster has converged. Also returns
     /// the number of files.
     pub(in crate::chaos) async fn check(

@@ -10,48 +10,48 @@ use runtime_real::client::Cluster;
 use workload::content::Content;
 use workload::violation::Violations;
 
-use super::belongings::Belongings;
+use super::belongings::TrackedFiles;
 use crate::chaos::arena::MIN_FREE_BYTES;
 use crate::chaos::check::{self, Checked};
-use crate::chaos::cluster::{Processes, client_within};
+use crate::chaos::cluster::{Processes, client_with_deadline};
 use crate::closed::Entry;
 
 /// The checker name for violations.
 const NAME: &str = "room";
 const HOME: &str = "/hoard";
 /// Space must be available within this time after the deletions.
-const ROOM_WITHIN: Duration = Duration::from_secs(60);
+const RECLAIM_TIMEOUT: Duration = Duration::from_secs(60);
 /// The small disks fill well within this time.
-const FULL_WITHIN: Duration = Duration::from_secs(180);
+const FILL_TIMEOUT: Duration = Duration::from_secs(180);
 /// Maximum size of a packed file. `LARGE` is the maximum for a file with its own chunks.
 const SMALL: u64 = 200_000;
 const LARGE: u64 = 3_000_000;
 /// Number of small files that are written concurrently.
-const AT_ONCE: usize = 12;
+const CONCURRENT_WRITES: usize = 12;
 /// How long a write waits for space.
-const GIVES_UP_MS: u64 = 4_000;
+const OPERATION_TIMEOUT_MS: u64 = 4_000;
 /// Pause after an error before the next attempt.
 const PAUSE: Duration = Duration::from_millis(300);
 
 /// The state of the fill-up workload.
-pub(in crate::chaos) struct Hoard {
+pub(in crate::chaos) struct FillWorkload {
     client: Cluster,
     rng: Rng,
-    own: Belongings,
+    own: TrackedFiles,
 }
 
-impl Hoard {
-    pub(in crate::chaos) async fn new(entry: Entry, seed: u64) -> Result<Hoard, ClientError> {
-        let client = client_within(&entry, GIVES_UP_MS);
+impl FillWorkload {
+    pub(in crate::chaos) async fn new(entry: Entry, seed: u64) -> Result<FillWorkload, ClientError> {
+        let client = client_with_deadline(&entry, OPERATION_TIMEOUT_MS);
         client.create_dir_all(HOME).await?;
         if client.status().await?.cold.is_some_and(|cold| cold.code.is_some()) {
             client.set_cold_after(HOME, Duration::ZERO, 0).await?;
         }
-        Ok(Hoard { client, rng: Rng::stream(seed, "hoard"), own: Belongings::below(HOME) })
+        Ok(FillWorkload { client, rng: Rng::stream(seed, "hoard"), own: TrackedFiles::below(HOME) })
     }
 
     /// Alternately fills the cluster and deletes files until `end`, ignoring failed operations.
-    pub(in crate::chaos) async fn in_a_storm(mut self, end: Instant) -> Hoard {
+    pub(in crate::chaos) async fn run_with_faults(mut self, end: Instant) -> FillWorkload {
         while Instant::now() < end {
             if self.is_refused().await {
                 // Failed deletions are retried later.
@@ -62,16 +62,16 @@ impl Hoard {
     }
 
     /// Fills the cluster once more, deletes files, and waits for space. Returns a summary line.
-    pub(in crate::chaos) async fn in_peace(&mut self, violations: &Violations) -> String {
+    pub(in crate::chaos) async fn run_without_faults(&mut self, violations: &Violations) -> String {
         // First wait for pending reclamation. Otherwise the cluster would be "full" of data that was deleted
         // during the faults.
         let mut full = 0;
         for _ in 0..2 {
-            if let Err(error) = self.until(ROOM_WITHIN, Hoard::thin_out).await {
+            if let Err(error) = self.until(RECLAIM_TIMEOUT, FillWorkload::thin_out).await {
                 violations.add(NAME, format!("cannot delete files: {error}"));
             }
             let deleted = Instant::now();
-            if let Err(error) = self.until(ROOM_WITHIN, Hoard::store_both).await {
+            if let Err(error) = self.until(RECLAIM_TIMEOUT, FillWorkload::store_both).await {
                 violations.add(
                     NAME,
                     format!("still cannot write a minute after deleting 90 % of the files: {error}"),
@@ -84,7 +84,7 @@ impl Hoard {
                 );
             }
             while !self.is_refused().await {
-                if deleted.elapsed() > FULL_WITHIN {
+                if deleted.elapsed() > FILL_TIMEOUT {
                     violations.add(NAME, "the cluster did not fill up".to_owned());
                     break;
                 }
@@ -113,7 +113,7 @@ impl Hoard {
     async fn until(
         &mut self,
         limit: Duration,
-        attempt: impl AsyncFn(&mut Hoard) -> Result<(), ClientError>,
+        attempt: impl AsyncFn(&mut FillWorkload) -> Result<(), ClientError>,
     ) -> Result<(), ClientError> {
         let start = Instant::now();
         loop {
@@ -148,8 +148,8 @@ impl Hoard {
         self.store_small().await
     }
 
-    fn draw(&mut self, most_bytes: u64) -> (String, Content) {
-        let (number, length) = (self.own.name(), self.rng.between(most_bytes / 8, most_bytes) as u32);
+    fn draw(&mut self, max_bytes: u64) -> (String, Content) {
+        let (number, length) = (self.own.name(), self.rng.between(max_bytes / 8, max_bytes) as u32);
         (format!("{HOME}/{number}"), Content { number, length })
     }
 
@@ -161,7 +161,7 @@ impl Hoard {
 
     async fn store_small(&mut self) -> Result<(), ClientError> {
         let mut writing = tokio::task::JoinSet::new();
-        for _ in 0..AT_ONCE {
+        for _ in 0..CONCURRENT_WRITES {
             let (client, (path, content)) = (self.client.clone(), self.draw(SMALL));
             writing.spawn(async move {
                 let done = async {
@@ -187,12 +187,12 @@ impl Hoard {
     /// Deletes all snapshots and nine tenths of the files. Then takes a new snapshot and deletes half of the
     /// remaining files, which become snapshot-only.
     async fn thin_out(&mut self) -> Result<(), ClientError> {
-        self.own.give_up_snapshots();
+        self.own.discard_snapshots();
         self.give_up(10);
-        self.own.throw_away(&self.client).await?;
+        self.own.delete_unwanted(&self.client).await?;
         self.own.snapshot(&self.client).await?;
         self.give_up(2);
-        self.own.throw_away(&self.client).await
+        self.own.delete_unwanted(&self.client).await
     }
 
     /// Keeps one file in `of` on average, and queues the rest for deletion.

@@ -22,7 +22,7 @@ use crate::chaos::cluster::client;
 const GUESTS: usize = 3;
 
 /// The running shared-directory workload.
-pub(in crate::chaos) struct Meeting {
+pub(in crate::chaos) struct SharedDirWorkload {
     guests: Team<()>,
     record: Record,
 }
@@ -36,9 +36,9 @@ pub(in crate::chaos) struct Record {
 }
 
 impl Record {
-    async fn note(&self, client: &Cluster, who: &str, operation: &Operation) -> Outcome {
+    async fn note(&self, client: &Cluster, caller: &str, operation: &Operation) -> Outcome {
         let now = Time(self.began.elapsed().as_nanos() as u64);
-        let asked = self.recorder.ask(who, operation, now);
+        let asked = self.recorder.ask(caller, operation, now);
         let outcome = perform(client, operation).await;
         self.recorder.answer(asked, &outcome);
         outcome
@@ -64,9 +64,9 @@ impl Record {
     }
 }
 
-impl Meeting {
+impl SharedDirWorkload {
     /// Creates the directory, which must not exist, and starts the round's users.
-    pub(in crate::chaos) async fn start(round: &Round<'_>) -> Meeting {
+    pub(in crate::chaos) async fn start(round: &Round<'_>) -> SharedDirWorkload {
         round.mkdir(ROOT).await;
         let (mut rng, habits) = (round.rng(&format!("meeting {}", round.number)), round.habits);
         let chunk_bytes = habits.storages.iter().map(|storage| storage.chunk_bytes).min();
@@ -83,18 +83,18 @@ impl Meeting {
         for (guest, plan) in plans.into_iter().enumerate() {
             let (record, client) = (record.clone(), client(&round.entry));
             guests.send(round, |mut worker| async move {
-                let who = format!("guest{guest}");
+                let caller = format!("guest{guest}");
                 for step in plan {
-                    if !worker.goes_on(step.pause_ms).await {
+                    if !worker.should_continue(step.pause_ms).await {
                         break;
                     }
-                    if let Outcome::Broken(text) = record.note(&client, &who, &step.operation).await {
+                    if let Outcome::Broken(text) = record.note(&client, &caller, &step.operation).await {
                         worker.violations.add("no-wrong-bytes", text);
                     }
                 }
             });
         }
-        Meeting { guests, record }
+        SharedDirWorkload { guests, record }
     }
 
     /// Stops the users after their current operations.

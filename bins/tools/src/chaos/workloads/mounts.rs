@@ -39,7 +39,7 @@ fn number_of(line: &str) -> Option<u64> {
 }
 
 /// Strips a partial last line. As on a local disk, a read may end within a concurrent append.
-fn without_begun(log: &[u8]) -> &[u8] {
+fn without_partial_line(log: &[u8]) -> &[u8] {
     let (whole, begun) = log.split_at(log.iter().rposition(|byte| *byte == b'\n').map_or(0, |last| last + 1));
     let number =
         String::from_utf8_lossy(begun).split(' ').next().and_then(|number| number.parse::<u32>().ok());
@@ -96,9 +96,9 @@ pub(in crate::chaos) struct Work {
 }
 
 /// A mount point. It is unmounted on drop, before its directory is removed.
-struct Place(PathBuf);
+struct MountPoint(PathBuf);
 
-impl Drop for Place {
+impl Drop for MountPoint {
     fn drop(&mut self) {
         let _ = unmount(&self.0, UnmountFlags::DETACH);
     }
@@ -107,7 +107,7 @@ impl Drop for Place {
 /// The running mount workload.
 pub(in crate::chaos) struct Hosts {
     programs: Team<()>,
-    mounts: Vec<(Mounted, Place)>,
+    mounts: Vec<(Mounted, MountPoint)>,
     work: Work,
 }
 
@@ -134,12 +134,12 @@ impl Hosts {
                 ..Default::default()
             };
             let mounted = cairn_mount::mount(client(entry), &at, options).await.context("mounting")?;
-            hosts.mounts.push((mounted, Place(at.clone())));
+            hosts.mounts.push((mounted, MountPoint(at.clone())));
             for is_writer in [true, false] {
                 let mut rng = round.rng(&format!("host {host} of round {number}, {is_writer}"));
                 let (work, at) = (hosts.work.clone(), at.clone());
                 hosts.programs.send(round, |mut worker| async move {
-                    while worker.goes_on(rng.below(PAUSE_MS)).await {
+                    while worker.should_continue(rng.below(PAUSE_MS)).await {
                         // One host saves the document, and the other reads it.
                         let is_document = (host == 0) == is_writer && rng.chance(1, 2);
                         if is_writer {
@@ -209,7 +209,7 @@ impl Work {
         self.note(if is_document {
             before.judge_document(&bytes)
         } else {
-            before.judge_log(without_begun(&bytes))
+            before.judge_log(without_partial_line(&bytes))
         });
         self.told().reads += 1;
     }
@@ -243,7 +243,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_is_lost_torn_padded_or_old_is_found() {
+    fn lost_duplicated_torn_or_stale_data_is_detected() {
         let told =
             Acknowledged { lines: [1, 2].into(), saved: 5, doubtful: [3].into(), ..Acknowledged::default() };
         let [one, two, three] = [1, 2, 3].map(text);

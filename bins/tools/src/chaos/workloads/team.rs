@@ -16,7 +16,7 @@ use crate::chaos::cluster::client;
 use crate::closed::Entry;
 
 /// Time allowed for an operation to finish after the faults are healed.
-const END_WITHIN: Duration = Duration::from_secs(60);
+const STOP_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// The parameters of one round.
 pub(in crate::chaos) struct Round<'a> {
@@ -88,8 +88,8 @@ impl<T: Send + 'static> Team<T> {
                 }
             }
         };
-        if tokio::time::timeout(END_WITHIN, all).await.is_err() {
-            let seconds = END_WITHIN.as_secs();
+        if tokio::time::timeout(STOP_TIMEOUT, all).await.is_err() {
+            let seconds = STOP_TIMEOUT.as_secs();
             violations.add(
                 "progress",
                 format!("an operation did not finish within {seconds} s after the faults ended"),
@@ -107,7 +107,7 @@ impl Worker {
     }
 
     /// Pauses before a step, and returns whether to take it: not after a stop request or a violation.
-    pub(super) async fn goes_on(&mut self, pause_ms: u64) -> bool {
+    pub(super) async fn should_continue(&mut self, pause_ms: u64) -> bool {
         !self.is_over(pause_ms).await && !self.violations.any()
     }
 

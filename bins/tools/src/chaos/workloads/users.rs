@@ -16,7 +16,7 @@ pub(in crate::chaos) const USERS: usize = 4;
 
 /// Counts of operation outcomes.
 #[derive(Clone, Copy, Debug, Default)]
-pub(in crate::chaos) struct Figures {
+pub(in crate::chaos) struct OperationStats {
     pub(in crate::chaos) done: u64,
     pub(in crate::chaos) refused: u64,
     pub(in crate::chaos) failed: u64,
@@ -25,7 +25,7 @@ pub(in crate::chaos) struct Figures {
     pub(in crate::chaos) read_bytes: u64,
 }
 
-impl Figures {
+impl OperationStats {
     fn count(&mut self, outcome: &Outcome) {
         match outcome {
             Outcome::Refused(_) => self.refused += 1,
@@ -43,7 +43,7 @@ impl Figures {
         }
     }
 
-    pub(in crate::chaos) fn add(&mut self, other: Figures) {
+    pub(in crate::chaos) fn add(&mut self, other: OperationStats) {
         self.done += other.done;
         self.refused += other.refused;
         self.failed += other.failed;
@@ -83,24 +83,24 @@ pub(in crate::chaos) fn habits(seed: u64, servers: u16, restores: bool) -> Habit
 }
 
 /// The running file and namespace workload.
-pub(in crate::chaos) type Crowd = Team<(User, Figures)>;
+pub(in crate::chaos) type FileWorkload = Team<(User, OperationStats)>;
 
-impl Crowd {
+impl FileWorkload {
     /// Starts the users of a round.
-    pub(in crate::chaos) fn start(round: &Round<'_>) -> Crowd {
+    pub(in crate::chaos) fn start(round: &Round<'_>) -> FileWorkload {
         let mut crowd = Team::new();
         let (first, end) = (round.number * USERS, (round.number + 1) * USERS);
         for number in first..end {
             let steps = steps(&mut round.rng(&format!("user{number}")), round.habits, number, end);
-            crowd.send(round, |worker| live(worker, number, steps));
+            crowd.send(round, |worker| run_user(worker, number, steps));
         }
         crowd
     }
 
     /// Stops the users after their current operations, and drops their clients so that no more requests are
     /// sent.
-    pub(in crate::chaos) async fn disperse(mut self, violations: &Violations) -> (Vec<User>, Figures) {
-        let mut figures = Figures::default();
+    pub(in crate::chaos) async fn stop_users(mut self, violations: &Violations) -> (Vec<User>, OperationStats) {
+        let mut figures = OperationStats::default();
         let mut users = Vec::new();
         for (user, told) in self.stop(violations).await {
             users.push(user);
@@ -111,12 +111,12 @@ impl Crowd {
     }
 }
 
-async fn live(mut worker: Worker, number: usize, steps: Vec<Step>) -> (User, Figures) {
+async fn run_user(mut worker: Worker, number: usize, steps: Vec<Step>) -> (User, OperationStats) {
     let mut user = User { number, model: Model::default() };
-    let mut figures = Figures::default();
+    let mut figures = OperationStats::default();
     let mut client = client(&worker.entry);
     for step in steps {
-        if !worker.goes_on(step.pause_ms).await {
+        if !worker.should_continue(step.pause_ms).await {
             break;
         }
         let operation = step.operation;

@@ -24,9 +24,9 @@ use crate::chaos::cluster::{Processes, client};
 pub(in crate::chaos) const WRITERS: usize = 3;
 /// A follower must read all acknowledged records within this time after healing. It retries a silent server
 /// only after 30 s.
-const FOLLOWED_WITHIN: Duration = Duration::from_secs(40);
+const FOLLOW_TIMEOUT: Duration = Duration::from_secs(40);
 /// Interval at which a follower retries a missing file, and at which its progress is polled.
-const LOOK_EVERY: Duration = Duration::from_millis(100);
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 /// Statistics of the append workload.
 #[derive(Clone, Copy, Debug, Default)]
@@ -78,7 +78,7 @@ impl Writers {
                 path.push_str(&format!("-{}", round.number));
                 paths.insert(path.clone());
             }
-            team.send(round, |worker| live(worker, ledger.clone(), steps));
+            team.send(round, |worker| run_writer(worker, ledger.clone(), steps));
         }
         for path in paths {
             let (client, ledger) = (client(&round.entry), ledger.clone());
@@ -87,7 +87,7 @@ impl Writers {
                     // If the file does not exist yet or was unreachable for too long, the follower starts
                     // again.
                     let _ = follow(&client, &path, &ledger).await;
-                    tokio::time::sleep(LOOK_EVERY).await;
+                    tokio::time::sleep(POLL_INTERVAL).await;
                 }
             });
         }
@@ -107,11 +107,11 @@ impl Writers {
         }
         let start = Instant::now();
         while let Some((path, read, end)) = self.logs.ledger.lagging() {
-            if start.elapsed() > FOLLOWED_WITHIN {
+            if start.elapsed() > FOLLOW_TIMEOUT {
                 violations.add(NAME, format!("{path}: a follower has {read} of {end} acknowledged bytes"));
                 break;
             }
-            tokio::time::sleep(LOOK_EVERY).await;
+            tokio::time::sleep(POLL_INTERVAL).await;
         }
         self.followers.shutdown().await;
         records.followed_bytes = self.logs.ledger.followed();
@@ -119,15 +119,15 @@ impl Writers {
     }
 }
 
-async fn live(mut worker: Worker, ledger: Ledger, steps: Vec<Step>) -> Records {
+async fn run_writer(mut worker: Worker, ledger: Ledger, steps: Vec<Step>) -> Records {
     let mut records = Records::default();
     let mut client = client(&worker.entry);
     for step in steps {
-        if !worker.goes_on(step.pause_ms).await {
+        if !worker.should_continue(step.pause_ms).await {
             break;
         }
         let operation = step.operation;
-        let least = ledger.begin(&operation);
+        let min = ledger.begin(&operation);
         let Some(outcome) = worker.attempt(&mut client, &operation).await else {
             // The ledger already treats the begun operation as possibly applied.
             continue;
@@ -136,7 +136,7 @@ async fn live(mut worker: Worker, ledger: Ledger, steps: Vec<Step>) -> Records {
         if let Outcome::Broken(text) = &outcome {
             worker.violations.add("no-wrong-bytes", text);
         }
-        if let Err(text) = ledger.learn(&operation, &outcome, least) {
+        if let Err(text) = ledger.learn(&operation, &outcome, min) {
             worker.violations.add(NAME, text);
         }
     }

@@ -52,6 +52,6 @@ fn check_limit(limit: Limit<'_, '_>) -> Result<(), MasterError> {
     }
 }
 
-fn too_many(what: Arguments<'_>, most: usize) -> Result<(), MasterError> {
-    Err(MasterError::InvalidArgument(format!("{what}; at most {most} are allowed")))
+fn too_many(what: Arguments<'_>, max: usize) -> Result<(), MasterError> {
+    Err(MasterError::InvalidArgument(format!("{what}; at most {max} are allowed")))
 }

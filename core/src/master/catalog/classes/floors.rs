@@ -178,7 +178,8 @@ impl Catalog {
             return true;
         }
         let replicas = self.default_replicas(to);
-        let current = self.said_of(to, replicas).0.map_or(default_class(replicas), |(_, current)| current);
+        let current =
+            self.resolve_class(to, replicas).0.map_or(default_class(replicas), |(_, current)| current);
         best(keeping, current) == keeping
     }
 }

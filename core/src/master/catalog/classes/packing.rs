@@ -2,7 +2,7 @@
 
 use alloc::collections::BTreeMap;
 
-use super::{best, if_held};
+use super::{best, target_if_in_snapshot};
 use crate::id::{ChunkId, FileId};
 use crate::master::catalog::Catalog;
 use crate::master::catalog::names::node::Node;
@@ -57,7 +57,7 @@ impl SharedDemand {
     /// The least that satisfies all users. Deleted files and packs count like snapshots: they allow erasure coding, which is as safe, and nothing lower.
     pub(in crate::master) fn keeping(&self) -> Option<Keeping> {
         match (self.files, self.held) {
-            (Some((_, asked)), Some(held)) => Some(if_held(asked, held)),
+            (Some((_, asked)), Some(held)) => Some(target_if_in_snapshot(asked, held)),
             (files, held) => files.map(|(_, asked)| asked).or(held),
         }
     }
@@ -76,14 +76,14 @@ impl Catalog {
 
     /// The key of a file that is to be stored as `keeping` says.
     pub(super) fn class_key(&self, id: FileId, keeping: Keeping) -> PackKey {
-        let age = || Some(self.classes.ages.said.get(&self.said_of(id, 0).0?.0)?.after_ms);
+        let age = || Some(self.classes.ages.assigned.get(&self.resolve_class(id, 0).0?.0)?.after_ms);
         let age = if keeping.class == StorageClass::Cold { age() } else { None };
         PackKey::of_class(keeping, age.unwrap_or(0))
     }
 
     /// Adds pack keys to the file attributes in a reply. They are not logged, so a repeated reply has the current ones.
     pub(in crate::master) fn fill_pack_keys(&self, reply: &mut MasterReply) {
-        if self.classes.said.is_empty() {
+        if self.classes.assigned.is_empty() {
             return;
         }
         match reply {

@@ -3,7 +3,7 @@
 use alloc::vec::Vec;
 
 use super::floors::Floor;
-use super::{best, if_held};
+use super::{best, target_if_in_snapshot};
 use crate::id::FileId;
 use crate::master::catalog::Catalog;
 use crate::master::catalog::names::namespace::{NOWHERE, ROOT};
@@ -35,7 +35,7 @@ pub(super) fn default_class(replicas: u8) -> Keeping {
 impl Catalog {
     /// The class that applies to a file or directory, and whether a path leads to it. `None` is the default class, which has `default_replicas`.
     /// Callers that need only the medium may pass 0.
-    pub(in crate::master::catalog) fn said_of(
+    pub(in crate::master::catalog) fn resolve_class(
         &self,
         id: FileId,
         default_replicas: u8,
@@ -67,7 +67,7 @@ impl Catalog {
     /// The files and directories whose `cold` settings decide when the chunks of a cold file are erasure-coded.
     pub(super) fn cold_sources(&self, id: FileId) -> Vec<FileId> {
         if self.rules.level < levels::SAFETY {
-            return self.said_of(id, 0).0.into_iter().map(|(source, _)| source).collect();
+            return self.resolve_class(id, 0).0.into_iter().map(|(source, _)| source).collect();
         }
         let classes = self.name_classes(id).into_iter().filter_map(|name| name.nearest);
         classes.filter(|(_, keeping)| keeping.class == StorageClass::Cold).map(|(source, _)| source).collect()
@@ -115,7 +115,8 @@ impl Catalog {
 
     /// A class that is set on a node hides the node's own floor and everything above it.
     fn visit(&self, id: FileId, found: &mut NameClass) {
-        found.nearest = found.nearest.or_else(|| self.classes.said.get(&id).map(|keeping| (id, *keeping)));
+        found.nearest =
+            found.nearest.or_else(|| self.classes.assigned.get(&id).map(|keeping| (id, *keeping)));
         if found.nearest.is_none()
             && let Some(floor) = self.classes.floors.get(id)
         {
@@ -128,11 +129,11 @@ impl Catalog {
 
     /// The class of one name, raised to its floor.
     fn with_floor(&self, name: NameClass, default: Keeping) -> Option<Source> {
-        let of_root = || self.classes.said.get(&ROOT).copied().unwrap_or(default);
+        let of_root = || self.classes.assigned.get(&ROOT).copied().unwrap_or(default);
         let floors = name.floor.class.into_iter().chain(name.floor.includes_default.then(of_root));
         let Some(minimum) = floors.reduce(best) else { return name.nearest };
         match name.nearest {
-            Some((source, keeping)) => Some((source, if_held(keeping, minimum))),
+            Some((source, keeping)) => Some((source, target_if_in_snapshot(keeping, minimum))),
             None => Some((name.floor_at, best(default, minimum))).filter(|(_, keeping)| *keeping != default),
         }
     }

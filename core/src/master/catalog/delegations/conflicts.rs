@@ -17,20 +17,20 @@ use crate::master::catalog::names::namespace::ROOT;
 use crate::master::command::{Change, Touch};
 use crate::message::{Edit, MasterRequest};
 use crate::mount::MAX_LINKS;
-use crate::requests::Tells;
+use crate::requests::Subject;
 
 /// Collects the delegated directories that a request touches.
-struct Door<'a> {
+struct ConflictCheck<'a> {
     catalog: &'a Catalog,
     client: Option<ClientId>,
     /// The directories to check against, and their holders.
-    lent: &'a BTreeMap<FileId, FileId>,
+    delegated: &'a BTreeMap<FileId, FileId>,
     touched: BTreeSet<FileId>,
 }
 
-impl Door<'_> {
+impl ConflictCheck<'_> {
     fn file(&mut self, id: FileId) {
-        self.touched.extend(self.catalog.ancestry(id).filter(|id| self.lent.contains_key(id)));
+        self.touched.extend(self.catalog.ancestry(id).filter(|id| self.delegated.contains_key(id)));
     }
 
     fn path(&mut self, path: &str) {
@@ -51,7 +51,8 @@ impl Door<'_> {
         let Catalog { namespace, .. } = self.catalog;
         self.file(id);
         if namespace.node(id).is_some_and(|node| node.directory().is_some()) {
-            self.touched.extend(self.lent.keys().filter(|lent| namespace.is_below(**lent, id)));
+            self.touched
+                .extend(self.delegated.keys().filter(|delegated| namespace.is_below(**delegated, id)));
         }
     }
 
@@ -67,13 +68,13 @@ impl Door<'_> {
         let Some(listed) = self.catalog.node_at(path) else { return };
         let is_entry =
             |id: &&FileId| self.catalog.namespace.node(**id).is_some_and(|node| node.parent == listed);
-        self.touched.extend(self.lent.keys().filter(is_entry));
+        self.touched.extend(self.delegated.keys().filter(is_entry));
     }
 
     /// Drops the conflicts found so far with delegations of the requesting client.
-    fn let_own_pass(&mut self) {
-        let holders = &self.catalog.loans.holders;
-        let client_of = |directory: &FileId| Some(holders.get(self.lent.get(directory)?)?.client);
+    fn ignore_own_delegations(&mut self) {
+        let holders = &self.catalog.delegations.holders;
+        let client_of = |directory: &FileId| Some(holders.get(self.delegated.get(directory)?)?.client);
         self.touched.retain(|directory| client_of(directory) != self.client);
     }
 
@@ -85,7 +86,7 @@ impl Door<'_> {
             self.file(id)
         }
         if self.catalog.namespace.node(id).is_some_and(|node| node.directory().is_none()) {
-            self.let_own_pass();
+            self.ignore_own_delegations();
         }
     }
 
@@ -93,7 +94,7 @@ impl Door<'_> {
         // Compaction moves do not change any file's content.
         let changes = edits.iter().filter(|edit| !matches!(edit, Edit::Move { .. }));
         changes.filter_map(Edit::file).for_each(|file| self.file(file));
-        self.let_own_pass();
+        self.ignore_own_delegations();
         for edit in edits {
             if let Edit::Make { path, .. } = edit {
                 self.path(path);
@@ -121,41 +122,41 @@ impl Door<'_> {
 
     fn read(&mut self, request: &MasterRequest) {
         match request.rules().tells {
-            Tells::Nothing => {}
-            Tells::Path(path) => self.path(path),
-            Tells::Target(path) => self.followed(path),
-            Tells::Tree(path) => self.tree_at(path),
-            Tells::File(file) => {
+            Subject::Nothing => {}
+            Subject::Path(path) => self.path(path),
+            Subject::Target(path) => self.followed(path),
+            Subject::Tree(path) => self.tree_at(path),
+            Subject::File(file) => {
                 self.file(self.catalog.file_of(file));
             }
         }
         match request {
             MasterRequest::List { path, .. } => self.entries(path),
             // Any holder may have queued deletions.
-            MasterRequest::ListTrash { .. } => self.touched.extend(self.lent.keys()),
+            MasterRequest::ListTrash { .. } => self.touched.extend(self.delegated.keys()),
             _ => {}
         }
-        self.let_own_pass();
+        self.ignore_own_delegations();
     }
 }
 
 impl Catalog {
     /// Returns the holders that must return their delegations before `change` can be applied.
-    pub(in crate::master) fn lent_against(
+    pub(in crate::master) fn conflicting_holders(
         &self,
         client: Option<ClientId>,
         change: &Change,
     ) -> BTreeSet<FileId> {
-        self.at_door(client, |door| door.change(change))
+        self.find_conflicts(client, |door| door.change(change))
     }
 
     /// Returns the holders that must return their delegations before a read request can be served.
-    pub(in crate::master) fn lent_against_read(
+    pub(in crate::master) fn conflicting_holders_for_read(
         &self,
         client: ClientId,
         request: &MasterRequest,
     ) -> BTreeSet<FileId> {
-        self.at_door(Some(client), |door| door.read(request))
+        self.find_conflicts(Some(client), |door| door.read(request))
     }
 
     /// Returns the permission error of a change, if no holder's steps could alter it. This keeps an
@@ -177,23 +178,27 @@ impl Catalog {
     ) -> BTreeSet<FileId> {
         self.touched(directories, client, |door| {
             door.change(change);
-            door.let_own_pass();
+            door.ignore_own_delegations();
         })
     }
 
-    fn at_door(&self, client: Option<ClientId>, ask: impl FnOnce(&mut Door<'_>)) -> BTreeSet<FileId> {
-        let lent = &self.loans.lent;
-        self.touched(lent, client, ask).iter().map(|directory| lent[directory]).collect()
+    fn find_conflicts(
+        &self,
+        client: Option<ClientId>,
+        ask: impl FnOnce(&mut ConflictCheck<'_>),
+    ) -> BTreeSet<FileId> {
+        let delegated = &self.delegations.delegated;
+        self.touched(delegated, client, ask).iter().map(|directory| delegated[directory]).collect()
     }
 
     fn touched(
         &self,
-        lent: &BTreeMap<FileId, FileId>,
+        delegated: &BTreeMap<FileId, FileId>,
         client: Option<ClientId>,
-        ask: impl FnOnce(&mut Door<'_>),
+        ask: impl FnOnce(&mut ConflictCheck<'_>),
     ) -> BTreeSet<FileId> {
-        let mut door = Door { catalog: self, client, lent, touched: BTreeSet::new() };
-        if !lent.is_empty() {
+        let mut door = ConflictCheck { catalog: self, client, delegated, touched: BTreeSet::new() };
+        if !delegated.is_empty() {
             ask(&mut door);
         }
         door.touched
@@ -202,7 +207,7 @@ impl Catalog {
     /// Returns the holder of the delegation that covers a node. There is at most one: delegations never nest,
     /// and they end before a file gets a second name.
     pub(super) fn holder_above(&self, id: FileId) -> Option<FileId> {
-        self.ancestry(id).find_map(|id| self.loans.lent.get(&id).copied())
+        self.ancestry(id).find_map(|id| self.delegations.delegated.get(&id).copied())
     }
 
     /// Iterates over a node and then its ancestors.

@@ -8,11 +8,11 @@ use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::vec::Vec;
 use serde::{Deserialize, Serialize};
 
-use super::MAX_LOANS;
+use super::MAX_DELEGATIONS;
 use crate::id::{ClientId, FileId};
 use crate::master::catalog::{Catalog, Event};
 use crate::master::command::Change;
-use crate::message::{Edit, LentChange, Step};
+use crate::message::{DelegatedChange, Edit, Step};
 use crate::reached;
 use crate::time::UnixMs;
 
@@ -74,11 +74,11 @@ impl Catalog {
             return;
         }
         // Every change of a tree is checked against all revoked directories, so their number is bounded.
-        if self.revoked.directories.len().max(self.revoked.len()) >= MAX_LOANS {
+        if self.revoked.directories.len().max(self.revoked.len()) >= MAX_DELEGATIONS {
             return self.commit_end_pack(holder, at, events);
         }
         self.revoked.holders.insert(holder, self.namespace.reserve(0));
-        self.revoked.directories.extend(self.loans.lent.extract_if(.., |_, its| *its == holder));
+        self.revoked.directories.extend(self.delegations.delegated.extract_if(.., |_, its| *its == holder));
     }
 
     /// Whether a node lies in a directory in which a revoked holder may still replay steps.
@@ -121,7 +121,7 @@ impl Catalog {
             | Change::SetClass { .. }
             | Change::SetCold { .. } => true,
             Change::Changes { steps, .. } => {
-                matches!(steps[..], [Step { change: LentChange::Borrow { .. }, .. }])
+                matches!(steps[..], [Step { change: DelegatedChange::Borrow { .. }, .. }])
             }
             Change::Unlink { path, .. }
             | Change::Delete { path, .. }

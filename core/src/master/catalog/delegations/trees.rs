@@ -17,15 +17,15 @@ use crate::mount::numbered;
 
 /// A tree is listed in one step and one response. These limits keep that to a few milliseconds, and the
 /// listing within the message size.
-const MOST_NAMES: u64 = 10_000;
-const MOST_BYTES: usize = 2 << 20;
+const MAX_TREE_NAMES: u64 = 10_000;
+const MAX_LISTING_BYTES: usize = 2 << 20;
 
 /// An upper bound on the encoded size of the numeric fields of a [`FileStatus`].
 const NUMBERS_BYTES: usize = 100;
 
 /// Returns the error that declines a delegation. The mount then sends each change in that directory to the
 /// master.
-pub fn not_lent() -> MasterError {
+pub fn not_delegated() -> MasterError {
     MasterError::InvalidArgument("that directory is not delegated".into())
 }
 
@@ -34,9 +34,10 @@ impl Catalog {
     pub(super) fn check_tree(&self, plan: Steps<'_>, top: FileId) -> Result<(), MasterError> {
         check_options(plan.options)?;
         self.stat(plan.identity, &numbered(top))?;
-        let node = self.namespace.node(top).ok_or_else(not_lent)?;
-        let is_small = node.directory().is_some_and(|it| it.below.files + it.below.directories <= MOST_NAMES);
-        let may_be_lent = is_small
+        let node = self.namespace.node(top).ok_or_else(not_delegated)?;
+        let is_small =
+            node.directory().is_some_and(|it| it.below.files + it.below.directories <= MAX_TREE_NAMES);
+        let may_delegate = is_small
             // This excludes the root and deleted directories.
             && self.path_of(node.parent).is_some()
             && self.namespace.owns(plan.identity, &node)
@@ -45,10 +46,10 @@ impl Catalog {
             && !self.overlaps_revoked(top)
             && !self.has_snapshots_below(top)
             && self.tree(plan.identity, top).is_some();
-        may_be_lent.then_some(()).ok_or_else(not_lent)
+        may_delegate.then_some(()).ok_or_else(not_delegated)
     }
 
-    /// Lists a tree in the form of [`Loan::below`](crate::message::Loan::below). Returns `None` if it cannot
+    /// Lists a tree in the form of [`Delegation::below`](crate::message::Loan::below). Returns `None` if it cannot
     /// be delegated.
     pub(super) fn tree(&self, identity: &Identity, top: FileId) -> Option<Vec<FileStatus>> {
         let (mut below, mut due, mut bytes) = (Vec::new(), VecDeque::from([top]), 0);
@@ -59,7 +60,7 @@ impl Catalog {
                 let status = self.status_for(identity, id, &node, &name);
                 bytes +=
                     NUMBERS_BYTES + name.len() + status.owner.len() + status.group.len() + status.notes.len();
-                (bytes <= MOST_BYTES).then_some(())?;
+                (bytes <= MAX_LISTING_BYTES).then_some(())?;
                 due.extend(status.directory.then_some(id));
                 below.push(status);
             }
@@ -79,8 +80,8 @@ impl Catalog {
         // A hard link's other names may be anywhere.
         !matches!(node.kind, Kind::Name(_))
             && self.namespace.owns(identity, node)
-            && !self.loans.lent.contains_key(&id)
-            && !self.classes.is_said_of(id)
+            && !self.delegations.delegated.contains_key(&id)
+            && !self.classes.has_own_class(id)
             && self.tails.chunk(id).is_none()
             // A locked file is in use, possibly on another host.
             && !self.locks.is_locked(id)

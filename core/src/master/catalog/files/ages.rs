@@ -9,10 +9,10 @@ use crate::id::{ChunkId, FileId};
 use crate::time::UnixMs;
 
 /// The minimum spacing of samples.
-const LEAST_MS: u64 = 1_000;
+const MIN_SAMPLE_INTERVAL_MS: u64 = 1_000;
 /// Older samples are spaced by at most their age divided by this. A few hundred then cover decades, and
 /// encoding is late by at most a sixteenth of a chunk's age.
-const FINENESS: u64 = 16;
+const SAMPLE_AGE_DIVISOR: u64 = 16;
 
 /// The `cold` age setting of a file or directory.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
@@ -25,7 +25,7 @@ pub(in crate::master::catalog) struct ColdAge {
 /// All age settings, and the samples. Sampling starts when the class `cold` is first set.
 #[derive(Clone, Debug, Default, Hash, Serialize, Deserialize)]
 pub(in crate::master::catalog) struct Ages {
-    pub(in crate::master::catalog) said: BTreeMap<FileId, ColdAge>,
+    pub(in crate::master::catalog) assigned: BTreeMap<FileId, ColdAge>,
     /// Samples: at each time, all chunks below the given id existed.
     notes: Vec<(UnixMs, ChunkId)>,
 }
@@ -41,7 +41,9 @@ impl Ages {
         self.notes.iter_mut().rev().take_while(|(at, _)| *at > now).for_each(|(at, _)| *at = now);
         match self.notes.last_mut() {
             Some((_, last)) if *last == next => {}
-            Some(last) if last.0.0 / LEAST_MS == now.0 / LEAST_MS => *last = (now, next),
+            Some(last) if last.0.0 / MIN_SAMPLE_INTERVAL_MS == now.0 / MIN_SAMPLE_INTERVAL_MS => {
+                *last = (now, next)
+            }
             _ => {
                 self.thin_out(now);
                 self.notes.push((now, next));
@@ -55,7 +57,7 @@ impl Ages {
         let mut kept: Vec<(UnixMs, ChunkId)> = Vec::with_capacity(self.notes.len() + 1);
         for note in self.notes.drain(..) {
             if let [.., before, _] = kept[..]
-                && note.0.0 - before.0.0 <= (now.0 - note.0.0) / FINENESS
+                && note.0.0 - before.0.0 <= (now.0 - note.0.0) / SAMPLE_AGE_DIVISOR
             {
                 kept.pop();
             }
@@ -65,14 +67,16 @@ impl Ages {
     }
 
     /// Returns the first chunk id that is too young for encoding, for a file that was last written at
-    /// `modified` and gets its class from the node `said`.
+    /// `modified` and gets its class from the node `assigned`.
     pub(in crate::master::catalog) fn first_young(
         &self,
-        said: FileId,
+        assigned: FileId,
         modified: UnixMs,
         now: UnixMs,
     ) -> ChunkId {
-        let Some(ColdAge { after_ms, before }) = self.said.get(&said).copied() else { return ChunkId(0) };
+        let Some(ColdAge { after_ms, before }) = self.assigned.get(&assigned).copied() else {
+            return ChunkId(0);
+        };
         let is_old = |at: UnixMs| now.0.saturating_sub(at.0) >= after_ms;
         if is_old(modified) {
             return ChunkId(u64::MAX);
@@ -90,12 +94,12 @@ mod tests {
     const YEAR: u64 = 365 * 24;
 
     fn first_young(ages: &mut Ages, after_hours: u64, hour: u64) -> u64 {
-        ages.said.insert(FileId(1), ColdAge { after_ms: after_hours * HOUR, before: ChunkId(0) });
+        ages.assigned.insert(FileId(1), ColdAge { after_ms: after_hours * HOUR, before: ChunkId(0) });
         ages.first_young(FileId(1), UnixMs(hour * HOUR), UnixMs(hour * HOUR)).0
     }
 
     #[test]
-    fn a_year_takes_few_notes_and_no_chunk_is_old_too_soon_or_much_too_late() {
+    fn a_year_needs_few_samples_and_chunk_ages_stay_accurate() {
         let mut ages = Ages::default();
         // Chunk n is allocated in hour n.
         (1..=YEAR).for_each(|hour| ages.note(UnixMs(hour * HOUR), ChunkId(hour + 1)));
@@ -107,7 +111,7 @@ mod tests {
     }
 
     #[test]
-    fn chunks_age_that_came_while_the_clock_was_ahead() {
+    fn chunks_allocated_while_the_clock_was_ahead_still_age() {
         let mut ages = Ages::default();
         ages.note(UnixMs(HOUR), ChunkId(1));
         ages.note(UnixMs(YEAR * HOUR), ChunkId(9));

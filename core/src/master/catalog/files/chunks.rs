@@ -12,8 +12,8 @@ use alloc::vec::Vec;
 use serde::{Deserialize, Serialize};
 
 use crate::id::{ChunkId, ChunkVersion, Durability, ExclusiveWriter, FileId, UploadId};
-use crate::master::catalog::files::stripes::{GroupRole, Groups, unowned};
 use crate::master::catalog::files::snapshot_only::SnapshotOnly;
+use crate::master::catalog::files::stripes::{ShardRole, Stripes, unowned};
 use crate::master::catalog::id_leap::Leap;
 use crate::message::{Keeping, Member, SealedChunk, StorageClass};
 use crate::tree::Tree;
@@ -38,7 +38,7 @@ pub struct Chunk {
     /// The storage class, which determines where the replicas are placed.
     pub class: StorageClass,
     /// The stripe that the chunk is a shard of, and its role there.
-    pub group: Option<(ChunkId, GroupRole)>,
+    pub group: Option<(ChunkId, ShardRole)>,
 }
 
 /// Whether a chunk can still grow.
@@ -86,8 +86,8 @@ impl Chunk {
     }
 
     /// Whether this is a data chunk that is protected by parity instead of additional replicas.
-    pub fn is_coded(&self) -> bool {
-        self.class == StorageClass::Cold && matches!(self.group, Some((_, GroupRole::Data)))
+    pub fn is_encoded(&self) -> bool {
+        self.class == StorageClass::Cold && matches!(self.group, Some((_, ShardRole::Data)))
     }
 
     /// Whether files or snapshots may refer to the chunk. False for parity and for dead shards.
@@ -104,7 +104,7 @@ impl Chunk {
 
     /// Returns the number of replicas that the chunk should have now.
     pub fn replicas(&self) -> u8 {
-        if self.is_coded() { 1 } else { self.goal }
+        if self.is_encoded() { 1 } else { self.goal }
     }
 
     /// The chunk's identity, if it is sealed.
@@ -211,7 +211,7 @@ pub(in crate::master::catalog) struct ChunkTable {
     #[serde(skip)]
     pub(in crate::master::catalog) kept: SnapshotOnly,
     #[serde(skip)]
-    pub(in crate::master::catalog) groups: Groups,
+    pub(in crate::master::catalog) groups: Stripes,
 }
 
 impl Default for ChunkTable {
@@ -227,7 +227,7 @@ impl Default for ChunkTable {
             dead_bytes: 0,
             scratch: 0,
             kept: SnapshotOnly::default(),
-            groups: Groups::default(),
+            groups: Stripes::default(),
         }
     }
 }
@@ -262,7 +262,7 @@ impl ChunkTable {
             ChunkState::Sealed { length, crc: u32::from_le_bytes(*row.first_chunk()?) }
         };
         let group = match (flags >> ROLE).checked_sub(1) {
-            Some(role) => Some((ChunkId(take(&mut row.get(4..)?)?), *GroupRole::ALL.get(role as usize)?)),
+            Some(role) => Some((ChunkId(take(&mut row.get(4..)?)?), *ShardRole::ALL.get(role as usize)?)),
             None => None,
         };
         let class = match flags & (HOT | SCRATCH | COLD) {
@@ -323,7 +323,7 @@ impl ChunkTable {
     }
 
     /// Whether this log allocated the id and knows the chunk's fate.
-    pub(in crate::master::catalog) fn gave_out(&self, chunk: ChunkId) -> bool {
+    pub(in crate::master::catalog) fn has_allocated(&self, chunk: ChunkId) -> bool {
         let before = self.gaps.partition_point(|(from, _)| *from <= chunk);
         chunk < self.next && self.gaps[..before].last().is_none_or(|(_, to)| chunk >= *to)
     }
@@ -337,7 +337,7 @@ impl ChunkTable {
     /// Gives up ownership of a removed chunk that was incomplete in the accepted backup. This log must not
     /// delete data that the longer log stored under that id.
     pub(in crate::master::catalog) fn disown(&mut self, chunk: ChunkId) {
-        if self.is_of_backup(chunk) && self.gave_out(chunk) && self.chunk(chunk).is_none() {
+        if self.is_of_backup(chunk) && self.has_allocated(chunk) && self.chunk(chunk).is_none() {
             let place = self.gaps.partition_point(|(from, _)| *from <= chunk);
             self.gaps.insert(place, (chunk, ChunkId(chunk.0 + 1)));
         }
@@ -373,7 +373,7 @@ impl ChunkTable {
         owner: Owner,
         in_parts: bool,
     ) -> ChunkId {
-        let id = self.allot(1);
+        let id = self.allocate_ids(1);
         let (class, group) = (class.while_young(), None);
         let open = Arc::new(open);
         self.open.insert(id, open.clone());
@@ -384,7 +384,7 @@ impl ChunkTable {
     }
 
     /// Allocates `count` consecutive ids and returns the first.
-    pub(super) fn allot(&mut self, count: u64) -> ChunkId {
+    pub(super) fn allocate_ids(&mut self, count: u64) -> ChunkId {
         let id = self.next;
         self.next = ChunkId(id.0 + count);
         id
@@ -392,7 +392,7 @@ impl ChunkTable {
 
     /// Sets or clears a chunk's stripe. A parity chunk or dead shard exists only for its stripe, and is
     /// removed instead.
-    pub(super) fn set_group(&mut self, id: ChunkId, group: Option<(ChunkId, GroupRole)>) {
+    pub(super) fn set_stripe(&mut self, id: ChunkId, group: Option<(ChunkId, ShardRole)>) {
         let Some(chunk) = self.chunk(id) else { return };
         if group.is_none() {
             self.groups.bytes.count(&chunk, u64::saturating_sub);
@@ -454,7 +454,7 @@ impl ChunkTable {
     }
 
     /// Converts a sealed chunk to a partially referenced one, which counts bytes instead of references.
-    pub(in crate::master::catalog) fn use_in_parts(&mut self, id: ChunkId) {
+    pub(in crate::master::catalog) fn make_partially_referenced(&mut self, id: ChunkId) {
         let Some(mut chunk) = self.chunk(id).filter(|chunk| !chunk.in_parts) else { return };
         let ChunkState::Sealed { length, .. } = chunk.state else { return };
         self.shared_bytes -= chunk.bytes() * chunk.refs.saturating_sub(1);
@@ -471,7 +471,7 @@ impl ChunkTable {
     /// partially referenced.
     pub(in crate::master::catalog) fn share(&mut self, id: ChunkId, file: FileId, length: u32) {
         if let Some(mut chunk) = self.chunk(id) {
-            let was_kept = self.keep_no_more(id, &chunk);
+            let was_kept = self.clear_snapshot_only(id, &chunk);
             if chunk.in_parts {
                 chunk.refs += u64::from(length);
                 return self.put(id, &chunk);
@@ -546,7 +546,7 @@ impl ChunkTable {
         self.scratch -= chunk.scratch();
         self.open.remove(&id);
         match chunk.group.zip(chunk.sealed(id)) {
-            Some(((group, _), sealed)) => self.put(id, &unowned(sealed, (group, GroupRole::Dead))),
+            Some(((group, _), sealed)) => self.put(id, &unowned(sealed, (group, ShardRole::Dead))),
             None => drop(self.chunks.remove(&key(id.0))),
         }
     }
@@ -565,7 +565,7 @@ impl ChunkTable {
 
     /// Clears a chunk's snapshot-only state, because it is referenced again or about to be freed. Returns
     /// whether it was snapshot-only.
-    fn keep_no_more(&mut self, id: ChunkId, chunk: &Chunk) -> bool {
+    fn clear_snapshot_only(&mut self, id: ChunkId, chunk: &Chunk) -> bool {
         let was_kept = self.kept.chunks.remove(&id).is_some();
         if was_kept {
             self.kept.bytes = self.kept.bytes.saturating_sub(chunk.bytes());
@@ -576,12 +576,12 @@ impl ChunkTable {
 
     /// Frees a snapshot-only chunk that no snapshot needs, provided that it has been unreferenced since
     /// record `since`.
-    pub(in crate::master::catalog) fn free_kept(&mut self, id: ChunkId, since: u64) -> bool {
+    pub(in crate::master::catalog) fn free_snapshot_only(&mut self, id: ChunkId, since: u64) -> bool {
         let Some(chunk) = self.chunk(id).filter(|_| self.kept.chunks.get(&id).is_some_and(|at| *at <= since))
         else {
             return false;
         };
-        self.keep_no_more(id, &chunk);
+        self.clear_snapshot_only(id, &chunk);
         self.forget(id, &chunk);
         true
     }

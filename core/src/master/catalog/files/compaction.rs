@@ -30,7 +30,7 @@ impl Catalog {
         }
         let changed = || MasterError::Changed(id.to_string());
         // A file that is being freed must not change.
-        self.check_way(plan.identity, *id).map_err(|_| changed())?;
+        self.check_ancestors(plan.identity, *id).map_err(|_| changed())?;
         let node = self.namespace.node(*id).filter(|_| !self.packs.contains(id)).ok_or_else(changed)?;
         let file = node.file().ok_or_else(changed)?.clone();
         let old = Extent { chunk: *chunk, offset: *from, length: piece.length };
@@ -45,7 +45,7 @@ impl Catalog {
         self.check_moved(plan, &file, piece)?;
         let new = self.extent_of(plan.pack, piece)?;
         let (length, content, at) = (file.length, file.content.unwrap_or(*id), node.modified);
-        let joins = self.joins_parts();
+        let joins = self.has_joined_level();
         let touched = node.changed.filter(|_| joins);
         self.namespace.change(*id, node, at, |extents, file| {
             extents.replace(*id, file, (*offset, to), &[new], joins);
@@ -55,7 +55,7 @@ impl Catalog {
             node.changed = touched;
             self.namespace.put(*id, &node);
         }
-        self.chunks.use_in_parts(old.chunk);
+        self.chunks.make_partially_referenced(old.chunk);
         self.chunks.share(new.chunk, *id, new.length);
         self.raise_goals(*id, &[new], events);
         match keep {
@@ -72,7 +72,7 @@ impl Catalog {
         file: &File,
         piece: &Piece,
     ) -> Result<(), MasterError> {
-        if file.length == u64::from(piece.length) && !file.is_unsummed && file.crc != piece.crc {
+        if file.length == u64::from(piece.length) && !file.is_crc_unknown && file.crc != piece.crc {
             // The copy is corrupt or the original was misread. In either case, keep the old data.
             return Err(MasterError::InvalidArgument(
                 "the moved data does not match the file's checksum".into(),

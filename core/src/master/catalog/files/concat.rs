@@ -97,7 +97,7 @@ impl Catalog {
             let node = names.node(id);
             let Some(file) = node.as_ref().and_then(Node::file) else { continue };
             extents.extend(names.extents.from(id, file, 0).map(|(_, _, extent)| extent));
-            new.sum_up(Some(file.crc).filter(|_| !file.is_unsummed), file.length);
+            new.extend_crc(Some(file.crc).filter(|_| !file.is_crc_unknown), file.length);
         }
         if let Some(replaced) = &plan.replaced {
             self.commit_discard(replaced, at);

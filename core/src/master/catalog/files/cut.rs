@@ -11,7 +11,7 @@ use crate::id::{ChunkId, FileId};
 use crate::master::catalog::Catalog;
 
 /// The maximum number of files and extents examined for one page, unless a single file has more.
-const LOOKS: usize = 20_000;
+const SCAN_BUDGET: usize = 20_000;
 
 impl Catalog {
     /// Returns up to `limit` files with missing data, in id order from `first`, each with its first affected
@@ -33,7 +33,7 @@ impl Catalog {
         let (mut found, mut next, mut looks) = (Vec::new(), first, 0);
         // Consecutive extents are usually in the same chunk, so cache the last lookup.
         let mut last = (ChunkId(0), u64::MAX);
-        while looks < LOOKS && found.len() < limit {
+        while looks < SCAN_BUDGET && found.len() < limit {
             let Some((id, node)) = self.namespace.node_from(next) else { return (found, None) };
             next = FileId(id.0 + 1);
             looks += 1;

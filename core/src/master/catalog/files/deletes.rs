@@ -26,9 +26,9 @@ impl Catalog {
         undelete_ms: u64,
     ) -> Result<Discard<'a>, MasterError> {
         let path = Path::parse(&file.path)?;
-        if self.joins_parts() {
+        if self.has_joined_level() {
             // Otherwise a path in a snapshot would be reported as missing, which callers treat as deleted.
-            self.check_present([&file.path, ""])?;
+            self.check_not_in_snapshot([&file.path, ""])?;
         }
         let (id, node) = self.removable(identity, &path)?;
         if node.directory().is_some() {
@@ -54,7 +54,7 @@ impl Catalog {
     }
 
     /// Returns for each file why it would not be deleted, or `None` if it would be.
-    pub(in crate::master) fn judge_deletes(
+    pub(in crate::master) fn precheck_deletes(
         &self,
         identity: &Identity,
         files: &[FileToDelete],

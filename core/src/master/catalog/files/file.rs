@@ -30,13 +30,13 @@ pub(in crate::master::catalog) struct File {
     /// The content id, if the file was overwritten. Otherwise the file's own id serves as its content id.
     pub(in crate::master::catalog) content: Option<FileId>,
     /// The file's checksum is unknown.
-    pub(in crate::master::catalog) is_unsummed: bool,
+    pub(in crate::master::catalog) is_crc_unknown: bool,
 }
 
 impl File {
     /// Returns an empty file.
     pub(in crate::master::catalog) fn new(options: StorageOptions) -> File {
-        File { length: 0, crc: 0, options, extents: 0, only: None, content: None, is_unsummed: false }
+        File { length: 0, crc: 0, options, extents: 0, only: None, content: None, is_crc_unknown: false }
     }
 
     /// Returns the extent of a single-extent file.
@@ -45,9 +45,9 @@ impl File {
     }
 
     /// Extends the file's checksum by `length` appended bytes, whose checksum is `crc` if known.
-    pub(in crate::master::catalog) fn sum_up(&mut self, crc: Option<u32>, length: u64) {
-        self.is_unsummed |= crc.is_none();
-        self.crc = if self.is_unsummed { 0 } else { payload::combine(self.crc, crc.unwrap_or(0), length) };
+    pub(in crate::master::catalog) fn extend_crc(&mut self, crc: Option<u32>, length: u64) {
+        self.is_crc_unknown |= crc.is_none();
+        self.crc = if self.is_crc_unknown { 0 } else { payload::combine(self.crc, crc.unwrap_or(0), length) };
     }
 }
 
@@ -272,7 +272,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn every_byte_is_found_in_its_extent(
+        fn every_offset_resolves_to_its_extent(
             lengths in proptest::collection::vec((0_u32..2, 1_u32..50), 0..300),
             others in 0_usize..3,
         ) {
@@ -304,7 +304,7 @@ mod tests {
 
         /// Compares with a model that stores the chunk position of every byte.
         #[test]
-        fn whatever_is_replaced_the_rest_stays(
+        fn replacing_a_range_preserves_all_other_bytes(
             steps in proptest::collection::vec((0_u64..40, 0_u64..30, 0_u32..20), 1..60),
             joins in any::<bool>(),
         ) {

@@ -14,11 +14,11 @@ use crate::reached;
 use crate::time::UnixMs;
 
 /// The maximum length of a run. A run also has no more extents than one record can move.
-const MOST_BYTES: u64 = 8 << 20;
+const MAX_RUN_BYTES: u64 = 8 << 20;
 /// The minimum number of extents in a run of an idle file. The lower limit applies if the caller does not
 /// wait for files to become idle.
-const LEAST_PARTS: usize = 16;
-const FEW_PARTS: usize = 4;
+const MIN_RUN_EXTENTS: usize = 16;
+const MIN_RUN_EXTENTS_EAGER: usize = 4;
 /// The maximum average extent length in a run. A longer extent starts no run, so that an append log is not
 /// copied repeatedly. An extent of more than four times this length is in no run.
 const SMALL: u64 = 64 << 10;
@@ -26,11 +26,11 @@ const SMALL: u64 = 64 << 10;
 /// become real data.
 const TINY: u64 = 8 << 10;
 /// The maximum number of runs returned, and of extents examined, per response. This takes a few milliseconds.
-const STRETCHES: usize = 4;
-const LOOKS: usize = 20_000;
+const MAX_RUNS: usize = 4;
+const SCAN_BUDGET: usize = 20_000;
 
 /// A run of consecutive extents of one file.
-struct Stretch {
+struct ExtentRun {
     place: PartPlace,
     parts: Vec<Extent>,
     bytes: u64,
@@ -46,13 +46,13 @@ impl Catalog {
         chunk_bytes: u64,
     ) -> (Vec<LivePart>, Option<PartPlace>) {
         let mut found = Vec::new();
-        if !self.joins_parts() {
+        if !self.has_joined_level() {
             return (found, None);
         }
         let from = from.unwrap_or(PartPlace { file: FileId(0), offset: 0 });
         let small = SMALL.min(chunk_bytes / 8);
         let mut last = None;
-        let mut stretch = Stretch { place: from, parts: Vec::new(), bytes: 0 };
+        let mut stretch = ExtentRun { place: from, parts: Vec::new(), bytes: 0 };
         for (looks, (file, offset, extent)) in
             self.namespace.extents.all_from(from.file, from.offset).enumerate()
         {
@@ -63,10 +63,10 @@ impl Catalog {
                 stretch.bytes -= length;
             }
             let stays = is_hole || length > small * 4;
-            let is_full = stretch.parts.len() == MAX_EDITS || stretch.bytes + length > MOST_BYTES;
+            let is_full = stretch.parts.len() == MAX_EDITS || stretch.bytes + length > MAX_RUN_BYTES;
             if file != stretch.place.file || stays || is_full || stretch.parts.is_empty() {
-                found.extend(self.worth_gathering(&stretch, (now, rest_ms), small));
-                if found.len() == STRETCHES || looks >= LOOKS {
+                found.extend(self.defragmentation_candidate(&stretch, (now, rest_ms), small));
+                if found.len() == MAX_RUNS || looks >= SCAN_BUDGET {
                     return (found, Some(place));
                 }
                 stretch.parts.clear();
@@ -77,19 +77,20 @@ impl Catalog {
                 stretch.bytes += length;
             }
         }
-        found.extend(self.worth_gathering(&stretch, (now, rest_ms), small));
+        found.extend(self.defragmentation_candidate(&stretch, (now, rest_ms), small));
         (found, None)
     }
 
-    fn worth_gathering(
+    fn defragmentation_candidate(
         &self,
-        stretch: &Stretch,
+        stretch: &ExtentRun,
         (now, rest_ms): (UnixMs, u64),
         small: u64,
     ) -> Option<LivePart> {
-        let Stretch { place, parts, bytes } = stretch;
-        let first =
-            parts.first().filter(|_| parts.len() >= if rest_ms == 0 { FEW_PARTS } else { LEAST_PARTS })?;
+        let ExtentRun { place, parts, bytes } = stretch;
+        let first = parts
+            .first()
+            .filter(|_| parts.len() >= if rest_ms == 0 { MIN_RUN_EXTENTS_EAGER } else { MIN_RUN_EXTENTS })?;
         // A nameless file is a pack, or holds the old extents of moved data.
         let node = self.namespace.node(place.file).filter(|node| !node.name.is_empty())?;
         let file = node.file()?;
@@ -98,7 +99,7 @@ impl Catalog {
         let average = bytes / parts.len() as u64;
         let is_costly = || parts.iter().any(|part| !self.is_after_snapshots(part.chunk)) || repeats(parts);
         // The new chunk would stay replicated until there are others of similar length for a stripe.
-        let is_encoded = || parts.iter().any(|part| self.chunk(part.chunk).is_some_and(|it| it.is_coded()));
+        let is_encoded = || parts.iter().any(|part| self.chunk(part.chunk).is_some_and(|it| it.is_encoded()));
         let is_worth_it = average <= small
             && (parts.len() == MAX_EDITS || rests && (average <= TINY || !is_costly()) && !is_encoded())
             && self.namespace.top_of(place.file) == Some(ROOT)

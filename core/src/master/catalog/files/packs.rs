@@ -13,7 +13,7 @@ use alloc::vec::Vec;
 use super::chunks::Owner;
 use super::file::{Extent, File};
 use super::uploads::check_options;
-use crate::config::MAX_PARTS;
+use crate::config::MAX_EDITED_EXTENTS;
 use crate::error::{MasterError, Reason};
 use crate::id::{Durability, FileId, UploadId};
 use crate::master::catalog::apply::Plan;
@@ -24,7 +24,7 @@ use crate::master::catalog::names::path::Path;
 use crate::master::catalog::names::permission;
 use crate::master::catalog::names::search_rights::conceal;
 use crate::master::catalog::names::trash::Deleted;
-use crate::master::catalog::snapshots::moves::PastMoves;
+use crate::master::catalog::snapshots::moves::SnapshotMoves;
 use crate::master::catalog::{Catalog, Event};
 use crate::master::levels;
 use crate::message::{Deletion, Edit, Edited, Identity, MasterReply, Pack, Piece, SKEW_MS, StorageOptions};
@@ -33,9 +33,9 @@ use crate::time::UnixMs;
 /// The maximum number of extents that one command adds. Before [`levels::JOINED`], this was also the limit
 /// for an edited file.
 const MAX_EXTENTS: u64 = 200_000;
-/// An edited file may have [`MAX_PARTS`] extents, plus one per this number of bytes. That is twice as many as
+/// An edited file may have [`MAX_EDITED_EXTENTS`] extents, plus one per this number of bytes. That is twice as many as
 /// defragmentation leaves.
-const BYTES_AN_EXTENT: u64 = 4_096;
+const BYTES_PER_EXTENT: u64 = 4_096;
 /// Only a pack's owner may append to it.
 const MODE: u16 = 0o600;
 
@@ -66,18 +66,18 @@ impl Catalog {
     }
 
     /// Whether the log's feature level supports packs and edits.
-    pub fn knows_packs(&self) -> bool {
+    pub fn supports_packs(&self) -> bool {
         self.rules.level >= levels::PACKS
     }
 
     /// Whether access tokens are limited to byte ranges, so that files of different principals may share a
     /// chunk.
-    pub fn has_windows(&self) -> bool {
+    pub fn has_range_tokens(&self) -> bool {
         self.windows
     }
 
     /// Whether the log has reached [`levels::JOINED`], from which contiguous extents are merged.
-    pub(in crate::master::catalog) fn joins_parts(&self) -> bool {
+    pub(in crate::master::catalog) fn has_joined_level(&self) -> bool {
         self.rules.level >= levels::JOINED
     }
 
@@ -162,7 +162,7 @@ impl Catalog {
     ) {
         self.packs.remove(&pack);
         self.locks.end(pack);
-        self.loans.end(pack);
+        self.delegations.end(pack);
         self.revoked.end(pack);
         self.discard_hidden(pack, at, 0, 0);
         events.push(Event::PackGone(pack));
@@ -194,8 +194,8 @@ impl Catalog {
         events: &mut Vec<Event>,
     ) -> MasterReply {
         let mut refused: BTreeSet<FileId> = BTreeSet::new();
-        let (mut moved, mut past, mut room) = (Vec::new(), PastMoves::new(), MAX_EXTENTS);
-        let joins = self.joins_parts();
+        let (mut moved, mut past, mut room) = (Vec::new(), SnapshotMoves::new(), MAX_EXTENTS);
+        let joins = self.has_joined_level();
         let changed_before = |edit: &Edit| {
             let Edit::Stamp { file, .. } = edit else { return None };
             self.namespace.node(*file).map(|node| (*file, node.changed.unwrap_or(node.modified)))
@@ -211,7 +211,7 @@ impl Catalog {
             let done = match edit {
                 Edit::Make { .. } => self.make_file(plan, edit, at),
                 Edit::Move { file, .. } if file.of_present() != *file => {
-                    self.move_past(plan, edit, &mut past, &mut moved)
+                    self.plan_snapshot_move(plan, edit, &mut past, &mut moved)
                 }
                 Edit::Move { .. } => self.move_part(plan, edit, &mut moved, events),
                 Edit::Stamp { file, modified } => {
@@ -313,7 +313,7 @@ impl Catalog {
     /// Returns the node of a file that `identity` may edit now.
     fn changeable(&self, identity: &Identity, id: FileId) -> Result<Node, MasterError> {
         let missing = || MasterError::NotFound(self.name_for(identity, id));
-        let in_trash = self.check_way(identity, id)? && !self.is_unlinked(id);
+        let in_trash = self.check_ancestors(identity, id)? && !self.is_unlinked(id);
         let node =
             self.namespace.node(id).filter(|_| !in_trash && !self.packs.contains(&id)).ok_or_else(missing)?;
         self.check_writable(identity, id, &node)?;
@@ -413,17 +413,17 @@ impl Catalog {
         }
         let (mut gone, mut now) = (Vec::new(), (0, FileId(0)));
         let added: u64 = new.iter().map(|extent| u64::from(extent.length)).sum();
-        let joins = self.joins_parts();
+        let joins = self.has_joined_level();
         self.namespace.change(id, node, at, |extents, file| {
             if from == 0 && to == length {
-                (file.crc, file.is_unsummed) = (0, false);
+                (file.crc, file.is_crc_unknown) = (0, false);
             }
-            file.sum_up(crc.filter(|_| from == length || (from, to) == (0, length)), added);
+            file.extend_crc(crc.filter(|_| from == length || (from, to) == (0, length)), added);
             gone = extents.replace(id, file, (from, to), &new, joins);
             now = (file.length, file.content.unwrap_or(id));
         });
         for extent in &gone {
-            self.chunks.use_in_parts(extent.chunk);
+            self.chunks.make_partially_referenced(extent.chunk);
         }
         for extent in &new {
             self.chunks.share(extent.chunk, id, extent.length);
@@ -460,14 +460,14 @@ impl Catalog {
         more: u64,
     ) -> Result<(), MasterError> {
         let extents = u64::from(file.extents) + more;
-        let by_length = (MAX_PARTS + file.length / BYTES_AN_EXTENT).min(u64::from(u32::MAX / 2));
-        let most = if self.joins_parts() { by_length } else { MAX_EXTENTS };
-        if extents <= most {
+        let by_length = (MAX_EDITED_EXTENTS + file.length / BYTES_PER_EXTENT).min(u64::from(u32::MAX / 2));
+        let max = if self.has_joined_level() { by_length } else { MAX_EXTENTS };
+        if extents <= max {
             return Ok(());
         }
         // Released mounts look for "parts; at most".
         let detail =
-            format!("{} would consist of {extents} parts; at most {most}", self.name_for(identity, id));
+            format!("{} would consist of {extents} parts; at most {max}", self.name_for(identity, id));
         Err(MasterError::invalid(Reason::TooManyExtents, detail))
     }
 

@@ -27,7 +27,7 @@ const PARITY_VERSION: ChunkVersion = ChunkVersion(2);
 
 /// The role of a chunk in its stripe.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
-pub enum GroupRole {
+pub enum ShardRole {
     /// A data chunk. It has one replica as long as its class is `cold`.
     Data,
     /// A data chunk that is being replicated again, whatever its class.
@@ -38,20 +38,20 @@ pub enum GroupRole {
     Parity,
 }
 
-impl GroupRole {
+impl ShardRole {
     /// All roles, in the order of their row encodings, which start at 1.
-    pub(super) const ALL: [GroupRole; 4] =
-        [GroupRole::Data, GroupRole::Leaving, GroupRole::Dead, GroupRole::Parity];
+    pub(super) const ALL: [ShardRole; 4] =
+        [ShardRole::Data, ShardRole::Leaving, ShardRole::Dead, ShardRole::Parity];
 
     /// Whether files or snapshots may refer to a chunk in this role.
     pub fn is_living(self) -> bool {
-        matches!(self, GroupRole::Data | GroupRole::Leaving)
+        matches!(self, ShardRole::Data | ShardRole::Leaving)
     }
 }
 
 /// An erasure-coded stripe.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
-pub struct Group {
+pub struct Stripe {
     /// The data chunks, in shard order.
     pub data: Vec<ChunkId>,
     /// The number of parity chunks.
@@ -60,7 +60,7 @@ pub struct Group {
     pub dead_since: Option<UnixMs>,
 }
 
-impl Group {
+impl Stripe {
     /// Returns the stripe's erasure code.
     pub fn code(&self) -> Code {
         Code { data: self.data.len() as u8, parity: self.parity }
@@ -82,9 +82,9 @@ impl Group {
         row
     }
 
-    fn of_row(mut row: &[u8]) -> Option<Group> {
+    fn of_row(mut row: &[u8]) -> Option<Stripe> {
         let (parity, dead_since) = (take(&mut row)? as u8, take(&mut row)?.checked_sub(1).map(UnixMs));
-        Some(Group {
+        Some(Stripe {
             data: core::iter::from_fn(|| take(&mut row).map(ChunkId)).collect(),
             parity,
             dead_since,
@@ -94,9 +94,9 @@ impl Group {
 
 /// The disk space that all stripes use and save.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
-pub struct GroupBytes {
+pub struct StripeBytes {
     /// The total length of the data chunks that have one replica.
-    pub coded: u64,
+    pub encoded: u64,
     /// The space that their other replicas would take.
     pub saved: u64,
     /// The total length of the parity chunks.
@@ -105,17 +105,17 @@ pub struct GroupBytes {
     pub dead: u64,
 }
 
-impl GroupBytes {
+impl StripeBytes {
     /// Adds or subtracts a chunk's contribution, using the operation `how`.
     pub(super) fn count(&mut self, chunk: &Chunk, how: fn(u64, u64) -> u64) {
         let (Some((_, role)), ChunkState::Sealed { length, .. }) = (chunk.group, &chunk.state) else {
             return;
         };
         match role {
-            GroupRole::Dead => self.dead = how(self.dead, *length),
-            GroupRole::Parity => self.parity = how(self.parity, *length),
-            _ if chunk.is_coded() => {
-                self.coded = how(self.coded, *length);
+            ShardRole::Dead => self.dead = how(self.dead, *length),
+            ShardRole::Parity => self.parity = how(self.parity, *length),
+            _ if chunk.is_encoded() => {
+                self.encoded = how(self.encoded, *length);
                 self.saved = how(self.saved, chunk.bytes().saturating_sub(*length));
             }
             _ => {}
@@ -125,18 +125,18 @@ impl GroupBytes {
 
 /// The table of stripes.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
-pub(in crate::master::catalog) struct Groups {
+pub(in crate::master::catalog) struct Stripes {
     #[serde(skip)]
     pub(in crate::master::catalog) rows: Tree,
     /// Stripes whose parity is still being computed. Nothing depends on them yet.
-    begun: BTreeMap<ChunkId, Group>,
+    begun: BTreeMap<ChunkId, Stripe>,
     /// The number of sealed stripes for each code.
     codes: BTreeMap<Code, u64>,
-    pub(super) bytes: GroupBytes,
+    pub(super) bytes: StripeBytes,
 }
 
 /// Skips an empty table, so that logs without stripes keep their digests.
-impl Hash for Groups {
+impl Hash for Stripes {
     fn hash<H: Hasher>(&self, state: &mut H) {
         if !self.rows.is_empty() || !self.begun.is_empty() {
             (&self.rows, &self.begun, &self.codes, self.bytes).hash(state);
@@ -145,7 +145,7 @@ impl Hash for Groups {
 }
 
 /// Returns the chunk table entry for a shard that no file refers to.
-pub(super) fn unowned(sealed: SealedChunk, group: (ChunkId, GroupRole)) -> Chunk {
+pub(super) fn unowned(sealed: SealedChunk, group: (ChunkId, ShardRole)) -> Chunk {
     Chunk {
         state: ChunkState::Sealed { length: sealed.length, crc: sealed.crc },
         owner: Owner::File(FileId(0)),
@@ -180,48 +180,48 @@ fn changed(chunk: ChunkId) -> MasterError {
 
 impl Catalog {
     /// Returns a sealed stripe.
-    pub fn group(&self, name: ChunkId) -> Option<Group> {
-        Group::of_row(self.chunks.groups.rows.get(&key(name.0))?)
+    pub fn group(&self, name: ChunkId) -> Option<Stripe> {
+        Stripe::of_row(self.chunks.groups.rows.get(&key(name.0))?)
     }
 
     /// Iterates over the ids of the sealed stripes after `after`, in order.
-    pub fn groups_after(&self, after: ChunkId) -> impl Iterator<Item = ChunkId> + '_ {
+    pub fn stripes_after(&self, after: ChunkId) -> impl Iterator<Item = ChunkId> + '_ {
         let mut rows = self.chunks.groups.rows.from(&key(after.0 + 1));
         core::iter::from_fn(move || take_key(&mut rows.next()?.0).map(ChunkId))
     }
 
     /// Returns the stripes that were begun and are not yet sealed.
-    pub fn begun_groups(&self) -> &BTreeMap<ChunkId, Group> {
+    pub fn pending_stripes(&self) -> &BTreeMap<ChunkId, Stripe> {
         &self.chunks.groups.begun
     }
 
     /// Returns the number of sealed stripes for each code.
-    pub fn group_codes(&self) -> &BTreeMap<Code, u64> {
+    pub fn stripe_codes(&self) -> &BTreeMap<Code, u64> {
         &self.chunks.groups.codes
     }
 
     /// Returns the disk space that stripes use and save.
-    pub fn group_bytes(&self) -> GroupBytes {
+    pub fn stripe_bytes(&self) -> StripeBytes {
         self.chunks.groups.bytes
     }
 
     /// Whether `chunk` is parity that is still being computed. It has no row yet, but its replica is not an
     /// orphan.
-    pub fn is_begun_parity(&self, chunk: ChunkId) -> bool {
-        let before = self.begun_groups().range(..=chunk).next_back();
+    pub fn is_pending_parity(&self, chunk: ChunkId) -> bool {
+        let before = self.pending_stripes().range(..=chunk).next_back();
         before.is_some_and(|(name, group)| chunk.0 - name.0 < u64::from(group.parity))
     }
 
     /// Returns a file's length and how many of its bytes are erasure-coded.
-    pub(in crate::master) fn coded_share(&self, id: FileId) -> (u64, u64) {
+    pub(in crate::master) fn encoded_share(&self, id: FileId) -> (u64, u64) {
         let node = self.namespace.node(id);
         let Some(file) = node.as_ref().and_then(|node| node.file()) else { return (0, 0) };
         if !self.has_cold() {
             return (file.length, 0);
         }
         let parts = self.namespace.extents.from(id, file, 0).map(|(.., extent)| extent);
-        let coded = parts.filter(|part| self.chunk(part.chunk).is_some_and(|chunk| chunk.is_coded()));
-        (file.length, coded.map(|part| u64::from(part.length)).sum())
+        let encoded = parts.filter(|part| self.chunk(part.chunk).is_some_and(|chunk| chunk.is_encoded()));
+        (file.length, encoded.map(|part| u64::from(part.length)).sum())
     }
 
     /// Returns a sealed chunk that files or snapshots may refer to.
@@ -230,12 +230,12 @@ impl Catalog {
         self.chunk(id).filter(is_it).ok_or_else(|| changed(id))
     }
 
-    pub(in crate::master::catalog) fn prepare_begin_group<'a>(
+    pub(in crate::master::catalog) fn prepare_begin_stripe<'a>(
         &self,
         data: &[ChunkId],
         parity: u8,
     ) -> Result<Plan<'a>, MasterError> {
-        let group = Group { data: data.to_vec(), parity, dead_since: None };
+        let group = Stripe { data: data.to_vec(), parity, dead_since: None };
         if !group.code().is_valid()
             || data.iter().collect::<BTreeSet<_>>().len() != usize::from(group.code().data)
         {
@@ -248,17 +248,17 @@ impl Catalog {
         Ok(Plan::BeginGroup(group))
     }
 
-    pub(in crate::master::catalog) fn commit_begin_group(&mut self, group: Group) {
-        let name = self.chunks.allot(group.parity.into());
+    pub(in crate::master::catalog) fn commit_begin_stripe(&mut self, group: Stripe) {
+        let name = self.chunks.allocate_ids(group.parity.into());
         self.chunks.groups.begun.insert(name, group);
     }
 
-    pub(in crate::master::catalog) fn prepare_seal_group<'a>(
+    pub(in crate::master::catalog) fn prepare_seal_stripe<'a>(
         &self,
         name: ChunkId,
         crcs: &'a [u32],
     ) -> Result<Plan<'a>, MasterError> {
-        let begun = self.begun_groups().get(&name).filter(|group| crcs.len() == usize::from(group.parity));
+        let begun = self.pending_stripes().get(&name).filter(|group| crcs.len() == usize::from(group.parity));
         let group = begun.ok_or_else(|| changed(name))?;
         for chunk in &group.data {
             let entry = self.living(*chunk)?;
@@ -276,11 +276,11 @@ impl Catalog {
     fn check_unneeded(&self, name: ChunkId, taken: &[ChunkId]) -> Result<(), MasterError> {
         let group = self.group(name).ok_or_else(|| changed(name))?;
         let depends =
-            |id: &ChunkId| !taken.contains(id) && self.chunk(*id).is_some_and(|chunk| chunk.is_coded());
+            |id: &ChunkId| !taken.contains(id) && self.chunk(*id).is_some_and(|chunk| chunk.is_encoded());
         group.data.into_iter().find(depends).map_or(Ok(()), |chunk| Err(changed(chunk)))
     }
 
-    pub(in crate::master::catalog) fn commit_seal_group(
+    pub(in crate::master::catalog) fn commit_seal_stripe(
         &mut self,
         name: ChunkId,
         crcs: &[u32],
@@ -289,25 +289,25 @@ impl Catalog {
         let Some(group) = self.chunks.groups.begun.remove(&name) else { return };
         for chunk in &group.data {
             if let Some((old, _)) = self.chunk(*chunk).and_then(|chunk| chunk.group) {
-                self.end_group(old, false, events);
+                self.end_stripe(old, false, events);
             }
-            self.chunks.set_group(*chunk, Some((name, GroupRole::Data)));
+            self.chunks.set_stripe(*chunk, Some((name, ShardRole::Data)));
         }
         let data: Vec<SealedChunk> = group.data.iter().filter_map(|chunk| self.sealed(*chunk)).collect();
         for (place, crc) in (0..).zip(crcs) {
             let sealed = SealedChunk { crc: *crc, ..parity_of(name, group.code(), place, &data).0 };
-            self.chunks.put(sealed.chunk, &unowned(sealed, (name, GroupRole::Parity)));
+            self.chunks.put(sealed.chunk, &unowned(sealed, (name, ShardRole::Parity)));
         }
         self.chunks.groups.rows.insert(&key(name.0), &group.row());
         *self.chunks.groups.codes.entry(group.code()).or_default() += 1;
         events.push(Event::GoalsSet(group.members(name).collect()));
     }
 
-    pub(in crate::master::catalog) fn prepare_end_group<'a>(
+    pub(in crate::master::catalog) fn prepare_end_stripe<'a>(
         &self,
         name: ChunkId,
     ) -> Result<Plan<'a>, MasterError> {
-        if !self.begun_groups().contains_key(&name) {
+        if !self.pending_stripes().contains_key(&name) {
             self.check_unneeded(name, &[])?;
         }
         Ok(Plan::EndGroup(name))
@@ -315,7 +315,7 @@ impl Catalog {
 
     /// Ends a stripe. Its parity and dead shards leave the chunk table, and its other shards become ordinary
     /// chunks.
-    pub(in crate::master::catalog) fn end_group(
+    pub(in crate::master::catalog) fn end_stripe(
         &mut self,
         name: ChunkId,
         at_once: bool,
@@ -328,7 +328,7 @@ impl Catalog {
         let Some(group) = self.group(name) else { return };
         let (living, chunks): (Vec<ChunkId>, Vec<ChunkId>) =
             group.members(name).partition(|member| self.living(*member).is_ok());
-        group.members(name).for_each(|member| self.chunks.set_group(member, None));
+        group.members(name).for_each(|member| self.chunks.set_stripe(member, None));
         let groups = &mut self.chunks.groups;
         groups.rows.remove(&key(name.0));
         groups.codes.entry(group.code()).and_modify(|count| *count -= 1);
@@ -336,34 +336,34 @@ impl Catalog {
         events.extend([
             Event::GoalsSet(living),
             Event::ChunksRemoved { chunks, at_once },
-            Event::GroupEnded(name),
+            Event::StripeEnded(name),
         ]);
     }
 
     /// Abandons the stripes that an earlier leader began. After a backup was accepted, the longer log may
     /// have sealed some of them, and this log must not delete their parity.
-    pub(in crate::master::catalog) fn end_begun_groups(&mut self, events: &mut Vec<Event>) {
+    pub(in crate::master::catalog) fn abandon_pending_stripes(&mut self, events: &mut Vec<Event>) {
         for (name, group) in core::mem::take(&mut self.chunks.groups.begun) {
             group.parity_chunks(name).for_each(|chunk| self.chunks.disown(chunk));
-            let chunks = group.parity_chunks(name).filter(|chunk| self.gave_out(*chunk)).collect();
+            let chunks = group.parity_chunks(name).filter(|chunk| self.has_allocated(*chunk)).collect();
             events.push(Event::ChunksRemoved { chunks, at_once: false });
         }
     }
 
-    pub(in crate::master::catalog) fn commit_dissolve_group(
+    pub(in crate::master::catalog) fn commit_dissolve_stripe(
         &mut self,
         name: ChunkId,
         events: &mut Vec<Event>,
     ) {
         let Some(mut group) = self.group(name) else { return };
         group.data.retain(|chunk| self.living(*chunk).is_ok());
-        group.data.iter().for_each(|chunk| self.chunks.set_group(*chunk, Some((name, GroupRole::Leaving))));
+        group.data.iter().for_each(|chunk| self.chunks.set_stripe(*chunk, Some((name, ShardRole::Leaving))));
         events.push(Event::GoalsSet(group.data));
     }
 
     /// Handles chunks that have lost their last reference. A shard stays as long as its stripe has a live
     /// data chunk.
-    pub(in crate::master::catalog) fn bury(
+    pub(in crate::master::catalog) fn retire_chunks(
         &mut self,
         mut chunks: Vec<ChunkId>,
         at_once: bool,
@@ -380,7 +380,7 @@ impl Catalog {
                 group.dead_since.get_or_insert(self.latest);
                 self.chunks.groups.rows.insert(&key(name.0), &group.row());
             } else {
-                self.end_group(name, at_once, events);
+                self.end_stripe(name, at_once, events);
             }
         }
     }

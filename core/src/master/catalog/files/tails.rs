@@ -25,9 +25,9 @@ use crate::time::UnixMs;
 
 /// How long a writer can still query the outcome of its last batch. A client's operation times out much
 /// sooner.
-const REMEMBERED_MS: u64 = 60 * 60 * 1_000;
+const SEALED_TAIL_TTL_MS: u64 = 60 * 60 * 1_000;
 /// The maximum number of seals retained, even if they have not expired.
-const REMEMBERED: usize = 100_000;
+const MAX_SEALED_TAILS: usize = 100_000;
 
 /// The append state of a file.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
@@ -74,11 +74,11 @@ impl Tails {
     }
 
     fn end(&mut self, key: (ChunkId, ChunkVersion), ended: Ended) {
-        let forgets = |old: &Ended| old.at.0.saturating_add(REMEMBERED_MS) < ended.at.0;
+        let forgets = |old: &Ended| old.at.0.saturating_add(SEALED_TAIL_TTL_MS) < ended.at.0;
         while self
             .ended
             .first_key_value()
-            .is_some_and(|(_, old)| forgets(old) || self.ended.len() >= REMEMBERED)
+            .is_some_and(|(_, old)| forgets(old) || self.ended.len() >= MAX_SEALED_TAILS)
         {
             self.ended.pop_first();
         }
@@ -153,7 +153,7 @@ impl Catalog {
         file: FileId,
         term: ExclusiveWriter,
     ) -> Result<StorageOptions, MasterError> {
-        self.check_way(identity, file)?;
+        self.check_ancestors(identity, file)?;
         self.appendable_there(identity, file, term)
     }
 
@@ -189,7 +189,7 @@ impl Catalog {
 
     /// Checks that `identity` may request a seal of a file's tail, even if the file was moved or deleted.
     pub fn may_seal(&self, identity: &Identity, file: FileId) -> Result<(), MasterError> {
-        self.check_way(identity, file)?;
+        self.check_ancestors(identity, file)?;
         self.may_write(identity, file)
     }
 
@@ -262,7 +262,7 @@ impl Catalog {
         term: ExclusiveWriter,
         members: &[Member],
     ) -> Result<Plan<'a>, MasterError> {
-        self.check_logged_way(identity, file)?;
+        self.check_ancestors_for_record(identity, file)?;
         let (class, options) = self.granted_to(file, self.appendable_there(identity, file, term)?);
         let StorageOptions { replication, quorum, chunk_bytes, durability } = options;
         if let Some(chunk) = self.tails.chunk(file) {
@@ -340,7 +340,7 @@ impl Catalog {
             self.chunks.disown(chunk);
         } else {
             // The file's attributes may have changed after its last record was appended.
-            let changed = self.namespace.known(file).changed.filter(|_| self.joins_parts());
+            let changed = self.namespace.known(file).changed.filter(|_| self.has_joined_level());
             let bytes =
                 self.namespace.grow(file, Extent { chunk, offset: 0, length: length as u32 }, crc, modified);
             if let Some(at) = changed.filter(|at| *at > self.namespace.known(file).modified) {
@@ -359,7 +359,7 @@ impl Catalog {
         identity: &Identity,
         file: FileId,
     ) -> Result<Plan<'a>, MasterError> {
-        self.check_logged_way(identity, file)?;
+        self.check_ancestors_for_record(identity, file)?;
         match self.appendable_there(identity, file, ExclusiveWriter::NONE) {
             Ok(_) | Err(MasterError::Taken { .. }) => Ok(Plan::TakeTail(file)),
             Err(error) => Err(error),
@@ -379,7 +379,7 @@ impl Catalog {
         file: FileId,
         term: ExclusiveWriter,
     ) -> Result<Plan<'a>, MasterError> {
-        self.check_logged_way(identity, file)?;
+        self.check_ancestors_for_record(identity, file)?;
         self.may_write(identity, file)?;
         let holds = self.tails.files.get(&file).is_some_and(|tail| tail.is_taken && tail.term == term);
         Ok(if holds { Plan::ReleaseTail(file) } else { Plan::Answered(MasterReply::Done) })

@@ -124,7 +124,7 @@ impl Catalog {
         if path.parts().is_empty() {
             return Err(MasterError::IsADirectory(path.text().into()));
         }
-        self.check_present([path.text(), ""])?;
+        self.check_not_in_snapshot([path.text(), ""])?;
         let place = self.namespace.place(identity, path)?;
         if let Some(existing) = place.existing {
             if self.namespace.node(existing).is_some_and(|node| node.directory().is_some()) {

@@ -148,7 +148,7 @@ impl Node {
                     Some(_) => ONE_PART,
                     None => 0,
                 };
-                let is_changed = file.content.is_some() || file.is_unsummed;
+                let is_changed = file.content.is_some() || file.is_crc_unknown;
                 is_async | extents | if is_changed { CHANGED } else { 0 }
             }
         };
@@ -181,7 +181,7 @@ impl Node {
                 }
                 if flags & CHANGED != 0 {
                     put(&mut row, file.content.unwrap_or_default().0);
-                    put(&mut row, file.is_unsummed.into());
+                    put(&mut row, file.is_crc_unknown.into());
                 }
             }
         }
@@ -221,13 +221,13 @@ impl Node {
             let offset = if flags & ONE_PART != 0 { take(row)? as u32 } else { 0 };
             let only = (flags & (ONE_CHUNK | ONE_PART) != 0).then_some((ChunkId(last), offset));
             let extents = if only.is_some() { 1 } else { last as u32 };
-            let (mut content, mut is_unsummed) = (None, false);
+            let (mut content, mut is_crc_unknown) = (None, false);
             if flags & CHANGED != 0 {
                 content = Some(FileId(take(row)?)).filter(|content| content.0 != 0);
-                is_unsummed = take(row)? != 0;
+                is_crc_unknown = take(row)? != 0;
             }
             let crc = u32::from_le_bytes(*crc);
-            Kind::File(File { length, crc, options, extents, only, content, is_unsummed })
+            Kind::File(File { length, crc, options, extents, only, content, is_crc_unknown })
         };
         let name = Arc::from(core::str::from_utf8(row).ok()?);
         Some(Node { parent, name, modified, owner, group, mode, kind, changed })
@@ -266,10 +266,10 @@ mod tests {
 
     proptest! {
         #[test]
-        fn a_node_comes_back(
+        fn node_round_trips_and_truncated_rows_do_not_panic(
             (parent, modified, ids, mode) in any::<(u32, u64, (u32, u32), u16)>(),
             (length, crc, extents, only) in any::<(u64, u32, u32, Option<(u32, u32)>)>(),
-            (content, is_unsummed) in any::<(Option<core::num::NonZeroU32>, bool)>(),
+            (content, is_crc_unknown) in any::<(Option<core::num::NonZeroU32>, bool)>(),
             (replication, quorum, chunk_bytes, is_async) in (0..9_u8, 0..9_u8, prop_oneof![Just(1_u64 << 26), 0..1_u64 << 31], any::<bool>()),
             below in proptest::option::of(any::<(u64, u64, u64, u64, u32)>()),
             name in "\\PC{0,20}",
@@ -282,7 +282,7 @@ mod tests {
             let content = content.map(|content| FileId(content.get().into()));
             let extents = if only.is_some() { 1 } else { extents };
             let kind = match below {
-                None => Kind::File(File { length, crc, options, extents, only, content, is_unsummed }),
+                None => Kind::File(File { length, crc, options, extents, only, content, is_crc_unknown }),
                 Some((entries, files, directories, bytes, reach)) => {
                     Kind::Directory(Directory { entries, below: Weight { files, directories, bytes }, reach })
                 }

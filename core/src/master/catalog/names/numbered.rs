@@ -31,7 +31,7 @@ impl Catalog {
     ) -> Result<T, MasterError> {
         let Some((id, rest)) = self.start_of(path) else { return work(path) };
         let missing = || MasterError::NotFound(id.to_string());
-        if self.check_way(identity, id)? {
+        if self.check_ancestors(identity, id)? {
             return Err(missing());
         }
         if self.namespace.node(id).is_none_or(|node| node.directory().is_none()) {
@@ -62,7 +62,7 @@ impl Catalog {
                 Err(MasterError::invalid(Reason::ReadOnlySnapshot, format!("{id} is in a snapshot")))
             }
             Some(_) => self.by_path(identity, path, |path| {
-                self.check_present([path, ""])?;
+                self.check_not_in_snapshot([path, ""])?;
                 work(path)
             }),
         }
@@ -78,18 +78,18 @@ impl Catalog {
         let node = self.names_with(id).is_none().then(|| self.namespace.node(directory)).flatten();
         let Some(node) = node.filter(|node| node.directory().is_some()) else { return Ok(None) };
         let list = Past::List(directory, node.clone());
-        let FileStatus { node: number, length, .. } = self.past_status(identity, &list, "");
+        let FileStatus { node: number, length, .. } = self.snapshot_node_status(identity, &list, "");
         if number != id || length == 0 {
             return Ok(None);
         }
-        self.check_way(identity, directory)?;
+        self.check_ancestors(identity, directory)?;
         self.namespace.require(identity, &node, READ | EXECUTE, &id.to_string())?;
         Ok(Some(list))
     }
 
     /// Resolves a path that starts at a directory in a snapshot or at a `.snapshot` directory. Returns `None`
     /// for any other path.
-    pub(in crate::master::catalog) fn numbered_past(
+    pub(in crate::master::catalog) fn resolve_relative_in_snapshot(
         &self,
         identity: &Identity,
         path: &str,
@@ -100,11 +100,11 @@ impl Catalog {
         let (rest, mut first) = (Path::parse(if rest.is_empty() { "/" } else { rest })?, 0);
         if let Some(list) = self.list_of_snapshots(identity, id)? {
             let Some(name) = rest.parts().first() else { return Ok(Some(list)) };
-            let (all, _) = self.past_page(identity, list, "", None, usize::MAX)?;
+            let (all, _) = self.snapshot_page(identity, list, "", None, usize::MAX)?;
             let found = all.iter().find(|snapshot| snapshot.path == *name);
             (id, first) = (found.ok_or_else(|| MasterError::NotFound((*name).into()))?.node, 1);
         }
-        let Some((names, directory, _, number)) = self.past_of(identity, id)? else { return Ok(None) };
+        let Some((names, directory, _, number)) = self.snapshot_node(identity, id)? else { return Ok(None) };
         let (id, node) = names.find_below(identity, directory, &rest, first)?;
         Ok(Some(Past::Found { number, names, id, node }))
     }

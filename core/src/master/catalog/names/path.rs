@@ -8,7 +8,7 @@ use crate::config::{MAX_NAME_BYTES, MAX_PATH_BYTES};
 use crate::error::MasterError;
 
 /// The maximum number of characters of an invalid path that an error quotes.
-const SHOWN: usize = 80;
+const MAX_QUOTED_CHARS: usize = 80;
 
 /// A valid path.
 #[derive(Clone, Debug, Hash)]
@@ -77,7 +77,7 @@ fn fault(name: &str) -> Option<String> {
 }
 
 fn invalid(text: &str, reason: &str) -> MasterError {
-    let mut path: String = text.chars().take(SHOWN).collect();
+    let mut path: String = text.chars().take(MAX_QUOTED_CHARS).collect();
     if path.len() < text.len() {
         path.push('…');
     }
@@ -109,7 +109,7 @@ mod tests {
     }
 
     #[test]
-    fn every_fault_is_named() {
+    fn invalid_paths_report_the_reason() {
         assert_eq!(reason("a/b"), "it must begin with /");
         assert_eq!(reason(""), "it must begin with /");
         assert_eq!(reason(&format!("/{}", "n".repeat(256))), "name is longer than 255 bytes");

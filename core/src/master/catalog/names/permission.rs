@@ -116,15 +116,15 @@ mod tests {
     use alloc::string::ToString;
     use alloc::vec::Vec;
 
-    fn who(user: &str, groups: &[&str]) -> Identity {
+    fn caller(user: &str, groups: &[&str]) -> Identity {
         Identity { user: user.to_string(), groups: groups.iter().map(|g| g.to_string()).collect::<Vec<_>>() }
     }
 
     #[test]
-    fn exactly_one_class_applies() {
-        let owner = who("ann", &["staff"]);
-        let member = who("bob", &["x", "staff"]);
-        let other = who("eve", &[]);
+    fn only_the_first_matching_permission_class_applies() {
+        let owner = caller("ann", &["staff"]);
+        let member = caller("bob", &["x", "staff"]);
+        let other = caller("eve", &[]);
         let may = |identity: &Identity, mode, needs| allows(identity, "ann", "staff", mode, needs);
         assert!(may(&owner, 0o400, READ) && !may(&owner, 0o400, WRITE));
         assert!(may(&member, 0o040, READ) && !may(&member, 0o400, READ));
@@ -132,15 +132,15 @@ mod tests {
         // The first matching class decides, even if a later one would allow more.
         assert!(!may(&owner, 0o077, READ) && !may(&member, 0o707, READ));
         assert!(!may(&other, 0o002, WRITE | EXECUTE) && may(&other, 0o003, WRITE | EXECUTE));
-        assert!(may(&who("root", &[]), 0, READ | WRITE | EXECUTE));
+        assert!(may(&caller("root", &[]), 0, READ | WRITE | EXECUTE));
     }
 
     #[test]
-    fn what_goes_into_the_log_is_bounded() {
-        assert!(check_identity(&who("ann", &["staff"])).is_ok());
-        assert!(check_identity(&who(&"n".repeat(256), &[])).is_err());
-        assert!(check_identity(&who("ann", &["g"; 65])).is_err());
-        assert!(check_identity(&who("ann", &["a\nb"])).is_err());
+    fn oversized_or_invalid_identities_and_modes_are_rejected() {
+        assert!(check_identity(&caller("ann", &["staff"])).is_ok());
+        assert!(check_identity(&caller(&"n".repeat(256), &[])).is_err());
+        assert!(check_identity(&caller("ann", &["g"; 65])).is_err());
+        assert!(check_identity(&caller("ann", &["a\nb"])).is_err());
         assert!(check_principal("").is_err());
         assert!(check_mode(0o7777).is_ok() && check_mode(0o10000).is_err());
     }

@@ -18,19 +18,19 @@ use crate::message::{FileKind, FileStatus, Identity};
 impl Catalog {
     /// Checks that `identity` may search every directory above a file, or above its former location if it is
     /// deleted. Returns whether the file is deleted.
-    pub(in crate::master::catalog) fn check_way(
+    pub(in crate::master::catalog) fn check_ancestors(
         &self,
         identity: &Identity,
         id: FileId,
     ) -> Result<bool, MasterError> {
         let mut names = self.namespace.names_of(id).peekable();
         if names.peek().is_none() {
-            return self.check_way_to(identity, id, id);
+            return self.check_ancestors_of_name(identity, id, id);
         }
         // Any accessible name suffices, but one outside the trash is preferred.
         let mut answer = Err(MasterError::NotFound(id.to_string()));
         for name in names {
-            match self.check_way_to(identity, id, name) {
+            match self.check_ancestors_of_name(identity, id, name) {
                 Ok(false) => return Ok(false),
                 Ok(true) => answer = Ok(true),
                 Err(error) if answer.is_err() => answer = Err(error),
@@ -40,8 +40,13 @@ impl Catalog {
         answer
     }
 
-    /// Like `check_way`, for one `name`: a hard link to the file, or the file itself.
-    fn check_way_to(&self, identity: &Identity, id: FileId, name: FileId) -> Result<bool, MasterError> {
+    /// Like `check_ancestors`, for one `name`: a hard link to the file, or the file itself.
+    fn check_ancestors_of_name(
+        &self,
+        identity: &Identity,
+        id: FileId,
+        name: FileId,
+    ) -> Result<bool, MasterError> {
         let missing = || MasterError::NotFound(id.to_string());
         let closed = || permission::lacks(&id.to_string(), EXECUTE);
         let (mut top, mut above) = (name, self.namespace.node(name).ok_or_else(missing)?.parent);
@@ -61,7 +66,7 @@ impl Catalog {
         match self.namespace.deepest(identity, &path) {
             Err(MasterError::PermissionDenied { .. }) => Err(closed()),
             Ok((_, depth)) => {
-                self.check_deleted_way(identity, &path, depth).map_err(|_| closed())?;
+                self.check_deleted_ancestors(identity, &path, depth).map_err(|_| closed())?;
                 Ok(true)
             }
             Err(_) => Ok(true),
@@ -70,7 +75,7 @@ impl Catalog {
 
     /// Checks search permission on the ancestors of a deleted file that were deleted after it. Only the first
     /// `depth` components of `path` still exist.
-    fn check_deleted_way(
+    fn check_deleted_ancestors(
         &self,
         identity: &Identity,
         path: &Path<'_>,
@@ -93,14 +98,14 @@ impl Catalog {
         Ok(())
     }
 
-    /// Like `check_way`, when applying a record. Records of earlier feature levels were applied without this
+    /// Like `check_ancestors`, when applying a record. Records of earlier feature levels were applied without this
     /// check.
-    pub(in crate::master::catalog) fn check_logged_way(
+    pub(in crate::master::catalog) fn check_ancestors_for_record(
         &self,
         identity: &Identity,
         id: FileId,
     ) -> Result<(), MasterError> {
-        if self.rules.level < levels::GROUPS { Ok(()) } else { self.check_way(identity, id).map(drop) }
+        if self.rules.level < levels::GROUPS { Ok(()) } else { self.check_ancestors(identity, id).map(drop) }
     }
 
     /// Checks that `identity` has the permission bits `needs` on a file that it named by id.

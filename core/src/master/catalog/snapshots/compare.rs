@@ -100,7 +100,7 @@ impl<'a> Seen<'a> {
                 // extents but another id.
                 x.length == y.length
                     && (x.content.unwrap_or(self.id) == y.content.unwrap_or(other.id)
-                        || by_sums && !x.is_unsummed && !y.is_unsummed && x.crc == y.crc
+                        || by_sums && !x.is_crc_unknown && !y.is_crc_unknown && x.crc == y.crc
                         || extents(self, x) == extents(other, y))
             }
             (x, y) => x == y,

@@ -20,7 +20,7 @@ use crate::master::catalog::names::permission::{self, EXECUTE, READ};
 use crate::message::{Difference, DifferenceKind, Identity};
 
 /// The cost of classifying one name, in rows scanned.
-const JUDGING: usize = 8;
+const CLASSIFY_COST: usize = 8;
 /// The number of names queued at once.
 const BATCH: usize = 100;
 
@@ -114,13 +114,13 @@ impl Catalog {
             opened: BTreeSet::new(),
             lines: BTreeSet::new(),
         };
-        diff.growing.iter().for_each(|file| take_up(&mut diff.due, &diff.sides, *file));
+        diff.growing.iter().for_each(|file| enqueue_names(&mut diff.due, &diff.sides, *file));
         Ok(diff)
     }
 }
 
 /// Queues a file and all its hard links for classification.
-fn take_up(due: &mut Vec<FileId>, sides: &[Side; 2], file: FileId) {
+fn enqueue_names(due: &mut Vec<FileId>, sides: &[Side; 2], file: FileId) {
     due.push(file);
     due.extend(sides.iter().flat_map(|side| side.names.names_of(file)));
 }
@@ -136,9 +136,9 @@ enum Counterpart {
 impl Diff {
     /// Continues for about `budget` rows. Returns whether the comparison is finished.
     pub(in crate::master) fn step(&mut self, budget: usize) -> Result<bool, MasterError> {
-        for _ in 0..budget.div_ceil(JUDGING) {
+        for _ in 0..budget.div_ceil(CLASSIFY_COST) {
             if let Some(name) = self.due.pop() {
-                self.judge(name)?;
+                self.classify(name)?;
             } else if let Some((side, directory, from)) = self.replaced.pop() {
                 let entries: Vec<_> =
                     self.sides[side].names.named_entries(directory, &from).take(BATCH).collect();
@@ -147,7 +147,7 @@ impl Diff {
             } else {
                 let Diff { sides, touched, due, .. } = self;
                 let both = [&*sides[OLD].names, &*sides[NEW].names];
-                if touched.step(both, BATCH, |file| take_up(due, sides, file)) && due.is_empty() {
+                if touched.step(both, BATCH, |file| enqueue_names(due, sides, file)) && due.is_empty() {
                     return Ok(true);
                 }
             }
@@ -236,7 +236,7 @@ impl Diff {
 
     /// Records the change of one name. Descendants of a created, moved or deleted directory are reported only
     /// if they have changes of their own.
-    fn judge(&mut self, name: FileId) -> Result<(), MasterError> {
+    fn classify(&mut self, name: FileId) -> Result<(), MasterError> {
         let (old, new, now) = match (self.place(OLD, name), self.place(NEW, name)) {
             (None, None) => return Ok(()),
             (None, Some(new)) => {

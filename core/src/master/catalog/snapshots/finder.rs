@@ -8,7 +8,7 @@ use core::cmp::Reverse;
 use core::hash::{Hash, Hasher};
 
 use super::NAME;
-use super::places::{ASKING, Place, Places, Ranges};
+use super::places::{LOOKUP_COST, Place, Places, Ranges};
 use crate::error::MasterError;
 use crate::id::{ChunkId, FileId};
 use crate::master::catalog::Catalog;
@@ -21,7 +21,7 @@ use crate::message::{ChunkUser, ChunkUsers, Identity, LivePart, PackKey, PartPla
 use crate::payload::MAX_BATCH;
 
 /// The maximum number of a chunk's users that are listed by name.
-const NAMED: usize = 100;
+const MAX_LISTED_USERS: usize = 100;
 
 /// A found extent, in sort order: its chunk's priority (lowest first), its chunk, its offset there, and its
 /// length (longest first). Extents that share data are therefore adjacent. The last fields are the snapshot
@@ -39,7 +39,7 @@ pub(in crate::master) struct Finder {
     asks: Vec<(Place, usize)>,
     found: BTreeSet<Found>,
     /// The maximum number of extents to collect.
-    most: usize,
+    max: usize,
     /// More extents were found than could be collected.
     pub(in crate::master) is_cut: bool,
 }
@@ -51,14 +51,14 @@ impl Hash for Finder {
 }
 
 impl Finder {
-    pub(in crate::master) fn new(catalog: &Catalog, wanted: BTreeMap<ChunkId, u8>, most: usize) -> Finder {
+    pub(in crate::master) fn new(catalog: &Catalog, wanted: BTreeMap<ChunkId, u8>, max: usize) -> Finder {
         Finder {
             since: catalog.applied(),
             places: Places::of(catalog, &|_, directory| directory.0),
             wanted,
             asks: Vec::new(),
             found: BTreeSet::new(),
-            most,
+            max,
             is_cut: false,
         }
     }
@@ -67,7 +67,7 @@ impl Finder {
     pub(in crate::master) fn step(&mut self, budget: usize) -> bool {
         let mut looks = 0;
         while looks < budget && !self.wanted.is_empty() {
-            looks += ASKING;
+            looks += LOOKUP_COST;
             if let Some((place, next)) = self.asks.pop() {
                 self.ask(place, next);
                 continue;
@@ -94,7 +94,7 @@ impl Finder {
         if has && let Some(turn) = self.wanted.get(&place.extent.chunk) {
             let Extent { chunk, offset, length } = place.extent;
             self.found.insert((*turn, chunk, offset, Reverse(length), past.number, place));
-            if self.found.len() > self.most {
+            if self.found.len() > self.max {
                 self.found.pop_last();
                 self.is_cut = true;
             }
@@ -176,7 +176,7 @@ impl Catalog {
             (users.len() as u64, entry.sealed(chunk).map_or(needed, |sealed| sealed.length));
         let mut named: Vec<ChunkUser> = users
             .into_iter()
-            .take(NAMED)
+            .take(MAX_LISTED_USERS)
             .map(|((number, file), bytes)| {
                 let (kind, path) = self.user(number, file);
                 ChunkUser { kind, path, bytes }

@@ -8,7 +8,7 @@ use alloc::collections::BTreeMap;
 use alloc::vec::Vec;
 use core::hash::{Hash, Hasher};
 
-use super::places::{ASKING, Place, Places, Ranges};
+use super::places::{LOOKUP_COST, Place, Places, Ranges};
 use crate::id::ChunkId;
 use crate::master::catalog::Catalog;
 use crate::master::catalog::files::chunks::Parts;
@@ -32,7 +32,7 @@ struct Needed {
 /// A garbage collection pass in progress. Some versions of the files are *primary*, normally only the live
 /// state. They are checked first, and bytes that they need are not attributed to the others.
 #[derive(Clone, Debug)]
-pub(in crate::master) struct Survey {
+pub(in crate::master) struct GcPass {
     /// The record index at which the pass began. Only chunks that have been snapshot-only since then are
     /// freed, so it is safe to copy a file out of a snapshot meanwhile.
     pub(in crate::master) since: u64,
@@ -53,7 +53,7 @@ pub(in crate::master) struct Survey {
 }
 
 /// Hashes the progress and results, which determine all later steps.
-impl Hash for Survey {
+impl Hash for GcPass {
     fn hash<H: Hasher>(&self, state: &mut H) {
         (self.since, self.places.all.len(), &self.found, &self.bytes, &self.needs).hash(state);
     }
@@ -78,21 +78,21 @@ impl Uses {
     }
 }
 
-impl Survey {
+impl GcPass {
     /// Starts a pass that measures what files need, and what snapshots need in addition.
-    pub(in crate::master) fn new(catalog: &Catalog) -> Survey {
-        Survey::with(catalog, 1, Places::of(catalog, &|_, _| 0))
+    pub(in crate::master) fn new(catalog: &Catalog) -> GcPass {
+        GcPass::with(catalog, 1, Places::of(catalog, &|_, _| 0))
     }
 
     /// Starts a pass that measures what the snapshots `numbers` need in addition to files and all other
     /// snapshots.
-    pub(in crate::master) fn of_snapshots(catalog: &Catalog, numbers: &[u16]) -> Survey {
+    pub(in crate::master) fn of_snapshots(catalog: &Catalog, numbers: &[u16]) -> GcPass {
         let places = Places::of(catalog, &|number, _| numbers.contains(&number).into());
-        Survey::with(catalog, places.all.len() - numbers.len(), places)
+        GcPass::with(catalog, places.all.len() - numbers.len(), places)
     }
 
-    fn with(catalog: &Catalog, first: usize, places: Places) -> Survey {
-        Survey {
+    fn with(catalog: &Catalog, first: usize, places: Places) -> GcPass {
+        GcPass {
             since: catalog.applied(),
             places,
             first,
@@ -110,18 +110,18 @@ impl Survey {
     pub(in crate::master) fn step(&mut self, catalog: &Catalog, budget: usize) -> bool {
         let mut looks = 0;
         while looks < budget {
-            looks += ASKING;
+            looks += LOOKUP_COST;
             if let Some(found) = self.found.pop() {
                 self.ask(catalog, found);
                 continue;
             }
-            let Survey { places, chunks, found, ranges, bytes, whose: at, .. } = self;
+            let GcPass { places, chunks, found, ranges, bytes, whose: at, .. } = self;
             let mut last = (ChunkId(0), false, false);
             let page = places.next_page(|whose, place| {
                 *at = whose;
                 let chunk = place.extent.chunk;
                 if last.0 != chunk {
-                    last = (chunk, catalog.is_kept(chunk), Parts::of(chunks, chunk).is_some());
+                    last = (chunk, catalog.is_snapshot_only(chunk), Parts::of(chunks, chunk).is_some());
                 }
                 match whose {
                     // A snapshot-only chunk is attributed to its snapshots. For other chunks it only matters
@@ -149,7 +149,7 @@ impl Survey {
         let need = self.needs.get(&chunk).copied();
         let Some(past) = self.places.all.get(next) else { return };
         // A counted extent needs further checks only to attribute a snapshot-only chunk to a single snapshot.
-        if counts && (need == Some(Need::Several) || !catalog.is_kept(chunk)) {
+        if counts && (need == Some(Need::Several) || !catalog.is_snapshot_only(chunk)) {
             return;
         }
         let is_new = !counts || need != Some(Need::One(past.number));
@@ -171,13 +171,13 @@ impl Survey {
     /// Returns the snapshot-only chunks that no snapshot needs. The pass must be finished.
     pub(in crate::master) fn unneeded(&self, catalog: &Catalog) -> Vec<ChunkId> {
         let nobody = |(chunk, at): &(ChunkId, u64)| *at <= self.since && !self.needs.contains_key(chunk);
-        catalog.kept_chunks().filter(nobody).map(|(chunk, _)| chunk).collect()
+        catalog.snapshot_only_chunks().filter(nobody).map(|(chunk, _)| chunk).collect()
     }
 
     /// Returns for each snapshot the disk space of the snapshot-only chunks that it alone needs.
     pub(in crate::master) fn alone(&self, catalog: &Catalog) -> BTreeMap<u16, u64> {
         let mut frees = BTreeMap::new();
-        for (chunk, need) in self.needs.iter().filter(|(chunk, _)| catalog.is_kept(**chunk)) {
+        for (chunk, need) in self.needs.iter().filter(|(chunk, _)| catalog.is_snapshot_only(**chunk)) {
             if let Need::One(number) = need {
                 *frees.entry(*number).or_default() += catalog.chunk(*chunk).map_or(0, |chunk| chunk.bytes());
             }
@@ -202,7 +202,7 @@ impl Survey {
             }
             uses.chunks.insert(*chunk, (refs, *all));
             let on_disks = |more: u64, less: u64| (more as i64 - less as i64) * i64::from(goal);
-            if catalog.is_kept(*chunk) {
+            if catalog.is_snapshot_only(*chunk) {
                 // The table attributes the whole chunk to snapshots.
                 uses.kept -= on_disks(length, *all);
                 uses.dead += on_disks(length, *all);
@@ -244,7 +244,7 @@ impl Catalog {
 
     /// Returns the chunks from the last pass that are at least `percent` dead, each with its dead percentage.
     pub(in crate::master) fn mostly_dead(&self, uses: &Uses, percent: u8) -> BTreeMap<ChunkId, u8> {
-        let may_move = |chunk: &&ChunkId| self.joins_parts() || self.is_after_snapshots(**chunk);
+        let may_move = |chunk: &&ChunkId| self.has_joined_level() || self.is_after_snapshots(**chunk);
         let dead =
             uses.chunks.keys().filter(may_move).map(|chunk| (*chunk, self.dead_percent(*chunk, uses) as u8));
         dead.filter(|(_, dead)| *dead >= percent.max(1)).collect()

@@ -5,7 +5,7 @@ use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::vec::Vec;
 use core::hash::{Hash, Hasher};
 
-use super::places::{ASKING, Place, Places};
+use super::places::{LOOKUP_COST, Place, Places};
 use crate::id::ChunkId;
 use crate::master::catalog::Catalog;
 use crate::master::command::ChunkGoal;
@@ -49,7 +49,7 @@ impl Holders {
         let Holders { places, asks, free, held, .. } = self;
         let mut looks = 0;
         while looks < budget && !free.is_empty() {
-            looks += ASKING;
+            looks += LOOKUP_COST;
             if let Some((place, next)) = asks.pop() {
                 let chunk = place.extent.chunk;
                 match places.all.get(next).filter(|_| free.contains_key(&chunk)) {

@@ -7,15 +7,15 @@
 mod compare;
 mod diff;
 mod finder;
+mod gc;
 mod generations;
 mod holders;
-mod temporary;
 pub(super) mod moves;
 pub(super) mod past;
 mod places;
 mod restore;
 mod schedule;
-mod gc;
+mod temporary;
 
 use alloc::collections::BTreeMap;
 use alloc::format;
@@ -39,17 +39,17 @@ use crate::time::UnixMs;
 use crate::tree::Tree;
 pub(in crate::master) use diff::Diff;
 pub(in crate::master) use finder::Finder;
+pub(in crate::master) use gc::{GcPass, Uses};
 pub(super) use generations::Generations;
 pub(in crate::master) use holders::Holders;
-pub(super) use temporary::Loan;
 pub(super) use restore::Restoration;
-pub(in crate::master) use gc::{Survey, Uses};
+pub(super) use temporary::TemporarySnapshot;
 
 /// The name of the virtual subdirectory that lists a directory's snapshots.
 const NAME: &str = ".snapshot";
 /// The maximum number of snapshots of one directory, and in total.
-const MOST: usize = 256;
-const MOST_IN_ALL: usize = 4_000;
+const MAX_PER_DIRECTORY: usize = 256;
+const MAX_SNAPSHOTS: usize = 4_000;
 /// The number that identifies `.snapshot` directories in file ids. All snapshot numbers are below it.
 const LIST: u16 = 4_095;
 /// One snapshot of a directory.
@@ -103,7 +103,7 @@ pub(super) struct Ledger {
     /// The latest snapshot of each schedule and kind of period. It is not created again if it was deleted.
     made: BTreeMap<(FileId, PeriodKind), Stamp>,
     /// Temporary snapshots, keyed by the pack with which they end.
-    loans: BTreeMap<FileId, Loan>,
+    delegations: BTreeMap<FileId, TemporarySnapshot>,
 }
 
 /// All snapshots, by number, and their schedules.
@@ -194,7 +194,7 @@ impl Catalog {
     }
 
     /// Rejects a change to a path in a snapshot, since snapshots are read-only.
-    pub(super) fn check_present(&self, paths: [&str; 2]) -> Result<(), MasterError> {
+    pub(super) fn check_not_in_snapshot(&self, paths: [&str; 2]) -> Result<(), MasterError> {
         if self.snapshots.all.is_empty() {
             return Ok(());
         }
@@ -268,10 +268,10 @@ impl Catalog {
             return Err(MasterError::AlreadyExists(format!("{path}/{NAME}/{name}")));
         }
         let own = self.snapshots.all.values().filter(|snapshot| snapshot.directory == id).count();
-        if own >= MOST || self.snapshots.all.len() >= MOST_IN_ALL {
+        if own >= MAX_PER_DIRECTORY || self.snapshots.all.len() >= MAX_SNAPSHOTS {
             let text = format!(
                 "{path} has {own} snapshots, and the cluster has {}; \
-            at most {MOST} and {MOST_IN_ALL} are allowed: delete some first",
+            at most {MAX_PER_DIRECTORY} and {MAX_SNAPSHOTS} are allowed: delete some first",
                 self.snapshots.all.len()
             );
             return Err(MasterError::InvalidArgument(text));
@@ -302,7 +302,7 @@ impl Catalog {
         let names = Some(Arc::new(self.namespace.clone()));
         let next_chunk = self.chunks.next();
         let snapshot = Snapshot { directory, name: name.into(), at, next_chunk, by_schedule, names };
-        if self.joins_parts() {
+        if self.has_joined_level() {
             let stamp = Stamp { record: self.applied, ..self.stamp(number, &snapshot) };
             self.snapshots.ledger.stamps.insert(number, stamp);
         }
@@ -324,7 +324,7 @@ impl Catalog {
     /// Stores stamps for all snapshots after the feature level was raised, so that later clock adjustments do
     /// not affect them.
     pub(super) fn stamp_snapshots(&mut self) {
-        if self.joins_parts() {
+        if self.has_joined_level() {
             let stamps = self.snapshots.all.iter().map(|(number, one)| (*number, self.stamp(*number, one)));
             self.snapshots.ledger.stamps = stamps.collect();
         }
@@ -362,7 +362,7 @@ impl Catalog {
             (snapshot.name, snapshot.by_schedule) = (name.into(), false);
         }
         self.snapshots.ledger.stamps.entry(number).and_modify(|stamp| stamp.period = None);
-        self.snapshots.ledger.unlend(number);
+        self.snapshots.ledger.detach_from_pack(number);
     }
 
     pub(super) fn prepare_delete_with_snapshots<'a>(
@@ -412,7 +412,7 @@ impl Catalog {
         self.snapshots.all.remove(&number);
         self.snapshots.generations.remove(number);
         self.snapshots.ledger.stamps.remove(&number);
-        self.snapshots.ledger.unlend(number);
+        self.snapshots.ledger.detach_from_pack(number);
         self.snapshots.dropped += 1;
         self.chunks.kept.before = self.snapshots.next_chunk();
     }
@@ -430,7 +430,8 @@ impl Catalog {
             None => None,
         };
         let shown = |id: FileId| {
-            let is_shown = only.is_none_or(|only| only == id) && self.check_way(identity, id) == Ok(false);
+            let is_shown =
+                only.is_none_or(|only| only == id) && self.check_ancestors(identity, id) == Ok(false);
             is_shown.then(|| self.path_of(id))?
         };
         let status = |(number, snapshot): (&u16, &Snapshot)| {
@@ -469,17 +470,17 @@ impl Catalog {
 
     /// Iterates over the snapshot-only chunks, each with the index of the record that removed its last
     /// reference.
-    pub(in crate::master) fn kept_chunks(&self) -> impl Iterator<Item = (ChunkId, u64)> + '_ {
+    pub(in crate::master) fn snapshot_only_chunks(&self) -> impl Iterator<Item = (ChunkId, u64)> + '_ {
         self.chunks.kept.chunks.iter().map(|(chunk, since)| (*chunk, *since))
     }
 
     /// Whether a chunk is snapshot-only.
-    pub(in crate::master) fn is_kept(&self, chunk: ChunkId) -> bool {
+    pub(in crate::master) fn is_snapshot_only(&self, chunk: ChunkId) -> bool {
         self.chunks.kept.chunks.contains_key(&chunk)
     }
 
     /// Returns a value that changes whenever a snapshot-only chunk may have become collectable.
-    pub(in crate::master) fn kept_state(&self) -> (u64, u64) {
+    pub(in crate::master) fn snapshot_only_state(&self) -> (u64, u64) {
         (self.snapshots.dropped, self.chunks.kept.latest)
     }
 
@@ -499,16 +500,21 @@ impl Catalog {
     }
 
     /// Returns the disk space of the snapshot-only chunks.
-    pub fn kept_bytes(&self) -> u64 {
+    pub fn snapshot_only_bytes(&self) -> u64 {
         self.chunks.kept.bytes
     }
 
     /// Applies [`Change::FreeKept`]. A garbage collection pass that began at record `since` found `chunks` in
     /// no snapshot.
-    pub(super) fn commit_free_kept(&mut self, chunks: &[ChunkId], since: u64, events: &mut Vec<Event>) {
+    pub(super) fn commit_free_snapshot_only(
+        &mut self,
+        chunks: &[ChunkId],
+        since: u64,
+        events: &mut Vec<Event>,
+    ) {
         let gone: Vec<ChunkId> =
-            chunks.iter().copied().filter(|chunk| self.chunks.free_kept(*chunk, since)).collect();
-        self.bury(gone, false, events);
+            chunks.iter().copied().filter(|chunk| self.chunks.free_snapshot_only(*chunk, since)).collect();
+        self.retire_chunks(gone, false, events);
     }
 }
 

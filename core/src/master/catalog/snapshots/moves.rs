@@ -19,16 +19,16 @@ use crate::tree::Changed;
 use crate::tree::number;
 
 /// Old extent locations and their new extents, keyed by the directory whose snapshots contain them.
-pub(in crate::master::catalog) type PastMoves = BTreeMap<FileId, Vec<(Place, Extent)>>;
+pub(in crate::master::catalog) type SnapshotMoves = BTreeMap<FileId, Vec<(Place, Extent)>>;
 
 impl Catalog {
     /// Validates an [`Edit::Move`] of a file in a snapshot and adds it to `moves`. At the end of the record,
     /// the move is applied to all snapshots of that directory that have the same extent.
-    pub(in crate::master::catalog) fn move_past(
+    pub(in crate::master::catalog) fn plan_snapshot_move(
         &mut self,
         plan: &EditFiles<'_>,
         edit: &Edit,
-        moves: &mut PastMoves,
+        moves: &mut SnapshotMoves,
         kept: &mut Vec<Extent>,
     ) -> Result<Edited, MasterError> {
         let Edit::Move { file: id, offset, chunk, from, piece, keep } = edit else {
@@ -39,7 +39,7 @@ impl Catalog {
         }
         let changed = || MasterError::Changed(id.to_string());
         let (names, file_id, number) =
-            self.names_with(*id).filter(|_| self.joins_parts()).ok_or_else(changed)?;
+            self.names_with(*id).filter(|_| self.has_joined_level()).ok_or_else(changed)?;
         let node = names.node(file_id).ok_or_else(changed)?;
         let file = node.file().ok_or_else(changed)?;
         let old = Extent { chunk: *chunk, offset: *from, length: piece.length };
@@ -57,7 +57,7 @@ impl Catalog {
         let directory = self.snapshots.all.get(&number).ok_or_else(changed)?.directory;
         moves.entry(directory).or_default().push((place, new));
         if *keep {
-            self.chunks.use_in_parts(old.chunk);
+            self.chunks.make_partially_referenced(old.chunk);
             self.chunks.share(old.chunk, file_id, old.length);
             kept.push(old);
         }
@@ -85,7 +85,7 @@ impl Catalog {
     }
 
     /// Applies the collected moves. Pages that snapshots share remain shared.
-    pub(in crate::master::catalog) fn move_in_snapshots(&mut self, moves: PastMoves) {
+    pub(in crate::master::catalog) fn move_in_snapshots(&mut self, moves: SnapshotMoves) {
         if moves.is_empty() {
             return;
         }

@@ -36,7 +36,7 @@ impl Catalog {
     }
 
     /// Resolves a path that passes through a `.snapshot` directory. Returns `None` for any other path.
-    pub(in crate::master::catalog) fn past_at(
+    pub(in crate::master::catalog) fn resolve_in_snapshot(
         &self,
         identity: &Identity,
         path: &Path<'_>,
@@ -55,12 +55,12 @@ impl Catalog {
         let Some(name) = path.parts().get(place + 1) else { return Ok(Some(Past::List(directory, node))) };
         let missing = || MasterError::NotFound(path.prefix(place + 2).into());
         let number = self.snapshots.named(directory, name).ok_or_else(missing)?;
-        let names = self.names_of_then(number).ok_or_else(missing)?;
+        let names = self.snapshot_namespace(number).ok_or_else(missing)?;
         let (id, node) = names.find_below(identity, directory, path, place + 2)?;
         Ok(Some(Past::Found { number, names, id, node }))
     }
 
-    pub(super) fn names_of_then(&self, number: u16) -> Option<&Namespace> {
+    pub(super) fn snapshot_namespace(&self, number: u16) -> Option<&Namespace> {
         self.snapshots.all.get(&number)?.names.as_deref()
     }
 
@@ -71,14 +71,14 @@ impl Catalog {
             0 => Some((&self.namespace, id, 0)),
             number => {
                 let id = FileId(id.of_present().0 ^ self.snapshots.generations.mask(number));
-                Some((self.names_of_then(number)?, id, number))
+                Some((self.snapshot_namespace(number)?, id, number))
             }
         }
     }
 
     /// Looks up a node of a snapshot by id, checking that `identity` may reach it. Returns `None` for an id
     /// of the live state.
-    pub(in crate::master::catalog) fn past_of(
+    pub(in crate::master::catalog) fn snapshot_node(
         &self,
         identity: &Identity,
         id: FileId,
@@ -89,7 +89,7 @@ impl Catalog {
         let missing = || MasterError::NotFound(id.to_string());
         let (names, found, number) = self.names_with(id).ok_or_else(missing)?;
         let snapshot = self.snapshots.all.get(&number).ok_or_else(missing)?;
-        self.check_way(identity, snapshot.directory)?;
+        self.check_ancestors(identity, snapshot.directory)?;
         let directory = self.namespace.node(snapshot.directory).ok_or_else(missing)?;
         self.namespace.require(identity, &directory, READ | EXECUTE, &id.to_string())?;
         let found = names.of_content(found).unwrap_or(found);
@@ -109,7 +109,7 @@ impl Catalog {
         identity: &Identity,
         path: &Path<'_>,
     ) -> Result<(&Namespace, FileId, Node, u16), MasterError> {
-        match self.past_at(identity, path)? {
+        match self.resolve_in_snapshot(identity, path)? {
             Some(Past::Found { number, names, id, node }) => Ok((names, id, node, number)),
             Some(Past::List(id, node)) => Ok((&self.namespace, id, node, LIST)),
             None => {
@@ -120,7 +120,7 @@ impl Catalog {
     }
 
     /// Returns the status of a node in a snapshot, or of a `.snapshot` directory.
-    pub(in crate::master::catalog) fn past_status(
+    pub(in crate::master::catalog) fn snapshot_node_status(
         &self,
         identity: &Identity,
         past: &Past<'_>,
@@ -147,7 +147,7 @@ impl Catalog {
     }
 
     /// Returns one page of the listing of a node in a snapshot, or of a `.snapshot` directory.
-    pub(in crate::master::catalog) fn past_page(
+    pub(in crate::master::catalog) fn snapshot_page(
         &self,
         identity: &Identity,
         past: Past<'_>,
@@ -181,7 +181,7 @@ impl Catalog {
             }
             Past::Found { .. } => {
                 let name = path.rsplit('/').next().unwrap_or_default();
-                (Vec::from([self.past_status(identity, &past, name)]), false)
+                (Vec::from([self.snapshot_node_status(identity, &past, name)]), false)
             }
         };
         page.iter_mut().for_each(|status| conceal(identity, status));

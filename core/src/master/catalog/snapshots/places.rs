@@ -15,7 +15,7 @@ use crate::tree::Walk;
 use crate::tree::number::take_key;
 
 /// The cost of looking up one extent in one snapshot, in rows scanned.
-pub(super) const ASKING: usize = 16;
+pub(super) const LOOKUP_COST: usize = 16;
 
 /// One version of the files: the whole live state, or one snapshot's directory tree.
 #[derive(Clone, Debug)]
@@ -140,7 +140,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn each_byte_counts_once(parts in proptest::collection::vec((1_u64..3, 0_u32..40, 1_u32..12), 0..60)) {
+        fn overlapping_ranges_count_each_byte_once(parts in proptest::collection::vec((1_u64..3, 0_u32..40, 1_u32..12), 0..60)) {
             let (mut ranges, mut bytes) = (Ranges::default(), BTreeSet::new());
             for (chunk, offset, length) in parts {
                 let before = bytes.len();

@@ -15,7 +15,7 @@ use crate::config::MAX_PATH_BYTES;
 use crate::error::MasterError;
 use crate::id::FileId;
 use crate::master::catalog::apply::Plan;
-use crate::master::catalog::changes::{Discard, REACH_STEPS};
+use crate::master::catalog::changes::{Discard, MAX_PATH_SCAN_NODES};
 use crate::master::catalog::files::file::{Extent, File};
 use crate::master::catalog::names::namespace::{Attributes, NOWHERE, Namespace, Place};
 use crate::master::catalog::names::node::{Directory, Kind, Node};
@@ -27,7 +27,7 @@ use crate::tree::number::key;
 
 /// The maximum number of names that one record creates or deletes, since the master does nothing else
 /// meanwhile.
-const MOST_NAMES: u64 = 1_200_000;
+const MAX_RESTORED_NAMES: u64 = 1_200_000;
 
 /// A directory of the snapshot, and the live directory at the same path.
 type Pair = (FileId, FileId);
@@ -63,7 +63,7 @@ impl Restoration<'_> {
     /// Plans to recreate the snapshot's entry `like` in the directory whose path is `above`.
     fn make(&mut self, like: FileId, place: Place, above: &str) -> Result<(), MasterError> {
         let limit = MAX_PATH_BYTES.saturating_sub(above.len()) as u32;
-        if self.then.reach(like, limit, REACH_STEPS) > limit {
+        if self.then.reach(like, limit, MAX_PATH_SCAN_NODES) > limit {
             return Err(MasterError::InvalidArgument(format!(
                 "paths below {} would exceed {MAX_PATH_BYTES} bytes; move it to a shorter path first",
                 self.path
@@ -113,9 +113,9 @@ impl Catalog {
         let mut due = Vec::from([((top, top), String::from(path.trim_end_matches('/')))]);
         while let Some((pair, path)) = due.pop() {
             due.extend(self.plan_directory(&mut plan, pair, &path, (&marks, &guarded))?);
-            if plan.names > MOST_NAMES {
+            if plan.names > MAX_RESTORED_NAMES {
                 return Err(MasterError::InvalidArgument(format!(
-                    "restoring {} would create or delete more than {MOST_NAMES} entries in one step; \
+                    "restoring {} would create or delete more than {MAX_RESTORED_NAMES} entries in one step; \
             copy some of them back first with `cairn cp -r -p`",
                     plan.path
                 )));
@@ -234,7 +234,7 @@ impl Catalog {
         let Restoration { identity: by, top, then, undelete_ms, mut makes, mut resets, .. } = plan;
         self.commit_snapshot(top, plan.keep_as, false, at);
         for (node, path) in plan.discards {
-            self.commit_discard(&Discard { node, path, by, undelete_ms, for_good: false }, at);
+            self.commit_discard(&Discard { node, path, by, undelete_ms, is_permanent: false }, at);
         }
         // Maps each hard-linked file of the snapshot to its recreation.
         let mut linked = BTreeMap::new();
@@ -292,7 +292,8 @@ impl Catalog {
         let id = match kind {
             Kind::File(file) => {
                 extents.extend(then.extents.from(old.id, file, 0).map(|(.., extent)| extent));
-                let empty = File { crc: file.crc, is_unsummed: file.is_unsummed, ..File::new(file.options) };
+                let empty =
+                    File { crc: file.crc, is_crc_unknown: file.is_crc_unknown, ..File::new(file.options) };
                 self.namespace.create_file(place, attributes, (empty, extents.clone()), modified)
             }
             kind => {

@@ -9,7 +9,7 @@ use alloc::format;
 use alloc::string::String;
 use alloc::vec::Vec;
 
-use super::{MOST, Snapshot, Stamp};
+use super::{MAX_PER_DIRECTORY, Snapshot, Stamp};
 use crate::error::MasterError;
 use crate::id::FileId;
 use crate::master::catalog::Catalog;
@@ -21,7 +21,7 @@ use crate::message::{Identity, MasterReply, Period, PeriodKind, Schedule};
 use crate::time::UnixMs;
 
 /// Headroom for the new snapshots of a directory that are created before the oldest ones are deleted.
-const MORE: usize = 3;
+const HEADROOM: usize = 3;
 /// A clock that was set back by less than this counts as merely corrected.
 const SLACK_MS: u64 = 30 * 60 * 1000;
 
@@ -57,10 +57,10 @@ impl Catalog {
         }
         self.require_owner(identity, &node, path)?;
         let all = [schedule.hourly, schedule.daily, schedule.weekly].map(usize::from).iter().sum::<usize>();
-        if all + MORE > MOST {
+        if all + HEADROOM > MAX_PER_DIRECTORY {
             let text = format!(
                 "cannot schedule {all} snapshots of {path}; at most {} are allowed, so choose fewer",
-                MOST - MORE
+                MAX_PER_DIRECTORY - HEADROOM
             );
             return Err(MasterError::InvalidArgument(text));
         }
@@ -86,7 +86,7 @@ impl Catalog {
         let Some(path) = path else { return Ok(Plan::Answered(MasterReply::Done)) };
         let mut name = name_of(period);
         // The name may be taken by a user's snapshot, or by one from a clock that was ahead.
-        for number in 2..=MOST {
+        for number in 2..=MAX_PER_DIRECTORY {
             if self.snapshots.named(directory, &name).is_some() {
                 name = format!("{}-{number}", name_of(period));
             }
@@ -110,7 +110,7 @@ impl Catalog {
 
     /// Returns the path of a directory that has a schedule and is not in the trash.
     fn scheduled_path(&self, directory: FileId) -> Option<String> {
-        let is_there = self.check_way(&permission::as_root(), directory) == Ok(false);
+        let is_there = self.check_ancestors(&permission::as_root(), directory) == Ok(false);
         self.path_of(directory).filter(|_| is_there && self.snapshots.schedules.contains_key(&directory))
     }
 
@@ -150,8 +150,9 @@ impl Catalog {
         now: UnixMs,
     ) -> Vec<&Snapshot> {
         let present = Period::of(kind, now);
-        let has_room =
-            self.snapshots.all.values().filter(|one| one.directory == directory).count() + MORE <= MOST;
+        let has_room = self.snapshots.all.values().filter(|one| one.directory == directory).count()
+            + HEADROOM
+            <= MAX_PER_DIRECTORY;
         let lasts = u64::from(keep) * kind.ms();
         let is_young = |stamp: &Stamp| {
             keep > 0 && has_room && self.trash.time(now).0 < stamp.steady.0.saturating_add(lasts)
@@ -193,7 +194,7 @@ impl Catalog {
                 let period = Period::of(kind, now);
                 if keep > 0 && !self.has_had(directory, period) {
                     let (path, name) = (path.clone(), name_of(period));
-                    if self.joins_parts() {
+                    if self.has_joined_level() {
                         due.push(Change::ScheduledSnapshot { directory, period });
                     } else if self.snapshots.named(directory, &name).is_none() {
                         due.push(Change::Snapshot { identity: identity(), path, name, by_schedule: true });
@@ -241,7 +242,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn days_have_their_dates() {
+    fn hours_since_1970_format_as_dates() {
         for (hours, text) in [
             (0, "1970-01-01"),
             (24 * 59, "1970-03-01"),

@@ -17,7 +17,7 @@ use crate::time::UnixMs;
 
 /// A temporary snapshot and its unfinished copy, both of which are deleted when their pack ends.
 #[derive(Clone, Debug, PartialEq, Hash, Serialize, Deserialize)]
-pub(in crate::master::catalog) struct Loan {
+pub(in crate::master::catalog) struct TemporarySnapshot {
     snapshot: Option<u16>,
     by: Identity,
     /// The path of the copy until it is complete.
@@ -26,15 +26,15 @@ pub(in crate::master::catalog) struct Loan {
 
 impl Ledger {
     /// Detaches a snapshot from its pack.
-    pub(super) fn unlend(&mut self, number: u16) {
-        for loan in self.loans.values_mut() {
-            loan.snapshot.take_if(|lent| *lent == number);
+    pub(super) fn detach_from_pack(&mut self, number: u16) {
+        for loan in self.delegations.values_mut() {
+            loan.snapshot.take_if(|delegated| *delegated == number);
         }
     }
 }
 
 impl Catalog {
-    pub(in crate::master::catalog) fn prepare_borrow<'a>(
+    pub(in crate::master::catalog) fn prepare_temporary_snapshot<'a>(
         &self,
         identity: &Identity,
         (path, name): (&str, &'a str),
@@ -44,7 +44,7 @@ impl Catalog {
         Path::parse(copy)?;
         let directory = self.place_of_snapshot(identity, path, name)?;
         self.pack_of(identity, pack)?;
-        if self.snapshots.ledger.loans.contains_key(&pack) {
+        if self.snapshots.ledger.delegations.contains_key(&pack) {
             return Err(MasterError::InvalidArgument(format!(
                 "{pack} has already had a temporary snapshot; begin another pack"
             )));
@@ -53,30 +53,33 @@ impl Catalog {
             directory,
             name,
             pack,
-            Loan { snapshot: None, by: identity.clone(), copy: copy.into() },
+            TemporarySnapshot { snapshot: None, by: identity.clone(), copy: copy.into() },
         ))
     }
 
-    pub(in crate::master::catalog) fn commit_borrow(
+    pub(in crate::master::catalog) fn commit_temporary_snapshot(
         &mut self,
         directory: FileId,
         name: &str,
-        (pack, loan): (FileId, Loan),
+        (pack, loan): (FileId, TemporarySnapshot),
         at: UnixMs,
     ) {
         let snapshot = Some(self.commit_snapshot(directory, name, false, at));
-        self.snapshots.ledger.loans.insert(pack, Loan { snapshot, ..loan });
+        self.snapshots.ledger.delegations.insert(pack, TemporarySnapshot { snapshot, ..loan });
     }
 
     /// Deletes the temporary snapshot and unfinished copy of a pack that ends.
-    pub(in crate::master::catalog) fn end_loan(&mut self, pack: FileId, at: UnixMs) {
-        let Some(Loan { snapshot, by, copy }) = self.snapshots.ledger.loans.remove(&pack) else { return };
+    pub(in crate::master::catalog) fn end_temporary_snapshot(&mut self, pack: FileId, at: UnixMs) {
+        let Some(TemporarySnapshot { snapshot, by, copy }) = self.snapshots.ledger.delegations.remove(&pack)
+        else {
+            return;
+        };
         snapshot.into_iter().for_each(|number| self.commit_drop_snapshot(number));
         // A node that is older than the pack cannot be its client's copy.
         if let Ok(Plan::Delete(discard)) = self.prepare_delete(&by, &copy, true, 0)
             && discard.node > pack
         {
-            self.commit_discard(&Discard { for_good: true, ..discard }, at);
+            self.commit_discard(&Discard { is_permanent: true, ..discard }, at);
         }
     }
 }

@@ -8,10 +8,10 @@ use proptest::prelude::*;
 
 pub(super) fn concat(user: &str, sources: &[&str], to: &str, replace: bool) -> Change {
     let sources = sources.iter().map(|path| path.to_string()).collect();
-    Change::Concat { identity: who(user), sources, to: to.into(), replace, mode: 0o640, undelete_ms: DAY }
+    Change::Concat { identity: caller(user), sources, to: to.into(), replace, mode: 0o640, undelete_ms: DAY }
 }
 
-impl Story {
+impl Fixture {
     /// Reclaims all trash entries, and returns the chunks that were removed.
     pub(super) fn empty_trash(&mut self) -> Vec<ChunkId> {
         let mut gone = Vec::new();
@@ -63,46 +63,46 @@ impl Story {
 }
 
 #[test]
-fn a_copy_outlives_what_it_was_made_of() {
-    let mut story = Story::new();
-    let chunks = story.put("ann", "/f", 10_000, false);
-    let copy = story.status_of(concat("ann", &["/f"], "/g", false));
-    let original = story.catalog.stat(&who("ann"), "/f").unwrap();
+fn copy_keeps_its_chunks_after_the_source_is_deleted() {
+    let mut fixture = Fixture::new();
+    let chunks = fixture.put("ann", "/f", 10_000, false);
+    let copy = fixture.status_of(concat("ann", &["/f"], "/g", false));
+    let original = fixture.catalog.stat(&caller("ann"), "/f").unwrap();
     assert_eq!((copy.length, copy.crc, copy.extents), (original.length, original.crc, original.extents));
     assert_ne!(copy.id, original.id);
-    assert_eq!(story.catalog.space().shared, 30_000);
-    story.ok(delete("ann", "/f", false));
-    assert_eq!(story.empty_trash(), []);
-    assert_eq!(story.catalog.chunk_path(chunks[0]).unwrap(), "/g");
-    assert_eq!(story.catalog.space(), Space { files: 30_000, ..Space::default() });
-    story.ok(delete("ann", "/g", false));
-    let mut gone = story.empty_trash();
+    assert_eq!(fixture.catalog.space().shared, 30_000);
+    fixture.ok(delete("ann", "/f", false));
+    assert_eq!(fixture.empty_trash(), []);
+    assert_eq!(fixture.catalog.chunk_path(chunks[0]).unwrap(), "/g");
+    assert_eq!(fixture.catalog.space(), Space { files: 30_000, ..Space::default() });
+    fixture.ok(delete("ann", "/g", false));
+    let mut gone = fixture.empty_trash();
     gone.sort();
     assert_eq!(gone, chunks);
 }
 
 #[test]
-fn joined_files_are_one_after_the_other() {
-    let mut story = Story::new();
-    story.put("ann", "/a", 5_000, false);
-    story.put("ann", "/empty", 0, false);
-    story.put("ann", "/b", 100, false);
+fn concatenation_joins_its_sources_in_order() {
+    let mut fixture = Fixture::new();
+    fixture.put("ann", "/a", 5_000, false);
+    fixture.put("ann", "/empty", 0, false);
+    fixture.put("ann", "/b", 100, false);
     let joined = concat("ann", &["/a", "/empty", "/b", "/a"], "/a", true);
-    let status = story.status_of(joined);
+    let status = fixture.status_of(joined);
     let a = [vec![0; 4096], vec![1; 904]].concat();
     let bytes = [a.clone(), vec![0; 100], a].concat();
     assert_eq!((status.length, status.crc), (10_100, crc32fast::hash(&bytes)));
-    story.check_references();
-    assert_eq!(story.trash_of("ann"), ["trash-1 /a by ann"]);
-    story.empty_trash();
-    story.check_references();
+    fixture.check_references();
+    assert_eq!(fixture.trash_of("ann"), ["trash-1 /a by ann"]);
+    fixture.empty_trash();
+    fixture.check_references();
 }
 
 #[test]
-fn what_can_not_be_copied_is_refused() {
-    let mut story = Story::new();
-    story.put("ann", "/f", 10, false);
-    story.ok(mkdir("ann", "/d"));
+fn invalid_copies_are_rejected() {
+    let mut fixture = Fixture::new();
+    fixture.put("ann", "/f", 10, false);
+    fixture.ok(mkdir("ann", "/d"));
     for (change, said) in [
         (concat("ann", &[], "/g", false), "no source file was given"),
         (concat("ann", &["/d"], "/g", false), "/d: is a directory"),
@@ -113,39 +113,39 @@ fn what_can_not_be_copied_is_refused() {
         (concat("eve", &["/f"], "/d/g", false), "read permission"),
         (concat("ann", &["/f"; 1_001], "/g", false), "at most 1000"),
     ] {
-        story.refused_for(said, change);
+        fixture.refused_for(said, change);
     }
     let begin = begin_with("ann", "/two", false, StorageOptions { replication: 2, ..OPTIONS });
-    let MasterReply::Upload { upload, .. } = story.ok(begin) else { panic!() };
-    story.ok(complete("ann", upload, 0));
-    assert!(story.refused(concat("ann", &["/f", "/two"], "/g", false)).contains("has 2 replicas"));
+    let MasterReply::Upload { upload, .. } = fixture.ok(begin) else { panic!() };
+    fixture.ok(complete("ann", upload, 0));
+    assert!(fixture.refused(concat("ann", &["/f", "/two"], "/g", false)).contains("has 2 replicas"));
 }
 
 #[test]
-fn a_file_is_found_by_its_number_wherever_it_is() {
-    let mut story = Story::new();
-    story.ok(mkdir("ann", "/d"));
-    story.put("ann", "/d/f", 10_000, false);
-    let file = story.catalog.stat(&who("ann"), "/d/f").unwrap().id;
-    let find = |story: &Story, user: &str| {
-        let plan = story.catalog.plan_of(&who(user), file, 5_000, 1, 10);
+fn file_is_readable_by_id_after_a_move_or_delete() {
+    let mut fixture = Fixture::new();
+    fixture.ok(mkdir("ann", "/d"));
+    fixture.put("ann", "/d/f", 10_000, false);
+    let file = fixture.catalog.stat(&caller("ann"), "/d/f").unwrap().id;
+    let find = |fixture: &Fixture, user: &str| {
+        let plan = fixture.catalog.plan_of(&caller(user), file, 5_000, 1, 10);
         plan.map(|plan| (plan.file, plan.extents.len())).map_err(|error| error.to_string())
     };
-    assert_eq!(find(&story, "ann"), Ok((file, 1)));
-    assert!(find(&story, "eve").unwrap_err().contains("read permission"));
-    story.ok(chmod("ann", "/d/f", 0o644));
-    assert_eq!(find(&story, "eve"), Ok((file, 1)));
-    story.ok(rename("ann", "/d/f", "/d/g", false));
-    assert_eq!(find(&story, "eve"), Ok((file, 1)));
-    story.ok(chmod("ann", "/d", 0o700));
-    assert!(find(&story, "eve").unwrap_err().contains("search permission"));
-    story.ok(delete("ann", "/d/g", false));
-    assert_eq!(find(&story, "ann"), Ok((file, 1)));
+    assert_eq!(find(&fixture, "ann"), Ok((file, 1)));
+    assert!(find(&fixture, "eve").unwrap_err().contains("read permission"));
+    fixture.ok(chmod("ann", "/d/f", 0o644));
+    assert_eq!(find(&fixture, "eve"), Ok((file, 1)));
+    fixture.ok(rename("ann", "/d/f", "/d/g", false));
+    assert_eq!(find(&fixture, "eve"), Ok((file, 1)));
+    fixture.ok(chmod("ann", "/d", 0o700));
+    assert!(find(&fixture, "eve").unwrap_err().contains("search permission"));
+    fixture.ok(delete("ann", "/d/g", false));
+    assert_eq!(find(&fixture, "ann"), Ok((file, 1)));
     // The permissions of its former directory still apply.
-    assert!(find(&story, "eve").unwrap_err().contains("search permission"));
-    story.empty_trash();
-    assert!(find(&story, "ann").unwrap_err().contains("no such file"));
-    assert!(story.catalog.plan_of(&who("root"), FileId(1), 0, 1, 1).is_err());
+    assert!(find(&fixture, "eve").unwrap_err().contains("search permission"));
+    fixture.empty_trash();
+    assert!(find(&fixture, "ann").unwrap_err().contains("no such file"));
+    assert!(fixture.catalog.plan_of(&caller("root"), FileId(1), 0, 1, 1).is_err());
 }
 
 #[derive(Clone, Debug)]
@@ -172,19 +172,19 @@ proptest! {
     #[test]
     fn chunks_live_as_long_as_anything_refers_to_them(steps in proptest::collection::vec(step(), 1..40)) {
         const NAMES: [&str; 5] = ["/a", "/b", "/c", "/d", "/e"];
-        let mut story = Story::new();
+        let mut fixture = Fixture::new();
         for step in steps {
             match step {
-                Step::Put(file, length) => drop(story.put("ann", NAMES[file], length, true)),
+                Step::Put(file, length) => drop(fixture.put("ann", NAMES[file], length, true)),
                 Step::Concat(from, to) => {
                     let from: Vec<&str> = from.into_iter().map(|file| NAMES[file]).collect();
-                    drop(story.apply(concat("ann", &from, NAMES[to], true)));
+                    drop(fixture.apply(concat("ann", &from, NAMES[to], true)));
                 }
-                Step::Delete(file) => drop(story.apply(delete("ann", NAMES[file], false))),
-                Step::Restore(file) => drop(story.apply(restore("ann", None, NAMES[file], None))),
-                Step::EmptyTrash => drop(story.empty_trash()),
+                Step::Delete(file) => drop(fixture.apply(delete("ann", NAMES[file], false))),
+                Step::Restore(file) => drop(fixture.apply(restore("ann", None, NAMES[file], None))),
+                Step::EmptyTrash => drop(fixture.empty_trash()),
             }
-            story.check_references();
+            fixture.check_references();
         }
     }
 }

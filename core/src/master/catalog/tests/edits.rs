@@ -10,18 +10,18 @@ use proptest::prelude::*;
 
 const CAPACITY: u64 = 4096;
 
-impl Story {
+impl Fixture {
     /// Returns a fixture at the latest feature level.
-    pub(super) fn raised() -> Story {
-        let mut story = Story::new();
-        story.ok(Change::Raise { level: levels::LATEST, clients: 10 });
-        story
+    pub(super) fn raised() -> Fixture {
+        let mut fixture = Fixture::new();
+        fixture.ok(Change::Raise { level: levels::LATEST, clients: 10 });
+        fixture
     }
 
-    pub(super) fn with_directories(paths: &[&str]) -> Story {
-        let mut story = Story::raised();
-        story.directories(paths);
-        story
+    pub(super) fn with_directories(paths: &[&str]) -> Fixture {
+        let mut fixture = Fixture::raised();
+        fixture.directories(paths);
+        fixture
     }
 
     /// Begins a pack and opens its first chunk.
@@ -31,7 +31,7 @@ impl Story {
     }
 
     pub(super) fn pack(&mut self, user: &str) -> FileId {
-        match self.ok(Change::BeginPack { identity: who(user), options: OPTIONS }) {
+        match self.ok(Change::BeginPack { identity: caller(user), options: OPTIONS }) {
             MasterReply::Pack(pack) => pack.file,
             other => panic!("{other:?}"),
         }
@@ -51,7 +51,7 @@ impl Story {
     }
 
     pub(super) fn edit(&mut self, user: &str, pack: FileId, edits: Vec<Edit>) -> Vec<Edited> {
-        match self.ok(Change::Edit { identity: who(user), pack, edits, undelete_ms: DAY }) {
+        match self.ok(Change::Edit { identity: caller(user), pack, edits, undelete_ms: DAY }) {
             MasterReply::Edited { edits } => edits,
             other => panic!("{other:?}"),
         }
@@ -110,64 +110,64 @@ fn refusal(edited: &Edited) -> String {
 }
 
 #[test]
-fn what_was_written_is_part_of_the_file_and_keeps_its_chunk() {
-    let mut story = Story::raised();
-    let chunks = story.put("ann", "/f", 4096 + 100, false);
-    let file = story.catalog.stat(&who("ann"), "/f").unwrap().node;
-    let (pack, packed) = story.open_pack("ann");
+fn overwrite_splices_in_pack_data_and_keeps_its_chunk_alive() {
+    let mut fixture = Fixture::raised();
+    let chunks = fixture.put("ann", "/f", 4096 + 100, false);
+    let file = fixture.catalog.stat(&caller("ann"), "/f").unwrap().node;
+    let (pack, packed) = fixture.open_pack("ann");
     let write = |offset, at, length| Edit::Write { file, offset, piece: piece(at, length) };
-    let done = story.edit("ann", pack, vec![write(4_000, 0, 150), write(4_196, 200, 10)]);
+    let done = fixture.edit("ann", pack, vec![write(4_000, 0, 150), write(4_196, 200, 10)]);
     let Edited::Done { offset: 4_196, length: 4_206, content } = done[1] else { panic!("{done:?}") };
-    let status = story.catalog.stat(&who("ann"), "/f").unwrap();
+    let status = fixture.catalog.stat(&caller("ann"), "/f").unwrap();
     assert_eq!((status.id, status.node, status.length, status.extents), (content, file, 4_206, 4));
     assert!(
         status.unsummed && !status.growing && status.crc == 0 && content != file,
         "the checksum is unknown after an overwrite"
     );
-    let bytes = story.bytes(file);
+    let bytes = fixture.bytes(file);
     assert_eq!((bytes[3_999], bytes[4_000]), ((chunks[0], 3_999), (packed, 0)));
     assert_eq!((bytes[4_149], bytes[4_150], bytes[4_196]), ((packed, 149), (chunks[1], 54), (packed, 200)));
-    story.check_parts();
+    fixture.check_parts();
     // A reader that holds the old content id gets an error.
-    let plan = |story: &Story, id| story.catalog.plan_of(&who("ann"), id, 0, 10_000, 100);
-    assert!(plan(&story, file).is_err());
-    assert_eq!(plan(&story, content).unwrap().extents.len(), 4);
-    story.ok(Change::EndPack { identity: who("ann"), pack });
-    assert_eq!(story.catalog.expired_trash(UnixMs(u64::MAX), u64::MAX, 9), [], "its last chunk is open");
-    story.seal_tail(packed, 300);
-    story.empty_trash();
-    story.check_parts();
-    assert_eq!(story.catalog.space().dead, 3 * (96 + 54 + 300 - 160));
-    story.ok(delete("ann", "/f", false));
-    story.empty_trash();
-    assert_eq!(story.catalog.counts().chunks, 0);
+    let plan = |fixture: &Fixture, id| fixture.catalog.plan_of(&caller("ann"), id, 0, 10_000, 100);
+    assert!(plan(&fixture, file).is_err());
+    assert_eq!(plan(&fixture, content).unwrap().extents.len(), 4);
+    fixture.ok(Change::EndPack { identity: caller("ann"), pack });
+    assert_eq!(fixture.catalog.expired_trash(UnixMs(u64::MAX), u64::MAX, 9), [], "its last chunk is open");
+    fixture.seal_tail(packed, 300);
+    fixture.empty_trash();
+    fixture.check_parts();
+    assert_eq!(fixture.catalog.space().dead, 3 * (96 + 54 + 300 - 160));
+    fixture.ok(delete("ann", "/f", false));
+    fixture.empty_trash();
+    assert_eq!(fixture.catalog.counts().chunks, 0);
 }
 
 #[test]
-fn a_file_that_only_grew_is_the_same() {
-    let mut story = Story::raised();
-    let (file, pack) = (story.make("ann", "/f"), story.pack("ann"));
-    story.open_tail("ann", pack);
+fn appending_keeps_the_content_id() {
+    let mut fixture = Fixture::raised();
+    let (file, pack) = (fixture.make("ann", "/f"), fixture.pack("ann"));
+    fixture.open_tail("ann", pack);
     let append = |at| Edit::Append { file, piece: piece(at, 50) };
-    let done = story.edit("ann", pack, vec![append(0), append(50)]);
+    let done = fixture.edit("ann", pack, vec![append(0), append(50)]);
     assert_eq!(done[1], Edited::Done { offset: 50, length: 100, content: file });
-    let status = story.catalog.stat(&who("ann"), "/f").unwrap();
+    let status = fixture.catalog.stat(&caller("ann"), "/f").unwrap();
     assert_eq!((status.crc, status.growing), (crc32fast::hash(&[7; 100]), false));
-    let filled = story.edit("ann", pack, vec![Edit::Fill { file, length: 1_000, piece: piece(100, 64) }]);
+    let filled = fixture.edit("ann", pack, vec![Edit::Fill { file, length: 1_000, piece: piece(100, 64) }]);
     assert_eq!(filled[0], Edited::Done { offset: 100, length: 1_000, content: file });
-    let cut = story.edit("ann", FileId(0), vec![Edit::Cut { file, length: 0 }]);
+    let cut = fixture.edit("ann", FileId(0), vec![Edit::Cut { file, length: 0 }]);
     assert!(matches!(cut[0], Edited::Done { length: 0, content, .. } if content != file));
-    assert_eq!(story.catalog.stat(&who("ann"), "/f").unwrap().crc, 0);
-    story.check_parts();
+    assert_eq!(fixture.catalog.stat(&caller("ann"), "/f").unwrap().crc, 0);
+    fixture.check_parts();
 }
 
 #[test]
-fn what_can_not_be_changed_is_refused() {
-    let mut story = Story::raised();
-    let (file, pack) = (story.make("ann", "/f"), story.pack("ann"));
-    story.ok(mkdir("ann", "/d"));
-    let directory = story.catalog.stat(&who("ann"), "/d").unwrap().node;
-    let chunk = story.open_tail("ann", pack);
+fn invalid_edits_are_rejected() {
+    let mut fixture = Fixture::raised();
+    let (file, pack) = (fixture.make("ann", "/f"), fixture.pack("ann"));
+    fixture.ok(mkdir("ann", "/d"));
+    let directory = fixture.catalog.stat(&caller("ann"), "/d").unwrap().node;
+    let chunk = fixture.open_tail("ann", pack);
     let append = |file, at, length| vec![Edit::Append { file, piece: piece(at, length) }];
     for (user, edits, said) in [
         ("ann", append(directory, 0, 1), "is a directory"),
@@ -177,30 +177,30 @@ fn what_can_not_be_changed_is_refused() {
         ("ann", append(file, CAPACITY, 1), "are not in"),
         ("ann", vec![Edit::Write { file, offset: 1, piece: piece(0, 1) }], "ends at 0"),
     ] {
-        let done = story.edit(user, pack, edits);
+        let done = fixture.edit(user, pack, edits);
         assert!(refusal(&done[0]).contains(said), "{done:?}");
     }
-    let theirs = Change::Edit { identity: who("eve"), pack, edits: append(file, 0, 1), undelete_ms: DAY };
-    assert!(story.refused(theirs).contains("began the pack"));
-    let (eves, _) = story.open_pack("eve");
-    assert!(refusal(&story.edit("eve", eves, append(file, 0, 1))[0]).contains("permission"));
+    let theirs = Change::Edit { identity: caller("eve"), pack, edits: append(file, 0, 1), undelete_ms: DAY };
+    assert!(fixture.refused(theirs).contains("began the pack"));
+    let (eves, _) = fixture.open_pack("eve");
+    assert!(refusal(&fixture.edit("eve", eves, append(file, 0, 1))[0]).contains("permission"));
     // After one edit is rejected, the later edits of the same file are rejected too.
     let after = [vec![Edit::Write { file, offset: 1, piece: piece(0, 1) }], append(file, 0, 1)].concat();
-    assert!(refusal(&story.edit("ann", pack, after)[1]).contains("earlier change"));
+    assert!(refusal(&fixture.edit("ann", pack, after)[1]).contains("earlier change"));
     // A file's length is unknown while it has an open tail.
-    story.open_tail("ann", file);
-    assert!(refusal(&story.edit("ann", pack, append(file, 0, 1))[0]).contains("is appending to"));
-    story.ok(Change::EndPack { identity: who("ann"), pack });
-    let late = Change::Edit { identity: who("ann"), pack, edits: append(file, 0, 1), undelete_ms: DAY };
-    story.refused(late);
-    story.seal_tail(chunk, 0);
-    story.empty_trash();
+    fixture.open_tail("ann", file);
+    assert!(refusal(&fixture.edit("ann", pack, append(file, 0, 1))[0]).contains("is appending to"));
+    fixture.ok(Change::EndPack { identity: caller("ann"), pack });
+    let late = Change::Edit { identity: caller("ann"), pack, edits: append(file, 0, 1), undelete_ms: DAY };
+    fixture.refused(late);
+    fixture.seal_tail(chunk, 0);
+    fixture.empty_trash();
 }
 
 #[test]
 fn small_files_share_a_chunk_until_the_last_is_gone() {
-    let mut story = Story::raised();
-    let (pack, chunk) = story.open_pack("ann");
+    let mut fixture = Fixture::raised();
+    let (pack, chunk) = fixture.open_pack("ann");
     let make = |name: &str, replace, piece| Edit::Make {
         path: format!("/{name}"),
         replace,
@@ -208,7 +208,7 @@ fn small_files_share_a_chunk_until_the_last_is_gone() {
         modified: Some(UnixMs(5)),
         piece,
     };
-    let made = story.edit(
+    let made = fixture.edit(
         "ann",
         pack,
         vec![
@@ -221,24 +221,24 @@ fn small_files_share_a_chunk_until_the_last_is_gone() {
     );
     assert!(matches!(&made[1], Edited::Made(status) if status.length == 20 && status.modified == UnixMs(5)));
     assert!(refusal(&made[2]).contains("already exists"));
-    assert_eq!(story.catalog.stat(&who("ann"), "/a").unwrap().crc, piece(0, 5).crc);
-    story.ok(Change::EndPack { identity: who("ann"), pack });
-    story.seal_tail(chunk, 40);
-    story.empty_trash();
-    story.check_parts();
-    assert_eq!(story.catalog.space().dead, 3 * 15);
-    story.ok(delete("ann", "/a", false));
-    story.empty_trash();
-    assert!(story.catalog.chunk(chunk).is_some());
-    story.ok(delete("ann", "/b", false));
-    story.empty_trash();
-    assert!(story.catalog.chunk(chunk).is_none());
+    assert_eq!(fixture.catalog.stat(&caller("ann"), "/a").unwrap().crc, piece(0, 5).crc);
+    fixture.ok(Change::EndPack { identity: caller("ann"), pack });
+    fixture.seal_tail(chunk, 40);
+    fixture.empty_trash();
+    fixture.check_parts();
+    assert_eq!(fixture.catalog.space().dead, 3 * 15);
+    fixture.ok(delete("ann", "/a", false));
+    fixture.empty_trash();
+    assert!(fixture.catalog.chunk(chunk).is_some());
+    fixture.ok(delete("ann", "/b", false));
+    fixture.empty_trash();
+    assert!(fixture.catalog.chunk(chunk).is_none());
 }
 
 #[test]
-fn a_part_that_its_chunk_was_sealed_without_is_told_of_as_it_was() {
-    let mut story = Story::raised();
-    let (pack, chunk) = story.open_pack("ann");
+fn extent_beyond_the_sealed_length_stays_in_the_read_plan() {
+    let mut fixture = Fixture::raised();
+    let (pack, chunk) = fixture.open_pack("ann");
     let make = Edit::Make {
         path: "/a".into(),
         replace: false,
@@ -246,9 +246,9 @@ fn a_part_that_its_chunk_was_sealed_without_is_told_of_as_it_was() {
         modified: None,
         piece: Some(piece(10, 20)),
     };
-    story.edit("ann", pack, vec![make]);
-    story.seal_tail(chunk, 0);
-    let plan = story.catalog.plan(&who("ann"), "/a", 0, 20, 10).unwrap();
+    fixture.edit("ann", pack, vec![make]);
+    fixture.seal_tail(chunk, 0);
+    let plan = fixture.catalog.plan(&caller("ann"), "/a", 0, 20, 10).unwrap();
     let [part] = &plan.extents[..] else { panic!("{plan:?}") };
     assert_eq!((part.chunk.chunk, part.chunk_offset, part.length, part.chunk.length), (chunk, 10, 20, 30));
 }
@@ -256,25 +256,25 @@ fn a_part_that_its_chunk_was_sealed_without_is_told_of_as_it_was() {
 proptest! {
     /// Compares with a model that stores the chunk position of every byte.
     #[test]
-    fn a_changed_file_has_what_was_written_last(
+    fn edited_file_holds_the_last_written_data(
         steps in proptest::collection::vec((0_u8..8, 0_usize..3, 0_u64..300, 1_u32..200), 1..60),
     ) {
-        let mut story = Story::raised();
-        let files: Vec<FileId> = ["/a", "/b", "/c"].iter().map(|path| story.make("ann", path)).collect();
+        let mut fixture = Fixture::raised();
+        let files: Vec<FileId> = ["/a", "/b", "/c"].iter().map(|path| fixture.make("ann", path)).collect();
         let mut model: Vec<Vec<(ChunkId, u64)>> = vec![Vec::new(); 3];
-        let (mut pack, mut chunk) = story.open_pack("ann");
+        let (mut pack, mut chunk) = fixture.open_pack("ann");
         let (mut end, mut base) = (0, 0);
         for (step, which, at, length) in steps {
             let (file, bytes) = (files[which], &mut model[which]);
             if end - base + u64::from(length) > CAPACITY || step == 7 {
-                story.seal_tail(chunk, end - base);
+                fixture.seal_tail(chunk, end - base);
                 if step == 7 {
-                    story.ok(Change::EndPack { identity: who("ann"), pack });
-                    pack = story.pack("ann");
+                    fixture.ok(Change::EndPack { identity: caller("ann"), pack });
+                    pack = fixture.pack("ann");
                     end = 0;
                 }
                 base = end;
-                chunk = story.open_tail("ann", pack);
+                chunk = fixture.open_tail("ann", pack);
             }
             let new: Vec<(ChunkId, u64)> = (0..length.into()).map(|byte| (chunk, end - base + byte)).collect();
             let (offset, piece) = (at.min(bytes.len() as u64), piece(end, length));
@@ -302,12 +302,12 @@ proptest! {
             };
             end += u64::from(length);
             let length = bytes.len() as u64;
-            let done = story.edit("ann", pack, vec![edit]);
+            let done = fixture.edit("ann", pack, vec![edit]);
             let is_done = matches!(done[0], Edited::Done { length: now, .. } if now == length);
             prop_assert!(is_done, "{:?}", done);
-            prop_assert_eq!(story.bytes(file), model[which].clone());
-            story.empty_trash();
-            story.check_parts();
+            prop_assert_eq!(fixture.bytes(file), model[which].clone());
+            fixture.empty_trash();
+            fixture.check_parts();
         }
     }
 }

@@ -7,33 +7,33 @@ use crate::mount::{Known, Nodes, ROOT, numbered};
 
 const PATHS: [&str; 2] = ["/d/.snapshot/s", "/d/.snapshot/s/f"];
 
-fn with_file(level: u32) -> Story {
-    let mut story = Story::new();
-    story.ok(Change::Raise { level, clients: 10 });
-    story.directories(&["/d"]);
-    story.put("ann", "/d/f", 100, false);
-    story
+fn with_file(level: u32) -> Fixture {
+    let mut fixture = Fixture::new();
+    fixture.ok(Change::Raise { level, clients: 10 });
+    fixture.directories(&["/d"]);
+    fixture.put("ann", "/d/f", 100, false);
+    fixture
 }
 
 /// Takes the snapshot `s`, and returns the ids of its directory and file.
-fn take(story: &mut Story) -> [FileId; 2] {
-    story.ok(snapshot("ann", "/d", "s"));
-    PATHS.map(|path| story.catalog.stat(&who("ann"), path).unwrap().node)
+fn take(fixture: &mut Fixture) -> [FileId; 2] {
+    fixture.ok(snapshot("ann", "/d", "s"));
+    PATHS.map(|path| fixture.catalog.stat(&caller("ann"), path).unwrap().node)
 }
 
 /// Deletes `s`, and uses up `count` snapshot numbers.
-fn use_numbers(story: &mut Story, count: usize) {
-    story.ok(drop_snapshot("ann", "/d", "s"));
+fn use_numbers(fixture: &mut Fixture, count: usize) {
+    fixture.ok(drop_snapshot("ann", "/d", "s"));
     for _ in 0..count {
-        story.ok(snapshot("ann", "/d", "other"));
-        story.ok(drop_snapshot("ann", "/d", "other"));
+        fixture.ok(snapshot("ann", "/d", "other"));
+        fixture.ok(drop_snapshot("ann", "/d", "other"));
     }
 }
 
 #[track_caller]
-fn assert_only_new_ids_resolve(story: &Story, old: [FileId; 2], new: [FileId; 2]) {
+fn assert_only_new_ids_resolve(fixture: &Fixture, old: [FileId; 2], new: [FileId; 2]) {
     assert_eq!(old[0].0 >> FileId::SNAPSHOT_BIT, new[0].0 >> FileId::SNAPSHOT_BIT, "the number was reused");
-    let (catalog, ann) = (story.checkpointed(), who("ann"));
+    let (catalog, ann) = (fixture.checkpointed(), caller("ann"));
     let resolves = |[directory, file]: [FileId; 2]| {
         [
             catalog.stat_file(&ann, directory).is_ok(),
@@ -48,8 +48,8 @@ fn assert_only_new_ids_resolve(story: &Story, old: [FileId; 2], new: [FileId; 2]
 }
 
 /// The inode numbers that a new mount shows for the directory and the file of `s`.
-fn shown(story: &Story) -> [u64; 2] {
-    let status = |path| story.catalog.stat(&who("ann"), path).unwrap();
+fn shown(fixture: &Fixture) -> [u64; 2] {
+    let status = |path| fixture.catalog.stat(&caller("ann"), path).unwrap();
     let mut nodes = Nodes::new("/d", Known::of(&status("/d"), (0, 0)));
     let mut parent = ROOT;
     let [_, directory, file] = ["/d/.snapshot", PATHS[0], PATHS[1]].map(|path| {
@@ -63,42 +63,42 @@ fn shown(story: &Story) -> [u64; 2] {
 
 #[test]
 fn a_reused_snapshot_number_gets_new_file_ids_and_the_same_inode_numbers() {
-    let mut story = with_file(levels::SAFETY);
-    let first = take(&mut story);
-    let inodes = shown(&story);
+    let mut fixture = with_file(levels::SAFETY);
+    let first = take(&mut fixture);
+    let inodes = shown(&fixture);
     let mut earlier = vec![first];
     for _ in 0..2 {
-        use_numbers(&mut story, 4_093);
-        let new = take(&mut story);
-        earlier.iter().for_each(|old| assert_only_new_ids_resolve(&story, *old, new));
-        assert_eq!(shown(&story), inodes);
+        use_numbers(&mut fixture, 4_093);
+        let new = take(&mut fixture);
+        earlier.iter().for_each(|old| assert_only_new_ids_resolve(&fixture, *old, new));
+        assert_eq!(shown(&fixture), inodes);
         earlier.push(new);
     }
-    assert_eq!(story.status_of(copies::concat("ann", &[PATHS[1]], "/d/copy", false)).length, 100);
+    assert_eq!(fixture.status_of(copies::concat("ann", &[PATHS[1]], "/d/copy", false)).length, 100);
 }
 
 #[test]
 fn level_6_reuses_ids_and_raising_the_level_ends_that() {
-    let mut story = with_file(levels::JOINED);
-    let first = take(&mut story);
-    use_numbers(&mut story, 0);
-    let second = take(&mut story);
-    use_numbers(&mut story, 4_092);
-    assert_eq!(take(&mut story), first);
-    story.ok(Change::Raise { level: levels::SAFETY, clients: 10 });
-    assert!(story.catalog.stat_file(&who("ann"), first[1]).is_ok(), "open files survive the upgrade");
-    use_numbers(&mut story, 0);
-    let new = take(&mut story);
-    assert_only_new_ids_resolve(&story, second, new);
+    let mut fixture = with_file(levels::JOINED);
+    let first = take(&mut fixture);
+    use_numbers(&mut fixture, 0);
+    let second = take(&mut fixture);
+    use_numbers(&mut fixture, 4_092);
+    assert_eq!(take(&mut fixture), first);
+    fixture.ok(Change::Raise { level: levels::SAFETY, clients: 10 });
+    assert!(fixture.catalog.stat_file(&caller("ann"), first[1]).is_ok(), "open files survive the upgrade");
+    use_numbers(&mut fixture, 0);
+    let new = take(&mut fixture);
+    assert_only_new_ids_resolve(&fixture, second, new);
 }
 
 #[test]
 fn an_accepted_backup_does_not_reuse_the_ids_of_snapshots_that_it_lacks() {
-    let mut story = with_file(levels::SAFETY);
-    let backup = story.checkpointed();
-    let lost = take(&mut story);
-    story.catalog = backup;
-    story.ok(Change::Accept { drawn: 5 });
-    let new = take(&mut story);
-    assert_only_new_ids_resolve(&story, lost, new);
+    let mut fixture = with_file(levels::SAFETY);
+    let backup = fixture.checkpointed();
+    let lost = take(&mut fixture);
+    fixture.catalog = backup;
+    fixture.ok(Change::Accept { drawn: 5 });
+    let new = take(&mut fixture);
+    assert_only_new_ids_resolve(&fixture, lost, new);
 }

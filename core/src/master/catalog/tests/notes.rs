@@ -5,16 +5,16 @@ use crate::message::Replaces;
 
 pub(super) fn publish(user: &str, from: &str, to: &str, replaces: Replaces, notes: &str) -> Change {
     let (from, to, notes) = (from.into(), to.into(), notes.into());
-    Change::Publish { identity: who(user), from, to, replaces, notes, undelete_ms: DAY }
+    Change::Publish { identity: caller(user), from, to, replaces, notes, undelete_ms: DAY }
 }
 
 #[test]
-fn a_file_gets_its_place_and_its_notes_at_once_if_the_place_is_as_believed() {
-    let mut story = Story::new();
-    story.put("ann", "/tmp-1", 5, false);
-    story.put("ann", "/tmp-2", 6, false);
-    let [first, second] = ["/tmp-1", "/tmp-2"].map(|path| story.catalog.file_at(path).unwrap());
-    let mut status = |change| match story.apply(change).reply {
+fn publish_sets_path_and_metadata_atomically_if_its_condition_holds() {
+    let mut fixture = Fixture::new();
+    fixture.put("ann", "/tmp-1", 5, false);
+    fixture.put("ann", "/tmp-2", 6, false);
+    let [first, second] = ["/tmp-1", "/tmp-2"].map(|path| fixture.catalog.file_at(path).unwrap());
+    let mut status = |change| match fixture.apply(change).reply {
         Ok(MasterReply::Status(status)) => Ok(status),
         Ok(other) => panic!("{other:?}"),
         Err(error) => Err(error),
@@ -39,13 +39,13 @@ fn a_file_gets_its_place_and_its_notes_at_once_if_the_place_is_as_believed() {
     assert!(status(publish("ann", "/f", "/f", Replaces::Anything, &long)).is_err());
 
     // The metadata moves with the file, appears in listings, and is freed with the file.
-    story.apply(rename("ann", "/f", "/moved", false)).reply.unwrap();
-    let (entries, _) = story.catalog.list(&who("ann"), "/", None, 10).unwrap();
+    fixture.apply(rename("ann", "/f", "/moved", false)).reply.unwrap();
+    let (entries, _) = fixture.catalog.list(&caller("ann"), "/", None, 10).unwrap();
     assert_eq!(entries.iter().map(|entry| &*entry.notes).collect::<alloc::vec::Vec<_>>(), ["three"]);
-    let before = story.catalog.namespace.notes.len();
-    story.apply(delete("ann", "/moved", false)).reply.unwrap();
-    while let Some(entry) = story.catalog.expired_trash(UnixMs(u64::MAX), u64::MAX, 1).pop() {
-        story.apply(Change::ReclaimTrash { entry, budget: 100 });
+    let before = fixture.catalog.namespace.notes.len();
+    fixture.apply(delete("ann", "/moved", false)).reply.unwrap();
+    while let Some(entry) = fixture.catalog.expired_trash(UnixMs(u64::MAX), u64::MAX, 1).pop() {
+        fixture.apply(Change::ReclaimTrash { entry, budget: 100 });
     }
-    assert_eq!((before, story.catalog.namespace.notes.len()), (2, 0));
+    assert_eq!((before, fixture.catalog.namespace.notes.len()), (2, 0));
 }

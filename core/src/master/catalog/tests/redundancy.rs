@@ -14,29 +14,29 @@ const fn standard(replicas: u8) -> Keeping {
 }
 
 fn set_class(user: &str, path: &str, keeping: Keeping) -> Change {
-    Change::SetClass { identity: who(user), path: path.into(), keeping: Some(keeping) }
+    Change::SetClass { identity: caller(user), path: path.into(), keeping: Some(keeping) }
 }
 
 /// Ann's world-writable `/ann` with her file `/ann/f` of three replicas, and Bob's `/bob` with one replica.
 struct Users {
-    story: Story,
+    fixture: Fixture,
     file: FileId,
     chunk: ChunkId,
 }
 
 impl Users {
     fn at_level(level: u32) -> Users {
-        let mut story = Story::new();
-        story.ok(Change::Raise { level, clients: 10 });
+        let mut fixture = Fixture::new();
+        fixture.ok(Change::Raise { level, clients: 10 });
         for user in ["ann", "bob"] {
-            story.ok(mkdir(user, &format!("/{user}")));
-            story.ok(chmod(user, &format!("/{user}"), 0o777));
+            fixture.ok(mkdir(user, &format!("/{user}")));
+            fixture.ok(chmod(user, &format!("/{user}"), 0o777));
         }
-        story.ok(set_class("bob", "/bob", standard(1)));
-        let chunk = story.put("ann", "/ann/f", 100, false)[0];
-        story.ok(chmod("ann", "/ann/f", 0o666));
-        let file = story.catalog.file_at("/ann/f").unwrap();
-        Users { story, file, chunk }
+        fixture.ok(set_class("bob", "/bob", standard(1)));
+        let chunk = fixture.put("ann", "/ann/f", 100, false)[0];
+        fixture.ok(chmod("ann", "/ann/f", 0o666));
+        let file = fixture.catalog.file_at("/ann/f").unwrap();
+        Users { fixture, file, chunk }
     }
 
     fn new() -> Users {
@@ -44,21 +44,25 @@ impl Users {
     }
 
     fn link(&self, user: &str, to: &str) -> Change {
-        Change::Link { identity: who(user), file: self.file, to: to.into() }
+        Change::Link { identity: caller(user), file: self.file, to: to.into() }
     }
 
     /// Applies a change, restarts from a checkpoint, and returns the replication target that the class scan then gives the file's chunk.
     #[track_caller]
     fn after(&mut self, change: Change) -> Keeping {
-        self.story.ok(change);
-        self.story.catalog = self.story.checkpointed();
+        self.fixture.ok(change);
+        self.fixture.catalog = self.fixture.checkpointed();
         let files =
-            core::iter::successors(Some(FileId(1)), |id| self.story.catalog.node_after(FileId(id.0 + 1)));
-        self.story.ok(Change::SetGoals { files: files.collect(), chunks: Vec::new() });
-        let is_settled =
-            self.story.catalog.is_kept_right(self.file, UnixMs(self.story.now), &mut BTreeMap::new(), drop);
+            core::iter::successors(Some(FileId(1)), |id| self.fixture.catalog.node_after(FileId(id.0 + 1)));
+        self.fixture.ok(Change::SetGoals { files: files.collect(), chunks: Vec::new() });
+        let is_settled = self.fixture.catalog.matches_class(
+            self.file,
+            UnixMs(self.fixture.now),
+            &mut BTreeMap::new(),
+            drop,
+        );
         assert!(is_settled.0, "the scan would never finish");
-        self.story.catalog.chunk(self.chunk).unwrap().keeping()
+        self.fixture.catalog.chunk(self.chunk).unwrap().keeping()
     }
 }
 
@@ -67,45 +71,45 @@ fn linking_needs_ownership_or_read_and_write_permission_without_set_id() {
     let mut users = Users::new();
     let modes = [0o600, 0o604, 0o602, 0o4606, 0o2616].map(|mode| (mode, false));
     for (mode, is_allowed) in modes.into_iter().chain([(0o606, true), (0o2606, true)]) {
-        users.story.ok(chmod("ann", "/ann/f", mode));
+        users.fixture.ok(chmod("ann", "/ann/f", mode));
         let link = users.link("bob", &format!("/bob/{mode:o}"));
         match is_allowed {
-            true => drop(users.story.ok(link)),
-            false => users.story.refused_for("ownership", link),
+            true => drop(users.fixture.ok(link)),
+            false => users.fixture.refused_for("ownership", link),
         }
     }
-    users.story.ok(chmod("ann", "/ann/f", 0o4000));
-    users.story.refused_for("already exists", users.link("bob", "/ann/f"));
+    users.fixture.ok(chmod("ann", "/ann/f", 0o4000));
+    users.fixture.refused_for("already exists", users.link("bob", "/ann/f"));
     for user in ["ann", "root"] {
-        users.story.ok(users.link(user, &format!("/bob/{user}")));
+        users.fixture.ok(users.link(user, &format!("/bob/{user}")));
     }
-    let (identity, path, target) = (who("ann"), "/ann/pipe".into(), String::new());
+    let (identity, path, target) = (caller("ann"), "/ann/pipe".into(), String::new());
     let pipe =
         Change::MakeNode { identity, path, mode: 0o666, kind: FileKind::Fifo, target, options: OPTIONS };
-    users.file = users.story.status_of(pipe).node;
-    users.story.refused_for("ownership", users.link("bob", "/bob/pipe"));
+    users.file = users.fixture.status_of(pipe).node;
+    users.fixture.refused_for("ownership", users.link("bob", "/bob/pipe"));
 }
 
 #[test]
 fn records_of_level_6_keep_their_meaning_and_raising_the_level_restores_the_replicas() {
     let mut users = Users::at_level(levels::JOINED);
-    users.story.ok(chmod("ann", "/ann/f", 0o600));
+    users.fixture.ok(chmod("ann", "/ann/f", 0o600));
     let link = users.link("bob", "/bob/link");
-    assert!(users.story.catalog.check_of_mount(&link).is_err(), "a new leader does not log such a link");
+    assert!(users.fixture.catalog.check_of_mount(&link).is_err(), "a new leader does not log such a link");
     assert_eq!(users.after(link), standard(1));
     assert_eq!(users.after(Change::Raise { level: levels::SAFETY, clients: 10 }), standard(3));
 
     let mut users = Users::at_level(levels::JOINED);
     assert_eq!(users.after(rename("bob", "/ann/f", "/bob/f", false)), standard(1));
-    assert_eq!(users.story.catalog.image_version(), 7, "masters of level 6 can read the checkpoint");
+    assert_eq!(users.fixture.catalog.image_version(), 7, "masters of level 6 can read the checkpoint");
 }
 
 #[test]
-fn the_most_demanding_name_counts_in_medium_and_in_replicas() {
+fn hard_linked_file_gets_the_highest_class_and_replica_count() {
     let mut users = Users::new();
     assert_eq!(users.after(users.link("bob", "/bob/link")), standard(3));
     assert_eq!(users.after(set_class("bob", "/bob", class(StorageClass::Scratch, 1))), standard(3));
-    assert_eq!(users.story.catalog.class_of(users.file), StorageClass::Standard);
+    assert_eq!(users.fixture.catalog.class_of(users.file), StorageClass::Standard);
     assert_eq!(
         users.after(set_class("bob", "/bob", class(StorageClass::Hot, 1))),
         class(StorageClass::Hot, 3)
@@ -118,24 +122,24 @@ fn the_most_demanding_name_counts_in_medium_and_in_replicas() {
 }
 
 #[test]
-fn a_file_with_two_cold_names_is_coded_at_the_later_age() {
+fn file_with_two_cold_names_is_encoded_at_the_later_age() {
     let cold = |user: &str, at_once| Change::SetCold {
-        identity: who(user),
+        identity: caller(user),
         path: format!("/{user}"),
         replicas: 3,
         after_ms: DAY,
         at_once,
     };
     let mut users = Users::new();
-    users.story.ok(cold("ann", false));
-    users.story.ok(cold("bob", true));
+    users.fixture.ok(cold("ann", false));
+    users.fixture.ok(cold("bob", true));
     assert_eq!(users.after(users.link("bob", "/bob/link")), standard(3));
     assert_eq!(users.after(cold("ann", true)), class(StorageClass::Cold, 3));
 }
 
 #[test]
 fn a_move_by_another_user_does_not_lower_the_class() {
-    let (identity, from, to) = (|| who("bob"), || String::from("/ann/f"), || String::from("/bob/f"));
+    let (identity, from, to) = (|| caller("bob"), || String::from("/ann/f"), || String::from("/bob/f"));
     let (replaces, notes) = (Replaces::Anything, String::new());
     let ways = [
         vec![rename("bob", "/ann/f", "/bob/f", false)],
@@ -175,8 +179,8 @@ fn a_move_by_another_user_does_not_lower_the_class() {
             "{way:?}"
         );
         assert_eq!(users.after(set_class("bob", "/bob", standard(6))), standard(6), "{way:?}");
-        users.story.ok(set_class("bob", "/bob", standard(1)));
-        let unset = Change::SetClass { identity: who("ann"), path: to(), keeping: None };
+        users.fixture.ok(set_class("bob", "/bob", standard(1)));
+        let unset = Change::SetClass { identity: caller("ann"), path: to(), keeping: None };
         assert_eq!(users.after(unset), standard(1), "the owner ends the floor: {way:?}");
     }
 }
@@ -184,31 +188,31 @@ fn a_move_by_another_user_does_not_lower_the_class() {
 #[test]
 fn the_floor_of_a_directory_covers_its_files_and_follows_the_class_of_the_root() {
     let mut users = Users::new();
-    users.story.ok(mkdir("ann", "/ann/private"));
-    users.story.ok(rename("ann", "/ann/f", "/ann/private/f", false));
+    users.fixture.ok(mkdir("ann", "/ann/private"));
+    users.fixture.ok(rename("ann", "/ann/f", "/ann/private/f", false));
     assert_eq!(users.after(rename("bob", "/ann/private", "/bob/private", false)), standard(3));
-    assert_eq!(users.story.catalog.options_at("/bob/private/new", OPTIONS), OPTIONS);
+    assert_eq!(users.fixture.catalog.options_at("/bob/private/new", OPTIONS), OPTIONS);
     assert_eq!(users.after(set_class("root", "/", standard(2))), standard(2));
     assert_eq!(users.after(rename("ann", "/bob/private/f", "/bob/f", false)), standard(1));
-    users.story.ok(delete("ann", "/bob/private", true));
-    users.story.empty_trash();
-    assert!(users.story.catalog.classes.floors.is_empty());
+    users.fixture.ok(delete("ann", "/bob/private", true));
+    users.fixture.empty_trash();
+    assert!(users.fixture.catalog.classes.floors.is_empty());
 }
 
 #[test]
 fn replacing_a_file_does_not_pass_a_lower_class_to_another_users_data() {
     // Bob moves Ann's file over one of his own.
     let mut users = Users::new();
-    users.story.put("bob", "/ann/weak", 1, false);
-    users.story.ok(set_class("bob", "/ann/weak", standard(1)));
+    users.fixture.put("bob", "/ann/weak", 1, false);
+    users.fixture.ok(set_class("bob", "/ann/weak", standard(1)));
     assert_eq!(users.after(rename("bob", "/ann/f", "/ann/weak", true)), standard(3));
 
     // Ann replaces a file that Bob has prepared, and then one of her own.
     for (owner, expected) in [("bob", standard(3)), ("ann", standard(1))] {
         let mut users = Users::new();
-        users.story.put(owner, "/ann/weak", 1, false);
-        users.story.ok(set_class(owner, "/ann/weak", standard(1)));
-        users.chunk = users.story.put("ann", "/ann/weak", 100, true)[0];
+        users.fixture.put(owner, "/ann/weak", 1, false);
+        users.fixture.ok(set_class(owner, "/ann/weak", standard(1)));
+        users.chunk = users.fixture.put("ann", "/ann/weak", 100, true)[0];
         assert_eq!(users.after(Change::Tell {}), expected, "{owner}");
     }
 }
@@ -217,8 +221,8 @@ fn replacing_a_file_does_not_pass_a_lower_class_to_another_users_data() {
 fn a_copy_in_a_lower_class_does_not_lower_the_chunks_that_it_shares() {
     let mut users = Users::new();
     assert_eq!(users.after(copies::concat("bob", &["/ann/f", "/ann/f"], "/bob/copy", false)), standard(3));
-    users.story.ok(snapshots::snapshot("ann", "/ann", "then"));
+    users.fixture.ok(snapshots::snapshot("ann", "/ann", "then"));
     assert_eq!(users.after(delete("ann", "/ann/f", false)), standard(3));
-    users.story.empty_trash();
+    users.fixture.empty_trash();
     assert_eq!(users.after(Change::Tell {}), standard(3), "Ann's snapshot still has the chunk");
 }

@@ -11,7 +11,7 @@ const HOUR: u64 = 3_600_000;
 /// Each kind of period, with its length in hours and its offset from the Unix epoch, which was a Thursday.
 const KINDS: [(&str, u64, u64); 3] = [("hourly", 1, 0), ("daily", 24, 0), ("weekly", 168, 3 * 24)];
 
-impl Story {
+impl Fixture {
     /// Applies the changes that the schedules require, until there are none.
     fn keep_schedules(&mut self) {
         for _ in 0..8 {
@@ -29,10 +29,10 @@ impl Story {
 fn schedules_keep_the_newest_of_each_kind_for_years() {
     for seed in 0..2 {
         let rng = &mut Rng::new(seed);
-        let keep = [24, 7, 5].map(|most| rng.below(most + 1) as u8);
-        let mut story = Story::with_directories(&["/d"]);
+        let keep = [24, 7, 5].map(|max| rng.below(max + 1) as u8);
+        let mut fixture = Fixture::with_directories(&["/d"]);
         let schedule = Schedule { hourly: keep[0], daily: keep[1], weekly: keep[2] };
-        story.ok(Change::KeepSnapshots { identity: who("ann"), path: "/d".into(), schedule });
+        fixture.ok(Change::KeepSnapshots { identity: caller("ann"), path: "/d".into(), schedule });
         let mut by_hand = Vec::new();
         // The periods that began since the last clock error changed. The latest `keep` of them must have a
         // snapshot.
@@ -55,30 +55,30 @@ fn schedules_keep_the_newest_of_each_kind_for_years() {
             if ahead != was_ahead {
                 begun = Default::default();
             }
-            story.now = (hours as i64 + ahead) as u64 * HOUR;
+            fixture.now = (hours as i64 + ahead) as u64 * HOUR;
             let set = down as i64 + ahead - was_ahead;
             steady = if set == 0 { steady + 1 } else { 0 };
-            story.ok(Change::StepClock { forward: set > 0, by_ms: set.unsigned_abs() * HOUR });
+            fixture.ok(Change::StepClock { forward: set > 0, by_ms: set.unsigned_abs() * HOUR });
             if step % 3_000 == 1 {
                 let name = format!("hourly-{step}");
-                story.ok(snapshot("ann", "/d", &name));
+                fixture.ok(snapshot("ann", "/d", &name));
                 by_hand.push(name);
             }
-            story.keep_schedules();
+            fixture.keep_schedules();
 
-            let (all, _) = story.catalog.list_snapshots(&who("ann"), None, &BTreeMap::new()).unwrap();
+            let (all, _) = fixture.catalog.list_snapshots(&caller("ann"), None, &BTreeMap::new()).unwrap();
             let (made, others): (Vec<_>, Vec<_>) = all.into_iter().partition(|snapshot| snapshot.by_schedule);
             assert!(by_hand.iter().all(|name| others.iter().any(|other| other.name == *name)), "{others:?}");
             for (kind, (name, lasts, shift)) in KINDS.into_iter().enumerate() {
                 let number = |at: UnixMs| (at.0 / HOUR + shift) / lasts;
                 let there: BTreeSet<u64> =
                     made.iter().filter(|s| s.name.starts_with(name)).map(|s| number(s.at)).collect();
-                begun[kind].insert(number(UnixMs(story.now)));
+                begun[kind].insert(number(UnixMs(fixture.now)));
                 while begun[kind].len() > usize::from(keep[kind]) {
                     begun[kind].pop_first();
                 }
                 // A snapshot from a clock that was ahead also counts, once its period has begun.
-                let now = number(UnixMs(story.now));
+                let now = number(UnixMs(fixture.now));
                 let newer = |than: u64| there.range(than + 1..=now).count();
                 let is_kept = |one: &u64| there.contains(one) || newer(*one) >= usize::from(keep[kind]);
                 assert!(
@@ -93,14 +93,14 @@ fn schedules_keep_the_newest_of_each_kind_for_years() {
     }
 }
 
-impl Story {
-    fn scheduled(schedule: Schedule) -> Story {
-        let mut story = Story::with_directories(&["/d"]);
-        story.ok(Change::KeepSnapshots { identity: who("ann"), path: "/d".into(), schedule });
+impl Fixture {
+    fn scheduled(schedule: Schedule) -> Fixture {
+        let mut fixture = Fixture::with_directories(&["/d"]);
+        fixture.ok(Change::KeepSnapshots { identity: caller("ann"), path: "/d".into(), schedule });
         // A Wednesday.
-        story.now = 24 * 20_810 * HOUR;
-        story.keep_schedules();
-        story
+        fixture.now = 24 * 20_810 * HOUR;
+        fixture.keep_schedules();
+        fixture
     }
 
     fn set_clock(&mut self, by_hours: i64) {
@@ -117,7 +117,7 @@ impl Story {
     }
 
     fn made(&self) -> Vec<(String, UnixMs)> {
-        let (all, _) = self.catalog.list_snapshots(&who("ann"), None, &BTreeMap::new()).unwrap();
+        let (all, _) = self.catalog.list_snapshots(&caller("ann"), None, &BTreeMap::new()).unwrap();
         all.into_iter().map(|snapshot| (snapshot.name, snapshot.at)).collect()
     }
 
@@ -127,84 +127,84 @@ impl Story {
 }
 
 #[test]
-fn what_a_wrong_clock_has_left_pushes_nothing_out_at_the_next_leap() {
-    let mut story = Story::scheduled(Schedule { hourly: 2, daily: 0, weekly: 1 });
-    [30, 330, -359].into_iter().for_each(|hours| story.set_clock(hours));
+fn snapshots_from_a_wrong_clock_evict_nothing_at_the_next_jump() {
+    let mut fixture = Fixture::scheduled(Schedule { hourly: 2, daily: 0, weekly: 1 });
+    [30, 330, -359].into_iter().for_each(|hours| fixture.set_clock(hours));
     let right = "hourly-2026-12-23T01Z".into();
-    assert!(story.made_names().contains(&right), "{:?}", story.made());
-    story.set_clock(24 * 365);
-    assert!(story.made_names().contains(&right), "{:?}", story.made());
+    assert!(fixture.made_names().contains(&right), "{:?}", fixture.made());
+    fixture.set_clock(24 * 365);
+    assert!(fixture.made_names().contains(&right), "{:?}", fixture.made());
 }
 
 #[test]
-fn a_clock_that_is_wrong_by_a_year_pushes_nothing_out() {
+fn clock_error_of_a_year_evicts_no_snapshot() {
     for year in [24 * 365, -24 * 365] {
-        let mut story = Story::scheduled(Schedule { hourly: 2, daily: 1, weekly: 1 });
-        story.wait(1);
-        let before = story.made();
-        [year, 1, 1, 1, -3 - year].into_iter().for_each(|hours| story.set_clock(hours));
-        assert_eq!(story.made()[..4], before, "{year}");
+        let mut fixture = Fixture::scheduled(Schedule { hourly: 2, daily: 1, weekly: 1 });
+        fixture.wait(1);
+        let before = fixture.made();
+        [year, 1, 1, 1, -3 - year].into_iter().for_each(|hours| fixture.set_clock(hours));
+        assert_eq!(fixture.made()[..4], before, "{year}");
         // The snapshots from the wrong clock expire automatically.
-        story.wait(24 * 7);
+        fixture.wait(24 * 7);
         assert_eq!(
-            story.made_names(),
+            fixture.made_names(),
             ["weekly-2026-12-28", "hourly-2026-12-30T00Z", "daily-2026-12-30", "hourly-2026-12-30T01Z"]
         );
     }
 }
 
 #[test]
-fn what_was_made_too_early_does_not_stand_for_its_period() {
-    let mut story = Story::scheduled(Schedule { hourly: 5, ..Schedule::default() });
-    [2, -2].into_iter().for_each(|hours| story.set_clock(hours));
-    story.wait(2);
-    assert_eq!(story.made_names().last().unwrap(), "hourly-2026-12-23T02Z-2");
+fn snapshot_taken_too_early_does_not_count_for_its_period() {
+    let mut fixture = Fixture::scheduled(Schedule { hourly: 5, ..Schedule::default() });
+    [2, -2].into_iter().for_each(|hours| fixture.set_clock(hours));
+    fixture.wait(2);
+    assert_eq!(fixture.made_names().last().unwrap(), "hourly-2026-12-23T02Z-2");
 }
 
 #[test]
-fn what_somebody_deleted_or_renamed_is_the_schedules_no_more() {
-    let mut story = Story::scheduled(Schedule { hourly: 1, daily: 1, weekly: 0 });
+fn schedule_ignores_snapshots_that_a_user_deleted_or_renamed() {
+    let mut fixture = Fixture::scheduled(Schedule { hourly: 1, daily: 1, weekly: 0 });
     let renamed = |from: &str, to: &str| Change::RenameSnapshot {
-        identity: who("ann"),
+        identity: caller("ann"),
         path: "/d".into(),
         from: from.into(),
         to: to.into(),
     };
-    assert!(story.refused(renamed("hourly-2026-12-23T00Z", "daily-2026-12-23")).contains("already exists"));
-    assert!(story.refused(renamed("hourly-2026-12-23T00Z", "a/b")).contains("not a valid snapshot name"));
-    story.ok(drop_snapshot("ann", "/d", "daily-2026-12-23"));
-    story.ok(renamed("hourly-2026-12-23T00Z", "hourly-2026-12-23T01Z"));
-    story.catalog = Catalog::from_image(story.catalog.image(), story.catalog.image_version()).unwrap();
-    story.keep_schedules();
-    assert_eq!(story.made_names(), ["hourly-2026-12-23T01Z"]);
-    story.wait(2);
-    assert_eq!(story.made_names(), ["hourly-2026-12-23T01Z", "hourly-2026-12-23T02Z"]);
+    assert!(fixture.refused(renamed("hourly-2026-12-23T00Z", "daily-2026-12-23")).contains("already exists"));
+    assert!(fixture.refused(renamed("hourly-2026-12-23T00Z", "a/b")).contains("not a valid snapshot name"));
+    fixture.ok(drop_snapshot("ann", "/d", "daily-2026-12-23"));
+    fixture.ok(renamed("hourly-2026-12-23T00Z", "hourly-2026-12-23T01Z"));
+    fixture.catalog = Catalog::from_image(fixture.catalog.image(), fixture.catalog.image_version()).unwrap();
+    fixture.keep_schedules();
+    assert_eq!(fixture.made_names(), ["hourly-2026-12-23T01Z"]);
+    fixture.wait(2);
+    assert_eq!(fixture.made_names(), ["hourly-2026-12-23T01Z", "hourly-2026-12-23T02Z"]);
 }
 
 #[test]
-fn a_kind_that_is_kept_again_is_made_again() {
-    let mut story = Story::scheduled(Schedule { hourly: 1, daily: 1, weekly: 0 });
+fn reenabling_a_period_kind_recreates_its_snapshot() {
+    let mut fixture = Fixture::scheduled(Schedule { hourly: 1, daily: 1, weekly: 0 });
     for (daily, count) in [(0, 1), (1, 2)] {
         let schedule = Schedule { hourly: 1, daily, weekly: 0 };
-        story.ok(Change::KeepSnapshots { identity: who("ann"), path: "/d".into(), schedule });
-        story.keep_schedules();
-        assert_eq!(story.made().len(), count);
+        fixture.ok(Change::KeepSnapshots { identity: caller("ann"), path: "/d".into(), schedule });
+        fixture.keep_schedules();
+        assert_eq!(fixture.made().len(), count);
     }
 }
 
 #[test]
-fn those_of_an_earlier_level_are_counted_on() {
-    let mut story = Story::new();
-    story.ok(Change::Raise { level: crate::master::levels::MOUNTS, clients: 10 });
-    story.ok(mkdir("ann", "/d"));
+fn scheduled_snapshots_of_an_earlier_level_count_after_the_upgrade() {
+    let mut fixture = Fixture::new();
+    fixture.ok(Change::Raise { level: crate::master::levels::MOUNTS, clients: 10 });
+    fixture.ok(mkdir("ann", "/d"));
     let schedule = Schedule { hourly: 2, ..Schedule::default() };
-    story.ok(Change::KeepSnapshots { identity: who("ann"), path: "/d".into(), schedule });
-    story.now = 24 * 20_810 * HOUR;
-    story.wait(3);
-    assert_eq!(story.catalog.image_version(), 6);
-    story.catalog = story.checkpointed();
-    story.ok(Change::Raise { level: crate::master::levels::LATEST, clients: 10 });
-    story.keep_schedules();
-    story.wait(1);
-    assert_eq!(story.made_names(), ["hourly-2026-12-23T03Z", "hourly-2026-12-23T04Z"]);
+    fixture.ok(Change::KeepSnapshots { identity: caller("ann"), path: "/d".into(), schedule });
+    fixture.now = 24 * 20_810 * HOUR;
+    fixture.wait(3);
+    assert_eq!(fixture.catalog.image_version(), 6);
+    fixture.catalog = fixture.checkpointed();
+    fixture.ok(Change::Raise { level: crate::master::levels::LATEST, clients: 10 });
+    fixture.keep_schedules();
+    fixture.wait(1);
+    assert_eq!(fixture.made_names(), ["hourly-2026-12-23T03Z", "hourly-2026-12-23T04Z"]);
 }

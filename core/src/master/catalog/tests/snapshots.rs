@@ -1,37 +1,39 @@
 //! Tests that snapshots never change, and that deleting them frees the chunks that only they need.
 
 use super::*;
-use crate::master::catalog::snapshots::{Finder, Survey, Uses};
+use crate::master::catalog::snapshots::{Finder, GcPass, Uses};
 use crate::message::{Edit, Edited, Piece, Schedule};
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::vec::Vec;
 use proptest::prelude::*;
 
 pub(super) fn snapshot(user: &str, path: &str, name: &str) -> Change {
-    Change::Snapshot { identity: who(user), path: path.into(), name: name.into(), by_schedule: false }
+    Change::Snapshot { identity: caller(user), path: path.into(), name: name.into(), by_schedule: false }
 }
 
 pub(super) fn drop_snapshot(user: &str, path: &str, name: &str) -> Change {
-    Change::DropSnapshot { identity: who(user), path: path.into(), name: name.into() }
+    Change::DropSnapshot { identity: caller(user), path: path.into(), name: name.into() }
 }
 
 pub(super) fn copy_of(from: &str, to: &str) -> Change {
     super::copies::concat("ann", &[from], to, true)
 }
 
-impl Story {
+impl Fixture {
     fn seen(&self, user: &str, path: &str) -> Result<Vec<String>, String> {
-        let found = self.catalog.list(&who(user), path, None, 1_000);
+        let found = self.catalog.list(&caller(user), path, None, 1_000);
         found.map(|(page, _)| page.into_iter().map(|s| s.path).collect()).map_err(|e| e.to_string())
     }
 
     /// Returns a file's extents.
     fn parts(&self, path: &str) -> Parts {
-        let plan = self.catalog.plan(&who("ann"), path, 0, u64::MAX, 1_000).ok()?;
+        let plan = self.catalog.plan(&caller("ann"), path, 0, u64::MAX, 1_000).ok()?;
         let parts: Vec<_> = plan.extents.iter().map(|e| (e.chunk.chunk, e.chunk_offset, e.length)).collect();
         assert_eq!(parts.iter().map(|(.., length)| length).sum::<u64>(), plan.length, "{path}");
         assert_eq!(
-            self.catalog.plan_of(&who("ann"), plan.file, 0, u64::MAX, 1_000).map(|plan| plan.extents.len()),
+            self.catalog
+                .plan_of(&caller("ann"), plan.file, 0, u64::MAX, 1_000)
+                .map(|plan| plan.extents.len()),
             Ok(parts.len())
         );
         Some(parts)
@@ -39,66 +41,66 @@ impl Story {
 }
 
 #[test]
-fn what_was_can_be_read_by_whom_it_was_for() {
-    let mut story = Story::with_directories(&["/d", "/d/sub"]);
-    let chunks = story.put("ann", "/d/sub/f", 5_000, false);
-    story.ok(chmod("ann", "/d", 0o755));
-    story.ok(chmod("ann", "/d/sub", 0o755));
-    assert!(story.refused(snapshot("eve", "/d", "now")).contains("ownership"));
-    assert!(story.refused(snapshot("ann", "/d/sub/f", "now")).contains("not a directory"));
-    story.ok(snapshot("ann", "/d", "now"));
-    assert!(story.refused(snapshot("ann", "/d", "now")).contains("already exists"));
-    let old = story.catalog.stat(&who("ann"), "/d/sub/f").unwrap();
+fn snapshots_are_read_only_and_keep_their_permissions() {
+    let mut fixture = Fixture::with_directories(&["/d", "/d/sub"]);
+    let chunks = fixture.put("ann", "/d/sub/f", 5_000, false);
+    fixture.ok(chmod("ann", "/d", 0o755));
+    fixture.ok(chmod("ann", "/d/sub", 0o755));
+    assert!(fixture.refused(snapshot("eve", "/d", "now")).contains("ownership"));
+    assert!(fixture.refused(snapshot("ann", "/d/sub/f", "now")).contains("not a directory"));
+    fixture.ok(snapshot("ann", "/d", "now"));
+    assert!(fixture.refused(snapshot("ann", "/d", "now")).contains("already exists"));
+    let old = fixture.catalog.stat(&caller("ann"), "/d/sub/f").unwrap();
 
-    story.ok(delete("ann", "/d/sub", true));
-    story.empty_trash();
-    assert_eq!(story.seen("ann", "/d"), Ok(vec![]));
-    assert_eq!(story.seen("eve", "/d/.snapshot"), Ok(vec!["now".into()]));
-    assert_eq!(story.seen("eve", "/d/.snapshot/now/sub"), Ok(vec!["f".into()]));
-    let was = story.catalog.stat(&who("ann"), "/d/.snapshot/now/sub/f").unwrap();
+    fixture.ok(delete("ann", "/d/sub", true));
+    fixture.empty_trash();
+    assert_eq!(fixture.seen("ann", "/d"), Ok(vec![]));
+    assert_eq!(fixture.seen("eve", "/d/.snapshot"), Ok(vec!["now".into()]));
+    assert_eq!(fixture.seen("eve", "/d/.snapshot/now/sub"), Ok(vec!["f".into()]));
+    let was = fixture.catalog.stat(&caller("ann"), "/d/.snapshot/now/sub/f").unwrap();
     assert_eq!((was.length, was.crc, was.node.of_present()), (old.length, old.crc, old.node));
-    assert_eq!(story.catalog.stat_file(&who("ann"), was.node).unwrap().length, 5_000);
+    assert_eq!(fixture.catalog.stat_file(&caller("ann"), was.node).unwrap().length, 5_000);
     assert!(
-        story.catalog.plan(&who("eve"), "/d/.snapshot/now/sub/f", 0, 1, 1).is_err(),
+        fixture.catalog.plan(&caller("eve"), "/d/.snapshot/now/sub/f", 0, 1, 1).is_err(),
         "the file keeps its old mode"
     );
-    assert_eq!(story.catalog.space().snapshots, 15_000);
-    story.ok(chmod("ann", "/d", 0o700));
-    assert!(story.seen("eve", "/d/.snapshot/now").unwrap_err().contains("permission"));
-    assert!(story.catalog.plan_of(&who("eve"), was.id, 0, 1, 1).is_err());
+    assert_eq!(fixture.catalog.space().snapshots, 15_000);
+    fixture.ok(chmod("ann", "/d", 0o700));
+    assert!(fixture.seen("eve", "/d/.snapshot/now").unwrap_err().contains("permission"));
+    assert!(fixture.catalog.plan_of(&caller("eve"), was.id, 0, 1, 1).is_err());
 
     // A snapshot is read-only, and cannot be deleted by accident.
-    assert!(story.refused(mkdir("ann", "/d/.snapshot")).contains("nobody changes"));
-    assert!(story.refused(delete("ann", "/d/.snapshot/now/sub/f", false)).contains("nobody changes"));
-    assert!(story.refused(delete("ann", "/d", true)).contains("--snapshots"));
-    story.ok(rename("ann", "/d", "/moved", false));
-    assert_eq!(story.seen("ann", "/moved/.snapshot/now"), Ok(vec!["sub".into()]));
-    story.ok(copy_of("/moved/.snapshot/now/sub/f", "/back"));
-    assert_eq!(story.catalog.chunk_path(chunks[0]).unwrap(), "/back");
-    story.ok(drop_snapshot("ann", "/moved", "now"));
-    assert!(story.seen("ann", "/moved/.snapshot").is_err());
-    story.ok(delete("ann", "/moved", true));
-    story.directories(&["/e", "/e/.snapshot"]);
-    assert!(story.refused(snapshot("ann", "/e", "now")).contains("rename that first"));
+    assert!(fixture.refused(mkdir("ann", "/d/.snapshot")).contains("nobody changes"));
+    assert!(fixture.refused(delete("ann", "/d/.snapshot/now/sub/f", false)).contains("nobody changes"));
+    assert!(fixture.refused(delete("ann", "/d", true)).contains("--snapshots"));
+    fixture.ok(rename("ann", "/d", "/moved", false));
+    assert_eq!(fixture.seen("ann", "/moved/.snapshot/now"), Ok(vec!["sub".into()]));
+    fixture.ok(copy_of("/moved/.snapshot/now/sub/f", "/back"));
+    assert_eq!(fixture.catalog.chunk_path(chunks[0]).unwrap(), "/back");
+    fixture.ok(drop_snapshot("ann", "/moved", "now"));
+    assert!(fixture.seen("ann", "/moved/.snapshot").is_err());
+    fixture.ok(delete("ann", "/moved", true));
+    fixture.directories(&["/e", "/e/.snapshot"]);
+    assert!(fixture.refused(snapshot("ann", "/e", "now")).contains("rename that first"));
 }
 
 #[test]
-fn schedules_keep_so_many() {
-    let mut story = Story::with_directories(&["/d"]);
+fn schedule_retains_the_configured_number_of_snapshots() {
+    let mut fixture = Fixture::with_directories(&["/d"]);
     let schedule = Schedule { hourly: 2, daily: 1, weekly: 0 };
-    story.ok(Change::KeepSnapshots { identity: who("ann"), path: "/d".into(), schedule });
+    fixture.ok(Change::KeepSnapshots { identity: caller("ann"), path: "/d".into(), schedule });
     let hour = 3_600_000;
     for n in 0..5 {
-        story.now = 24 * 20_810 * hour + n * hour;
+        fixture.now = 24 * 20_810 * hour + n * hour;
         for _ in 0..2 {
-            let due = story.catalog.due_snapshots(UnixMs(story.now));
-            due.into_iter().for_each(|change| drop(story.ok(change)));
+            let due = fixture.catalog.due_snapshots(UnixMs(fixture.now));
+            due.into_iter().for_each(|change| drop(fixture.ok(change)));
         }
-        assert_eq!(story.catalog.due_snapshots(UnixMs(story.now)), []);
+        assert_eq!(fixture.catalog.due_snapshots(UnixMs(fixture.now)), []);
     }
-    assert_eq!(story.made_names(), ["daily-2026-12-23", "hourly-2026-12-23T03Z", "hourly-2026-12-23T04Z"]);
+    assert_eq!(fixture.made_names(), ["daily-2026-12-23", "hourly-2026-12-23T03Z", "hourly-2026-12-23T04Z"]);
     assert!(
-        matches!(story.catalog.oldest_scheduled(), Some(Change::DropSnapshot { name, .. }) if name.starts_with("daily"))
+        matches!(fixture.catalog.oldest_scheduled(), Some(Change::DropSnapshot { name, .. }) if name.starts_with("daily"))
     );
 }
 
@@ -190,7 +192,7 @@ impl Moved {
     }
 }
 
-impl Story {
+impl Fixture {
     fn past(&self, name: &str) -> Vec<Parts> {
         let at = |file: &&str| file.strip_prefix("/d").map(|rest| format!("/d/.snapshot/{name}{rest}"));
         NAMES.iter().filter_map(at).map(|path| self.parts(&path)).collect()
@@ -204,11 +206,11 @@ impl Story {
 
     fn end_packing(&mut self, (pack, chunk, used): (FileId, ChunkId, u64)) {
         self.seal_tail(chunk, used);
-        self.ok(Change::EndPack { identity: who("ann"), pack });
+        self.ok(Change::EndPack { identity: caller("ann"), pack });
     }
 
-    fn search(&mut self, search: &mut Option<Survey>) {
-        let mut found = search.take().unwrap_or_else(|| Survey::new(&self.catalog));
+    fn search(&mut self, search: &mut Option<GcPass>) {
+        let mut found = search.take().unwrap_or_else(|| GcPass::new(&self.catalog));
         if found.step(&self.catalog, 2) {
             let (chunks, since) = (found.unneeded(&self.catalog), found.since);
             self.ok(Change::FreeKept { chunks, since });
@@ -218,10 +220,10 @@ impl Story {
     }
 
     /// Runs a garbage collection pass, and asserts that it agrees with a byte-by-byte count over all files.
-    fn survey(&self, past: &Past) -> Uses {
-        let mut survey = Survey::new(&self.catalog);
-        while !survey.step(&self.catalog, 3) {}
-        let uses = survey.uses(&self.catalog);
+    fn gc_pass(&self, past: &Past) -> Uses {
+        let mut gc_pass = GcPass::new(&self.catalog);
+        while !gc_pass.step(&self.catalog, 3) {}
+        let uses = gc_pass.uses(&self.catalog);
         let mut needed: BTreeMap<ChunkId, BTreeSet<u64>> = BTreeMap::new();
         let mut need = |chunk, at, length| needed.entry(chunk).or_default().extend(at..at + length);
         let mut next = FileId(1);
@@ -240,7 +242,7 @@ impl Story {
 
     /// Compacts all chunks that have any dead bytes.
     fn clean(&mut self, packing: &mut (FileId, ChunkId, u64), past: &Past, keep: bool, moved: &mut Moved) {
-        let uses = self.survey(past);
+        let uses = self.gc_pass(past);
         let mut finder = Finder::new(&self.catalog, self.catalog.mostly_dead(&uses, 1), 1_000);
         while !finder.step(3) {}
         for part in self.catalog.movable(finder, &Default::default()) {
@@ -265,89 +267,89 @@ impl Story {
 }
 
 #[test]
-fn what_was_changed_since_somebody_looked_for_it_is_not_moved() {
-    let mut story = Story::with_directories(&["/d"]);
+fn extent_overwritten_since_the_search_is_not_moved() {
+    let mut fixture = Fixture::with_directories(&["/d"]);
     let files = ["/d/a", "/d/b"].map(|path| {
-        story.put("ann", path, 100, true);
-        story.catalog.stat(&who("ann"), path).unwrap().node
+        fixture.put("ann", path, 100, true);
+        fixture.catalog.stat(&caller("ann"), path).unwrap().node
     });
-    let write = |story: &mut Story, file: FileId, offset: u64, length: u32| {
-        let mut packing = story.begin_packing();
+    let write = |fixture: &mut Fixture, file: FileId, offset: u64, length: u32| {
+        let mut packing = fixture.begin_packing();
         let piece = Piece { at: 0, length, crc: 0 };
-        story.edit("ann", packing.0, vec![Edit::Write { file, offset, piece }]);
+        fixture.edit("ann", packing.0, vec![Edit::Write { file, offset, piece }]);
         packing.2 = length.into();
-        story.end_packing(packing);
+        fixture.end_packing(packing);
     };
-    files.into_iter().for_each(|file| write(&mut story, file, 10, 50));
-    let uses = story.survey(&Past::new());
-    let found = |story: &Story| {
-        let mut finder = Finder::new(&story.catalog, story.catalog.mostly_dead(&uses, 1), 1_000);
+    files.into_iter().for_each(|file| write(&mut fixture, file, 10, 50));
+    let uses = fixture.gc_pass(&Past::new());
+    let found = |fixture: &Fixture| {
+        let mut finder = Finder::new(&fixture.catalog, fixture.catalog.mostly_dead(&uses, 1), 1_000);
         while !finder.step(3) {}
         finder
     };
-    let places = |story: &Story, finder| -> Vec<(FileId, u64)> {
-        let parts = story.catalog.movable(finder, &Default::default());
+    let places = |fixture: &Fixture, finder| -> Vec<(FileId, u64)> {
+        let parts = fixture.catalog.movable(finder, &Default::default());
         parts.iter().map(|part| (part.place.file, part.place.offset)).collect()
     };
-    let (before, finder) = (places(&story, found(&story)), found(&story));
+    let (before, finder) = (places(&fixture, found(&fixture)), found(&fixture));
     assert!(files.iter().all(|file| before.contains(&(*file, 60))), "{before:?}");
-    write(&mut story, files[0], 60, 40);
+    write(&mut fixture, files[0], 60, 40);
     let left: Vec<(FileId, u64)> = before.into_iter().filter(|place| *place != (files[0], 60)).collect();
-    assert_eq!(places(&story, finder), left);
+    assert_eq!(places(&fixture, finder), left);
 }
 
 #[test]
-fn a_part_that_was_written_over_from_the_same_chunk_is_not_moved() {
-    let mut story = Story::with_directories(&["/d"]);
-    story.put("ann", "/d/a", 100, true);
-    let file = story.catalog.file_at("/d/a").unwrap();
-    let (pack, chunk, _) = story.begin_packing();
+fn extent_overwritten_from_the_same_chunk_is_not_moved() {
+    let mut fixture = Fixture::with_directories(&["/d"]);
+    fixture.put("ann", "/d/a", 100, true);
+    let file = fixture.catalog.file_at("/d/a").unwrap();
+    let (pack, chunk, _) = fixture.begin_packing();
     let piece = |at| Piece { at, length: 50, crc: 0 };
     for at in [0, 50] {
-        story.edit("ann", pack, vec![Edit::Write { file, offset: 10, piece: piece(at) }]);
+        fixture.edit("ann", pack, vec![Edit::Write { file, offset: 10, piece: piece(at) }]);
     }
-    story.end_packing((pack, chunk, 100));
-    let (pack, ..) = story.begin_packing();
+    fixture.end_packing((pack, chunk, 100));
+    let (pack, ..) = fixture.begin_packing();
     let mut is_moved = |from| {
         let edit = Edit::Move { file, offset: 10, chunk, from, piece: piece(0), keep: false };
-        matches!(story.edit("root", pack, vec![edit])[..], [Edited::Done { .. }])
+        matches!(fixture.edit("root", pack, vec![edit])[..], [Edited::Done { .. }])
     };
     assert!(!is_moved(0), "the move would restore the overwritten data");
     assert!(is_moved(50));
 }
 
 #[test]
-fn small_parts_in_a_row_are_one_stretch_to_gather() {
-    let mut story = Story::with_directories(&["/d"]);
-    story.put("ann", "/d/a", 0, true);
-    let file = story.catalog.file_at("/d/a").unwrap();
-    let (pack, chunk, _) = story.begin_packing();
+fn consecutive_small_extents_form_one_run_to_defragment() {
+    let mut fixture = Fixture::with_directories(&["/d"]);
+    fixture.put("ann", "/d/a", 0, true);
+    let file = fixture.catalog.file_at("/d/a").unwrap();
+    let (pack, chunk, _) = fixture.begin_packing();
     for n in 0..6 {
         let piece = Piece { at: n * 20, length: 10, crc: 0 };
-        story.edit("ann", pack, vec![Edit::Write { file, offset: n * 10, piece }]);
+        fixture.edit("ann", pack, vec![Edit::Write { file, offset: n * 10, piece }]);
     }
-    story.end_packing((pack, chunk, 120));
-    let (found, _) = story.catalog.scattered(None, (UnixMs(story.now), 0), CAPACITY);
+    fixture.end_packing((pack, chunk, 120));
+    let (found, _) = fixture.catalog.scattered(None, (UnixMs(fixture.now), 0), CAPACITY);
     assert_eq!(found.iter().map(|part| (part.place.offset, part.length)).collect::<Vec<_>>(), [(0, 60)]);
 }
 
 #[test]
-fn what_was_stored_right_after_a_snapshot_is_not_kept_for_it() {
-    let mut story = Story::with_directories(&["/d"]);
-    story.ok(snapshot("ann", "/d", "s"));
-    story.put("ann", "/d/a", 100, true);
-    story.ok(delete("ann", "/d/a", false));
-    story.empty_trash();
-    assert_eq!(story.catalog.space().snapshots, 0);
+fn chunk_written_after_a_snapshot_is_not_retained_for_it() {
+    let mut fixture = Fixture::with_directories(&["/d"]);
+    fixture.ok(snapshot("ann", "/d", "s"));
+    fixture.put("ann", "/d/a", 100, true);
+    fixture.ok(delete("ann", "/d/a", false));
+    fixture.empty_trash();
+    assert_eq!(fixture.catalog.space().snapshots, 0);
 }
 
 #[test]
-fn the_list_of_snapshots_is_as_new_as_the_last_one() {
-    let mut story = Story::with_directories(&["/d"]);
+fn snapshot_directory_has_the_time_of_the_newest_snapshot() {
+    let mut fixture = Fixture::with_directories(&["/d"]);
     let mut made = |name| {
-        story.now += 1_000;
-        story.ok(snapshot("ann", "/d", name));
-        story.catalog.stat(&who("ann"), "/d/.snapshot").unwrap().modified
+        fixture.now += 1_000;
+        fixture.ok(snapshot("ann", "/d", name));
+        fixture.catalog.stat(&caller("ann"), "/d/.snapshot").unwrap().modified
     };
     assert!(made("first") < made("second"));
 }
@@ -355,95 +357,95 @@ fn the_list_of_snapshots_is_as_new_as_the_last_one() {
 proptest! {
     #![proptest_config(ProptestConfig::with_cases(96))]
     #[test]
-    fn snapshots_read_the_same_whatever_happens(steps in proptest::collection::vec(step(), 1..80)) {
-        let mut story = Story::with_directories(&["/d", "/d/sub"]);
-        let (mut past, mut search, mut packing) = (Past::new(), None, story.begin_packing());
+    fn snapshot_contents_survive_random_operations(steps in proptest::collection::vec(step(), 1..80)) {
+        let mut fixture = Fixture::with_directories(&["/d", "/d/sub"]);
+        let (mut past, mut search, mut packing) = (Past::new(), None, fixture.begin_packing());
         let mut moved = Moved::default();
         for step in steps {
-            let node = |story: &Story, file: usize| {
-                story.catalog.stat(&who("ann"), NAMES[file]).map(|status| (status.node, status.length))
+            let node = |fixture: &Fixture, file: usize| {
+                fixture.catalog.stat(&caller("ann"), NAMES[file]).map(|status| (status.node, status.length))
             };
             match step {
-                Step::Put(file, length) => drop(story.put("ann", NAMES[file], length, true)),
+                Step::Put(file, length) => drop(fixture.put("ann", NAMES[file], length, true)),
                 Step::Write(file, at, length) => {
-                    let Ok((file, end)) = node(&story, file) else { continue };
+                    let Ok((file, end)) = node(&fixture, file) else { continue };
                     if packing.2 + u64::from(length) > CAPACITY {
-                        let full = core::mem::replace(&mut packing, story.begin_packing());
-                        story.end_packing(full);
+                        let full = core::mem::replace(&mut packing, fixture.begin_packing());
+                        fixture.end_packing(full);
                     }
                     let piece = Piece { at: packing.2, length, crc: 0 };
                     packing.2 += u64::from(length);
-                    story.edit("ann", packing.0, vec![Edit::Write { file, offset: at.min(end), piece }]);
+                    fixture.edit("ann", packing.0, vec![Edit::Write { file, offset: at.min(end), piece }]);
                 }
                 Step::Cut(file, length) => {
-                    let Ok((file, end)) = node(&story, file) else { continue };
+                    let Ok((file, end)) = node(&fixture, file) else { continue };
                     let length = length.min(end);
-                    story.edit("ann", packing.0, vec![Edit::Cut { file, length }]);
+                    fixture.edit("ann", packing.0, vec![Edit::Cut { file, length }]);
                 }
-                Step::Copy(from, to) => drop(story.apply(copy_of(NAMES[from], NAMES[to]))),
+                Step::Copy(from, to) => drop(fixture.apply(copy_of(NAMES[from], NAMES[to]))),
                 Step::Restore(name, from, to) => {
                     let from = NAMES[from].replace("/d/", &format!("/d/.snapshot/{name}/"));
-                    drop(story.apply(copy_of(&from, NAMES[to])));
+                    drop(fixture.apply(copy_of(&from, NAMES[to])));
                 }
-                Step::Move(from, to) => drop(story.apply(rename("ann", NAMES[from], NAMES[to], true))),
-                Step::Delete(file) => drop(story.apply(delete("ann", NAMES[file], false))),
-                Step::EmptyTrash => drop(story.empty_trash()),
+                Step::Move(from, to) => drop(fixture.apply(rename("ann", NAMES[from], NAMES[to], true))),
+                Step::Delete(file) => drop(fixture.apply(delete("ann", NAMES[file], false))),
+                Step::EmptyTrash => drop(fixture.empty_trash()),
                 Step::Pack => {
-                    let full = core::mem::replace(&mut packing, story.begin_packing());
-                    story.end_packing(full);
+                    let full = core::mem::replace(&mut packing, fixture.begin_packing());
+                    fixture.end_packing(full);
                 }
                 Step::Snapshot(name) => {
                     let name = name.to_string();
-                    if story.apply(snapshot("ann", "/d", &name)).reply.is_ok() {
+                    if fixture.apply(snapshot("ann", "/d", &name)).reply.is_ok() {
                         let now: Vec<_> =
-                            NAMES.iter().filter(|f| f.starts_with("/d")).map(|f| story.parts(f)).collect();
-                        prop_assert_eq!(&story.past(&name), &now);
+                            NAMES.iter().filter(|f| f.starts_with("/d")).map(|f| fixture.parts(f)).collect();
+                        prop_assert_eq!(&fixture.past(&name), &now);
                         past.insert(name, moved.all(&now));
                     }
                 }
                 Step::Drop(name) => {
                     let name = name.to_string();
                     let is_there = past.remove(&name).is_some();
-                    prop_assert_eq!(story.apply(drop_snapshot("ann", "/d", &name)).reply.is_ok(), is_there);
+                    prop_assert_eq!(fixture.apply(drop_snapshot("ann", "/d", &name)).reply.is_ok(), is_there);
                 }
                 Step::Back(name, keep_as) => {
                     let (name, keep_as) = (name.to_string(), keep_as.to_string());
-                    let now = |story: &Story| moved.all(&NAMES.map(|file| story.parts(file)));
-                    let before = now(&story);
-                    let is_done = story.apply(super::restores::back("ann", "/d", &name, &keep_as)).reply.is_ok();
+                    let now = |fixture: &Fixture| moved.all(&NAMES.map(|file| fixture.parts(file)));
+                    let before = now(&fixture);
+                    let is_done = fixture.apply(super::restores::back("ann", "/d", &name, &keep_as)).reply.is_ok();
                     prop_assert_eq!(is_done, past.contains_key(&name) && !past.contains_key(&keep_as));
                     if is_done {
-                        prop_assert_eq!(now(&story), [&past[&name][..], &before[3..]].concat());
+                        prop_assert_eq!(now(&fixture), [&past[&name][..], &before[3..]].concat());
                         past.insert(keep_as, before[..3].to_vec());
                     }
                 }
-                Step::Search => story.search(&mut search),
+                Step::Search => fixture.search(&mut search),
                 Step::Clean(keep) => {
-                    let now = |story: &Story| NAMES.map(|file| story.parts(file));
-                    let before = moved.all(&now(&story));
-                    story.clean(&mut packing, &past, keep, &mut moved);
-                    prop_assert_eq!(moved.all(&now(&story)), before);
+                    let now = |fixture: &Fixture| NAMES.map(|file| fixture.parts(file));
+                    let before = moved.all(&now(&fixture));
+                    fixture.clean(&mut packing, &past, keep, &mut moved);
+                    prop_assert_eq!(moved.all(&now(&fixture)), before);
                 }
             }
             for (name, was) in &past {
-                prop_assert_eq!(&moved.all(&story.past(name)), was, "snapshot {}", name);
+                prop_assert_eq!(&moved.all(&fixture.past(name)), was, "snapshot {}", name);
             }
         }
-        let again = Story { catalog: story.checkpointed(), now: story.now };
+        let again = Fixture { catalog: fixture.checkpointed(), now: fixture.now };
         for (name, was) in &past {
             prop_assert_eq!(&moved.all(&again.past(name)), was, "snapshot {} after a checkpoint", name);
         }
         // Deleting the last snapshot frees all snapshot-only chunks.
         for name in past.keys() {
-            story.ok(drop_snapshot("ann", "/d", name));
+            fixture.ok(drop_snapshot("ann", "/d", name));
         }
-        story.end_packing(packing);
-        story.empty_trash();
+        fixture.end_packing(packing);
+        fixture.empty_trash();
         search = None;
-        while story.catalog.kept_chunks().next().is_some() {
-            story.search(&mut search);
+        while fixture.catalog.snapshot_only_chunks().next().is_some() {
+            fixture.search(&mut search);
         }
-        prop_assert_eq!(story.catalog.space().snapshots, 0);
-        story.check_parts();
+        prop_assert_eq!(fixture.catalog.space().snapshots, 0);
+        fixture.check_parts();
     }
 }

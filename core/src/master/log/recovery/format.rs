@@ -8,7 +8,7 @@ use bytes::Bytes;
 
 use super::{IDENTITY, Recovery, State, Step};
 use crate::disk::DiskRequest;
-use crate::log::{GroupWriter, HEADER_BYTES};
+use crate::log::{BatchWriter, HEADER_BYTES};
 use crate::master::log::identity;
 use crate::master::log::oplog::{path, segment_header, segment_name};
 
@@ -41,7 +41,7 @@ impl Recovery {
             Format::SyncNew => DiskRequest::Sync(path(NEW_IDENTITY)),
             Format::RemoveSegment => DiskRequest::Remove(segment()),
             Format::WriteSegment => {
-                let mut group = GroupWriter::new(HEADER_BYTES, HEADER_BYTES, 1);
+                let mut group = BatchWriter::new(HEADER_BYTES, HEADER_BYTES, 1);
                 group.push(self.first.0, &self.first.1);
                 let group = Bytes::from(group.finish());
                 self.segment.end = HEADER_BYTES + group.len() as u64;

@@ -18,7 +18,7 @@ use crate::chunkserver::VOLUME_IDENTITY;
 use crate::disk::{DiskError, DiskOk, DiskPath, DiskRequest, DiskResult, Entry};
 use crate::id::ClusterId;
 use crate::limits::LOG_PIECE;
-use crate::log::{DECIDES, FileHeader, HEADER_BYTES, HeaderError, LogKind, Scan, number_in};
+use crate::log::{COMMIT_INDEX_VERSION, FileHeader, HEADER_BYTES, HeaderError, LogKind, Scan, number_in};
 use crate::master::catalog::Catalog;
 use crate::master::command::{Change, Command};
 use crate::master::levels::LATEST;
@@ -137,7 +137,7 @@ pub(in crate::master) struct Recovery {
     known: u64,
     closed: Vec<(u64, u64)>,
     /// The offset in the last segment from which no later batch proves the data durable.
-    doubtful: Option<u64>,
+    unconfirmed_from: Option<u64>,
     found: Found,
     bytes: u64,
     bytes_read: u64,
@@ -185,12 +185,14 @@ impl Recovery {
         let done = match result {
             Ok(done) => done,
             Err(DiskError::NotFound) if missing_is_fine => DiskOk::Done,
-            Err(_) if let State::Waiting { index, .. } = self.state => return self.weighed(index, None),
+            Err(_) if let State::Waiting { index, .. } = self.state => {
+                return self.on_received_read(index, None);
+            }
             // Fall back to the previous checkpoint and the log.
             Err(error) if let State::Checkpoint { index, .. } = self.state => {
                 return self.bad_checkpoint(index, &error.to_string());
             }
-            Err(error) => return self.unopened(&error),
+            Err(error) => return self.open_failed(&error),
         };
         match (core::mem::replace(&mut self.state, State::Start), done) {
             (State::List, DiskOk::Entries(entries)) => self.on_list(&entries),
@@ -218,7 +220,7 @@ impl Recovery {
         }
     }
 
-    fn unopened(&self, error: &DiskError) -> Step {
+    fn open_failed(&self, error: &DiskError) -> Step {
         Step::Failed(format!(
             "the master's directory can't be opened: {error} (while {}); check the disk and the permissions, then start again",
             self.activity()
@@ -229,7 +231,7 @@ impl Recovery {
         match &self.state {
             State::Format(_) => "formatting".to_string(),
             State::Copy { index, .. } | State::Waiting { index, .. } => {
-                format!("installing {}", checkpoint::taken_name(*index))
+                format!("installing {}", checkpoint::received_name(*index))
             }
             State::Identity => format!("reading {IDENTITY}"),
             State::Checkpoint { index, .. } => format!("reading {}", checkpoint::name(*index)),
@@ -251,9 +253,9 @@ impl Recovery {
 
     fn on_list(&mut self, entries: &[Entry]) -> Step {
         let has = |name: &str| entries.iter().any(|entry| entry.name == name);
-        if let Some(index) = entries.iter().find_map(|entry| checkpoint::taken_index(&entry.name)) {
+        if let Some(index) = entries.iter().find_map(|entry| checkpoint::received_index(&entry.name)) {
             if self.replaces || !has(IDENTITY) {
-                return self.take_copy(index, entries);
+                return self.install_received(index, entries);
             }
             self.waiting = Some(index);
         }
@@ -415,7 +417,7 @@ impl Recovery {
             None => match check_segment(bytes, self.cluster, self.segment.first_index) {
                 Ok(()) => {
                     body = &bytes[HEADER_BYTES as usize..];
-                    self.segment.decides = FileHeader::version(bytes) == DECIDES;
+                    self.segment.decides = FileHeader::version(bytes) == COMMIT_INDEX_VERSION;
                     Scan::new(self.segment.first_index)
                 }
                 Err(error) => return self.bad_header(&error, bytes.len() as u64),
@@ -465,7 +467,7 @@ impl Recovery {
         let read = self.segments.pop_front();
         self.decided = self.decided.max(end.map_or(0, |end| end.decided));
         let (valid_end, torn, marked, durable) = match end {
-            Ok(end) => (end.valid_end, end.torn, end.ends_with_mark, end.durable_end),
+            Ok(end) => (end.valid_end, end.torn, end.ends_with_end_marker, end.durable_end),
             Err(damage) => {
                 return self.damaged(format!(
                     "operation log {name} is {damage}. Starting would lose acknowledged changes: put the file \
@@ -486,7 +488,7 @@ impl Recovery {
         self.segment.end = valid_end;
         self.segment.durable_end = valid_end;
         self.segment.marked = marked || valid_end == HEADER_BYTES;
-        self.doubtful = Some(if durable <= HEADER_BYTES { 0 } else { durable });
+        self.unconfirmed_from = Some(if durable <= HEADER_BYTES { 0 } else { durable });
         if torn == 0 {
             return self.sync();
         }
@@ -523,7 +525,7 @@ impl Recovery {
                 DiskRequest::Write { path: self.segment.path.clone(), offset: 0, data, create: false };
             return self.go(State::Truncate, request);
         }
-        if let Some(from) = self.doubtful.take() {
+        if let Some(from) = self.unconfirmed_from.take() {
             return self.write_again(from);
         }
         let request = DiskRequest::Sync(self.segment.path.clone());
@@ -539,7 +541,7 @@ impl Recovery {
     /// Finishes recovery once the whole log has been read and is durable.
     fn end(&mut self) -> Step {
         match self.waiting.take_if(|_| self.next_index > self.known) {
-            Some(index) => self.weigh(index),
+            Some(index) => self.read_received(index),
             None => self.opened(),
         }
     }

@@ -22,12 +22,12 @@ use crate::reached;
 
 impl Recovery {
     /// Reads the received checkpoint, so that the master can compare it with the log.
-    pub(super) fn weigh(&mut self, index: u64) -> Step {
+    pub(super) fn read_received(&mut self, index: u64) -> Step {
         self.read_waiting(index, None, 0)
     }
 
     fn read_waiting(&mut self, index: u64, reader: Option<Box<CheckpointReader>>, offset: u64) -> Step {
-        let path = path(&checkpoint::taken_name(index));
+        let path = path(&checkpoint::received_name(index));
         let request = DiskRequest::Read { path, offset, length: LOG_PIECE };
         self.go(State::Waiting { index, reader, offset }, request)
     }
@@ -44,28 +44,28 @@ impl Recovery {
             let cluster = checkpoint::owner(bytes, index)?;
             Some(Box::new(CheckpointReader::new(cluster, index)))
         });
-        let Some(mut reader) = reader else { return self.weighed(index, None) };
+        let Some(mut reader) = reader else { return self.on_received_read(index, None) };
         if reader.feed(bytes).is_err() {
-            return self.weighed(index, None);
+            return self.on_received_read(index, None);
         }
         if bytes.len() as u64 == u64::from(LOG_PIECE) {
             return self.read_waiting(index, Some(reader), offset + bytes.len() as u64);
         }
         let catalog = reader.finish().ok();
-        self.weighed(index, catalog)
+        self.on_received_read(index, catalog)
     }
 
-    pub(super) fn weighed(&mut self, index: u64, catalog: Option<Catalog>) -> Step {
+    pub(super) fn on_received_read(&mut self, index: u64, catalog: Option<Catalog>) -> Step {
         self.found.taken = Some((index, catalog.map(Box::new)));
         self.opened()
     }
 
     /// Starts installing the received checkpoint.
-    pub(super) fn take_copy(&mut self, index: u64, entries: &[Entry]) -> Step {
+    pub(super) fn install_received(&mut self, index: u64, entries: &[Entry]) -> Step {
         let is_old = |name: &str| segment_index(name).is_some() || checkpoint::index(name).is_some();
         let old = entries.iter().filter(|entry| is_old(&entry.name)).map(|entry| path(&entry.name)).collect();
         let request = DiskRequest::Read {
-            path: path(&checkpoint::taken_name(index)),
+            path: path(&checkpoint::received_name(index)),
             offset: 0,
             length: checkpoint::HEADER_BYTES as u32,
         };
@@ -79,7 +79,7 @@ impl Recovery {
         mut steps: VecDeque<DiskRequest>,
         result: DiskResult,
     ) -> Step {
-        let taken = path(&checkpoint::taken_name(index));
+        let taken = path(&checkpoint::received_name(index));
         match result {
             Ok(DiskOk::Data(data)) => {
                 let sync_names = || DiskRequest::SyncDir(path(""));
@@ -108,7 +108,7 @@ impl Recovery {
                 self.next_of_copy(index, steps)
             }
             Ok(_) | Err(DiskError::NotFound) => self.next_of_copy(index, steps),
-            Err(error) => self.unopened(&error),
+            Err(error) => self.open_failed(&error),
         }
     }
 

@@ -9,7 +9,7 @@ const ALL: [u64; 5] = [1, 2, 3, 4, 5];
 
 /// Two cold files on the first three of five servers.
 fn cold(is_guarded: bool, knows: u32) -> (Rig, [SealedChunk; 2]) {
-    let config = MasterConfig { cold_least_bytes: 1, ..hasty() };
+    let config = MasterConfig { cold_least_bytes: 1, ..fast_start_config() };
     let mut rig = if is_guarded {
         Rig::guarded(MemoryDisk::new(), false, config)
     } else {
@@ -67,14 +67,14 @@ fn dropped(orders: &[ToServer]) -> Vec<ChunkId> {
 }
 
 #[test]
-fn no_replica_goes_before_all_are_synced_and_all_parity_was_tried() {
+fn no_replica_is_dropped_until_data_is_synced_and_parity_is_verified() {
     let steps: [fn(&ToServer) -> bool; 3] = [
         |order| matches!(order, ToServer::Confirm { .. }),
         |order| matches!(order, ToServer::Derive { .. }),
         |order| matches!(order, ToServer::Try { .. }),
     ];
     for fails in steps {
-        let (mut rig, chunks) = cold(false, DERIVES);
+        let (mut rig, chunks) = cold(false, RECONSTRUCTS);
         let orders = serve(&mut rig, 30, fails);
         assert!(orders.iter().any(fails), "{orders:?}");
         assert_eq!(
@@ -112,8 +112,8 @@ fn chunkservers_of_earlier_releases_get_no_new_order() {
 }
 
 #[test]
-fn a_chunk_is_missing_only_when_fewer_than_k_members_are_left() {
-    let (mut rig, _) = cold(false, DERIVES);
+fn chunk_is_missing_only_when_fewer_than_k_shards_are_left() {
+    let (mut rig, _) = cold(false, RECONSTRUCTS);
     serve(&mut rig, 30, |_| false);
     let holders: Vec<u64> = status(&mut rig)
         .0
@@ -134,9 +134,9 @@ fn a_chunk_is_missing_only_when_fewer_than_k_members_are_left() {
 }
 
 #[test]
-fn where_there_are_members_only_root_is_told_of_the_other_chunks_of_a_group() {
+fn with_authentication_only_root_sees_the_other_shards_of_a_stripe() {
     for (is_guarded, user, members) in [(false, "ann", 4), (true, "root", 4), (true, "ann", 0)] {
-        let (mut rig, _) = cold(is_guarded, DERIVES);
+        let (mut rig, _) = cold(is_guarded, RECONSTRUCTS);
         serve(&mut rig, 30, |_| false);
         let body = MasterRequest::Locate { path: "/a".into(), offset: 0, length: 5 };
         rig.send(CLIENT, (ClientId(2), RequestId(999)), named(user), body);
@@ -149,7 +149,7 @@ fn where_there_are_members_only_root_is_told_of_the_other_chunks_of_a_group() {
 #[test]
 fn only_chunkservers_that_support_decoding_are_offered_as_decoders() {
     for (knows, user, decoders) in
-        [(DERIVES, "ann", 0), (DERIVES | DECODES, "ann", 3), (DERIVES | DECODES, "root", 0)]
+        [(RECONSTRUCTS, "ann", 0), (RECONSTRUCTS | DECODES, "ann", 3), (RECONSTRUCTS | DECODES, "root", 0)]
     {
         let (mut rig, _) = cold(true, knows);
         serve(&mut rig, 30, |_| false);
@@ -161,10 +161,10 @@ fn only_chunkservers_that_support_decoding_are_offered_as_decoders() {
 }
 
 #[test]
-fn a_group_is_not_given_up_since_its_chunks_have_to_leave_busy_servers() {
-    let config = MasterConfig { cold_least_bytes: 1, repair_streams_per_server: 1, ..hasty() };
+fn stripe_is_not_abandoned_while_its_chunks_move_off_busy_servers() {
+    let config = MasterConfig { cold_least_bytes: 1, repair_streams_per_server: 1, ..fast_start_config() };
     let mut rig = Rig::started(MemoryDisk::new(), config);
-    rig.knows = DERIVES;
+    rig.knows = RECONSTRUCTS;
     (1..=3).for_each(|n| rig.register(n, n));
     (0..12).for_each(|n| _ = file(&mut rig, &format!("/{n}")));
     (4..=10).for_each(|n| rig.register(n, n));

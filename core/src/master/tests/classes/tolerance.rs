@@ -19,14 +19,19 @@ struct Fleet {
 }
 
 fn config() -> MasterConfig {
-    MasterConfig { cold_least_bytes: 1, cold_repair_delay_ms: 2_000, dead_after_ms: 5_000, ..hasty() }
+    MasterConfig {
+        cold_least_bytes: 1,
+        cold_repair_delay_ms: 2_000,
+        dead_after_ms: 5_000,
+        ..fast_start_config()
+    }
 }
 
 impl Fleet {
     /// One server per letter of `racks`, numbered from 1, and erasure-coded files of one chunk each.
     fn new(racks: &'static str, files: usize, config: MasterConfig) -> Fleet {
         let mut rig = Rig::started(MemoryDisk::new(), config);
-        rig.knows = DERIVES;
+        rig.knows = RECONSTRUCTS;
         (1..=3).for_each(|n| rig.register(n, n));
         let files: Vec<SealedChunk> = (0..files).map(|n| file(&mut rig, &format!("/{n}"))).collect();
         let held: BTreeMap<_, _> = files.iter().map(|sealed| (sealed.chunk, *sealed)).collect();
@@ -275,8 +280,9 @@ fn stripes_that_lost_data_shards_are_merged_into_full_width_ones() {
             data * stripes,
             MasterConfig { cold_dead_ms: 3_000, undelete_ms: 1_000, ..config() },
         );
-        let (catalog, codes) = (fleet.rig.master.catalog(), fleet.rig.master.catalog().group_codes().clone());
-        let all = catalog.groups_after(ChunkId(0)).filter_map(|name| catalog.group(name));
+        let (catalog, codes) =
+            (fleet.rig.master.catalog(), fleet.rig.master.catalog().stripe_codes().clone());
+        let all = catalog.stripes_after(ChunkId(0)).filter_map(|name| catalog.group(name));
         let paths: Vec<String> = all
             .flat_map(|stripe| stripe.data.into_iter().take(deleted))
             .filter_map(|chunk| catalog.chunk_path(chunk))
@@ -289,7 +295,7 @@ fn stripes_that_lost_data_shards_are_merged_into_full_width_ones() {
         }
         fleet.run(60);
         let code = *codes.keys().next().expect("a code");
-        assert_eq!(*fleet.rig.master.catalog().group_codes(), BTreeMap::from([(code, after)]));
+        assert_eq!(*fleet.rig.master.catalog().stripe_codes(), BTreeMap::from([(code, after)]));
         assert_eq!(fleet.stored(), after as usize * code.width());
     }
 }

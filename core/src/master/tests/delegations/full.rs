@@ -22,7 +22,7 @@ impl Host {
 
     /// As [`Host::send`], without heartbeats that report free space.
     fn renew(&mut self) {
-        self.lent.go_on(self.rig.now);
+        self.delegated.go_on(self.rig.now);
         self.collect();
         self.deliver();
     }
@@ -44,7 +44,7 @@ fn blocked() -> (Host, FileId, FileId) {
 
 #[test]
 fn no_delegation_is_granted_unless_a_whole_queue_would_fit() {
-    let (mut host, above) = Host::without_loans("ann");
+    let (mut host, above) = Host::without_delegations("ann");
     let config = &host.rig.master.cx.config;
     host.pass_with_free(1, config.min_free_bytes + 4 * config.chunk_bytes + (1 << 20));
     host.call(make(above, "top/", 0o755));
@@ -59,7 +59,7 @@ fn reads_and_deletions_overtake_a_blocked_queue_once_it_is_saved() {
     host.renew();
     assert!(host.rig.exists("/above/old"), "the deletion may depend on the queued write");
     assert!(matches!(host.poll(), QueueReport::Copy(unsent) if unsent.files.len() == 1));
-    host.at_once(LoanCall::Saved);
+    host.at_once(DelegationCall::Saved);
     let (listed, write) = (host.call(list(above)), host.call(make(above, "more", 0o644)));
     host.renew();
     assert!([early, listed].iter().all(|call| matches!(host.answers.get(call), Some(Ok(_)))));
@@ -76,7 +76,7 @@ fn reads_and_deletions_overtake_a_blocked_queue_once_it_is_saved() {
 #[test]
 fn deleting_the_delegated_files_unblocks_the_queue_without_a_loss() {
     let (mut host, _, top) = blocked();
-    host.at_once(LoanCall::Saved);
+    host.at_once(DelegationCall::Saved);
     // The client retries while the master recalls the delegation.
     for _ in 0..12 {
         host.call(unlink(top, "stored", false));

@@ -35,7 +35,7 @@ fn the_queue_is_replayed_after_reads_new_files_and_a_restart_of_the_master() {
         catalog.digest()
     );
     host.rig.restart_with(SERVERS);
-    assert_eq!(host.complete(LoanCall::Settle(None)), Some(Ok(ClientResponse::Done)));
+    assert_eq!(host.complete(DelegationCall::Settle(None)), Some(Ok(ClientResponse::Done)));
     assert_eq!(host.rig.stat("/above/top/second").length, 5);
     assert!(host.rig.exists("/above/top/renamed") && !host.rig.exists("/above/top/stored"));
     host.rig.pass(100, SERVERS);
@@ -55,12 +55,12 @@ fn a_change_of_an_older_file_stops_the_replay_and_fences_the_mount() {
         [
             Asked::from(make(top, "_SUCCESS", 0o644)),
             make(above, "beside", 0o644).into(),
-            LoanCall::Settle(Some(stored)).into(),
+            DelegationCall::Settle(Some(stored)).into(),
         ]
     };
     host.rig.pass(100_000, SERVERS);
     assert!(later().into_iter().all(|call| is_lost(host.complete(call))));
-    assert!(is_lost(host.at_once(LoanCall::Acknowledge)), "the mount has not saved the queue yet");
+    assert!(is_lost(host.at_once(DelegationCall::Acknowledge)), "the mount has not saved the queue yet");
     let lock_holder = MasterRequest::BeginPack { options: StorageOptions::default() };
     assert!([list(top), lock_holder].into_iter().all(|call| matches!(host.complete(call), Some(Ok(_)))));
 
@@ -71,8 +71,8 @@ fn a_change_of_an_older_file_stops_the_replay_and_fences_the_mount() {
             && (file.location.base, &*file.location.path, file.length) == (above, "/top/second", 5)
     );
     assert_eq!(loss.unsent.operations.len(), 4);
-    assert!(is_lost(host.complete(LoanCall::Settle(None))));
-    assert_eq!(host.at_once(LoanCall::Acknowledge), Some(Ok(ClientResponse::Done)));
+    assert!(is_lost(host.complete(DelegationCall::Settle(None))));
+    assert_eq!(host.at_once(DelegationCall::Acknowledge), Some(Ok(ClientResponse::Done)));
     assert!(later().into_iter().all(|call| matches!(host.complete(call), Some(Ok(_)))));
 }
 
@@ -81,7 +81,7 @@ fn a_replay_stops_at_a_name_that_another_client_has_taken() {
     for (name, steps_lost) in [("first", 4), ("second", 2)] {
         let (mut host, top) = revoked();
         let theirs = status_in(host.rig.call(make(top, name, 0o644))).node;
-        assert!(is_lost(host.complete(LoanCall::Settle(None))));
+        assert!(is_lost(host.complete(DelegationCall::Settle(None))));
         assert_eq!(host.rig.stat(&format!("/above/top/{name}")).node, theirs);
         assert!(host.rig.exists("/above/top/stored"), "a later step was stored");
         assert!(matches!(host.poll(), QueueReport::Lost(loss) if loss.unsent.operations.len() == steps_lost));
@@ -92,10 +92,10 @@ fn a_replay_stops_at_a_name_that_another_client_has_taken() {
 fn a_tree_is_not_delegated_again_while_a_replay_is_possible() {
     let (mut host, top) = revoked();
     for directory in [top, host.rig.stat("/above").node] {
-        let other = host.rig.call(borrow(LentChange::BorrowTree { directory, host: "other".into() }));
-        assert_eq!(other, Err(crate::master::catalog::not_lent()));
+        let other = host.rig.call(borrow(DelegatedChange::BorrowTree { directory, host: "other".into() }));
+        assert_eq!(other, Err(crate::master::catalog::not_delegated()));
     }
-    assert_eq!(host.complete(LoanCall::Settle(None)), Some(Ok(ClientResponse::Done)));
+    assert_eq!(host.complete(DelegationCall::Settle(None)), Some(Ok(ClientResponse::Done)));
 }
 
 #[test]
@@ -104,7 +104,7 @@ fn a_revoked_holder_that_never_returns_is_removed_after_a_day() {
     host.rig.now = host.rig.now + Span::from_ms(24 * 3_600_000);
     host.rig.pass(1_000, &[]);
     assert!(host.holder().is_none() && host.rig.master.catalog().image_version() < 9);
-    assert!(is_lost(host.complete(LoanCall::Settle(None))));
+    assert!(is_lost(host.complete(DelegationCall::Settle(None))));
 }
 
 #[test]

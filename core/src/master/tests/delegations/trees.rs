@@ -5,7 +5,7 @@ use super::*;
 /// Creates `/above/old` with the directories `0` and `1` and twenty files in each, without the mount's
 /// knowledge.
 fn with_tree(user: &str) -> (Host, FileId, [FileId; 2]) {
-    let (mut host, above) = Host::without_loans(user);
+    let (mut host, above) = Host::without_delegations(user);
     let old = status_in(host.master(make(above, "old/", 0o755))).node;
     let parts = ["0/", "1/"].map(|name| status_in(host.master(make(old, name, 0o755))).node);
     for (part, name) in parts.into_iter().flat_map(|part| (0..20).map(move |name| (part, name))) {
@@ -33,7 +33,7 @@ impl Host {
 }
 
 #[test]
-fn who_removes_a_tree_has_it_from_the_third_name_on_and_its_neighbours_after_it() {
+fn recursive_removal_gets_a_delegation_at_the_third_entry_and_then_on_siblings() {
     for user in ["root", "ann"] {
         let (mut host, old, parts) = with_tree(user);
         let mut asked = Vec::new();
@@ -54,7 +54,7 @@ fn who_removes_a_tree_has_it_from_the_third_name_on_and_its_neighbours_after_it(
 }
 
 #[test]
-fn a_holder_tells_of_a_tree_what_the_master_would() {
+fn holder_lists_a_delegated_tree_as_the_master_does() {
     let (mut host, old, parts) = with_tree("ann");
     host.warm_up(old);
     host.is_quick(make(old, "z", 0o644));
@@ -72,7 +72,7 @@ fn a_holder_tells_of_a_tree_what_the_master_would() {
 }
 
 #[test]
-fn a_tree_is_not_lent_while_something_in_it_needs_the_master() {
+fn tree_is_not_delegated_while_an_entry_in_it_needs_the_master() {
     let path = String::from;
     for case in 0..8 {
         let (mut host, old, parts) = with_tree("ann");
@@ -89,7 +89,7 @@ fn a_tree_is_not_lent_while_something_in_it_needs_the_master() {
             },
             5 => tail_of(file),
             6 => chmod(parts[1], 0o300),
-            _ => borrow(LentChange::BorrowTree { directory: parts[1], host: path("other") }),
+            _ => borrow(DelegatedChange::BorrowTree { directory: parts[1], host: path("other") }),
         };
         host.rig.call(request).unwrap();
         host.warm_up(old);
@@ -97,7 +97,7 @@ fn a_tree_is_not_lent_while_something_in_it_needs_the_master() {
         assert_eq!(host.is_quick(make(old, "next", 0o644)), case == 0, "case {case}");
         assert!(host.rig.master.delegations.recalls(&host.rig.master.cx).is_empty());
     }
-    let (mut host, _) = Host::without_loans("root");
+    let (mut host, _) = Host::without_delegations("root");
     host.warm_up(FileId(1));
     assert!(
         !host.is_quick(make(FileId(1), "z", 0o644)) && host.holder().is_none(),
@@ -106,7 +106,7 @@ fn a_tree_is_not_lent_while_something_in_it_needs_the_master() {
 }
 
 #[test]
-fn a_tree_whose_names_are_missing_goes_back() {
+fn delegation_without_a_listing_is_returned() {
     let (mut host, old, _) = with_tree("ann");
     host.warm_up(old);
     let call = host.call(make(old, "x", 0o644));
@@ -120,7 +120,7 @@ fn a_tree_whose_names_are_missing_goes_back() {
     assert!(
         matches!(&again, MasterReply::Changed(changed) if changed.loan.as_ref().unwrap().below.is_empty())
     );
-    host.lent.on_reply(host.rig.now, own, Ok(ClientResponse::Master(again)));
+    host.delegated.on_reply(host.rig.now, own, Ok(ClientResponse::Master(again)));
     host.send();
     let answer = host.answers.remove(&call);
     assert!(matches!(answer, Some(Err(ClientError::Master(MasterError::AlreadyExists(_))))), "{answer:?}");
@@ -128,7 +128,7 @@ fn a_tree_whose_names_are_missing_goes_back() {
 }
 
 #[test]
-fn a_file_that_is_changed_while_its_tree_is_borrowed_is_asked_for() {
+fn file_changed_during_a_delegation_grant_is_fetched_from_the_master() {
     let (mut host, old, _) = with_tree("ann");
     let file = host.rig.stat("/above/old/1/7").node;
     host.warm_up(old);

@@ -60,7 +60,7 @@ fn a_damaged_checkpoint_is_replaced_by_the_one_before_and_the_log() {
 }
 
 #[test]
-fn a_disk_without_space_for_a_checkpoint_costs_nothing_else() {
+fn checkpoint_that_finds_no_space_is_retried_and_blocks_nothing() {
     let (mut rig, _) = checkpointed();
     rig.disk_held = true;
     while !rig.held.iter().any(|(_, request)| format!("{request:?}").contains("checkpoint.new")) {

@@ -8,15 +8,15 @@ use super::{Answer, Memory, Turn, done, told};
 use crate::client::{ClientResponse, FileEdit};
 use crate::config::MAX_NAME_BYTES;
 use crate::id::FileId;
-use crate::message::{Edit, FileKind, FileStatus, LentChange, MasterReply, Piece, SKEW_MS, Step};
+use crate::message::{DelegatedChange, Edit, FileKind, FileStatus, MasterReply, Piece, SKEW_MS, Step};
 use crate::mount::NOW;
-use crate::mount::delegation::queue::{Entry, MOST_NUMBERS};
+use crate::mount::delegation::queue::{Entry, MAX_IDS_PER_STEP};
 use crate::payload::MAX_BATCH;
 use crate::time::UnixMs;
 
 /// Larger files, and files with more edits, gain nothing from a delegation because data transfer dominates.
-const LONGEST: u64 = 4 << 20;
-pub(super) const MOST_EDITS: usize = 1_000;
+const MAX_FILE_BYTES: u64 = 4 << 20;
+pub(super) const MAX_EDITS: usize = 1_000;
 
 /// A file's state while one call edits it.
 struct Editing {
@@ -78,7 +78,7 @@ impl Memory {
                 }
                 _ => return None,
             };
-            (offset + data.len() as u64 <= LONGEST).then_some(())?;
+            (offset + data.len() as u64 <= MAX_FILE_BYTES).then_some(())?;
             first.get_or_insert(offset);
             for at in (0..data.len()).step_by(record) {
                 let (offset, part) = (offset + at as u64, data.slice(at..data.len().min(at + record)));
@@ -89,7 +89,7 @@ impl Memory {
             }
         }
         let Editing { status, numbers, edits, .. } = now;
-        (1..=MOST_NUMBERS as usize).contains(&edits.len()).then_some(())?;
+        (1..=MAX_IDS_PER_STEP as usize).contains(&edits.len()).then_some(())?;
         let node = self.nodes.get_mut(&file)?;
         node.room = node.room.checked_sub(edits.len())?;
         let response = ClientResponse::Edited {
@@ -98,11 +98,11 @@ impl Memory {
             content: status.id,
         };
         node.status = status;
-        let step = Step { number: turn.0, at: turn.1, change: LentChange::Edits { edits } };
+        let step = Step { number: turn.0, at: turn.1, change: DelegatedChange::Edits { edits } };
         Some(Answer::Done {
             response,
             entry: Entry { step, bytes, numbers, files: Vec::from([file]) },
-            takes_rights: false,
+            removes_permissions: false,
         })
     }
 
@@ -135,10 +135,10 @@ impl Memory {
         let response = told(MasterReply::Status(FileStatus { path: file.to_string(), ..new.clone() }));
         self.nodes.get_mut(&file)?.status = new;
         let change =
-            LentChange::Attributes { file, mode, owner: owner.clone(), group: group.clone(), modified };
+            DelegatedChange::Attributes { file, mode, owner: owner.clone(), group: group.clone(), modified };
         let mut answer = done(response, turn, change, &[file]);
-        if let Some(Answer::Done { takes_rights, .. }) = &mut answer {
-            *takes_rights = takes;
+        if let Some(Answer::Done { removes_permissions, .. }) = &mut answer {
+            *removes_permissions = takes;
         }
         answer
     }

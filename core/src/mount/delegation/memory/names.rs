@@ -21,7 +21,8 @@ impl Memory {
     /// The node at a numbered path.
     pub(in crate::mount::delegation) fn node_at(&self, path: &str) -> Option<FileId> {
         let (parent, name) = place(path)?;
-        let names = self.nodes.get(&parent).map(|node| &node.names).or_else(|| self.loans.get(&parent))?;
+        let names =
+            self.nodes.get(&parent).map(|node| &node.names).or_else(|| self.delegations.get(&parent))?;
         names.get(name).copied()
     }
 
@@ -31,7 +32,7 @@ impl Memory {
         let modified = self.nodes.get(&parent).map(|parent| parent.status.modified);
         match modified {
             Some(modified) => self.put(parent, name, None, modified),
-            None => self.loans.get_mut(&parent)?.remove(name),
+            None => self.delegations.get_mut(&parent)?.remove(name),
         };
         self.nodes.remove(&node).map(drop)
     }

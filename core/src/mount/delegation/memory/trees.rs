@@ -4,7 +4,7 @@ use alloc::collections::{BTreeMap, VecDeque};
 
 use super::{Memory, Node};
 use crate::id::FileId;
-use crate::message::{FileStatus, Loan, StorageOptions};
+use crate::message::{Delegation, FileStatus, StorageOptions};
 
 impl Memory {
     /// Adds a newly delegated tree. Returns `None` if its options differ from the others' or its listing is
@@ -12,15 +12,15 @@ impl Memory {
     pub(in crate::mount::delegation) fn borrowed(
         &mut self,
         asked: StorageOptions,
-        loan: Loan,
+        loan: Delegation,
         is_new: bool,
     ) -> Option<()> {
-        let Loan { status, parent, name, below, room, .. } = loan;
+        let Delegation { status, parent, name, below, room, .. } = loan;
         let (top, mut below) = (status.node, below.into_iter());
         if is_new {
             self.first = self.first.min(top);
         }
-        self.loans.entry(parent).or_default().insert(name.clone(), top);
+        self.delegations.entry(parent).or_default().insert(name.clone(), top);
         let mut due = VecDeque::from([(FileStatus { path: name, ..status }, parent, room as usize)]);
         while let Some((status, parent, room)) = due.pop_front() {
             let (id, mut names) = (status.node, BTreeMap::new());
@@ -47,7 +47,7 @@ impl Memory {
     }
 
     /// Returns whether a directory is the parent of a delegated directory.
-    pub(in crate::mount::delegation) fn has_loans_in(&self, directory: FileId) -> bool {
-        self.loans.contains_key(&directory)
+    pub(in crate::mount::delegation) fn has_delegations_in(&self, directory: FileId) -> bool {
+        self.delegations.contains_key(&directory)
     }
 }

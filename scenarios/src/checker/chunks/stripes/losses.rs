@@ -13,7 +13,7 @@ use cairn_core::time::Span;
 use super::NAME;
 use crate::checker::{classes, convergence, trash};
 use crate::cluster::Cluster;
-use crate::nemesis::{Cue, Stagehand};
+use crate::nemesis::{Cue, CueWatcher};
 use crate::plan::Plan;
 use crate::profile::Profile;
 use crate::user::AsUser;
@@ -26,16 +26,16 @@ use crate::workload::perform::{Caller, master, perform};
 const ROOT: &str = "/cold";
 const FILES: u32 = 7;
 /// Reads must succeed within this time, even if the master was also restarted.
-const READ_WITHIN: Span = Span::from_ms(20_000);
+const READ_TIMEOUT: Span = Span::from_ms(20_000);
 const STEP: Span = Span::from_ms(200);
 
 /// The activity in progress when the servers are lost.
 #[derive(Clone, Copy, Debug, PartialEq)]
-enum Deed {
-    Coding,
+enum Activity {
+    Encoding,
     Nothing,
     Deleting,
-    TakingBack,
+    RevertingToReplicas,
 }
 
 /// Loses servers twice, in `cold` runs only. Returns whether it ran, in which case the users' files must be
@@ -46,20 +46,21 @@ pub async fn check(cluster: &Cluster, plan: &Plan, violations: &Violations) -> b
     }
     let rng = &mut Rng::stream(plan.seed, NAME);
     let mut files = store(cluster).await;
-    let second = [Deed::Nothing, Deed::Nothing, Deed::Deleting, Deed::TakingBack][rng.below(4) as usize];
-    let stagehand = Stagehand::watch(&cluster.world);
-    for deed in [Deed::Coding, second] {
+    let second = [Activity::Nothing, Activity::Nothing, Activity::Deleting, Activity::RevertingToReplicas]
+        [rng.below(4) as usize];
+    let cue_watcher = CueWatcher::watch(&cluster.world);
+    for activity in [Activity::Encoding, second] {
         convergence::check(cluster, violations).await;
         if violations.any() {
             return false;
         }
-        let cue = begin(cluster, deed, &mut files, rng).await;
+        let cue = begin(cluster, activity, &mut files, rng).await;
         if let Some(cue) = cue {
-            cluster.world.within(Span::from_ms(5_000), stagehand.wait(cue, None)).await;
+            cluster.world.within(Span::from_ms(5_000), cue_watcher.wait(cue, None)).await;
             let within_us = 1 << rng.below(19);
             cluster.world.sleep_exactly(Span(rng.below(within_us) * 1_000)).await;
         }
-        violations.add_err(NAME, lose(cluster, deed, &files, rng).await);
+        violations.add_err(NAME, lose(cluster, activity, &files, rng).await);
     }
     convergence::check(cluster, violations).await;
     violations.add_err(NAME, read(cluster, &files).await);
@@ -94,16 +95,16 @@ pub(super) async fn store(cluster: &Cluster) -> Vec<u32> {
 }
 
 /// Starts an activity, and returns the cue to wait for.
-async fn begin(cluster: &Cluster, deed: Deed, files: &mut Vec<u32>, rng: &mut Rng) -> Option<Cue> {
+async fn begin(cluster: &Cluster, activity: Activity, files: &mut Vec<u32>, rng: &mut Rng) -> Option<Cue> {
     let client = &cluster.clients[0];
-    match deed {
-        Deed::Nothing => return None,
-        Deed::Coding => set_class(cluster, StorageClass::Cold),
-        Deed::TakingBack => {
+    match activity {
+        Activity::Nothing => return None,
+        Activity::Encoding => set_class(cluster, StorageClass::Cold),
+        Activity::RevertingToReplicas => {
             set_class(cluster, StorageClass::Standard);
             return rng.pick(&[Cue::Copy, Cue::Reclaim]).copied();
         }
-        Deed::Deleting => {
+        Activity::Deleting => {
             for number in files.extract_if(.., |_| rng.chance(1, 2)).collect::<Vec<u32>>() {
                 perform(client, &Operation::Delete { path: path(number), recursive: false }).await;
             }
@@ -113,7 +114,7 @@ async fn begin(cluster: &Cluster, deed: Deed, files: &mut Vec<u32>, rng: &mut Rn
             let _ = master(client, MasterRequest::PurgeTrash { entries }).await;
         }
     }
-    rng.pick(&Cue::OF_GROUPS).copied()
+    rng.pick(&Cue::STRIPE_STEPS).copied()
 }
 
 /// Returns whether all data is guaranteed to survive the loss of these three servers.
@@ -123,7 +124,7 @@ fn survives(cluster: &Cluster, lost: &[String]) -> bool {
     let all = |catalog: &Catalog| {
         catalog.chunks_after(None).all(|(id, chunk)| {
             match chunk.group.and_then(|(name, _)| Some((name, catalog.group(name)?))) {
-                Some((_, group)) if chunk.is_coded() && group.parity == 3 => true,
+                Some((_, group)) if chunk.is_encoded() && group.parity == 3 => true,
                 Some((name, group)) => {
                     group.members(name).filter(|id| !left.contains(id)).count() <= group.parity.into()
                 }
@@ -134,13 +135,13 @@ fn survives(cluster: &Cluster, lost: &[String]) -> bool {
     cluster.catalog(all) == Some(true)
 }
 
-async fn lose(cluster: &Cluster, deed: Deed, files: &[u32], rng: &mut Rng) -> Result<(), String> {
+async fn lose(cluster: &Cluster, activity: Activity, files: &[u32], rng: &mut Rng) -> Result<(), String> {
     let (world, mut servers) = (&cluster.world, cluster.server_names());
     rng.shuffle(&mut servers);
-    let is_three = deed == Deed::Nothing && servers.len() >= 10 && survives(cluster, &servers[..3]);
+    let is_three = activity == Activity::Nothing && servers.len() >= 10 && survives(cluster, &servers[..3]);
     servers.truncate(if is_three { 3 } else { 2 });
-    cluster.note_strike();
-    world.note(format_args!("{servers:?} are lost permanently during {deed:?}"));
+    cluster.note_injection();
+    world.note(format_args!("{servers:?} are lost permanently during {activity:?}"));
     for server in &servers {
         match rng.chance(1, 2) {
             true => world.kill(server),
@@ -155,7 +156,7 @@ async fn lose(cluster: &Cluster, deed: Deed, files: &[u32], rng: &mut Rng) -> Re
     }
     let read = read(cluster, files)
         .await
-        .map_err(|text| format!("after losing {servers:?} during {deed:?}, {text}"));
+        .map_err(|text| format!("after losing {servers:?} during {activity:?}, {text}"));
     world.sleep(Span::from_ms(rng.below(3 * cluster.shape.master.dead_after_ms))).await;
     servers.iter().for_each(|server| world.restart(server));
     read
@@ -169,7 +170,7 @@ pub(super) async fn read(cluster: &Cluster, files: &[u32]) -> Result<(), String>
 
 async fn read_as(cluster: &Cluster, reader: &impl Caller, files: &[u32]) -> Result<(), String> {
     for number in files {
-        let until = cluster.world.now() + READ_WITHIN;
+        let until = cluster.world.now() + READ_TIMEOUT;
         loop {
             match perform(reader, &Operation::Get { path: path(*number) }).await {
                 Outcome::Read { content: Some(read), .. } if read == content(cluster, *number) => break,

@@ -11,7 +11,7 @@ use std::sync::{Arc, Mutex};
 
 use cairn_core::id::ChunkId;
 use cairn_core::master::Master;
-use cairn_core::master::catalog::{Catalog, Chunk, Group, GroupRole};
+use cairn_core::master::catalog::{Catalog, Chunk, ShardRole, Stripe};
 use cairn_core::message::{ClusterStatus, FromServer, Message, ReplicaState, StorageClass};
 
 use crate::cluster::{Cluster, Place, lock};
@@ -27,8 +27,8 @@ pub(super) fn is_whole<T: PartialEq + Clone>(members: &[Vec<T>], taken: &[T]) ->
     free.any(|server| is_whole(others, &[taken, std::slice::from_ref(server)].concat()))
 }
 
-fn all(catalog: &Catalog) -> BTreeMap<ChunkId, Group> {
-    catalog.groups_after(ChunkId(0)).filter_map(|name| Some((name, catalog.group(name)?))).collect()
+fn all(catalog: &Catalog) -> BTreeMap<ChunkId, Stripe> {
+    catalog.stripes_after(ChunkId(0)).filter_map(|name| Some((name, catalog.group(name)?))).collect()
 }
 
 /// Checks the chunks of each stripe that is dissolved. Lost replicas still count, because the master may not
@@ -60,8 +60,8 @@ pub fn watch(cluster: &Cluster, violations: &Violations) {
         let ended = std::mem::replace(&mut before, all(catalog))
             .into_iter()
             .filter(|(name, _)| catalog.group(*name).is_none());
-        for (name, chunk) in
-            ended.flat_map(|(name, group): (_, Group)| group.data.into_iter().map(move |chunk| (name, chunk)))
+        for (name, chunk) in ended
+            .flat_map(|(name, group): (_, Stripe)| group.data.into_iter().map(move |chunk| (name, chunk)))
         {
             let have = lock(&holders).get(&chunk).map_or(0, BTreeSet::len);
             if catalog.chunk(chunk).is_some_and(|entry| entry.group.is_none()) && have < 2 {
@@ -95,19 +95,19 @@ pub fn check(cluster: &Cluster, status: &ClusterStatus) -> Result<(), String> {
     };
     let role = |role| those(&|chunk| chunk.group.is_some_and(|(_, its)| its == role));
     if let Some(chunk) =
-        [role(GroupRole::Dead), role(GroupRole::Leaving)].concat().first().filter(|_| cold.code.is_some())
+        [role(ShardRole::Dead), role(ShardRole::Leaving)].concat().first().filter(|_| cold.code.is_some())
     {
         return Err(format!("{chunk} is still retained in its stripe: {:?}", chunks[chunk]));
     }
-    let coded = those(&Chunk::is_coded);
-    let saved = coded.iter().map(|id| length(id) * u64::from(chunks[id].goal - 1)).sum();
+    let encoded = those(&Chunk::is_encoded);
+    let saved = encoded.iter().map(|id| length(id) * u64::from(chunks[id].goal - 1)).sum();
     let bytes = |ids: &[ChunkId]| ids.iter().map(length).sum::<u64>();
     let counted = (
         groups.len() as u64,
-        bytes(&coded),
+        bytes(&encoded),
         saved,
-        bytes(&role(GroupRole::Parity)),
-        bytes(&role(GroupRole::Dead)),
+        bytes(&role(ShardRole::Parity)),
+        bytes(&role(ShardRole::Dead)),
     );
     let shown = (cold.groups, cold.coded_bytes, cold.saved_bytes, cold.parity_bytes, cold.dead_bytes);
     if shown != counted {
@@ -127,17 +127,17 @@ pub fn check(cluster: &Cluster, status: &ClusterStatus) -> Result<(), String> {
     for (name, group) in &groups {
         let members: Vec<&[Place]> =
             group.members(*name).map(|id| files.get(&id).map_or(&[][..], Vec::as_slice)).collect();
-        let warm = group.data.iter().filter(|id| !coded.contains(id)).count();
+        let warm = group.data.iter().filter(|id| !encoded.contains(id)).count();
         if warm == group.data.len() || cold.code.is_some() && warm * 3 >= group.data.len() {
             return Err(format!("{warm} chunks of stripe {name} no longer need it"));
         }
-        check_group(cluster, group, &members).map_err(|text| format!("stripe {name}: {text}"))?;
+        check_stripe(cluster, group, &members).map_err(|text| format!("stripe {name}: {text}"))?;
     }
     tolerance::check_reported(cluster, &tolerance::racks_of_servers(cluster))
 }
 
 /// Checks a stripe's placement and parity. `members` lists the files of each shard.
-fn check_group(cluster: &Cluster, group: &Group, members: &[&[Place]]) -> Result<(), String> {
+fn check_stripe(cluster: &Cluster, group: &Stripe, members: &[&[Place]]) -> Result<(), String> {
     let servers: Vec<Vec<&str>> =
         members.iter().map(|files| files.iter().map(|(server, ..)| &**server).collect()).collect();
     if !is_whole(&servers, &[]) {

@@ -90,7 +90,7 @@ impl Ledger {
         places(&lock.place).for_each(|place| has[place] = (lock.kind, now));
         let host = holder.host.clone();
         let is_certain = self.is_certain(&self.holders[&id], now);
-        for (other, _, place, since) in self.in_way(asked) {
+        for (other, _, place, since) in self.conflicting_locks(asked) {
             let theirs = &self.holders[&other];
             if is_certain && self.is_certain(theirs, now) {
                 let what = if place == BYTES { "the whole file".to_owned() } else { format!("byte {place}") };
@@ -130,7 +130,7 @@ impl Ledger {
     }
 
     /// Returns the locks granted to others that conflict with this one.
-    fn in_way(&self, asked: Asked<'_>) -> Vec<Obstacle> {
+    fn conflicting_locks(&self, asked: Asked<'_>) -> Vec<Obstacle> {
         let Asked { holder, file, lock, .. } = asked;
         let mut found = Vec::new();
         for (id, other) in &self.holders {
@@ -147,8 +147,8 @@ impl Ledger {
     }
 
     /// Returns the conflicting locks that are certainly still held.
-    pub(super) fn certainly_in_way(&self, asked: Asked<'_>, now: Time) -> Vec<Obstacle> {
-        let mut found = self.in_way(asked);
+    pub(super) fn certain_conflicts(&self, asked: Asked<'_>, now: Time) -> Vec<Obstacle> {
+        let mut found = self.conflicting_locks(asked);
         found.retain(|(id, ..)| self.is_certain(&self.holders[id], now));
         found
     }

@@ -8,7 +8,7 @@ use cairn_core::id::ChunkId;
 use cairn_core::rng::Rng;
 use cairn_core::time::Span;
 
-use super::{Copy, NAME, serves_nobody};
+use super::{Copy, NAME, refuses_to_serve};
 use crate::cluster::{Cluster, MASTER, Place, sidecar};
 use crate::violation::Violations;
 use crate::workload::content::Content;
@@ -16,9 +16,9 @@ use crate::workload::operation::{Operation, Outcome, Storage};
 use crate::workload::perform::perform;
 
 /// Chunkservers persist the master's log position at least this often.
-const WRITTEN_DOWN: Span = Span::from_ms(12_000);
+const POSITION_PERSIST_INTERVAL: Span = Span::from_ms(12_000);
 /// Timeout for accepting a copy. The master does nothing else in that mode.
-const ACCEPTED_WITHIN: Span = Span::from_ms(20_000);
+const ACCEPT_TIMEOUT: Span = Span::from_ms(20_000);
 /// The first content and record number, well above those of the workload.
 const FIRST: u32 = 0x7000_0000;
 
@@ -41,16 +41,16 @@ pub(super) async fn check(cluster: &Cluster, rng: Rng, ready_within: Span, viola
     let storage = storage.copied().unwrap_or_default();
     let (files, logs, deleted) = (BTreeMap::new(), BTreeSet::new(), BTreeSet::new());
     let mut user = User { cluster, rng, storage, next: FIRST, files, logs, deleted };
-    violations.add_err(NAME, user.story(ready_within).await);
+    violations.add_err(NAME, user.run_scenario(ready_within).await);
 }
 
 impl User<'_> {
-    async fn story(&mut self, ready_within: Span) -> Result<(), String> {
+    async fn run_scenario(&mut self, ready_within: Span) -> Result<(), String> {
         let (cluster, world) = (self.cluster, &self.cluster.world);
         for _ in 0..2 + self.rng.below(6) {
             self.store().await;
         }
-        let going_on = self.begin_both();
+        let background = self.begin_both();
         world.sleep(Span(self.rng.below(100_000_000))).await;
         let mut before = BTreeMap::new();
         for path in &self.logs {
@@ -60,7 +60,7 @@ impl User<'_> {
         for _ in 0..self.rng.below(10) {
             self.change().await;
         }
-        for operation in going_on {
+        for operation in background {
             // Their outcome does not matter.
             let _ = operation.await;
         }
@@ -73,7 +73,7 @@ impl User<'_> {
             return Err("the cluster is not ready in time after a backup".to_owned());
         }
         if is_noticed {
-            world.sleep(WRITTEN_DOWN).await;
+            world.sleep(POSITION_PERSIST_INTERVAL).await;
         }
         let mut after = BTreeMap::new();
         for path in logs.difference(&self.deleted) {
@@ -86,11 +86,11 @@ impl User<'_> {
         copy.put_back(cluster);
         if is_noticed {
             nodes.iter().for_each(|node| world.restart(node));
-            serves_nobody(cluster).await?;
+            refuses_to_serve(cluster).await?;
             world.kill(MASTER);
         }
         world.accept_backup(MASTER);
-        if !world.eventually(ACCEPTED_WITHIN, || !world.is_up(MASTER)).await {
+        if !world.eventually(ACCEPT_TIMEOUT, || !world.is_up(MASTER)).await {
             return Err("a master started with --accept-backup does not exit".to_owned());
         }
         nodes.iter().for_each(|node| world.restart(node));
@@ -240,7 +240,7 @@ impl User<'_> {
 
     fn check_strays(&self, stored: &BTreeSet<(String, ChunkId)>) -> Result<(), String> {
         let is_unknown =
-            |chunk: ChunkId| self.cluster.catalog(|catalog| !catalog.gave_out(chunk)) == Some(true);
+            |chunk: ChunkId| self.cluster.catalog(|catalog| !catalog.has_allocated(chunk)) == Some(true);
         let left = self.sealed_files();
         // A surplus replica may be dropped while the log still knows the chunk.
         let goal = self.cluster.shape.storages.iter().map(|storage| usize::from(storage.replication)).max();

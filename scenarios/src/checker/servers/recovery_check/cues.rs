@@ -9,7 +9,9 @@ use cairn_core::id::{ChunkId, ChunkVersion};
 use cairn_core::message::{AppendMessage, FromServer, Message, ReplicaState, ToServer, Vote};
 use cairn_core::rng::Rng;
 
-use crate::cluster::{Cluster, chunk_of, chunk_of_any, chunk_of_either, is_purged, lock, purged_sidecar};
+use crate::cluster::{
+    Cluster, chunk_of, chunk_of_any, chunk_of_data_or_sidecar, is_purged, lock, purged_sidecar,
+};
 use crate::per_node::PerNode;
 
 /// The event or activity that triggers a check.
@@ -65,10 +67,10 @@ impl Cue {
 
 /// After this many checks for one cue, further ones in the run are half as likely, after twice as many a
 /// third, and so on. Another seed reveals more than another moment of the same kind.
-const WORN_AFTER: u64 = 4;
-/// Plans with fewer steps than `STORM` are checked proportionally more often, up to `CLOSEST` times.
-const STORM: u64 = 200;
-const CLOSEST: u64 = 50;
+const BACKOFF_AFTER: u64 = 4;
+/// Plans with fewer steps than `FULL_RUN_STEPS` are checked proportionally more often, up to `MAX_FREQUENCY_FACTOR` times.
+const FULL_RUN_STEPS: u64 = 200;
+const MAX_FREQUENCY_FACTOR: u64 = 50;
 /// The number of inputs during which files are assumed to move after a drop or seal order, or after a
 /// recovery that found a chunk twice.
 const MOVES: u64 = 20;
@@ -92,7 +94,7 @@ pub(super) type Votes = BTreeMap<ChunkId, (ChunkVersion, u64)>;
 pub(super) struct Memory {
     pub(super) servers: PerNode<Server>,
     /// The check frequency, relative to that of a full-length run.
-    closeness: u64,
+    frequency_factor: u64,
     /// The number of checks so far, by cue.
     taken: BTreeMap<Cue, u64>,
 }
@@ -102,11 +104,11 @@ pub(super) struct Memory {
 pub(super) struct Server {
     pub(super) votes: Votes,
     /// Replicas that it has reported as damaged.
-    pub(super) told_damaged: BTreeSet<ChunkId>,
+    pub(super) reported_damaged: BTreeSet<ChunkId>,
     pub(super) copies: Copies,
     /// Chunks that its current process was told to seal. If a seal fails, the process may know of more bytes
     /// than its journal does, but it has not acknowledged them.
-    pub(super) told_to_seal: BTreeSet<ChunkId>,
+    pub(super) ordered_to_seal: BTreeSet<ChunkId>,
     /// The cue for what it sent in response to the current input, and the chunk concerned.
     promising: Option<(Cue, Option<ChunkId>)>,
     /// Whether its current process is still recovering.
@@ -182,7 +184,8 @@ impl Copies {
 
 /// Tracks the servers' orders, their messages and their disk operations.
 pub(super) fn follow(cluster: &Cluster, steps: usize) -> Arc<Mutex<Memory>> {
-    let memory = Arc::new(Mutex::new(Memory { closeness: closeness(steps), ..Memory::default() }));
+    let memory =
+        Arc::new(Mutex::new(Memory { frequency_factor: frequency_factor(steps), ..Memory::default() }));
     let told = memory.clone();
     cluster.world.observe_sends(move |_, node, _, _, message| lock(&told).servers.of(node).hear(message));
     let ordered = memory.clone();
@@ -207,20 +210,20 @@ pub(super) fn follow(cluster: &Cluster, steps: usize) -> Arc<Mutex<Memory>> {
 impl Memory {
     /// Inspects a server after an input, and decides whether to run a check now.
     pub(super) fn look(&mut self, node: &str, machine: &Chunkserver, rng: &mut Rng) -> Option<Moment> {
-        let Memory { servers, taken, closeness } = self;
+        let Memory { servers, taken, frequency_factor } = self;
         let server = servers.of(node);
         let promising = server.promising.take();
         if !machine.has_recovered() {
             if !server.recovering {
                 server.recovering = true;
                 server.copies = Copies::default();
-                server.told_to_seal.clear();
+                server.ordered_to_seal.clear();
             }
             return None;
         }
         let replacing = server.copies.look(machine);
         let recovered = std::mem::take(&mut server.recovering);
-        if recovered && machine.second_replicas() > 0 {
+        if recovered && machine.duplicate_replicas() > 0 {
             server.moving = Some((MOVES, Cue::Recovered));
         }
         server.look_at_seal(machine);
@@ -235,7 +238,7 @@ impl Memory {
             (server.flushed > 0 && server.flushed != flushed).then_some(Cue::Flushed),
             replacing.then_some(Cue::Replacing),
         ];
-        let likely = |cue| (one_in(cue, taken, *closeness), cue);
+        let likely = |cue| (one_in(cue, taken, *frequency_factor), cue);
         let (one_in, cue) = cues.into_iter().flatten().map(likely).min().unwrap_or_else(|| likely(Cue::Any));
         if !rng.chance(1, one_in) {
             return None;
@@ -251,15 +254,15 @@ impl Memory {
 }
 
 /// Returns n such that one in n inputs with this cue is followed by a check, given the checks so far.
-fn one_in(cue: Cue, taken: &BTreeMap<Cue, u64>, closeness: u64) -> u64 {
-    let worn = taken.get(&cue).copied().unwrap_or(0) / (WORN_AFTER * closeness);
-    cue.one_in().div_ceil(closeness) * (1 + worn)
+fn one_in(cue: Cue, taken: &BTreeMap<Cue, u64>, frequency_factor: u64) -> u64 {
+    let worn = taken.get(&cue).copied().unwrap_or(0) / (BACKOFF_AFTER * frequency_factor);
+    cue.one_in().div_ceil(frequency_factor) * (1 + worn)
 }
 
 /// Returns the frequency multiplier. Little happens in a short plan, so more of its moments can be checked in
 /// the same time.
-fn closeness(steps: usize) -> u64 {
-    (STORM / steps.max(1) as u64).clamp(1, CLOSEST)
+fn frequency_factor(steps: usize) -> u64 {
+    (FULL_RUN_STEPS / steps.max(1) as u64).clamp(1, MAX_FREQUENCY_FACTOR)
 }
 
 impl Server {
@@ -273,7 +276,7 @@ impl Server {
             }
             Message::FromServer(FromServer::ReplicaChanged(replica)) => {
                 if replica.state == ReplicaState::Damaged {
-                    self.told_damaged.insert(replica.chunk);
+                    self.reported_damaged.insert(replica.chunk);
                     self.copies.made.remove(&replica.chunk);
                 }
                 (Cue::Settled, Some(replica.chunk))
@@ -297,7 +300,7 @@ impl Server {
             ToServer::Seal { sealed, .. } => {
                 self.moving.get_or_insert((MOVES, Cue::Sealing));
                 self.sealing = Some((sealed.chunk, sealed.length));
-                self.told_to_seal.insert(sealed.chunk);
+                self.ordered_to_seal.insert(sealed.chunk);
             }
             ToServer::Copy { sealed, .. } | ToServer::Derive { sealed, .. } => {
                 self.copies.was_sound.insert(sealed.chunk, false);
@@ -314,7 +317,10 @@ impl Server {
         // Once a sidecar is moved or recreated, no data file is left to follow the previous sidecar.
         if self.purged.remove(&chunk) && chunk_of(&from.name).is_some() {
             self.moving = Some((3 * MOVES, Cue::Purging));
-        } else if is_purged(&to.name) && chunk_of_either(&from.name).is_some() && self.cut.remove(&chunk) {
+        } else if is_purged(&to.name)
+            && chunk_of_data_or_sidecar(&from.name).is_some()
+            && self.cut.remove(&chunk)
+        {
             // The drop order waited behind a slow seal, so the journal may still hold the acknowledged
             // length.
             self.moving = Some((MOVES, Cue::Cutting));
@@ -359,11 +365,11 @@ mod tests {
     use crate::cluster::SIDECAR;
 
     #[test]
-    fn what_has_been_taken_often_is_taken_less_and_the_rest_as_before() {
+    fn frequent_cue_backs_off_without_affecting_others() {
         let mut taken = BTreeMap::new();
-        taken.insert(Cue::Moving, WORN_AFTER - 1);
+        taken.insert(Cue::Moving, BACKOFF_AFTER - 1);
         assert_eq!(one_in(Cue::Moving, &taken, 1), Cue::Moving.one_in());
-        taken.insert(Cue::Moving, 3 * WORN_AFTER);
+        taken.insert(Cue::Moving, 3 * BACKOFF_AFTER);
         assert_eq!(one_in(Cue::Moving, &taken, 1), 4 * Cue::Moving.one_in());
         assert_eq!(one_in(Cue::Settled, &taken, 1), Cue::Settled.one_in());
     }
@@ -371,7 +377,7 @@ mod tests {
     /// The sidecar of a replica that was sealed below its acknowledged length is moved long after the order,
     /// behind a slow seal.
     #[test]
-    fn a_drop_of_what_was_cut_is_looked_at_when_it_happens() {
+    fn drop_of_truncated_replica_triggers_a_check_when_its_files_move() {
         let mut server = Server::default();
         let (chunk, other) = (ChunkId(5), ChunkId(6));
         server.cut.insert(chunk);

@@ -16,56 +16,57 @@ const B: &str = "/shared/b";
 
 /// A history written as a list of calls with their intervals.
 #[derive(Default)]
-struct Story(Vec<Entry<Call>>);
+struct HistoryBuilder(Vec<Entry<Call>>);
 
-impl Story {
-    fn add(mut self, during: (u64, u64), operation: Operation, outcome: Outcome) -> Story {
+impl HistoryBuilder {
+    fn add(mut self, during: (u64, u64), operation: Operation, outcome: Outcome) -> HistoryBuilder {
         let returned = (!matches!(outcome, Outcome::Unknown(_))).then_some(during.1);
-        let call = Call { who: format!("client{}", during.0 % 3), operation, outcome, asked: Time(during.0) };
+        let call =
+            Call { caller: format!("client{}", during.0 % 3), operation, outcome, asked: Time(during.0) };
         self.0.push(Entry { call, invoked: during.0, returned });
         self
     }
 
-    fn put(self, during: (u64, u64), path: &str, number: u32) -> Story {
+    fn put(self, during: (u64, u64), path: &str, number: u32) -> HistoryBuilder {
         self.add(during, put(path, number, true), stored(number))
     }
 
-    fn lost_put(self, at: u64, path: &str, number: u32) -> Story {
+    fn lost_put(self, at: u64, path: &str, number: u32) -> HistoryBuilder {
         self.add((at, 0), put(path, number, true), lost())
     }
 
-    fn create(self, during: (u64, u64), path: &str, number: u32) -> Story {
+    fn create(self, during: (u64, u64), path: &str, number: u32) -> HistoryBuilder {
         self.add(during, put(path, number, false), stored(number))
     }
 
-    fn get(self, during: (u64, u64), path: &str, number: u32) -> Story {
+    fn get(self, during: (u64, u64), path: &str, number: u32) -> HistoryBuilder {
         let content = content(number);
         let length = u64::from(content.length);
         let read = Outcome::Read { length, content: Some(content), crc: content.crc() };
         self.add(during, Operation::Get { path: path.into() }, read)
     }
 
-    fn missing(self, during: (u64, u64), path: &str) -> Story {
+    fn missing(self, during: (u64, u64), path: &str) -> HistoryBuilder {
         self.add(during, Operation::Get { path: path.into() }, not_found())
     }
 
-    fn stat(self, during: (u64, u64), path: &str, number: u32) -> Story {
+    fn stat(self, during: (u64, u64), path: &str, number: u32) -> HistoryBuilder {
         let content = content(number);
         let length = u64::from(content.length);
         let attributes = Outcome::Attributes { directory: false, length, crc: content.crc() };
         self.add(during, Operation::Stat { path: path.into() }, attributes)
     }
 
-    fn delete(self, during: (u64, u64), path: &str) -> Story {
+    fn delete(self, during: (u64, u64), path: &str) -> HistoryBuilder {
         self.add(during, delete(path), Outcome::Done)
     }
 
-    fn rename(self, during: (u64, u64), from: &str, to: &str) -> Story {
+    fn rename(self, during: (u64, u64), from: &str, to: &str) -> HistoryBuilder {
         let rename = Operation::Rename { from: from.into(), to: to.into(), replace: false };
         self.add(during, rename, Outcome::Done)
     }
 
-    fn list(self, during: (u64, u64), names: &[(&str, u32)]) -> Story {
+    fn list(self, during: (u64, u64), names: &[(&str, u32)]) -> HistoryBuilder {
         let entry =
             |(name, number): &(&str, u32)| ((*name).to_owned(), false, u64::from(content(*number).length));
         let names = Outcome::Names(names.iter().map(entry).collect());
@@ -76,7 +77,7 @@ impl Story {
         judge(&self.0, ROOT, STEPS_MAX)
     }
 
-    fn fits(self) -> Story {
+    fn fits(self) -> HistoryBuilder {
         let judgement = self.judged();
         assert_eq!(judgement.contradictions, Vec::<String>::new());
         assert_eq!(judgement.undecided, 0);
@@ -121,102 +122,110 @@ fn exists() -> Outcome {
 }
 
 #[test]
-fn a_stale_read() {
-    let story = || Story::default().put((1, 2), A, 1).put((3, 6), A, 2);
-    story().get((4, 5), A, 1).get((4, 8), A, 1).get((7, 9), A, 2).fits();
-    story().get((7, 8), A, 1).contradicts("Get /shared/a");
+fn stale_read_is_rejected() {
+    let base = || HistoryBuilder::default().put((1, 2), A, 1).put((3, 6), A, 2);
+    base().get((4, 5), A, 1).get((4, 8), A, 1).get((7, 9), A, 2).fits();
+    base().get((7, 8), A, 1).contradicts("Get /shared/a");
 }
 
 #[test]
-fn a_lost_update() {
-    let story = || Story::default().put((1, 2), A, 1).put((3, 4), A, 2);
-    story().get((5, 6), A, 2).fits();
-    story().missing((5, 6), A).contradicts("Get /shared/a");
+fn lost_update_is_rejected() {
+    let base = || HistoryBuilder::default().put((1, 2), A, 1).put((3, 4), A, 2);
+    base().get((5, 6), A, 2).fits();
+    base().missing((5, 6), A).contradicts("Get /shared/a");
 }
 
 #[test]
-fn a_resurrected_deletion() {
-    let story = || Story::default().put((1, 2), A, 1).delete((3, 4), A);
-    story().missing((5, 6), A).fits();
-    story().get((5, 6), A, 1).contradicts("Get /shared/a");
+fn read_of_deleted_file_is_rejected() {
+    let base = || HistoryBuilder::default().put((1, 2), A, 1).delete((3, 4), A);
+    base().missing((5, 6), A).fits();
+    base().get((5, 6), A, 1).contradicts("Get /shared/a");
 }
 
 #[test]
-fn another_file_deleted_than_the_one_that_was_seen() {
-    let took = |story: Story, during, number| {
+fn conditional_delete_of_another_version_is_rejected() {
+    let took = |base: HistoryBuilder, during, number| {
         let seen = content(number);
         let took = Outcome::Took { length: u64::from(seen.length), crc: seen.crc() };
-        story.add(during, Operation::DeleteSeen { path: A.into() }, took)
+        base.add(during, Operation::DeleteSeen { path: A.into() }, took)
     };
-    let story = || Story::default().put((1, 2), A, 1).put((3, 6), A, 2);
-    took(story(), (4, 7), 1).get((8, 9), A, 2).fits();
-    took(story(), (4, 7), 2).missing((8, 9), A).fits();
-    took(story(), (4, 7), 1).missing((8, 9), A).contradicts("Get /shared/a");
-    took(story(), (7, 8), 1).contradicts("DeleteSeen /shared/a");
+    let base = || HistoryBuilder::default().put((1, 2), A, 1).put((3, 6), A, 2);
+    took(base(), (4, 7), 1).get((8, 9), A, 2).fits();
+    took(base(), (4, 7), 2).missing((8, 9), A).fits();
+    took(base(), (4, 7), 1).missing((8, 9), A).contradicts("Get /shared/a");
+    took(base(), (7, 8), 1).contradicts("DeleteSeen /shared/a");
 }
 
 #[test]
-fn a_read_of_what_was_not_committed() {
+fn read_of_uncommitted_data_is_rejected() {
     // The put failed before its commit, or was rejected, but a reader still saw it.
     let failed = Outcome::Failed(ClientError::WriteRefused("no quorum".into()));
-    Story::default().add((1, 2), put(A, 1, true), failed).get((3, 4), A, 1).contradicts("Get /shared/a");
-    let story = || Story::default().put((1, 2), A, 1).add((3, 4), put(A, 2, false), exists());
-    story().get((5, 6), A, 1).fits();
-    story().get((5, 6), A, 2).contradicts("Get /shared/a");
+    HistoryBuilder::default()
+        .add((1, 2), put(A, 1, true), failed)
+        .get((3, 4), A, 1)
+        .contradicts("Get /shared/a");
+    let base = || HistoryBuilder::default().put((1, 2), A, 1).add((3, 4), put(A, 2, false), exists());
+    base().get((5, 6), A, 1).fits();
+    base().get((5, 6), A, 2).contradicts("Get /shared/a");
 }
 
 #[test]
-fn attributes_that_go_back_in_time() {
-    let story = || Story::default().put((1, 2), A, 1).put((3, 20), A, 2);
-    story().stat((4, 5), A, 1).stat((6, 7), A, 2).stat((8, 9), A, 2).fits();
-    story().stat((4, 5), A, 2).stat((6, 7), A, 1).contradicts("Stat /shared/a");
+fn non_monotonic_stat_is_rejected() {
+    let base = || HistoryBuilder::default().put((1, 2), A, 1).put((3, 20), A, 2);
+    base().stat((4, 5), A, 1).stat((6, 7), A, 2).stat((8, 9), A, 2).fits();
+    base().stat((4, 5), A, 2).stat((6, 7), A, 1).contradicts("Stat /shared/a");
 }
 
 #[test]
-fn two_who_both_created() {
-    let story = || Story::default().create((1, 4), A, 1);
-    story().add((2, 3), put(A, 2, false), exists()).fits();
-    story().create((2, 3), A, 2).contradicts("Put /shared/a");
-    story().delete((2, 3), A).create((2, 5), A, 2).fits();
+fn two_successful_exclusive_creates_are_rejected() {
+    let base = || HistoryBuilder::default().create((1, 4), A, 1);
+    base().add((2, 3), put(A, 2, false), exists()).fits();
+    base().create((2, 3), A, 2).contradicts("Put /shared/a");
+    base().delete((2, 3), A).create((2, 5), A, 2).fits();
 }
 
 #[test]
-fn a_lost_change_happens_once_at_any_time_or_never() {
-    let story = || Story::default().put((1, 2), A, 1).lost_put(3, A, 2);
-    story().get((4, 5), A, 1).get((60, 70), A, 2).get((80, 90), A, 2).fits();
-    story().get((4, 5), A, 1).get((60, 70), A, 1).fits();
-    story().get((4, 5), A, 2).get((6, 7), A, 1).contradicts("Get /shared/a");
-    story().get((4, 5), A, 2).delete((6, 7), A).get((8, 9), A, 2).contradicts("Get /shared/a");
+fn change_with_lost_response_applies_at_most_once() {
+    let base = || HistoryBuilder::default().put((1, 2), A, 1).lost_put(3, A, 2);
+    base().get((4, 5), A, 1).get((60, 70), A, 2).get((80, 90), A, 2).fits();
+    base().get((4, 5), A, 1).get((60, 70), A, 1).fits();
+    base().get((4, 5), A, 2).get((6, 7), A, 1).contradicts("Get /shared/a");
+    base().get((4, 5), A, 2).delete((6, 7), A).get((8, 9), A, 2).contradicts("Get /shared/a");
     // A call cannot take effect before its invocation.
-    Story::default().get((1, 2), A, 2).lost_put(3, A, 2).contradicts("Get /shared/a");
+    HistoryBuilder::default().get((1, 2), A, 2).lost_put(3, A, 2).contradicts("Get /shared/a");
 }
 
 #[test]
-fn a_rename_that_copies() {
-    let story = || Story::default().put((1, 2), A, 1).rename((3, 4), A, B);
-    story().missing((5, 6), A).get((7, 8), B, 1).fits();
-    story().get((5, 6), B, 1).get((7, 8), A, 1).contradicts("Get /shared/a");
-    story().missing((5, 6), B).contradicts("Get /shared/b");
+fn rename_that_keeps_the_source_is_rejected() {
+    let base = || HistoryBuilder::default().put((1, 2), A, 1).rename((3, 4), A, B);
+    base().missing((5, 6), A).get((7, 8), B, 1).fits();
+    base().get((5, 6), B, 1).get((7, 8), A, 1).contradicts("Get /shared/a");
+    base().missing((5, 6), B).contradicts("Get /shared/b");
 }
 
 #[test]
-fn a_listing_of_two_moments() {
+fn non_atomic_listing_is_rejected() {
     // Each name alone is consistent with some moment of the listing, but no single moment has all of them.
-    let story =
-        || Story::default().put((1, 2), A, 1).put((3, 4), B, 2).delete((5, 6), A).put((8, 9), "/shared/c", 3);
-    story().list((4, 7), &[("a", 1), ("b", 2)]).list((4, 10), &[("b", 2), ("c", 3)]).fits();
-    story().list((4, 10), &[("a", 1), ("b", 2), ("c", 3)]).contradicts("List /shared");
-    story().list((7, 8), &[("a", 1), ("b", 2)]).contradicts("List /shared");
+    let base = || {
+        HistoryBuilder::default().put((1, 2), A, 1).put((3, 4), B, 2).delete((5, 6), A).put(
+            (8, 9),
+            "/shared/c",
+            3,
+        )
+    };
+    base().list((4, 7), &[("a", 1), ("b", 2)]).list((4, 10), &[("b", 2), ("c", 3)]).fits();
+    base().list((4, 10), &[("a", 1), ("b", 2), ("c", 3)]).contradicts("List /shared");
+    base().list((7, 8), &[("a", 1), ("b", 2)]).contradicts("List /shared");
 }
 
 #[test]
-fn what_is_told_begins_with_the_contradiction_and_names_what_was_possible() {
-    let mut story = Story::default();
+fn report_names_the_contradiction_and_the_possible_states() {
+    let mut base = HistoryBuilder::default();
     for i in 0..40 {
-        story = story.put((10 * i + 1, 10 * i + 2), A, i as u32);
+        base = base.put((10 * i + 1, 10 * i + 2), A, i as u32);
     }
-    let story = story.get((401, 402), A, 7).get((403, 404), A, 39);
-    let text = story.judged().contradictions.remove(0);
+    let base = base.get((401, 402), A, 7).get((403, 404), A, 39);
+    let text = base.judged().contradictions.remove(0);
     assert!(
         text.starts_with("/shared/a: 0.000000s client2 Get /shared/a → read #7(107) [401–402]"),
         "{text}"
@@ -227,7 +236,7 @@ fn what_is_told_begins_with_the_contradiction_and_names_what_was_possible() {
 }
 
 #[test]
-fn a_recorder_keeps_what_was_never_answered_as_unknown() {
+fn recorder_keeps_unanswered_calls_as_unknown() {
     let recorder = Recorder::default();
     let first = recorder.ask("client0", &put(A, 1, true), Time(1));
     let _never_answered = recorder.ask("client1", &delete(A), Time(2));

@@ -17,14 +17,14 @@ proptest! {
     #![proptest_config(ProptestConfig::with_cases(300))]
 
     #[test]
-    fn what_one_machine_answered_passes(seed: u64, calls in 1_usize..400, threads in 1_usize..12) {
+    fn sequentially_generated_history_is_linearizable(seed: u64, calls in 1_usize..400, threads in 1_usize..12) {
         let history = entries(sequential(&mut Rng::new(seed), calls, threads));
         prop_assert_eq!(search(&Register, &history, STEPS_MAX), Verdict::Linearizable);
         prop_assert_eq!(contradiction(&Register, &history, STEPS_MAX), None);
     }
 
     #[test]
-    fn a_spoilt_history_is_judged_as_by_force(seed: u64, calls in 1_usize..9, threads in 1_usize..5, spoilt in 0_usize..3) {
+    fn corrupted_history_matches_brute_force_verdict(seed: u64, calls in 1_usize..9, threads in 1_usize..5, spoilt in 0_usize..3) {
         let mut rng = Rng::new(seed);
         let mut history = sequential(&mut rng, calls, threads);
         for _ in 0..spoilt {
@@ -37,7 +37,7 @@ proptest! {
     }
 
     #[test]
-    fn the_first_bad_answer_is_named(seed: u64, calls in 1_usize..9, threads in 1_usize..5) {
+    fn contradiction_names_the_first_impossible_response(seed: u64, calls in 1_usize..9, threads in 1_usize..5) {
         let mut rng = Rng::new(seed);
         let mut history = sequential(&mut rng, calls, threads);
         spoil(&mut rng, &mut history);
@@ -60,7 +60,7 @@ proptest! {
 }
 
 #[test]
-fn a_search_that_is_too_large_says_so() {
+fn exceeding_the_step_limit_returns_too_large() {
     let history = entries(sequential(&mut Rng::new(1), 100, 8));
     assert_eq!(search(&Register, &history, 3), Verdict::TooLarge);
 }

@@ -21,29 +21,29 @@ impl Caller for Scripted {
 const OLD: Content = Content { number: 1, length: 100 };
 const NEW: Content = Content { number: 2, length: 10 };
 
-fn store(path: &str) -> Deed {
-    Deed::Store { path: path.into(), content: OLD, replace: true }
+fn store(path: &str) -> PosixOp {
+    PosixOp::Store { path: path.into(), content: OLD, replace: true }
 }
 
-fn make(path: &str) -> Deed {
-    Deed::Make { path: path.into(), what: Blank::Directory }
+fn make(path: &str) -> PosixOp {
+    PosixOp::Make { path: path.into(), what: Blank::Directory }
 }
 
 /// Returns a user with one file in one directory.
 fn editor() -> Editor {
     let mut editor = Editor::new("/desk".into(), Storage::default(), true);
     editor.is_made = true;
-    for deed in [make("/d0"), store("/d0/f0")] {
-        editor.state.apply(&deed).unwrap();
+    for posix_op in [make("/d0"), store("/d0/f0")] {
+        editor.state.apply(&posix_op).unwrap();
     }
     editor
 }
 
-fn act(editor: &mut Editor, deed: &Deed, answers: impl IntoIterator<Item = ClientResult>) -> Outcome {
+fn act(editor: &mut Editor, posix_op: &PosixOp, answers: impl IntoIterator<Item = ClientResult>) -> Outcome {
     let mut answers: Vec<ClientResult> = answers.into_iter().collect();
     answers.reverse();
     let scripted = Scripted(RefCell::new(answers));
-    let outcome = pin!(editor.act(&scripted, deed)).poll(&mut Context::from_waker(Waker::noop()));
+    let outcome = pin!(editor.act(&scripted, posix_op)).poll(&mut Context::from_waker(Waker::noop()));
     assert!(scripted.0.borrow().is_empty(), "some scripted responses were not used");
     let Poll::Ready(outcome) = outcome else { panic!("the operation is still pending") };
     outcome
@@ -65,8 +65,8 @@ fn status() -> FileStatus {
 }
 
 #[test]
-fn what_must_be_refused_must_not_be_done_nor_the_other_way_round() {
-    let unlink = Deed::Unlink { path: "/d0".into(), kept: false, mistaken: false };
+fn wrong_success_or_wrong_rejection_is_a_violation() {
+    let unlink = PosixOp::Unlink { path: "/d0".into(), kept: false, mistaken: false };
     let refusal = || Err(ClientError::Master(MasterError::NotEmpty("/desk-0/d0".into())));
     assert!(matches!(act(&mut editor(), &unlink, [refusal()]), Outcome::Refused(_)));
     let done = || replied(MasterReply::Trashed(TrashId(1)));
@@ -74,7 +74,7 @@ fn what_must_be_refused_must_not_be_done_nor_the_other_way_round() {
         panic!("removing a non-empty directory must be a violation")
     };
     assert!(text.ends_with("had to be rejected: the directory is not empty"), "{text}");
-    let delete = Deed::Delete { path: "/d0".into(), recursive: true };
+    let delete = PosixOp::Delete { path: "/d0".into(), recursive: true };
     assert!(matches!(act(&mut editor(), &delete, [refusal()]), Outcome::Broken(_)));
     let mut editor = editor();
     assert_eq!(act(&mut editor, &delete, [done()]), Outcome::Done);
@@ -82,21 +82,21 @@ fn what_must_be_refused_must_not_be_done_nor_the_other_way_round() {
 }
 
 #[test]
-fn a_desk_is_left_when_its_names_may_change_later() {
+fn directory_is_abandoned_after_change_with_unknown_outcome() {
     let mut editor = editor();
     assert!(matches!(act(&mut editor, &make("/d1"), [timeout()]), Outcome::Unknown(_)));
-    let [(desk, states)] = &editor.left[..] else { panic!("{:?}", editor.left) };
+    let [(posix_session, states)] = &editor.left[..] else { panic!("{:?}", editor.left) };
     let is_there: Vec<bool> = states.iter().map(|state| state.node("/d1").is_some()).collect();
     assert_eq!(
-        (desk.as_str(), &is_there[..], editor.desk().as_str()),
+        (posix_session.as_str(), &is_there[..], editor.posix_session().as_str()),
         ("/desk-0", &[false, true][..], "/desk-1")
     );
 }
 
 #[test]
-fn an_edit_in_doubt_is_there_whole_or_not_at_all() {
+fn edit_with_unknown_outcome_is_all_or_nothing() {
     let strokes = vec![Stroke::Write { at: 0, content: NEW }, Stroke::Append { content: NEW }];
-    let edit = Deed::Edit { file: "/d0/f0".into(), strokes };
+    let edit = PosixOp::Edit { file: "/d0/f0".into(), strokes };
     let seen = || replied(MasterReply::Status(status()));
     let edited = |length| Ok(ClientResponse::Edited { offset: 0, length, content: FileId(9) });
     assert_eq!(act(&mut editor(), &edit, [seen(), edited(110)]), Outcome::Done);
@@ -113,7 +113,7 @@ fn an_edit_in_doubt_is_there_whole_or_not_at_all() {
 }
 
 #[test]
-fn attributes_that_are_wrong_are_noticed() {
+fn wrong_attributes_are_detected() {
     let state = editor().state;
     assert_eq!(state.judge("/d0/f0", &status(), false), Ok(()));
     let wrong: [fn(&mut FileStatus); 6] = [
@@ -132,20 +132,21 @@ fn attributes_that_are_wrong_are_noticed() {
 }
 
 #[test]
-fn a_snapshot_stays_as_it_was_and_keeps_its_directory() {
+fn snapshot_is_immutable_and_blocks_deleting_its_directory() {
     let mut state = editor().state;
-    let snapshot = Deed::Snapshot { directory: "/d0".into(), name: "s".into() };
-    let delete = |path: &str| Deed::Delete { path: path.into(), recursive: true };
-    for deed in [snapshot, delete("/d0/f0")] {
-        state.apply(&deed).unwrap();
+    let snapshot = PosixOp::Snapshot { directory: "/d0".into(), name: "s".into() };
+    let delete = |path: &str| PosixOp::Delete { path: path.into(), recursive: true };
+    for posix_op in [snapshot, delete("/d0/f0")] {
+        state.apply(&posix_op).unwrap();
     }
     let (then, path) = state.find("/d0/.snapshot/s/f0").unwrap();
     assert_eq!(then.node(&path).unwrap().contents().unwrap().known(), Some(&OLD.bytes(0, 100)[..]));
     assert!(state.clone().apply(&delete("/d0")).is_err());
     let to = String::from("/back");
-    let concat = Deed::Concat { sources: vec!["/d0/.snapshot/s/f0".into()], past: true, to, replace: false };
+    let concat =
+        PosixOp::Concat { sources: vec!["/d0/.snapshot/s/f0".into()], past: true, to, replace: false };
     state.apply(&concat).unwrap();
-    state.apply(&Deed::DropSnapshot { directory: "/d0".into(), name: "s".into() }).unwrap();
+    state.apply(&PosixOp::DropSnapshot { directory: "/d0".into(), name: "s".into() }).unwrap();
     state.apply(&delete("/d0")).unwrap();
     assert_eq!(state.entries(""), ["back"].into());
 }

@@ -3,11 +3,14 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use super::{Kind, Node, Past, State, Why};
-use crate::posix::Deed;
+use super::{Kind, Node, SnapshotState, State, Why};
+use crate::posix::PosixOp;
 
 impl State {
-    pub(super) fn snapshots_of(&mut self, directory: &str) -> Result<&mut BTreeMap<String, Past>, Why> {
+    pub(super) fn snapshots_of(
+        &mut self,
+        directory: &str,
+    ) -> Result<&mut BTreeMap<String, SnapshotState>, Why> {
         match &mut self.node_mut(directory).ok_or("there is no such directory")?.kind {
             Kind::Directory(snapshots) => Ok(snapshots),
             _ => Err("only directories have snapshots"),
@@ -19,10 +22,14 @@ impl State {
         then.trash.clear();
         let named: BTreeSet<u32> = then.names.values().copied().collect();
         then.nodes.retain(|id, _| named.contains(id));
-        self.add_snapshot(directory, name, Past { directory: directory.into(), state: Arc::new(then) })
+        self.add_snapshot(
+            directory,
+            name,
+            SnapshotState { directory: directory.into(), state: Arc::new(then) },
+        )
     }
 
-    fn add_snapshot(&mut self, directory: &str, name: &str, past: Past) -> Result<(), Why> {
+    fn add_snapshot(&mut self, directory: &str, name: &str, past: SnapshotState) -> Result<(), Why> {
         let taken = self.snapshots_of(directory)?.insert(name.into(), past);
         taken.map_or(Ok(()), |_| Err("a snapshot with this name exists"))
     }
@@ -70,10 +77,10 @@ impl State {
     /// Returns whether the model can predict an operation's result. Which files a snapshot restore replaces
     /// depends on timestamps, which the model lacks; that affects the trash, and hard links from outside the
     /// directory.
-    pub fn foresees(&self, deed: &Deed) -> bool {
-        match deed {
-            Deed::Restore { path } => !self.was_restored || self.trash.iter().any(|(was, _)| was == path),
-            Deed::RestoreSnapshot { directory, .. } => {
+    pub fn can_predict(&self, posix_op: &PosixOp) -> bool {
+        match posix_op {
+            PosixOp::Restore { path } => !self.was_restored || self.trash.iter().any(|(was, _)| was == path),
+            PosixOp::RestoreSnapshot { directory, .. } => {
                 let inside: Vec<u32> = self.below(directory).map(|(_, id)| id).collect();
                 let all = self.names.values().chain(self.trash.iter().flat_map(|(_, names)| names.values()));
                 all.filter(|id| inside.contains(id)).count() == inside.len()

@@ -13,11 +13,11 @@ use super::super::walk::walk;
 use super::{Sync, add};
 
 /// Up to this many files are deleted without `--max-delete`, whatever fraction of the target they are.
-const FEW: u64 = 3;
+const SMALL_DELETION_FILES: u64 = 3;
 
 /// The entries to delete. Excluded entries are not counted at all.
 #[derive(Debug, Default)]
-pub(super) struct Doomed {
+pub(super) struct DeletionPlan {
     /// Keyed by relative path. A directory is deleted with all its contents.
     pub(super) entries: RefCell<BTreeMap<String, Entry>>,
     /// The number of files to delete; `staying` is the number that remain.
@@ -26,14 +26,14 @@ pub(super) struct Doomed {
     source_is_empty: Cell<bool>,
 }
 
-impl Doomed {
+impl DeletionPlan {
     /// Returns why the deletion is refused, or `None` if it is allowed.
-    pub(super) fn objection(&self, from: &Place, to: &Place, most: Option<u64>) -> Option<String> {
+    pub(super) fn objection(&self, from: &Place, to: &Place, max: Option<u64>) -> Option<String> {
         let (files, there) = (self.files.get(), self.files.get() + self.staying.get());
         let source_is_empty = self.source_is_empty.get();
-        let is_permitted = match most {
-            Some(most) => files <= most,
-            None => files == 0 || !source_is_empty && (files <= FEW || files * 2 <= there),
+        let is_permitted = match max {
+            Some(max) => files <= max,
+            None => files == 0 || !source_is_empty && (files <= SMALL_DELETION_FILES || files * 2 <= there),
         };
         if is_permitted {
             return None;
@@ -57,8 +57,8 @@ impl Doomed {
 impl Sync<'_> {
     /// Finds the entries to delete by comparing names only, without changing anything. Nothing is deleted
     /// under an unreadable directory; the copy phase reports the error.
-    pub(super) async fn doomed(&self) -> Result<Doomed> {
-        let doomed = Doomed::default();
+    pub(super) async fn doomed(&self) -> Result<DeletionPlan> {
+        let doomed = DeletionPlan::default();
         let step = async |path: String| self.compare_names(path, &doomed).await;
         let ended =
             |ended: Result<()>| ended.or_else(|error| if is_final(&error) { Err(error) } else { Ok(()) });
@@ -68,7 +68,7 @@ impl Sync<'_> {
 
     /// Compares a directory that exists on both sides, and returns the subdirectories that also exist on
     /// both.
-    async fn compare_names(&self, path: String, doomed: &Doomed) -> Result<Vec<String>> {
+    async fn compare_names(&self, path: String, doomed: &DeletionPlan) -> Result<Vec<String>> {
         self.copier.check()?;
         let (from, to) = (self.from.at(&path), self.to.at(&path));
         let target = match to.list(self.cluster).await {
@@ -122,7 +122,7 @@ impl Sync<'_> {
         &self,
         path: String,
         entry: Entry,
-        doomed: &Doomed,
+        doomed: &DeletionPlan,
     ) -> Result<(Vec<(String, Entry)>, bool)> {
         self.copier.check()?;
         let listed = match entry.directory {
@@ -170,23 +170,23 @@ mod tests {
     use super::*;
 
     #[test]
-    fn most_of_a_target_is_taken_away_only_when_asked_for() {
+    fn mass_deletion_requires_max_delete() {
         let (from, to) = (Place::Local("data".into()), Place::Stored("/backup".into()));
-        let objects = |files, there, source_is_empty, most| {
-            let doomed = Doomed::default();
+        let objects = |files, there, source_is_empty, max| {
+            let doomed = DeletionPlan::default();
             doomed.files.set(files);
             doomed.staying.set(there - files);
             doomed.source_is_empty.set(source_is_empty);
-            doomed.objection(&from, &to, most)
+            doomed.objection(&from, &to, max)
         };
-        for (files, there, source_is_empty, most) in [
+        for (files, there, source_is_empty, max) in [
             (0, 0, true, None),
             (0, 9, false, Some(0)),
             (3, 3, false, None),
             (5, 10, false, None),
             (10, 10, true, Some(10)),
         ] {
-            assert_eq!(objects(files, there, source_is_empty, most), None, "{files} of {there}");
+            assert_eq!(objects(files, there, source_is_empty, max), None, "{files} of {there}");
         }
         assert!(objects(1, 1, true, None).unwrap().contains("mounted? `--max-delete 1`"));
         assert!(

@@ -136,7 +136,7 @@ impl Namespace {
         let before = node.weight().bytes;
         let at = node.modified.max(at);
         self.change(id, node, at, |extents, file| {
-            file.sum_up(Some(crc), extent.length.into());
+            file.extend_crc(Some(crc), extent.length.into());
             extents.push(id, file, extent);
         }) - before
     }
@@ -155,7 +155,7 @@ impl Namespace {
         }
         (node.modified, node.changed) = (at, None);
         self.put(id, &node);
-        self.reweigh(&node, before);
+        self.update_ancestor_bytes(&node, before);
         node.weight().bytes
     }
 
@@ -166,11 +166,11 @@ impl Namespace {
             file.options = to;
         }
         self.put(id, &node);
-        self.reweigh(&node, before);
+        self.update_ancestor_bytes(&node, before);
     }
 
     /// Updates the ancestors' totals after a file's disk space has changed from `before`.
-    pub(super) fn reweigh(&mut self, node: &Node, before: u64) {
+    pub(super) fn update_ancestor_bytes(&mut self, node: &Node, before: u64) {
         let bytes = node.weight().bytes;
         if let Some(above) = self.node(node.parent) {
             self.each_from(node.parent, above, |_, directory| {

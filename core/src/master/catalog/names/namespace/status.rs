@@ -42,7 +42,7 @@ impl Namespace {
                 status.chunk_bytes = file.options.chunk_bytes;
                 status.extents = file.extents;
                 status.crc = file.crc;
-                status.unsummed = file.is_unsummed;
+                status.unsummed = file.is_crc_unknown;
                 status.id = file.content.unwrap_or(id);
             }
         }
