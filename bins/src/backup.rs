@@ -37,7 +37,7 @@ impl Copied {
     /// Returns the instructions for restoring a master from the copy in `dir`.
     pub(crate) fn next_steps(&self, dir: &Path) -> String {
         let dir = dir.display();
-        let closed = if self.has_members { " --closed" } else { "" };
+        let closed = if self.has_members { " --secure" } else { "" };
         let mut text = format!(
             "If the master's original directory is permanently lost, run these two commands as the owner of the new one, \
             with the master's usual configuration (--config):\n  \
@@ -47,7 +47,7 @@ impl Copied {
             files, and `cairn fsck --strays` lists chunks that the backup does not know."
         );
         if self.has_members {
-            text += "\nThis cluster has joined users: omit --closed only if it also allowed unauthenticated access.";
+            text += "\nThis cluster has joined users: omit --secure only if it also allowed unauthenticated access.";
         }
         if self.has_members && !self.has_authority {
             text += &format!(

@@ -4,7 +4,7 @@ pub struct MasterLetter {
     #[prost(bytes = "vec", tag = "1")]
     pub letter: ::prost::alloc::vec::Vec<u8>,
 }
-/// Who asks. `client_id` and `request_id` together make retries of changes harmless: a retry repeats both.
+/// Identifies the caller. A retry repeats `client_id` and `request_id`, so that a change takes effect only once.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct RequestHeader {
     #[prost(fixed64, tag = "1")]
@@ -13,10 +13,10 @@ pub struct RequestHeader {
     pub request_id: u64,
     #[prost(string, tag = "3")]
     pub user: ::prost::alloc::string::String,
-    /// The first owns what the user creates.
+    /// The first is the primary group, which owns the files that the user creates.
     #[prost(string, repeated, tag = "4")]
     pub groups: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
-    /// A master that does not lead may answer a read by what the cluster had so long ago; 0: only the leader.
+    /// Maximum staleness with which a follower may serve a read. 0 allows only the leader to serve it.
     #[prost(uint64, tag = "7")]
     pub stale_ms: u64,
 }
@@ -61,7 +61,7 @@ pub struct SetModifiedRequest {
     #[prost(uint64, tag = "3")]
     pub modified: u64,
 }
-/// Entries of the trash are given up for good.
+/// Permanently deletes trash entries.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct PurgeTrashRequest {
     #[prost(message, optional, tag = "1")]
@@ -100,7 +100,7 @@ pub struct RenameRequest {
     #[prost(bool, tag = "4")]
     pub replace: bool,
 }
-/// A file of what others have, in their order; no data moves.
+/// Creates a file by concatenating the sources in order. No data is copied.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ConcatRequest {
     #[prost(message, optional, tag = "1")]
@@ -123,7 +123,7 @@ pub struct DeleteRequest {
     #[prost(bool, tag = "3")]
     pub recursive: bool,
 }
-/// All in one step, in their order.
+/// Deletes the files in order, in a single operation.
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct DeleteFilesRequest {
     #[prost(message, optional, tag = "1")]
@@ -135,7 +135,7 @@ pub struct DeleteFilesRequest {
 pub struct FileToDelete {
     #[prost(string, tag = "1")]
     pub path: ::prost::alloc::string::String,
-    /// Only if it is still this file.
+    /// Delete the file only if it still has this id.
     #[prost(uint64, optional, tag = "2")]
     pub only: ::core::option::Option<u64>,
 }
@@ -150,13 +150,13 @@ pub struct BeginPackRequest {
 pub struct EditRequest {
     #[prost(message, optional, tag = "1")]
     pub header: ::core::option::Option<RequestHeader>,
-    /// 0 if there are no bytes.
+    /// 0 if the edits carry no data.
     #[prost(uint64, tag = "2")]
     pub pack: u64,
     #[prost(message, repeated, tag = "3")]
     pub edits: ::prost::alloc::vec::Vec<Edit>,
 }
-/// Bytes that were appended to a pack.
+/// A byte range that was appended to a pack.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Piece {
     #[prost(uint64, tag = "1")]
@@ -166,7 +166,7 @@ pub struct Piece {
     #[prost(fixed32, tag = "3")]
     pub crc: u32,
 }
-/// One change of a file.
+/// One change to a file.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Edit {
     #[prost(oneof = "edit::Body", tags = "1, 2, 3, 4, 5, 6, 7, 8")]
@@ -298,7 +298,7 @@ pub struct MakeNodeRequest {
     pub mode: u32,
     #[prost(enumeration = "FileKind", tag = "4")]
     pub kind: i32,
-    /// Where a link leads, or major:minor of a device.
+    /// The target of a symbolic link, or major:minor of a device.
     #[prost(string, tag = "5")]
     pub target: ::prost::alloc::string::String,
     #[prost(message, optional, tag = "6")]
@@ -312,7 +312,7 @@ pub struct UnlinkRequest {
     pub path: ::prost::alloc::string::String,
     #[prost(bool, tag = "3")]
     pub directory: bool,
-    /// Nobody can restore it, but who has it open can use it for so long.
+    /// If set, the file cannot be restored, but clients that have it open can use it for this long.
     #[prost(uint64, optional, tag = "4")]
     pub keep_ms: ::core::option::Option<u64>,
 }
@@ -361,10 +361,10 @@ pub struct SetXattrRequest {
     pub file: u64,
     #[prost(string, tag = "3")]
     pub name: ::prost::alloc::string::String,
-    /// Without one it is taken away.
+    /// If absent, the attribute is removed.
     #[prost(bytes = "vec", optional, tag = "4")]
     pub value: ::core::option::Option<::prost::alloc::vec::Vec<u8>>,
-    /// Whether it has to be there, or must not be.
+    /// If set, whether the attribute must already exist (true) or must not exist (false).
     #[prost(bool, optional, tag = "5")]
     pub exists: ::core::option::Option<bool>,
 }
@@ -375,14 +375,14 @@ pub struct XattrsRequest {
     #[prost(uint64, tag = "2")]
     pub file: u64,
 }
-/// As SetClass with the class `cold`, for data of another age than the cluster's.
+/// Like SetClass with the class `cold`, but overrides the age at which data is erasure-coded.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct SetColdAfterRequest {
     #[prost(message, optional, tag = "1")]
     pub header: ::core::option::Option<RequestHeader>,
     #[prost(string, tag = "2")]
     pub path: ::prost::alloc::string::String,
-    /// Until then; 0: the cluster's default.
+    /// Replica count until the data is erasure-coded. 0 uses the cluster's default.
     #[prost(uint32, tag = "3")]
     pub replicas: u32,
     #[prost(uint64, tag = "4")]
@@ -394,10 +394,10 @@ pub struct SetClassRequest {
     pub header: ::core::option::Option<RequestHeader>,
     #[prost(string, tag = "2")]
     pub path: ::prost::alloc::string::String,
-    /// Without one it is kept as what is above it.
+    /// If absent, the path inherits the class of its parent.
     #[prost(enumeration = "StorageClass", optional, tag = "3")]
     pub class: ::core::option::Option<i32>,
-    /// 0: as many as the class has.
+    /// 0 uses the default of the class.
     #[prost(uint32, tag = "4")]
     pub replicas: u32,
 }
@@ -423,7 +423,7 @@ pub struct DeleteSnapshotRequest {
 pub struct ListSnapshotsRequest {
     #[prost(message, optional, tag = "1")]
     pub header: ::core::option::Option<RequestHeader>,
-    /// Of this directory alone.
+    /// If set, list only the snapshots of this directory.
     #[prost(string, optional, tag = "2")]
     pub path: ::core::option::Option<::prost::alloc::string::String>,
 }
@@ -436,7 +436,7 @@ pub struct KeepSnapshotsRequest {
     #[prost(message, optional, tag = "3")]
     pub schedule: ::core::option::Option<Schedule>,
 }
-/// How many snapshots are kept that the master makes by itself.
+/// Retention schedule: the number of automatic snapshots to retain for each period.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Schedule {
     #[prost(uint32, tag = "1")]
@@ -461,17 +461,17 @@ pub struct SnapshotStatus {
     pub name: ::prost::alloc::string::String,
     #[prost(uint64, tag = "3")]
     pub at: u64,
-    /// A schedule made it, and removes it.
+    /// The snapshot was created by a schedule, which also deletes it.
     #[prost(bool, tag = "4")]
     pub by_schedule: bool,
-    /// Bytes on disks that would be free without it.
+    /// Disk space that deleting the snapshot would free, in bytes.
     #[prost(uint64, tag = "5")]
     pub frees: u64,
-    /// For which a schedule made it.
+    /// The period for which a schedule created the snapshot.
     #[prost(message, optional, tag = "6")]
     pub period: ::core::option::Option<Period>,
 }
-/// An hour, day or week, counted from 1970 on.
+/// An hour, day or week, numbered from 1970.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Period {
     #[prost(enumeration = "PeriodKind", tag = "1")]
@@ -490,7 +490,7 @@ pub struct Snapshots {
 pub struct ListClassesRequest {
     #[prost(message, optional, tag = "1")]
     pub header: ::core::option::Option<RequestHeader>,
-    /// What holds for this one; without it all that was said.
+    /// If set, return the effective class of this path. Otherwise list all explicit class settings.
     #[prost(string, optional, tag = "2")]
     pub path: ::core::option::Option<::prost::alloc::string::String>,
 }
@@ -503,12 +503,12 @@ pub struct Keeping {
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ClassStatus {
-    /// Of which file or directory it was said; empty if nothing was.
+    /// The file or directory on which the class was set. Empty if none was set.
     #[prost(string, tag = "1")]
     pub from: ::prost::alloc::string::String,
     #[prost(message, optional, tag = "2")]
     pub keeping: ::core::option::Option<Keeping>,
-    /// The class is `cold`: chunks of this age are coded.
+    /// Present if the class is `cold`: the age at which chunks are erasure-coded.
     #[prost(uint64, optional, tag = "3")]
     pub cold_after_ms: ::core::option::Option<u64>,
 }
@@ -533,7 +533,7 @@ pub struct XattrList {
 pub struct SetLockRequest {
     #[prost(message, optional, tag = "1")]
     pub header: ::core::option::Option<RequestHeader>,
-    /// A pack of the asker's, with which its locks end.
+    /// One of the caller's packs. Its locks are released when that pack ends.
     #[prost(uint64, tag = "2")]
     pub holder: u64,
     #[prost(uint64, tag = "3")]
@@ -552,18 +552,18 @@ pub struct TestLockRequest {
     #[prost(message, optional, tag = "4")]
     pub lock: ::core::option::Option<Lock>,
 }
-/// Steps are carried out in order, up to the first that is refused.
+/// The master applies the steps in order and stops at the first one that it rejects.
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct ChangesRequest {
     #[prost(message, optional, tag = "1")]
     pub header: ::core::option::Option<RequestHeader>,
-    /// The pack with which the loans end; 0 for the first one.
+    /// The pack whose end returns the delegations. 0 when acquiring the first delegation.
     #[prost(uint64, tag = "2")]
     pub holder: u64,
-    /// The pack that has the bytes, or 0.
+    /// The pack that holds the data, or 0.
     #[prost(uint64, tag = "3")]
     pub pack: u64,
-    /// How many steps of the holder's come before these. Those that were carried out are passed over.
+    /// The number of the holder's steps that precede these. The master skips steps that it has already applied.
     #[prost(uint64, tag = "4")]
     pub first: u64,
     #[prost(message, repeated, tag = "5")]
@@ -573,16 +573,16 @@ pub struct ChangesRequest {
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct Step {
-    /// From this one on it takes the numbers of new files and contents.
+    /// The first id that this step uses for new files and content versions.
     #[prost(uint64, tag = "1")]
     pub number: u64,
-    /// By the master's clock.
+    /// The time of the step, by the master's clock.
     #[prost(uint64, tag = "2")]
     pub at: u64,
     #[prost(message, optional, tag = "3")]
     pub change: ::core::option::Option<LentChange>,
 }
-/// Fields are those of the requests that these stand for.
+/// A change under a delegation. The fields are those of the equivalent requests.
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct LentChange {
     #[prost(oneof = "lent_change::Body", tags = "1, 2, 3, 4, 5, 6, 7")]
@@ -590,7 +590,7 @@ pub struct LentChange {
 }
 /// Nested message and enum types in `LentChange`.
 pub mod lent_change {
-    /// Makes a directory, and asks to have it on loan. The only step of its request.
+    /// Creates a directory and requests a delegation on it. Must be the only step of its request.
     #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
     pub struct Borrow {
         #[prost(string, tag = "1")]
@@ -647,7 +647,7 @@ pub mod lent_change {
         #[prost(message, repeated, tag = "1")]
         pub edits: ::prost::alloc::vec::Vec<super::Edit>,
     }
-    /// Asks to have a directory on loan that is there, with all below it. The only step of its request.
+    /// Requests a delegation on an existing directory and its subtree. Must be the only step of its request.
     #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
     pub struct BorrowTree {
         #[prost(uint64, tag = "1")]
@@ -684,7 +684,7 @@ pub mod changes_reply {
     pub enum Outcome {
         #[prost(message, tag = "1")]
         Changed(super::Changed),
-        /// The directory was made, and is not lent.
+        /// The directory was created but not delegated.
         #[prost(message, tag = "2")]
         Status(super::FileStatus),
         #[prost(message, tag = "15")]
@@ -693,7 +693,7 @@ pub mod changes_reply {
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct Changed {
-    /// So many of all the holder's steps are in the log.
+    /// The total number of the holder's steps that are in the log.
     #[prost(uint64, tag = "1")]
     pub done: u64,
     #[prost(message, optional, tag = "2")]
@@ -705,7 +705,7 @@ pub struct Changed {
     #[prost(message, optional, tag = "5")]
     pub loan: ::core::option::Option<Loan>,
 }
-/// Numbers for files and contents; `to` is behind the last.
+/// A range of ids for files and content versions. `to` is exclusive.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Numbers {
     #[prost(uint64, tag = "1")]
@@ -719,23 +719,23 @@ pub struct Loan {
     pub holder: u64,
     #[prost(message, optional, tag = "2")]
     pub status: ::core::option::Option<FileStatus>,
-    /// Of the holder's files, unless a directory hands its own down.
+    /// The group of the holder's new files, unless they inherit the group of their directory.
     #[prost(string, tag = "3")]
     pub group: ::prost::alloc::string::String,
     #[prost(message, optional, tag = "4")]
     pub options: ::core::option::Option<StorageOptions>,
-    /// By so many bytes paths below it may be longer than its own.
+    /// The number of bytes by which paths below the directory may be longer than its own path.
     #[prost(uint32, tag = "5")]
     pub room: u32,
-    /// Whose new files are.
+    /// The owner of new files.
     #[prost(string, tag = "6")]
     pub user: ::prost::alloc::string::String,
-    /// Where the directory is.
+    /// The location of the directory: its parent and its name.
     #[prost(uint64, tag = "7")]
     pub parent: u64,
     #[prost(string, tag = "8")]
     pub name: ::prost::alloc::string::String,
-    /// Its entries, then those of each directory among them, and so on. An answer that is given a second time lacks them.
+    /// The entries of the subtree, breadth first. Omitted from the response to a retried request.
     #[prost(message, repeated, tag = "9")]
     pub below: ::prost::alloc::vec::Vec<FileStatus>,
 }
@@ -763,7 +763,7 @@ pub mod renew_reply {
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Renewed {
-    /// The holder is to answer no more from memory, and to give its loans back.
+    /// Recall: the holder must stop serving from memory and return its delegations.
     #[prost(bool, tag = "1")]
     pub back: bool,
     #[prost(uint64, tag = "2")]
@@ -793,12 +793,12 @@ pub struct Lock {
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct LockPlace {
-    /// As flock takes them; the others are of bytes.
+    /// A whole-file lock (flock), as opposed to a byte-range lock.
     #[prost(bool, tag = "1")]
     pub whole: bool,
     #[prost(uint64, tag = "2")]
     pub from: u64,
-    /// The last byte.
+    /// The last byte, inclusive.
     #[prost(uint64, tag = "3")]
     pub to: u64,
 }
@@ -818,7 +818,7 @@ pub struct WeighSnapshotsRequest {
     #[prost(string, repeated, tag = "3")]
     pub names: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }
-/// The directory becomes what it was, in one step.
+/// Atomically restores a directory to a snapshot.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct RestoreSnapshotRequest {
     #[prost(message, optional, tag = "1")]
@@ -827,7 +827,7 @@ pub struct RestoreSnapshotRequest {
     pub path: ::prost::alloc::string::String,
     #[prost(string, tag = "3")]
     pub name: ::prost::alloc::string::String,
-    /// What it is now becomes a snapshot of this name.
+    /// The current state is saved as a snapshot with this name.
     #[prost(string, tag = "4")]
     pub keep_as: ::prost::alloc::string::String,
 }
@@ -850,13 +850,13 @@ pub struct DiffSnapshotsRequest {
     pub path: ::prost::alloc::string::String,
     #[prost(string, tag = "3")]
     pub from: ::prost::alloc::string::String,
-    /// Without it: how the directory is when the first page is asked for.
+    /// If absent, compare with the directory's state at the time of the request for the first page.
     #[prost(string, optional, tag = "4")]
     pub to: ::core::option::Option<::prost::alloc::string::String>,
     #[prost(message, optional, tag = "5")]
     pub after: ::core::option::Option<DiffPlace>,
 }
-/// How far somebody has read a comparison.
+/// Pagination cursor of a snapshot diff.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct DiffPlace {
     #[prost(uint64, tag = "1")]
@@ -868,14 +868,14 @@ pub struct DiffPlace {
 pub struct Difference {
     #[prost(enumeration = "DifferenceKind", tag = "1")]
     pub kind: i32,
-    /// From the directory on.
+    /// Relative to the directory.
     #[prost(string, tag = "2")]
     pub path: ::prost::alloc::string::String,
-    /// Of what was moved.
+    /// The previous path of a moved entry.
     #[prost(string, optional, tag = "3")]
     pub from: ::core::option::Option<::prost::alloc::string::String>,
 }
-/// A page may be empty although more follow.
+/// A page may be empty even though more pages follow.
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct Differences {
     #[prost(message, repeated, tag = "1")]
@@ -883,7 +883,7 @@ pub struct Differences {
     #[prost(message, optional, tag = "2")]
     pub next: ::core::option::Option<DiffPlace>,
 }
-/// A directory goes to the trash, and the snapshots of it and below it for good: all or nothing.
+/// Atomically moves a directory to the trash and permanently deletes the snapshots of it and of its subdirectories.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct DeleteWithSnapshotsRequest {
     #[prost(message, optional, tag = "1")]
@@ -892,11 +892,11 @@ pub struct DeleteWithSnapshotsRequest {
     pub path: ::prost::alloc::string::String,
     #[prost(bool, tag = "3")]
     pub recursive: bool,
-    /// Only refuse what would be refused.
+    /// Only check whether the request would be rejected.
     #[prost(bool, tag = "4")]
     pub dry_run: bool,
 }
-/// A snapshot that goes when a pack ends, and with it what is at `copy` then.
+/// Creates a temporary snapshot. When the pack ends, the master deletes the snapshot and anything that is then at `copy`.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct BorrowSnapshotRequest {
     #[prost(message, optional, tag = "1")]
@@ -919,7 +919,7 @@ pub struct CheckClassRequest {
     #[prost(uint64, optional, tag = "3")]
     pub after: ::core::option::Option<u64>,
 }
-/// Chunks of some files, by how they stand against their class.
+/// Counts the chunks of a set of files by how far they conform to their storage class.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ClassProgress {
     #[prost(uint64, tag = "1")]
@@ -974,7 +974,7 @@ pub struct ListScatteredRequest {
     #[prost(uint64, tag = "3")]
     pub rest_ms: u64,
 }
-/// A place in a file.
+/// A position in a file.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct PartPlace {
     #[prost(uint64, tag = "1")]
@@ -1043,7 +1043,7 @@ pub struct SealChunkRequest {
     pub chunk: u64,
     #[prost(uint32, tag = "4")]
     pub version: u32,
-    /// If all that was written into it is committed.
+    /// Set if all data written to the chunk is committed.
     #[prost(uint64, optional, tag = "5")]
     pub length: ::core::option::Option<u64>,
 }
@@ -1081,7 +1081,7 @@ pub struct GetChunkLocationRequest {
     #[prost(uint64, tag = "4")]
     pub length: u64,
 }
-/// Of a file that was located before, wherever it is now.
+/// Locates a previously located file by its id, even if it has been renamed.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct LocateFileRequest {
     #[prost(message, optional, tag = "1")]
@@ -1093,7 +1093,7 @@ pub struct LocateFileRequest {
     #[prost(uint64, tag = "4")]
     pub length: u64,
 }
-/// An empty file, unless there is one already.
+/// Creates an empty file unless the file already exists.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct CreateFileRequest {
     #[prost(message, optional, tag = "1")]
@@ -1105,14 +1105,14 @@ pub struct CreateFileRequest {
     #[prost(message, optional, tag = "4")]
     pub options: ::core::option::Option<StorageOptions>,
 }
-/// A file's last chunk, to which many append.
+/// Opens a file's tail: its last chunk, to which several writers can append.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct OpenTailRequest {
     #[prost(message, optional, tag = "1")]
     pub header: ::core::option::Option<RequestHeader>,
     #[prost(uint64, tag = "2")]
     pub file: u64,
-    /// Of an exclusive writer its number, else 0.
+    /// The term of an exclusive writer, otherwise 0.
     #[prost(uint64, tag = "3")]
     pub term: u64,
     #[prost(fixed64, repeated, tag = "4")]
@@ -1181,7 +1181,7 @@ pub struct FsckRequest {
     #[prost(uint32, tag = "3")]
     pub limit: u32,
 }
-/// A finished file gets its place, and notes with it.
+/// Moves a finished file to its final path and sets its object metadata (`notes`).
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct PublishRequest {
     #[prost(message, optional, tag = "1")]
@@ -1190,7 +1190,7 @@ pub struct PublishRequest {
     pub from: ::prost::alloc::string::String,
     #[prost(string, tag = "3")]
     pub to: ::prost::alloc::string::String,
-    /// What may be there; missing: nothing, or any file.
+    /// Precondition on the destination. If absent, the destination may be missing or be any file.
     #[prost(message, optional, tag = "4")]
     pub replaces: ::core::option::Option<Replaces>,
     #[prost(string, tag = "5")]
@@ -1213,7 +1213,7 @@ pub mod replaces {
         File(u64),
     }
 }
-/// A master is to belong to the cluster, with a vote once it has everything, or without one.
+/// Adds a master to the Raft group. If `votes` is set it becomes a voter once it has caught up; otherwise it stays a learner.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct AddMasterRequest {
     #[prost(message, optional, tag = "1")]
@@ -1239,7 +1239,7 @@ pub struct ListStraysRequest {
     #[prost(uint32, tag = "3")]
     pub limit: u32,
 }
-/// Whoever shows the secret may join.
+/// Creates an invitation. Any peer that presents the secret may join.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct InviteRequest {
     #[prost(message, optional, tag = "1")]
@@ -1249,7 +1249,7 @@ pub struct InviteRequest {
     pub hash: ::prost::alloc::vec::Vec<u8>,
     #[prost(enumeration = "MemberRole", tag = "3")]
     pub role: i32,
-    /// A user's; chunkservers and masters bring theirs.
+    /// The name of a user. Chunkservers and masters supply their own.
     #[prost(string, tag = "4")]
     pub name: ::prost::alloc::string::String,
     #[prost(string, repeated, tag = "5")]
@@ -1257,7 +1257,7 @@ pub struct InviteRequest {
     #[prost(uint64, tag = "6")]
     pub valid_ms: u64,
 }
-/// What a stranger may ask.
+/// Redeems an invitation. An unauthenticated peer may send this request.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct JoinRequest {
     #[prost(message, optional, tag = "1")]
@@ -1267,10 +1267,10 @@ pub struct JoinRequest {
     /// SHA-256 of `public_key`.
     #[prost(bytes = "vec", tag = "3")]
     pub key: ::prost::alloc::vec::Vec<u8>,
-    /// Of a chunkserver its id.
+    /// The server id, if a chunkserver is joining.
     #[prost(fixed64, optional, tag = "4")]
     pub server: ::core::option::Option<u64>,
-    /// The joiner's, for the certificate: a point on the curve P-256, uncompressed (65 bytes).
+    /// The joining peer's key, for its certificate: an uncompressed P-256 point (65 bytes).
     #[prost(bytes = "vec", tag = "5")]
     pub public_key: ::prost::alloc::vec::Vec<u8>,
 }
@@ -1285,7 +1285,7 @@ pub struct RevokeRequest {
 pub struct ListMembersRequest {
     #[prost(message, optional, tag = "1")]
     pub header: ::core::option::Option<RequestHeader>,
-    /// Only names after this one.
+    /// List only names that sort after this one.
     #[prost(string, optional, tag = "2")]
     pub after: ::core::option::Option<::prost::alloc::string::String>,
     #[prost(uint32, tag = "3")]
@@ -1517,7 +1517,7 @@ pub mod check_create_reply {
     pub enum Outcome {
         #[prost(message, tag = "1")]
         Done(super::Empty),
-        /// It may not share chunks with others: it is kept in another way.
+        /// The file has a different storage class, so it must not share chunks with other files.
         #[prost(message, tag = "2")]
         Classes(super::Classes),
         #[prost(message, tag = "15")]
@@ -1923,7 +1923,7 @@ pub struct RestoreReply {
 pub mod restore_reply {
     #[derive(Clone, PartialEq, Eq, Hash, ::prost::Oneof)]
     pub enum Outcome {
-        /// The path that is there again.
+        /// The restored path.
         #[prost(string, tag = "1")]
         Restored(::prost::alloc::string::String),
         #[prost(message, tag = "15")]
@@ -1956,7 +1956,7 @@ pub mod assign_chunk_reply {
     pub enum Outcome {
         #[prost(message, tag = "1")]
         Grant(super::Grant),
-        /// That chunk is sealed already.
+        /// The chunk is already sealed.
         #[prost(message, tag = "2")]
         Sealed(super::SealedChunk),
         #[prost(message, tag = "15")]
@@ -2107,7 +2107,7 @@ pub struct TakeTailReply {
 pub mod take_tail_reply {
     #[derive(Clone, PartialEq, Eq, Hash, ::prost::Oneof)]
     pub enum Outcome {
-        /// The exclusive writer's number.
+        /// The exclusive writer's term.
         #[prost(uint64, tag = "1")]
         Taken(u64),
         #[prost(message, tag = "15")]
@@ -2324,7 +2324,7 @@ pub mod get_masters_reply {
         Error(super::MasterError),
     }
 }
-/// Where to dial the masters of a cluster that has several.
+/// The addresses of the masters in a high-availability cluster.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct MasterAddresses {
     #[prost(string, repeated, tag = "1")]
@@ -2418,24 +2418,24 @@ pub mod master_error {
         Busy(::prost::alloc::string::String),
         #[prost(string, tag = "15")]
         Protocol(::prost::alloc::string::String),
-        /// The master's log is an older copy: it serves nobody.
+        /// The master's log is an outdated copy, so it serves no requests.
         #[prost(string, tag = "16")]
         Outdated(::prost::alloc::string::String),
-        /// Another writer has the file for itself.
+        /// Another writer has exclusive access to the file.
         #[prost(message, tag = "17")]
         Taken(Taken),
-        /// It is another file than whoever asked believes.
+        /// The file differs from the one that the caller expected.
         #[prost(string, tag = "18")]
         Changed(::prost::alloc::string::String),
-        /// Whoever asks is not let in. Only releases that know of members are told so.
+        /// The caller is not authenticated. Sent only to releases that support secure clusters.
         #[prost(string, tag = "19")]
         NotAdmitted(::prost::alloc::string::String),
-        /// No master leads, and this one knows how things were so many milliseconds ago. Only who sets `stale_ms` is told so.
+        /// There is no leader, and this master's metadata is this many milliseconds old. Sent only to callers that set `stale_ms`.
         #[prost(uint64, tag = "24")]
         Behind(u64),
     }
 }
-/// How a file's bytes are stored; zeros take the master's defaults.
+/// How a file's data is stored. A zero field uses the master's default.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct StorageOptions {
     #[prost(uint32, tag = "1")]
@@ -2484,22 +2484,22 @@ pub struct FileStatus {
     /// Open for appends.
     #[prost(bool, tag = "13")]
     pub growing: bool,
-    /// What a program has noted with it.
+    /// Object metadata that an application attached to the file.
     #[prost(string, tag = "14")]
     pub notes: ::prost::alloc::string::String,
-    /// What it stays, whatever becomes of its name and content.
+    /// The inode number, which stays the same across renames and content changes.
     #[prost(uint64, tag = "15")]
     pub node: u64,
-    /// Of others than regular files `notes` has the target.
+    /// For anything but a regular file, `notes` holds the target.
     #[prost(enumeration = "FileKind", tag = "16")]
     pub kind: i32,
-    /// When anything about it was last changed, if that is later than its contents.
+    /// The time of the last change of any kind (ctime), if it is later than the last content change.
     #[prost(uint64, tag = "18")]
     pub changed: u64,
-    /// How many names lead to it.
+    /// The number of hard links.
     #[prost(uint32, tag = "19")]
     pub names: u32,
-    /// Nobody appends to it: `growing` only says that its checksum is not known, which is how earlier releases learn that.
+    /// No writer is appending: `growing` is set only so that earlier releases treat the checksum as unknown.
     #[prost(bool, tag = "24")]
     pub unsummed: bool,
     /// Clients put only data with equal keys into one pack. It follows from the storage class; 0 without one.
@@ -2512,16 +2512,16 @@ pub struct Pack {
     pub file: u64,
     #[prost(uint64, tag = "2")]
     pub chunk_bytes: u64,
-    /// Only one file may get parts of it.
+    /// Only one file may have extents in this pack.
     #[prost(bool, tag = "3")]
     pub alone: bool,
 }
-/// What files have of chunks that are mostly dead.
+/// The live extents of mostly dead chunks.
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct Parts {
     #[prost(message, repeated, tag = "1")]
     pub parts: ::prost::alloc::vec::Vec<LivePart>,
-    /// Continue after this one.
+    /// The position after which the next page starts.
     #[prost(message, optional, tag = "2")]
     pub next: ::core::option::Option<PartPlace>,
 }
@@ -2546,7 +2546,7 @@ pub struct LivePart {
     #[prost(bool, tag = "61")]
     pub is_continued: bool,
 }
-/// One for each edit, in their order.
+/// One result per edit, in request order.
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct AllEdited {
     #[prost(message, repeated, tag = "1")]
@@ -2578,7 +2578,7 @@ pub mod edited {
         Refused(super::MasterError),
     }
 }
-/// One for each file that was to be deleted, in their order.
+/// One result per file, in request order.
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct Deletions {
     #[prost(message, repeated, tag = "1")]
@@ -2593,15 +2593,15 @@ pub struct Deletion {
 pub mod deletion {
     #[derive(Clone, PartialEq, Eq, Hash, ::prost::Oneof)]
     pub enum Body {
-        /// Into this entry.
+        /// The id of the trash entry.
         #[prost(uint64, tag = "1")]
         Trashed(u64),
         #[prost(message, tag = "2")]
         NotThere(super::Empty),
-        /// Another file was there, and stays.
+        /// The path holds a different file, which was not deleted.
         #[prost(message, tag = "3")]
         Changed(super::Empty),
-        /// Without the path.
+        /// The error omits the path.
         #[prost(message, tag = "4")]
         Refused(super::MasterError),
     }
@@ -2628,7 +2628,7 @@ pub struct TrashEntry {
     pub directory: bool,
     #[prost(string, tag = "6")]
     pub by: ::prost::alloc::string::String,
-    /// On disks, all replicas counted.
+    /// Disk usage, including all replicas.
     #[prost(uint64, tag = "7")]
     pub bytes: u64,
 }
@@ -2653,7 +2653,7 @@ pub struct Member {
     #[prost(fixed64, tag = "5")]
     pub process: u64,
 }
-/// Leave to write one chunk. `members` and `addresses` have the same length; the first is primary.
+/// Permission to write one chunk. `members` and `addresses` have the same length; the first replica is the primary.
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct Grant {
     #[prost(fixed64, tag = "1")]
@@ -2674,7 +2674,7 @@ pub struct Grant {
     pub durability: i32,
     #[prost(uint64, tag = "9")]
     pub capacity: u64,
-    /// What opens the chunk at each member, 33 bytes for each; nothing in a cluster without members.
+    /// One 33-byte access token per replica. Empty in a cluster without principals.
     #[prost(bytes = "vec", tag = "10")]
     pub tokens: ::prost::alloc::vec::Vec<u8>,
 }
@@ -2697,11 +2697,11 @@ pub struct FilePlan {
     pub length: u64,
     #[prost(message, repeated, tag = "3")]
     pub extents: ::prost::alloc::vec::Vec<ExtentPlan>,
-    /// Of a file that is open for appends.
+    /// Present if the file is open for appends.
     #[prost(message, optional, tag = "4")]
     pub tail: ::core::option::Option<ExtentPlan>,
 }
-/// The last batch of a writer that a file's tail has taken in.
+/// A writer's last batch that a file's tail accepted, for deduplication.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct WriterMark {
     #[prost(fixed64, tag = "1")]
@@ -2741,13 +2741,13 @@ pub struct ExtentPlan {
     pub chunk: ::core::option::Option<SealedChunk>,
     #[prost(message, repeated, tag = "6")]
     pub replicas: ::prost::alloc::vec::Vec<ReplicaPlace>,
-    /// Of a chunk that is coded.
+    /// The stripe, if the chunk is erasure-coded.
     #[prost(message, optional, tag = "7")]
     pub group: ::core::option::Option<GroupPlan>,
     /// If `replicas` is empty: how many replicas on live chunkservers are corrupt.
     #[prost(uint32, tag = "40")]
     pub corrupt: u32,
-    /// Of an erasure-coded chunk, if the reader is not given the other shards of its stripe.
+    /// Present for an erasure-coded chunk if the reader is not given the other shards of its stripe.
     #[prost(message, optional, tag = "50")]
     pub decode: ::core::option::Option<DecodePlan>,
 }
@@ -2770,7 +2770,7 @@ pub struct Decoder {
     #[prost(bytes = "vec", tag = "2")]
     pub key: ::prost::alloc::vec::Vec<u8>,
 }
-/// How many data and parity chunks a group has.
+/// The number of data shards and parity shards in a stripe.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Code {
     #[prost(uint32, tag = "1")]
@@ -2782,13 +2782,13 @@ pub struct Code {
 pub struct GroupPlan {
     #[prost(message, optional, tag = "1")]
     pub code: ::core::option::Option<Code>,
-    /// Which member the chunk is.
+    /// The chunk's shard index in the stripe.
     #[prost(uint32, tag = "2")]
     pub place: u32,
-    /// How many members can be reached.
+    /// The number of reachable shards.
     #[prost(uint32, tag = "3")]
     pub there: u32,
-    /// The data chunks, then the parity; none for who may not read the files of others.
+    /// The data shards, then the parity shards. Empty if the caller may not read other users' files.
     #[prost(message, repeated, tag = "4")]
     pub members: ::prost::alloc::vec::Vec<GroupMember>,
 }
@@ -2799,7 +2799,7 @@ pub struct GroupMember {
     #[prost(message, repeated, tag = "2")]
     pub replicas: ::prost::alloc::vec::Vec<ReplicaPlace>,
 }
-/// One of the chunks that a chunkserver adds up.
+/// One input of an encode or decode: a shard and its coefficient.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Term {
     #[prost(uint32, tag = "1")]
@@ -2808,41 +2808,41 @@ pub struct Term {
     pub chunk: ::core::option::Option<SealedChunk>,
     #[prost(string, repeated, tag = "3")]
     pub sources: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
-    /// What opens the chunk at each source.
+    /// One access token per source.
     #[prost(bytes = "vec", tag = "4")]
     pub tokens: ::prost::alloc::vec::Vec<u8>,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct ColdStatus {
-    /// Of new groups; without one, why there are none.
+    /// The code for new stripes. If it is absent, `why_not` explains why no stripes are being encoded.
     #[prost(message, optional, tag = "1")]
     pub code: ::core::option::Option<Code>,
     #[prost(string, tag = "2")]
     pub why_not: ::prost::alloc::string::String,
     #[prost(uint64, tag = "3")]
     pub groups: u64,
-    /// Those that lack a member, or have two on one chunkserver.
+    /// Degraded stripes: a shard is missing, or two shards share a chunkserver.
     #[prost(uint64, tag = "4")]
     pub hurt: u64,
-    /// Those that the loss of a rack would break, and that can't be spread.
+    /// Stripes that would not survive a rack failure and cannot be spread further.
     #[prost(uint64, tag = "5")]
     pub too_wide: u64,
     #[prost(uint64, tag = "6")]
     pub making: u64,
-    /// Members of the widest group.
+    /// The number of shards in the widest stripe.
     #[prost(uint32, tag = "7")]
     pub widest: u32,
-    /// The lengths of chunks with one replica and parity, and what their other replicas would take.
+    /// The total length of erasure-coded chunks, and the space that their additional replicas would use.
     #[prost(uint64, tag = "8")]
     pub coded_bytes: u64,
     #[prost(uint64, tag = "9")]
     pub saved_bytes: u64,
     #[prost(uint64, tag = "10")]
     pub parity_bytes: u64,
-    /// Of chunks that nobody needs but their groups.
+    /// The size of deleted chunks that only their stripes still need.
     #[prost(uint64, tag = "11")]
     pub dead_bytes: u64,
-    /// Lost members that were made again since this master leads.
+    /// Lost shards that were reconstructed since this master became leader.
     #[prost(uint64, tag = "12")]
     pub derived: u64,
     /// The failures that every stripe survives now, and those that it should survive.
@@ -2898,17 +2898,17 @@ pub struct ReplicaPlace {
     pub address: ::prost::alloc::string::String,
     #[prost(string, tag = "3")]
     pub rack: ::prost::alloc::string::String,
-    /// What opens the chunk there.
+    /// The access token for this replica.
     #[prost(bytes = "vec", tag = "4")]
     pub token: ::prost::alloc::vec::Vec<u8>,
-    /// What the replica is on.
+    /// The medium that stores the replica.
     #[prost(enumeration = "Medium", optional, tag = "5")]
     pub medium: ::core::option::Option<i32>,
-    /// It is much slower than others are: a last resort.
+    /// The chunkserver is much slower than the others. Read from it only as a last resort.
     #[prost(bool, tag = "6")]
     pub slow: bool,
 }
-/// Work in the background that is not done yet.
+/// Pending background work.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Backlog {
     #[prost(enumeration = "Chore", tag = "1")]
@@ -2956,22 +2956,22 @@ pub struct ClusterStatus {
     pub dead_after_ms: u64,
     #[prost(bool, tag = "18")]
     pub log_full: bool,
-    /// On disks, all replicas counted.
+    /// Disk usage, including all replicas.
     #[prost(uint64, tag = "19")]
     pub file_bytes: u64,
     #[prost(uint64, tag = "20")]
     pub trash_bytes: u64,
     #[prost(uint64, tag = "21")]
     pub upload_bytes: u64,
-    /// Why this master serves nobody, if its log is an older copy.
+    /// Present if this master's log is an outdated copy: explains why it serves no requests.
     #[prost(string, optional, tag = "22")]
     pub outdated: ::core::option::Option<::prost::alloc::string::String>,
     #[prost(uint64, optional, tag = "23")]
     pub trash_until: ::core::option::Option<u64>,
-    /// How much of these bytes counts more than once although it is on disks once.
+    /// The part of the byte counts above that is counted more than once but stored only once.
     #[prost(uint64, tag = "24")]
     pub shared_bytes: u64,
-    /// How many chunkservers the most endangered chunks take, while none is being copied.
+    /// The number of chunkservers that the most endangered chunks need. Present only while no chunk is being copied.
     #[prost(uint32, optional, tag = "25")]
     pub wanted: ::core::option::Option<u32>,
     #[prost(message, repeated, tag = "26")]
@@ -2980,42 +2980,42 @@ pub struct ClusterStatus {
     pub backlog: ::prost::alloc::vec::Vec<Backlog>,
     #[prost(uint64, tag = "46")]
     pub cleanings_asked: u64,
-    /// Of a cluster with members.
+    /// Present if the cluster has principals.
     #[prost(message, optional, tag = "27")]
     pub access: ::core::option::Option<AccessStatus>,
-    /// How many chunkservers a new file takes at least; 0 from a master that does not tell.
+    /// The minimum number of chunkservers needed to write a new file. 0 if the master does not report it.
     #[prost(uint32, tag = "28")]
     pub quorum: u32,
-    /// What no file refers to any more.
+    /// Bytes that no file references any more.
     #[prost(uint64, tag = "29")]
     pub dead_bytes: u64,
-    /// Chunks on their way to other disks, bytes still to go, and how many a second each chunkserver moves.
+    /// Chunks being moved to other disks, the bytes left to move, and the rate per chunkserver in bytes per second.
     #[prost(uint64, tag = "30")]
     pub moves: u64,
     #[prost(uint64, tag = "31")]
     pub bytes_to_move: u64,
     #[prost(uint64, tag = "32")]
     pub move_rate: u64,
-    /// Chunks that were in memory alone, and are gone with it.
+    /// Chunks that were stored only in memory and have been lost.
     #[prost(uint64, tag = "33")]
     pub lost_scratch: u64,
-    /// Files are still looked for that are not kept as their class says.
+    /// The master is still scanning for files that do not conform to their storage class.
     #[prost(bool, tag = "34")]
     pub classes_pending: bool,
     #[prost(uint64, tag = "35")]
     pub snapshots: u64,
-    /// Bytes on disks that only they may need.
+    /// Disk space that possibly only snapshots need.
     #[prost(uint64, tag = "36")]
     pub snapshot_bytes: u64,
-    /// Why one that is due by itself can't be made.
+    /// Why a scheduled snapshot that is due cannot be created.
     #[prost(string, optional, tag = "37")]
     pub snapshot_trouble: ::core::option::Option<::prost::alloc::string::String>,
     #[prost(uint64, optional, tag = "38")]
     pub snapshot_trouble_since: ::core::option::Option<u64>,
-    /// Chunks that are in fewer racks than they could be.
+    /// Chunks that span fewer racks than they could.
     #[prost(uint64, tag = "39")]
     pub few_racks: u64,
-    /// Who waits for directories that mounts have on loan.
+    /// Delegation recalls that clients are waiting for.
     #[prost(message, repeated, tag = "44")]
     pub recalls: ::prost::alloc::vec::Vec<Recall>,
     #[prost(message, optional, tag = "50")]
@@ -3023,32 +3023,31 @@ pub struct ClusterStatus {
     /// Missing chunks that have a corrupt replica on a live chunkserver.
     #[prost(uint64, tag = "140")]
     pub corrupt: u64,
-    /// Until the master can start the next repair.
+    /// Time until the master can start the next repair.
     #[prost(uint64, optional, tag = "141")]
     pub next_repair_ms: ::core::option::Option<u64>,
     /// Chunks that hold files of different storage classes and wait for compaction.
     #[prost(uint64, tag = "160")]
     pub mixed_chunks: u64,
 }
-/// Who is let in.
+/// The cluster's authentication status.
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct AccessStatus {
-    /// Members alone.
+    /// The cluster is secure: it admits only principals.
     #[prost(bool, tag = "1")]
     pub closed: bool,
-    /// Who came without a certificate lately.
+    /// Peers that recently connected without a certificate.
     #[prost(message, repeated, tag = "2")]
     pub strangers: ::prost::alloc::vec::Vec<Stranger>,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Stranger {
-    /// As what.
     #[prost(enumeration = "MemberRole", tag = "1")]
     pub role: i32,
-    /// The name that a user asserted, or a chunkserver's address.
+    /// The name that a user claimed, or a chunkserver's address.
     #[prost(string, tag = "2")]
     pub name: ::prost::alloc::string::String,
-    /// When it came last, in milliseconds since the Unix epoch.
+    /// When the peer was last seen, in milliseconds since the Unix epoch.
     #[prost(uint64, tag = "3")]
     pub at: u64,
 }
@@ -3062,7 +3061,7 @@ pub struct MasterStatus {
     pub votes: bool,
     #[prost(bool, tag = "4")]
     pub live: bool,
-    /// The last record that it is known to have.
+    /// The last log record that this master is known to have.
     #[prost(uint64, tag = "5")]
     pub log_index: u64,
     /// Its disk has no space for the log.
@@ -3095,36 +3094,36 @@ pub struct ServerStatus {
     pub draining: bool,
     #[prost(uint64, optional, tag = "12")]
     pub needed_for: ::core::option::Option<u64>,
-    /// Missing if the chunkserver does not tell, or has not told yet.
+    /// Absent if the chunkserver does not report traffic, or has not yet done so.
     #[prost(message, optional, tag = "13")]
     pub traffic: ::core::option::Option<Traffic>,
-    /// Where its volumes are, in their order.
+    /// The paths of its volumes, in the order of `volumes`.
     #[prost(string, repeated, tag = "14")]
     pub paths: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
-    /// Missing if the chunkserver does not tell.
+    /// Absent if the chunkserver does not report its latency.
     #[prost(message, optional, tag = "15")]
     pub pace: ::core::option::Option<Pace>,
-    /// So much slower than the others that new chunks go elsewhere.
+    /// The chunkserver is so much slower than the others that new chunks are placed elsewhere.
     #[prost(bool, tag = "16")]
     pub slow: bool,
 }
-/// How quick a chunkserver finds itself: the median of its last heartbeats.
+/// Latencies that a chunkserver measures itself: the median over its recent heartbeats.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Pace {
-    /// From when a heartbeat is due until its answer is there.
+    /// Time from when a heartbeat is due until its response arrives.
     #[prost(uint64, tag = "1")]
     pub answer_us: u64,
-    /// A sync of a journal; 0 if there were none lately.
+    /// Duration of a journal sync. 0 if there were no recent syncs.
     #[prost(uint64, tag = "2")]
     pub sync_us: u64,
 }
-/// Bytes that went through a chunkserver since its process started.
+/// Bytes that a chunkserver has transferred since its process started.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Traffic {
-    /// Sent to readers: clients, and chunkservers that make copies.
+    /// Sent to readers: clients, and chunkservers that copy replicas.
     #[prost(uint64, tag = "1")]
     pub read_bytes: u64,
-    /// Taken from writers; every replica of a chunk counts.
+    /// Received from writers. Every replica of a chunk counts.
     #[prost(uint64, tag = "2")]
     pub written_bytes: u64,
     /// Fetched from other chunkservers for replicas that were missing or too short.
@@ -3145,7 +3144,6 @@ pub struct VolumeStatus {
     pub condition: ::core::option::Option<i32>,
     #[prost(uint64, tag = "6")]
     pub quarantine_bytes: u64,
-    /// What it is made of.
     #[prost(enumeration = "Medium", optional, tag = "7")]
     pub medium: ::core::option::Option<i32>,
 }
@@ -3156,7 +3154,7 @@ pub struct Findings {
     #[prost(uint64, optional, tag = "2")]
     pub next: ::core::option::Option<u64>,
 }
-/// Who needs bytes of a chunk.
+/// A file or other object that references bytes of a chunk.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ChunkUser {
     #[prost(enumeration = "UserKind", tag = "1")]
@@ -3168,15 +3166,15 @@ pub struct ChunkUser {
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct Users {
-    /// The chunk's length; 0 if nothing refers to it.
+    /// The chunk's length, or 0 if nothing references it.
     #[prost(uint64, tag = "1")]
     pub length: u64,
     #[prost(uint32, tag = "2")]
     pub replicas: u32,
-    /// How much of it anybody needs.
+    /// The number of bytes that are still referenced.
     #[prost(uint64, tag = "3")]
     pub needed: u64,
-    /// The first of them.
+    /// The first references; `count` is the total.
     #[prost(message, repeated, tag = "4")]
     pub users: ::prost::alloc::vec::Vec<ChunkUser>,
     #[prost(uint64, tag = "5")]
@@ -3186,7 +3184,7 @@ pub struct Users {
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Weight {
-    /// On disks, all replicas counted.
+    /// Disk usage, including all replicas.
     #[prost(uint64, tag = "1")]
     pub bytes: u64,
 }
@@ -3197,14 +3195,14 @@ pub struct Strays {
     #[prost(uint64, optional, tag = "2")]
     pub next: ::core::option::Option<u64>,
 }
-/// What a certificate says of its holder.
+/// The identity that a certificate asserts.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Proof {
     #[prost(enumeration = "MemberRole", tag = "1")]
     pub role: i32,
     #[prost(string, tag = "2")]
     pub name: ::prost::alloc::string::String,
-    /// The log record by which the key joined.
+    /// The index of the log record that admitted the key.
     #[prost(uint64, tag = "3")]
     pub joined: u64,
 }
@@ -3214,7 +3212,7 @@ pub struct Joined {
     pub proof: ::core::option::Option<Proof>,
     #[prost(string, repeated, tag = "2")]
     pub groups: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
-    /// What proves it, and whom to believe: both DER.
+    /// The principal's certificate and that of the certificate authority, both in DER.
     #[prost(bytes = "vec", tag = "3")]
     pub certificate: ::prost::alloc::vec::Vec<u8>,
     #[prost(bytes = "vec", tag = "4")]
@@ -3224,10 +3222,10 @@ pub struct Joined {
 pub struct MembersPage {
     #[prost(message, repeated, tag = "1")]
     pub members: ::prost::alloc::vec::Vec<MemberStatus>,
-    /// Whether there are more members after the last.
+    /// Whether more principals follow this page.
     #[prost(bool, tag = "2")]
     pub more: bool,
-    /// Those that nobody has used up yet, with the first page.
+    /// Unredeemed invitations. Sent only with the first page.
     #[prost(message, repeated, tag = "3")]
     pub invitations: ::prost::alloc::vec::Vec<Invitation>,
 }
@@ -3239,10 +3237,10 @@ pub struct MemberStatus {
     pub role: i32,
     #[prost(string, repeated, tag = "3")]
     pub groups: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
-    /// When it joined last, in milliseconds since the Unix epoch.
+    /// When the principal last joined, in milliseconds since the Unix epoch.
     #[prost(uint64, tag = "4")]
     pub joined: u64,
-    /// Another number after it was revoked and invited anew.
+    /// Changes when the principal is revoked and invited again.
     #[prost(uint64, tag = "5")]
     pub since: u64,
 }
@@ -3250,19 +3248,19 @@ pub struct MemberStatus {
 pub struct Invitation {
     #[prost(enumeration = "MemberRole", tag = "1")]
     pub role: i32,
-    /// Of a user.
+    /// Set only for a user.
     #[prost(string, tag = "2")]
     pub name: ::prost::alloc::string::String,
     #[prost(string, repeated, tag = "3")]
     pub groups: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
-    /// Who invited.
+    /// The user that created the invitation.
     #[prost(string, tag = "4")]
     pub by: ::prost::alloc::string::String,
-    /// In milliseconds since the Unix epoch.
+    /// Expiry time, in milliseconds since the Unix epoch.
     #[prost(uint64, tag = "5")]
     pub until: u64,
 }
-/// A replica of a chunk that the master's log does not know.
+/// A replica of a chunk that is unknown to the master's log.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Stray {
     #[prost(uint64, tag = "1")]
@@ -3288,20 +3286,20 @@ pub struct Finding {
     pub goal: u32,
     #[prost(enumeration = "StorageClass", optional, tag = "6")]
     pub class: ::core::option::Option<i32>,
-    /// Of a chunk that has all its replicas, in too few racks: in how many more it could be.
+    /// For a fully replicated chunk in too few racks: the number of additional racks that it could span.
     #[prost(uint32, tag = "7")]
     pub lacks_racks: u32,
-    /// What is wrong with it as a member of a group.
+    /// The chunk's problem as a shard of a stripe.
     #[prost(enumeration = "GroupProblem", optional, tag = "8")]
     pub in_group: ::core::option::Option<i32>,
     /// A live chunkserver has a corrupt replica of it.
     #[prost(bool, tag = "40")]
     pub corrupt: bool,
-    /// Of its stripe.
+    /// The fault tolerance of its stripe.
     #[prost(message, optional, tag = "41")]
     pub tolerance: ::core::option::Option<FaultTolerance>,
 }
-/// What a replica's promises hang on.
+/// The volume, boot and process on which a replica's acknowledgements depend.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Incarnation {
     #[prost(fixed64, tag = "1")]
@@ -3360,10 +3358,10 @@ pub mod vote {
         OtherIncarnation(super::Empty),
     }
 }
-/// A place in the history of an operation log.
+/// A position in the history of an operation log.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct LogPosition {
-    /// The record with which a run of a master began, and when that was.
+    /// The index and time of the record that began a run of a master.
     #[prost(uint64, tag = "1")]
     pub run: u64,
     #[prost(uint64, tag = "2")]
@@ -3382,7 +3380,7 @@ pub struct Lineage {
     #[prost(uint64, tag = "2")]
     pub changed: u64,
 }
-/// What a chunkserver tells the master.
+/// Messages from a chunkserver to the master.
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct FromServer {
     #[prost(oneof = "from_server::Body", tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 12")]
@@ -3406,13 +3404,14 @@ pub mod from_server {
         pub rack: ::prost::alloc::string::String,
         #[prost(message, repeated, tag = "7")]
         pub volumes: ::prost::alloc::vec::Vec<super::VolumeStatus>,
-        /// How far the log was of the master that the server obeyed last.
+        /// The log position of the chunkserver's last known leader.
         #[prost(message, optional, tag = "8")]
         pub obeyed: ::core::option::Option<super::LogPosition>,
-        /// Bits: 1 confirms the run that it obeys, in its heartbeats; 4 checks windows of tokens; 16 takes Derive, Try and Confirm.
+        /// Capability bits. 1: confirms its last known leader's run in heartbeats. 4: checks the byte ranges of tokens.
+        /// 16: supports Derive, Try and Confirm.
         #[prost(uint32, tag = "9")]
         pub knows: u32,
-        /// Where its volumes are, for people.
+        /// The paths of its volumes, for display.
         #[prost(string, repeated, tag = "10")]
         pub paths: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
         /// The history that `obeyed` belongs to.
@@ -3427,12 +3426,12 @@ pub mod from_server {
         pub volumes: ::prost::alloc::vec::Vec<super::VolumeStatus>,
         #[prost(uint32, tag = "3")]
         pub load: u32,
-        /// The latest heartbeat of this session whose answer has arrived; 0 before the first.
+        /// The latest heartbeat of this session that was acknowledged, or 0 if none was.
         #[prost(uint64, tag = "4")]
         pub acked: u64,
         #[prost(message, optional, tag = "5")]
         pub traffic: ::core::option::Option<super::Traffic>,
-        /// The first record of the run that is written down, durably, as the one obeyed last.
+        /// The first record of the run that the chunkserver has durably recorded as that of its last known leader.
         #[prost(uint64, optional, tag = "6")]
         pub written: ::core::option::Option<u64>,
         #[prost(message, optional, tag = "7")]
@@ -3473,7 +3472,7 @@ pub mod from_server {
         #[prost(uint64, tag = "5")]
         pub question: u64,
     }
-    /// A file's tail is to be sealed.
+    /// Asks the master to seal a file's tail.
     #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
     pub struct Retire {
         #[prost(uint64, tag = "1")]
@@ -3497,7 +3496,7 @@ pub mod from_server {
         #[prost(bool, tag = "3")]
         pub dropped: bool,
     }
-    /// Answer to Try and Confirm.
+    /// Response to Try and Confirm.
     #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
     pub struct Checked {
         #[prost(uint64, tag = "1")]
@@ -3507,7 +3506,7 @@ pub mod from_server {
         #[prost(string, optional, tag = "3")]
         pub error: ::core::option::Option<::prost::alloc::string::String>,
     }
-    /// Somebody had no right to a chunk.
+    /// The chunkserver denied a peer access to a chunk.
     #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
     pub struct TurnedAway {
         #[prost(string, tag = "1")]
@@ -3516,7 +3515,7 @@ pub mod from_server {
         pub chunk: u64,
         #[prost(string, tag = "3")]
         pub reason: ::prost::alloc::string::String,
-        /// Since this was told last.
+        /// The number of other denials since the last report.
         #[prost(uint64, tag = "4")]
         pub others: u64,
     }
@@ -3546,7 +3545,7 @@ pub mod from_server {
         Checked(Checked),
     }
 }
-/// What the master tells a chunkserver.
+/// Messages from the master to a chunkserver.
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct ToServer {
     #[prost(
@@ -3568,12 +3567,12 @@ pub mod to_server {
         #[prost(uint64, tag = "4")]
         pub block_report_ms: u64,
     }
-    /// Of chunk tokens; said only to a chunkserver that has proven who it is.
+    /// Keys for verifying chunk access tokens. Sent only to an authenticated chunkserver.
     #[derive(Clone, PartialEq, ::prost::Message)]
     pub struct Keys {
         #[prost(message, repeated, tag = "1")]
         pub keys: ::prost::alloc::vec::Vec<super::TokenKey>,
-        /// Whether nobody is to be served without a token.
+        /// Whether every request must carry a token.
         #[prost(bool, tag = "2")]
         pub closed: bool,
     }
@@ -3582,7 +3581,7 @@ pub mod to_server {
         #[prost(string, tag = "1")]
         pub reason: ::prost::alloc::string::String,
     }
-    /// For now: the server is to ask again later, or another master.
+    /// A temporary rejection: the chunkserver should retry later or try another master.
     #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
     pub struct Declined {
         #[prost(string, tag = "1")]
@@ -3594,10 +3593,10 @@ pub mod to_server {
         pub sequence: u64,
         #[prost(uint64, tag = "2")]
         pub lease_ms: u64,
-        /// How far the log is: to be remembered.
+        /// The current log position, which the chunkserver must remember.
         #[prost(message, optional, tag = "3")]
         pub position: ::core::option::Option<super::LogPosition>,
-        /// Where all masters of the cluster are, if there are several.
+        /// The addresses of all masters, if there are several.
         #[prost(string, repeated, tag = "4")]
         pub masters: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
         /// The history that `position` belongs to.
@@ -3617,7 +3616,7 @@ pub mod to_server {
         pub incarnation: ::core::option::Option<super::Incarnation>,
         #[prost(enumeration = "super::Durability", tag = "4")]
         pub durability: i32,
-        /// So much is committed: a member that lacks some of it takes what still comes before it votes.
+        /// The committed length. A replica that is shorter accepts the data still in flight before it votes.
         #[prost(uint64, tag = "5")]
         pub awaits: u64,
     }
@@ -3637,7 +3636,7 @@ pub mod to_server {
         pub sources: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
         #[prost(message, repeated, tag = "7")]
         pub marks: ::prost::alloc::vec::Vec<super::WriterMark>,
-        /// What opens the chunk at each source.
+        /// One access token per source.
         #[prost(bytes = "vec", tag = "8")]
         pub tokens: ::prost::alloc::vec::Vec<u8>,
     }
@@ -3647,7 +3646,7 @@ pub mod to_server {
         pub chunk: u64,
         #[prost(uint32, tag = "2")]
         pub version: u32,
-        /// Repeated in the answer.
+        /// Echoed in the response.
         #[prost(uint64, tag = "3")]
         pub question: u64,
     }
@@ -3666,19 +3665,19 @@ pub mod to_server {
         pub sources: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
         #[prost(fixed64, tag = "3")]
         pub volume: u64,
-        /// What opens the chunk at each source.
+        /// One access token per source.
         #[prost(bytes = "vec", tag = "4")]
         pub tokens: ::prost::alloc::vec::Vec<u8>,
-        /// The server has it on another volume, which is to lose it.
+        /// The chunkserver has the replica on another volume, and must remove it from there.
         #[prost(bool, tag = "5")]
         pub moves: bool,
     }
-    /// As Copy, but the bytes are the sum of other chunks, and a trailer.
+    /// Like Copy, but encodes or reconstructs the shard from other shards and appends a trailer.
     #[derive(Clone, PartialEq, ::prost::Message)]
     pub struct Derive {
         #[prost(message, optional, tag = "1")]
         pub sealed: ::core::option::Option<super::SealedChunk>,
-        /// Nobody knows its checksum yet.
+        /// The shard is new, so its checksum is not known yet.
         #[prost(bool, tag = "2")]
         pub is_new: bool,
         #[prost(message, repeated, tag = "3")]
@@ -3688,7 +3687,7 @@ pub mod to_server {
         #[prost(fixed64, tag = "5")]
         pub volume: u64,
     }
-    /// Whether a sum has a chunk's checksum; nothing is stored.
+    /// Parity verification: checks that decoding the terms yields the chunk's checksum. Stores nothing.
     #[derive(Clone, PartialEq, ::prost::Message)]
     pub struct Try {
         #[prost(uint64, tag = "1")]
@@ -3698,7 +3697,7 @@ pub mod to_server {
         #[prost(message, repeated, tag = "3")]
         pub terms: ::prost::alloc::vec::Vec<super::Term>,
     }
-    /// Whether the replica would outlast a power cut.
+    /// Checks that the replica would survive a power loss.
     #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
     pub struct Confirm {
         #[prost(uint64, tag = "1")]
@@ -3762,7 +3761,7 @@ pub mod to_server {
         Confirm(Confirm),
     }
 }
-/// A chunkserver's part of a key.
+/// A token key, derived for one chunkserver.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct TokenKey {
@@ -3773,7 +3772,7 @@ pub struct TokenKey {
     #[prost(uint64, tag = "3")]
     pub left_ms: u64,
 }
-/// Any request; the rpcs carry the members of `body` themselves.
+/// Any request. The RPCs carry the variants of `body` directly.
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct MasterRequest {
     #[prost(
@@ -3934,7 +3933,7 @@ pub mod master_request {
         CheckClass(super::CheckClassRequest),
     }
 }
-/// Any reply without an error.
+/// Any successful reply.
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct MasterReply {
     #[prost(
@@ -4015,7 +4014,7 @@ pub mod master_reply {
         ClassProgress(super::ClassProgress),
     }
 }
-/// Any message of the control plane, as one value.
+/// Any control-plane message, as a single value.
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct Envelope {
     #[prost(oneof = "envelope::Body", tags = "1, 2, 3, 4, 5")]
@@ -4086,16 +4085,16 @@ impl PeriodKind {
         }
     }
 }
-/// What the replicas of files are on.
+/// A policy for the medium and redundancy of files.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
 #[repr(i32)]
 pub enum StorageClass {
     Unspecified = 0,
-    /// Memory alone.
+    /// Stored only in memory.
     Scratch = 1,
     Standard = 2,
     Hot = 3,
-    /// Only in requests: answers say `standard`, and how old data is when it is coded.
+    /// Used only in requests. Responses report `standard`, plus the age at which data is erasure-coded.
     Cold = 4,
 }
 impl StorageClass {
@@ -4188,14 +4187,14 @@ impl DifferenceKind {
         }
     }
 }
-/// What a member does in its cluster.
+/// The role of a principal in the cluster.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
 #[repr(i32)]
 pub enum MemberRole {
     Unspecified = 0,
-    /// Uses files.
+    /// Accesses files.
     User = 1,
-    /// Holds chunks.
+    /// Stores chunks.
     Server = 2,
     Master = 3,
 }

@@ -81,7 +81,9 @@ pub(crate) async fn invite_servers(entry: &Entry) -> Result<String> {
         entry.membership.credentials().context("an insecure cluster has no invitations")?.identity();
     let cluster = (entry.masters.clone(), identity.authority_digest());
     let client = entry.client().connect();
-    Ok(membership::invite(&client, cluster, Role::Server, Default::default(), INVITATION_TTL).await?.to_string())
+    Ok(membership::invite(&client, cluster, Role::Server, Default::default(), INVITATION_TTL)
+        .await?
+        .to_string())
 }
 
 /// Invites a user as root, and joins as that user.

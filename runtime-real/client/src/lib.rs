@@ -23,9 +23,9 @@
 //! Every method retries transient failures automatically, for up to `operation_deadline_ms`. A returned
 //! [`ClientError`] is therefore final, and its message says what to do.
 
-pub mod account;
 #![warn(missing_docs)]
 
+pub mod account;
 mod appender;
 mod cluster;
 mod edit;
@@ -49,8 +49,8 @@ pub use cairn_node as node;
 
 pub use appender::{Appending, FileAppender, OpenAppend};
 pub use cairn_core::client::compaction::Cleaned;
-pub use cairn_core::erasure::Code;
 pub use cairn_core::config::ClientConfig;
+pub use cairn_core::erasure::Code;
 pub use cairn_core::error::{ClientError, MasterError, Reason};
 pub use cairn_core::id::Durability;
 pub use cairn_core::id::{Address, ChunkId, FileId, ServerId, TrashId, UploadId};

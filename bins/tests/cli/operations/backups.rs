@@ -89,11 +89,11 @@ fn backup_of_a_secure_cluster_includes_its_certificate_authority() {
 
     fs::rename(cluster.data("master"), cluster.data("lost")).unwrap();
     let said = cluster.run(MASTER, &["restore", "backup", "master"]).ok();
-    assert_contains(&said, "cairn-master --data master --closed --accept-backup");
+    assert_contains(&said, "cairn-master --data master --secure --accept-backup");
     let accept =
-        ["--data", "master", "--listen", "127.0.0.1:0", "--http-listen", "", "--closed", "--accept-backup"];
+        ["--data", "master", "--listen", "127.0.0.1:0", "--http-listen", "", "--secure", "--accept-backup"];
     cluster.run(MASTER, &accept).ok();
-    cluster.master_daemon.restart_with(&["--closed"]);
+    cluster.master_daemon.restart_with(&["--secure"]);
     cluster.cairn(&["invite", "servers"]).ok();
 
     fs::remove_file(&backup).unwrap();

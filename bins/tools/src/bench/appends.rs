@@ -62,7 +62,12 @@ pub(super) fn record() -> Bytes {
 }
 
 /// Measures the throughput of concurrent writers, each with one record in flight.
-async fn concurrent_appends(cluster: &Cluster, storage: StorageArgs, dir: &Path, records: u32) -> Result<Measurement> {
+async fn concurrent_appends(
+    cluster: &Cluster,
+    storage: StorageArgs,
+    dir: &Path,
+    records: u32,
+) -> Result<Measurement> {
     let each = records.div_ceil(WRITERS);
     let records = each * WRITERS;
     let (mut ours, mut bare) = (Vec::new(), Vec::new());

@@ -43,8 +43,9 @@ pub(super) async fn measure(out: Output, dir: &Path, size: u64) -> Result<()> {
     let chunk = size / CHUNKS / UNIT * UNIT;
     let size = chunk * CHUNKS;
     let mut figures = blocking(move || Ok(encode_rates(chunk as usize))).await?;
-    let mut row =
-        |name: &str, value, ceiling| figures.push(Measurement { name: name.into(), value, unit: "B/s", ceiling });
+    let mut row = |name: &str, value, ceiling| {
+        figures.push(Measurement { name: name.into(), value, unit: "B/s", ceiling })
+    };
     let (mut daemons, cluster) = start(dir).await?;
 
     let upload = store(cluster.create(PATH).chunk_bytes(chunk), size).await?;
@@ -60,7 +61,10 @@ pub(super) async fn measure(out: Output, dir: &Path, size: u64) -> Result<()> {
             .await?;
     row("erasure coding 4+2 (baseline: upload)", size as f64 / (encoded - begun).as_secs_f64(), Some(upload));
     while cluster.class_progress(PATH, None).await?.pending > 0 {
-        anyhow::ensure!(encoded.elapsed() < WAIT_TIMEOUT, "timed out waiting for surplus replicas to be dropped");
+        anyhow::ensure!(
+            encoded.elapsed() < WAIT_TIMEOUT,
+            "timed out waiting for surplus replicas to be dropped"
+        );
         tokio::time::sleep(Duration::from_millis(50)).await;
     }
     let whole = hot_read(&cluster, size).await?;

@@ -142,7 +142,12 @@ async fn finish(mut daemons: Vec<Daemon>) -> Result<Vec<(String, u64)>> {
         vec![("client".into(), peak_memory(std::process::id()).unwrap_or(0))];
     for daemon in &mut daemons {
         // The results are invalid if a daemon died during the run.
-        anyhow::ensure!(daemon.is_running(), "{} exited unexpectedly: {}", daemon.name, daemon.last_log_line()?);
+        anyhow::ensure!(
+            daemon.is_running(),
+            "{} exited unexpectedly: {}",
+            daemon.name,
+            daemon.last_log_line()?
+        );
         memory.push((daemon.name.clone(), daemon.pid().and_then(peak_memory).unwrap_or(0)));
         daemon.kill().await?;
     }
@@ -218,7 +223,8 @@ async fn transfers(
         ours.push(read_all(cluster, &path, bytes).await?);
     }
     std::fs::remove_file(file)?;
-    figures.push(Measurement::new(format!("hot read, {durability}"), median(ours), "B/s").beside(median(bare)));
+    figures
+        .push(Measurement::new(format!("hot read, {durability}"), median(ours), "B/s").beside(median(bare)));
     cluster.delete(&path, false).await?;
     Ok(())
 }

@@ -147,7 +147,10 @@ impl User<'_> {
     async fn wait_until_none_slow(&self) -> Result<()> {
         let deadline = Instant::now() + RECOVERY_TIMEOUT;
         while self.cluster.status().await?.servers.iter().any(|server| server.slow) {
-            anyhow::ensure!(Instant::now() < deadline, "a chunkserver is still marked slow after {RECOVERY_TIMEOUT:?}");
+            anyhow::ensure!(
+                Instant::now() < deadline,
+                "a chunkserver is still marked slow after {RECOVERY_TIMEOUT:?}"
+            );
             tokio::time::sleep(Duration::from_millis(500)).await;
         }
         Ok(())

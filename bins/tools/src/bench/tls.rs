@@ -17,7 +17,11 @@ use crate::processes::Daemon;
 const ROUNDS: usize = 5;
 const SHARED_ROUNDS: usize = 3;
 
-pub(super) async fn measure(out: Output, dir: &Path, args: &BenchArgs) -> Result<(Vec<Measurement>, Vec<Daemon>)> {
+pub(super) async fn measure(
+    out: Output,
+    dir: &Path,
+    args: &BenchArgs,
+) -> Result<(Vec<Measurement>, Vec<Daemon>)> {
     let (bytes, files, storage) = (args.size.0, args.files, args.storage);
     let (mut daemons, open) = start(&dir.join("open"), false).await?;
     let (closed_daemons, closed) = start(&dir.join("closed"), true).await?;

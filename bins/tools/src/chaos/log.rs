@@ -9,7 +9,7 @@ use std::time::Instant;
 use anyhow::Result;
 use cairn_common::output::Output;
 
-use super::plan::{Kind, Injection};
+use super::plan::{Injection, Kind};
 
 /// Writes timestamped events and counts the injected faults.
 pub(super) struct Log {

@@ -13,13 +13,13 @@ mod damage;
 mod enclosure;
 mod groups;
 mod histories;
+mod injection;
 mod log;
 mod network;
 mod party;
 mod plan;
 mod report;
 mod sockets;
-mod injection;
 mod switch;
 mod volume;
 mod wires;
@@ -41,18 +41,18 @@ use self::cluster::Processes;
 use self::copies::Copies;
 use self::enclosure::Isolation;
 pub(crate) use self::enclosure::{NetworkArg, Reentry};
+use self::injection::Injector;
 use self::log::Log;
 use self::party::Party;
 pub(crate) use self::plan::Kind;
 use self::plan::RoundConfig;
 use self::report::Report;
-use self::injection::Injector;
 use self::switch::Switch;
 use self::wires::Transport;
 use self::workloads::archive::ColdWorkload;
-use self::workloads::editors::{EditedFiles, EDITORS, Editors};
+use self::workloads::editors::{EDITORS, EditedFiles, Editors};
 use self::workloads::hoard::FillWorkload;
-use self::workloads::meeting::{SharedDirWorkload, Record};
+use self::workloads::meeting::{Record, SharedDirWorkload};
 use self::workloads::mounts::{Hosts, Work};
 use self::workloads::team::Round;
 use self::workloads::users::{FileWorkload, USERS, User};
@@ -120,7 +120,7 @@ fn command(args: &ChaosArgs, network: &str) -> String {
         text.push_str(&format!(" --masters {}", args.masters));
     }
     for (is_given, flag) in
-        [(args.closed, " --closed"), (args.fill_up, " --fill-up"), (args.mount, " --mount")]
+        [(args.closed, " --secure"), (args.fill_up, " --fill-up"), (args.mount, " --mount")]
     {
         text.extend(is_given.then_some(flag));
     }
@@ -310,7 +310,8 @@ impl ChaosRun<'_> {
         let writers = Writers::start(&round);
         let editors = Editors::start(&round).await;
         let (end, violations) = (Instant::now() + self.stage.length, self.violations.clone());
-        let archiving = self.archive.take().map(|archive| tokio::spawn(archive.run_with_faults(end, violations)));
+        let archiving =
+            self.archive.take().map(|archive| tokio::spawn(archive.run_with_faults(end, violations)));
         self.report.rounds += 1;
         let clients = [&crowd.killers[..], writers.killers(), editors.killers()].concat();
         let struck = self.injector.chaos(cluster, &injections, self.stage.length, &clients, self.log).await;

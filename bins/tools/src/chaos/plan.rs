@@ -262,8 +262,9 @@ impl RoundConfig {
 /// Returns whether the process that `fault` targets is unaffected by earlier faults at time `at`.
 fn is_free(injections: &[Injection], fault: &Fault, at: Duration) -> bool {
     fault.process().is_none_or(|party| {
-        let is_over =
-            |injection: &Injection| injection.at + injection.lasts < at && injection.fault.kind() != Kind::CopiedDisk;
+        let is_over = |injection: &Injection| {
+            injection.at + injection.lasts < at && injection.fault.kind() != Kind::CopiedDisk
+        };
         injections.iter().all(|injection| injection.fault.process() != Some(party) || is_over(injection))
     })
 }
@@ -441,7 +442,10 @@ mod tests {
                 .collect();
             assert!(losing.len() <= 1, "seed {seed}: {losing:?}");
             for (i, injection) in injections.iter().enumerate() {
-                assert!(is_free(&injections[..i], &injection.fault, injection.at), "seed {seed}: {injection}");
+                assert!(
+                    is_free(&injections[..i], &injection.fault, injection.at),
+                    "seed {seed}: {injection}"
+                );
             }
         }
     }

@@ -148,6 +148,8 @@ pub(super) struct Journal {
     waking: bool,
     /// The file size above which the journal is rewritten.
     rewrite_at: u64,
+    /// The file size after the last attempt to rewrite it.
+    compacted_size: u64,
     syncs: u64,
     /// The remaining steps of a journal rewrite, and the new journal. The latter is `None` if the rewrite
     /// failed and the old journal stays.
@@ -227,8 +229,10 @@ impl Journal {
         self.is_quiet() && (self.durable_end == self.end || self.marked)
     }
 
-    pub(super) fn wants_rewrite(&self) -> bool {
-        self.is_idle() && self.end > self.rewrite_at
+    /// Returns whether the file should be rewritten now. `cap` is the lower size limit of a small volume.
+    pub(super) fn wants_rewrite(&self, cap: Option<u64>) -> bool {
+        let exceeds_cap = cap.is_some_and(|cap| self.end > cap.max(self.compacted_size * 2));
+        self.is_idle() && (self.end > self.rewrite_at || exceeds_cap)
     }
 
     pub(super) fn has_pending(&self) -> bool {
@@ -332,6 +336,7 @@ impl Journal {
         self.rewriting = false;
         self.marked = end.marked;
         self.rewrite_at = journal_bytes.max(end.offset * 2);
+        self.compacted_size = end.offset;
     }
 
     /// Continues with the current file after a failed rewrite. The next attempt is made once the file has
@@ -339,6 +344,7 @@ impl Journal {
     fn keep(&mut self, journal_bytes: u64) {
         self.rewriting = false;
         self.rewrite_at = self.end.saturating_add(journal_bytes.max(1));
+        self.compacted_size = self.end;
     }
 
     fn next_index(&self) -> u64 {

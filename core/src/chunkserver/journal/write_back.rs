@@ -49,9 +49,15 @@ impl WriteBack {
     }
 
     /// Adds a replica to the next sync of the volume, which is due at once if many bytes wait.
-    pub(in crate::chunkserver) fn schedule(&mut self, cx: &Context, chunk: ChunkId, bytes: u64) {
+    pub(in crate::chunkserver) fn schedule(
+        &mut self,
+        cx: &Context,
+        chunk: ChunkId,
+        bytes: u64,
+        journal_limit: u64,
+    ) {
         let (config, now) = (&cx.setup.config, cx.now);
-        let (many, later) = (config.journal_bytes / 4, now + ms(config.lazy_sync_ms));
+        let (many, later) = (journal_limit / 4, now + ms(config.lazy_sync_ms));
 
         self.chunks.insert(chunk);
         self.bytes += bytes;

@@ -47,7 +47,7 @@ impl Store {
         if cx.stopping {
             return self.journals.close_journal(cx, &self.volumes, index);
         }
-        if self.journals[index].wants_rewrite() {
+        if self.journals[index].wants_rewrite(self.volumes[index].journal_cap(cx)) {
             self.start_rewrite(cx, index);
         }
         self.journals.write_next_batch(cx, index);

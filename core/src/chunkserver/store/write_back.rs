@@ -29,7 +29,11 @@ impl Store {
         let waiting = self.write_back[replica.volume].waiting_bytes();
         unsealed.grant.durability == Durability::Sync
             && bytes <= cx.setup.config.small_write_bytes
-            && waiting + bytes <= cx.setup.config.journal_bytes / 2
+            && waiting + bytes <= self.journal_limit(cx, replica.volume) / 2
+    }
+
+    fn journal_limit(&self, cx: &Context, volume: u16) -> u64 {
+        self.volumes[volume].journal_cap(cx).unwrap_or(cx.setup.config.journal_bytes)
     }
 
     /// Schedules a volume sync after `bytes` of a replica, or its seal, were journaled.
@@ -40,7 +44,8 @@ impl Store {
         chunk: ChunkId,
         bytes: u64,
     ) {
-        self.write_back[volume].schedule(cx, chunk, bytes);
+        let journal_limit = self.journal_limit(cx, volume);
+        self.write_back[volume].schedule(cx, chunk, bytes, journal_limit);
     }
 
     /// Starts a sync of the volume if one is due.

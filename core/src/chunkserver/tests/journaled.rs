@@ -233,3 +233,21 @@ fn damaged_replica_without_a_sidecar_is_repaired_from_the_journal() {
     world.pass(60_000);
     assert_eq!(world.state(0, 9), Some(ReplicaState::Sealed), "the scrubber has verified the replica");
 }
+
+#[test]
+fn journal_of_a_small_volume_stays_far_below_the_configured_size() {
+    let mut world = World::journaling(ChunkserverConfig { reserve_bytes: 0, ..<_>::default() });
+    world.nodes[0].disk.free = 16 << 20;
+    world.restart(0, false);
+    let bytes = pattern(50_000);
+    let mut largest = 0;
+    for chunk in 1..=80 {
+        world.store(&[0, 1, 2], chunk, &bytes);
+        let disk = &mut world.nodes[0].disk;
+        let journal = disk.find("journal-").remove(0);
+        largest = largest.max(disk.contents(&journal).len());
+    }
+    assert!((bytes.len()..3 << 19).contains(&largest), "{largest}");
+    world.restart(0, true);
+    assert!((1..=80).all(|chunk| world.state(0, chunk) == Some(ReplicaState::Sealed)));
+}

@@ -142,6 +142,14 @@ impl Volume {
         self.space
     }
 
+    /// Returns the journal's size limit if the volume is too small for the configured one. The journal holds a second
+    /// copy of small writes, which would otherwise fill the volume.
+    pub(super) fn journal_cap(&self, cx: &Context) -> Option<u64> {
+        const MIN_CAP: u64 = 1 << 20;
+        let cap = (self.space?.0 / 32).max(MIN_CAP);
+        (cap < cx.setup.config.journal_bytes).then_some(cap)
+    }
+
     /// The free bytes at the last measurement, unless the file system has run out of inodes.
     pub(super) fn usable_bytes(&self) -> Option<u64> {
         self.space.filter(|_| !self.lacks_files()).map(|(_, free)| free)

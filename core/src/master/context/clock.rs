@@ -38,7 +38,12 @@ impl Wall {
         self.steps = self.steps.saturating_sub(1);
     }
 
-    /// Somebody set the clock, or it was corrected.
+    /// Stops waiting for proposed steps. A new leader may drop them, and this master would then never expire trash again.
+    pub(in crate::master) fn on_leadership_lost(&mut self) {
+        self.steps = 0;
+    }
+
+    /// Handles a change of the wall clock.
     ///
     /// Returns the step to log. `catalog` is `None` while the log is being read.
     pub(in crate::master) fn set(

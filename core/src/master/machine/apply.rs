@@ -172,7 +172,14 @@ impl Master {
                 self.delegations.end_recall(pack);
             }
             Event::RecallNeeded(holders) => drop(self.run(fx, |m, out| {
-                m.delegations.recall_delegations(&m.cx, &m.cluster, &m.clients, holders, "somebody", out)
+                m.delegations.recall_delegations(
+                    &m.cx,
+                    &m.cluster,
+                    &m.clients,
+                    holders,
+                    "another client",
+                    out,
+                )
             })),
             Event::ClassSet(id) => {
                 self.scan.begin_at(id);

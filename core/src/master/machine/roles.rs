@@ -208,6 +208,7 @@ impl Master {
         let peers: Vec<Peer> = sessions.chain(waiting).chain(sealing).chain(asking).collect();
         peers.into_iter().for_each(|peer| self.hang_up(peer, fx));
         self.cx.phase = Phase::Starting;
+        self.cx.wall.on_leadership_lost();
         self.cluster.reset();
         self.assessment = Assessment::default();
         self.seals = Seals::default();

@@ -171,5 +171,5 @@ pub(crate) async fn du(cluster: &Cluster, out: Output, args: DuArgs) -> Result<(
         let value = json!({ "path": path, "bytes": bytes, "files": files, "directories": directories });
         out.result(&text, &value)
     };
-    each(out, &args.paths.operands, "summed", sum).await
+    each(out, &args.paths.operands, "measured", sum).await
 }

@@ -113,7 +113,7 @@ fn stat_text(
                 extent.group.as_deref().map(cold::group_text).unwrap_or_default(),
             ]
         });
-        let group = if extents.iter().any(|extent| extent.group.is_some()) { "GROUP" } else { "" };
+        let group = if extents.iter().any(|extent| extent.group.is_some()) { "STRIPE" } else { "" };
         let header = ["  #", "OFFSET", "LENGTH", "CHUNK", "VERSION", "REPLICAS", group];
         text.push('\n');
         text.push_str(&output::table(&header, rows.collect(), &[0, 1, 2]));
@@ -142,7 +142,7 @@ pub(crate) async fn checksum(cluster: &Cluster, out: Output, args: ChecksumArgs)
         });
         out.result(&text, &value)
     };
-    let summed = each(out, &args.paths.all, "summed", sum).await;
+    let summed = each(out, &args.paths.all, "checksummed", sum).await;
     match different.get() {
         0 => summed,
         different => {
@@ -185,5 +185,5 @@ pub(crate) async fn sha256sum(cluster: &Cluster, out: Output, args: Paths) -> Re
         let sum: String = hasher.finalize().iter().map(|byte| format!("{byte:02x}")).collect();
         out.result(&format!("{sum}  {path}"), &json!({ "path": path, "sha256": sum }))
     };
-    each(out, &args.all, "summed", sum).await
+    each(out, &args.all, "checksummed", sum).await
 }

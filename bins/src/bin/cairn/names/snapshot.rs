@@ -206,7 +206,7 @@ async fn list(cluster: &Cluster, out: Output, path: Option<String>) -> Result<()
     let (snapshots, schedules) = cluster.snapshots(path).await?;
     let rows = snapshots.iter().map(|snapshot| {
         let frees = if snapshot.frees == 0 { String::new() } else { output::size(snapshot.frees) };
-        let by = if snapshot.by_schedule { "itself" } else { "hand" };
+        let by = if snapshot.by_schedule { "schedule" } else { "user" };
         let (path, name) = (escaped(&snapshot.path).into_owned(), escaped(&snapshot.name).into_owned());
         vec![path, name, output::time(snapshot.at), by.into(), frees]
     });

@@ -45,7 +45,7 @@ pub(crate) fn group_json(GroupPlan { code, place, there, .. }: &GroupPlan) -> Va
 }
 
 fn groups(count: u64) -> String {
-    if count == 1 { "1 group".to_owned() } else { format!("{count} stripes") }
+    if count == 1 { "1 stripe".to_owned() } else { format!("{count} stripes") }
 }
 
 /// Returns the lines for `status`, each preceded by a newline. Empty if there are no stripes.

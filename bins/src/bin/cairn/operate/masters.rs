@@ -96,9 +96,9 @@ pub(crate) fn table(status: &ClusterStatus) -> String {
         let state = match master {
             MasterStatus { live: false, .. } => "SILENT",
             MasterStatus { leads: false, full: true, .. } => "FULL",
-            MasterStatus { leads: true, .. } => "leads",
-            MasterStatus { votes: true, .. } => "follows",
-            _ => "copies",
+            MasterStatus { leads: true, .. } => "leader",
+            MasterStatus { votes: true, .. } => "follower",
+            _ => "learner",
         };
         let behind = status.log_index.saturating_sub(master.log_index);
         vec![master.address.to_string(), state.to_owned(), master.log_index.to_string(), behind.to_string()]

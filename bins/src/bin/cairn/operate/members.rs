@@ -171,7 +171,7 @@ pub(crate) async fn members(cluster: &Cluster, out: Output) -> Result<()> {
         .map(|one| member(&one.name, one.role, &one.groups, format!("joined {}", output::time(one.joined))))
         .collect();
     rows.extend(invited.iter().map(|one| {
-        let name = if one.name.is_empty() { "(anybody)" } else { &one.name };
+        let name = if one.name.is_empty() { "(any)" } else { &one.name };
         member(name, one.role, &one.groups, format!("invited until {}", output::time(one.until)))
     }));
     let value = json!({

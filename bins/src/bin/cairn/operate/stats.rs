@@ -132,7 +132,7 @@ fn text(state: &Value) -> String {
         vec![(*name).to_owned(), rate(state, key), bars(&values, max, 60), format!("{}/s", output::size(max))]
     });
     let past_header = format!("LAST {}", span(figure_of(past, "minutes")));
-    let traffic = output::table(&["", "NOW", &past_header, "MOST"], rows.collect(), &[1, 3]);
+    let traffic = output::table(&["", "NOW", &past_header, "PEAK"], rows.collect(), &[1, 3]);
     let servers = state["servers"].as_array().map(Vec::as_slice).unwrap_or_default();
     let sums = |server: &Value| {
         let [read, written] =

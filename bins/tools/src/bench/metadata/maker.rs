@@ -134,7 +134,8 @@ impl CatalogBuilder {
 
     /// Copies a directory.
     fn copy(&mut self, copy: u64) -> Result<()> {
-        let (files, from) = (self.spec.files, self.spec.files / FILES_PER_DIR * FILES_PER_DIR - FILES_PER_DIR);
+        let (files, from) =
+            (self.spec.files, self.spec.files / FILES_PER_DIR * FILES_PER_DIR - FILES_PER_DIR);
         let (identity, path) = (self.identity.clone(), format!("/copies/{copy}"));
         self.apply(Change::Mkdir { identity, path: path.clone(), parents: true, mode: 0o755 })?;
         for number in from..from + FILES_PER_DIR {

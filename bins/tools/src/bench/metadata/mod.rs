@@ -23,7 +23,7 @@ use serde_json::{Map, Value, json};
 
 use self::calls::Calls;
 pub(crate) use self::maker::CatalogSpec;
-use self::maker::{LARGE, CatalogBuilder, SERVERS, TREE, path};
+use self::maker::{CatalogBuilder, LARGE, SERVERS, TREE, path};
 use self::server::Server;
 use crate::processes::{Daemon, processor_time, resident_memory};
 

@@ -66,7 +66,9 @@ impl Call {
             Call::CreateSynced => {
                 in_parallel(amount, |number| write(&at("s", number), small, SMALL as u64, true))
             }
-            Call::Stat => in_parallel(self.done(amount), |turn| fs::metadata(at("f", turn % amount)).map(drop)),
+            Call::Stat => {
+                in_parallel(self.done(amount), |turn| fs::metadata(at("f", turn % amount)).map(drop))
+            }
             Call::Mkdir => in_parallel(amount, |number| fs::create_dir(at("d", number))),
         };
         done.with_context(|| dir.display().to_string())?;

@@ -102,7 +102,10 @@ pub(super) async fn database(dir: &Path) -> Result<Option<Measurement>> {
     let (data, mut initdb) = (dir.join("database"), Command::new("initdb"));
     initdb.args(["--no-locale", "--username", "bench"]).arg(&data).current_dir("/");
     if rustix::process::geteuid().is_root() {
-        if run(Command::new("test").arg("-w").arg(dir).uid(UNPRIVILEGED_ID).gid(UNPRIVILEGED_ID)).await.is_err() {
+        if run(Command::new("test").arg("-w").arg(dir).uid(UNPRIVILEGED_ID).gid(UNPRIVILEGED_ID))
+            .await
+            .is_err()
+        {
             // A parent directory denies access to other users.
             return Ok(None);
         }

@@ -81,7 +81,11 @@ impl ColdWorkload {
     }
 
     /// Runs until `end`, ignoring failed operations.
-    pub(in crate::chaos) async fn run_with_faults(mut self, end: Instant, violations: Violations) -> ColdWorkload {
+    pub(in crate::chaos) async fn run_with_faults(
+        mut self,
+        end: Instant,
+        violations: Violations,
+    ) -> ColdWorkload {
         // Dropping this client ends its failed uploads.
         let client = client_with_deadline(&self.entry, OPERATION_TIMEOUT_MS);
         // In a secure cluster, only root is guaranteed to decode on the client.

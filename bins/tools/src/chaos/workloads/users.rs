@@ -99,7 +99,10 @@ impl FileWorkload {
 
     /// Stops the users after their current operations, and drops their clients so that no more requests are
     /// sent.
-    pub(in crate::chaos) async fn stop_users(mut self, violations: &Violations) -> (Vec<User>, OperationStats) {
+    pub(in crate::chaos) async fn stop_users(
+        mut self,
+        violations: &Violations,
+    ) -> (Vec<User>, OperationStats) {
         let mut figures = OperationStats::default();
         let mut users = Vec::new();
         for (user, told) in self.stop(violations).await {

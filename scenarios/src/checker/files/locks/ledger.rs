@@ -154,7 +154,7 @@ impl Ledger {
     }
 
     pub(super) fn host(&self, holder: FileId) -> &str {
-        self.holders.get(&holder).map_or("somebody", |holder| &holder.host)
+        self.holders.get(&holder).map_or("an unknown holder", |holder| &holder.host)
     }
 }
 

@@ -89,7 +89,12 @@ pub(super) struct Injector {
 }
 
 impl Injector {
-    pub(super) fn new(seed: u64, small: Option<&Path>, disks: &[PathBuf], copies: Option<Copies>) -> Injector {
+    pub(super) fn new(
+        seed: u64,
+        small: Option<&Path>,
+        disks: &[PathBuf],
+        copies: Option<Copies>,
+    ) -> Injector {
         Injector {
             rng: Rng::stream(seed, "damage"),
             turns: Rng::stream(seed, "turns"),
@@ -130,7 +135,8 @@ impl Injector {
                 self.active.push((start + injection.at + injection.lasts, undo));
             } else {
                 self.copy_disks(cluster).await?;
-                let expected = [self.down(), self.cloned_master.map(Party::Master).into_iter().collect()].concat();
+                let expected =
+                    [self.down(), self.cloned_master.map(Party::Master).into_iter().collect()].concat();
                 for party in cluster.exited(&expected) {
                     // A chunkserver may exit if its disk was unmounted while it was starting.
                     if !self.lacks_disk(party) || !cluster.found_no_disk(party)? {
@@ -266,7 +272,8 @@ impl Injector {
         (master, age): (usize, Duration),
         log: &mut Log,
     ) -> Result<()> {
-        let leader = if self.held_masters().is_empty() { cluster.wait_caught_up_except(master).await } else { None };
+        let leader =
+            if self.held_masters().is_empty() { cluster.wait_caught_up_except(master).await } else { None };
         let back = match (&self.copies, leader) {
             (Some(copies), Some(_)) => copies.roll_back(master, cluster.log_of(master), age)?,
             _ => None,
@@ -450,7 +457,8 @@ impl Injector {
                 let stands = runs && Instant::now() < until;
                 cluster.signal(Party::Master(master), if stands { Signal::STOP } else { Signal::CONT })?;
                 if Instant::now() < until {
-                    let pause = Duration::from_millis(1 + self.turns.below(THROTTLE_MS[usize::from(!stands)]));
+                    let pause =
+                        Duration::from_millis(1 + self.turns.below(THROTTLE_MS[usize::from(!stands)]));
                     self.active.push((Instant::now() + pause, Undo::Turn(master, !runs, until)));
                 }
             }
