@@ -51,7 +51,6 @@ impl WriteBack {
     pub(in crate::chunkserver) fn schedule(&mut self, cx: &Context, chunk: ChunkId, bytes: u64) {
         let (config, now) = (&cx.setup.config, cx.now);
         let (many, later) = (config.journal_bytes / 4, now + ms(config.lazy_sync_ms));
-
         self.chunks.insert(chunk);
         self.bytes += bytes;
         let due = if self.bytes > many { now } else { later };

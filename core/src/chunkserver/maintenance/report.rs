@@ -50,7 +50,6 @@ pub(in crate::chunkserver) struct Reports {
     scan: Option<Scan>,
     /// The last one of this session.
     number: u64,
-
     /// When directories had changed last, of those in which all was found whole.
     whole: BTreeMap<(u16, u8), u64>,
 }

@@ -91,7 +91,6 @@ pub(in crate::chunkserver) struct Session {
     last_heard: Time,
     /// When the latest message was sent that the master has answered.
     answered: Time,
-
     /// Why the master declined the latest registration, if it did.
     declined: Option<String>,
     /// How many times masters have refused this server since it was registered last.
@@ -467,7 +466,6 @@ impl Session {
         cx.cluster = cluster;
         let now = cx.now;
         self.set_phase(cx, Phase::Open(session));
-
         self.heartbeat = ms(heartbeat_ms.max(1));
         self.block_report = ms(report_ms.max(1));
         self.next_report = now + self.block_report;
@@ -476,7 +474,6 @@ impl Session {
         self.sent.clear();
         self.declined = None;
         self.refusals = 0;
-
         cx.out.note(Level::Info, format!("registered with {cluster} as {}, {session}", cx.server));
         cx.emit(Event::Registered { session });
     }
@@ -486,7 +483,6 @@ impl Session {
         let now = cx.now;
         store.volumes.poll_space(cx);
         store.volumes.adopt_volumes(cx);
-
         let acked = self.sent.front().map_or(self.sequence, |(unanswered, _)| unanswered - 1);
         let late = if self.sequence == 0 { Span::ZERO } else { now.since(self.next_heartbeat) };
         self.sequence += 1;
@@ -496,7 +492,6 @@ impl Session {
             self.sent.pop_front();
         }
         let sequence = self.sequence;
-
         let volumes = store.volume_statuses(cx);
         let traffic = Some(cx.counters.traffic);
         let written = self.obeyed.written_run(&store.volumes);

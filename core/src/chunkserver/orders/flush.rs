@@ -103,7 +103,6 @@ impl Jobs {
         quarantine: &mut Quarantine,
     ) {
         let now = cx.now;
-
         for index in 0..cx.setup.volumes {
             while store.volumes[index].is_ready()
                 && let Some(chunk) = store.flushers[index].start(now)

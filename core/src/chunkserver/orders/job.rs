@@ -206,7 +206,6 @@ macro_rules! tasks {
         pub(super) enum Task {
             $($task($task)),*
         }
-
         impl Task {
             pub(super) fn job(&self) -> &Job {
                 match self {
@@ -214,17 +213,14 @@ macro_rules! tasks {
                 }
             }
         }
-
         impl Deref for Task {
             type Target = dyn Work;
-
             fn deref(&self) -> &Self::Target {
                 match self {
                     $(Task::$task(task) => task),*
                 }
             }
         }
-
         impl DerefMut for Task {
             fn deref_mut(&mut self) -> &mut Self::Target {
                 match self {

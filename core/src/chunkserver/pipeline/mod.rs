@@ -64,7 +64,6 @@ impl Pipelines {
         writer: WriterId,
     ) {
         let (chunk, version, now) = (grant.chunk, grant.version, cx.now);
-
         if let Some(gate) = store.replicas.gate(chunk, version) {
             gate.join(writer, from);
             return;

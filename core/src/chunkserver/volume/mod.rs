@@ -75,7 +75,6 @@ const FILES_OF_CHUNK: u64 = 4;
 pub(super) struct Volume {
     identity: Identity,
     state: VolumeState,
-
     /// Steps of writing the cluster into the identity.
     adopting: Option<Script>,
     /// Why it is out of use, in a word.
@@ -102,7 +101,6 @@ impl Volume {
         Volume {
             identity: Identity::default(),
             state: VolumeState::Starting,
-
             adopting: None,
             fault: VolumeCondition::Failed,
             space: None,
