@@ -1,8 +1,8 @@
 //! The chunkserver: replicas on volumes, the pipeline, copies, scrubbing, reports. It knows chunks, never files.
 //!
 //! [`Chunkserver`] only routes: `machine` passes inputs to components, and `routing` passes events between them. A component owns its
-//! state. Its methods take the [`Context`] and the lower components that they need, and they reach higher ones only by emitting an
-//! [`event::Event`].
+//! state. Its methods take the `Context` and the lower components that they need, and they reach higher ones only by emitting an
+//! `Event`.
 //!
 //! | Layer | Folders |
 //! |---|---|
