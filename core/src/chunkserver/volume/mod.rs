@@ -105,7 +105,6 @@ impl Volume {
         Volume {
             identity: Identity::default(),
             state: VolumeState::Starting,
-
             adopting: None,
             fault: VolumeCondition::Failed,
             space: None,
