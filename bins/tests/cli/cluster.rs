@@ -254,9 +254,10 @@ impl Daemons {
     pub(crate) fn start_with(servers: usize, setting: &str) -> Daemons {
         let home = tempdir().expect("temporary directory");
         // Short intervals: steps that take seconds in production take a fraction of a second here.
+        let chunk_size = if setting.contains("chunk_bytes") { "" } else { ", chunk_bytes: 1048576" };
         let master = format!(
             "tuning: {{ heartbeat_ms: 200, {setting}, block_report_ms: 1000, lease_ms: 1500, startup_grace_ms: 1500, \
-             repair_delay_ms: 300, min_free_bytes: 1048576, chunk_bytes: 1048576 }}\n"
+             repair_delay_ms: 300, min_free_bytes: 1048576{chunk_size} }}\n"
         );
         let server = "media: hdd\ntuning: { reserve_bytes: 1048576, reconnect_ms: 100 }\n";
         home.local("master.yaml", master.as_bytes());

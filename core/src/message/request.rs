@@ -26,7 +26,7 @@ use crate::access::{Role, Secret};
 use crate::id::{
     Address, ChunkId, ChunkVersion, ExclusiveWriter, FileId, ServerId, TrashId, UploadId, WriterId,
 };
-use crate::requests::{CHANGE, Early, READ, REPEATABLE, Requester, Rules, Source, Stale, Subject};
+use crate::requests::{AllowedCallers, CHANGE, Early, READ, REPEATABLE, Rules, Source, Stale, Subject};
 use crate::time::UnixMs;
 
 requests! { $
@@ -421,7 +421,7 @@ requests! { $
     } => {
         rpc: Fsck(FsckRequest) -> FsckReply, fsck_reply { Findings },
         line: ("Fsck after={} limit={limit}", after.map_or(0, |chunk| chunk.0)),
-        rules: Rules { caller: Requester::Root, early: Early::Yes, ..READ },
+        rules: Rules { caller: AllowedCallers::Root, early: Early::Yes, ..READ },
         paths: [],
     }
     /// Lists one page of replicas that the log does not know, because they were written after the backup from
@@ -434,7 +434,7 @@ requests! { $
     } => {
         rpc: ListStrays(ListStraysRequest) -> ListStraysReply, list_strays_reply { Strays },
         line: ("ListStrays after={} limit={limit}", after.map_or(0, |chunk| chunk.0)),
-        rules: Rules { caller: Requester::Root, early: Early::Yes, ..READ },
+        rules: Rules { caller: AllowedCallers::Root, early: Early::Yes, ..READ },
         paths: [],
     }
     /// Atomically renames a finished file and sets its object metadata, which Cairn does not interpret. If
@@ -493,7 +493,7 @@ requests! { $
     } => {
         rpc: Invite(InviteRequest) -> InviteReply, invite_reply { Done },
         line: ("Invite {role} {name:?}"),
-        rules: Rules { caller: Requester::Members, early: Early::UnlessOutdated, ..CHANGE },
+        rules: Rules { caller: AllowedCallers::Members, early: Early::UnlessOutdated, ..CHANGE },
         paths: [],
     }
     /// Redeems an invitation and registers the caller's key. Unauthenticated peers may send this. →
@@ -521,7 +521,7 @@ requests! { $
     } => {
         rpc: Revoke(RevokeRequest) -> RevokeReply, revoke_reply { Done },
         line: ("Revoke {name:?}"),
-        rules: Rules { caller: Requester::Members, ..CHANGE },
+        rules: Rules { caller: AllowedCallers::Members, ..CHANGE },
         paths: [],
     }
     /// Lists one page of principals in name order. The first page includes the valid invitations. Root sees
@@ -603,7 +603,7 @@ requests! { $
     } => {
         rpc: ListParts(ListPartsRequest) -> ListPartsReply, list_parts_reply { Parts },
         line: ("ListParts after={}", after.map_or(0, |place| place.file.0)),
-        rules: Rules { caller: Requester::Root, ..READ },
+        rules: Rules { caller: AllowedCallers::Root, ..READ },
         paths: [],
     }
     /// Requests that compaction run soon, for callers that may not run it themselves. → [`MasterReply::Done`]
@@ -623,7 +623,7 @@ requests! { $
     } => {
         rpc: ListScattered(ListScatteredRequest) -> ListPartsReply, list_parts_reply { Parts },
         line: ("ListScattered from={}", from.map_or(0, |place| place.file.0)),
-        rules: Rules { caller: Requester::Root, ..READ },
+        rules: Rules { caller: AllowedCallers::Root, ..READ },
         paths: [],
     }
     /// Returns the attributes of a file by id, without its path. → [`MasterReply::Status`]
@@ -855,7 +855,7 @@ requests! { $
     } => {
         rpc: FindUsers(FindUsersRequest) -> FindUsersReply, find_users_reply { Users },
         line: ("FindUsers {chunk}"),
-        rules: Rules { caller: Requester::Root, ..READ },
+        rules: Rules { caller: AllowedCallers::Root, ..READ },
         paths: [],
     }
     /// Estimates the space that deleting some snapshots of a directory would free. This scans all files. →

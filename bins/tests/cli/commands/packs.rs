@@ -112,3 +112,11 @@ fn wait_covers_the_open_pack_of_an_ended_writer_and_explains_the_rest() {
     // A file in the trash does not block encoding, and no chunk is left open.
     assert_eq!(shown["coded_bytes"].as_u64().unwrap() + short + unmatched, 52 * LENGTH as u64, "{shown}");
 }
+
+#[test]
+fn small_files_larger_than_the_default_chunk_size_are_stored() {
+    let cluster = Daemons::start_with(3, "chunk_bytes: 32768");
+    cluster.cairn(&["mkdir", "/plain"]).ok();
+    store_in_turns(&cluster, &["/plain"], 8);
+    assert_intact(&cluster, &paths("/plain", 0..8));
+}

@@ -35,6 +35,8 @@ pub(in crate::client) struct Draft {
     options: StorageOptions,
     data: Vec<Bytes>,
     length: u64,
+    /// The length at which the file becomes an upload: a packed file must fit into one record of the pack.
+    limit: u64,
     /// Set while the file is being converted to an upload: the calls received since then.
     asked: Option<Vec<DeferredCall>>,
 }
@@ -60,6 +62,8 @@ impl Client {
         if options.durability != Durability::Sync || !self.has_pack(now, identity, options, fx) {
             return false;
         }
+        let packs = self.packs.packs.values().filter(|pack| pack.options == options);
+        let limit = packs.filter_map(|pack| pack.open).map(|open| open.record_bytes).fold(SMALL, u64::min);
         let path = path.clone();
         let (data, asked, pack_key) = (Vec::new(), None, None);
         let draft = Draft {
@@ -71,6 +75,7 @@ impl Client {
             options,
             data,
             length: 0,
+            limit,
             asked,
         };
         self.request_directory_key(now, &draft, fx);
@@ -117,11 +122,7 @@ impl Client {
         if let Some(asked) = &mut draft.asked {
             return asked.push(DeferredCall::Write(call, data));
         }
-        let max = match draft.options.chunk_bytes {
-            0 => SMALL,
-            chunk_bytes => SMALL.min(chunk_bytes),
-        };
-        if draft.length + data.len() as u64 >= max {
+        if draft.length + data.len() as u64 >= draft.limit {
             reached!("client.draft_grows");
             return self.grow_draft(now, handle, Vec::from([DeferredCall::Write(call, data)]), fx);
         }

@@ -14,7 +14,7 @@ use super::names::namespace::Place;
 use super::names::node::{Directory, Kind, Node};
 use super::names::path::Path;
 use super::names::permission::{self, READ, WRITE};
-use super::names::search_rights::conceal;
+use super::names::search_permission::conceal;
 use crate::error::{MasterError, Reason};
 use crate::id::{FileId, TrashId};
 use crate::master::command::Change;

@@ -10,7 +10,7 @@ use super::names::namespace::{Namespace, ROOT};
 use super::names::node::{Kind, Node};
 use super::names::path::Path;
 use super::names::permission::{self, READ};
-use super::names::search_rights::conceal;
+use super::names::search_permission::conceal;
 use super::snapshots::past::Past;
 use super::{Catalog, ShardRole};
 use crate::access::Tokens;

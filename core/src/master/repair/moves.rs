@@ -125,7 +125,7 @@ impl Repair {
             return false;
         }
         // Charge the bandwidth of both servers.
-        [from.server, to].into_iter().for_each(|end| self.pay(cx, end, sealed.length));
+        [from.server, to].into_iter().for_each(|end| self.charge_bandwidth(cx, end, sealed.length));
         let mover = &mut self.moves;
         mover.moved = mover.moved.saturating_add(sealed.length);
         let timeout = cx.config.repair_timeout_ms.saturating_add(cx.config.dead_after_ms);
@@ -135,7 +135,7 @@ impl Repair {
     }
 
     /// Charges `bytes` of background I/O to a server, which throttles it for the corresponding time.
-    pub(in crate::master) fn pay(&mut self, cx: &Context, server: ServerId, bytes: u64) {
+    pub(in crate::master) fn charge_bandwidth(&mut self, cx: &Context, server: ServerId, bytes: u64) {
         let rate = cx.config.background_bytes_per_second;
         let cost = Span(bytes.saturating_mul(1_000_000).checked_div(rate).unwrap_or(0).saturating_mul(1_000));
         let until = self.moves.busy.entry(server).or_insert(cx.now);

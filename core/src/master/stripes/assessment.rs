@@ -31,7 +31,7 @@ impl Assessment {
     }
 
     /// Ends the pause before the next step for chunks.
-    pub(in crate::master) fn hurry(&mut self, now: Time) {
+    pub(in crate::master) fn prioritize(&mut self, now: Time) {
         self.next_reindex = now;
     }
 

@@ -22,7 +22,7 @@ use crate::master::catalog::names::namespace::NOWHERE;
 use crate::master::catalog::names::node::{Kind, Node};
 use crate::master::catalog::names::path::Path;
 use crate::master::catalog::names::permission;
-use crate::master::catalog::names::search_rights::conceal;
+use crate::master::catalog::names::search_permission::conceal;
 use crate::master::catalog::names::trash::Deleted;
 use crate::master::catalog::snapshots::moves::SnapshotMoves;
 use crate::master::catalog::{Catalog, Event};

@@ -13,7 +13,7 @@ use crate::master::catalog::apply::Plan;
 use crate::master::catalog::changes::Rename;
 use crate::master::catalog::names::path::Path;
 use crate::master::catalog::names::permission::WRITE;
-use crate::master::catalog::names::search_rights::conceal;
+use crate::master::catalog::names::search_permission::conceal;
 use crate::message::{Identity, MasterReply, Replaces};
 use crate::time::UnixMs;
 use crate::tree::number::key;

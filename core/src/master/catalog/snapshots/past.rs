@@ -12,7 +12,7 @@ use crate::master::catalog::names::namespace::Namespace;
 use crate::master::catalog::names::node::Node;
 use crate::master::catalog::names::path::Path;
 use crate::master::catalog::names::permission::{EXECUTE, READ};
-use crate::master::catalog::names::search_rights::conceal;
+use crate::master::catalog::names::search_permission::conceal;
 use crate::message::{FileStatus, Identity};
 
 const BITS: u32 = FileId::SNAPSHOT_BIT;
