@@ -5,7 +5,7 @@ use super::*;
 use scenarios::explain::Run;
 use scenarios::explain::data::{Data, Head};
 use scenarios::explain::filter::{Filter, Unknown};
-use scenarios::explain::fixture::{Step, Tone};
+use scenarios::explain::narrative::{Step, Tone};
 use scenarios::explain::page::page;
 
 fn head() -> Head {

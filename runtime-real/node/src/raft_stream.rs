@@ -54,7 +54,7 @@ impl PeerStreams {
             self.lines.remove(&address);
         }
         let line = self.lines.entry(address.clone()).or_insert_with(|| begin(address, &self.membership));
-        let peer_message = proto::MasterLetter { peer_message: peer_message.into() }.encode_to_vec();
+        let peer_message = proto::MasterLetter { letter: peer_message.into() }.encode_to_vec();
         // If the queue is full, drop the message; it will be sent again.
         let _ = line.queue.try_send(peer_message.into());
     }

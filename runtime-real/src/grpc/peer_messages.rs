@@ -37,7 +37,7 @@ impl ClientStreamingService<Bytes> for Services {
                 let is_long = message.len() > LONG;
                 let peer_message = proto::MasterLetter::decode(message)
                     .map_err(|error| Status::invalid_argument(error.to_string()))?;
-                conn.inbox.message(Peer::Conn(conn.id), Message::Masters(peer_message.peer_message.into()));
+                conn.inbox.message(Peer::Conn(conn.id), Message::Masters(peer_message.letter.into()));
                 if is_long {
                     let _ = conn.inbox.handled().await;
                 }

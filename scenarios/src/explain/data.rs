@@ -10,7 +10,7 @@ use runtime_sim::record::{Part, TraceEventId, What};
 use serde::Serialize;
 
 use super::Run;
-use super::fixture::{Step, count, story};
+use super::narrative::{Step, count, story};
 use super::promise::promise;
 use super::words::words;
 use crate::plan::Plan;

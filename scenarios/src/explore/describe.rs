@@ -117,7 +117,8 @@ impl Explorer {
                 match old.iter().position(|known| *known == request) {
                     Some(known) => drop(old.remove(known)),
                     None => {
-                        drop(write!(text, "\n        {} issues the disk operation {request}", self.name(at)))
+                        let _ =
+                            write!(text, "\n        {} issues the disk operation {request}", self.name(at));
                     }
                 }
             }

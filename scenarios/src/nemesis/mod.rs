@@ -15,7 +15,7 @@ mod target;
 pub use cue::{Cue, CueWatcher};
 pub(crate) use disk::{hang_lists, hide_volume, is_hidden, restore as restore_disks};
 pub use fault::Fault;
-pub(crate) use schedule::schedule;
+pub(crate) use schedule::chaos;
 pub use target::Target;
 
 use cairn_core::client::ClientRequest;

@@ -17,6 +17,8 @@ use crate::process;
 
 /// The timeout for the root's attributes and for `statfs`: `df` queries all mounts and must not hang.
 pub(super) const FAST_FAIL_TIMEOUT: Duration = Duration::from_secs(3);
+/// The kernel reports only the first signal of a call, and not which one, so the thread is polled after that.
+const SIGNAL_POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 /// The result of a request to the cluster.
 pub(super) type Answer<T> = std::result::Result<T, ClientError>;

@@ -131,7 +131,7 @@ fn is_served(at: &Path, source: &str) -> Result<bool> {
 }
 
 /// Opens the log file of a background mount.
-fn log_of(args: &MountArgs, options: &MountOptions, at: &Path) -> Result<File> {
+fn log_of(args: &MountArgs, options: &cairn_mount::MountOptions, at: &Path) -> Result<File> {
     if args.log.is_none()
         && options.mode == cairn_mount::CommitMode::WriteBack
         && std::env::var_os(BACKGROUND_VAR).is_some()
