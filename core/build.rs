@@ -1,4 +1,4 @@
-//! Collects the names of all coverage marks (`src/mark.rs`) from the source, so that each name is written
+//! Collects the names of all coverage marks (`src/coverage.rs`) from the source, so that each name is written
 //! only where it is reached.
 
 #![allow(

@@ -28,7 +28,6 @@ pub struct Entry {
 /// The election state that a master must persist: its current term and its vote in that term.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
 pub struct Ballot {
-    /// The current term.
     pub term: u64,
     /// The master voted for; 0 for none.
     pub vote: u64,
@@ -114,7 +113,6 @@ pub struct Trust {
 /// This master's view of the leadership and of its own log.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
 pub struct Standing {
-    /// The current term.
     pub term: u64,
     /// The id of the leader, or 0 if none is known.
     pub leader: u64,

@@ -41,7 +41,6 @@ impl fmt::Display for DiskPath {
     }
 }
 
-/// A disk operation.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub enum DiskRequest {
     /// Creates a directory and any missing parents; succeeds if it exists. → [`DiskOk::Done`]
@@ -81,12 +80,7 @@ pub enum DiskRequest {
         length: u64,
     },
     /// Renames within one volume, replacing the target atomically. → [`DiskOk::Done`]
-    Rename {
-        /// The old name.
-        from: DiskPath,
-        /// The new name.
-        to: DiskPath,
-    },
+    Rename { from: DiskPath, to: DiskPath },
     /// Removes a file. → [`DiskOk::Done`]; a missing file is [`DiskError::NotFound`].
     Remove(DiskPath),
     /// Makes names created, renamed or removed in this directory durable. → [`DiskOk::Done`]
@@ -122,7 +116,6 @@ impl DiskRequest {
     }
 }
 
-/// A directory's entry.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct Entry {
     /// Its name within the directory.
@@ -159,7 +152,6 @@ pub enum DiskOk {
 /// Why an operation failed.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize, thiserror::Error)]
 pub enum DiskError {
-    /// No such file.
     #[error("no such file")]
     NotFound,
     /// The file system is full.

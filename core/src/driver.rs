@@ -21,7 +21,7 @@ pub trait Environment<M: Machine> {
     fn perform(&mut self, effects: &mut Effects<M::Response>, machine: &M);
 }
 
-/// What the mailbox yields.
+/// An item from the mailbox.
 #[derive(Debug)]
 pub enum Next<Q> {
     /// An input arrived.

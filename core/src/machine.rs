@@ -46,12 +46,7 @@ pub enum Input<Q> {
     /// The time named by [`Machine::next_wake`] has come. May come early or late.
     Wake,
     /// A message arrived.
-    Message {
-        /// The sending peer.
-        from: Peer,
-        /// The received message.
-        message: Message,
-    },
+    Message { from: Peer, message: Message },
     /// A disk operation completed.
     DiskDone {
         /// The operation, as named in [`Effect::Disk`].
@@ -87,7 +82,6 @@ pub enum Input<Q> {
 pub enum Effect<R> {
     /// Send a message. Lost silently if the connection breaks; the machine then gets [`Input::PeerLost`].
     Send {
-        /// The receiving peer.
         to: Peer,
         /// The message to send.
         message: Message,
@@ -156,12 +150,10 @@ impl<R> Default for Effects<R> {
 }
 
 impl<R> Effects<R> {
-    /// Adds an effect.
     pub fn push(&mut self, effect: Effect<R>) {
         self.queue.push(effect);
     }
 
-    /// Sends a message.
     pub fn send(&mut self, to: Peer, message: impl Into<Message>) {
         self.push(Effect::Send { to, message: message.into() });
     }

@@ -22,7 +22,6 @@ pub const MAX_BATCH: u64 = 16 * 1024 * 1024;
 pub struct Payload {
     /// The offset of the first byte in the chunk.
     pub offset: u64,
-    /// The data itself.
     pub bytes: Bytes,
     /// CRC32 (IEEE) of each piece, in order; one for each of [`pieces`].
     pub crcs: Vec<u32>,

@@ -25,7 +25,6 @@ pub struct Metric {
     pub kind: MetricKind,
     /// The description, as one sentence.
     pub help: String,
-    /// The current value.
     pub value: f64,
 }
 

@@ -11,7 +11,6 @@ use crate::node::NodeIx;
 /// A connection id, never reused within a run.
 pub(crate) type LinkId = u64;
 
-/// A scheduled event.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Event {
     /// The oldest in-flight message from end `from` of the connection arrives.

@@ -25,14 +25,12 @@ pub struct Outcome<T> {
     pub simulated: Span,
     /// The CPU time of the run.
     pub cpu: Duration,
-    /// The injected faults.
     pub faults: FaultCounts,
 }
 
 /// A panic in a state machine, a checker or the test.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Failure {
-    /// The panic message.
     pub message: String,
     /// `file:line` where it was raised.
     pub location: String,
@@ -68,15 +66,12 @@ macro_rules! counts {
 }
 
 counts! {
-    /// Processes killed.
     kills = "kills",
     /// Kills and power cuts that happened at a crash point, after a counted disk operation.
     crash_points = "crash points",
     /// Machines that lost power.
     power_cuts = "power cuts",
-    /// Processes restarted.
     restarts = "restarts",
-    /// Processes paused.
     pauses = "pauses",
     /// Processes made slow.
     slowdowns = "slowdowns",
@@ -84,7 +79,6 @@ counts! {
     clock_jumps = "clock jumps",
     /// Connections broken while both processes were running.
     resets = "resets",
-    /// Partitions created.
     partitions = "partitions",
     /// Connections that stalled while others worked.
     stalls = "stalls",

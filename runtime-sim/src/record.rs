@@ -131,7 +131,6 @@ pub enum Part {
 /// The current fault conditions, sampled whenever the world may have changed.
 pub(crate) type Conditions = BTreeMap<(NodeNumber, Part), String>;
 
-/// Builds a `Record`.
 #[derive(Debug, Default)]
 pub(crate) struct Recorder {
     record: Record,
@@ -222,7 +221,6 @@ impl Recorder {
         }
     }
 
-    /// Records a violation.
     pub(crate) fn broken(&mut self, at: Time, checker: &str, text: &str, line: Range<usize>) {
         let what = What::Broken { checker: checker.to_owned(), text: text.to_owned() };
         self.push(at, None, self.current, what, line);

@@ -117,7 +117,6 @@ impl Trace {
         }
     }
 
-    /// Records a violation.
     pub(crate) fn broken(&mut self, now: Time, checker: &str, text: &str) {
         let line = self.write(now, "world", format_args!("! invariant violated: {checker}: {text}"));
         if let Some(recorder) = &mut self.recorder {

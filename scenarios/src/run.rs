@@ -81,7 +81,6 @@ pub struct Figures {
     pub records: u64,
 }
 
-/// Runs a plan.
 pub fn run(plan: &Plan, defect: Option<Defect>, trace: TraceMode) -> Report {
     run_watched(plan, defect, trace, |_| {})
 }

@@ -18,7 +18,6 @@ use crate::{census, parallel};
 /// The parameters of a sweep.
 #[derive(Clone, Copy, Debug)]
 pub struct Sweep {
-    /// The first seed.
     pub first: u64,
     /// The number of seeds.
     pub seeds: u64,

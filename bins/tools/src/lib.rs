@@ -1,7 +1,7 @@
-//! Clusters to try things on: to play with, to measure, and to torment.
+//! Local clusters for development (`cairn dev`), benchmarks (`cairn bench`) and chaos runs (`cairn chaos`).
 //!
-//! The entry points return boxed futures. The compiler generates the code of an `async fn` in the crate that awaits it, so without the box all of
-//! this crate would be compiled as a part of the `cairn` binary.
+//! The entry points return boxed futures. The compiler generates the code of an `async fn` in the crate that
+//! awaits it, so without the box all of this crate would be compiled as a part of the `cairn` binary.
 
 mod args;
 mod bench;

@@ -44,7 +44,6 @@ pub struct Ticket {
 /// One shard of a [`Ticket`].
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct TicketShard {
-    /// The shard's chunk.
     pub chunk: ChunkId,
     /// Its sealed version.
     pub version: ChunkVersion,

@@ -1,4 +1,6 @@
-//! What every component gets with each call: settings, identity, time, the outbox and counters. It holds no replica, volume or job.
+//! The context that every component gets with each call: settings, identity, time, the outbox and counters.
+//!
+//! It holds no replica, volume or job.
 
 use alloc::vec::Vec;
 use core::hash::{Hash, Hasher};

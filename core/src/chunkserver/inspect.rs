@@ -55,7 +55,7 @@ pub struct OpenReplica {
 /// session id may still change.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Glance {
-    /// 0 before the volumes' identities are read.
+    /// The chunkserver's id, or 0 until the volumes' identities have been read.
     pub server: ServerId,
     /// Every volume has either recovered or failed.
     pub has_recovered: bool,

@@ -66,7 +66,6 @@ pub(super) struct Reader {
 }
 
 impl Client {
-    /// Creates a client.
     pub fn new(setup: ClientSetup) -> Client {
         let mut rng = Rng::stream(setup.seed, "client");
         let client = ClientId(rng.u64());

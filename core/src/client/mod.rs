@@ -61,7 +61,6 @@ pub enum ClientRequest {
     Master(MasterRequest),
     /// Starts writing a new file, which appears at [`ClientRequest::Close`]. → [`ClientResponse::Created`]
     Create {
-        /// The file's path.
         path: String,
         /// Whether to replace an existing file on close.
         replace: bool,
@@ -100,10 +99,7 @@ pub enum ClientRequest {
         handle: HandleId,
     },
     /// Opens a file for reading. → [`ClientResponse::Opened`]
-    Open {
-        /// The file's path.
-        path: String,
-    },
+    Open { path: String },
     /// Reads a range, in parallel across chunks and replicas, each byte verified. → [`ClientResponse::Data`]
     Read {
         /// From `Opened`.
@@ -125,7 +121,6 @@ pub enum ClientRequest {
     },
     /// Opens a file for appends. → [`ClientResponse::Appending`]
     OpenAppend {
-        /// The file's path.
         path: String,
         /// Whether to create the file, and whether access is exclusive.
         mode: AppendMode,
@@ -195,7 +190,6 @@ pub enum FileEdit {
     Grow {
         /// The file's last known length.
         from: u64,
-        /// The new length.
         length: u64,
     },
     /// Applies the other edits only while this pack exists: see [`Edit::Guard`](crate::message::Edit::Guard).
@@ -204,13 +198,9 @@ pub enum FileEdit {
         holder: FileId,
     },
     /// Truncates the file to at most `length`.
-    Cut {
-        /// The new length.
-        length: u64,
-    },
+    Cut { length: u64 },
     /// Creates a file with these contents. It must be the only edit in its call.
     Make {
-        /// The file's path.
         path: String,
         /// Whether to replace an existing file.
         replace: bool,
@@ -219,7 +209,7 @@ pub enum FileEdit {
         /// The complete contents.
         data: Bytes,
     },
-    /// Relocates bytes without changing them: see [`clean`]. Requires root.
+    /// Relocates bytes without changing them: see [`compaction`]. Requires root.
     Move {
         /// The file offset of the bytes.
         offset: u64,
@@ -320,7 +310,7 @@ pub enum ClientResponse {
     Data(Vec<Bytes>),
     /// The age of the oldest such response in milliseconds, if there was one.
     Age(Option<u64>),
-    /// See [`DelegationCall::Poll`](crate::mount::LoanCall::Poll).
+    /// See [`DelegationCall::Poll`](crate::mount::DelegationCall::Poll).
     Queue(crate::mount::QueueReport),
 }
 

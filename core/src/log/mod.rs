@@ -34,7 +34,7 @@ pub fn number_in(name: &str, prefix: &str, suffix: &str) -> Option<u64> {
     (digits.len() == 20).then(|| digits.parse().ok()).flatten()
 }
 
-/// What a log file is for.
+/// The purpose of a log file.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum LogKind {
     /// The master's operation log; owned by a cluster.
@@ -46,7 +46,7 @@ pub enum LogKind {
 /// The header of a log file.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct FileHeader {
-    /// What the file is for.
+    /// The purpose of the file.
     pub kind: LogKind,
     /// Cluster id or volume id.
     pub owner: u64,

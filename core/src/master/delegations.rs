@@ -57,7 +57,7 @@ struct Wanted {
     is_ending: bool,
 }
 
-/// What the leader knows about its own availability to holders.
+/// The leader's view of its own availability to holders.
 #[derive(Clone, Debug, Default)]
 struct Availability {
     last_message: Time,

@@ -247,10 +247,10 @@ impl ReplicaDeletion {
         }
     }
 
-    /// The orders are in the log, and all that was decided with them is applied: those that still hold are sent. What they name counts no more from
-    /// here on.
+    /// Sends the drop orders that are still valid, once they are committed and all changes committed with
+    /// them are applied. From then on, the dropped replicas no longer count.
     ///
-    /// Returns whether there were any.
+    /// Returns whether any orders were pending.
     pub(super) fn send_committed(
         &mut self,
         cx: &Context,

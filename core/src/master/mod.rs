@@ -1,7 +1,7 @@
 //! The master: the logged catalog, and volatile state such as replica locations.
 //!
-//! Changes go one way: check → propose → durable → apply → reply. What is volatile is rebuilt from registrations and
-//! reports after a start. Read `machine/mod.rs` first.
+//! Every change takes the same path: check → propose → durable → apply → reply. After a start, the master
+//! rebuilds its volatile state from registrations and block reports. Read `machine/mod.rs` first.
 
 mod access;
 mod balance;

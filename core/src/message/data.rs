@@ -38,7 +38,6 @@ pub enum AppendMessage {
     Data {
         /// The chunk being written.
         chunk: ChunkId,
-        /// The version granted.
         version: ChunkVersion,
         /// The id of the writer.
         writer: WriterId,
@@ -53,7 +52,6 @@ pub enum AppendMessage {
     Ready {
         /// The chunk being written.
         chunk: ChunkId,
-        /// The granted version.
         version: ChunkVersion,
         /// The READY lengths in bytes. 0 for replicas that have not reported yet.
         ends: Vec<u64>,
@@ -62,7 +60,6 @@ pub enum AppendMessage {
     Committed {
         /// The chunk being written.
         chunk: ChunkId,
-        /// The granted version.
         version: ChunkVersion,
         /// Committed length in bytes.
         end: u64,
@@ -75,7 +72,6 @@ pub enum AppendMessage {
     Failed {
         /// The chunk being written.
         chunk: ChunkId,
-        /// The granted version.
         version: ChunkVersion,
         /// The server where it failed.
         server: ServerId,
@@ -102,7 +98,6 @@ pub enum AppendMessage {
     Batch {
         /// The chunk being written.
         chunk: ChunkId,
-        /// The version granted.
         version: ChunkVersion,
         /// The id of the writer.
         writer: WriterId,
@@ -120,7 +115,6 @@ pub enum AppendMessage {
     Merged {
         /// The chunk being written.
         chunk: ChunkId,
-        /// The version granted.
         version: ChunkVersion,
         /// Numbered by the primary: 1, 2, 3, …
         record: u64,
@@ -135,7 +129,6 @@ pub enum AppendMessage {
     Placed {
         /// The chunk being written.
         chunk: ChunkId,
-        /// The granted version.
         version: ChunkVersion,
         /// The batch and its end offset.
         mark: WriterMark,
@@ -144,7 +137,6 @@ pub enum AppendMessage {
     Declined {
         /// The chunk being written.
         chunk: ChunkId,
-        /// The granted version.
         version: ChunkVersion,
         /// The id of the writer.
         writer: WriterId,
@@ -202,7 +194,6 @@ pub enum ReadMessage {
         offset: u64,
         /// Bytes wanted, at most [`crate::payload::MAX_PAYLOAD`].
         length: u32,
-        /// The access token.
         token: Option<Token>,
     },
     /// A long poll at the primary of a file's tail. The primary responds as soon as data beyond `offset` is
@@ -218,7 +209,6 @@ pub enum ReadMessage {
         offset: u64,
         /// The maximum number of bytes, at most [`crate::payload::MAX_PAYLOAD`].
         length: u32,
-        /// The access token.
         token: Option<Token>,
     },
     /// Returns exactly the requested bytes, verified against their stored checksums, or an error.

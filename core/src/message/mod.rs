@@ -51,7 +51,6 @@ pub enum Message {
         /// Allows a follower to serve a read from metadata up to this old, or of any age with [`ANY_AGE`].
         /// With 0, only the leader may respond.
         stale_ms: u64,
-        /// The request itself.
         body: MasterRequest,
     },
     /// Master to client.

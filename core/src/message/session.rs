@@ -267,12 +267,12 @@ pub enum ToServer {
     /// The registration is permanently rejected, for example for another cluster's volumes or a duplicate
     /// server id. The daemon exits with this reason.
     Refused {
-        /// One sentence that says what to do.
+        /// A message that tells the operator what to do.
         reason: String,
     },
     /// The registration is rejected for now. The chunkserver should retry later or try another master.
     Declined {
-        /// One sentence that says what to do.
+        /// A message that tells the operator what to do.
         reason: String,
     },
     /// The response to `Heartbeat`. It renews the lease: primaries may commit for `lease_ms` from the time
@@ -351,7 +351,7 @@ pub enum ToServer {
     /// Make a replica of a sealed chunk from another server's: stage, sync, read back, adopt. Replaces a damaged, stale or
     /// unsealed one, which goes to quarantine.
     Copy {
-        /// What to copy; adopted only on a match of version, length and checksum (rule 16).
+        /// The chunk to copy. The copy is adopted only if its version, length and checksum match (rule 16).
         sealed: SealedChunk,
         /// The chunkservers that hold the chunk, best first.
         sources: Vec<Address>,

@@ -410,7 +410,7 @@ pub struct Finding {
     pub tolerance: Option<FaultTolerance>,
 }
 
-/// What can be wrong with a chunk.
+/// A problem with a chunk.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 #[non_exhaustive]
 pub enum Problem {

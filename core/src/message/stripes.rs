@@ -101,7 +101,7 @@ pub struct FaultTolerance {
 #[derive(Clone, Debug, Default, PartialEq, Hash, Serialize, Deserialize)]
 #[cfg_attr(not(feature = "building"), non_exhaustive)]
 pub struct StripeRisk {
-    /// How many there are.
+    /// The number of these stripes.
     pub stripes: u64,
     /// The bytes of their data chunks.
     pub bytes: u64,

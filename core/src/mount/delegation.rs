@@ -41,7 +41,7 @@ const FIRST_INTERNAL_CALL: u64 = 1 << 62;
 const RENEW_INTERVAL: Span = Span::from_ms(100);
 
 /// How long the mount serves from memory after it sent a renewal. The master waits for
-/// [`DELEGATION_TIMEOUT`](crate::message::LOAN_SILENCE) after it received one.
+/// `DELEGATION_TIMEOUT` after it received one.
 const RENEWAL_TTL: Span = Span::from_ms(8_000);
 
 /// Delegations are returned after this long without a change.
@@ -483,7 +483,7 @@ impl Delegated {
     }
 }
 
-/// What a clock shows by now, given one reading and the time of that reading.
+/// Extrapolates a clock to `now` from one reading and the time of that reading.
 fn advanced((shown, heard): (UnixMs, Time), now: Time) -> UnixMs {
     UnixMs(shown.0.saturating_add(now.since(heard).as_ms()))
 }

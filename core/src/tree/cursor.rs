@@ -35,7 +35,6 @@ impl<'a> Cursor<'a> {
         cursor
     }
 
-    /// The next entry.
     #[expect(clippy::should_implement_trait, reason = "the key lives in the cursor")]
     pub fn next(&mut self) -> Option<(&[u8], &'a [u8])> {
         loop {

@@ -62,7 +62,7 @@ impl Default for Tree {
 }
 
 impl Tree {
-    /// How many entries there are.
+    /// Returns the number of entries.
     pub fn len(&self) -> u64 {
         self.len
     }

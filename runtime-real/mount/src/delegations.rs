@@ -1,4 +1,5 @@
-//! Calls of a mount to the [delegation state machine](cairn_core::mount::Lent) in its client. Outside write-back mode each one returns at once.
+//! Calls of a mount to the [delegation state machine](cairn_core::mount::Delegated) in its client.
+//! Outside write-back mode each one returns at once.
 
 use std::time::{Duration, SystemTime};
 

@@ -403,7 +403,6 @@ impl Files {
         self.free(number);
     }
 
-    /// Closes a handle.
     pub(crate) fn close(&self, id: u64) {
         let Some(closed) = locked(&self.handles).remove(&id) else { return };
         let (number, mut by_file) = (closed.file.number, locked(&self.by_file));

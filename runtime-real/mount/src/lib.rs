@@ -95,9 +95,7 @@ pub enum MountError {
     /// The kernel rejected the mount.
     #[error("{}: {error}{hint}", .at.display())]
     Kernel {
-        /// The mount point.
         at: PathBuf,
-        /// The underlying error.
         error: std::io::Error,
         /// A suggested remedy, or an empty string.
         hint: &'static str,

@@ -58,7 +58,7 @@ mod avx2 {
         let [lower, upper] = &PRODUCTS[usize::from(factor)];
         let (lower, upper, half) = (load(lower), load(upper), _mm256_set1_epi8(0x0f));
         for (sum, bytes) in sums.iter_mut().zip(wide) {
-            // `GfKernel::gf_simd` alternates between its inputs one stride at a time, which defeats the hardware
+            // `GfKernel::sum` alternates between its inputs one stride at a time, which defeats the hardware
             // prefetcher. Prefetching the next stride doubles the speed. A prefetch is only a hint, so any
             // address is allowed.
             _mm_prefetch::<_MM_HINT_T1>(bytes.as_ptr().wrapping_add(STRIDE).cast());

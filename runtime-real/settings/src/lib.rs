@@ -199,7 +199,6 @@ pub struct CommonOptions<'a> {
     pub insecure_any_interface: &'a mut bool,
     /// The format of log lines.
     pub log_format: &'a mut LogFormat,
-    /// The log filter.
     pub log_filter: &'a mut String,
 }
 

@@ -43,7 +43,6 @@ pub(crate) struct PortAuth {
     pub(crate) closed: bool,
 }
 
-/// An admitted connection.
 pub(crate) struct Admitted {
     stream: Stream,
     caller: Caller,

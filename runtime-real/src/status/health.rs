@@ -260,9 +260,7 @@ pub fn headline(status: &ClusterStatus, health: Health) -> String {
         }
         Health::Waiting => format!("WAITING: {}", outlook(lacking)),
         Health::AtRisk => format!("AT RISK: {}", outlook(lacking)),
-        Health::Assessing => {
-            "CHECKING: the master is computing the fault tolerance of erasure-coded data".to_owned()
-        }
+        Health::Assessing => "CHECKING: the master is computing the fault tolerance of cold data".to_owned(),
         Health::Silent => {
             let left = |server: &ServerStatus| status.dead_after_ms.saturating_sub(server.last_heartbeat_ms);
             let left = silent(status).map(left).max().unwrap_or(0);

@@ -37,7 +37,7 @@ fn exposure(status: &ClusterStatus) -> Option<String> {
         failures.push(format!("one rack{}", example(risk.fatal_rack.clone().unwrap_or_default())));
     }
     Some(format!(
-        "losing {} can destroy erasure-coded data: {} ({}) at risk",
+        "losing {} can destroy cold data: {} ({}) at risk",
         failures.join(" or "),
         counted(risk.stripes, "stripe"),
         size(risk.bytes)
@@ -119,7 +119,7 @@ mod tests {
         let mut status = with_risk(1, StripeRisk { by_servers: 3, fatal_servers, ..StripeRisk::default() });
         (status.under_replicated, status.next_repair_ms) = (3, Some(890_000));
         let below = "3 chunks below their replication factor";
-        let exposure = "losing 2 more chunkservers (for example b:1, c:1) can destroy erasure-coded data: 3 stripes (12.0 MiB) at risk";
+        let exposure = "losing 2 more chunkservers (for example b:1, c:1) can destroy cold data: 3 stripes (12.0 MiB) at risk";
         let waiting =
             format!("WAITING: {below}; the repair starts in 15 min, unless a:1 returns first; {exposure}");
         assert_eq!(words(&status), ("waiting", waiting));
@@ -131,7 +131,7 @@ mod tests {
     fn a_blocked_rack_risk_is_the_headline_although_no_chunk_is_under_replicated() {
         let (fatal_rack, obstacle) = (Some("a".to_owned()), Some("no room".to_owned()));
         let status = with_risk(2, StripeRisk { by_rack: 3, fatal_rack, obstacle, ..StripeRisk::default() });
-        let said = "AT RISK: losing one rack (for example a) can destroy erasure-coded data: 3 stripes (12.0 MiB) at risk; no room";
+        let said = "AT RISK: losing one rack (for example a) can destroy cold data: 3 stripes (12.0 MiB) at risk; no room";
         assert_eq!(words(&status), ("at-risk", said.to_owned()));
     }
 

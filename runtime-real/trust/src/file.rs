@@ -17,7 +17,6 @@ const VERSION: u32 = 1;
 /// Why a key file cannot be used.
 #[derive(Debug, thiserror::Error)]
 pub enum FileError {
-    /// An I/O error.
     #[error("{}: {error}", path.display())]
     Io { path: PathBuf, error: io::Error },
     /// The file is corrupt or of another kind.

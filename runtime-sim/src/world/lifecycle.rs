@@ -78,7 +78,6 @@ impl World {
         });
     }
 
-    /// Starts a client.
     pub fn start_client(
         &self,
         name: &str,

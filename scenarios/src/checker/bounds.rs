@@ -9,7 +9,6 @@ use super::leaks::is_stray;
 use crate::cluster::Cluster;
 use crate::violation::Violations;
 
-/// The checker's name.
 pub const NAME: &str = "bounds";
 
 /// The client's tables for reads in progress.

@@ -9,7 +9,6 @@ use runtime_sim::World;
 use crate::cluster::lock;
 use crate::violation::Violations;
 
-/// The checker's name.
 pub const NAME: &str = "progress";
 
 /// The time limit for an operation in the absence of faults. It is several times the operation's own

@@ -10,7 +10,6 @@ pub(super) fn root() -> Identity {
     Identity { user: "root".into(), groups: Vec::new() }
 }
 
-/// Returns all snapshots.
 pub(super) fn snapshots(catalog: &Catalog) -> Vec<SnapshotStatus> {
     catalog.list_snapshots(&root(), None, &BTreeMap::new()).unwrap_or_default().0
 }

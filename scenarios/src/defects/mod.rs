@@ -31,7 +31,6 @@ static TEXTS: LazyLock<Vec<Text<'static>>> = LazyLock::new(|| {
 pub struct Defect(u16);
 
 impl Defect {
-    /// Returns all mutants.
     pub fn all() -> impl ExactSizeIterator<Item = Defect> {
         (0..TEXTS.len() as u16).map(Defect)
     }

@@ -15,7 +15,6 @@ pub struct Change<'a> {
     pub file: &'a str,
     /// The lines to replace, whole and without indentation. They must occur exactly once in the file.
     pub old: &'a [&'a str],
-    /// The replacement lines.
     pub new: &'a [&'a str],
 }
 

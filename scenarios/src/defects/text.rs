@@ -27,7 +27,6 @@ pub struct Hunk<'a> {
     pub file: &'a str,
     /// Whole lines without their indentation.
     pub old: Vec<&'a str>,
-    /// The replacement lines.
     pub new: Vec<&'a str>,
 }
 

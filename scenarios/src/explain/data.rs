@@ -146,7 +146,6 @@ fn renumber(run: &Run) -> (Vec<bool>, Vec<u32>) {
 }
 
 impl Data {
-    /// Encodes a run.
     pub fn of(run: &Run, plan: &Plan, head: Head) -> Data {
         let (kept, places) = renumber(run);
         let place = |id: TraceEventId| places.get(id as usize).copied().unwrap_or(0);

@@ -17,9 +17,7 @@ const CLUSTER_WIDE_CHECKERS: [&str; 5] = ["bounds", "convergence", "health", "le
 pub struct Focus {
     /// The event at which the violation was found, or the run's last event.
     pub event: TraceEventId,
-    /// The chunk concerned.
     pub chunk: Option<ChunkId>,
-    /// The file concerned.
     pub file: Option<FileNumber>,
 }
 

@@ -44,7 +44,6 @@ pub struct Run {
 }
 
 impl Run {
-    /// Runs a plan.
     pub fn of(plan: &Plan, defect: Option<Defect>) -> Run {
         let chronicle: Arc<Mutex<Option<Arc<Mutex<Chronicle>>>>> = Arc::default();
         let kept = chronicle.clone();

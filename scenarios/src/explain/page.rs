@@ -13,7 +13,6 @@ const SCRIPTS: [&str; 6] = [
     include_str!("page/main.js"),
 ];
 
-/// Renders the page.
 pub fn page(data: &Data) -> Result<String, serde_json::Error> {
     let json = serde_json::to_string(data)?;
     // Only these characters could end the script element or start a comment in it.

@@ -20,7 +20,6 @@ pub(super) const CHUNK: ChunkId = ChunkId(1);
 /// An invariant violation.
 #[derive(Clone, Debug, PartialEq, Eq, serde::Serialize)]
 pub struct Broken {
-    /// The invariant's name.
     pub invariant: &'static str,
     /// The values that violate it.
     pub text: String,

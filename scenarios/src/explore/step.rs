@@ -59,7 +59,7 @@ pub(super) struct Explorer {
 }
 
 impl Explorer {
-    /// How many servers there are.
+    /// Returns the number of chunkservers.
     pub(super) fn servers(&self) -> usize {
         usize::from(self.scope.replication + self.scope.spares)
     }

@@ -53,7 +53,6 @@ impl Explorer {
         fates
     }
 
-    /// Takes a step.
     pub(super) fn take(&mut self, state: &State, step: Step) -> Next {
         let mut next = state.clone();
         let event = self.begin_step(&mut next, &step);

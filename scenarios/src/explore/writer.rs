@@ -203,7 +203,6 @@ impl Writer {
         sends
     }
 
-    /// Handles a message.
     pub(super) fn on_message(&mut self, message: &Message) -> Vec<(Peer, Message)> {
         match message {
             Message::Append(AppendMessage::Committed { end, .. }) => self.acked = self.acked.max(*end),

@@ -27,9 +27,7 @@ const ROUNDS: usize = 12;
 /// A generated one-line mutant.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 pub struct Mistake {
-    /// The source file.
     pub file: String,
-    /// The line number.
     pub line: usize,
     /// The original line.
     pub old: String,

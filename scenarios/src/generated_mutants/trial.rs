@@ -20,7 +20,6 @@ const MEMORY_MAX: u64 = 8 << 20;
 /// Settings for testing mutants.
 #[derive(Clone, Copy, Debug)]
 pub struct Trial {
-    /// The first seed.
     pub first: u64,
     /// Maximum number of runs per mutant.
     pub seeds: u64,

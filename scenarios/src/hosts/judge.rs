@@ -157,7 +157,7 @@ impl Judge {
         }
     }
 
-    /// Finds all worlds anew, with every delay and loss that may have begun before the call `now`.
+    /// Recomputes all worlds, with every delay and loss that may have begun before the call `now`.
     fn recompute(&mut self, now: usize) -> Result<(), String> {
         let first = BTreeSet::from([World::default()]);
         self.worlds =

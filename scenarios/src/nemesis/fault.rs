@@ -334,7 +334,6 @@ impl Fault {
         self.targets().first().copied().unwrap_or(&Target::Master)
     }
 
-    /// Returns all targets.
     pub fn targets(&self) -> Vec<&Target> {
         named!(self)
     }

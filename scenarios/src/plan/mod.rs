@@ -33,7 +33,6 @@ use crate::workload::shared::{self, Sharing};
 pub struct Plan {
     /// The seed that generated the plan. It also determines the simulated world's own randomness.
     pub seed: u64,
-    /// The fault profile.
     pub profile: Profile,
     pub shape: Shape,
     /// Each user's steps: first the users of home directories, then the users of the shared directory, and

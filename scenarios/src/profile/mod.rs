@@ -22,7 +22,6 @@ use crate::nemesis::{Fault, Target};
 use crate::plan::Injection;
 use crate::shape::Shape;
 
-/// A fault profile.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum Profile {

@@ -31,7 +31,6 @@ pub struct Limits {
     pub jobs: usize,
 }
 
-/// A progress report.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Progress {
     /// Runs so far.

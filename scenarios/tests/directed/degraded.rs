@@ -43,7 +43,7 @@ async fn store_stripe(stage: &Stage, data_shards: u64) -> (Content, Vec<String>)
             );
         }
     }
-    panic!("/f is not erasure-coded: {:?}", stage.status().await.cold);
+    panic!("/f is not encoded: {:?}", stage.status().await.cold);
 }
 
 async fn first_extent(stage: &Stage) -> ExtentPlan {

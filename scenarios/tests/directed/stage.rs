@@ -146,7 +146,6 @@ impl Stage {
         self.perform(&Operation::put(path, content, true, 16_384, storage())).await
     }
 
-    /// Reads a file.
     pub(crate) async fn get(&self, path: &str) -> Outcome {
         self.perform(&Operation::Get { path: path.into() }).await
     }
@@ -230,7 +229,6 @@ impl Stage {
         }
     }
 
-    /// Closes a file.
     pub(crate) async fn close(&self, handle: HandleId) {
         self.call(ClientRequest::Close { handle }).await;
     }

@@ -4,7 +4,7 @@
 //! [`generate::steps`] generates a user's operations, [`perform::perform`] executes them through any
 //! [`perform::Caller`], [`model::Model`] checks each outcome, and the [`checker`]s inspect the final state.
 //! Concurrent operations on [`shared`] names are checked for [`linearizability`]. The POSIX workload,
-//! [`desk`], has its own model.
+//! [`posix`], has its own model.
 
 pub mod appending;
 pub mod checker;

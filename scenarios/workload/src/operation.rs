@@ -59,16 +59,26 @@ pub enum Operation {
         politely: bool,
     },
     /// Reads a whole file.
-    Get { path: String },
+    Get {
+        path: String,
+    },
     /// Reads a whole file of another user, which may be changing concurrently.
-    Peek { path: String },
+    Peek {
+        path: String,
+    },
     /// Reads a range.
-    GetRange { path: String, offset: u64, length: u32 },
+    GetRange {
+        path: String,
+        offset: u64,
+        length: u32,
+    },
     /// Fetches attributes.
-    Stat { path: String },
-    /// Lists a directory.
-    List { path: String },
-    /// Creates a directory.
+    Stat {
+        path: String,
+    },
+    List {
+        path: String,
+    },
     Mkdir {
         path: String,
         /// Create missing parents, and succeed if the directory exists.
@@ -95,7 +105,9 @@ pub enum Operation {
         recursive: bool,
     },
     /// Stats a file, and deletes it only if it has not been replaced since.
-    DeleteSeen { path: String },
+    DeleteSeen {
+        path: String,
+    },
     /// Opens a shared log file, appends records, and closes it.
     Append {
         /// The file, which is created if it is missing.
@@ -112,9 +124,13 @@ pub enum Operation {
         alone: bool,
     },
     /// Reads a shared log file.
-    ReadLog { path: String },
+    ReadLog {
+        path: String,
+    },
     /// Restores what was most recently deleted from `path`.
-    Restore { path: String },
+    Restore {
+        path: String,
+    },
     /// An operation of the POSIX workload, which only an [`Editor`](crate::posix::act::Editor) can perform.
     #[serde(rename = "deed")]
     PosixOp(PosixOp),

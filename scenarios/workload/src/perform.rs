@@ -46,7 +46,6 @@ pub(crate) struct NewFile<'a> {
     pub(crate) storage: Storage,
 }
 
-/// Executes `operation`.
 pub async fn perform(client: &impl Caller, operation: &Operation) -> Outcome {
     match operation {
         Operation::Put { path, content, replace, piece, storage } => {

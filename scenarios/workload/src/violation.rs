@@ -10,7 +10,6 @@ use serde::{Deserialize, Serialize};
 
 use crate::invariant::{Invariant, watched_by};
 
-/// One invariant violation.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Violation {
     /// The name of the checker that found it.
@@ -56,7 +55,6 @@ impl fmt::Debug for Found {
 }
 
 impl Violations {
-    /// Records a violation.
     pub fn add(&self, checker: &str, text: impl Into<String>) {
         let mut found = self.lock();
         if found.heeded.is_some_and(|heeded| !heeded.contains(&checker)) {

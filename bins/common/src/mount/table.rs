@@ -10,7 +10,6 @@ use cairn_mount::SCHEME;
 /// A mount of a cluster.
 #[derive(Debug, PartialEq)]
 pub struct Entry {
-    /// The mount point.
     pub at: PathBuf,
     /// The masters and the mounted directory.
     pub source: String,

@@ -34,16 +34,16 @@ fn cold_files_use_half_the_space_survive_two_failures_and_free_it_when_deleted()
     cluster.cairn(&["class", "set", "standard", "--cold-after", "30d", "--wait", "/d"]).ok();
     assert_eq!(
         cluster.cairn(&["class", "show", "/d"]).ok(),
-        "/d: cold after 30d, 3 replicas until encoded, set on this path: 0 B of 8.0 MiB erasure-coded\n"
+        "/d: cold after 30d, 3 replicas until encoded, set on this path: 0 B of 8.0 MiB encoded\n"
     );
 
     let set = cluster.cairn(&["class", "set", "cold", "--wait", "--timeout", "90", "/d"]);
-    assert_contains(&set.err, "erasure-coded 4+2: it takes 1.5 times its length");
+    assert_contains(&set.err, "erasure coding 4+2: it takes 1.5 times its length");
     set.ok();
-    assert_contains(&cluster.cairn(&["class", "show", "/d"]).ok(), "8.0 of 8.0 MiB erasure-coded");
+    assert_contains(&cluster.cairn(&["class", "show", "/d"]).ok(), "8.0 of 8.0 MiB encoded");
     until("the files use half the space", || on_disks(&cluster, 0..7) == 12);
     assert_contains(&cluster.cairn(&["stat", "/d/kept"]).ok(), "4+2, all 6 available");
-    assert_contains(&cluster.cairn(&["status"]).ok(), "8.0 MiB erasure-coded in 2 stripes, 0 degraded");
+    assert_contains(&cluster.cairn(&["status"]).ok(), "8.0 MiB encoded in 2 stripes, 0 degraded");
     let df = cluster.json(&["df"]);
     let mib = ["file_bytes", "saved_bytes", "parity_bytes", "dead_member_bytes"]
         .map(|key| df[key].as_u64().unwrap() >> 20);

@@ -101,10 +101,7 @@ fn wait_covers_the_open_pack_of_an_ended_writer_and_explains_the_rest() {
     store_in_turns(&cluster, &["/cold"], 53);
     cluster.cairn(&["rm", "/cold/30"]).ok();
     let set = cluster.cairn(&["class", "set", "cold", "--wait", "--timeout", "120", "/cold"]);
-    assert_contains_all(
-        &set.err,
-        &["cannot be erasure-coded now", "in chunks shorter than `cold_least_bytes`"],
-    );
+    assert_contains_all(&set.err, &["cannot be encoded now", "in chunks shorter than `cold_least_bytes`"]);
     set.ok();
     let shown = cluster.json(&["class", "show", "/cold"]);
     let [short, unmatched] =

@@ -21,7 +21,6 @@ use super::wires::Transport;
 /// Maximum number of bytes forwarded at a time.
 const PIECE_BYTES: usize = 64 * 1024;
 
-/// A network fault.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum NetworkFault {
     /// Blocks traffic from `some` to `others`, and back unless `one_way`. If a connection survives, its data
@@ -169,13 +168,11 @@ impl Network {
         Ok(self.next)
     }
 
-    /// Heals one fault.
     pub(super) async fn end(&mut self, number: u64) -> Result<()> {
         self.faults.send_modify(|all| drop(all.active.remove(&number)));
         self.cut().await
     }
 
-    /// Heals all faults.
     pub(super) async fn heal(&mut self) -> Result<()> {
         self.faults.send_modify(|all| all.active.clear());
         self.cut().await

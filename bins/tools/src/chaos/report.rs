@@ -73,9 +73,7 @@ impl Report {
         );
         if self.checked.groups > 0 {
             let (encoded, groups) = (output::size(self.checked.coded_bytes), self.checked.groups);
-            text.push_str(&format!(
-                "\n  cold files: {encoded} erasure-coded, parity of {groups} stripes verified"
-            ));
+            text.push_str(&format!("\n  cold files: {encoded} encoded, parity of {groups} stripes verified"));
         }
         if let Some(Cold { read_around, derived }) = self.cold {
             text.push_str(&format!(

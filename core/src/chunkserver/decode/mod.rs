@@ -26,7 +26,7 @@ use crate::payload::{MAX_PAYLOAD, Payload};
 use crate::reached;
 use crate::time::{Span, Time};
 
-/// Requests that are decoded at once. Each holds at most k + m payloads, 72 MiB for all of them.
+/// The maximum number of concurrent decodes. Each holds at most k + m payloads, 72 MiB for all of them.
 pub(super) const MAX_ACTIVE: usize = 8;
 /// Requests that wait for their turn. They hold only their tickets.
 const MAX_QUEUED: usize = 256;

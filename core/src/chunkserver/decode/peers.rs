@@ -1,4 +1,5 @@
-//! What degraded reads have recently observed about their sources, so that only the first one waits for a hung chunkserver or searches for a shard.
+//! Recent observations of degraded reads about their sources, so that only the first read waits for a hung
+//! chunkserver or searches for a shard.
 
 use alloc::collections::BTreeMap;
 

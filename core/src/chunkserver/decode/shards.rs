@@ -13,7 +13,6 @@ use crate::payload::Payload;
 use crate::rng::Rng;
 use crate::time::Time;
 
-/// A client's request.
 #[derive(Clone, Debug, Hash)]
 pub(super) struct Decode {
     pub(super) client: Peer,

@@ -40,7 +40,6 @@ enum Closing {
 /// The number and append position of a rewritten journal.
 type Successor = (u64, End);
 
-/// A journal record.
 #[derive(Clone, Debug, PartialEq, Hash, Serialize, Deserialize)]
 pub(super) enum Record {
     /// A replica was created. Logged with its first READY or fence.

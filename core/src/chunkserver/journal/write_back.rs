@@ -1,10 +1,15 @@
 //! Write-back of small writes: they become durable in the journal first, and in the chunk files later.
 //!
-//! Syncing a chunk file for every small record, and its name and its sidecar for every small file, would cost a dozen syncs.
-//! Instead the journal's record of what is READY carries the bytes. They are in the chunk file, too, and a seal writes the sidecar,
-//! but nothing of that is synced. Order: bytes in the journal, synced → READY → … → the seal in the journal, synced → the replica counts as
-//! sealed → … → one sync of the whole volume → the journal forgets it. A crash before the last step leaves bytes, name and sidecar in the journal: the next start writes them
-//! again (`recovery/redo.rs`).
+//! Syncing the chunk file for every small record, and its name and sidecar for every small file, would cost a
+//! dozen syncs. Instead, the journal's READY record carries the bytes. The chunkserver also writes the chunk
+//! file, and the sidecar when it seals, but syncs neither. The order is:
+//!
+//! 1. The bytes are synced in the journal, and the chunkserver reports READY.
+//! 2. The seal is synced in the journal, and the replica counts as sealed.
+//! 3. The whole volume is synced once, and the journal can discard the records.
+//!
+//! After a crash before the last step, recovery rewrites the bytes, name and sidecar from the journal
+//! (`recovery/redo.rs`).
 //!
 //! A failed volume sync does not identify the affected files. Each sealed replica is then flushed
 //! individually, which does. Each open replica accepts no more records, and its data is rewritten before it

@@ -67,11 +67,8 @@ impl Hash for Duplicates {
 }
 
 impl Quarantine {
-    /// Nothing is done to it before [`Quarantine::start_duplicates`]: the journal may be written anew from the replicas that are in
-    /// their places.
-    ///
-    /// Nothing happens until [`Chunkserver::start_duplicates`], because logging may trigger a journal
-    /// rewrite, which needs all replicas to be installed.
+    /// Nothing happens until [`Quarantine::start_duplicates`], because logging may trigger a journal rewrite,
+    /// which needs all replicas to be installed.
     pub(in crate::chunkserver) fn quarantine_duplicate(
         &mut self,
         cx: &Context,

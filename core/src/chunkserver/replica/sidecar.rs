@@ -30,7 +30,6 @@ const JOURNALED: u32 = 3;
 /// The decoding limit in bytes. It suffices for the largest chunk, which has 16,384 blocks.
 const LIMIT: usize = 256 * 1024;
 
-/// A sidecar's contents.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct Sidecar {
     pub cluster: ClusterId,

@@ -18,10 +18,10 @@ use crate::machine::Level;
 use crate::message::ReplicaState;
 
 impl Store {
-    /// The volume's journal can't be trusted any more, so nothing on it can: its replicas are damaged until a restart
-    /// has looked again. Other volumes go on.
+    /// Takes a volume out of service because its journal can no longer be trusted. Its replicas count as
+    /// damaged until a restart recovers them. Other volumes are unaffected.
     ///
-    /// Returns the replicas that the caller must give up, or `None` if the volume had failed before.
+    /// Returns the replicas that the caller must give up, or `None` if the volume had already failed.
     pub(in crate::chunkserver) fn close_volume(
         &mut self,
         cx: &mut Context,

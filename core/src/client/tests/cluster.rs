@@ -126,7 +126,6 @@ impl Cluster {
         Cluster::scripted(|_, _| Fate::Fine)
     }
 
-    /// Replaces the script.
     pub(super) fn follow(&mut self, script: impl FnMut(&Address, &Message) -> Fate + 'static) {
         self.script = Box::new(script);
     }

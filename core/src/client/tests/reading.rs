@@ -139,7 +139,7 @@ fn open_file_stays_readable_after_it_is_replaced() {
     cluster.kept.remove(&old);
     unsettle(&mut cluster);
     let error = cluster.read(handle, 0, 40).unwrap_err();
-    // Not "not found": there was a file at the path all the time.
+    // The error must not be "not found": the path always had a file.
     assert!(error.starts_with("/a was replaced or removed since it was opened"), "{error}");
 }
 

@@ -112,7 +112,6 @@ impl SendBuffer {
         self.sent = to;
     }
 
-    /// Discards all bytes.
     pub(super) fn clear(&mut self) {
         self.segments.clear();
         self.tail = Vec::new();

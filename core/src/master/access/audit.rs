@@ -123,7 +123,8 @@ impl Access {
         }
         let Audit { strangers, left_out, .. } =
             core::mem::replace(&mut self.audit, Audit { ends: now + PERIOD, ..Audit::default() });
-        let left_out = [("strangers", strangers.saturating_sub(MAX_LINES)), ("members", left_out)];
+        let left_out =
+            [("unauthenticated peers", strangers.saturating_sub(MAX_LINES)), ("members", left_out)];
         let left_out = left_out.into_iter().filter(|(_, count)| *count > 0);
         left_out.map(|(whose, count)| format!("{count} more refusals of {whose} within a minute")).collect()
     }

@@ -33,7 +33,6 @@ pub(super) struct Mkdir<'a> {
     mode: u16,
 }
 
-/// Attributes to set.
 pub(super) struct NewAttributes<'a> {
     pub(super) node: FileId,
     pub(super) mode: Option<u16>,

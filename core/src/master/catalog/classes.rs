@@ -1,6 +1,8 @@
-//! Storage classes. A directory has one, or a single file; files inherit it when it is needed, not when they are made, so that one record is
-//! enough for any tree. What differs from its class is found by a slow walk of the leader ([`crate::master::class_scan`]), whose records name
-//! files, and chunks that several files share; what they are to be like follows from the catalog itself.
+//! Storage classes. A class is set on a directory or on a single file. Files inherit it at lookup time, not
+//! at creation, so one log record covers a tree of any size.
+//!
+//! A background scan on the leader ([`crate::master::class_scan`]) finds data that does not match its class.
+//! The scan's records name only the files and shared chunks; the catalog derives their targets.
 
 mod floors;
 pub(super) mod packing;

@@ -48,7 +48,6 @@ struct Window {
     outcomes: BTreeMap<RequestId, Box<[u8]>>,
 }
 
-/// The deduplication table.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(in crate::master) struct Dedup {
     clients: BTreeMap<ClientId, Window>,

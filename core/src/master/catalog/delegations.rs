@@ -76,7 +76,7 @@ pub struct HolderStatus<'a> {
     pub holder: FileId,
     /// The host name that its mount reported.
     pub host: &'a str,
-    /// How many of its steps are committed.
+    /// The number of its steps that are committed.
     pub done: u64,
     /// Whether the master has revoked its delegations.
     pub is_revoked: bool,
@@ -318,7 +318,7 @@ impl Catalog {
             // The catalog stores rejections, so the released text must not change.
             let why = match self.is_revoked(plan.holder) {
                 true => "another client changed the directory after the master revoked its delegation",
-                false => "this is no change of what the holder has on loan",
+                false => "this change is outside the holder's delegations",
             };
             return Err(MasterError::InvalidArgument(why.into()));
         }

@@ -89,9 +89,7 @@ pub enum Event {
     UploadBegun(UploadId),
     /// An upload was completed, aborted or expired.
     UploadGone(UploadId),
-    /// A pack began.
     PackBegun(FileId),
-    /// A pack ended.
     PackGone(FileId),
     /// A change was rejected because it conflicts with the delegations of these holders.
     RecallNeeded(BTreeSet<FileId>),

@@ -39,7 +39,6 @@ const MAX_REMEMBERED_KEYS: usize = 16;
 pub struct Account {
     /// Whether it is a user, a chunkserver or a master.
     pub role: Role,
-    /// A user's groups.
     pub groups: Vec<String>,
     /// Keys that joined before this record index are invalid.
     pub since: u64,

@@ -28,7 +28,7 @@ use crate::rng::Rng;
 #[derive(Clone, Debug)]
 pub(in crate::master) struct Cluster {
     pub(in crate::master) servers: Servers,
-    /// Who has what.
+    /// The replicas that each chunkserver holds.
     pub(in crate::master) locations: Locations,
     /// The source of the master's random choices, most of which are choices of chunkservers.
     pub(in crate::master) rng: Rng,

@@ -37,7 +37,8 @@ impl Cluster {
         places
     }
 
-    /// How many replicas of a sealed chunk live chunkservers have reported as corrupt. A replica that only missed the seal is not.
+    /// Returns the number of replicas of a sealed chunk that live chunkservers have reported as corrupt. A
+    /// replica that only missed the seal does not count.
     pub(in crate::master) fn corrupt_replicas(&self, cx: &Context, chunk: ChunkId) -> u8 {
         let expected = cx.expected(chunk);
         let Some((sealed, _)) = expected else { return 0 };

@@ -48,7 +48,7 @@ changes! {
     3 = Mkdir {
         identity: Identity,
         path: String,
-        /// Also make missing parents, and succeed if it exists.
+        /// Also create missing parents, and succeed if the directory exists.
         parents: bool,
         /// Permission bits.
         mode: u16,
@@ -396,7 +396,6 @@ changes! {
         role: access::Role,
         /// The name of a user.
         name: String,
-        /// The user's groups.
         groups: Vec<String>,
         /// How long the invitation is valid.
         valid_ms: u64,

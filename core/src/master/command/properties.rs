@@ -32,16 +32,22 @@ pub(in crate::master) enum Touch<'a> {
     Path(&'a str),
     /// The entry at a path, and everything below it.
     TreeAt(&'a str),
-    /// A file.
     File(FileId),
     /// A directory, and everything below it.
     Tree(FileId),
     /// The attributes of a file or directory. New `permissions` on a directory affect everything below it.
-    Attributes { file: FileId, permissions: bool },
+    Attributes {
+        file: FileId,
+        permissions: bool,
+    },
     /// The path at which an upload becomes visible.
     Upload(UploadId),
     /// The path to which an entry of the trash returns: `to`, else the original path of `entry`, else `path`.
-    RestoreTarget { entry: Option<TrashId>, path: &'a str, to: Option<&'a str> },
+    RestoreTarget {
+        entry: Option<TrashId>,
+        path: &'a str,
+        to: Option<&'a str>,
+    },
     /// The files that the edits change or create.
     Edits(&'a [Edit]),
 }

@@ -104,7 +104,7 @@ impl Compaction {
             let Some((chunk, offset)) = cx.catalog.place_in_pack(pack, edit) else { continue };
             if let Some((_, source)) = moved {
                 scan.on_moved_from(source);
-                // What lies before the first edit that this leader sees may be of any class.
+                // Data before the first edit that this leader sees may be of any class.
                 let stage = if offset == 0 { Stage::Undecided } else { Stage::Replicated };
                 let new = Target { pack, is_shard: self.writer.is_some(), goal: 0, written: cx.now, stage };
                 self.targets.0.entry(chunk).or_insert(new);

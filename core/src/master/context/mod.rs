@@ -1,5 +1,6 @@
-//! What every component may read: the time, the settings, and the replicated state. Components change none of it. They request changes
-//! through the [`Outbox`](outbox::Outbox).
+//! The state that every component may read: the time, the settings, and the replicated state.
+//!
+//! Components change none of it. They request changes through the [`Outbox`](outbox::Outbox).
 
 pub(super) mod clock;
 pub(super) mod outbox;

@@ -13,7 +13,7 @@ use crate::machine::Level;
 use crate::master::command::Change;
 use crate::message::{Identity, MasterReply, MasterRequest, Message};
 
-/// What a component asks the master to do, or to pass on to another component.
+/// A component's request to the master, or an event for another component.
 #[derive(Debug)]
 pub(in crate::master) enum ComponentEvent {
     Send(Peer, Message),

@@ -67,7 +67,6 @@ pub(in crate::master) fn is_base(version: ChunkVersion, sealed: SealedChunk) -> 
     version.0.checked_add(1) == Some(sealed.version.0)
 }
 
-/// A reported replica.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub(in crate::master) struct Replica {
     pub(in crate::master) server: ServerId,

@@ -35,7 +35,6 @@ const MAX_PROMOTION_LAG: u64 = 1_000;
 pub(super) struct Heard {
     at: Time,
     level: u32,
-    /// Its current address.
     pub(super) address: Address,
 }
 

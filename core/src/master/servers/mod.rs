@@ -50,7 +50,6 @@ pub(super) struct Registration {
     pub(super) paths: Vec<String>,
 }
 
-/// A registered chunkserver.
 #[derive(Clone, Debug, Hash)]
 pub(super) struct Server {
     pub(super) address: Address,

@@ -109,9 +109,7 @@ impl Servers {
         changed
     }
 
-    /// Finds out who is slow.
-    ///
-    /// Returns whether a chunkserver has become slow.
+    /// Detects slow chunkservers. Returns whether one has become slow.
     pub(in crate::master) fn compare_servers(&mut self, cx: &Context, out: &mut Outbox) -> bool {
         let mut any_slow = false;
         for (server, is_slow, what) in self.compare(cx.now, ms(cx.config.heartbeat_ms)) {

@@ -101,7 +101,7 @@ impl Report<'_> {
                 "Bytes to move from disks that are much fuller than others.",
                 status.bytes_to_move,
             ),
-            (Gauge, "cairn_master_groups", "Erasure-coded stripes.", cold.groups),
+            (Gauge, "cairn_master_groups", "Stripes used by erasure coding.", cold.groups),
             (
                 Gauge,
                 "cairn_master_hurt_groups",
@@ -117,7 +117,7 @@ impl Report<'_> {
             (
                 Gauge,
                 "cairn_master_saved_bytes",
-                "Bytes that additional replicas of the erasure-coded data would take.",
+                "Bytes that additional replicas of the encoded data would take.",
                 cold.saved_bytes,
             ),
             (Gauge, "cairn_master_parity_bytes", "Bytes of parity.", cold.parity_bytes),

@@ -13,7 +13,7 @@ use crate::time::Time;
 const MAX_EXAMINED: usize = 2_000;
 
 impl Report<'_> {
-    /// How many chunks are corrupt and can be neither read nor reconstructed.
+    /// Returns the number of corrupt chunks that can be neither read nor reconstructed.
     pub(super) fn corrupt_chunks(&self) -> u64 {
         let locations = &self.cluster.locations;
         let is_lost = |chunk: &ChunkId| {

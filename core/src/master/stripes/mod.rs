@@ -1,5 +1,8 @@
-//! Cold data in groups (`docs/internals/erasure-coding.md`). `select.rs` finds chunks for new groups, `encode.rs` has their parity made, `health.rs` knows which
-//! groups need something, and `repair.rs` sees to it. Here is what all of them ask: where members are, and whether a group is whole.
+//! Erasure-coded stripes (`docs/internals/erasure-coding.md`).
+//!
+//! `select.rs` chooses the chunks for new stripes, `encode.rs` orders their parity, `health.rs` tracks the
+//! stripes that need work, and `repair.rs` repairs them. This module has the queries that they share: where
+//! the shards are, and whether a stripe is complete.
 
 pub(super) mod assessment;
 pub(super) mod copy_places;

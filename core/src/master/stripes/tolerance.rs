@@ -73,7 +73,8 @@ pub(super) fn guarantee(code: Code, racks: usize) -> FaultTolerance {
     FaultTolerance { servers: code.parity, racks: (racks > 1).into() }
 }
 
-/// How many shards racks with these server counts hold, at one per server and at most `limit` per rack.
+/// Returns the number of shards that fit in racks with these server counts, at one per server and at most
+/// `limit` per rack.
 pub(super) fn capacity(racks: &[usize], limit: usize) -> usize {
     racks.iter().map(|servers| limit.min(*servers)).sum()
 }

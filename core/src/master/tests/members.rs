@@ -303,7 +303,7 @@ fn unauthenticated_peers_cannot_flood_the_audit_log() {
     rig.told(1, "", invite(2, Role::User, "ann", &[])).unwrap();
     assert_eq!(rig.audit.pop().unwrap(), "user \"root\" at conn-1 invited user \"ann\", groups []");
     rig.pass(61_000, &[]);
-    assert_eq!(rig.audit.pop().unwrap(), "440 more refusals of strangers within a minute");
+    assert_eq!(rig.audit.pop().unwrap(), "440 more refusals of unauthenticated peers within a minute");
 }
 
 #[test]

@@ -12,7 +12,6 @@ use crate::wire::proto;
 
 /// A request message of the service `Master`: its rpc, its reply, and both conversions.
 pub trait Rpc: prost::Message + Default + 'static {
-    /// The rpc's reply.
     type Reply: prost::Message + Default + 'static;
     /// The rpc's path in HTTP/2.
     const PATH: &'static str;

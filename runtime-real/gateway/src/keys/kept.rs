@@ -46,7 +46,7 @@ fn check_root_only(path: &str, status: &FileStatus) -> cairn_client::Result<()> 
         false => "remove it and create a new key".to_owned(),
     };
     Err(invalid(format!(
-        "{path} belongs to {owner} and has the mode {mode:o}, but any user who can write \
+        "{path} belongs to {owner} and has the mode {mode:o}, but any user that can write \
             access keys can create one for root: {remedy}"
     )))
 }

@@ -26,7 +26,6 @@ use crate::ttl_cache::TtlCache;
 /// The user that anonymous reads run as.
 pub(crate) const NOBODY: &str = "nobody";
 
-/// An access key.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct AccessKey {
     /// The access key id, which requests contain.

@@ -17,7 +17,6 @@ use crate::cluster::{Cluster, lock};
 use crate::workload::operation::is_definite;
 use crate::workload::perform::master;
 
-/// The checker's name.
 pub const NAME: &str = "classes";
 
 /// Most replication targets follow a class change within this time.

@@ -8,7 +8,6 @@ use cairn_core::master::catalog::Catalog;
 
 use crate::cluster::{Cluster, is_purged};
 
-/// The checker's name.
 pub const NAME: &str = "leaks";
 
 /// Returns the first leak.

@@ -11,10 +11,9 @@ use cairn_core::message::SealedChunk;
 use crate::cluster::{Cluster, sidecar};
 use crate::nemesis::is_hidden;
 
-/// The checker's name.
 pub const NAME: &str = "replication";
 
-/// What the catalog says of a sealed chunk.
+/// The catalog's entry for a sealed chunk.
 #[derive(Clone, Copy, Debug)]
 struct Wanted {
     sealed: SealedChunk,

@@ -6,7 +6,6 @@ use cairn_core::error::ClientError;
 use crate::violation::Violations;
 use crate::workload::operation::{Operation, Outcome};
 
-/// The checker's name.
 pub const NAME: &str = "open-files";
 
 /// Checks an operation's outcome, in runs where nothing expires from the trash.

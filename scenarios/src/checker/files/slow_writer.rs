@@ -11,7 +11,6 @@ use crate::workload::content::Content;
 use crate::workload::operation::{Operation, Outcome, Storage};
 use crate::workload::perform::perform;
 
-/// The checker's name.
 pub const NAME: &str = "slow-writer";
 
 const PATH: &str = "/slowly";

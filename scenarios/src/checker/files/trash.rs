@@ -16,7 +16,6 @@ use crate::workload::content::Content;
 use crate::workload::operation::{Operation, Outcome};
 use crate::workload::perform::{master, perform, trash};
 
-/// The checker's name.
 pub const NAME: &str = "trash";
 
 const ROOT: &str = "/trashed";

@@ -15,7 +15,6 @@ use crate::cluster::{Cluster, REQUEST_TIMEOUT, lock, log_segments};
 use crate::masters::{Records, read_records};
 use crate::violation::Violations;
 
-/// The checker's name.
 pub const NAME: &str = "decided";
 
 /// The masters must converge within this time after all faults have ended.

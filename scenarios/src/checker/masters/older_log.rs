@@ -13,7 +13,6 @@ use crate::cluster::{Cluster, MASTER};
 use crate::violation::Violations;
 use crate::workload::perform::master;
 
-/// The checker's name.
 pub const NAME: &str = "older-log";
 
 /// Within this time after a start, most chunkservers have registered and reported their last known leader.

@@ -12,7 +12,6 @@ use crate::masters::Records;
 use crate::per_node::PerNode;
 use crate::violation::Violations;
 
-/// The checker's name.
 pub const NAME: &str = "one-log";
 
 /// Catalogs are compared only at multiples of this index, because hashing a catalog is slow.

@@ -14,7 +14,6 @@ const NAME: &str = "removed";
 /// The number of reports that may still list the replica.
 const MAX_STALE_REPORTS: u32 = 2;
 
-/// A removed file.
 #[derive(Debug)]
 struct Removed {
     path: String,

@@ -19,7 +19,6 @@ use crate::workload::content::Content;
 use crate::workload::operation::{Operation, Storage};
 use crate::workload::perform::{master, perform};
 
-/// The checker's name.
 pub const NAME: &str = "taken-away";
 
 /// During a drain, the number of chunks that need the server must fall at least once in this time.

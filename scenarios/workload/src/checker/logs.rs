@@ -10,7 +10,6 @@ use std::sync::{Arc, Mutex, PoisonError};
 use crate::content::Content;
 use crate::operation::{Operation, Outcome};
 
-/// The checker's name.
 pub const NAME: &str = "logs";
 
 /// What writers and readers have observed of each file.

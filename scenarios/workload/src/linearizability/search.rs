@@ -151,7 +151,6 @@ impl<S: Clone + Eq + std::hash::Hash> Tried<S> {
     }
 }
 
-/// A bit set.
 #[derive(Clone, PartialEq, Eq, Hash)]
 struct Set(Box<[u64]>);
 

@@ -580,7 +580,6 @@ impl Editor {
         Ok(())
     }
 
-    /// Deletes all snapshots.
     pub async fn drop_snapshots(&mut self, client: &impl Caller) -> Result<(), String> {
         let posix_session = self.posix_session();
         let all = self

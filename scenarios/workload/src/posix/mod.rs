@@ -47,7 +47,10 @@ pub enum PosixOp {
         replace: bool,
     },
     /// Creates a directory, an empty file or a symbolic link.
-    Make { path: String, what: Blank },
+    Make {
+        path: String,
+        what: Blank,
+    },
     /// Creates a hard link.
     Link {
         file: String,
@@ -95,9 +98,14 @@ pub enum PosixOp {
         replace: bool,
     },
     /// Restores what was most recently deleted from a path.
-    Restore { path: String },
+    Restore {
+        path: String,
+    },
     /// Changes permission bits.
-    Mode { path: String, mode: u16 },
+    Mode {
+        path: String,
+        mode: u16,
+    },
     /// Sets or removes an extended attribute.
     Xattr {
         path: String,
@@ -108,11 +116,20 @@ pub enum PosixOp {
         exists: Option<bool>,
     },
     /// Creates a snapshot.
-    Snapshot { directory: String, name: String },
+    Snapshot {
+        directory: String,
+        name: String,
+    },
     /// Deletes one snapshot, which must not affect the others.
-    DropSnapshot { directory: String, name: String },
-    /// Renames a snapshot.
-    RenameSnapshot { directory: String, name: String, to: String },
+    DropSnapshot {
+        directory: String,
+        name: String,
+    },
+    RenameSnapshot {
+        directory: String,
+        name: String,
+        to: String,
+    },
     /// Restores a directory from a snapshot.
     RestoreSnapshot {
         directory: String,

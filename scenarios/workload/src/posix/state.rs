@@ -37,7 +37,6 @@ pub enum Kind {
     },
 }
 
-/// A snapshot.
 #[derive(Clone, Debug, PartialEq)]
 pub struct SnapshotState {
     /// The directory's path when the snapshot was taken.

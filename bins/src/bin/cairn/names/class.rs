@@ -144,7 +144,7 @@ pub(crate) async fn class(
                 let mut value = class_json(path, &status);
                 if status.keeping.class == StorageClass::Cold {
                     let all = follow(cluster, path, async |_| Ok(true)).await?;
-                    text.push_str(&format!(": {} erasure-coded", share(all.coded_bytes, all.bytes)));
+                    text.push_str(&format!(": {} encoded", share(all.coded_bytes, all.bytes)));
                     (value["bytes"], value["coded_bytes"]) = (all.bytes.into(), all.coded_bytes.into());
                     value["not_encoded_bytes"] =
                         reasons(&all).into_iter().map(|(key, bytes, _)| (key, bytes)).collect();
@@ -257,7 +257,7 @@ fn reasons(all: &ClassProgress) -> [(&'static str, u64, &'static str); 5] {
 /// Describes how much data at and below `path` is erasure-coded, and why the rest is not.
 async fn encoded(cluster: &Cluster, path: &str) -> Result<String> {
     let all = follow(cluster, path, async |_| Ok(true)).await?;
-    let text = format!("{}: {} erasure-coded", escaped(path), share(all.coded_bytes, all.bytes));
+    let text = format!("{}: {} encoded", escaped(path), share(all.coded_bytes, all.bytes));
     let rest = all.bytes.saturating_sub(all.coded_bytes);
     if rest == 0 {
         return Ok(text);
@@ -272,7 +272,7 @@ async fn encoded(cluster: &Cluster, path: &str) -> Result<String> {
     };
     // A master of an earlier release gives no reasons.
     let why = if why.is_empty() { String::new() } else { format!(": {}", why.join("; ")) };
-    Ok(format!("{text}; {} cannot be erasure-coded now, and keeps its replicas{why}", output::size(rest)))
+    Ok(format!("{text}; {} cannot be encoded now, and keeps its replicas{why}", output::size(rest)))
 }
 
 /// Waits until the files at and below `path` are stored according to their class.

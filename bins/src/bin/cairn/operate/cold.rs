@@ -12,9 +12,9 @@ pub(crate) fn about(status: &ClusterStatus) -> String {
     let Some(cold) = &status.cold else { return "not supported by this master".to_owned() };
     let existing = tolerance::of_stripes(cold);
     let Some(code) = cold.code else {
-        let existing = existing.map(|text| format!("; data that is already erasure-coded {text}"));
+        let existing = existing.map(|text| format!("; data that is already encoded {text}"));
         return format!(
-            "not erasure-coded, so it is stored as `standard`: {}{}",
+            "no erasure coding, so it is stored as `standard`: {}{}",
             cold.why_not,
             existing.unwrap_or_default()
         );
@@ -23,10 +23,10 @@ pub(crate) fn about(status: &ClusterStatus) -> String {
     // New stripes may have less parity than the existing ones.
     let is_weaker = cold.risk.is_none() && cold.tolerance.is_some_and(|stored| code.parity < stored.servers);
     if let Some(existing) = existing.filter(|_| !is_weaker) {
-        return format!("erasure-coded {code}: it takes {times:.1} times its length, and {existing}");
+        return format!("erasure coding {code}: it takes {times:.1} times its length, and {existing}");
     }
     format!(
-        "erasure-coded {code}: it takes {times:.1} times its length, and survives the loss of any {} \
+        "erasure coding {code}: it takes {times:.1} times its length, and survives the loss of any {} \
             chunkservers",
         code.parity
     )
@@ -54,7 +54,7 @@ pub(super) fn lines(status: &ClusterStatus) -> String {
         return String::new();
     };
     let mut text = format!(
-        "\ncold          {} erasure-coded in {}, {} degraded, {} being encoded; {}",
+        "\ncold          {} encoded in {}, {} degraded, {} being encoded; {}",
         output::size(cold.coded_bytes),
         groups(cold.groups),
         cold.hurt,
@@ -65,7 +65,7 @@ pub(super) fn lines(status: &ClusterStatus) -> String {
         ),
     );
     if let Some(existing) = tolerance::of_stripes(cold) {
-        text.push_str(&format!("\n              erasure-coded data {existing}"));
+        text.push_str(&format!("\n              encoded data {existing}"));
     } else if cold.too_wide > 0 {
         let groups = groups(cold.too_wide);
         text.push_str(&format!(

@@ -277,9 +277,9 @@ pub(crate) async fn df(cluster: &Cluster, out: Output, args: DfArgs) -> Result<(
         (
             "saved",
             cold.saved_bytes,
-            "of the above, not stored because erasure-coded chunks have one replica".to_owned(),
+            "of the above, not stored because encoded chunks have one replica".to_owned(),
         ),
-        ("parity", cold.parity_bytes, format!("for {} of erasure-coded chunks", size(cold.coded_bytes))),
+        ("parity", cold.parity_bytes, format!("for {} of encoded chunks", size(cold.coded_bytes))),
         ("dead shards", cold.dead_bytes, "deleted, but retained until their stripes are replaced".to_owned()),
         ("quarantine", quarantine, "dropped replicas, retained temporarily".to_owned()),
         ("others", others, "other programs, and space that chunkservers reserve".to_owned()),
@@ -488,7 +488,7 @@ pub(crate) async fn fsck(cluster: &Cluster, out: Output) -> Result<()> {
     let is_assessed = |status: &ClusterStatus| Ok(status.cold.as_ref().is_none_or(|cold| !cold.assessing));
     let (status, _) = wait_until(cluster, Some(ASSESSMENT_TIMEOUT), is_assessed).await?;
     if let Some(cold) = status.cold.as_ref().filter(|cold| cold.risk.is_some() || cold.assessing) {
-        let text = format!("erasure-coded data {}", tolerance::of_stripes(cold).unwrap_or_default());
+        let text = format!("cold data {}", tolerance::of_stripes(cold).unwrap_or_default());
         match (found, &cold.risk) {
             (0, Some(_)) => return Err(Exit::Failed.because(text)),
             (0, None) => return Err(Exit::Unavailable.because(format!("{text}; try again shortly"))),

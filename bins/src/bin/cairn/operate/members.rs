@@ -185,7 +185,6 @@ pub(crate) async fn members(cluster: &Cluster, out: Output) -> Result<()> {
     out.result(&output::table(&["NAME", "ROLE", "GROUPS", "STATE"], rows, &[]), &value)
 }
 
-/// Revokes a principal.
 pub(crate) async fn revoke(cluster: &Cluster, out: Output, args: RevokeArgs) -> Result<()> {
     cluster.master(MasterRequest::Revoke { name: args.name.clone() }).await?;
     let text = match args.name.as_str() {

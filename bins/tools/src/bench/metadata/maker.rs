@@ -132,7 +132,6 @@ impl CatalogBuilder {
         Ok(())
     }
 
-    /// Copies a directory.
     fn copy(&mut self, copy: u64) -> Result<()> {
         let (files, from) =
             (self.spec.files, self.spec.files / FILES_PER_DIR * FILES_PER_DIR - FILES_PER_DIR);

@@ -158,7 +158,7 @@ impl ColdWorkload {
             let code = client.status().await?.cold.and_then(|cold| cold.code);
             anyhow::ensure!(
                 code.is_some_and(|code| left.len() < code.data.into()),
-                "{left:?} are not erasure-coded; the cluster's code is {code:?}"
+                "{left:?} are not encoded; the cluster's code is {code:?}"
             );
             Ok(())
         };

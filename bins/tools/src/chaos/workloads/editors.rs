@@ -369,7 +369,6 @@ impl EditedFiles {
         (check::on_disks(cluster, start, &files, violations).await, count)
     }
 
-    /// Deletes the files.
     pub(in crate::chaos) async fn delete(self, client: &Cluster, violations: &Violations) {
         let outcome = perform(client, &Operation::Delete { path: self.dir, recursive: true }).await;
         if let Outcome::Failed(error) | Outcome::Unknown(error) = outcome {

@@ -178,7 +178,6 @@ impl Logs {
         (check::on_disks(cluster, start, &files, violations).await, records)
     }
 
-    /// Deletes the files.
     pub(in crate::chaos) async fn delete(self, client: &Cluster, violations: &Violations) {
         for path in self.ledger.paths() {
             let outcome = perform(client, &Operation::Delete { path, recursive: false }).await;

@@ -120,7 +120,7 @@ impl Catalog {
         Some(self.demand_of(id, keeping, now).young)
     }
 
-    /// How many bytes of a file are in each of its chunks.
+    /// Returns the number of a file's bytes in each of its chunks.
     pub(in crate::master) fn bytes_by_chunk(&self, id: FileId) -> BTreeMap<ChunkId, u64> {
         let (node, mut bytes) = (self.namespace.node(id), BTreeMap::new());
         if let Some(file) = node.as_ref().and_then(Node::file) {

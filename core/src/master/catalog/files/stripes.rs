@@ -34,7 +34,6 @@ pub enum ShardRole {
     Leaving,
     /// An unreferenced data chunk that only the other shards need.
     Dead,
-    /// A parity chunk.
     Parity,
 }
 

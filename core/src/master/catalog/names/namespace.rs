@@ -25,7 +25,6 @@ use crate::time::UnixMs;
 use crate::tree::Tree;
 use crate::tree::number::{key, put_key, take, take_key};
 
-/// The root directory.
 pub(in crate::master::catalog) const ROOT: FileId = FileId(1);
 /// The parent of a node that is in no directory.
 pub(in crate::master::catalog) const NOWHERE: FileId = FileId(0);
@@ -133,7 +132,6 @@ impl Namespace {
         self.node(id).expect("a plan names only nodes that exist")
     }
 
-    /// Stores a node.
     pub(in crate::master::catalog) fn put(&mut self, id: FileId, node: &Node) {
         self.nodes.insert(&key(id.0), &node.write());
     }

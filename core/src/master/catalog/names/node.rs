@@ -189,7 +189,6 @@ impl Node {
         row
     }
 
-    /// Decodes a row.
     pub(in crate::master::catalog) fn read(mut row: &[u8]) -> Option<Node> {
         let row = &mut row;
         let flags = take(row)?;

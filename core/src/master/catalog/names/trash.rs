@@ -197,7 +197,6 @@ impl Trash {
         }
     }
 
-    /// Removes an entry.
     pub(in crate::master::catalog) fn remove(&mut self, id: TrashId) -> Option<Deleted> {
         let deleted = self.entries.remove(&id)?;
         self.by_expiry.remove(&(deleted.expires, id));

@@ -17,7 +17,6 @@ use cairn_core::message::{ClusterStatus, FromServer, Message, ReplicaState, Stor
 use crate::cluster::{Cluster, Place, lock};
 use crate::violation::Violations;
 
-/// The checker's name.
 pub const NAME: &str = "groups";
 
 /// Returns whether each shard can be assigned a distinct server from among those that hold it.
