@@ -60,7 +60,7 @@
 #  quarantine_ms: 1h
 # Scrub rate per disk. 0 disables scrubbing.
 #  scrub_bytes_per_second: 8MiB
-# Size at which the journal of a volume is rewritten.
+# Size at which the journal of a volume is rewritten. A small volume uses a 32nd of its capacity instead, but at least 1 MiB.
 #  journal_bytes: 64MiB
 # Maximum number of concurrent reads per connection. Further reads are rejected as busy.
 #  reads_per_connection: 64
