@@ -323,7 +323,7 @@ pub fn server_state(server: &ServerStatus) -> String {
     }
     if server.draining {
         return match server.needed_for {
-            Some(0) => "drained".to_owned(),
+            Some(0) => "can go".to_owned(),
             Some(count) => format!("draining, {} left", chunks(count)),
             None => "draining".to_owned(),
         };
@@ -430,7 +430,7 @@ pub(super) mod tests {
         assert_eq!(states, ["DEAD", "LOST", "FULL", "live"]);
         let leaver = |needed_for| ServerStatus { draining: true, needed_for, ..server(true, true, true) };
         let states = [None, Some(2), Some(1), Some(0)].map(|needed_for| server_state(&leaver(needed_for)));
-        assert_eq!(states, ["draining", "draining, 2 chunks left", "draining, 1 chunk left", "drained"]);
+        assert_eq!(states, ["draining", "draining, 2 chunks left", "draining, 1 chunk left", "can go"]);
     }
 
     #[test]

@@ -18,7 +18,7 @@ fn drained_chunkserver_can_be_removed_without_repair() {
     cluster.cairn(&["--user", "root", "drain", &address, "--cancel"]).ok();
     let drained = cluster.json(&["--user", "root", "--timeout", "60", "drain", &address, "--wait"]);
     assert_eq!((&drained["draining"], &drained["needed_for"]), (&true.into(), &0.into()));
-    assert!(cluster.cairn(&["status"]).ok().contains("drained"));
+    assert!(cluster.cairn(&["status"]).ok().contains("can go"));
 
     // No repair is needed after this, because all its replicas have already been copied.
     cluster.servers[leaver].kill();

@@ -210,12 +210,18 @@ impl Feed {
 
 /// Parses a part's headers. Returns its field name in lower case, and its file name without directories.
 fn named(part: &Field<'_>) -> S3Result<(String, String)> {
-    // The parser would report a file name that is not UTF-8 as absent.
-    if part.headers().values().any(|value| std::str::from_utf8(value.as_bytes()).is_err()) {
-        return Err(malformed());
-    }
-    let name = part.name().filter(|name| !name.is_empty()).ok_or_else(malformed)?.to_ascii_lowercase();
-    let path = part.file_name().unwrap_or_default();
+    // `multer` also searches inside quoted values, so it misses a `name` that follows `filename="my name"`.
+    let disposition = part.headers().get("content-disposition").map_or(&[][..], |value| value.as_bytes());
+    let disposition = std::str::from_utf8(disposition).map_err(|_| malformed())?;
+    let quoted = |key: &str| {
+        let mut pieces = disposition.split('"');
+        std::iter::from_fn(|| pieces.next().zip(pieces.next()))
+            .find(|(before, _)| before.rsplit(';').next().is_some_and(|last| last.trim_start() == key))
+            .map(|(_, value)| value)
+    };
+    let name = quoted("name=").or(part.name()).filter(|name| !name.is_empty());
+    let name = name.ok_or_else(malformed)?.to_ascii_lowercase();
+    let path = quoted("filename=").or(part.file_name()).unwrap_or_default();
     if name.contains(char::is_control) || path.contains(char::is_control) {
         return Err(s3_error!(
             InvalidArgument,
@@ -308,6 +314,9 @@ mod tests {
                 "{left}"
             );
         }
+        let reordered = String::from_utf8(form(&fields, "abc\r\n--xyz--")).unwrap();
+        let reordered = reordered.replace("name=\"file\";", "filename=\"my name\"; name=\"file\";");
+        assert!(taken(reordered.as_bytes(), 100).await.unwrap().0.contains("in/my name\r\n"));
         for (file, code) in [
             ("ab\r\n--xyz--", "EntityTooSmall"),
             ("cut", "IncompleteBody"),

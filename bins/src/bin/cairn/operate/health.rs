@@ -384,7 +384,7 @@ pub(crate) async fn clean(cluster: &Cluster, out: Output, args: CleanArgs) -> Re
             output::size(before)
         ),
         parts => format!(
-            "Moved {parts} extents ({}). The dead space around them is freed {}.",
+            "Compaction moved {parts} extents ({}). The dead space around them is freed {}.",
             output::size(cleaned.bytes),
             if args.keep { "when today's trash expires" } else { "within minutes" }
         ),
