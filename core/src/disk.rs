@@ -41,6 +41,7 @@ impl fmt::Display for DiskPath {
     }
 }
 
+/// An operation that a state machine asks its runtime to perform on a data directory.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub enum DiskRequest {
     /// Creates a directory and any missing parents; succeeds if it exists. → [`DiskOk::Done`]
@@ -116,6 +117,7 @@ impl DiskRequest {
     }
 }
 
+/// An entry of a directory listing.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct Entry {
     /// Its name within the directory.

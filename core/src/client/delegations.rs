@@ -31,6 +31,8 @@ impl Client {
         fx.reply(call, Ok(response));
     }
 
+    /// Handles one input while delegations are enabled. `delegated` sees each call first, and either responds
+    /// itself or forwards requests to the client, whose responses go back to it.
     pub(super) fn serve_through(
         &mut self,
         delegated: &mut Delegated,

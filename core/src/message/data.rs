@@ -226,7 +226,7 @@ pub enum ReadMessage {
         offset: u64,
         /// Bytes wanted, at most [`crate::payload::MAX_PAYLOAD`].
         length: u32,
-        /// Allows this ticket and a byte range on this chunkserver.
+        /// The access token for this ticket and a byte range on this chunkserver.
         token: Option<Token>,
         /// The ticket key, encrypted for this chunkserver.
         key: Secret,

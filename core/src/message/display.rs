@@ -28,7 +28,7 @@ impl Display for Message {
     }
 }
 
-/// `chunk=7 v=1`, the beginning of most lines.
+/// Formats a chunk id and version as `chunk=7 v=1`, which follows the message name in most lines.
 pub(super) struct At(pub(super) ChunkId, pub(super) ChunkVersion);
 
 impl Display for At {

@@ -1,7 +1,7 @@
 //! Looks up local users and groups through the C library, because they may be in LDAP or Active Directory.
 //!
-//! A statically linked glibc cannot do this: it would load NSS modules that need a second copy of it. A
-//! lookup also fails if a configured module is missing.
+//! A statically linked glibc cannot do this: the NSS modules that it would load need a second, shared copy of
+//! glibc. A lookup also fails if a configured module is missing.
 
 use std::ffi::CString;
 

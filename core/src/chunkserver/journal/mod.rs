@@ -228,7 +228,8 @@ impl Journal {
         self.is_quiet() && (self.durable_end == self.end || self.marked)
     }
 
-    /// Returns whether the file should be rewritten now. `cap` is the lower size limit of a small volume.
+    /// Returns whether the file should be rewritten now. `cap` is the reduced size limit that applies on a
+    /// small volume.
     pub(super) fn wants_rewrite(&self, cap: Option<u64>) -> bool {
         let exceeds_cap = cap.is_some_and(|cap| self.end > cap.max(self.compacted_size * 2));
         self.is_idle() && (self.end > self.rewrite_at || exceeds_cap)

@@ -1,5 +1,6 @@
-//! Persists the master addresses that the leader reported. The configuration may list only some masters and
-//! may be out of date, so a chunkserver needs this file if all of those have been replaced.
+//! Persists the master addresses that the leader reported. The configuration may list only some masters, or
+//! be out of date. With this file, a restarted chunkserver finds the cluster even if every configured master
+//! has been replaced.
 //!
 //! `master-addresses` on each volume: `magic (8) | version (4) | number (8) | addresses, each followed by a
 //! line feed | crc32 (4)`, little-endian. It is replaced atomically (write, sync, rename, directory sync).

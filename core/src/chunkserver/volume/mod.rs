@@ -141,8 +141,8 @@ impl Volume {
         self.space
     }
 
-    /// Returns the journal's size limit if the volume is too small for the configured one. The journal holds a second
-    /// copy of small writes, which would otherwise fill the volume.
+    /// Returns a reduced size limit for the journal if the volume is too small for the configured limit. The
+    /// journal holds a second copy of small writes, which could otherwise fill the volume.
     pub(super) fn journal_cap(&self, cx: &Context) -> Option<u64> {
         const MIN_CAP: u64 = 1 << 20;
         let cap = (self.space?.0 / 32).max(MIN_CAP);

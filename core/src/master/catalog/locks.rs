@@ -1,5 +1,8 @@
 //! Cluster-wide file locks, for `flock` and `fcntl`. Locks are logged, so they survive a restart or failover
-//! of the master. Each belongs to a pack that its client keeps renewing, and is released when that pack ends.
+//! of the master.
+//!
+//! A lock's *holder* is one of the client's packs, which acts as a session: the client keeps renewing it, and
+//! the master releases its locks when it ends.
 
 use alloc::collections::BTreeMap;
 use alloc::format;

@@ -23,7 +23,7 @@ use crate::time::UnixMs;
 /// The maximum number of entries in one page.
 const PAGE: u32 = 1_000;
 
-/// How long a mount has an unlinked file retained for programs on other hosts that may have it open.
+/// How long a file that a mount unlinked is retained, in case programs on other hosts have it open.
 const REMOTE_OPEN_TTL_MS: u64 = 60_000;
 
 impl Catalog {
@@ -284,9 +284,10 @@ impl Catalog {
         self.sealed(extent.chunk).filter(|chunk| chunk.length >= end)
     }
 
-    /// Describes an extent's chunk that is not sealed with the whole extent. Either its pack is still
-    /// appending to it, and the extent's data is committed. Or it was sealed too short, because disks were
-    /// lost or an older backup was accepted, and a reader will find that no replica has the data.
+    /// Describes the chunk of an extent that no seal covers. There are two cases. A pack may still be
+    /// appending to the chunk, and then the extent's data is committed. Or the chunk was sealed too short,
+    /// because disks were lost or an older backup was accepted, and then the reader finds that no replica has
+    /// the data.
     fn unsealed(&self, extent: &Extent) -> Option<SealedChunk> {
         let version = self.chunk(extent.chunk).filter(|chunk| chunk.in_parts)?.version;
         let length = u64::from(extent.offset) + u64::from(extent.length);

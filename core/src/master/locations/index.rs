@@ -1,4 +1,4 @@
-//! The index of sealed chunks by the attention that they need, maintained by [`super::Locations`].
+//! Indexes sealed chunks by the repair or cleanup that they need. [`super::Locations`] maintains it.
 
 use alloc::collections::BTreeMap;
 
@@ -44,7 +44,7 @@ impl Health {
     }
 }
 
-/// The repair priority of chunks on draining servers, which come after all under-replicated chunks.
+/// The repair priority of [`Health::Moving`] chunks, which come after all under-replicated chunks.
 const LAST: u8 = u8::MAX;
 
 /// The sets of chunks that need repair or cleanup.

@@ -223,12 +223,12 @@ impl Checkpoints {
         }
     }
 
-    /// Recovery has found these checkpoints.
+    /// Records the checkpoints that recovery found on disk.
     pub(in crate::master) fn on_found(&mut self, indexes: impl IntoIterator<Item = u64>) {
         self.there.extend(indexes);
     }
 
-    /// Recovery has loaded this checkpoint, so it is intact.
+    /// Records that recovery loaded this checkpoint, which is therefore intact.
     pub(in crate::master) fn on_loaded(&mut self, index: u64) {
         self.newest = Some(index);
     }
@@ -256,7 +256,8 @@ impl Checkpoints {
         self.start(State::Clearing(writer), DiskRequest::Remove(path(NEW)), fx);
     }
 
-    /// Takes the result of a disk operation. When a checkpoint is complete, returns the index of the previous one: older records are no longer needed.
+    /// Handles the result of a disk operation. When a checkpoint is complete, returns the index of the
+    /// previous one: log records up to that index are no longer needed.
     pub(in crate::master) fn on_disk(
         &mut self,
         now: Time,

@@ -1,4 +1,5 @@
-//! Lists the chunks that are missing, under-replicated or over-replicated, and replicas that the log does not know.
+//! Answers `fsck` queries: lists chunks that are missing, under-replicated or over-replicated, and stray
+//! replicas, whose chunk ids this log never allocated.
 
 use alloc::vec::Vec;
 

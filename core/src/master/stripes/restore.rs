@@ -1,5 +1,8 @@
-//! Restoring the fault tolerance of a stripe that the cluster can no longer hold. Its data chunks return to replicas, which is the fastest way to
-//! safety, and are then encoded again with the code that fits now, if there is one. Only a few stripes are between the two steps at a time.
+//! Restores the fault tolerance of a stripe whose code no longer fits the cluster's servers or racks.
+//!
+//! The master *dissolves* such a stripe: it replicates the data chunks again, which is the fastest way to
+//! protect them. It then encodes them with a code that fits, if there is one. Replicas take more space, so
+//! only a few stripes are between these two steps at a time.
 
 use alloc::collections::BTreeMap;
 use alloc::vec::Vec;
@@ -20,7 +23,8 @@ use crate::master::servers::Server;
 use crate::message::StorageClass;
 use crate::time::Time;
 
-/// A stripe that survives this many more failures waits for absent servers, because most of them return.
+/// If a stripe can survive at least this many more server failures, its repair waits for absent servers,
+/// because most of them return.
 pub(super) const SAFE_TOLERANCE: u8 = 2;
 const NO_ROOM: &str = "too few chunkservers have room for a safer layout; add chunkservers (to the smaller racks, if there are several) or free space";
 const MOVES_DISABLED: &str = "`background_bytes_per_second` is 0, so the master moves no data between racks";
@@ -30,9 +34,9 @@ const MOVES_DISABLED: &str = "`background_bytes_per_second` is 0, so the master 
 pub(super) enum Remedy {
     /// Reconstructing and moving shards is enough.
     Repair,
-    /// Its data returns to replicas now.
+    /// Dissolve the stripe now.
     Dissolve,
-    /// Its data returns to replicas at this time, unless the cluster recovers first.
+    /// Dissolve the stripe at this time, unless the cluster recovers first.
     DissolveAt(Time),
     /// It cannot be restored, for this reason.
     Blocked(&'static str),
@@ -77,13 +81,14 @@ impl Stripes {
         }
         // While shards can still be reconstructed, that is the cheaper way to regain some tolerance.
         let is_critical = state.tolerance.servers == 0 && (problems.lost == 0 || is_broken);
-        // Writers that run out of space make the master give up the trash and snapshots, and restoration would then take that space too.
+        // When writers run out of space, the master frees the trash and snapshots for them. Dissolving
+        // stripes would use up that space too.
         let space = |of: fn(&Server) -> u64| shards::hosts(cluster).map(of).fold(0, u64::saturating_add);
         let is_nearly_full = space(Server::free_bytes) < space(Server::total_bytes) / 10;
         if !is_critical && !is_evacuated && (cluster.is_room_wanted() || is_nearly_full && !lacks_servers) {
             return Remedy::Blocked(NO_ROOM);
         }
-        // Operators name racks one server at a time.
+        // Wait until the rack layout is stable: operators assign racks one server at a time.
         let settled = self.health.layout.changed_at + ms(cx.config.dead_after_ms);
         let settling = Some(settled).filter(|at| !lacks_servers && cx.now < *at);
         match awaits_servers_until(cx, cluster, state.since).max(settling) {
@@ -92,8 +97,9 @@ impl Stripes {
         }
     }
 
-    /// Dissolves a stripe whose data is to be encoded again, unless the limits on concurrency, space or bandwidth say to try later.
-    /// An urgent one ignores the bandwidth limit, as every repair does. Returns whether the stripe is dissolved.
+    /// Dissolves a stripe so that its data can be encoded again, unless that would exceed a limit on
+    /// concurrency, space or bandwidth. With `is_urgent`, the bandwidth limit is ignored, as for any repair.
+    /// Returns whether the stripe is being dissolved.
     pub(super) fn dissolve_paced(
         &mut self,
         cx: &Context,
@@ -153,7 +159,8 @@ impl Stripes {
     }
 }
 
-/// Whether servers with this many spare bytes can take all missing replicas, if required so that each chunk is in two racks.
+/// Returns whether the `spare` bytes of the servers can hold all missing replicas of `chunks`. With
+/// `in_two_racks`, each chunk must also span at least two racks.
 fn replicas_fit<'a>(mut spare: Vec<(Place<'a>, u64)>, chunks: Vec<Demand<'a>>, in_two_racks: bool) -> bool {
     chunks.into_iter().all(|Demand { bytes, mut holders, replicas }| {
         while holders.len() < replicas {
@@ -169,7 +176,8 @@ fn replicas_fit<'a>(mut spare: Vec<(Place<'a>, u64)>, chunks: Vec<Demand<'a>>, i
     })
 }
 
-/// Until when a stripe that has been degraded since `since` waits for absent servers. `None` if it does not wait.
+/// Returns the time until which the repair of a stripe, degraded since `since`, waits for absent servers, or
+/// `None` if it does not wait.
 pub(super) fn awaits_servers_until(cx: &Context, cluster: &Cluster, since: Time) -> Option<Time> {
     let Phase::Ready { since: leads_since } = cx.phase else { return None };
     let away_since = |(id, server): (ServerId, &Server)| match server.is_usable() {

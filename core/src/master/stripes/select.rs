@@ -100,7 +100,8 @@ pub(super) struct Round {
     /// Whether the last round ended with `is_last_resort` set, so that rewriting stripes cannot free more
     /// space.
     was_fruitless: bool,
-    /// No chunks were on their way between stripes when this round began, so none are about to fill the gaps that it finds.
+    /// Whether narrow stripes may be merged in this round. That requires that no chunks were moving between
+    /// stripes when it began, because those could fill the same gaps.
     may_merge: bool,
     next_step: Time,
 }
@@ -193,8 +194,8 @@ impl Stripes {
         self.encoder.round.next_step = cx.now + STEP_INTERVAL;
     }
 
-    /// Offers the chunks of dissolved stripes to new ones. This does not wait for repairs: further stripes are dissolved only as these chunks
-    /// give their space back.
+    /// Encodes the chunks of dissolved stripes again. This does not wait for repairs, because no further
+    /// stripes are dissolved until these chunks have released the space of their replicas.
     fn encode_again(
         &mut self,
         cx: &Context,
@@ -286,7 +287,7 @@ impl Stripes {
                     (!found && self.encoder.encoding.is_empty(), cluster.is_room_wanted());
                 let may_merge = self.encoder.encoding.is_empty() && !self.has_chunks_in_transit();
                 self.encoder.round = Round {
-                    // A round that could not merge may have passed over something.
+                    // A round that was not allowed to merge may have skipped work.
                     is_idle: is_idle && (self.encoder.round.may_merge || !may_merge),
                     may_merge,
                     is_last_resort,
@@ -297,7 +298,7 @@ impl Stripes {
                 return None;
             };
             let Some(unit) = self.unit_now(cx, cluster, repair, code, oldest.name) else { return Some(1) };
-            // A stripe that chunks in transit may soon fill is not rewritten as a narrow one meanwhile.
+            // Do not rewrite the stripe with a narrower code if chunks in transit may soon fill it.
             let may_be_filled = unit.is_due && self.has_chunks_in_transit() && !cluster.is_room_wanted();
             if self.merge(cx, cluster, repair, code, &unit, out) || may_be_filled {
                 return Some(PARTNER_SEARCH_COST);

@@ -1,5 +1,6 @@
-//! The workload of `--fill-up`. It stores small and large files, copies and snapshots until the cluster is
-//! full, and then deletes nine tenths of the files.
+//! The workload of `cairn chaos --fill-up`. It writes files, copies them and takes snapshots until the
+//! cluster is full, and then deletes nine tenths of the files. It checks that the space becomes available
+//! again and that the remaining data is intact.
 
 use std::time::{Duration, Instant};
 
@@ -110,6 +111,7 @@ impl FillWorkload {
         self.own.delete(&self.client, violations).await;
     }
 
+    /// Retries `attempt` until it succeeds or `limit` has elapsed.
     async fn until(
         &mut self,
         limit: Duration,
@@ -124,7 +126,8 @@ impl FillWorkload {
         }
     }
 
-    /// Stores something, and returns whether that failed because the cluster is full.
+    /// Runs one random write, copy or snapshot. Returns true if it failed and the cluster is full, which
+    /// means that fewer than three chunkservers have space.
     async fn is_refused(&mut self) -> bool {
         if self.store().await.is_ok() {
             return false;

@@ -1,6 +1,6 @@
-//! Delegation of existing directories. A directory is delegated with its whole tree, and only if nothing in
-//! that tree needs the master. The holder gets a full listing, so its view is as complete as that of a
-//! directory that it created.
+//! Delegation of existing directories. A directory is delegated with its whole tree, and only if the holder
+//! can handle every node in it without the master. The holder gets a full listing, so its view is as complete
+//! as that of a directory that it created.
 
 use alloc::collections::VecDeque;
 use alloc::vec::Vec;
@@ -49,8 +49,8 @@ impl Catalog {
         may_delegate.then_some(()).ok_or_else(not_delegated)
     }
 
-    /// Lists a tree in the form of [`Delegation::below`](crate::message::Loan::below). Returns `None` if it cannot
-    /// be delegated.
+    /// Lists a tree in the form of [`Delegation::below`](crate::message::Delegation::below). Returns `None`
+    /// if it cannot be delegated.
     pub(super) fn tree(&self, identity: &Identity, top: FileId) -> Option<Vec<FileStatus>> {
         let (mut below, mut due, mut bytes) = (Vec::new(), VecDeque::from([top]), 0);
         while let Some(directory) = due.pop_front() {
@@ -74,8 +74,8 @@ impl Catalog {
         self.namespace.require(identity, &node, READ | EXECUTE, "").is_ok()
     }
 
-    /// Whether the holder has the same rights over a node as over one that it creates, and every change to
-    /// the node passes the conflict check.
+    /// Whether the holder has the same permissions on a node as on one that it creates, and every change to
+    /// the node goes through the conflict check.
     fn is_plain(&self, identity: &Identity, id: FileId, node: &Node) -> bool {
         // A hard link's other names may be anywhere.
         !matches!(node.kind, Kind::Name(_))

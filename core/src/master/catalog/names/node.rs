@@ -34,7 +34,7 @@ pub(in crate::master::catalog) enum Kind {
     File(File),
     /// A symbolic link or another node without data, and its target.
     Special(FileKind, Arc<str>),
-    /// A hard link to a file, which is itself in no directory.
+    /// A hard link. The file that it refers to is a separate node, which is in no directory.
     Name(FileId),
 }
 
