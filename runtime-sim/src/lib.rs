@@ -24,7 +24,7 @@ pub mod network;
 mod node;
 mod options;
 mod outcome;
-mod parcel;
+mod packet;
 pub mod peer_messages;
 mod pump;
 pub mod record;

@@ -48,7 +48,7 @@ use self::hostile::Transmissions;
 use crate::event::{Event, LinkId};
 use crate::node::{Item, NodeIx};
 use crate::options::Link;
-use crate::parcel::{Parcel, master_request};
+use crate::packet::{Parcel, master_request};
 use crate::record::{TraceEventId, What};
 use crate::world::State;
 

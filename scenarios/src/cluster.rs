@@ -16,7 +16,7 @@ use runtime_sim::{ClientHandle, Damage, DiskFaults, Link, Members, Options, Proc
 
 use crate::checker::changes::Changes;
 use crate::checker::classes::RequestedClasses;
-use crate::checker::decided::Decided;
+use crate::checker::committed::Decided;
 use crate::checker::grants::granted;
 use crate::checker::health;
 use crate::masters::{Records, found, is_master, master_name, read_segments};

@@ -11,11 +11,11 @@ use serde::Serialize;
 
 use crate::checker::progress::{self, Progress};
 use crate::checker::{
-    ack_durability, alarms, beliefs, bounds, claims, cleaned, commits, convergence, decided, drops, full,
-    group_ends, half_freed, halts, identical, journals, known_damage, linearizability, locks, log_agreement,
-    logs, marked_log, namespace, old_news, older_log, once, one_leader, one_log, one_primary, open_files,
-    permissions, placement, primaries, promises, purges, quarantine, quick, recovery_check, removed, room,
-    seal_basis, serves_all, sessions, slow_writer, snapshots, stripes, taken_away, tokens, trash, versions,
+    ack_durability, alarms, counted_replicas, bounds, claims, compaction, commits, convergence, committed, drops, full,
+    batch_headers, half_freed, halts, identical, journals, known_damage, linearizability, locks, log_agreement,
+    logs, end_marker, namespace, stale_leader, older_log, once, one_leader, one_log, one_primary, open_files,
+    permissions, placement, primaries, durable_votes, purges, quarantine, slow_server, recovery_check, removed, leader_disk,
+    seal_basis, serves_all, sessions, slow_writer, snapshots, stripes, drain, tokens, trash, versions,
     votes,
 };
 use crate::cluster::{self, Cluster};
@@ -29,7 +29,7 @@ use crate::workload::linearizability::history::Recorder;
 use crate::workload::model::Model;
 use crate::workload::operation::{Operation, Outcome, Storage};
 use crate::workload::perform::perform;
-use crate::workload::posix::{self, act::Editor};
+use crate::workload::posix::{self, execute::Editor};
 use crate::workload::shared;
 use crate::{census, hosts, masters, memory, nemesis};
 
@@ -138,29 +138,29 @@ async fn execute_plan(
     census::watch(&cluster);
     ack_durability::watch(&cluster, &violations);
     alarms::watch(&cluster, &violations);
-    beliefs::watch(&cluster, &violations);
+    counted_replicas::watch(&cluster, &violations);
     claims::watch(&cluster, &violations);
     commits::watch(&cluster, &violations);
-    decided::watch(&cluster, &violations);
+    committed::watch(&cluster, &violations);
     drops::watch(&cluster, &violations);
-    group_ends::watch(&cluster, &violations);
+    batch_headers::watch(&cluster, &violations);
     stripes::watch(&cluster, &violations);
     halts::watch(&cluster, &violations);
     journals::watch(&cluster, &violations);
     let known_damage = known_damage::watch(&cluster, &violations);
     recovery_check::watch(&cluster, plan.steps(), known_damage, &violations);
     log_agreement::watch(&cluster, &violations);
-    old_news::watch(&cluster, &violations);
+    stale_leader::watch(&cluster, &violations);
     one_leader::watch(&cluster, &violations);
     one_log::watch(&cluster, &violations);
     one_primary::watch(&cluster, &violations);
     placement::watch(&cluster, &violations);
     primaries::watch(&cluster, &violations);
-    promises::watch(&cluster, &violations);
+    durable_votes::watch(&cluster, &violations);
     purges::watch(&cluster, &violations);
     quarantine::watch(&cluster, &violations);
     removed::watch(&cluster, &violations);
-    room::watch(&cluster, &violations);
+    leader_disk::watch(&cluster, &violations);
     seal_basis::watch(&cluster, &violations);
     serves_all::watch(&cluster, &violations);
     sessions::watch(&cluster, &violations);
@@ -173,7 +173,7 @@ async fn execute_plan(
     }
     if plan.may_fork_history() {
         // If no running node remembers the earlier history, users may legitimately see older state.
-        violations.heed_only(&[decided::NAME]);
+        violations.heed_only(&[committed::NAME]);
     }
     let shared_names = shared::names(plan.users.iter().flatten());
     if plan.users.iter().flatten().any(|step| shared::is_shared(&step.operation)) {
@@ -224,7 +224,7 @@ async fn execute_plan(
         }
     }
     if plan.may_fork_history() {
-        decided::settles(&cluster, &violations).await;
+        committed::settles(&cluster, &violations).await;
         return figures;
     }
     progress.over();
@@ -253,7 +253,7 @@ async fn execute_plan(
         // Data that was in those snapshots follows its storage class only now.
         convergence::check(&cluster, &violations).await;
     }
-    cleaned::check(&cluster, &violations).await;
+    compaction::check(&cluster, &violations).await;
     if stripes::losses::check(&cluster, &plan, &violations).await {
         settle(&cluster, &mut all_files, &violations).await;
     }
@@ -265,7 +265,7 @@ async fn execute_plan(
     let alone = plan.shape.masters == 1;
     if alone {
         log_agreement::check(&cluster, &violations);
-        marked_log::check(&cluster, &violations).await;
+        end_marker::check(&cluster, &violations).await;
     } else {
         one_log::check(&cluster, &violations).await;
         log_agreement::check(&cluster, &violations);
@@ -278,7 +278,7 @@ async fn execute_plan(
         let drawn = (&mut Rng::stream(plan.seed, permissions::NAME), plan.keeps_trash());
         let guarded = permissions::prepare(&cluster.clients[0], &unprivileged, drawn, &violations).await;
         slow_writer::check(&cluster, plan.seed, &violations).await;
-        quick::check(&cluster, &plan, &violations).await;
+        slow_server::check(&cluster, &plan, &violations).await;
         full::check(&cluster, plan.seed, &violations).await;
         half_freed::watch(&cluster, &violations).await;
         let trashed = trash::prepare(&cluster, &violations).await;
@@ -302,7 +302,7 @@ async fn execute_plan(
         }
         log_agreement::check(&cluster, &violations);
         judgement = linearizability::check(&cluster, &shared_names, &recorder, &violations).await;
-        if alone && taken_away::check(&cluster, plan.seed, &violations).await {
+        if alone && drain::check(&cluster, plan.seed, &violations).await {
             settle(&cluster, &mut all_files, &violations).await;
         } else if let Some(older) = older {
             older_log::check(&cluster, &older, STARTUP_TIMEOUT, &violations).await;

@@ -21,7 +21,7 @@ use tokio::net::TcpListener;
 use tokio::signal::unix::{SignalKind, signal};
 
 use crate::args::DevArgs;
-use crate::closed::{self, Entry, SecureBootstrap};
+use crate::secure::{self, Entry, SecureBootstrap};
 
 /// The file that lists the master addresses, if there are several masters.
 const MASTERS: &str = "masters";
@@ -146,11 +146,11 @@ async fn bring_up(cluster: &mut Running, dir: &Path, args: &DevArgs, launch: Lau
                     identity
                 }
             };
-            closed::entry(masters.clone(), identity)?
+            secure::entry(masters.clone(), identity)?
         }
     };
     let client = entry.client().connect();
-    let line = if args.closed { Some(closed::invite_servers(&entry).await?) } else { None };
+    let line = if args.closed { Some(secure::invite_servers(&entry).await?) } else { None };
     // Start the chunkservers before adding masters: a restarted master accepts no changes until chunkservers
     // have confirmed its log.
     for index in chunkservers {

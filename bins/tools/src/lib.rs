@@ -6,7 +6,7 @@
 mod args;
 mod bench;
 mod chaos;
-mod closed;
+mod secure;
 mod dev;
 mod processes;
 

@@ -4,7 +4,7 @@
 //! A master uses its [`Member`] through the [`Consensus`] trait, which defines the calls and their order.
 
 mod group;
-mod hear;
+mod validate;
 mod log_tail;
 mod messages;
 mod record;

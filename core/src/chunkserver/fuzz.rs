@@ -3,7 +3,7 @@
 use alloc::vec::Vec;
 
 use super::journal::{Record, Replay};
-use super::master::{known, obeyed};
+use super::master::{addresses, last_leader};
 use super::replica::sidecar::{Sidecar, whole_crc};
 use super::volume::identity::Identity;
 use crate::codec;
@@ -65,11 +65,11 @@ pub fn volume_files(input: &[u8]) {
     if let Ok(identity) = Identity::decode(&bytes) {
         assert_eq!(identity.encode(), bytes, "identity encoding is not canonical");
     }
-    if let Some((number, masters)) = known::decode(&bytes) {
-        assert_eq!(known::encode(number, &masters), bytes, "master list encoding is not canonical");
+    if let Some((number, masters)) = addresses::decode(&bytes) {
+        assert_eq!(addresses::encode(number, &masters), bytes, "master list encoding is not canonical");
     }
-    if let Some((position, lineage)) = obeyed::decode(&bytes) {
-        assert_eq!(obeyed::encode(position, lineage), bytes, "log position encoding is not canonical");
+    if let Some((position, lineage)) = last_leader::decode(&bytes) {
+        assert_eq!(last_leader::encode(position, lineage), bytes, "log position encoding is not canonical");
     }
 }
 

@@ -11,7 +11,7 @@ use crate::master::cluster::{Cluster, placement};
 use crate::master::command::Change;
 use crate::master::context::outbox::{ComponentEvent, Outbox};
 use crate::master::context::{Context, RECONNECT_TIMEOUT};
-use crate::master::locations::few::sort_few;
+use crate::master::locations::small_sort::sort_few;
 use crate::master::seal::Seals;
 use crate::master::snapshots::SnapshotJobs;
 use crate::message::{Grant, Identity, MasterReply, MasterRequest, Member, StorageClass, StorageOptions};

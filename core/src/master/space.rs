@@ -10,7 +10,7 @@ use crate::config::ms;
 use crate::machine::Level;
 use crate::master::catalog::as_root;
 use crate::master::cluster::Cluster;
-use crate::master::cluster::room::Wanted;
+use crate::master::cluster::space_demand::Wanted;
 use crate::master::command::{Change, MAX_PURGED};
 use crate::master::context::Context;
 use crate::master::context::outbox::Outbox;

@@ -7,7 +7,7 @@ mod cursor;
 #[cfg(any(test, feature = "fuzz"))]
 pub(crate) mod fuzz;
 pub mod image;
-mod joint;
+mod shared_update;
 mod leaf;
 pub mod number;
 #[cfg(test)]
@@ -20,7 +20,7 @@ use alloc::vec::Vec;
 use core::hash::{Hash, Hasher};
 
 pub use self::cursor::Cursor;
-pub use self::joint::Changed;
+pub use self::shared_update::Changed;
 use self::leaf::Leaf;
 pub use self::walk::Walk;
 

@@ -3,11 +3,11 @@
 //! Messages are generated from their `Deserialize` implementations, so a new variant or field needs no change
 //! here. The exceptions are fields with consistency rules (`shape.rs`) and fields that serde skips.
 
-mod invent;
+mod random_value;
 
 use proptest::prelude::{Strategy, any};
 
-use self::invent::RandomDeserializer;
+use self::random_value::RandomDeserializer;
 use crate::access::{Ticket, Tokens};
 use crate::config::MAX_REPLICATION;
 use crate::erasure::Code;

@@ -1,6 +1,6 @@
 //! Random-access files: in-place writes, truncation and appends.
 
-mod ahead;
+mod read_ahead;
 mod failed_reads;
 mod holes;
 mod mounted;
@@ -165,7 +165,7 @@ pub struct File {
     turn: Mutex<()>,
     reader: Mutex<Option<Arc<FileReader>>>,
     zeros: std::sync::Mutex<holes::Zeros>,
-    ahead: std::sync::Mutex<ahead::Ahead>,
+    ahead: std::sync::Mutex<read_ahead::Ahead>,
 }
 
 #[derive(Debug)]

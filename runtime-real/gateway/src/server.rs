@@ -19,7 +19,7 @@ use tokio::task::JoinHandle;
 use tokio_util::sync::CancellationToken;
 
 use crate::http::hosts::Hosts;
-use crate::http::silence::{Requests, Sent};
+use crate::http::idle::{Requests, Sent};
 use crate::http::{Counts, Frontend};
 use crate::keys::Keys;
 use crate::store::Store;

@@ -12,8 +12,8 @@ use cairn_client::{ClientError, Cluster, File, FileStatus, MasterError, Result, 
 use cairn_core::config::MAX_EDITED_EXTENTS;
 use cairn_core::payload::MAX_BATCH;
 
-use crate::later::DeferredAttributes;
-use crate::turns::Turns;
+use crate::deferred_attributes::DeferredAttributes;
+use crate::file_mutex::Turns;
 use crate::{delegations, locked};
 
 /// Buffered writes are sent after at most this long.

@@ -6,12 +6,12 @@
 mod delegations;
 mod files;
 mod fuse;
-mod later;
+mod deferred_attributes;
 mod locks;
 mod owners;
 mod process;
 mod rescue;
-mod turns;
+mod file_mutex;
 mod write_back;
 
 pub use rescue::open_default_log;

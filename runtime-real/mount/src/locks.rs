@@ -10,7 +10,7 @@ use cairn_core::time::Time;
 use tokio::sync::OwnedMutexGuard;
 
 use crate::locked;
-use crate::turns::Turns;
+use crate::file_mutex::Turns;
 
 /// How often the mount sends a keep-alive for its locks.
 pub(crate) const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(5);

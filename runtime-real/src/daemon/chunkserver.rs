@@ -11,7 +11,7 @@ use cairn_core::id::Address;
 use cairn_core::message::Medium;
 
 use super::listen::{bind, bind_optional, check_listen};
-use super::{Boxed, Handle, Health, Hosted, StartError, ended, members, serving, with_disks};
+use super::{Boxed, Handle, Health, Hosted, StartError, ended, credentials, serving, with_disks};
 use crate::config::{ChunkserverOptions, ConfigError};
 use crate::descriptors::Share;
 use crate::directory::{DataDir, Kind};
@@ -60,7 +60,7 @@ impl ChunkserverDaemon {
             // Skip missing disks: they are no reason to get a new identity.
             let volumes: Vec<&Path> =
                 options.data.iter().map(PathBuf::as_path).filter(|volume| volume.is_dir()).collect();
-            let holder = members::of_chunkserver(&volumes, &options, false).await?;
+            let holder = credentials::of_chunkserver(&volumes, &options, false).await?;
             Ok(holder.server.map_or_else(String::new, |server| server.to_string()))
         }) as Boxed<_>
     }
@@ -73,7 +73,7 @@ impl ChunkserverDaemon {
         Box::pin(async move {
             options.validate()?;
             let any = options.insecure_any_interface;
-            let listen = (options.listen.as_str(), any || members::has_identity(&options));
+            let listen = (options.listen.as_str(), any || credentials::has_identity(&options));
             check_listen(listen, (&options.http_listen, any)).await?;
             let listen: Option<SocketAddr> = options.listen.trim().parse().ok();
             listen.map_or(Ok(()), |listen| advertised(&options, listen).map(drop))
@@ -88,7 +88,7 @@ async fn start(mut options: ChunkserverOptions) -> Result<Handle, StartError> {
     })?;
     let directories = open_volumes(&options)?;
     let there: Vec<&Path> = directories.iter().flatten().map(|volume| volume.path()).collect();
-    let members = members::of_chunkserver(&there, &options, true).await?;
+    let members = credentials::of_chunkserver(&there, &options, true).await?;
     if !members.masters.is_empty() && options.masters == ChunkserverOptions::default().masters {
         options.masters.clone_from(&members.masters);
     }

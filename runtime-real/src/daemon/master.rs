@@ -13,8 +13,8 @@ use tokio::task::JoinHandle;
 use tokio_util::sync::CancellationToken;
 
 use super::listen::{bind, bind_optional, check_listen};
-use super::members::ROOT_INVITATION;
-use super::{Boxed, Handle, Health, Hosted, StartError, ended, members, serving, with_disks};
+use super::credentials::ROOT_INVITATION;
+use super::{Boxed, Handle, Health, Hosted, StartError, ended, credentials, serving, with_disks};
 use crate::config::{ConfigError, MasterOptions};
 use crate::directory::{DataDir, Kind};
 use crate::grpc::{Port, Registrar};
@@ -63,7 +63,7 @@ impl MasterDaemon {
 
     /// Returns the credentials of a master with these settings, for a client in the same process.
     pub fn membership(options: &MasterOptions) -> Result<Membership, StartError> {
-        members::of_master(options).map(|members| members.membership)
+        credentials::of_master(options).map(|members| members.membership)
     }
 
     /// Checks the settings, as far as is possible without opening directories or binding ports.
@@ -85,7 +85,7 @@ async fn start(options: MasterOptions) -> Result<Handle, StartError> {
     }
     let any = options.insecure_any_interface;
     check_authority(&options, &directory)?;
-    let members = members::of_master(&options)?;
+    let members = credentials::of_master(&options)?;
     let (listener, address) = bind("listen", &options.listen, any || options.closed).await?;
     let http = bind_optional("http_listen", &options.http_listen, any).await?;
     let node = Node::new("master".into(), Budget::unlimited(), members.membership);
@@ -147,7 +147,7 @@ async fn start(options: MasterOptions) -> Result<Handle, StartError> {
 /// which only the other masters can provide; creating a new one would lock this master out.
 fn check_authority(options: &MasterOptions, directory: &DataDir) -> Result<(), StartError> {
     let has_others = options.join || options.other_masters(options.own_address()).next().is_some();
-    let is_blank = !directory.is_formatted() && !directory.path().join(members::AUTHORITY).exists();
+    let is_blank = !directory.is_formatted() && !directory.path().join(credentials::AUTHORITY).exists();
     if !(options.closed && is_blank && has_others && !options.new_cluster) {
         return Ok(());
     }

@@ -4,7 +4,7 @@
 mod chunkserver;
 mod listen;
 mod master;
-mod members;
+mod credentials;
 
 use std::future::Future;
 use std::net::SocketAddr;
@@ -28,7 +28,7 @@ use cairn_node::environment::{End, Node};
 
 pub use chunkserver::ChunkserverDaemon;
 pub use master::MasterDaemon;
-pub use members::{AUTHORITY, IDENTITY, ROOT_INVITATION};
+pub use credentials::{AUTHORITY, IDENTITY, ROOT_INVITATION};
 
 /// Warns if this binary has the simulator's small limits. Cargo unifies features, so a build of the whole
 /// workspace produces such daemons.

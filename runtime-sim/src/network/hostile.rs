@@ -11,7 +11,7 @@ use super::{Connection, End};
 use crate::event::{Event, LinkId};
 use crate::node::NodeIx;
 use crate::options::REMEMBERED_CLIENTS;
-use crate::parcel::Parcel;
+use crate::packet::Parcel;
 use crate::world::State;
 
 /// Number of recent chunk streams that are remembered.

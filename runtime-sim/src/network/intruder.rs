@@ -10,7 +10,7 @@ use cairn_core::message::{AppendMessage, Grant, Message, ReadMessage};
 use cairn_core::time::{Span, Time};
 
 use crate::node::NodeIx;
-use crate::parcel::Parcel;
+use crate::packet::Parcel;
 use crate::world::State;
 
 /// Number of earliest messages, and of latest messages, that are remembered.

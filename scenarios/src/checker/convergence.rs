@@ -4,7 +4,7 @@ use cairn_core::message::{ClusterStatus, MasterRequest};
 use cairn_core::time::Span;
 use runtime_sim::ClientHandle;
 
-use super::{bounds, classes, health, leaks, progress, replication, stripes, truth};
+use super::{bounds, classes, health, leaks, progress, replication, stripes, status_accuracy};
 use crate::cluster::{Cluster, REQUEST_TIMEOUT};
 use crate::violation::Violations;
 use crate::workload::perform::master;
@@ -94,11 +94,11 @@ async fn whole(cluster: &Cluster) -> Result<(), (&'static str, String)> {
     health::check_healthy(&status, cluster.server_count()).map_err(of(health::NAME))?;
     leaks::check(cluster).map_err(of(leaks::NAME))?;
     replication::check(cluster).map_err(of(replication::NAME))?;
-    truth::servers(cluster, &status).map_err(of(health::NAME))?;
-    truth::masters(cluster, &status).map_err(of(health::NAME))?;
+    status_accuracy::servers(cluster, &status).map_err(of(health::NAME))?;
+    status_accuracy::masters(cluster, &status).map_err(of(health::NAME))?;
     classes::check(cluster, &status).map_err(of(classes::NAME))?;
     stripes::check(cluster, &status).map_err(of(stripes::NAME))?;
     bounds::check(cluster).map_err(of(bounds::NAME))?;
-    truth::findings(cluster, client).await.map_err(of(health::NAME))?;
-    truth::names(client, &status).await.map_err(of(health::NAME))
+    status_accuracy::findings(cluster, client).await.map_err(of(health::NAME))?;
+    status_accuracy::names(client, &status).await.map_err(of(health::NAME))
 }

@@ -9,7 +9,7 @@ mod masters;
 pub mod progress;
 mod servers;
 mod stored;
-pub mod truth;
+pub mod status_accuracy;
 
 pub use self::chunks::*;
 pub use self::files::*;

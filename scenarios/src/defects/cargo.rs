@@ -11,7 +11,7 @@ use anyhow::{Context as _, bail};
 use serde::Deserialize;
 
 use super::copy::{planted, workspace, write};
-use super::plant::Planted;
+use super::inject::Planted;
 use super::{Defect, changes, complaints};
 
 /// The name of the copy that contains the hand-written mutants, and the cargo arguments for the package that

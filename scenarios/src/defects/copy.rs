@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 use std::{fs, io};
 
-use super::plant::{Change, Planted, plant};
+use super::inject::{Change, Planted, plant};
 
 /// Returns the root of the workspace that this program was built from.
 pub fn workspace() -> &'static Path {

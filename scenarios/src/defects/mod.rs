@@ -4,14 +4,14 @@
 
 pub mod cargo;
 pub mod copy;
-pub mod plant;
+pub mod inject;
 pub mod text;
 
 use std::fmt;
 use std::sync::LazyLock;
 
 use self::copy::Complaint;
-use self::plant::Change;
+use self::inject::Change;
 use self::text::{Hunk, Text};
 use crate::profile::Profile;
 

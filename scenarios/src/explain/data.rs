@@ -11,8 +11,8 @@ use serde::Serialize;
 
 use super::Run;
 use super::narrative::{Step, count, story};
-use super::promise::promise;
-use super::words::words;
+use super::invariant::promise;
+use super::event_text::words;
 use crate::plan::Plan;
 
 /// The number of events before the focus that a page includes in full.
@@ -266,7 +266,7 @@ fn chunks(run: &Run, places: &[u32]) -> Vec<Chunk> {
     ids.iter().map(one).collect()
 }
 
-fn describe_entry(run: &Run, entry: Option<&super::chronicle::Entry>) -> String {
+fn describe_entry(run: &Run, entry: Option<&super::timeline::Entry>) -> String {
     let Some(entry) = entry else { return "not in the catalog".into() };
     let file = entry.file.as_ref().map_or(String::new(), |file| format!(" · {file}"));
     match entry.sealed {

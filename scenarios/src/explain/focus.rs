@@ -6,7 +6,7 @@ use cairn_core::id::ChunkId;
 use cairn_core::message::{AppendMessage, FromServer, Message, ReadMessage, ToServer};
 use runtime_sim::record::{Record, TraceEventId, What};
 
-use super::chronicle::Chronicle;
+use super::timeline::Chronicle;
 use super::subject::{FileNumber, Subjects, chunks_in};
 
 /// Checkers whose violations concern the whole cluster.

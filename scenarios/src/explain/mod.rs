@@ -4,16 +4,16 @@
 //! what each event is about, `chronicle` tracks each chunk's state, `focus` chooses what to show first, and
 //! the narrative describes what happened there. `data` encodes all this, and `page` assembles the HTML.
 
-pub mod asked;
-pub mod chronicle;
+pub mod calls;
+pub mod timeline;
 pub mod data;
 pub mod filter;
 pub mod focus;
 pub mod narrative;
 pub mod page;
-pub mod promise;
+pub mod invariant;
 pub mod subject;
-pub mod words;
+pub mod event_text;
 
 use std::sync::{Arc, Mutex};
 
@@ -25,7 +25,7 @@ use crate::cluster::lock;
 use crate::defects::Defect;
 use crate::plan::Plan;
 use crate::run::{Report, run_watched};
-use chronicle::Chronicle;
+use timeline::Chronicle;
 use focus::Focus;
 use subject::Subjects;
 

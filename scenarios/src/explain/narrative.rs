@@ -13,11 +13,11 @@ use cairn_core::time::{Span, Time};
 use runtime_sim::record::{NodeNumber, Record, TraceEvent, TraceEventId, What};
 use serde::Serialize;
 
-use super::asked::asked;
-use super::chronicle::Chronicle;
+use super::calls::asked;
+use super::timeline::Chronicle;
 use super::focus::Focus;
 use super::subject::Subjects;
-use super::words::{shorten, words};
+use super::event_text::{shorten, words};
 use crate::cluster::SIDECAR;
 use crate::masters::is_master;
 
@@ -382,7 +382,7 @@ impl<'a> Narrator<'a> {
     /// Narrates an acknowledgement, and highlights it if no quorum holds the bytes.
     fn committed(&mut self, id: TraceEventId, own: &str, other: &str, end: u64, chunk: ChunkId) {
         if let Some(grant) = &self.grant {
-            let held = |replica: &super::chronicle::Replica| match grant.durability {
+            let held = |replica: &super::timeline::Replica| match grant.durability {
                 Durability::Sync => replica.ready.min(replica.durable),
                 Durability::Async => replica.ready,
             };

@@ -24,7 +24,7 @@ mod search;
 mod start;
 mod state;
 mod step;
-mod take;
+mod apply;
 mod world;
 mod writer;
 

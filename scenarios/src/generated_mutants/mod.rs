@@ -3,7 +3,7 @@
 //! behavior (`trial`).
 
 mod rules;
-mod trial;
+mod runner;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
@@ -13,10 +13,10 @@ use anyhow::{Context as _, bail};
 use cairn_core::rng::Rng;
 use serde::Serialize;
 
-pub use self::trial::{Trial, Verdict};
+pub use self::runner::{Trial, Verdict};
 use crate::defects::cargo::{Built, compile};
 use crate::defects::copy::{planted, workspace};
-use crate::defects::plant::{Change, Planted};
+use crate::defects::inject::{Change, Planted};
 
 /// Tests and formatting code are not mutated.
 const LEFT_OUT: &[&str] = &["tests", "tests.rs", "fuzz.rs", "display.rs", "model_tests.rs"];

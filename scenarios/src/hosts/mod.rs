@@ -6,13 +6,13 @@
 //! disk's results, and `judge` handles calls with an unknown outcome.
 
 mod delegations;
-mod judge;
+mod oracle;
 mod model;
 mod mount;
 mod pages;
 mod program;
 mod revocations;
-mod troubles;
+mod faults;
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -23,12 +23,12 @@ use cairn_core::rng::Rng;
 use cairn_core::time::{Span, Time};
 use runtime_sim::ClientHandle;
 
-use self::judge::Judge;
+use self::oracle::Judge;
 use self::model::{Call, CallResult, TOP, Tag};
 use self::mount::Mount;
 use self::program::{Claim, Host, NAMES};
 use self::revocations::Revocations;
-use self::troubles::Lives;
+use self::faults::Lives;
 use crate::cluster::Cluster;
 use crate::nemesis::{Fault, Target};
 use crate::plan::Plan;

@@ -5,14 +5,14 @@ mod classes;
 mod cold;
 mod file;
 mod hosts;
-mod kept;
+mod regressions;
 mod locks;
-mod members;
+mod security;
 mod posix;
 pub(crate) mod short;
 mod snapshots;
 mod validity;
-mod words;
+mod summary;
 
 pub use file::{PlanError, PlanFile, VERSION};
 
@@ -118,7 +118,7 @@ impl Plan {
     /// The plan of `seed`.
     pub fn draw(seed: u64, profile: Profile) -> Plan {
         if profile == Profile::Kept {
-            return kept::draw(seed);
+            return regressions::draw(seed);
         }
         let stream = |name: &str| Rng::stream(seed, name);
         let mut shape = Shape::draw(&mut stream("shape"));
@@ -179,7 +179,7 @@ impl Plan {
         if !rots && stream("scrubber").chance(1, 2) {
             shape.chunkserver.scrub_bytes_per_second = IDLE_SCRUBBER;
         }
-        members::draw(&mut stream("members"), profile, &mut shape, &mut injections, chaos_ms);
+        security::draw(&mut stream("members"), profile, &mut shape, &mut injections, chaos_ms);
         if profile == Profile::All {
             classes::draw(&mut stream("classes"), &mut shape, &mut injections, chaos_ms);
             snapshots::draw(&mut stream("snapshots"), &mut injections, chaos_ms);

@@ -6,7 +6,7 @@ use cairn_core::rng::Rng;
 use super::Injection;
 use crate::profile::Profile;
 use crate::workload::generate::{Habits, Step};
-use crate::workload::posix::author::steps;
+use crate::workload::posix::generate::steps;
 
 /// Adds two such users to most `all` and `masters` runs, and one to some `cold` and `short` runs.
 pub(super) fn draw(

@@ -1,6 +1,6 @@
 //! Fault profiles: which faults are generated, and how often.
 
-mod answers;
+mod responses;
 mod disk;
 mod kind;
 mod log;

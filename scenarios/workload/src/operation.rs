@@ -131,7 +131,7 @@ pub enum Operation {
     Restore {
         path: String,
     },
-    /// An operation of the POSIX workload, which only an [`Editor`](crate::posix::act::Editor) can perform.
+    /// An operation of the POSIX workload, which only an [`Editor`](crate::posix::execute::Editor) can perform.
     #[serde(rename = "deed")]
     PosixOp(PosixOp),
 }

@@ -9,7 +9,7 @@ use cairn_common::storage::StorageArgs;
 use cairn_core::id::Durability;
 use runtime_real::client::{Cluster, FileAppender};
 
-use super::{Measurement, blocking, log_ceiling, median};
+use super::{Measurement, blocking, log_baseline, median};
 
 const LOG: &str = "/log";
 /// Record size in bytes.
@@ -38,7 +38,7 @@ pub(super) async fn measure(
     // Alternate with the baseline, so that both see the same noise.
     for _ in 0..TURNS {
         let (dir, count) = (dir.clone(), count.div_ceil(TURNS) as usize);
-        bare.extend(blocking(move || log_ceiling::alone(&dir, count, RECORD)).await?);
+        bare.extend(blocking(move || log_baseline::alone(&dir, count, RECORD)).await?);
         ours.extend(one_by_one(&appender, count).await?);
     }
     for (name, of_100) in [("append one record at a time, median", 50), ("the same, 99th percentile", 99)] {
@@ -73,7 +73,7 @@ async fn concurrent_appends(
     let (mut ours, mut bare) = (Vec::new(), Vec::new());
     for _ in 0..ROUNDS {
         let dir = dir.to_path_buf();
-        let grouped = move || log_ceiling::grouped(&dir, records.into(), RECORD, WRITERS.into());
+        let grouped = move || log_baseline::grouped(&dir, records.into(), RECORD, WRITERS.into());
         bare.push(blocking(grouped).await?);
         let mut writers = Vec::new();
         for _ in 0..WRITERS {

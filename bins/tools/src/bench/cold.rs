@@ -17,7 +17,7 @@ use runtime_real::status::usable;
 use serde_json::json;
 
 use super::{Measurement, READ_ROUNDS, blocking, connect, finish, median, read_all, report, store};
-use crate::closed::Entry;
+use crate::secure::Entry;
 use crate::processes::Daemon;
 
 /// Enough for the code 4+2.

@@ -15,7 +15,7 @@ use serde_json::json;
 use super::cold::until;
 use super::work::PATTERN;
 use super::{Measurement, READ_ROUNDS, finish, median, report, store};
-use crate::closed::{self, Entry, SecureBootstrap};
+use crate::secure::{self, Entry, SecureBootstrap};
 use crate::processes::Daemon;
 
 /// Enough for the code 4+2.
@@ -103,8 +103,8 @@ async fn start(dir: &Path) -> Result<(Vec<Daemon>, Entry)> {
     let mut master = Daemon::master(dir, "master", Some(&configs[0]))?.with_flag("--closed");
     master.start().await?;
     let masters = vec![master.listen().to_owned()];
-    let entry = closed::entry(masters.clone(), founded.enter(masters).await?)?;
-    let invitation = closed::invite_servers(&entry).await?;
+    let entry = secure::entry(masters.clone(), founded.enter(masters).await?)?;
+    let invitation = secure::invite_servers(&entry).await?;
     let mut daemons = vec![master];
     for index in 1..=SERVERS {
         let server = Daemon::chunkserver(dir, index, &entry.masters[0], Some(&configs[1]))?;
@@ -117,6 +117,6 @@ async fn start(dir: &Path) -> Result<(Vec<Daemon>, Entry)> {
 
 /// Returns a client with the certificate of a new user.
 async fn join(root: &Entry, name: &str) -> Result<Cluster> {
-    let entry = closed::join_as_user(root, name).await?;
+    let entry = secure::join_as_user(root, name).await?;
     Ok(entry.client().identity(Identity { user: name.into(), groups: Vec::new() }).connect())
 }

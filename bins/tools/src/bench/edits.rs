@@ -11,7 +11,7 @@ use cairn_core::rng::Rng;
 use runtime_real::client::{Cluster, File};
 
 use super::appends::percentile;
-use super::{Measurement, READ_ROUNDS, SMALL, blocking, ceiling, log_ceiling, median, read_all, store};
+use super::{Measurement, READ_ROUNDS, SMALL, blocking, baseline, log_baseline, median, read_all, store};
 
 /// Maximum file length. The number of extents matters here, not the size.
 const MAX_FILE_BYTES: u64 = 64 << 20;
@@ -39,7 +39,7 @@ pub(super) async fn measure(
     let file = cluster.edit(CHANGED).quorum(storage.quorum.unwrap_or(0)).await?;
     let (together, alone) = (places(writes), places(writes.div_ceil(SEQUENTIAL_DIVISOR)));
     let (into, offsets) = (dir.clone(), together.clone());
-    let bare = blocking(move || ceiling::scattered(&into, length, &offsets, SMALL)).await?;
+    let bare = blocking(move || baseline::scattered(&into, length, &offsets, SMALL)).await?;
     let started = Instant::now();
     for offset in &together {
         file.write_at(*offset, block()).await?;
@@ -50,7 +50,7 @@ pub(super) async fn measure(
     let mut figures = vec![Measurement::new(name, ours, "writes/s").beside(bare)];
 
     let count = alone.len();
-    let mut bare = blocking(move || log_ceiling::alone(&dir, count, SMALL)).await?;
+    let mut bare = blocking(move || log_baseline::alone(&dir, count, SMALL)).await?;
     let mut ours = one_by_one(&file, &alone).await?;
     file.close().await?;
     let (ours, bare) = (percentile(&mut ours, 50), percentile(&mut bare, 50));

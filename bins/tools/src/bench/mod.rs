@@ -2,11 +2,11 @@
 //! baselines measured on the same machine in the same run.
 
 mod appends;
-mod ceiling;
+mod baseline;
 mod cold;
 mod degraded;
 mod edits;
-mod log_ceiling;
+mod log_baseline;
 mod metadata;
 mod mount;
 mod s3;
@@ -31,7 +31,7 @@ use serde_json::{Value, json};
 
 use self::work::{read_all, store};
 use crate::args::{BenchArgs, BenchOf};
-use crate::closed::{self, Entry, SecureBootstrap};
+use crate::secure::{self, Entry, SecureBootstrap};
 use crate::processes::{Daemon, peak_memory};
 
 /// Number of chunkservers in the temporary cluster.
@@ -170,8 +170,8 @@ async fn start(dir: &Path, closed: bool) -> Result<(Vec<Daemon>, Entry)> {
     let (entry, line) = match founded {
         None => (Entry::open(masters), None),
         Some(founded) => {
-            let entry = closed::entry(masters.clone(), founded.enter(masters).await?)?;
-            let line = closed::invite_servers(&entry).await?;
+            let entry = secure::entry(masters.clone(), founded.enter(masters).await?)?;
+            let line = secure::invite_servers(&entry).await?;
             (entry, Some(line))
         }
     };
@@ -209,17 +209,17 @@ async fn transfers(
     let sync = durability == Durability::Sync;
     let ceilings = dir.join("ceiling");
     let into = ceilings.clone();
-    let relay = blocking(move || ceiling::relay(&into, bytes, sync)).await?;
+    let relay = blocking(move || baseline::relay(&into, bytes, sync)).await?;
     let path = format!("/bench-{}", durability);
     let ours = store(storage.apply(cluster.create(&path)).durability(durability), bytes).await?;
     figures.push(Measurement::new(format!("upload, RF {SERVERS}, {durability}"), ours, "B/s").beside(relay));
 
     // Alternate with the baseline, so that both see the same noise, including the writeback of the upload.
-    let file = blocking(move || ceiling::stream_file(&ceilings, bytes)).await?;
+    let file = blocking(move || baseline::stream_file(&ceilings, bytes)).await?;
     let (mut ours, mut bare) = (Vec::new(), Vec::new());
     for _ in 0..READ_ROUNDS {
         let source = file.clone();
-        bare.push(blocking(move || ceiling::stream(&source, bytes)).await?);
+        bare.push(blocking(move || baseline::stream(&source, bytes)).await?);
         ours.push(read_all(cluster, &path, bytes).await?);
     }
     std::fs::remove_file(file)?;
@@ -258,7 +258,7 @@ async fn small_files(
         return Ok(());
     }
     let dir = dir.join("ceiling");
-    let best = blocking(move || ceiling::small_files(&dir, count, SMALL)).await?;
+    let best = blocking(move || baseline::small_files(&dir, count, SMALL)).await?;
     cluster.mkdir("/small", true, 0o755).await?;
     let started = Instant::now();
     parallel(count, |number| {

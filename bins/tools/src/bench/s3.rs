@@ -20,7 +20,7 @@ use tokio::net::TcpStream;
 
 use super::work::{Times, get, pieces, store};
 use super::{Measurement, SMALL};
-use crate::closed::Entry;
+use crate::secure::Entry;
 use crate::processes::Daemon;
 
 /// Number of rounds with the large file. Odd, because medians are reported.

@@ -10,7 +10,7 @@ use super::mount::{Mount, Tree};
 use super::work::{Times, get, store};
 use super::{Measurement, SMALL, appends, compare, connect, edits, small_files, start};
 use crate::args::BenchArgs;
-use crate::closed::Entry;
+use crate::secure::Entry;
 use crate::processes::Daemon;
 
 /// Number of rounds with the large file. Odd, because medians are reported.

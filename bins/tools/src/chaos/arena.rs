@@ -11,7 +11,7 @@ use rustix::mount::{MountFlags, UnmountFlags, mount, unmount};
 use serde_json::json;
 use tempfile::TempDir;
 
-use super::party::Party;
+use super::participant::Party;
 use super::volume::Volume;
 
 /// Name of the small file system that the `full-disk` fault fills.

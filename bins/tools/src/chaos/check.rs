@@ -19,7 +19,7 @@ use workload::violation::Violations;
 
 use super::cluster::Processes;
 use super::damage::files_below;
-use super::groups;
+use super::stripes;
 use super::workloads::users::User;
 
 /// Time allowed for the cluster to converge: to expire uploads, detect dead servers, repair, and scrub all
@@ -167,7 +167,7 @@ async fn replicas<W: Written>(
                 let is_new =
                     |group: &&GroupPlan| groups.insert(group.members.last().map(|parity| parity.chunk.chunk));
                 if let Some(group) = extent.group.as_deref().filter(is_new) {
-                    groups::compare(cluster, volumes, group)?;
+                    stripes::compare(cluster, volumes, group)?;
                 }
                 compare(cluster, volumes, written, &extent, if is_encoded { 1 } else { goal })
             };

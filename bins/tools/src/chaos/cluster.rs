@@ -12,10 +12,10 @@ use workload::checker::health;
 
 use super::arena::{RunDir, clear, copy};
 use super::network::Network;
-use super::party::Party;
+use super::participant::Party;
 use super::volume::Volume;
-use super::wires::Transport;
-use crate::closed::{self, Entry, SecureBootstrap};
+use super::transport::Transport;
+use crate::secure::{self, Entry, SecureBootstrap};
 use crate::processes::Daemon;
 
 /// A new cluster must be serving within this time.
@@ -125,8 +125,8 @@ impl Processes {
     async fn enroll(&mut self, founded: &SecureBootstrap, masters: Vec<String>) -> Result<()> {
         // The other masters have not joined the cluster yet.
         let identity = founded.enter(masters[..1].to_vec()).await?;
-        self.entry = closed::entry(masters, identity)?;
-        let line = closed::invite_servers(&self.entry).await?;
+        self.entry = secure::entry(masters, identity)?;
+        let line = secure::invite_servers(&self.entry).await?;
         for server in &mut self.servers {
             server.daemon.add_flag("--join");
             server.daemon.add_flag(&line);

@@ -16,7 +16,7 @@ use cairn_core::master::{check_segment, identity, read_record, segment_index};
 use workload::violation::Violations;
 
 use super::cluster::Processes;
-use super::party::Party;
+use super::participant::Party;
 
 /// The checker name for violations.
 const NAME: &str = "histories";

@@ -20,7 +20,7 @@ use super::copies::Copies;
 use super::damage;
 use super::log::Log;
 use super::network::NetworkFault;
-use super::party::Party;
+use super::participant::Party;
 use super::plan::{Fault, Injection};
 
 /// Interval between checks for daemons that have exited unexpectedly.

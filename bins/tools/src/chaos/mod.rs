@@ -10,19 +10,19 @@ mod check;
 mod cluster;
 mod copies;
 mod damage;
-mod enclosure;
-mod groups;
+mod namespaces;
+mod stripes;
 mod histories;
 mod injection;
 mod log;
 mod network;
-mod party;
+mod participant;
 mod plan;
 mod report;
 mod sockets;
 mod switch;
 mod volume;
-mod wires;
+mod transport;
 mod workloads;
 
 use std::path::PathBuf;
@@ -39,20 +39,20 @@ use workload::violation::Violations;
 use self::arena::RunDir;
 use self::cluster::Processes;
 use self::copies::Copies;
-use self::enclosure::Isolation;
-pub(crate) use self::enclosure::{NetworkArg, Reentry};
+use self::namespaces::Isolation;
+pub(crate) use self::namespaces::{NetworkArg, Reentry};
 use self::injection::Injector;
 use self::log::Log;
-use self::party::Party;
+use self::participant::Party;
 pub(crate) use self::plan::Kind;
 use self::plan::RoundConfig;
 use self::report::Report;
 use self::switch::Switch;
-use self::wires::Transport;
+use self::transport::Transport;
 use self::workloads::archive::ColdWorkload;
 use self::workloads::editors::{EDITORS, EditedFiles, Editors};
-use self::workloads::hoard::FillWorkload;
-use self::workloads::meeting::{Record, SharedDirWorkload};
+use self::workloads::fill_up::FillWorkload;
+use self::workloads::shared_dir::{Record, SharedDirWorkload};
 use self::workloads::mounts::{Hosts, Work};
 use self::workloads::team::Round;
 use self::workloads::users::{FileWorkload, USERS, User};
@@ -75,7 +75,7 @@ pub(crate) async fn run(out: Output, args: ChaosArgs) -> Result<()> {
     if !(args.minutes > 0.0 && args.minutes <= 24.0 * 60.0) {
         return Err(usage("--minutes must be greater than 0 and at most 1440"));
     }
-    let Some(enclosure) = enclosure::enter(args.network, &args.told).await? else { return Ok(()) };
+    let Some(enclosure) = namespaces::enter(args.network, &args.told).await? else { return Ok(()) };
     if args.mount && !enclosure.mounts {
         return Err(usage("--mount needs a mount namespace: run this as root"));
     }

@@ -15,8 +15,8 @@ use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::watch;
 use tokio::task::JoinSet;
 
-use super::party::Party;
-use super::wires::Transport;
+use super::participant::Party;
+use super::transport::Transport;
 
 /// Maximum number of bytes forwarded at a time.
 const PIECE_BYTES: usize = 64 * 1024;

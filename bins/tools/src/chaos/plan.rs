@@ -6,7 +6,7 @@ use std::time::Duration;
 use cairn_core::rng::Rng;
 use clap::ValueEnum;
 
-use super::party::Party;
+use super::participant::Party;
 
 /// A kind of fault, as named on the command line.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, ValueEnum)]

@@ -23,8 +23,8 @@ use anyhow::{Context, Result};
 use tokio::io::AsyncWriteExt;
 use tokio::process::{Child, Command};
 
-use super::enclosure::{run, tool, verdict};
-use super::party::Party;
+use super::namespaces::{run, tool, verdict};
+use super::participant::Party;
 use super::sockets::Sockets;
 
 /// The name of the central namespace.
@@ -221,7 +221,7 @@ mod tests {
 
     use super::*;
     use crate::chaos::arena::RunDir;
-    use crate::chaos::enclosure::tests::in_namespaces;
+    use crate::chaos::namespaces::tests::in_namespaces;
     use crate::chaos::network::tests::echo;
 
     /// Longer than TCP's first retransmissions take.

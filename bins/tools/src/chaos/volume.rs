@@ -85,7 +85,7 @@ impl Drop for Volume {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::chaos::enclosure::tests::in_namespaces;
+    use crate::chaos::namespaces::tests::in_namespaces;
 
     /// Unmounts and remounts the volume, writing to the disk and to the mount point in between.
     fn away_and_back(volume: &mut Volume) {

@@ -2,7 +2,7 @@
 //! position stored on the volumes.
 
 pub(super) mod guard;
-pub(super) mod known;
-pub(super) mod obeyed;
-mod pace;
+pub(super) mod addresses;
+pub(super) mod last_leader;
+mod latency;
 pub(super) mod session;

@@ -11,9 +11,9 @@ use alloc::string::String;
 use alloc::vec::Vec;
 
 use super::guard::Guard;
-use super::known::MasterAddresses;
-use super::obeyed::LastKnownLeader;
-use super::pace::Pacing;
+use super::addresses::MasterAddresses;
+use super::last_leader::LastKnownLeader;
+use super::latency::Pacing;
 use crate::chunkserver::context::Context;
 use crate::chunkserver::event::{Event, Waiter};
 use crate::chunkserver::journal::Record;

@@ -3,7 +3,7 @@
 
 mod journal;
 mod redo;
-mod returns;
+mod unquarantine;
 mod scan;
 mod tail;
 

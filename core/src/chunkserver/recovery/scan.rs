@@ -18,7 +18,7 @@ use super::redo::Redo;
 use crate::chunkserver::context::Context;
 use crate::chunkserver::event::Event;
 use crate::chunkserver::journal::{self, Replay};
-use crate::chunkserver::master::{known, obeyed};
+use crate::chunkserver::master::{addresses, last_leader};
 use crate::chunkserver::out::Then;
 use crate::chunkserver::quarantine::{Purge, Quarantine, purge_due};
 use crate::chunkserver::replica::sidecar::Sidecar;
@@ -183,7 +183,7 @@ impl Recovery {
                 self.journal = numbers.pop();
                 self.stale_journals = numbers;
                 let is_there = |name: &&str| entries.iter().any(|entry| entry.name == **name);
-                self.master_files = [obeyed::FILE, known::FILE].into_iter().filter(is_there).collect();
+                self.master_files = [last_leader::FILE, addresses::FILE].into_iter().filter(is_there).collect();
                 self.phase = Phase::MasterFiles;
                 self.read_master_file(cx, index);
             }
@@ -322,7 +322,7 @@ impl Recovery {
         let read = DiskRequest::Read {
             path: DiskPath::new(index, name),
             offset: 0,
-            length: known::MAX_FILE_BYTES as u32,
+            length: addresses::MAX_FILE_BYTES as u32,
         };
         recovery_disk(cx, index, 0, read);
     }

@@ -18,7 +18,7 @@ use super::files::publish::Publish;
 use super::files::stripes::Stripe;
 use super::files::tails;
 use super::files::uploads::Completion;
-use super::id_leap::Leap;
+use super::id_skip::Leap;
 use super::mounts::{MakeNode, NO_ENTRY};
 use super::names::namespace::{self, NOWHERE};
 use super::names::node::Kind;

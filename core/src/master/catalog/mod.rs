@@ -11,7 +11,7 @@ mod digest;
 mod drain;
 mod files;
 mod history;
-mod id_leap;
+mod id_skip;
 mod image;
 mod locks;
 mod masters;

@@ -11,7 +11,7 @@ use super::names::node::{Kind, Node};
 use super::names::path::Path;
 use super::names::permission::{self, READ};
 use super::names::search_permission::conceal;
-use super::snapshots::past::Past;
+use super::snapshots::lookup::Past;
 use super::{Catalog, ShardRole};
 use crate::access::Tokens;
 use crate::error::MasterError;
@@ -334,7 +334,7 @@ impl Catalog {
     /// Returns a `drawn` value that makes this log skip past `chunk`, an id of another log. See
     /// [`Change::Accept`].
     pub(in crate::master) fn skip_past(&self, chunk: ChunkId, random: u64) -> u64 {
-        super::id_leap::behind(self.next_chunk().0, chunk.0, random)
+        super::id_skip::behind(self.next_chunk().0, chunk.0, random)
     }
 
     /// Whether this log allocated a chunk's id, and may therefore delete its replicas. If not, the id is at

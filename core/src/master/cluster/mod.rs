@@ -5,13 +5,13 @@ pub(super) mod features;
 pub(super) mod placement;
 pub(super) mod racks;
 pub(super) mod replicas;
-pub(super) mod room;
+pub(super) mod space_demand;
 
 use alloc::collections::BTreeMap;
 use alloc::format;
 use core::hash::{Hash, Hasher};
 
-use self::room::Room;
+use self::space_demand::Room;
 use crate::error::MasterError;
 use crate::id::{Address, ChunkId, ChunkVersion, ServerId};
 use crate::master::catalog::Place;

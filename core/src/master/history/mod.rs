@@ -9,13 +9,13 @@
 
 pub(super) mod hold;
 mod readiness;
-mod rivals;
+mod diverged;
 
 use alloc::collections::BTreeMap;
 use alloc::format;
 use alloc::string::{String, ToString};
 
-use self::rivals::Returned;
+use self::diverged::Returned;
 use crate::config::ms;
 use crate::id::{Address, ChunkId, ClusterId, ServerId};
 use crate::machine::Level;

@@ -9,7 +9,7 @@
 //! of chunks that need attention agrees with it except for the chunks in `unsettled`: a server can hold
 //! millions, so they are reindexed in steps. Code that acts on the index must check the rows first.
 
-pub(super) mod few;
+pub(super) mod small_sort;
 mod holders;
 mod index;
 mod rows;
@@ -22,7 +22,7 @@ use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::vec::Vec;
 use smallvec::SmallVec;
 
-use self::few::sort_few;
+use self::small_sort::sort_few;
 use self::index::{Health, Index};
 use self::rows::{Replicas, Row, Rows};
 pub(super) use self::set::ChunkSet;

@@ -20,7 +20,7 @@ use crate::master::cluster::Cluster;
 use crate::master::cluster::placement::{self, Candidate};
 use crate::master::context::Context;
 use crate::master::context::outbox::Outbox;
-use crate::master::locations::few::sort_few;
+use crate::master::locations::small_sort::sort_few;
 use crate::master::locations::{Locations, Quality, Replica, StorageTarget};
 use crate::master::servers::Server;
 use crate::message::{SealedChunk, ToServer};

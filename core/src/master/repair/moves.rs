@@ -9,7 +9,7 @@ use crate::id::{Address, ChunkId, ServerId, VolumeId};
 use crate::master::cluster::Cluster;
 use crate::master::context::Context;
 use crate::master::context::outbox::Outbox;
-use crate::master::locations::few::sort_few;
+use crate::master::locations::small_sort::sort_few;
 use crate::master::locations::{Quality, Replica};
 use crate::message::{SealedChunk, ToServer};
 use crate::time::{Span, Time};

@@ -4,7 +4,7 @@
 //! the first may be alive. If the first proves that it is, the contender is a duplicate (a copied directory)
 //! and is rejected. Otherwise the server was restarted, and the contender is admitted.
 
-mod reach;
+mod reachability;
 mod speed;
 
 use alloc::collections::{BTreeMap, BTreeSet};
@@ -12,7 +12,7 @@ use alloc::format;
 use alloc::string::String;
 use alloc::vec::Vec;
 
-use self::reach::Demand;
+use self::reachability::Demand;
 use self::speed::Speed;
 use crate::id::{
     Address, BootId, ChunkId, ClusterId, Durability, Peer, ProcessId, ServerId, SessionId, VolumeId,

@@ -22,7 +22,7 @@ use crate::master::cluster::{Cluster, placement};
 use crate::master::context::Context;
 use crate::master::context::outbox::Outbox;
 use crate::master::levels;
-use crate::master::locations::few::sort_few;
+use crate::master::locations::small_sort::sort_few;
 use crate::master::repair::Repair;
 use crate::message::StorageClass;
 use crate::reached;

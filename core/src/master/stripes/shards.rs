@@ -12,7 +12,7 @@ use crate::erasure::Code;
 use crate::id::{ChunkId, ServerId};
 use crate::master::cluster::Cluster;
 use crate::master::context::Context;
-use crate::master::locations::few::sort_few;
+use crate::master::locations::small_sort::sort_few;
 use crate::master::locations::{Quality, Replica, StorageTarget};
 use crate::master::repair::Repair;
 use crate::master::servers::Server;

@@ -10,7 +10,7 @@ pub(crate) mod hosts;
 mod plain;
 mod received;
 mod signed;
-pub(crate) mod silence;
+pub(crate) mod idle;
 mod unsupported;
 mod xml;
 

@@ -4,7 +4,7 @@
 //! current groups. The key records when the principal joined, so that a new principal with the name of a
 //! revoked one does not inherit its keys.
 
-mod kept;
+mod storage;
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};

@@ -14,7 +14,7 @@ use super::errno::{ATTR_TTL, attributes, errno, is_in_snapshot, is_xattr};
 use super::requests::FAST_FAIL_TIMEOUT;
 use super::stale::is_gone;
 use crate::files::is_missing;
-use crate::later::Changes;
+use crate::deferred_attributes::Changes;
 use crate::locked;
 
 /// Returns the file's mode without its set-user-ID and set-group-ID bits, if it has any.

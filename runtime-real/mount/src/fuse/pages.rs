@@ -11,7 +11,7 @@ use fuser::{INodeNo, Notifier};
 
 use super::Kernel;
 use crate::locked;
-use crate::turns::Turns;
+use crate::file_mutex::Turns;
 
 /// How long an attribute request waits for a file's last byte.
 const LAST_BYTE_TIMEOUT: Duration = Duration::from_secs(1);

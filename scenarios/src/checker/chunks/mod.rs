@@ -1,7 +1,7 @@
 //! Checkers for chunks: grants, commits, seals and replica placement.
 
 pub mod ack_durability;
-pub mod beliefs;
+pub mod counted_replicas;
 pub mod classes;
 pub mod commits;
 pub mod drops;

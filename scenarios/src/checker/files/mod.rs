@@ -1,6 +1,6 @@
 //! Checkers for files as users see them.
 
-pub mod cleaned;
+pub mod compaction;
 pub mod half_freed;
 pub mod linearizability;
 pub mod locks;

@@ -1,12 +1,12 @@
 //! Checkers for the masters and their log.
 
-pub mod decided;
+pub mod committed;
 pub mod log_agreement;
-pub mod old_news;
+pub mod stale_leader;
 pub mod older_log;
 pub mod once;
 pub mod one_leader;
 pub mod one_log;
-pub mod promises;
-pub mod room;
+pub mod durable_votes;
+pub mod leader_disk;
 pub mod serves_all;

@@ -5,8 +5,8 @@
 //! exactly. [`author`] generates the operations, [`state`] is the model, and [`act`] executes them and checks
 //! the responses.
 
-pub mod act;
-pub mod author;
+pub mod execute;
+pub mod generate;
 mod compare;
 pub mod state;
 

@@ -2,7 +2,7 @@
 
 mod copy;
 mod logs;
-mod members;
+mod principals;
 mod mount;
 mod names;
 mod operate;
@@ -16,7 +16,7 @@ use clap::{Args, Parser, Subcommand};
 
 pub(crate) use copy::{CatArgs, ConcatArgs, CpArgs, GetArgs, HeadArgs, PutArgs, SyncArgs};
 pub(crate) use logs::{AppendArgs, Place, TailArgs};
-pub(crate) use members::{InviteArgs, JoinArgs, RevokeArgs};
+pub(crate) use principals::{InviteArgs, JoinArgs, RevokeArgs};
 pub(crate) use mount::{MountArgs, UmountArgs};
 pub(crate) use names::{
     ChecksumArgs, ChmodArgs, ChownArgs, CleanArgs, DfArgs, DuArgs, FindArgs, KindArg, LsArgs, MkdirArgs,

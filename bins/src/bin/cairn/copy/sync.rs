@@ -1,6 +1,6 @@
 //! `cairn sync`: makes a target directory match a source, copying only the differences.
 
-mod doomed;
+mod deletion_plan;
 
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;

@@ -6,7 +6,7 @@ pub(crate) mod drain;
 pub(crate) mod health;
 pub(crate) mod keys;
 pub(crate) mod masters;
-pub(crate) mod members;
+pub(crate) mod principals;
 pub(crate) mod stats;
 mod tolerance;
 pub(crate) mod why;

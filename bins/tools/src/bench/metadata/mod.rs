@@ -5,7 +5,7 @@
 //! from a checkpoint of that catalog, and mock chunkservers report replicas of all its chunks.
 
 mod calls;
-mod maker;
+mod catalog_builder;
 mod server;
 
 use std::ffi::OsString;
@@ -22,8 +22,8 @@ use cairn_core::message::{ClusterStatus, Identity, MasterReply, MasterRequest, S
 use serde_json::{Map, Value, json};
 
 use self::calls::Calls;
-pub(crate) use self::maker::CatalogSpec;
-use self::maker::{CatalogBuilder, LARGE, SERVERS, TREE, path};
+pub(crate) use self::catalog_builder::CatalogSpec;
+use self::catalog_builder::{CatalogBuilder, LARGE, SERVERS, TREE, path};
 use self::server::Server;
 use crate::processes::{Daemon, processor_time, resident_memory};
 

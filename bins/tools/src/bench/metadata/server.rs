@@ -13,7 +13,7 @@ use cairn_node::outgoing::{Inbox, Outgoing};
 use tokio::sync::{Mutex, mpsc, oneshot};
 use tokio::task::AbortHandle;
 
-use super::maker::CatalogSpec;
+use super::catalog_builder::CatalogSpec;
 
 /// Replicas per block report message, as on a real chunkserver.
 const PART: u64 = 1_000;

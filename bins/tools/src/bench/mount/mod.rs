@@ -22,7 +22,7 @@ use tokio::process::Command;
 
 use super::{Measurement, compare, listing, read_all, small_files, store};
 use crate::args::BenchArgs;
-use crate::closed::Entry;
+use crate::secure::Entry;
 
 /// Number of rounds. Odd, because medians are reported.
 const ROUNDS: usize = 3;

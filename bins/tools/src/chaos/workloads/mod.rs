@@ -1,10 +1,10 @@
 //! The workloads of a chaos run. Each records the responses it receives, so that they can be checked later.
 
 pub(super) mod archive;
-mod belongings;
+mod tracked_files;
 pub(super) mod editors;
-pub(super) mod hoard;
-pub(super) mod meeting;
+pub(super) mod fill_up;
+pub(super) mod shared_dir;
 pub(super) mod mounts;
 pub(super) mod team;
 pub(super) mod users;

@@ -13,7 +13,7 @@ use workload::perform::perform;
 use workload::violation::Violations;
 
 use crate::chaos::cluster::client;
-use crate::closed::Entry;
+use crate::secure::Entry;
 
 /// Time allowed for an operation to finish after the faults are healed.
 const STOP_TIMEOUT: Duration = Duration::from_secs(60);

@@ -14,7 +14,7 @@ use serde::{Deserialize, Serialize};
 use crate::id::{ChunkId, ChunkVersion, Durability, ExclusiveWriter, FileId, UploadId};
 use crate::master::catalog::files::snapshot_only::SnapshotOnly;
 use crate::master::catalog::files::stripes::{ShardRole, Stripes, unowned};
-use crate::master::catalog::id_leap::Leap;
+use crate::master::catalog::id_skip::Leap;
 use crate::message::{Keeping, Member, SealedChunk, StorageClass};
 use crate::tree::Tree;
 use crate::tree::number::{key, put, put_each, take, take_key};

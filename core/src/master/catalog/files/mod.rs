@@ -5,7 +5,7 @@ mod appenders;
 pub(super) mod chunks;
 pub(super) mod compaction;
 pub(super) mod concat;
-pub(super) mod cut;
+pub(super) mod missing_data;
 pub(super) mod deletes;
 pub(super) mod file;
 pub(super) mod fragmented;

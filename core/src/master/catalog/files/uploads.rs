@@ -15,7 +15,7 @@ use crate::error::MasterError;
 use crate::id::{ChunkId, ChunkVersion, UploadId};
 use crate::master::catalog::apply::Plan;
 use crate::master::catalog::changes::Discard;
-use crate::master::catalog::id_leap::Leap;
+use crate::master::catalog::id_skip::Leap;
 use crate::master::catalog::names::namespace::Place;
 use crate::master::catalog::names::path::Path;
 use crate::master::catalog::names::permission;

@@ -19,7 +19,7 @@ use super::permission::{self, EXECUTE, READ, ROOT_USER, STICKY, WRITE};
 use crate::error::MasterError;
 use crate::id::FileId;
 use crate::master::catalog::files::file::Extents;
-use crate::master::catalog::id_leap::Leap;
+use crate::master::catalog::id_skip::Leap;
 use crate::message::Identity;
 use crate::time::UnixMs;
 use crate::tree::Tree;

@@ -9,7 +9,7 @@ use super::permission::{EXECUTE, READ};
 use crate::error::{MasterError, Reason};
 use crate::id::FileId;
 use crate::master::catalog::Catalog;
-use crate::master::catalog::snapshots::past::Past;
+use crate::master::catalog::snapshots::lookup::Past;
 use crate::master::levels;
 use crate::message::{FileStatus, Identity};
 use crate::mount::split_numbered;

@@ -8,7 +8,7 @@ use core::cmp::Reverse;
 use core::hash::{Hash, Hasher};
 
 use super::NAME;
-use super::places::{LOOKUP_COST, Place, Places, Ranges};
+use super::extent_scan::{LOOKUP_COST, Place, Places, Ranges};
 use crate::error::MasterError;
 use crate::id::{ChunkId, FileId};
 use crate::master::catalog::Catalog;

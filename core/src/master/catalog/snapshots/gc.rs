@@ -8,7 +8,7 @@ use alloc::collections::BTreeMap;
 use alloc::vec::Vec;
 use core::hash::{Hash, Hasher};
 
-use super::places::{LOOKUP_COST, Place, Places, Ranges};
+use super::extent_scan::{LOOKUP_COST, Place, Places, Ranges};
 use crate::id::ChunkId;
 use crate::master::catalog::Catalog;
 use crate::master::catalog::files::chunks::Parts;

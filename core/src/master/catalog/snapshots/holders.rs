@@ -5,7 +5,7 @@ use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::vec::Vec;
 use core::hash::{Hash, Hasher};
 
-use super::places::{LOOKUP_COST, Place, Places};
+use super::extent_scan::{LOOKUP_COST, Place, Places};
 use crate::id::ChunkId;
 use crate::master::catalog::Catalog;
 use crate::master::command::ChunkGoal;

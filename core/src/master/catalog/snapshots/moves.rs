@@ -6,7 +6,7 @@ use alloc::string::ToString;
 use alloc::sync::Arc;
 use alloc::vec::Vec;
 
-use super::places::Place;
+use super::extent_scan::Place;
 use crate::error::MasterError;
 use crate::id::{ChunkId, FileId};
 use crate::master::catalog::files::file::{self, Extent};

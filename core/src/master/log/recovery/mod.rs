@@ -2,7 +2,7 @@
 //! and truncates a torn tail. Refuses to open a log that is damaged, incomplete or from another cluster.
 
 mod format;
-mod taken;
+mod received;
 
 use alloc::boxed::Box;
 use alloc::collections::VecDeque;

@@ -11,11 +11,11 @@ use runtime_real::client::Cluster;
 use workload::content::Content;
 use workload::violation::Violations;
 
-use super::belongings::TrackedFiles;
+use super::tracked_files::TrackedFiles;
 use crate::chaos::arena::MIN_FREE_BYTES;
 use crate::chaos::check::{self, Checked};
 use crate::chaos::cluster::{Processes, client_with_deadline};
-use crate::closed::Entry;
+use crate::secure::Entry;
 
 /// The checker name for violations.
 const NAME: &str = "room";

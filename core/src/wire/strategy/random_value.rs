@@ -44,8 +44,8 @@ impl<'de> Deserializer<'de> for &mut RandomDeserializer {
     }
 
     fn deserialize_string<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, Error> {
-        let peer_messages = ['a', 'b', 'z', 'é', '7', '.', ':', '/', ' ', '\0'];
-        let text: String = (0..self.0.below(21)).filter_map(|_| self.0.pick(&peer_messages)).collect();
+        let alphabet = ['a', 'b', 'z', 'é', '7', '.', ':', '/', ' ', '\0'];
+        let text: String = (0..self.0.below(21)).filter_map(|_| self.0.pick(&alphabet)).collect();
         visitor.visit_string(text)
     }
 

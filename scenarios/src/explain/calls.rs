@@ -4,7 +4,7 @@ use runtime_sim::record::{Record, TraceEvent, TraceEventId, What};
 
 use super::focus::Focus;
 use super::subject::Subjects;
-use super::words::words;
+use super::event_text::words;
 
 /// The number of user calls to show with, and without, a chunk's history.
 const MAX_CALLS_SHOWN: (usize, usize) = (4, 40);

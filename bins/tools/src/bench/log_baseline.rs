@@ -10,7 +10,7 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Result, anyhow};
 
-use super::ceiling::connect;
+use super::baseline::connect;
 
 /// Number of log files. Every record is written to each.
 const LOGS: usize = 3;

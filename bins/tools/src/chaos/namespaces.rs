@@ -14,7 +14,7 @@ use cairn_common::exit::usage;
 use clap::{Args, ValueEnum};
 
 use super::arena::RunDir;
-use super::party::Party;
+use super::participant::Party;
 use super::switch::Switch;
 
 /// How network partitions are implemented.

@@ -6,7 +6,7 @@ use std::net::{Ipv4Addr, SocketAddr};
 use anyhow::Result;
 use tokio::net::{TcpListener, TcpStream};
 
-use super::party::{Party, owner};
+use super::participant::{Party, owner};
 use super::switch::{Switch, home, stand_in};
 use crate::processes::Daemon;
 
