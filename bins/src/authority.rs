@@ -11,7 +11,7 @@ use cairn_core::access::Role;
 use cairn_trust::{Authority, Invitation, RootInvitation, random_secret};
 use runtime_real::client::membership;
 use runtime_real::config::{MasterOptions, check_address, is_any, is_loopback};
-use runtime_real::daemon::{AUTHORITY, ROOT_INVITATION};
+use runtime_real::daemon::{CA_FILE, ROOT_INVITATION};
 
 use crate::inspect::tell;
 
@@ -63,7 +63,7 @@ pub(crate) fn secure(out: &mut impl Write, options: &MasterOptions, args: &Secur
         );
         return Err(usage(text));
     }
-    let path = directory.join(AUTHORITY);
+    let path = directory.join(CA_FILE);
     let there = Authority::load(&path).map_err(usage)?;
     if !args.line.is_empty() {
         return take_over(&path, there.as_ref(), &args.line);

@@ -11,7 +11,7 @@ use cairn_common::exit::usage;
 use cairn_core::master::catalog::Catalog;
 use cairn_core::master::checkpoint;
 use cairn_core::master::{read_record, segment_index};
-use runtime_real::daemon::AUTHORITY;
+use runtime_real::daemon::CA_FILE;
 
 use crate::inspect::{IDENTITY, cluster, files, load, read_segment, tell};
 
@@ -25,10 +25,10 @@ const LOST_AND_FOUND: &str = "lost+found";
 pub(crate) struct Copied {
     /// Human-readable description of the contents.
     pub(crate) what: String,
-    /// Whether the catalog has principals. `has_authority` says whether their certificate authority was
+    /// Whether the catalog has principals. `has_certificate_authority` says whether their certificate authority was
     /// copied too.
     has_members: bool,
-    has_authority: bool,
+    has_certificate_authority: bool,
     /// Addresses of the masters in the Raft group, if there were several.
     masters: Vec<String>,
 }
@@ -49,9 +49,9 @@ impl Copied {
         if self.has_members {
             text += "\nThis cluster has joined users: omit --secure only if it also allowed unauthenticated access.";
         }
-        if self.has_members && !self.has_authority {
+        if self.has_members && !self.has_certificate_authority {
             text += &format!(
-                "\nThe backup has no {AUTHORITY}: first copy it from another master or from the lost directory. Otherwise \
+                "\nThe backup has no {CA_FILE}: first copy it from another master or from the lost directory. Otherwise \
             `cairn-master secure` creates a new one, and all users and servers must join again."
             );
         }
@@ -163,7 +163,7 @@ pub(crate) fn copy(from: &Path, to: &Path) -> Result<Copied> {
     for (index, op, payload) in records {
         catalog.apply(&read_record(index, op, &payload).map_err(|why| anyhow!(why))?);
     }
-    let has_authority = copy_authority(from, to)?;
+    let has_certificate_authority = copy_certificate_authority(from, to)?;
     // Copy the identity file last: no master starts on a directory without it.
     let identity = File::open(from.join(IDENTITY))?;
     let mut copied = create(Path::new(IDENTITY), to)?;
@@ -179,20 +179,20 @@ pub(crate) fn copy(from: &Path, to: &Path) -> Result<Copied> {
         catalog.applied()
     );
     let masters = catalog.masters().values().map(|seat| seat.address.0.to_string()).collect();
-    Ok(Copied { what, has_members: catalog.has_members(), has_authority, masters })
+    Ok(Copied { what, has_members: catalog.has_members(), has_certificate_authority, masters })
 }
 
 /// Copies the certificate authority, if there is one, and returns whether it did. Its key can admit any
 /// principal, so the copy is readable only by its owner from the start. Root's invitation is not copied,
 /// because the backup cannot know whether it has been used.
-fn copy_authority(from: &Path, to: &Path) -> Result<bool> {
-    let path = from.join(AUTHORITY);
+fn copy_certificate_authority(from: &Path, to: &Path) -> Result<bool> {
+    let path = from.join(CA_FILE);
     let original = match File::open(&path) {
         Ok(original) => original,
         Err(error) if error.kind() == ErrorKind::NotFound => return Ok(false),
         Err(error) => return Err(error).with_context(|| path.display().to_string()),
     };
-    let path = to.join(AUTHORITY);
+    let path = to.join(CA_FILE);
     let copied = File::options().write(true).create_new(true).mode(0o600).open(&path);
     let mut copied = copied.with_context(|| path.display().to_string())?;
     std::io::copy(&mut &original, &mut copied).with_context(|| path.display().to_string())?;

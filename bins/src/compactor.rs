@@ -154,8 +154,8 @@ fn due(status: &ClusterStatus, reserve: u64) -> Option<(&'static [u8], bool)> {
     if is_nearly_full(status, reserve) {
         return (dead_bytes > 0 && repairs == 0).then_some((THRESHOLDS_NEARLY_FULL, false));
     }
-    let is_worth_it = dead_bytes >= MIN_DEAD_BYTES && dead_bytes > file_bytes / 4;
-    (under_replicated == 0 && missing == 0 && is_worth_it).then_some((THRESHOLDS_NORMAL, true))
+    let is_worthwhile = dead_bytes >= MIN_DEAD_BYTES && dead_bytes > file_bytes / 4;
+    (under_replicated == 0 && missing == 0 && is_worthwhile).then_some((THRESHOLDS_NORMAL, true))
 }
 
 /// Whether it is time to separate the storage classes in mixed chunks. The master stops counting a chunk that cannot be separated.

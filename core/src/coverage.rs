@@ -4,7 +4,7 @@
 use core::sync::atomic::{AtomicU64, Ordering};
 
 /// All coverage marks, sorted by name. `build.rs` collects them.
-pub const MARKS: &[&str] = &include!(concat!(env!("OUT_DIR"), "/marks.rs"));
+pub const COVERAGE_MARKS: &[&str] = &include!(concat!(env!("OUT_DIR"), "/marks.rs"));
 
 /// Marks that no random sweep can reach. They need either a fault outside the simulation's fault model (a
 /// lying peer, a damaged log, a master that lost logged records, a copied data directory) or a protocol
@@ -37,16 +37,16 @@ pub const DIRECTED: &[&str] = &[
 ];
 
 /// How often each mark was reached in this process; all zero without the feature `marks`.
-pub static COUNTS: [AtomicU64; MARKS.len()] = [const { AtomicU64::new(0) }; MARKS.len()];
+pub static COUNTS: [AtomicU64; COVERAGE_MARKS.len()] = [const { AtomicU64::new(0) }; COVERAGE_MARKS.len()];
 
-/// Returns the index of `name` in [`MARKS`].
+/// Returns the index of `name` in [`COVERAGE_MARKS`].
 ///
 /// # Panics
 /// If no `reached!` has this name.
 pub const fn index(name: &str) -> usize {
     let mut i = 0;
-    while i < MARKS.len() {
-        if same(MARKS[i].as_bytes(), name.as_bytes()) {
+    while i < COVERAGE_MARKS.len() {
+        if same(COVERAGE_MARKS[i].as_bytes(), name.as_bytes()) {
             return i;
         }
         i += 1;

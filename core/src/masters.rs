@@ -7,7 +7,7 @@ use alloc::vec::Vec;
 use crate::id::Address;
 
 /// Maximum number of addresses accepted from a master's list.
-pub const MASTERS_MAX: usize = 16;
+pub const MAX_MASTER_ADDRESSES: usize = 16;
 
 /// Addresses to try.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
@@ -28,7 +28,7 @@ impl Masters {
         let mut told: Vec<Address> = Vec::new();
         // A lost master and its successor share an address for a while.
         for address in masters {
-            if told.len() < MASTERS_MAX && !told.contains(&address) {
+            if told.len() < MAX_MASTER_ADDRESSES && !told.contains(&address) {
                 told.push(address);
             }
         }
@@ -41,7 +41,7 @@ impl Masters {
 
     /// Adds one address, unless it is known or the list is full.
     pub fn add(&mut self, address: &Address) {
-        if !self.iter().any(|known| known == address) && self.told.len() < MASTERS_MAX {
+        if !self.iter().any(|known| known == address) && self.told.len() < MAX_MASTER_ADDRESSES {
             self.told.push(address.clone());
         }
     }
@@ -104,6 +104,6 @@ mod tests {
         let mut masters = Masters::default();
         assert!(masters.is_empty() && masters.after(&Address::new("a")).is_none());
         masters.learn((0..100).map(|n| Address::new(&alloc::format!("m{n}"))).collect());
-        assert_eq!(masters.len(), MASTERS_MAX);
+        assert_eq!(masters.len(), MAX_MASTER_ADDRESSES);
     }
 }

@@ -108,17 +108,17 @@ impl DataDir {
 
     /// Whether the directory has an identity file.
     pub(crate) fn is_formatted(&self) -> bool {
-        self.look_for_identity().is_ok()
+        self.probe_identity_file().is_ok()
     }
 
-    fn look_for_identity(&self) -> rustix::io::Result<()> {
+    fn probe_identity_file(&self) -> rustix::io::Result<()> {
         rustix::fs::statat(self.fd(), self.kind.identity(), rustix::fs::AtFlags::empty()).map(drop)
     }
 
     /// Fails if the directory has no identity file, and would therefore be formatted.
     pub(crate) fn require_formatted(&self) -> Result<(), StartError> {
         let identity = self.kind.identity();
-        self.look_for_identity().map_err(|error| {
+        self.probe_identity_file().map_err(|error| {
             let what = format!(
                 "has no {identity} in it ({error}), and require_formatted is set; mount the correct \
             disk, or start once without require_formatted to make it {}",

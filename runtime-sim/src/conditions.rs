@@ -68,7 +68,7 @@ fn links(nodes: &[Node], network: &Network, own: NodeIx, normal: &Link) -> Optio
     for ((from, to), link) in &network.links {
         // Report each link once, at its sender.
         if *from == own && link != normal {
-            said.entry(link_words(link, normal)).or_default().push(*to);
+            said.entry(describe_link(link, normal)).or_default().push(*to);
         }
     }
     let said: Vec<_> =
@@ -76,7 +76,7 @@ fn links(nodes: &[Node], network: &Network, own: NodeIx, normal: &Link) -> Optio
     (!said.is_empty()).then(|| said.join("; "))
 }
 
-fn link_words(link: &Link, normal: &Link) -> String {
+fn describe_link(link: &Link, normal: &Link) -> String {
     let mut words = Vec::new();
     if (link.latency_us, link.jitter_us) != (normal.latency_us, normal.jitter_us) {
         words.push(format!("{} ms", link.latency_us as f64 / 1_000.0));

@@ -48,7 +48,7 @@ use self::hostile::Transmissions;
 use crate::event::{Event, LinkId};
 use crate::node::{Item, NodeIx};
 use crate::options::Link;
-use crate::packet::{Parcel, master_request};
+use crate::packet::{WirePacket, master_request};
 use crate::record::{TraceEventId, What};
 use crate::world::State;
 
@@ -77,7 +77,7 @@ pub(crate) struct Connection {
     address: Address,
     unary: Option<RequestId>,
     /// In-flight messages by sending end, each with its send event if events are recorded.
-    in_flight: [VecDeque<(Parcel, Option<TraceEventId>)>; 2],
+    in_flight: [VecDeque<(WirePacket, Option<TraceEventId>)>; 2],
     /// The number of arrivals that a partition or a stall held back, by sending end.
     owed: [u32; 2],
     /// Whether delivery is stalled, by sending end.
@@ -123,7 +123,7 @@ pub(crate) struct Network {
     pub(crate) cut: BTreeSet<(NodeIx, NodeIx)>,
     pub(crate) corrupt_next: BTreeSet<(NodeIx, NodeIx)>,
     heard: hostile::ReplayLog,
-    stolen: intruder::Stolen,
+    stolen: intruder::CapturedTokens,
     rng: Rng,
 }
 
@@ -137,7 +137,7 @@ impl Network {
             cut: BTreeSet::new(),
             corrupt_next: BTreeSet::new(),
             heard: hostile::ReplayLog::default(),
-            stolen: intruder::Stolen::default(),
+            stolen: intruder::CapturedTokens::default(),
             rng: Rng::stream(seed, "network"),
         }
     }
@@ -184,7 +184,7 @@ impl State {
         match to {
             Peer::Conn(ConnId(link)) => {
                 let to = self.network.connections.get(&link).map(|c| c.ends[0].node);
-                let parcel = Parcel::pack(message);
+                let parcel = WirePacket::pack(message);
                 let sent = self.record_send(now, from, to, message);
                 self.push(now, link, 1, from, parcel, sent);
             }
@@ -196,7 +196,7 @@ impl State {
                     self.nodes[usize::from(from)].dialled.get(&address).copied()
                 };
                 let link = known.unwrap_or_else(|| self.dial(now, from, address, unary));
-                let parcel = Parcel::pack(message);
+                let parcel = WirePacket::pack(message);
                 let to = self.network.connections.get(&link).map(|c| c.ends[1].node);
                 if let Some(to) = to.filter(|_| self.options.members.is_some()) {
                     self.network.stolen.note(to, message);
@@ -259,7 +259,7 @@ impl State {
         link: LinkId,
         end: u8,
         sender: NodeIx,
-        mut parcel: Parcel,
+        mut parcel: WirePacket,
         sent: Option<TraceEventId>,
     ) {
         let e = usize::from(end);
@@ -340,8 +340,8 @@ impl State {
             self.faults.dropped_messages += 1;
             return;
         }
-        if matches!(parcel, Parcel::End) {
-            self.tell_lost(link, 1 - e);
+        if matches!(parcel, WirePacket::End) {
+            self.notify_link_lost(link, 1 - e);
             return;
         }
         let Some(message) = parcel.open() else {
@@ -442,10 +442,10 @@ impl State {
 
     /// Notifies one end that its connection is gone.
     pub(crate) fn on_lost(&mut self, link: LinkId, end: u8) {
-        self.tell_lost(link, usize::from(end));
+        self.notify_link_lost(link, usize::from(end));
     }
 
-    fn tell_lost(&mut self, link: LinkId, e: usize) {
+    fn notify_link_lost(&mut self, link: LinkId, e: usize) {
         let Some(connection) = self.network.connections.get_mut(&link) else { return };
         let end = connection.ends[e];
         let other = connection.ends[1 - e].node;
@@ -500,7 +500,7 @@ impl State {
                 None => return,
             },
         };
-        self.push(now, link, e as u8, node, Parcel::End, None);
+        self.push(now, link, e as u8, node, WirePacket::End, None);
         if let Some(connection) = self.network.connections.get_mut(&link) {
             connection.ends[e].done = true;
         }

@@ -9,7 +9,7 @@ use cairn_core::wire::frame;
 
 /// Bytes on the wire, or the end of the stream.
 #[derive(Clone, Debug)]
-pub(crate) enum Parcel {
+pub(crate) enum WirePacket {
     /// A control message. It is never corrupted, because gRPC's transport is trusted.
     Control(Vec<u8>),
     /// A data frame, and whether a bit of it was flipped.
@@ -18,29 +18,29 @@ pub(crate) enum Parcel {
     End,
 }
 
-impl Parcel {
+impl WirePacket {
     /// Encodes a message.
     ///
     /// # Panics
     /// If encoding fails: state machines must not produce messages that cannot be sent.
-    pub(crate) fn pack(message: &Message) -> Parcel {
+    pub(crate) fn pack(message: &Message) -> WirePacket {
         match message {
             Message::Append(_) | Message::Read(_) => {
                 let (head, payload) =
                     frame::encode(message).unwrap_or_else(|error| panic!("{error}, encoding {message}"));
-                Parcel::Frame { head, payload, corrupt: false }
+                WirePacket::Frame { head, payload, corrupt: false }
             }
             _ => {
                 let bytes =
                     encode_control(message).unwrap_or_else(|error| panic!("{error}, encoding {message}"));
-                Parcel::Control(bytes)
+                WirePacket::Control(bytes)
             }
         }
     }
 
     /// Flips one bit of a data frame. Returns false for other parcels.
     pub(crate) fn corrupt(&mut self, draw: u64) -> bool {
-        let Parcel::Frame { head, payload, corrupt } = self else { return false };
+        let WirePacket::Frame { head, payload, corrupt } = self else { return false };
         let bit = draw % ((head.len() + payload.len()) as u64 * 8);
         let (part, at) = match (bit / 8) as usize {
             at if at < head.len() => (head, at),
@@ -62,10 +62,10 @@ impl Parcel {
     /// If a corrupted frame decodes successfully, or an intact message fails to decode.
     pub(crate) fn open(self) -> Option<Message> {
         match self {
-            Parcel::Control(bytes) => Some(
+            WirePacket::Control(bytes) => Some(
                 decode_control(&bytes).unwrap_or_else(|error| panic!("{error}, decoding our own message")),
             ),
-            Parcel::Frame { head, payload, corrupt } => match frame::decode_parts(&head, payload) {
+            WirePacket::Frame { head, payload, corrupt } => match frame::decode_parts(&head, payload) {
                 Ok(message) => {
                     assert!(!corrupt, "a frame with a flipped bit was accepted: {message}");
                     Some(message)
@@ -75,7 +75,7 @@ impl Parcel {
                     None
                 }
             },
-            Parcel::End => None,
+            WirePacket::End => None,
         }
     }
 }

@@ -75,7 +75,7 @@ pub fn all() -> BTreeMap<String, u64> {
     let kinds = [("request", MasterRequest::NAMES), ("record", Command::NAMES)];
     let kinds = kinds.into_iter().flat_map(|(what, names)| names.iter().map(move |name| (what, *name)));
     let counts = kinds.map(|kind| (format!("{}.{}", kind.0, kind.1), used.get(&kind).copied().unwrap_or(0)));
-    let marks = coverage::MARKS.iter().zip(&coverage::COUNTS);
+    let marks = coverage::COVERAGE_MARKS.iter().zip(&coverage::COUNTS);
     let marks = marks.map(|(name, count)| ((*name).to_owned(), count.load(Ordering::Relaxed)));
     counts.chain(marks).collect()
 }

@@ -32,13 +32,13 @@ pub(crate) const REQUEST_TIMEOUT: Span = Span::from_ms(30_000);
 
 /// Maximum number of inputs in a run. It is far above what any run needs, so exceeding it indicates unbounded
 /// growth.
-const INPUTS_MAX: u64 = 20_000_000;
+const MAX_INPUTS: u64 = 20_000_000;
 
 /// Maximum number of pending messages, disk operations and timers.
 const EVENTS_MAX: usize = 1_000_000;
 
 /// Maximum size of a recorded trace, in bytes.
-const TRACE_MAX: usize = 4 << 30;
+const MAX_TRACE_BYTES: usize = 4 << 30;
 
 /// The location of a file: server, volume and path.
 pub(crate) type Place = (String, u16, String);
@@ -94,9 +94,9 @@ pub fn options(shape: &Shape) -> Options {
         disk: disk(shape),
         clock_drift_ppm_max: shape.drift_ppm,
         simulated_limit: Span::from_ms(1_200_000),
-        inputs_limit: INPUTS_MAX,
+        inputs_limit: MAX_INPUTS,
         events_limit: EVENTS_MAX,
-        trace_limit: TRACE_MAX,
+        trace_limit: MAX_TRACE_BYTES,
         media: media(shape),
         members: shape.members.map(|members| Members { private: members.private }),
         ..Options::default()
@@ -184,7 +184,7 @@ impl Cluster {
     }
 
     /// Records that an operator forced the cluster to continue without these masters.
-    pub(crate) fn note_abandoned_masters(&self, masters: &[String]) {
+    pub(crate) fn record_abandoned_masters(&self, masters: &[String]) {
         lock(&self.memory).given_up.extend(masters.iter().cloned());
     }
 
@@ -382,7 +382,7 @@ impl Cluster {
         self.world.damage_injected().iter().any(|damage| damage.node == node && how(damage))
     }
 
-    pub(crate) fn note_power_cut(&self, node: &str) {
+    pub(crate) fn record_power_cut(&self, node: &str) {
         lock(&self.memory).power_cuts.insert(node.to_owned(), self.world.now());
     }
 
@@ -392,7 +392,7 @@ impl Cluster {
     }
 
     /// Records the node and chunk of a cue. A cue without a chunk leaves the previous chunk in place.
-    pub(crate) fn note_cued(&self, node: String, chunk: Option<ChunkId>) {
+    pub(crate) fn record_cue(&self, node: String, chunk: Option<ChunkId>) {
         let mut memory = lock(&self.memory);
         memory.cued = Some(node);
         memory.cued_chunk = chunk.or(memory.cued_chunk);
@@ -403,11 +403,11 @@ impl Cluster {
         lock(&self.memory).cued_chunk
     }
 
-    pub(crate) fn note_disk_errors(&self, node: &str) {
+    pub(crate) fn record_disk_errors(&self, node: &str) {
         lock(&self.memory).disk_errors.insert(node.to_owned());
     }
 
-    pub(crate) fn note_jump(&self, node: &str) {
+    pub(crate) fn record_clock_jump(&self, node: &str) {
         lock(&self.memory).jumps.insert(node.to_owned(), self.world.now());
     }
 
@@ -422,7 +422,7 @@ impl Cluster {
     }
 
     /// Records that a node has given a new journal its final name.
-    pub(crate) fn note_journal(&self, node: &str, path: &DiskPath) {
+    pub(crate) fn record_new_journal(&self, node: &str, path: &DiskPath) {
         let boot = self.world.boot(node);
         let begun = (path.name.clone(), boot);
         lock(&self.memory).journal_boots.insert((node.to_owned(), path.volume), begun);
@@ -437,7 +437,7 @@ impl Cluster {
 
     /// Records a bit flip near the end of a node's journal. `holed` means that the result differs from
     /// anything that a process crash can leave.
-    pub(crate) fn note_torn_journal(&self, node: &str, volume: u16, path: &str, holed: bool) {
+    pub(crate) fn record_torn_journal(&self, node: &str, volume: u16, path: &str, holed: bool) {
         let boot = self.journal_boot(node, volume, path).filter(|_| holed);
         let now = self.world.now();
         let torn = &mut lock(&self.memory).torn_journals;
@@ -452,7 +452,7 @@ impl Cluster {
         torn.is_some_and(|(at, told_in)| at >= since && told_in != Some(self.world.boot(node)))
     }
 
-    pub(crate) fn note_injection(&self) {
+    pub(crate) fn record_injection(&self) {
         lock(&self.memory).struck = true;
     }
 

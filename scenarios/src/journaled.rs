@@ -18,7 +18,7 @@ pub(crate) fn durable_bytes(
 ) -> Option<Bytes> {
     (0..cluster.volumes(node)).find_map(|volume| {
         let mut bytes: Vec<Option<u8>> = vec![None; (range.end - range.start) as usize];
-        let in_file = cluster.world.durable_part(node, volume, path, range.clone()).unwrap_or_default();
+        let in_file = cluster.world.durable_range(node, volume, path, range.clone()).unwrap_or_default();
         bytes.iter_mut().zip(in_file).for_each(|(place, byte)| *place = Some(byte));
         for (journal, _) in cluster.world.files(node, volume).iter().filter(|(name, _)| is_journal(name)) {
             let logged = cluster.world.with_durable(node, volume, journal, |file| logged_bytes(file, chunk));

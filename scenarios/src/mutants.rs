@@ -58,7 +58,7 @@ pub fn hunt(defect: Defect, chaos: Option<Profile>, first: u64, seeds: u64) -> V
 
 /// Tests `defects`, `jobs` at a time, and calls `progress` with each verdict. The verdicts are in the order
 /// of the mutants, and depend neither on the number of jobs nor on each other.
-pub fn hunt_all(
+pub fn test_all_mutants(
     defects: &[Defect],
     chaos: Option<Profile>,
     first: u64,
@@ -87,8 +87,8 @@ mod tests {
     #[test]
     fn verdicts_do_not_depend_on_the_number_of_jobs() {
         let defects = ["read-off-by-one", "rename-keeps-source"].map(|name| Defect::by_name(name).unwrap());
-        let alone = hunt_all(&defects, None, 1, 4, 1, |_| {});
-        assert_eq!(alone, hunt_all(&defects, None, 1, 4, 2, |_| {}));
+        let alone = test_all_mutants(&defects, None, 1, 4, 1, |_| {});
+        assert_eq!(alone, test_all_mutants(&defects, None, 1, 4, 2, |_| {}));
         assert!(alone.iter().all(|verdict| verdict.caught.is_some()), "{alone:?}");
     }
 }

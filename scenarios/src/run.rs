@@ -11,12 +11,12 @@ use serde::Serialize;
 
 use crate::checker::progress::{self, Progress};
 use crate::checker::{
-    ack_durability, alarms, counted_replicas, bounds, claims, compaction, commits, convergence, committed, drops, full,
-    batch_headers, half_freed, halts, identical, journals, known_damage, linearizability, locks, log_agreement,
-    logs, end_marker, namespace, stale_leader, older_log, once, one_leader, one_log, one_primary, open_files,
-    permissions, placement, primaries, durable_votes, purges, quarantine, slow_server, recovery_check, removed, leader_disk,
-    seal_basis, serves_all, sessions, slow_writer, snapshots, stripes, drain, tokens, trash, versions,
-    votes,
+    ack_durability, alarms, batch_headers, bounds, claims, commits, committed, compaction, convergence,
+    counted_replicas, drain, drops, durable_votes, end_marker, full, half_freed, halts, identical, journals,
+    known_damage, leader_disk, linearizability, locks, log_agreement, logs, namespace, older_log, once,
+    one_leader, one_log, one_primary, open_files, permissions, placement, primaries, purges, quarantine,
+    recovery_check, removed, seal_basis, serves_all, sessions, slow_server, slow_writer, snapshots,
+    stale_leader, stripes, tokens, trash, versions, votes,
 };
 use crate::cluster::{self, Cluster};
 use crate::defects::{Defect, switch};
@@ -173,7 +173,7 @@ async fn execute_plan(
     }
     if plan.may_fork_history() {
         // If no running node remembers the earlier history, users may legitimately see older state.
-        violations.heed_only(&[committed::NAME]);
+        violations.restrict_to_checker(&[committed::NAME]);
     }
     let shared_names = shared::names(plan.users.iter().flatten());
     if plan.users.iter().flatten().any(|step| shared::is_shared(&step.operation)) {
@@ -194,7 +194,7 @@ async fn execute_plan(
                 violations: violations.clone(),
                 keeps_trash: plan.keeps_trash(),
                 storage: plan.shape.storages[i % plan.shape.storages.len()],
-                calm_from: world.now() + Span::from_ms(plan.chaos_ms) + POSIX_WORKLOAD_OVERTIME,
+                quiescent_from: world.now() + Span::from_ms(plan.chaos_ms) + POSIX_WORKLOAD_OVERTIME,
             };
             world.spawn(user(world.clone(), client, steps.clone(), watched))
         })
@@ -337,7 +337,7 @@ struct Watched {
     /// Storage options for the files of the POSIX workload.
     storage: Storage,
     /// The POSIX workload stops at this time, to leave time for the rest of the run.
-    calm_from: Time,
+    quiescent_from: Time,
 }
 
 /// The models of a user's possible files: in the home directory, and in the POSIX workload.
@@ -345,7 +345,8 @@ type Files = (Model, Editor);
 
 /// Runs one user's steps, and returns the models of the resulting files.
 async fn user(world: World, client: ClientHandle, steps: Vec<Step>, watched: Watched) -> (Files, Figures) {
-    let Watched { user, recorder, progress, ledger, violations, keeps_trash, storage, calm_from } = watched;
+    let Watched { user, recorder, progress, ledger, violations, keeps_trash, storage, quiescent_from } =
+        watched;
     let caller = format!("user{user}@{}", client.name());
     let (mut model, mut editor) =
         (Model::default(), Editor::new(format!("/desk{user}"), storage, keeps_trash));
@@ -355,11 +356,11 @@ async fn user(world: World, client: ClientHandle, steps: Vec<Step>, watched: Wat
         while !world.is_up(client.name()) {
             world.sleep(Span::from_ms(20)).await;
         }
-        let is_late = matches!(step.operation, Operation::PosixOp(_)) && world.now() > calm_from;
+        let is_late = matches!(step.operation, Operation::PosixOp(_)) && world.now() > quiescent_from;
         if violations.any() || is_late {
             break;
         }
-        if step.operation.is_change() && model.is_crowded() {
+        if step.operation.is_change() && model.is_at_pending_limit() {
             continue;
         }
         let shared = shared::is_shared(&step.operation);

@@ -117,7 +117,7 @@ impl Shape {
     pub fn draw(rng: &mut Rng) -> Shape {
         let servers = 3 + rng.below(5) as usize;
         let racks = 1 + rng.below(3);
-        let volumes_max = 1 + rng.below(3);
+        let max_volumes = 1 + rng.below(3);
         // Tiny chunks cause many grants and seals.
         let chunk_bytes = 4096 * if rng.chance(1, 5) { 2 + rng.below(6) } else { 8 + rng.below(56) };
         let storages = storages(rng, servers as u8, chunk_bytes);
@@ -127,7 +127,7 @@ impl Shape {
         let is_near = rng.chance(1, 4);
         let mut shape = Shape {
             servers: (0..servers as u64)
-                .map(|i| ServerShape::new(i % racks, 1 + rng.below(volumes_max) as u16))
+                .map(|i| ServerShape::new(i % racks, 1 + rng.below(max_volumes) as u16))
                 .collect(),
             clients: 1 + rng.below(3) as usize,
             users: 3 + rng.below(3) as usize,
@@ -151,7 +151,7 @@ impl Shape {
     /// Returns how many servers may lose their data without losing acknowledged bytes. That is none if a
     /// write quorum is 1, and otherwise one, because a seal guarantees only two replicas (chunk protocol,
     /// rule 7).
-    pub fn victims_max(&self) -> usize {
+    pub fn max_victims(&self) -> usize {
         usize::from(self.storages.iter().all(|s| s.quorum >= 2))
     }
 

@@ -32,7 +32,7 @@ fn complaint(path: &Path) -> Option<String> {
     let Some(checker) = checker else {
         return Some("names a mutant, but no checker that detects it".into());
     };
-    if !PLANTED {
+    if !HAS_MUTANTS {
         // `cairn-sim mutants --tests` verifies that the checker still detects the mutant.
         return None;
     }

@@ -6,9 +6,9 @@
 mod args;
 mod bench;
 mod chaos;
-mod secure;
 mod dev;
 mod processes;
+mod secure;
 
 use anyhow::Result;
 use cairn_common::output::Output;

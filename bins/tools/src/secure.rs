@@ -9,7 +9,7 @@ use cairn_core::access::Role;
 use cairn_node::membership::Membership;
 use cairn_trust::{Authority, Credentials, Identity, Invitation, RootInvitation, random_secret};
 use runtime_real::client::{Cluster, ClusterBuilder, membership};
-use runtime_real::daemon::{AUTHORITY, ROOT_INVITATION};
+use runtime_real::daemon::{CA_FILE, ROOT_INVITATION};
 
 /// Validity of invitations: as long as the longest run.
 const INVITATION_TTL: Duration = Duration::from_secs(24 * 60 * 60);
@@ -46,7 +46,7 @@ impl SecureBootstrap {
     /// Writes a certificate authority and root's invitation into every master's directory, because any of
     /// them may become the leader. Reuses the first directory's authority if there is one.
     pub(crate) fn new<P: AsRef<Path>>(directories: &[P]) -> Result<SecureBootstrap> {
-        let there = directories.first().map(|first| Authority::load(&first.as_ref().join(AUTHORITY)));
+        let there = directories.first().map(|first| Authority::load(&first.as_ref().join(CA_FILE)));
         let authority = match there.transpose()?.flatten() {
             Some(authority) => authority,
             None => Authority::create()?,
@@ -56,7 +56,7 @@ impl SecureBootstrap {
         let invitation = RootInvitation::new(&secret, until.as_millis() as u64);
         for directory in directories {
             std::fs::create_dir_all(directory)?;
-            authority.save(&directory.as_ref().join(AUTHORITY))?;
+            authority.save(&directory.as_ref().join(CA_FILE))?;
             invitation.save(&directory.as_ref().join(ROOT_INVITATION))?;
         }
         Ok(SecureBootstrap { authority: authority.digest(), secret })

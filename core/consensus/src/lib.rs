@@ -4,10 +4,10 @@
 //! A master uses its [`Member`] through the [`Consensus`] trait, which defines the calls and their order.
 
 mod group;
-mod validate;
 mod log_tail;
 mod messages;
 mod record;
+mod validate;
 
 use std::hash::Hasher;
 

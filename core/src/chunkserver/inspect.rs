@@ -54,7 +54,7 @@ pub struct OpenReplica {
 /// failed volumes, the lease, and whether the server is ready. A replica's in-flight operations and the
 /// session id may still change.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Glance {
+pub struct StateSummary {
     /// The chunkserver's id, or 0 until the volumes' identities have been read.
     pub server: ServerId,
     /// Every volume has either recovered or failed.
@@ -222,9 +222,9 @@ impl Chunkserver {
     }
 
     /// Returns the summary. It is cheap enough to call after every input.
-    pub fn glance(&self) -> Glance {
+    pub fn glance(&self) -> StateSummary {
         let is_failed = |volume: &&Volume| matches!(volume.state(), VolumeState::Failed(_));
-        Glance {
+        StateSummary {
             server: self.cx.server,
             has_recovered: self.has_recovered(),
             is_ready: self.is_ready(),

@@ -253,7 +253,7 @@ impl Chunkserver {
     fn on_peer_lost(&mut self, peer: &Peer) {
         self.guard.lost(peer);
         self.session.on_master_lost(&mut self.cx, &mut self.guard, peer);
-        pipeline::leave_gates(&mut self.store, peer);
+        pipeline::remove_from_gates(&mut self.store, peer);
         for chunk in self.store.replicas.open().iter().copied().collect::<Vec<ChunkId>>() {
             pipeline::on_stream_peer_lost(&mut self.cx, &mut self.store, &mut self.reads, chunk, peer);
             self.route_events();

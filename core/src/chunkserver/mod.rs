@@ -41,7 +41,7 @@ mod volume;
 #[cfg(test)]
 mod tests;
 
-pub use self::inspect::{Glance, OpenReplica, ReplicaView};
+pub use self::inspect::{OpenReplica, ReplicaView, StateSummary};
 pub use self::replica::sidecar;
 pub use self::volume::identity::server_of;
 pub use self::volume::names::{IDENTITY as VOLUME_IDENTITY, chunk_path};
@@ -155,7 +155,7 @@ impl Chunkserver {
     }
 
     /// Uses a faster Galois field kernel for degraded reads.
-    pub fn with_adder(mut self, adder: GfKernel) -> Chunkserver {
+    pub fn with_gf_kernel(mut self, adder: GfKernel) -> Chunkserver {
         self.cx.adder = adder;
         self
     }

@@ -103,7 +103,7 @@ pub(super) enum Origin {
     /// A small file is being created.
     Draft { call: CallId, draft: Box<Draft> },
     /// A buffered small file is being converted to an upload.
-    DraftGrows(HandleId),
+    DraftToUpload(HandleId),
     /// Small files need the pack key of the directory with this path.
     DirectoryKey(String),
     /// A pack is being opened.

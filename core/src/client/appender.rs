@@ -532,15 +532,15 @@ impl Appender {
             let body = MasterRequest::ReleaseTail { file: self.target.file, term: self.target.term };
             return cx.ask(body, Origin::Released(self.target.handle), cx.now + cx.timeout());
         }
-        self.answer_close(cx, Ok(ClientResponse::Done));
+        self.respond_to_close(cx, Ok(ClientResponse::Done));
     }
 
     /// Handles the response to [`MasterRequest::ReleaseTail`].
     pub(super) fn on_released(&mut self, cx: &mut Context<'_>, result: Result<MasterReply, ClientError>) {
-        self.answer_close(cx, result.map(|_| ClientResponse::Done));
+        self.respond_to_close(cx, result.map(|_| ClientResponse::Done));
     }
 
-    fn answer_close(&mut self, cx: &mut Context<'_>, result: ClientResult) {
+    fn respond_to_close(&mut self, cx: &mut Context<'_>, result: ClientResult) {
         if let Some(call) = self.closing.take() {
             cx.reply(call, self.failed.clone().map_or(result, Err));
         }

@@ -33,7 +33,7 @@ impl Client {
 
     /// Handles one input while delegations are enabled. `delegated` sees each call first, and either responds
     /// itself or forwards requests to the client, whose responses go back to it.
-    pub(super) fn serve_through(
+    pub(super) fn serve_with_delegations(
         &mut self,
         delegated: &mut Delegated,
         now: Time,

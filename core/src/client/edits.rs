@@ -64,7 +64,7 @@ pub(super) struct Packs {
     pieces: BTreeMap<CallId, Place>,
     /// Until this time, assume that tokens have no byte ranges: each file then needs its own pack, and small
     /// files are not packed.
-    alone_until: Time,
+    separate_packs_until: Time,
     /// The number of files that could have been packed if a pack had been open.
     missed: u32,
     /// Until this time, assume that the masters do not support packs.
@@ -195,7 +195,7 @@ impl Client {
         let record_bytes = MAX_BATCH.min(chunk_bytes).max(1);
         pack.open = Some(Open { file, handle, record_bytes, appended: 0 });
         let mut others = VecDeque::new();
-        self.packs.alone_until = if alone { now + UNSHARED_TTL } else { now };
+        self.packs.separate_packs_until = if alone { now + UNSHARED_TTL } else { now };
         if alone {
             // New files cannot share a pack, and have no id yet to which one could be restricted.
             let is_new = |job: &Job| matches!(job.changes.first(), Some(FileEdit::Make { .. }));
@@ -206,7 +206,7 @@ impl Client {
             (pack.jobs, others) = jobs.into_iter().partition(|job| Some(job.file) == pack.only);
         }
         let (identity, options) = (pack.identity.clone(), pack.options);
-        // No shared pack may remain when `alone_until` expires: neither this one nor one opened before the
+        // No shared pack may remain when `separate_packs_until` expires: neither this one nor one opened before the
         // cluster became secure.
         for pack in self.packs.packs.values_mut().filter(|pack| alone && pack.open.is_some()) {
             pack.is_full |= pack.only.is_none();
@@ -223,7 +223,7 @@ impl Client {
             self.with_appender(now, handle, fx, |appender, cx| appender.on_append(cx, call, bytes, None));
         }
         self.send_edits(now, number, fx);
-        self.tend_pack(now, number, fx);
+        self.maintain_pack(now, number, fx);
     }
 
     /// Returns the next bytes to append to a pack.
@@ -442,7 +442,7 @@ impl Client {
     }
 
     /// Ends the pack if it is no longer needed, and otherwise sets its timer.
-    fn tend_pack(&mut self, now: Time, number: u64, fx: &mut Fx) {
+    fn maintain_pack(&mut self, now: Time, number: u64, fx: &mut Fx) {
         let Some(pack) = self.packs.packs.get_mut(&number) else { return };
         pack.is_full |= pack.open.is_some_and(|open| open.appended >= MAX_PACK_BYTES);
         let is_idle = pack.jobs.is_empty() && pack.asked == 0 && pack.open.is_some();

@@ -94,7 +94,7 @@ impl Follower {
             && at <= cx.now
         {
             if let Some(tail) = self.tail.clone() {
-                return self.ask_primary(cx, sources, tail);
+                return self.poll_primary(cx, sources, tail);
             }
             self.phase = Phase::Locating;
             let body =
@@ -122,7 +122,7 @@ impl Follower {
                         primary: tail.replicas[0].clone(),
                         until: cx.now + TAIL_TTL,
                     };
-                    self.ask_primary(cx, sources, tail);
+                    self.poll_primary(cx, sources, tail);
                 }
                 _ => self.phase = Phase::Due(cx.now + POLL_INTERVAL),
             },
@@ -142,7 +142,7 @@ impl Follower {
         None
     }
 
-    fn ask_primary(&mut self, cx: &mut Context<'_>, sources: &mut Sources, tail: Tail) {
+    fn poll_primary(&mut self, cx: &mut Context<'_>, sources: &mut Sources, tail: Tail) {
         let primary = tail.primary.clone();
         let read = sources.start_read(self.call, &primary);
         let request = ReadMessage::Next {
@@ -175,16 +175,16 @@ impl Follower {
             Ok(payload) if !payload.is_empty() && payload.len() <= u64::from(self.length) => {
                 self.reply(cx, Ok(ClientResponse::Data(Vec::from([payload.bytes]))));
             }
-            Ok(_) => self.ask_again(cx),
+            Ok(_) => self.resend_request(cx),
             Err(error) => {
                 reached!("client.follows_next_tail");
                 cx.note(crate::machine::Level::Debug, error.to_string());
-                self.ask_again(cx);
+                self.resend_request(cx);
             }
         }
     }
 
-    fn ask_again(&mut self, cx: &mut Context<'_>) {
+    fn resend_request(&mut self, cx: &mut Context<'_>) {
         self.tail = None;
         self.phase = Phase::Due(cx.now + pause(self.attempt, cx.config.retry_ms.min(20), cx.rng));
         self.attempt += 1;
@@ -195,7 +195,7 @@ impl Follower {
             && *peer == Peer::Dial(primary.address.clone())
         {
             sources.finish_read(*read, primary);
-            self.ask_again(cx);
+            self.resend_request(cx);
         }
     }
 

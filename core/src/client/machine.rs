@@ -90,7 +90,7 @@ impl Client {
     }
 
     /// Uses a faster Galois field kernel for degraded reads.
-    pub fn with_adder(mut self, adder: crate::erasure::GfKernel) -> Client {
+    pub fn with_gf_kernel(mut self, adder: crate::erasure::GfKernel) -> Client {
         self.sources.adder = adder;
         self
     }
@@ -463,7 +463,7 @@ impl Client {
                 self.with_writer(now, handle, fx, |w, cx| w.on_chunk_reply(cx, ordinal, result));
             }
             Origin::Keep(handle) => {
-                self.with_writer(now, handle, fx, |w, cx| w.on_keep_reply(cx, result));
+                self.with_writer(now, handle, fx, |w, cx| w.on_keep_upload_reply(cx, result));
             }
             Origin::Complete(handle) => {
                 self.with_writer(now, handle, fx, |w, cx| w.on_complete_reply(cx, result));
@@ -486,7 +486,7 @@ impl Client {
             }
             Origin::Follow { call } => self.on_follow_located(now, call, result, fx),
             Origin::Draft { call, draft } => self.on_draft_checked(now, call, *draft, result, fx),
-            Origin::DraftGrows(handle) => self.on_draft_grows(now, handle, result, fx),
+            Origin::DraftToUpload(handle) => self.on_draft_upload_begun(now, handle, result, fx),
             Origin::DirectoryKey(path) => self.on_directory_key(now, path, &result, fx),
             Origin::BeginPack(number) => self.on_pack_begun(now, number, result, fx),
             Origin::Edited(number) => self.on_edited(now, number, result, fx),
@@ -631,7 +631,7 @@ impl Machine for Client {
     fn handle(&mut self, now: Time, input: Input<ClientRequest>, fx: &mut Fx) {
         self.sources.expire_suspects(now);
         let Some(mut delegated) = self.delegated.take() else { return self.serve(now, input, fx) };
-        self.serve_through(&mut delegated, now, input, fx);
+        self.serve_with_delegations(&mut delegated, now, input, fx);
         self.delegated = Some(delegated);
     }
 

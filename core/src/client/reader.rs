@@ -417,18 +417,18 @@ impl ReadCall {
         suspect: bool,
     ) {
         let Piece { extent, sum: Some(sum), .. } = &mut self.pieces[index] else { return };
-        let Some(((term, has_come), group)) = sum.land(sources, read, payload).zip(extent.group.as_ref())
+        let Some(((term, has_arrived), group)) = sum.land(sources, read, payload).zip(extent.group.as_ref())
         else {
             return;
         };
-        if has_come {
+        if has_arrived {
             sources.trust(cx.now, term.replica.server);
             sources.answered(cx.now.since(term.began));
             self.progress = cx.now;
         } else if suspect {
             sources.suspect(term.replica.server, cx.now + ms(2 * cx.config.read_timeout_ms));
         }
-        let Some(bytes) = has_come.then(|| sum.bytes(sources, group)).flatten() else {
+        let Some(bytes) = has_arrived.then(|| sum.bytes(sources, group)).flatten() else {
             if sum.ask(cx, sources, self.call, group) {
                 self.hedge(cx, sources, index);
             }

@@ -194,7 +194,7 @@ impl Requests {
         match result {
             Err(error @ MasterError::Behind(age_ms)) => {
                 // Search long enough to try every master, even if one is silent.
-                self.stale.on_behind(cx.now, master, age_ms, Span(quiet(cx).0 * 3 / 2));
+                self.stale.on_leaderless_reply(cx.now, master, age_ms, Span(quiet(cx).0 * 3 / 2));
                 match self.stale.source(cx.now).is_some() && self.pending.contains_key(&request) {
                     true => self.send(cx, request),
                     false => self.on_refused(cx, from, request, error),
@@ -220,7 +220,7 @@ impl Requests {
                 let pending = self.pending.remove(&request)?;
                 self.timers.remove(&(pending.timer, request));
                 self.end(cx, request);
-                self.leave_silent(cx, master);
+                self.switch_from_silent_master(cx, master);
                 match pending.age_ms {
                     None => self.stale.forget(None),
                     age_ms => self.stale.oldest_ms = self.stale.oldest_ms.max(age_ms),
@@ -293,7 +293,7 @@ impl Requests {
 
     /// Treats `master`, which has responded, as the leader. If another master is silent, resends its requests
     /// to this one.
-    fn leave_silent(&mut self, cx: &mut Context<'_>, master: &Address) {
+    fn switch_from_silent_master(&mut self, cx: &mut Context<'_>, master: &Address) {
         let is_silent = |silence: &Silence| silence.owes && cx.now >= silence.since + quiet(cx);
         let mut others = self.silence.iter_mut().filter(|(other, _)| *other != master);
         let Some((silent, silence)) = others.find(|(_, silence)| is_silent(silence)) else { return };
@@ -301,18 +301,18 @@ impl Requests {
         silence.owes = false;
         let silent = silent.clone();
         self.current = Some(master.clone());
-        self.ask_again(cx, &silent, false);
+        self.resend_request(cx, &silent, false);
     }
 
     /// Handles a lost connection to a master by retrying the requests sent there.
     pub(super) fn on_peer_lost(&mut self, cx: &mut Context<'_>, peer: &Peer) {
         self.heard(cx.now, peer);
         if let Peer::Dial(master) = peer {
-            self.ask_again(cx, master, true);
+            self.resend_request(cx, master, true);
         }
     }
 
-    fn ask_again(&mut self, cx: &mut Context<'_>, master: &Address, rotate: bool) {
+    fn resend_request(&mut self, cx: &mut Context<'_>, master: &Address, rotate: bool) {
         let is_there = |pending: &Pending| pending.asked.as_ref().is_some_and(|(asked, _)| asked == master);
         let asked: Vec<RequestId> =
             self.pending.iter().filter(|(_, p)| is_there(p)).map(|(id, _)| *id).collect();
@@ -346,7 +346,7 @@ impl Requests {
             }
             if let Some((asked, since)) = pending.asked.clone() {
                 if cx.now < since + request_timeout(cx) {
-                    self.ask_another(cx, request, &asked, since);
+                    self.hedge_to_another_master(cx, request, &asked, since);
                     continue;
                 }
                 reached!("client.request_timed_out");
@@ -433,7 +433,13 @@ impl Requests {
 
     /// Sends a request to another master as well, because the first one has been silent for a while. The
     /// request number prevents double execution, and a master that is not the leader rejects the request.
-    fn ask_another(&mut self, cx: &mut Context<'_>, request: RequestId, asked: &Address, since: Time) {
+    fn hedge_to_another_master(
+        &mut self,
+        cx: &mut Context<'_>,
+        request: RequestId,
+        asked: &Address,
+        since: Time,
+    ) {
         let quiet_since = self.silence.get(asked).map_or(since, |silence| silence.since);
         let due = (quiet_since + quiet(cx)).max(self.turn.1);
         if cx.now < due {

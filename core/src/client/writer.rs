@@ -95,7 +95,7 @@ impl Writer {
         }
         self.closing = Some(call);
         if let Some(error) = self.failed.clone() {
-            return self.answer_close(cx, Err(error), true);
+            return self.respond_to_close(cx, Err(error), true);
         }
         if self.buffer.held() == 0 {
             self.progress = cx.now;
@@ -212,7 +212,11 @@ impl Writer {
     }
 
     /// Handles the response to [`MasterRequest::KeepUpload`].
-    pub(super) fn on_keep_reply(&mut self, cx: &mut Context<'_>, result: Result<MasterReply, ClientError>) {
+    pub(super) fn on_keep_upload_reply(
+        &mut self,
+        cx: &mut Context<'_>,
+        result: Result<MasterReply, ClientError>,
+    ) {
         if let Err(error @ ClientError::Master(MasterError::UploadGone(_))) = result
             && !self.completing
         {
@@ -228,11 +232,11 @@ impl Writer {
     ) {
         match result {
             Ok(MasterReply::Status(status)) => {
-                self.answer_close(cx, Ok(ClientResponse::Status(status)), false);
+                self.respond_to_close(cx, Ok(ClientResponse::Status(status)), false);
             }
             Ok(reply) => {
                 let text = format!("unexpected response to completing the upload: {reply:?}");
-                self.answer_close(cx, Err(ClientError::Master(MasterError::Protocol(text))), false);
+                self.respond_to_close(cx, Err(ClientError::Master(MasterError::Protocol(text))), false);
             }
             Err(ClientError::Master(_)) if !self.streams.is_empty() => {
                 // The seal may have failed. Request it separately, which yields a more specific error.
@@ -246,7 +250,7 @@ impl Writer {
             Err(error) => {
                 // After a timeout the file may already exist. A rejection means that it does not.
                 let refused = matches!(error, ClientError::Master(_));
-                self.answer_close(cx, Err(error), refused);
+                self.respond_to_close(cx, Err(error), refused);
             }
         }
     }
@@ -424,10 +428,10 @@ impl Writer {
             error => error,
         };
         self.failed = Some(error.clone());
-        self.answer_close(cx, Err(error), true);
+        self.respond_to_close(cx, Err(error), true);
     }
 
-    fn answer_close(&mut self, cx: &mut Context<'_>, result: ClientResult, abort: bool) {
+    fn respond_to_close(&mut self, cx: &mut Context<'_>, result: ClientResult, abort: bool) {
         if let Some(call) = self.closing.take() {
             cx.reply(call, result);
             self.gone = true;

@@ -24,7 +24,7 @@ pub const MAX_PATH_BYTES: usize = 4096;
 /// applying one log record may visit all of them.
 pub const MAX_EDITED_EXTENTS: u64 = 1_000_000;
 /// The maximum size of a file's object metadata, in bytes.
-pub const MAX_NOTES_BYTES: usize = 8 * 1024;
+pub const MAX_OBJECT_METADATA_BYTES: usize = 8 * 1024;
 
 /// The master's settings.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]

@@ -59,7 +59,7 @@ impl ProgressCheck<'_> {
         };
         let (mut progress, mut looks) = (ClassProgress::default(), 0);
         while let Some(name) = next {
-            looks += 1 + self.count_file(self.cx.catalog.file_behind(name), &mut progress);
+            looks += 1 + self.count_file(self.cx.catalog.resolve_hard_link(name), &mut progress);
             next = self.cx.catalog.next_below(top, name);
             if looks >= PAGE_BUDGET {
                 progress.next = next.map(|_| name);
@@ -102,11 +102,11 @@ impl ProgressCheck<'_> {
             let changes = *goal != chunk.keeping() || asked != goal && !is_held && !chunk.in_parts;
             let (good, replicas) = (locations.good(*id, expected), locations.replicas(*id, expected));
             let mut media = replicas.iter().map(|(_, replica)| locations.medium(replica));
-            let is_fleeting = chunk.class == StorageClass::Scratch
+            let is_ephemeral = chunk.class == StorageClass::Scratch
                 || good <= goal.replicas / 2
                     && !locations.is_memory_durable()
                     && media.clone().any(|m| m == Some(Medium::Ram));
-            let in_memory = is_fleeting && goal.class != StorageClass::Scratch;
+            let in_memory = is_ephemeral && goal.class != StorageClass::Scratch;
             let moves =
                 self.balancer.moves_to_media(self.cx) && media.any(|m| tier(m, goal.class, false) != Some(0));
             let cools = asked.class == StorageClass::Cold

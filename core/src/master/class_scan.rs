@@ -11,7 +11,7 @@ use core::mem::take;
 use crate::id::{ChunkId, FileId};
 use crate::master::catalog::{Catalog, Holders, SharedDemand, as_root, target_if_in_snapshot};
 use crate::master::cluster::Cluster;
-use crate::master::command::{Change, ChunkGoal, MAX_DELETED, MAX_GOALS};
+use crate::master::command::{Change, ChunkGoal, MAX_DELETED, MAX_TARGET_CHANGES};
 use crate::master::context::Context;
 use crate::master::context::outbox::Outbox;
 use crate::message::{FileToDelete, Keeping, StorageClass};
@@ -180,7 +180,7 @@ impl ClassScan {
             self.older.held.clear();
         }
         let (mut files, mut looks) = (Vec::new(), 0);
-        while looks < budget && files.len() < MAX_GOALS {
+        while looks < budget && files.len() < MAX_TARGET_CHANGES {
             let id = match self.next_due(catalog) {
                 Some(Some(id)) => id,
                 // A directory, or a name that no longer exists.
@@ -220,7 +220,7 @@ impl ClassScan {
         if let Some((mut name, id)) = next {
             name.push('\0');
             self.due.push((directory, name));
-            self.due.push((catalog.file_behind(id), String::new()));
+            self.due.push((catalog.resolve_hard_link(id), String::new()));
         }
         Some(None)
     }
@@ -256,7 +256,7 @@ impl ClassScan {
                 continue;
             }
             let goal = ChunkGoal { chunk: id, refs: chunk.refs, keeping: less };
-            if before.get(&id) != Some(&(less, chunk.refs)) || goals.len() >= MAX_GOALS {
+            if before.get(&id) != Some(&(less, chunk.refs)) || goals.len() >= MAX_TARGET_CHANGES {
                 self.spare.insert(id, (less, chunk.refs));
             } else if catalog.may_be_in_snapshot(id) {
                 match target_if_in_snapshot(less, chunk.keeping()) {

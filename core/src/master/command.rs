@@ -37,10 +37,10 @@ pub const MAX_PURGED: usize = 1_000;
 pub const MAX_FREED: usize = 10_000;
 
 /// Maximum files, and maximum chunks, in one [`Change::SetGoals`].
-pub const MAX_GOALS: usize = 1_000;
+pub const MAX_TARGET_CHANGES: usize = 1_000;
 
 /// Maximum writers recorded in one [`Change::SealTail`]. The most recent ones are kept.
-pub const MAX_MARKS: usize = 1_024;
+pub const MAX_WRITER_SEQUENCES: usize = 1_024;
 
 /// One entry of the operation log.
 #[derive(Clone, Debug, PartialEq, Hash, Serialize, Deserialize)]

@@ -170,8 +170,8 @@ impl Delegations {
         if is_out_of_space(cx, cluster) {
             return Err(MasterError::NotEnoughServers { needed: default_quorum(cx), live: 0 });
         }
-        let is_scarce = cx.grace_is_over() && !has_room(cx, cluster, default_quorum(cx));
-        let back = self.recalls.contains_key(&holder) || cx.catalog.is_revoked(holder) || is_scarce;
+        let is_space_scarce = cx.grace_is_over() && !has_room(cx, cluster, default_quorum(cx));
+        let back = self.recalls.contains_key(&holder) || cx.catalog.is_revoked(holder) || is_space_scarce;
         if !back {
             self.availability.last_lease = cx.now;
         }

@@ -216,9 +216,11 @@ impl ReplicaDeletion {
     /// instead.
     fn queue_stale(&mut self, cx: &Context, cluster: &mut Cluster, repair: &Repair, out: &mut Outbox) {
         let budget = cx.config.step_budget as usize;
-        let untidy: Vec<ChunkId> = cluster.locations.index().untidy_after(self.cursor).take(budget).collect();
-        self.cursor = if untidy.len() < budget { ChunkId(0) } else { untidy[untidy.len() - 1] };
-        for chunk in untidy {
+        let needs_cleanup: Vec<ChunkId> =
+            cluster.locations.index().needing_cleanup_after(self.cursor).take(budget).collect();
+        self.cursor =
+            if needs_cleanup.len() < budget { ChunkId(0) } else { needs_cleanup[needs_cleanup.len() - 1] };
+        for chunk in needs_cleanup {
             let expected = cx.expected(chunk);
             let Some((sealed, goal)) = expected else { continue };
             let is_whole = cluster.locations.good(chunk, expected) >= goal.replicas;

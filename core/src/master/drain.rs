@@ -42,11 +42,11 @@ fn last_needed_for(cx: &Context, cluster: &Cluster, stripes: &Stripes, server: S
     let is_known = |id| cluster.servers.has_trusted_reports(id) && cluster.locations.has_reported_all(id);
     let mut others = cluster.servers.iter().filter(|(id, other)| *id != server && other.live);
     // While chunks are being reindexed, the index may not reflect a dead server's losses yet.
-    let all_told = !stripes.has_stripes_to_assess(cluster)
+    let is_index_current = !stripes.has_stripes_to_assess(cluster)
         && cluster.locations.is_indexed()
         && cluster.locations.has_reported_all(server)
         && others.all(|(id, _)| is_known(id));
-    if !all_told {
+    if !is_index_current {
         reached!("drain.not_known");
         return None;
     }
@@ -65,7 +65,7 @@ fn last_needed_for(cx: &Context, cluster: &Cluster, stripes: &Stripes, server: S
 
 /// Removes an absent draining server once no chunk is under-replicated, so that its disks cannot hold
 /// anything that is still needed.
-pub(super) fn drained_absentee(
+pub(super) fn remove_absent_drained_server(
     cx: &Context,
     raft: &Group,
     cluster: &Cluster,

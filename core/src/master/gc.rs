@@ -13,7 +13,7 @@ use crate::id::{ChunkId, ClientId, FileId, Peer, RequestId};
 use crate::master::catalog::{Finder, GcPass, Holders, Space, Uses};
 use crate::master::class_scan::ClassScan;
 use crate::master::cluster::Cluster;
-use crate::master::command::{Change, ChunkGoal, MAX_FREED, MAX_GOALS};
+use crate::master::command::{Change, ChunkGoal, MAX_FREED, MAX_TARGET_CHANGES};
 use crate::master::compaction::plan::{Plan, Step};
 use crate::master::compaction::{Compaction, Pace};
 use crate::master::context::outbox::Outbox;
@@ -78,7 +78,7 @@ pub(super) enum ScanQuery {
 #[derive(Clone, Debug, Hash)]
 enum Job {
     GcPass(GcPass),
-    Weigh(GcPass),
+    EstimateReclaimable(GcPass),
     Find(Finder),
     Hold(Holders),
 }
@@ -154,7 +154,7 @@ impl GarbageCollector {
 
     pub(super) fn table_sizes(&self) -> [(&'static str, usize); 1] {
         let job = match &self.job {
-            Some(Job::GcPass(gc_pass) | Job::Weigh(gc_pass)) => gc_pass.len(),
+            Some(Job::GcPass(gc_pass) | Job::EstimateReclaimable(gc_pass)) => gc_pass.len(),
             Some(Job::Find(finder)) => finder.len(),
             Some(Job::Hold(holders)) => holders.free.len() + holders.held.len(),
             None => 0,
@@ -226,7 +226,7 @@ impl GarbageCollector {
         if let Err(error) = cx.catalog.require_root(identity) {
             return out.reply(from, asked.1, Err(error));
         }
-        cluster.note_compactor(cx, asked.0);
+        cluster.record_compactor(cx, asked.0);
         self.listed = cx.now;
         let limit = limit.clamp(1, MAX_PAGE) as usize;
         match after.filter(|after| after.offset != MORE) {
@@ -278,11 +278,11 @@ impl GarbageCollector {
                 }
             }
         }
-        let page = self.next_parts(cx, compaction, after, request.limit);
+        let page = self.next_extent_page(cx, compaction, after, request.limit);
         out.reply(request.from, request.asked.1, Ok(page));
     }
 
-    pub(super) fn answer_waiting_compactor(
+    pub(super) fn respond_to_waiting_compactor(
         &mut self,
         cx: &Context,
         cluster: &Cluster,
@@ -295,7 +295,7 @@ impl GarbageCollector {
     }
 
     /// Returns a page of the result of [`ScanQuery::Parts`].
-    fn next_parts(
+    fn next_extent_page(
         &mut self,
         cx: &Context,
         compaction: &mut Compaction,
@@ -343,14 +343,14 @@ impl GarbageCollector {
         };
         let budget = (cx.config.step_budget as usize).saturating_mul(ENTRIES).max(MIN_ENTRIES);
         let is_over = match &mut job {
-            Job::GcPass(gc_pass) | Job::Weigh(gc_pass) => gc_pass.step(&cx.catalog, budget),
+            Job::GcPass(gc_pass) | Job::EstimateReclaimable(gc_pass) => gc_pass.step(&cx.catalog, budget),
             Job::Find(finder) => finder.step(budget),
             Job::Hold(holders) => holders.step(budget),
         };
         match job {
             job if !is_over => self.job = Some(job),
             Job::GcPass(gc_pass) => self.end_gc_pass(cx, &gc_pass, out),
-            Job::Weigh(gc_pass) => {
+            Job::EstimateReclaimable(gc_pass) => {
                 let bytes = gc_pass.rest(&cx.catalog);
                 if let Some(PendingQuery { from, asked, .. }) = self.questions.pop_front() {
                     out.reply(from, asked.1, Ok(MasterReply::Weight { bytes }));
@@ -373,7 +373,8 @@ impl GarbageCollector {
         scan: &ClassScan,
         compaction: &mut Compaction,
     ) -> Option<Job> {
-        let state = State { kept: cx.catalog.snapshot_only_state(), parts: cx.catalog.parts_state() };
+        let state =
+            State { kept: cx.catalog.snapshot_only_state(), parts: cx.catalog.partial_chunks_version() };
         let GarbageCollector { last_pass, began, ended, questions, .. } = &*self;
         let is_known = *last_pass == Some(state);
         match questions.front() {
@@ -396,7 +397,7 @@ impl GarbageCollector {
                 return Some(Job::Find(Finder::new(&cx.catalog, wanted, MAX_LISTED_EXTENTS)));
             }
             Some(PendingQuery { about: ScanQuery::Snapshots(numbers), .. }) => {
-                return Some(Job::Weigh(GcPass::of_snapshots(&cx.catalog, numbers)));
+                return Some(Job::EstimateReclaimable(GcPass::of_snapshots(&cx.catalog, numbers)));
             }
             None if is_known
                 || !is_gc_pass_due(
@@ -441,7 +442,7 @@ impl GarbageCollector {
                     compaction.plan_compaction(cx, cluster, finder);
                 let steps = Some(VecDeque::from(steps)).filter(|steps| !steps.is_empty());
                 self.list = List { since, left: bytes_of(&parts), parts, is_cut, released, steps };
-                self.next_parts(cx, compaction, PartPlace { file: FileId(since), offset: 0 }, *limit)
+                self.next_extent_page(cx, compaction, PartPlace { file: FileId(since), offset: 0 }, *limit)
             }
             ScanQuery::Users(chunk) => {
                 let group = shards::stripe_plan(cx, cluster, *chunk, false);
@@ -470,7 +471,7 @@ fn end_holders(scan: &mut ClassScan, holders: Holders, out: &mut Outbox) {
     let unchecked = scan.unchecked();
     let is_wanted = |goal: &ChunkGoal| unchecked.get(&goal.chunk) == Some(goal);
     let free: Vec<ChunkGoal> = holders.free.values().copied().filter(is_wanted).collect();
-    for chunks in free.chunks(MAX_GOALS) {
+    for chunks in free.chunks(MAX_TARGET_CHANGES) {
         out.propose(Change::LowerGoals { chunks: chunks.to_vec(), since: holders.since });
     }
     scan.on_searched(holders);

@@ -72,7 +72,7 @@ fn plan_grant(
     }
     let Upload { options, path, .. } = entry;
     let (class, options) = cx.catalog.granted_at(path, *options);
-    let members = choose_members(cx, cluster, options, class, avoid, cx.config.min_free_bytes)?;
+    let members = choose_replica_servers(cx, cluster, options, class, avoid, cx.config.min_free_bytes)?;
     Ok(Planned::Log(Change::GrantChunk {
         upload,
         ordinal,
@@ -105,8 +105,8 @@ pub(super) fn on_open_tail(
     };
     if let Some((chunk, _, offset)) = cx.catalog.tail(file) {
         let open = cx.catalog.open_chunk(chunk);
-        let is_anothers = term != ExclusiveWriter::NONE && open.is_some_and(|open| open.term != term);
-        if seals.is_sealing(chunk) || is_anothers {
+        let is_owned_by_another = term != ExclusiveWriter::NONE && open.is_some_and(|open| open.term != term);
+        if seals.is_sealing(chunk) || is_owned_by_another {
             // This tail accepts no more data. The next one can be opened once its length is known.
             reached!("grants.tail_after_seal");
             let body = MasterRequest::OpenTail { file, term, avoid };
@@ -121,7 +121,7 @@ pub(super) fn on_open_tail(
     }
     let (class, options) = cx.catalog.granted_to(file, options);
     let floor = cluster.floor_for(cx, asked.0);
-    let change = choose_members(cx, cluster, options, class, &avoid, floor).and_then(|members| {
+    let change = choose_replica_servers(cx, cluster, options, class, &avoid, floor).and_then(|members| {
         let change = Change::GrantTail { identity: identity.clone(), file, term, members };
         cx.catalog.check(&change).map(|()| change)
     });
@@ -148,7 +148,7 @@ fn known_grant(cx: &Context, cluster: &Cluster, chunk: ChunkId) -> Result<Grant,
 
 /// Chooses the servers for a new chunk, primary first. Each volume must have room for the chunk plus `floor`
 /// bytes.
-fn choose_members(
+fn choose_replica_servers(
     cx: &Context,
     cluster: &mut Cluster,
     options: StorageOptions,
@@ -156,7 +156,7 @@ fn choose_members(
     avoid: &[ServerId],
     floor: u64,
 ) -> Result<Vec<Member>, MasterError> {
-    cluster.servers.note_demand(cx.now, options.quorum);
+    cluster.servers.record_quorum_demand(cx.now, options.quorum);
     let floor = floor.saturating_add(options.chunk_bytes);
     let mut candidates = cluster.candidates_with(floor, class, avoid, |_| true);
     // Reservations spread chunks over servers, but must not cause a rejection: most chunks use less than was
@@ -177,7 +177,7 @@ fn choose_members(
     let mut chosen = placement::choose(&candidates, usize::from(options.replication), &[], &mut cluster.rng);
     if chosen.len() < usize::from(options.quorum) {
         reached!("grants.not_enough_servers");
-        cluster.want_room(cx, options.chunk_bytes, options.replication, true);
+        cluster.record_space_demand(cx, options.chunk_bytes, options.replication, true);
         return Err(MasterError::NotEnoughServers { needed: options.quorum, live: chosen.len() as u8 });
     }
     // The first replicas normally form the quorum, and an unreachable one cuts off all that follow it in the
@@ -185,7 +185,7 @@ fn choose_members(
     sort_few(&mut chosen, |candidate| (candidate.avoid, candidate.slow));
     if chosen.len() < usize::from(options.replication) {
         reached!("grants.fewer_than_wanted");
-        cluster.want_room(cx, options.chunk_bytes, options.replication, false);
+        cluster.record_space_demand(cx, options.chunk_bytes, options.replication, false);
     }
     let members: Vec<Member> = chosen.iter().filter_map(|c| cluster.member(c)).collect();
     for candidate in &chosen {

@@ -54,7 +54,7 @@ use self::context::{Context, Phase};
 use self::delegations::Delegations;
 use self::deletion::ReplicaDeletion;
 use self::gc::GarbageCollector;
-use self::history::Witnesses;
+use self::history::LogAuthorityVotes;
 use self::log::checkpoint::Checkpoints;
 use self::log::oplog::Oplog;
 pub use self::log::recovery::{SegmentError, check_segment, read_record, segment_index};
@@ -155,7 +155,7 @@ pub struct Master {
     /// Registrations that arrived before the log was recovered.
     early: Vec<Registration>,
     clients: Clients,
-    witnesses: Witnesses,
+    witnesses: LogAuthorityVotes,
     delegations: Delegations,
     repair: Repair,
     stripes: Stripes,
@@ -190,7 +190,7 @@ impl Master {
             cluster: Cluster::new(Rng::stream(seed, "master")),
             early: Vec::new(),
             clients: Clients::new(config.remembered_clients),
-            witnesses: Witnesses::default(),
+            witnesses: LogAuthorityVotes::default(),
             delegations: Delegations::default(),
             repair: Repair::default(),
             stripes: Stripes::default(),
@@ -268,7 +268,7 @@ impl Master {
     }
 
     /// Returns the chunks whose seal is proposed but not yet applied.
-    pub fn decided_seals(&self) -> impl Iterator<Item = (ChunkId, ChunkVersion)> {
+    pub fn proposed_seals(&self) -> impl Iterator<Item = (ChunkId, ChunkVersion)> {
         self.seals.decided()
     }
 
@@ -285,7 +285,10 @@ impl Master {
             ("early registrations", self.early.len()),
             ("witnesses", self.witnesses.len()),
             ("changes waiting for the log", self.group.backlog()),
-            ("chunks with replicas to drop", self.cluster.locations.index().untidy_after(ChunkId(0)).count()),
+            (
+                "chunks with replicas to drop",
+                self.cluster.locations.index().needing_cleanup_after(ChunkId(0)).count(),
+            ),
         ]);
         sizes.extend(self.cx.access.table_sizes());
         sizes.extend(self.tails.table_sizes());

@@ -52,7 +52,7 @@ impl SpaceReclaimer {
             return;
         }
         let until = UnixMs(cx.wall.at(cx.now).0.saturating_sub(OPEN_ELSEWHERE_TTL.as_ms()));
-        let open = cx.catalog.open_elsewhere(until, MAX_PURGED);
+        let open = cx.catalog.unlinked_open_remotely(until, MAX_PURGED);
         if cx.wall.is_settled() && !open.is_empty() {
             return open.into_iter().for_each(|entry| deletion.reclaim(cx, entry, out));
         }

@@ -83,7 +83,7 @@ impl OpenTails {
     }
 
     /// Notes that a server has become slow, so that tails below `next` stop using it.
-    pub(in crate::master) fn leave_slow(&mut self, next: ChunkId) {
+    pub(in crate::master) fn on_server_slow(&mut self, next: ChunkId) {
         self.slow_below = next;
     }
 
@@ -191,14 +191,14 @@ impl OpenTails {
         let asks = |question: &LengthQuery| question.awaits.contains(&chunk) && !lists(&question.body);
         let hopeless = self.questions.extract_if(.., |_, question| asks(question));
         for (_, question) in hopeless.collect::<Vec<_>>() {
-            out.push(ComponentEvent::AnswerRead(question.into_request(), Some(error.clone())));
+            out.push(ComponentEvent::RespondToRead(question.into_request(), Some(error.clone())));
         }
         self.stop_waiting_for_tail(chunk, out);
     }
 
     fn finish_length_query(&mut self, number: u64, out: &mut Outbox) {
         let Some(question) = self.questions.remove(&number) else { return };
-        out.push(ComponentEvent::AnswerRead(question.into_request(), None));
+        out.push(ComponentEvent::RespondToRead(question.into_request(), None));
     }
 
     /// Adds the known tail lengths to a response. A tail that was opened while others were being queried
@@ -348,7 +348,7 @@ fn is_sealed_at(cx: &Context, body: &MasterRequest, file: FileId) -> bool {
 /// Restricts a read plan to the sealed part of a file whose length is unknown. The plan reports the maximum
 /// possible length. A reader that reaches the tail therefore gets an error that explains why, or, if the
 /// length is known by then, learns that its plan was incomplete.
-pub(super) fn sealed_part_of(cx: &Context, reply: MasterReply) -> Option<MasterReply> {
+pub(super) fn restrict_to_sealed(cx: &Context, reply: MasterReply) -> Option<MasterReply> {
     let MasterReply::Located(mut plan) = reply else { return None };
     let (chunk, _, start) = cx.catalog.tail(plan.file)?;
     plan.extents.retain(|extent| extent.file_offset < start);

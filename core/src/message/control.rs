@@ -72,7 +72,7 @@ impl PartialOrd for StorageClass {
 
 impl StorageClass {
     /// Returns the class that applies to chunks that are not yet old enough for erasure coding.
-    pub(crate) fn while_young(self) -> StorageClass {
+    pub(crate) fn before_encoding(self) -> StorageClass {
         if self == StorageClass::Cold { StorageClass::Standard } else { self }
     }
 
@@ -381,7 +381,7 @@ impl FileStatus {
     }
 
     /// Marks the file as growing if `is_open`.
-    pub(crate) fn grows_if(&mut self, is_open: bool) {
+    pub(crate) fn mark_growing_if(&mut self, is_open: bool) {
         self.growing |= is_open;
         self.unsummed &= !is_open;
     }

@@ -192,7 +192,7 @@ impl Xattr {
     /// The maximum size of one value, in bytes.
     pub const MAX_VALUE: usize = 16 << 10;
     /// The maximum total size of a file's attribute names and values, in bytes.
-    pub const MAX_ALL: usize = 64 << 10;
+    pub const MAX_TOTAL_BYTES: usize = 64 << 10;
 }
 
 /// An advisory lock on a file or a byte range.

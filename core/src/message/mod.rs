@@ -34,7 +34,7 @@ use crate::error::MasterError;
 use crate::id::{ClientId, RequestId, ServerId};
 
 /// The `stale_ms` of a client that has found no leader and accepts metadata of any age.
-pub const ANY_AGE: u64 = u64::MAX;
+pub const UNBOUNDED_STALENESS: u64 = u64::MAX;
 
 /// A message of any protocol. The first five variants travel over gRPC, the last two in data frames.
 #[derive(Clone, Debug, PartialEq, Hash, Serialize, Deserialize)]
@@ -48,7 +48,7 @@ pub enum Message {
         /// The identity that the client asserts. The master checks it against the connection's authenticated
         /// identity.
         identity: Identity,
-        /// Allows a follower to serve a read from metadata up to this old, or of any age with [`ANY_AGE`].
+        /// Allows a follower to serve a read from metadata up to this old, or of any age with [`UNBOUNDED_STALENESS`].
         /// With 0, only the leader may respond.
         stale_ms: u64,
         body: MasterRequest,

@@ -21,7 +21,7 @@ use alloc::sync::Arc;
 use alloc::vec::Vec;
 use serde::{Deserialize, Serialize};
 
-use self::acquire::{Borrowing, Streak};
+use self::acquire::{DelegationRequest, Streak};
 use self::blocked::Shortage;
 use self::losses::{Losses, lost};
 use self::memory::{Answer, Memory, Reach};
@@ -114,10 +114,10 @@ enum Wait {
 /// The purpose of an internal call.
 #[derive(Debug)]
 enum InternalCall {
-    Borrow(Box<Borrowing>),
+    Borrow(Box<DelegationRequest>),
     Renew(FileId, Time),
     Queue(FileId, QueueCall),
-    GiveBack(FileId),
+    ReturnDelegation(FileId),
 }
 
 /// A holder, and all state that ends with it.
@@ -159,7 +159,7 @@ pub struct Delegated {
     waiting: VecDeque<(Call, Wait)>,
     own: BTreeMap<CallId, InternalCall>,
     last: u64,
-    is_borrowing: bool,
+    uses_delegations: bool,
     streak: Streak,
     options: StorageOptions,
     /// Files with a change in flight to the master, and those that had one while the last delegation was
@@ -351,7 +351,7 @@ impl Delegated {
             return self.out.push_back(Out::Reply(id, result));
         };
         match (own, &mut self.holding) {
-            (InternalCall::Borrow(asked), _) => self.on_borrowed(now, *asked, result),
+            (InternalCall::Borrow(asked), _) => self.on_delegation_response(now, *asked, result),
             (InternalCall::Renew(holder, sent), Some(holding)) if holding.holder == holder => {
                 if holding.on_renewed(now, sent, result) {
                     reached!("loans.recalled");
@@ -365,7 +365,7 @@ impl Delegated {
                 }
             }
             // If the master was not reached, it revokes the delegations when another client needs them.
-            (InternalCall::GiveBack(holder), _) => {
+            (InternalCall::ReturnDelegation(holder), _) => {
                 if let Some(holding) = self.holding.take_if(|holding| holding.holder == holder) {
                     self.streak.ended(&holding);
                 }
@@ -384,7 +384,7 @@ impl Delegated {
         {
             self.lose();
         }
-        self.holding.iter_mut().for_each(|holding| holding.note_shortage(now));
+        self.holding.iter_mut().for_each(|holding| holding.update_shortage(now));
         let is_blocked = self.holding.as_ref().is_some_and(Holding::is_blocked);
         for (call, wait) in core::mem::take(&mut self.waiting) {
             let is_sent =
@@ -465,7 +465,7 @@ impl Delegated {
             if holding.state < State::Ended { holding.queue.actions(now, is_awaited) } else { Vec::new() };
         if holding.state > State::Serving && holding.queue.has_sent(holding.queue.end()) {
             holding.state = State::Returning;
-            own = Some((MasterRequest::EndPack { pack: holder }, InternalCall::GiveBack(holder)));
+            own = Some((MasterRequest::EndPack { pack: holder }, InternalCall::ReturnDelegation(holder)));
             actions.extend(holding.queue.end_pack());
         } else if holding.state < State::Ended && holding.renew_at.take_if(|at| *at <= now).is_some() {
             own = Some((MasterRequest::Renew { holder }, InternalCall::Renew(holder, now)));

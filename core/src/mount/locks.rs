@@ -62,7 +62,7 @@ impl Locks {
     }
 
     /// Returns the keep-alive request for the holder, and the deadline for its response.
-    pub fn sign_of_life(&self) -> Option<(MasterRequest, Time)> {
+    pub fn keep_alive_request(&self) -> Option<(MasterRequest, Time)> {
         let (holder, heard) = self.holder?;
         Some((
             MasterRequest::TestLock { holder, file: holder, lock: Lock::default() },

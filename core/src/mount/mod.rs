@@ -1,6 +1,7 @@
 //! A mount's caches and logic, independent of the kernel interface and of the network.
 
 mod addressing;
+mod attribute_view;
 mod cached;
 mod delegation;
 mod links;
@@ -8,10 +9,10 @@ mod listing;
 mod locks;
 mod nodes;
 mod numbered;
-mod attribute_view;
 mod write_buffer;
 
 pub use addressing::Naming;
+pub use attribute_view::Sight;
 pub use cached::Cached;
 pub(crate) use delegation::Out;
 pub use delegation::{Delegated, DelegationCall, Location, Loss, Operation, QueueReport, Unsent, UnsentFile};
@@ -20,7 +21,6 @@ pub use listing::{Listing, Step};
 pub use locks::{Locks, Owner};
 pub use nodes::{Known, Nodes, ROOT};
 pub use numbered::{numbered, split_numbered};
-pub use attribute_view::Sight;
 pub use write_buffer::WriteBuffer;
 
 use crate::time::UnixMs;

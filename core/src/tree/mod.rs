@@ -7,9 +7,9 @@ mod cursor;
 #[cfg(any(test, feature = "fuzz"))]
 pub(crate) mod fuzz;
 pub mod image;
-mod shared_update;
 mod leaf;
 pub mod number;
+mod shared_update;
 #[cfg(test)]
 mod tests;
 mod walk;
@@ -20,8 +20,8 @@ use alloc::vec::Vec;
 use core::hash::{Hash, Hasher};
 
 pub use self::cursor::Cursor;
-pub use self::shared_update::Changed;
 use self::leaf::Leaf;
+pub use self::shared_update::Changed;
 pub use self::walk::Walk;
 
 /// A leaf above this size is split, unless it has only one entry. Lookup within a leaf is linear: leaves four

@@ -113,7 +113,7 @@ impl RandomDeserializer {
             MasterReply::Located(plan) => {
                 plan.extents.iter_mut().chain(&mut plan.tail).for_each(|extent| self.fit_extent(extent));
             }
-            MasterReply::Users(users) => users.group.iter_mut().for_each(|group| self.fit_group(group)),
+            MasterReply::Users(users) => users.group.iter_mut().for_each(|group| self.fit_stripe(group)),
             MasterReply::Cluster(status) => {
                 let codes =
                     status.cold.iter_mut().flat_map(|cold| cold.code.iter_mut().chain(&mut cold.codes));
@@ -146,7 +146,7 @@ impl RandomDeserializer {
         extent.chunk_offset /= 2;
         extent.length /= 2;
         extent.chunk.length = extent.chunk.length.max(extent.chunk_offset + extent.length);
-        extent.group.iter_mut().for_each(|group| self.fit_group(group));
+        extent.group.iter_mut().for_each(|group| self.fit_stripe(group));
         extent.decode.iter_mut().for_each(|plan| self.fit_ticket(&mut plan.ticket));
     }
 
@@ -160,7 +160,7 @@ impl RandomDeserializer {
         }
     }
 
-    fn fit_group(&mut self, group: &mut GroupPlan) {
+    fn fit_stripe(&mut self, group: &mut GroupPlan) {
         group.code = self.code();
         group.place %= group.code.width() as u8;
         if !group.members.is_empty() {

@@ -135,7 +135,7 @@ impl ClusterBuilder {
             *told.lock().unwrap_or_else(PoisonError::into_inner) = Some(text.to_owned());
         });
         // The task needs no supervision: once the client has halted, every call fails with `Closed`.
-        drop(environment::run(Client::new(setup).with_adder(cairn_node::gf_simd::quickest()), node));
+        drop(environment::run(Client::new(setup).with_gf_kernel(cairn_node::gf_simd::quickest()), node));
         let (config, recent) = (options.tuning, Mutex::default());
         Cluster {
             client: Arc::new(Handle { mailbox, config, refused, silence, waits, identity, recent }),

@@ -1,9 +1,9 @@
 //! Random-access files: in-place writes, truncation and appends.
 
-mod read_ahead;
 mod failed_reads;
 mod holes;
 mod mounted;
+mod read_ahead;
 mod recent;
 mod sending;
 mod stream;
@@ -202,7 +202,7 @@ impl State {
     }
 
     /// Updates `unsent` after data was added to or removed from the buffer.
-    fn note_held(&mut self, is_written: bool) {
+    fn update_unsent(&mut self, is_written: bool) {
         if is_written {
             self.unsent =
                 Some((self.unsent.map_or_else(Instant::now, |(since, _)| since), SystemTime::now()));
@@ -264,7 +264,7 @@ impl File {
             let mut state = self.state();
             state.check()?;
             hold(&mut state.held);
-            state.note_held(true);
+            state.update_unsent(true);
             state.held.weight() > 0
         };
         if is_full { self.sync().await } else { Ok(()) }
@@ -359,7 +359,7 @@ impl File {
         loop {
             let began = Instant::now();
             let read = match self.reader(tries > 0).await {
-                Ok(reader) => self.read_on(&reader, offset, length).await,
+                Ok(reader) => self.read_with_read_ahead(&reader, offset, length).await,
                 Err(error @ ClientError::Timeout(_)) => return Err(error),
                 Err(error) => Err(error),
             };

@@ -16,11 +16,11 @@ impl Cluster {
     pub async fn member(&self, name: &str) -> Result<Option<MemberStatus>> {
         // A user other than root only sees their own entry, so this takes one short response. For root,
         // search all pages.
-        let as_member = self.with_identity(Identity { user: name.to_owned(), groups: Vec::new() });
+        let as_principal = self.with_identity(Identity { user: name.to_owned(), groups: Vec::new() });
         let mut after = None;
         loop {
             let request = MasterRequest::ListMembers { after, limit: PAGE };
-            let MasterReply::Members { members, more, .. } = as_member.master(request).await? else {
+            let MasterReply::Members { members, more, .. } = as_principal.master(request).await? else {
                 unreachable!("unexpected response to ListMembers")
             };
             after = members.last().map(|last| last.name.clone()).filter(|_| more);

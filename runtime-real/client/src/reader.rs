@@ -17,7 +17,7 @@ use super::{Cluster, FileFollower, Result};
 /// The maximum size of one read-ahead request.
 const AHEAD_BYTES: u64 = 4 * 1024 * 1024;
 /// The maximum number of read-ahead requests in flight.
-const AHEAD_READS: usize = 4;
+const MAX_READ_AHEAD_REQUESTS: usize = 4;
 /// The size of the first read after opening or seeking, when access is not yet known to be sequential.
 const FIRST_BYTES: u64 = 256 * 1024;
 
@@ -162,7 +162,7 @@ impl FileReader {
     fn read_ahead(&mut self) {
         let here: u64 = self.ready.iter().map(|bytes| bytes.len() as u64).sum();
         let mut next = self.ahead.back().map_or(self.position + here, |last| last.offset + last.length);
-        while next < self.length && self.ahead.len() < AHEAD_READS {
+        while next < self.length && self.ahead.len() < MAX_READ_AHEAD_REQUESTS {
             // Start with one small read. From the second one on, assume sequential access.
             if self.step == FIRST_BYTES && !self.ahead.is_empty() {
                 break;

@@ -20,12 +20,12 @@ pub(crate) struct Conditions {
 
 /// The preconditions on the source of a copy.
 #[derive(Clone)]
-struct OfSource(Conditions);
+struct SourcePreconditions(Conditions);
 
 /// Moves the conditions of a request from its headers to its extensions.
 pub(crate) fn take(headers: &mut HeaderMap, extensions: &mut Extensions) -> S3Result<()> {
     extensions.insert(Conditions::take(headers, "")?);
-    extensions.insert(OfSource(Conditions::take(headers, "x-amz-copy-source-")?));
+    extensions.insert(SourcePreconditions(Conditions::take(headers, "x-amz-copy-source-")?));
     Ok(())
 }
 
@@ -63,7 +63,7 @@ impl Conditions {
 
     /// Returns the request's preconditions on its copy source.
     pub(crate) fn of_source(request: &Extensions) -> Conditions {
-        request.get().map(|OfSource(conditions)| conditions.clone()).unwrap_or_default()
+        request.get().map(|SourcePreconditions(conditions)| conditions.clone()).unwrap_or_default()
     }
 
     fn take(headers: &mut HeaderMap, prefix: &str) -> S3Result<Conditions> {

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use axum::http::{HeaderName, HeaderValue};
 use cairn_client::FileStatus;
-use cairn_core::config::MAX_NOTES_BYTES;
+use cairn_core::config::MAX_OBJECT_METADATA_BYTES;
 use s3s::dto::{ChecksumType, ETag, Timestamp};
 use s3s::{S3Result, s3_error};
 use serde::{Deserialize, Serialize};
@@ -150,10 +150,10 @@ impl Notes {
             return Err(s3_error!(InvalidArgument, "{wrong:?} is not valid in an HTTP header"));
         }
         let text = self.text();
-        if text.len() > MAX_NOTES_BYTES {
+        if text.len() > MAX_OBJECT_METADATA_BYTES {
             return Err(s3_error!(
                 MetadataTooLarge,
-                "headers, metadata and tags must not exceed {MAX_NOTES_BYTES} bytes in total"
+                "headers, metadata and tags must not exceed {MAX_OBJECT_METADATA_BYTES} bytes in total"
             ));
         }
         Ok(text)

@@ -291,7 +291,7 @@ impl S3 for Store {
         Conditions::of(&req.extensions).check_changing(&status, &notes)?;
         let pair = |tag: Tag| (tag.key.unwrap_or_default(), tag.value.unwrap_or_default());
         let tags = check_tags(req.input.tagging.tag_set.into_iter().map(pair).collect())?;
-        user.put_notes(&place, &Notes { tags, ..notes }, &status).await?;
+        user.put_object_metadata(&place, &Notes { tags, ..notes }, &status).await?;
         answer(PutObjectTaggingOutput::default())
     }
 
@@ -303,7 +303,7 @@ impl S3 for Store {
         let place = self.root.place(&req.input.bucket, &req.input.key)?;
         let (status, notes) = user.readable(&place).await?;
         Conditions::of(&req.extensions).check_changing(&status, &notes)?;
-        user.put_notes(&place, &Notes { tags: Vec::new(), ..notes }, &status).await?;
+        user.put_object_metadata(&place, &Notes { tags: Vec::new(), ..notes }, &status).await?;
         answer(DeleteObjectTaggingOutput::default())
     }
 

@@ -31,14 +31,14 @@ impl Changes {
     /// the delay prolongs no user's access.
     pub(crate) fn may_wait(&self, known: &Known, is_root: bool) -> bool {
         let mode = self.mode.unwrap_or(known.mode);
-        let is_group_like_others = (known.mode >> 3 ^ known.mode) & 7 == 0;
+        let group_bits_equal_other_bits = (known.mode >> 3 ^ known.mode) & 7 == 0;
         known.mode & !mode == 0
             && mode & SET_ID == 0
             && self.owner.as_ref().is_none_or(|(id, _)| is_root && [0, *id].contains(&known.owner.0))
             && self
                 .group
                 .as_ref()
-                .is_none_or(|(id, _)| is_root && (is_group_like_others || *id == known.owner.1))
+                .is_none_or(|(id, _)| is_root && (group_bits_equal_other_bits || *id == known.owner.1))
     }
 }
 

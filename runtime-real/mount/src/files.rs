@@ -341,7 +341,7 @@ impl Files {
     }
 
     /// Fails if writes to the file were lost that its writers believe to be stored.
-    pub(crate) fn check_whole(&self, number: u64) -> Result<()> {
+    pub(crate) fn check_no_lost_writes(&self, number: u64) -> Result<()> {
         self.of(number).iter().try_for_each(|file| file.check())?;
         let is_untold = |handle: &Handle| {
             handle.how.writes && handle.told.load(Ordering::Relaxed) < handle.file.losses().0

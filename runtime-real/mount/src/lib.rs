@@ -3,15 +3,15 @@
 //! The caches and logic are in [`cairn_core::mount`]. `kernel` handles the FUSE protocol and is the only
 //! module that depends on `fuser`.
 
+mod deferred_attributes;
 mod delegations;
+mod file_mutex;
 mod files;
 mod fuse;
-mod deferred_attributes;
 mod locks;
 mod owners;
 mod process;
 mod rescue;
-mod file_mutex;
 mod write_back;
 
 pub use rescue::open_default_log;
@@ -73,7 +73,7 @@ pub struct MountOptions {
     pub read_only: bool,
     /// Move deleted and replaced files to the trash, as the other interfaces do, instead of deleting them
     /// permanently.
-    pub keeps_deleted: bool,
+    pub uses_trash: bool,
     /// When changes are committed.
     pub mode: CommitMode,
     /// Where a write-back mount saves changes that it cannot store; by default in the user's state directory.

@@ -9,8 +9,8 @@ pub(crate) use cairn_core::mount::Owner;
 use cairn_core::time::Time;
 use tokio::sync::OwnedMutexGuard;
 
-use crate::locked;
 use crate::file_mutex::Turns;
+use crate::locked;
 
 /// How often the mount sends a keep-alive for its locks.
 pub(crate) const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(5);
@@ -112,7 +112,7 @@ impl Locks {
     pub(crate) async fn tell(&self) -> Vec<u64> {
         let sign = {
             let held = locked(&self.held);
-            held.holder().zip(held.sign_of_life())
+            held.holder().zip(held.keep_alive_request())
         };
         let Some((holder, (request, until))) = sign else { return Vec::new() };
         let asked = self.now();

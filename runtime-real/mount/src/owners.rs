@@ -111,7 +111,7 @@ impl Owners {
     }
 
     /// Returns the name of a group that is being assigned to a file.
-    pub(crate) async fn give_to(&self, id: u32) -> String {
+    pub(crate) async fn assigned_group_name(&self, id: u32) -> String {
         let name = tokio::task::spawn_blocking(move || account::group_name(id)).await;
         let name = name.ok().flatten().unwrap_or_else(|| id.to_string());
         locked(&self.groups.0).insert(name.clone(), (Instant::now(), id));

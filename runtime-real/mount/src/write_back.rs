@@ -60,7 +60,7 @@ impl WriteBack {
     }
 
     /// Keeps the unsent data of a file that a program is closing.
-    pub(crate) fn note_closed(&self, file: &OpenFile) {
+    pub(crate) fn retain_unsent_on_close(&self, file: &OpenFile) {
         if file.losses().0 > 0 && file.check().is_ok() {
             locked(&self.closed).extend(self.unsent_of(file));
         }

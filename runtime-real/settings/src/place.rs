@@ -23,10 +23,10 @@ pub(super) struct SearchEnv {
 /// Returns the home directory of this process's user: `HOME`, or else from the user database.
 fn home() -> Option<PathBuf> {
     // A statically linked glibc would load NSS modules that need a second copy of it.
-    const CAN_ASK: bool = !cfg!(all(target_env = "gnu", target_feature = "crt-static"));
+    const SUPPORTS_NSS: bool = !cfg!(all(target_env = "gnu", target_feature = "crt-static"));
     let named = std::env::var_os("HOME").filter(|home| !home.is_empty()).map(PathBuf::from);
     let known = || User::from_uid(Uid::effective()).ok().flatten().map(|user| user.dir);
-    named.or_else(|| if CAN_ASK { known() } else { None })
+    named.or_else(|| if SUPPORTS_NSS { known() } else { None })
 }
 
 /// Returns Cairn's cache directory for this account.

@@ -11,7 +11,7 @@ use cairn_core::id::Address;
 use cairn_core::message::Medium;
 
 use super::listen::{bind, bind_optional, check_listen};
-use super::{Boxed, Handle, Health, Hosted, StartError, ended, credentials, serving, with_disks};
+use super::{Boxed, Handle, Health, Hosted, StartError, credentials, ended, serving, with_disks};
 use crate::config::{ChunkserverOptions, ConfigError};
 use crate::descriptors::Share;
 use crate::directory::{DataDir, Kind};
@@ -121,8 +121,10 @@ async fn start(mut options: ChunkserverOptions) -> Result<Handle, StartError> {
     let environment = Node::new(node.clone(), budget.clone(), members.membership);
     let environment = with_disks(environment, directories, options.disk_threads)?;
     let mailbox = environment.mailbox.clone();
-    let machine =
-        environment::run(Chunkserver::new(setup).with_adder(cairn_node::gf_simd::quickest()), environment);
+    let machine = environment::run(
+        Chunkserver::new(setup).with_gf_kernel(cairn_node::gf_simd::quickest()),
+        environment,
+    );
     let hosted: Arc<dyn Hosted> = Arc::new(mailbox.clone());
     let share = Share::of_listener();
     let connections = options.connections.min(u32::try_from(share.size()).unwrap_or(u32::MAX));
@@ -152,18 +154,18 @@ fn open_volumes(options: &ChunkserverOptions) -> Result<Vec<Result<Arc<DataDir>,
         None => directory::lock(path, Kind::Volume).map(Ok),
     };
     let mut volumes = options.data.iter().map(open).collect::<Result<Vec<_>, StartError>>()?;
-    let knows_itself = volumes.iter().flatten().any(|directory| directory.is_formatted());
+    let has_formatted_volume = volumes.iter().flatten().any(|directory| directory.is_formatted());
     for (path, volume) in options.data.iter().zip(&mut volumes) {
         let absence = match volume {
             Ok(directory) if options.require_formatted && !directory.is_formatted() => {
-                if !knows_itself {
+                if !has_formatted_volume {
                     directory.require_formatted()?;
                 }
                 DiskError::Gone(format!("{}: the directory is blank; is its disk mounted?", path.display()))
             }
             Ok(_) => continue,
             // No volume is formatted, so this is a mistyped path rather than a lost disk.
-            Err(_) if !knows_itself => {
+            Err(_) if !has_formatted_volume => {
                 *volume = directory::lock(path, Kind::Volume).map(Ok)?;
                 continue;
             }

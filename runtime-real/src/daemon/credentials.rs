@@ -16,7 +16,7 @@ use super::StartError;
 use crate::entrance::PortAuth;
 
 /// The file of the cluster's certificate authority, in a master's directory.
-pub const AUTHORITY: &str = "cairn-master-authority";
+pub const CA_FILE: &str = "cairn-master-authority";
 /// The file of root's invitation, in a master's directory.
 pub const ROOT_INVITATION: &str = "cairn-master-invitation";
 /// The file of a chunkserver's identity. Every volume has a copy, so the identity survives the loss of a
@@ -41,7 +41,7 @@ fn unusable(path: &Path, what: &dyn std::fmt::Display) -> StartError {
 /// Loads the security configuration from a master's directory.
 pub(super) fn of_master(options: &MasterOptions) -> Result<Founder, StartError> {
     let failed = |what: &dyn std::fmt::Display| unusable(&options.data, what);
-    let found = Authority::load(&options.data.join(AUTHORITY)).map_err(|error| failed(&error))?;
+    let found = Authority::load(&options.data.join(CA_FILE)).map_err(|error| failed(&error))?;
     let Some(authority) = found else {
         if options.closed {
             let what = format!(

@@ -12,9 +12,9 @@ use tokio::sync::watch;
 use tokio::task::JoinHandle;
 use tokio_util::sync::CancellationToken;
 
-use super::listen::{bind, bind_optional, check_listen};
 use super::credentials::ROOT_INVITATION;
-use super::{Boxed, Handle, Health, Hosted, StartError, ended, credentials, serving, with_disks};
+use super::listen::{bind, bind_optional, check_listen};
+use super::{Boxed, Handle, Health, Hosted, StartError, credentials, ended, serving, with_disks};
 use crate::config::{ConfigError, MasterOptions};
 use crate::directory::{DataDir, Kind};
 use crate::grpc::{Port, Registrar};
@@ -84,7 +84,7 @@ async fn start(options: MasterOptions) -> Result<Handle, StartError> {
         directory.require_formatted()?;
     }
     let any = options.insecure_any_interface;
-    check_authority(&options, &directory)?;
+    check_ca_present(&options, &directory)?;
     let members = credentials::of_master(&options)?;
     let (listener, address) = bind("listen", &options.listen, any || options.closed).await?;
     let http = bind_optional("http_listen", &options.http_listen, any).await?;
@@ -145,9 +145,9 @@ async fn start(options: MasterOptions) -> Result<Handle, StartError> {
 
 /// Refuses to start a master of a secure cluster on a replaced disk. It lacks the certificate authority,
 /// which only the other masters can provide; creating a new one would lock this master out.
-fn check_authority(options: &MasterOptions, directory: &DataDir) -> Result<(), StartError> {
+fn check_ca_present(options: &MasterOptions, directory: &DataDir) -> Result<(), StartError> {
     let has_others = options.join || options.other_masters(options.own_address()).next().is_some();
-    let is_blank = !directory.is_formatted() && !directory.path().join(credentials::AUTHORITY).exists();
+    let is_blank = !directory.is_formatted() && !directory.path().join(credentials::CA_FILE).exists();
     if !(options.closed && is_blank && has_others && !options.new_cluster) {
         return Ok(());
     }

@@ -2,9 +2,9 @@
 //! module.
 
 mod chunkserver;
+mod credentials;
 mod listen;
 mod master;
-mod credentials;
 
 use std::future::Future;
 use std::net::SocketAddr;
@@ -27,8 +27,8 @@ use crate::disk::Disks;
 use cairn_node::environment::{End, Node};
 
 pub use chunkserver::ChunkserverDaemon;
+pub use credentials::{CA_FILE, IDENTITY, ROOT_INVITATION};
 pub use master::MasterDaemon;
-pub use credentials::{AUTHORITY, IDENTITY, ROOT_INVITATION};
 
 /// Warns if this binary has the simulator's small limits. Cargo unifies features, so a build of the whole
 /// workspace produces such daemons.

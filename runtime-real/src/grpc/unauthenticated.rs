@@ -20,7 +20,7 @@ pub(super) const REQUEST_BYTES: usize = 16 * 1024;
 pub(super) const PAUSE: Duration = Duration::from_millis(50);
 /// The maximum number of concurrent calls on one connection, and the number of bytes buffered for incomplete
 /// ones.
-const CALLS_EACH: u32 = 4;
+const MAX_CALLS_PER_PEER_CONNECTION: u32 = 4;
 const WINDOW: u32 = 64 * 1024;
 
 /// Serves unauthenticated connections until `stop`.
@@ -30,7 +30,7 @@ pub(super) async fn serve(
     stop: CancellationToken,
 ) -> Result<(), tonic::transport::Error> {
     Server::builder()
-        .max_concurrent_streams(CALLS_EACH)
+        .max_concurrent_streams(MAX_CALLS_PER_PEER_CONNECTION)
         .initial_connection_window_size(WINDOW)
         .initial_stream_window_size(WINDOW)
         .http2_max_header_list_size(REQUEST_BYTES as u32)

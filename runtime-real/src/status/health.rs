@@ -37,7 +37,7 @@ pub enum Health {
     /// All files are fully replicated, but a disk is out of use.
     DiskOut,
     /// All files are fully replicated, but a master is unreachable or has a full disk.
-    MasterAway,
+    MasterDegraded,
     /// All files are fully replicated, but a chunkserver is much slower than the others.
     Slow,
     /// No problems.
@@ -58,7 +58,7 @@ impl Health {
             Health::Waiting => "waiting",
             Health::AtRisk => "at-risk",
             Health::Silent => "silent",
-            Health::MasterAway => "master-away",
+            Health::MasterDegraded => "master-away",
             // Scripts wait for "replicated", and in these states there is nothing more to wait for.
             Health::InMemory | Health::DiskOut | Health::Slow | Health::Replicated => "replicated",
         }
@@ -95,7 +95,7 @@ pub fn health(status: &ClusterStatus) -> Health {
     } else if is_in_memory(status) {
         Health::InMemory
     } else if masters_away(status).chain(masters_full(status)).next().is_some() {
-        Health::MasterAway
+        Health::MasterDegraded
     } else if disks_out(status).next().is_some() {
         Health::DiskOut
     } else if slow(status).next().is_some() {
@@ -164,7 +164,7 @@ pub(super) fn disks_out(status: &ClusterStatus) -> impl Iterator<Item = String> 
         let out = server.volumes.iter().enumerate().filter_map(|(i, volume)| {
             let condition = volume.condition.filter(|is| matches!(is, Failed | Missing | ReadOnly))?;
             let path = server.paths.get(i).map(|path| format!(" {path}")).unwrap_or_default();
-            Some(format!("{}{path} ({})", server.address, condition_word(condition)))
+            Some(format!("{}{path} ({})", server.address, condition_label(condition)))
         });
         out.collect::<Vec<_>>()
     })
@@ -285,7 +285,7 @@ pub fn headline(status: &ClusterStatus, health: Health) -> String {
             let slow: Vec<String> = slow(status).map(slowness).collect();
             format!("SLOW: {}; new chunks go elsewhere, all files are fully replicated", slow.join("; "))
         }
-        Health::MasterAway => {
+        Health::MasterDegraded => {
             let names = |masters: Vec<&MasterStatus>| {
                 masters.iter().map(|master| master.address.to_string()).collect::<Vec<_>>().join(", ")
             };
@@ -354,12 +354,12 @@ fn disks(server: &ServerStatus) -> String {
 fn fault(volume: &VolumeStatus) -> Option<&'static str> {
     match volume.condition {
         Some(VolumeCondition::Good) => None,
-        Some(condition) => Some(condition_word(condition)),
+        Some(condition) => Some(condition_label(condition)),
         None => (!volume.writable).then_some("full"),
     }
 }
 
-pub(super) fn condition_word(condition: VolumeCondition) -> &'static str {
+pub(super) fn condition_label(condition: VolumeCondition) -> &'static str {
     match condition {
         VolumeCondition::Good => "good",
         VolumeCondition::Starting => "starting",

@@ -102,7 +102,7 @@ impl Steps<Amounts> {
 #[derive(Clone, Debug)]
 struct Server {
     /// When the master received `totals`.
-    heard_ms: u64,
+    received_at_ms: u64,
     totals: Traffic,
     /// The rates between the last two heartbeats.
     rates: Amounts,
@@ -146,11 +146,11 @@ impl History {
         }
         self.traffic.iter_mut().for_each(|span| span.reach(now, Amounts::default()));
         for server in &status.servers {
-            let heard_ms = now.saturating_sub(server.last_heartbeat_ms);
+            let received_at_ms = now.saturating_sub(server.last_heartbeat_ms);
             if let Some(totals) = server.traffic {
                 // The first totals are only a baseline: they may have accumulated over days.
                 self.servers.entry(server.server).or_insert_with(|| Server {
-                    heard_ms,
+                    received_at_ms,
                     totals,
                     rates: Amounts::default(),
                     spans: MINUTES.map(|minutes| Steps::new(minutes, SERVER_STEPS)),
@@ -159,17 +159,17 @@ impl History {
             let Some(known) = self.servers.get_mut(&server.server) else { continue };
             known.spans.iter_mut().for_each(|span| span.reach(now, Amounts::default()));
             // Both times are rounded to milliseconds, so a difference of 1 ms is still the same heartbeat.
-            if let Some(totals) = server.traffic.filter(|_| heard_ms > known.heard_ms + 1) {
+            if let Some(totals) = server.traffic.filter(|_| received_at_ms > known.received_at_ms + 1) {
                 let amounts = [
                     added(known.totals.read_bytes, totals.read_bytes),
                     added(known.totals.written_bytes, totals.written_bytes),
                     added(known.totals.copied_bytes, totals.copied_bytes),
                 ];
                 for span in known.spans.iter_mut().chain(&mut self.traffic) {
-                    span.add(known.heard_ms, heard_ms, amounts);
+                    span.add(known.received_at_ms, received_at_ms, amounts);
                 }
-                let seconds = (heard_ms - known.heard_ms) as f32 / 1000.0;
-                (known.heard_ms, known.totals) = (heard_ms, totals);
+                let seconds = (received_at_ms - known.received_at_ms) as f32 / 1000.0;
+                (known.received_at_ms, known.totals) = (received_at_ms, totals);
                 known.rates = amounts.map(|amount| amount / seconds);
             }
             if !server.live || !server.connected {

@@ -3,7 +3,7 @@
 use cairn_core::message::{ClusterStatus, FaultTolerance, MasterStatus, Medium, UnauthenticatedPeer};
 use serde_json::{Value, json};
 
-use super::health::{condition_word, headline, health, server_state};
+use super::health::{condition_label, headline, health, server_state};
 
 /// Converts a cluster's status to JSON. Random ids are strings, because parsers that use floating point would
 /// round them.
@@ -20,7 +20,7 @@ pub fn cluster_json(status: &ClusterStatus) -> Value {
                     json!({
                         "volume": volume.volume.0.to_string(), "path": server.paths.get(i), "total_bytes": volume.total_bytes,
                         "free_bytes": volume.free_bytes, "writable": volume.writable,
-                        "condition": volume.condition.map(condition_word), "quarantine_bytes": volume.quarantine_bytes,
+                        "condition": volume.condition.map(condition_label), "quarantine_bytes": volume.quarantine_bytes,
                         "medium": volume.medium.map(Medium::name),
                     })
                 })

@@ -14,7 +14,7 @@ use cairn_trust::{Authority, Credentials, Invitation, RootInvitation, Stream, ra
 use runtime_real::audit::AUDIT;
 use runtime_real::client::{Cluster, membership};
 use runtime_real::config::{ChunkserverOptions, DataPlane, MasterOptions};
-use runtime_real::daemon::{AUTHORITY, ChunkserverDaemon, Handle, MasterDaemon, ROOT_INVITATION};
+use runtime_real::daemon::{CA_FILE, ChunkserverDaemon, Handle, MasterDaemon, ROOT_INVITATION};
 use tempfile::TempDir;
 use tokio::io::{AsyncReadExt, AsyncWriteExt, copy_bidirectional};
 use tokio::net::{TcpListener, TcpStream};
@@ -70,7 +70,7 @@ impl SecureCluster {
         let directory = TempDir::new().unwrap();
         let mut options = MasterOptions { closed: true, data_plane, ..rig::master_options(directory.path()) };
         let (authority, secret) = (Authority::create().unwrap(), random_secret());
-        authority.save(&options.data.join(AUTHORITY)).unwrap();
+        authority.save(&options.data.join(CA_FILE)).unwrap();
         RootInvitation::new(&secret, u64::MAX).save(&options.data.join(ROOT_INVITATION)).unwrap();
         options.tuning.heartbeat_ms = 200;
         options.tuning.startup_grace_ms = 500;

@@ -179,17 +179,17 @@ impl Inode {
                 self.pristine.remove(&at);
             }
         }
-        self.put_at_rest(offset, Bytes::copy_from_slice(bytes));
+        self.write_durable(offset, Bytes::copy_from_slice(bytes));
     }
 
     /// Restores all corrupted bytes.
     pub(crate) fn repair(&mut self) {
         for (at, right) in std::mem::take(&mut self.pristine) {
-            self.put_at_rest(at, Bytes::copy_from_slice(&[right]));
+            self.write_durable(at, Bytes::copy_from_slice(&[right]));
         }
     }
 
-    fn put_at_rest(&mut self, offset: u64, bytes: Bytes) {
+    fn write_durable(&mut self, offset: u64, bytes: Bytes) {
         let bytes = [bytes];
         self.cached.write(offset, &bytes);
         self.durable.write(offset, &bytes);

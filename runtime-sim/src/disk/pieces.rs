@@ -8,7 +8,7 @@ use bytes::Bytes;
 use cairn_core::payload::{BLOCK_BYTES, Payload, combine, pieces};
 
 /// Adjacent pieces are merged up to this size, so that many small writes do not fragment the file.
-const JOINED_MAX: usize = 4096;
+const MAX_MERGED_PIECE_BYTES: usize = 4096;
 
 /// The content of holes.
 static ZEROS: [u8; 64 * 1024] = [0; 64 * 1024];
@@ -91,7 +91,7 @@ impl Pieces {
         self.length += piece.len() as u64;
         while let Some((_, last)) = self.pieces.last()
             && last.len() <= 2 * piece.len()
-            && last.len() + piece.len() <= JOINED_MAX
+            && last.len() + piece.len() <= MAX_MERGED_PIECE_BYTES
         {
             piece = Bytes::from([&last[..], &piece[..]].concat());
             self.pieces.pop();

@@ -144,11 +144,11 @@ impl Volume {
             rest.is_some_and(|rest| rest.starts_with('/'))
         };
         let fails_whole = self.faults.failing_volume_syncs && matches!(request, DiskRequest::SyncAll { .. });
-        let is_struck = fails_whole
+        let is_fault_injected = fails_whole
             || chance > 0
                 && self.faults.errors_below.is_none_or(is_below)
                 && context.rng.chance(u64::from(chance), 1_000_000);
-        if !is_struck {
+        if !is_fault_injected {
             return None;
         }
         if let DiskRequest::Sync(path) = request
@@ -410,7 +410,7 @@ impl Volume {
     }
 
     /// Applies a random prefix of the sectors of a write that was in flight when its process died.
-    pub(crate) fn write_in_part(&mut self, request: DiskRequest, rng: &mut Rng) {
+    pub(crate) fn apply_torn_write(&mut self, request: DiskRequest, rng: &mut Rng) {
         let DiskRequest::Write { path, offset, data, create } = request else { return };
         let whole = data.concat();
         let sectors = rng.below(whole.len() as u64 / SECTOR + 1);

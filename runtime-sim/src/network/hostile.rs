@@ -11,11 +11,11 @@ use super::{Connection, End};
 use crate::event::{Event, LinkId};
 use crate::node::NodeIx;
 use crate::options::REMEMBERED_CLIENTS;
-use crate::packet::Parcel;
+use crate::packet::WirePacket;
 use crate::world::State;
 
 /// Number of recent chunk streams that are remembered.
-const CONVERSATIONS: usize = 32;
+const RECORDED_STREAMS: usize = 32;
 /// Messages remembered per stream: the one that opens the chunk, and its first records.
 const MESSAGES: usize = 9;
 /// Number of requests to masters that are remembered.
@@ -24,17 +24,17 @@ const REQUESTS: usize = 512;
 /// Recorded messages, for later replay.
 #[derive(Debug, Default)]
 pub(super) struct ReplayLog {
-    conversations: VecDeque<Conversation>,
+    conversations: VecDeque<RecordedStream>,
     requests: VecDeque<Request>,
 }
 
 /// The messages that opened a chunk and wrote its first records.
 #[derive(Clone, Debug)]
-struct Conversation {
+struct RecordedStream {
     from: NodeIx,
     to: NodeIx,
     chunk: ChunkId,
-    parcels: Vec<Parcel>,
+    parcels: Vec<WirePacket>,
 }
 
 /// A mutating request from a client to a master.
@@ -46,7 +46,7 @@ struct Request {
     life: u64,
     client: ClientId,
     request: RequestId,
-    parcel: Parcel,
+    parcel: WirePacket,
 }
 
 /// How many times a message is transmitted.
@@ -58,15 +58,15 @@ pub(super) enum Transmissions {
 }
 
 impl ReplayLog {
-    fn note_open(&mut self, from: NodeIx, to: NodeIx, chunk: ChunkId, parcel: &Parcel) {
-        if self.conversations.len() == CONVERSATIONS {
+    fn note_open(&mut self, from: NodeIx, to: NodeIx, chunk: ChunkId, parcel: &WirePacket) {
+        if self.conversations.len() == RECORDED_STREAMS {
             self.conversations.pop_front();
         }
-        self.conversations.push_back(Conversation { from, to, chunk, parcels: vec![parcel.clone()] });
+        self.conversations.push_back(RecordedStream { from, to, chunk, parcels: vec![parcel.clone()] });
     }
 
-    fn note_data(&mut self, from: NodeIx, to: NodeIx, chunk: ChunkId, parcel: &Parcel) {
-        let same = |c: &&mut Conversation| c.chunk == chunk && c.from == from && c.to == to;
+    fn note_data(&mut self, from: NodeIx, to: NodeIx, chunk: ChunkId, parcel: &WirePacket) {
+        let same = |c: &&mut RecordedStream| c.chunk == chunk && c.from == from && c.to == to;
         if let Some(known) = self.conversations.iter_mut().rev().find(same)
             && known.parcels.len() < MESSAGES
         {
@@ -88,7 +88,7 @@ impl State {
         &mut self,
         link: LinkId,
         message: &Message,
-        parcel: &Parcel,
+        parcel: &WirePacket,
     ) -> Transmissions {
         let Some(connection) = self.network.connections.get(&link) else { return Transmissions::Once };
         let (from, to) = (connection.ends[0].node, connection.ends[1].node);
@@ -177,7 +177,7 @@ impl State {
         let Some(connection) = self.network.connections.get(&link) else { return };
         self.faults.zombies += u64::from(!connection.in_flight[e].is_empty());
         let sender = connection.ends[e].node;
-        self.push(now, link, e as u8, sender, Parcel::End, None);
+        self.push(now, link, e as u8, sender, WirePacket::End, None);
         if let Some(connection) = self.network.connections.get_mut(&link) {
             connection.orphaned = Some(e as u8);
         }
@@ -215,10 +215,10 @@ impl State {
         records: usize,
         linger: Span,
     ) -> Option<(NodeIx, ChunkId, usize)> {
-        let wanted = |c: &&Conversation| c.to == to && chunk.is_none_or(|chunk| chunk == c.chunk);
-        let known: Vec<&Conversation> =
+        let wanted = |c: &&RecordedStream| c.to == to && chunk.is_none_or(|chunk| chunk == c.chunk);
+        let known: Vec<&RecordedStream> =
             self.network.heard.conversations.iter().rev().filter(wanted).collect();
-        let Conversation { from, chunk, parcels, .. } =
+        let RecordedStream { from, chunk, parcels, .. } =
             (*known.get(back.min(known.len().checked_sub(1)?))?).clone();
         let said = parcels.len().min(1 + records);
         self.faults.replays += 1;
@@ -264,7 +264,7 @@ impl State {
         now: Time,
         from: NodeIx,
         to: NodeIx,
-        parcels: impl Iterator<Item = Parcel>,
+        parcels: impl Iterator<Item = WirePacket>,
         linger: Span,
     ) {
         let link = self.network.next_link;
@@ -282,7 +282,7 @@ impl State {
             connection.in_flight[0].push_back((parcel, None));
             self.events.at(at, Event::Arrive { link, from: 0 });
         }
-        connection.in_flight[0].push_back((Parcel::End, None));
+        connection.in_flight[0].push_back((WirePacket::End, None));
         self.events.at(at + linger, Event::Arrive { link, from: 0 });
         self.network.connections.insert(link, connection);
     }

@@ -10,13 +10,13 @@ use cairn_core::message::{AppendMessage, Grant, Message, ReadMessage};
 use cairn_core::time::{Span, Time};
 
 use crate::node::NodeIx;
-use crate::packet::Parcel;
+use crate::packet::WirePacket;
 use crate::world::State;
 
 /// Number of earliest messages, and of latest messages, that are remembered.
 const REMEMBERED: usize = 64;
 /// Number of old messages that are replayed.
-const OLD_ONES: usize = 8;
+const REPLAYED_MESSAGES: usize = 8;
 /// Number of range-limited tokens whose boundaries are probed.
 const WINDOWS: usize = 3;
 /// Far beyond any chunk id that a run allocates.
@@ -24,12 +24,12 @@ const NOWHERE: u64 = 1 << 40;
 
 /// Captured messages that carry tokens, with their destinations.
 #[derive(Debug, Default)]
-pub(super) struct Stolen {
+pub(super) struct CapturedTokens {
     first: Vec<(NodeIx, Message)>,
     latest: VecDeque<(NodeIx, Message)>,
 }
 
-impl Stolen {
+impl CapturedTokens {
     /// Records a message if it carries a token.
     pub(super) fn note(&mut self, to: NodeIx, message: &Message) {
         if message.token().is_none() {
@@ -57,8 +57,9 @@ impl Stolen {
             let stolen = other_chunk.into_iter().chain(other_server.take(1)).map(Message::token);
             attempts.extend(tokens.chain(stolen).filter_map(|token| with_token(read, token)));
         }
-        let has_window = |message: &&Message| message.token().is_some_and(|token| token.window().is_some());
-        for read in here().filter(has_window).take(WINDOWS) {
+        let has_byte_range =
+            |message: &&Message| message.token().is_some_and(|token| token.window().is_some());
+        for read in here().filter(has_byte_range).take(WINDOWS) {
             attempts.extend(around(read));
         }
         if let Some(decode) =
@@ -80,7 +81,7 @@ impl Stolen {
         }
         let old =
             self.first.iter().filter(|(node, message)| *node == to && matches!(message, Message::Read(_)));
-        attempts.extend(old.take(OLD_ONES).map(|(_, message)| message.clone()));
+        attempts.extend(old.take(REPLAYED_MESSAGES).map(|(_, message)| message.clone()));
         attempts
     }
 }
@@ -126,8 +127,8 @@ fn around(message: &Message) -> Vec<Message> {
 
 /// A decode request with a false description of the stripe, or for bytes outside its token's range.
 fn forged_decodes(message: &Message) -> Vec<Message> {
-    type Lie = fn(&mut Ticket, &mut u64, Range<u32>);
-    let lies: [Lie; 5] = [
+    type TicketTampering = fn(&mut Ticket, &mut u64, Range<u32>);
+    let lies: [TicketTampering; 5] = [
         |ticket, _, _| ticket.wanted = (ticket.wanted + 1) % ticket.code.data,
         |ticket, _, _| {
             let last = ticket.shards.len() - 1;
@@ -139,7 +140,7 @@ fn forged_decodes(message: &Message) -> Vec<Message> {
         |_, offset, window| *offset = window.end.into(),
         |_, offset, window| *offset = window.start.saturating_sub(1).into(),
     ];
-    let forge = |lie: Lie| {
+    let forge = |lie: TicketTampering| {
         let mut forged = message.clone();
         let Message::Read(ReadMessage::Decode { offset, length, token, ticket, .. }) = &mut forged else {
             return None;
@@ -196,7 +197,7 @@ impl State {
         let attempts = self.network.stolen.attempts(to);
         for attempt in &attempts {
             self.faults.intrusions += 1;
-            self.send_replay(now, to, to, std::iter::once(Parcel::pack(attempt)), Span::from_ms(100));
+            self.send_replay(now, to, to, std::iter::once(WirePacket::pack(attempt)), Span::from_ms(100));
         }
         attempts.len()
     }

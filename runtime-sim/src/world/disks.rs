@@ -20,7 +20,7 @@ impl State {
     }
 
     /// Completes the stuck syncs and listings whose fault has ended.
-    fn free_stuck(&mut self, now: Time, ix: NodeIx) {
+    fn complete_stuck_operations(&mut self, now: Time, ix: NodeIx) {
         let node = &mut self.nodes[usize::from(ix)];
         for op in std::mem::take(&mut node.stuck) {
             self.events.at(now, Event::Disk { node: ix, life: node.life, op });
@@ -81,7 +81,7 @@ impl World {
         let mut state = self.noted(format_args!("disk {name} {volume}: {faults:?}"));
         state.volume(name, volume).faults = faults;
         let ix = state.ix(name);
-        state.free_stuck(self.now(), ix);
+        state.complete_stuck_operations(self.now(), ix);
     }
 
     /// Returns the faults of a volume.
@@ -104,7 +104,7 @@ impl World {
             volume.faults = faults;
         }
         for ix in 0..state.nodes.len() {
-            state.free_stuck(self.now(), ix as NodeIx);
+            state.complete_stuck_operations(self.now(), ix as NodeIx);
         }
     }
 
@@ -161,31 +161,31 @@ impl World {
     }
 
     /// Returns a range of a file as processes see it, clipped to the file's length.
-    pub fn file_part(&self, name: &str, volume: u16, path: &str, range: Range<u64>) -> Option<Bytes> {
-        self.lock().volume(name, volume).cached_part(path, range)
+    pub fn file_range(&self, name: &str, volume: u16, path: &str, range: Range<u64>) -> Option<Bytes> {
+        self.lock().volume(name, volume).cached_range(path, range)
     }
 
     /// Returns what a worst-case power cut would now leave of a range of a file.
-    pub fn durable_part(&self, name: &str, volume: u16, path: &str, range: Range<u64>) -> Option<Bytes> {
-        self.lock().volume(name, volume).durable_part(path, range)
+    pub fn durable_range(&self, name: &str, volume: u16, path: &str, range: Range<u64>) -> Option<Bytes> {
+        self.lock().volume(name, volume).durable_range(path, range)
     }
 
     /// Returns the length and CRC32 of a file as processes see it.
-    pub fn file_sum(&self, name: &str, volume: u16, path: &str) -> Option<(u64, u32)> {
-        self.lock().volume(name, volume).cached_sum(path)
+    pub fn file_checksum(&self, name: &str, volume: u16, path: &str) -> Option<(u64, u32)> {
+        self.lock().volume(name, volume).cached_checksum(path)
     }
 
     /// Returns the length and CRC32 of up to the first `length` bytes that would survive a worst-case power
     /// cut.
-    pub fn durable_sum(&self, name: &str, volume: u16, path: &str, length: u64) -> Option<(u64, u32)> {
-        self.lock().volume(name, volume).durable_sum(path, length)
+    pub fn durable_checksum(&self, name: &str, volume: u16, path: &str, length: u64) -> Option<(u64, u32)> {
+        self.lock().volume(name, volume).durable_checksum(path, length)
     }
 
     /// Creates a file and its directories externally. They are immediately durable.
     pub fn write_file(&self, name: &str, volume: u16, path: &str, bytes: &[u8]) {
         let now = self.now();
         let mut state = self.lock();
-        state.volume(name, volume).put_by_hand(path, bytes);
+        state.volume(name, volume).put_durable_file(path, bytes);
         state.record(now, name, volume, path, 0, DamageKind::HandEdit);
     }
 

@@ -62,8 +62,8 @@ impl<M> RecoveryCheck<M> {
     }
 
     /// Returns the length and CRC32 of a file, as the recovered process sees it.
-    pub fn file_sum(&self, volume: u16, path: &str) -> Option<(u64, u32)> {
-        self.volumes.get(usize::from(volume))?.cached_sum(path)
+    pub fn file_checksum(&self, volume: u16, path: &str) -> Option<(u64, u32)> {
+        self.volumes.get(usize::from(volume))?.cached_checksum(path)
     }
 }
 
@@ -207,7 +207,7 @@ pub(super) fn interrupt(
                 // The process is dead, so the result is discarded.
                 let _ = volume.execute(request, mark, &mut context);
             }
-            _ => volume.write_in_part(request, context.rng),
+            _ => volume.apply_torn_write(request, context.rng),
         }
     }
 }

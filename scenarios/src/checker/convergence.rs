@@ -4,7 +4,7 @@ use cairn_core::message::{ClusterStatus, MasterRequest};
 use cairn_core::time::Span;
 use runtime_sim::ClientHandle;
 
-use super::{bounds, classes, health, leaks, progress, replication, stripes, status_accuracy};
+use super::{bounds, classes, health, leaks, progress, replication, status_accuracy, stripes};
 use crate::cluster::{Cluster, REQUEST_TIMEOUT};
 use crate::violation::Violations;
 use crate::workload::perform::master;

@@ -8,8 +8,8 @@ mod files;
 mod masters;
 pub mod progress;
 mod servers;
-mod stored;
 pub mod status_accuracy;
+mod stored;
 
 pub use self::chunks::*;
 pub use self::files::*;

@@ -14,7 +14,7 @@ pub fn workspace() -> &'static Path {
 
 /// Directories that are not copied. Cargo finds the workspace's `.cargo` settings in a parent directory of
 /// the copy.
-const LEFT_OUT: &[&str] = &["target", ".git", ".cargo"];
+const EXCLUDED_PATHS: &[&str] = &["target", ".git", ".cargo"];
 
 /// Path and source of the module that tells mutated functions which mutant is enabled.
 const SWITCH: (&str, &str) = (
@@ -131,7 +131,7 @@ fn write_if_new(path: &Path, bytes: &[u8]) -> io::Result<bool> {
 fn list(root: &Path, directory: &Path, files: &mut BTreeSet<PathBuf>) -> io::Result<()> {
     for entry in fs::read_dir(root.join(directory))? {
         let entry = entry?;
-        if LEFT_OUT.iter().any(|name| entry.file_name() == *name) {
+        if EXCLUDED_PATHS.iter().any(|name| entry.file_name() == *name) {
             continue;
         }
         let (path, kind) = (directory.join(entry.file_name()), entry.file_type()?);

@@ -18,7 +18,7 @@ use crate::profile::Profile;
 include!(concat!(env!("OUT_DIR"), "/defects.rs"));
 
 /// Whether this build contains the mutants.
-pub const PLANTED: bool = cfg!(feature = "planted");
+pub const HAS_MUTANTS: bool = cfg!(feature = "planted");
 
 /// All mutant definitions. A malformed one causes a panic on first use; the tests parse them all.
 static TEXTS: LazyLock<Vec<Text<'static>>> = LazyLock::new(|| {

@@ -2,9 +2,9 @@
 
 use runtime_sim::record::{Record, TraceEvent, TraceEventId, What};
 
+use super::event_text::words;
 use super::focus::Focus;
 use super::subject::Subjects;
-use super::event_text::words;
 
 /// The number of user calls to show with, and without, a chunk's history.
 const MAX_CALLS_SHOWN: (usize, usize) = (4, 40);

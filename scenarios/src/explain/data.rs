@@ -10,9 +10,9 @@ use runtime_sim::record::{Part, TraceEventId, What};
 use serde::Serialize;
 
 use super::Run;
-use super::narrative::{Step, count, story};
-use super::invariant::promise;
 use super::event_text::words;
+use super::invariant::promise;
+use super::narrative::{Step, count, story};
 use crate::plan::Plan;
 
 /// The number of events before the focus that a page includes in full.

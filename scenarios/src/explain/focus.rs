@@ -6,8 +6,8 @@ use cairn_core::id::ChunkId;
 use cairn_core::message::{AppendMessage, FromServer, Message, ReadMessage, ToServer};
 use runtime_sim::record::{Record, TraceEventId, What};
 
-use super::timeline::Chronicle;
 use super::subject::{FileNumber, Subjects, chunks_in};
+use super::timeline::ChunkTimeline;
 
 /// Checkers whose violations concern the whole cluster.
 const CLUSTER_WIDE_CHECKERS: [&str; 5] = ["bounds", "convergence", "health", "leaks", "replication"];
@@ -23,7 +23,7 @@ pub struct Focus {
 
 impl Focus {
     /// Focuses on the first violation or, if the run passed, on the chunk with the most unusual events.
-    pub fn of(record: &Record, subjects: &Subjects, chronicle: &Chronicle) -> Focus {
+    pub fn of(record: &Record, subjects: &Subjects, chronicle: &ChunkTimeline) -> Focus {
         let broken =
             record.trace_events.iter().enumerate().find_map(|(id, happening)| match &happening.what {
                 What::Broken { text, checker } => Some((id as TraceEventId, text, checker)),

@@ -5,15 +5,15 @@
 //! the narrative describes what happened there. `data` encodes all this, and `page` assembles the HTML.
 
 pub mod calls;
-pub mod timeline;
 pub mod data;
+pub mod event_text;
 pub mod filter;
 pub mod focus;
+pub mod invariant;
 pub mod narrative;
 pub mod page;
-pub mod invariant;
 pub mod subject;
-pub mod event_text;
+pub mod timeline;
 
 use std::sync::{Arc, Mutex};
 
@@ -25,9 +25,9 @@ use crate::cluster::lock;
 use crate::defects::Defect;
 use crate::plan::Plan;
 use crate::run::{Report, run_watched};
-use timeline::Chronicle;
 use focus::Focus;
 use subject::Subjects;
+use timeline::ChunkTimeline;
 
 /// A finished run with its analysis.
 #[derive(Clone, Debug)]
@@ -38,20 +38,20 @@ pub struct Run {
     /// What each event is about.
     pub subjects: Subjects,
     /// States of chunks.
-    pub chronicle: Chronicle,
+    pub chronicle: ChunkTimeline,
     /// Where to look first.
     pub focus: Focus,
 }
 
 impl Run {
     pub fn of(plan: &Plan, defect: Option<Defect>) -> Run {
-        let chronicle: Arc<Mutex<Option<Arc<Mutex<Chronicle>>>>> = Arc::default();
+        let chronicle: Arc<Mutex<Option<Arc<Mutex<ChunkTimeline>>>>> = Arc::default();
         let kept = chronicle.clone();
         let mut report = run_watched(plan, defect, TraceMode::Events, move |cluster| {
-            *lock(&kept) = Some(Chronicle::watch(&cluster.world));
+            *lock(&kept) = Some(ChunkTimeline::watch(&cluster.world));
         });
         let mut record = report.record.take().unwrap_or_default();
-        note_panic(&report, &mut record);
+        record_panic(&report, &mut record);
         attribute_violations_to_responses(&mut record);
         let chronicle = lock(&chronicle).take().unwrap_or_default();
         let chronicle = std::mem::take(&mut *lock(&chronicle));
@@ -62,7 +62,7 @@ impl Run {
 }
 
 /// Records a panic as a violation, caused by the input that was being handled.
-fn note_panic(report: &Report, record: &mut Record) {
+fn record_panic(report: &Report, record: &mut Record) {
     let inputs = |what: &What| {
         matches!(
             what,

@@ -14,10 +14,10 @@ use runtime_sim::record::{NodeNumber, Record, TraceEvent, TraceEventId, What};
 use serde::Serialize;
 
 use super::calls::asked;
-use super::timeline::Chronicle;
+use super::event_text::{shorten, words};
 use super::focus::Focus;
 use super::subject::Subjects;
-use super::event_text::{shorten, words};
+use super::timeline::ChunkTimeline;
 use crate::cluster::SIDECAR;
 use crate::masters::is_master;
 
@@ -57,7 +57,7 @@ pub struct Step {
 
 /// Returns the narrative for the focus: the history of its chunk or, without a chunk, the calls of the user
 /// that detected the violation.
-pub fn story(record: &Record, subjects: &Subjects, chronicle: &Chronicle, focus: &Focus) -> Vec<Step> {
+pub fn story(record: &Record, subjects: &Subjects, chronicle: &ChunkTimeline, focus: &Focus) -> Vec<Step> {
     let mut narrator = Narrator::new(record, subjects, chronicle);
     let asked = asked(record, subjects, focus);
     let mut asked = asked.into_iter().peekable();
@@ -115,7 +115,7 @@ pub(super) fn count(number: u64, noun: &str) -> String {
 struct Narrator<'a> {
     record: &'a Record,
     subjects: &'a Subjects,
-    chronicle: &'a Chronicle,
+    chronicle: &'a ChunkTimeline,
     steps: Vec<Step>,
     stream: Option<Stream>,
     list: Option<List>,
@@ -133,7 +133,7 @@ struct Narrator<'a> {
 }
 
 impl<'a> Narrator<'a> {
-    fn new(record: &'a Record, subjects: &'a Subjects, chronicle: &'a Chronicle) -> Narrator<'a> {
+    fn new(record: &'a Record, subjects: &'a Subjects, chronicle: &'a ChunkTimeline) -> Narrator<'a> {
         Narrator {
             record,
             subjects,

@@ -59,7 +59,7 @@ pub struct Change<T> {
 
 /// All changes of a run.
 #[derive(Clone, Debug, Default)]
-pub struct Chronicle {
+pub struct ChunkTimeline {
     /// By chunk and server.
     pub replicas: BTreeMap<ChunkId, BTreeMap<String, Vec<Change<Replica>>>>,
     /// The master's view, by chunk.
@@ -69,13 +69,13 @@ pub struct Chronicle {
     files: BTreeMap<ChunkId, String>,
 }
 
-impl Chronicle {
+impl ChunkTimeline {
     /// Starts observing the chunkservers and the master of a world that records its events.
-    pub fn watch(world: &World) -> Arc<Mutex<Chronicle>> {
-        let chronicle = Arc::new(Mutex::new(Chronicle::default()));
+    pub fn watch(world: &World) -> Arc<Mutex<ChunkTimeline>> {
+        let chronicle = Arc::new(Mutex::new(ChunkTimeline::default()));
         let (seen, told) = (chronicle.clone(), world.clone());
         world.observe_master(move |_, master| {
-            lock(&seen).see_master(last(&told), master);
+            lock(&seen).record_master_state(last(&told), master);
         });
         let (seen, told) = (chronicle.clone(), world.clone());
         world.observe_chunkserver(move |_, name, server| {
@@ -105,7 +105,7 @@ impl Chronicle {
                 };
                 now.insert(view.chunk, replica);
             }
-            seen.see_server(last(&told), name, &now);
+            seen.record_server_state(last(&told), name, &now);
         });
         chronicle
     }
@@ -114,7 +114,7 @@ impl Chronicle {
         Some(chunk_path(self.cluster?, chunk))
     }
 
-    fn see_server(&mut self, after: TraceEventId, name: &str, now: &BTreeMap<ChunkId, Replica>) {
+    fn record_server_state(&mut self, after: TraceEventId, name: &str, now: &BTreeMap<ChunkId, Replica>) {
         for (chunk, servers) in &mut self.replicas {
             if let Some(changes) = servers.get_mut(name).filter(|_| !now.contains_key(chunk)) {
                 note(changes, after, None);
@@ -131,7 +131,7 @@ impl Chronicle {
         self.replicas.get(&chunk)?.get(server)?.last()?.now
     }
 
-    fn see_master(&mut self, after: TraceEventId, master: &Master) {
+    fn record_master_state(&mut self, after: TraceEventId, master: &Master) {
         let catalog = master.catalog();
         self.cluster = Some(catalog.cluster());
         if catalog.applied() != self.index {

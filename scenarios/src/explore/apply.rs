@@ -124,7 +124,7 @@ impl Explorer {
                     next.lost_early += u8::from(!self.is_sealing(&next));
                 }
                 fault = self.react(&mut next, node, done);
-                self.dial_at_once(&mut next, node);
+                self.connect_immediately(&mut next, node);
             }
             _ => {}
         }
@@ -157,7 +157,7 @@ impl Explorer {
 
     /// Connects a restarted server to the master at once, if connecting later cannot lead to other states:
     /// its messages can still be delayed arbitrarily.
-    fn dial_at_once(&mut self, next: &mut State, node: usize) {
+    fn connect_immediately(&mut self, next: &mut State, node: usize) {
         let Budget { master, resets, .. } = self.scope.budget;
         let sure = master == 0 && resets == 0 && !self.members.is_empty();
         if sure && self.world.node(next.nodes[node]).wants_master() && next.dialled(node, MASTER).is_none() {

@@ -200,7 +200,7 @@ impl Disk {
                 return Ok(DiskOk::Space { total: FREE * 2, free: FREE, files: u64::MAX });
             }
         }
-        self.forget_nameless();
+        self.drop_unlinked_inodes();
         Ok(DiskOk::Done)
     }
 
@@ -229,7 +229,7 @@ impl Disk {
         Ok(DiskOk::Entries(within(&self.names, directory).into_iter().map(entry).collect()))
     }
 
-    fn forget_nameless(&mut self) {
+    fn drop_unlinked_inodes(&mut self) {
         let named = |names: &Names, id: u32| names.values().any(|what| *what == Name::File(id));
         let (names, durable) = (&self.names, &self.durable);
         self.files.retain(|id, _| named(names, *id) || named(durable, *id));
@@ -267,7 +267,7 @@ impl Disk {
             }
         }
         self.names = self.durable.clone();
-        self.forget_nameless();
+        self.drop_unlinked_inodes();
     }
 
     /// Makes everything durable.

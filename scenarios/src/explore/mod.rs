@@ -12,6 +12,7 @@
     reason = "hashed by fingerprint and never iterated: millions of look-ups"
 )]
 
+mod apply;
 mod describe;
 mod disk;
 mod fingerprint;
@@ -24,7 +25,6 @@ mod search;
 mod start;
 mod state;
 mod step;
-mod apply;
 mod world;
 mod writer;
 

@@ -121,7 +121,7 @@ pub(super) struct Node {
 
 /// An input to a node.
 #[derive(Clone, Debug)]
-pub(super) enum Happening {
+pub(super) enum NodeInput {
     Message(Peer, Message),
     Lost(Peer),
     /// The in-flight operation at this index completes.
@@ -238,15 +238,15 @@ impl Node {
 
     /// Handles an input and runs a chain of disk operations to its end. A panic is reported as a fault of the
     /// state machine.
-    pub(super) fn happen(&mut self, happening: Happening) -> Reaction {
+    pub(super) fn happen(&mut self, happening: NodeInput) -> Reaction {
         let chain = match &happening {
-            Happening::Completed(at) => Chain::of(&self.pending[*at].request),
+            NodeInput::Completed(at) => Chain::of(&self.pending[*at].request),
             _ => None,
         };
         let count = self.pending.len();
-        let mut reaction = self.happen_once(happening);
+        let mut reaction = self.apply_input(happening);
         while self.chain_continues(chain, count, &reaction) {
-            reaction = self.happen_once(Happening::Completed(count - 1));
+            reaction = self.apply_input(NodeInput::Completed(count - 1));
         }
         reaction
     }
@@ -265,29 +265,29 @@ impl Node {
         for at in 0..count {
             let chain = Chain::of(&self.pending[at].request);
             let mut node = self.clone();
-            let mut reaction = node.happen_once(Happening::Completed(at));
+            let mut reaction = node.apply_input(NodeInput::Completed(at));
             while node.chain_continues(chain, count, &reaction) {
                 places.push(node.clone());
-                reaction = node.happen_once(Happening::Completed(count - 1));
+                reaction = node.apply_input(NodeInput::Completed(count - 1));
             }
         }
         places
     }
 
-    fn happen_once(&mut self, happening: Happening) -> Reaction {
+    fn apply_input(&mut self, happening: NodeInput) -> Reaction {
         caught(self, |node| node.step(happening, false))
     }
 
-    fn step(&mut self, happening: Happening, all: bool) -> Reaction {
+    fn step(&mut self, happening: NodeInput, all: bool) -> Reaction {
         if let Machine::Writer(writer) = &mut self.machine {
             let sends = match happening {
-                Happening::Message(_, message) => writer.on_message(&message),
-                Happening::Act(act) => writer.act(act),
+                NodeInput::Message(_, message) => writer.on_message(&message),
+                NodeInput::Act(act) => writer.act(act),
                 _ => Vec::new(),
             };
             return Reaction { sends, ..Reaction::default() };
         }
-        self.ticks += u64::from(matches!(happening, Happening::Tick));
+        self.ticks += u64::from(matches!(happening, NodeInput::Tick));
         let (now, disk) = (Time(NOW.0 + TICK.0 * self.ticks), (&mut self.disk, &mut self.pending));
         match &mut self.machine {
             Machine::Master(master) => react(&mut **master, now, happening, disk, all),
@@ -359,7 +359,7 @@ impl Node {
     pub(super) fn restarted(&self, maker: MachineFactory, name: &str) -> (Node, Reaction) {
         let mut node = self.clone();
         node.machine = node.fresh(maker, name);
-        let reaction = caught(&mut node, |node| node.step(Happening::Wake, true));
+        let reaction = caught(&mut node, |node| node.step(NodeInput::Wake, true));
         (node, reaction)
     }
 
@@ -382,12 +382,12 @@ impl Node {
         let mut node = self.clone();
         node.machine = node.fresh(maker, name);
         let mut steps = 0;
-        let reaction = caught(&mut node, |node| node.step(Happening::Wake, false));
+        let reaction = caught(&mut node, |node| node.step(NodeInput::Wake, false));
         let mut over = reaction.fault.is_some();
         while !over && !node.pending.is_empty() {
             left.push((steps, node.bare(power)));
             steps += 1;
-            over = caught(&mut node, |node| node.step(Happening::Completed(0), false)).fault.is_some();
+            over = caught(&mut node, |node| node.step(NodeInput::Completed(0), false)).fault.is_some();
         }
         left
     }
@@ -398,18 +398,18 @@ impl Node {
 fn react<M: cairn_core::machine::Machine>(
     machine: &mut M,
     now: Time,
-    happening: Happening,
+    happening: NodeInput,
     (disk, pending): (&mut Disk, &mut Vec<Pending>),
     all: bool,
 ) -> Reaction {
     let first = match happening {
-        Happening::Message(from, message) => Input::Message { from, message },
-        Happening::Lost(peer) => Input::PeerLost { peer },
-        Happening::Completed(at) => {
+        NodeInput::Message(from, message) => Input::Message { from, message },
+        NodeInput::Lost(peer) => Input::PeerLost { peer },
+        NodeInput::Completed(at) => {
             let Pending { op, request, snapshot } = pending.remove(at);
             Input::DiskDone { op, result: disk.perform(&request, &snapshot) }
         }
-        Happening::Wake | Happening::Act(_) | Happening::Tick => Input::Wake,
+        NodeInput::Wake | NodeInput::Act(_) | NodeInput::Tick => Input::Wake,
     };
     let (mut inputs, mut reaction) = (VecDeque::from([first]), Reaction::default());
     while let Some(input) = inputs.pop_front() {

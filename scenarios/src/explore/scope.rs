@@ -53,7 +53,7 @@ const BASE: Scope = Scope {
 
 const ALONE: Scope = Scope { replication: 1, quorum: 1, ..BASE };
 const PAIR: Scope = Scope { replication: 2, ..BASE };
-const TRIO: Scope = Scope { prompt: true, ..BASE };
+const THREE_REPLICAS: Scope = Scope { prompt: true, ..BASE };
 
 /// All models, smallest first.
 pub const SCOPES: &[Scope] = &[
@@ -169,39 +169,39 @@ pub const SCOPES: &[Scope] = &[
     Scope {
         name: "trio-calm",
         about: "N=3 W=2, prompt disks: one record, no faults, the seal at any time",
-        ..TRIO
+        ..THREE_REPLICAS
     },
     Scope {
         name: "trio-slow",
         about: "N=3 W=2, prompt disks: one record, two slow disk operations",
         budget: Budget { slow: 2, ..NOTHING },
-        ..TRIO
+        ..THREE_REPLICAS
     },
     Scope {
         name: "trio-rivals",
         about: "N=3 W=2, prompt disks: two writers with the same grant, one record each, one slow disk operation",
         writers: &[ONE, RIVAL],
         budget: Budget { slow: 1, ..NOTHING },
-        ..TRIO
+        ..THREE_REPLICAS
     },
     Scope {
         name: "trio-loss",
         about: "N=3 W=2, prompt disks: one record, one kill; the disk returns intact, blank or corrupt",
         budget: Budget { kills: 1, losses: 1, ..NOTHING },
-        ..TRIO
+        ..THREE_REPLICAS
     },
     Scope {
         name: "trio-reopen",
         about: "N=3 W=2, prompt disks: one record, opened and sent again at any time, one kill",
         writers: &[Script { reopens: 1, ..ONE }],
         budget: Budget { kills: 1, ..NOTHING },
-        ..TRIO
+        ..THREE_REPLICAS
     },
     Scope {
         name: "trio-cut",
         about: "N=3 W=2, prompt disks: one record, one power cut of a server",
         budget: Budget { cuts: 1, ..NOTHING },
-        ..TRIO
+        ..THREE_REPLICAS
     },
     Scope {
         name: "trio",
@@ -209,7 +209,7 @@ pub const SCOPES: &[Scope] = &[
             intact, blank or corrupt",
         writers: &[ONE, RIVAL],
         budget: Budget { kills: 1, losses: 1, ..NOTHING },
-        ..TRIO
+        ..THREE_REPLICAS
     },
 ];
 

@@ -8,7 +8,7 @@ use cairn_core::id::{Address, ConnId, Peer};
 use cairn_core::message::{AppendMessage, FromServer, Message, ToServer};
 
 use super::fingerprint::{Direct, fingerprint};
-use super::node::{Happening, MachineFactory, Node, Reaction};
+use super::node::{MachineFactory, Node, NodeInput, Reaction};
 use super::writer::Act;
 use crate::cluster::SIDECAR;
 
@@ -151,23 +151,26 @@ impl World {
         }
         let happening = self.happening(local);
         let mut next = Node::clone(self.node(node));
-        let (reaction, operations) =
-            if self.prompt { next.happen_promptly(happening, slow) } else { (next.happen(happening), 0) };
+        let (reaction, operations) = if self.prompt {
+            next.apply_input_and_disk_ops(happening, slow)
+        } else {
+            (next.happen(happening), 0)
+        };
         let done = Done { operations, ..self.done(next, reaction) };
         self.tables.done.insert((node, local, slow), done.clone());
         done
     }
 
-    fn happening(&self, local: Local) -> Happening {
+    fn happening(&self, local: Local) -> NodeInput {
         match local {
             Local::Message { peer, message } => {
-                Happening::Message(self.peer(peer), self.message(message).clone())
+                NodeInput::Message(self.peer(peer), self.message(message).clone())
             }
-            Local::Lost { peer } => Happening::Lost(self.peer(peer)),
-            Local::Completed(at) => Happening::Completed(at as usize),
-            Local::Wake => Happening::Wake,
-            Local::Tick => Happening::Tick,
-            Local::Act(act) => Happening::Act(act),
+            Local::Lost { peer } => NodeInput::Lost(self.peer(peer)),
+            Local::Completed(at) => NodeInput::Completed(at as usize),
+            Local::Wake => NodeInput::Wake,
+            Local::Tick => NodeInput::Tick,
+            Local::Act(act) => NodeInput::Act(act),
         }
     }
 

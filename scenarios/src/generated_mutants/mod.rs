@@ -13,13 +13,13 @@ use anyhow::{Context as _, bail};
 use cairn_core::rng::Rng;
 use serde::Serialize;
 
-pub use self::runner::{Trial, Verdict};
+pub use self::runner::{MutantTestSettings, Verdict};
 use crate::defects::cargo::{Built, compile};
 use crate::defects::copy::{planted, workspace};
 use crate::defects::inject::{Change, Planted};
 
 /// Tests and formatting code are not mutated.
-const LEFT_OUT: &[&str] = &["tests", "tests.rs", "fuzz.rs", "display.rs", "model_tests.rs"];
+const EXCLUDED_PATHS: &[&str] = &["tests", "tests.rs", "fuzz.rs", "display.rs", "model_tests.rs"];
 
 /// Maximum number of rounds of removing mutants that do not compile.
 const ROUNDS: usize = 12;
@@ -79,7 +79,7 @@ fn read(place: &Path, found: &mut Vec<Mistake>) -> anyhow::Result<()> {
         let mut names =
             entries.map(|entry| entry.map(|entry| entry.file_name())).collect::<Result<Vec<_>, _>>()?;
         names.sort();
-        names.retain(|name| !LEFT_OUT.iter().any(|left_out| name == *left_out));
+        names.retain(|name| !EXCLUDED_PATHS.iter().any(|left_out| name == *left_out));
         return names.iter().try_for_each(|name| read(&place.join(name), found));
     }
     if place.extension().is_none_or(|extension| extension != "rs") {

@@ -14,12 +14,12 @@ use crate::profile::Profile;
 
 /// Limits on the CPU time, in seconds, and the memory, in KiB, of one test program or run. A mutant may loop
 /// forever.
-const SECONDS_MAX: u32 = 90;
-const MEMORY_MAX: u64 = 8 << 20;
+const MAX_CPU_SECONDS: u32 = 90;
+const MAX_MEMORY_KIB: u64 = 8 << 20;
 
 /// Settings for testing mutants.
 #[derive(Clone, Copy, Debug)]
-pub struct Trial {
+pub struct MutantTestSettings {
     pub first: u64,
     /// Maximum number of runs per mutant.
     pub seeds: u64,
@@ -60,7 +60,7 @@ impl Verdict {
 /// The result of one run: its trace hash, and the checker that failed.
 type Run = (String, Option<String>);
 
-impl Trial {
+impl MutantTestSettings {
     /// Tests all mutants of a copy, and calls `progress` with each verdict.
     ///
     /// # Errors
@@ -131,7 +131,7 @@ fn is_consensus_source(file: &str) -> bool {
 
 /// Runs a program of the copy with a mutant enabled, under CPU and memory limits.
 fn ask(copy: &Copy, program: &Path, number: u32, arguments: &[&str]) -> anyhow::Result<Output> {
-    let limited = format!("ulimit -t {SECONDS_MAX}; ulimit -v {MEMORY_MAX}; exec \"$0\" \"$@\"");
+    let limited = format!("ulimit -t {MAX_CPU_SECONDS}; ulimit -v {MAX_MEMORY_KIB}; exec \"$0\" \"$@\"");
     Command::new("sh")
         .args(["-c", &limited])
         .arg(program)

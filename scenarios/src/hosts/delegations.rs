@@ -15,7 +15,7 @@ use super::model::Tag;
 #[derive(Default)]
 pub(super) struct Changes {
     /// Whether the mount has enabled delegations, and how many losses it has had.
-    is_borrowing: bool,
+    uses_delegations: bool,
     losses: u64,
     /// The mount had lost changes before the current call began, and no operator has acknowledged that.
     pub(super) is_fenced: bool,
@@ -66,7 +66,7 @@ impl Hosts {
 
     /// Does a mount's background work for delegations. Returns the open files that a loss has invalidated.
     pub(super) async fn maintain_delegations(&mut self, host: usize) -> Result<Vec<u64>, String> {
-        if self.borrows && !std::mem::replace(&mut self.hosts[host].changes.is_borrowing, true) {
+        if self.borrows && !std::mem::replace(&mut self.hosts[host].changes.uses_delegations, true) {
             let begin = DelegationCall::Begin { host: format!("host{host}"), options: Default::default() };
             let _ = self.hosts[host].mount.delegations(begin).await;
         }

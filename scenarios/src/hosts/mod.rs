@@ -6,13 +6,13 @@
 //! disk's results, and `judge` handles calls with an unknown outcome.
 
 mod delegations;
-mod oracle;
+mod faults;
 mod model;
 mod mount;
+mod oracle;
 mod pages;
 mod program;
 mod revocations;
-mod faults;
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -23,12 +23,12 @@ use cairn_core::rng::Rng;
 use cairn_core::time::{Span, Time};
 use runtime_sim::ClientHandle;
 
-use self::oracle::Judge;
+use self::faults::Lives;
 use self::model::{Call, CallResult, TOP, Tag};
 use self::mount::Mount;
+use self::oracle::TreeOracle;
 use self::program::{Claim, Host, NAMES};
 use self::revocations::Revocations;
-use self::faults::Lives;
 use crate::cluster::Cluster;
 use crate::nemesis::{Fault, Target};
 use crate::plan::Plan;
@@ -54,7 +54,7 @@ pub struct Hosts {
     clients: Vec<ClientHandle>,
     lives: Lives,
     hosts: Vec<Host>,
-    judge: Judge,
+    judge: TreeOracle,
     revocations: Revocations,
     /// The plan has no faults besides those of the hosts.
     is_calm: bool,

@@ -157,7 +157,7 @@ impl Tree {
             }
             Call::Move(from, to, keeps) => {
                 let moved = *self.names.get(from)?;
-                (self.has(to.0) && !self.way_up(to.0).any(|above| above == moved)).then_some(())?;
+                (self.has(to.0) && !self.ancestors_of(to.0).any(|above| above == moved)).then_some(())?;
                 if let Some(there) = self.names.get(to).filter(|_| from != to) {
                     let is_alike = matches!(moved, Tag::File(_)) == matches!(there, Tag::File(_));
                     self.take(*to, is_alike, *keeps)?;
@@ -206,13 +206,13 @@ impl Tree {
     }
 
     /// Returns `tag` and its ancestors.
-    fn way_up(&self, tag: Tag) -> impl Iterator<Item = Tag> {
+    fn ancestors_of(&self, tag: Tag) -> impl Iterator<Item = Tag> {
         let above = |tag: &Tag| self.names.iter().find(|(_, there)| *there == tag).map(|(place, _)| place.0);
         std::iter::successors(Some(tag), above)
     }
 
     /// Returns whether `tag` is reachable by name.
     fn has(&self, tag: Tag) -> bool {
-        self.way_up(tag).last() == Some(TOP)
+        self.ancestors_of(tag).last() == Some(TOP)
     }
 }

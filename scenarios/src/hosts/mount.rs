@@ -17,8 +17,8 @@ use super::pages::Pages;
 use crate::workload::perform::{Answer, master};
 
 /// How long an unlinked file is retained if it is open on this host, and if it may be open elsewhere.
-const HERE_MS: u64 = 7 * 24 * 3_600_000;
-const ELSEWHERE_MS: u64 = 60_000;
+const OPEN_LOCALLY_RETENTION_MS: u64 = 7 * 24 * 3_600_000;
+const OPEN_REMOTELY_RETENTION_MS: u64 = 60_000;
 
 /// A name in a directory.
 pub(super) type Name = (u64, &'static str);
@@ -133,7 +133,7 @@ impl Mount {
     }
 
     fn keep_ms(&self, name: Name) -> Option<u64> {
-        Some(if self.is_open(name) { HERE_MS } else { ELSEWHERE_MS })
+        Some(if self.is_open(name) { OPEN_LOCALLY_RETENTION_MS } else { OPEN_REMOTELY_RETENTION_MS })
     }
 
     pub(super) async fn unlink(&mut self, name: Name, directory: bool) -> Answer<()> {

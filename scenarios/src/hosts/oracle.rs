@@ -60,7 +60,7 @@ impl Window {
 }
 
 #[derive(Debug)]
-pub(super) struct Judge {
+pub(super) struct TreeOracle {
     events: Vec<Event>,
     worlds: BTreeSet<World>,
     windows: Vec<Window>,
@@ -68,14 +68,14 @@ pub(super) struct Judge {
     is_ahead: bool,
 }
 
-impl Default for Judge {
-    fn default() -> Judge {
+impl Default for TreeOracle {
+    fn default() -> TreeOracle {
         let (events, windows, is_ahead) = Default::default();
-        Judge { events, worlds: BTreeSet::from([World::default()]), windows, is_ahead }
+        TreeOracle { events, worlds: BTreeSet::from([World::default()]), windows, is_ahead }
     }
 }
 
-impl Judge {
+impl TreeOracle {
     /// Returns whether the limit of changes with an unknown outcome has been reached.
     pub(super) fn has_too_many_unknowns(&self) -> bool {
         self.events.iter().filter(|event| event.heard.is_none() && event.call.is_change()).count()
@@ -281,8 +281,8 @@ mod tests {
     use super::*;
 
     /// Host 0 has created `a` and `b` in its queue, and host 1 has seen neither.
-    fn revoked() -> Judge {
-        let mut judge = Judge::default();
+    fn revoked() -> TreeOracle {
+        let mut judge = TreeOracle::default();
         for (name, tag) in [("a", 1), ("b", 2)] {
             judge.learn(0, Call::Make((TOP, name), Tag::File(tag)), Some(CallResult::Done), true).unwrap();
         }
@@ -290,7 +290,7 @@ mod tests {
         judge
     }
 
-    fn sees(judge: &mut Judge, names: &[(&str, u16)]) -> Result<(), String> {
+    fn sees(judge: &mut TreeOracle, names: &[(&str, u16)]) -> Result<(), String> {
         let names = names.iter().map(|(name, tag)| ((*name).to_owned(), Tag::File(*tag))).collect();
         judge.learn(1, Call::List(TOP), Some(CallResult::Names(names)), false)
     }

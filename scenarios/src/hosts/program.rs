@@ -42,7 +42,7 @@ pub(super) struct Claim {
     /// Whether the lock was granted to its program and has not been released.
     is_granted: bool,
     /// Whether another host has acquired it since.
-    is_ousted: bool,
+    is_taken_over: bool,
     /// Whether the request went unanswered, so that it may arrive after the release.
     is_doubtful: bool,
 }
@@ -380,7 +380,7 @@ impl Hosts {
         let is_here =
             |claim: &&Claim| self.hosts[host].handles.iter().any(|handle| handle.id == claim.handle);
         if done.is_ok()
-            && self.claims.iter().filter(is_here).any(|claim| claim.file == tag && claim.is_ousted)
+            && self.claims.iter().filter(is_here).any(|claim| claim.file == tag && claim.is_taken_over)
         {
             return Err(format!("{tag:?} was changed under a lock that another host has acquired since"));
         }
@@ -484,7 +484,7 @@ impl Hosts {
             Ok(true) => self
                 .claims
                 .iter_mut()
-                .for_each(|other| other.is_ousted |= other.is_granted && other.file == tag),
+                .for_each(|other| other.is_taken_over |= other.is_granted && other.file == tag),
             Err(_) => {}
         }
         let is_granted = taken.is_ok();
@@ -492,7 +492,7 @@ impl Hosts {
             file: tag,
             handle: id,
             is_granted,
-            is_ousted: false,
+            is_taken_over: false,
             is_doubtful: !is_granted,
         });
         if is_granted && self.look(host, handle, true).await? {

@@ -22,7 +22,7 @@ struct Seen {
     /// Holders whose mounts know of them. A mount that missed the master's response never renews its holder.
     renewed: BTreeSet<FileId>,
     /// For each host, until when it was last dead, frozen or cut off.
-    troubled_until: BTreeMap<String, Time>,
+    faulty_until: BTreeMap<String, Time>,
     /// The number of the judge's next call.
     call: usize,
     /// Hosts that have replayed changes since the last call of `take_replays`, and the calls during which
@@ -43,14 +43,13 @@ impl Revocations {
         let revocations = Revocations::default();
         let (seen, found) = (revocations.0.clone(), violations.clone());
         cluster.world.observe_master(move |now, master| {
-            let Seen { holders, renewed, troubled_until, call, replays } = &mut *lock(&seen);
+            let Seen { holders, renewed, faulty_until, call, replays } = &mut *lock(&seen);
             for status in master.catalog().holders() {
                 let new = || Holder { host: status.host.to_owned(), since: now, done: 0, revoked_at: None };
                 let holder = holders.entry(status.holder).or_insert_with(new);
                 if status.is_revoked && holder.revoked_at.is_none() {
                     holder.revoked_at = Some(*call);
-                    let is_healthy =
-                        troubled_until.get(&holder.host).is_none_or(|until| *until < holder.since);
+                    let is_healthy = faulty_until.get(&holder.host).is_none_or(|until| *until < holder.since);
                     if is_calm && is_healthy && renewed.contains(&status.holder) {
                         found.add(
                             super::NAME,
@@ -90,7 +89,7 @@ impl Revocations {
     }
 
     pub(super) fn note_fault(&self, host: &str, until: Time) {
-        let troubled = &mut lock(&self.0).troubled_until;
+        let troubled = &mut lock(&self.0).faulty_until;
         troubled.entry(host.to_owned()).and_modify(|known| *known = until.max(*known)).or_insert(until);
     }
 

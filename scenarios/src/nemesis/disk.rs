@@ -12,7 +12,7 @@ pub(super) fn injection(fault: &Fault, cluster: &Cluster) -> Undo {
     let normal = normal(cluster, &node);
     let faults = match fault {
         Fault::DiskErrors { read_per_million, write_per_million, sync_per_million, chunks_only, .. } => {
-            cluster.note_disk_errors(&node);
+            cluster.record_disk_errors(&node);
             DiskFaults {
                 read_errors_per_million: *read_per_million,
                 write_errors_per_million: *write_per_million,
@@ -64,7 +64,7 @@ const ALL: u32 = 1_000_000;
 
 /// Makes every read on one of a server's volumes fail, and restarts the server.
 pub(crate) fn hide_volume(cluster: &Cluster, node: &str, volume: u16) {
-    cluster.note_disk_errors(node);
+    cluster.record_disk_errors(node);
     let unreadable = DiskFaults { read_errors_per_million: ALL, ..normal(cluster, node) };
     cluster.world.set_disk_faults(node, volume, unreadable);
     force_restart(cluster, node);

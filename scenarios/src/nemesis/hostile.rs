@@ -5,7 +5,7 @@ use cairn_core::chunkserver::Chunkserver;
 use cairn_core::message::MasterRequest;
 use cairn_core::time::Span;
 
-use super::{Fault, Undo, ask_master, on_end};
+use super::{Fault, Undo, on_end, send_master_request};
 use crate::cluster::Cluster;
 
 pub(super) fn injection(fault: &Fault, cluster: &Cluster) -> Undo {
@@ -48,5 +48,5 @@ fn complain(cluster: &Cluster, node: &str) {
         Some((machine.server(), replica.chunk, replica.version))
     };
     let Some((server, chunk, version)) = cluster.world.inspect(node, look).flatten() else { return };
-    ask_master(cluster, MasterRequest::ReportBadReplica { chunk, version, server });
+    send_master_request(cluster, MasterRequest::ReportBadReplica { chunk, version, server });
 }

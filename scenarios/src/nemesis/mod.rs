@@ -31,7 +31,7 @@ impl Fault {
             cluster.world.note(format_args!("skipped: there is no {missing:?} now"));
             return None;
         }
-        cluster.note_injection();
+        cluster.record_injection();
         match self {
             Fault::Kill { .. }
             | Fault::Stop { .. }
@@ -88,7 +88,7 @@ impl Fault {
 }
 
 /// Sends a request from a client without waiting for the response.
-fn ask_master(cluster: &Cluster, request: MasterRequest) {
+fn send_master_request(cluster: &Cluster, request: MasterRequest) {
     let Some(client) = cluster.clients.first().cloned() else { return };
     cluster.world.spawn(async move {
         let _ = client.call(ClientRequest::Master(request)).await;

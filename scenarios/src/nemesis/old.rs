@@ -114,7 +114,7 @@ fn abandon_masters(cluster: &Cluster) -> Undo {
         return restart_on_end(masters);
     };
     let survivor = masters.remove(survivor);
-    cluster.note_abandoned_masters(&masters);
+    cluster.record_abandoned_masters(&masters);
     world.accept_backup(&survivor);
     let seen = cluster.clone();
     cluster.world.spawn(async move {

@@ -4,7 +4,7 @@
 use cairn_core::chunkserver::Chunkserver;
 use cairn_core::message::{Keeping, MasterRequest, Schedule, StorageClass};
 
-use super::{Fault, Undo, ask_master, on_end};
+use super::{Fault, Undo, on_end, send_master_request};
 use crate::checker::{classes, schedules};
 use crate::cluster::Cluster;
 
@@ -22,7 +22,10 @@ pub(super) fn injection(fault: &Fault, cluster: &Cluster) -> Undo {
         }
         Fault::KeepSnapshots { hourly, daily, weekly } => {
             let schedule = Schedule { hourly: *hourly, daily: *daily, weekly: *weekly };
-            ask_master(cluster, MasterRequest::KeepSnapshots { path: schedules::PATH.into(), schedule });
+            send_master_request(
+                cluster,
+                MasterRequest::KeepSnapshots { path: schedules::PATH.into(), schedule },
+            );
         }
         Fault::WrongTime { ahead_hours } => {
             schedules::set_clocks(cluster, *ahead_hours);
@@ -34,9 +37,9 @@ pub(super) fn injection(fault: &Fault, cluster: &Cluster) -> Undo {
             // The id of a server that is down or has just started is unknown.
             let server = server.filter(|server| server.0 != 0)?;
             // The final checks show whether the request took effect.
-            ask_master(cluster, MasterRequest::Drain { server, draining: true });
+            send_master_request(cluster, MasterRequest::Drain { server, draining: true });
             return on_end(move |cluster| {
-                ask_master(cluster, MasterRequest::Drain { server, draining: false })
+                send_master_request(cluster, MasterRequest::Drain { server, draining: false })
             });
         }
     }

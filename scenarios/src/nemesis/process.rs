@@ -16,7 +16,7 @@ pub(super) fn injection(fault: &Fault, cluster: &Cluster) -> Undo {
     match fault {
         Fault::CrashPoint { operation, power, naming, .. } => {
             if *power {
-                cluster.note_power_cut(&node);
+                cluster.record_power_cut(&node);
             }
             cluster.world.crash_at_operation(&node, *operation, *naming, *power);
         }
@@ -26,7 +26,7 @@ pub(super) fn injection(fault: &Fault, cluster: &Cluster) -> Undo {
             return on_end(move |cluster| cluster.world.resume(&node));
         }
         Fault::Jump { ahead_ms, .. } => {
-            cluster.note_jump(&node);
+            cluster.record_clock_jump(&node);
             cluster.world.jump_clock(&node, Span::from_ms(*ahead_ms));
             return None;
         }
@@ -46,7 +46,7 @@ pub(super) fn injection(fault: &Fault, cluster: &Cluster) -> Undo {
 /// Kills the process or, with `power`, cuts the machine's power.
 pub(super) fn bring_down(cluster: &Cluster, node: &str, power: bool) {
     if power {
-        cluster.note_power_cut(node);
+        cluster.record_power_cut(node);
         cluster.world.power_cut(node);
     } else {
         cluster.world.kill(node);

@@ -43,7 +43,7 @@ pub(super) fn injection(fault: &Fault, cluster: &Cluster) -> Undo {
                     None => may_rot(path),
                 });
                 if let Some(damage) = struck.filter(|damage| is_journal(&damage.path)) {
-                    note_if_torn(cluster, &node, damage.volume, &damage.path);
+                    record_if_torn(cluster, &node, damage.volume, &damage.path);
                 }
             }
         }
@@ -146,7 +146,7 @@ fn rot_journal(cluster: &Cluster, node: &str, rng: &mut Rng, within: u64) {
         let range = length.saturating_sub(within)..*length;
         let bit = world.with_file(node, *volume, path, |journal| any_bit(journal, range, rng));
         if bit.is_some_and(|bit| world.flip_bit(node, *volume, path, bit)) {
-            return note_if_torn(cluster, node, *volume, path);
+            return record_if_torn(cluster, node, *volume, path);
         }
     }
 }
@@ -163,9 +163,9 @@ fn any_bit(log: &[u8], range: Range<u64>, rng: &mut Rng) -> u64 {
 
 /// Records corruption that is indistinguishable from a torn write, so that checkers excuse how the next
 /// process handles it.
-fn note_if_torn(cluster: &Cluster, node: &str, volume: u16, path: &str) {
+fn record_if_torn(cluster: &Cluster, node: &str, volume: u16, path: &str) {
     if let Some(Some(end)) = cluster.world.with_file(node, volume, path, ending) {
-        cluster.note_torn_journal(node, volume, path, end.is_holed);
+        cluster.record_torn_journal(node, volume, path, end.is_holed);
     }
 }
 

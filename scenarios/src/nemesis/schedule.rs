@@ -41,7 +41,7 @@ async fn carry_out(cluster: &Cluster, cue_watcher: &CueWatcher, injection: &Inje
         return;
     }
     if let Some((node, chunk)) = cued {
-        cluster.note_cued(node, chunk);
+        cluster.record_cue(node, chunk);
     }
     world.note(format_args!("{:?} for {} ms", injection.fault, injection.for_ms));
     let undo = injection.fault.injection(cluster);

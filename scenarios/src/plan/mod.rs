@@ -5,14 +5,14 @@ mod classes;
 mod cold;
 mod file;
 mod hosts;
-mod regressions;
 mod locks;
-mod security;
 mod posix;
+mod regressions;
+mod security;
 pub(crate) mod short;
 mod snapshots;
-mod validity;
 mod summary;
+mod validity;
 
 pub use file::{PlanError, PlanFile, VERSION};
 
@@ -94,7 +94,7 @@ const CHAOS_MS: u64 = 40_000;
 const AFTER_OLD_DISKS_MS: u64 = 12_000;
 
 /// Maximum number of chunks per file, so that tiny chunks do not make runs long.
-const CHUNKS_MAX: u64 = 24;
+const MAX_CHUNKS_PER_FILE: u64 = 24;
 
 /// A scrub rate, in bytes per second, that is too low to complete a pass within a run.
 const IDLE_SCRUBBER: u64 = 64;
@@ -111,7 +111,7 @@ fn insert(injections: &mut Vec<Injection>, injection: Injection) {
 
 fn file_bytes(shape: &Shape, drawn: u32) -> u32 {
     let chunk = shape.storages.iter().map(|storage| storage.chunk_bytes).min().unwrap_or(u64::MAX);
-    drawn.min((chunk * CHUNKS_MAX).min(u64::from(u32::MAX)) as u32)
+    drawn.min((chunk * MAX_CHUNKS_PER_FILE).min(u64::from(u32::MAX)) as u32)
 }
 
 impl Plan {

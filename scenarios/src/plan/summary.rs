@@ -7,7 +7,7 @@ use crate::nemesis::Fault;
 
 impl Plan {
     /// Summarizes the cluster, its settings and the faults in a few lines.
-    pub fn in_words(&self) -> String {
+    pub fn summary_text(&self) -> String {
         let shape = &self.shape;
         let volumes: u32 = shape.servers.iter().map(|s| u32::from(s.volumes)).sum();
         let storages: Vec<String> = shape
@@ -81,7 +81,7 @@ mod tests {
 
     #[test]
     fn plan_summary_describes_cluster_and_faults() {
-        let words = Plan::tiny(1).in_words();
+        let words = Plan::tiny(1).summary_text();
         assert!(
             words
                 .starts_with("cluster   1 master, 3 chunkservers with 3 volumes, 1 rack; 1 client, 1 user\n"),

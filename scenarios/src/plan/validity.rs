@@ -93,14 +93,16 @@ impl Plan {
         let (masters, servers): (Vec<&Target>, Vec<&Target>) =
             losing.into_iter().partition(|target| target.is_master());
         // `Target::Master` may resolve to a different master each time.
-        let masters_go_on = !masters.contains(&&Target::Master) && masters.len() * 2 < self.shape.masters;
+        let masters_stay_available =
+            !masters.contains(&&Target::Master) && masters.len() * 2 < self.shape.masters;
         // Another master must have what one disk lacks, and a second such fault might hit exactly that
         // master.
         let replacing = self.injections.iter().filter(|s| s.fault.replaces_disks()).count();
-        let masters_go_on = masters_go_on && (replacing == 0 || replacing == 1 && masters.is_empty());
+        let masters_stay_available =
+            masters_stay_available && (replacing == 0 || replacing == 1 && masters.is_empty());
         let outage = |fault: &Fault| matches!(fault, Fault::Outage { power: true, .. });
         let all_at_once = self.shape.is_relaxed() && self.injections.iter().any(|s| outage(&s.fault));
-        servers.len() <= self.shape.victims_max() && masters_go_on && !all_at_once
+        servers.len() <= self.shape.max_victims() && masters_stay_available && !all_at_once
     }
 
     /// Returns the number of steps: operations plus faults.

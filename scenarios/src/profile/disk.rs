@@ -142,7 +142,7 @@ impl Draw<'_> {
         let target = Target::Server(place);
         let written = if self.shape.is_relaxed() { Cue::Seal } else { Cue::Data };
         let what = *self.rng.pick(&[written, Cue::Data, Cue::Fence, Cue::Seal]).unwrap_or(&written);
-        let struck_us = self.rng.below(10_000);
+        let fault_at_us = self.rng.below(10_000);
         let repaired = self.shape.client.append_timeout_ms + self.shape.master.repair_delay_ms;
         let lasts = repaired + 500 + self.rng.below(4_000);
         let (again_us, down) = ((lasts + 1 + self.rng.below(1_500)) * 1_000, 5 + self.rng.below(50));
@@ -157,7 +157,7 @@ impl Draw<'_> {
         };
         let starting = self.rng.below(50) * u64::from(self.shape.disk_slow_factor).min(4);
         let cued = |after_us, for_ms, fault| {
-            let cue = Some(Moment::at(place, what, struck_us + after_us));
+            let cue = Some(Moment::at(place, what, fault_at_us + after_us));
             Injection { cue, ..self.injection(0, for_ms, fault) }
         };
         let mut injections = vec![

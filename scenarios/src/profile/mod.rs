@@ -1,11 +1,11 @@
 //! Fault profiles: which faults are generated, and how often.
 
-mod responses;
 mod disk;
 mod kind;
 mod log;
 mod masters;
 mod old_disks;
+mod responses;
 mod sequence;
 mod slow;
 
@@ -66,7 +66,7 @@ pub enum Profile {
 const FEW: usize = 8;
 
 /// Maximum number of servers that join in one run.
-const JOINING_MAX: usize = 2;
+const MAX_JOINING_SERVERS: usize = 2;
 
 impl Profile {
     /// All profiles.
@@ -114,7 +114,7 @@ impl Profile {
     /// Generates the faults within `chaos_ms`, ordered by time.
     pub fn injections(self, rng: &mut Rng, shape: &Shape, chaos_ms: u64) -> Vec<Injection> {
         let victim =
-            (shape.victims_max() > 0).then(|| Target::Server(rng.below(shape.servers.len() as u64) as usize));
+            (shape.max_victims() > 0).then(|| Target::Server(rng.below(shape.servers.len() as u64) as usize));
         if self == Profile::OldDisks {
             return in_order(old_disks::injections(&mut Draw { rng, shape, victim: None, at_ms: 0 }));
         }
@@ -299,12 +299,12 @@ fn few(
     in_order(injections)
 }
 
-/// Sorts the faults by time, and drops those that add more than `JOINING_MAX` servers.
+/// Sorts the faults by time, and drops those that add more than `MAX_JOINING_SERVERS` servers.
 fn in_order(mut injections: Vec<Injection>) -> Vec<Injection> {
     let mut joining = 0;
     injections.retain(|injection| {
         joining += usize::from(matches!(injection.fault, Fault::AddServer { .. }));
-        joining <= JOINING_MAX || !matches!(injection.fault, Fault::AddServer { .. })
+        joining <= MAX_JOINING_SERVERS || !matches!(injection.fault, Fault::AddServer { .. })
     });
     injections.sort_by_key(|injection| injection.at_ms);
     injections

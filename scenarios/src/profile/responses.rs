@@ -6,7 +6,7 @@ use crate::plan::{Injection, Moment};
 
 /// Minimum interval between new clients, however often the pattern is drawn. It ensures that no client is
 /// still retrying by the time the master forgets it.
-const NEWCOMER_MS: u64 = 3_000;
+const MIN_NEW_CLIENT_INTERVAL_MS: u64 = 3_000;
 
 impl Draw<'_> {
     /// More clients come and go than the master remembers, while the responses to one long-lived client are
@@ -17,10 +17,10 @@ impl Draw<'_> {
             return Vec::new();
         }
         let stays = 1 + self.rng.below(clients as u64 - 1) as usize;
-        let first = self.at_ms.next_multiple_of(NEWCOMER_MS) - self.at_ms;
+        let first = self.at_ms.next_multiple_of(MIN_NEW_CLIENT_INTERVAL_MS) - self.at_ms;
         let mut injections = Vec::new();
         for round in 0..6 + self.rng.below(4) {
-            let after = first + round * NEWCOMER_MS;
+            let after = first + round * MIN_NEW_CLIENT_INTERVAL_MS;
             let (down, lasts) = (5 + self.rng.below(300), 500 + self.rng.below(1_500));
             injections.push(self.injection(after, down, Fault::Kill { target: Target::Client(0) }));
             let (target, other) = (Target::Master, Target::Client(stays));

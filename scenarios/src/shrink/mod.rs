@@ -66,7 +66,7 @@ pub struct Shrunk {
 
 /// Each round of random sampling may use the run budget divided by this. A plan that fails in every world
 /// needs no sampling.
-const SAMPLES_PART: u64 = 4;
+const SAMPLING_BUDGET_DIVISOR: u64 = 4;
 
 /// A plan with more steps than this is unlikely to be minimal.
 const SMALL: usize = 10;
@@ -219,7 +219,7 @@ impl Search<'_> {
     /// Tries small random samples of `whole`, and returns whether one fails.
     fn jump(&mut self, whole: &Plan, rng: &mut Rng) -> bool {
         let steps = self.best.steps();
-        let count = self.limits.runs / SAMPLES_PART;
+        let count = self.limits.runs / SAMPLING_BUDGET_DIVISOR;
         let mut samples: Vec<Plan> = (0..count).map(|_| sample::sample(whole, rng)).collect();
         samples.retain(|plan| plan.steps() < steps);
         self.take_first(1, "small samples", &samples).is_some()
@@ -228,7 +228,7 @@ impl Search<'_> {
     /// Removes many random steps at once, because some can only be removed together. Returns whether that
     /// succeeded.
     fn cut_at_random(&mut self, rng: &mut Rng) -> bool {
-        let count = self.limits.runs / SAMPLES_PART;
+        let count = self.limits.runs / SAMPLING_BUDGET_DIVISOR;
         let mut samples: Vec<Plan> = (0..count).map(|_| sample::thinned(&self.best, rng)).collect();
         samples.retain(|plan| plan.steps() < self.best.steps());
         self.take_first(1, "random cuts", &samples).is_some()

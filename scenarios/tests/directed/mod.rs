@@ -50,7 +50,7 @@ use scenarios::checker::{
     ack_durability, claims, convergence, health, log_agreement, one_primary, tokens, versions,
 };
 use scenarios::cluster::{Cluster, MASTER, chunk_of, options, root};
-use scenarios::defects::{Defect, PLANTED, switch};
+use scenarios::defects::{Defect, HAS_MUTANTS, switch};
 use scenarios::failovers::{Death, measure};
 use scenarios::nemesis::Target;
 use scenarios::shape::{MembersShape, ServerShape, Shape};

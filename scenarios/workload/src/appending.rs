@@ -96,7 +96,7 @@ pub(crate) async fn append(
     // The outcome of each record is already known.
     let _ = client.call(ClientRequest::Close { handle }).await;
     match offsets {
-        Ok(offsets) if alone => Outcome::AppendedAlone(start, offsets),
+        Ok(offsets) if alone => Outcome::AppendedExclusively(start, offsets),
         Ok(offsets) => Outcome::Appended(offsets),
         Err(what) => Outcome::Broken(what),
     }
@@ -173,6 +173,6 @@ pub async fn follow(client: &impl Caller, path: &str, ledger: &Ledger) -> Answer
             offset += part.len() as u64;
             hasher.update(&part);
         }
-        ledger.note_followed(path, offset, hasher.clone().finalize());
+        ledger.record_followed(path, offset, hasher.clone().finalize());
     }
 }

@@ -104,7 +104,7 @@ impl Contents {
     }
 
     /// Records that either all of the pending changes were applied, or none.
-    pub fn doubt_whole(&mut self) {
+    pub fn mark_atomic_outcome_unknown(&mut self) {
         let before = self.possible.clone();
         self.done();
         self.possible.extend(before);

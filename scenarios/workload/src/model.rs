@@ -8,7 +8,7 @@ use crate::operation::{Operation, Outcome};
 use crate::tree::{Node, Refusal, Tree};
 
 /// Maximum number of changes with an unknown outcome per user. At the limit, the user only reads.
-pub const PENDING_MAX: usize = 3;
+pub const MAX_PENDING_CHANGES: usize = 3;
 
 /// One possible state: the tree, and the changes with lost responses that may still take effect.
 #[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
@@ -30,9 +30,9 @@ impl Default for Model {
 }
 
 impl Model {
-    /// Returns whether the user has reached `PENDING_MAX` and should only read.
-    pub fn is_crowded(&self) -> bool {
-        self.worlds.iter().any(|w| w.pending.len() >= PENDING_MAX)
+    /// Returns whether the user has reached `MAX_PENDING_CHANGES` and should only read.
+    pub fn is_at_pending_limit(&self) -> bool {
+        self.worlds.iter().any(|w| w.pending.len() >= MAX_PENDING_CHANGES)
     }
 
     /// Returns the files that exist with the same content in every possible state.
@@ -145,7 +145,7 @@ pub(crate) fn after(tree: &Tree, operation: &Operation, outcome: &Outcome) -> Op
             (*length == u64::from(content.length) && *crc == content.crc()).then_some(())?;
             next.apply(operation).ok()?;
         }
-        (Operation::DeleteSeen { path }, Outcome::Took { length, crc }) => {
+        (Operation::DeleteSeen { path }, Outcome::DeletedIfMatched { length, crc }) => {
             let Ok(Node::File(seen)) = tree.look_up(path) else { return None };
             (*length == u64::from(seen.length) && *crc == seen.crc()).then_some(())?;
             next.apply(operation).ok()?;
@@ -291,7 +291,7 @@ mod tests {
         model.learn(&get("/f"), &read(1)).unwrap();
         model.learn(&get("/f"), &read(2)).unwrap();
         assert!(model.clone().learn(&get("/f"), &read(1)).is_err());
-        assert!(!model.is_crowded());
+        assert!(!model.is_at_pending_limit());
     }
 
     #[test]

@@ -253,7 +253,7 @@ pub enum Outcome {
         crc: u32,
     },
     /// A conditional delete removed the file with this length and checksum.
-    Took {
+    DeletedIfMatched {
         length: u64,
         /// CRC32 of its contents.
         crc: u32,
@@ -261,7 +261,7 @@ pub enum Outcome {
     /// The offset of each record of a session, or `None` if its outcome is unknown.
     Appended(Vec<Option<u64>>),
     /// Like `Appended`, for a session that had exclusive access from this length on.
-    AppendedAlone(u64, Vec<Option<u64>>),
+    AppendedExclusively(u64, Vec<Option<u64>>),
     /// A shared log file was read.
     Log {
         /// The length that `stat` returned before the file was opened.
@@ -300,10 +300,10 @@ impl Outcome {
         match self {
             Outcome::Done => "done".to_owned(),
             Outcome::Stored { length, crc } => format!("stored {length} bytes, crc {crc:08x}"),
-            Outcome::Took { length, crc } => format!("deleted {length} bytes, crc {crc:08x}"),
+            Outcome::DeletedIfMatched { length, crc } => format!("deleted {length} bytes, crc {crc:08x}"),
             Outcome::Read { content: Some(content), .. } => format!("read {}", content.brief()),
             Outcome::Read { length, crc, .. } => format!("read {length} bytes, crc {crc:08x}"),
-            Outcome::Appended(offsets) | Outcome::AppendedAlone(_, offsets) => {
+            Outcome::Appended(offsets) | Outcome::AppendedExclusively(_, offsets) => {
                 format!("{} of {} records acknowledged", offsets.iter().flatten().count(), offsets.len())
             }
             Outcome::Log { stat, bytes } => format!("{} bytes of a log of {stat}", bytes.len()),

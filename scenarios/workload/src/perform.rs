@@ -231,7 +231,7 @@ async fn delete_seen(client: &impl Caller, path: &str) -> Outcome {
         };
         match &answers[..] {
             [Deletion::NotThere, Deletion::Trashed(_)] => {
-                return Outcome::Took { length: seen.length, crc };
+                return Outcome::DeletedIfMatched { length: seen.length, crc };
             }
             [Deletion::NotThere, answer] => match answer.clone().at(path) {
                 Err(error @ MasterError::Changed(_)) => last = error,
@@ -342,13 +342,13 @@ async fn put_edited(client: &impl Caller, file: NewFile<'_>) -> Outcome {
         Err(error) => changing(error),
     };
     // Compact the overwritten bytes. That must not change any file; the amount reclaimed is not checked.
-    let _ = clean(client, DEAD_PERCENT, u64::MAX, keeps_moved(content.number)).await;
+    let _ = clean(client, DEAD_PERCENT, u64::MAX, retains_compacted_chunks(content.number)).await;
     outcome
 }
 
 /// Returns whether the compaction after storing this content keeps the old chunks that backups of the master
 /// need.
-pub fn keeps_moved(number: u32) -> bool {
+pub fn retains_compacted_chunks(number: u32) -> bool {
     number % 16 < 8
 }
 

@@ -85,7 +85,7 @@ impl Violations {
     }
 
     /// Ignores all other checkers from now on.
-    pub fn heed_only(&self, checkers: &'static [&'static str]) {
+    pub fn restrict_to_checker(&self, checkers: &'static [&'static str]) {
         self.lock().heeded = Some(checkers);
     }
 

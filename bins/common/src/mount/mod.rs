@@ -41,7 +41,7 @@ fn clear(at: &Path) -> Result<()> {
         return Ok(());
     }
     match std::fs::metadata(at) {
-        Err(error) if Errno::from_io_error(&error) == Some(Errno::NOTCONN) => take_down(at, true),
+        Err(error) if Errno::from_io_error(&error) == Some(Errno::NOTCONN) => unmount_with_fallback(at, true),
         _ => {
             let text =
                 format!("{} has a cluster mounted already; unmount it with `cairn umount`", at.display());
@@ -51,7 +51,7 @@ fn clear(at: &Path) -> Result<()> {
 }
 
 /// Unmounts, through `fusermount` if this user may not do so directly. With `lazy`, it detaches a mount that is in use.
-pub fn take_down(at: &Path, lazy: bool) -> Result<()> {
+pub fn unmount_with_fallback(at: &Path, lazy: bool) -> Result<()> {
     let flags = if lazy { UnmountFlags::DETACH } else { UnmountFlags::empty() };
     let busy = || {
         let text = format!(

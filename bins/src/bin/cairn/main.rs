@@ -121,7 +121,7 @@ async fn perform(global: Global, mut command: Command) -> Result<()> {
         Command::Join(args) => {
             return interrupt::dropped(members::join(out, args, global.identity.as_deref())).await;
         }
-        Command::Invite(ref mut args) => args.take_groups(&global.groups),
+        Command::Invite(ref mut args) => args.apply_groups_option(&global.groups),
         Command::Umount(args) => return mount::umount(out, &args),
         Command::Bench(args) => return interrupt::dropped(cairn_tools::run_bench(out, args)).await,
         Command::Chaos(args) => {

@@ -17,8 +17,8 @@ use runtime_real::status::usable;
 use serde_json::json;
 
 use super::{Measurement, READ_ROUNDS, blocking, connect, finish, median, read_all, report, store};
-use crate::secure::Entry;
 use crate::processes::Daemon;
+use crate::secure::Entry;
 
 /// Enough for the code 4+2.
 const SERVERS: u16 = 7;

@@ -15,8 +15,8 @@ use serde_json::json;
 use super::cold::until;
 use super::work::PATTERN;
 use super::{Measurement, READ_ROUNDS, finish, median, report, store};
-use crate::secure::{self, Entry, SecureBootstrap};
 use crate::processes::Daemon;
+use crate::secure::{self, Entry, SecureBootstrap};
 
 /// Enough for the code 4+2.
 const SERVERS: u16 = 7;

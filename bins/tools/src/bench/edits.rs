@@ -11,7 +11,7 @@ use cairn_core::rng::Rng;
 use runtime_real::client::{Cluster, File};
 
 use super::appends::percentile;
-use super::{Measurement, READ_ROUNDS, SMALL, blocking, baseline, log_baseline, median, read_all, store};
+use super::{Measurement, READ_ROUNDS, SMALL, baseline, blocking, log_baseline, median, read_all, store};
 
 /// Maximum file length. The number of extents matters here, not the size.
 const MAX_FILE_BYTES: u64 = 64 << 20;

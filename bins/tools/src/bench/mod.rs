@@ -31,8 +31,8 @@ use serde_json::{Value, json};
 
 use self::work::{read_all, store};
 use crate::args::{BenchArgs, BenchOf};
-use crate::secure::{self, Entry, SecureBootstrap};
 use crate::processes::{Daemon, peak_memory};
+use crate::secure::{self, Entry, SecureBootstrap};
 
 /// Number of chunkservers in the temporary cluster.
 const SERVERS: u16 = 3;

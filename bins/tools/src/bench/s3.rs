@@ -20,8 +20,8 @@ use tokio::net::TcpStream;
 
 use super::work::{Times, get, pieces, store};
 use super::{Measurement, SMALL};
-use crate::secure::Entry;
 use crate::processes::Daemon;
+use crate::secure::Entry;
 
 /// Number of rounds with the large file. Odd, because medians are reported.
 const ROUNDS: usize = 5;

@@ -35,7 +35,7 @@ const WORK: [Work; 3] = [Work::Append, Work::Put, Work::Get];
 const LOG: &str = "/slow-log";
 const FILES: &str = "/slow-files";
 /// Number of small files that are created in advance for the read workload.
-const TO_READ: u32 = 64;
+const PRECREATED_FILES: u32 = 64;
 
 #[derive(Clone, Copy)]
 enum Work {
@@ -53,7 +53,7 @@ pub(super) async fn measure(
     let open = storage.apply_to_log(cluster.append(LOG)).durability(Durability::Sync);
     let user = User { cluster, appender: open.await?, storage, count };
     cluster.mkdir(FILES, true, 0o755).await?;
-    for number in 0..TO_READ {
+    for number in 0..PRECREATED_FILES {
         user.put(&format!("{FILES}/{number}")).await?;
     }
     let healthy = user.all(TIMEOUT).await?;
@@ -104,7 +104,9 @@ impl User<'_> {
                 match work {
                     Work::Append => drop(self.appender.append(record()).await?),
                     Work::Put => self.put(&format!("{FILES}/new")).await?,
-                    Work::Get => drop(get(self.cluster, &format!("{FILES}/{}", number % TO_READ)).await?),
+                    Work::Get => {
+                        drop(get(self.cluster, &format!("{FILES}/{}", number % PRECREATED_FILES)).await?)
+                    }
                 }
                 times.push(started.elapsed());
             }

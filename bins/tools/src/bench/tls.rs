@@ -10,8 +10,8 @@ use super::mount::{Mount, Tree};
 use super::work::{Times, get, store};
 use super::{Measurement, SMALL, appends, compare, connect, edits, small_files, start};
 use crate::args::BenchArgs;
-use crate::secure::Entry;
 use crate::processes::Daemon;
+use crate::secure::Entry;
 
 /// Number of rounds with the large file. Odd, because medians are reported.
 const ROUNDS: usize = 5;

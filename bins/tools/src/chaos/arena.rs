@@ -11,7 +11,7 @@ use rustix::mount::{MountFlags, UnmountFlags, mount, unmount};
 use serde_json::json;
 use tempfile::TempDir;
 
-use super::participant::Party;
+use super::participant::Participant;
 use super::volume::Volume;
 
 /// Name of the small file system that the `full-disk` fault fills.
@@ -77,8 +77,9 @@ impl RunDir {
 
     /// Mounts a small file system as the disk of each chunkserver.
     pub(super) fn mount_small_disks(&mut self, servers: u16) -> IoResult<()> {
-        (0..usize::from(servers))
-            .try_for_each(|server| self.mount(&Party::Server(server).to_string(), FILL_UP_SIZE).map(drop))
+        (0..usize::from(servers)).try_for_each(|server| {
+            self.mount(&Participant::Server(server).to_string(), FILL_UP_SIZE).map(drop)
+        })
     }
 
     /// Mounts a directory for the bind mounts of network namespaces.

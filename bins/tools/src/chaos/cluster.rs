@@ -12,11 +12,11 @@ use workload::checker::health;
 
 use super::arena::{RunDir, clear, copy};
 use super::network::Network;
-use super::participant::Party;
-use super::volume::Volume;
+use super::participant::Participant;
 use super::transport::Transport;
-use crate::secure::{self, Entry, SecureBootstrap};
+use super::volume::Volume;
 use crate::processes::Daemon;
+use crate::secure::{self, Entry, SecureBootstrap};
 
 /// A new cluster must be serving within this time.
 const START_TIMEOUT: Duration = Duration::from_secs(60);
@@ -66,17 +66,17 @@ impl Processes {
         let (master_config, server_config) = arena.configure(undelete_ms, log_bytes)?;
         let mut network = Network::new(wires, seed);
         let mut masters_at = Vec::new();
-        for party in (0..usize::from(masters)).map(Party::Master) {
+        for party in (0..usize::from(masters)).map(Participant::Master) {
             masters_at.push(network.open(party).await?.to_string());
         }
         let master_address = masters_at.join(",");
         let mut group = Vec::new();
         let spare_address = match masters {
             1 => None,
-            _ => Some(network.open(Party::Master(masters_at.len())).await?.to_string()),
+            _ => Some(network.open(Participant::Master(masters_at.len())).await?.to_string()),
         };
         for (index, address) in masters_at.iter().chain(&spare_address).enumerate() {
-            let party = Party::Master(index);
+            let party = Participant::Master(index);
             let log = disks.get(index).map_or(arena.dir().join(party.to_string()), |disk| disk.join("log"));
             std::fs::create_dir_all(&log)?;
             let daemon = Daemon::master(arena.dir(), &party.to_string(), Some(&master_config))?
@@ -93,7 +93,7 @@ impl Processes {
         group[0].daemon.add_flag(NEW_CLUSTER);
         let mut servers = Vec::new();
         for index in 1..=count {
-            let party = Party::Server(usize::from(index) - 1);
+            let party = Participant::Server(usize::from(index) - 1);
             let address = network.open(party).await?.to_string();
             let daemon = Daemon::chunkserver(arena.dir(), index, &master_address, Some(&server_config))?;
             let volume = arena.volume(&daemon.name, small.filter(|_| index == count))?;
@@ -106,7 +106,7 @@ impl Processes {
         let entry = Entry::open(masters_at.clone());
         let mut cluster = Processes { network, masters: group, spare, servers, entry };
         for party in cluster.parties() {
-            if let (Some(founded), Party::Server(0)) = (&founded, party) {
+            if let (Some(founded), Participant::Server(0)) = (&founded, party) {
                 cluster.enroll(founded, masters_at.clone()).await?;
             }
             cluster.up(party).await?;
@@ -166,20 +166,20 @@ impl Processes {
     }
 
     /// Returns the current leader. It does not wait for an election, which would delay pending restarts.
-    pub(super) async fn leader(&self) -> Option<Party> {
+    pub(super) async fn leader(&self) -> Option<Participant> {
         let client = self.client();
         let status = tokio::time::timeout(LEADER_QUERY_TIMEOUT, client.status()).await.ok()?.ok()?;
         self.leader_in(&status)
     }
 
-    fn leader_in(&self, status: &ClusterStatus) -> Option<Party> {
+    fn leader_in(&self, status: &ClusterStatus) -> Option<Participant> {
         let leader = status.masters.iter().find(|master| master.leads)?;
-        self.masters.iter().position(|master| *master.address == *leader.address.0).map(Party::Master)
+        self.masters.iter().position(|master| *master.address == *leader.address.0).map(Participant::Master)
     }
 
     /// Waits until all masters except `lost`, which is down, have every change acknowledged so far, so that
     /// no change is only on its disk. Returns the leader, or `None` on timeout.
-    pub(super) async fn wait_caught_up_except(&self, lost: usize) -> Option<Party> {
+    pub(super) async fn wait_caught_up_except(&self, lost: usize) -> Option<Participant> {
         // Reuse one client: a new one would try the dead master first each time.
         let client = self.client();
         let lost = &self.masters[lost].address;
@@ -215,9 +215,9 @@ impl Processes {
     }
 
     /// Returns all daemons.
-    pub(super) fn parties(&self) -> Vec<Party> {
-        let masters = (0..self.masters.len()).map(Party::Master);
-        masters.chain((0..self.servers.len()).map(Party::Server)).collect()
+    pub(super) fn parties(&self) -> Vec<Participant> {
+        let masters = (0..self.masters.len()).map(Participant::Master);
+        masters.chain((0..self.servers.len()).map(Participant::Server)).collect()
     }
 
     /// Returns the advertised address and the backing directory of each chunkserver, in order.
@@ -234,25 +234,25 @@ impl Processes {
         &mut self.servers[server].volume
     }
 
-    fn daemon(&mut self, party: Party) -> &mut Daemon {
+    fn daemon(&mut self, party: Participant) -> &mut Daemon {
         match party {
-            Party::Server(index) => &mut self.servers[index].daemon,
-            Party::Master(index) => match &mut self.spare {
+            Participant::Server(index) => &mut self.servers[index].daemon,
+            Participant::Master(index) => match &mut self.spare {
                 Some(spare) if index == self.masters.len() => &mut spare.daemon,
                 _ => &mut self.masters[index].daemon,
             },
-            Party::Users => &mut self.masters[0].daemon,
+            Participant::Users => &mut self.masters[0].daemon,
         }
     }
 
     /// Kills a daemon with SIGKILL.
-    pub(super) async fn down(&mut self, party: Party) -> Result<()> {
+    pub(super) async fn down(&mut self, party: Participant) -> Result<()> {
         self.network.locate(party, None);
         self.daemon(party).kill().await
     }
 
     /// Starts a daemon unless it is running.
-    pub(super) async fn up(&mut self, party: Party) -> Result<()> {
+    pub(super) async fn up(&mut self, party: Participant) -> Result<()> {
         let daemon = self.daemon(party);
         if !daemon.is_running() {
             daemon.start().await?;
@@ -270,15 +270,15 @@ impl Processes {
         clear(disk)?;
         self.while_stopped(master, || copy(self.log_of(master), disk)).await??;
         if hangs {
-            self.signal(Party::Master(master), Signal::STOP)?;
+            self.signal(Participant::Master(master), Signal::STOP)?;
         }
-        self.up(Party::Master(self.masters.len())).await
+        self.up(Participant::Master(self.masters.len())).await
     }
 
     /// Shuts down the cloned master after the faults are healed. If it has replaced the original, its disk is
     /// moved to the original's machine. Returns whether that happened.
     pub(super) async fn stop_clone(&mut self, master: usize) -> Result<bool> {
-        let (party, spare) = (Party::Master(master), Party::Master(self.masters.len()));
+        let (party, spare) = (Participant::Master(master), Participant::Master(self.masters.len()));
         let at = self.spare.as_ref().context("there is no spare machine for the cloned master")?;
         let (there, disk) = (at.address.clone(), at.log.clone());
         let here = self.masters[master].address.clone();
@@ -310,25 +310,25 @@ impl Processes {
     }
 
     /// Sends a signal, such as SIGSTOP or SIGCONT, to a daemon.
-    pub(super) fn signal(&mut self, party: Party, signal: Signal) -> Result<()> {
+    pub(super) fn signal(&mut self, party: Participant, signal: Signal) -> Result<()> {
         self.daemon(party).signal(signal)
     }
 
     /// Returns the daemons that have exited, except those that are `expected` to be down.
-    pub(super) fn exited(&mut self, expected: &[Party]) -> Vec<Party> {
+    pub(super) fn exited(&mut self, expected: &[Participant]) -> Vec<Participant> {
         let mut parties = self.parties();
         parties.retain(|party| !expected.contains(party) && !self.daemon(*party).is_running());
         parties
     }
 
     /// Returns whether a chunkserver exited because it found no usable volume at startup.
-    pub(super) fn found_no_disk(&mut self, party: Party) -> Result<bool> {
+    pub(super) fn found_no_disk(&mut self, party: Participant) -> Result<bool> {
         Ok(self.daemon(party).last_log_line()?.starts_with("cairn: none of the volumes can be used"))
     }
 
     /// Kills all daemons with SIGKILL, whatever their state.
     pub(super) async fn kill_all(&mut self) -> Result<()> {
-        let spare = self.spare.as_ref().map(|_| Party::Master(self.masters.len()));
+        let spare = self.spare.as_ref().map(|_| Participant::Master(self.masters.len()));
         for party in self.parties().into_iter().chain(spare) {
             self.down(party).await?;
         }

@@ -16,7 +16,7 @@ use cairn_core::master::{check_segment, identity, read_record, segment_index};
 use workload::violation::Violations;
 
 use super::cluster::Processes;
-use super::participant::Party;
+use super::participant::Participant;
 
 /// The checker name for violations.
 const NAME: &str = "histories";
@@ -127,7 +127,7 @@ fn compare(all: &[History]) -> Result<u64, String> {
     let last = all.iter().map(History::last).min().unwrap_or_default();
     let first = all.first().ok_or("there is no master")?;
     for (master, other) in all.iter().enumerate().skip(1) {
-        let names = format!("{} and {}", Party::Master(0), Party::Master(master));
+        let names = format!("{} and {}", Participant::Master(0), Participant::Master(master));
         if let Some(index) = first.records.iter().find_map(|(index, record)| {
             other.records.get(index).is_some_and(|there| there != record && *index <= last).then_some(index)
         }) {

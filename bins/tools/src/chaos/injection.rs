@@ -9,7 +9,7 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, bail};
 use cairn_core::rng::Rng;
-use runtime_real::daemon::{AUTHORITY, IDENTITY};
+use runtime_real::daemon::{CA_FILE, IDENTITY};
 use rustix::process::Signal;
 use tokio::sync::Notify;
 use tokio::task::JoinSet;
@@ -20,7 +20,7 @@ use super::copies::Copies;
 use super::damage;
 use super::log::Log;
 use super::network::NetworkFault;
-use super::participant::Party;
+use super::participant::Participant;
 use super::plan::{Fault, Injection};
 
 /// Interval between checks for daemons that have exited unexpectedly.
@@ -38,7 +38,7 @@ const THROTTLE_MS: [u64; 2] = [400, 40];
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Undo {
     Nothing,
-    Start(Party),
+    Start(Participant),
     /// Starts a master on a copy of its disk of this age, if there is one.
     StartOld {
         master: usize,
@@ -49,17 +49,17 @@ enum Undo {
     SwapOld {
         master: usize,
         age: Duration,
-        leader: Party,
-        behind: Party,
+        leader: Participant,
+        behind: Participant,
     },
     /// Starts a master and throttles it for this long.
     StartThrottled(usize, Duration),
     /// Switches a throttled master, which is running if the flag is set, to its other phase. From the given
     /// time on it runs normally.
     Turn(usize, bool, Instant),
-    Continue(Party),
+    Continue(Participant),
     /// Reconnects a vanished machine and resumes its process.
-    ComeBack(Party, u64),
+    ReviveMachine(Participant, u64),
     FreeLog(usize),
     EndNetworkFault(u64),
     FreeDisk(usize),
@@ -136,7 +136,7 @@ impl Injector {
             } else {
                 self.copy_disks(cluster).await?;
                 let expected =
-                    [self.down(), self.cloned_master.map(Party::Master).into_iter().collect()].concat();
+                    [self.down(), self.cloned_master.map(Participant::Master).into_iter().collect()].concat();
                 for party in cluster.exited(&expected) {
                     // A chunkserver may exit if its disk was unmounted while it was starting.
                     if !self.lacks_disk(party) || !cluster.found_no_disk(party)? {
@@ -159,9 +159,9 @@ impl Injector {
             let at_once = match undo {
                 Undo::SwapOld { behind, .. } => Undo::Continue(behind),
                 Undo::StartOld { master, .. } | Undo::StartThrottled(master, _) => {
-                    Undo::Start(Party::Master(master))
+                    Undo::Start(Participant::Master(master))
                 }
-                Undo::Turn(master, ..) => Undo::Continue(Party::Master(master)),
+                Undo::Turn(master, ..) => Undo::Continue(Participant::Master(master)),
                 undo => undo,
             };
             self.undo(cluster, at_once, log).await?;
@@ -169,15 +169,15 @@ impl Injector {
         cluster.network.heal().await?;
         let Some(master) = self.cloned_master.take() else { return Ok(()) };
         let counts = if cluster.stop_clone(master).await? { "the clone" } else { "the original" };
-        log.note(&format!("    {} was cloned; {counts} is the voter", Party::Master(master)))
+        log.note(&format!("    {} was cloned; {counts} is the voter", Participant::Master(master)))
     }
 
     /// Returns the chunkservers that have read a corrupt journal since the last call but kept their volume
     /// id, which violates invariant 31.
-    pub(super) fn undetected_corruption(&mut self, cluster: &Processes) -> Vec<Party> {
+    pub(super) fn undetected_corruption(&mut self, cluster: &Processes) -> Vec<Participant> {
         let corrupted = std::mem::take(&mut self.corrupted).into_iter();
         let same = corrupted.filter(|(server, id)| damage::volume_id(&cluster.disk(*server)) == *id);
-        same.map(|(server, _)| Party::Server(server)).collect()
+        same.map(|(server, _)| Participant::Server(server)).collect()
     }
 
     /// Returns the chunkservers that may permanently retain files that their corrupt journals no longer
@@ -187,10 +187,12 @@ impl Injector {
     }
 
     /// Returns the daemons that are down because of a fault.
-    fn down(&self) -> Vec<Party> {
+    fn down(&self) -> Vec<Participant> {
         let down = self.active.iter().filter_map(|(_, undo)| match undo {
             Undo::Start(party) => Some(*party),
-            Undo::StartOld { master, .. } | Undo::StartThrottled(master, _) => Some(Party::Master(*master)),
+            Undo::StartOld { master, .. } | Undo::StartThrottled(master, _) => {
+                Some(Participant::Master(*master))
+            }
             _ => None,
         });
         down.collect()
@@ -198,18 +200,18 @@ impl Injector {
 
     /// Returns the masters that are down or stopped because of a fault. A throttled master counts as
     /// available.
-    fn held_masters(&self) -> Vec<Party> {
+    fn held_masters(&self) -> Vec<Participant> {
         let held = self.active.iter().filter_map(|(_, undo)| match undo {
-            Undo::Continue(party) | Undo::ComeBack(party, _) | Undo::SwapOld { behind: party, .. } => {
+            Undo::Continue(party) | Undo::ReviveMachine(party, _) | Undo::SwapOld { behind: party, .. } => {
                 Some(*party)
             }
             _ => None,
         });
-        held.chain(self.down()).filter(|party| matches!(party, Party::Master(_))).collect()
+        held.chain(self.down()).filter(|party| matches!(party, Participant::Master(_))).collect()
     }
 
     /// Returns the leader if all masters are available. Otherwise losing it could cost the majority.
-    async fn leader(&self, cluster: &Processes, log: &mut Log) -> Result<Option<Party>> {
+    async fn leader(&self, cluster: &Processes, log: &mut Log) -> Result<Option<Participant>> {
         let leader = if self.held_masters().is_empty() { cluster.leader().await } else { None };
         if leader.is_none() {
             log.note("    skipped: there is no leader, or a master is already unavailable")?;
@@ -256,7 +258,7 @@ impl Injector {
             self.active.iter().any(|(_, undo)| matches!(undo, Undo::Turn(slow, ..) if *slow == master))
         };
         let free: Vec<usize> = (0..cluster.masters())
-            .filter(|master| !held.contains(&Party::Master(*master)) && !slow(*master))
+            .filter(|master| !held.contains(&Participant::Master(*master)) && !slow(*master))
             .collect();
         match &mut self.copies {
             Some(copies) => copies.take(cluster, &free).await,
@@ -278,7 +280,7 @@ impl Injector {
             (Some(copies), Some(_)) => copies.roll_back(master, cluster.log_of(master), age)?,
             _ => None,
         };
-        let name = Party::Master(master);
+        let name = Participant::Master(master);
         let disk = match (back, leader) {
             (Some(back), _) => format!("a copy that is {:.1} s old", back.as_secs_f64()),
             (None, Some(_)) => "its own disk: there is no copy of it yet".to_owned(),
@@ -291,19 +293,27 @@ impl Injector {
     /// Stops a third master, so that it misses what the leader and `master` commit from now on. Returns the
     /// leader and that master, or `None` if there is no leader, `master` is the leader, or a master is
     /// unavailable.
-    async fn leave_behind(&self, cluster: &mut Processes, master: usize) -> Result<Option<(Party, Party)>> {
+    async fn leave_behind(
+        &self,
+        cluster: &mut Processes,
+        master: usize,
+    ) -> Result<Option<(Participant, Participant)>> {
         let leader = if self.held_masters().is_empty() { cluster.leader().await } else { None };
-        let Some(leader) = leader.filter(|leader| *leader != Party::Master(master)) else { return Ok(None) };
-        let is_third = |party: &Party| *party != leader && *party != Party::Master(master);
-        let Some(behind) = (0..cluster.masters()).map(Party::Master).find(is_third) else { return Ok(None) };
+        let Some(leader) = leader.filter(|leader| *leader != Participant::Master(master)) else {
+            return Ok(None);
+        };
+        let is_third = |party: &Participant| *party != leader && *party != Participant::Master(master);
+        let Some(behind) = (0..cluster.masters()).map(Participant::Master).find(is_third) else {
+            return Ok(None);
+        };
         cluster.signal(behind, Signal::STOP)?;
         Ok(Some((leader, behind)))
     }
 
-    fn lacks_disk(&self, party: Party) -> bool {
+    fn lacks_disk(&self, party: Participant) -> bool {
         self.active
             .iter()
-            .any(|(_, undo)| matches!(undo, Undo::Mount(server) if Party::Server(*server) == party))
+            .any(|(_, undo)| matches!(undo, Undo::Mount(server) if Participant::Server(*server) == party))
     }
 
     async fn injection(
@@ -326,14 +336,14 @@ impl Injector {
             Fault::Vanish => {
                 let Some(leader) = self.leader(cluster, log).await? else { return Ok(Undo::Nothing) };
                 let vanish = async |cluster: &mut Processes| {
-                    let others = cluster.parties().into_iter().chain([Party::Users]);
+                    let others = cluster.parties().into_iter().chain([Participant::Users]);
                     let others = others.filter(|party| *party != leader).collect();
                     let cut = NetworkFault::Cut { some: vec![leader], others, one_way: false };
                     let number = cluster.network.begin(cut).await?;
                     cluster.signal(leader, Signal::STOP)?;
                     anyhow::Ok(number)
                 };
-                return Ok(Undo::ComeBack(leader, self.lose_leader(cluster, true, vanish).await?));
+                return Ok(Undo::ReviveMachine(leader, self.lose_leader(cluster, true, vanish).await?));
             }
             Fault::Unreached(by) => {
                 let Some(leader) = self.leader(cluster, log).await? else { return Ok(Undo::Nothing) };
@@ -350,32 +360,32 @@ impl Injector {
                     log.note(&format!("    {leader} is the leader, and {behind} is stopped"))?;
                     return Ok(Undo::SwapOld { master, age, leader, behind });
                 }
-                cluster.down(Party::Master(master)).await?;
+                cluster.down(Participant::Master(master)).await?;
                 return Ok(Undo::StartOld { master, age });
             }
             Fault::CopiedDisk { master, hangs } => {
                 if *hangs {
-                    self.active.push((Instant::now() + *lasts, Undo::Continue(Party::Master(*master))));
+                    self.active.push((Instant::now() + *lasts, Undo::Continue(Participant::Master(*master))));
                 }
                 cluster.start_clone(*master, *hangs).await?;
                 self.cloned_master = Some(*master);
             }
             Fault::SlowCopy(master) => {
-                cluster.down(Party::Master(*master)).await?;
+                cluster.down(Participant::Master(*master)).await?;
                 return Ok(Undo::StartThrottled(*master, *lasts));
             }
             Fault::FullLog => {
                 let is_full = self.active.iter().any(|(_, undo)| matches!(undo, Undo::FreeLog(_)));
                 let leader = if is_full { None } else { self.leader(cluster, log).await? };
-                let Some(Party::Master(leader)) = leader else { return Ok(Undo::Nothing) };
+                let Some(Participant::Master(leader)) = leader else { return Ok(Undo::Nothing) };
                 let disk = self.disks.get(leader).context("the master has no small disk")?;
                 tokio::task::block_in_place(|| damage::fill(disk))?;
                 return Ok(Undo::FreeLog(leader));
             }
             Fault::WipeMaster(master) => {
-                cluster.down(Party::Master(*master)).await?;
+                cluster.down(Participant::Master(*master)).await?;
                 replace_disk(cluster.log_of(*master))?;
-                return Ok(Undo::Start(Party::Master(*master)));
+                return Ok(Undo::Start(Participant::Master(*master)));
             }
             Fault::Pause(party) => {
                 cluster.signal(*party, Signal::STOP)?;
@@ -388,16 +398,16 @@ impl Injector {
                 return Ok(Undo::FreeDisk(*server));
             }
             Fault::Wipe(server) => {
-                cluster.down(Party::Server(*server)).await?;
+                cluster.down(Participant::Server(*server)).await?;
                 replace_disk(&cluster.disk(*server))?;
-                return Ok(Undo::Start(Party::Server(*server)));
+                return Ok(Undo::Start(Participant::Server(*server)));
             }
             Fault::Unmount(server) => {
                 cluster.volume(*server).take_away()?;
                 return Ok(Undo::Mount(*server));
             }
             Fault::FlipJournal(server) => {
-                cluster.down(Party::Server(*server)).await?;
+                cluster.down(Participant::Server(*server)).await?;
                 let disk = cluster.disk(*server);
                 let flipped = tokio::task::block_in_place(|| damage::flip_journal(&disk, &mut self.rng))?;
                 if flipped.is_some() {
@@ -405,7 +415,7 @@ impl Injector {
                     self.keepers.insert(*server);
                 }
                 tell(flipped.as_slice(), log)?;
-                return Ok(Undo::Start(Party::Server(*server)));
+                return Ok(Undo::Start(Participant::Server(*server)));
             }
             Fault::Flip { server, bits } => {
                 tell(&damage::flip(&cluster.disk(*server), *bits, &mut self.rng)?, log)?;
@@ -431,7 +441,7 @@ impl Injector {
             Undo::Start(party) => cluster.up(party).await?,
             Undo::StartOld { master, age } => self.start_old(cluster, (master, age), log).await?,
             Undo::SwapOld { master, age, leader, behind } => {
-                let name = Party::Master(master);
+                let name = Participant::Master(master);
                 // The changes acknowledged meanwhile remain on the leader's disk.
                 cluster.signal(leader, Signal::STOP)?;
                 self.active.push((Instant::now() + FROZEN, Undo::Continue(leader)));
@@ -448,14 +458,15 @@ impl Injector {
                 cluster.up(name).await?;
             }
             Undo::StartThrottled(master, lasts) => {
-                cluster.up(Party::Master(master)).await?;
+                cluster.up(Participant::Master(master)).await?;
                 let now = Instant::now();
                 self.active.push((now, Undo::Turn(master, true, now + lasts)));
             }
             Undo::Turn(master, runs, until) => {
                 // Switch between running and stopped.
                 let stands = runs && Instant::now() < until;
-                cluster.signal(Party::Master(master), if stands { Signal::STOP } else { Signal::CONT })?;
+                cluster
+                    .signal(Participant::Master(master), if stands { Signal::STOP } else { Signal::CONT })?;
                 if Instant::now() < until {
                     let pause =
                         Duration::from_millis(1 + self.turns.below(THROTTLE_MS[usize::from(!stands)]));
@@ -463,7 +474,7 @@ impl Injector {
                 }
             }
             Undo::Continue(party) => cluster.signal(party, Signal::CONT)?,
-            Undo::ComeBack(party, cut) => {
+            Undo::ReviveMachine(party, cut) => {
                 cluster.signal(party, Signal::CONT)?;
                 cluster.network.end(cut).await?;
             }
@@ -473,7 +484,7 @@ impl Injector {
             Undo::EndNetworkFault(number) => cluster.network.end(number).await?,
             Undo::Mount(server) => {
                 let strange = cluster.volume(server).put_back()?;
-                let party = Party::Server(server);
+                let party = Participant::Server(server);
                 if let Some(path) = strange.first() {
                     bail!("{party} wrote {} while its disk was unmounted", path.display());
                 }
@@ -486,8 +497,8 @@ impl Injector {
                     damage::free(small)?;
                 }
                 // A volume that had an error stays out of service until its server is restarted.
-                cluster.down(Party::Server(server)).await?;
-                cluster.up(Party::Server(server)).await?;
+                cluster.down(Participant::Server(server)).await?;
+                cluster.up(Participant::Server(server)).await?;
             }
         }
         Ok(())
@@ -505,7 +516,7 @@ fn tell(flipped: &[String], log: &mut Log) -> Result<()> {
 /// Empties a directory except for the credentials of a secure cluster, which an operator would put on the new
 /// disk.
 fn replace_disk(directory: &Path) -> Result<()> {
-    let kept = [AUTHORITY, IDENTITY].map(|name| directory.join(name));
+    let kept = [CA_FILE, IDENTITY].map(|name| directory.join(name));
     let kept: Vec<_> = kept.into_iter().filter_map(|file| Some((std::fs::read(&file).ok()?, file))).collect();
     clear(directory)?;
     for (bytes, file) in kept {

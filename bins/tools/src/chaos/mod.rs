@@ -10,19 +10,19 @@ mod check;
 mod cluster;
 mod copies;
 mod damage;
-mod namespaces;
-mod stripes;
 mod histories;
 mod injection;
 mod log;
+mod namespaces;
 mod network;
 mod participant;
 mod plan;
 mod report;
 mod sockets;
+mod stripes;
 mod switch;
-mod volume;
 mod transport;
+mod volume;
 mod workloads;
 
 use std::path::PathBuf;
@@ -39,11 +39,11 @@ use workload::violation::Violations;
 use self::arena::RunDir;
 use self::cluster::Processes;
 use self::copies::Copies;
-use self::namespaces::Isolation;
-pub(crate) use self::namespaces::{NetworkArg, Reentry};
 use self::injection::Injector;
 use self::log::Log;
-use self::participant::Party;
+use self::namespaces::Isolation;
+pub(crate) use self::namespaces::{NetworkArg, Reentry};
+use self::participant::Participant;
 pub(crate) use self::plan::Kind;
 use self::plan::RoundConfig;
 use self::report::Report;
@@ -52,8 +52,8 @@ use self::transport::Transport;
 use self::workloads::archive::ColdWorkload;
 use self::workloads::editors::{EDITORS, EditedFiles, Editors};
 use self::workloads::fill_up::FillWorkload;
-use self::workloads::shared_dir::{Record, SharedDirWorkload};
 use self::workloads::mounts::{Hosts, Work};
+use self::workloads::shared_dir::{Record, SharedDirWorkload};
 use self::workloads::team::Round;
 use self::workloads::users::{FileWorkload, USERS, User};
 use self::workloads::writers::{Logs, WRITERS, Writers};
@@ -62,11 +62,11 @@ use crate::args::ChaosArgs;
 /// Duration of fault injection in one round.
 const ROUND: Duration = Duration::from_secs(25);
 /// The files of a round are checked again for this many rounds, and then deleted.
-const ROUNDS_KEPT: usize = 2;
+const RETAINED_ROUNDS: usize = 2;
 /// A master writes a checkpoint after this many log bytes. The `slow-copy` fault uses the lower value, so
 /// that even a briefly absent master needs a checkpoint transfer.
 const LOG_BYTES: u64 = 256 * 1024;
-const LOG_BYTES_FEW: u64 = 16 * 1024;
+const SMALL_LOG_BYTES: u64 = 16 * 1024;
 /// Trash retention: either short enough that deleted files are freed during the faults, or longer than a
 /// round if users restore files.
 const UNDELETE: [Duration; 2] = [Duration::from_secs(2), Duration::from_secs(60)];
@@ -153,7 +153,7 @@ async fn run_cluster(
     left_out.iter().try_for_each(|line| log.say(line))?;
     let small = small(&kinds, arena, log)?;
     let disks = disks(&mut kinds, args.masters, arena, log)?;
-    let log_bytes = if kinds.contains(&Kind::SlowCopy) { LOG_BYTES_FEW } else { LOG_BYTES };
+    let log_bytes = if kinds.contains(&Kind::SlowCopy) { SMALL_LOG_BYTES } else { LOG_BYTES };
     let copies = kinds.contains(&Kind::OldDisk).then(|| Copies::new(arena.dir().join("copies")));
     let restores = Rng::stream(args.seed, "trash").chance(1, 2);
     let undelete = UNDELETE[usize::from(restores)];
@@ -202,10 +202,10 @@ async fn wires(enclosure: &Isolation, args: &ChaosArgs, arena: &mut RunDir) -> R
     if !enclosure.network {
         return Ok(Transport::Loopback);
     }
-    let mut parties = vec![Party::Users];
+    let mut parties = vec![Participant::Users];
     // Add a spare machine for the clone of a master.
-    parties.extend((0..usize::from(args.masters + u16::from(args.masters > 1))).map(Party::Master));
-    parties.extend((0..usize::from(args.chunkservers)).map(Party::Server));
+    parties.extend((0..usize::from(args.masters + u16::from(args.masters > 1))).map(Participant::Master));
+    parties.extend((0..usize::from(args.chunkservers)).map(Participant::Server));
     Ok(Transport::Switch(Switch::build(&arena.mount_names()?, parties).await?))
 }
 
@@ -228,7 +228,8 @@ fn disks(kinds: &mut Vec<Kind>, masters: u16, arena: &mut RunDir, log: &mut Log)
     if !kinds.contains(&Kind::FullLog) {
         return Ok(Vec::new());
     }
-    let mounted = (0..usize::from(masters)).map(|master| arena.mount_log(&Party::Master(master).to_string()));
+    let mounted =
+        (0..usize::from(masters)).map(|master| arena.mount_log(&Participant::Master(master).to_string()));
     match mounted.collect() {
         Ok(disks) => Ok(disks),
         Err(error) => {
@@ -279,7 +280,7 @@ impl ChaosRun<'_> {
                 None => self.round(cluster).await?,
             }
             self.settle(cluster).await?;
-            if self.users.len() > ROUNDS_KEPT * USERS {
+            if self.users.len() > RETAINED_ROUNDS * USERS {
                 self.delete(cluster, USERS).await;
             }
         }

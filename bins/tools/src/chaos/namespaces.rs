@@ -14,7 +14,7 @@ use cairn_common::exit::usage;
 use clap::{Args, ValueEnum};
 
 use super::arena::RunDir;
-use super::participant::Party;
+use super::participant::Participant;
 use super::switch::Switch;
 
 /// How network partitions are implemented.
@@ -128,9 +128,9 @@ async fn probe(enclosure: &Isolation) -> Result<()> {
     let mut arena = RunDir::new(None, enclosure.mounts)?;
     arena.mount_small()?;
     if enclosure.network {
-        let parties = vec![Party::Users, Party::Master(0)];
+        let parties = vec![Participant::Users, Participant::Master(0)];
         let switch = Switch::build(&arena.mount_names()?, parties).await?;
-        let cut = [(Party::Users, Party::Master(0))];
+        let cut = [(Participant::Users, Participant::Master(0))];
         switch.drop_packets(&cut, &[]).await?;
         switch.drop_packets(&[], &cut).await?;
     }

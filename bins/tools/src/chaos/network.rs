@@ -15,7 +15,7 @@ use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::watch;
 use tokio::task::JoinSet;
 
-use super::participant::Party;
+use super::participant::Participant;
 use super::transport::Transport;
 
 /// Maximum number of bytes forwarded at a time.
@@ -25,12 +25,12 @@ const PIECE_BYTES: usize = 64 * 1024;
 pub(super) enum NetworkFault {
     /// Blocks traffic from `some` to `others`, and back unless `one_way`. If a connection survives, its data
     /// arrives later: TCP retransmits it, or the proxy has held it.
-    Cut { some: Vec<Party>, others: Vec<Party>, one_way: bool },
+    Cut { some: Vec<Participant>, others: Vec<Participant>, one_way: bool },
     /// Delays all traffic to and from one party.
-    Slow(Party, Duration),
+    Slow(Participant, Duration),
     /// Flips a bit in one of every N buffers to or from this chunkserver. Connections to masters rely on TCP
     /// checksums and are exempt.
-    Garbled(Party, u64),
+    Garbled(Participant, u64),
 }
 
 /// The active faults, as the proxies see them.
@@ -38,14 +38,14 @@ pub(super) enum NetworkFault {
 struct ActiveFaults {
     active: BTreeMap<u64, NetworkFault>,
     /// The (sender, receiver) pairs that the proxies block.
-    cut: BTreeSet<(Party, Party)>,
+    cut: BTreeSet<(Participant, Participant)>,
     /// The number of resets for each pair of parties. An increment breaks all their connections.
-    breaks: BTreeMap<(Party, Party), u64>,
+    breaks: BTreeMap<(Participant, Participant), u64>,
 }
 
 impl ActiveFaults {
     /// Returns the blocked (sender, receiver) pairs.
-    fn cuts(&self) -> BTreeSet<(Party, Party)> {
+    fn cuts(&self) -> BTreeSet<(Participant, Participant)> {
         let mut cuts = BTreeSet::new();
         for trouble in self.active.values() {
             let NetworkFault::Cut { some, others, one_way } = trouble else { continue };
@@ -59,11 +59,11 @@ impl ActiveFaults {
         cuts
     }
 
-    fn is_cut(&self, from: Party, to: Party) -> bool {
+    fn is_cut(&self, from: Participant, to: Participant) -> bool {
         self.cut.contains(&(from, to))
     }
 
-    fn delay(&self, from: Party, to: Party) -> Duration {
+    fn delay(&self, from: Participant, to: Participant) -> Duration {
         let delays = self.active.values().filter_map(|trouble| match trouble {
             NetworkFault::Slow(party, delay) if *party == from || *party == to => Some(*delay),
             _ => None,
@@ -71,11 +71,11 @@ impl ActiveFaults {
         delays.max().unwrap_or_default()
     }
 
-    fn garbled(&self, from: Party, to: Party) -> Option<u64> {
+    fn garbled(&self, from: Participant, to: Participant) -> Option<u64> {
         self.active.values().find_map(|trouble| match trouble {
             NetworkFault::Garbled(party, of)
                 if (*party == from || *party == to)
-                    && ![from, to].iter().any(|party| matches!(party, Party::Master(_))) =>
+                    && ![from, to].iter().any(|party| matches!(party, Participant::Master(_))) =>
             {
                 Some(*of)
             }
@@ -83,7 +83,7 @@ impl ActiveFaults {
         })
     }
 
-    fn breaks(&self, a: Party, b: Party) -> u64 {
+    fn breaks(&self, a: Participant, b: Participant) -> u64 {
         self.breaks.get(&(a.min(b), a.max(b))).copied().unwrap_or(0)
     }
 }
@@ -91,8 +91,8 @@ impl ActiveFaults {
 /// The current address and process id of each party.
 #[derive(Debug, Default)]
 struct Directory {
-    addresses: BTreeMap<Party, SocketAddr>,
-    processes: BTreeMap<Party, u32>,
+    addresses: BTreeMap<Participant, SocketAddr>,
+    processes: BTreeMap<Participant, u32>,
 }
 
 /// The proxies. Dropping this stops them and closes every connection.
@@ -101,7 +101,7 @@ pub(super) struct Network {
     wires: Arc<Transport>,
     faults: watch::Sender<ActiveFaults>,
     /// The (sender, receiver) pairs whose packets the switch drops.
-    dropped: BTreeSet<(Party, Party)>,
+    dropped: BTreeSet<(Participant, Participant)>,
     directory: Arc<Mutex<Directory>>,
     proxies: JoinSet<()>,
     seed: u64,
@@ -112,7 +112,7 @@ impl Network {
     /// Creates a network whose only party is the users.
     pub(super) fn new(wires: Transport, seed: u64) -> Network {
         let directory = Directory {
-            processes: BTreeMap::from([(Party::Users, std::process::id())]),
+            processes: BTreeMap::from([(Participant::Users, std::process::id())]),
             ..Directory::default()
         };
         Network {
@@ -132,7 +132,7 @@ impl Network {
     }
 
     /// Starts the proxy of `party`, and returns the address at which others reach it.
-    pub(super) async fn open(&mut self, party: Party) -> Result<SocketAddr> {
+    pub(super) async fn open(&mut self, party: Participant) -> Result<SocketAddr> {
         let listener = self.wires.listener(party).await?;
         let address = listener.local_addr()?;
         let proxy = Proxy {
@@ -146,7 +146,7 @@ impl Network {
     }
 
     /// Sets the listening address and process id of `party`, or `None` while it is down.
-    pub(super) fn locate(&self, party: Party, place: Option<(SocketAddr, u32)>) {
+    pub(super) fn locate(&self, party: Participant, place: Option<(SocketAddr, u32)>) {
         let mut directory = lock(&self.directory);
         match place {
             Some((address, pid)) => {
@@ -194,7 +194,7 @@ impl Network {
     }
 
     /// Breaks all connections between two parties.
-    pub(super) fn reset(&self, a: Party, b: Party) {
+    pub(super) fn reset(&self, a: Participant, b: Participant) {
         self.faults.send_modify(|all| *all.breaks.entry((a.min(b), a.max(b))).or_default() += 1);
     }
 }
@@ -206,7 +206,7 @@ fn lock(directory: &Mutex<Directory>) -> MutexGuard<'_, Directory> {
 /// The proxy in front of one daemon.
 #[derive(Clone)]
 struct Proxy {
-    of: Party,
+    of: Participant,
     wires: Arc<Transport>,
     faults: watch::Receiver<ActiveFaults>,
     directory: Arc<Mutex<Directory>>,
@@ -280,7 +280,7 @@ fn refuse(stream: &TcpStream) {
 async fn pump(
     mut from: ReadHalf<'_>,
     mut to: WriteHalf<'_>,
-    (sender, receiver): (Party, Party),
+    (sender, receiver): (Participant, Participant),
     mut faults: watch::Receiver<ActiveFaults>,
     mut rng: Rng,
 ) -> std::io::Result<()> {
@@ -324,8 +324,8 @@ pub(super) mod tests {
     async fn proxied() -> (Network, TcpStream) {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let mut network = Network::new(Transport::Loopback, 1);
-        let proxy = network.open(Party::Server(0)).await.unwrap();
-        network.locate(Party::Server(0), Some((listener.local_addr().unwrap(), u32::MAX)));
+        let proxy = network.open(Participant::Server(0)).await.unwrap();
+        network.locate(Participant::Server(0), Some((listener.local_addr().unwrap(), u32::MAX)));
         tokio::spawn(echo(listener));
         (network, TcpStream::connect(proxy).await.unwrap())
     }
@@ -335,7 +335,7 @@ pub(super) mod tests {
         stream.read_u8().await
     }
 
-    fn cut(one: Party, other: Party, one_way: bool) -> NetworkFault {
+    fn cut(one: Participant, other: Participant, one_way: bool) -> NetworkFault {
         NetworkFault::Cut { some: vec![one], others: vec![other], one_way }
     }
 
@@ -343,13 +343,13 @@ pub(super) mod tests {
     async fn one_way_partition_delays_data_without_losing_it() {
         let (mut network, mut stream) = proxied().await;
         assert_eq!(say(&mut stream, 7).await.unwrap(), 7);
-        let number = network.begin(cut(Party::Server(0), Party::Users, true)).await.unwrap();
+        let number = network.begin(cut(Participant::Server(0), Participant::Users, true)).await.unwrap();
         stream.write_u8(8).await.unwrap();
         let waited = tokio::time::timeout(Duration::from_millis(200), stream.read_u8()).await;
         assert!(waited.is_err(), "{waited:?}");
         network.end(number).await.unwrap();
         assert_eq!(stream.read_u8().await.unwrap(), 8);
-        network.begin(cut(Party::Master(0), Party::Server(0), false)).await.unwrap();
+        network.begin(cut(Participant::Master(0), Participant::Server(0), false)).await.unwrap();
         assert_eq!(say(&mut stream, 9).await.unwrap(), 9);
     }
 
@@ -358,11 +358,11 @@ pub(super) mod tests {
         let (network, mut stream) = proxied().await;
         let proxy = stream.peer_addr().unwrap();
         assert_eq!(say(&mut stream, 7).await.unwrap(), 7);
-        network.reset(Party::Server(0), Party::Users);
+        network.reset(Participant::Server(0), Participant::Users);
         assert!(stream.read_u8().await.is_err());
         let mut again = TcpStream::connect(proxy).await.unwrap();
         assert_eq!(say(&mut again, 8).await.unwrap(), 8);
-        network.locate(Party::Server(0), None);
+        network.locate(Participant::Server(0), None);
         // A connection that is refused at once may be broken before it is used.
         let refused = async { say(&mut TcpStream::connect(proxy).await?, 9).await };
         assert!(refused.await.is_err());
@@ -371,12 +371,12 @@ pub(super) mod tests {
     #[tokio::test(flavor = "multi_thread")]
     async fn garble_flips_bits_and_slow_adds_latency() {
         let (mut network, mut stream) = proxied().await;
-        let trouble = network.begin(NetworkFault::Garbled(Party::Server(0), 1)).await.unwrap();
+        let trouble = network.begin(NetworkFault::Garbled(Participant::Server(0), 1)).await.unwrap();
         stream.write_all(&[0; 4096]).await.unwrap();
         let mut echoed = [0; 4096];
         stream.read_exact(&mut echoed).await.unwrap();
         assert!(echoed.iter().any(|byte| *byte != 0));
-        network.begin(NetworkFault::Slow(Party::Users, Duration::from_millis(50))).await.unwrap();
+        network.begin(NetworkFault::Slow(Participant::Users, Duration::from_millis(50))).await.unwrap();
         network.end(trouble).await.unwrap();
         let before = std::time::Instant::now();
         assert_eq!(say(&mut stream, 5).await.unwrap(), 5);

@@ -5,7 +5,7 @@ use std::net::SocketAddr;
 
 /// A daemon, or all users together, which run in the `cairn chaos` process.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) enum Party {
+pub(super) enum Participant {
     Users,
     /// Master number `.0 + 1`.
     Master(usize),
@@ -13,20 +13,24 @@ pub(super) enum Party {
     Server(usize),
 }
 
-impl fmt::Display for Party {
+impl fmt::Display for Participant {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Party::Users => f.write_str("users"),
-            Party::Master(0) => f.write_str("master"),
-            Party::Master(index) => write!(f, "master{}", index + 1),
-            Party::Server(index) => write!(f, "cs{}", index + 1),
+            Participant::Users => f.write_str("users"),
+            Participant::Master(0) => f.write_str("master"),
+            Participant::Master(index) => write!(f, "master{}", index + 1),
+            Participant::Server(index) => write!(f, "cs{}", index + 1),
         }
     }
 }
 
 /// Finds which of `processes` owns the socket from `local` to `remote`. It uses the kernel's tables, because
 /// on loopback the addresses do not identify a party.
-pub(super) fn owner(local: SocketAddr, remote: SocketAddr, processes: &[(Party, u32)]) -> Option<Party> {
+pub(super) fn owner(
+    local: SocketAddr,
+    remote: SocketAddr,
+    processes: &[(Participant, u32)],
+) -> Option<Participant> {
     let table = std::fs::read_to_string("/proc/net/tcp").ok()?;
     let socket = format!("socket:[{}]", inode(&table, local, remote)?);
     let holds = |pid: u32| {
@@ -64,8 +68,8 @@ mod tests {
         let listener = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
         let near = std::net::TcpStream::connect(listener.local_addr().unwrap()).unwrap();
         let (local, remote) = (near.local_addr().unwrap(), near.peer_addr().unwrap());
-        let this = [(Party::Master(0), u32::MAX), (Party::Users, std::process::id())];
-        assert_eq!(owner(local, remote, &this), Some(Party::Users));
+        let this = [(Participant::Master(0), u32::MAX), (Participant::Users, std::process::id())];
+        assert_eq!(owner(local, remote, &this), Some(Participant::Users));
         assert_eq!(owner(local, local, &this), None);
         assert_eq!(owner(local, remote, &this[..1]), None);
     }

@@ -6,7 +6,7 @@ use std::time::Duration;
 use cairn_core::rng::Rng;
 use clap::ValueEnum;
 
-use super::participant::Party;
+use super::participant::Participant;
 
 /// A kind of fault, as named on the command line.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, ValueEnum)]
@@ -108,7 +108,7 @@ pub(super) fn kinds(named: &[Kind], masters: u16, fill_up: bool) -> (Vec<Kind>, 
 /// A fault with its targets and parameters.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum Fault {
-    Kill(Party),
+    Kill(Participant),
     KillLeader,
     WipeMaster(usize),
     OldDisk {
@@ -128,18 +128,18 @@ pub(super) enum Fault {
     Vanish,
     FullLog,
     /// The parties that cannot reach the leader.
-    Unreached(Vec<Party>),
-    Pause(Party),
+    Unreached(Vec<Participant>),
+    Pause(Participant),
     FullDisk(usize),
     /// Blocks traffic from `some` to `others`, and back unless `one_way`.
     Cut {
-        some: Vec<Party>,
-        others: Vec<Party>,
+        some: Vec<Participant>,
+        others: Vec<Participant>,
         one_way: bool,
     },
-    Slow(Party, Duration),
-    Reset(Party, Party),
-    Garble(Party, u64),
+    Slow(Participant, Duration),
+    Reset(Participant, Participant),
+    Garble(Participant, u64),
     Flip {
         server: usize,
         bits: u64,
@@ -199,13 +199,13 @@ impl RoundConfig {
 
     fn fault(&self, rng: &mut Rng, kind: Kind, (lost_master, victim): (usize, usize)) -> Option<Fault> {
         let any = |rng: &mut Rng| rng.below(self.servers as u64) as usize;
-        let server = |rng: &mut Rng| Party::Server(any(rng));
+        let server = |rng: &mut Rng| Participant::Server(any(rng));
         let master = |rng: &mut Rng| match self.masters {
-            1 => Party::Master(0),
-            masters => Party::Master(rng.below(masters as u64) as usize),
+            1 => Participant::Master(0),
+            masters => Participant::Master(rng.below(masters as u64) as usize),
         };
         let daemon = |rng: &mut Rng| if rng.chance(1, 5) { master(rng) } else { server(rng) };
-        let anyone = |rng: &mut Rng| if rng.chance(1, 5) { Party::Users } else { daemon(rng) };
+        let anyone = |rng: &mut Rng| if rng.chance(1, 5) { Participant::Users } else { daemon(rng) };
         Some(match kind {
             Kind::Kill => Fault::Kill(daemon(rng)),
             Kind::KillLeader => Fault::KillLeader,
@@ -219,13 +219,13 @@ impl RoundConfig {
             Kind::SlowCopy => Fault::SlowCopy(rng.below(self.masters as u64) as usize),
             Kind::Vanish => Fault::Vanish,
             Kind::FullLog => Fault::FullLog,
-            Kind::Unreached if rng.chance(1, 2) => Fault::Unreached(vec![Party::Users]),
-            Kind::Unreached => Fault::Unreached((0..self.servers).map(Party::Server).collect()),
+            Kind::Unreached if rng.chance(1, 2) => Fault::Unreached(vec![Participant::Users]),
+            Kind::Unreached => Fault::Unreached((0..self.servers).map(Participant::Server).collect()),
             Kind::Pause => Fault::Pause(daemon(rng)),
             Kind::FullDisk => Fault::FullDisk(self.small?),
             Kind::Cut | Kind::OneWay => {
                 let one = anyone(rng);
-                let mut others: Vec<Party> =
+                let mut others: Vec<Participant> =
                     self.parties().into_iter().filter(|party| *party != one).collect();
                 if rng.chance(1, 2) {
                     others = vec![*rng.pick(&others)?];
@@ -240,7 +240,11 @@ impl RoundConfig {
             Kind::Slow => Fault::Slow(anyone(rng), Duration::from_millis(1 + rng.below(80))),
             Kind::Reset => {
                 let (one, other) = (anyone(rng), server(rng));
-                if one == other { Fault::Reset(Party::Master(0), other) } else { Fault::Reset(one, other) }
+                if one == other {
+                    Fault::Reset(Participant::Master(0), other)
+                } else {
+                    Fault::Reset(one, other)
+                }
             }
             Kind::Garble => Fault::Garble(server(rng), 5 + rng.below(100)),
             Kind::Flip => Fault::Flip { server: victim, bits: 1 + rng.below(3) },
@@ -253,9 +257,13 @@ impl RoundConfig {
         })
     }
 
-    fn parties(&self) -> Vec<Party> {
-        let masters = (0..self.masters).map(Party::Master);
-        [Party::Users].into_iter().chain(masters).chain((0..self.servers).map(Party::Server)).collect()
+    fn parties(&self) -> Vec<Participant> {
+        let masters = (0..self.masters).map(Participant::Master);
+        [Participant::Users]
+            .into_iter()
+            .chain(masters)
+            .chain((0..self.servers).map(Participant::Server))
+            .collect()
     }
 }
 
@@ -271,17 +279,17 @@ fn is_free(injections: &[Injection], fault: &Fault, at: Duration) -> bool {
 
 impl Fault {
     /// Returns the process that the fault occupies for its duration.
-    fn process(&self) -> Option<Party> {
+    fn process(&self) -> Option<Participant> {
         match self {
             Fault::Kill(party) | Fault::Pause(party) => Some(*party),
             Fault::WipeMaster(master)
             | Fault::OldDisk { master, .. }
             | Fault::CopiedDisk { master, .. }
-            | Fault::SlowCopy(master) => Some(Party::Master(*master)),
+            | Fault::SlowCopy(master) => Some(Participant::Master(*master)),
             Fault::FullDisk(server)
             | Fault::FlipJournal(server)
             | Fault::Wipe(server)
-            | Fault::Unmount(server) => Some(Party::Server(*server)),
+            | Fault::Unmount(server) => Some(Participant::Server(*server)),
             _ => None,
         }
     }
@@ -321,8 +329,8 @@ impl fmt::Display for Kind {
 
 impl fmt::Display for Injection {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let names = |parties: &[Party]| {
-            let names: Vec<String> = parties.iter().map(Party::to_string).collect();
+        let names = |parties: &[Participant]| {
+            let names: Vec<String> = parties.iter().map(Participant::to_string).collect();
             names.join(",")
         };
         let lasts = format!("for {:.1} s", self.lasts.as_secs_f64());
@@ -330,25 +338,29 @@ impl fmt::Display for Injection {
             Fault::Kill(party) => write!(f, "kill -9 {party} {lasts}"),
             Fault::KillLeader => write!(f, "kill -9 the leader {lasts}"),
             Fault::WipeMaster(master) => {
-                write!(f, "replace the disk of {} {lasts}", Party::Master(*master))
+                write!(f, "replace the disk of {} {lasts}", Participant::Master(*master))
             }
             Fault::OldDisk { master, age, freezes } => {
                 let frozen = if *freezes { ", with the leader frozen" } else { "" };
-                let (master, age) = (Party::Master(*master), age.as_secs());
+                let (master, age) = (Participant::Master(*master), age.as_secs());
                 write!(f, "roll the disk of {master} back by {age} s {lasts}{frozen}")
             }
             Fault::CopiedDisk { master, hangs } => {
                 let does = if *hangs { format!("hangs {lasts}") } else { "runs".into() };
-                write!(f, "start a copy of the disk of {} elsewhere, while it {does}", Party::Master(*master))
+                write!(
+                    f,
+                    "start a copy of the disk of {} elsewhere, while it {does}",
+                    Participant::Master(*master)
+                )
             }
             Fault::SlowCopy(master) => {
-                write!(f, "kill -9 {0} {lasts}, and slow {0} down for as long", Party::Master(*master))
+                write!(f, "kill -9 {0} {lasts}, and slow {0} down for as long", Participant::Master(*master))
             }
             Fault::Vanish => write!(f, "the leader's machine vanishes {lasts}"),
             Fault::FullLog => write!(f, "fill the leader's disk {lasts}"),
             Fault::Unreached(by) => write!(f, "cut the leader <-> {} {lasts}", names(by)),
             Fault::Pause(party) => write!(f, "pause {party} {lasts}"),
-            Fault::FullDisk(server) => write!(f, "fill the disk of {} {lasts}", Party::Server(*server)),
+            Fault::FullDisk(server) => write!(f, "fill the disk of {} {lasts}", Participant::Server(*server)),
             Fault::Cut { some, others, one_way } => {
                 let arrow = if *one_way { "->" } else { "<->" };
                 write!(f, "cut {} {arrow} {} {lasts}", names(some), names(others))
@@ -357,13 +369,15 @@ impl fmt::Display for Injection {
             Fault::Reset(one, other) => write!(f, "reset {one} <-> {other}"),
             Fault::Garble(party, of) => write!(f, "corrupt 1 in {of} buffers of {party} {lasts}"),
             Fault::Flip { server, bits } => {
-                write!(f, "flip {bits} bits on the disk of {}", Party::Server(*server))
+                write!(f, "flip {bits} bits on the disk of {}", Participant::Server(*server))
             }
             Fault::FlipJournal(server) => {
-                write!(f, "kill -9 {}, flip a bit of its journal {lasts}", Party::Server(*server))
+                write!(f, "kill -9 {}, flip a bit of its journal {lasts}", Participant::Server(*server))
             }
-            Fault::Wipe(server) => write!(f, "replace the disk of {} {lasts}", Party::Server(*server)),
-            Fault::Unmount(server) => write!(f, "unmount the disk of {} {lasts}", Party::Server(*server)),
+            Fault::Wipe(server) => write!(f, "replace the disk of {} {lasts}", Participant::Server(*server)),
+            Fault::Unmount(server) => {
+                write!(f, "unmount the disk of {} {lasts}", Participant::Server(*server))
+            }
             Fault::Client(user) => write!(f, "kill the client of user {user}"),
         }
     }

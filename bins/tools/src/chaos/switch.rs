@@ -24,7 +24,7 @@ use tokio::io::AsyncWriteExt;
 use tokio::process::{Child, Command};
 
 use super::namespaces::{run, tool, verdict};
-use super::participant::Party;
+use super::participant::Participant;
 use super::sockets::Sockets;
 
 /// The name of the central namespace.
@@ -37,43 +37,43 @@ const PRIORITY_LOCAL: u32 = 100;
 /// Drops packets that are not addressed to the switch, even if IP forwarding is enabled on this machine.
 const PRIORITY_FOREIGN: u32 = 101;
 /// The subnet of all home addresses.
-const HOMES: &str = "198.18.0.0/16";
+const HOME_SUBNET: &str = "198.18.0.0/16";
 
 /// The network. Once their names are unmounted, its namespaces disappear with their last processes.
 #[derive(Debug)]
 pub(super) struct Switch {
     /// The directory in which the namespaces are bind-mounted.
     names: PathBuf,
-    parties: Vec<Party>,
+    parties: Vec<Participant>,
     sockets: Sockets,
 }
 
 /// Returns the address of a party's process.
-pub(super) fn home(party: Party) -> Ipv4Addr {
+pub(super) fn home(party: Participant) -> Ipv4Addr {
     Ipv4Addr::new(198, 18, number(party), 2)
 }
 
 /// Returns the address that represents a party in the switch.
-pub(super) fn stand_in(party: Party) -> Ipv4Addr {
+pub(super) fn stand_in(party: Participant) -> Ipv4Addr {
     Ipv4Addr::new(198, 19, 0, number(party))
 }
 
 /// Returns the address of the switch's end of a party's veth pair.
-fn gateway(party: Party) -> Ipv4Addr {
+fn gateway(party: Participant) -> Ipv4Addr {
     Ipv4Addr::new(198, 18, number(party), 1)
 }
 
-fn number(party: Party) -> u8 {
+fn number(party: Participant) -> u8 {
     match party {
-        Party::Users => 1,
+        Participant::Users => 1,
         // There are few enough masters and chunkservers for these ranges not to overlap.
-        Party::Master(index) => 2 + index as u8,
-        Party::Server(index) => 100 + index as u8,
+        Participant::Master(index) => 2 + index as u8,
+        Participant::Server(index) => 100 + index as u8,
     }
 }
 
 /// Returns the MAC address of one end of a party's veth pair.
-fn hardware(party: Party, end: u8) -> String {
+fn hardware(party: Participant, end: u8) -> String {
     format!("02:00:00:00:{:02x}:{end:02x}", number(party))
 }
 
@@ -81,8 +81,9 @@ impl Switch {
     /// Builds the network for `parties`. The users stay in this process's namespace, which must be private to
     /// this run. `names` is an empty directory on a file system that can be unmounted together with its
     /// submounts.
-    pub(super) async fn build(names: &Path, parties: Vec<Party>) -> Result<Switch> {
-        let daemons = parties.iter().filter(|party| **party != Party::Users).map(Party::to_string);
+    pub(super) async fn build(names: &Path, parties: Vec<Participant>) -> Result<Switch> {
+        let daemons =
+            parties.iter().filter(|party| **party != Participant::Users).map(Participant::to_string);
         for name in daemons.chain([SWITCH.into()]) {
             File::create(names.join(&name))?;
             let mut namespace = command("unshare", names);
@@ -91,7 +92,7 @@ impl Switch {
         }
         let mut middle: Vec<String> =
             parties.iter().flat_map(|party| middle(*party)).chain(rules()).collect();
-        middle.push(format!("rule add pref {PRIORITY_FOREIGN} from {HOMES} blackhole"));
+        middle.push(format!("rule add pref {PRIORITY_FOREIGN} from {HOME_SUBNET} blackhole"));
         batch(names, [(Some(SWITCH.into()), middle)].into()).await?;
         batch(names, parties.iter().map(|party| (namespace_of(*party), end(*party))).collect()).await?;
         let sockets = Sockets::within(&names.join(SWITCH))?;
@@ -105,19 +106,23 @@ impl Switch {
 
     /// Returns a command prefix that runs a program in the namespace of `party`. It execs, so the pid is the
     /// program's.
-    pub(super) fn entrance(&self, party: Party) -> Result<Vec<String>> {
+    pub(super) fn entrance(&self, party: Participant) -> Result<Vec<String>> {
         let path = self.names.join(party.to_string());
         let path = path.to_str().with_context(|| format!("{} is not UTF-8", path.display()))?;
         Ok(vec!["nsenter".into(), format!("--net={path}"), "--".into()])
     }
 
     /// Returns the party whose home address this is.
-    pub(super) fn party_at(&self, address: IpAddr) -> Option<Party> {
+    pub(super) fn party_at(&self, address: IpAddr) -> Option<Participant> {
         self.parties.iter().copied().find(|party| IpAddr::V4(home(*party)) == address)
     }
 
     /// Starts dropping the packets of the (from, to) pairs in `begin`, and stops dropping those in `end`.
-    pub(super) async fn drop_packets(&self, begin: &[(Party, Party)], end: &[(Party, Party)]) -> Result<()> {
+    pub(super) async fn drop_packets(
+        &self,
+        begin: &[(Participant, Participant)],
+        end: &[(Participant, Participant)],
+    ) -> Result<()> {
         let mut lines = Batches::new();
         for (verb, pairs) in [("add", begin), ("delete", end)] {
             for (from, to) in pairs {
@@ -135,13 +140,13 @@ impl Switch {
 }
 
 /// Returns the name of a party's namespace, or `None` for the users, which share this process's.
-fn namespace_of(party: Party) -> Option<String> {
-    (party != Party::Users).then(|| party.to_string())
+fn namespace_of(party: Participant) -> Option<String> {
+    (party != Participant::Users).then(|| party.to_string())
 }
 
 /// Returns the `ip` commands for the switch's end of a party's link. Neighbour entries are static, because
 /// drop rules would also drop ARP requests and so affect other parties.
-fn middle(party: Party) -> Vec<String> {
+fn middle(party: Participant) -> Vec<String> {
     let (near, far) = (hardware(party, 1), hardware(party, 2));
     let namespace =
         namespace_of(party).map_or_else(|| std::process::id().to_string(), |name| format!("./{name}"));
@@ -157,7 +162,7 @@ fn middle(party: Party) -> Vec<String> {
 }
 
 /// Returns the `ip` commands for the party's end of its link.
-fn end(party: Party) -> Vec<String> {
+fn end(party: Participant) -> Vec<String> {
     let mut lines = vec![
         "link set dev lo up".into(),
         format!("address add {}/30 dev {WIRE}", home(party)),
@@ -226,8 +231,8 @@ mod tests {
 
     /// Longer than TCP's first retransmissions take.
     const SILENCE: Duration = Duration::from_millis(700);
-    const MASTER: Party = Party::Master(0);
-    const USERS: Party = Party::Users;
+    const MASTER: Participant = Participant::Master(0);
+    const USERS: Participant = Participant::Users;
 
     async fn hears(stream: &mut TcpStream, byte: u8) -> bool {
         tokio::time::timeout(SILENCE, stream.read_u8()).await.is_ok_and(|heard| heard.unwrap() == byte)
@@ -254,7 +259,7 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let mut arena = RunDir::new(Some(&dir.path().join("a name with blanks")), true).unwrap();
         let names = arena.mount_names().unwrap();
-        let parties = vec![USERS, MASTER, Party::Server(0)];
+        let parties = vec![USERS, MASTER, Participant::Server(0)];
         let switch = Switch::build(&names, parties).await.unwrap();
         let masters = Sockets::within(&names.join("master")).unwrap();
         let listen = async |socket: std::io::Result<TcpSocket>| {
@@ -285,7 +290,7 @@ mod tests {
         }
 
         // A one-way partition lets the other direction through, and does not affect third parties.
-        let third = switch.sockets().bound(stand_in(Party::Server(0))).await.unwrap();
+        let third = switch.sockets().bound(stand_in(Participant::Server(0))).await.unwrap();
         let mut third = third.connect(behind).await.unwrap();
         let listener = masters.bound(home(MASTER)).await.unwrap().listen(8).unwrap();
         let address = listener.local_addr().unwrap();

@@ -6,7 +6,7 @@ use std::net::{Ipv4Addr, SocketAddr};
 use anyhow::Result;
 use tokio::net::{TcpListener, TcpStream};
 
-use super::participant::{Party, owner};
+use super::participant::{Participant, owner};
 use super::switch::{Switch, home, stand_in};
 use crate::processes::Daemon;
 
@@ -32,9 +32,9 @@ impl Transport {
     }
 
     /// Configures the daemon of `party` to run in that party's namespace.
-    pub(super) fn settle(&self, party: Party, daemon: Daemon) -> Result<Daemon> {
+    pub(super) fn settle(&self, party: Participant, daemon: Daemon) -> Result<Daemon> {
         let Transport::Switch(switch) = self else { return Ok(daemon) };
-        let port = if matches!(party, Party::Master(_)) { MASTER_PORT } else { 0 };
+        let port = if matches!(party, Participant::Master(_)) { MASTER_PORT } else { 0 };
         Ok(daemon
             .launched_by(switch.entrance(party)?)
             .with_argument("--listen", &format!("{}:{port}", home(party)))
@@ -43,7 +43,7 @@ impl Transport {
     }
 
     /// Binds the listener for the proxy of `party`.
-    pub(super) async fn listener(&self, party: Party) -> std::io::Result<TcpListener> {
+    pub(super) async fn listener(&self, party: Participant) -> std::io::Result<TcpListener> {
         match self {
             Transport::Loopback => TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).await,
             Transport::Switch(switch) => switch.sockets().bound(stand_in(party)).await?.listen(BACKLOG),
@@ -51,7 +51,7 @@ impl Transport {
     }
 
     /// Connects a proxy with `target` on behalf of `party`.
-    pub(super) async fn dial(&self, party: Party, target: SocketAddr) -> std::io::Result<TcpStream> {
+    pub(super) async fn dial(&self, party: Participant, target: SocketAddr) -> std::io::Result<TcpStream> {
         match self {
             Transport::Loopback => TcpStream::connect(target).await,
             Transport::Switch(switch) => switch.sockets().bound(stand_in(party)).await?.connect(target).await,
@@ -64,8 +64,8 @@ impl Transport {
         &self,
         peer: SocketAddr,
         local: SocketAddr,
-        processes: Vec<(Party, u32)>,
-    ) -> Option<Party> {
+        processes: Vec<(Participant, u32)>,
+    ) -> Option<Participant> {
         match self {
             Transport::Switch(switch) => switch.party_at(peer.ip()),
             Transport::Loopback => {

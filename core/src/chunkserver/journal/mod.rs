@@ -353,7 +353,7 @@ impl Journal {
 }
 
 /// Encodes a complete journal file that holds `records`, split into pieces that each fit one disk write.
-pub(super) fn whole_file(
+pub(super) fn encode_journal_file(
     owner: VolumeId,
     boot: BootId,
     first_index: u64,
@@ -402,7 +402,7 @@ pub(super) fn install(volume: u16, number: u64, pieces: Vec<Bytes>) -> Script {
 }
 
 /// Returns the record of a replica's writer sequence numbers. Only a file's tail has any.
-pub(super) fn marks_record(chunk: ChunkId, marks: &Marks) -> Option<Record> {
+pub(super) fn writer_sequences_record(chunk: ChunkId, marks: &Marks) -> Option<Record> {
     let marks = marks.all();
     (!marks.is_empty()).then_some(Record::Marks { chunk, marks })
 }
@@ -430,7 +430,7 @@ impl Replayed {
         let (chunk, version) = (self.grant.chunk, self.grant.version);
         let (grant, position, writer) = (self.grant.clone(), self.position, self.writer);
         let mut records = alloc::vec![Record::Opened { grant, position, writer }];
-        records.extend(marks_record(chunk, &self.marks));
+        records.extend(writer_sequences_record(chunk, &self.marks));
         records.extend(self.pieces.iter().map(|(offset, bytes)| {
             let (offset, bytes) = (*offset, bytes.clone());
             Record::Bytes { chunk, version, offset, bytes }

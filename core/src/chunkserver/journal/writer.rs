@@ -10,7 +10,7 @@
 
 use alloc::format;
 
-use super::{Closing, Journals, Record, install, whole_file};
+use super::{Closing, Journals, Record, encode_journal_file, install};
 use crate::chunkserver::context::Context;
 use crate::chunkserver::event::Event;
 use crate::chunkserver::out::Then;
@@ -105,7 +105,7 @@ impl Journals {
         let (owner, boot) = (volumes[index].identity().volume, cx.setup.boot);
         let journal = &mut self[index];
         let number = journal.number + 1;
-        let (pieces, end) = whole_file(owner, boot, journal.next_index(), records);
+        let (pieces, end) = encode_journal_file(owner, boot, journal.next_index(), records);
         journal.rewriting = true;
         journal.switch = Some((install(index, number, pieces), Some((number, end))));
         self.step_rewrite(cx, index);

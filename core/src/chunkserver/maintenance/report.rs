@@ -18,7 +18,7 @@ use crate::chunkserver::store::status::describe;
 use crate::chunkserver::volume::names;
 use crate::disk::{DiskError, DiskOk, DiskPath, DiskRequest, DiskResult};
 use crate::id::ChunkId;
-use crate::limits::REPORT_PART;
+use crate::limits::REPLICAS_PER_REPORT_PAGE;
 use crate::message::{FromServer, ReplicaReport, ReplicaState};
 use crate::reached;
 
@@ -189,7 +189,8 @@ impl Reports {
             .filter(|(chunk, _)| !store.locks.is_leaving(**chunk))
             .map(|(chunk, r)| describe(*chunk, r, store.volumes[r.volume].identity().volume))
             .collect();
-        let mut parts: Vec<Vec<ReplicaReport>> = all.chunks(REPORT_PART).map(<[_]>::to_vec).collect();
+        let mut parts: Vec<Vec<ReplicaReport>> =
+            all.chunks(REPLICAS_PER_REPORT_PAGE).map(<[_]>::to_vec).collect();
         if parts.is_empty() {
             parts.push(Vec::new());
         }

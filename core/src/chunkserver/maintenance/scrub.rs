@@ -14,7 +14,7 @@ use crate::chunkserver::replica::blocks::{first_bad_block, read_step};
 use crate::chunkserver::replica::sidecar::Sidecar;
 use crate::chunkserver::replica::{Replica, Stored};
 use crate::chunkserver::store::Store;
-use crate::chunkserver::volume::{data_of, names};
+use crate::chunkserver::volume::{names, read_payload};
 use crate::disk::{DiskError, DiskOk, DiskRequest, DiskResult};
 use crate::id::{ChunkId, ChunkVersion};
 use crate::message::ReplicaState;
@@ -237,7 +237,7 @@ impl Scrubs {
             return self.end_check(cx, store, chunk, None);
         };
         let expected = step.min(replica.length - check.offset);
-        let payload = match data_of(result) {
+        let payload = match read_payload(result) {
             Ok(payload) => payload,
             Err(error) => return self.end_check(cx, store, chunk, Some(Err(error))),
         };

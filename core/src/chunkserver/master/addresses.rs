@@ -14,7 +14,7 @@ use crate::chunkserver::volume::Volumes;
 use crate::chunkserver::volume::script::Script;
 use crate::disk::{DiskPath, DiskRequest, DiskResult};
 use crate::id::Address;
-use crate::masters::{MASTERS_MAX, Masters};
+use crate::masters::{MAX_MASTER_ADDRESSES, Masters};
 use crate::reached;
 use crate::time::{Span, Time};
 
@@ -44,7 +44,7 @@ pub(crate) fn encode(number: u64, masters: &[Address]) -> Vec<u8> {
     let mut bytes = MAGIC.to_vec();
     bytes.extend_from_slice(&VERSION.to_le_bytes());
     bytes.extend_from_slice(&number.to_le_bytes());
-    for master in masters.iter().take(MASTERS_MAX) {
+    for master in masters.iter().take(MAX_MASTER_ADDRESSES) {
         if bytes.len() + master.0.len() + 5 <= MAX_FILE_BYTES {
             bytes.extend_from_slice(master.0.as_bytes());
             bytes.push(b'\n');
@@ -66,13 +66,13 @@ pub(crate) fn decode(bytes: &[u8]) -> Option<(u64, Vec<Address>)> {
     let number = head[12..].iter().rev().fold(0, |n, byte| n << 8 | u64::from(*byte));
     let lines = core::str::from_utf8(addresses).ok()?;
     let masters: Vec<Address> = lines.split_terminator('\n').map(Address::new).collect();
-    let is_sound = masters.len() <= MASTERS_MAX && (lines.is_empty() || lines.ends_with('\n'));
+    let is_sound = masters.len() <= MAX_MASTER_ADDRESSES && (lines.is_empty() || lines.ends_with('\n'));
     is_sound.then_some((number, masters))
 }
 
 impl MasterAddresses {
     /// Loads the file found on a volume at startup, if it is the newest so far.
-    pub(super) fn found_masters(&mut self, list: &mut Masters, bytes: &[u8]) {
+    pub(super) fn load_master_addresses(&mut self, list: &mut Masters, bytes: &[u8]) {
         let Some((number, masters)) = decode(bytes).filter(|(number, _)| *number > self.number) else {
             return;
         };
@@ -112,11 +112,11 @@ impl MasterAddresses {
         script.attempt(DiskRequest::Remove(DiskPath::new(volume, FILE_NEW)));
         script.replace(volume, (FILE_NEW, FILE), bytes);
         self.writing = Some(script);
-        self.masters_step(cx, None);
+        self.step_address_write(cx, None);
     }
 
     /// Runs the next step of writing the file.
-    pub(super) fn masters_step(&mut self, cx: &mut Context, result: Option<DiskResult>) {
+    pub(super) fn step_address_write(&mut self, cx: &mut Context, result: Option<DiskResult>) {
         let Some(script) = &mut self.writing else { return };
         let failed = result.is_some_and(|result| script.check(&result).is_err());
         if let Some(request) = script.next().filter(|_| !failed) {
@@ -149,7 +149,7 @@ mod tests {
         ) {
             let masters: Vec<Address> = names.iter().map(|name| Address::new(name)).collect();
             let mut bytes = encode(number, &masters);
-            let kept = masters[..masters.len().min(MASTERS_MAX)].to_vec();
+            let kept = masters[..masters.len().min(MAX_MASTER_ADDRESSES)].to_vec();
             prop_assert_eq!(decode(&bytes), Some((number, kept)));
             let bit = bit.index(bytes.len() * 8);
             bytes[bit / 8] ^= 1 << (bit % 8);

@@ -24,7 +24,7 @@ use crate::time::{Span, Time};
 const MAX_REPORTS_PER_INTERVAL: u32 = 5;
 const REPORT_INTERVAL: Span = Span::from_ms(60_000);
 /// The reason for rejecting a private token on an unauthenticated connection.
-const IN_THE_CLEAR: &str = "a token that must not travel in the clear";
+const PRIVATE_TOKEN_UNAUTHENTICATED: &str = "a token that must not travel in the clear";
 
 /// Token keys, and the authentication state of connections.
 #[derive(Clone, Debug, Default, Hash)]
@@ -102,7 +102,7 @@ impl Guard {
             return Ok(());
         }
         // For a read outside its byte range, the token is verified as a whole-chunk token, which fails.
-        let window = window_around(token, (offset, length));
+        let window = token_range_covering(token, (offset, length));
         let right = window
             .map_or_else(|| Right::read(chunk, version), |window| Right::read_within(chunk, version, window));
         self.check_token(cx, from, token, chunk, &right)
@@ -119,7 +119,7 @@ impl Guard {
     ) -> Result<(), ChunkError> {
         let digest = ticket.digest();
         // The master signs no empty range, so a request outside the token's range fails the check.
-        let right = digest.right(key, window_around(token, range).unwrap_or(0..0));
+        let right = digest.right(key, token_range_covering(token, range).unwrap_or(0..0));
         if self.requires_tokens(cx) {
             self.check_token(cx, from, token, ticket.wanted_shard().chunk, &right)?;
         }
@@ -173,7 +173,7 @@ impl Guard {
         };
         reached!("guard.turned_away");
         self.report_rejection(cx, Refusal { peer: from.to_string(), chunk, reason });
-        if reason == IN_THE_CLEAR {
+        if reason == PRIVATE_TOKEN_UNAUTHENTICATED {
             // The client connected before it had a private token. Its next connection will be encrypted.
             self.known.remove(from);
         }
@@ -213,7 +213,7 @@ impl Guard {
             });
         }
         if token.is_private() && !self.proven.contains(from) {
-            return Err(IN_THE_CLEAR);
+            return Err(PRIVATE_TOKEN_UNAUTHENTICATED);
         }
         Ok(())
     }
@@ -251,7 +251,7 @@ impl Guard {
 }
 
 /// The byte range that a token claims, if that contains the requested bytes.
-fn window_around(token: Option<Token>, (offset, length): (u64, u32)) -> Option<Range<u32>> {
+fn token_range_covering(token: Option<Token>, (offset, length): (u64, u32)) -> Option<Range<u32>> {
     let bytes = offset..offset.saturating_add(length.into());
     token?.window().filter(|window| {
         let is_within = u64::from(window.start) <= bytes.start && bytes.end <= u64::from(window.end);

@@ -10,8 +10,8 @@ use alloc::format;
 use alloc::string::String;
 use alloc::vec::Vec;
 
-use super::guard::Guard;
 use super::addresses::MasterAddresses;
+use super::guard::Guard;
 use super::last_leader::LastKnownLeader;
 use super::latency::Pacing;
 use crate::chunkserver::context::Context;
@@ -176,12 +176,12 @@ impl Session {
     pub(in crate::chunkserver) fn restore(&mut self, bytes: &[u8]) {
         // Each decoder recognizes its own file by the magic.
         self.obeyed.found(bytes);
-        self.known.found_masters(&mut self.masters, bytes);
+        self.known.load_master_addresses(&mut self.masters, bytes);
     }
 
     /// Continues to store the masters' addresses.
     pub(in crate::chunkserver) fn on_addresses_step(&mut self, cx: &mut Context, result: DiskResult) {
-        self.known.masters_step(cx, Some(result));
+        self.known.step_address_write(cx, Some(result));
     }
 
     /// Continues to store the leader's log position.

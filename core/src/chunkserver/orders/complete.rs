@@ -64,7 +64,7 @@ impl Work for Completing {
                         } else {
                             // Only bytes beyond the acknowledged prefix were touched, so the shorter vote is
                             // still valid.
-                            self.job.note_job_error(env, "can't be completed", &error);
+                            self.job.log_job_error(env, "can't be completed", &error);
                         }
                     }
                 }
@@ -168,7 +168,7 @@ impl Completing {
             Ok(true) => {
                 let Granted { chunk, version, .. } = self.granted;
                 let volume = self.job.volume;
-                env.store.volumes[volume].add_dir_of(chunk);
+                env.store.volumes[volume].add_chunk_dir(chunk);
                 env.store.replicas.on_replica_written_back(chunk);
                 let range = (env.store.replicas.get(&chunk)?.length, self.length);
                 let path = names::data(volume, env.cx.cluster, chunk);
@@ -180,7 +180,7 @@ impl Completing {
             }
             Err(error) => {
                 reached!("complete.no_file");
-                self.job.note_job_error(env, "can't be completed", &error);
+                self.job.log_job_error(env, "can't be completed", &error);
                 self.granted.vote_current_prefix(env, self.job.volume)
             }
         }

@@ -19,7 +19,7 @@ use crate::chunkserver::replica::blocks::read_step;
 use crate::chunkserver::replica::sidecar::{Sidecar, whole_crc};
 use crate::chunkserver::replica::{Replica, Stored};
 use crate::chunkserver::volume::script::Script;
-use crate::chunkserver::volume::{data_of, names};
+use crate::chunkserver::volume::{names, read_payload};
 use crate::disk::{DiskPath, DiskRequest, DiskResult};
 use crate::id::{Address, VolumeId};
 use crate::machine::Level;
@@ -89,7 +89,7 @@ impl Work for Copying {
                     if let Err(error) = result {
                         reached!("copy.write_failed");
                         pull.give_up();
-                        self.job.note_job_error(env, "can't be copied", &error);
+                        self.job.log_job_error(env, "can't be copied", &error);
                     }
                 }
                 drive_pull(env, self.job.chunk, pull);
@@ -298,7 +298,7 @@ impl Copying {
 
     fn read_back(&mut self, env: &mut JobContext, offset: u64, result: DiskResult) -> Option<Waits> {
         let expected = read_step(env.cx.setup.config.copy_read_bytes).min(self.sealed.length - offset);
-        let payload = match data_of(result) {
+        let payload = match read_payload(result) {
             Ok(payload) => payload,
             Err(error) => {
                 reached!("copy.unreadable");

@@ -28,10 +28,10 @@ use crate::chunkserver::replica::Stored;
 use crate::chunkserver::replica::blocks::first_bad_block;
 use crate::chunkserver::replica::sidecar::Sidecar;
 use crate::chunkserver::store::Store;
-use crate::chunkserver::volume::{data_of, names};
+use crate::chunkserver::volume::{names, read_payload};
 use crate::disk::{DiskRequest, DiskResult};
 use crate::id::{ChunkId, ChunkVersion};
-use crate::limits::FILE_PIECE;
+use crate::limits::SCAN_READ_BYTES;
 use crate::machine::Level;
 use crate::message::{ReplicaState, SealedChunk, ToServer};
 use crate::payload::MAX_PAYLOAD;
@@ -73,9 +73,9 @@ impl Work for Flushing {
         let JobEvent::Disk { result } = event else { return Some(Waits) };
         match self.phase {
             Phase::Reading => self.flush_data(env, result),
-            Phase::ReadingAgain { offset } => self.flush_write_again(env, offset, result),
+            Phase::ReadingAgain { offset } => self.verify_and_rewrite(env, offset, result),
             Phase::WritingAgain { offset } => match result {
-                Ok(_) => self.flush_read_again(env, offset),
+                Ok(_) => self.read_for_rewrite(env, offset),
                 Err(error) => postpone_flush(env, &self.job, &error.to_string()),
             },
             Phase::Syncing => match result {
@@ -148,7 +148,7 @@ impl Jobs {
 impl Flushing {
     /// Takes the checksums from the provisional sidecar, then syncs the bytes.
     fn flush_data(&mut self, env: &mut JobContext, result: DiskResult) -> Option<Waits> {
-        let payload = match data_of(result) {
+        let payload = match read_payload(result) {
             Ok(payload) => payload,
             Err(error) => return postpone_flush(env, &self.job, &error.to_string()),
         };
@@ -167,20 +167,20 @@ impl Flushing {
             reached!("flush.inherited");
         }
         if inherited || replica.is_some_and(|r| r.state == ReplicaState::Damaged) {
-            return self.flush_read_again(env, 0);
+            return self.read_for_rewrite(env, 0);
         }
         self.flush_sync(env)
     }
 
     /// Reads the next piece of a replica that must be rewritten. After the last piece, truncates and syncs
     /// the file.
-    fn flush_read_again(&mut self, env: &mut JobContext, offset: u64) -> Option<Waits> {
+    fn read_for_rewrite(&mut self, env: &mut JobContext, offset: u64) -> Option<Waits> {
         let Job { chunk, volume, .. } = self.job;
         let length = env.store.replicas.get(&chunk)?.length;
         let path = names::data(volume, env.cx.cluster, chunk);
         if offset < length {
             self.phase = Phase::ReadingAgain { offset };
-            let length = FILE_PIECE.min((length - offset) as u32);
+            let length = SCAN_READ_BYTES.min((length - offset) as u32);
             return self.job.job_disk(env, DiskRequest::Read { path, offset, length });
         }
         if self.verified {
@@ -192,13 +192,13 @@ impl Flushing {
         self.job.job_disk(env, DiskRequest::Truncate { path, length })
     }
 
-    fn flush_write_again(&mut self, env: &mut JobContext, offset: u64, result: DiskResult) -> Option<Waits> {
+    fn verify_and_rewrite(&mut self, env: &mut JobContext, offset: u64, result: DiskResult) -> Option<Waits> {
         let Job { chunk, volume, .. } = self.job;
-        let payload = match data_of(result) {
+        let payload = match read_payload(result) {
             Ok(payload) => payload,
             Err(error) => return postpone_flush(env, &self.job, &error.to_string()),
         };
-        let expected = u64::from(FILE_PIECE).min(env.store.replicas.get(&chunk)?.length - offset);
+        let expected = u64::from(SCAN_READ_BYTES).min(env.store.replicas.get(&chunk)?.length - offset);
         if first_bad_block(&payload, expected, &self.table).is_some() {
             // The replica is corrupt, whether or not it was marked as damaged before.
             env.store.mark_damaged(

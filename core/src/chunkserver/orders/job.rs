@@ -75,7 +75,7 @@ impl Job {
     }
 
     /// Logs a job's disk error that is not reported in any other way.
-    pub(super) fn note_job_error(&self, env: &mut JobContext, what: &str, error: &DiskError) {
+    pub(super) fn log_job_error(&self, env: &mut JobContext, what: &str, error: &DiskError) {
         env.cx.out.note(Level::Warn, alloc::format!("{}: {what}: {error}", self.chunk));
     }
 

@@ -22,7 +22,7 @@ use crate::chunkserver::journal::Record;
 use crate::chunkserver::replica::Stored;
 use crate::chunkserver::replica::records::Logged;
 use crate::chunkserver::replica::sidecar::{Sidecar, whole_crc};
-use crate::chunkserver::volume::{data_of, names};
+use crate::chunkserver::volume::{names, read_payload};
 use crate::disk::{DiskError, DiskRequest, DiskResult};
 use crate::id::{ChunkId, ChunkVersion};
 use crate::machine::Level;
@@ -51,7 +51,7 @@ enum Phase {
     /// Syncing the chunk file, if needed.
     Syncing,
     /// Reading the block that the seal truncates, to compute its checksum.
-    ReadingCut,
+    ReadingTruncatedBlock,
     /// Writing the sidecar and truncating the file.
     Finishing,
     /// Journaling the seal of a replica whose data is in the journal.
@@ -66,7 +66,7 @@ impl Work for Sealing {
         }
         match (self.phase, event) {
             (Phase::AwaitingStreamIdle, _) => self.sync_sealed(env),
-            (Phase::ReadingCut, JobEvent::Disk { result }) => match data_of(result) {
+            (Phase::ReadingTruncatedBlock, JobEvent::Disk { result }) => match read_payload(result) {
                 Ok(payload) if payload.len() == sealed.length % BLOCK_BYTES => {
                     self.write_sidecar(env, Some(payload.crc()))
                 }
@@ -209,7 +209,7 @@ impl Sealing {
         let replica = env.store.replicas.get(&chunk)?;
         if replica.length < sealed.length {
             reached!("seal.short_replica");
-            env.store.mark_behind(env.cx, chunk, sealed.length);
+            env.store.mark_too_short(env.cx, chunk, sealed.length);
             return None;
         }
         if replica.length > sealed.length && sealed.length % BLOCK_BYTES != 0 {
@@ -217,7 +217,7 @@ impl Sealing {
             let path = names::data(volume, env.cx.cluster, chunk);
             let offset = sealed.length / BLOCK_BYTES * BLOCK_BYTES;
             let length = (sealed.length - offset) as u32;
-            self.phase = Phase::ReadingCut;
+            self.phase = Phase::ReadingTruncatedBlock;
             return self.job.job_disk(env, DiskRequest::Read { path, offset, length });
         }
         self.write_sidecar(env, None)

@@ -80,7 +80,7 @@ pub(in crate::chunkserver) fn on_created(
     match step {
         0 => create_step(cx, store, chunk, generation, 1),
         1 => {
-            store.volumes[volume].add_dir_of(chunk);
+            store.volumes[volume].add_chunk_dir(chunk);
             create_step(cx, store, chunk, generation, 2);
         }
         2 => {
@@ -99,7 +99,7 @@ pub(in crate::chunkserver) fn on_created(
             advance(cx, store, chunk, generation);
         }
     }
-    note_quiet(cx, store, chunk);
+    resume_if_quiesced(cx, store, chunk);
 }
 
 /// Syncs the file's directory entry, unless that has been started already.
@@ -232,7 +232,7 @@ pub(in crate::chunkserver) fn on_appended(
         }
         advance(cx, store, chunk, generation);
     }
-    note_quiet(cx, store, chunk);
+    resume_if_quiesced(cx, store, chunk);
 }
 
 /// Starts the next step toward READY for the written data: a sync or a journal record.
@@ -252,7 +252,7 @@ fn advance(cx: &mut Context, store: &mut Store, chunk: ChunkId, generation: u64)
     if is_logged {
         reached!("append.journaled");
         let records = store.absorb(cx, chunk, end, true);
-        store.note_growth(chunk);
+        store.exclude_from_report_scan(chunk);
         store.log(cx, volume, records, Waiter::Ready { chunk, generation, end }, true);
     } else if !stream.created {
         name_file(cx, store, chunk, generation);
@@ -265,7 +265,7 @@ fn advance(cx: &mut Context, store: &mut Store, chunk: ChunkId, generation: u64)
         }
     } else {
         let records = store.absorb(cx, chunk, end, false);
-        store.note_growth(chunk);
+        store.exclude_from_report_scan(chunk);
         store.log(cx, volume, records, Waiter::Ready { chunk, generation, end }, sync);
     }
 }
@@ -290,12 +290,12 @@ pub(in crate::chunkserver) fn on_append_synced(
         replica.durable_to(end);
     }
     let records = store.absorb(cx, chunk, end, false);
-    store.note_growth(chunk);
+    store.exclude_from_report_scan(chunk);
     if !records.is_empty() && store.volumes[volume].is_ready() {
         store.log(cx, volume, records, Waiter::Ready { chunk, generation, end }, true);
     }
     advance(cx, store, chunk, generation);
-    note_quiet(cx, store, chunk);
+    resume_if_quiesced(cx, store, chunk);
 }
 
 /// Accounts for a completed disk operation of a stream. Returns false if it failed or the replica has changed
@@ -341,12 +341,12 @@ fn op_ended(
             reached!("append.disk_error");
         }
     }
-    note_quiet(cx, store, chunk);
+    resume_if_quiesced(cx, store, chunk);
     false
 }
 
 /// Resumes a job that waits for a stopped stream, if the stream's last disk operation has completed.
-fn note_quiet(cx: &mut Context, store: &mut Store, chunk: ChunkId) {
+fn resume_if_quiesced(cx: &mut Context, store: &mut Store, chunk: ChunkId) {
     let quiet = |s: &mut Stream| s.stopped && s.busy == 0;
     if store.replicas.get_mut(&chunk).and_then(|r| r.stream()).is_none_or(quiet) {
         cx.emit(Event::StreamQuiesced { chunk });

@@ -12,7 +12,7 @@ pub(super) use self::append::{Incoming, on_append_synced, on_appended, on_create
 pub(super) use self::ready::{
     on_committed_above, on_failed_below, on_ready, on_ready_below, on_stream_peer_lost,
 };
-pub(super) use self::tail::{gate_housekeeping, leave_gates, on_batch, on_measure, on_next};
+pub(super) use self::tail::{gate_housekeeping, on_batch, on_measure, on_next, remove_from_gates};
 
 use alloc::collections::BTreeMap;
 use alloc::format;
@@ -167,8 +167,8 @@ impl Pipelines {
         store.replicas.insert(chunk, Replica::open(volume, generation, unsealed));
         store.replicas.add_open(chunk);
         store.changes.touch(chunk);
-        store.volumes.spend_files(volume);
-        let known = store.volumes[volume].has_dir_of(chunk);
+        store.volumes.charge_chunk_inodes(volume);
+        let known = store.volumes[volume].has_chunk_dir(chunk);
         create_step(cx, store, chunk, generation, if known { 2 } else { 0 });
     }
 

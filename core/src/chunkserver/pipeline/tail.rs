@@ -136,7 +136,7 @@ pub(in crate::chunkserver) fn on_measure(
 }
 
 /// Removes the writers and readers of a lost connection from all gates.
-pub(in crate::chunkserver) fn leave_gates(store: &mut Store, peer: &Peer) {
+pub(in crate::chunkserver) fn remove_from_gates(store: &mut Store, peer: &Peer) {
     for chunk in store.replicas.open().iter().copied().collect::<Vec<ChunkId>>() {
         let stream = store.replicas.get_mut(&chunk).and_then(|replica| replica.stream());
         if let Some(gate) = stream.and_then(|stream| stream.gate.as_deref_mut()) {
@@ -158,7 +158,7 @@ pub(in crate::chunkserver) fn gate_housekeeping(cx: &mut Context, store: &mut St
         };
         let is_idle = now >= gate.quiet_since() + timeout;
         if !is_leased {
-            gate.dismiss_followers(cx, chunk);
+            gate.fail_waiting_reads(cx, chunk);
         }
         if is_idle {
             reached!("gate.idle");

@@ -15,11 +15,11 @@ use super::event::Event;
 use super::out::Then;
 use super::replica::blocks::first_bad_block;
 use super::store::Store;
-use super::volume::{data_of, names};
+use super::volume::{names, read_payload};
 use crate::disk::{DiskError, DiskRequest, DiskResult};
 use crate::error::ChunkError;
 use crate::id::{ChunkId, ChunkVersion, Peer};
-use crate::limits::FILE_PIECE;
+use crate::limits::SCAN_READ_BYTES;
 use crate::message::{ReadMessage, ReplicaState};
 use crate::payload::{BLOCK_BYTES, MAX_PAYLOAD, Payload};
 use crate::reached;
@@ -113,7 +113,7 @@ impl Reads {
         let read = Read { peer, read, chunk, generation, offset, length, limit, table, parts };
         self.in_flight.insert(key, read);
         match store.table_of(chunk) {
-            Some(table) => self.start_parts(cx, store, key, table),
+            Some(table) => self.start_block_reads(cx, store, key, table),
             None => store.read_sidecar(cx, chunk, Then::ReadTable { key }),
         }
     }
@@ -131,19 +131,19 @@ impl Reads {
             return self.read_moved(cx, key);
         }
         match store.take_sidecar(chunk, result) {
-            Ok(table) => self.start_parts(cx, store, key, table),
+            Ok(table) => self.start_block_reads(cx, store, key, table),
             Err(error) => self.read_failed(cx, store, key, &error),
         }
     }
 
     /// Reads the blocks that overlap the range, split into disk operations of bounded size.
-    fn start_parts(&mut self, cx: &mut Context, store: &Store, key: u64, table: Arc<Vec<u32>>) {
+    fn start_block_reads(&mut self, cx: &mut Context, store: &Store, key: u64, table: Arc<Vec<u32>>) {
         let Some(read) = self.in_flight.get_mut(&key) else { return };
         let Some(replica) = store.replicas.get(&read.chunk) else { return };
         let path = names::data(replica.volume, cx.cluster, read.chunk);
         let start = read.offset / BLOCK_BYTES * BLOCK_BYTES;
         let end = ((read.offset + read.length).div_ceil(BLOCK_BYTES) * BLOCK_BYTES).min(read.limit);
-        let step = u64::from(FILE_PIECE);
+        let step = u64::from(SCAN_READ_BYTES);
         let count = (end - start).div_ceil(step);
         read.table = table;
         read.parts = (0..count).map(|_| None).collect();
@@ -168,14 +168,14 @@ impl Reads {
         if !store.replicas.is_same(chunk, generation) {
             return self.read_moved(cx, key);
         }
-        let payload = match data_of(result) {
+        let payload = match read_payload(result) {
             Ok(payload) => payload,
             Err(error) => return self.read_failed(cx, store, key, &error),
         };
         let Some(read) = self.in_flight.get_mut(&key) else { return };
-        let start = read.offset / BLOCK_BYTES * BLOCK_BYTES + u64::from(part) * u64::from(FILE_PIECE);
+        let start = read.offset / BLOCK_BYTES * BLOCK_BYTES + u64::from(part) * u64::from(SCAN_READ_BYTES);
         let end = ((read.offset + read.length).div_ceil(BLOCK_BYTES) * BLOCK_BYTES).min(read.limit);
-        let expected = (end - start).min(u64::from(FILE_PIECE));
+        let expected = (end - start).min(u64::from(SCAN_READ_BYTES));
         if let Some(offset) = first_bad_block(&payload, expected, &read.table) {
             reached!("read.corrupt");
             // A seal or a copy may be truncating or moving the file right now.

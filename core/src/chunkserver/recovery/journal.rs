@@ -15,7 +15,7 @@ use crate::chunkserver::quarantine::Quarantine;
 use crate::chunkserver::store::Store;
 use crate::chunkserver::volume::identity::Identity;
 use crate::chunkserver::volume::script::Script;
-use crate::chunkserver::volume::{data_of, names};
+use crate::chunkserver::volume::{names, read_payload};
 use crate::disk::{DiskError, DiskOk, DiskPath, DiskRequest, DiskResult};
 use crate::id::{ChunkId, VolumeId};
 use crate::limits::LOG_PIECE;
@@ -85,7 +85,7 @@ impl Recovery {
         index: u16,
         result: DiskResult,
     ) -> Result<(), DiskError> {
-        let payload = match data_of(result) {
+        let payload = match read_payload(result) {
             Ok(payload) => payload,
             Err(error @ DiskError::ReadOnly(_)) => return Err(error),
             Err(error) => {
@@ -167,7 +167,7 @@ impl Recovery {
         self.forget_dropped();
         self.forget_orphaned_damage_records();
         let (owner, boot) = (store.volumes[index].identity().volume, cx.setup.boot);
-        self.replace_journal(index, journal::whole_file(owner, boot, end.next_index, &records));
+        self.replace_journal(index, journal::encode_journal_file(owner, boot, end.next_index, &records));
         self.phase = Phase::Tails;
         self.next_tail(cx, store, quarantine, index);
     }
@@ -227,7 +227,10 @@ impl Recovery {
         self.quarantine_orphans(store, index);
         self.script.step(DiskRequest::SyncDir(dir));
         self.sync_dirs(index);
-        self.replace_journal(index, journal::whole_file(identity.volume, cx.setup.boot, 1, &records));
+        self.replace_journal(
+            index,
+            journal::encode_journal_file(identity.volume, cx.setup.boot, 1, &records),
+        );
         store.volumes[index].set_identity(identity);
         self.phase = Phase::Tails;
         self.next_tail(cx, store, quarantine, index);

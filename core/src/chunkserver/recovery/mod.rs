@@ -3,9 +3,9 @@
 
 mod journal;
 mod redo;
-mod unquarantine;
 mod scan;
 mod tail;
+mod unquarantine;
 
 use alloc::boxed::Box;
 use alloc::collections::BTreeMap;

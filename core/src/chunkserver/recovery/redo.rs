@@ -178,14 +178,14 @@ impl Recovery {
             self.script = Script::default();
             let failed = if self.redo.syncs { core::mem::take(&mut self.redo.written) } else { Vec::new() };
             for chunk in failed.into_iter().chain(self.redo.in_flight.take()) {
-                self.leave_logged(cx, index, chunk, &error);
+                self.on_redo_failed(cx, index, chunk, &error);
             }
         }
         self.next_redo(cx, store, quarantine, index);
     }
 
     /// Handles a failed redo: the journal remains the only durable copy of the data.
-    fn leave_logged(&mut self, cx: &mut Context, index: u16, chunk: ChunkId, error: &DiskError) {
+    fn on_redo_failed(&mut self, cx: &mut Context, index: u16, chunk: ChunkId, error: &DiskError) {
         let text = alloc::format!("volume {index}: {chunk} could not be written from the journal: {error}");
         cx.out.note(Level::Warn, text);
         if let Some(found) = self.files.get_mut(&chunk) {

@@ -25,7 +25,7 @@ use crate::chunkserver::replica::sidecar::Sidecar;
 use crate::chunkserver::store::Store;
 use crate::chunkserver::volume::identity::Identity;
 use crate::chunkserver::volume::script::Script;
-use crate::chunkserver::volume::{data_of, names};
+use crate::chunkserver::volume::{names, read_payload};
 use crate::disk::{DiskError, DiskOk, DiskPath, DiskRequest, DiskResult, Entry};
 use crate::id::{ChunkId, VolumeId};
 use crate::log::{HEADER_BYTES, Scan};
@@ -183,12 +183,13 @@ impl Recovery {
                 self.journal = numbers.pop();
                 self.stale_journals = numbers;
                 let is_there = |name: &&str| entries.iter().any(|entry| entry.name == **name);
-                self.master_files = [last_leader::FILE, addresses::FILE].into_iter().filter(is_there).collect();
+                self.master_files =
+                    [last_leader::FILE, addresses::FILE].into_iter().filter(is_there).collect();
                 self.phase = Phase::MasterFiles;
                 self.read_master_file(cx, index);
             }
             Phase::MasterFiles => {
-                if let Ok(payload) = data_of(result) {
+                if let Ok(payload) = read_payload(result) {
                     cx.emit(Event::MasterFileRead(payload.bytes));
                 }
                 self.read_master_file(cx, index);
@@ -239,7 +240,7 @@ impl Recovery {
     }
 
     fn on_identity(&mut self, cx: &mut Context, index: u16, result: DiskResult) -> Result<(), DiskError> {
-        let payload = match data_of(result) {
+        let payload = match read_payload(result) {
             Ok(payload) => payload,
             Err(DiskError::NotFound) => {
                 self.phase = Phase::BlankCheck;
@@ -285,7 +286,7 @@ impl Recovery {
         for dir in ["chunks", "staging", "quarantine"] {
             self.script.step(DiskRequest::MakeDir(DiskPath::new(index, dir)));
         }
-        let (pieces, _) = journal::whole_file(identity.volume, cx.setup.boot, 1, &[]);
+        let (pieces, _) = journal::encode_journal_file(identity.volume, cx.setup.boot, 1, &[]);
         self.script.append(journal::install(index, 1, pieces));
         self.script.append(identity.write(index));
         self.identity = Some(identity);
@@ -407,7 +408,7 @@ impl Recovery {
         result: DiskResult,
     ) -> Result<(), DiskError> {
         let Some(found) = self.files.get_mut(&chunk) else { return Ok(()) };
-        let payload = match data_of(result) {
+        let payload = match read_payload(result) {
             Ok(payload) => payload,
             Err(error @ DiskError::ReadOnly(_)) => return Err(error),
             Err(error) => {

@@ -19,10 +19,10 @@ use crate::chunkserver::replica::records::Logged;
 use crate::chunkserver::replica::tombstones::Tombstone;
 use crate::chunkserver::replica::{Replica, Stored, Unsealed};
 use crate::chunkserver::store::Store;
-use crate::chunkserver::volume::{data_of, names};
+use crate::chunkserver::volume::{names, read_payload};
 use crate::disk::{DiskRequest, DiskResult};
 use crate::id::{ChunkId, ChunkVersion, Durability};
-use crate::limits::FILE_PIECE;
+use crate::limits::SCAN_READ_BYTES;
 use crate::machine::Level;
 use crate::message::{ReplicaState, SealedChunk};
 use crate::reached;
@@ -95,7 +95,7 @@ impl Recovery {
         let Some(tail) = self.tail else { return };
         let length = self.promise(tail.chunk).map_or(0, |(length, _)| length);
         let path = names::data(index, store.volumes[index].identity().cluster, tail.chunk);
-        let (offset, length) = (tail.offset, (length - tail.offset).min(u64::from(FILE_PIECE)) as u32);
+        let (offset, length) = (tail.offset, (length - tail.offset).min(u64::from(SCAN_READ_BYTES)) as u32);
         cx.out.disk(DiskRequest::Read { path, offset, length }, Then::Recovery { volume: index, tag: 0 });
     }
 
@@ -109,8 +109,8 @@ impl Recovery {
     ) {
         let Some(Tail { chunk, offset }) = self.tail else { return };
         let Some((length, crcs)) = self.promise(chunk) else { return };
-        let expected = (length - offset).min(u64::from(FILE_PIECE));
-        let why = match data_of(result) {
+        let expected = (length - offset).min(u64::from(SCAN_READ_BYTES));
+        let why = match read_payload(result) {
             Err(error) => {
                 reached!("recovery.tail_unreadable");
                 self.unread.insert(chunk);

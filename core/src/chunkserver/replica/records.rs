@@ -6,7 +6,7 @@ use alloc::vec::Vec;
 use bytes::Bytes;
 
 use super::{Replica, Unsealed};
-use crate::chunkserver::journal::{Record, marks_record};
+use crate::chunkserver::journal::{Record, writer_sequences_record};
 use crate::id::ChunkId;
 use crate::message::ReplicaState;
 
@@ -92,7 +92,7 @@ impl Replica {
         }
         if let Some(unsealed) = self.unsealed.as_ref().filter(|u| u.opened_logged) {
             records.push(unsealed.opened());
-            records.extend(marks_record(chunk, &unsealed.marks));
+            records.extend(writer_sequences_record(chunk, &unsealed.marks));
             records.extend(self.logged_records(chunk));
             records.push(self.ready(unsealed, chunk, 0));
             if let Some(fence) = unsealed.fence {

@@ -29,11 +29,14 @@ impl Store {
         what: &str,
         error: &DiskError,
     ) -> Option<Vec<ChunkId>> {
-        let serves_on = self.volumes.set_failed(cx, index, what, error)?;
+        let still_serves_reads = self.volumes.set_failed(cx, index, what, error)?;
         self.flushers[index] = Flusher::default();
         self.write_back[index] = WriteBack::default();
         let is_kept = |r: &Replica| {
-            serves_on && r.unsealed.is_none() && r.state == ReplicaState::Sealed && !r.stored.is_at_risk()
+            still_serves_reads
+                && r.unsealed.is_none()
+                && r.state == ReplicaState::Sealed
+                && !r.stored.is_at_risk()
         };
         let lost = self.replicas.iter().filter(|(_, r)| r.volume == index && !is_kept(r));
         Some(lost.map(|(chunk, _)| *chunk).collect())
@@ -65,7 +68,7 @@ impl Store {
 
     /// Marks a replica as damaged because the chunk was sealed at a greater length. No acknowledged data is
     /// lost, so this raises no alarm.
-    pub(in crate::chunkserver) fn mark_behind(&mut self, cx: &mut Context, chunk: ChunkId, sealed: u64) {
+    pub(in crate::chunkserver) fn mark_too_short(&mut self, cx: &mut Context, chunk: ChunkId, sealed: u64) {
         let Some(replica) = self.replicas.get(&chunk).filter(|r| r.state != ReplicaState::Damaged) else {
             return;
         };

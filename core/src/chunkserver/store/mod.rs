@@ -27,7 +27,7 @@ use super::replica::sidecar::Sidecar;
 use super::replica::tables::Tables;
 use super::replica::tombstones::Tombstones;
 use super::replica::{Replica, Stored};
-use super::volume::{PerVolume, Volume, Volumes, data_of, names};
+use super::volume::{PerVolume, Volume, Volumes, names, read_payload};
 use crate::disk::{DiskError, DiskRequest, DiskResult};
 use crate::id::ChunkId;
 use crate::message::SealedChunk;
@@ -101,7 +101,7 @@ impl Store {
     ) {
         let chunk = sealed.chunk;
         let generation = self.replicas.next_generation();
-        self.volumes[volume].add_dir_of(chunk);
+        self.volumes[volume].add_chunk_dir(chunk);
         self.replicas.remove_open(chunk);
         self.replicas.insert(chunk, Replica::sealed(volume, generation, sealed, stored));
         self.flush_later(cx, chunk);
@@ -129,7 +129,7 @@ impl Store {
         chunk: ChunkId,
         result: DiskResult,
     ) -> Result<Arc<Vec<u32>>, DiskError> {
-        let payload = data_of(result)?;
+        let payload = read_payload(result)?;
         let sidecar = Sidecar::decode(&payload.bytes).map_err(|error| DiskError::Io(error.to_string()))?;
         let fits = |r: &Replica| sidecar.sealed.chunk == chunk && r.is_described_by(&sidecar);
         if !self.replicas.get(&chunk).is_some_and(fits) {

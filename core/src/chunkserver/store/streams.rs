@@ -34,7 +34,7 @@ impl Store {
 
     /// Excludes the chunk from a running block report scan, whose listing may show less than the new
     /// acknowledged length.
-    pub(in crate::chunkserver) fn note_growth(&mut self, chunk: ChunkId) {
+    pub(in crate::chunkserver) fn exclude_from_report_scan(&mut self, chunk: ChunkId) {
         self.changes.touch(chunk);
     }
 
@@ -92,7 +92,7 @@ impl Store {
         let with_bytes = !is_secured && self.can_journal_data(cx, chunk);
         let records = self.absorb(cx, chunk, u64::MAX, with_bytes);
         if !records.is_empty() {
-            self.note_growth(chunk);
+            self.exclude_from_report_scan(chunk);
         }
         if let Some(replica) = self.replicas.get_mut(&chunk)
             && let Some(unsealed) = replica.unsealed.as_mut()

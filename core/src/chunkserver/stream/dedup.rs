@@ -5,12 +5,12 @@ use alloc::collections::BTreeMap;
 use alloc::vec::Vec;
 
 use crate::id::WriterId;
-use crate::master::command::MAX_MARKS;
+use crate::master::command::MAX_WRITER_SEQUENCES;
 use crate::message::WriterMark;
 
 /// The number of writers to remember. This exceeds what a vote reports, because a seal may truncate the
 /// latest batches.
-const RETAINED_WRITERS: usize = 4 * MAX_MARKS;
+const RETAINED_WRITERS: usize = 4 * MAX_WRITER_SEQUENCES;
 
 /// The last batch of each writer.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
@@ -46,7 +46,7 @@ impl Marks {
         let mut marks = self.all();
         marks.retain(|mark| mark.end <= length);
         marks.sort_unstable_by_key(|mark| core::cmp::Reverse((mark.end, mark.writer)));
-        marks.truncate(MAX_MARKS);
+        marks.truncate(MAX_WRITER_SEQUENCES);
         marks
     }
 }
@@ -65,8 +65,8 @@ mod tests {
         }
         assert_eq!(marks.of(WriterId(50_000 % 20_000)), Some(mark(50_000)));
         let within = marks.within(499_000);
-        assert_eq!(within.len(), MAX_MARKS);
+        assert_eq!(within.len(), MAX_WRITER_SEQUENCES);
         assert_eq!(within[0], mark(49_900));
-        assert_eq!(within[MAX_MARKS - 1], mark(49_900 - MAX_MARKS as u64 + 1));
+        assert_eq!(within[MAX_WRITER_SEQUENCES - 1], mark(49_900 - MAX_WRITER_SEQUENCES as u64 + 1));
     }
 }

@@ -127,7 +127,7 @@ impl Gate {
         committed: u64,
     ) -> bool {
         let BatchPart { writer, number, length, expected, payload: ref part } = *part;
-        let held_max = cx.setup.config.append_window_bytes.saturating_mul(2).max(MAX_BATCH);
+        let max_held_bytes = cx.setup.config.append_window_bytes.saturating_mul(2).max(MAX_BATCH);
         if self.writers.get(&writer) != Some(&from) {
             // Only a writer that joined on this connection has passed the token check.
             cx.send_failed(from, chunk, version, ChunkError::Fenced { chunk, version });
@@ -152,8 +152,8 @@ impl Gate {
             cx.out.send(from, decline(ChunkError::OutOfBounds(chunk)));
             return false;
         }
-        if self.held + part.len() > held_max {
-            self.forget_parts(writer);
+        if self.held + part.len() > max_held_bytes {
+            self.discard_batch_fragments(writer);
             cx.out.send(from, decline(ChunkError::Busy(format!("too many concurrent appends to {chunk}"))));
             return false;
         }
@@ -261,7 +261,7 @@ impl Gate {
     }
 
     /// Fails the waiting reads: without a lease, this chunkserver may not know what is committed.
-    pub(in crate::chunkserver) fn dismiss_followers(&mut self, cx: &mut Context, chunk: ChunkId) {
+    pub(in crate::chunkserver) fn fail_waiting_reads(&mut self, cx: &mut Context, chunk: ChunkId) {
         if !self.followers.is_empty() {
             reached!("gate.followers_sent_on");
             dismiss(cx, &core::mem::take(&mut self.followers), &ChunkError::LeaseExpired(chunk));
@@ -272,7 +272,7 @@ impl Gate {
     fn arrive(&mut self, batch: Batch, part: &Payload) -> Option<Batch> {
         let Batch { writer, number, length, .. } = batch;
         if part.offset == 0 {
-            self.forget_parts(writer);
+            self.discard_batch_fragments(writer);
             self.arriving.insert(writer, Arriving { number, length, parts: Vec::new(), have: 0 });
         }
         let arriving = self.arriving.get_mut(&writer)?;
@@ -290,7 +290,7 @@ impl Gate {
         Some(Batch { parts, ..batch })
     }
 
-    fn forget_parts(&mut self, writer: WriterId) {
+    fn discard_batch_fragments(&mut self, writer: WriterId) {
         if let Some(arriving) = self.arriving.remove(&writer) {
             self.held -= arriving.have;
         }
@@ -301,7 +301,7 @@ impl Gate {
         let gone: Vec<WriterId> = self.writers.iter().filter(|(_, p)| *p == peer).map(|(w, _)| *w).collect();
         for writer in gone {
             self.writers.remove(&writer);
-            self.forget_parts(writer);
+            self.discard_batch_fragments(writer);
         }
         self.followers.retain(|follower| follower.peer != *peer);
     }

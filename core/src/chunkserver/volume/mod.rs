@@ -83,11 +83,11 @@ pub(super) struct Volume {
     fault: VolumeCondition,
     /// Total and free bytes of the file system, once known.
     space: Option<(u64, u64)>,
-    /// Free inodes at the last measurement. `made` estimates the inodes used since, and `made_at_poll` is its
+    /// Free inodes at the last measurement. `made` estimates the inodes used since, and `inodes_used_at_poll` is its
     /// value when the in-flight measurement started.
     files: u64,
     made: u64,
-    made_at_poll: u64,
+    inodes_used_at_poll: u64,
     /// Bytes written since the last measurement. `written_at_poll` is its value when the in-flight
     /// measurement started.
     written: u64,
@@ -110,7 +110,7 @@ impl Volume {
             space: None,
             files: u64::MAX,
             made: 0,
-            made_at_poll: 0,
+            inodes_used_at_poll: 0,
             written: 0,
             written_at_poll: 0,
             dirs: BTreeSet::new(),
@@ -151,7 +151,7 @@ impl Volume {
 
     /// The free bytes at the last measurement, unless the file system has run out of inodes.
     pub(super) fn usable_bytes(&self) -> Option<u64> {
-        self.space.filter(|_| !self.lacks_files()).map(|(_, free)| free)
+        self.space.filter(|_| !self.lacks_inodes()).map(|(_, free)| free)
     }
 
     /// The bytes written since the last measurement.
@@ -160,11 +160,11 @@ impl Volume {
     }
 
     /// Whether the directory for this chunk's files exists durably.
-    pub(super) fn has_dir_of(&self, chunk: ChunkId) -> bool {
+    pub(super) fn has_chunk_dir(&self, chunk: ChunkId) -> bool {
         self.dirs.contains(&(chunk.0 as u8))
     }
 
-    pub(super) fn add_dir_of(&mut self, chunk: ChunkId) {
+    pub(super) fn add_chunk_dir(&mut self, chunk: ChunkId) {
         self.dirs.insert(chunk.0 as u8);
     }
 
@@ -209,7 +209,7 @@ impl Volume {
     }
 
     /// Returns whether the file system has too few free inodes for another chunk.
-    fn lacks_files(&self) -> bool {
+    fn lacks_inodes(&self) -> bool {
         self.files.saturating_sub(self.made) < MIN_FREE_INODES
     }
 
@@ -219,7 +219,7 @@ impl Volume {
             VolumeState::Starting => VolumeCondition::Starting,
             VolumeState::ReadOnly(_) => VolumeCondition::ReadOnly,
             VolumeState::Failed(_) => self.fault,
-            VolumeState::Ready if self.lacks_files() => VolumeCondition::NoInodes,
+            VolumeState::Ready if self.lacks_inodes() => VolumeCondition::NoInodes,
             VolumeState::Ready if room == 0 => VolumeCondition::Full,
             VolumeState::Ready => VolumeCondition::Good,
         }
@@ -232,7 +232,7 @@ impl Volume {
 }
 
 /// Extracts the data from the result of a disk read.
-pub(super) fn data_of(result: DiskResult) -> Result<Payload, DiskError> {
+pub(super) fn read_payload(result: DiskResult) -> Result<Payload, DiskError> {
     match result {
         Ok(DiskOk::Data(payload)) => Ok(payload),
         Ok(_) => Err(DiskError::Io("unexpected result of a disk read".into())),
@@ -258,7 +258,7 @@ impl Volumes {
     }
 
     /// Accounts for the inodes of a new chunk.
-    pub(super) fn spend_files(&mut self, index: u16) {
+    pub(super) fn charge_chunk_inodes(&mut self, index: u16) {
         self[index].made += INODES_PER_CHUNK;
     }
 
@@ -267,7 +267,7 @@ impl Volumes {
         for volume in 0..cx.setup.volumes {
             if self[volume].serves() {
                 self[volume].written_at_poll = self[volume].written;
-                self[volume].made_at_poll = self[volume].made;
+                self[volume].inodes_used_at_poll = self[volume].made;
                 cx.out.disk(DiskRequest::Space { volume }, Then::Space { volume });
             }
         }
@@ -279,7 +279,7 @@ impl Volumes {
                 let volume = &mut self[volume];
                 volume.space = Some((total, free));
                 volume.files = files;
-                volume.made = volume.made.saturating_sub(core::mem::take(&mut volume.made_at_poll));
+                volume.made = volume.made.saturating_sub(core::mem::take(&mut volume.inodes_used_at_poll));
                 volume.written = volume.written.saturating_sub(core::mem::take(&mut volume.written_at_poll));
             }
             Ok(_) => {}
@@ -311,8 +311,8 @@ impl Volumes {
         {
             return None;
         }
-        let serves_on = is_read_only && *state == VolumeState::Ready;
-        let (state, reason): (fn(String) -> VolumeState, _) = if serves_on {
+        let still_serves_reads = is_read_only && *state == VolumeState::Ready;
+        let (state, reason): (fn(String) -> VolumeState, _) = if still_serves_reads {
             let text = format!(
                 "volume {index}: {what}: {error}; its sealed replicas are still served. Check the \
             disk, mount it read-write, and restart the chunkserver"
@@ -331,7 +331,7 @@ impl Volumes {
             DiskError::Gone(_) => VolumeCondition::Missing,
             _ => VolumeCondition::Failed,
         };
-        Some(serves_on)
+        Some(still_serves_reads)
     }
 
     /// Writes the cluster id to volumes that were formatted before this server knew its cluster.

@@ -38,7 +38,7 @@ impl Client {
                 matches!(change, FileEdit::Grow { .. } | FileEdit::Guard { .. } | FileEdit::Stamp { .. })
             });
         let has_own = self.find_pack(&identity, options, Some(job.key), (Some(job.file), false)).is_some();
-        let is_apart = now < self.packs.alone_until || !is_zeros && (has_own || is_large(&job));
+        let is_apart = now < self.packs.separate_packs_until || !is_zeros && (has_own || is_large(&job));
         let only = is_apart.then_some(job.file);
         let found = self.find_pack(&identity, options, Some(job.key), (only, is_zeros));
         let number = found.unwrap_or_else(|| self.add_pack(now, identity, options, (only, is_zeros)));
@@ -69,7 +69,7 @@ impl Client {
         let resting = self.packs.packs.iter().rev().filter(|(_, pack)| rests(pack));
         for number in resting.skip(MAX_IDLE_PACKS).map(|(number, _)| *number).collect::<Vec<u64>>() {
             self.packs.packs.entry(number).and_modify(|pack| pack.is_full = true);
-            self.tend_pack(now, number, fx);
+            self.maintain_pack(now, number, fx);
         }
     }
 
@@ -112,7 +112,7 @@ impl Client {
         options: StorageOptions,
         fx: &mut Fx,
     ) -> bool {
-        if now < self.packs.alone_until.max(self.packs.unknown_until) {
+        if now < self.packs.separate_packs_until.max(self.packs.unknown_until) {
             return false;
         }
         if let Some(number) = self.find_pack(identity, options, None, (None, false)) {

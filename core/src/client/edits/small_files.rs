@@ -101,7 +101,7 @@ impl Client {
                 if matches!(reply, MasterReply::Classes { .. }) {
                     // Its storage class differs from that of the files with which it would share a chunk.
                     reached!("client.draft_apart");
-                    self.grow_draft(now, handle, Vec::new(), fx);
+                    self.convert_draft_to_upload(now, handle, Vec::new(), fx);
                 }
                 Ok(ClientResponse::Created { handle, chunk_bytes, upload: UploadId(0) })
             }
@@ -124,7 +124,12 @@ impl Client {
         }
         if draft.length + data.len() as u64 >= draft.limit {
             reached!("client.draft_grows");
-            return self.grow_draft(now, handle, Vec::from([DeferredCall::Write(call, data)]), fx);
+            return self.convert_draft_to_upload(
+                now,
+                handle,
+                Vec::from([DeferredCall::Write(call, data)]),
+                fx,
+            );
         }
         draft.length += data.len() as u64;
         draft.data.push(data);
@@ -132,17 +137,23 @@ impl Client {
     }
 
     /// Converts a buffered file to an upload with its own chunks.
-    fn grow_draft(&mut self, now: Time, handle: HandleId, asked: Vec<DeferredCall>, fx: &mut Fx) {
+    fn convert_draft_to_upload(
+        &mut self,
+        now: Time,
+        handle: HandleId,
+        asked: Vec<DeferredCall>,
+        fx: &mut Fx,
+    ) {
         let Some(draft) = self.drafts.get_mut(&handle) else { return };
         draft.asked = Some(asked);
         let (path, replace, mode, options) = (draft.path.clone(), draft.replace, draft.mode, draft.options);
         let (identity, body) =
             (draft.identity.clone(), MasterRequest::BeginUpload { path, replace, mode, options });
-        self.ask(now, identity, body, Origin::DraftGrows(handle), fx);
+        self.ask(now, identity, body, Origin::DraftToUpload(handle), fx);
     }
 
     /// Handles the response to [`MasterRequest::BeginUpload`] for a buffered file.
-    pub(in crate::client) fn on_draft_grows(
+    pub(in crate::client) fn on_draft_upload_begun(
         &mut self,
         now: Time,
         handle: HandleId,

@@ -101,12 +101,12 @@ impl DegradedRead {
         sources.finish_read(read, &flight.replica);
         let payload =
             payload.filter(|payload| (payload.offset, payload.len()) == (self.of.1.0, length.into()));
-        let has_come = payload.is_some();
+        let has_arrived = payload.is_some();
         match payload {
             Some(payload) => drop(self.arrived.insert(member, payload.bytes)),
             None => self.failed.push((member, flight.replica.server)),
         }
-        Some((flight, has_come))
+        Some((flight, has_arrived))
     }
 
     /// Decodes the range once k shards have arrived.

@@ -1,7 +1,7 @@
 //! Stale reads: how old a response may be, and which master serves reads while there is no leader.
 
 use crate::id::Address;
-use crate::message::ANY_AGE;
+use crate::message::UNBOUNDED_STALENESS;
 use crate::time::{Span, Time};
 
 /// How long to use a fallback master before searching for a leader again.
@@ -41,7 +41,7 @@ impl Staleness {
 
     /// Records that a master has no leader and a catalog of age `age_ms`. `looks` is the time needed to try
     /// all masters.
-    pub(super) fn on_behind(&mut self, now: Time, master: &Address, age_ms: u64, looks: Span) {
+    pub(super) fn on_leaderless_reply(&mut self, now: Time, master: &Address, age_ms: u64, looks: Span) {
         let known = self.offer.take().filter(|offer| now < offer.taken_from + FALLBACK_TTL);
         let taken_from = known.as_ref().map_or(now + looks, |offer| offer.taken_from);
         let newer = known.filter(|offer| offer.master != *master && offer.age_ms(now) <= age_ms);
@@ -66,8 +66,11 @@ impl Staleness {
     /// also returns the age of its catalog.
     pub(super) fn terms(&self, now: Time, master: &Address, permitted_ms: u64) -> (u64, Option<u64>) {
         match self.source(now) {
-            Some((source, age_ms)) if source == master => (ANY_AGE, Some(age_ms)),
-            _ => (self.changed.map_or(ANY_AGE, |at| now.since(at).as_ms()).clamp(1, permitted_ms), None),
+            Some((source, age_ms)) if source == master => (UNBOUNDED_STALENESS, Some(age_ms)),
+            _ => (
+                self.changed.map_or(UNBOUNDED_STALENESS, |at| now.since(at).as_ms()).clamp(1, permitted_ms),
+                None,
+            ),
         }
     }
 }

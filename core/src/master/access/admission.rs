@@ -109,7 +109,7 @@ impl Access {
         if identity.user == proof.name {
             return Ok((own, identity));
         }
-        self.acts_for(from.clone(), request, &identity.user);
+        self.record_impersonation(from.clone(), request, &identity.user);
         // Earlier releases did not mark requests made on behalf of other users. Their outcomes are stored
         // under the client's own id.
         let is_own = catalog.outcome_of(own, request).is_some();
@@ -238,7 +238,7 @@ pub(in crate::master) fn list_members(
         let members = own.filter(|_| is_due).map(|own| own.status(user)).into_iter().collect();
         return MasterReply::Members { members, more: false, invitations: Vec::new() };
     }
-    let mut members = catalog.members_after(after);
+    let mut members = catalog.principals_after(after);
     let page = members.by_ref().take(limit).collect();
     let more = members.next().is_some();
     let invitations = match after {

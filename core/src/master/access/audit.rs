@@ -73,7 +73,7 @@ impl Access {
 
     /// Records a response if it denies access. `is_told` is set only the first time that the response is
     /// sent.
-    pub(in crate::master) fn on_answer(
+    pub(in crate::master) fn on_response(
         &mut self,
         to: &Peer,
         request: RequestId,

@@ -93,7 +93,7 @@ impl Access {
     }
 
     /// Records that root makes a request on behalf of `user`.
-    fn acts_for(&mut self, peer: Peer, request: RequestId, user: &str) {
+    fn record_impersonation(&mut self, peer: Peer, request: RequestId, user: &str) {
         self.acting.insert((peer, request), user.to_string());
     }
 

@@ -68,9 +68,9 @@ impl Access {
         peer: &Peer,
     ) -> Option<ToServer> {
         let name = server.to_string();
-        let is_proven =
+        let is_peer_authenticated =
             self.caller(peer).is_some_and(|proof| proof.role == Role::Server && proof.name == name);
-        let Some(authority) = self.authority.as_ref().filter(|_| is_proven) else {
+        let Some(authority) = self.authority.as_ref().filter(|_| is_peer_authenticated) else {
             self.signer.given.remove(&server);
             return None;
         };

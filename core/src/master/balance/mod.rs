@@ -19,7 +19,7 @@ use crate::master::context::Context;
 use crate::master::context::outbox::Outbox;
 use crate::master::locations::{Quality, Replica, StorageTarget};
 use crate::master::repair::Repair;
-use crate::master::stripes::copy_places::could_repair;
+use crate::master::stripes::copy_places::has_repair_work;
 use crate::master::stripes::{Stripes, shards};
 use crate::message::{Medium, SealedChunk, StorageClass, VolumeCondition, VolumeStatus};
 use crate::reached;
@@ -93,7 +93,7 @@ impl Balancer {
         repair.expire_moves(cx, cluster);
         let few_racks = self.find_few_racks(cx, cluster);
         if cx.config.background_bytes_per_second == 0
-            || could_repair(cx, cluster, repair)
+            || has_repair_work(cx, cluster, repair)
             || !cluster.locations.is_indexed()
             || !repair.has_room_for_moves(cx)
         {
@@ -132,7 +132,8 @@ impl Balancer {
             cx.catalog.chunks_after(Some(cursor)).take(budget).map(|(id, chunk)| (id, chunk.class)).collect();
         let is_end = page.len() < budget;
         self.cursor = page.last().filter(|_| !is_end).map_or(ChunkId(0), |(last, _)| *last);
-        for (chunk, _) in page.into_iter().filter(|(_, class)| class.while_young() != StorageClass::Standard)
+        for (chunk, _) in
+            page.into_iter().filter(|(_, class)| class.before_encoding() != StorageClass::Standard)
         {
             self.move_to_its_medium(cx, cluster, repair, stripes, chunk, out);
         }
@@ -247,7 +248,7 @@ impl Balancer {
             };
             let here = |r: &&Replica| (r.server, r.report.volume) == (full.server, full.volume);
             let Some(from) = holders.iter().find(here).copied() else { continue };
-            let is_barred = shards::barred_for(cx, cluster, repair, chunk, goal);
+            let is_barred = shards::excluded_servers_for(cx, cluster, repair, chunk, goal);
             let takes = |disk: &&&Disk| {
                 let is_elsewhere =
                     disk.server == full.server || holders.iter().all(|r| r.server != disk.server);

@@ -144,7 +144,7 @@ impl Catalog {
         if reply.is_ok() {
             self.revoked.forbid_replay(&conflicts);
         }
-        self.note_age(command.at);
+        self.sample_chunk_age(command.at);
         if let Some((client, request)) = command.origin {
             self.dedup.remember(client, request, reply.clone(), self.applied);
         }
@@ -221,7 +221,7 @@ impl Catalog {
                 Ok(Plan::SeatMaster(*master, Seat { address: address.clone(), role: *role }))
             }
             Change::UnseatMaster { master } => {
-                self.check_unseat(*master).map(|()| Plan::UnseatMaster(*master))
+                self.check_voter_remains(*master).map(|()| Plan::UnseatMaster(*master))
             }
             Change::Invite { identity, hash, role, name, groups, valid_ms } => {
                 self.prepare_invite(identity, hash, *role, (name, groups), *valid_ms)
@@ -447,12 +447,12 @@ impl Catalog {
             Plan::BorrowSnapshot(id, name, pack, loan) => {
                 self.commit_temporary_snapshot(id, name, (pack, loan), at)
             }
-            Plan::LowerGoals(chunks, since) => self.commit_lower_goals(chunks, since, events),
+            Plan::LowerGoals(chunks, since) => self.commit_lower_targets(chunks, since, events),
             Plan::SetMemoryOnly(is_so) => self.memory_only = is_so,
             Plan::DropSnapshot(number) => self.commit_drop_snapshot(number),
             Plan::Schedule(id, schedule) => self.commit_schedule(id, schedule),
             Plan::FreeKept(chunks, since) => self.commit_free_snapshot_only(chunks, since, events),
-            Plan::SetGoals(files, chunks) => self.commit_set_goals(files, chunks, events),
+            Plan::SetGoals(files, chunks) => self.commit_set_targets(files, chunks, events),
             Plan::Link(file, to, path, identity) => return self.commit_link(identity, file, to, path, at),
             Plan::SetXattr(file, name, value) => self.commit_set_xattr(file, name, value, at),
             Plan::Steps(plan) => return self.commit_steps(plan, at, events),

@@ -21,9 +21,9 @@ use crate::time::UnixMs;
 /// The maximum number of nodes visited to measure the longest path in a tree.
 pub(super) const MAX_PATH_SCAN_NODES: usize = 100_000;
 
-const SET_GROUP: u16 = 0o2000;
+const SETGID_BIT: u16 = 0o2000;
 /// The mode bits that a directory's owner needs to create subdirectories in it.
-const OWNER_WRITES: u16 = 0o300;
+const OWNER_WRITE_EXECUTE: u16 = 0o300;
 
 /// A chain of directories to create, each inside the previous one.
 pub(super) struct Mkdir<'a> {
@@ -111,7 +111,7 @@ impl Catalog {
         let mut parent = plan.parent;
         for (index, name) in plan.names.iter().enumerate() {
             let last = index + 1 == plan.names.len();
-            let mode = if last { plan.mode } else { plan.mode | OWNER_WRITES };
+            let mode = if last { plan.mode } else { plan.mode | OWNER_WRITE_EXECUTE };
             let kind = Kind::Directory(Directory::default());
             let attributes = self.inherited(parent, Attributes { mode, ..attributes }, true);
             parent = self.namespace.create(parent, Arc::from(*name), attributes, kind, at);
@@ -121,17 +121,19 @@ impl Catalog {
     /// Applies the set-group-ID rule: a node created in such a directory inherits its group, and a
     /// subdirectory also inherits the bit.
     pub(super) fn inherited(&self, parent: FileId, attributes: Attributes, is_directory: bool) -> Attributes {
-        let above =
-            self.namespace.node(parent).filter(|above| above.mode & SET_GROUP != 0 && self.supports_mounts());
+        let above = self
+            .namespace
+            .node(parent)
+            .filter(|above| above.mode & SETGID_BIT != 0 && self.supports_mounts());
         let Some(above) = above else { return attributes };
-        let bit = if is_directory { SET_GROUP } else { 0 };
+        let bit = if is_directory { SETGID_BIT } else { 0 };
         Attributes { group: above.group, mode: attributes.mode | bit, ..attributes }
     }
 
     /// Returns the attributes of a node that `identity` creates.
     pub(super) fn attributes(&mut self, identity: &Identity, mode: u16) -> Attributes {
         let names = &mut self.namespace.names;
-        let group = names.intern(permission::first_group(identity));
+        let group = names.intern(permission::primary_group(identity));
         Attributes { owner: names.intern(&identity.user), group, mode }
     }
 
@@ -142,7 +144,7 @@ impl Catalog {
         mode: u16,
     ) -> Result<Plan<'a>, MasterError> {
         permission::check_mode(mode)?;
-        let (id, _) = self.find_own(identity, path)?;
+        let (id, _) = self.find_owned(identity, path)?;
         Ok(Plan::Attributes(NewAttributes { mode: Some(mode), ..NewAttributes::of(id) }))
     }
 
@@ -152,7 +154,7 @@ impl Catalog {
         path: &str,
         modified: UnixMs,
     ) -> Result<Plan<'a>, MasterError> {
-        let (id, _) = self.find_own(identity, path)?;
+        let (id, _) = self.find_owned(identity, path)?;
         Ok(Plan::Attributes(NewAttributes { modified: Some(modified), ..NewAttributes::of(id) }))
     }
 
@@ -163,7 +165,7 @@ impl Catalog {
         owner: Option<&'a str>,
         group: Option<&'a str>,
     ) -> Result<Plan<'a>, MasterError> {
-        let (id, node) = self.find_own(identity, path)?;
+        let (id, node) = self.find_owned(identity, path)?;
         self.check_new_owner(identity, &node, (owner, group), path)?;
         Ok(Plan::Attributes(NewAttributes { owner, group, ..NewAttributes::of(id) }))
     }
@@ -188,7 +190,7 @@ impl Catalog {
     }
 
     /// Looks up `path` and requires that `identity` is its owner or root.
-    pub(super) fn find_own(&self, identity: &Identity, path: &str) -> Result<(FileId, Node), MasterError> {
+    pub(super) fn find_owned(&self, identity: &Identity, path: &str) -> Result<(FileId, Node), MasterError> {
         let (id, node) = self.namespace.find(identity, &Path::parse(path)?)?;
         self.require_owner(identity, &node, path)?;
         Ok((id, node))
@@ -247,7 +249,7 @@ impl Catalog {
             if source.directory().is_some() {
                 return Err(MasterError::NotADirectory(to.text().into()));
             }
-            self.namespace.require_unsticky(identity, existing, to.text())?;
+            self.namespace.check_sticky_bit(identity, existing, to.text())?;
             replaced = Some(Discard::new(existing, to.text(), identity, undelete_ms));
         }
         Ok(Plan::Rename(Rename { node, to: place, replaced }))
@@ -301,7 +303,7 @@ impl Catalog {
         let place = self.namespace.place(identity, path)?;
         let id = place.existing.ok_or_else(missing)?;
         self.namespace.require_writable(identity, &place, path)?;
-        self.namespace.require_unsticky(identity, id, path.text())?;
+        self.namespace.check_sticky_bit(identity, id, path.text())?;
         Ok((id, self.namespace.node(id).ok_or_else(missing)?))
     }
 
@@ -315,12 +317,12 @@ impl Catalog {
         let path = Path::parse(path)?;
         let (id, node) = self.removable(identity, &path)?;
         self.check_without_snapshots(identity, (id, &node), path.text())?;
-        self.discard_of(identity, (id, &node), &path, recursive, undelete_ms).map(Plan::Delete)
+        self.plan_discard(identity, (id, &node), &path, recursive, undelete_ms).map(Plan::Delete)
     }
 
     /// Plans the deletion of a [removable](Catalog::removable) node, checking that everything below it may be
     /// deleted too.
-    pub(super) fn discard_of<'a>(
+    pub(super) fn plan_discard<'a>(
         &self,
         identity: &'a Identity,
         (id, node): (FileId, &Node),

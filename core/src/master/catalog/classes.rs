@@ -121,7 +121,7 @@ impl Demand {
     /// set back.
     fn of(self, id: ChunkId, chunk: &Chunk) -> Keeping {
         let is_old = chunk.class == StorageClass::Cold || id < self.young && chunk.open().is_none();
-        let class = if is_old { self.keeping.class } else { self.keeping.class.while_young() };
+        let class = if is_old { self.keeping.class } else { self.keeping.class.before_encoding() };
         chunk.may_be(Keeping { class, ..self.keeping })
     }
 }
@@ -196,7 +196,7 @@ impl Catalog {
     }
 
     /// Samples the next chunk id for age tracking. Called after each record, which may have allocated chunks.
-    pub(super) fn note_age(&mut self, now: UnixMs) {
+    pub(super) fn sample_chunk_age(&mut self, now: UnixMs) {
         if self.has_cold() {
             self.classes.ages.note(now, self.chunks.next());
         }
@@ -219,7 +219,7 @@ impl Catalog {
     }
 
     /// Returns the class of a new file at `path`, if one applies.
-    pub fn keeping_at(&self, path: &str) -> Option<Keeping> {
+    pub fn class_for_new_file(&self, path: &str) -> Option<Keeping> {
         self.class_at(path, 0)
     }
 
@@ -244,7 +244,7 @@ impl Catalog {
 
     /// Returns the class and grant options for a new chunk of a file that will be created at `path`.
     pub fn granted_at(&self, path: &str, options: StorageOptions) -> (StorageClass, StorageOptions) {
-        granted(options, self.keeping_at(path))
+        granted(options, self.class_for_new_file(path))
     }
 
     /// Passes the class that was set on `from` to the file `to`, which has replaced it.
@@ -298,7 +298,7 @@ impl Catalog {
                 "replica count {replicas} is not between 1 and {MAX_REPLICATION}"
             )));
         }
-        let (id, node) = self.find_own(identity, path)?;
+        let (id, node) = self.find_owned(identity, path)?;
         if matches!(node.kind, Kind::Special(..)) {
             return Err(MasterError::InvalidArgument(format!(
                 "{path} has no data, so it cannot have a storage class"
@@ -361,7 +361,7 @@ impl Catalog {
 
     /// Returns the class that a file should have; without one, its original replica count applies. Returns
     /// `None` for a deleted file, whose chunks stay as they are.
-    fn keeping_of(&self, id: FileId, file: &File) -> Option<Keeping> {
+    fn effective_class_of(&self, id: FileId, file: &File) -> Option<Keeping> {
         let replicas = self.classes.as_stored(id, file.options).replication;
         let (assigned, is_there) = self.resolve_class(id, replicas);
         let own = Keeping { class: StorageClass::Standard, replicas };
@@ -373,7 +373,7 @@ impl Catalog {
         let young = || {
             let modified = self.namespace.node(id)?.modified;
             let sources = self.cold_sources(id).into_iter();
-            sources.map(|source| self.classes.ages.first_young(source, modified, now)).min()
+            sources.map(|source| self.classes.ages.first_too_young(source, modified, now)).min()
         };
         let young = if keeping.class == StorageClass::Cold { young() } else { None };
         Demand { keeping, young: young.unwrap_or_default() }
@@ -382,13 +382,16 @@ impl Catalog {
     /// Returns the target of a wholly referenced chunk: that of its most demanding file. A file in the trash
     /// requires the current target. Copies share all their chunks, so each file's requirement is cached in
     /// `known`.
-    fn goal_of(&self, id: ChunkId, chunk: &Chunk, now: UnixMs, known: &mut Demands) -> Keeping {
+    fn replication_target_of(&self, id: ChunkId, chunk: &Chunk, now: UnixMs, known: &mut Demands) -> Keeping {
         let Owner::File(owner) = chunk.owner else { return chunk.keeping() };
         let (mut class, mut replicas) = (StorageClass::Scratch, 0);
         for file in self.chunks.sharers_of(id).chain([owner]) {
             let demand = known.entry(file).or_insert_with(|| {
                 let node = self.namespace.node(file)?;
-                Some(self.keeping_of(file, node.file()?).map(|keeping| self.demand_of(file, keeping, now)))
+                Some(
+                    self.effective_class_of(file, node.file()?)
+                        .map(|keeping| self.demand_of(file, keeping, now)),
+                )
             });
             let Some(demand) = demand else { continue };
             let keeping = demand.map_or_else(|| chunk.keeping(), |demand| demand.of(id, chunk));
@@ -414,7 +417,7 @@ impl Catalog {
             let asked = if chunk.in_parts {
                 wanted.of(id, &chunk)
             } else {
-                self.goal_of(id, &chunk, now, &mut known)
+                self.replication_target_of(id, &chunk, now, &mut known)
             };
             let goal = match chunk.in_parts {
                 true => best(asked, chunk.keeping()),
@@ -430,7 +433,8 @@ impl Catalog {
     pub(in crate::master) fn chunk_targets_of(&self, id: FileId, now: UnixMs) -> Vec<ChunkTarget> {
         let node = self.namespace.node(id);
         let Some(file) = node.as_ref().and_then(Node::file) else { return Vec::new() };
-        self.keeping_of(id, file).map_or_else(Vec::new, |wanted| self.chunk_targets(id, file, wanted, now))
+        self.effective_class_of(id, file)
+            .map_or_else(Vec::new, |wanted| self.chunk_targets(id, file, wanted, now))
     }
 
     /// Returns the storage options that a file should have under the class `wanted`.
@@ -457,7 +461,7 @@ impl Catalog {
     ) -> (bool, usize) {
         let node = self.namespace.node(id);
         let Some(file) = node.as_ref().and_then(Node::file) else { return (true, 1) };
-        let Some(wanted) = self.keeping_of(id, file) else {
+        let Some(wanted) = self.effective_class_of(id, file) else {
             // The file's chunks must not lose redundancy while it can be restored.
             for (_, _, extent) in self.namespace.extents.from(id, file, 0) {
                 if let Some(chunk) = self.chunk(extent.chunk).filter(|chunk| chunk.in_parts) {
@@ -523,7 +527,7 @@ impl Catalog {
     }
 
     /// Resolves a hard link to its file. Any other id is returned unchanged.
-    pub(in crate::master) fn file_behind(&self, id: FileId) -> FileId {
+    pub(in crate::master) fn resolve_hard_link(&self, id: FileId) -> FileId {
         self.namespace.file_at(id)
     }
 
@@ -538,28 +542,30 @@ impl Catalog {
 
     /// Raises the targets of chunks that `file` now refers to, since it may require more than their other
     /// users.
-    pub(super) fn raise_goals(&mut self, file: FileId, parts: &[Extent], events: &mut Vec<Event>) {
+    pub(super) fn raise_targets(&mut self, file: FileId, parts: &[Extent], events: &mut Vec<Event>) {
         if !self.has_classes() {
             return;
         }
         let node = self.namespace.node(file);
-        let Some(wanted) = node.as_ref().and_then(Node::file).and_then(|found| self.keeping_of(file, found))
+        let Some(wanted) =
+            node.as_ref().and_then(Node::file).and_then(|found| self.effective_class_of(file, found))
         else {
             return;
         };
-        let raised = parts.iter().map(|part| part.chunk).filter(|chunk| self.raise_goal(*chunk, wanted));
-        emit_goals_set(raised.collect(), events);
+        let raised = parts.iter().map(|part| part.chunk).filter(|chunk| self.raise_target(*chunk, wanted));
+        emit_targets_changed(raised.collect(), events);
     }
 
     /// Raises a chunk's target to at least `min`. Returns whether it changed.
-    pub(super) fn raise_goal(&mut self, id: ChunkId, min: Keeping) -> bool {
+    pub(super) fn raise_target(&mut self, id: ChunkId, min: Keeping) -> bool {
         let min = Demand { keeping: min, young: ChunkId(0) };
-        self.chunk(id)
-            .is_some_and(|chunk| self.chunks.set_goal(id, best(chunk.keeping(), min.of(id, &chunk))))
+        self.chunk(id).is_some_and(|chunk| {
+            self.chunks.set_class_and_target(id, best(chunk.keeping(), min.of(id, &chunk)))
+        })
     }
 
     /// Applies [`Change::SetGoals`](crate::master::command::Change::SetGoals).
-    pub(super) fn commit_set_goals(
+    pub(super) fn commit_set_targets(
         &mut self,
         files: &[FileId],
         chunks: &[ChunkGoal],
@@ -569,7 +575,7 @@ impl Catalog {
         for id in files {
             let Some(node) = self.namespace.node(*id) else { continue };
             let Some(file) = node.file().cloned() else { continue };
-            let Some(wanted) = self.keeping_of(*id, &file) else { continue };
+            let Some(wanted) = self.effective_class_of(*id, &file) else { continue };
             let (stored, options) =
                 (self.classes.as_stored(*id, file.options), self.options_for(*id, &file, wanted));
             if options == stored {
@@ -579,7 +585,7 @@ impl Catalog {
             }
             self.namespace.adapt(*id, node, options);
             for ChunkTarget { id, goal, .. } in self.chunk_targets(*id, &file, wanted, self.latest) {
-                changed.extend(self.chunks.set_goal(id, goal).then_some(id));
+                changed.extend(self.chunks.set_class_and_target(id, goal).then_some(id));
             }
         }
         for goal in chunks {
@@ -590,35 +596,35 @@ impl Catalog {
             let may = !self.may_be_in_snapshot(goal.chunk) || self.chunk(goal.chunk).is_some_and(only_cools);
             changed.extend((may && self.lower_shared(goal)).then_some(goal.chunk));
         }
-        emit_goals_set(changed, events);
+        emit_targets_changed(changed, events);
     }
 
     /// Lowers the target of a partially referenced chunk, unless its references have changed since the scan.
     /// Returns whether the target changed.
     fn lower_shared(&mut self, ChunkGoal { chunk: id, refs, keeping }: &ChunkGoal) -> bool {
         let is_same = |chunk: Chunk| chunk.in_parts && chunk.open().is_none() && chunk.refs == *refs;
-        self.chunk(*id).is_some_and(is_same) && self.chunks.set_goal(*id, *keeping)
+        self.chunk(*id).is_some_and(is_same) && self.chunks.set_class_and_target(*id, *keeping)
     }
 
     /// Applies [`Change::LowerGoals`](crate::master::command::Change::LowerGoals).
-    pub(super) fn commit_lower_goals(&mut self, chunks: &[ChunkGoal], since: u64, events: &mut Vec<Event>) {
+    pub(super) fn commit_lower_targets(&mut self, chunks: &[ChunkGoal], since: u64, events: &mut Vec<Event>) {
         if self.has_snapshot_after(since) {
             return;
         }
         let mut known = Demands::new();
         let lowered = chunks.iter().filter(|goal| match self.chunk(goal.chunk) {
             Some(chunk) if !chunk.in_parts => {
-                let keeping = self.goal_of(goal.chunk, &chunk, self.latest, &mut known);
-                self.chunks.set_goal(goal.chunk, keeping)
+                let keeping = self.replication_target_of(goal.chunk, &chunk, self.latest, &mut known);
+                self.chunks.set_class_and_target(goal.chunk, keeping)
             }
             _ => self.lower_shared(goal),
         });
-        emit_goals_set(lowered.map(|goal| goal.chunk).collect(), events);
+        emit_targets_changed(lowered.map(|goal| goal.chunk).collect(), events);
     }
 }
 
-fn emit_goals_set(changed: BTreeSet<ChunkId>, events: &mut Vec<Event>) {
+fn emit_targets_changed(changed: BTreeSet<ChunkId>, events: &mut Vec<Event>) {
     if !changed.is_empty() {
-        events.push(Event::GoalsSet(changed.into_iter().collect()));
+        events.push(Event::TargetsChanged(changed.into_iter().collect()));
     }
 }

@@ -283,7 +283,7 @@ impl Catalog {
         let path = self.path_of(status.node).unwrap_or_default();
         let (options, room) =
             (self.options_at(&path, plan.options), MAX_PATH_BYTES.saturating_sub(path.len()) as u32);
-        let (user, group) = (plan.identity.user.clone(), permission::first_group(plan.identity).into());
+        let (user, group) = (plan.identity.user.clone(), permission::primary_group(plan.identity).into());
         let (node, below) = (self.namespace.known(status.node), self.tree(plan.identity, status.node));
         let (parent, name, below) = (node.parent, String::from(&*node.name), below.unwrap_or_default());
         let loan = Delegation { holder, status, group, options, room, user, parent, name, below };

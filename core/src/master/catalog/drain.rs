@@ -48,7 +48,7 @@ impl Catalog {
     /// Rejects a grant that names a draining server. The grant may have been in flight when the drain began,
     /// and once the operator has been told that the server is no longer needed, no new chunk may depend on
     /// it.
-    pub(super) fn check_members(&self, open: &OpenChunk) -> Result<(), MasterError> {
+    pub(super) fn check_grant_not_draining(&self, open: &OpenChunk) -> Result<(), MasterError> {
         let leaver = open.members.iter().map(|member| member.server).find(|server| self.is_draining(*server));
         match leaver {
             Some(server) => {

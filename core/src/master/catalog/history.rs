@@ -70,7 +70,7 @@ impl History {
     }
 
     /// Returns the last record before this log was accepted, and the time of acceptance.
-    pub(super) fn parted_at(&self) -> Option<(u64, UnixMs)> {
+    pub(super) fn acceptance_point(&self) -> Option<(u64, UnixMs)> {
         let at = self.adopted?;
         let first = self.runs.iter().find(|run| run.began >= at).map(|run| run.first);
         first.map(|first| (first.saturating_sub(1), at))
@@ -134,7 +134,7 @@ mod tests {
     fn accepted_log_supersedes_earlier_runs() {
         let mut history = history();
         history.adopt(UnixMs(4_000));
-        assert_eq!(history.parted_at(), None, "no run has begun since the log was accepted");
+        assert_eq!(history.acceptance_point(), None, "no run has begun since the log was accepted");
         assert!(history.contains(at(81, 3_000, 500), 82));
         assert!(
             !history.contains(at(81, 4_001, 500), 82),
@@ -142,7 +142,7 @@ mod tests {
         );
         history.begin(83, UnixMs(4_002));
         history.begin(90, UnixMs(4_003));
-        assert_eq!(history.parted_at(), Some((82, UnixMs(4_000))));
+        assert_eq!(history.acceptance_point(), Some((82, UnixMs(4_000))));
     }
 
     #[test]

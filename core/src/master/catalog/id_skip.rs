@@ -15,9 +15,9 @@ const SKIPPED: u64 = 1 << 40;
 const IDS_PER_SECOND: u64 = 1 << 20;
 /// The range of the random distance, in seconds' worth of ids. A log can be accepted hundreds of times before
 /// ids reach 2^53, beyond which programs that parse numbers as floating point lose precision.
-const DRAWN_IDS: u64 = 1 << 24;
+const RANDOM_ID_RANGE_SECS: u64 = 1 << 24;
 /// The range of the random distance for epochs, which have 32 bits.
-const DRAWN_EPOCHS: u32 = 1 << 22;
+const RANDOM_EPOCH_RANGE: u32 = 1 << 22;
 /// A clock that shows more seconds than this is treated as wrong, because ids and epochs would soon run out.
 const LATEST: u64 = 1 << 31;
 
@@ -41,7 +41,7 @@ impl Leap {
             }
             Leap::ByTime { .. } => skipped,
             Leap::Drawn { at, drawn } => {
-                by_time(seconds(at)).max(skipped).saturating_add(by_time(drawn % DRAWN_IDS))
+                by_time(seconds(at)).max(skipped).saturating_add(by_time(drawn % RANDOM_ID_RANGE_SECS))
             }
         }
     }
@@ -55,7 +55,7 @@ impl Leap {
             }
             Leap::ByTime { .. } => skipped,
             Leap::Drawn { at, drawn } => {
-                skipped.max(seconds(at) as u32).saturating_add((drawn >> 32) as u32 % DRAWN_EPOCHS)
+                skipped.max(seconds(at) as u32).saturating_add((drawn >> 32) as u32 % RANDOM_EPOCH_RANGE)
             }
         }
     }
@@ -65,7 +65,7 @@ impl Leap {
 /// from the same backup.
 pub(super) fn behind(next: u64, last: u64, random: u64) -> u64 {
     let few = random & 0xffff;
-    let max = DRAWN_IDS - 1;
+    let max = RANDOM_ID_RANGE_SECS - 1;
     let min = (last.saturating_sub(next) / IDS_PER_SECOND + 1).min(max);
     (random >> 32 << 32) | (min + few).min(max)
 }

@@ -48,8 +48,8 @@ impl Catalog {
     }
 
     /// Returns the last record before an operator accepted this log, and the time of acceptance.
-    pub(in crate::master) fn parted_at(&self) -> Option<(u64, UnixMs)> {
-        self.history.parted_at()
+    pub(in crate::master) fn acceptance_point(&self) -> Option<(u64, UnixMs)> {
+        self.history.acceptance_point()
     }
 
     /// Whether the log will have passed `position` once all its records are committed. It then ends with
@@ -84,7 +84,7 @@ impl Catalog {
     }
 
     /// Checks that `identity` may change the membership of the Raft group.
-    pub(in crate::master) fn may_seat(identity: &Identity) -> Result<(), MasterError> {
+    pub(in crate::master) fn check_may_change_membership(identity: &Identity) -> Result<(), MasterError> {
         if permission::is_root(identity) {
             return Ok(());
         }
@@ -92,7 +92,7 @@ impl Catalog {
     }
 
     /// Checks that a voter remains after `master` is removed.
-    pub(super) fn check_unseat(&self, master: u64) -> Result<(), MasterError> {
+    pub(super) fn check_voter_remains(&self, master: u64) -> Result<(), MasterError> {
         let votes = |(id, seat): (&u64, &Seat)| *id != master && seat.role == Role::Votes;
         if self.masters.iter().any(votes) {
             return Ok(());

@@ -98,7 +98,7 @@ pub enum Event {
     /// The mode, owner or group of a file with an open tail has changed, or that of a directory that may be above such a file.
     PermissionsChanged(FileId),
     /// The class or replication target of these chunks has changed.
-    GoalsSet(Vec<ChunkId>),
+    TargetsChanged(Vec<ChunkId>),
     /// A stripe has ended.
     StripeEnded(ChunkId),
     /// A server's drain has started (`true`) or was cancelled (`false`).

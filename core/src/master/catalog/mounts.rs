@@ -27,7 +27,7 @@ use crate::time::UnixMs;
 const MAX_NAMES: usize = 1_000;
 /// The set-user-ID and set-group-ID bits.
 const SET_ID: u16 = 0o6000;
-const SET_USER: u16 = 0o4000;
+const SETUID_BIT: u16 = 0o4000;
 /// The set-group-ID bit together with the group's execute bit, without which it has no such effect.
 const RUNS_AS_GROUP: u16 = 0o2010;
 /// The trash id that is returned when a move replaces nothing.
@@ -91,7 +91,7 @@ impl Catalog {
 
     /// Rejects changes that must not be logged: those that some master could not read, and moves that would
     /// make a path too long.
-    pub(in crate::master) fn check_of_mount(&self, change: &Change) -> Result<(), MasterError> {
+    pub(in crate::master) fn check_mount_change(&self, change: &Change) -> Result<(), MasterError> {
         match change {
             Change::Edit { edits, .. }
                 if self.rules.level < levels::JOINED
@@ -208,7 +208,7 @@ impl Catalog {
             _ => {}
         }
         self.check_without_snapshots(identity, (existing, &there), path)?;
-        self.namespace.require_unsticky(identity, existing, path)?;
+        self.namespace.check_sticky_bit(identity, existing, path)?;
         let (undelete_ms, is_permanent) = (keep_ms.unwrap_or(undelete_ms), keep_ms.is_some());
         let replaced = Discard { node: existing, path: path.into(), by: identity, undelete_ms, is_permanent };
         Ok(Plan::Move(Rename { node, to: place, replaced: Some(replaced) }))
@@ -242,7 +242,7 @@ impl Catalog {
     /// The rule of Linux with `fs.protected_hardlinks=1`. The error names the new path, because the caller may not be allowed to know the others.
     fn check_link_source(&self, identity: &Identity, node: &Node, to: &str) -> Result<(), MasterError> {
         let is_safe = node.file().is_some()
-            && node.mode & SET_USER == 0
+            && node.mode & SETUID_BIT == 0
             && node.mode & RUNS_AS_GROUP != RUNS_AS_GROUP
             && self.namespace.require(identity, node, READ | WRITE, "").is_ok();
         if is_safe || self.namespace.owns(identity, node) {
@@ -292,7 +292,7 @@ impl Catalog {
                 _ => false,
             };
         if is_as_written && !self.namespace.owns(identity, &node) {
-            self.require_of(identity, (id, &node), WRITE)?;
+            self.require_access_by_id(identity, (id, &node), WRITE)?;
         } else if !self.namespace.owns(identity, &node) {
             return Err(permission::denied(&self.name_for(identity, id), "ownership"));
         }
@@ -342,10 +342,10 @@ impl Catalog {
         id: FileId,
         node: &Node,
     ) -> Result<(), MasterError> {
-        node.bytes_at(|| self.name_for(identity, id))?;
+        node.regular_file(|| self.name_for(identity, id))?;
         if self.supports_mounts() && self.namespace.owns(identity, node) {
             return Ok(());
         }
-        self.require_of(identity, (id, node), WRITE)
+        self.require_access_by_id(identity, (id, node), WRITE)
     }
 }

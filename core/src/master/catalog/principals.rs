@@ -154,7 +154,7 @@ impl Catalog {
     }
 
     /// Iterates over the principals in name order, starting after `after`.
-    pub(in crate::master) fn members_after<'a>(
+    pub(in crate::master) fn principals_after<'a>(
         &'a self,
         after: Option<&'a str>,
     ) -> impl Iterator<Item = MemberStatus> + 'a {

@@ -86,7 +86,7 @@ impl Catalog {
                 let (mut page, more) = self.namespace.page(id, after, limit);
                 for status in &mut page {
                     conceal(identity, status);
-                    status.grows_if(self.tails.chunk(status.node).is_some());
+                    status.mark_growing_if(self.tails.chunk(status.node).is_some());
                 }
                 Ok((page, more))
             }
@@ -168,7 +168,7 @@ impl Catalog {
 
     /// Returns up to `limit` unlinked files that were deleted by `until` and are retained, for a minute, only
     /// because programs on other hosts may have them open.
-    pub(in crate::master) fn open_elsewhere(&self, until: UnixMs, limit: usize) -> Vec<TrashId> {
+    pub(in crate::master) fn unlinked_open_remotely(&self, until: UnixMs, limit: usize) -> Vec<TrashId> {
         let until = self.trash.time(until);
         let soon =
             self.trash.by_expiry().take_while(|(at, _)| at.0 <= until.0.saturating_add(REMOTE_OPEN_TTL_MS));
@@ -212,10 +212,10 @@ impl Catalog {
         for _ in 0..=MAX_LINKS {
             let parsed = Path::parse(&path)?;
             let (names, id, node, snapshot) = self.found(identity, &parsed)?;
-            let Some(next) = node.leads_to(&path) else {
-                let file = node.bytes_at(|| parsed.text().into())?;
+            let Some(next) = node.symlink_target(&path) else {
+                let file = node.regular_file(|| parsed.text().into())?;
                 names.require(identity, &node, READ, parsed.text())?;
-                return Ok(self.plan_within((names, id, snapshot), file, (offset, length), max));
+                return Ok(self.build_read_plan((names, id, snapshot), file, (offset, length), max));
             };
             path = next;
         }
@@ -226,7 +226,7 @@ impl Catalog {
 
     /// Like `plan`, for a file that is named by its content id. The file may have been moved since, or be in
     /// the trash.
-    pub fn plan_of(
+    pub fn plan_by_content_id(
         &self,
         identity: &Identity,
         id: FileId,
@@ -236,22 +236,22 @@ impl Catalog {
     ) -> Result<FilePlan, MasterError> {
         let missing = || MasterError::NotFound(id.to_string());
         if let Some((names, found, node, snapshot)) = self.snapshot_node(identity, id)? {
-            let file = node.bytes_at(|| id.to_string())?;
+            let file = node.regular_file(|| id.to_string())?;
             names.require(identity, &node, READ, &id.to_string())?;
-            return Ok(self.plan_within((names, found, snapshot), file, (offset, length), max));
+            return Ok(self.build_read_plan((names, found, snapshot), file, (offset, length), max));
         }
         let id = self.namespace.of_content(id).ok_or_else(missing)?;
         let node = self.namespace.node(id).ok_or_else(missing)?;
         if self.check_ancestors(identity, id)? {
             crate::reached!("catalog.located_in_trash");
         }
-        let file = node.bytes_at(|| self.name_for(identity, id))?;
-        self.require_of(identity, (id, &node), READ)?;
-        Ok(self.plan_within((&self.namespace, id, 0), file, (offset, length), max))
+        let file = node.regular_file(|| self.name_for(identity, id))?;
+        self.require_access_by_id(identity, (id, &node), READ)?;
+        Ok(self.build_read_plan((&self.namespace, id, 0), file, (offset, length), max))
     }
 
     /// Builds the read plan for a file in `snapshot`, or for a live file if that is 0.
-    fn plan_within(
+    fn build_read_plan(
         &self,
         (names, id, snapshot): (&Namespace, FileId, u16),
         file: &File,
@@ -345,8 +345,8 @@ impl Catalog {
 
     /// Whether a chunk existed when an operator last accepted this log in place of a longer one, which may
     /// have continued to use it.
-    pub fn is_of_backup(&self, chunk: ChunkId) -> bool {
-        self.chunks.is_of_backup(chunk)
+    pub fn predates_accepted_backup(&self, chunk: ChunkId) -> bool {
+        self.chunks.predates_accepted_backup(chunk)
     }
 
     /// The grant of an open chunk; `addresses` are left empty for the caller.

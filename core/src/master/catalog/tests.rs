@@ -617,11 +617,11 @@ fn chunks_of_uploads_unfinished_in_a_backup_are_disowned_on_expiry() {
     fixture.ok(Change::ExpireUpload { upload: two });
     let known = chunks.map(|chunk| fixture.catalog.has_allocated(chunk));
     assert_eq!(known, [true, false, true, false]);
-    assert!(chunks.iter().all(|chunk| fixture.catalog.is_of_backup(*chunk)));
+    assert!(chunks.iter().all(|chunk| fixture.catalog.predates_accepted_backup(*chunk)));
     let upload = fixture.begin("ann", "/h", false);
     let chunk = fixture.grant(upload, 0);
     fixture.ok(Change::ExpireUpload { upload });
-    assert!(fixture.catalog.has_allocated(chunk) && !fixture.catalog.is_of_backup(chunk));
+    assert!(fixture.catalog.has_allocated(chunk) && !fixture.catalog.predates_accepted_backup(chunk));
     fixture.ok(Change::ExpireUpload { upload: one });
     assert!(chunks.iter().all(|chunk| !fixture.catalog.has_allocated(*chunk)));
 }

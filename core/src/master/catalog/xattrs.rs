@@ -42,8 +42,8 @@ impl Catalog {
         let node = self.namespace.node(file).ok_or_else(missing)?;
         match writes {
             _ if self.namespace.owns(identity, &node) => Ok(()),
-            true => self.require_of(identity, (file, &node), super::names::permission::WRITE),
-            false => self.require_of(identity, (file, &node), READ),
+            true => self.require_access_by_id(identity, (file, &node), super::names::permission::WRITE),
+            false => self.require_access_by_id(identity, (file, &node), READ),
         }
     }
 
@@ -86,10 +86,10 @@ impl Catalog {
         }
         let others = self.xattrs_of(file).into_iter().filter(|other| other.name != name);
         let all: usize = others.map(|other| other.name.len() + other.value.len()).sum();
-        if value.is_some() && all + name.len() + length > Xattr::MAX_ALL {
+        if value.is_some() && all + name.len() + length > Xattr::MAX_TOTAL_BYTES {
             let text = format!(
                 "{file} has {all} bytes of extended attributes; at most {} are allowed",
-                Xattr::MAX_ALL
+                Xattr::MAX_TOTAL_BYTES
             );
             return Err(MasterError::InvalidArgument(text));
         }

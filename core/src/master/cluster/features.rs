@@ -19,7 +19,7 @@ impl Cluster {
         if is_due
             && self.absent(cx).next().is_none()
             && self.servers.iter().next().is_some()
-            && self.servers.iter().all(|(_, server)| server.checks_windows)
+            && self.servers.iter().all(|(_, server)| server.checks_byte_ranges)
             && !raft.proposes(|change| *change == Change::Windows {})
         {
             out.propose(Change::Windows {});
@@ -40,7 +40,7 @@ impl Cluster {
 
     /// Logs whether the cluster is memory-only when that changes, because the next leader may not see all
     /// chunkservers.
-    pub(in crate::master) fn note_media(&self, cx: &Context, raft: &Group, out: &mut Outbox) {
+    pub(in crate::master) fn log_memory_only_change(&self, cx: &Context, raft: &Group, out: &mut Outbox) {
         let is_so = self.locations.is_memory_durable();
         let has_disk = self.servers.iter().any(|(_, server)| server.has_disk());
         if is_so != cx.catalog.is_memory_only()
@@ -65,5 +65,5 @@ pub(in crate::master) fn lacks_token_ranges(
         cx.catalog.has_range_tokens() || raft.proposes(|change| *change == Change::Windows {});
     let reason = "files of different users share chunks in this cluster, and a chunkserver of this \
             release would let them read each other's data: upgrade it";
-    (has_range_tokens && !asked.checks_windows).then(|| reason.into())
+    (has_range_tokens && !asked.checks_byte_ranges).then(|| reason.into())
 }

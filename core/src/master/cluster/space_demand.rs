@@ -43,7 +43,7 @@ impl Room {
 
 impl Cluster {
     /// Records that a client is compacting.
-    pub(in crate::master) fn note_compactor(&mut self, cx: &Context, client: ClientId) {
+    pub(in crate::master) fn record_compactor(&mut self, cx: &Context, client: ClientId) {
         self.room.compactors.retain(|_, until| cx.now < *until);
         self.room.compactors.insert(client, cx.now + COMPACTOR_TTL);
     }
@@ -57,14 +57,20 @@ impl Cluster {
 
     /// Records a demand for space if a chunk of `bytes` could not be placed on `replicas` servers and some
     /// volumes are full. `refused` means that not even a quorum had room.
-    pub(in crate::master) fn want_room(&mut self, cx: &Context, bytes: u64, replicas: u8, refused: bool) {
+    pub(in crate::master) fn record_space_demand(
+        &mut self,
+        cx: &Context,
+        bytes: u64,
+        replicas: u8,
+        refused: bool,
+    ) {
         if cx.config.trash_yields && self.is_any_full(cx, bytes) {
             self.room.wanted = Some(Wanted { until: cx.now + DEMAND_TTL, bytes, replicas, refused });
         }
     }
 
     /// Returns whether a writer or compaction is waiting for space.
-    pub(in crate::master) fn is_room_wanted(&self) -> bool {
+    pub(in crate::master) fn is_space_needed(&self) -> bool {
         self.room.wanted.is_some() || self.room.needs_reserve
     }
 

@@ -17,8 +17,8 @@ use serde::{Deserialize, Serialize};
 
 use super::expand::changes;
 use super::{
-    ChunkGoal, Command, CommandError, Limit, MAX_DELETED, MAX_DROPS, MAX_EDITS, MAX_FREED, MAX_GOALS,
-    MAX_MARKS, MAX_PURGED, MAX_SOURCES, ReplicaDrop, Role, Touch,
+    ChunkGoal, Command, CommandError, Limit, MAX_DELETED, MAX_DROPS, MAX_EDITS, MAX_FREED, MAX_PURGED,
+    MAX_SOURCES, MAX_TARGET_CHANGES, MAX_WRITER_SEQUENCES, ReplicaDrop, Role, Touch,
 };
 use crate::access;
 use crate::codec;
@@ -319,7 +319,7 @@ changes! {
         length: u64,
         /// CRC32 of its content.
         crc: u32,
-        /// Sequence numbers of the most recent writers, at most [`MAX_MARKS`](super::MAX_MARKS).
+        /// Sequence numbers of the most recent writers, at most [`MAX_WRITER_SEQUENCES`](super::MAX_MARKS).
         marks: Vec<WriterMark>,
         /// When it was last written to.
         modified: UnixMs,
@@ -328,7 +328,7 @@ changes! {
         user: None,
         paths: ["", ""],
         limits: [Limit::Holds(
-            marks.len() <= MAX_MARKS,
+            marks.len() <= MAX_WRITER_SEQUENCES,
             format_args!("a seal cannot carry {} writer sequences", marks.len()),
         )],
         touches: [],
@@ -648,7 +648,7 @@ changes! {
     }
     /// Applies the storage classes of files that a background scan found to be stored differently.
     55 = SetGoals {
-        /// At most [`MAX_GOALS`](super::MAX_GOALS).
+        /// At most [`MAX_TARGET_CHANGES`](super::MAX_GOALS).
         files: Vec<FileId>,
         /// Shared chunks that have better replicas than any of their files needs. The same limit applies.
         chunks: Vec<ChunkGoal>,
@@ -658,7 +658,7 @@ changes! {
         paths: ["", ""],
         limits: [Limit::Count(
             files.len().max(chunks.len()),
-            MAX_GOALS,
+            MAX_TARGET_CHANGES,
             format_args!("replication targets for {} files and {} chunks", files.len(), chunks.len()),
         )],
         touches: [],
@@ -781,7 +781,7 @@ changes! {
     /// Lowers chunks to the replication target that their files need. The chunks predate a snapshot, but a
     /// scan found them in none.
     69 = LowerGoals {
-        /// At most [`MAX_GOALS`](super::MAX_GOALS).
+        /// At most [`MAX_TARGET_CHANGES`](super::MAX_GOALS).
         chunks: Vec<ChunkGoal>,
         /// The change applies only if no snapshot was created after this log index.
         since: u64,
@@ -789,7 +789,7 @@ changes! {
         level: JOINED,
         user: None,
         paths: ["", ""],
-        limits: [Limit::Count(chunks.len(), MAX_GOALS, format_args!("replication targets for {} chunks", chunks.len()))],
+        limits: [Limit::Count(chunks.len(), MAX_TARGET_CHANGES, format_args!("replication targets for {} chunks", chunks.len()))],
         touches: [],
     }
     /// Records whether all chunkserver volumes are in memory, so that the next leader need not wait for every

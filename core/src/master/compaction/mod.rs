@@ -289,7 +289,7 @@ fn capacity(cx: &Context, cluster: &Cluster) -> Capacity {
 /// data that is dead.
 fn packed_shards(cx: &Context, name: ChunkId, uses: &Uses) -> (Vec<ChunkId>, u8) {
     let data = cx.catalog.group(name).map_or_else(Vec::new, |group| group.data);
-    let percent = |id: &ChunkId| match cx.catalog.chunk(*id).is_some_and(|chunk| chunk.is_living()) {
+    let percent = |id: &ChunkId| match cx.catalog.chunk(*id).is_some_and(|chunk| chunk.is_live_data()) {
         true => cx.catalog.dead_percent(*id, uses),
         false => 100,
     };
@@ -302,7 +302,7 @@ fn source_stripe(cx: &Context, name: ChunkId) -> Option<Stripe> {
     let mut stripe = Stripe { name, living_shards: 0, other_bytes: 0 };
     for id in cx.catalog.group(name)?.members(name) {
         match cx.catalog.chunk(id)? {
-            shard if shard.is_living() => stripe.living_shards += 1,
+            shard if shard.is_live_data() => stripe.living_shards += 1,
             shard => stripe.other_bytes += shard.sealed(id)?.length,
         }
     }

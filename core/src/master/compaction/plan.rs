@@ -239,8 +239,8 @@ impl Plan {
 
     /// Spreads `cold` bytes evenly over the `width` data shards of each of the `stripes`.
     fn add_stripes(&mut self, runs: Vec<Run>, cold: u64, (width, stripes): (u64, u64), first_stripe: u64) {
-        let cold_parts = runs.iter().filter(|run| run.is_cold()).flat_map(|run| &run.parts);
-        let replication = cold_parts.map(|part| part.replication).max().unwrap_or(0);
+        let cold_extents = runs.iter().filter(|run| run.is_cold()).flat_map(|run| &run.parts);
+        let replication = cold_extents.map(|part| part.replication).max().unwrap_or(0);
         let shards = width * stripes;
         let tolerance = cold / shards / TOLERANCE_ONE_IN;
         let (mut shard, mut placed, mut step_bytes) = (0, 0, 0);

@@ -11,7 +11,7 @@ use crate::id::{ChunkId, FileId};
 use crate::master::catalog::Chunk;
 use crate::master::class_scan::ClassScan;
 use crate::master::cluster::Cluster;
-use crate::master::command::{Change, ChunkGoal, MAX_GOALS};
+use crate::master::command::{Change, ChunkGoal, MAX_TARGET_CHANGES};
 use crate::master::context::Context;
 use crate::master::context::outbox::Outbox;
 use crate::master::requests::Clients;
@@ -83,7 +83,7 @@ impl Targets {
 
 impl Compaction {
     /// Notes where edits put cold data. This runs before they are applied, while the chunks that they empty still exist.
-    pub(in crate::master) fn note_edits(
+    pub(in crate::master) fn record_cold_edits(
         &mut self,
         cx: &Context,
         scan: &mut ClassScan,
@@ -157,7 +157,7 @@ impl Compaction {
             && !targets.0.values().any(|it| it.is_shard && matches!(it.stage, Stage::Cooling { .. }));
         let is_search_over = is_step_complete && stripes.is_idle();
         targets.0.retain(|id, target| {
-            let Some(chunk) = cx.catalog.chunk(*id).filter(Chunk::is_living) else { return false };
+            let Some(chunk) = cx.catalog.chunk(*id).filter(Chunk::is_live_data) else { return false };
             let Some(stage) = next_stage(cx, cluster, clients, *id, &chunk, target, is_search_over) else {
                 return false;
             };
@@ -166,7 +166,7 @@ impl Compaction {
                 && may_propose
                 && chunk.open().is_none()
                 && cx.now >= *next
-                && goals.len() < MAX_GOALS
+                && goals.len() < MAX_TARGET_CHANGES
             {
                 (*proposals, *next) = (*proposals + 1, cx.now + PROPOSAL_INTERVAL);
                 let keeping = Keeping { class: StorageClass::Cold, replicas: chunk.goal };

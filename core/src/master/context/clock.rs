@@ -34,7 +34,7 @@ impl Wall {
         self.steps == 0
     }
 
-    pub(in crate::master) fn on_stepped(&mut self) {
+    pub(in crate::master) fn on_clock_stepped(&mut self) {
         self.steps = self.steps.saturating_sub(1);
     }
 

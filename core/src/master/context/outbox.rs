@@ -33,7 +33,7 @@ pub(in crate::master) enum ComponentEvent {
     /// Submit the completion of an upload directly behind the seal of its last chunk.
     CompleteUpload(Parked),
     /// Answer a read that has waited for the lengths of tails. The error says why a length is unknown.
-    AnswerRead(Parked, Option<MasterError>),
+    RespondToRead(Parked, Option<MasterError>),
     /// Seal an open chunk.
     Seal(ChunkId),
     /// Seal an open chunk, then execute the request.

@@ -11,7 +11,7 @@ use alloc::collections::BTreeSet;
 use alloc::format;
 use alloc::string::String;
 
-use super::Witnesses;
+use super::LogAuthorityVotes;
 use crate::id::{ChunkId, ServerId};
 use crate::master::cluster::Cluster;
 use crate::master::command::Change;
@@ -30,7 +30,7 @@ pub(super) struct Returned {
     unskipped: Option<ChunkId>,
 }
 
-impl Witnesses {
+impl LogAuthorityVotes {
     /// Whether a chunkserver last followed an accepted history that this group has outlived.
     pub(in crate::master) fn comes_from_mistaken_history(
         &self,
@@ -57,7 +57,7 @@ impl Witnesses {
             self.record_vote(asked.server, true, "", out);
             return None;
         }
-        belongs_to_surviving_group(cx, asked)
+        surviving_group_objection(cx, asked)
             .or_else(|| self.count_registration_vote(cx, (asked.server, &asked.address), asked.obeyed, out))
     }
 
@@ -119,7 +119,7 @@ impl Witnesses {
 
 /// Returns the reason to decline a chunkserver whose masters served clients after an operator declared them
 /// lost.
-fn belongs_to_surviving_group(cx: &Context, asked: &Registration) -> Option<String> {
+fn surviving_group_objection(cx: &Context, asked: &Registration) -> Option<String> {
     let (accepted, theirs) = (cx.catalog.left_group_at()?, asked.lineage?);
     // A change that lies in the future, or that this log has too, only shows that the old leader's clock was ahead.
     let is_skewed = theirs.changed > cx.wall.at(cx.now) || theirs.changed == cx.catalog.lineage().changed;

@@ -23,7 +23,7 @@ pub(in crate::master) fn holds_older_replicas(cx: &Context) -> bool {
 /// Returns whether all replicas of a chunk must be retained, because the masters that were declared lost may
 /// still need them.
 pub(in crate::master) fn is_held(cx: &Context, chunk: ChunkId) -> bool {
-    holds_older_replicas(cx) && cx.catalog.is_of_backup(chunk)
+    holds_older_replicas(cx) && cx.catalog.predates_accepted_backup(chunk)
 }
 
 /// Tells the operator why deleting older files frees no space.

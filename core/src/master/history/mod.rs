@@ -7,9 +7,9 @@
 //! this master sends no orders and serves no requests. A single chunkserver from a cloned cluster therefore
 //! cannot stop a master.
 
+mod diverged;
 pub(super) mod hold;
 mod readiness;
-mod diverged;
 
 use alloc::collections::BTreeMap;
 use alloc::format;
@@ -29,11 +29,11 @@ use crate::message::LogPosition;
 use crate::reached;
 
 /// A clock that is further ahead than this is certainly wrong.
-const AHEAD_MS: u64 = 10 * 60 * 1000;
+const MAX_CLOCK_LEAD_MS: u64 = 10 * 60 * 1000;
 
 /// The chunkservers' votes on whether this log is authoritative.
 #[derive(Clone, Debug, Default, Hash)]
-pub(in crate::master) struct Witnesses {
+pub(in crate::master) struct LogAuthorityVotes {
     /// Whether each server votes for this log. A server that never followed a leader abstains until its block
     /// report is complete.
     votes_by_server: BTreeMap<ServerId, bool>,
@@ -50,14 +50,14 @@ pub(in crate::master) struct Witnesses {
     returned: Returned,
 }
 
-impl Witnesses {
+impl LogAuthorityVotes {
     /// Returns the reason why this log is considered outdated, if it is.
     pub(in crate::master) fn outdated(&self) -> Option<&str> {
         self.outdated.as_deref()
     }
 
     /// Returns whether a chunkserver votes against this log.
-    pub(in crate::master) fn is_against(&self, server: ServerId) -> bool {
+    pub(in crate::master) fn votes_against(&self, server: ServerId) -> bool {
         self.votes_by_server.get(&server) == Some(&false)
     }
 
@@ -88,7 +88,7 @@ impl Witnesses {
 
     /// Resets the votes when this master steps down.
     pub(in crate::master) fn end(&mut self) {
-        *self = Witnesses { was_followed: self.was_followed, ..Witnesses::default() };
+        *self = LogAuthorityVotes { was_followed: self.was_followed, ..LogAuthorityVotes::default() };
     }
 
     /// Discards the supporting votes of removed servers. Opposing votes stay, because their servers may never
@@ -240,5 +240,5 @@ impl Witnesses {
 fn was_ahead(cx: &Context, obeyed: LogPosition) -> bool {
     let wall = cx.wall.at(cx.now);
     let is_accepted = cx.catalog.adopted().is_some_and(|at| at <= wall);
-    cx.catalog.is_newly_accepted() || is_accepted && obeyed.began.0 > wall.0.saturating_add(AHEAD_MS)
+    cx.catalog.is_newly_accepted() || is_accepted && obeyed.began.0 > wall.0.saturating_add(MAX_CLOCK_LEAD_MS)
 }

@@ -3,7 +3,7 @@
 use alloc::format;
 use alloc::string::{String, ToString};
 
-use super::Witnesses;
+use super::LogAuthorityVotes;
 use crate::config::ms;
 use crate::error::MasterError;
 use crate::master::context::{Context, NO_SPACE, Phase};
@@ -12,7 +12,7 @@ use crate::message::MasterRequest;
 use crate::requests::Early;
 use crate::time::Time;
 
-impl Witnesses {
+impl LogAuthorityVotes {
     /// Returns whether this master may order irreversible actions: as far as it knows, its log is the
     /// authoritative one.
     pub(in crate::master) fn is_trusted(&self, cx: &Context, raft: &Group) -> bool {
@@ -31,7 +31,7 @@ impl Witnesses {
             Phase::Ready { since } => match self.outdated() {
                 Some(reason) => Err(MasterError::Outdated(reason.to_string())),
                 None if let Err(error) = self.may_lead_alone(cx, raft) => Err(error),
-                None if self.awaits_witness(cx, since) => {
+                None if self.awaits_log_confirmation(cx, since) => {
                     Err(MasterError::Unavailable("starting: waiting for the first chunkserver".to_string()))
                 }
                 None => Ok(()),
@@ -55,7 +55,7 @@ impl Witnesses {
     /// Returns whether this master is ready to serve, apart from what depends on the other masters.
     pub(in crate::master) fn may_serve(&self, cx: &Context) -> bool {
         let Phase::Ready { since } = cx.phase else { return false };
-        let is_trusted = self.outdated().is_none() && !self.awaits_witness(cx, since);
+        let is_trusted = self.outdated().is_none() && !self.awaits_log_confirmation(cx, since);
         is_trusted && !self.awaits_first_server(cx)
     }
 
@@ -114,7 +114,7 @@ impl Witnesses {
 
     /// Returns whether this log may still turn out to be an older copy, in which case responses and changes
     /// could be wrong. The master waits for a chunkserver for at most `dead_after_ms`.
-    fn awaits_witness(&self, cx: &Context, since: Time) -> bool {
+    fn awaits_log_confirmation(&self, cx: &Context, since: Time) -> bool {
         self.awaited && cx.now < since + ms(cx.config.dead_after_ms)
     }
 

@@ -54,7 +54,7 @@ pub(in crate::master) struct Index {
     under: BTreeMap<u8, ChunkSet>,
     moving: ChunkSet,
     over: ChunkSet,
-    untidy: ChunkSet,
+    needs_cleanup: ChunkSet,
     /// The number of readable chunks. All other sealed chunks are missing, so those need no index.
     readable: u64,
     /// The readable chunks of class `scratch`.
@@ -97,8 +97,8 @@ impl Index {
     }
 
     /// Records whether a sealed chunk has replicas that are not good, or two on one server.
-    pub(super) fn set_untidy(&mut self, chunk: ChunkId, untidy: bool) {
-        self.untidy.set(chunk, untidy);
+    pub(super) fn set_needs_cleanup(&mut self, chunk: ChunkId, needs_cleanup: bool) {
+        self.needs_cleanup.set(chunk, needs_cleanup);
     }
 
     /// Records for each draining server whether this chunk still needs it.
@@ -165,13 +165,13 @@ impl Index {
     }
 
     /// Returns the sealed chunks after `after` that have replicas that are not good, or two on one server.
-    pub(in crate::master) fn untidy_after(&self, after: ChunkId) -> impl Iterator<Item = ChunkId> {
-        self.untidy.after(after)
+    pub(in crate::master) fn needing_cleanup_after(&self, after: ChunkId) -> impl Iterator<Item = ChunkId> {
+        self.needs_cleanup.after(after)
     }
 
     /// Returns whether a chunk has replicas that are not good, or two on one server.
-    pub(super) fn is_untidy(&self, chunk: ChunkId) -> bool {
-        self.untidy.contains(chunk)
+    pub(super) fn needs_replica_cleanup(&self, chunk: ChunkId) -> bool {
+        self.needs_cleanup.contains(chunk)
     }
 
     /// Returns the numbers of under-replicated (including missing), missing, over-replicated and lost

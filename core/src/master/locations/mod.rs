@@ -9,11 +9,11 @@
 //! of chunks that need attention agrees with it except for the chunks in `unsettled`: a server can hold
 //! millions, so they are reindexed in steps. Code that acts on the index must check the rows first.
 
-pub(super) mod small_sort;
 mod holders;
 mod index;
 mod rows;
 mod set;
+pub(super) mod small_sort;
 #[cfg(test)]
 mod tests;
 
@@ -22,10 +22,10 @@ use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::vec::Vec;
 use smallvec::SmallVec;
 
-use self::small_sort::sort_few;
 use self::index::{Health, Index};
 use self::rows::{Replicas, Row, Rows};
 pub(super) use self::set::ChunkSet;
+use self::small_sort::sort_few;
 use crate::id::{ChunkId, ChunkVersion, ServerId, VolumeId};
 use crate::master::catalog::Chunk;
 
@@ -379,7 +379,7 @@ impl Locations {
             self.link(server, chunk, &replicas);
             self.store(chunk, class, replicas, expected(chunk));
         }
-        changed || !class.is_readable() || self.index.is_untidy(chunk)
+        changed || !class.is_readable() || self.index.needs_replica_cleanup(chunk)
     }
 
     /// Inserts or updates one replica in `replicas`. Returns whether anything changed.
@@ -449,7 +449,7 @@ impl Locations {
         }
         let is_scratch = expected.is_some_and(|(_, goal)| goal.class == StorageClass::Scratch);
         self.index.set_scratch(chunk, is_scratch && class.is_readable());
-        self.index.set_untidy(chunk, (bad || twice) && class != Health::Unindexed);
+        self.index.set_needs_cleanup(chunk, (bad || twice) && class != Health::Unindexed);
         self.index.set_needed(chunk, class, |server| judged.iter().any(|(_, r)| r.server == server));
         self.rows.set(chunk, &Row { class, replicas });
     }

@@ -78,7 +78,7 @@ fn only_the_logged_version_length_and_checksum_are_good() {
         report(&mut locations, 1, 1, &[found]);
         assert_eq!(locations.class_counts(1, 0), counts, "{found:?}");
         assert!(
-            locations.index().untidy_after(ChunkId(0)).count()
+            locations.index().needing_cleanup_after(ChunkId(0)).count()
                 == usize::from(locations.good(SEALED.chunk, expected(SEALED.chunk)) == 0)
         );
     }
@@ -132,5 +132,5 @@ fn two_replicas_on_one_server_count_once() {
     let (a, b) = (replica(5, 1, 2, ReplicaState::Sealed), replica(5, 2, 2, ReplicaState::Sealed));
     report(&mut locations, 1, 1, &[a, b]);
     assert_eq!(locations.good(SEALED.chunk, expected(SEALED.chunk)), 1);
-    assert!(locations.index().untidy_after(ChunkId(0)).eq([SEALED.chunk]));
+    assert!(locations.index().needing_cleanup_after(ChunkId(0)).eq([SEALED.chunk]));
 }

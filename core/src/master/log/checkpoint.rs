@@ -165,9 +165,9 @@ enum State {
     Writing(Box<ImageWriter>),
     Syncing,
     Renaming,
-    SyncingName,
+    SyncingDirectory,
     /// Removing obsolete checkpoints and log segments.
-    Tidying(VecDeque<DiskPath>),
+    RemovingObsolete(VecDeque<DiskPath>),
     /// Removing the partial checkpoint after an error.
     GivingUp,
 }
@@ -268,8 +268,10 @@ impl Checkpoints {
     ) -> Option<u64> {
         match (core::mem::take(&mut self.state), result) {
             (State::GivingUp, _) | (State::Idle, _) => {}
-            (State::Tidying(left), Ok(_) | Err(DiskError::NotFound)) => self.tidy_checkpoints(left, fx),
-            (State::Tidying(_), Err(error)) => {
+            (State::RemovingObsolete(left), Ok(_) | Err(DiskError::NotFound)) => {
+                self.tidy_checkpoints(left, fx)
+            }
+            (State::RemovingObsolete(_), Err(error)) => {
                 // The leftover files only waste space.
                 fx.note(Level::Warn, format!("cannot remove an obsolete checkpoint or log segment: {error}"));
             }
@@ -291,9 +293,9 @@ impl Checkpoints {
                 self.start(State::Renaming, DiskRequest::Rename { from: path(NEW), to }, fx);
             }
             (State::Renaming, Ok(_)) => {
-                self.start(State::SyncingName, DiskRequest::SyncDir(path("")), fx);
+                self.start(State::SyncingDirectory, DiskRequest::SyncDir(path("")), fx);
             }
-            (State::SyncingName, Ok(_)) => {
+            (State::SyncingDirectory, Ok(_)) => {
                 reached!("checkpoint.made");
                 self.retry_at = None;
                 log.on_checkpoint(self.covers);
@@ -313,7 +315,7 @@ impl Checkpoints {
     fn tidy_checkpoints(&mut self, mut left: VecDeque<DiskPath>, fx: &mut Fx) {
         if let Some(path) = left.pop_front() {
             reached!("checkpoint.log_cut");
-            self.start(State::Tidying(left), DiskRequest::Remove(path), fx);
+            self.start(State::RemovingObsolete(left), DiskRequest::Remove(path), fx);
         }
     }
 }

@@ -70,7 +70,7 @@ impl Master {
             self.drive(now, fx, Group::join);
         }
         if outcome.written {
-            self.advance_group(now, fx);
+            self.advance_raft_group(now, fx);
         }
         if outcome.closed {
             self.halt("stopped; the operation log is complete on disk".to_string(), false, fx);
@@ -92,7 +92,7 @@ impl Master {
     pub(super) fn apply(&mut self, now: Time, proposal: Proposal, fx: &mut Fx) {
         let Proposal { command, asked, one_by_one } = proposal;
         if let Change::Edit { identity, pack, edits, .. } = &command.change {
-            self.compaction.note_edits(&self.cx, &mut self.scan, identity, *pack, edits);
+            self.compaction.record_cold_edits(&self.cx, &mut self.scan, identity, *pack, edits);
         }
         let mut applied = self.cx.catalog.apply(&command);
         if let Some(all) = one_by_one {
@@ -140,7 +140,7 @@ impl Master {
             }),
             Change::SealGroup { group, .. } => self.stripes.on_sealed(group),
             Change::EndGroup { group } | Change::DissolveGroup { group } => self.stripes.on_ended(group),
-            Change::StepClock { .. } => self.cx.wall.on_stepped(),
+            Change::StepClock { .. } => self.cx.wall.on_clock_stepped(),
             Change::RevokeDelegations { holder } => self.delegations.end_recall(holder),
             _ => {}
         }
@@ -191,8 +191,8 @@ impl Master {
                 self.run(fx, |m, out| m.tails.on_permissions_changed(&m.cx, id, out))
             }
             Event::StripeEnded(group) => self.cluster.locations.touch_stripe(group),
-            Event::GoalsSet(chunks) => {
-                self.stripes.on_goals_changed();
+            Event::TargetsChanged(chunks) => {
+                self.stripes.on_targets_changed();
                 for chunk in chunks {
                     let expected = self.cx.expected(chunk);
                     self.cluster.locations.refresh(chunk, expected);
@@ -225,7 +225,7 @@ impl Master {
         }
         self.next_tick = now;
         self.cx.access.begin_keys(now, self.cx.catalog.epoch(), ms(self.cx.config.token_key_ms));
-        self.with_group(now, Group::raise_feature_level);
+        self.with_raft_group(now, Group::raise_feature_level);
         self.cluster.servers.begin(self.cx.catalog.epoch());
         self.witnesses.begin(self.cx.catalog.places().next().is_some(), self.cx.catalog.voters() > 1);
         self.clients.begin(now, &self.cx.catalog);

@@ -53,7 +53,7 @@ impl Master {
     ) {
         let peers = self.clients.take_waiters(asked);
         for (n, peer) in peers.iter().enumerate() {
-            audit(self.cx.access.on_answer(peer, asked.1, n == 0, &result), fx);
+            audit(self.cx.access.on_response(peer, asked.1, n == 0, &result), fx);
         }
         for peer in peers {
             let result = self.with_addresses(result.clone());
@@ -69,7 +69,7 @@ impl Master {
         result: Result<MasterReply, MasterError>,
         fx: &mut Fx,
     ) {
-        audit(self.cx.access.on_answer(&to, request, true, &result), fx);
+        audit(self.cx.access.on_response(&to, request, true, &result), fx);
         self.send_reply(to, request, result, fx);
     }
 
@@ -129,8 +129,8 @@ impl Master {
                     self.on_change(now, from, asked, change, fx);
                 }
             }
-            ComponentEvent::AnswerRead(read, length_error) => {
-                self.answer_parked_read(now, read, length_error, fx)
+            ComponentEvent::RespondToRead(read, length_error) => {
+                self.respond_to_parked_read(now, read, length_error, fx)
             }
             ComponentEvent::Seal(chunk) => self.want_seal(chunk, fx),
             ComponentEvent::ResumeAfterSeal(request, chunk) => self

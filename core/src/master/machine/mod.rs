@@ -69,7 +69,7 @@ impl Machine for Master {
         }
         self.reindex_replicas();
         if self.cx.phase != Phase::Halted && !self.group.transfer.takes_over() {
-            self.advance_group(now, fx);
+            self.advance_raft_group(now, fx);
             self.cx
                 .log
                 .on_decided(self.cx.catalog.applied(), self.cx.catalog.rules().level >= levels::GROUPS);
@@ -171,7 +171,7 @@ impl Master {
             self.run(fx, |m, out| m.witnesses.settle_acceptance(&m.cx, &m.group, &m.cluster, out));
             if self.run(fx, |m, out| m.cluster.servers.compare_servers(&m.cx, out)) {
                 // Move appenders off this server.
-                self.tails.leave_slow(self.cx.catalog.next_chunk());
+                self.tails.on_server_slow(self.cx.catalog.next_chunk());
             }
             self.cluster.compare_media(&self.cx);
             self.stripes.compare_layout(&self.cx, &self.cluster);
@@ -204,7 +204,7 @@ impl Master {
                 self.run(fx, |m, out| m.stripes.expire_encodings(&m.cx, out));
                 self.stripes.touch_some_stripes(&self.cx, &mut self.cluster);
                 self.step_encoding(fx);
-                self.run(fx, |m, out| m.cluster.note_media(&m.cx, &m.group, out));
+                self.run(fx, |m, out| m.cluster.log_memory_only_change(&m.cx, &m.group, out));
                 self.run(fx, |m, out| m.scan.step_class_scan(&m.cx, &m.cluster, out));
                 self.step_snapshots(now, fx);
                 // Purging the trash frees no space while replicas are held.
@@ -228,7 +228,7 @@ impl Master {
         if self.cx.log.is_recovering() || self.group.membership.awaits().is_some() {
             return self.halt("stopped while starting".to_string(), false, fx);
         }
-        if !self.with_group(now, Group::hand_over) {
+        if !self.with_raft_group(now, Group::hand_over) {
             self.close_log();
         }
     }
@@ -295,7 +295,7 @@ impl Master {
             m.compaction.advance_targets(&m.cx, &m.cluster, &m.clients, &m.stripes, is_trusted, out)
         });
         self.run(fx, |m, out| m.compaction.maintain(&m.cx, &mut m.cluster, out));
-        self.run(fx, |m, out| m.gc.answer_waiting_compactor(&m.cx, &m.cluster, &mut m.compaction, out));
+        self.run(fx, |m, out| m.gc.respond_to_waiting_compactor(&m.cx, &m.cluster, &mut m.compaction, out));
     }
 
     /// Runs one bounded step of snapshot schedules and garbage collection.

@@ -14,10 +14,11 @@ use crate::master::context::outbox::Parked;
 use crate::master::context::{MAX_EXTENTS, MAX_PAGE};
 use crate::master::reads::stale::{self, MAX_PLACES};
 use crate::master::reads::{self};
-use crate::master::tails::{sealed_part_of, tails_in};
+use crate::master::tails::{restrict_to_sealed, tails_in};
 use crate::master::{Fx, Master};
 use crate::message::{
-    ANY_AGE, ClassStatus, Identity, Keeping, Lock, LockKind, MasterReply, MasterRequest, StorageClass,
+    ClassStatus, Identity, Keeping, Lock, LockKind, MasterReply, MasterRequest, StorageClass,
+    UNBOUNDED_STALENESS,
 };
 use crate::time::Time;
 
@@ -73,7 +74,7 @@ impl Master {
                 )
             }
             MasterRequest::LocateFile { file, offset, length } => {
-                let plan = self.cx.catalog.plan_of(identity, file, offset, length, MAX_EXTENTS)?;
+                let plan = self.cx.catalog.plan_by_content_id(identity, file, offset, length, MAX_EXTENTS)?;
                 reads::located(
                     &self.cx,
                     &mut self.cluster,
@@ -88,11 +89,11 @@ impl Master {
                 self.cx.catalog.check_create(identity, &path, replace, mode)?;
                 // Packs are on disks and have the default number of replicas, so files of other classes must
                 // be stored apart.
-                let apart = self.cx.catalog.keeping_at(&path).filter(|keeping| {
+                let apart = self.cx.catalog.class_for_new_file(&path).filter(|keeping| {
                     keeping.class == StorageClass::Scratch || keeping.replicas > self.cx.config.replication
                 });
                 let Some(keeping) = apart else { return Ok(MasterReply::Done) };
-                let keeping = Keeping { class: keeping.class.while_young(), ..keeping };
+                let keeping = Keeping { class: keeping.class.before_encoding(), ..keeping };
                 Ok(MasterReply::Classes {
                     classes: Vec::from([ClassStatus { from: path, keeping, cold_after_ms: None }]),
                 })
@@ -164,9 +165,9 @@ impl Master {
     ) -> Result<MasterReply, MasterError> {
         let age_ms = self.group.age(now).map(|age| age.as_ms());
         // If this master has not heard from a leader since it started, report the age of its last record.
-        let by_the_wall = self.cx.wall.at(now).0.saturating_sub(self.cx.catalog.latest().0);
-        let behind = MasterError::Behind(age_ms.unwrap_or(by_the_wall));
-        if age_ms.unwrap_or(ANY_AGE) > stale_ms {
+        let wall_clock_age = self.cx.wall.at(now).0.saturating_sub(self.cx.catalog.latest().0);
+        let behind = MasterError::Behind(age_ms.unwrap_or(wall_clock_age));
+        if age_ms.unwrap_or(UNBOUNDED_STALENESS) > stale_ms {
             return Err(behind);
         }
         // For an erasure-coded extent, every chunkserver is named once for each shard.
@@ -181,7 +182,7 @@ impl Master {
             MasterRequest::LocateFile { file, offset, length } => stale::anywhere(
                 &self.cx,
                 &self.group,
-                self.cx.catalog.plan_of(identity, *file, *offset, *length, extents)?,
+                self.cx.catalog.plan_by_content_id(identity, *file, *offset, *length, extents)?,
             )?,
             _ => self.on_read(now, identity, body.clone())?,
         };
@@ -191,8 +192,8 @@ impl Master {
         let view = self.witnesses.view(&self.cx);
         match reply {
             _ if self.group.is_served(view) => Err(MasterError::Unavailable(self.group.leader_name(view))),
-            _ if stale_ms != ANY_AGE => Err(behind),
-            MasterReply::Located(_) => sealed_part_of(&self.cx, reply).ok_or_else(|| {
+            _ if stale_ms != UNBOUNDED_STALENESS => Err(behind),
+            MasterReply::Located(_) => restrict_to_sealed(&self.cx, reply).ok_or_else(|| {
                 let why = "only the leader knows the length of a file that is being appended to, and there \
             is no leader";
                 MasterError::Outdated(why.into())
@@ -228,7 +229,7 @@ impl Master {
     }
 
     /// Answers a read that has waited for lengths. With `length_error`, only the sealed part of a file can be located.
-    pub(super) fn answer_parked_read(
+    pub(super) fn respond_to_parked_read(
         &mut self,
         now: Time,
         (from, asked, identity, body): Parked,
@@ -237,7 +238,7 @@ impl Master {
     ) {
         let mut result = self.on_read(now, &identity, body);
         match length_error {
-            Some(error) => result = result.and_then(|reply| sealed_part_of(&self.cx, reply).ok_or(error)),
+            Some(error) => result = result.and_then(|reply| restrict_to_sealed(&self.cx, reply).ok_or(error)),
             None => self.tails.fill_lengths(&self.cx, &mut result),
         }
         self.reply(from, asked.1, result, fx);

@@ -30,18 +30,18 @@ impl Master {
         fx: &mut Fx,
     ) {
         self.clients.count_request();
-        let is_stale = stale::answers_stale(&self.cx, &self.group, &self.witnesses, stale_ms, &body);
+        let is_stale = stale::serves_as_stale_read(&self.cx, &self.group, &self.witnesses, stale_ms, &body);
         if !is_stale {
             // Daemons send these to the leader all the time, also from its own machine, so they do not show
             // that users can reach it.
-            let is_upkeep = matches!(
+            let is_daemon_request = matches!(
                 body,
                 MasterRequest::ClusterStatus
                     | MasterRequest::Masters
                     | MasterRequest::ListScattered { .. }
                     | MasterRequest::ListParts { .. }
             );
-            if !(is_upkeep && self.is_ready()) {
+            if !(is_daemon_request && self.is_ready()) {
                 self.group.callers.on_client(now, asked.0);
                 self.delegations.note_contact(&self.cx);
             }
@@ -249,12 +249,12 @@ impl Master {
             MasterRequest::AddMaster { address, votes } => {
                 let added = (address, votes);
                 let answer =
-                    self.with_group(now, |group, view| group.add_master(view, asked, identity, added));
+                    self.with_raft_group(now, |group, view| group.add_master(view, asked, identity, added));
                 self.reply_or_wait(from, asked, answer, fx);
             }
             MasterRequest::RemoveMaster { address } => {
-                let answer =
-                    self.with_group(now, |group, view| group.remove_master(view, asked, identity, &address));
+                let answer = self
+                    .with_raft_group(now, |group, view| group.remove_master(view, asked, identity, &address));
                 self.reply_or_wait(from, asked, answer, fx);
             }
             MasterRequest::Changes { holder, pack, first, steps, options } => {
@@ -373,7 +373,7 @@ impl Master {
         let checked = if settled { self.cx.catalog.check(&change) } else { Catalog::check_bounds(&change) };
         let checked = checked
             .and_then(|()| self.cluster.check_drain_target(&self.cx, &change))
-            .and_then(|()| self.cx.catalog.check_of_mount(&change))
+            .and_then(|()| self.cx.catalog.check_mount_change(&change))
             .and_then(|()| self.cx.catalog.check_reach(&change));
         if let Err(error) = checked {
             return self.refuse(from, asked, error, fx);

@@ -34,7 +34,11 @@ impl Master {
     }
 
     /// Runs a step of the Raft group that produces no actions.
-    pub(super) fn with_group<R>(&mut self, now: Time, step: impl FnOnce(&mut Group, View<'_>) -> R) -> R {
+    pub(super) fn with_raft_group<R>(
+        &mut self,
+        now: Time,
+        step: impl FnOnce(&mut Group, View<'_>) -> R,
+    ) -> R {
         let (at, may_serve) = (self.cx.wall.at(now), self.witnesses.may_serve(&self.cx));
         let Context { config, catalog, log, .. } = &self.cx;
         step(&mut self.group, View { now, at, may_serve, config, catalog, log })
@@ -48,7 +52,7 @@ impl Master {
         step: impl FnOnce(&mut Group, View<'_>, &mut Actions) -> R,
     ) -> R {
         let mut actions = Actions::default();
-        let result = self.with_group(now, |group, view| step(group, view, &mut actions));
+        let result = self.with_raft_group(now, |group, view| step(group, view, &mut actions));
         for action in actions.0 {
             self.act(now, action, fx);
         }
@@ -64,7 +68,7 @@ impl Master {
             Action::Answer(asked, result) => self.answer(asked, result, fx),
             Action::Log(entry) => self.cx.log.append(entry),
             Action::Halt(reason, failed) => self.halt(reason, failed, fx),
-            Action::BeginAlone => self.begin_alone(now, fx),
+            Action::StartSingleMaster => self.start_single_master(now, fx),
             Action::AwaitCopy(reason) => {
                 let me = self.cluster.rng.u64().max(1);
                 self.drive(now, fx, |group, _, out| group.await_copy(me, &reason, out));
@@ -93,12 +97,12 @@ impl Master {
         Ok(())
     }
 
-    fn begin_alone(&mut self, now: Time, fx: &mut Fx) {
+    fn start_single_master(&mut self, now: Time, fx: &mut Fx) {
         if let Err(reason) = self.apply_restored() {
             return self.halt(reason, true, fx);
         }
-        self.group.begin_alone(self.cx.log.last());
-        self.begin_to_lead(now);
+        self.group.start_single_master(self.cx.log.last());
+        self.become_serving_leader(now);
     }
 
     /// Runs a Raft tick if one is due, and advances the pending work of the Raft group.
@@ -107,7 +111,7 @@ impl Master {
             return;
         }
         self.drive(now, fx, Group::tick);
-        self.cluster.servers.count_reach(&self.cx, &mut self.group);
+        self.cluster.servers.report_reachable_servers(&self.cx, &mut self.group);
         if self.group.runs_raft() && !self.is_ready() {
             self.start_checkpoint(now, fx);
         }
@@ -124,7 +128,7 @@ impl Master {
     }
 
     /// Executes the Raft group's actions, applies committed records, and starts writing new ones.
-    pub(super) fn advance_group(&mut self, now: Time, fx: &mut Fx) {
+    pub(super) fn advance_raft_group(&mut self, now: Time, fx: &mut Fx) {
         // Loop, so that a new request to the other masters is sent at once.
         while self.cx.phase != Phase::Halted && self.advance_once(now, fx) {}
     }
@@ -193,7 +197,7 @@ impl Master {
         if standing.leads && standing.term == entry.term {
             // All records of earlier leaders have been applied.
             reached!("group.leads");
-            self.begin_to_lead(now);
+            self.become_serving_leader(now);
         }
         Ok(())
     }
@@ -226,16 +230,16 @@ impl Master {
     }
 
     /// Takes over as the leader.
-    fn begin_to_lead(&mut self, now: Time) {
+    fn become_serving_leader(&mut self, now: Time) {
         self.group.leader_term = Some(self.group.consensus.standing().term);
-        self.with_group(now, Group::begin_run);
+        self.with_raft_group(now, Group::begin_run);
         if let Some(step) = self.cx.wall.compare_clock(now, &self.cx.catalog) {
             self.propose(now, step);
         }
         if self.group.adopts {
             // Determining which ids the longer log may have issued needs rules that the backup may not have
             // yet.
-            self.with_group(now, Group::propose_feature_level);
+            self.with_raft_group(now, Group::propose_feature_level);
             let drawn = self.cluster.rng.u64();
             return self.propose(now, Change::Accept { drawn });
         }

@@ -59,7 +59,7 @@ impl Master {
                 obeyed,
                 lineage,
                 confirms,
-                checks_windows: knows & CHECKS_BYTE_RANGES != 0,
+                checks_byte_ranges: knows & CHECKS_BYTE_RANGES != 0,
                 derives: knows & RECONSTRUCTS != 0,
                 decodes: knows & DECODES != 0,
                 paths: paths.into_iter().take(MAX_PATHS).collect(),
@@ -75,7 +75,7 @@ impl Master {
             FromServer::Heartbeat { sequence, acked, volumes, load, traffic, written, pace } => {
                 self.cluster.servers.count(server, traffic, pace);
                 self.on_heartbeat(now, server, from, (sequence, acked), volumes, load, fx);
-                if !self.witnesses.is_against(server) {
+                if !self.witnesses.votes_against(server) {
                     let confirms = self.cluster.servers.by_id(server).is_some_and(|known| known.confirms);
                     self.group.on_leader_recorded(now, &self.cx.catalog, (server, confirms), acked, written);
                 }
@@ -320,10 +320,10 @@ impl Master {
         let is_trusted = self.cluster.locations.has_reported_all(server)
             && self.witnesses.outdated().is_none()
             && !self.witnesses.awaits_skipped_ids(server)
-            && self.group.objector(self.witnesses.view(&self.cx)).is_none();
+            && self.group.master_ahead(self.witnesses.view(&self.cx)).is_none();
         let position = if is_trusted { self.cx.catalog.position() } else { None };
         if position.is_some() {
-            self.group.on_told(now, server, sequence);
+            self.group.on_position_sent(now, server, sequence);
         }
         let (lease_ms, masters) = (self.cx.config.lease_ms, self.cx.master_addresses());
         let lineage = position.map(|_| self.cx.catalog.lineage());
@@ -480,7 +480,9 @@ impl Master {
     }
 
     pub(super) fn forget_absent(&mut self, fx: &mut Fx) {
-        if let Some(server) = drain::drained_absentee(&self.cx, &self.group, &self.cluster, &self.stripes) {
+        if let Some(server) =
+            drain::remove_absent_drained_server(&self.cx, &self.group, &self.cluster, &self.stripes)
+        {
             self.run(fx, |m, out| drain::remove_drained_server(&mut m.cluster, server, out));
             self.cluster.locations.set_draining(server, false);
             self.forget_gone_servers(fx);

@@ -61,7 +61,7 @@ impl Group {
             return out.halt(text, true);
         }
         self.membership.accept_deadline = None;
-        out.push(Action::BeginAlone);
+        out.push(Action::StartSingleMaster);
     }
 
     /// Returns whether the other masters that are running form a majority that can elect a leader.

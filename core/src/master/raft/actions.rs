@@ -27,7 +27,7 @@ pub(in crate::master) enum Action {
     /// Stop the master with this reason. The flag marks a failure.
     Halt(String, bool),
     /// Start leading as a single master, without Raft.
-    BeginAlone,
+    StartSingleMaster,
     /// Take a new id and wait for a checkpoint from the leader, for this reason.
     AwaitCopy(String),
     /// Discard the leader-only state. The given peers also wait for a response, and must retry at another

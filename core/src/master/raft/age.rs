@@ -36,8 +36,8 @@ impl Group {
 
     /// Updates the staleness bound on each tick.
     pub(super) fn update_age(&mut self, view: View<'_>) {
-        let has_come = self.age.awaits.take_if(|(_, position)| view.catalog.has_passed(*position));
-        let current_at = if self.serves(view) { Some(view.now) } else { has_come.map(|(asked, _)| asked) };
+        let has_arrived = self.age.awaits.take_if(|(_, position)| view.catalog.has_passed(*position));
+        let current_at = if self.serves(view) { Some(view.now) } else { has_arrived.map(|(asked, _)| asked) };
         self.age.current_at = self.age.current_at.max(current_at);
     }
 

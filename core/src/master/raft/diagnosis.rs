@@ -5,7 +5,7 @@ use alloc::format;
 use alloc::string::{String, ToString};
 use alloc::vec::Vec;
 
-use super::startup_quorum::witness_quorum;
+use super::startup_quorum::startup_report_quorum;
 use super::{Group, View};
 use crate::consensus::DivergedLeader;
 use crate::error::MasterError;
@@ -13,7 +13,7 @@ use crate::id::Address;
 use crate::time::UnixMs;
 
 /// The remedy for a split brain.
-const COMPARE: &str = "nothing was removed. Compare the logs with cairn-master log, start the one to keep once with --accept-backup, and the \
+const SPLIT_BRAIN_REMEDY: &str = "nothing was removed. Compare the logs with cairn-master log, start the one to keep once with --accept-backup, and the \
                        others on empty directories";
 
 /// Returns the message for a master that was replaced by another one started with `--accept-backup`.
@@ -50,17 +50,17 @@ impl Group {
     /// Checks that this leader may serve: no other master knows of records that it lacks, and enough
     /// chunkservers have recorded it as their leader.
     pub(in crate::master) fn may_lead(&self, view: View<'_>) -> Result<(), MasterError> {
-        if let Some(why) = self.rivalry(view) {
+        if let Some(why) = self.split_brain_objection(view) {
             return Err(MasterError::Outdated(why));
         }
         if let Some(why) = self.why_superseded(view) {
             return Err(MasterError::Unavailable(why));
         }
-        if let Some((address, position)) = self.objector(view) {
+        if let Some((address, position)) = self.master_ahead(view) {
             let index = position.index;
-            return Err(MasterError::Outdated(match self.is_mutual(view.now) {
+            return Err(MasterError::Outdated(match self.is_divergence_mutual(view.now) {
                 true => format!(
-                    "the master at {address} was at record {index} of another history of this cluster: {COMPARE}"
+                    "the master at {address} was at record {index} of another history of this cluster: {SPLIT_BRAIN_REMEDY}"
                 ),
                 false => format!(
                     "the master at {address} knows that the cluster was at record {index}, and this master's directory lacks some of that: it is \
@@ -68,7 +68,7 @@ impl Group {
                 ),
             }));
         }
-        if let Some((more, known)) = self.missing_witnesses(view) {
+        if let Some((more, known)) = self.missing_confirmations(view) {
             return Err(MasterError::Unavailable(format!(
                 "the masters have just started: waiting for {more} more of {known} chunkservers"
             )));
@@ -84,7 +84,7 @@ impl Group {
         if let Some(DivergedLeader { same, .. }) = self.consensus.standing().parted {
             return format!(
                 "after record {same} this master's log differs from the other masters', and both were \
-            committed: {COMPARE}"
+            committed: {SPLIT_BRAIN_REMEDY}"
             );
         }
         let silent: Vec<String> = self.silent_masters(view).map(|address| address.to_string()).collect();
@@ -112,7 +112,7 @@ impl Group {
             return "the masters are electing a leader".to_string();
         }
         let (servers, server_reports) = self.server_reports(view);
-        let more = (witness_quorum(servers as usize) as u32).saturating_sub(server_reports).max(1);
+        let more = (startup_report_quorum(servers as usize) as u32).saturating_sub(server_reports).max(1);
         format!(
             "the masters have just started: waiting for {}, or for {more} more of {servers} chunkservers",
             list(&silent)

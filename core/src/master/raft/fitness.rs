@@ -159,9 +159,9 @@ impl Group {
         let leads = self.leader_term.is_some();
         self.callers.forget_old(view.now);
         if self.is_served(view) {
-            self.contest.on_served(view.now);
+            self.split_brain_state.on_served(view.now);
         }
-        let served_ms = self.contest.served_ms(view.now);
+        let served_ms = self.split_brain_state.served_ms(view.now);
         let own = Fitness { served_ms, ..self.callers.own(view.now, leads) };
         let others = view.catalog.masters().keys().filter(|master| **master != self.membership.me);
         for master in others.filter(|master| self.level_of(**master) >= Some(levels::JOINED)) {
@@ -234,7 +234,7 @@ impl Group {
             let why = "this master's disk takes seconds for a write: transferring leadership";
             return (why, able(&|_| true));
         }
-        if view.now < self.startup.leads_since() + Span(MIN_LEADER_TENURE.0 << self.callers.yielded) {
+        if view.now < self.startup.leader_since() + Span(MIN_LEADER_TENURE.0 << self.callers.yielded) {
             return ("", Vec::new());
         }
         let own = self.callers.own(view.now, true);

@@ -113,7 +113,7 @@ impl Group {
                 PeerMessage::Piece { index, offset, bytes } if to == me => {
                     self.on_piece(view.now, index, offset, bytes, out)
                 }
-                PeerMessage::Agree(_) => self.answer_without_log(view, from, &address, to, out),
+                PeerMessage::Agree(_) => self.respond_without_log(view, from, &address, to, out),
                 _ => {}
             };
         }
@@ -128,7 +128,7 @@ impl Group {
             // nothing is lost.
             match peer_message {
                 PeerMessage::Invite => return self.send_at(view, &address, from, PeerMessage::Free, out),
-                PeerMessage::Agree(_) => return self.answer_without_log(view, from, &address, to, out),
+                PeerMessage::Agree(_) => return self.respond_without_log(view, from, &address, to, out),
                 PeerMessage::Offer { index, term } if to == me => {
                     self.give_up_cluster(out);
                     return self.on_offer(view, (from, address), (index, term), out);
@@ -137,11 +137,11 @@ impl Group {
             }
         }
         let is_own = cluster == view.catalog.cluster() && from != me;
-        let is_outsider = is_own && !view.catalog.masters().contains_key(&from);
+        let is_non_member = is_own && !view.catalog.masters().contains_key(&from);
         let peer_message = match peer_message {
             PeerMessage::AcceptedStatus { stand, clock } => {
                 if is_own && stand.adopted > view.catalog.adopted() {
-                    self.contest.place_acceptance(stand.adopted, clock, view.at);
+                    self.split_brain_state.place_acceptance(stand.adopted, clock, view.at);
                 }
                 PeerMessage::PeerStatus(stand)
             }
@@ -175,19 +175,19 @@ impl Group {
             }
             PeerMessage::PeerStatus(_) => return,
             PeerMessage::Overruled(theirs) if is_own && to == me => {
-                return self.on_overruled(view, &address, theirs, out);
+                return self.on_acceptance_overruled(view, &address, theirs, out);
             }
             PeerMessage::Agree(_) if is_own && !view.catalog.has_masters() => {
                 return self.respond_to_former_peer(view, (from, &address), level, out);
             }
             // The group that this master left still writes to its old id. It must not take this master in as a successor.
-            PeerMessage::Agree(_) if is_outsider && to != me && view.catalog.adopted().is_some() => {
+            PeerMessage::Agree(_) if is_non_member && to != me && view.catalog.adopted().is_some() => {
                 return self.respond_to_former_peer(view, (from, &address), level, out);
             }
             // A successor starts without a log. Adding one that has its own log would mix two histories.
-            PeerMessage::Moved { .. } if is_outsider => return,
+            PeerMessage::Moved { .. } if is_non_member => return,
             PeerMessage::Gone | PeerMessage::Succeeded
-                if is_outsider && !self.has_same_history(view, from) =>
+                if is_non_member && !self.has_same_history(view, from) =>
             {
                 return;
             }
@@ -196,7 +196,7 @@ impl Group {
             PeerMessage::Invite => {
                 // The operator may have used another address for a master that is already in the group.
                 let is_member = cluster == view.catalog.cluster() && view.catalog.has_masters();
-                let is_member = is_member && (!is_outsider || self.has_same_history(view, from));
+                let is_member = is_member && (!is_non_member || self.has_same_history(view, from));
                 let peer_message = if is_member { PeerMessage::Free } else { PeerMessage::Taken };
                 return self.send_at(view, &address, from, peer_message, out);
             }
@@ -254,7 +254,7 @@ impl Group {
             PeerMessage::Supplied { index } => self.on_transfer_done(from, index),
             PeerMessage::Fitness(able) => {
                 self.callers.hear(view.now, from, able);
-                self.contest.merge_served(view.now, able.served_ms);
+                self.split_brain_state.merge_served(view.now, able.served_ms);
             }
             PeerMessage::Signs(key) if from == self.consensus.standing().leader => {
                 self.leaders_key = Some(key)
@@ -333,7 +333,7 @@ impl Group {
 
     fn record_contact(&mut self, view: View<'_>, master: u64, level: u32, address: &Address) {
         self.membership.heard.insert(master, Heard { at: view.now, level, address: address.clone() });
-        self.note_address(view, master, address);
+        self.log_changed_address(view, master, address);
     }
 
     /// Returns another master's feature level, if it has sent a message.
@@ -343,7 +343,7 @@ impl Group {
 
     /// Responds to a Raft message while this master has no log. The sender assumes that this master, or its
     /// predecessor at this address, has one.
-    fn answer_without_log(&self, view: View<'_>, from: u64, address: &Address, to: u64, out: &mut Actions) {
+    fn respond_without_log(&self, view: View<'_>, from: u64, address: &Address, to: u64, out: &mut Actions) {
         let peer_message =
             if to == self.membership.me { PeerMessage::Lacks } else { PeerMessage::Moved { old_id: to } };
         self.send_at(view, address, from, peer_message, out);
@@ -356,7 +356,7 @@ impl Group {
     }
 
     /// Logs the new address of a master that has moved, if this master is the leader.
-    fn note_address(&mut self, view: View<'_>, master: u64, address: &Address) {
+    fn log_changed_address(&mut self, view: View<'_>, master: u64, address: &Address) {
         let Some(seat) = view.catalog.masters().get(&master).filter(|seat| seat.address != *address) else {
             return;
         };
@@ -415,7 +415,7 @@ impl Group {
         is_ready: bool,
         out: &mut Actions,
     ) {
-        self.ask_to_join(view, out);
+        self.request_to_join(view, out);
         if self.leader_term.is_none() || !view.catalog.has_masters() || !is_ready {
             return;
         }
@@ -425,9 +425,9 @@ impl Group {
         }
     }
 
-    fn ask_to_join(&mut self, view: View<'_>, out: &mut Actions) {
+    fn request_to_join(&mut self, view: View<'_>, out: &mut Actions) {
         let Some(invite) = self.membership.invites.first().cloned() else { return };
-        if view.catalog.masters().values().any(|seat| invite.is_seated_as(seat)) {
+        if view.catalog.masters().values().any(|seat| invite.matches_membership_entry(seat)) {
             self.membership.invites.remove(0);
             return out.push(Action::Answer(invite.asked, Ok(MasterReply::Done)));
         }
@@ -451,11 +451,11 @@ impl Group {
         if let Some(Invite { found: Some((master, address)), role, .. }) = self.membership.invites.first() {
             return Some(Change::SeatMaster { master: *master, address: address.clone(), role: *role });
         }
-        let seat_at =
+        let membership_entry_at =
             |lost: &u64, address: &Address| masters.get(lost).filter(|seat| seat.address == *address);
-        self.membership.successors.retain(|lost, (_, address)| seat_at(lost, address).is_some());
+        self.membership.successors.retain(|lost, (_, address)| membership_entry_at(lost, address).is_some());
         if let Some((lost, (master, address))) = self.membership.successors.first_key_value()
-            && let Some(seat) = seat_at(lost, address)
+            && let Some(seat) = membership_entry_at(lost, address)
         {
             if masters.contains_key(master) {
                 return Some(Change::UnseatMaster { master: *lost });
@@ -470,7 +470,7 @@ impl Group {
             let seat = masters.get(master).filter(|seat| seat.role == Role::Joins)?;
             // A learner without any records does not respond to Raft messages, so it could not vote.
             let has_all = *has > 0 && has + MAX_PROMOTION_LAG >= newest;
-            (has_all && self.is_heard(view.now, *master)).then(|| (*master, seat.address.clone()))
+            (has_all && self.is_recently_heard(view.now, *master)).then(|| (*master, seat.address.clone()))
         };
         let Some((master, address)) = progress.iter().find_map(joins) else {
             return self.no_op_membership_change(view);
@@ -527,7 +527,7 @@ impl Group {
         }
     }
 
-    pub(super) fn is_heard(&self, now: Time, master: u64) -> bool {
+    pub(super) fn is_recently_heard(&self, now: Time, master: u64) -> bool {
         let heard = self.membership.heard.get(&master);
         master == self.membership.me || heard.is_some_and(|heard| now < heard.at + PEER_TIMEOUT)
     }
@@ -535,13 +535,16 @@ impl Group {
     /// Returns whether this master follows a leader that it has heard from recently.
     pub(in crate::master) fn follows(&self, now: Time) -> bool {
         let leader = self.consensus.standing().leader;
-        self.membership.runs_raft && self.leader_term.is_none() && leader != 0 && self.is_heard(now, leader)
+        self.membership.runs_raft
+            && self.leader_term.is_none()
+            && leader != 0
+            && self.is_recently_heard(now, leader)
     }
 
     /// Returns the addresses of the masters that have not been heard from recently.
     pub(super) fn silent_masters<'a>(&'a self, view: View<'a>) -> impl Iterator<Item = &'a Address> {
         let at = self.membership.next_raft_tick;
-        let silent = move |(master, _): &(&u64, &Seat)| !self.is_heard(at, **master);
+        let silent = move |(master, _): &(&u64, &Seat)| !self.is_recently_heard(at, **master);
         view.catalog.masters().iter().filter(silent).map(|(_, seat)| &seat.address)
     }
 
@@ -561,7 +564,8 @@ impl Group {
             }
             None => (None, false),
         };
-        let checked = Catalog::may_seat(identity).and_then(|()| self.check_reachable_from(&address));
+        let checked =
+            Catalog::check_may_change_membership(identity).and_then(|()| self.check_reachable_from(&address));
         if checked.is_err() || is_done {
             return Some(checked.map(|()| MasterReply::Done));
         }
@@ -606,7 +610,7 @@ impl Group {
     ) -> Option<Result<MasterReply, MasterError>> {
         let seat = view.catalog.masters().iter().find(|(_, seat)| seat.address == *address);
         let master = seat.map(|(master, _)| *master);
-        Some(match (Catalog::may_seat(identity), master) {
+        Some(match (Catalog::check_may_change_membership(identity), master) {
             (Err(error), _) => Err(error),
             // A retry finds the master already removed.
             (Ok(()), None) => Ok(MasterReply::Done),
@@ -650,7 +654,7 @@ impl Group {
             address: seat.address.clone(),
             leads: *master == leader,
             votes: seat.role == Role::Votes,
-            live: self.is_heard(view.now, *master),
+            live: self.is_recently_heard(view.now, *master),
             log_index: progress.iter().find(|(id, _)| id == master).map_or(0, |(_, has)| *has),
             full: is_full(*master),
         });
@@ -664,7 +668,7 @@ fn is_unused(catalog: &Catalog) -> bool {
 }
 
 impl Invite {
-    fn is_seated_as(&self, seat: &Seat) -> bool {
+    fn matches_membership_entry(&self, seat: &Seat) -> bool {
         let is_there = self.found.as_ref().is_some_and(|(_, address)| seat.address == *address);
         is_there && (seat.role != Role::Learns || self.role == Role::Learns)
     }

@@ -76,7 +76,7 @@ pub(super) struct Group {
     /// The status of the other masters, and the startup quorum check.
     startup: StartupQuorum,
     pub(super) callers: Callers,
-    contest: SplitBrain,
+    split_brain_state: SplitBrain,
     age: Age,
     /// The token signing key of the current or most recent leader.
     pub(super) leaders_key: Option<SigningKey>,
@@ -113,7 +113,7 @@ impl Group {
             votes: Votes::default(),
             startup: StartupQuorum::new(seed),
             callers: Callers::default(),
-            contest: SplitBrain::default(),
+            split_brain_state: SplitBrain::default(),
             age: Age::default(),
             leaders_key: None,
             restored: Vec::new(),
@@ -255,12 +255,13 @@ impl Group {
     ) {
         let command = Command { origin, at, change };
         self.propose_deferred();
-        let is_seating = matches!(command.change, Change::SeatMaster { .. } | Change::UnseatMaster { .. });
+        let is_membership_change =
+            matches!(command.change, Change::SeatMaster { .. } | Change::UnseatMaster { .. });
         let refused = if self.put_off.is_empty() { self.offer(command, asked) } else { Some(command) };
         match (refused, asked) {
             (Some(_), Some(asked)) => self.rejected_requests.push(asked),
             // Membership changes need no queue, because they are recomputed regularly.
-            (Some(command), None) if self.leader_term.is_some() && !is_seating => {
+            (Some(command), None) if self.leader_term.is_some() && !is_membership_change => {
                 self.put_off.push_back(command)
             }
             _ => {}
@@ -316,7 +317,7 @@ impl Group {
     }
 
     /// Starts committing as a single master, with a log that ends at index `last`.
-    pub(super) fn begin_alone(&mut self, last: u64) {
+    pub(super) fn start_single_master(&mut self, last: u64) {
         self.consensus.begin(Start { applied: (last, 0), ..Start::default() });
     }
 
@@ -332,7 +333,7 @@ impl Group {
         }
         match view.catalog.has_masters() {
             true => self.votes.read(out),
-            false => out.push(Action::BeginAlone),
+            false => out.push(Action::StartSingleMaster),
         }
     }
 
@@ -393,9 +394,10 @@ impl Group {
         // A master that is the only member needs no confirmation, because no other master can know more.
         let me = self.membership.me;
         let is_other = |membership_change: MembershipChange| matches!(membership_change, MembershipChange::Seated { master, .. } if master != me);
-        let seats_other = |entry: &Entry| membership_change(entry.op, &entry.payload).is_some_and(is_other);
+        let adds_other_master =
+            |entry: &Entry| membership_change(entry.op, &entry.payload).is_some_and(is_other);
         let is_alone = view.catalog.masters().keys().all(|master| *master == me)
-            && !self.restored.iter().any(seats_other);
+            && !self.restored.iter().any(adds_other_master);
         self.restored.iter().for_each(|entry| self.startup.on_record(entry));
         let seats = view.catalog.masters().iter();
         self.consensus.begin(Start {

@@ -16,7 +16,7 @@ pub(in crate::master) struct ReadBarrier {
     answers: VecDeque<(u64, Peer, Message)>,
     /// The number of the latest round, and whether it is still in flight.
     asked: u64,
-    is_asking: bool,
+    is_request_in_flight: bool,
 }
 
 impl ReadBarrier {
@@ -29,7 +29,7 @@ impl ReadBarrier {
     /// later response.
     pub(super) fn forget(&mut self) {
         self.answers.clear();
-        self.is_asking = false;
+        self.is_request_in_flight = false;
     }
 }
 
@@ -52,11 +52,12 @@ impl Group {
         {
             out.send(to, message);
         }
-        self.barrier.is_asking &= confirmed < self.barrier.asked;
-        let asks =
-            !self.barrier.is_asking && !self.barrier.answers.is_empty() && self.consensus.standing().leads;
+        self.barrier.is_request_in_flight &= confirmed < self.barrier.asked;
+        let asks = !self.barrier.is_request_in_flight
+            && !self.barrier.answers.is_empty()
+            && self.consensus.standing().leads;
         if asks {
-            self.barrier.is_asking = true;
+            self.barrier.is_request_in_flight = true;
             self.barrier.asked += 1;
             self.consensus.confirm(self.barrier.asked);
         }

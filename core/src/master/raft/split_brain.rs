@@ -18,7 +18,7 @@ use super::{Group, View};
 use crate::id::Address;
 use crate::machine::Level;
 use crate::master::levels;
-use crate::masters::MASTERS_MAX;
+use crate::masters::MAX_MASTER_ADDRESSES;
 use crate::message::LogPosition;
 use crate::reached;
 use crate::time::{Span, Time, UnixMs};
@@ -108,8 +108,8 @@ impl Group {
     /// Returns whether this master's Raft group served clients after another master's backup was accepted at
     /// `accepted`.
     pub(in crate::master) fn has_outlived(&self, view: View<'_>, accepted: UnixMs) -> bool {
-        let accepted = self.contest.on_own_clock(accepted);
-        let began = view.at.0.saturating_sub(self.contest.served_ms(view.now));
+        let accepted = self.split_brain_state.on_own_clock(accepted);
+        let began = view.at.0.saturating_sub(self.split_brain_state.served_ms(view.now));
         let was_served_since = self.was_served_recently(view) && began <= accepted.0;
         was_served_since || view.catalog.lineage().changed.max(self.startup.last_request) > accepted
     }
@@ -129,8 +129,8 @@ impl Group {
         stand: PeerStatus,
         out: &mut Actions,
     ) {
-        let is_outsider = stand.adopted.is_some() && !view.catalog.masters().contains_key(&to);
-        let peer_message = match is_outsider && level >= levels::SAFETY {
+        let is_non_member = stand.adopted.is_some() && !view.catalog.masters().contains_key(&to);
+        let peer_message = match is_non_member && level >= levels::SAFETY {
             true => PeerMessage::AcceptedStatus { stand, clock: view.at },
             false => PeerMessage::PeerStatus(stand),
         };
@@ -139,7 +139,7 @@ impl Group {
 
     /// Returns whether clients were served within the last [`MAX_SERVICE_GAP`].
     pub(super) fn was_served_recently(&self, view: View<'_>) -> bool {
-        self.contest.served_ms(view.now) > 0
+        self.split_brain_state.served_ms(view.now) > 0
     }
 
     /// Compares another master's history with this one's. Returns whether they differ, in which case the
@@ -158,7 +158,7 @@ impl Group {
         }
         let Some(accepted) = stand.adopted.filter(|_| stand.adopted > own) else {
             if let Some(position) = stand.decided.filter(|_| stand.serves) {
-                self.contest.rival = Some((address.clone(), position));
+                self.split_brain_state.rival = Some((address.clone(), position));
             }
             return true;
         };
@@ -171,10 +171,10 @@ impl Group {
                 self.overrule(view, (from, address, level), stand, out);
             }
         } else if stand.serves {
-            self.contest.successor.take_if(|known| known.accepted < accepted);
+            self.split_brain_state.successor.take_if(|known| known.accepted < accepted);
             let new = || Successor { accepted, addresses: BTreeSet::new(), first_heard: view.now };
-            let addresses = &mut self.contest.successor.get_or_insert_with(new).addresses;
-            if addresses.len() < MASTERS_MAX {
+            let addresses = &mut self.split_brain_state.successor.get_or_insert_with(new).addresses;
+            if addresses.len() < MAX_MASTER_ADDRESSES {
                 addresses.insert(address.clone());
             }
         }
@@ -185,7 +185,7 @@ impl Group {
     /// Returns `None` if this master has since learned that its own group kept serving. While superseded,
     /// this master follows and votes but does not lead.
     pub(super) fn superseded_by(&self, view: View<'_>) -> Option<(&Address, UnixMs)> {
-        let Successor { accepted, addresses, .. } = self.contest.successor.as_ref()?;
+        let Successor { accepted, addresses, .. } = self.split_brain_state.successor.as_ref()?;
         let stands = Some(*accepted) > view.catalog.adopted()
             && !self.has_outlived(view, *accepted)
             && !self.was_served_recently(view);
@@ -203,7 +203,9 @@ impl Group {
 
     /// Stops this master if its history has lost.
     pub(in crate::master) fn resolve_split_brain(&mut self, view: View<'_>, out: &mut Actions) {
-        if let (Some(at), Some((address, theirs))) = (self.contest.stops_at, &self.contest.rival) {
+        if let (Some(at), Some((address, theirs))) =
+            (self.split_brain_state.stops_at, &self.split_brain_state.rival)
+        {
             // The other group may not know the masters that were added here.
             for master in view.catalog.masters().keys().filter(|master| **master != self.membership.me) {
                 self.send_to(view, *master, PeerMessage::Overruled(*theirs), out);
@@ -212,7 +214,7 @@ impl Group {
                 out.halt(self.describe_split_brain(view, address, *theirs), false);
             }
         } else if let Some((address, accepted)) = self.superseded_by(view)
-            && self.is_group_given_up(view)
+            && self.is_raft_group_abandoned(view)
         {
             reached!("group.given_up");
             let reason = super::diagnosis::given_up(address, Some(accepted));
@@ -223,8 +225,8 @@ impl Group {
 
     /// Returns whether no reachable master can lead, and the remaining voters are too few to have committed
     /// anything.
-    fn is_group_given_up(&self, view: View<'_>) -> bool {
-        let Some(successor) = &self.contest.successor else { return false };
+    fn is_raft_group_abandoned(&self, view: View<'_>) -> bool {
+        let Some(successor) = &self.split_brain_state.successor else { return false };
         let members = view.catalog.masters();
         let heard =
             || self.startup.stands.heard(view.now).filter(|(master, ..)| members.contains_key(master));
@@ -252,9 +254,9 @@ impl Group {
         {
             self.send_at(view, address, from, PeerMessage::Overruled(position), out);
         }
-        if self.contest.overruled != stand.adopted {
+        if self.split_brain_state.overruled != stand.adopted {
             reached!("group.overrules");
-            self.contest.overruled = stand.adopted;
+            self.split_brain_state.overruled = stand.adopted;
             let when = stand.adopted.map_or_else(String::new, |at| format!(" at {at}"));
             out.note(
                 Level::Alarm,
@@ -269,14 +271,14 @@ impl Group {
 
     /// Handles the verdict that this master was accepted by mistake: the old Raft group kept serving and is
     /// at position `theirs`.
-    pub(super) fn on_overruled(
+    pub(super) fn on_acceptance_overruled(
         &mut self,
         view: View<'_>,
         address: &Address,
         theirs: LogPosition,
         out: &mut Actions,
     ) {
-        if view.catalog.adopted().is_none() || self.adopts || self.contest.stops_at.is_some() {
+        if view.catalog.adopted().is_none() || self.adopts || self.split_brain_state.stops_at.is_some() {
             return;
         }
         reached!("group.overruled");
@@ -285,19 +287,19 @@ impl Group {
         if !view.catalog.has_masters() {
             return out.halt(reason, false);
         }
-        self.contest.rival = Some((address.clone(), theirs));
-        self.contest.stops_at = Some(view.now + STOP_DELAY);
+        self.split_brain_state.rival = Some((address.clone(), theirs));
+        self.split_brain_state.stops_at = Some(view.now + STOP_DELAY);
     }
 
     /// Returns why this accepted master does not serve, if the old Raft group is still serving.
-    pub(super) fn rivalry(&self, view: View<'_>) -> Option<String> {
-        let (address, theirs) = self.contest.rival.as_ref()?;
+    pub(super) fn split_brain_objection(&self, view: View<'_>) -> Option<String> {
+        let (address, theirs) = self.split_brain_state.rival.as_ref()?;
         Some(self.describe_split_brain(view, address, *theirs))
     }
 
     /// Describes how the two histories differ, and what the operator can do.
     fn describe_split_brain(&self, view: View<'_>, address: &Address, theirs: LogPosition) -> String {
-        let (parted, when) = view.catalog.parted_at().unwrap_or_default();
+        let (parted, when) = view.catalog.acceptance_point().unwrap_or_default();
         let own = view.catalog.applied().saturating_sub(parted);
         let others = theirs.index.saturating_sub(parted);
         format!(
@@ -320,33 +322,33 @@ mod tests {
 
     #[test]
     fn service_period_spans_an_election_but_not_a_long_outage() {
-        let mut contest = SplitBrain::default();
-        assert_eq!(contest.served_ms(at(5)), 0);
-        [10, 20, 75].into_iter().for_each(|seconds| contest.on_served(at(seconds)));
-        assert_eq!((contest.served_ms(at(100)), contest.served_ms(at(136))), (90_000, 0));
-        contest.on_served(at(3_700));
-        assert_eq!(contest.served_ms(at(3_701)), 1_000);
+        let mut split_brain_state = SplitBrain::default();
+        assert_eq!(split_brain_state.served_ms(at(5)), 0);
+        [10, 20, 75].into_iter().for_each(|seconds| split_brain_state.on_served(at(seconds)));
+        assert_eq!((split_brain_state.served_ms(at(100)), split_brain_state.served_ms(at(136))), (90_000, 0));
+        split_brain_state.on_served(at(3_700));
+        assert_eq!(split_brain_state.served_ms(at(3_701)), 1_000);
     }
 
     #[test]
     fn an_acceptance_is_placed_on_the_own_clock_despite_skew_and_delayed_messages() {
-        let (mut contest, accepted) = (SplitBrain::default(), UnixMs(400_000));
-        assert_eq!(contest.on_own_clock(accepted), accepted);
+        let (mut split_brain_state, accepted) = (SplitBrain::default(), UnixMs(400_000));
+        assert_eq!(split_brain_state.on_own_clock(accepted), accepted);
         // The other clock is 300 s ahead. The second message is delayed by 9 s.
-        contest.place_acceptance(Some(accepted), UnixMs(420_000), UnixMs(120_000));
-        contest.place_acceptance(Some(accepted), UnixMs(421_000), UnixMs(130_000));
-        assert_eq!(contest.on_own_clock(accepted), UnixMs(100_000));
-        assert_eq!(contest.on_own_clock(UnixMs(7)), UnixMs(7), "another acceptance");
+        split_brain_state.place_acceptance(Some(accepted), UnixMs(420_000), UnixMs(120_000));
+        split_brain_state.place_acceptance(Some(accepted), UnixMs(421_000), UnixMs(130_000));
+        assert_eq!(split_brain_state.on_own_clock(accepted), UnixMs(100_000));
+        assert_eq!(split_brain_state.on_own_clock(UnixMs(7)), UnixMs(7), "another acceptance");
     }
 
     #[test]
     fn restarted_master_learns_the_service_period_from_its_peers() {
-        let mut contest = SplitBrain::default();
-        contest.merge_served(at(100), 50_000);
-        assert_eq!(contest.served_ms(at(100)), 0, "clients are no longer served");
-        contest.on_served(at(100));
-        contest.merge_served(at(101), 50_000);
-        contest.merge_served(at(102), 1_000);
-        assert_eq!(contest.served_ms(at(102)), 51_000);
+        let mut split_brain_state = SplitBrain::default();
+        split_brain_state.merge_served(at(100), 50_000);
+        assert_eq!(split_brain_state.served_ms(at(100)), 0, "clients are no longer served");
+        split_brain_state.on_served(at(100));
+        split_brain_state.merge_served(at(101), 50_000);
+        split_brain_state.merge_served(at(102), 1_000);
+        assert_eq!(split_brain_state.served_ms(at(102)), 51_000);
     }
 }

@@ -53,7 +53,7 @@ const ASSUME_RECORDED_AFTER: Span = Span::from_ms(1_000);
 /// Returns how many of `servers` chunkservers must report. Half is enough, so that one of two equal racks can
 /// run without the other. With two or three servers, half would say too little about the rest, so a majority
 /// is needed.
-pub(super) fn witness_quorum(servers: usize) -> usize {
+pub(super) fn startup_report_quorum(servers: usize) -> usize {
     if servers < 4 { servers / 2 + 1 } else { servers.div_ceil(2) }
 }
 
@@ -76,18 +76,18 @@ pub(in crate::master) struct StartupQuorum {
     ahead: u64,
     has_gone_ahead: bool,
     /// Whether this master has already campaigned without waiting for its election timeout.
-    has_stood: bool,
+    has_campaigned: bool,
     next_status_at: Time,
     /// Since when there has been no leader, and the last reason that was logged.
     leaderless: Option<(Time, Option<String>)>,
     /// Since when this master has been the leader with a full disk.
     full_since: Option<Time>,
     /// Whether this master was confirmed before it was elected.
-    was_vouched: bool,
+    was_confirmed: bool,
     /// The chunkservers that have recorded this master as their leader. Set while a leader that was elected
     /// without all voters waits for enough of them.
     written: Option<BTreeSet<ServerId>>,
-    leads_since: Time,
+    leader_since: Time,
     /// When each chunkserver was first sent this leader's position, and the sequence number of that
     /// heartbeat.
     told: BTreeMap<ServerId, (Time, u64)>,
@@ -100,8 +100,8 @@ impl StartupQuorum {
     }
 
     /// Returns when this master last became the leader.
-    pub(super) fn leads_since(&self) -> Time {
-        self.leads_since
+    pub(super) fn leader_since(&self) -> Time {
+        self.leader_since
     }
 
     /// Records that `entry` is now the last record in the log.
@@ -151,7 +151,7 @@ impl Group {
             .filter(|&&master| {
                 master == self.membership.me
                     || says(master)
-                    || is_old(master) && self.is_heard(view.now, master)
+                    || is_old(master) && self.is_recently_heard(view.now, master)
             })
             .count()
     }
@@ -180,7 +180,7 @@ impl Group {
             view.catalog.masters().len() == 1 && view.catalog.applied() == self.log_end(view) || servers == 0;
         here * 2 > all
             && (here == all && (all > 1 || is_alone)
-                || server_reports > 0 && server_reports >= witness_quorum(servers))
+                || server_reports > 0 && server_reports >= startup_report_quorum(servers))
     }
 
     /// Returns whether another master, or most chunkservers, know of a committed record that this log lacks.
@@ -192,20 +192,20 @@ impl Group {
         let (servers, server_reports) = self.server_reports(view);
         // Unless more than half of the chunkservers have reported, a single objection is enough.
         let max = if server_reports * 2 > servers { self.recent_server_reports(view.now).count() } else { 0 };
-        against * 2 > max || self.objector(view).is_some() || self.superseded_by(view).is_some()
+        against * 2 > max || self.master_ahead(view).is_some() || self.superseded_by(view).is_some()
     }
 
     /// Returns the highest index that the cluster is known to have reached, if this log lacks committed
     /// records.
     pub(super) fn newest_known(&self, view: View<'_>) -> Option<u64> {
         let server_reports = self.recent_server_reports(view.now).map(|(_, position)| position);
-        let known = server_reports.chain(self.objector(view).map(|(_, position)| position));
+        let known = server_reports.chain(self.master_ahead(view).map(|(_, position)| position));
         let lacks = known.filter(|position| !self.log_has_passed(view, *position));
         lacks.map(|position| position.index).max().filter(|_| self.lacks_committed(view))
     }
 
     /// Returns a master that knows of a committed record that this log lacks, with its commit position.
-    pub(in crate::master) fn objector(&self, view: View<'_>) -> Option<(&Address, LogPosition)> {
+    pub(in crate::master) fn master_ahead(&self, view: View<'_>) -> Option<(&Address, LogPosition)> {
         // In a Raft group, only objections from its own members count.
         let counts =
             |master: u64| !view.catalog.has_masters() || view.catalog.masters().contains_key(&master);
@@ -221,7 +221,7 @@ impl Group {
     }
 
     /// Returns whether another master also lacks committed records, so that the logs have diverged.
-    pub(super) fn is_mutual(&self, now: Time) -> bool {
+    pub(super) fn is_divergence_mutual(&self, now: Time) -> bool {
         let mut others = self.startup.stands.heard(now);
         others.any(|(_, _, stand)| stand.lacks || stand.parted.is_some())
     }
@@ -239,7 +239,7 @@ impl Group {
             },
             adopted: view.catalog.adopted(),
             vouched: standing.vouched,
-            lacks: self.lacks_committed(view) || self.rivalry(view).is_some(),
+            lacks: self.lacks_committed(view) || self.split_brain_objection(view).is_some(),
             servers,
             server_reports,
             serves: self.is_served(view),
@@ -268,12 +268,12 @@ impl Group {
             self.send_fitness(view, out);
             self.log_leaderless_reason(view, is_leaderless, out);
         }
-        self.answer_callers(view.now, out);
+        self.respond_to_callers(view.now, out);
         if !self.membership.runs_raft {
             return;
         }
         if !standing.leads {
-            self.startup.was_vouched = standing.vouched;
+            self.startup.was_confirmed = standing.vouched;
         }
         self.transfer_if_disk_full(view);
         self.transfer_if_unfit(view, out);
@@ -291,7 +291,7 @@ impl Group {
             .chain(self.old_masters(view))
             .collect();
         if !is_leaderless {
-            (self.startup.has_gone_ahead, self.startup.has_stood) = (false, false);
+            (self.startup.has_gone_ahead, self.startup.has_campaigned) = (false, false);
             self.startup.server_reports.clear();
             // The leader can confirm this master once it has responded to a status request.
             if unvouched {
@@ -322,7 +322,7 @@ impl Group {
         let others = view.catalog.masters().keys().copied();
         others.filter(move |master| {
             self.level_of(*master).is_some_and(|level| level < STATUS_LEVEL)
-                && self.is_heard(view.now, *master)
+                && self.is_recently_heard(view.now, *master)
         })
     }
 
@@ -359,9 +359,9 @@ impl Group {
         let is_first = votes_for.iter().all(|other| *other < self.membership.me);
         let stands = may_lead && has_room;
         self.consensus.trust(Trust { stands, votes_for, trusted_leaders });
-        if stands && is_first && !self.startup.has_stood && self.writing.is_empty() {
+        if stands && is_first && !self.startup.has_campaigned && self.writing.is_empty() {
             reached!("group.roll_called");
-            self.startup.has_stood = true;
+            self.startup.has_campaigned = true;
             self.consensus.stand();
         }
     }
@@ -476,7 +476,7 @@ impl Group {
         self.startup.callers.retain(|(caller, ..)| caller != peer);
     }
 
-    fn answer_callers(&mut self, now: Time, out: &mut Actions) {
+    fn respond_to_callers(&mut self, now: Time, out: &mut Actions) {
         for (peer, server, obeyed) in core::mem::take(&mut self.startup.callers) {
             if let Some(position) = obeyed {
                 self.startup.server_reports.insert(server, (now, position));
@@ -492,13 +492,13 @@ impl Group {
         // A voter that is not heard from may have voted from a rolled-back disk, so require a confirmed
         // majority. Masters of an earlier release send no status, and count as confirmed.
         let silent = self.live_voter_count(view).saturating_sub(1 + says(true).count() + says(false).count());
-        let vouched = usize::from(self.startup.was_vouched) + says(true).count() + silent;
+        let vouched = usize::from(self.startup.was_confirmed) + says(true).count() + silent;
         let unvouched = says(false).next().is_some() || vouched * 2 <= view.catalog.voters();
         // No other master confirms one that continues alone after `--accept-backup`.
         let is_alone = !view.catalog.has_masters() && view.catalog.term() > 0;
         let needs_servers = is_alone || view.catalog.has_masters() && unheard && unvouched;
         self.startup.written = needs_servers.then(BTreeSet::new);
-        self.startup.leads_since = view.now;
+        self.startup.leader_since = view.now;
         self.startup.server_reports.clear();
         self.startup.told.clear();
     }
@@ -510,7 +510,7 @@ impl Group {
     }
 
     /// Records that a heartbeat response has sent this leader's position to a chunkserver.
-    pub(in crate::master) fn on_told(&mut self, now: Time, server: ServerId, sequence: u64) {
+    pub(in crate::master) fn on_position_sent(&mut self, now: Time, server: ServerId, sequence: u64) {
         if self.startup.written.is_some() {
             self.startup.told.entry(server).or_insert((now, sequence));
         }
@@ -539,7 +539,7 @@ impl Group {
             let obeyed = self.startup.written.get_or_insert_default();
             obeyed.insert(server);
             let count = catalog.places().filter(|(server, _)| obeyed.contains(server)).count();
-            if count >= witness_quorum(known) {
+            if count >= startup_report_quorum(known) {
                 reached!("group.run_written");
                 self.startup.written = None;
             }
@@ -549,14 +549,14 @@ impl Group {
     /// Returns how many more chunkservers must record this leader before it serves, and their total number.
     /// Chunkservers may have been lost with the other masters, so a master that continues alone waits only
     /// until the missing ones would count as dead.
-    pub(super) fn missing_witnesses(&self, view: View<'_>) -> Option<(usize, usize)> {
+    pub(super) fn missing_confirmations(&self, view: View<'_>) -> Option<(usize, usize)> {
         let written = self.startup.written.as_ref()?;
         let known = view.catalog.places().count();
-        let is_late = view.now >= self.startup.leads_since + ms(view.config.dead_after_ms);
+        let is_late = view.now >= self.startup.leader_since + ms(view.config.dead_after_ms);
         if !view.catalog.has_masters() && is_late && !written.is_empty() {
             return None;
         }
         let count = view.catalog.places().filter(|(server, _)| written.contains(server)).count();
-        Some((witness_quorum(known).saturating_sub(count).max(1), known))
+        Some((startup_report_quorum(known).saturating_sub(count).max(1), known))
     }
 }

@@ -81,7 +81,7 @@ enum Step {
     /// Waiting for writes in flight, which must not overlap with replacing the directory's contents.
     Settling,
     Renaming,
-    SyncingName,
+    SyncingDirectory,
 }
 
 #[derive(Clone, Debug, Hash)]
@@ -104,7 +104,7 @@ impl CheckpointTransfer {
     /// acknowledged meanwhile.
     pub(in crate::master) fn takes_over(&self) -> bool {
         let settles = |incoming: &Incoming| {
-            matches!(incoming.step, Step::Settling | Step::Renaming | Step::SyncingName)
+            matches!(incoming.step, Step::Settling | Step::Renaming | Step::SyncingDirectory)
         };
         self.incoming.as_ref().is_some_and(settles)
     }
@@ -188,7 +188,7 @@ impl Group {
         (index, term): (u64, u64),
         out: &mut Actions,
     ) {
-        let is_under_way = |incoming: &Incoming| {
+        let is_transfer_active = |incoming: &Incoming| {
             // The leader offers a newer checkpoint when it is asked again for the start of one that it has
             // already sent.
             let is_replaced = (incoming.from, incoming.step, incoming.offset) == (from, Step::Asking, 0)
@@ -200,7 +200,7 @@ impl Group {
         let lacks = |(master, _, stand): (u64, &Address, &PeerStatus)| master == from && stand.lacks;
         let has_diverged =
             self.consensus.standing().parted.is_some() || self.startup.stands.heard(view.now).any(lacks);
-        if self.transfer.incoming.as_ref().is_some_and(is_under_way)
+        if self.transfer.incoming.as_ref().is_some_and(is_transfer_active)
             || self.leader_term.is_some()
             || has_diverged
         {
@@ -227,7 +227,7 @@ impl Group {
         self.transfer.start(Step::Clearing, DiskRequest::Remove(path(COPY)), out);
     }
 
-    fn ask_for_piece(&mut self, view: View<'_>, out: &mut Actions) {
+    fn request_piece(&mut self, view: View<'_>, out: &mut Actions) {
         let Some(incoming) = &mut self.transfer.incoming else { return };
         (incoming.step, incoming.asked) = (Step::Asking, view.now);
         let Incoming { from, address, index, offset, .. } = incoming.clone();
@@ -306,11 +306,11 @@ impl Group {
         }
         let Some(incoming) = &mut self.transfer.incoming else { return };
         match (incoming.step, result) {
-            (Step::Clearing, Ok(_) | Err(DiskError::NotFound)) => self.ask_for_piece(view, out),
+            (Step::Clearing, Ok(_) | Err(DiskError::NotFound)) => self.request_piece(view, out),
             (step, Err(error)) => {
                 let index = incoming.index;
                 self.transfer.incoming = None;
-                if matches!(step, Step::Renaming | Step::SyncingName) {
+                if matches!(step, Step::Renaming | Step::SyncingDirectory) {
                     self.remove_copy(index, out);
                 }
                 out.note(
@@ -320,7 +320,7 @@ impl Group {
             }
             (Step::Writing(length), Ok(_)) => {
                 incoming.offset += length;
-                self.ask_for_piece(view, out);
+                self.request_piece(view, out);
             }
             (Step::Syncing, Ok(_)) if self.membership.awaits.is_some() => {
                 incoming.step = Step::Voting;
@@ -329,9 +329,9 @@ impl Group {
             }
             (Step::Syncing, Ok(_)) => incoming.step = Step::Settling,
             (Step::Renaming, Ok(_)) => {
-                self.transfer.start(Step::SyncingName, DiskRequest::SyncDir(path("")), out);
+                self.transfer.start(Step::SyncingDirectory, DiskRequest::SyncDir(path("")), out);
             }
-            (Step::SyncingName, Ok(_)) => {
+            (Step::SyncingDirectory, Ok(_)) => {
                 reached!("transfer.taken");
                 let Incoming { from, address, index, .. } = incoming.clone();
                 (self.transfer.incoming, self.transfer.sender_to_notify) =
@@ -359,7 +359,7 @@ impl Group {
                 Step::Asking if view.now >= incoming.heard + TRANSFER_TIMEOUT => {
                     self.transfer.incoming = None
                 }
-                Step::Asking if view.now >= incoming.asked + RETRY_INTERVAL => self.ask_for_piece(view, out),
+                Step::Asking if view.now >= incoming.asked + RETRY_INTERVAL => self.request_piece(view, out),
                 Step::Settling if is_quiet && view.log.is_quiet() && self.votes.is_idle() => {
                     let to = path(&checkpoint::received_name(incoming.index));
                     self.transfer.start(Step::Renaming, DiskRequest::Rename { from: path(COPY), to }, out);

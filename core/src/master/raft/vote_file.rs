@@ -59,7 +59,7 @@ enum Step {
     Writing,
     Syncing,
     Renaming,
-    SyncingName,
+    SyncingDirectory,
 }
 
 /// Reads and writes the vote file.
@@ -140,8 +140,10 @@ impl Group {
                 let rename = DiskRequest::Rename { from: path(NEW), to: path(NAME) };
                 votes.start(Step::Renaming, rename, out);
             }
-            (Step::Renaming, Ok(_)) => votes.start(Step::SyncingName, DiskRequest::SyncDir(path("")), out),
-            (Step::SyncingName, Ok(_)) => {
+            (Step::Renaming, Ok(_)) => {
+                votes.start(Step::SyncingDirectory, DiskRequest::SyncDir(path("")), out)
+            }
+            (Step::SyncingDirectory, Ok(_)) => {
                 votes.queue.pop_front();
                 votes.written += 1;
                 votes.go_on(out);

@@ -9,10 +9,10 @@ use alloc::vec::Vec;
 use super::degraded;
 use crate::error::MasterError;
 use crate::master::context::{Context, Phase};
-use crate::master::history::Witnesses;
+use crate::master::history::LogAuthorityVotes;
 use crate::master::raft::Group;
 use crate::master::tails::OpenTails;
-use crate::message::{ANY_AGE, FilePlan, MasterReply, MasterRequest, ReplicaPlace};
+use crate::message::{FilePlan, MasterReply, MasterRequest, ReplicaPlace, UNBOUNDED_STALENESS};
 use crate::requests::Stale;
 
 /// The maximum number of chunkservers listed for one extent. `MAX_PLACES` is the limit for a whole response.
@@ -20,10 +20,10 @@ const MAX_SERVERS: usize = 1_024;
 pub(in crate::master) const MAX_PLACES: usize = 10_000;
 
 /// Returns whether this master handles a request as a stale read.
-pub(in crate::master) fn answers_stale(
+pub(in crate::master) fn serves_as_stale_read(
     cx: &Context,
     raft: &Group,
-    witnesses: &Witnesses,
+    witnesses: &LogAuthorityVotes,
     stale_ms: u64,
     body: &MasterRequest,
 ) -> bool {
@@ -36,7 +36,8 @@ pub(in crate::master) fn answers_stale(
         return false;
     }
     // A client that accepts any age has failed to find the leader, and is redirected if there is one.
-    let is_young = stale_ms != ANY_AGE && raft.age(cx.now).is_some_and(|age| age.as_ms() <= stale_ms);
+    let is_young =
+        stale_ms != UNBOUNDED_STALENESS && raft.age(cx.now).is_some_and(|age| age.as_ms() <= stale_ms);
     !raft.is_served(view) || is_young && stale == Stale::Yes
 }
 

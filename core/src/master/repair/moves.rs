@@ -18,7 +18,7 @@ use crate::time::{Span, Time};
 /// at once.
 const MOST: usize = 256;
 /// The number of heartbeats after which a disk's reported usage reflects a dropped replica.
-const TOLD: u64 = 2;
+const USAGE_LAG_HEARTBEATS: u64 = 2;
 
 /// A replica to be dropped once its replacement exists.
 #[derive(Clone, Debug, Hash)]
@@ -87,7 +87,7 @@ impl Repair {
                 |(_, r): &(Quality, Replica)| (r.server, r.report.volume) == (planned.from, planned.volume);
             locations.replicas(chunk, None).iter().any(holds)
         };
-        let told = cx.now + ms(cx.config.heartbeat_ms * TOLD);
+        let told = cx.now + ms(cx.config.heartbeat_ms * USAGE_LAG_HEARTBEATS);
         let mover = &mut self.moves;
         mover.left.retain(|(until, ..)| cx.now < *until);
         mover.moves.retain(|chunk, planned| {
@@ -155,7 +155,7 @@ impl Repair {
         cluster: &mut Cluster,
         sealed: SealedChunk,
         (target, volume): (ServerId, VolumeId),
-        is_for_new_group: bool,
+        is_for_new_stripe: bool,
         out: &mut Outbox,
     ) -> bool {
         let chunk = sealed.chunk;
@@ -169,7 +169,7 @@ impl Repair {
         };
         // A new stripe needs all its copies at once, and they may share a source. Their bandwidth is already
         // charged.
-        if (self.is_busy(cx, target) || self.is_busy(cx, source)) && !is_for_new_group {
+        if (self.is_busy(cx, target) || self.is_busy(cx, source)) && !is_for_new_stripe {
             return false;
         }
         let tokens = cx.access.read_tokens((chunk, sealed.version), holders.iter().copied());

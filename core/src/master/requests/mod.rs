@@ -208,8 +208,9 @@ impl Clients {
             *seen = cx.now;
         }
         let Some(upload) = upload else { return };
-        let is_anothers = cx.access.has_members() && cx.catalog.writable_upload(identity, upload).is_err();
-        if let Some(seen) = self.uploads.get_mut(&upload).filter(|_| !is_anothers) {
+        let is_owned_by_another =
+            cx.access.has_members() && cx.catalog.writable_upload(identity, upload).is_err();
+        if let Some(seen) = self.uploads.get_mut(&upload).filter(|_| !is_owned_by_another) {
             *seen = cx.now;
         }
     }

@@ -47,7 +47,7 @@ impl Seals {
 /// Returns whether an open chunk may have been changed under the longer log that this accepted backup
 /// replaced.
 pub(in crate::master) fn is_accepted(cx: &Context, chunk: ChunkId) -> bool {
-    cx.catalog.is_of_backup(chunk)
+    cx.catalog.predates_accepted_backup(chunk)
 }
 
 /// Returns the longest replica of an open chunk that was sealed under the longer log.

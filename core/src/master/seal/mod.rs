@@ -84,7 +84,7 @@ struct SealTask {
 
 impl SealTask {
     /// Makes all orders to this server due for resending.
-    fn forget_asked(&mut self, server: ServerId) {
+    fn reset_sent_orders(&mut self, server: ServerId) {
         let members = &self.grant.members;
         self.asked.retain(|&i, _| members[i % members.len()].server != server);
     }
@@ -354,7 +354,7 @@ impl Seals {
     ) {
         for chunk in self.seals_of(server) {
             if let Some(task) = self.tasks.get_mut(&chunk) {
-                task.forget_asked(server);
+                task.reset_sent_orders(server);
                 let Some(known) = cluster.servers.by_id(server) else { continue };
                 // Discard void votes, whose cause may have been temporary, such as a failed volume or an
                 // unmounted disk.
@@ -406,7 +406,7 @@ impl Seals {
             true => wait_for_all(task),
             false => votes::decision(cluster, task, &ballots, stage),
         };
-        self.ask_for_votes(cx, cluster, chunk, &ballots, out);
+        self.request_votes(cx, cluster, chunk, &ballots, out);
         let (needed, answered) = match decision {
             Decision::Seal { length, crc, holders } => {
                 self.propose_seal(cx, tails, chunk, length, crc, holders, out);
@@ -415,7 +415,7 @@ impl Seals {
             Decision::Complete { length, crc, holders, short } => {
                 reached!("seal.complete_short_voter");
                 // The length is known, but too few replicas hold the longest prefix durably.
-                self.ask_to_complete(cx, cluster, chunk, (length, crc), &holders, &short, out);
+                self.request_completion(cx, cluster, chunk, (length, crc), &holders, &short, out);
                 (2, holders.len() as u8)
             }
             Decision::StandIn { length } => {

@@ -9,7 +9,7 @@ use crate::id::ChunkId;
 use crate::machine::Level;
 use crate::master::catalog::Owner;
 use crate::master::cluster::Cluster;
-use crate::master::command::{Change, MAX_MARKS};
+use crate::master::command::{Change, MAX_WRITER_SEQUENCES};
 use crate::master::context::Context;
 use crate::master::context::outbox::{ComponentEvent, Outbox};
 use crate::master::tails::OpenTails;
@@ -36,7 +36,7 @@ impl Seals {
         let of_votes = task.marks.range(..=length).next_back().or(of_more);
         let mut marks = of_votes.map(|(_, marks)| marks.clone()).unwrap_or_default();
         marks.retain(|mark| mark.end <= length);
-        marks.truncate(MAX_MARKS);
+        marks.truncate(MAX_WRITER_SEQUENCES);
         let is_tail = cx.catalog.chunk(chunk).is_some_and(|entry| matches!(entry.owner, Owner::File(_)));
         let change = if is_tail {
             let modified = tails.modified(chunk, length).unwrap_or(cx.wall.at(cx.now));

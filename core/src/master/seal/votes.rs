@@ -35,7 +35,7 @@ impl Seals {
             // The server voted that it has no data, registered again, and lost that vote with its journal.
             reached!("seal.vote_forgotten");
             task.votes[i] = None;
-            task.forget_asked(server);
+            task.reset_sent_orders(server);
             return self.advance_seal(cx, cluster, tails, chunk, out);
         }
         if stands && vote == Vote::OtherIncarnation && i >= task.members {
@@ -124,10 +124,10 @@ impl Seals {
         // The keys of `asked` depend on the number of replicas.
         task.asked.clear();
         let ballots = alloc::vec![Ballot::Void; task.votes.len() - 1];
-        self.ask_for_votes(cx, cluster, chunk, &[&ballots[..], &[Ballot::Waiting]].concat(), out);
+        self.request_votes(cx, cluster, chunk, &[&ballots[..], &[Ballot::Waiting]].concat(), out);
     }
 
-    pub(super) fn ask_for_votes(
+    pub(super) fn request_votes(
         &mut self,
         cx: &Context,
         cluster: &Cluster,
@@ -154,7 +154,7 @@ impl Seals {
         }
     }
 
-    pub(super) fn ask_to_complete(
+    pub(super) fn request_completion(
         &mut self,
         cx: &Context,
         cluster: &Cluster,

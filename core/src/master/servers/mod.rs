@@ -41,7 +41,7 @@ pub(super) struct Registration {
     pub(super) lineage: Option<Lineage>,
     /// Whether it reports when it has persisted its last known leader.
     pub(super) confirms: bool,
-    pub(super) checks_windows: bool,
+    pub(super) checks_byte_ranges: bool,
     /// Whether it can encode and reconstruct shards.
     pub(super) derives: bool,
     /// Whether it decodes for readers.
@@ -62,7 +62,7 @@ pub(super) struct Server {
     pub(super) volumes: Vec<VolumeStatus>,
     /// Whether it reports when it has persisted its last known leader.
     pub(super) confirms: bool,
-    pub(super) checks_windows: bool,
+    pub(super) checks_byte_ranges: bool,
     /// Whether it can encode and reconstruct shards.
     pub(super) derives: bool,
     /// Whether it decodes for readers.
@@ -274,7 +274,7 @@ impl Servers {
             peer: Some(asked.peer.clone()),
             volumes: asked.volumes,
             confirms: asked.confirms,
-            checks_windows: asked.checks_windows,
+            checks_byte_ranges: asked.checks_byte_ranges,
             derives: asked.derives,
             decodes: asked.decodes,
             paths: asked.paths,
@@ -495,7 +495,7 @@ pub(super) mod tests {
             obeyed: None,
             lineage: None,
             confirms: true,
-            checks_windows: true,
+            checks_byte_ranges: true,
             derives: true,
             decodes: true,
             paths: Vec::new(),

@@ -22,13 +22,13 @@ pub(super) struct Demand(BTreeMap<u8, Time>);
 
 impl Servers {
     /// Records that a client requested a chunk with this quorum.
-    pub(in crate::master) fn note_demand(&mut self, now: Time, quorum: u8) {
+    pub(in crate::master) fn record_quorum_demand(&mut self, now: Time, quorum: u8) {
         self.demand.0.insert(quorum, now);
     }
 
     /// Reports to the Raft group how many chunkservers are connected and, if they are too few for some write,
     /// how many a leader must reach.
-    pub(in crate::master) fn count_reach(&self, cx: &Context, raft: &mut Group) {
+    pub(in crate::master) fn report_reachable_servers(&self, cx: &Context, raft: &mut Group) {
         let heartbeat = cx.config.heartbeat_ms;
         let lately = ms(heartbeat + (heartbeat * 2).min(LATE_MS));
         let is_there = |server: &Server| server.peer.is_some() && cx.now < server.last_heard + lately;

@@ -13,14 +13,14 @@ use crate::message::{Finding, GroupProblem, Keeping, MasterReply, Member, Proble
 
 /// The maximum number of chunks examined for one page of findings. Each may need a path lookup, and other
 /// requests wait meanwhile.
-pub(super) const MAX_FSCK: u32 = 500;
+pub(super) const MAX_FSCK_PAGE: u32 = 500;
 /// `fsck` checks files after all chunks. Its cursor is then a file id plus this value, which no chunk id
 /// reaches.
 const FILE_CURSOR_BASE: u64 = 1 << 63;
 
 impl Report<'_> {
     pub(in crate::master) fn fsck(&self, after: Option<ChunkId>, limit: u32) -> MasterReply {
-        let limit = limit.clamp(1, MAX_FSCK) as usize;
+        let limit = limit.clamp(1, MAX_FSCK_PAGE) as usize;
         let mut findings = Vec::new();
         let first = after.and_then(|after| after.0.checked_sub(FILE_CURSOR_BASE));
         if first.is_none() {
@@ -32,10 +32,10 @@ impl Report<'_> {
             }
         }
         let left = limit.saturating_sub(findings.len()).max(1);
-        let (files, next) = self
-            .cx
-            .catalog
-            .cut_files(FileId(first.unwrap_or(0)), left, |chunk, entry| self.is_there(chunk, entry));
+        let (files, next) =
+            self.cx.catalog.files_with_missing_data(FileId(first.unwrap_or(0)), left, |chunk, entry| {
+                self.is_there(chunk, entry)
+            });
         findings.extend(files.into_iter().filter_map(|(file, chunk)| {
             let (path, Keeping { replicas: goal, class }) =
                 (self.cx.catalog.path_of(file), self.cx.catalog.chunk(chunk)?.keeping());
@@ -45,7 +45,7 @@ impl Report<'_> {
                 problem: Problem::Missing,
                 good: 0,
                 goal,
-                class: Some(class.while_young()),
+                class: Some(class.before_encoding()),
                 lacks_racks: 0,
                 in_group: None,
                 corrupt: self.cluster.corrupt_replicas(self.cx, chunk) > 0,
@@ -57,7 +57,7 @@ impl Report<'_> {
 
     /// Returns a page of replicas whose chunk ids this log did not issue.
     pub(in crate::master) fn strays(&self, after: Option<ChunkId>, limit: u32) -> MasterReply {
-        let limit = limit.clamp(1, MAX_FSCK) as usize;
+        let limit = limit.clamp(1, MAX_FSCK_PAGE) as usize;
         let chunks: Vec<ChunkId> = self.cluster.locations.chunks_after(after).take(limit).collect();
         let next = if chunks.len() == limit { chunks.last().copied() } else { None };
         let stray = |(_, replica): &(_, Replica)| {
@@ -139,7 +139,7 @@ impl Report<'_> {
             }
         };
         // Earlier releases do not know the class `cold`.
-        let (path, class) = (self.cx.catalog.chunk_path(chunk), Some(entry.class.while_young()));
+        let (path, class) = (self.cx.catalog.chunk_path(chunk), Some(entry.class.before_encoding()));
         let corrupt = self.cluster.corrupt_replicas(self.cx, chunk) > 0;
         let tolerance =
             entry.group.and_then(|(stripe, _)| self.stripes.stripe_tolerance(self.cx, self.cluster, stripe));

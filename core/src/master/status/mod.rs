@@ -9,7 +9,7 @@ use alloc::format;
 use alloc::vec::Vec;
 
 use self::backlog::Meters;
-use self::fsck::MAX_FSCK;
+use self::fsck::MAX_FSCK_PAGE;
 use crate::error::MasterError;
 use crate::id::{ChunkId, FileId, ServerId};
 use crate::master::balance::Balancer;
@@ -22,7 +22,7 @@ use crate::master::delegations::Delegations;
 use crate::master::deletion::ReplicaDeletion;
 use crate::master::drain;
 use crate::master::gc::GarbageCollector;
-use crate::master::history::Witnesses;
+use crate::master::history::LogAuthorityVotes;
 use crate::master::raft::Group;
 use crate::master::repair::Repair;
 use crate::master::requests::Clients;
@@ -40,7 +40,7 @@ pub(in crate::master) struct Report<'a> {
     pub(in crate::master) cx: &'a Context,
     pub(in crate::master) group: &'a Group,
     pub(in crate::master) cluster: &'a Cluster,
-    pub(in crate::master) witnesses: &'a Witnesses,
+    pub(in crate::master) witnesses: &'a LogAuthorityVotes,
     pub(in crate::master) clients: &'a Clients,
     pub(in crate::master) delegations: &'a Delegations,
     pub(in crate::master) repair: &'a Repair,
@@ -60,7 +60,7 @@ impl Report<'_> {
         if self.repair.in_flight() > 0 || !self.cx.grace_is_over() {
             return None;
         }
-        let endangered = self.cluster.locations.index().endangered().take(MAX_FSCK as usize);
+        let endangered = self.cluster.locations.index().endangered().take(MAX_FSCK_PAGE as usize);
         let below = endangered.filter_map(|chunk| {
             let expected = self.cx.expected(chunk);
             let (_, goal) = expected?;

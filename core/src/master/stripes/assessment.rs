@@ -50,9 +50,9 @@ impl Assessment {
         }
         if !cluster.locations.is_indexed() && cx.now >= self.next_reindex {
             // A lost shard counts as missing until its stripe is assessed, so assessment must keep up.
-            let has_groups = !cx.catalog.stripe_codes().is_empty();
+            let has_stripes = !cx.catalog.stripe_codes().is_empty();
             let budget =
-                if has_groups { health::stripes_per_step(cx) } else { cx.config.step_budget as usize };
+                if has_stripes { health::stripes_per_step(cx) } else { cx.config.step_budget as usize };
             cluster.locations.reindex_some(budget, |chunk| cx.expected(chunk));
             self.next_reindex = cx.now + REINDEX_INTERVAL;
         }

@@ -24,7 +24,7 @@ pub struct CopyPlaces<'a> {
 }
 
 /// Returns whether an under-replicated chunk is being copied or could be.
-pub(in crate::master) fn could_repair(cx: &Context, cluster: &Cluster, repair: &Repair) -> bool {
+pub(in crate::master) fn has_repair_work(cx: &Context, cluster: &Cluster, repair: &Repair) -> bool {
     let budget = cx.config.step_budget as usize;
     let endangered: Vec<ChunkId> = cluster.locations.index().endangered().take(budget).collect();
     repair.in_flight() > 0
@@ -51,7 +51,7 @@ pub(in crate::master) fn copy_places<'a>(
         holders.chain(repair.targets(chunk)).filter(|id| cluster.stays(*id)).collect();
     let failed: BTreeSet<ServerId> = repair.failed_for(chunk).collect();
     let rack = |id: &ServerId| Some((*id, cluster.rack_of(*id)?));
-    let is_barred = shards::barred_for(cx, cluster, repair, chunk, goal);
+    let is_barred = shards::excluded_servers_for(cx, cluster, repair, chunk, goal);
     let could = |(id, server): &(ServerId, &Server)| {
         let here = taken.contains(id) || failed.contains(id) || repair.is_busy(cx, *id) || is_barred(*id);
         !here && cluster.stays(*id) && cluster.fitting_volumes(cx, server, goal.class, bytes).next().is_some()

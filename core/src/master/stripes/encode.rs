@@ -294,7 +294,7 @@ impl Stripes {
         let Some(mut encoding) = self.encoder.encoding.remove(&first) else { return };
         encoding.deadline = cx.now + shards::shard_compute_timeout(cx, encoding.code);
         let went_on = match encoding.phase {
-            Phase::Beginning => ask_to_confirm(cluster, repair, &mut encoding, out),
+            Phase::Beginning => request_sync_confirmation(cluster, repair, &mut encoding, out),
             Phase::Confirming => order_parity(cx, cluster, repair, &mut encoding, out),
             Phase::ComputingParity => order_parity_verification(cx, cluster, repair, &mut encoding, out),
             Phase::Verifying | Phase::Sealing => seal_stripe(cx, cluster, repair, &mut encoding, out),
@@ -323,7 +323,7 @@ fn ask(
 }
 
 /// Requests a sync confirmation from every replica, because any of them may be the one that is retained.
-fn ask_to_confirm(
+fn request_sync_confirmation(
     cluster: &Cluster,
     repair: &Repair,
     encoding: &mut Encoding,
@@ -371,7 +371,12 @@ fn order_parity(
         let terms =
             shards::terms(cx, cluster, repair, (encoding.code, &encoding.parts), member, &from, server)
                 .ok_or("a data chunk is unavailable")?;
-        encoding.parts.push(StripeShard { sealed, is_living: false, is_encoded: false, ..encoding.parts[0] });
+        encoding.parts.push(StripeShard {
+            sealed,
+            is_live_data: false,
+            is_encoded: false,
+            ..encoding.parts[0]
+        });
         ask(
             cluster,
             encoding,
@@ -422,7 +427,7 @@ fn seal_stripe(
     }
     let old = encoding.replaces().filter_map(|name| shards::parts(cx, name)).flat_map(|(_, parts)| parts);
     let mut left =
-        old.filter(|old| old.is_living && encoding.data().iter().all(|part| part.id() != old.id()));
+        old.filter(|old| old.is_live_data && encoding.data().iter().all(|part| part.id() != old.id()));
     if let Some(part) = left.find(|part| !shards::is_fully_replicated(cluster, repair, part)) {
         return Err(format!("{} still depends on its old stripe", part.id()));
     }

@@ -323,7 +323,7 @@ fn assess(
         (tolerance.servers < guaranteed.servers, tolerance.racks < guaranteed.racks);
     let at_risk = server_risk || rack_risk;
     let remaining = tolerance_with(Counting::Staying);
-    let data = parts.iter().filter(|part| part.is_living);
+    let data = parts.iter().filter(|part| part.is_live_data);
     let problems = StripeProblems {
         at_risk: at_risk.into(),
         at_risk_bytes: if at_risk { data.map(|part| part.sealed.length).sum() } else { 0 },
@@ -337,7 +337,7 @@ fn assess(
     };
     // Nothing can be done soon for a stripe that has lost data.
     let is_urgent = (problems.hurt > 0 || at_risk) && problems.recoverable == problems.lost;
-    let has_lost_data = parts.iter().any(|part| part.is_living && shards::is_lost_shard(cluster, part));
+    let has_lost_data = parts.iter().any(|part| part.is_live_data && shards::is_lost_shard(cluster, part));
     let is_finished = problems.dissolving == 0 && !has_lost_data && parts.iter().any(|part| part.is_leaving);
     StripeAssessment {
         problems,
@@ -376,7 +376,7 @@ fn problems_of(
     let shared = unassigned(&homes(&shards::places_of(cluster, repair, parts, Counting::There), usize::MAX));
     StripeProblems {
         lost,
-        recoverable: count(&|part| shards::is_lost_shard(cluster, part) && !(is_broken && part.is_living)),
+        recoverable: count(&|part| shards::is_lost_shard(cluster, part) && !(is_broken && part.is_live_data)),
         shared: if is_needed { shared } else { 0 },
         misplaced: if is_needed { unassigned(&staying) } else { 0 },
         few_racks: (is_needed && is_complete(&staying)).into(),

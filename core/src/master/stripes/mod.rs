@@ -32,7 +32,7 @@ struct StripeShard {
     sealed: SealedChunk,
     goal: StorageTarget,
     /// Whether files or snapshots may refer to it.
-    is_living: bool,
+    is_live_data: bool,
     /// Whether it is live and protected by parity instead of replicas.
     is_encoded: bool,
     /// Whether its stripe is dissolved, so that it returns to replicas.
@@ -44,7 +44,7 @@ impl StripeShard {
         Some(StripeShard {
             sealed: chunk.sealed(id)?,
             goal: StorageTarget::of(chunk),
-            is_living: chunk.is_living(),
+            is_live_data: chunk.is_live_data(),
             is_encoded: chunk.is_encoded(),
             is_leaving: matches!(chunk.group, Some((_, ShardRole::Leaving))),
         })
@@ -109,7 +109,7 @@ impl Stripes {
         self.health.request_reconstruction(chunk);
     }
 
-    pub(in crate::master) fn on_goals_changed(&mut self) {
+    pub(in crate::master) fn on_targets_changed(&mut self) {
         self.encoder.round.on_change();
     }
 

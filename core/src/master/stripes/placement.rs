@@ -60,7 +60,7 @@ struct Search<'p, 'a> {
 impl<'a> Search<'_, 'a> {
     /// Returns the shards of which one must move to free a place: the shard on that server, or else all
     /// shards of a full rack.
-    fn in_the_way(&self, (server, rack): Place<'a>) -> Vec<usize> {
+    fn blocking_shards(&self, (server, rack): Place<'a>) -> Vec<usize> {
         let at = |is: &dyn Fn(Place<'a>) -> bool| -> Vec<usize> {
             (0..self.homes.len()).filter(|member| self.homes[*member].is_some_and(is)).collect()
         };
@@ -72,7 +72,7 @@ impl<'a> Search<'_, 'a> {
     /// after every step.
     fn settle(&mut self, member: usize) -> bool {
         let places = self.places;
-        if let Some(free) = places[member].iter().find(|place| self.in_the_way(**place).is_empty()) {
+        if let Some(free) = places[member].iter().find(|place| self.blocking_shards(**place).is_empty()) {
             self.homes[member] = Some(*free);
             return true;
         }
@@ -80,7 +80,7 @@ impl<'a> Search<'_, 'a> {
             if !self.seen.insert(place.0) {
                 continue;
             }
-            for other in self.in_the_way(*place) {
+            for other in self.blocking_shards(*place) {
                 let was = self.homes[other].take();
                 self.homes[member] = Some(*place);
                 if self.settle(other) {

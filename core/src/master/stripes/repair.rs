@@ -73,7 +73,7 @@ impl Stripes {
         let flagged = self.health.flagged.get(&name).copied();
         let Some((flagged, (code, parts))) = flagged.zip(shards::parts(cx, name)) else { return };
         let (StripeAssessment { problems, since, .. }, turn) = (flagged, flagged.tolerance.servers);
-        if parts.iter().all(|part| !part.is_living || shards::is_fully_replicated(cluster, repair, part)) {
+        if parts.iter().all(|part| !part.is_live_data || shards::is_fully_replicated(cluster, repair, part)) {
             self.encoder.to_encode.extend(parts.iter().filter(|part| part.is_leaving).map(StripeShard::id));
             return self.end_stripe(cx, name, out);
         }
@@ -126,7 +126,7 @@ impl Stripes {
             }
         }
         if problems.shared > 0 && problems.lost == 0 && remedy != Remedy::Dissolve {
-            even_out(cx, cluster, repair, code, &parts, out);
+            rebalance_shard(cx, cluster, repair, code, &parts, out);
         }
     }
 
@@ -157,7 +157,7 @@ impl Stripes {
 }
 
 /// Copies one shard from the fullest server to one that holds at least two fewer. The old copy stays until the stripe is whole.
-fn even_out(
+fn rebalance_shard(
     cx: &Context,
     cluster: &mut Cluster,
     repair: &mut Repair,
@@ -199,17 +199,17 @@ fn choose_target(
         cluster.candidates(cx, part.sealed.length, StorageClass::Standard, &avoid, |id| !has.contains(&id));
     let (taken, per_rack) =
         (shards::others(cluster, repair, code, parts, chunk), shards::per_rack(cluster, code));
-    let members_on = |id: ServerId| taken.iter().filter(|(server, _)| *server == id).count();
+    let shards_on = |id: ServerId| taken.iter().filter(|(server, _)| *server == id).count();
     candidates.retain(|to| match need {
         Need::Any => cluster.servers.by_id(to.server).is_some_and(|server| server.derives),
-        Need::Own => members_on(to.server) == 0,
-        Need::Fewer(shards) => members_on(to.server) < shards,
+        Need::Own => shards_on(to.server) == 0,
+        Need::Fewer(shards) => shards_on(to.server) < shards,
         Need::Rack => {
-            members_on(to.server) == 0 && taken.iter().filter(|(_, rack)| *rack == to.rack).count() < per_rack
+            shards_on(to.server) == 0 && taken.iter().filter(|(_, rack)| *rack == to.rack).count() < per_rack
         }
     });
     // A server that has just failed for this chunk may keep failing.
-    let rank = |to: &placement::Candidate| (to.avoid, members_on(to.server));
+    let rank = |to: &placement::Candidate| (to.avoid, shards_on(to.server));
     let best = candidates.iter().map(rank).min()?;
     candidates.retain(|to| rank(to) == best);
     let racks: Vec<String> = taken.iter().map(|(_, rack)| String::from(*rack)).collect();

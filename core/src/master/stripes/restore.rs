@@ -85,7 +85,7 @@ impl Stripes {
         // stripes would use up that space too.
         let space = |of: fn(&Server) -> u64| shards::hosts(cluster).map(of).fold(0, u64::saturating_add);
         let is_nearly_full = space(Server::free_bytes) < space(Server::total_bytes) / 10;
-        if !is_critical && !is_evacuated && (cluster.is_room_wanted() || is_nearly_full && !lacks_servers) {
+        if !is_critical && !is_evacuated && (cluster.is_space_needed() || is_nearly_full && !lacks_servers) {
             return Remedy::Blocked(NO_ROOM);
         }
         // Wait until the rack layout is stable: operators assign racks one server at a time.
@@ -179,12 +179,12 @@ fn replicas_fit<'a>(mut spare: Vec<(Place<'a>, u64)>, chunks: Vec<Demand<'a>>, i
 /// Returns the time until which the repair of a stripe, degraded since `since`, waits for absent servers, or
 /// `None` if it does not wait.
 pub(super) fn awaits_servers_until(cx: &Context, cluster: &Cluster, since: Time) -> Option<Time> {
-    let Phase::Ready { since: leads_since } = cx.phase else { return None };
+    let Phase::Ready { since: leader_since } = cx.phase else { return None };
     let away_since = |(id, server): (ServerId, &Server)| match server.is_usable() {
         true => (!cluster.locations.has_reported_all(id)).then_some(cx.now),
         false => Some(server.last_heard + ms(cx.config.dead_after_ms)),
     };
-    let absent = cluster.absent(cx).next().map(|_| leads_since + ms(cx.config.startup_grace_ms));
+    let absent = cluster.absent(cx).next().map(|_| leader_since + ms(cx.config.startup_grace_ms));
     // A server that was lost long ago is no reason to wait.
     let latest = cluster.servers.iter().filter_map(away_since).chain(absent).max()?;
     Some(latest.min(since) + ms(cx.config.cold_repair_delay_ms)).filter(|until| cx.now < *until)

@@ -10,7 +10,7 @@ use alloc::string::String;
 use alloc::vec::Vec;
 use core::cmp::Reverse;
 
-use super::copy_places::could_repair;
+use super::copy_places::has_repair_work;
 use super::merge::{is_narrow, receivers};
 use super::placement::{MIN_SERVERS, Place, code_for, homes, is_complete};
 use super::{Counting, StripeShard, Stripes, shards};
@@ -99,7 +99,7 @@ pub(super) struct Round {
     is_last_resort: bool,
     /// Whether the last round ended with `is_last_resort` set, so that rewriting stripes cannot free more
     /// space.
-    was_fruitless: bool,
+    rewrite_was_futile: bool,
     /// Whether narrow stripes may be merged in this round. That requires that no chunks were moving between
     /// stripes when it began, because those could fill the same gaps.
     may_merge: bool,
@@ -115,7 +115,7 @@ impl Round {
     /// Notes that chunks have died or changed their replication target.
     pub(super) fn on_change(&mut self) {
         self.mark_dirty();
-        (self.is_last_resort, self.was_fruitless) = (false, false);
+        (self.is_last_resort, self.rewrite_was_futile) = (false, false);
     }
 
     fn add_to_pool(&mut self, unit: &Unit) {
@@ -149,7 +149,7 @@ impl Stripes {
     /// be deleted.
     pub(in crate::master) fn may_free_dead_shards(&self, cx: &Context, bytes: u64) -> bool {
         let encoder = &self.encoder;
-        encoder.replaces_any() || cx.catalog.stripe_bytes().dead >= bytes && !encoder.round.was_fruitless
+        encoder.replaces_any() || cx.catalog.stripe_bytes().dead >= bytes && !encoder.round.rewrite_was_futile
     }
 
     /// Starts encoding stripes, up to the concurrency limit.
@@ -169,21 +169,21 @@ impl Stripes {
             return;
         }
         if cx.config.background_bytes_per_second == 0 {
-            self.encoder.round = Round { is_idle: true, was_fruitless: true, ..Round::default() };
+            self.encoder.round = Round { is_idle: true, rewrite_was_futile: true, ..Round::default() };
             self.encoder.to_encode.clear();
             return;
         }
         // Even without a code, stripes can still be dissolved.
         let code = self::code(cx, cluster).unwrap_or(NONE);
-        if cluster.is_room_wanted() && cx.catalog.stripe_bytes().dead > 0 {
+        if cluster.is_space_needed() && cx.catalog.stripe_bytes().dead > 0 {
             self.encoder.round.is_idle = false;
         }
         // Wait for a server that is only briefly unreachable: stripes encoded without it would stay narrow.
         if shards::hosts(cluster).any(|server| !server.is_usable()) || !cluster.locations.is_indexed() {
             return;
         }
-        self.encode_again(cx, cluster, repair, code, out);
-        if could_repair(cx, cluster, repair) {
+        self.reencode_dissolved(cx, cluster, repair, code, out);
+        if has_repair_work(cx, cluster, repair) {
             return;
         }
         let mut looks = 0;
@@ -196,7 +196,7 @@ impl Stripes {
 
     /// Encodes the chunks of dissolved stripes again. This does not wait for repairs, because no further
     /// stripes are dissolved until these chunks have released the space of their replicas.
-    fn encode_again(
+    fn reencode_dissolved(
         &mut self,
         cx: &Context,
         cluster: &mut Cluster,
@@ -211,7 +211,7 @@ impl Stripes {
             if stripe.is_some_and(|stripe| self.encoder.ending.contains(&stripe)) {
                 continue;
             }
-            if let Some(unit) = self.unit_now(cx, cluster, repair, code, chunk) {
+            if let Some(unit) = self.current_unit(cx, cluster, repair, code, chunk) {
                 match self.choose(cx, cluster, repair, code, &unit, true) {
                     Some(choice) if !self.has_capacity_for(cx, repair, &choice) => return,
                     Some(choice) => self.start_chosen_stripe(cx, cluster, repair, choice, out),
@@ -242,7 +242,10 @@ impl Stripes {
         out: &mut Outbox,
     ) -> bool {
         let (donor, round) = (PoolEntry::of(unit), &self.encoder.round);
-        if !donor.is_stripe || donor.count >= code.data.into() || !round.may_merge || cluster.is_room_wanted()
+        if !donor.is_stripe
+            || donor.count >= code.data.into()
+            || !round.may_merge
+            || cluster.is_space_needed()
         {
             return false;
         }
@@ -282,24 +285,26 @@ impl Stripes {
         let round = &mut self.encoder.round;
         if round.is_ending || round.pool.len() > POOL_CAPACITY {
             let Some(oldest) = round.pool.pop_front() else {
-                let (found, was_fruitless) = (round.found, round.is_last_resort);
+                let (found, rewrite_was_futile) = (round.found, round.is_last_resort);
                 let (is_idle, is_last_resort) =
-                    (!found && self.encoder.encoding.is_empty(), cluster.is_room_wanted());
+                    (!found && self.encoder.encoding.is_empty(), cluster.is_space_needed());
                 let may_merge = self.encoder.encoding.is_empty() && !self.has_chunks_in_transit();
                 self.encoder.round = Round {
                     // A round that was not allowed to merge may have skipped work.
                     is_idle: is_idle && (self.encoder.round.may_merge || !may_merge),
                     may_merge,
                     is_last_resort,
-                    was_fruitless,
+                    rewrite_was_futile,
                     next_step: cx.now + cx.tick(),
                     ..Round::default()
                 };
                 return None;
             };
-            let Some(unit) = self.unit_now(cx, cluster, repair, code, oldest.name) else { return Some(1) };
+            let Some(unit) = self.current_unit(cx, cluster, repair, code, oldest.name) else {
+                return Some(1);
+            };
             // Do not rewrite the stripe with a narrower code if chunks in transit may soon fill it.
-            let may_be_filled = unit.is_due && self.has_chunks_in_transit() && !cluster.is_room_wanted();
+            let may_be_filled = unit.is_due && self.has_chunks_in_transit() && !cluster.is_space_needed();
             if self.merge(cx, cluster, repair, code, &unit, out) || may_be_filled {
                 return Some(PARTNER_SEARCH_COST);
             }
@@ -309,7 +314,7 @@ impl Stripes {
                     return None;
                 }
                 Some(choice) => self.start_chosen_stripe(cx, cluster, repair, choice, out),
-                None if unit.may_dissolve && !cluster.is_room_wanted() => {
+                None if unit.may_dissolve && !cluster.is_space_needed() => {
                     self.dissolve(cx, unit.name, &unit.parts, out)
                 }
                 None => {}
@@ -357,7 +362,7 @@ impl Stripes {
         self.begin_stripe(cx, cluster, repair, choice, out);
     }
 
-    fn unit_now(
+    fn current_unit(
         &self,
         cx: &Context,
         cluster: &Cluster,
@@ -418,7 +423,7 @@ impl Stripes {
         let is_overdue = dead_for.is_some_and(|time| time >= cx.config.cold_dead_ms);
         let is_due = is_overdue
             || others.len() * 3 >= old.data.into() && has_settled
-            || dead_for.is_some() && cluster.is_room_wanted();
+            || dead_for.is_some() && cluster.is_space_needed();
         let replicas: usize = encoded
             .iter()
             .filter_map(|part| cx.catalog.chunk(part.id()))
@@ -430,7 +435,7 @@ impl Stripes {
             && encoded.iter().all(|part| !shards::sources(cluster, part).is_empty())
             && others
                 .iter()
-                .all(|part| !part.is_living || shards::is_fully_replicated(cluster, repair, part));
+                .all(|part| !part.is_live_data || shards::is_fully_replicated(cluster, repair, part));
         (can && (is_due || is_narrow(old, code) && others.is_empty())).then_some(Unit {
             name,
             parts: encoded,
@@ -471,7 +476,7 @@ impl Stripes {
         // Single chunks fill any gap, so whole stripes go first.
         fitting.sort_by_key(|met| Reverse(met.count));
         // Encoding frees space, so it may use the reserve when space is short.
-        let floor = if cluster.is_room_wanted() { 0 } else { cx.config.min_free_bytes };
+        let floor = if cluster.is_space_needed() { 0 } else { cx.config.min_free_bytes };
         let longest = fitting.iter().map(|met| met.longest).fold(all.longest, u64::max);
         let candidates =
             cluster.candidates_with(floor.saturating_add(longest * 2), StorageClass::Standard, &[], |_| true);
@@ -485,7 +490,7 @@ impl Stripes {
             if tries.next().is_none() {
                 break;
             }
-            let Some(other) = self.unit_now(cx, cluster, repair, code, met.name) else { continue };
+            let Some(other) = self.current_unit(cx, cluster, repair, code, met.name) else { continue };
             let more = [&data[..], &other.parts[..]].concat();
             if other.parts.len() == met.count
                 && place_stripe(cluster, repair, code, &more, &places, is_last).is_some()

@@ -177,7 +177,7 @@ pub(super) fn others<'a>(
 
 /// Returns a predicate for the servers that must not receive this shard: they hold another shard of the
 /// stripe, or their rack is at its limit.
-pub(in crate::master) fn barred_for(
+pub(in crate::master) fn excluded_servers_for(
     cx: &Context,
     cluster: &Cluster,
     repair: &Repair,
@@ -216,13 +216,13 @@ pub(super) fn terms(
     code.factors(wanted, from)?.into_iter().zip(from).map(term).collect()
 }
 
-/// Returns the description of a chunk's stripe for a reader. With `with_members`, for callers that may read
+/// Returns the description of a chunk's stripe for a reader. With `includes_shards`, for callers that may read
 /// all files, it includes the locations of all shards.
 pub(in crate::master) fn stripe_plan(
     cx: &Context,
     cluster: &mut Cluster,
     chunk: ChunkId,
-    with_members: bool,
+    includes_shards: bool,
 ) -> Option<Box<GroupPlan>> {
     let (code, parts) = self::parts(cx, cx.catalog.chunk(chunk)?.group?.0)?;
     let place = parts.iter().position(|part| part.id() == chunk)? as u8;
@@ -232,7 +232,7 @@ pub(in crate::master) fn stripe_plan(
         replicas.retain(|replica| cluster.servers.peer(replica.server).is_some());
         GroupMember { chunk: part.sealed, replicas }
     };
-    let members = parts.iter().filter(|_| with_members).map(member).collect();
+    let members = parts.iter().filter(|_| includes_shards).map(member).collect();
     Some(Box::new(GroupPlan { code, place, there, members }))
 }
 
@@ -249,7 +249,7 @@ pub(super) fn is_lost_shard(cluster: &Cluster, part: &StripeShard) -> bool {
 pub(in crate::master) fn is_recoverable(cx: &Context, cluster: &Cluster, chunk: ChunkId) -> bool {
     let Some(entry) = cx.catalog.chunk(chunk) else { return false };
     let Some((code, parts)) = entry.group.and_then(|(name, _)| self::parts(cx, name)) else { return false };
-    !entry.is_living()
+    !entry.is_live_data()
         || parts.iter().filter(|part| is_lost_shard(cluster, part)).count() <= code.parity.into()
 }
 
@@ -260,7 +260,7 @@ pub(super) fn fatal_failures<'a>(
     parts: &[StripeShard],
     counting: Counting,
 ) -> FatalFailures<'a> {
-    let shard = |(part, copies): (&StripeShard, _)| Shard { copies, holds_data: part.is_living };
+    let shard = |(part, copies): (&StripeShard, _)| Shard { copies, holds_data: part.is_live_data };
     let shards: Vec<Shard<'_>> =
         parts.iter().zip(places_of(cluster, repair, parts, counting)).map(shard).collect();
     FatalFailures::of(code, &shards)

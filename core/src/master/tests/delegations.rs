@@ -322,7 +322,7 @@ fn request_in_flight_during_a_delegation_grant_is_rejected_and_can_be_retried() 
     };
     assert_eq!(rig.answer(late), Some(Err(recall_pending())));
     rig.call(MasterRequest::EndPack { pack: changed.loan.unwrap().holder }).unwrap();
-    rig.ask_as(late, mkdir("/top/mine"));
+    rig.request_as(late, mkdir("/top/mine"));
     assert_eq!(rig.answer(late), Some(Ok(MasterReply::Done)));
 }
 

@@ -39,7 +39,7 @@ fn deletes_once(is_raised: bool) {
     rig.create("/c", StorageOptions::default());
     for _ in 0..2 {
         let before = rig.master.applied_index();
-        rig.ask_as(number, request());
+        rig.request_as(number, request());
         let again = answers(rig.answer(number));
         assert_eq!(again[..4], expected[..4]);
         assert!(rig.exists("/c") && rig.exists("/b") && !rig.exists("/a"));
@@ -73,7 +73,7 @@ fn batch_delete_without_effect_is_not_logged() {
     assert_eq!(rig.master.applied_index(), before);
     // A late duplicate must not be executed, although its path exists by now.
     rig.call(MasterRequest::Rename { from: "/a".into(), to: "/none".into(), replace: false }).unwrap();
-    rig.ask_as(number, request());
+    rig.request_as(number, request());
     assert_eq!(answers(rig.answer(number)), [Deletion::Changed, GONE]);
     assert!(rig.exists("/none"));
     let many = delete(&[("/none", None); 1_001]);

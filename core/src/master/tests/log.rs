@@ -133,16 +133,16 @@ fn a_retry_gets_the_first_outcome_even_after_a_restart() {
     let mut rig = Rig::new();
     let body = mkdir("/a");
     rig.disk_held = true;
-    rig.ask_as(50, body.clone());
-    rig.ask_as(50, body.clone());
+    rig.request_as(50, body.clone());
+    rig.request_as(50, body.clone());
     rig.release_disk();
     assert_eq!(rig.answer(50), Some(Ok(MasterReply::Done)));
-    rig.ask_as(50, body.clone());
+    rig.request_as(50, body.clone());
     assert_eq!(rig.answer(50), Some(Ok(MasterReply::Done)));
     rig.restart();
-    rig.ask_as(50, body.clone());
+    rig.request_as(50, body.clone());
     assert_eq!(rig.answer(50), Some(Ok(MasterReply::Done)));
-    rig.ask_as(51, body);
+    rig.request_as(51, body);
     assert!(matches!(rig.answer(51), Some(Err(MasterError::AlreadyExists(_)))));
 }
 

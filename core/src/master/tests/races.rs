@@ -134,11 +134,11 @@ fn retried_seal_still_times_out_with_quorum_lost() {
     rig.lose(2);
     rig.lose(3);
     let request = 77;
-    rig.ask_as(request, seal(upload, &grant));
+    rig.request_as(request, seal(upload, &grant));
     rig.vote(&grant, 1, prefix(9));
     for _ in 0..2 {
         rig.pass(4_500, &[1]);
-        rig.ask_as(request, seal(upload, &grant));
+        rig.request_as(request, seal(upload, &grant));
     }
     rig.pass(2_000, &[1]);
     let lost = MasterError::QuorumLost { chunk: grant.chunk, needed: 2, answered: 1 };
@@ -150,7 +150,7 @@ fn replica_with_an_invalid_vote_is_fenced_again_after_its_restart() {
     let (mut rig, upload, grant) = Rig::with_open_chunk();
     rig.lose(3);
     let request = 77;
-    rig.ask_as(request, seal(upload, &grant));
+    rig.request_as(request, seal(upload, &grant));
     rig.vote(&grant, 1, prefix(9));
     rig.vote(&grant, 2, Vote::OtherIncarnation);
     rig.orders(2);
@@ -221,9 +221,9 @@ fn open_and_seal_retries_succeed_after_their_outcomes_are_evicted() {
     for n in 0..66 {
         rig.mkdir(&format!("/{n}")).unwrap();
     }
-    rig.ask_as(opens, open);
+    rig.request_as(opens, open);
     assert_eq!(rig.answer(opens), opened);
-    rig.ask_as(seals, seal(upload, &grant));
+    rig.request_as(seals, seal(upload, &grant));
     assert_eq!(rig.answer(seals), None, "it waits for votes");
     rig.three_vote(&grant, prefix(9));
     assert!(matches!(rig.answer(seals), Some(Ok(MasterReply::Sealed(SealedChunk { length: 9, .. })))));
@@ -238,14 +238,14 @@ fn retry_of_a_rejected_request_is_rejected_again() {
     let first = rig.answer(refused).expect("an immediate response");
     assert!(matches!(first, Err(MasterError::NotFound(_))), "{first:?}");
     rig.mkdir("/d").unwrap();
-    rig.ask_as(refused, delete.clone());
+    rig.request_as(refused, delete.clone());
     assert_eq!(rig.answer(refused), Some(first));
     assert!(rig.exists("/d"), "its client was told that nothing was removed");
     // After 64 more rejections the outcome is forgotten, but the request is still not executed.
     for n in 0..65 {
         assert!(rig.call(MasterRequest::Delete { path: format!("/no{n}"), recursive: false }).is_err());
     }
-    rig.ask_as(refused, delete);
+    rig.request_as(refused, delete);
     assert!(matches!(rig.answer(refused), Some(Err(MasterError::Unavailable(_)))));
     assert!(rig.exists("/d"));
 }

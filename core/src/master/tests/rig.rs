@@ -283,7 +283,7 @@ impl Rig {
     }
 
     /// Sends a request as root without waiting for the response.
-    pub(super) fn ask_as(&mut self, request: u64, body: MasterRequest) {
+    pub(super) fn request_as(&mut self, request: u64, body: MasterRequest) {
         self.send(CLIENT, (ClientId(1), RequestId(request)), root(), body);
     }
 
@@ -309,7 +309,7 @@ impl Rig {
     /// Sends the next request.
     pub(super) fn ask(&mut self, body: MasterRequest) -> u64 {
         self.requests += 1;
-        self.ask_as(self.requests, body);
+        self.request_as(self.requests, body);
         self.requests
     }
 

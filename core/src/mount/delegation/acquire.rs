@@ -78,7 +78,7 @@ impl Streak {
 
 /// A request for a delegation.
 #[derive(Debug)]
-pub(super) struct Borrowing {
+pub(super) struct DelegationRequest {
     /// The call that is waiting for it.
     call: Call,
     holder: FileId,
@@ -105,10 +105,11 @@ impl Delegated {
     pub(super) fn ask(&mut self, now: Time, call: Call) {
         let takes_more =
             |holding: &Holding| holding.state == State::Serving && holding.identity == call.identity;
-        let may_borrow =
-            !self.is_borrowing && now >= self.paused_until && self.holding.as_ref().is_none_or(takes_more);
+        let may_request_delegation = !self.uses_delegations
+            && now >= self.paused_until
+            && self.holding.as_ref().is_none_or(takes_more);
         let (Some(host), Some(directory)) =
-            (&self.host, changed_directory(&call.request).filter(|_| may_borrow))
+            (&self.host, changed_directory(&call.request).filter(|_| may_request_delegation))
         else {
             return self.pass_on(call);
         };
@@ -139,7 +140,7 @@ impl Delegated {
     pub(super) fn pass_on(&mut self, call: Call) {
         if let Some(file) = memory::changed_file(&call.request) {
             self.changing.insert(call.id, file);
-            self.changed_meanwhile.extend(self.is_borrowing.then_some(file));
+            self.changed_meanwhile.extend(self.uses_delegations.then_some(file));
             // The file may have been delegated while the call waited.
             self.holding.iter_mut().for_each(|holding| holding.memory.forget(file));
         }
@@ -151,15 +152,20 @@ impl Delegated {
         let (is_new, options) = (matches!(change, DelegatedChange::Borrow { .. }), self.options);
         let steps = Vec::from([Step { number: FileId(0), at: UnixMs(0), change }]);
         let request = MasterRequest::Changes { holder, pack: FileId(0), first: 0, steps, options };
-        self.is_borrowing = true;
+        self.uses_delegations = true;
         self.changed_meanwhile = self.changing.values().copied().collect();
         let identity = call.identity.clone();
-        let borrowing = Borrowing { call, holder, sent: now, is_new };
+        let borrowing = DelegationRequest { call, holder, sent: now, is_new };
         self.call(identity, ClientRequest::Master(request), InternalCall::Borrow(Box::new(borrowing)));
     }
 
-    pub(super) fn on_borrowed(&mut self, now: Time, asked: Borrowing, result: ClientResult) {
-        self.is_borrowing = false;
+    pub(super) fn on_delegation_response(
+        &mut self,
+        now: Time,
+        asked: DelegationRequest,
+        result: ClientResult,
+    ) {
+        self.uses_delegations = false;
         match result {
             Ok(ClientResponse::Master(MasterReply::Changed(changed))) => {
                 self.on_granted(now, asked, *changed)
@@ -178,7 +184,12 @@ impl Delegated {
         }
     }
 
-    fn on_granted(&mut self, now: Time, asked: Borrowing, Changed { numbers, clock, loan, .. }: Changed) {
+    fn on_granted(
+        &mut self,
+        now: Time,
+        asked: DelegationRequest,
+        Changed { numbers, clock, loan, .. }: Changed,
+    ) {
         let Some(loan @ Delegation { holder, .. }) = loan else {
             let error =
                 MasterError::Protocol("the master neither granted nor rejected the delegation".into());

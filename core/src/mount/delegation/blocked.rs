@@ -23,7 +23,7 @@ pub(super) struct Shortage {
 
 impl Holding {
     /// Brings [`Shortage`] up to date.
-    pub(super) fn note_shortage(&mut self, now: Time) {
+    pub(super) fn update_shortage(&mut self, now: Time) {
         let is_short = self.shortage.error.is_some() && self.queue.done() < self.queue.end();
         let is_behind = is_short && (self.shortage.is_behind || self.queue.is_late(now));
         if is_behind && !self.shortage.is_behind {

@@ -29,7 +29,7 @@ const MAX_DELEGATIONS: usize = 256;
 /// master can assign.
 const MAX_KEEP_MS: u64 = 60_000;
 
-const SET_GROUP: u16 = 0o2000;
+const SETGID_BIT: u16 = 0o2000;
 
 #[derive(Debug)]
 struct Node {
@@ -298,7 +298,7 @@ impl Memory {
             return refused(MasterError::AlreadyExists(path.into()));
         }
         let (above, directory) = (self.nodes.get(&parent)?, named.is_some());
-        let inherits = above.status.mode & SET_GROUP != 0;
+        let inherits = above.status.mode & SETGID_BIT != 0;
         let stored =
             if directory || kind != FileKind::Regular { StorageOptions::default() } else { self.options.1 };
         let status = FileStatus {
@@ -308,7 +308,7 @@ impl Memory {
             directory,
             kind,
             notes: target.into(),
-            mode: if inherits && directory { mode | SET_GROUP } else { mode },
+            mode: if inherits && directory { mode | SETGID_BIT } else { mode },
             owner: self.user.clone(),
             group: if inherits { &above.status.group } else { &self.group }.clone(),
             modified: at,

@@ -65,7 +65,7 @@ newtypes!(u64: BootId, ChunkId, ClientId, ClusterId, ExclusiveWriter, FileId, Pr
 
 /// The element type of `bytes` fields.
 impl Wire<u8> for u8 {
-    const LIST_MAX: usize = 16 * 1024;
+    const MAX_LIST_LEN: usize = 16 * 1024;
 
     fn put(&self) -> u8 {
         *self
@@ -191,7 +191,7 @@ impl<P, T: Wire<P>> Wire<Vec<P>> for Vec<T> {
     }
 
     fn take(proto: Vec<P>, field: &'static str) -> Result<Self, ConvertError> {
-        if proto.len() > T::LIST_MAX {
+        if proto.len() > T::MAX_LIST_LEN {
             return Err(ConvertError::TooLong { field, length: proto.len() });
         }
         proto.into_iter().map(|item| Wire::take(item, field)).collect()

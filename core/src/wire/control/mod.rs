@@ -73,7 +73,7 @@ pub enum ConvertError {
 /// Converts a core type to and from its Protobuf form `P`.
 trait Wire<P>: Sized {
     /// The maximum length of a list of this type.
-    const LIST_MAX: usize = 1_024;
+    const MAX_LIST_LEN: usize = 1_024;
 
     fn put(&self) -> P;
     fn take(proto: P, field: &'static str) -> Result<Self, ConvertError>;
@@ -85,7 +85,7 @@ trait Wire<P>: Sized {
 macro_rules! record {
     ($core:ident = $proto:path { $($field:ident),* } $(max $max:literal)? $(if $check:path)? $(as $out:ident, $back:ident)?) => {
         impl Wire<$proto> for $core {
-            $(const LIST_MAX: usize = $max;)?
+            $(const MAX_LIST_LEN: usize = $max;)?
 
             fn put(&self) -> $proto {
                 use $proto as Proto;

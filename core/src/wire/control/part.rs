@@ -41,15 +41,15 @@ record!(StorageOptions = proto::StorageOptions { replication, quorum, chunk_byte
 record!(FileStatus = proto::FileStatus {
     path, id, directory, length, mode, owner, group, modified, replication, chunk_bytes, extents, crc,
     growing, unsummed, notes, node, kind, changed, names, pack_key
-} max 10_000 as grows_if_unsummed, grows_unless_unsummed);
+} max 10_000 as encode_unknown_checksum, decode_unknown_checksum);
 
 /// Earlier releases assume that the checksum is known unless the file is growing, so a file without a
 /// checksum is sent as growing.
-fn grows_if_unsummed(status: proto::FileStatus) -> proto::FileStatus {
+fn encode_unknown_checksum(status: proto::FileStatus) -> proto::FileStatus {
     proto::FileStatus { growing: status.growing || status.unsummed, ..status }
 }
 
-fn grows_unless_unsummed(status: proto::FileStatus) -> proto::FileStatus {
+fn decode_unknown_checksum(status: proto::FileStatus) -> proto::FileStatus {
     proto::FileStatus { growing: status.growing && !status.unsummed, ..status }
 }
 
@@ -61,7 +61,7 @@ record!(
 );
 record!(Piece = proto::Piece { at, length, crc });
 record!(Pack = proto::Pack { file, chunk_bytes, alone });
-// Slightly more than the number of shortest names that fit in `Xattr::MAX_ALL`.
+// Slightly more than the number of shortest names that fit in `Xattr::MAX_TOTAL_BYTES`.
 record!(Xattr = proto::Xattr { name, value } max 16_384);
 record!(Schedule = proto::Schedule { hourly, daily, weekly });
 record!(ScheduleStatus = proto::ScheduleStatus { path, schedule } max 100_000);

@@ -67,7 +67,7 @@ impl State {
         }
         if give_up(&mut self.held) {
             mounted.losses = (mounted.losses.0 + 1, Some(error.clone()));
-            self.note_held(false);
+            self.update_unsent(false);
         }
     }
 }
@@ -105,7 +105,7 @@ impl File {
         } else {
             state.held.write(offset, bytes)
         }
-        state.note_held(true);
+        state.update_unsent(true);
     }
 
     /// Marks the partial write as complete.
@@ -182,7 +182,7 @@ impl File {
         let _turn = self.turn.lock().await;
         let done = |state: &mut State| {
             (state.held, state.failed) = Default::default();
-            state.note_held(false);
+            state.update_unsent(false);
         };
         self.change(Vec::from([FileEdit::Cut { length: 0 }]), SystemTime::now(), done).await.map(drop)
     }

@@ -72,7 +72,7 @@ fn follow(run: &mut Range<u64>, read: Range<u64>) -> Range<u64> {
 
 impl File {
     /// Reads stored data. For a mount, also starts read-ahead.
-    pub(super) async fn read_on(
+    pub(super) async fn read_with_read_ahead(
         &self,
         reader: &Arc<FileReader>,
         offset: u64,

@@ -56,7 +56,7 @@ impl File {
             let stored = |state: &mut State| {
                 due = due.saturating_sub(state.held.stored());
                 state.failed = None;
-                state.note_held(false);
+                state.update_unsent(false);
             };
             let mut sent = self.change(edits, written, stored).await.map(drop);
             // Another client has truncated the file. A rejected batch can be resent, unless it has appends,

@@ -60,7 +60,7 @@ enum Needs {
     /// Like `Entry`, for calls that have no effect until the master has checked search permission on the
     /// bucket's directory. A recently cached check is then enough, which saves the most frequent calls a
     /// request to the master.
-    Passage,
+    CachedAdmission,
     /// Permission to list the bucket.
     Listing,
     /// Ownership of the bucket, or root.
@@ -88,8 +88,8 @@ impl Call {
             "HeadBucket" => Call::Public(Needs::Entry),
             "ListObjects" | "ListObjectsV2" => Call::Public(Needs::Listing),
             "ListObjectVersions" => Call::Done(Needs::Listing),
-            "GetObject" | "HeadObject" => Call::Public(Needs::Passage),
-            "DeleteObject" | "PostObject" | "PutObject" => Call::Done(Needs::Passage),
+            "GetObject" | "HeadObject" => Call::Public(Needs::CachedAdmission),
+            "DeleteObject" | "PostObject" | "PutObject" => Call::Done(Needs::CachedAdmission),
             "AbortMultipartUpload"
             | "CompleteMultipartUpload"
             | "CopyObject"
@@ -138,7 +138,7 @@ impl Needs {
     fn check(self, user: &User, bucket: &FileStatus) -> S3Result<()> {
         let (has, why) = match self {
             Needs::Key => return Ok(()),
-            Needs::Entry | Needs::Passage => {
+            Needs::Entry | Needs::CachedAdmission => {
                 (user.may_enter(bucket), "you do not have access to this bucket")
             }
             Needs::Listing => (user.may(bucket, READ), "you do not have permission to list this bucket"),
@@ -221,11 +221,11 @@ impl Admission {
             return self.hosts.check_new(bucket);
         }
         let passage = format!("{key}/{bucket}");
-        if needs == Needs::Passage && self.passed.get(&passage).is_some() {
+        if needs == Needs::CachedAdmission && self.passed.get(&passage).is_some() {
             return Ok(());
         }
         needs.check(user, &user.bucket(bucket).await.map_err(|error| self.hosts.explain(error, host))?)?;
-        if needs == Needs::Passage {
+        if needs == Needs::CachedAdmission {
             self.passed.put(&passage, ());
         }
         Ok(())

@@ -7,10 +7,10 @@ pub(crate) mod browsers;
 mod chunks;
 pub(crate) mod forms;
 pub(crate) mod hosts;
+pub(crate) mod idle;
 mod plain;
 mod received;
 mod signed;
-pub(crate) mod idle;
 mod unsupported;
 mod xml;
 

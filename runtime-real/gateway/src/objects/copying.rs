@@ -31,7 +31,7 @@ impl Store {
 
 impl User {
     /// Replaces an object's metadata.
-    pub(crate) async fn put_notes(
+    pub(crate) async fn put_object_metadata(
         &self,
         place: &Place,
         notes: &Notes,
@@ -65,10 +65,10 @@ pub(crate) async fn copy(store: &Store, req: S3Request<CopyObjectInput>) -> Answ
     let to = store.root.place(&input.bucket, &input.key)?;
     let from = store.source(&input.copy_source)?;
     let acl = input.acl.as_ref().map(ObjectCannedACL::as_str);
-    let asked_mode = user.of_object(acl, &input.bucket).await?;
-    let new_notes = replaces(input.metadata_directive.as_ref().map(MetadataDirective::as_str))?;
+    let requested_mode = user.of_object(acl, &input.bucket).await?;
+    let replaces_metadata = replaces(input.metadata_directive.as_ref().map(MetadataDirective::as_str))?;
     let new_tags = replaces(input.tagging_directive.as_ref().map(TaggingDirective::as_str))?;
-    if from == to && !new_notes {
+    if from == to && !replaces_metadata {
         return Err(s3_error!(InvalidRequest, "copying an object onto itself requires new metadata"));
     }
     let given =
@@ -87,7 +87,7 @@ pub(crate) async fn copy(store: &Store, req: S3Request<CopyObjectInput>) -> Answ
             return Err(s3_error!(InvalidArgument, "an object whose key ends with a slash must be empty"));
         }
         let mut notes = Notes { public: false, marker: false, asked: None, ..old };
-        if new_notes {
+        if replaces_metadata {
             (notes.headers, notes.metadata) = (given.0.clone(), given.1.clone());
         }
         if new_tags {
@@ -99,18 +99,18 @@ pub(crate) async fn copy(store: &Store, req: S3Request<CopyObjectInput>) -> Answ
             (notes.sums, notes.length) = (user.compute_checksum(&from.path, algorithm).await?, status.length);
         }
         // By default, the copy gets the source's mode, so that it is no more widely readable.
-        let mode = asked_mode.unwrap_or(status.mode & 0o777);
+        let mode = requested_mode.unwrap_or(status.mode & 0o777);
         let copied = if to.is_directory {
-            let is_usual = asked_mode.is_none() && of_marker(mode) == DIRECTORY_MODE;
+            let is_usual = requested_mode.is_none() && of_marker(mode) == DIRECTORY_MODE;
             user.mark(&to, notes, Some(mode).filter(|_| !is_usual)).await?
         } else if status.directory {
             let empty = user.store(Content::default(), mode & 0o666, PackKey::default()).await?;
             user.publish(&empty.path, &to, &conditions, &Notes { etag: empty.etag, ..notes }).await?
         } else if from == to {
-            if let Some(mode) = asked_mode {
+            if let Some(mode) = requested_mode {
                 user.cluster.chmod(&to.path, mode).await.map_err(|error| refused(error, &to.bucket))?;
             }
-            user.put_notes(&to, &notes, &status).await?
+            user.put_object_metadata(&to, &notes, &status).await?
         } else {
             let path = user.own_path()?;
             let copy = || user.cluster.concat([&*from.path], &*path, true, mode);

@@ -139,7 +139,7 @@ impl ListQuery {
     }
 
     /// Whether the listing descends into a directory.
-    fn looks_into(&self, key: &str) -> bool {
+    fn descends_into(&self, key: &str) -> bool {
         self.delimiter.as_deref() != Some("/") || key.len() <= self.prefix.len()
     }
 }
@@ -227,7 +227,7 @@ impl Walk<'_> {
                 }
                 continue;
             }
-            if !self.wanted.looks_into(&key) {
+            if !self.wanted.descends_into(&key) {
                 return Ok(Some((key, status)));
             }
             // All keys in this directory sort before `after`.

@@ -13,8 +13,8 @@ use super::Kernel;
 use super::errno::{ATTR_TTL, attributes, errno, is_in_snapshot, is_xattr};
 use super::requests::FAST_FAIL_TIMEOUT;
 use super::stale::is_gone;
-use crate::files::is_missing;
 use crate::deferred_attributes::Changes;
+use crate::files::is_missing;
 use crate::locked;
 
 /// Returns the file's mode without its set-user-ID and set-group-ID bits, if it has any.
@@ -122,7 +122,7 @@ impl Kernel {
     async fn in_names(&self, changes: &SetAttr) -> Changes {
         let owner = changes.uid.map(|id| (id, account::user_name(id).unwrap_or_else(|| id.to_string())));
         let group = match changes.gid {
-            Some(id) => Some((id, self.owners.give_to(id).await)),
+            Some(id) => Some((id, self.owners.assigned_group_name(id).await)),
             None => None,
         };
         let modified = match changes.mtime {

@@ -60,7 +60,7 @@ impl Kernel {
             self.cached(number, |cached| cached.written(offset..end));
         } else if self.files.find(number, |other| other.how.reads && !other.how.is_direct).is_some() {
             // The kernel is about to increase the file's length, so invalidate stale pages first.
-            self.tell_known(number).await;
+            self.notify_from_cache(number).await;
         }
         Ok(length)
     }
@@ -171,7 +171,7 @@ impl Kernel {
                 file.grow(end).await
             };
             self.on_file(context, Box::pin(growing)).await.map_err(io_errno)?;
-            self.tell_known(number).await;
+            self.notify_from_cache(number).await;
         }
         Ok(())
     }
@@ -197,7 +197,7 @@ impl Kernel {
             }
         };
         // The caller is likely to read the data next, so the kernel needs the current length.
-        self.tell_known(handle.file.number).await;
+        self.notify_from_cache(handle.file.number).await;
         found.ok_or(Errno::ENXIO)
     }
 }

@@ -99,7 +99,7 @@ impl Kernel {
         Kernel {
             masters,
             serves,
-            keeps: options.keeps_deleted,
+            keeps: options.uses_trash,
             mode: options.mode,
             write_back,
             nodes,

@@ -224,7 +224,7 @@ impl Kernel {
             // Flush first, or a crash could leave an empty file in place of a good one.
             self.settle(context, moved).await?;
             if replaced.is_some() {
-                self.files.check_whole(moved).or(Err(Errno::EIO))?;
+                self.files.check_no_lost_writes(moved).or(Err(Errno::EIO))?;
             }
         }
         let (cluster, keep_ms) = (self.cluster(context).await, self.keep_ms(replaced));

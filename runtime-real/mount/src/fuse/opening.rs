@@ -192,7 +192,7 @@ impl Kernel {
         };
         let is_last_writer = self.files.find(number.0, is_another).is_none();
         if let Some(write_back) = self.write_back.as_ref().filter(|_| is_last_writer && handle.how.writes) {
-            write_back.note_closed(&handle.file);
+            write_back.retain_unsent_on_close(&handle.file);
         }
         if handle.file.is_stuck() && is_last_writer {
             // `close` has failed, so the data must not arrive later.

@@ -10,8 +10,8 @@ use cairn_core::mount::{Cached, Known, Sight};
 use fuser::{INodeNo, Notifier};
 
 use super::Kernel;
-use crate::locked;
 use crate::file_mutex::Turns;
+use crate::locked;
 
 /// How long an attribute request waits for a file's last byte.
 const LAST_BYTE_TIMEOUT: Duration = Duration::from_secs(1);
@@ -141,7 +141,7 @@ impl Kernel {
     }
 
     /// Like `tell`, but from cached attributes, so the kernel's next request still goes to the master.
-    pub(super) async fn tell_known(&self, number: u64) {
+    pub(super) async fn notify_from_cache(&self, number: u64) {
         let Some(known) = locked(&self.nodes).known(number) else { return };
         self.prepare(number, known, false, false).await;
         locked(&self.pages.dropped).remove(&number);

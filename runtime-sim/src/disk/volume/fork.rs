@@ -23,7 +23,7 @@ mod tests {
 
     fn with_rest() -> Volume {
         let mut volume = Volume::new(DiskFaults::default(), None);
-        volume.put_by_hand("a", b"rest");
+        volume.put_durable_file("a", b"rest");
         volume
     }
 

@@ -52,23 +52,23 @@ impl Volume {
     }
 
     /// Returns a range of a file as processes see it, clipped to the file's length.
-    pub(crate) fn cached_part(&self, name: &str, range: Range<u64>) -> Option<Bytes> {
+    pub(crate) fn cached_range(&self, name: &str, range: Range<u64>) -> Option<Bytes> {
         self.inode(name).ok().map(|file| part(&file.cached, range))
     }
 
-    /// Like `cached_part`, for the durable bytes.
-    pub(crate) fn durable_part(&self, name: &str, range: Range<u64>) -> Option<Bytes> {
+    /// Like `cached_range`, for the durable bytes.
+    pub(crate) fn durable_range(&self, name: &str, range: Range<u64>) -> Option<Bytes> {
         self.durable_inode(name).map(|file| part(&file.durable, range))
     }
 
     /// Returns the length and CRC32 of a file as processes see it.
-    pub(crate) fn cached_sum(&self, name: &str) -> Option<(u64, u32)> {
+    pub(crate) fn cached_checksum(&self, name: &str) -> Option<(u64, u32)> {
         let file = &self.inode(name).ok()?.cached;
         Some((file.len(), file.crc(file.len())))
     }
 
     /// Returns the length and CRC32 of up to the first `length` durable bytes of a file.
-    pub(crate) fn durable_sum(&self, name: &str, length: u64) -> Option<(u64, u32)> {
+    pub(crate) fn durable_checksum(&self, name: &str, length: u64) -> Option<(u64, u32)> {
         let file = &self.durable_inode(name)?.durable;
         let length = length.min(file.len());
         Some((length, file.crc(length)))
@@ -82,7 +82,7 @@ impl Volume {
     }
 
     /// Creates a file that is immediately durable.
-    pub(crate) fn put_by_hand(&mut self, name: &str, bytes: &[u8]) {
+    pub(crate) fn put_durable_file(&mut self, name: &str, bytes: &[u8]) {
         let mut inode = Inode::default();
         inode.cached = Pieces::from(bytes);
         inode.settle();

@@ -13,7 +13,7 @@ proptest! {
     ) {
         let mut volume = Volume::new(DiskFaults::default(), None);
         for path in &paths {
-            volume.put_by_hand(path, path.as_bytes());
+            volume.put_durable_file(path, path.as_bytes());
         }
         let mut names = paths.clone();
         for path in &paths {
@@ -64,7 +64,7 @@ fn externally_removed_file_stays_removed_after_sync_and_power_cut() {
         let sync_names = |volume: &mut Volume, rng: &mut Rng| {
             perform(volume, rng, DiskRequest::SyncDir(path(""))).unwrap();
         };
-        volume.put_by_hand("named", b"old");
+        volume.put_durable_file("named", b"old");
         perform(&mut volume, &mut rng, write("staged", b"new")).unwrap();
         perform(&mut volume, &mut rng, DiskRequest::Sync(path("staged"))).unwrap();
         if seed % 2 == 0 {
@@ -88,7 +88,7 @@ fn syncing_intermediate_directory_does_not_restore_renamed_file() {
     for first in ["to", "between"] {
         let mut volume = Volume::new(DiskFaults::default(), None);
         let mut rng = Rng::new(1);
-        volume.put_by_hand("from/file", b"bytes");
+        volume.put_durable_file("from/file", b"bytes");
         for directory in ["between", "to"] {
             perform(&mut volume, &mut rng, DiskRequest::MakeDir(path(directory))).unwrap();
         }

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::io::Write as _;
 use std::path::{Path, PathBuf};
 
-use scenarios::generated_mutants::{Copy, Trial, Verdict, draw};
+use scenarios::generated_mutants::{Copy, MutantTestSettings, Verdict, draw};
 use scenarios::profile::Profile;
 
 use crate::shared;
@@ -54,7 +54,8 @@ pub(crate) fn execute(a: Arguments) -> anyhow::Result<bool> {
     }
     let told = |text: &str| drop(writeln!(std::io::stderr(), "{text}"));
     let copy = Copy::build(mistakes, a.count, told)?;
-    let trial = Trial { first: a.first, seeds: a.seeds, profile: a.profile, jobs: shared::jobs(a.jobs) };
+    let trial =
+        MutantTestSettings { first: a.first, seeds: a.seeds, profile: a.profile, jobs: shared::jobs(a.jobs) };
     let verdicts = trial.of(&copy, |verdict| {
         if !a.json {
             // A closed pipe is reported when the table is printed.

@@ -3,7 +3,7 @@
 use std::io::Write as _;
 
 use scenarios::defects::{Defect, cargo, complaints};
-use scenarios::mutants::{Verdict, hunt_all, median_runs};
+use scenarios::mutants::{Verdict, median_runs, test_all_mutants};
 use scenarios::profile::Profile;
 use serde::Serialize;
 
@@ -70,7 +70,7 @@ pub(crate) fn execute(a: Arguments) -> anyhow::Result<bool> {
     if !a.json {
         writeln!(std::io::stdout(), "{:24} {:>5} {:>5} {:11} caught by", "defect", "runs", "seed", "storm")?;
     }
-    let verdicts = hunt_all(&defects, a.profile, a.first, a.seeds, shared::jobs(a.jobs), |verdict| {
+    let verdicts = test_all_mutants(&defects, a.profile, a.first, a.seeds, shared::jobs(a.jobs), |verdict| {
         if !a.json {
             // A closed pipe is reported when the summary is printed.
             let _ = print_verdict(verdict);

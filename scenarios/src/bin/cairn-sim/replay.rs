@@ -61,7 +61,13 @@ pub(crate) fn execute(a: Arguments) -> anyhow::Result<bool> {
         None => out.write_all(report.trace.as_bytes()).context("writing the trace")?,
     }
     let which = a.which.to_arguments();
-    writeln!(out, "{}{which}, commit {}, trace {:016x}", file.plan.in_words(), commit(), report.trace_hash)?;
+    writeln!(
+        out,
+        "{}{which}, commit {}, trace {:016x}",
+        file.plan.summary_text(),
+        commit(),
+        report.trace_hash
+    )?;
     for violation in &report.violations {
         writeln!(out, "invariant violated: {violation}")?;
     }

@@ -4,7 +4,7 @@ use std::io::Write as _;
 use std::path::{Path, PathBuf};
 
 use anyhow::Context as _;
-use scenarios::defects::{Defect, PLANTED, cargo};
+use scenarios::defects::{Defect, HAS_MUTANTS, cargo};
 use scenarios::plan::{Plan, PlanFile};
 use scenarios::profile::Profile;
 
@@ -38,7 +38,7 @@ pub(crate) fn planted(defect: Option<Defect>) -> anyhow::Result<Option<Defect>> 
 
 /// Re-executes the command in the build that contains the mutants, unless this is that build.
 pub(crate) fn need_defects() -> anyhow::Result<()> {
-    if PLANTED { Ok(()) } else { Err(cargo::exec_mutant_build()) }
+    if HAS_MUTANTS { Ok(()) } else { Err(cargo::exec_mutant_build()) }
 }
 
 pub(crate) fn write_file(path: &Path, text: &str) -> anyhow::Result<()> {

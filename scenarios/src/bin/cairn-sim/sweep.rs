@@ -38,7 +38,7 @@ pub(crate) struct Arguments {
 }
 
 /// A sweep of at least this many seeds of the profile `all` must reach every coverage mark.
-const MARKS_AFTER: u64 = 2_000;
+const MIN_SEEDS_FOR_COVERAGE: u64 = 2_000;
 
 /// The number of least-reached coverage marks that the summary lists.
 const RAREST: usize = 12;
@@ -51,7 +51,7 @@ const PARTS: u64 = 10;
 /// Returns whether all invariants held.
 pub(crate) fn execute(a: Arguments) -> anyhow::Result<bool> {
     let what = Sweep { first: a.first, seeds: a.seeds, jobs: shared::jobs(a.jobs), profile: a.profile };
-    let demanding = a.require_marks || a.profile == Profile::All && a.seeds >= MARKS_AFTER;
+    let demanding = a.require_marks || a.profile == Profile::All && a.seeds >= MIN_SEEDS_FOR_COVERAGE;
     let summary = with_progress_bar(what);
     if a.json {
         shared::print_json(&summary)?

@@ -167,8 +167,8 @@ fn tail(
     let range = start..start + length;
     (0..cluster.volumes(node)).find_map(|volume| {
         let bytes = match durability {
-            Durability::Sync => cluster.world.durable_part(node, volume, path, range.clone())?,
-            Durability::Async => cluster.world.file_part(node, volume, path, range.clone())?,
+            Durability::Sync => cluster.world.durable_range(node, volume, path, range.clone())?,
+            Durability::Async => cluster.world.file_range(node, volume, path, range.clone())?,
         };
         (bytes.len() as u64 == length).then_some(bytes)
     })

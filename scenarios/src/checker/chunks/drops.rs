@@ -112,7 +112,7 @@ fn check(cluster: &Cluster, dropper: &str, chunk: ChunkId, order: &Order) -> Res
     let path = chunk_path(id, chunk);
     let whole = Some((sealed.length, sealed.crc));
     let is_good = |server: &String| {
-        (0..cluster.volumes(server)).any(|volume| cluster.world.file_sum(server, volume, &path) == whole)
+        (0..cluster.volumes(server)).any(|volume| cluster.world.file_checksum(server, volume, &path) == whole)
     };
     let servers = cluster.server_names();
     let good = servers.iter().filter(|server| is_good(server)).count();

@@ -28,7 +28,7 @@ pub fn check(cluster: &Cluster, violations: &Violations) {
             if harmed.iter().any(|d| d.node == server && d.volume == volume && d.path.starts_with(&path)) {
                 continue;
             }
-            let found = cluster.world.file_sum(&server, volume, &path);
+            let found = cluster.world.file_checksum(&server, volume, &path);
             if found != Some((sealed.length, sealed.crc)) {
                 violations.add(
                     NAME,

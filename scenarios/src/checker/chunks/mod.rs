@@ -1,9 +1,9 @@
 //! Checkers for chunks: grants, commits, seals and replica placement.
 
 pub mod ack_durability;
-pub mod counted_replicas;
 pub mod classes;
 pub mod commits;
+pub mod counted_replicas;
 pub mod drops;
 pub(crate) mod grants;
 pub mod identical;

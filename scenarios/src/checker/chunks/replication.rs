@@ -83,7 +83,7 @@ fn on_disks(
                 && !counted.contains(&chunk)
                 && is_good(cluster, (server, volume), &path, sealed)
             {
-                let sum = || cluster.world.durable_sum(server, volume, &path, length);
+                let sum = || cluster.world.durable_checksum(server, volume, &path, length);
                 if durable && sum() != Some((length, sealed.crc)) {
                     return Err(format!("{server} has {chunk} in its page cache only"));
                 }
@@ -99,7 +99,7 @@ fn on_disks(
 fn is_good(cluster: &Cluster, (server, volume): (&str, u16), path: &str, sealed: &SealedChunk) -> bool {
     let world = &cluster.world;
     let describes = |bytes: &[u8]| Sidecar::decode(bytes).is_ok_and(|found| found.sealed == *sealed);
-    world.file_sum(server, volume, path) == Some((sealed.length, sealed.crc))
+    world.file_checksum(server, volume, path) == Some((sealed.length, sealed.crc))
         && world.with_file(server, volume, &sidecar(path), describes) == Some(true)
 }
 

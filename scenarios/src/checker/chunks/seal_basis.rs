@@ -175,10 +175,10 @@ pub fn watch(cluster: &Cluster, violations: &Violations) {
     let mut all: PerNode<BTreeSet<Version>> = PerNode::default();
     cluster.world.observe(move |_, name, master: &Master| {
         let deciding = all.of(name);
-        if deciding.is_empty() && master.decided_seals().next().is_none() {
+        if deciding.is_empty() && master.proposed_seals().next().is_none() {
             return;
         }
-        let now: BTreeSet<Version> = master.decided_seals().collect();
+        let now: BTreeSet<Version> = master.proposed_seals().collect();
         let (known, masters) = &mut *lock(&memory);
         for what in now.difference(deciding) {
             if let Some(text) = masters.of(name).on_decided(known, *what) {

@@ -27,7 +27,13 @@ impl Tickets {
     }
 
     /// `decoder` receives a genuine ticket for `bytes`, which the master issued at `issued`.
-    pub(super) fn on_presented(&mut self, decoder: &str, ticket: &Ticket, bytes: &Range<u64>, issued: Time) {
+    pub(super) fn on_ticket_presented(
+        &mut self,
+        decoder: &str,
+        ticket: &Ticket,
+        bytes: &Range<u64>,
+        issued: Time,
+    ) {
         for shard in &ticket.shards {
             for source in &shard.sources {
                 let permit = (decoder.to_owned(), shard.chunk, ticket.server(source).1.clone());

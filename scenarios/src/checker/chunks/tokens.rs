@@ -187,7 +187,7 @@ pub fn watch(cluster: &Cluster, violations: &Violations) {
             && let Some((Right::Decode(ticket, bytes), _, issued)) =
                 message.token().and_then(|token| memory.given.get(&token).cloned())
         {
-            memory.tickets.on_presented(to, &ticket, &bytes, issued);
+            memory.tickets.on_ticket_presented(to, &ticket, &bytes, issued);
         }
         let Err(why) = judged else { return };
         match (message, wanted) {

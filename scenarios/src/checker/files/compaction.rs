@@ -103,7 +103,7 @@ struct Need {
     /// Whether something without a path also has extents in it: a deleted file, or a pack.
     is_hidden: bool,
     /// Whether the chunk can be compacted.
-    is_in_parts: bool,
+    is_compactable: bool,
     is_encoded: bool,
     files: Vec<Range<u64>>,
     /// The storage class of each of those files.
@@ -168,7 +168,7 @@ impl Needed {
                         length: part.chunk.length,
                         replicas: entry.goal.into(),
                         is_hidden: false,
-                        is_in_parts: entry.in_parts,
+                        is_compactable: entry.in_parts,
                         is_encoded: entry.is_encoded(),
                         files: Vec::new(),
                         classes: Vec::new(),
@@ -202,7 +202,7 @@ impl Needed {
             // Erasure-coded data may stay if too little of it moves to fill a stripe, unless even its replicas would take less space.
             let may_stay = need.is_encoded && need.bytes(None) * need.replicas > need.length;
             let is_sparse = !may_stay && dead * 100 >= need.length * u64::from(DEAD_PERCENT);
-            need.is_in_parts && !need.is_hidden && (is_sparse || need.is_separable())
+            need.is_compactable && !need.is_hidden && (is_sparse || need.is_separable())
         };
         self.chunks
             .iter()

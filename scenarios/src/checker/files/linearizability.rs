@@ -3,8 +3,8 @@
 use crate::cluster::Cluster;
 use crate::violation::Violations;
 use crate::workload::linearizability::history::Recorder;
-use crate::workload::linearizability::objects::{Judgement, judge};
-use crate::workload::linearizability::search::STEPS_MAX;
+use crate::workload::linearizability::objects::{HistoryVerdict, judge};
+use crate::workload::linearizability::search::MAX_SEARCH_STEPS;
 use crate::workload::perform::perform;
 use crate::workload::shared::{ROOT, looks};
 
@@ -19,18 +19,18 @@ pub async fn check(
     names: &[String],
     recorder: &Recorder,
     violations: &Violations,
-) -> Judgement {
-    let Some(client) = cluster.clients.first() else { return Judgement::default() };
+) -> HistoryVerdict {
+    let Some(client) = cluster.clients.first() else { return HistoryVerdict::default() };
     if recorder.history().is_empty() {
         // No user accessed shared names, so the directory does not exist.
-        return Judgement::default();
+        return HistoryVerdict::default();
     }
     for operation in looks(names) {
         let asked = recorder.ask(JUDGE, &operation, cluster.world.now());
         let outcome = perform(client, &operation).await;
         recorder.answer(asked, &outcome);
     }
-    let judgement = judge(&recorder.history(), ROOT, STEPS_MAX);
+    let judgement = judge(&recorder.history(), ROOT, MAX_SEARCH_STEPS);
     for text in &judgement.contradictions {
         violations.add(NAME, text);
     }

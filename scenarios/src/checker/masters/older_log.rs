@@ -61,7 +61,7 @@ pub fn prepare(cluster: &Cluster, seed: u64) -> Option<Copy> {
 /// runs accept a copy instead.
 pub async fn check(cluster: &Cluster, older: &Copy, ready_within: Span, violations: &Violations) {
     // The other checkers assume a single log, and now there are two.
-    violations.heed_only(&[NAME, namespace::NAME]);
+    violations.restrict_to_checker(&[NAME, namespace::NAME]);
     let world = &cluster.world;
     let mut rng = Rng::stream(world.seed(), "accepted copy");
     if rng.chance(1, 2) {

@@ -19,7 +19,7 @@ const MAX_IN_FLIGHT: u64 = 32;
 
 /// Reads the whole log, of which each master may hold a different part.
 pub fn check(cluster: &Cluster, violations: &Violations) {
-    let mut carried_out: BTreeMap<(ClientId, RequestId), u64> = BTreeMap::new();
+    let mut executed_requests: BTreeMap<(ClientId, RequestId), u64> = BTreeMap::new();
     let mut borrowed = BTreeSet::new();
     let upto = cluster.master(Master::applied_index).unwrap_or(u64::MAX);
     for name in cluster.masters() {
@@ -40,7 +40,7 @@ pub fn check(cluster: &Cluster, violations: &Violations) {
                 borrowed.insert(*index);
             }
             let (client, request) = origin;
-            let first = carried_out.insert(origin, *index).filter(|first| first != index);
+            let first = executed_requests.insert(origin, *index).filter(|first| first != index);
             // A request that was in flight when a directory was delegated is rejected, and is then retried.
             let may_have_waited =
                 |first: &u64| borrowed.range(first.saturating_sub(MAX_IN_FLIGHT)..*first).next().is_some();

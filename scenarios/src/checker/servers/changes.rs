@@ -3,7 +3,7 @@
 
 use std::sync::{Arc, Mutex, Weak};
 
-use cairn_core::chunkserver::{Chunkserver, Glance};
+use cairn_core::chunkserver::{Chunkserver, StateSummary};
 use cairn_core::time::Time;
 use runtime_sim::World;
 
@@ -22,7 +22,7 @@ impl Changes {
     pub(crate) fn watch(world: &World) -> Changes {
         let watches: Arc<Mutex<Vec<Watch>>> = Arc::default();
         let changes = Changes(Arc::downgrade(&watches));
-        let mut last: PerNode<Glance> = PerNode::default();
+        let mut last: PerNode<StateSummary> = PerNode::default();
         world.observe_chunkserver(move |now, node, machine| {
             let (glance, last) = (machine.glance(), last.of(node));
             if glance != *last {
@@ -33,7 +33,7 @@ impl Changes {
         changes
     }
 
-    /// Calls `watch` after each input that changed a chunkserver's [`Glance`], which defines the state that
+    /// Calls `watch` after each input that changed a chunkserver's [`StateSummary`], which defines the state that
     /// is covered.
     pub(crate) fn observe(&self, watch: impl FnMut(Time, &str, &Chunkserver) + Send + 'static) {
         if let Some(watches) = self.0.upgrade() {

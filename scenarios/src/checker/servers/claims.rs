@@ -104,8 +104,8 @@ fn held(
     let world = &cluster.world;
     // After a failed sync, pages that are marked clean may never reach the disk.
     if cluster.shape.is_relaxed() || cluster.disk_errors().contains(name) || waits {
-        return world.file_sum(name, volume, path);
+        return world.file_checksum(name, volume, path);
     }
     world.durable_length(name, volume, &sidecar(path))?;
-    world.durable_sum(name, volume, path, length)
+    world.durable_checksum(name, volume, path, length)
 }

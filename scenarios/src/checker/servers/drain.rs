@@ -58,7 +58,7 @@ async fn drain_and_remove(cluster: &Cluster, seed: u64, violations: &Violations)
     let world = &cluster.world;
     let Some(server) = world.inspect(leaver, |machine: &Chunkserver| machine.server()) else { return false };
     let client = &cluster.clients[0];
-    cluster.note_injection();
+    cluster.record_injection();
     toggle_drain(cluster, client, server, storage, rng).await;
     if rng.chance(1, 2) {
         world.kill_and_restart(MASTER);

@@ -46,7 +46,7 @@ pub async fn check(cluster: &Cluster, seed: u64, violations: &Violations) {
     if shape.users == 1 || !rng.chance(1, 8) || !is_fair {
         return;
     }
-    cluster.note_injection();
+    cluster.record_injection();
     let world = &cluster.world;
     let volumes: Vec<(String, u16)> = cluster
         .server_names()
@@ -89,7 +89,7 @@ async fn fill(cluster: &Cluster, room: u64) -> Result<(), String> {
     let stays = |number: &u32| number % 4 == 3 && u64::from(number / 4) < (room / 2 / replicas).max(1);
     let (kept, gone): (Vec<u32>, Vec<u32>) = stored.into_iter().partition(stays);
     delete_and_purge(cluster, &gone).await?;
-    put_soon(cluster, FILES).await?;
+    put_when_space_allows(cluster, FILES).await?;
     for number in kept.iter().copied().chain([FILES]) {
         let found = perform(client, &Operation::Get { path: path(number) }).await;
         if !matches!(found, Outcome::Read { content: Some(read), .. } if read == content(cluster, number)) {
@@ -118,7 +118,7 @@ async fn delete_and_purge(cluster: &Cluster, files: &[u32]) -> Result<(), String
 }
 
 /// Stores a file as soon as there is room.
-async fn put_soon(cluster: &Cluster, number: u32) -> Result<(), String> {
+async fn put_when_space_allows(cluster: &Cluster, number: u32) -> Result<(), String> {
     let until = cluster.world.now() + WITHIN;
     while let Err(refusal) = put(cluster, number).await {
         if cluster.world.now() > until {
@@ -170,7 +170,7 @@ async fn join(cluster: &Cluster) -> Result<(), String> {
         cluster.world.sleep(STEP).await;
     }
     for number in FILES + 1..=FILES + LATER {
-        put_soon(cluster, number).await?;
+        put_when_space_allows(cluster, number).await?;
         // The server may lag, because of all the chunks that are moving to it.
         let until = cluster.world.now() + WITHIN;
         while let Some(chunk) = lacking(cluster, &name, &path(number)) {

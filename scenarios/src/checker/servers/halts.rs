@@ -40,7 +40,7 @@ fn is_excused(cluster: &Cluster, node: &str, volume: u16, why: &str) -> bool {
 /// Checks every halt of a state machine at the end of fault injection, including those that have been
 /// restarted since.
 pub fn check(cluster: &Cluster, violations: &Violations) {
-    let met_errors = cluster.disk_errors();
+    let had_disk_errors = cluster.disk_errors();
     // A full disk cannot be formatted, and no master starts on a corrupt log. It does start without its
     // newest checkpoint.
     let excuses = |node: &str| {
@@ -48,7 +48,7 @@ pub fn check(cluster: &Cluster, violations: &Violations) {
             let is_log = is_master(node) && checkpoint::index(&d.path).is_none();
             d.kind == DamageKind::Wipe || is_log
         };
-        met_errors.contains(node) || cluster.was_damaged(node, harms)
+        had_disk_errors.contains(node) || cluster.was_damaged(node, harms)
     };
     // Each failed volume was checked when it failed, and rejecting a harmful operator request is correct.
     let is_judged = |reason: &str| {

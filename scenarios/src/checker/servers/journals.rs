@@ -25,11 +25,12 @@ pub fn watch(cluster: &Cluster, violations: &Violations) {
     let (rotten, seen, known) = (unnoticed.clone(), cluster.clone(), read.clone());
     world.observe_disks(move |_, node, request| match request {
         DiskRequest::Rename { to, .. } if is_journal(&to.name) => {
-            seen.note_journal(node, to);
+            seen.record_new_journal(node, to);
         }
         DiskRequest::Read { path, offset: 0, .. } if is_journal(&path.name) => {
             let unbroken = seen.journal_boot(node, path.volume, &path.name) == Some(seen.world.boot(node));
-            if lock(&known).insert((node.to_owned(), path.clone())) && is_rotten(&seen, node, path, unbroken)
+            if lock(&known).insert((node.to_owned(), path.clone()))
+                && has_bit_rot(&seen, node, path, unbroken)
             {
                 lock(&rotten).insert(node.to_owned());
             }
@@ -90,7 +91,7 @@ impl Start {
 
 /// Returns whether a file has bit flips that cannot be mistaken for a torn last write. `unbroken` means that
 /// no power loss can have torn it. A file with a corrupt header can look like anything.
-fn is_rotten(cluster: &Cluster, node: &str, path: &DiskPath, unbroken: bool) -> bool {
+fn has_bit_rot(cluster: &Cluster, node: &str, path: &DiskPath, unbroken: bool) -> bool {
     let here = |d: &runtime_sim::Damage| {
         d.node == node && d.volume == path.volume && d.path == *path.name && d.kind == DamageKind::BitFlip
     };

@@ -17,7 +17,7 @@ use cairn_core::rng::Rng;
 use runtime_sim::{Again, Crash, Damage, DamageKind, RecoveryCheck};
 
 use self::cues::{Server, follow};
-use self::second_crash::{doubled, draw_again};
+use self::second_crash::{doubled, draw_second_crash};
 use super::known_damage::KnownDamage;
 use crate::cluster::{Cluster, SIDECAR, chunk_of_any, chunk_path, is_journal, is_quarantined, lock};
 use crate::violation::Violations;
@@ -36,9 +36,9 @@ pub fn watch(cluster: &Cluster, steps: usize, known_damage: KnownDamage, violati
         // Directory entries are lost more often by two successive crashes than by one.
         let again = rng.chance(if moment.is_in_between { 3 } else { 1 }, 4).then(|| {
             let of_interest = if moment.of_doubled { doubled(&seen, node) } else { moment.chunk };
-            draw_again(machine, power, of_interest, &mut rng)
+            draw_second_crash(machine, power, of_interest, &mut rng)
         });
-        let knows = Knowledge { server: memory.servers.of(node), damage: &known_damage };
+        let knows = CheckerKnowledge { server: memory.servers.of(node), damage: &known_damage };
         if let Err(text) = check(&seen, node, machine, knows, Crash { power, again }, &mut rng) {
             violations.add(NAME, text);
         }
@@ -47,7 +47,7 @@ pub fn watch(cluster: &Cluster, steps: usize, known_damage: KnownDamage, violati
 
 /// What the checkers know about the server.
 #[derive(Clone, Copy)]
-struct Knowledge<'a> {
+struct CheckerKnowledge<'a> {
     server: &'a Server,
     damage: &'a KnownDamage,
 }
@@ -56,7 +56,7 @@ fn check(
     cluster: &Cluster,
     node: &str,
     machine: &Chunkserver,
-    knows: Knowledge<'_>,
+    knows: CheckerKnowledge<'_>,
     crash: Crash,
     rng: &mut Rng,
 ) -> Result<(), String> {
@@ -130,10 +130,10 @@ fn check(
             && !knows.server.copies.is_copy(now.chunk)
             && !machine.is_journaled();
         let survives = !forgiven && (!power || now.is_durable);
-        let was_told = knows.server.ordered_to_seal.contains(&now.chunk);
-        let promised = if was_told { voted } else { now.promised.max(voted) };
+        let was_ordered_to_seal = knows.server.ordered_to_seal.contains(&now.chunk);
+        let promised = if was_ordered_to_seal { voted } else { now.promised.max(voted) };
         if let Some(text) = breach(&now, (promised, voted), then, survives)
-            && !is_ghost(cluster, node, machine, &now)
+            && !is_resurrected(cluster, node, machine, &now)
         {
             return complain(format!("would {text}"));
         }
@@ -153,7 +153,7 @@ fn check(
     };
     // A replica that could not be moved away was reported once. A restart finds nothing of it, but a power
     // loss may bring part of it back.
-    let was_told = |then: &ReplicaView| {
+    let was_ordered_to_seal = |then: &ReplicaView| {
         then.state == ReplicaState::Damaged
             && machine.replica(then.chunk).is_none()
             && knows.server.reported_damaged.contains(&then.chunk)
@@ -171,7 +171,7 @@ fn check(
         // being quarantined.
         let is_duplicate = now.is_none() && machine.has_pending_duplicate(then.chunk);
         let is_told = is_duplicate
-            || was_told(&then)
+            || was_ordered_to_seal(&then)
             || now.is_some_and(|now| !now.is_moving || is_damaged(&now) || is_torn(&now) || is_forgiven);
         // The worse of two replicas may be on another volume, and only in the page cache.
         let is_kept_there = now.is_some_and(|now| is_kept(&now) && now.volume_index == then.volume_index);
@@ -195,7 +195,7 @@ fn check(
     // Of two replicas of a chunk, only the better was checked above. The other may be unreadable.
     let knows_damage = machine.damage_found() > 0
         || machine.replicas().any(|replica| is_damaged(&replica) || is_torn(&replica))
-        || back.machine.replicas().any(|then| was_told(&then));
+        || back.machine.replicas().any(|then| was_ordered_to_seal(&then));
     let found = back.machine.damage_found();
     if found > 0 && !knows_damage && harm.is_empty() && failed.is_empty() && !unsynced {
         return complain(format!("would find corruption, although no damage was injected: {alarms}"));
@@ -205,7 +205,7 @@ fn check(
 
 /// Returns whether old journal records have resurrected a replica that was sealed and dropped. A restart
 /// treats it as a remnant of that replica.
-fn is_ghost(cluster: &Cluster, node: &str, machine: &Chunkserver, now: &ReplicaView) -> bool {
+fn is_resurrected(cluster: &Cluster, node: &str, machine: &Chunkserver, now: &ReplicaView) -> bool {
     let path = chunk_path(machine.cluster(), now.chunk);
     let dropped = format!("quarantine/{}{SIDECAR}.", path.rsplit('/').next().unwrap_or_default());
     let files = cluster.world.files(node, now.volume_index);
@@ -259,5 +259,5 @@ fn breach(
 
 /// Returns whether the recovered server has a sealed replica's bytes.
 fn has(back: &RecoveryCheck<Chunkserver>, replica: &ReplicaView, path: &str) -> bool {
-    back.file_sum(replica.volume_index, path) == Some((replica.ready, replica.crc))
+    back.file_checksum(replica.volume_index, path) == Some((replica.ready, replica.crc))
 }

@@ -222,7 +222,8 @@ impl Mount {
     /// Sends the master a keep-alive. Returns the files whose locks have expired, and discards their buffered
     /// writes.
     pub(in crate::hosts) async fn keep_locks(&mut self) -> Vec<u64> {
-        let Some((holder, (request, until))) = self.locks.holder().zip(self.locks.sign_of_life()) else {
+        let Some((holder, (request, until))) = self.locks.holder().zip(self.locks.keep_alive_request())
+        else {
             return Vec::new();
         };
         let asked = self.world.clock(self.client.name());

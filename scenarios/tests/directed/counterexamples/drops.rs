@@ -6,7 +6,7 @@ use super::*;
 #[test]
 fn rule_14_late_drop_order_spares_a_replica_with_a_newer_version() {
     run_scenario(None, Some(ReplicaState::Sealed));
-    if PLANTED {
+    if HAS_MUTANTS {
         run_scenario(Defect::by_name("drop-any-version"), None);
     }
 }

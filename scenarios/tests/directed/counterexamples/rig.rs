@@ -46,7 +46,7 @@ pub(crate) fn check_rule(
     for (_, name) in RULES.iter().filter(|(its, _)| *its == rule) {
         let defect = Some(Defect::by_name(name).expect("the mutant exists"));
         let breaks = |seed| run_scenario(seed, defect, replicas, quorum, scenario.clone()).0.is_err();
-        assert!(!PLANTED || (1..=WORLDS).any(breaks), "{name} must make this scenario fail");
+        assert!(!HAS_MUTANTS || (1..=WORLDS).any(breaks), "{name} must make this scenario fail");
     }
 }
 

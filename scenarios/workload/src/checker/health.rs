@@ -9,7 +9,7 @@ use crate::perform::{Caller, master};
 pub const NAME: &str = "health";
 
 /// Number of chunks that are scanned for findings; `NAMED` of the findings are listed.
-const NAMED_OF: u32 = 10_000;
+const MAX_SCANNED_CHUNKS: u32 = 10_000;
 const NAMED: usize = 5;
 
 /// Fetches the cluster status, as an operator would.
@@ -24,7 +24,7 @@ pub async fn status(client: &impl Caller) -> Result<ClusterStatus, String> {
 /// Describes the first `fsck` findings. Returns an empty string if `fsck` fails.
 pub async fn findings(client: &impl Caller) -> String {
     let Ok(MasterReply::Findings { findings, .. }) =
-        master(client, MasterRequest::Fsck { after: None, limit: NAMED_OF }).await
+        master(client, MasterRequest::Fsck { after: None, limit: MAX_SCANNED_CHUNKS }).await
     else {
         return String::new();
     };

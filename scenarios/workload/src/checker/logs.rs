@@ -69,7 +69,7 @@ impl Ledger {
     }
 
     /// Records that a follower has read the first `length` bytes, with this CRC32.
-    pub fn note_followed(&self, path: &str, length: u64, crc: u32) {
+    pub fn record_followed(&self, path: &str, length: u64, crc: u32) {
         self.note_read(path, length, crc);
         self.with(path, |log| log.followed = log.followed.max(length));
     }
@@ -91,9 +91,9 @@ impl Ledger {
         match (operation, outcome) {
             (
                 Operation::Append { path, first, lengths, .. },
-                Outcome::Appended(offsets) | Outcome::AppendedAlone(_, offsets),
+                Outcome::Appended(offsets) | Outcome::AppendedExclusively(_, offsets),
             ) => self.with(path, |log| {
-                if let (Outcome::AppendedAlone(start, _), Some(last)) =
+                if let (Outcome::AppendedExclusively(start, _), Some(last)) =
                     (outcome, offsets.iter().flatten().max())
                 {
                     log.alone.push((*start..*last, records(*first, lengths).collect()));
@@ -269,7 +269,9 @@ mod tests {
             let ledger = ledger();
             let taken = append(4, &[10, 10]);
             let min_length = ledger.begin(&taken);
-            ledger.learn(&taken, &Outcome::AppendedAlone(30, vec![Some(30), Some(70)]), min_length).unwrap();
+            ledger
+                .learn(&taken, &Outcome::AppendedExclusively(30, vec![Some(30), Some(70)]), min_length)
+                .unwrap();
             ledger.judge(PATH, &file(records))
         };
         assert!(

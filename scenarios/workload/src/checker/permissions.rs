@@ -29,8 +29,8 @@ const READ: u16 = 4;
 const WRITE: u16 = 2;
 const SEARCH: u16 = 1;
 const STICKY: u16 = 0o1000;
-const SET_GROUP: u16 = 0o2000;
-const SET_USER: u16 = 0o4000;
+const SETGID_BIT: u16 = 0o2000;
+const SETUID_BIT: u16 = 0o4000;
 const GROUP_EXECUTES: u16 = 0o010;
 
 /// Number of cases per run.
@@ -126,7 +126,7 @@ impl Permissions {
 
     /// Returns whether the mode is set-user-ID, or set-group-ID and group-executable.
     fn sets_id(self) -> bool {
-        self.mode & SET_USER != 0 || self.mode & SET_GROUP != 0 && self.mode & GROUP_EXECUTES != 0
+        self.mode & SETUID_BIT != 0 || self.mode & SETGID_BIT != 0 && self.mode & GROUP_EXECUTES != 0
     }
 
     /// Returns whether the user may remove an entry from this directory. `theirs` means that the user owns
@@ -153,7 +153,7 @@ impl Case {
         };
         let (directory, mut file) = (Permissions::draw(rng), Permissions::draw(rng));
         if attempt == Attempt::Link {
-            file.mode |= [0, 0, SET_GROUP, SET_USER][rng.below(4) as usize];
+            file.mode |= [0, 0, SETGID_BIT, SETUID_BIT][rng.below(4) as usize];
         }
         Case { attempt, directory, file }
     }

@@ -20,7 +20,7 @@ const MAX_REPORTED_CALLS: usize = 14;
 
 /// The result of checking a history.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Judgement {
+pub struct HistoryVerdict {
     /// Number of objects checked.
     pub objects: usize,
     /// Number of calls checked.
@@ -32,10 +32,10 @@ pub struct Judgement {
 }
 
 /// Checks all calls below the directory `root`, which must exist throughout the history.
-pub fn judge(history: &[Entry<Call>], root: &str, steps_max: u64) -> Judgement {
+pub fn judge(history: &[Entry<Call>], root: &str, steps_max: u64) -> HistoryVerdict {
     let spec = Names { root: root.to_owned() };
     let relevant: Vec<Entry<Call>> = history.iter().filter(|e| is_relevant(e, root)).cloned().collect();
-    let mut judgement = Judgement { calls: relevant.len(), ..Judgement::default() };
+    let mut judgement = HistoryVerdict { calls: relevant.len(), ..HistoryVerdict::default() };
     let mut objects: Vec<(String, Vec<Entry<Call>>)> = groups(&relevant, root)
         .into_iter()
         .map(|names| {

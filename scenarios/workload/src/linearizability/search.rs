@@ -10,7 +10,7 @@ use std::ops::ControlFlow;
 use super::{Entry, Specification, Verdict};
 
 /// The step limit of a search, which takes about a second.
-pub const STEPS_MAX: u64 = 2_000_000;
+pub const MAX_SEARCH_STEPS: u64 = 2_000_000;
 
 /// Decides whether a valid order exists, trying at most `steps_max` calls.
 pub fn search<S: Specification>(spec: &S, entries: &[Entry<S::Call>], steps_max: u64) -> Verdict {

@@ -22,7 +22,7 @@ const COMPARE_EVERY: u32 = 10;
 const READ_EVERY: u32 = 3;
 /// How long a permanently deleted file stays readable while it is open. Otherwise `SOON_MS` applies, after
 /// which only snapshots retain it.
-const KEEP_MS: u64 = 600_000;
+const OPEN_FILE_RETENTION_MS: u64 = 600_000;
 const SOON_MS: u64 = 100;
 /// Bytes per write call.
 const PIECE: u32 = 16 << 10;
@@ -294,7 +294,7 @@ impl Editor {
             }
             Err(error) => {
                 // The edit was either applied or not, and cannot take effect later.
-                contents.doubt_whole();
+                contents.mark_atomic_outcome_unknown();
                 return Ok(Outcome::Unknown(error));
             }
         };
@@ -434,7 +434,8 @@ impl Editor {
             _ => Default::default(),
         };
         let is_directory = |path: &str| self.state.node(path).is_some_and(|node| node.is_directory());
-        let keep_ms = |kept: bool| kept.then_some(if self.has_open { KEEP_MS } else { SOON_MS });
+        let keep_ms =
+            |kept: bool| kept.then_some(if self.has_open { OPEN_FILE_RETENTION_MS } else { SOON_MS });
         let request = match posix_op {
             PosixOp::Store { path, content, replace } => {
                 let (path, storage) = (&at(path), self.storage);

@@ -5,9 +5,9 @@
 //! exactly. [`author`] generates the operations, [`state`] is the model, and [`act`] executes them and checks
 //! the responses.
 
+mod compare;
 pub mod execute;
 pub mod generate;
-mod compare;
 pub mod state;
 
 use serde::{Deserialize, Serialize};

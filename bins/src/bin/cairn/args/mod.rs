@@ -2,10 +2,10 @@
 
 mod copy;
 mod logs;
-mod principals;
 mod mount;
 mod names;
 mod operate;
+mod principals;
 #[cfg(test)]
 mod released;
 
@@ -16,7 +16,6 @@ use clap::{Args, Parser, Subcommand};
 
 pub(crate) use copy::{CatArgs, ConcatArgs, CpArgs, GetArgs, HeadArgs, PutArgs, SyncArgs};
 pub(crate) use logs::{AppendArgs, Place, TailArgs};
-pub(crate) use principals::{InviteArgs, JoinArgs, RevokeArgs};
 pub(crate) use mount::{MountArgs, UmountArgs};
 pub(crate) use names::{
     ChecksumArgs, ChmodArgs, ChownArgs, CleanArgs, DfArgs, DuArgs, FindArgs, KindArg, LsArgs, MkdirArgs,
@@ -25,6 +24,7 @@ pub(crate) use names::{
 pub(crate) use operate::{
     AdminCommand, DoctorArgs, DrainArgs, FsckArgs, PublicArgs, S3KeyCommand, StatsArgs, StatusArgs,
 };
+pub(crate) use principals::{InviteArgs, JoinArgs, RevokeArgs};
 
 pub(crate) use crate::names::class::ClassCommand;
 pub(crate) use crate::names::snapshot::SnapshotCommand;

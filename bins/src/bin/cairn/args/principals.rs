@@ -34,7 +34,7 @@ pub(crate) struct InviteArgs {
 impl InviteArgs {
     /// Uses `--groups` as the invited user's groups, but only if given on the command line: `$CAIRN_GROUPS`
     /// describes the inviting user.
-    pub(crate) fn take_groups(&mut self, given: &[String]) {
+    pub(crate) fn apply_groups_option(&mut self, given: &[String]) {
         let is_given = |word: std::ffi::OsString| {
             word.to_str().is_some_and(|word| word == "--groups" || word.starts_with("--groups="))
         };

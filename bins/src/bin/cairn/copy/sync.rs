@@ -117,7 +117,7 @@ impl Sync<'_> {
             self.delete_extraneous().await?;
         }
         if !self.args.dry_run {
-            self.make_top(&top).await?;
+            self.create_target_directory(&top).await?;
             self.narrow("", &self.to.top(self.cluster).await?, &top).await;
         }
         let step = async |step| self.step(step).await;
@@ -145,7 +145,7 @@ impl Sync<'_> {
     }
 
     /// Creates the target and its parents, unless it exists.
-    async fn make_top(&self, source: &Entry) -> Result<()> {
+    async fn create_target_directory(&self, source: &Entry) -> Result<()> {
         let mode = self.first_mode(source);
         match &self.to {
             Place::Local(top) => {
@@ -165,7 +165,7 @@ impl Sync<'_> {
     async fn delete_extraneous(&self) -> Result<()> {
         match self.to.top(self.cluster).await {
             Err(error) if exit_of(&error) == Exit::Unavailable => return Err(error),
-            // A target that is not a directory is reported later, by `make_top`.
+            // A target that is not a directory is reported later, by `create_target_directory`.
             Err(_) => return Ok(()),
             Ok(_) => {}
         }

@@ -12,7 +12,7 @@ use std::process::{Command, Stdio};
 
 use anyhow::{Context, Result};
 use cairn_common::exit::{Exit, usage};
-use cairn_common::mount::{mount_at, place, table, take_down};
+use cairn_common::mount::{mount_at, place, table, unmount_with_fallback};
 use cairn_common::output::Output;
 use runtime_real::client::Cluster;
 use rustix::io::Errno;
@@ -167,7 +167,7 @@ pub(crate) fn umount(out: Output, args: &UmountArgs) -> Result<()> {
         let mounted = if args.lazy { None } else { std::fs::File::open(&at).ok() };
         let synced = mounted.map_or(Ok(()), |mounted| mounted.sync_all());
         let loss = if synced.is_err() { loss::describe(&at).ok().flatten() } else { None };
-        take_down(&at, args.lazy)?;
+        unmount_with_fallback(&at, args.lazy)?;
         if let Some(loss) = loss {
             return Err(Exit::Failed.because(format!("{} is unmounted, but {loss}", at.display())));
         }

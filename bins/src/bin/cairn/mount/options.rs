@@ -60,7 +60,7 @@ pub(super) fn parse(args: &MountArgs, masters: &[String], at: &Path) -> Result<M
         everybody: args.allow_other || has("allow_other"),
         no_programs: has("noexec"),
         read_only: args.read_only || has("ro"),
-        keeps_deleted: has("trash"),
+        uses_trash: has("trash"),
         mode,
         rescue_dir: rescue_dir
             .map(|directory| rescue_directory(Path::new(directory), mode, at))

@@ -113,7 +113,7 @@ pub(crate) async fn class(
             if let Some(medium) = medium_of(class) {
                 out.note(&format!("`{}` is {}", class.name(), about(&cluster.status().await?, medium)))?;
             }
-            note_missing_servers(cluster, out, replicas).await?;
+            warn_of_missing_servers(cluster, out, replicas).await?;
             let until = timeout.map(|timeout| Instant::now() + timeout);
             for path in paths.all.iter().filter(|_| wait) {
                 match settle(cluster, out, path, until).await {
@@ -158,7 +158,7 @@ pub(crate) async fn class(
 }
 
 /// Tells the user if too few chunkservers are live for the replicas that were just requested.
-async fn note_missing_servers(cluster: &Cluster, out: Output, replicas: u8) -> Result<()> {
+async fn warn_of_missing_servers(cluster: &Cluster, out: Output, replicas: u8) -> Result<()> {
     if replicas == 0 {
         return Ok(());
     }

@@ -54,7 +54,7 @@ fn extent_json(cluster: ClusterId, extent: &ExtentPlan) -> Value {
         "index": extent.index, "file_offset": extent.file_offset, "length": extent.length,
         "chunk": extent.chunk.chunk.0, "uuid": ChunkUuid::new(cluster, extent.chunk.chunk).to_string(),
         "version": extent.chunk.version.0, "crc32": format!("{:08x}", extent.chunk.crc),
-        "replicas": replicas, "group": extent.group.as_deref().map(cold::group_json),
+        "replicas": replicas, "group": extent.group.as_deref().map(cold::stripe_json),
     })
 }
 
@@ -110,7 +110,7 @@ fn stat_text(
                     Some(group) if group.there >= group.code.data => "none; readable from its stripe".into(),
                     _ => "NONE LIVE".into(),
                 },
-                extent.group.as_deref().map(cold::group_text).unwrap_or_default(),
+                extent.group.as_deref().map(cold::stripe_text).unwrap_or_default(),
             ]
         });
         let group = if extents.iter().any(|extent| extent.group.is_some()) { "STRIPE" } else { "" };

@@ -33,14 +33,14 @@ pub(crate) fn about(status: &ClusterStatus) -> String {
 }
 
 /// Formats a stripe's code and the number of available shards.
-pub(crate) fn group_text(GroupPlan { code, there, .. }: &GroupPlan) -> String {
+pub(crate) fn stripe_text(GroupPlan { code, there, .. }: &GroupPlan) -> String {
     match usize::from(*there) == code.width() {
         true => format!("{code}, all {there} available"),
         false => format!("{code}, {there} of {} available", code.width()),
     }
 }
 
-pub(crate) fn group_json(GroupPlan { code, place, there, .. }: &GroupPlan) -> Value {
+pub(crate) fn stripe_json(GroupPlan { code, place, there, .. }: &GroupPlan) -> Value {
     json!({ "code": code.to_string(), "members": code.width(), "there": there, "is_parity": *place >= code.data })
 }
 

@@ -35,11 +35,11 @@ pub(crate) async fn drain(
     }
     cluster.drain(server, !args.cancel).await?;
     let mut needed_for = None;
-    let can_go = |status: &ClusterStatus| {
+    let is_safe_to_remove = |status: &ClusterStatus| {
         needed_for = still_needed_for(status, server, &args.server)?;
         Ok(needed_for == Some(0))
     };
-    if args.wait && !health::wait_until(cluster, timeout, can_go).await?.1 {
+    if args.wait && !health::wait_until(cluster, timeout, is_safe_to_remove).await?.1 {
         let left = needed_for.map_or("the number of chunks is not known yet".to_owned(), chunks);
         let after = timeout.unwrap_or_default().as_secs();
         let text = format!("{} is still needed after {after} s: {left}", args.server);

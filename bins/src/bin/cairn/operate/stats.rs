@@ -120,7 +120,7 @@ fn replace(file: &Path, bytes: &[u8]) -> std::io::Result<()> {
 }
 
 fn text(state: &Value) -> String {
-    let figure = |key: &str| figure_of(state, key);
+    let figure = |key: &str| metric_value(state, key);
     let word = |of: &Value, key: &str| of[key].as_str().unwrap_or_default().to_owned();
     let rate = |of: &Value, key: &str| {
         of[key].as_u64().map_or_else(|| "–".to_owned(), |bytes| format!("{}/s", output::size(bytes)))
@@ -131,7 +131,7 @@ fn text(state: &Value) -> String {
         let max = values.iter().copied().max().unwrap_or(0);
         vec![(*name).to_owned(), rate(state, key), bars(&values, max, 60), format!("{}/s", output::size(max))]
     });
-    let past_header = format!("LAST {}", span(figure_of(past, "minutes")));
+    let past_header = format!("LAST {}", span(metric_value(past, "minutes")));
     let traffic = output::table(&["", "NOW", &past_header, "PEAK"], rows.collect(), &[1, 3]);
     let servers = state["servers"].as_array().map(Vec::as_slice).unwrap_or_default();
     let sums = |server: &Value| {
@@ -141,10 +141,10 @@ fn text(state: &Value) -> String {
     };
     let max = servers.iter().flat_map(&sums).max().unwrap_or(0);
     let rows = servers.iter().map(|server| {
-        let total = figure_of(server, "total_bytes");
+        let total = metric_value(server, "total_bytes");
         let mut row = ["address", "rack", "state"].map(|key| word(server, key)).to_vec();
         row.extend(RATES.map(|(_, key)| rate(server, key)));
-        row.push(output::size(total.saturating_sub(figure_of(server, "free_bytes"))));
+        row.push(output::size(total.saturating_sub(metric_value(server, "free_bytes"))));
         row.push(output::size(total));
         row.push(bars(&sums(server), max, 30));
         row
@@ -168,7 +168,7 @@ fn text(state: &Value) -> String {
     )
 }
 
-fn figure_of(of: &Value, key: &str) -> u64 {
+fn metric_value(of: &Value, key: &str) -> u64 {
     of[key].as_u64().unwrap_or(0)
 }
 

@@ -27,7 +27,7 @@ pub(crate) async fn why(cluster: &Cluster, out: Output, what: &str, in_bytes: bo
         let value = json!({
             "chunk": chunk.0, "length": users.length, "replicas": users.replicas, "needed_bytes": users.needed,
             "users": users.users.iter().map(user).collect::<Vec<_>>(), "count": users.count,
-            "group": users.group.as_deref().map(cold::group_json),
+            "group": users.group.as_deref().map(cold::stripe_json),
         });
         out.result(&text(*chunk, &users, in_bytes), &value)?;
     }
@@ -64,10 +64,10 @@ fn text(chunk: ChunkId, users: &ChunkUsers, in_bytes: bool) -> String {
             true => "that no file uses; retained for the other shards of its stripe until that is replaced",
             false => "of parity for a stripe of cold chunks",
         };
-        return format!("{chunk}: {} {what} ({})", size(*length), cold::group_text(group));
+        return format!("{chunk}: {} {what} ({})", size(*length), cold::stripe_text(group));
     }
     let place = match (replicas, group) {
-        (1, Some(group)) => format!("on 1 server and in a stripe ({})", cold::group_text(group)),
+        (1, Some(group)) => format!("on 1 server and in a stripe ({})", cold::stripe_text(group)),
         _ => format!("on {replicas} servers"),
     };
     let rows = users.iter().map(|ChunkUser { kind, path, bytes }| {

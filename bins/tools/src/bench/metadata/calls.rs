@@ -53,7 +53,7 @@ impl Calls {
     }
 
     /// Sends a request under the client id `caller`. Each caller must have only one request in flight.
-    async fn ask_as(&self, caller: u64, body: MasterRequest) -> Result<MasterReply> {
+    async fn request_as(&self, caller: u64, body: MasterRequest) -> Result<MasterReply> {
         macro_rules! dispatch {
             ($($rpc:ident($request:ident)),*) => {
                 match control::request_to_proto(ClientId(caller), self.next(), &self.identity, 0, &body).body {
@@ -75,7 +75,7 @@ impl Calls {
     }
 
     pub(super) async fn ask(&self, body: MasterRequest) -> Result<MasterReply> {
-        self.ask_as(CALLERS, body).await
+        self.request_as(CALLERS, body).await
     }
 
     /// Retries a request until it succeeds or `timeout` elapses.
@@ -98,7 +98,7 @@ impl Calls {
     /// Returns the requests per second. `request` builds each one from a unique number.
     pub(super) async fn rate_of(&self, request: fn(u64) -> MasterRequest) -> Result<f64> {
         let ask = move |calls: Calls, caller, number| async move {
-            calls.ask_as(caller, request(number)).await.map(drop)
+            calls.request_as(caller, request(number)).await.map(drop)
         };
         self.clone().rate(ask).await
     }
@@ -136,7 +136,7 @@ impl Calls {
         loop {
             let stat = async {
                 let asked = Instant::now();
-                self.ask_as(CALLERS + 1, MasterRequest::Stat { path: "/".into() }).await?;
+                self.request_as(CALLERS + 1, MasterRequest::Stat { path: "/".into() }).await?;
                 let waited = asked.elapsed();
                 tokio::time::sleep(Duration::from_micros(200)).await;
                 anyhow::Ok(waited)

@@ -149,7 +149,7 @@ impl Server {
             from = to;
         }
         let last = self.session.lock().await.beat();
-        let is_answer = |message: &ToServer| matches!(message, ToServer::HeartbeatAck { sequence, .. } if *sequence >= last);
-        self.wait_for(is_answer).await
+        let is_response = |message: &ToServer| matches!(message, ToServer::HeartbeatAck { sequence, .. } if *sequence >= last);
+        self.wait_for(is_response).await
     }
 }

@@ -127,12 +127,8 @@ impl Hosts {
             std::fs::create_dir_all(&at)?;
             // Replaced files must be freed by the final leak check, as promptly as all others.
             let mode = if host == 0 { CommitMode::WriteBack } else { CommitMode::OnClose };
-            let options = MountOptions {
-                path: hosts.work.dir.clone(),
-                keeps_deleted: true,
-                mode,
-                ..Default::default()
-            };
+            let options =
+                MountOptions { path: hosts.work.dir.clone(), uses_trash: true, mode, ..Default::default() };
             let mounted = cairn_mount::mount(client(entry), &at, options).await.context("mounting")?;
             hosts.mounts.push((mounted, MountPoint(at.clone())));
             for is_writer in [true, false] {

@@ -8,7 +8,7 @@ use runtime_real::client::Cluster;
 use workload::generate::Step;
 use workload::linearizability::history::Recorder;
 use workload::linearizability::objects::judge;
-use workload::linearizability::search::STEPS_MAX;
+use workload::linearizability::search::MAX_SEARCH_STEPS;
 use workload::operation::{Operation, Outcome};
 use workload::perform::perform;
 use workload::shared::{ROOT, Sharing, looks, names, steps};
@@ -50,7 +50,8 @@ impl Record {
         for look in looks(&self.names) {
             self.note(client, "judge", &look).await;
         }
-        let judgement = tokio::task::block_in_place(|| judge(&self.recorder.history(), ROOT, STEPS_MAX));
+        let judgement =
+            tokio::task::block_in_place(|| judge(&self.recorder.history(), ROOT, MAX_SEARCH_STEPS));
         for text in &judgement.contradictions {
             violations.add("linearizability", text);
         }

@@ -123,7 +123,7 @@ async fn run_user(mut worker: Worker, number: usize, steps: Vec<Step>) -> (User,
             break;
         }
         let operation = step.operation;
-        if operation.is_change() && user.model.is_crowded() {
+        if operation.is_change() && user.model.is_at_pending_limit() {
             continue;
         }
         let outcome = worker.attempt(&mut client, &operation).await.unwrap_or_else(|| cut_short(&operation));

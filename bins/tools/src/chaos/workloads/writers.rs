@@ -43,7 +43,7 @@ pub(in crate::chaos) struct Records {
 
 impl Records {
     fn count(&mut self, outcome: &Outcome) {
-        if let Outcome::Appended(offsets) | Outcome::AppendedAlone(_, offsets) = outcome {
+        if let Outcome::Appended(offsets) | Outcome::AppendedExclusively(_, offsets) = outcome {
             let placed = offsets.iter().flatten().count();
             self.acknowledged += placed as u64;
             self.doubtful += (offsets.len() - placed) as u64;

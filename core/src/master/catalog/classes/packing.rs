@@ -109,7 +109,7 @@ impl Catalog {
         now: UnixMs,
     ) -> Option<Requirement> {
         let node = self.namespace.node(id).filter(|_| id.of_present() == id)?;
-        let wanted = self.keeping_of(id, node.file()?)?;
+        let wanted = self.effective_class_of(id, node.file()?)?;
         let keeping = self.demand_of(id, wanted, now).of(chunk, &self.chunk(chunk)?);
         Some(Requirement { keeping, key: self.class_key(id, wanted) })
     }

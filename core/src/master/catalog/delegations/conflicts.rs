@@ -40,8 +40,9 @@ impl ConflictCheck<'_> {
     /// Like `path`, but also follows symbolic links at the end of the path.
     fn followed(&mut self, path: &str) {
         let Catalog { namespace, .. } = self.catalog;
-        let target =
-            |path: &String| namespace.node(namespace.file_at(self.catalog.node_at(path)?))?.leads_to(path);
+        let target = |path: &String| {
+            namespace.node(namespace.file_at(self.catalog.node_at(path)?))?.symlink_target(path)
+        };
         let way: Vec<String> =
             core::iter::successors(Some(path.into()), target).take(MAX_LINKS + 1).collect();
         way.iter().for_each(|path| self.path(path));

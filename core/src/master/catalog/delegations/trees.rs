@@ -21,7 +21,7 @@ const MAX_TREE_NAMES: u64 = 10_000;
 const MAX_LISTING_BYTES: usize = 2 << 20;
 
 /// An upper bound on the encoded size of the numeric fields of a [`FileStatus`].
-const NUMBERS_BYTES: usize = 100;
+const NUMERIC_FIELDS_BYTES: usize = 100;
 
 /// Returns the error that declines a delegation. The mount then sends each change in that directory to the
 /// master.
@@ -54,12 +54,15 @@ impl Catalog {
     pub(super) fn tree(&self, identity: &Identity, top: FileId) -> Option<Vec<FileStatus>> {
         let (mut below, mut due, mut bytes) = (Vec::new(), VecDeque::from([top]), 0);
         while let Some(directory) = due.pop_front() {
-            self.is_open_to(identity, directory).then_some(())?;
+            self.may_list_and_search(identity, directory).then_some(())?;
             for (name, id) in self.namespace.named_entries(directory, "") {
                 let node = self.namespace.node(id).filter(|node| self.is_plain(identity, id, node))?;
                 let status = self.status_for(identity, id, &node, &name);
-                bytes +=
-                    NUMBERS_BYTES + name.len() + status.owner.len() + status.group.len() + status.notes.len();
+                bytes += NUMERIC_FIELDS_BYTES
+                    + name.len()
+                    + status.owner.len()
+                    + status.group.len()
+                    + status.notes.len();
                 (bytes <= MAX_LISTING_BYTES).then_some(())?;
                 due.extend(status.directory.then_some(id));
                 below.push(status);
@@ -69,7 +72,7 @@ impl Catalog {
     }
 
     /// Whether `identity` may list and search a directory.
-    fn is_open_to(&self, identity: &Identity, directory: FileId) -> bool {
+    fn may_list_and_search(&self, identity: &Identity, directory: FileId) -> bool {
         let node = self.namespace.known(directory);
         self.namespace.require(identity, &node, READ | EXECUTE, "").is_ok()
     }

@@ -68,7 +68,7 @@ impl Ages {
 
     /// Returns the first chunk id that is too young for encoding, for a file that was last written at
     /// `modified` and gets its class from the node `assigned`.
-    pub(in crate::master::catalog) fn first_young(
+    pub(in crate::master::catalog) fn first_too_young(
         &self,
         assigned: FileId,
         modified: UnixMs,
@@ -93,9 +93,9 @@ mod tests {
     const HOUR: u64 = 3_600_000;
     const YEAR: u64 = 365 * 24;
 
-    fn first_young(ages: &mut Ages, after_hours: u64, hour: u64) -> u64 {
+    fn first_too_young(ages: &mut Ages, after_hours: u64, hour: u64) -> u64 {
         ages.assigned.insert(FileId(1), ColdAge { after_ms: after_hours * HOUR, before: ChunkId(0) });
-        ages.first_young(FileId(1), UnixMs(hour * HOUR), UnixMs(hour * HOUR)).0
+        ages.first_too_young(FileId(1), UnixMs(hour * HOUR), UnixMs(hour * HOUR)).0
     }
 
     #[test]
@@ -105,7 +105,7 @@ mod tests {
         (1..=YEAR).for_each(|hour| ages.note(UnixMs(hour * HOUR), ChunkId(hour + 1)));
         assert!(ages.notes.len() < 300, "{}", ages.notes.len());
         for after in [1, 24, 30 * 24, 300 * 24] {
-            let youngest_old = first_young(&mut ages, after, YEAR) - 1;
+            let youngest_old = first_too_young(&mut ages, after, YEAR) - 1;
             assert!((after..=after + after / 14).contains(&(YEAR - youngest_old)), "{after}: {youngest_old}");
         }
     }
@@ -116,6 +116,6 @@ mod tests {
         ages.note(UnixMs(HOUR), ChunkId(1));
         ages.note(UnixMs(YEAR * HOUR), ChunkId(9));
         ages.note(UnixMs(2 * HOUR), ChunkId(9));
-        assert_eq!([25, 26].map(|hour| first_young(&mut ages, 24, hour)), [1, 9]);
+        assert_eq!([25, 26].map(|hour| first_too_young(&mut ages, 24, hour)), [1, 9]);
     }
 }

@@ -91,8 +91,8 @@ impl Chunk {
     }
 
     /// Whether files or snapshots may refer to the chunk. False for parity and for dead shards.
-    pub fn is_living(&self) -> bool {
-        self.group.is_none_or(|(_, role)| role.is_living())
+    pub fn is_live_data(&self) -> bool {
+        self.group.is_none_or(|(_, role)| role.is_live_data())
     }
 
     /// Limits `keeping` to what this chunk allows. A shard must stay on disk, because the other shards depend
@@ -156,8 +156,8 @@ impl Chunk {
 
 // Flags at the start of a row.
 const OPEN: u64 = 1;
-const OF_UPLOAD: u64 = 2;
-const IN_PARTS: u64 = 4;
+const OWNED_BY_UPLOAD: u64 = 2;
+const PARTIALLY_REFERENCED: u64 = 4;
 const HOT: u64 = 8;
 const SCRATCH: u64 = 16;
 const COLD: u64 = 32;
@@ -179,7 +179,7 @@ impl Parts {
         let row = &mut chunks.get(&key(chunk.0))?;
         let (flags, _, owner) = (take(row)?, take(row)?, FileId(take(row)?));
         let (refs, goal) = (take(row)?, take(row)? as u8);
-        (flags & (IN_PARTS | OPEN) == IN_PARTS)
+        (flags & (PARTIALLY_REFERENCED | OPEN) == PARTIALLY_REFERENCED)
             .then(|| Some(Parts { refs, length: take(row)?, goal, owner }))?
     }
 }
@@ -252,8 +252,11 @@ impl ChunkTable {
     fn read(&self, id: ChunkId, mut row: &[u8]) -> Option<Chunk> {
         let row = &mut row;
         let (flags, version, owner) = (take(row)?, ChunkVersion(take(row)? as u32), take(row)?);
-        let owner =
-            if flags & OF_UPLOAD != 0 { Owner::Upload(UploadId(owner)) } else { Owner::File(FileId(owner)) };
+        let owner = if flags & OWNED_BY_UPLOAD != 0 {
+            Owner::Upload(UploadId(owner))
+        } else {
+            Owner::File(FileId(owner))
+        };
         let (refs, goal) = (take(row)?, take(row)? as u8);
         let state = if flags & OPEN != 0 {
             ChunkState::Open(self.open.get(&id)?.clone())
@@ -271,7 +274,16 @@ impl ChunkTable {
             COLD => StorageClass::Cold,
             _ => StorageClass::Scratch,
         };
-        Some(Chunk { state, owner, version, refs, goal, in_parts: flags & IN_PARTS != 0, class, group })
+        Some(Chunk {
+            state,
+            owner,
+            version,
+            refs,
+            goal,
+            in_parts: flags & PARTIALLY_REFERENCED != 0,
+            class,
+            group,
+        })
     }
 
     pub(super) fn put(&mut self, id: ChunkId, chunk: &Chunk) {
@@ -287,11 +299,11 @@ impl ChunkTable {
             self.dead_bytes += chunk.dead_bytes();
         }
         let (of_upload, owner) = match chunk.owner {
-            Owner::Upload(upload) => (OF_UPLOAD, upload.0),
+            Owner::Upload(upload) => (OWNED_BY_UPLOAD, upload.0),
             Owner::File(file) => (0, file.0),
         };
         let is_open = if chunk.open().is_some() { OPEN } else { 0 };
-        let in_parts = if chunk.in_parts { IN_PARTS } else { 0 };
+        let in_parts = if chunk.in_parts { PARTIALLY_REFERENCED } else { 0 };
         let class = match chunk.class {
             StorageClass::Standard => 0,
             StorageClass::Hot => HOT,
@@ -330,14 +342,14 @@ impl ChunkTable {
 
     /// Whether the chunk existed when an operator accepted this log. The abandoned, longer log may have
     /// continued to use it.
-    pub(in crate::master::catalog) fn is_of_backup(&self, chunk: ChunkId) -> bool {
+    pub(in crate::master::catalog) fn predates_accepted_backup(&self, chunk: ChunkId) -> bool {
         self.gaps.last().is_some_and(|(from, _)| chunk < *from)
     }
 
     /// Gives up ownership of a removed chunk that was incomplete in the accepted backup. This log must not
     /// delete data that the longer log stored under that id.
     pub(in crate::master::catalog) fn disown(&mut self, chunk: ChunkId) {
-        if self.is_of_backup(chunk) && self.has_allocated(chunk) && self.chunk(chunk).is_none() {
+        if self.predates_accepted_backup(chunk) && self.has_allocated(chunk) && self.chunk(chunk).is_none() {
             let place = self.gaps.partition_point(|(from, _)| *from <= chunk);
             self.gaps.insert(place, (chunk, ChunkId(chunk.0 + 1)));
         }
@@ -374,7 +386,7 @@ impl ChunkTable {
         in_parts: bool,
     ) -> ChunkId {
         let id = self.allocate_ids(1);
-        let (class, group) = (class.while_young(), None);
+        let (class, group) = (class.before_encoding(), None);
         let open = Arc::new(open);
         self.open.insert(id, open.clone());
         let state = ChunkState::Open(open);
@@ -397,7 +409,7 @@ impl ChunkTable {
         if group.is_none() {
             self.groups.bytes.count(&chunk, u64::saturating_sub);
         }
-        match chunk.is_living() {
+        match chunk.is_live_data() {
             true => self.put(id, &Chunk { group, ..chunk }),
             false => drop(self.chunks.remove(&key(id.0))),
         }
@@ -409,8 +421,8 @@ impl ChunkTable {
     }
 
     /// Sets a chunk's class and replication target. Returns whether they changed.
-    pub(in crate::master::catalog) fn set_goal(&mut self, id: ChunkId, to: Keeping) -> bool {
-        let Some(mut chunk) = self.chunk(id).filter(Chunk::is_living) else { return false };
+    pub(in crate::master::catalog) fn set_class_and_target(&mut self, id: ChunkId, to: Keeping) -> bool {
+        let Some(mut chunk) = self.chunk(id).filter(Chunk::is_live_data) else { return false };
         let to = chunk.may_be(to);
         if chunk.keeping() == to {
             return false;
@@ -471,13 +483,13 @@ impl ChunkTable {
     /// partially referenced.
     pub(in crate::master::catalog) fn share(&mut self, id: ChunkId, file: FileId, length: u32) {
         if let Some(mut chunk) = self.chunk(id) {
-            let was_kept = self.clear_snapshot_only(id, &chunk);
+            let was_snapshot_only = self.clear_snapshot_only(id, &chunk);
             if chunk.in_parts {
                 chunk.refs += u64::from(length);
                 return self.put(id, &chunk);
             }
             chunk.refs += 1;
-            if was_kept {
+            if was_snapshot_only {
                 chunk.owner = Owner::File(file);
                 return self.put(id, &chunk);
             }
@@ -566,12 +578,12 @@ impl ChunkTable {
     /// Clears a chunk's snapshot-only state, because it is referenced again or about to be freed. Returns
     /// whether it was snapshot-only.
     fn clear_snapshot_only(&mut self, id: ChunkId, chunk: &Chunk) -> bool {
-        let was_kept = self.kept.chunks.remove(&id).is_some();
-        if was_kept {
+        let was_snapshot_only = self.kept.chunks.remove(&id).is_some();
+        if was_snapshot_only {
             self.kept.bytes = self.kept.bytes.saturating_sub(chunk.bytes());
             self.kept.in_parts = self.kept.in_parts.saturating_sub(chunk.dead_bytes());
         }
-        was_kept
+        was_snapshot_only
     }
 
     /// Frees a snapshot-only chunk that no snapshot needs, provided that it has been unreferenced since

@@ -15,7 +15,7 @@ use crate::message::{Edit, Edited, Piece};
 
 impl Catalog {
     /// Applies [`Edit::Move`], provided that the file still has that extent at that offset.
-    pub(in crate::master::catalog) fn move_part(
+    pub(in crate::master::catalog) fn apply_extent_move(
         &mut self,
         plan: &EditFiles<'_>,
         edit: &Edit,
@@ -57,7 +57,7 @@ impl Catalog {
         }
         self.chunks.make_partially_referenced(old.chunk);
         self.chunks.share(new.chunk, *id, new.length);
-        self.raise_goals(*id, &[new], events);
+        self.raise_targets(*id, &[new], events);
         match keep {
             true => moved.push(old),
             false => self.release(Vec::from([(old.chunk, Owner::File(*id), old.length)]), false, events),

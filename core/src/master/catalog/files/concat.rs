@@ -49,7 +49,7 @@ impl Catalog {
         for source in sources {
             let path = Path::parse(source)?;
             let (names, id, node, snapshot) = self.found(identity, &path)?;
-            let file = node.bytes_at(|| path.text().into())?;
+            let file = node.regular_file(|| path.text().into())?;
             names.require(identity, &node, READ, path.text())?;
             let first = options.get_or_insert(file.options);
             if first.replication != file.options.replication && !self.has_classes() {
@@ -111,7 +111,7 @@ impl Catalog {
         if let Some(replaced) = &plan.replaced {
             self.inherit_class(replaced.node, id);
         }
-        self.raise_goals(id, &shared, events);
+        self.raise_targets(id, &shared, events);
         let node = self.namespace.node(id).expect("the file was just created");
         MasterReply::Status(self.namespace.status(id, &node, &plan.path))
     }

@@ -100,11 +100,11 @@ impl Catalog {
         let is_costly = || parts.iter().any(|part| !self.is_after_snapshots(part.chunk)) || repeats(parts);
         // The new chunk would stay replicated until there are others of similar length for a stripe.
         let is_encoded = || parts.iter().any(|part| self.chunk(part.chunk).is_some_and(|it| it.is_encoded()));
-        let is_worth_it = average <= small
+        let is_worthwhile = average <= small
             && (parts.len() == MAX_EDITS || rests && (average <= TINY || !is_costly()) && !is_encoded())
             && self.namespace.top_of(place.file) == Some(ROOT)
             && self.chunk(first.chunk)?.class != StorageClass::Scratch;
-        if !is_worth_it {
+        if !is_worthwhile {
             return None;
         }
         reached!("catalog.scattered");

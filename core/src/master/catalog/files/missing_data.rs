@@ -17,7 +17,7 @@ impl Catalog {
     /// Returns up to `limit` files with missing data, in id order from `first`, each with its first affected
     /// chunk. Also returns the id at which to continue, if there may be more. `is_there` reports whether any
     /// replica of a chunk exists.
-    pub fn cut_files(
+    pub fn files_with_missing_data(
         &self,
         first: FileId,
         limit: usize,

@@ -213,7 +213,7 @@ impl Catalog {
                 Edit::Move { file, .. } if file.of_present() != *file => {
                     self.plan_snapshot_move(plan, edit, &mut past, &mut moved)
                 }
-                Edit::Move { .. } => self.move_part(plan, edit, &mut moved, events),
+                Edit::Move { .. } => self.apply_extent_move(plan, edit, &mut moved, events),
                 Edit::Stamp { file, modified } => {
                     let modified = if modified.0.abs_diff(at.0) <= SKEW_MS { *modified } else { at };
                     self.set_written(plan.identity, *file, modified, changed.get(file).copied())
@@ -428,7 +428,7 @@ impl Catalog {
         for extent in &new {
             self.chunks.share(extent.chunk, id, extent.length);
         }
-        self.raise_goals(id, &new, events);
+        self.raise_targets(id, &new, events);
         let gone = gone.into_iter().map(|extent| (extent.chunk, Owner::File(id), extent.length));
         self.release(gone.collect(), false, events);
         Ok(Edited::Done { offset: from, length: now.0, content: now.1 })
@@ -444,7 +444,7 @@ impl Catalog {
         changed: Option<UnixMs>,
     ) -> Result<Edited, MasterError> {
         let node = self.changeable(identity, id)?;
-        let file = node.bytes_at(|| id.to_string())?;
+        let file = node.regular_file(|| id.to_string())?;
         let done =
             Edited::Done { offset: file.length, length: file.length, content: file.content.unwrap_or(id) };
         let changed = changed.filter(|changed| *changed > modified);

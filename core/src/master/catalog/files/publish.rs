@@ -5,7 +5,7 @@
 use alloc::boxed::Box;
 use alloc::format;
 
-use crate::config::MAX_NOTES_BYTES;
+use crate::config::MAX_OBJECT_METADATA_BYTES;
 use crate::error::MasterError;
 use crate::id::FileId;
 use crate::master::catalog::Catalog;
@@ -51,9 +51,9 @@ impl Catalog {
         notes: &'a str,
         undelete_ms: u64,
     ) -> Result<Plan<'a>, MasterError> {
-        if notes.len() > MAX_NOTES_BYTES {
+        if notes.len() > MAX_OBJECT_METADATA_BYTES {
             return Err(MasterError::InvalidArgument(format!(
-                "{} bytes of object metadata; at most {MAX_NOTES_BYTES} are allowed per file",
+                "{} bytes of object metadata; at most {MAX_OBJECT_METADATA_BYTES} are allowed per file",
                 notes.len()
             )));
         }

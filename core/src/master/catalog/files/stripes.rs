@@ -43,7 +43,7 @@ impl ShardRole {
         [ShardRole::Data, ShardRole::Leaving, ShardRole::Dead, ShardRole::Parity];
 
     /// Whether files or snapshots may refer to a chunk in this role.
-    pub fn is_living(self) -> bool {
+    pub fn is_live_data(self) -> bool {
         matches!(self, ShardRole::Data | ShardRole::Leaving)
     }
 }
@@ -225,7 +225,7 @@ impl Catalog {
 
     /// Returns a sealed chunk that files or snapshots may refer to.
     fn living(&self, id: ChunkId) -> Result<Chunk, MasterError> {
-        let is_it = |chunk: &Chunk| chunk.open().is_none() && chunk.is_living();
+        let is_it = |chunk: &Chunk| chunk.open().is_none() && chunk.is_live_data();
         self.chunk(id).filter(is_it).ok_or_else(|| changed(id))
     }
 
@@ -299,7 +299,7 @@ impl Catalog {
         }
         self.chunks.groups.rows.insert(&key(name.0), &group.row());
         *self.chunks.groups.codes.entry(group.code()).or_default() += 1;
-        events.push(Event::GoalsSet(group.members(name).collect()));
+        events.push(Event::TargetsChanged(group.members(name).collect()));
     }
 
     pub(in crate::master::catalog) fn prepare_end_stripe<'a>(
@@ -333,7 +333,7 @@ impl Catalog {
         groups.codes.entry(group.code()).and_modify(|count| *count -= 1);
         groups.codes.retain(|_, count| *count > 0);
         events.extend([
-            Event::GoalsSet(living),
+            Event::TargetsChanged(living),
             Event::ChunksRemoved { chunks, at_once },
             Event::StripeEnded(name),
         ]);
@@ -357,7 +357,7 @@ impl Catalog {
         let Some(mut group) = self.group(name) else { return };
         group.data.retain(|chunk| self.living(*chunk).is_ok());
         group.data.iter().for_each(|chunk| self.chunks.set_stripe(*chunk, Some((name, ShardRole::Leaving))));
-        events.push(Event::GoalsSet(group.data));
+        events.push(Event::TargetsChanged(group.data));
     }
 
     /// Handles chunks that have lost their last reference. A shard stays as long as its stripe has a live
@@ -372,7 +372,7 @@ impl Catalog {
         let names: BTreeSet<ChunkId> = chunks.iter().filter_map(name).collect();
         let dead: Vec<ChunkId> = chunks.extract_if(.., |chunk| name(chunk).is_some()).collect();
         events.extend((!chunks.is_empty()).then_some(Event::ChunksRemoved { chunks, at_once }));
-        events.extend((!dead.is_empty()).then_some(Event::GoalsSet(dead)));
+        events.extend((!dead.is_empty()).then_some(Event::TargetsChanged(dead)));
         for name in names {
             let Some(mut group) = self.group(name) else { continue };
             if group.data.iter().any(|chunk| self.living(*chunk).is_ok()) {

@@ -168,9 +168,9 @@ impl Catalog {
         let node = self.namespace.node(file).filter(|_| !self.is_discarded(file)).ok_or_else(missing)?;
         let options = self.writable_file(identity, file, &node)?.options;
         let tail = self.tails.files.get(&file).copied().unwrap_or_default();
-        let is_shut_out =
+        let is_locked_out =
             if term == ExclusiveWriter::NONE { tail.is_taken } else { !tail.is_taken || tail.term != term };
-        if is_shut_out {
+        if is_locked_out {
             return Err(MasterError::Taken { path: self.name_for(identity, file), term: tail.term.0 });
         }
         Ok(options)
@@ -182,8 +182,8 @@ impl Catalog {
         file: FileId,
         node: &'a Node,
     ) -> Result<&'a File, MasterError> {
-        let found = node.bytes_at(|| self.name_for(identity, file))?;
-        self.require_of(identity, (file, node), WRITE)?;
+        let found = node.regular_file(|| self.name_for(identity, file))?;
+        self.require_access_by_id(identity, (file, node), WRITE)?;
         Ok(found)
     }
 
@@ -235,7 +235,7 @@ impl Catalog {
             Ok(to) => Ok(Plan::CreateFile(CreateFile { identity, to, path, mode, options })),
             Err(MasterError::AlreadyExists(_)) => {
                 let (id, node) = self.namespace.find(identity, &parsed)?;
-                node.bytes_at(|| path.into())?;
+                node.regular_file(|| path.into())?;
                 let status = self.status_for(identity, id, &node, path);
                 Ok(Plan::Answered(MasterReply::Status(status)))
             }
@@ -400,7 +400,7 @@ impl Catalog {
         path: &str,
     ) -> crate::message::FileStatus {
         let mut status = self.namespace.status(id, node, path);
-        status.grows_if(self.tails.chunk(id).is_some());
+        status.mark_growing_if(self.tails.chunk(id).is_some());
         status
     }
 }

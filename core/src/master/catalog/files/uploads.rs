@@ -133,7 +133,7 @@ impl Catalog {
             if !replace {
                 return Err(MasterError::AlreadyExists(path.text().into()));
             }
-            self.namespace.require_unsticky(identity, existing, path.text())?;
+            self.namespace.check_sticky_bit(identity, existing, path.text())?;
         }
         self.namespace.require_writable(identity, &place, path)?;
         Ok(place)
@@ -194,7 +194,7 @@ impl Catalog {
                 open.capacity
             )));
         }
-        self.check_members(open)
+        self.check_grant_not_draining(open)
     }
 
     /// Returns the response for a chunk that was already granted: its grant, or its final length.
@@ -210,7 +210,7 @@ impl Catalog {
         goal: u8,
         events: &mut Vec<Event>,
     ) -> MasterReply {
-        let keeping = self.upload(upload).and_then(|upload| self.keeping_at(&upload.path));
+        let keeping = self.upload(upload).and_then(|upload| self.class_for_new_file(&upload.path));
         let class = keeping.map_or(StorageClass::Standard, |keeping| keeping.class);
         let goal = Keeping { class, replicas: goal };
         let chunk = self.chunks.grant(open, goal, Owner::Upload(upload), false);

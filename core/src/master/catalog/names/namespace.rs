@@ -277,7 +277,7 @@ impl Namespace {
     }
 
     /// Whether `name` is at or below `top`, and `identity` may search every directory from `top` down to it.
-    pub(in crate::master::catalog) fn leads_up(
+    pub(in crate::master::catalog) fn is_searchable_from(
         &self,
         identity: &Identity,
         name: FileId,
@@ -297,13 +297,13 @@ impl Namespace {
 
     /// Whether a node is `directory` or lies below it, under any of its names.
     pub(in crate::master::catalog) fn is_below(&self, id: FileId, directory: FileId) -> bool {
-        let leads_up = |mut at: FileId| {
+        let is_searchable_from = |mut at: FileId| {
             while at != directory && at != NOWHERE {
                 at = self.node(at).map_or(NOWHERE, |node| node.parent);
             }
             at == directory
         };
-        leads_up(id) || self.names_of(id).any(leads_up)
+        is_searchable_from(id) || self.names_of(id).any(is_searchable_from)
     }
 
     /// Resolves a hard link to its file. Any other id is returned unchanged.
@@ -383,7 +383,7 @@ impl Namespace {
 
     /// Applies the sticky bit to the removal of the entry `id`: if the bit is set, only the owner of the
     /// entry or of the directory may remove it. The caller has already checked write permission.
-    pub(in crate::master::catalog) fn require_unsticky(
+    pub(in crate::master::catalog) fn check_sticky_bit(
         &self,
         identity: &Identity,
         id: FileId,
@@ -418,7 +418,7 @@ impl Namespace {
             path.truncate(above);
             path.extend(["/", &*node.name]);
             let name = &path[..told.min(path.len())];
-            self.require_unsticky(identity, id, name)?;
+            self.check_sticky_bit(identity, id, name)?;
             let Some(directory) = node.directory().filter(|d| d.entries > 0) else { continue };
             self.require(identity, &node, WRITE | EXECUTE, name)?;
             // A directory with only files needs no further checks, unless it is sticky.

@@ -63,7 +63,7 @@ const ASYNC: u64 = 2;
 /// The file has one extent, which starts at the beginning of its chunk.
 const ONE_CHUNK: u64 = 4;
 /// The file has one extent, which starts at an offset in its chunk.
-const ONE_PART: u64 = 8;
+const ONE_EXTENT_AT_OFFSET: u64 = 8;
 /// The file has a content id, or its checksum is unknown.
 const CHANGED: u64 = 16;
 /// The node is a special file without data.
@@ -71,7 +71,7 @@ const SPECIAL: u64 = 32;
 /// The node is a hard link.
 const NAME: u64 = 64;
 /// The node has a separate change time.
-const TOUCHED: u64 = 128;
+const HAS_CHANGE_TIME: u64 = 128;
 
 impl Node {
     pub(in crate::master::catalog) fn directory(&self) -> Option<&Directory> {
@@ -89,7 +89,7 @@ impl Node {
     }
 
     /// Returns the contents of a regular file, or an error that names `path` for any other node.
-    pub(in crate::master::catalog) fn bytes_at(
+    pub(in crate::master::catalog) fn regular_file(
         &self,
         path: impl FnOnce() -> String,
     ) -> Result<&File, MasterError> {
@@ -109,7 +109,7 @@ impl Node {
     }
 
     /// Returns the path that this node points to, if it is a symbolic link located at `path`.
-    pub(in crate::master::catalog) fn leads_to(&self, path: &str) -> Option<String> {
+    pub(in crate::master::catalog) fn symlink_target(&self, path: &str) -> Option<String> {
         let Kind::Special(FileKind::Link, link) = &self.kind else { return None };
         target_of(path, link)
     }
@@ -145,14 +145,14 @@ impl Node {
                 let is_async = if file.options.durability == Durability::Async { ASYNC } else { 0 };
                 let extents = match file.only {
                     Some((_, 0)) => ONE_CHUNK,
-                    Some(_) => ONE_PART,
+                    Some(_) => ONE_EXTENT_AT_OFFSET,
                     None => 0,
                 };
                 let is_changed = file.content.is_some() || file.is_crc_unknown;
                 is_async | extents | if is_changed { CHANGED } else { 0 }
             }
         };
-        let flags = flags | if self.changed.is_some() { TOUCHED } else { 0 };
+        let flags = flags | if self.changed.is_some() { HAS_CHANGE_TIME } else { 0 };
         let (owner, group) = (u64::from(self.owner.0), u64::from(self.group.0));
         let common = [flags, self.parent.0, self.modified.0, owner, group, self.mode.into()];
         put_each(&mut row, common);
@@ -195,7 +195,7 @@ impl Node {
         let (parent, modified) = (FileId(take(row)?), UnixMs(take(row)?));
         let (owner, group) = (NameId(take(row)? as u32), NameId(take(row)? as u32));
         let mode = take(row)? as u16;
-        let changed = if flags & TOUCHED != 0 { Some(UnixMs(take(row)?)) } else { None };
+        let changed = if flags & HAS_CHANGE_TIME != 0 { Some(UnixMs(take(row)?)) } else { None };
         let kind = if flags & DIRECTORY != 0 {
             let entries = take(row)?;
             let below = Weight { files: take(row)?, directories: take(row)?, bytes: take(row)? };
@@ -217,8 +217,8 @@ impl Node {
             let (replication, quorum, chunk_bytes) = (*replication, *quorum, size_of_code(take(row)?));
             let options = StorageOptions { replication, quorum, chunk_bytes, durability };
             let last = take(row)?;
-            let offset = if flags & ONE_PART != 0 { take(row)? as u32 } else { 0 };
-            let only = (flags & (ONE_CHUNK | ONE_PART) != 0).then_some((ChunkId(last), offset));
+            let offset = if flags & ONE_EXTENT_AT_OFFSET != 0 { take(row)? as u32 } else { 0 };
+            let only = (flags & (ONE_CHUNK | ONE_EXTENT_AT_OFFSET) != 0).then_some((ChunkId(last), offset));
             let extents = if only.is_some() { 1 } else { last as u32 };
             let (mut content, mut is_crc_unknown) = (None, false);
             if flags & CHANGED != 0 {

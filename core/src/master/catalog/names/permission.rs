@@ -31,7 +31,7 @@ pub(in crate::master::catalog) fn is_root(identity: &Identity) -> bool {
 }
 
 /// Returns the group of the nodes that `identity` creates: its first group, or else one named after the user.
-pub(in crate::master::catalog) fn first_group(identity: &Identity) -> &str {
+pub(in crate::master::catalog) fn primary_group(identity: &Identity) -> &str {
     identity.groups.first().unwrap_or(&identity.user)
 }
 

@@ -109,7 +109,7 @@ impl Catalog {
     }
 
     /// Checks that `identity` has the permission bits `needs` on a file that it named by id.
-    pub(in crate::master::catalog) fn require_of(
+    pub(in crate::master::catalog) fn require_access_by_id(
         &self,
         identity: &Identity,
         (id, node): (FileId, &Node),

@@ -96,8 +96,8 @@ impl Catalog {
         let node = names.node(found).ok_or_else(missing)?;
         let mut of_file = names.names_of(found).peekable();
         let is_open = match of_file.peek() {
-            None => names.leads_up(identity, found, snapshot.directory),
-            Some(_) => of_file.any(|name| names.leads_up(identity, name, snapshot.directory)),
+            None => names.is_searchable_from(identity, found, snapshot.directory),
+            Some(_) => of_file.any(|name| names.is_searchable_from(identity, name, snapshot.directory)),
         };
         if is_open { Ok(Some((names, found, node, number))) } else { Err(missing()) }
     }

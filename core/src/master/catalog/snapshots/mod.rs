@@ -6,13 +6,13 @@
 
 mod compare;
 mod diff;
+mod extent_scan;
 mod finder;
 mod gc;
 mod generations;
 mod holders;
-pub(super) mod moves;
 pub(super) mod lookup;
-mod extent_scan;
+pub(super) mod moves;
 mod restore;
 mod schedule;
 mod temporary;
@@ -332,7 +332,7 @@ impl Catalog {
 
     /// Returns the number of a snapshot of a directory that `identity` owns.
     fn own_snapshot(&self, identity: &Identity, path: &str, name: &str) -> Result<u16, MasterError> {
-        let (id, _) = self.find_own(identity, path)?;
+        let (id, _) = self.find_owned(identity, path)?;
         self.snapshots.named(id, name).ok_or_else(|| MasterError::NotFound(format!("{path}/{NAME}/{name}")))
     }
 
@@ -374,7 +374,7 @@ impl Catalog {
     ) -> Result<Plan<'a>, MasterError> {
         let parsed = Path::parse(path)?;
         let (id, node) = self.removable(identity, &parsed)?;
-        let discard = self.discard_of(identity, (id, &node), &parsed, recursive, undelete_ms)?;
+        let discard = self.plan_discard(identity, (id, &node), &parsed, recursive, undelete_ms)?;
         let below = self.snapshots.all.iter().filter(|(_, snapshot)| self.is_below(snapshot.directory, id));
         let own = |(number, Snapshot { directory, .. }): (&u16, &Snapshot)| match self
             .namespace
@@ -485,7 +485,7 @@ impl Catalog {
     }
 
     /// Returns a value that changes whenever a partially referenced chunk is updated.
-    pub(in crate::master) fn parts_state(&self) -> u64 {
+    pub(in crate::master) fn partial_chunks_version(&self) -> u64 {
         self.chunks.kept.changes
     }
 

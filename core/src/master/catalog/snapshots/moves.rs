@@ -77,9 +77,9 @@ impl Catalog {
             if let (Edit::Move { file, chunk, piece, .. }, Edited::Done { .. }) = (edit, done)
                 && file.of_present() != *file
                 && let (Some(old), Ok(new)) = (self.chunk(*chunk), self.extent_of(pack, piece))
-                && self.raise_goal(new.chunk, old.keeping())
+                && self.raise_target(new.chunk, old.keeping())
             {
-                events.push(Event::GoalsSet(Vec::from([new.chunk])));
+                events.push(Event::TargetsChanged(Vec::from([new.chunk])));
             }
         }
     }

@@ -250,7 +250,7 @@ impl Catalog {
                     continue;
                 }
             }
-            let id = self.make_like(&then, &old, &place, events);
+            let id = self.recreate_node(&then, &old, &place, events);
             if old.is_directory() {
                 resets.push((like, id));
                 let first = makes.len();
@@ -280,7 +280,7 @@ impl Catalog {
 
     /// Recreates one node of the snapshot. This changes the modification time of its directory, which the
     /// caller must restore.
-    fn make_like(
+    fn recreate_node(
         &mut self,
         then: &Namespace,
         old: &Seen<'_>,
@@ -312,7 +312,7 @@ impl Catalog {
         let deleted = Some(old.id).filter(|old| self.is_discarded(*old));
         replaced.into_iter().chain(deleted).for_each(|from| self.inherit_class(from, id));
         self.classes.inherit_stored(old.id, id);
-        self.raise_goals(id, &extents, events);
+        self.raise_targets(id, &extents, events);
         id
     }
 

@@ -128,7 +128,7 @@ fn file_is_readable_by_id_after_a_move_or_delete() {
     fixture.put("ann", "/d/f", 10_000, false);
     let file = fixture.catalog.stat(&caller("ann"), "/d/f").unwrap().id;
     let find = |fixture: &Fixture, user: &str| {
-        let plan = fixture.catalog.plan_of(&caller(user), file, 5_000, 1, 10);
+        let plan = fixture.catalog.plan_by_content_id(&caller(user), file, 5_000, 1, 10);
         plan.map(|plan| (plan.file, plan.extents.len())).map_err(|error| error.to_string())
     };
     assert_eq!(find(&fixture, "ann"), Ok((file, 1)));
@@ -145,7 +145,7 @@ fn file_is_readable_by_id_after_a_move_or_delete() {
     assert!(find(&fixture, "eve").unwrap_err().contains("search permission"));
     fixture.empty_trash();
     assert!(find(&fixture, "ann").unwrap_err().contains("no such file"));
-    assert!(fixture.catalog.plan_of(&caller("root"), FileId(1), 0, 1, 1).is_err());
+    assert!(fixture.catalog.plan_by_content_id(&caller("root"), FileId(1), 0, 1, 1).is_err());
 }
 
 #[derive(Clone, Debug)]

@@ -129,7 +129,7 @@ fn overwrite_splices_in_pack_data_and_keeps_its_chunk_alive() {
     assert_eq!((bytes[4_149], bytes[4_150], bytes[4_196]), ((packed, 149), (chunks[1], 54), (packed, 200)));
     fixture.check_parts();
     // A reader that holds the old content id gets an error.
-    let plan = |fixture: &Fixture, id| fixture.catalog.plan_of(&caller("ann"), id, 0, 10_000, 100);
+    let plan = |fixture: &Fixture, id| fixture.catalog.plan_by_content_id(&caller("ann"), id, 0, 10_000, 100);
     assert!(plan(&fixture, file).is_err());
     assert_eq!(plan(&fixture, content).unwrap().extents.len(), 4);
     fixture.ok(Change::EndPack { identity: caller("ann"), pack });

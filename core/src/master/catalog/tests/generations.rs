@@ -40,7 +40,7 @@ fn assert_only_new_ids_resolve(fixture: &Fixture, old: [FileId; 2], new: [FileId
             catalog.list(&ann, &numbered(directory), None, 10).is_ok(),
             catalog.stat(&ann, &format!("{}/f", numbered(directory))).is_ok(),
             catalog.stat_file(&ann, file).is_ok(),
-            catalog.plan_of(&ann, file, 0, 100, 10).is_ok_and(|plan| plan.file == file),
+            catalog.plan_by_content_id(&ann, file, 0, 100, 10).is_ok_and(|plan| plan.file == file),
             catalog.xattrs(&ann, file).is_ok(),
         ]
     };

@@ -59,7 +59,7 @@ fn unlinked_file_stays_usable_and_cannot_be_restored() {
     // The file was created read-only, but its owner can still write to it.
     assert!(matches!(fixture.edit("ann", pack, vec![zeros(file)])[..], [Edited::Done { length: 9, .. }]));
     assert_eq!(fixture.catalog.stat_file(&caller("ann"), file).unwrap().length, 9);
-    assert_eq!(fixture.catalog.plan_of(&caller("ann"), file, 0, 9, 9).unwrap().extents.len(), 1);
+    assert_eq!(fixture.catalog.plan_by_content_id(&caller("ann"), file, 0, 9, 9).unwrap().extents.len(), 1);
     let (others, _) = fixture.open_pack("bob");
     assert!(matches!(fixture.edit("bob", others, vec![zeros(file)])[..], [Edited::Refused(_)]));
     fixture.ok(set_attributes("ann", file, Some(0o600), Some(UnixMs(7))));

@@ -35,7 +35,7 @@ fn publish_sets_path_and_metadata_atomically_if_its_condition_holds() {
     assert!(status(publish("bob", "/f", "/f", Replaces::Anything, "bob's")).is_err());
     let noted = status(publish("ann", "/f", "/f", Replaces::Anything, "three")).unwrap();
     assert_eq!((noted.id, &*noted.notes), (second, "three"));
-    let long = "x".repeat(crate::config::MAX_NOTES_BYTES + 1);
+    let long = "x".repeat(crate::config::MAX_OBJECT_METADATA_BYTES + 1);
     assert!(status(publish("ann", "/f", "/f", Replaces::Anything, &long)).is_err());
 
     // The metadata moves with the file, appears in listings, and is freed with the file.

@@ -95,7 +95,10 @@ fn records_of_level_6_keep_their_meaning_and_raising_the_level_restores_the_repl
     let mut users = Users::at_level(levels::JOINED);
     users.fixture.ok(chmod("ann", "/ann/f", 0o600));
     let link = users.link("bob", "/bob/link");
-    assert!(users.fixture.catalog.check_of_mount(&link).is_err(), "a new leader does not log such a link");
+    assert!(
+        users.fixture.catalog.check_mount_change(&link).is_err(),
+        "a new leader does not log such a link"
+    );
     assert_eq!(users.after(link), standard(1));
     assert_eq!(users.after(Change::Raise { level: levels::SAFETY, clients: 10 }), standard(3));
 

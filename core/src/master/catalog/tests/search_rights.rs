@@ -14,7 +14,7 @@ fn open_to_all(fixture: &mut Fixture, path: &str) -> FileId {
 fn by_number(fixture: &Fixture, user: &str, file: FileId) -> Vec<Result<(), MasterError>> {
     let identity = caller(user);
     vec![
-        fixture.catalog.plan_of(&identity, file, 0, 1, 1).map(drop),
+        fixture.catalog.plan_by_content_id(&identity, file, 0, 1, 1).map(drop),
         fixture.catalog.appendable(&identity, file, ExclusiveWriter::NONE).map(drop),
         fixture.catalog.may_seal(&identity, file),
         fixture.catalog.check(&grant_tail(user, file)),
@@ -48,7 +48,8 @@ fn access_by_id_needs_search_permission_on_the_path() {
 fn deleted_ancestor_still_restricts_access_to_a_deleted_file() {
     let mut fixture = Fixture::with_directories(&["/private", "/private/below"]);
     let file = open_to_all(&mut fixture, "/private/below/f");
-    let read = |fixture: &Fixture, user| fixture.catalog.plan_of(&caller(user), file, 0, 1, 1).map(drop);
+    let read =
+        |fixture: &Fixture, user| fixture.catalog.plan_by_content_id(&caller(user), file, 0, 1, 1).map(drop);
     fixture.ok(delete("ann", "/private/below/f", false));
     assert_eq!(read(&fixture, "eve"), Ok(()), "an open file stays readable after deletion");
     fixture.ok(chmod("ann", "/private", 0o700));

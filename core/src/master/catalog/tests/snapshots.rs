@@ -32,7 +32,7 @@ impl Fixture {
         assert_eq!(parts.iter().map(|(.., length)| length).sum::<u64>(), plan.length, "{path}");
         assert_eq!(
             self.catalog
-                .plan_of(&caller("ann"), plan.file, 0, u64::MAX, 1_000)
+                .plan_by_content_id(&caller("ann"), plan.file, 0, u64::MAX, 1_000)
                 .map(|plan| plan.extents.len()),
             Ok(parts.len())
         );
@@ -67,7 +67,7 @@ fn snapshots_are_read_only_and_keep_their_permissions() {
     assert_eq!(fixture.catalog.space().snapshots, 15_000);
     fixture.ok(chmod("ann", "/d", 0o700));
     assert!(fixture.seen("eve", "/d/.snapshot/now").unwrap_err().contains("permission"));
-    assert!(fixture.catalog.plan_of(&caller("eve"), was.id, 0, 1, 1).is_err());
+    assert!(fixture.catalog.plan_by_content_id(&caller("eve"), was.id, 0, 1, 1).is_err());
 
     // A snapshot is read-only, and cannot be deleted by accident.
     assert!(fixture.refused(mkdir("ann", "/d/.snapshot")).contains("nobody changes"));

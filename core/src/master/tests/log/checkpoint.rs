@@ -36,7 +36,7 @@ fn a_start_reads_the_checkpoint_and_the_end_of_the_log() {
     for (request, path) in (last + 1 - names.len() as u64..).zip(&names) {
         assert!(rig.exists(path));
         // A retried request gets its original response.
-        rig.ask_as(request, mkdir(path));
+        rig.request_as(request, mkdir(path));
         assert_eq!(rig.answer(request), Some(Ok(MasterReply::Done)));
     }
 }

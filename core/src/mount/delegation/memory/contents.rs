@@ -128,10 +128,10 @@ impl Memory {
             changed: at,
             ..old.clone()
         };
-        let is_group_like_others = (old.mode >> 3 ^ old.mode) & 7 == 0;
+        let group_bits_equal_other_bits = (old.mode >> 3 ^ old.mode) & 7 == 0;
         let takes = old.mode & !new.mode != 0
             || old.owner != new.owner && old.owner != "root"
-            || old.group != new.group && !is_group_like_others;
+            || old.group != new.group && !group_bits_equal_other_bits;
         let response = told(MasterReply::Status(FileStatus { path: file.to_string(), ..new.clone() }));
         self.nodes.get_mut(&file)?.status = new;
         let change =

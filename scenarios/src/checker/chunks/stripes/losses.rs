@@ -140,7 +140,7 @@ async fn lose(cluster: &Cluster, activity: Activity, files: &[u32], rng: &mut Rn
     rng.shuffle(&mut servers);
     let is_three = activity == Activity::Nothing && servers.len() >= 10 && survives(cluster, &servers[..3]);
     servers.truncate(if is_three { 3 } else { 2 });
-    cluster.note_injection();
+    cluster.record_injection();
     world.note(format_args!("{servers:?} are lost permanently during {activity:?}"));
     for server in &servers {
         match rng.chance(1, 2) {

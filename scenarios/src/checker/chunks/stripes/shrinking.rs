@@ -32,7 +32,7 @@ pub async fn check(cluster: &Cluster, plan: &Plan, violations: &Violations) {
     let files = losses::store(cluster).await;
     losses::set_class(cluster, StorageClass::Cold);
     convergence::check(cluster, violations).await;
-    cluster.note_injection();
+    cluster.record_injection();
     let mut shrinking =
         Shrinking { cluster, racks: racks_of_servers(cluster), rng: Rng::stream(plan.seed, "shrinking") };
     for _ in 0..CHANGES {

@@ -29,7 +29,7 @@ pub(super) struct Protected {
 }
 
 pub(super) fn stripes(catalog: &Catalog) -> BTreeMap<ChunkId, Protected> {
-    let holds_data = |id: ChunkId| (id, catalog.chunk(id).is_some_and(|chunk| chunk.is_living()));
+    let holds_data = |id: ChunkId| (id, catalog.chunk(id).is_some_and(|chunk| chunk.is_live_data()));
     let stripes = all(catalog).into_iter();
     stripes
         .map(|(name, stripe)| {

@@ -114,7 +114,7 @@ impl User<'_> {
 
     fn put(&mut self, path: &str, chunks: u64) -> (Content, Operation) {
         let length = 8 + self.rng.below(self.storage.chunk_bytes.max(1) * chunks) as u32;
-        while !crate::workload::perform::keeps_moved(self.next) {
+        while !crate::workload::perform::retains_compacted_chunks(self.next) {
             self.next += 1;
         }
         let content = Content { number: self.number(1), length };

@@ -226,7 +226,7 @@ impl Memory {
         if recovered && machine.duplicate_replicas() > 0 {
             server.moving = Some((MOVES, Cue::Recovered));
         }
-        server.look_at_seal(machine);
+        server.examine_seal_order(machine);
         let moving = server.is_moving();
         let flushed = std::mem::replace(&mut server.flushed, machine.flushed());
         let returning = machine.failed_volumes().next().is_some();
@@ -336,7 +336,7 @@ impl Server {
 
     /// Examines a seal order in the current input. If it truncates the replica, the following disk operations
     /// need an order that two crashes would test.
-    fn look_at_seal(&mut self, machine: &Chunkserver) {
+    fn examine_seal_order(&mut self, machine: &Chunkserver) {
         if let Some((chunk, length)) = self.sealing.take()
             && let Some(replica) = machine.replica(chunk)
             && (replica.promised > length || length == 0)

@@ -14,11 +14,11 @@ use crate::cluster::{Cluster, SIDECAR, chunk_of, chunk_path};
 
 /// Maximum number of disk operations before the second crash: roughly the length of a recovery, or of what
 /// follows its first change of a name.
-const AGAIN_WITHIN: u64 = 200;
-const AGAIN_AFTER_CHANGE: u64 = 12;
+const MAX_OPS_BEFORE_SECOND_CRASH: u64 = 200;
+const SECOND_CRASH_OPS_AFTER_CHANGE: u64 = 12;
 
 /// Draws the second crash. Half of the time the recovering process also cannot read one of a chunk's files.
-pub(super) fn draw_again(
+pub(super) fn draw_second_crash(
     machine: &Chunkserver,
     after_power: bool,
     of_interest: Option<ChunkId>,
@@ -27,7 +27,7 @@ pub(super) fn draw_again(
     // Favor a power loss, because two process crashes lose the least.
     let power = rng.chance(if after_power { 2 } else { 3 }, 4);
     let changing = rng.chance(1, 2);
-    let after = rng.below(if changing { AGAIN_AFTER_CHANGE } else { AGAIN_WITHIN });
+    let after = rng.below(if changing { SECOND_CRASH_OPS_AFTER_CHANGE } else { MAX_OPS_BEFORE_SECOND_CRASH });
     let replicas: Vec<ReplicaView> = machine.replicas().collect();
     if replicas.is_empty() || rng.chance(1, 2) {
         return Again { after, changing, power, unreadable: None };

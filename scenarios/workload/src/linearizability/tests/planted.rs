@@ -5,8 +5,8 @@ use cairn_core::time::Time;
 
 use super::super::Entry;
 use super::super::history::{Call, Recorder};
-use super::super::objects::{Judgement, judge};
-use super::super::search::STEPS_MAX;
+use super::super::objects::{HistoryVerdict, judge};
+use super::super::search::MAX_SEARCH_STEPS;
 use crate::content::Content;
 use crate::operation::{Operation, Outcome};
 
@@ -73,8 +73,8 @@ impl HistoryBuilder {
         self.add(during, Operation::List { path: ROOT.into() }, names)
     }
 
-    fn judged(&self) -> Judgement {
-        judge(&self.0, ROOT, STEPS_MAX)
+    fn judged(&self) -> HistoryVerdict {
+        judge(&self.0, ROOT, MAX_SEARCH_STEPS)
     }
 
     fn fits(self) -> HistoryBuilder {
@@ -146,7 +146,7 @@ fn read_of_deleted_file_is_rejected() {
 fn conditional_delete_of_another_version_is_rejected() {
     let took = |base: HistoryBuilder, during, number| {
         let seen = content(number);
-        let took = Outcome::Took { length: u64::from(seen.length), crc: seen.crc() };
+        let took = Outcome::DeletedIfMatched { length: u64::from(seen.length), crc: seen.crc() };
         base.add(during, Operation::DeleteSeen { path: A.into() }, took)
     };
     let base = || HistoryBuilder::default().put((1, 2), A, 1).put((3, 6), A, 2);
@@ -244,7 +244,7 @@ fn recorder_keeps_unanswered_calls_as_unknown() {
     let history = recorder.history();
     assert_eq!((history[0].invoked, history[0].returned), (1, Some(3)));
     assert_eq!((history[1].invoked, history[1].returned), (2, None));
-    let judgement = judge(&history, ROOT, STEPS_MAX);
+    let judgement = judge(&history, ROOT, MAX_SEARCH_STEPS);
     assert_eq!((judgement.objects, judgement.calls), (1, 2));
     assert!(judgement.contradictions.is_empty());
 }

@@ -5,7 +5,7 @@ use cairn_core::rng::Rng;
 use proptest::prelude::*;
 
 use super::super::explain::contradiction;
-use super::super::search::{STEPS_MAX, search};
+use super::super::search::{MAX_SEARCH_STEPS, search};
 use super::super::{Entry, Verdict};
 use super::force::{Op, Register, Ret, is_linearizable, sequential, spoil};
 
@@ -19,8 +19,8 @@ proptest! {
     #[test]
     fn sequentially_generated_history_is_linearizable(seed: u64, calls in 1_usize..400, threads in 1_usize..12) {
         let history = entries(sequential(&mut Rng::new(seed), calls, threads));
-        prop_assert_eq!(search(&Register, &history, STEPS_MAX), Verdict::Linearizable);
-        prop_assert_eq!(contradiction(&Register, &history, STEPS_MAX), None);
+        prop_assert_eq!(search(&Register, &history, MAX_SEARCH_STEPS), Verdict::Linearizable);
+        prop_assert_eq!(contradiction(&Register, &history, MAX_SEARCH_STEPS), None);
     }
 
     #[test]
@@ -33,7 +33,7 @@ proptest! {
         let history = entries(history);
         let expected =
             if is_linearizable(&Register, &history) { Verdict::Linearizable } else { Verdict::Violated };
-        prop_assert_eq!(search(&Register, &history, STEPS_MAX), expected);
+        prop_assert_eq!(search(&Register, &history, MAX_SEARCH_STEPS), expected);
     }
 
     #[test]
@@ -42,7 +42,7 @@ proptest! {
         let mut history = sequential(&mut rng, calls, threads);
         spoil(&mut rng, &mut history);
         let history = entries(history);
-        if let Some(found) = contradiction(&Register, &history, STEPS_MAX) {
+        if let Some(found) = contradiction(&Register, &history, MAX_SEARCH_STEPS) {
             let end = history[found.call].returned.unwrap();
             // The history up to that response is not linearizable, but the history just before it is.
             let known = |end: u64| -> Vec<Entry<(Op, Ret)>> {

@@ -3,7 +3,7 @@
 use cairn_core::rng::Rng;
 use stateright::semantics::{ConsistencyTester, LinearizabilityTester, SequentialSpec};
 
-use super::super::search::{STEPS_MAX, search};
+use super::super::search::{MAX_SEARCH_STEPS, search};
 use super::super::{Entry, Verdict};
 use super::force::{Op, Register, Ret, sequential, spoil};
 
@@ -55,7 +55,7 @@ fn thousands_of_small_histories_get_the_same_verdict() {
             spoil(&mut rng, &mut history);
         }
         let entries: Vec<_> = history.iter().map(|(_, entry)| entry.clone()).collect();
-        let ours = search(&Register, &entries, STEPS_MAX);
+        let ours = search(&Register, &entries, MAX_SEARCH_STEPS);
         assert_eq!(ours == Verdict::Linearizable, theirs(&history), "round {round}: {history:?}");
         refused += usize::from(ours == Verdict::Violated);
     }

@@ -103,7 +103,9 @@ fn classes_snapshots_and_path_limits_apply_to_relative_paths() {
     assert!(fixture.refused(make("ann", &at(deepest, &long))).contains("longer"));
     let room = fixture.directory_in(top, &long);
     let deeper = renamed("ann", &at(FileId(1), &long), &at(room, &long), false);
-    assert!(fixture.catalog.check_of_mount(&deeper).unwrap_err().to_string().contains("nobody could name"));
+    assert!(
+        fixture.catalog.check_mount_change(&deeper).unwrap_err().to_string().contains("nobody could name")
+    );
 }
 
 #[test]
@@ -116,7 +118,7 @@ fn earlier_levels_reject_relative_paths_and_write_timestamps() {
     let file = fixture.node("ann", "/f", 0o666, FileKind::Regular, "");
     let edits = vec![Edit::Stamp { file, modified: UnixMs(1) }];
     let stamp = Change::Edit { identity: caller("ann"), pack: FileId(0), edits, undelete_ms: DAY };
-    assert!(fixture.catalog.check_of_mount(&stamp).is_err());
+    assert!(fixture.catalog.check_mount_change(&stamp).is_err());
     assert!(fixture.refused(set_attributes("bob", file, None, Some(NOW))).contains("ownership"));
 }
 
