@@ -10,7 +10,7 @@ use crate::config::ms;
 use crate::machine::Level;
 use crate::master::catalog::as_root;
 use crate::master::cluster::Cluster;
-use crate::master::cluster::room::Wanted;
+use crate::master::cluster::space_demand::Wanted;
 use crate::master::command::{Change, MAX_PURGED};
 use crate::master::context::Context;
 use crate::master::context::outbox::Outbox;
@@ -52,7 +52,7 @@ impl SpaceReclaimer {
             return;
         }
         let until = UnixMs(cx.wall.at(cx.now).0.saturating_sub(OPEN_ELSEWHERE_TTL.as_ms()));
-        let open = cx.catalog.open_elsewhere(until, MAX_PURGED);
+        let open = cx.catalog.unlinked_open_remotely(until, MAX_PURGED);
         if cx.wall.is_settled() && !open.is_empty() {
             return open.into_iter().for_each(|entry| deletion.reclaim(cx, entry, out));
         }

@@ -12,8 +12,8 @@ use cairn_client::{ClientError, Cluster, File, FileStatus, MasterError, Result, 
 use cairn_core::config::MAX_EDITED_EXTENTS;
 use cairn_core::payload::MAX_BATCH;
 
-use crate::later::DeferredAttributes;
-use crate::turns::Turns;
+use crate::deferred_attributes::DeferredAttributes;
+use crate::file_mutex::Turns;
 use crate::{delegations, locked};
 
 /// Buffered writes are sent after at most this long.
@@ -341,7 +341,7 @@ impl Files {
     }
 
     /// Fails if writes to the file were lost that its writers believe to be stored.
-    pub(crate) fn check_whole(&self, number: u64) -> Result<()> {
+    pub(crate) fn check_no_lost_writes(&self, number: u64) -> Result<()> {
         self.of(number).iter().try_for_each(|file| file.check())?;
         let is_untold = |handle: &Handle| {
             handle.how.writes && handle.told.load(Ordering::Relaxed) < handle.file.losses().0

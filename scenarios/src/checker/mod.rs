@@ -8,8 +8,8 @@ mod files;
 mod masters;
 pub mod progress;
 mod servers;
+pub mod status_accuracy;
 mod stored;
-pub mod truth;
 
 pub use self::chunks::*;
 pub use self::files::*;

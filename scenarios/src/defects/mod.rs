@@ -4,21 +4,21 @@
 
 pub mod cargo;
 pub mod copy;
-pub mod plant;
+pub mod inject;
 pub mod text;
 
 use std::fmt;
 use std::sync::LazyLock;
 
 use self::copy::Complaint;
-use self::plant::Change;
+use self::inject::Change;
 use self::text::{Hunk, Text};
 use crate::profile::Profile;
 
 include!(concat!(env!("OUT_DIR"), "/defects.rs"));
 
 /// Whether this build contains the mutants.
-pub const PLANTED: bool = cfg!(feature = "planted");
+pub const HAS_MUTANTS: bool = cfg!(feature = "planted");
 
 /// All mutant definitions. A malformed one causes a panic on first use; the tests parse them all.
 static TEXTS: LazyLock<Vec<Text<'static>>> = LazyLock::new(|| {

@@ -228,7 +228,8 @@ impl Journal {
         self.is_quiet() && (self.durable_end == self.end || self.marked)
     }
 
-    /// Returns whether the file should be rewritten now. `cap` is the lower size limit of a small volume.
+    /// Returns whether the file should be rewritten now. `cap` is the reduced size limit that applies on a
+    /// small volume.
     pub(super) fn wants_rewrite(&self, cap: Option<u64>) -> bool {
         let exceeds_cap = cap.is_some_and(|cap| self.end > cap.max(self.compacted_size * 2));
         self.is_idle() && (self.end > self.rewrite_at || exceeds_cap)
@@ -352,7 +353,7 @@ impl Journal {
 }
 
 /// Encodes a complete journal file that holds `records`, split into pieces that each fit one disk write.
-pub(super) fn whole_file(
+pub(super) fn encode_journal_file(
     owner: VolumeId,
     boot: BootId,
     first_index: u64,
@@ -401,7 +402,7 @@ pub(super) fn install(volume: u16, number: u64, pieces: Vec<Bytes>) -> Script {
 }
 
 /// Returns the record of a replica's writer sequence numbers. Only a file's tail has any.
-pub(super) fn marks_record(chunk: ChunkId, marks: &Marks) -> Option<Record> {
+pub(super) fn writer_sequences_record(chunk: ChunkId, marks: &Marks) -> Option<Record> {
     let marks = marks.all();
     (!marks.is_empty()).then_some(Record::Marks { chunk, marks })
 }
@@ -429,7 +430,7 @@ impl Replayed {
         let (chunk, version) = (self.grant.chunk, self.grant.version);
         let (grant, position, writer) = (self.grant.clone(), self.position, self.writer);
         let mut records = alloc::vec![Record::Opened { grant, position, writer }];
-        records.extend(marks_record(chunk, &self.marks));
+        records.extend(writer_sequences_record(chunk, &self.marks));
         records.extend(self.pieces.iter().map(|(offset, bytes)| {
             let (offset, bytes) = (*offset, bytes.clone());
             Record::Bytes { chunk, version, offset, bytes }

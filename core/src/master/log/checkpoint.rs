@@ -165,9 +165,9 @@ enum State {
     Writing(Box<ImageWriter>),
     Syncing,
     Renaming,
-    SyncingName,
+    SyncingDirectory,
     /// Removing obsolete checkpoints and log segments.
-    Tidying(VecDeque<DiskPath>),
+    RemovingObsolete(VecDeque<DiskPath>),
     /// Removing the partial checkpoint after an error.
     GivingUp,
 }
@@ -223,12 +223,12 @@ impl Checkpoints {
         }
     }
 
-    /// Recovery has found these checkpoints.
+    /// Records the checkpoints that recovery found on disk.
     pub(in crate::master) fn on_found(&mut self, indexes: impl IntoIterator<Item = u64>) {
         self.there.extend(indexes);
     }
 
-    /// Recovery has loaded this checkpoint, so it is intact.
+    /// Records that recovery loaded this checkpoint, which is therefore intact.
     pub(in crate::master) fn on_loaded(&mut self, index: u64) {
         self.newest = Some(index);
     }
@@ -256,7 +256,8 @@ impl Checkpoints {
         self.start(State::Clearing(writer), DiskRequest::Remove(path(NEW)), fx);
     }
 
-    /// Takes the result of a disk operation. When a checkpoint is complete, returns the index of the previous one: older records are no longer needed.
+    /// Handles the result of a disk operation. When a checkpoint is complete, returns the index of the
+    /// previous one: log records up to that index are no longer needed.
     pub(in crate::master) fn on_disk(
         &mut self,
         now: Time,
@@ -267,8 +268,10 @@ impl Checkpoints {
     ) -> Option<u64> {
         match (core::mem::take(&mut self.state), result) {
             (State::GivingUp, _) | (State::Idle, _) => {}
-            (State::Tidying(left), Ok(_) | Err(DiskError::NotFound)) => self.tidy_checkpoints(left, fx),
-            (State::Tidying(_), Err(error)) => {
+            (State::RemovingObsolete(left), Ok(_) | Err(DiskError::NotFound)) => {
+                self.tidy_checkpoints(left, fx)
+            }
+            (State::RemovingObsolete(_), Err(error)) => {
                 // The leftover files only waste space.
                 fx.note(Level::Warn, format!("cannot remove an obsolete checkpoint or log segment: {error}"));
             }
@@ -290,9 +293,9 @@ impl Checkpoints {
                 self.start(State::Renaming, DiskRequest::Rename { from: path(NEW), to }, fx);
             }
             (State::Renaming, Ok(_)) => {
-                self.start(State::SyncingName, DiskRequest::SyncDir(path("")), fx);
+                self.start(State::SyncingDirectory, DiskRequest::SyncDir(path("")), fx);
             }
-            (State::SyncingName, Ok(_)) => {
+            (State::SyncingDirectory, Ok(_)) => {
                 reached!("checkpoint.made");
                 self.retry_at = None;
                 log.on_checkpoint(self.covers);
@@ -312,7 +315,7 @@ impl Checkpoints {
     fn tidy_checkpoints(&mut self, mut left: VecDeque<DiskPath>, fx: &mut Fx) {
         if let Some(path) = left.pop_front() {
             reached!("checkpoint.log_cut");
-            self.start(State::Tidying(left), DiskRequest::Remove(path), fx);
+            self.start(State::RemovingObsolete(left), DiskRequest::Remove(path), fx);
         }
     }
 }

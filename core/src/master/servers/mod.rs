@@ -4,7 +4,7 @@
 //! the first may be alive. If the first proves that it is, the contender is a duplicate (a copied directory)
 //! and is rejected. Otherwise the server was restarted, and the contender is admitted.
 
-mod reach;
+mod reachability;
 mod speed;
 
 use alloc::collections::{BTreeMap, BTreeSet};
@@ -12,7 +12,7 @@ use alloc::format;
 use alloc::string::String;
 use alloc::vec::Vec;
 
-use self::reach::Demand;
+use self::reachability::Demand;
 use self::speed::Speed;
 use crate::id::{
     Address, BootId, ChunkId, ClusterId, Durability, Peer, ProcessId, ServerId, SessionId, VolumeId,
@@ -41,7 +41,7 @@ pub(super) struct Registration {
     pub(super) lineage: Option<Lineage>,
     /// Whether it reports when it has persisted its last known leader.
     pub(super) confirms: bool,
-    pub(super) checks_windows: bool,
+    pub(super) checks_byte_ranges: bool,
     /// Whether it can encode and reconstruct shards.
     pub(super) derives: bool,
     /// Whether it decodes for readers.
@@ -62,7 +62,7 @@ pub(super) struct Server {
     pub(super) volumes: Vec<VolumeStatus>,
     /// Whether it reports when it has persisted its last known leader.
     pub(super) confirms: bool,
-    pub(super) checks_windows: bool,
+    pub(super) checks_byte_ranges: bool,
     /// Whether it can encode and reconstruct shards.
     pub(super) derives: bool,
     /// Whether it decodes for readers.
@@ -274,7 +274,7 @@ impl Servers {
             peer: Some(asked.peer.clone()),
             volumes: asked.volumes,
             confirms: asked.confirms,
-            checks_windows: asked.checks_windows,
+            checks_byte_ranges: asked.checks_byte_ranges,
             derives: asked.derives,
             decodes: asked.decodes,
             paths: asked.paths,
@@ -495,7 +495,7 @@ pub(super) mod tests {
             obeyed: None,
             lineage: None,
             confirms: true,
-            checks_windows: true,
+            checks_byte_ranges: true,
             derives: true,
             decodes: true,
             paths: Vec::new(),

@@ -5,9 +5,9 @@
 //! exactly. [`author`] generates the operations, [`state`] is the model, and [`act`] executes them and checks
 //! the responses.
 
-pub mod act;
-pub mod author;
 mod compare;
+pub mod execute;
+pub mod generate;
 pub mod state;
 
 use serde::{Deserialize, Serialize};

@@ -13,7 +13,7 @@ use cairn_node::outgoing::{Inbox, Outgoing};
 use tokio::sync::{Mutex, mpsc, oneshot};
 use tokio::task::AbortHandle;
 
-use super::maker::CatalogSpec;
+use super::catalog_builder::CatalogSpec;
 
 /// Replicas per block report message, as on a real chunkserver.
 const PART: u64 = 1_000;
@@ -149,7 +149,7 @@ impl Server {
             from = to;
         }
         let last = self.session.lock().await.beat();
-        let is_answer = |message: &ToServer| matches!(message, ToServer::HeartbeatAck { sequence, .. } if *sequence >= last);
-        self.wait_for(is_answer).await
+        let is_response = |message: &ToServer| matches!(message, ToServer::HeartbeatAck { sequence, .. } if *sequence >= last);
+        self.wait_for(is_response).await
     }
 }
