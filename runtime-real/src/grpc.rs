@@ -270,7 +270,7 @@ impl Calls {
         match tokio::time::timeout(DEADLINE, answer).await {
             Ok(Ok(result)) => result,
             Ok(Err(_)) => Err(MasterError::Unavailable("it is shutting down".into())),
-            Err(_) => Err(MasterError::Unavailable(format!("no answer within {} s", DEADLINE.as_secs()))),
+            Err(_) => Err(MasterError::Unavailable(format!("no response within {} s", DEADLINE.as_secs()))),
         }
     }
 }

@@ -14,8 +14,26 @@ pub(crate) const GATEWAY: &str = env!("CARGO_BIN_EXE_cairn-gateway");
 /// The maximum time that a test waits for a condition.
 const TIMEOUT: Duration = Duration::from_secs(90);
 
+/// Under `nohup`, or as a background job, this process ignores SIGHUP or SIGINT, and its children would inherit that. A signal that
+/// has a handler is reset to its default action in a child instead.
+fn handle_ignored_signals() {
+    static ONCE: std::sync::Once = std::sync::Once::new();
+    ONCE.call_once(|| {
+        let status = fs::read_to_string("/proc/self/status").expect("the process has a status");
+        let mask =
+            status.lines().find_map(|line| line.strip_prefix("SigIgn:")).expect("it lists ignored signals");
+        let ignored = u64::from_str_radix(mask.trim(), 16).expect("the mask is hexadecimal");
+        for signal in [Signal::HUP, Signal::INT, Signal::QUIT].map(Signal::as_raw) {
+            if ignored & (1 << (signal - 1)) != 0 {
+                signal_hook::flag::register(signal, Default::default()).expect("a handler can be installed");
+            }
+        }
+    });
+}
+
 /// Builds a command that is isolated from the host's environment and configuration.
 pub(crate) fn command(program: &str, home: &Path) -> Command {
+    handle_ignored_signals();
     let mut command = Command::new(program);
     command.env_clear().env("HOME", home).env("XDG_DATA_HOME", home.join("data")).current_dir(home);
     command.stdin(Stdio::null());

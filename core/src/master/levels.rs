@@ -6,7 +6,7 @@
 //! support the new one. A record always keeps the meaning that it had when it was written.
 //!
 //! A new record or rule belongs to [`LATEST`] as long as no release has that level. Otherwise it needs a new
-//! level, because masters of that release would halt on it. Commit 4d27eeb counts as a release with level 5.
+//! level, because masters of that release would halt on it.
 
 /// The initial level of every log. Request outcomes are remembered for 4,096 clients.
 pub const FIRST: u32 = 1;
@@ -44,8 +44,3 @@ pub const SAFETY: u32 = 7;
 
 /// The level of this release.
 pub const LATEST: u32 = SAFETY;
-
-/// Returns the level that introduced the record with this op code, or `None` for an unknown code.
-pub const fn of(op: u8) -> Option<u32> {
-    super::command::Change::level_of(op)
-}

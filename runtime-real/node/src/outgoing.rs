@@ -242,7 +242,7 @@ async fn unary(channel: Channel, path: &'static str, request: Bytes) -> Result<B
     match tokio::time::timeout(CALL_TIMEOUT, call).await {
         Ok(Ok(reply)) => Ok(reply.into_inner()),
         Ok(Err(status)) => Err(failure(&status)),
-        Err(_) => Err(MasterError::Unavailable(format!("no answer within {} s", CALL_TIMEOUT.as_secs()))),
+        Err(_) => Err(MasterError::Unavailable(format!("no response within {} s", CALL_TIMEOUT.as_secs()))),
     }
 }
 

@@ -28,7 +28,7 @@ impl Silence {
     /// Records that a request was sent to the master at `address`.
     pub(super) fn asked(&self, address: &Address) {
         let begun =
-            || Pending { since: Instant::now(), address: address.clone(), reason: "no answer".into() };
+            || Pending { since: Instant::now(), address: address.clone(), reason: "no response".into() };
         self.lock().get_or_insert_with(begun);
     }
 
@@ -41,7 +41,7 @@ impl Silence {
                 if let Some(pending) = pending {
                     // After a redirect, the wait is for the leader, not for the master that named it.
                     (pending.address, pending.reason) = match error.leader() {
-                        Some(leader) if leader != *address => (leader, "no answer".into()),
+                        Some(leader) if leader != *address => (leader, "no response".into()),
                         _ => (address.clone(), reason.clone()),
                     };
                 }
@@ -68,14 +68,14 @@ mod tests {
         let (silence, address) = (Silence::default(), Address::new("a:1"));
         assert_eq!(silence.after(Duration::ZERO), None);
         silence.asked(&address);
-        assert_eq!(silence.after(Duration::ZERO), Some((address.clone(), "no answer".into())));
+        assert_eq!(silence.after(Duration::ZERO), Some((address.clone(), "no response".into())));
         silence.answered(&address, &Err(MasterError::Unavailable("refused".into())));
         silence.asked(&address);
         assert_eq!(silence.after(Duration::ZERO), Some((address.clone(), "refused".into())));
         assert_eq!(silence.after(Duration::from_secs(3600)), None);
         let refusal = MasterError::Unavailable("the master at b:1 leads".into());
         silence.answered(&address, &Err(refusal));
-        assert_eq!(silence.after(Duration::ZERO), Some((Address::new("b:1"), "no answer".into())));
+        assert_eq!(silence.after(Duration::ZERO), Some((Address::new("b:1"), "no response".into())));
         silence.answered(&address, &Err(MasterError::NotFound("/x".into())));
         assert_eq!(silence.after(Duration::ZERO), None);
     }

@@ -82,7 +82,7 @@ impl Remote {
             let asked = tokio::time::timeout(timeout, ask(master, channel.clone(), minutes)).await;
             let late = || RemoteError::Unavailable {
                 master: master.clone(),
-                reason: format!("no answer within {} s", timeout.as_secs()),
+                reason: format!("no response within {} s", timeout.as_secs()),
             };
             match asked.unwrap_or_else(|_| Err(late())) {
                 Ok(document) => return Ok(document),

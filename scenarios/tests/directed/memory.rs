@@ -66,7 +66,7 @@ fn scratch_files_survive_while_one_replica_has_power() {
         assert_eq!((status.missing, status.lost_scratch), (0, 1));
         let read = stage.get("/scratch/small").await;
         let Outcome::Refused(why) = read else { panic!("{read:?}") };
-        assert!(why.to_string().contains("was in memory alone"), "{why}");
+        assert!(why.to_string().contains("held it in memory were restarted"), "{why}");
     });
 }
 

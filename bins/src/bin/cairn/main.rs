@@ -32,7 +32,7 @@ use crate::connect::Connection;
 use crate::copy::{cat, get, put, server_copy, sync};
 use crate::logs::{append, tail};
 use crate::names::{attributes, class, edit, find, links, list, show, snapshot, trash};
-use crate::operate::{doctor, drain, health, keys, masters, members, stats};
+use crate::operate::{doctor, drain, health, keys, masters, principals, stats};
 
 /// How long a master may be unresponsive before the user is notified.
 const SILENCE_NOTICE_DELAY: Duration = Duration::from_secs(2);
@@ -119,7 +119,7 @@ async fn perform(global: Global, mut command: Command) -> Result<()> {
         }
         Command::Doctor(args) => return doctor::doctor(out, args).await,
         Command::Join(args) => {
-            return interrupt::dropped(members::join(out, args, global.identity.as_deref())).await;
+            return interrupt::dropped(principals::join(out, args, global.identity.as_deref())).await;
         }
         Command::Invite(ref mut args) => args.apply_groups_option(&global.groups),
         Command::Umount(args) => return mount::umount(out, &args),
@@ -145,7 +145,9 @@ async fn perform(global: Global, mut command: Command) -> Result<()> {
             Command::Append(args) => interrupt::told(|stop| append::append(&cluster, out, args, stop)).await,
             Command::Sync(args) => interrupt::told(|stop| sync::sync(&cluster, out, args, stop)).await,
             Command::Stats(args) => interrupt::dropped(stats::stats(&cluster, &options, out, args)).await,
-            Command::Invite(args) => interrupt::dropped(members::invite(&cluster, &options, out, args)).await,
+            Command::Invite(args) => {
+                interrupt::dropped(principals::invite(&cluster, &options, out, args)).await
+            }
             command => interrupt::dropped(client_command(&cluster, out, command, timeout)).await,
         }
     };
@@ -261,8 +263,8 @@ async fn client_command(
         }
         Command::Admin(AdminCommand::S3Key { command }) => keys::keys(cluster, out, command).await,
         Command::Admin(AdminCommand::S3Public(args)) => keys::public(cluster, out, args).await,
-        Command::Members => members::members(cluster, out).await,
-        Command::Revoke(args) => members::revoke(cluster, out, args).await,
+        Command::Members => principals::members(cluster, out).await,
+        Command::Revoke(args) => principals::revoke(cluster, out, args).await,
         Command::Fsck(args) if args.strays => health::strays(cluster, out).await,
         Command::Fsck(_) => health::fsck(cluster, out).await,
         Command::Put(_)

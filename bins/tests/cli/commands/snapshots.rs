@@ -29,7 +29,9 @@ fn snapshot_keeps_deleted_and_changed_files() {
     assert!(cairn(&["cat", "/data/sub/big"]).bytes() == bytes);
 
     // A snapshot is read-only and is not deleted by accident.
-    cluster.cairn_with(&["put", "-f", "-", "/data/.snapshot/first/small"], b"x").refused(2, "nobody changes");
+    cluster
+        .cairn_with(&["put", "-f", "-", "/data/.snapshot/first/small"], b"x")
+        .refused(2, "snapshots are read-only");
     cairn(&["rm", "-r", "/data"]).refused(2, "--snapshots");
     cairn(&["--user", "eve", "snapshot", "delete", "/data", "first"]).refused(3, "ownership");
     cairn(&["rm", "/data/sub/big"]).ok();

@@ -103,7 +103,7 @@ fn command_discovers_other_masters_and_reads_stale_without_a_leader() {
     cluster.master_daemon.kill();
     cluster.cairn(&["--master", &first, "mkdir", "/found"]).ok();
     cluster.cairn(&["--stale", "5s", "rm", "/file"]).refused(2, "only read");
-    cluster.cairn(&["--stale", "soon", "ls", "/"]).refused(2, "specify a time");
+    cluster.cairn(&["--stale", "soon", "ls", "/"]).refused(2, "give a time");
 
     // A later change ensures that the surviving master knows that /found is committed.
     cluster.cairn(&["chmod", "700", "/found"]).ok();

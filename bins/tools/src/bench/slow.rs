@@ -105,7 +105,7 @@ impl User<'_> {
                     Work::Append => drop(self.appender.append(record()).await?),
                     Work::Put => self.put(&format!("{FILES}/new")).await?,
                     Work::Get => {
-                        drop(get(self.cluster, &format!("{FILES}/{}", number % PRECREATED_FILES)).await?)
+                        get(self.cluster, &format!("{FILES}/{}", number % PRECREATED_FILES)).await?;
                     }
                 }
                 times.push(started.elapsed());

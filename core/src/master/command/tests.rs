@@ -369,7 +369,7 @@ fn op_codes_keep_the_level_that_introduced_them() {
         _ => None,
     };
     for op in 0..=u8::MAX {
-        assert_eq!(crate::master::levels::of(op), pinned(op), "op code {op}");
+        assert_eq!(Change::level_of(op), pinned(op), "op code {op}");
     }
 }
 

@@ -13,7 +13,7 @@ use crate::master::gc::ScanQuery;
 use crate::master::reads::stale;
 use crate::master::requests::changes::to_change;
 use crate::master::requests::{deletes, sources};
-use crate::master::{Fx, Master, grants, levels};
+use crate::master::{Fx, Master, grants};
 use crate::message::{Identity, MasterReply, MasterRequest};
 use crate::reached;
 use crate::time::Time;
@@ -295,7 +295,7 @@ impl Master {
                 });
             }
             body => match to_change(&self.cx.catalog, &self.cx.config, identity, body) {
-                Ok(change) if levels::of(change.op()) > Some(self.cx.catalog.rules().level) => {
+                Ok(change) if Change::level_of(change.op()) > Some(self.cx.catalog.rules().level) => {
                     let why = "this change is unavailable until all masters run this release";
                     self.reply(from, asked.1, Err(MasterError::Busy(why.into())), fx);
                 }

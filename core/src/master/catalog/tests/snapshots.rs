@@ -70,8 +70,10 @@ fn snapshots_are_read_only_and_keep_their_permissions() {
     assert!(fixture.catalog.plan_by_content_id(&caller("eve"), was.id, 0, 1, 1).is_err());
 
     // A snapshot is read-only, and cannot be deleted by accident.
-    assert!(fixture.refused(mkdir("ann", "/d/.snapshot")).contains("nobody changes"));
-    assert!(fixture.refused(delete("ann", "/d/.snapshot/now/sub/f", false)).contains("nobody changes"));
+    assert!(fixture.refused(mkdir("ann", "/d/.snapshot")).contains("snapshots are read-only"));
+    assert!(
+        fixture.refused(delete("ann", "/d/.snapshot/now/sub/f", false)).contains("snapshots are read-only")
+    );
     assert!(fixture.refused(delete("ann", "/d", true)).contains("--snapshots"));
     fixture.ok(rename("ann", "/d", "/moved", false));
     assert_eq!(fixture.seen("ann", "/moved/.snapshot/now"), Ok(vec!["sub".into()]));

@@ -108,7 +108,7 @@ fn chunkservers_of_earlier_releases_get_no_new_order() {
         )),
         "{orders:?}"
     );
-    assert_eq!(status(&mut rig).1.why_not, "5 chunkservers are of a release that knows no codes");
+    assert_eq!(status(&mut rig).1.why_not, "5 chunkservers run a release without erasure coding");
 }
 
 #[test]

@@ -90,7 +90,7 @@ fn classes_snapshots_and_path_limits_apply_to_relative_paths() {
     }
     assert_eq!([found[1], found[2]].map(|id| fixture.names(&numbered(id))), [["then"], ["f"]]);
     for change in [make("ann", &at(top, ".snapshot")), unlink("ann", &at(found[2], "f"), false)] {
-        assert!(fixture.refused(change).contains("nobody changes"));
+        assert!(fixture.refused(change).contains("snapshots are read-only"));
     }
     fixture.ok(chmod("ann", "/top", 0o711));
     assert!(
@@ -104,7 +104,12 @@ fn classes_snapshots_and_path_limits_apply_to_relative_paths() {
     let room = fixture.directory_in(top, &long);
     let deeper = renamed("ann", &at(FileId(1), &long), &at(room, &long), false);
     assert!(
-        fixture.catalog.check_mount_change(&deeper).unwrap_err().to_string().contains("nobody could name")
+        fixture
+            .catalog
+            .check_mount_change(&deeper)
+            .unwrap_err()
+            .to_string()
+            .contains("choose a shorter destination")
     );
 }
 
