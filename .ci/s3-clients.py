@@ -2,7 +2,6 @@
 
 import concurrent.futures
 import importlib
-import io
 import os
 import pathlib
 import re
@@ -13,7 +12,8 @@ import botocore.session
 from botocore.config import Config
 from botocore.exceptions import ClientError
 
-large = open(sys.argv[1], "rb").read()
+with open(sys.argv[1], "rb") as file:
+    large = file.read()
 endpoint = os.environ["AWS_ENDPOINT_URL"]
 s3 = boto3.client("s3")
 
@@ -33,7 +33,7 @@ def say(name, version):
 
 
 s3.create_bucket(Bucket="boto3")
-at = dict(Bucket="boto3", Key="dir/object")
+at = {"Bucket": "boto3", "Key": "dir/object"}
 for algorithm in ["CRC32", "CRC32C", "SHA1", "SHA256", "CRC64NVME"]:
     if algorithm in ("CRC32C", "CRC64NVME") and not importlib.util.find_spec("awscrt"):
         continue
@@ -174,7 +174,7 @@ if importlib.util.find_spec("duckdb"):
     try:
         duckdb.sql("load httpfs")
     except duckdb.Error:
-        say("duckdb", f"skipped: its extension httpfs is not installed")
+        say("duckdb", "skipped: its extension httpfs is not installed")
     else:
         host = endpoint.removeprefix("http://")
         keys = f"key_id '{os.environ['AWS_ACCESS_KEY_ID']}', secret '{os.environ['AWS_SECRET_ACCESS_KEY']}'"
