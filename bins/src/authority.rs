@@ -26,7 +26,7 @@ const INVITATION_TTL: Duration = Duration::from_secs(24 * 60 * 60);
 #[derive(Debug, clap::Args)]
 pub struct SecureArgs {
     /// An invitation from `cairn invite masters`, to import the certificate authority from the other masters.
-    #[arg(value_name = "LINE")]
+    #[arg(value_name = "INVITATION")]
     line: Vec<String>,
     /// Addresses at which users and servers reach all masters [default: the first that is configured of
     /// `masters`, `advertise` and `listen`].
@@ -74,7 +74,9 @@ pub(crate) fn secure(out: &mut impl Write, options: &MasterOptions, args: &Secur
         None => {
             let made = Authority::create()?;
             made.save(&path)?;
-            tell("Created the cluster's certificate authority. Restart the master, then join as root:");
+            tell(
+                "Created the cluster's certificate authority. Start or restart the master, then join as root:",
+            );
             made
         }
     };

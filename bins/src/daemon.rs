@@ -158,7 +158,7 @@ pub struct ChunkserverArgs {
     #[arg(long, value_name = "ADDR")]
     advertise: Option<String>,
     /// Join a secure cluster with an invitation from `cairn invite servers`. Ignored if already joined.
-    #[arg(long, value_name = "LINE")]
+    #[arg(long, value_name = "INVITATION")]
     join: Option<String>,
     #[command(flatten)]
     common: Common,

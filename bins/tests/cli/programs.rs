@@ -25,7 +25,11 @@ fn handle_ignored_signals() {
         let ignored = u64::from_str_radix(mask.trim(), 16).expect("the mask is hexadecimal");
         for signal in [Signal::HUP, Signal::INT, Signal::QUIT].map(Signal::as_raw) {
             if ignored & (1 << (signal - 1)) != 0 {
-                signal_hook::flag::register(signal, Default::default()).expect("a handler can be installed");
+                signal_hook::flag::register(
+                    signal,
+                    std::sync::Arc::new(std::sync::atomic::AtomicBool::new(false)),
+                )
+                .expect("a handler can be installed");
             }
         }
     });

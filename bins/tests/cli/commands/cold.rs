@@ -38,7 +38,7 @@ fn cold_files_use_half_the_space_survive_two_failures_and_free_it_when_deleted()
     );
 
     let set = cluster.cairn(&["class", "set", "cold", "--wait", "--timeout", "90", "/d"]);
-    assert_contains(&set.err, "erasure coding 4+2: it takes 1.5 times its length");
+    assert_contains(&set.err, "erasure coding 4+2: it uses 1.5 times the file size");
     set.ok();
     assert_contains(&cluster.cairn(&["class", "show", "/d"]).ok(), "8.0 of 8.0 MiB encoded");
     until("the files use half the space", || on_disks(&cluster, 0..7) == 12);

@@ -8,7 +8,7 @@ use cairn_core::message::{FileKind, MasterRequest, StorageOptions};
 use super::*;
 
 #[test]
-fn skipped_entries_fail_every_tree_copy_in_every_output_mode() {
+fn skipped_pipe_is_always_reported_and_fails_every_copy_but_get() {
     let dev = Dev::start();
     dev.local("tree/file", b"data");
     dev.cairn(&["put", "-r", "tree", "/tree"]).ok();
@@ -21,7 +21,6 @@ fn skipped_entries_fail_every_tree_copy_in_every_output_mode() {
     for mode in ["--quiet", "--json"] {
         for (number, (command, source, prefix)) in [
             ("put -r", "tree", "/"),
-            ("get -r", "/tree", "./"),
             ("cp -r", "/tree", "/"),
             ("sync", "tree", "cairn:/"),
             ("sync", "cairn:/tree", "./"),
@@ -39,6 +38,8 @@ fn skipped_entries_fail_every_tree_copy_in_every_output_mode() {
             }
         }
     }
+    let get = dev.cairn(&["--quiet", "get", "-r", "/tree", "fetched"]);
+    assert_eq!((get.code, get.err.as_str()), (0, "cairn: /tree/pipe: skipped, not a file or directory\n"));
     dev.cairn(&["cp", "-r", "--at-once", "/tree", "/whole"]).refused(1, "/whole: was not created");
 }
 

@@ -7,7 +7,7 @@ use clap::Args;
 #[derive(Debug, Args)]
 pub(crate) struct JoinArgs {
     /// The invitation printed by `cairn invite` or `cairn-master secure`; `-` reads it from standard input.
-    #[arg(required = true, value_name = "LINE")]
+    #[arg(required = true, value_name = "INVITATION")]
     pub(crate) line: Vec<String>,
     /// Save the identity to FILE instead of this account's configuration directory.
     #[arg(long, value_name = "FILE")]

@@ -175,6 +175,11 @@ impl<'a> Copier<'a> {
             }
         };
         if let What::Other(why) = what {
+            // Released scripts rely on `get -r` succeeding for a tree with pipes, sockets or devices, which hold no data.
+            if matches!(ends.to, Place::Local(_)) && status.as_ref().is_some_and(is_special) {
+                self.out.complain(&format!("{}: skipped, {why}", from.show()));
+                return Ok(Vec::new());
+            }
             return self.leave_out(&from, why).map(|()| Vec::new());
         }
         let to = ends.to.at(&from.name()?);
@@ -395,4 +400,9 @@ pub(super) fn parent(path: &str) -> &str {
         Some((parent, _)) => parent,
         None => path,
     }
+}
+
+fn is_special(status: &FileStatus) -> bool {
+    use cairn_core::message::FileKind;
+    !matches!(status.kind, FileKind::Regular | FileKind::Link)
 }

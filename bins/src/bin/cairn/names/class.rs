@@ -410,7 +410,7 @@ async fn list(cluster: &Cluster, out: Output) -> Result<()> {
     ];
     let mut text: String = about.iter().map(|(name, about)| format!("{name:<9} {about}\n")).collect();
     if classes.is_empty() {
-        text.push_str("No class is set on any path: files stay as originally stored.");
+        text.push_str("No class is set on any path: files keep their original replica count.");
     } else {
         let rows = classes.iter().map(|class| vec![escaped(&class.from).into_owned(), kept(class)]);
         text.push_str(&output::table(&["PATH", "CLASS"], rows.collect(), &[]));

@@ -212,7 +212,7 @@ async fn list(cluster: &Cluster, out: Output, path: Option<String>) -> Result<()
     });
     let mut text = match snapshots.is_empty() {
         true => "There are no snapshots.".to_owned(),
-        false => output::table(&["DIRECTORY", "NAME", "OF", "MADE BY", "FREES"], rows.collect(), &[4]),
+        false => output::table(&["DIRECTORY", "NAME", "CREATED", "MADE BY", "FREES"], rows.collect(), &[4]),
     };
     for of in &schedules {
         let Schedule { hourly, daily, weekly } = of.schedule;

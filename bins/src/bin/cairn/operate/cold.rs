@@ -23,10 +23,10 @@ pub(crate) fn about(status: &ClusterStatus) -> String {
     // New stripes may have less parity than the existing ones.
     let is_weaker = cold.risk.is_none() && cold.tolerance.is_some_and(|stored| code.parity < stored.servers);
     if let Some(existing) = existing.filter(|_| !is_weaker) {
-        return format!("erasure coding {code}: it takes {times:.1} times its length, and {existing}");
+        return format!("erasure coding {code}: it uses {times:.1} times the file size, and {existing}");
     }
     format!(
-        "erasure coding {code}: it takes {times:.1} times its length, and survives the loss of any {} \
+        "erasure coding {code}: it uses {times:.1} times the file size, and survives the loss of any {} \
             chunkservers",
         code.parity
     )
