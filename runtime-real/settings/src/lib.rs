@@ -387,7 +387,7 @@ impl ChunkserverOptions {
         if !is_member && address::is_elsewhere(&self.listen) {
             let what = format!(
                 "{} is not a loopback address, and this chunkserver has not joined a secure cluster: \
-            `cairn invite servers` prints an invitation for `cairn-chunkserver --config FILE join LINE`. To run \
+            `cairn invite servers` prints an invitation for `cairn-chunkserver --config FILE join INVITATION`. To run \
             without authentication, which gives the whole network full access, set \
             insecure_any_interface: true (--insecure-any-interface)",
                 self.listen

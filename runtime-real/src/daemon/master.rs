@@ -154,7 +154,7 @@ fn check_ca_present(options: &MasterOptions, directory: &DataDir) -> Result<(), 
     let what = format!(
         "is set, but {0} is blank and lacks the cluster's certificate authority. Run \
             `cairn invite masters` as the cluster's root user on any machine, and pass the \
-            invitation to `cairn-master --data {0} secure LINE` here. Then restart this master, \
+            invitation to `cairn-master --data {0} secure INVITATION` here. Then restart this master, \
             which copies the log from the others. (For the first master of a new cluster, run \
             `secure` without an invitation, and start it once with --new-cluster)",
         options.data.display()
