@@ -306,7 +306,19 @@ impl Group {
     fn is_at_logged_address(&self, view: View<'_>, master: u64, address: &Address) -> bool {
         let seat = view.catalog.masters().get(&master);
         seat.is_none_or(|seat| seat.address == *address)
-            || self.live_voter_count(view) == view.catalog.voters()
+            || (self.live_voter_count(view) == view.catalog.voters() && !self.can_log_moves(view))
+    }
+
+    /// Returns whether this master leads and has a majority at the logged addresses. That majority must log a move itself: a
+    /// voter that seems present may just have been cut off, and would form a second majority with the original of a clone.
+    fn can_log_moves(&self, view: View<'_>) -> bool {
+        let has_stayed = |(master, seat): &(&u64, &Seat)| {
+            let heard = self.membership.heard.get(master);
+            view.catalog.has_vote(**master)
+                && (**master == self.membership.me || heard.is_none_or(|heard| heard.address == seat.address))
+        };
+        self.leader_term.is_some()
+            && view.catalog.masters().iter().filter(has_stayed).count() > view.catalog.voters() / 2
     }
 
     /// Returns whether this master leads a Raft group that does not include `master`.
