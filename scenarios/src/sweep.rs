@@ -1,5 +1,8 @@
 //! Runs many seeds in parallel, each on its own thread, and aggregates the results.
 
+pub mod junit;
+pub mod shard;
+
 use std::collections::BTreeMap;
 use std::sync::Mutex;
 use std::sync::PoisonError;
@@ -66,6 +69,9 @@ pub struct Summary {
     pub simulated_seconds: u64,
     /// Processor time in milliseconds.
     pub cpu_ms: u64,
+    /// The same for each seed.
+    #[serde(skip)]
+    pub cpu_ms_by_seed: BTreeMap<u64, u64>,
     /// Simulated cluster-hours per CPU hour.
     pub cluster_hours_per_cpu_hour: u64,
     /// The seeds that took longest, with their processor time in milliseconds.
@@ -164,6 +170,7 @@ impl Totals {
         self.faults += report.faults;
         self.simulated_ms += figures.simulated_ms;
         self.cpu += report.cpu;
+        summary.cpu_ms_by_seed.insert(report.seed, report.cpu.as_millis() as u64);
         summary.slowest.push((report.seed, report.cpu.as_millis() as u64));
         summary.slowest.sort_by_key(|(seed, ms)| (std::cmp::Reverse(*ms), *seed));
         summary.slowest.truncate(EXTREMES);

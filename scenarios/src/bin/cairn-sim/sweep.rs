@@ -1,13 +1,17 @@
 //! `cairn-sim sweep`: runs many seeds and prints a summary.
 
-use std::io::Write as _;
+use std::fs::File;
+use std::io::{BufWriter, Write as _};
+use std::path::PathBuf;
 use std::sync::atomic::{AtomicU64, Ordering};
 
+use anyhow::Context as _;
 use cairn_core::coverage::DIRECTED;
 use indicatif::{HumanDuration, ProgressBar, ProgressStyle};
 use scenarios::census;
 use scenarios::profile::Profile;
-use scenarios::sweep::{LONG_RUN, Summary, Sweep, sweep};
+use scenarios::sweep::shard::Shard;
+use scenarios::sweep::{LONG_RUN, Summary, Sweep, junit, sweep};
 
 use crate::shared;
 
@@ -19,6 +23,12 @@ pub(crate) struct Arguments {
     /// The first seed.
     #[arg(long, default_value_t = 1)]
     first: u64,
+    /// Run only part I of N equal parts of the seeds, to spread a sweep over N machines.
+    #[arg(long, value_name = "I/N", default_value = "1/1")]
+    shard: Shard,
+    /// Also write the results to this file as JUnit XML, with one test case per seed.
+    #[arg(long, value_name = "FILE")]
+    junit: Option<PathBuf>,
     /// Number of parallel runs [default: one per CPU].
     #[arg(long)]
     jobs: Option<usize>,
@@ -50,9 +60,18 @@ const PARTS: u64 = 10;
 
 /// Returns whether all invariants held.
 pub(crate) fn execute(a: Arguments) -> anyhow::Result<bool> {
-    let what = Sweep { first: a.first, seeds: a.seeds, jobs: shared::jobs(a.jobs), profile: a.profile };
-    let demanding = a.require_marks || a.profile == Profile::All && a.seeds >= MIN_SEEDS_FOR_COVERAGE;
+    a.first.checked_add(a.seeds).context("the range of seeds is too large: lower --first or --seeds")?;
+    let (offset, seeds) = a.shard.of(a.seeds);
+    let what = Sweep { first: a.first + offset, seeds, jobs: shared::jobs(a.jobs), profile: a.profile };
+    let demanding = a.require_marks || a.profile == Profile::All && seeds >= MIN_SEEDS_FOR_COVERAGE;
+    // Created first, so that a wrong path does not waste the sweep.
+    let create =
+        |path: &PathBuf| File::create(path).with_context(|| format!("cannot create {}", path.display()));
+    let report = a.junit.as_ref().map(create).transpose()?;
     let summary = with_progress_bar(what);
+    if let Some(file) = report {
+        junit::write(BufWriter::new(file), &summary, a.profile).context("cannot write the JUnit report")?;
+    }
     if a.json {
         shared::print_json(&summary)?
     } else {
