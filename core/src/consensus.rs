@@ -157,6 +157,10 @@ pub trait Consensus: Debug + Send + Sync {
     /// leader, but its votes and acknowledgements are ignored.
     fn receive_unverified(&mut self, peer_message: &[u8]);
 
+    /// Processes a Raft message whose sender or receiver is not at its logged address. A vote or acknowledgement
+    /// counts only once every voter has given the same one.
+    fn receive_if_unanimous(&mut self, peer_message: &[u8]);
+
     /// Returns the current view of the leadership.
     fn standing(&self) -> Standing;
 
@@ -246,6 +250,8 @@ impl Consensus for Alone {
     fn hear(&mut self, _: &[u8]) {}
 
     fn receive_unverified(&mut self, _: &[u8]) {}
+
+    fn receive_if_unanimous(&mut self, _: &[u8]) {}
 
     fn standing(&self) -> Standing {
         let end = (0, self.last);

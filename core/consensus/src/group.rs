@@ -12,6 +12,7 @@ use raft::{Config, RawNode, SnapshotStatus, StateRole};
 use slog::{Discard, Logger, o};
 
 use crate::log_tail::LogTail;
+use crate::unanimity::Withheld;
 use crate::{messages, record};
 
 /// Ticks between two heartbeats of the leader.
@@ -41,6 +42,7 @@ pub(crate) struct Group {
     pub(crate) parted: Option<DivergedLeader>,
     /// Responses built here, in cases where the `raft` crate's own response would be wrong.
     pub(crate) answers: Vec<Message>,
+    pub(crate) withheld: Withheld,
 }
 
 impl std::fmt::Debug for Group {
@@ -100,6 +102,7 @@ impl Group {
             silence: 0,
             parted: None,
             answers: Vec::new(),
+            withheld: Withheld::default(),
         };
         if is_lone && vouched {
             // No other master can be the leader.
@@ -123,6 +126,12 @@ impl Group {
 
     fn is_sole_voter(&self) -> bool {
         self.node.raft.prs().conf().voters().ids().len() == 1
+    }
+
+    /// Decodes a message that another master sent to this one.
+    fn read(&self, peer_message: &[u8]) -> Option<Message> {
+        let id = self.node.raft.id;
+        messages::read(peer_message).filter(|message| message.to == id && message.from != id)
     }
 
     /// Encodes outgoing messages. Followers that need a checkpoint are added to `lacking` instead.
@@ -169,11 +178,14 @@ impl Consensus for Group {
     }
 
     fn hear(&mut self, peer_message: &[u8]) {
-        let id = self.node.raft.id;
-        if let Some(message) =
-            messages::read(peer_message).filter(|message| message.to == id && message.from != id)
-        {
-            self.take(message);
+        if let Some(message) = self.read(peer_message) {
+            self.receive(message, false);
+        }
+    }
+
+    fn receive_if_unanimous(&mut self, peer_message: &[u8]) {
+        if let Some(message) = self.read(peer_message) {
+            self.receive(message, true);
         }
     }
 
@@ -189,8 +201,8 @@ impl Consensus for Group {
                     | MessageType::MsgHeartbeatResponse
             )
         };
-        if messages::read(peer_message).as_ref().is_some_and(speaks_for_itself) {
-            self.hear(peer_message);
+        if let Some(message) = self.read(peer_message).filter(speaks_for_itself) {
+            self.receive(message, false);
         }
     }
 
@@ -249,6 +261,7 @@ impl Consensus for Group {
     fn done(&mut self, number: u64) {
         self.in_flight = self.in_flight.saturating_sub(1);
         self.node.on_persist_ready(number);
+        self.release_unanimous();
     }
 
     fn decided(&mut self) -> Vec<Entry> {

@@ -7,6 +7,7 @@ mod group;
 mod log_tail;
 mod messages;
 mod record;
+mod unanimity;
 mod validate;
 
 use std::hash::Hasher;
@@ -104,6 +105,10 @@ impl Consensus for Member {
 
     fn hear(&mut self, peer_message: &[u8]) {
         self.inner_mut().hear(peer_message);
+    }
+
+    fn receive_if_unanimous(&mut self, peer_message: &[u8]) {
+        self.inner_mut().receive_if_unanimous(peer_message);
     }
 
     fn receive_unverified(&mut self, peer_message: &[u8]) {

@@ -13,7 +13,7 @@ pub use self::change::Change;
 pub(in crate::master) use self::properties::{Limit, Touch};
 use crate::codec::{self, DecodeError};
 use crate::consensus::MembershipChange;
-use crate::id::{ChunkId, ChunkVersion, ClientId, RequestId, ServerId, VolumeId};
+use crate::id::{Address, ChunkId, ChunkVersion, ClientId, RequestId, ServerId, VolumeId};
 use crate::message::{DropReason, Keeping};
 use crate::time::UnixMs;
 
@@ -91,6 +91,15 @@ pub fn membership_change(op: u8, payload: &[u8]) -> Option<MembershipChange> {
             Some(MembershipChange::Seated { master, votes: role == Role::Votes })
         }
         Change::UnseatMaster { master } => Some(MembershipChange::Gone { master }),
+        _ => None,
+    }
+}
+
+/// Returns the master and the address in a record, if it is a [`Change::SeatMaster`].
+pub(super) fn master_address(op: u8, payload: &[u8]) -> Option<(u64, Address)> {
+    let command = MEMBERSHIP_OPS.contains(&op).then(|| Command::decode(op, payload).ok())??;
+    match command.change {
+        Change::SeatMaster { master, address, .. } => Some((master, address)),
         _ => None,
     }
 }

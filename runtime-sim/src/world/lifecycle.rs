@@ -30,15 +30,20 @@ use crate::shared_machine::SharedMachine;
 impl World {
     /// Starts a master with a blank data directory.
     pub fn start_master(&self, name: &str, config: MasterConfig) {
-        self.start_master_with(name, config, false);
+        self.start_master_with(name, config, false, Vec::new());
     }
 
     /// Starts a master with a blank data directory, which waits to be added to a cluster.
     pub fn start_joining_master(&self, name: &str, config: MasterConfig) {
-        self.start_master_with(name, config, true);
+        self.start_master_with(name, config, true, Vec::new());
     }
 
-    fn start_master_with(&self, name: &str, config: MasterConfig, joins: bool) {
+    /// Starts a master as [`World::start_joining_master`] does, with these addresses in its `masters` setting.
+    pub fn start_master_knowing(&self, name: &str, config: MasterConfig, masters: &[impl AsRef<str>]) {
+        self.start_master_with(name, config, true, addresses(masters));
+    }
+
+    fn start_master_with(&self, name: &str, config: MasterConfig, joins: bool, masters: Vec<Address>) {
         let members = self.lock().options.members;
         self.start_machine(name, 1, move |birth| {
             let mut secret = Secret([0; 32]);
@@ -52,7 +57,7 @@ impl World {
                 group: Box::new(Member::new(birth.seed)),
                 address: birth.address.clone(),
                 joins: joins || birth.joins,
-                masters: Vec::new(),
+                masters: masters.clone(),
                 // Simulated clients do not authenticate to the master.
                 access: members.map(|members| Access { closed: false, private: members.private, secret }),
             })

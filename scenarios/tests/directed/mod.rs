@@ -11,6 +11,7 @@ mod lonely;
 mod marks;
 mod masters;
 mod memory;
+mod moved_masters;
 mod puppet;
 mod restart;
 mod slow;

@@ -24,7 +24,7 @@ use crate::reached;
 use crate::time::{Span, Time};
 
 /// A master counts as unreachable after this long without a message.
-const PEER_TIMEOUT: Span = Span::from_ms(2_000);
+pub(super) const PEER_TIMEOUT: Span = Span::from_ms(2_000);
 /// How long an invited master has to respond.
 const INVITE_TIMEOUT: Span = Span::from_ms(10_000);
 /// A learner has caught up once it lags by at most this many records.
@@ -33,7 +33,7 @@ const MAX_PROMOTION_LAG: u64 = 1_000;
 /// The time of a master's latest message, and the feature level that it supports.
 #[derive(Clone, Debug, Hash)]
 pub(super) struct Heard {
-    at: Time,
+    pub(super) at: Time,
     level: u32,
     pub(super) address: Address,
 }
@@ -222,10 +222,7 @@ impl Group {
                     // Only the leader dismisses: a follower may not know the newest members yet.
                     return self.dismiss(view, (from, level), address, out);
                 }
-                match self.is_at_logged_address(view, from, &address) {
-                    true => self.consensus.hear(&body),
-                    false => self.consensus.receive_unverified(&body),
-                }
+                self.receive_raft_message(view, from, &address, &body);
             }
             PeerMessage::Moved { old_id } if self.leader_term.is_some() => {
                 self.membership.successors.remove(&from);
@@ -263,64 +260,6 @@ impl Group {
         }
     }
 
-    /// Returns whether another process with the same id is active at the address in the membership entry.
-    fn is_clone(&self, view: View<'_>, master: u64, address: &Address) -> bool {
-        let Some(seat) = view.catalog.masters().get(&master).filter(|seat| seat.address != *address) else {
-            return false;
-        };
-        let heard = self.membership.heard.get(&master).filter(|heard| heard.address == seat.address);
-        heard.is_some_and(|heard| view.now < heard.at + PEER_TIMEOUT)
-    }
-
-    /// Handles a second process with a master's id, which was started on a clone of its disk. The process at
-    /// the logged address keeps the identity. The clone would vote a second time, so it is told to stop once
-    /// both are certain to be running.
-    fn on_clone(&mut self, view: View<'_>, master: u64, address: Address, out: &mut Actions) {
-        let clones = &mut self.membership.clones;
-        clones.retain(|_, (.., last)| view.now < *last + PEER_TIMEOUT);
-        let (known, since, last) = clones.entry(master).or_insert((address.clone(), view.now, view.now));
-        *last = view.now;
-        if *known != address {
-            (*known, *since) = (address, view.now);
-            return;
-        }
-        let since = *since;
-        let heard = self.membership.heard.get(&master).map(|heard| (heard.at, heard.address.clone()));
-        let Some((_, home)) = heard.filter(|(at, _)| *at > since + PEER_TIMEOUT) else { return };
-        if self.leader_term.is_some() {
-            reached!("group.double_turned_away");
-            self.membership.clones.remove(&master);
-            let text = format!(
-                "the processes at {home} and {address} say that they are the same master: one of them was \
-            started on a copy of the other's directory. Keeping the one at {home} and telling the other \
-            to stop"
-            );
-            out.note(Level::Alarm, text);
-            self.dismiss(view, (master, 0), address, out);
-        }
-    }
-
-    /// Returns whether a master's votes and acknowledgements count. A sender that is not at its logged
-    /// address may be a clone, so it counts only once the other voters have logged the move, or when all
-    /// voters are present.
-    fn is_at_logged_address(&self, view: View<'_>, master: u64, address: &Address) -> bool {
-        let seat = view.catalog.masters().get(&master);
-        seat.is_none_or(|seat| seat.address == *address)
-            || (self.live_voter_count(view) == view.catalog.voters() && !self.can_log_moves(view))
-    }
-
-    /// Returns whether this master leads and has a majority at the logged addresses. That majority must log a move itself: a
-    /// voter that seems present may just have been cut off, and would form a second majority with the original of a clone.
-    fn can_log_moves(&self, view: View<'_>) -> bool {
-        let has_stayed = |(master, seat): &(&u64, &Seat)| {
-            let heard = self.membership.heard.get(master);
-            view.catalog.has_vote(**master)
-                && (**master == self.membership.me || heard.is_none_or(|heard| heard.address == seat.address))
-        };
-        self.leader_term.is_some()
-            && view.catalog.masters().iter().filter(has_stayed).count() > view.catalog.voters() / 2
-    }
-
     /// Returns whether this master leads a Raft group that does not include `master`.
     fn is_foreign(&self, view: View<'_>, master: u64) -> bool {
         self.leader_term.is_some()
@@ -331,7 +270,13 @@ impl Group {
     /// Tells a master that it was removed from the cluster. If a successor has taken over its address, it is
     /// running on a restored disk, and is told to fetch a checkpoint instead, provided that its feature level
     /// allows.
-    fn dismiss(&mut self, view: View<'_>, (master, level): (u64, u32), address: Address, out: &mut Actions) {
+    pub(super) fn dismiss(
+        &mut self,
+        view: View<'_>,
+        (master, level): (u64, u32),
+        address: Address,
+        out: &mut Actions,
+    ) {
         let is_member = view.catalog.masters().contains_key(&master);
         let is_its_place = |seat: &Seat| seat.address == address;
         let is_old_disk =
@@ -365,17 +310,6 @@ impl Group {
         reached!("group.gives_up_cluster");
         self.leave(out);
         self.membership.awaits = Some("this master is joining a cluster".to_string());
-    }
-
-    /// Logs the new address of a master that has moved, if this master is the leader.
-    fn log_changed_address(&mut self, view: View<'_>, master: u64, address: &Address) {
-        let Some(seat) = view.catalog.masters().get(&master).filter(|seat| seat.address != *address) else {
-            return;
-        };
-        let (address, role) = (address.clone(), seat.role);
-        if self.leader_term.is_some() {
-            self.propose(view, Change::SeatMaster { master, address, role });
-        }
     }
 
     /// Handles the response to an invitation. `free` is the invited master's id if it can join.
@@ -432,6 +366,7 @@ impl Group {
             return;
         }
         self.raise_feature_level(view);
+        self.log_changed_address(view, self.membership.me, &self.membership.address.clone());
         if let Some(change) = self.next_membership_change(view) {
             self.propose(view, change);
         }

@@ -14,6 +14,7 @@ mod diagnosis;
 mod fitness;
 mod members;
 pub mod messages;
+mod moves;
 mod peers;
 pub(super) mod proposal;
 mod read_barrier;
@@ -153,6 +154,8 @@ pub(super) struct Membership {
     heard: BTreeMap<u64, Heard>,
     /// Suspected clones, by master id: the clone's address and the times of its first and latest message.
     clones: BTreeMap<u64, (Address, Time, Time)>,
+    /// The addresses in records that may not be applied yet, each with its log index and master.
+    pending_addresses: Vec<(u64, u64, Address)>,
     /// Pending invitations of masters.
     invites: Vec<Invite>,
     /// For each master that lost its data, the id and address of the master that replaced it.
@@ -180,6 +183,7 @@ impl Membership {
             is_founding: false,
             heard: BTreeMap::new(),
             clones: BTreeMap::new(),
+            pending_addresses: Vec::new(),
             invites: Vec::new(),
             successors: BTreeMap::new(),
             seated: BTreeMap::new(),
@@ -398,14 +402,19 @@ impl Group {
             |entry: &Entry| membership_change(entry.op, &entry.payload).is_some_and(is_other);
         let is_alone = view.catalog.masters().keys().all(|master| *master == me)
             && !self.restored.iter().any(adds_other_master);
-        self.restored.iter().for_each(|entry| self.startup.on_record(entry));
+        let entries = core::mem::take(&mut self.restored);
+        self.membership.pending_addresses.clear();
+        for entry in &entries {
+            self.startup.on_record(entry);
+            self.track_addresses(view.catalog.applied(), entry);
+        }
         let seats = view.catalog.masters().iter();
         self.consensus.begin(Start {
             me,
             members: seats.map(|(id, seat)| (*id, seat.role == Role::Votes)).collect(),
             ballot: self.ballot,
             applied: (view.catalog.applied(), view.catalog.term().max(1)),
-            entries: core::mem::take(&mut self.restored),
+            entries,
             decided: self.decided,
             vouched: is_alone,
         });
@@ -485,6 +494,7 @@ impl Group {
         let taken = view.log.taken() + work.entries.len() as u64;
         for entry in work.entries {
             self.startup.on_record(&entry);
+            self.track_addresses(view.catalog.applied(), &entry);
             out.push(Action::Log(to_log(entry)));
         }
         let Work { number, promises, lacking, .. } = work;

@@ -1,0 +1,82 @@
+//! Counts the votes and acknowledgements of masters that are not at their logged address.
+//!
+//! Such a master may be a clone whose original votes elsewhere, so two majorities need not share a process. Its
+//! responses are therefore withheld from the `raft` crate until every voter has given the same one. A quorum is
+//! then either a majority at the logged addresses or all voters, and any two of those share a master that has not moved.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use raft::eraftpb::{Message, MessageType};
+
+use crate::group::Group;
+
+/// The responses of one term that wait for those of the other voters.
+#[derive(Debug, Default)]
+pub(crate) struct Withheld {
+    term: u64,
+    /// The masters that have voted for this one, wherever they are.
+    granted: BTreeSet<u64>,
+    votes: Vec<Message>,
+    /// Each master's highest acknowledgement.
+    acknowledgements: BTreeMap<u64, Message>,
+}
+
+impl Group {
+    /// Processes a message. With `needs_all`, a vote or acknowledgement counts only once every voter has sent it.
+    pub(crate) fn receive(&mut self, mut message: Message, needs_all: bool) {
+        let raft = &self.node.raft;
+        if self.withheld.term != raft.term {
+            self.withheld = Withheld { term: raft.term, ..Withheld::default() };
+        }
+        let agrees =
+            !message.reject && message.term == raft.term && raft.prs().conf().voters().contains(message.from);
+        match message.get_msg_type() {
+            MessageType::MsgRequestVoteResponse if agrees => {
+                let is_new = self.withheld.granted.insert(message.from);
+                if !needs_all {
+                    self.take(message);
+                } else if is_new {
+                    self.withheld.votes.push(message);
+                }
+            }
+            MessageType::MsgAppendResponse if agrees && needs_all => {
+                let known = self.withheld.acknowledgements.get(&message.from);
+                if known.is_none_or(|known| known.index < message.index) {
+                    self.withheld.acknowledgements.insert(message.from, message);
+                }
+            }
+            MessageType::MsgHeartbeatResponse if needs_all => {
+                // Without its context, the response cannot confirm a read.
+                message.context.clear();
+                self.take(message);
+            }
+            _ => self.take(message),
+        }
+        self.release_unanimous();
+    }
+
+    /// Passes on the withheld responses that all voters now agree with.
+    pub(crate) fn release_unanimous(&mut self) {
+        let (raft, withheld) = (&self.node.raft, &mut self.withheld);
+        if withheld.term != raft.term || withheld.votes.is_empty() && withheld.acknowledgements.is_empty() {
+            return;
+        }
+        let voters = raft.prs().conf().voters().ids();
+        let mut released = Vec::new();
+        if voters.iter().all(|voter| voter == raft.id || withheld.granted.contains(&voter)) {
+            released.append(&mut withheld.votes);
+        }
+        let matched = |master: u64| raft.prs().get(master).map_or(0, |progress| progress.matched);
+        let acknowledged = |master: u64| {
+            withheld.acknowledgements.get(&master).map_or(0, |ack| ack.index).max(matched(master))
+        };
+        let everywhere = voters.iter().map(acknowledged).min().unwrap_or(0);
+        withheld.acknowledgements.retain(|master, ack| {
+            if everywhere > matched(*master) {
+                released.push(Message { index: everywhere, ..ack.clone() });
+            }
+            ack.index > everywhere.max(matched(*master))
+        });
+        released.into_iter().for_each(|message| self.take(message));
+    }
+}
