@@ -3,6 +3,11 @@
 
 use super::*;
 
+/// The default for [`Daemons`]: long enough that a stall of a busy machine does not make the master declare chunkservers dead.
+const DEAD_AFTER: &str = "dead_after_ms: 10000";
+/// For tests in which killed chunkservers must count as dead before a client's short timeout expires.
+pub(crate) const DEAD_SOON: &str = "dead_after_ms: 1500";
+
 /// A cluster that commands connect to, and the directory in which they run.
 pub(crate) trait Target: Home {
     fn master(&self) -> &str;
@@ -11,11 +16,16 @@ pub(crate) trait Target: Home {
     fn cairn_command(&self, arguments: &[&str]) -> Command {
         let mut command = command(CAIRN, self.home());
         command.args(arguments).env("CAIRN_MASTER", self.master()).env("CAIRN_USER", "root");
+        // The default timeout of `status` is only five seconds.
+        if matches!(arguments, ["status", ..] | ["--json", "status", ..]) && !arguments.contains(&"--timeout")
+        {
+            command.args(["--timeout", "90"]);
+        }
         command
     }
 
     fn cairn(&self, arguments: &[&str]) -> Done {
-        self.cairn_command(arguments).done()
+        self.cairn_command(arguments).done().without_waiting_note()
     }
 
     /// Starts `cairn` with pipes for all three standard streams.
@@ -32,7 +42,7 @@ pub(crate) trait Target: Home {
         std::thread::scope(|scope| {
             // A command that fails early closes the pipe.
             scope.spawn(move || drop(stdin.write_all(input)));
-            Done::after(child)
+            Done::after(child).without_waiting_note()
         })
     }
 
@@ -149,7 +159,8 @@ pub(crate) struct Daemon {
     name: String,
     program: &'static str,
     arguments: Vec<String>,
-    listen: String,
+    /// The port for all starts. Without one, each start gets a free port.
+    port: Option<ReservedPort>,
     /// The address that the daemon last listened on.
     address: String,
     home: PathBuf,
@@ -158,9 +169,9 @@ pub(crate) struct Daemon {
 
 impl Daemon {
     fn new(home: &Path, name: &str, program: &'static str, arguments: &[&str]) -> Daemon {
-        let (name, listen, address) = (name.to_owned(), "127.0.0.1:0".to_owned(), String::new());
+        let (name, address) = (name.to_owned(), String::new());
         let arguments = arguments.iter().map(|argument| (*argument).to_owned()).collect();
-        Daemon { name, program, arguments, listen, address, home: home.to_owned(), process: None }
+        Daemon { name, program, arguments, port: None, address, home: home.to_owned(), process: None }
     }
 
     /// Starts the daemon and returns the address it listens on.
@@ -174,7 +185,8 @@ impl Daemon {
         let mut command = command(self.program, &self.home);
         command.args(&self.arguments).args(["--http-listen", "127.0.0.1:0"]);
         command.args(["--end-with-parent", &std::process::id().to_string()]);
-        command.args(["--listen", &self.listen]).arg("--ports-file").arg(&ports);
+        let listen = self.port.as_ref().map_or_else(|| "127.0.0.1:0".to_owned(), ReservedPort::address);
+        command.args(["--listen", &listen]).arg("--ports-file").arg(&ports);
         command.stdout(log.try_clone().expect("log")).stderr(log);
         let process = self.process.insert(KillOnDrop(command.spawn().expect("the daemon runs")));
         let text = eventually(&format!("{} binds its ports", self.name), || {
@@ -247,7 +259,7 @@ impl Daemons {
     /// Starts a master and `servers` chunkservers, and waits until the master can place chunks on all of
     /// them.
     pub(crate) fn start(servers: usize) -> Daemons {
-        Daemons::start_with(servers, "dead_after_ms: 1500")
+        Daemons::start_with(servers, DEAD_AFTER)
     }
 
     /// Like `start`, with an additional tuning setting for the master.
@@ -263,9 +275,9 @@ impl Daemons {
         home.local("master.yaml", master.as_bytes());
         home.local("server.yaml", server.as_bytes());
         let mut master_daemon = daemon(&home, "master", MASTER, "master.yaml", &[]);
+        // Keep this port across restarts, because the chunkservers and clients are configured with it.
+        master_daemon.port = Some(ReservedPort::new());
         let master = master_daemon.start();
-        // Reuse this port on restarts, because the chunkservers and clients are configured with it.
-        master_daemon.listen.clone_from(&master);
         let servers = (1..=servers)
             .map(|index| {
                 let name = format!("cs{index}");
@@ -284,7 +296,8 @@ impl Daemons {
     pub(crate) fn more_masters(&mut self) -> [Daemon; 2] {
         let masters = ["m2", "m3"].map(|name| {
             let mut master = daemon(&self.home, name, MASTER, "master.yaml", &["--join"]);
-            master.listen = master.start();
+            master.port = Some(ReservedPort::new());
+            master.start();
             master
         });
         for master in &masters {
@@ -336,7 +349,7 @@ impl Daemons {
     }
 
     pub(crate) fn status(&self) -> Option<Value> {
-        let done = self.cairn(&["status", "--json", "--timeout", "5"]);
+        let done = self.cairn(&["status", "--json", "--timeout", "30"]);
         (done.code == 0).then(|| serde_json::from_slice(&done.out).expect("JSON"))
     }
 
@@ -346,13 +359,30 @@ impl Daemons {
         until(what, || self.status().is_some_and(|status| predicate(&status)));
     }
 
-    /// Waits until every server is live and every chunk at its replication factor.
+    /// Waits until there are exactly `count` masters, all of them live, caught-up voters, and returns them.
+    #[track_caller]
+    pub(crate) fn await_voters(&self, count: usize) -> Vec<Value> {
+        eventually("all masters have caught up", || {
+            let masters = self.status()?["masters"].as_array()?.clone();
+            let is_caught_up =
+                |master: &Value| master["votes"] == true && master["live"] == true && master["behind"] == 0;
+            (masters.len() == count && masters.iter().all(is_caught_up)).then_some(masters)
+        })
+    }
+
+    /// Waits until every server is connected and every chunk at its replication factor.
     #[track_caller]
     pub(crate) fn wait_settled(&self) {
-        self.wait_for("every server live, every chunk replicated", |status| {
+        self.wait_for("every server connected, every chunk replicated", |status| {
+            // A server still counts as live for a while after it or the master has restarted.
+            let is_connected = |daemon: &Daemon| {
+                let mut listed = status["servers"].as_array().into_iter().flatten();
+                listed.any(|server| server["address"] == daemon.address() && server["connected"] == true)
+            };
             status["starting"] == false
                 && is_replicated(status)
                 && servers(status, true) == self.servers.len()
+                && self.servers.iter().all(is_connected)
         });
     }
 

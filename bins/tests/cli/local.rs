@@ -66,8 +66,9 @@ pub(crate) fn make_pipe(path: &Path) {
     rustix::fs::mknodat(rustix::fs::CWD, path, rustix::fs::FileType::Fifo, 0o600.into(), 0).unwrap();
 }
 
+/// Changes the file in place, so that a running daemon never sees it truncated.
 pub(crate) fn flip_bit(path: &Path, at: usize) {
-    let mut bytes = fs::read(path).unwrap();
-    bytes[at] ^= 1;
-    fs::write(path, bytes).unwrap();
+    use std::os::unix::fs::FileExt;
+    let flipped = fs::read(path).unwrap()[at] ^ 1;
+    File::options().write(true).open(path).unwrap().write_all_at(&[flipped], at as u64).unwrap();
 }

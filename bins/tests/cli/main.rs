@@ -9,6 +9,8 @@ mod operations;
 mod programs;
 mod s3;
 mod trials;
+#[path = "../../../runtime-real/tests/rig/watchdog.rs"]
+mod watchdog;
 
 // Common imports, which the test modules get through `use super::*`.
 use std::fs::{self, File};

@@ -11,6 +11,8 @@ pub(crate) const MASTER: &str = env!("CARGO_BIN_EXE_cairn-master");
 pub(crate) const CHUNKSERVER: &str = env!("CARGO_BIN_EXE_cairn-chunkserver");
 pub(crate) const GATEWAY: &str = env!("CARGO_BIN_EXE_cairn-gateway");
 
+pub(crate) const WAITING_NOTE: &str = "cairn: waiting for the master at ";
+
 /// The maximum time that a test waits for a condition.
 const TIMEOUT: Duration = Duration::from_secs(90);
 
@@ -37,6 +39,7 @@ fn handle_ignored_signals() {
 
 /// Builds a command that is isolated from the host's environment and configuration.
 pub(crate) fn command(program: &str, home: &Path) -> Command {
+    watchdog::start();
     handle_ignored_signals();
     let mut command = Command::new(program);
     command.env_clear().env("HOME", home).env("XDG_DATA_HOME", home.join("data")).current_dir(home);
@@ -51,6 +54,7 @@ pub(crate) trait Run {
 
 impl Run for Command {
     fn done(&mut self) -> Done {
+        watchdog::start();
         Done::of(self.output().expect("the program runs"))
     }
 }
@@ -80,6 +84,12 @@ impl Done {
     /// Waits for a running process to exit.
     pub(crate) fn after(child: Child) -> Done {
         Done::of(child.wait_with_output().expect("the process exits"))
+    }
+
+    /// Removes the note that a command prints whenever the master has been silent for two seconds, as it can be on a busy machine.
+    pub(crate) fn without_waiting_note(mut self) -> Done {
+        self.err = self.err.split_inclusive('\n').filter(|line| !line.starts_with(WAITING_NOTE)).collect();
+        self
     }
 
     /// Asserts success and returns standard output.
@@ -190,6 +200,23 @@ impl Drop for KillOnDrop {
 
 pub(crate) fn send_signal(child: &Child, signal: Signal) {
     kill_process(Pid::from_child(child), signal).expect("a running process");
+}
+
+/// A port that the kernel assigns to no other socket. It refuses connections, unless a daemon is told to listen on it.
+#[derive(Debug)]
+pub(crate) struct ReservedPort(tokio::net::TcpSocket);
+
+impl ReservedPort {
+    pub(crate) fn new() -> ReservedPort {
+        let socket = tokio::net::TcpSocket::new_v4().unwrap();
+        socket.set_reuseaddr(true).unwrap();
+        socket.bind("127.0.0.1:0".parse().unwrap()).unwrap();
+        ReservedPort(socket)
+    }
+
+    pub(crate) fn address(&self) -> String {
+        self.0.local_addr().unwrap().to_string()
+    }
 }
 
 /// Fetches a page over HTTP, asserts status 200, and returns the body.

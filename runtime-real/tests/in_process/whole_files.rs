@@ -99,13 +99,16 @@ async fn dropped_appender_stores_its_buffered_bytes() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn invalid_or_unreachable_master_fails_quickly() {
+    rig::watchdog::start();
     let wrong = Cluster::connect(["http://127.0.0.1:7400"]);
     let refused = wrong.stat("/").await.unwrap_err();
     assert!(matches!(refused, ClientError::Master(MasterError::InvalidArgument(_))), "{refused}");
     assert!(refused.to_string().contains("host:port"), "{refused}");
 
-    // Use the port of a listener that is already closed.
-    let address = std::net::TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap().to_string();
+    // A socket that does not listen refuses connections, and keeps other tests from getting its port.
+    let closed = tokio::net::TcpSocket::new_v4().unwrap();
+    closed.bind("127.0.0.1:0".parse().unwrap()).unwrap();
+    let address = closed.local_addr().unwrap().to_string();
     let away = Cluster::builder().masters([address.clone()]).timeout(Duration::from_millis(300)).connect();
     assert_eq!(away.stat("/").await.unwrap_err().kind(), ErrorKind::TimedOut);
     let away = Cluster::connect([address.clone()]);

@@ -1,6 +1,8 @@
 //! Helpers that run daemons inside the test process, on real disks and sockets.
 #![allow(dead_code, reason = "each test binary uses only some helpers")]
 
+pub(crate) mod watchdog;
+
 use std::net::SocketAddr;
 use std::path::Path;
 use std::time::Duration;
@@ -15,6 +17,7 @@ const ANY_PORT: &str = "127.0.0.1:0";
 
 /// Creates the directory `master` in `home` and returns options for a master that uses it.
 pub(crate) fn master_options(home: &Path) -> MasterOptions {
+    watchdog::start();
     let (data, listen, http_listen) = (home.join("master"), ANY_PORT.into(), ANY_PORT.into());
     std::fs::create_dir(&data).unwrap();
     let mut options = MasterOptions { data, listen, http_listen, ..MasterOptions::default() };

@@ -31,13 +31,14 @@ fn class_raises_and_lowers_the_replica_count() {
     assert!(replicas(&cluster, "/d/f").iter().all(|chunk| chunk.len() == 4));
     cluster.cairn(&["class", "set", "standard", "--replicas", "2", "--wait", "/d"]).ok();
     assert!(replicas(&cluster, "/d/f").iter().all(|chunk| chunk.len() == 2));
-    assert!(replicas(&cluster, "/other").iter().all(|chunk| chunk.len() == 3));
+    until("the other file has three replicas", || is_on(&cluster, "/other", "hdd", 3));
     cluster.assert_has("/d/f", &bytes);
     cluster.cairn_with(&["put", "--replication", "4", "-", "/d/new"], &bytes).ok();
     assert!(
-        replicas(&cluster, "/d/new").iter().all(|chunk| chunk.len() == 2),
+        replicas(&cluster, "/d/new").iter().all(|chunk| chunk.len() <= 2),
         "the class overrides --replication"
     );
+    until("the master knows both replicas", || is_on(&cluster, "/d/new", "hdd", 2));
     let shown = cluster.cairn(&["class", "show", "/d/f", "/d"]).ok();
     assert_eq!(
         shown,

@@ -54,13 +54,18 @@ fn cold_files_use_half_the_space_survive_two_failures_and_free_it_when_deleted()
     assert!((last + 1..last + 20).any(is_parity));
 
     // Five chunkservers remain for six shards.
-    let lost = [0, 1].map(|chunk| holder(&cluster, &chunks(&cluster, "/d/kept")[chunk]));
+    let holders: Vec<usize> =
+        chunks(&cluster, "/d/kept").iter().map(|chunk| holder(&cluster, chunk)).collect();
+    let lost = [holders[0], *holders.iter().find(|server| **server != holders[0]).unwrap()];
     lost.iter().for_each(|server| cluster.servers[*server].kill());
     assert!(files.iter().all(|(path, bytes)| cluster.cairn(&["cat", path]).bytes() == *bytes));
     let others = || (0..7).filter(|server| !lost.contains(server));
     until("all lost shards are reconstructed", || on_disks(&cluster, others()) >= 12);
     until("two shards share a server", || cluster.cairn(&["fsck"]).text().contains("shared-server"));
-    assert_contains(&cluster.cairn(&["status"]).ok(), "it takes 6 chunkservers, 5 are live");
+    // The status reports this only while no repair is running.
+    until("the status says what is missing", || {
+        cluster.cairn(&["status"]).ok().contains("it takes 6 chunkservers, 5 are live")
+    });
     lost.iter().for_each(|server| drop(cluster.servers[*server].start()));
     until("the shards are spread out again", || {
         on_disks(&cluster, 0..7) == 12 && cluster.cairn(&["fsck"]).code == 0
@@ -102,6 +107,10 @@ fn users_read_cold_files_with_a_server_down_and_drain_reports_the_extra_space() 
         ["there are 3 chunkservers, but stripes of cold data have up to 4 shards", "up to 4.0 MiB more"];
     cluster.cairn(&["drain", second]).refused_all(3, &why);
     cluster.cairn(&["drain", second, "--force", "--wait", "--timeout", "90"]).ok();
+    // That waited only for the second server, which may never have held a shard.
+    cluster.wait_for("both chunkservers are drained", |status| {
+        status["servers"].as_array().unwrap().iter().filter(|server| server["needed_for"] == 0).count() == 2
+    });
     cluster.servers[..2].iter_mut().for_each(|server| server.kill());
     until("three replicas, and no parity", || on_disks(&cluster, 2..5) == 6);
     cluster.assert_has("/f", &bytes);
@@ -113,17 +122,18 @@ fn corrupt_shards_are_not_blamed_on_absent_chunkservers() {
     cluster.put("/f", &noise(4, 2 * MIB));
     cluster.cairn(&["class", "set", "cold", "--wait", "--timeout", "90", "/f"]).ok();
     until("one copy of each shard", || on_disks(&cluster, 0..5) == 4);
-    assert_contains(&cluster.cairn(&["class", "list"]).ok(), "survives the loss of any 2 chunkservers");
-    assert_eq!(cluster.json(&["status"])["cold"]["tolerance"]["servers"], 2);
+    // The master computes the fault tolerance in the background, after each change of the replicas.
+    until("the fault tolerance is reported", || {
+        cluster.cairn(&["class", "list"]).ok().contains("survives the loss of any 2 chunkservers")
+            && cluster.json(&["status"])["cold"]["tolerance"]["servers"] == 2
+    });
 
     let list = |dir| fs::read_dir(dir).into_iter().flatten().flatten().map(|entry| entry.path());
     let volumes = (1..=5).map(|server| cluster.data(&format!("cs{server}")).join("chunks"));
-    for path in volumes.flat_map(list).flat_map(list) {
-        let mut bytes = fs::read(&path).unwrap();
-        if bytes.len() >= MIB {
-            bytes[0] ^= 1;
-            fs::write(&path, bytes).unwrap();
-        }
+    // The sidecar of a dropped replica may vanish after it was listed.
+    let is_shard = |path: &PathBuf| path.metadata().is_ok_and(|file| file.len() >= MIB as u64);
+    for path in volumes.flat_map(list).flat_map(list).filter(is_shard) {
+        flip_bit(&path, 0);
     }
     until("the read reports the corruption", || {
         cluster.cairn(&["--timeout", "2", "cat", "/f"]).err.contains("chunk is corrupt")

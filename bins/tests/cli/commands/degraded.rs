@@ -30,10 +30,9 @@ fn user_reads_from_a_follower_of_a_secure_cluster_while_two_chunkservers_are_dow
     cluster.cairn(&["class", "set", "cold", "--wait", "--timeout", "90", "/f"]).ok();
     let lost: Vec<usize> = chunks(&cluster, "/f").iter().map(|chunk| holder(&cluster, chunk)).collect();
 
-    // Without a leader nothing is repaired.
-    let status = cluster.json(&["status"]);
-    let follower =
-        status["masters"].as_array().unwrap().iter().find(|master| master["leads"] == false).unwrap();
+    // Without a leader nothing is repaired. The follower must know the stripe, which a majority could commit without it.
+    let voters = cluster.await_voters(3);
+    let follower = voters.iter().find(|master| master["leads"] == false).unwrap();
     let masters = others.iter_mut().chain([&mut cluster.master_daemon]);
     masters.filter(|master| follower["address"] != master.address()).for_each(Daemon::kill);
     lost.iter().for_each(|server| cluster.servers[*server].kill());

@@ -217,9 +217,12 @@ fn put_warns_when_replication_exceeds_the_live_chunkservers() {
 
     // Repair is impossible, so the wait times out and the headline says what is missing.
     until("the master has started", || dev.json(&["status"])["health"] == "degraded");
-    let waited = dev.cairn(&["status", "--wait", "--timeout", "1"]);
     let headline = "DEGRADED: 2 chunks below their replication factor; it takes 4 chunkservers, 3 are live";
-    assert_contains(&waited.text(), headline);
+    // The third file may still lack a replica too.
+    let waited = eventually(headline, || {
+        let waited = dev.cairn(&["status", "--wait", "--timeout", "1"]);
+        waited.text().contains(headline).then_some(waited)
+    });
     waited.refused(4, "not fully replicated after");
 }
 

@@ -3,8 +3,8 @@
 use super::*;
 
 /// Starts a `put` from a pipe that stays open, and waits until the cluster has some of its bytes.
-fn put_half(cluster: &impl Target, path: &str) -> (Child, std::process::ChildStdin) {
-    let mut put = cluster.spawn(&["put", "--timeout", "5", "--replication", "1", "-", path]);
+fn put_half(cluster: &impl Target, path: &str, timeout: &str) -> (Child, std::process::ChildStdin) {
+    let mut put = cluster.spawn(&["put", "--timeout", timeout, "--replication", "1", "-", path]);
     let mut stdin = put.stdin.take().unwrap();
     stdin.write_all(&noise(1, 6 * 1024 * 1024)).unwrap();
     until("the upload has chunks", || {
@@ -20,15 +20,18 @@ fn interrupted_put_aborts_its_upload() {
     for (signal, said) in
         [(Signal::HUP, "hung up"), (Signal::INT, "interrupted"), (Signal::TERM, "terminated")]
     {
-        let (put, stdin) = put_half(&dev, "/file");
+        let (put, stdin) = put_half(&dev, "/file", "60");
         send_signal(&put, signal);
         let output = put.wait_with_output().unwrap();
         // The process must die of the signal itself, as shells expect.
         assert_eq!(output.status.signal(), Some(signal.as_raw()));
-        assert_eq!(Done::of(output).err, format!("cairn: {said}\n"));
+        assert_eq!(Done::of(output).without_waiting_note().err, format!("cairn: {said}\n"));
         drop(stdin);
-        let status = dev.json(&["status"]);
-        assert_eq!((&status["uploads"], &status["open_chunks"]), (&0.into(), &0.into()), "{status}");
+        // The command waits only a few seconds for the response. An upload that is not aborted stays for an hour.
+        until("the upload is aborted", || {
+            let status = dev.json(&["status"]);
+            status["uploads"] == 0 && status["open_chunks"] == 0
+        });
     }
     assert_eq!(dev.cairn(&["ls"]).ok(), "");
 }
@@ -52,8 +55,8 @@ fn put_under_nohup_survives_sighup() {
 
 #[test]
 fn failed_put_aborts_its_upload() {
-    let mut cluster = Daemons::start(1);
-    let (put, mut stdin) = put_half(&cluster, "/file");
+    let mut cluster = Daemons::start_with(1, DEAD_SOON);
+    let (put, mut stdin) = put_half(&cluster, "/file", "10");
     // No chunkserver is left to store the bytes.
     cluster.servers[0].kill();
     let bytes = noise(2, 1024 * 1024);
@@ -61,7 +64,7 @@ fn failed_put_aborts_its_upload() {
     let _ = (0..64).try_for_each(|_| stdin.write_all(&bytes));
     drop(stdin);
     Done::after(put).failed(4);
-    assert_eq!(cluster.json(&["status"])["uploads"], 0);
+    cluster.wait_for("the upload is aborted", |status| status["uploads"] == 0);
 }
 
 #[test]
@@ -69,18 +72,16 @@ fn an_interrupted_get_leaves_no_temporary_file() {
     let dev = Dev::start();
     dev.put("/file", &noise(3, 64 * MIB));
     let local = dev.directory("local");
-    let mut get = dev.spawn(&["get", "/file", local.to_str().unwrap()]);
-    let begun = eventually("the download has created a file", || {
-        let first = fs::read_dir(&local).unwrap().next()?;
-        Some(first.unwrap().file_name() != "file" && get.try_wait().unwrap().is_none())
-    });
+    let get = dev.spawn(&["get", "/file", local.to_str().unwrap()]);
+    until("the download has created a file", || !names(&local).is_empty());
     send_signal(&get, Signal::INT);
     let done = Done::after(get);
     let left = names(&local);
-    if begun && done.code != 0 {
+    if left.is_empty() {
         assert_eq!(done.code, 130, "{}", done.err);
-        assert!(left.is_empty(), "{left:?}");
     } else {
+        // The signal arrived after the download was complete.
         assert_eq!(left, ["file"]);
+        assert_eq!(fs::metadata(local.join("file")).unwrap().len(), 64 * MIB as u64);
     }
 }

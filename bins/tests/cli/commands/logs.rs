@@ -115,7 +115,10 @@ fn tail_follows_a_name_across_rotation() {
     let dev = Dev::start();
     let mut follower = KillOnDrop(dev.spawn(&["tail", "-F", "/log"]));
     let (mut read, mut notes) = (lines(follower.0.stdout.take()), lines(follower.0.stderr.take()));
-    assert_eq!(notes.next().unwrap(), "cairn: /log: does not exist yet");
+    assert_eq!(
+        notes.find(|note| !note.starts_with(WAITING_NOTE)).unwrap(),
+        "cairn: /log: does not exist yet"
+    );
     let mut writer = dev.spawn(&["append", "/log"]);
     writeln!(writer.stdin.as_mut().unwrap(), "one").unwrap();
     assert_eq!(read.next().unwrap(), "one");

@@ -53,9 +53,9 @@ fn alone(arguments: &[&str], set: &[(&str, &str)]) -> Done {
 
 #[test]
 fn unreachable_or_malformed_master_address_is_reported() {
-    // The port of a listener that is already closed.
-    let address = TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap().to_string();
-    let said = alone(&["--master", &address, "--timeout", "1", "ls"], &[]).failed(4);
+    let closed = ReservedPort::new();
+    let address = closed.address();
+    let said = alone(&["--master", &address, "--timeout", "1", "ls"], &[]).without_waiting_note().failed(4);
     assert!(said.contains("unavailable") || said.contains("timed out"), "{said}");
     assert_eq!(said.lines().count(), 1, "{said}");
     // `status` has a shorter default timeout than other commands.
@@ -73,7 +73,8 @@ fn waiting_for_a_master_is_reported_unless_quiet() {
     // A listener that never responds.
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
     let address = listener.local_addr().unwrap().to_string();
-    let said = alone(&["--master", &address, "--timeout", "3", "ls"], &[]).failed(4);
+    // The note is due after two seconds, and is not printed once the timeout has expired.
+    let said = alone(&["--master", &address, "--timeout", "8", "ls"], &[]).failed(4);
     let note = format!("cairn: waiting for the master at {address}: no response\n");
     assert!(said.starts_with(&note), "{said}");
     assert_eq!(said.lines().count(), 2, "{said}");

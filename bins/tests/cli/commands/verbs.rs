@@ -81,8 +81,12 @@ fn a_shell_completes_commands_and_paths() {
         asked.done().text()
     };
     assert_eq!(complete(&["checks"]), "checksum");
-    assert_eq!(complete(&["ls", "/re"]), "/reports/");
-    assert_eq!(complete(&["sync", "here", "cairn:/reports/m"]), "cairn:/reports/may");
+    // A completion offers nothing if the master does not respond within two seconds.
+    let complete_path = |words: &[&str]| {
+        eventually("a path is offered", || Some(complete(words)).filter(|text| !text.is_empty()))
+    };
+    assert_eq!(complete_path(&["ls", "/re"]), "/reports/");
+    assert_eq!(complete_path(&["sync", "here", "cairn:/reports/m"]), "cairn:/reports/may");
     for shell in ["bash", "zsh", "fish"] {
         assert!(dev.cairn(&["completions", shell]).ok().contains("CAIRN_COMPLETE"), "{shell}");
     }

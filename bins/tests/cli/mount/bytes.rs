@@ -100,7 +100,8 @@ fn a_write_keeps_the_time_at_which_it_was_made() {
 #[test]
 fn open_files_accept_writes_again_after_an_outage() {
     let Some(mut cluster) = mountable_daemons() else { return };
-    let mount = Mount::at(&cluster, "here", &["--timeout", "2"]);
+    // The calls before and after the outage must succeed within this timeout too.
+    let mount = Mount::at(&cluster, "here", &["--timeout", "6"]);
     let mut placed =
         File::options().read(true).write(true).create_new(true).open(mount.path("placed")).unwrap();
     let mut added = appending(&mount, "added", OFlags::empty());
@@ -152,7 +153,8 @@ fn fallocate_and_seek_handle_holes() {
     assert_eq!(seek(File::open(mount.path("twice")).unwrap(), SeekFrom::Hole(0)), Ok(2 * 8_193));
 
     let free = rustix::fs::statvfs(&mount.at).map(|space| space.f_bavail * space.f_frsize).unwrap();
-    let refused = fallocate(&file, FallocateFlags::empty(), end, free).unwrap_err();
+    // Other programs may free space on the same disk in the meantime.
+    let refused = fallocate(&file, FallocateFlags::empty(), end, free + (1 << 30)).unwrap_err();
     assert!([Errno::NOSPC, Errno::FBIG].contains(&refused), "{refused}");
     assert_eq!(errno_of(file.set_len(1 << 50)), Errno::FBIG);
     assert_eq!(errno_of(file.write_at(b"x", 1 << 50)), Errno::FBIG);

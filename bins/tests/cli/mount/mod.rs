@@ -54,7 +54,7 @@ fn mounted_twice() -> Option<(Dev, Mount, Mount)> {
 
 /// Starts a cluster of separate processes, if mounting is permitted.
 fn mountable_daemons() -> Option<Daemons> {
-    may_mount().then(|| Daemons::start(3))
+    may_mount().then(|| Daemons::start_with(3, DEAD_SOON))
 }
 
 /// A mount that is unmounted on drop.
@@ -71,6 +71,7 @@ impl Mount {
     }
 
     fn to_be(cluster: &impl Target, at: PathBuf) -> Mount {
+        watchdog::register_mount_point(&at);
         Mount { unmount: cluster.cairn_command(&["umount", "--lazy", at.to_str().unwrap()]), at }
     }
 
@@ -165,8 +166,8 @@ fn remote_changes_become_visible_and_open_files_keep_their_contents() {
 }
 
 /// Starts a mount in the foreground and waits until it is ready.
-fn in_foreground(dev: &Dev, at: &Path) -> KillOnDrop {
-    served(dev.cairn_command(&["--timeout", "2", "mount", "-f", at.to_str().unwrap()]))
+fn in_foreground(dev: &Dev, at: &Path, timeout: &str) -> KillOnDrop {
+    served(dev.cairn_command(&["--timeout", timeout, "mount", "-f", at.to_str().unwrap()]))
 }
 
 fn served(mut command: Command) -> KillOnDrop {
@@ -184,7 +185,7 @@ fn mount_exits_cleanly_and_a_stale_mount_point_is_recovered() {
     let message = dev.cairn(&["umount", place]).failed(2);
     assert!(message.ends_with("has no cluster mounted"), "{message}");
 
-    let mut process = in_foreground(&dev, &at);
+    let mut process = in_foreground(&dev, &at, "60");
     dev.cairn(&["mount", place]).refused(3, "mounted already");
     let used = File::open(at.join("file")).unwrap();
     dev.cairn(&["umount", place]).refused(3, "in use");
@@ -192,12 +193,16 @@ fn mount_exits_cleanly_and_a_stale_mount_point_is_recovered() {
     assert_eq!(process.end(Signal::TERM), 0);
     assert_eq!(names(&at), [""; 0]);
 
-    drop(in_foreground(&dev, &at));
+    drop(in_foreground(&dev, &at, "60"));
     assert!(fs::metadata(&at).is_err());
     let mount = Mount::to_be(&dev, at.clone());
     dev.cairn(&["mount", place]).ok();
     assert_eq!(fs::read(mount.path("file")).unwrap(), b"here");
-    dev.cairn(&["umount", place]).ok();
+    // A process that another test is spawning may still have a copy of the file's descriptor.
+    eventually("the mount is not in use", || {
+        Some(dev.cairn(&["umount", place])).filter(|done| done.code != 3)
+    })
+    .ok();
     assert_eq!(names(&at), [""; 0]);
 
     // Invoke the helper as mount(8) does, which may request a mount that already exists.
@@ -219,7 +224,7 @@ fn nothing_hangs_on_a_dead_cluster() {
     let Some(dev) = mountable() else { return };
     let at = dev.directory("mnt");
     dev.put("/file", b"here");
-    let process = in_foreground(&dev, &at);
+    let process = in_foreground(&dev, &at, "6");
     let (_, _home) = dev.end(Signal::KILL);
     let started = Instant::now();
     // The call that `df` makes.

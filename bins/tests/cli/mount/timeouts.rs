@@ -4,7 +4,8 @@ use super::*;
 
 #[test]
 fn read_of_unavailable_bytes_fails_after_one_timeout_despite_kernel_retries() {
-    const TIMEOUT: Duration = Duration::from_secs(5);
+    // Long enough that a stall of a busy machine does not look like a second timeout.
+    const TIMEOUT: Duration = Duration::from_secs(12);
     let Some(mut cluster) = mountable_daemons() else { return };
     cluster.put("/f", &noise(1, 2 * MIB));
     let mount = Mount::at(&cluster, "here", &["--timeout", &TIMEOUT.as_secs().to_string()]);

@@ -159,7 +159,7 @@ fn sigterm_after_umount_does_not_cut_the_flush_short() {
 #[test]
 fn a_mount_that_cannot_flush_saves_its_queue_and_fails() {
     let Some(mut cluster) = mountable_daemons() else { return };
-    let (at, rescue, mut process, _mount) = write_back(&cluster, &["--timeout", "5"]);
+    let (at, rescue, mut process, _mount) = write_back(&cluster, &["--timeout", "10"]);
     queue_file(&mut cluster, &at);
     assert_ne!(process.end(Signal::TERM), 0);
     assert_eq!(rescued(&rescue).unwrap(), b"closed");

@@ -26,6 +26,8 @@ fn cluster_recovers_from_a_backup_of_its_running_master() {
     }
     cluster.run(MASTER, &["backup", "master", "backup-29"]).refused(2, "already exists");
     store(&cluster, "/after", b"stored after the backup");
+    // Two replicas acknowledge a write, but all three must exist to become strays.
+    cluster.wait_settled();
     // This fills the log file's chunk, which is then sealed.
     cluster.cairn_with(&["append", "/log"], lines("b").as_bytes()).ok();
 

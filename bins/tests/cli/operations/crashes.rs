@@ -103,7 +103,9 @@ fn write_fails_with_too_few_chunkservers() {
     cluster.servers[0].kill();
     cluster.servers[1].kill();
     cluster.wait_for("the master declares both dead", |status| servers(status, true) == 1);
-    let put = cluster.cairn_with(&["put", "--timeout", "2", "-", "/file"], b"bytes");
-    put.refused(4, "not enough chunkservers");
+    until("the master gives the reason within the timeout", || {
+        let put = cluster.cairn_with(&["put", "--timeout", "2", "-", "/file"], b"bytes");
+        put.failed(4).contains("not enough chunkservers")
+    });
     cluster.cairn(&["stat", "/file"]).failed(2);
 }

@@ -41,12 +41,13 @@ fn doctor_reports_each_problem_with_a_remedy() {
 
     // Nothing listens at the master's address, a disk is not mounted, and another process has the master's
     // port.
-    drop(master);
+    let closed = ReservedPort::new();
+    let address = closed.address();
     let other = TcpListener::bind("127.0.0.1:0").unwrap();
     let taken = other.local_addr().unwrap();
     let masters = format!("masters: ['{taken}', '{address}']");
     write("master.yaml", format!("data: master\nlisten: {taken}\n{masters}\nhttp_listen: ''\n"));
-    write("chunkserver.yaml", chunkserver("disk, missing", &address.to_string()));
+    write("chunkserver.yaml", chunkserver("disk, missing", &address));
     let done = doctor(home.path());
     let problems = found(&done, "problem");
     assert_eq!(done.code, 1, "{problems:?}");

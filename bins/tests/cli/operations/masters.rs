@@ -2,16 +2,6 @@
 
 use super::*;
 
-/// Waits until there are exactly `count` masters, all of them live, caught-up voters, and returns them.
-fn await_voters(cluster: &Daemons, count: usize) -> Vec<Value> {
-    eventually("all masters have caught up", || {
-        let masters = cluster.status()?["masters"].as_array()?.clone();
-        let is_caught_up =
-            |master: &Value| master["votes"] == true && master["live"] == true && master["behind"] == 0;
-        (masters.len() == count && masters.iter().all(is_caught_up)).then_some(masters)
-    })
-}
-
 fn leader(masters: &[Value]) -> &str {
     masters.iter().find(|master| master["leads"] == true).unwrap()["address"].as_str().unwrap()
 }
@@ -35,7 +25,7 @@ fn cluster_survives_the_loss_of_any_master() {
 
     // Each round kills the leader. Every other round also wipes its disk.
     for round in 0..4 {
-        let lost = leader(&await_voters(&cluster, 3)).to_owned();
+        let lost = leader(&cluster.await_voters(3)).to_owned();
         let at = (0..3).find(|at| *nth(&mut cluster, &mut others, *at).address() == lost).unwrap();
         nth(&mut cluster, &mut others, at).kill();
         cluster.cairn(&["mkdir", &format!("/{round}")]).ok();
@@ -47,12 +37,12 @@ fn cluster_survives_the_loss_of_any_master() {
         }
         nth(&mut cluster, &mut others, at).start();
     }
-    let masters = await_voters(&cluster, 3);
+    let masters = cluster.await_voters(3);
     assert_eq!(cluster.cairn(&["ls", "/"]).ok(), "0/\n1/\n2/\n3/\nfile\n");
 
     let first = leader(&masters).to_owned();
     cluster.cairn(&["admin", "masters", "remove", &first]).ok();
-    assert!(await_voters(&cluster, 2).iter().all(|master| master["address"] != *first));
+    assert!(cluster.await_voters(2).iter().all(|master| master["address"] != *first));
     cluster.cairn(&["admin", "masters", "remove", &first]).refused(2, "is not one of the masters");
     cluster.cairn(&["mkdir", "/after"]).ok();
 }
@@ -78,7 +68,9 @@ fn blank_master_with_peers_creates_a_cluster_only_with_new_cluster() {
     cluster.master_daemon.start();
     let waits = "this master waits to be taken into a cluster";
     until("the master logs that it is waiting", || cluster.master_daemon.log().contains(waits));
-    assert!(cluster.cairn(&["--timeout", "1", "status"]).failed(4).contains(waits));
+    until("the master responds within the timeout", || {
+        cluster.cairn(&["--timeout", "1", "status"]).failed(4).contains(waits)
+    });
     assert!(cluster.master_daemon.log().contains("start it once with --new-cluster"));
     assert!(!data.join("cairn-master").exists());
 
@@ -100,6 +92,11 @@ fn command_discovers_other_masters_and_reads_stale_without_a_leader() {
     let mut others = cluster.add_masters();
     let bytes = noise(6, 3_000_000);
     cluster.cairn_with(&["--master", &first, "put", "-", "/file"], &bytes).ok();
+    // A command gives the master only a second to name the others.
+    until("a command has cached the addresses of all masters", || {
+        cluster.cairn(&["--master", &first, "ls", "/"]).ok();
+        cluster.home().join(".cache/cairn/masters.json").exists()
+    });
     cluster.master_daemon.kill();
     cluster.cairn(&["--master", &first, "mkdir", "/found"]).ok();
     cluster.cairn(&["--stale", "5s", "rm", "/file"]).refused(2, "only read");

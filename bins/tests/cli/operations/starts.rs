@@ -97,6 +97,8 @@ fn directories_of_the_other_role_and_of_another_cluster() {
     let home = tempdir().unwrap();
     let one = Daemons::start(1);
     let mut other = Daemons::start(1);
+    // A chunkserver stores data only after it has recorded its cluster on the volume.
+    other.cairn_with(&["put", "--replication", "1", "-", "/file"], b"bytes").ok();
     other.servers[0].kill();
     let volume = other.data("cs1");
     let volume = volume.to_str().unwrap();

@@ -24,7 +24,8 @@ fn status_stats_and_http_report_the_same_traffic() {
     let mut cluster = Daemons::start(3);
     until("the master has taken its first sample", || written(&cluster.json(&["stats"])).count() > 0);
     let bytes = noise(5, 3 * MIB as usize);
-    cluster.put("/file", &bytes);
+    // With a smaller quorum, a lagging replica may get its bytes as a copy, which does not count as written.
+    cluster.cairn_with(&["put", "--replication", "3", "--quorum", "3", "-", "/file"], &bytes).ok();
     cluster.assert_has("/file", &bytes);
     let status = eventually("heartbeats report the traffic", || {
         let status = cluster.status()?;
@@ -42,22 +43,31 @@ fn status_stats_and_http_report_the_same_traffic() {
     };
     assert_eq!(lacks(&status, &state), [""; 0]);
     assert_eq!(lacks(&status["servers"][0], &state["servers"][0]), [""; 0]);
-    let served: Value = serde_json::from_str(&get(&cluster, "/status.json?minutes=180")).unwrap();
-    assert_eq!(served["history"]["minutes"], 180);
-    for key in ["cluster", "health", "files", "chunks", "log_index"] {
-        assert_eq!((&served[key], &state[key]), (&status[key], &status[key]), "{key}");
-    }
-    let text = cluster.cairn(&["stats"]).ok();
-    assert_contains_all(&text, &["  fully replicated\n", "LAST 15 MINUTES"]);
+    // Background work can change the log and the health between two requests.
+    until("all three report the same state", || {
+        let (status, state) = (cluster.json(&["status"]), cluster.json(&["stats"]));
+        let served: Value = serde_json::from_str(&get(&cluster, "/status.json?minutes=180")).unwrap();
+        assert_eq!(served["history"]["minutes"], 180);
+        let keys = ["cluster", "health", "files", "chunks", "log_index"];
+        keys.into_iter().all(|key| served[key] == status[key] && state[key] == status[key])
+    });
+    // On a busy machine, the headline can report a slow chunkserver for a while.
+    let text = eventually("stats shows no problem", || {
+        Some(cluster.cairn(&["stats"]).ok()).filter(|text| text.contains("  fully replicated\n"))
+    });
+    assert_contains(&text, "LAST 15 MINUTES");
     assert!(cluster.servers.iter().all(|server| text.contains(server.address())), "{text}");
     assert!(get(&cluster, "/").ends_with("</html>\n"));
 
     cluster.cairn(&["stats", "--html", "page.html"]).ok();
-    let html = fs::read_to_string(cluster.home().join("page.html")).unwrap();
-    assert!(html.contains(r#""headline":"fully replicated""#) && html.contains(r#""minutes":1440"#));
+    let html = || fs::read_to_string(cluster.home().join("page.html")).unwrap();
+    assert_contains(&html(), r#""minutes":1440"#);
     let refused = cluster.cairn(&["stats", "--html", "page.html"]).failed(3);
     assert_eq!(refused, "cairn: page.html exists already (use -f to overwrite)");
-    cluster.cairn(&["stats", "--html", "page.html", "-f"]).ok();
+    until("the page shows no problem", || {
+        cluster.cairn(&["stats", "--html", "page.html", "-f"]).ok();
+        html().contains(r#""headline":"fully replicated""#)
+    });
     assert!(cluster.cairn(&["stats", "--html", "-"]).ok().ends_with("</html>\n"));
     cluster.cairn(&["stats", "--minutes", "16"]).failed(2);
 

@@ -97,8 +97,11 @@ fn processes() -> Vec<PathBuf> {
 
 /// Returns the mount, network and user namespaces of a process, or none if it has exited.
 fn namespaces(process: &Path) -> BTreeSet<PathBuf> {
-    let links = ["mnt", "net", "user"].map(|kind| fs::read_link(process.join("ns").join(kind)));
-    links.into_iter().flatten().collect()
+    namespace_links(process).into_iter().flat_map(fs::read_link).collect()
+}
+
+fn namespace_links(process: &Path) -> [PathBuf; 3] {
+    ["mnt", "net", "user"].map(|kind| process.join("ns").join(kind))
 }
 
 /// Returns the mounts and network devices of the chaos run in `dir` that are visible outside its namespaces.
@@ -129,6 +132,9 @@ fn nothing_is_left_after(signal: Signal, network: &str) {
     // One mount namespace, one network namespace for the clients, and one for each daemon.
     assert!(network == "proxies" || spaces.len() >= 6, "{spaces:?}");
     assert_eq!(seen_outside(&dir), [""; 0]);
+    // Keep the namespaces open, or the kernel would reuse their numbers for the chaos runs of other tests.
+    let pinned: Vec<File> =
+        processes.iter().flat_map(|process| namespace_links(process)).flat_map(File::open).collect();
     send_signal(&process.0, signal);
     drop(said);
     let status = process.0.wait().unwrap();
@@ -141,6 +147,7 @@ fn nothing_is_left_after(signal: Signal, network: &str) {
     until("no process remains in the run's namespaces", || {
         self::processes().iter().all(|process| namespaces(process).is_disjoint(&spaces))
     });
+    drop(pinned);
     assert_eq!(seen_outside(&dir), [""; 0]);
     // This fails if anything is still mounted in the directory.
     home.close().unwrap();
