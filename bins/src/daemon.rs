@@ -16,7 +16,7 @@ use crate::compactor;
 use crate::gateway::GatewayArgs;
 use crate::inspect::MasterTool;
 use crate::log::Log;
-use crate::process::{end_with, wait_for_shutdown_or_reload, write_ports};
+use crate::process::{end_with, shutdown_signal, write_ports};
 use crate::settings::Settings;
 
 /// Flags common to both daemons.
@@ -317,20 +317,21 @@ fn serve(
     let runtime = tokio::runtime::Builder::new_multi_thread().enable_all().build()?;
     runtime.block_on(async {
         let handle = start.await.map_err(usage)?;
+        let signal = shutdown_signal(again)?;
         if let Some(file) = ports {
             write_ports(handle.address(), handle.http_address(), file)?;
         }
-        until_signal(handle, again).await
+        until_signal(handle, signal).await
     })
 }
 
-async fn until_signal(handle: Handle, again: impl Fn()) -> Result<()> {
+async fn until_signal(handle: Handle, signal: impl Future<Output = ()>) -> Result<()> {
     tokio::select! {
         biased;
         // Problems on disk, such as a damaged log or another cluster's directory, need an operator: exit with
         // code 2.
         (reason, failed) = handle.halted() => return if failed { Err(usage(reason)) } else { Ok(()) },
-        asked = wait_for_shutdown_or_reload(again) => asked?,
+        () = signal => {}
     }
     if !handle.shutdown().await {
         return Err(Exit::Failed.because("graceful shutdown timed out; no acknowledged data is lost"));

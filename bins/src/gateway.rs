@@ -14,7 +14,7 @@ use runtime_real::client::Cluster;
 use runtime_real::config::ClientOptions;
 use tokio::net::TcpListener;
 
-use crate::process::{end_with, wait_for_shutdown, write_ports};
+use crate::process::{end_with, shutdown_signal, write_ports};
 
 /// Entry point of `cairn-gateway`: parses its flags, and serves S3 and the monitoring endpoints until a
 /// signal arrives.
@@ -123,10 +123,11 @@ async fn serve(args: GatewayArgs, options: ClientOptions) -> Result<()> {
     if let Some(http) = http {
         tokio::spawn(axum::serve(http, pages(gateway.clone(), cluster)).into_future());
     }
+    let signal = shutdown_signal(|| tracing::info!("SIGHUP: there is no configuration to reload"))?;
     if let Some(file) = args.ports_file {
         write_ports(address, http_address, &file)?;
     }
-    wait_for_shutdown().await?;
+    signal.await;
     gateway.shutdown().await;
     Ok(())
 }

@@ -27,25 +27,21 @@ pub(crate) fn write_ports(listen: SocketAddr, http: Option<SocketAddr>, file: &P
         .with_context(|| format!("writing {}", file.display()))
 }
 
-/// Waits for SIGINT or SIGTERM.
-pub(crate) async fn wait_for_shutdown() -> std::io::Result<()> {
-    wait_for_shutdown_or_reload(|| tracing::info!("SIGHUP: there is no configuration to reload")).await
-}
-
-/// Waits for SIGINT or SIGTERM, and calls `hung_up` on each SIGHUP. SIGHUP does not stop the daemon, because
-/// logrotate and closing terminals send it.
-pub(crate) async fn wait_for_shutdown_or_reload(mut hung_up: impl FnMut()) -> std::io::Result<()> {
+/// Installs the signal handlers, and returns a future that waits for SIGINT or SIGTERM and calls `hung_up` on each SIGHUP.
+/// SIGHUP does not stop the daemon, because logrotate and closing terminals send it. Call this before the ports file announces the daemon.
+pub(crate) fn shutdown_signal(mut hung_up: impl FnMut()) -> std::io::Result<impl Future<Output = ()>> {
     let mut interrupt = signal(SignalKind::interrupt())?;
     let mut terminate = signal(SignalKind::terminate())?;
     let mut hang_up = signal(SignalKind::hangup())?;
-    let name = loop {
-        tokio::select! {
-            biased;
-            _ = interrupt.recv() => break "SIGINT",
-            _ = terminate.recv() => break "SIGTERM",
-            _ = hang_up.recv() => hung_up(),
-        }
-    };
-    tracing::info!("{name}: shutting down gracefully");
-    Ok(())
+    Ok(async move {
+        let name = loop {
+            tokio::select! {
+                biased;
+                _ = interrupt.recv() => break "SIGINT",
+                _ = terminate.recv() => break "SIGTERM",
+                _ = hang_up.recv() => hung_up(),
+            }
+        };
+        tracing::info!("{name}: shutting down gracefully");
+    })
 }
