@@ -203,6 +203,12 @@ impl Daemon {
         &self.address
     }
 
+    /// Starts the daemon on another port, and returns its new address.
+    pub(crate) fn start_elsewhere(&mut self) -> String {
+        self.listen = "127.0.0.1:0".to_owned();
+        self.start()
+    }
+
     /// Adds command-line arguments for all later starts.
     pub(crate) fn add_arguments(&mut self, more: &[&str]) {
         self.arguments.extend(more.iter().map(|argument| (*argument).to_owned()));

@@ -114,3 +114,29 @@ fn command_discovers_other_masters_and_reads_stale_without_a_leader() {
     assert!(cluster.cairn(&["--quiet", "--stale", "1s", "cat", "/file"]).bytes() == bytes);
     cluster.cairn(&["--timeout", "1", "ls", "/"]).failed(4);
 }
+
+/// A master at a new address may be a clone, whose original forms a majority with the master that is cut off.
+#[test]
+fn moved_master_counts_only_after_the_other_masters_have_logged_the_move() {
+    let mut cluster = Daemons::start(1);
+    let mut others = cluster.add_masters();
+    let first = leader(&await_voters(&cluster, 3)).to_owned();
+    let followers: Vec<usize> =
+        (0..3).filter(|at| nth(&mut cluster, &mut others, *at).address() != first).collect();
+    let (moved, frozen) = (followers[0], followers[1]);
+    nth(&mut cluster, &mut others, moved).kill();
+    cluster.wait_for("the master is missed", |status| {
+        status["masters"]
+            .as_array()
+            .is_some_and(|masters| masters.iter().any(|master| master["live"] == false))
+    });
+
+    nth(&mut cluster, &mut others, frozen).signal(Signal::STOP);
+    let address = nth(&mut cluster, &mut others, moved).start_elsewhere();
+    cluster.cairn(&["--timeout", "3", "mkdir", "/early"]).failed(4);
+
+    nth(&mut cluster, &mut others, frozen).signal(Signal::CONT);
+    until("the move is logged", || {
+        await_voters(&cluster, 3).iter().any(|master| master["address"] == address)
+    });
+}
