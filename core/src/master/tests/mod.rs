@@ -4,6 +4,7 @@
 mod accepted;
 mod appenders;
 mod asking;
+mod background;
 mod classes;
 mod compaction;
 mod delegations;

@@ -1,0 +1,48 @@
+//! Tests of when, in which order and how fast the master does its background work.
+//!
+//! Time advances by one background step at a time, so the tests compare delays exactly.
+
+mod balance;
+mod classes;
+mod deletion;
+mod encoding;
+mod fixture;
+mod repair;
+mod sealing;
+mod servers;
+mod stripe_repair;
+mod tails;
+
+use core::fmt::Debug;
+
+use self::fixture::*;
+use super::*;
+
+/// Something that happens to the cluster in one row of a table.
+type Event = fn(&mut Fixture);
+
+/// Asserts that `run` returns the expected result for each input, and reports all rows that differ.
+#[track_caller]
+fn assert_table<I: Copy + Debug, O: Debug + PartialEq>(rows: &[(I, O)], run: impl Fn(I) -> O) {
+    let failure = |(input, expected): &(I, O)| {
+        let actual = run(*input);
+        (actual != *expected).then(|| format!("{input:?}: {actual:?}, expected {expected:?}"))
+    };
+    let failures: Vec<String> = rows.iter().filter_map(failure).collect();
+    assert!(failures.is_empty(), "{failures:#?}");
+}
+
+/// Like [`assert_table`], for named events.
+#[track_caller]
+fn assert_events<O: Copy + Debug + PartialEq>(rows: &[(&str, Event, O)], run: impl Fn(Event) -> O) {
+    let named: Vec<(&str, O)> = rows.iter().map(|(name, _, expected)| (*name, *expected)).collect();
+    assert_table(&named, |name| run(rows.iter().find(|row| row.0 == name).unwrap().1));
+}
+
+fn servers_of(orders: &[Order]) -> Vec<u64> {
+    orders.iter().map(|order| order.server).collect()
+}
+
+fn members(grant: &Grant) -> Vec<u64> {
+    grant.members.iter().map(|member| member.server.0).collect()
+}

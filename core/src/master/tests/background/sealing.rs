@@ -1,0 +1,191 @@
+//! Sealing: how long the master waits for votes, when it repeats orders, and which votes it uses.
+
+use super::*;
+
+/// An upload's open chunk on servers 1 to 3, which do not vote by themselves. Server 4 is spare.
+fn open_chunk() -> (Fixture, UploadId, Grant) {
+    let mut f = Fixture::new("aaa", config());
+    f.held.extend([Kind::Fence, Kind::Complete]);
+    let (upload, grant) = f.rig.open_chunk("/f", 2);
+    f.add_servers("a");
+    (f, upload, grant)
+}
+
+fn sealed_length(f: &Fixture, grant: &Grant) -> Option<u64> {
+    f.rig.master.catalog().sealed(grant.chunk).map(|sealed| sealed.length)
+}
+
+#[test]
+fn optional_vote_is_awaited_as_long_as_the_required_ones_took_but_at_most_for_the_grace_period() {
+    // When the required votes arrive, the writer's reported length, and whether the third server is slow.
+    let rows = [
+        ((0, None, false), 5),
+        ((100, None, false), 105),
+        ((400, None, false), 100),
+        ((600, None, false), 0),
+        ((100, Some(9), false), 0),
+        ((100, Some(10), false), 105),
+        ((100, None, true), 0),
+    ];
+    assert_table(&rows, |(delay, length, is_slow)| {
+        let (mut f, upload, grant) = open_chunk();
+        f.slow_down(if is_slow { 3 } else { 4 });
+        f.run(STEP);
+        f.rig.ask(MasterRequest::SealChunk { upload, chunk: grant.chunk, version: grant.version, length });
+        f.run(delay);
+        (1..=2).for_each(|server| f.rig.vote(&grant, server, prefix(9)));
+        let voted = f.rig.now;
+        while sealed_length(&f, &grant).is_none() && f.rig.now.since(voted).as_ms() < 1_000 {
+            f.rig.pass(5, &[]);
+        }
+        f.rig.now.since(voted).as_ms()
+    });
+}
+
+#[test]
+fn unanswered_orders_are_repeated_every_two_seconds_or_when_the_server_registers() {
+    for kind in [Kind::Fence, Kind::Complete] {
+        let (mut f, upload, grant) = open_chunk();
+        f.rig.ask(seal(upload, &grant));
+        f.rig.vote(&grant, 3, Vote::Damaged);
+        f.rig.vote(&grant, 1, prefix(9));
+        f.run(500);
+        if kind == Kind::Complete {
+            f.rig.vote(&grant, 2, prefix(5));
+        }
+        f.take(kind);
+        f.start(2);
+        assert_eq!(servers_of(&f.take(kind)), [2]);
+        assert_eq!((f.time_to(kind), servers_of(&f.take(kind))), (Some(2_000), [2].into()), "{kind:?}");
+    }
+}
+
+#[test]
+fn seal_of_an_upload_is_abandoned_when_its_writer_times_out_or_disconnects() {
+    let rows: &[(&str, Event, _)] = &[
+        ("waits", |_| {}, Some(SEAL_TIMEOUT)),
+        ("disconnects", |f| f.rig.lose(CLIENT), Some(500)),
+        ("aborts", |f| _ = f.rig.call(MasterRequest::AbortUpload { upload: UploadId(1) }).unwrap(), Some(0)),
+    ];
+    assert_events(rows, |event| {
+        let (mut f, upload, grant) = open_chunk();
+        f.rig.ask(seal(upload, &grant));
+        event(&mut f);
+        f.time_until(|f| f.table("seals") == 0)
+    });
+}
+
+#[test]
+fn chunk_is_sealed_at_the_longest_valid_vote_that_two_replicas_hold() {
+    let (nine, five, too_long) = (prefix(9), prefix(5), prefix(16 * MIB + 1));
+    let superseded = Vote::Superseded { version: ChunkVersion(7) };
+    let rows: &[(&[(u64, Vote)], _)] = &[
+        (&[(1, nine), (2, five), (3, nine)], Some(9)),
+        (&[(1, nine), (1, five), (2, five), (3, nine)], Some(9)),
+        (&[(1, too_long), (2, five), (3, five)], Some(5)),
+        (&[(1, prefix(16 * MIB)), (2, prefix(16 * MIB)), (3, five)], Some(16 * MIB)),
+        (&[(1, superseded), (2, Vote::Damaged), (3, Vote::Absent)], None),
+        (&[(1, nine), (2, Vote::Prefix { length: 9, crc: 77 }), (3, nine)], None),
+        (&[(1, nine), (2, five), (3, five)], None),
+    ];
+    assert_table(rows, |votes| {
+        let (mut f, upload, grant) = open_chunk();
+        f.rig.ask(seal(upload, &grant));
+        votes.iter().for_each(|(server, vote)| f.rig.vote(&grant, *server, *vote));
+        sealed_length(&f, &grant)
+    });
+}
+
+#[test]
+fn longest_vote_is_disregarded_once_its_only_holder_is_corrupt_or_dead() {
+    let rows: &[(&str, Event, _)] = &[
+        ("available", |_| {}, None),
+        ("dead", |f| f.stop(1), Some(DEAD_AFTER)),
+        (
+            "corrupt",
+            |f| {
+                let open = SealedChunk { chunk: ChunkId(1), version: ChunkVersion(1), length: 9, crc: 0 };
+                f.rig.changed(1, open, ReplicaState::Damaged);
+            },
+            Some(0),
+        ),
+    ];
+    assert_events(rows, |event| {
+        let (mut f, upload, grant) = open_chunk();
+        f.rig.ask(seal(upload, &grant));
+        (1..).zip([9, 5, 5]).for_each(|(server, length)| f.rig.vote(&grant, server, prefix(length)));
+        let completions = f.take(Kind::Complete);
+        assert_eq!((servers_of(&completions), completions[0].sources()), ([2, 3].into(), [1].into()));
+        event(&mut f);
+        f.time_until(|f| sealed_length(f, &grant) == Some(5))
+    });
+}
+
+#[test]
+fn stand_in_is_recruited_for_a_tail_after_the_seal_timeout_but_never_for_an_upload() {
+    // Whether the chunk is a tail, and whether the lost server voted for a shorter length first.
+    let rows =
+        [((true, false), Some(SEAL_TIMEOUT)), ((true, true), Some(SEAL_TIMEOUT)), ((false, false), None)];
+    assert_table(&rows, |(is_tail, has_voted)| {
+        let mut f = Fixture::new("aa", config());
+        f.held.extend([Kind::Fence, Kind::Complete]);
+        let ((file, tail), (upload, chunk)) = (f.rig.open_log("/log", 2), f.rig.open_chunk("/f", 2));
+        f.add_servers("a");
+        f.rig.ask(if is_tail { seal_tail(file, &tail) } else { seal(upload, &chunk) });
+        let grant = if is_tail { tail } else { chunk };
+        f.rig.vote(&grant, 1, prefix(9));
+        if has_voted {
+            f.rig.vote(&grant, 2, prefix(5));
+        }
+        f.stop(2);
+        f.time_until(|f| f.take(Kind::Fence).iter().any(|it| (it.server, it.chunk) == (3, grant.chunk)))
+    });
+}
+
+#[test]
+fn sealed_tail_records_the_writer_sequence_of_the_prefix_that_was_sealed() {
+    let mark = |number, end| WriterMark { writer: WriterId(1), number, end };
+    assert_table(&[(true, Some(mark(2, 9))), (false, Some(mark(1, 5)))], |completes| {
+        let mut f = Fixture::new("aaa", config());
+        f.held.extend([Kind::Fence, Kind::Complete]);
+        let (file, grant) = f.rig.open_log("/log", 2);
+        let request = f.rig.ask(seal_tail(file, &grant));
+        for (member, mark) in grant.members.iter().zip([mark(2, 9), mark(1, 5), mark(1, 5)]) {
+            let (chunk, version, incarnation) = (grant.chunk, grant.version, member.incarnation());
+            let vote = FromServer::Vote {
+                chunk,
+                version,
+                incarnation,
+                vote: prefix(mark.end),
+                marks: [mark].into(),
+            };
+            f.rig.message(conn(member.server.0), vote);
+        }
+        let completion = f.take(Kind::Complete).remove(0);
+        assert!(matches!(&completion.body, ToServer::Complete { marks, .. } if *marks == [mark(2, 9)]));
+        if completes {
+            f.execute(&completion)
+        } else {
+            f.stop(members(&grant)[0])
+        }
+        f.run(DEAD_AFTER);
+        let Some(Ok(MasterReply::TailEnd { mark, .. })) = f.rig.answer(request) else { panic!("sealed") };
+        mark
+    });
+}
+
+#[test]
+fn upload_is_completed_with_one_log_write_only_if_all_its_chunks_are_sealed() {
+    let (mut f, upload, first) = open_chunk();
+    f.stop(4);
+    let Ok(MasterReply::Grant(second)) = f.rig.call(chunk_of(upload, 1)) else { panic!("a grant") };
+    let request = f.rig.ask(MasterRequest::CompleteUpload { upload, length: 18 });
+    f.rig.three_vote(&first, prefix(9));
+    assert_eq!(f.rig.answer(request), None);
+    f.rig.disk_held = true;
+    f.rig.three_vote(&second, prefix(9));
+    assert_eq!(f.table("changes waiting for the log"), 2);
+    assert_eq!(Vec::from_iter(f.rig.master.proposed_seals()), [(second.chunk, second.version)]);
+    f.rig.release_disk();
+    assert_eq!((status_in(f.rig.answer(request).unwrap()).length, f.table("seals")), (18, 0));
+}
