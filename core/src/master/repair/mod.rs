@@ -238,7 +238,7 @@ impl Repair {
         let addresses: Vec<Address> = sources.into_iter().map(|s| s.3).collect();
         for target in chosen.into_iter().take(count) {
             let Some(peer) = cluster.servers.peer(target.server) else { continue };
-            if self.in_flight() >= cx.config.repair_streams as usize {
+            if self.in_flight() >= cx.config.repair_streams as usize || self.is_busy(cx, first) {
                 return;
             }
             reached!("repair.copy");

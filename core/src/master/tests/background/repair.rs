@@ -102,14 +102,17 @@ fn copies_in_flight_reach_but_do_not_exceed_the_limits() {
 
 #[test]
 fn chunk_that_lacks_several_replicas_gets_as_many_copies_as_the_limits_allow() {
-    assert_table(&[((16, 4), 3), ((2, 4), 2)], |(repair_streams, repair_streams_per_server)| {
-        let mut f =
-            Fixture::new("aaaa", MasterConfig { repair_streams, repair_streams_per_server, ..config() });
-        let chunk = f.files(1_000, &[&[1, 2, 3, 4]])[0];
-        f.held.push(Kind::Copy);
-        (2..=4).for_each(|server| f.lose_replica(server, chunk));
-        f.take_after(STEP, Kind::Copy).len()
-    });
+    assert_table(
+        &[((16, 4), 3), ((2, 4), 2), ((16, 2), 2)],
+        |(repair_streams, repair_streams_per_server)| {
+            let mut f =
+                Fixture::new("aaaa", MasterConfig { repair_streams, repair_streams_per_server, ..config() });
+            let chunk = f.files(1_000, &[&[1, 2, 3, 4]])[0];
+            f.held.push(Kind::Copy);
+            (2..=4).for_each(|server| f.lose_replica(server, chunk));
+            f.take_after(STEP, Kind::Copy).len()
+        },
+    );
 }
 
 #[test]
