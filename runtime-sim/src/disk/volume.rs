@@ -5,7 +5,7 @@ mod fork;
 mod names;
 mod outside;
 
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::collections::{BTreeSet, VecDeque};
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -14,7 +14,7 @@ use cairn_core::message::Medium;
 use cairn_core::rng::Rng;
 
 use self::files::{FileId, Files};
-use self::names::{NameChange, NameOp, Names, Node, parent};
+use self::names::{ByPath, NameChange, NameOp, Names, Node, parent};
 use super::inode::{Inode, SECTOR};
 use super::pieces::Pieces;
 use crate::options::DiskFaults;
@@ -31,7 +31,7 @@ pub(crate) struct Volume {
     /// immediately.
     changed: BTreeSet<Arc<str>>,
     /// The value of `completed` at the last change in each directory.
-    stamps: BTreeMap<Arc<str>, u64>,
+    stamps: ByPath<u64>,
     /// The number of completed changes. A sync covers those that had completed when it was issued.
     completed: u64,
     used: u64,

@@ -127,6 +127,16 @@ impl World {
         self.lock().volume(name, volume).list_all()
     }
 
+    /// Like `files`, for the paths that `choose` accepts. `choose` must not use the world.
+    pub fn files_where(&self, name: &str, volume: u16, choose: impl Fn(&str) -> bool) -> Vec<(String, u64)> {
+        self.lock().volume(name, volume).list_where(&choose)
+    }
+
+    /// Like `files`, for one directory without its subdirectories. The root is the empty string.
+    pub fn files_in(&self, name: &str, volume: u16, directory: &str) -> Vec<(String, u64)> {
+        self.lock().volume(name, volume).list_in(directory)
+    }
+
     /// Returns a file's bytes as processes see them.
     pub fn read_file(&self, name: &str, volume: u16, path: &str) -> Option<Vec<u8>> {
         self.with_file(name, volume, path, <[u8]>::to_vec)

@@ -23,30 +23,23 @@ impl Node {
     }
 }
 
+/// The entries of one directory, by their whole paths.
 type Entries = BTreeMap<Arc<str>, Node>;
 
 #[allow(clippy::disallowed_types, reason = "the hasher is deterministic, and iteration order is never used")]
-type Paths = std::collections::HashMap<Arc<str>, Node, FxBuildHasher>;
+pub(super) type ByPath<T> = std::collections::HashMap<Arc<str>, T, FxBuildHasher>;
 
 /// All names, indexed by path and by directory, so that a listing visits only its own entries. A clone copies
 /// the path index, and shares each directory copy-on-write.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Names {
-    paths: Paths,
+    paths: ByPath<Node>,
     directories: BTreeMap<Arc<str>, Arc<Entries>>,
 }
 
-/// Splits a path into its directory and its last component.
-fn split(path: &str) -> (&str, &str) {
-    path.rsplit_once('/').unwrap_or(("", path))
-}
-
+/// Returns a path without its last component.
 pub(super) fn parent(path: &str) -> &str {
-    split(path).0
-}
-
-fn join(directory: &str, own: &str) -> String {
-    if directory.is_empty() { own.to_owned() } else { [directory, "/", own].concat() }
+    &path[..path.rfind('/').unwrap_or(0)]
 }
 
 impl Names {
@@ -56,29 +49,33 @@ impl Names {
 
     pub(super) fn insert(&mut self, path: &Arc<str>, node: Node) {
         self.paths.insert(path.clone(), node);
-        let (directory, own) = split(path);
-        if !self.directories.contains_key(directory) {
-            self.directories.insert(Arc::from(directory), Arc::default());
-        }
-        let entries = self.directories.get_mut(directory).expect("it was just inserted");
-        Arc::make_mut(entries).insert(Arc::from(own), node);
+        let entries = match self.directories.get_mut(parent(path)) {
+            Some(entries) => entries,
+            None => self.directories.entry(Arc::from(parent(path))).or_default(),
+        };
+        Arc::make_mut(entries).insert(path.clone(), node);
     }
 
     pub(super) fn remove(&mut self, path: &str) {
         self.paths.remove(path);
-        let (directory, own) = split(path);
-        if let Some(entries) = self.directories.get_mut(directory) {
-            Arc::make_mut(entries).remove(own);
+        if let Some(entries) = self.directories.get_mut(parent(path)) {
+            Arc::make_mut(entries).remove(path);
         }
     }
 
     /// Returns the entries of a directory, in order.
     pub(super) fn entries(&self, directory: &str) -> impl Iterator<Item = (&str, Node)> {
+        let prefix = if directory.is_empty() { 0 } else { directory.len() + 1 };
+        self.paths_in(directory).map(move |(path, node)| (&path[prefix..], node))
+    }
+
+    /// Like `entries`, with whole paths.
+    pub(super) fn paths_in(&self, directory: &str) -> impl Iterator<Item = (&str, Node)> {
         self.directories
             .get(directory)
             .into_iter()
             .flat_map(|entries| entries.iter())
-            .map(|(own, node)| (&**own, *node))
+            .map(|(path, node)| (&**path, *node))
     }
 
     /// Returns the targets of all names.
@@ -88,12 +85,21 @@ impl Names {
 
     /// Returns the path and the result of `choose` for each file that it accepts, sorted by path.
     pub(super) fn choose<T>(&self, choose: impl Fn(FileId) -> Option<T>) -> Vec<(String, T)> {
+        self.choose_by_path(|_, file| choose(file))
+    }
+
+    /// Like `choose`, but also passes each file's path.
+    pub(super) fn choose_by_path<T>(&self, choose: impl Fn(&str, FileId) -> Option<T>) -> Vec<(String, T)> {
         let mut chosen = Vec::new();
-        for (directory, entries) in &self.directories {
-            let taken = entries.iter().filter_map(|(own, node)| Some((own, choose(node.file()?)?)));
-            chosen.extend(taken.map(|(own, it)| (join(directory, own), it)));
+        for entries in self.directories.values() {
+            for (path, node) in entries.iter() {
+                if let Some(it) = node.file().and_then(|file| choose(path, file)) {
+                    chosen.push((String::from(&**path), it));
+                }
+            }
         }
-        chosen.sort_unstable_by(|(one, _), (other, _)| one.cmp(other));
+        // The paths form a few sorted runs, which the stable sort merges in linear time.
+        chosen.sort_by(|(one, _), (other, _)| one.cmp(other));
         chosen
     }
 
@@ -114,8 +120,8 @@ impl Names {
             if directory.is_empty() || self.get(&directory) == Some(Node::Directory) {
                 self.directories.insert(directory, entries);
             } else {
-                for own in entries.keys() {
-                    self.paths.remove(&*join(&directory, own));
+                for path in entries.keys() {
+                    self.paths.remove(path);
                 }
             }
         }

@@ -16,7 +16,18 @@ fn part(bytes: &Pieces, Range { start, end }: Range<u64>) -> Bytes {
 impl Volume {
     /// Returns the paths and lengths of all files, as processes see them.
     pub(crate) fn list_all(&self) -> Vec<(String, u64)> {
-        self.names.choose(|file| Some(self.length(file)))
+        self.list_where(&|_| true)
+    }
+
+    /// Like `list_all`, for the paths that `choose` accepts.
+    pub(crate) fn list_where(&self, choose: &dyn Fn(&str) -> bool) -> Vec<(String, u64)> {
+        self.names.choose_by_path(|path, file| choose(path).then(|| self.length(file)))
+    }
+
+    /// Like `list_all`, for the files directly in `directory`.
+    pub(crate) fn list_in(&self, directory: &str) -> Vec<(String, u64)> {
+        let file = |(path, node): (&str, Node)| Some((path.to_owned(), self.length(node.file()?)));
+        self.names.paths_in(directory).filter_map(file).collect()
     }
 
     /// Calls `look` with a file's bytes, as processes see them.
