@@ -1,6 +1,7 @@
 //! Checks that a master's applied state matches its durable log: replaying the log yields the same state,
 //! before and after a restart (invariant 13).
 
+use std::cell::RefCell;
 use std::sync::{Arc, Mutex};
 
 use cairn_core::master::Master;
@@ -8,10 +9,40 @@ use cairn_core::master::catalog::Catalog;
 use cairn_core::master::command::Command;
 
 use crate::cluster::{Cluster, is_log_segment, lock};
+use crate::masters::Records;
 use crate::per_node::PerNode;
 use crate::violation::Violations;
 
 const NAME: &str = "log-agreement";
+
+thread_local! {
+    /// The latest replay. Each run has its own thread.
+    static REPLAY: RefCell<Replay> = RefCell::default();
+}
+
+/// A catalog, and the records that were applied to build it.
+#[derive(Default)]
+struct Replay {
+    records: Records,
+    catalog: Catalog,
+}
+
+impl Replay {
+    /// Brings the catalog to the state that exactly these records yield. It starts over unless they continue
+    /// those that it has applied.
+    fn advance(&mut self, records: Records) -> Result<(), String> {
+        if !self.records.iter().eq(records.iter().take(self.records.len())) {
+            *self = Replay::default();
+        }
+        for (index, (op, payload)) in records.into_iter().skip(self.records.len()) {
+            let command =
+                Command::decode(op, &payload).map_err(|error| format!("record {index}: {error}"))?;
+            self.catalog.apply(&command);
+            self.records.insert(index, (op, payload));
+        }
+        Ok(())
+    }
+}
 
 /// Replays the log whenever a master starts serving, and whenever one that has served exits.
 pub fn watch(cluster: &Cluster, violations: &Violations) {
@@ -58,28 +89,24 @@ fn applied(master: &Master) -> (u64, u64) {
 
 /// Checks that replaying the log yields this index and digest.
 fn compare(cluster: &Cluster, name: &str, (applied, digest): (u64, u64)) -> Result<(), String> {
-    let (records, mut catalog) = (cluster.records(name), Catalog::default());
+    let mut records = cluster.records(name);
     let is_whole = records.last_key_value().is_none_or(|(last, _)| *last == records.len() as u64);
     if !is_whole && cluster.shape.masters > 1 {
         // The master received a checkpoint from another and has no log before it. `one_log` compares the
         // masters with each other.
         return Ok(());
     }
-    for (index, (op, payload)) in records.range(..=applied) {
-        let command = Command::decode(*op, payload).map_err(|error| format!("record {index}: {error}"))?;
-        catalog.apply(&command);
-    }
+    records.split_off(&(applied + 1));
+    let (reached, replayed) = REPLAY.with_borrow_mut(|replay| {
+        replay.advance(records).map(|()| (replay.catalog.applied(), replay.catalog.digest()))
+    })?;
     // A master with a checkpoint does not need the segments before it, so they may be corrupt.
-    if catalog.applied() < applied && cluster.was_damaged(name, |damage| is_log_segment(&damage.path)) {
+    if reached < applied && cluster.was_damaged(name, |damage| is_log_segment(&damage.path)) {
         return Ok(());
     }
-    if catalog.applied() < applied {
-        return Err(format!(
-            "the master has applied {applied} records, its durable log has only {}",
-            catalog.applied()
-        ));
+    if reached < applied {
+        return Err(format!("the master has applied {applied} records, its durable log has only {reached}"));
     }
-    let replayed = catalog.digest();
     if replayed != digest {
         return Err(format!(
             "at index {applied} the master's state is {digest:016x}, the replayed log's {replayed:016x}"
