@@ -17,21 +17,34 @@ pub(crate) fn durable_bytes(
     range: Range<u64>,
 ) -> Option<Bytes> {
     (0..cluster.volumes(node)).find_map(|volume| {
-        let mut bytes: Vec<Option<u8>> = vec![None; (range.end - range.start) as usize];
         let in_file = cluster.world.durable_range(node, volume, path, range.clone()).unwrap_or_default();
-        bytes.iter_mut().zip(in_file).for_each(|(place, byte)| *place = Some(byte));
-        for (journal, _) in cluster.world.files(node, volume).iter().filter(|(name, _)| is_journal(name)) {
-            let logged = cluster.world.with_durable(node, volume, journal, |file| logged_bytes(file, chunk));
-            for (offset, piece) in logged.unwrap_or_default() {
-                for (at, byte) in (offset..).zip(piece) {
-                    if range.contains(&at) {
-                        bytes[(at - range.start) as usize] = Some(byte);
-                    }
-                }
-            }
-        }
-        bytes.into_iter().collect::<Option<Vec<u8>>>().map(Bytes::from)
+        let journals =
+            cluster.world.files_in(node, volume, "").into_iter().filter(|(name, _)| is_journal(name));
+        let logged = journals.filter_map(|(journal, _)| {
+            cluster.world.with_durable(node, volume, &journal, |file| logged_bytes(file, chunk))
+        });
+        overlay(range.clone(), &in_file, logged.flatten())
     })
+}
+
+/// Returns the bytes of `range` after writing `pieces`, in order, over `base`, which begins at the start of
+/// the range. Returns `None` if they leave a gap.
+fn overlay(range: Range<u64>, base: &[u8], pieces: impl Iterator<Item = (u64, Vec<u8>)>) -> Option<Bytes> {
+    let mut bytes = base.to_vec();
+    bytes.resize((range.end - range.start) as usize, 0);
+    let mut covered = Vec::new();
+    for (offset, piece) in pieces {
+        let (from, to) = (offset.max(range.start), (offset + piece.len() as u64).min(range.end));
+        if from < to {
+            let part = &piece[(from - offset) as usize..(to - offset) as usize];
+            bytes[(from - range.start) as usize..][..part.len()].copy_from_slice(part);
+            covered.push((from, to));
+        }
+    }
+    covered.sort_unstable();
+    let start = range.start + base.len() as u64;
+    let end = covered.into_iter().fold(start, |end, (from, to)| if from <= end { end.max(to) } else { end });
+    (end == range.end).then(|| Bytes::from(bytes))
 }
 
 /// Returns the bytes of a chunk that a journal contains, with their offsets
@@ -47,4 +60,25 @@ fn logged_bytes(journal: &[u8], chunk: ChunkId) -> Vec<(u64, Vec<u8>)> {
         }
     }
     found
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn overlaid(base: &str, pieces: &[(u64, &str)]) -> Option<Bytes> {
+        overlay(10..16, base.as_bytes(), pieces.iter().map(|(at, piece)| (*at, piece.as_bytes().to_vec())))
+    }
+
+    #[test]
+    fn later_pieces_win_and_are_clipped_to_the_range() {
+        let found = overlaid("ab", &[(14, "efg"), (8, "xxA"), (12, "cdE"), (20, "x")]);
+        assert_eq!(found.as_deref(), Some(&b"AbcdEf"[..]));
+    }
+
+    #[test]
+    fn missing_byte_yields_nothing() {
+        assert_eq!(overlaid("ab", &[(13, "def")]), None);
+        assert_eq!(overlaid("ab", &[(12, "cde")]), None);
+    }
 }

@@ -158,7 +158,7 @@ pub fn check(cluster: &Cluster, status: &ClusterStatus) -> Result<(), String> {
 }
 
 fn medium(cluster: &Cluster, server: &str, volume: u16) -> Medium {
-    let place = cluster.server_names().iter().position(|name| name == server);
+    let place = server.strip_prefix("cs").and_then(|place| place.parse::<usize>().ok());
     let shape = place.and_then(|place| cluster.shape.servers.get(place));
     shape.and_then(|shape| shape.media.get(usize::from(volume)).copied()).unwrap_or(Medium::Hdd)
 }

@@ -5,6 +5,7 @@
 //! report on each of its replicas.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Bound;
 use std::sync::{Arc, Mutex};
 
 use cairn_core::id::{ChunkId, Peer, ServerId, VolumeId};
@@ -73,8 +74,16 @@ impl ServerReports {
         }
     }
 
+    /// Returns whether the server has reported a good replica; with `presently`, in its current session.
+    fn has_good(&self, sealed: &SealedChunk, presently: bool) -> bool {
+        let from = self.reports.range((sealed.chunk, VolumeId(0))..);
+        let mut own = from.take_while(|((chunk, _), _)| *chunk == sealed.chunk);
+        own.any(|(_, latest)| latest.is_good(sealed) && (latest.present || !presently))
+    }
+
     fn retract(&mut self, chunk: ChunkId, which: impl Fn(&ReplicaReport) -> bool) {
-        self.reports.retain(|(other, _), latest| *other != chunk || !which(&latest.report));
+        let own = (chunk, VolumeId(0))..=(chunk, VolumeId(u64::MAX));
+        self.reports.extract_if(own, |_, latest| which(&latest.report)).for_each(drop);
     }
 
     /// Handles one part of a block report. Returns the chunks whose replicas it omits.
@@ -84,15 +93,16 @@ impl ServerReports {
         }
         let upto = if last { ChunkId(u64::MAX) } else { replicas.last().map_or(ChunkId(0), |r| r.chunk) };
         let named: BTreeSet<(ChunkId, VolumeId)> = replicas.iter().map(|r| (r.chunk, r.volume)).collect();
-        let (upto_before, mut left_out) = (self.upto, Vec::new());
-        self.reports.retain(|place, latest| {
-            let compared = upto_before.is_none_or(|before| place.0 > before) && place.0 <= upto;
-            let stays = !compared || named.contains(place) || latest.binds_from > number;
-            if !stays {
-                left_out.push(place.0);
-            }
-            stays
-        });
+        let upto_before = self.upto;
+        let mut left_out = Vec::new();
+        if upto_before.is_none_or(|before| before < upto) {
+            let last_of = |chunk| (chunk, VolumeId(u64::MAX));
+            let from = upto_before.map_or(Bound::Unbounded, |before| Bound::Excluded(last_of(before)));
+            let omitted = self.reports.extract_if((from, Bound::Included(last_of(upto))), |place, latest| {
+                !named.contains(place) && latest.binds_from <= number
+            });
+            left_out.extend(omitted.map(|((chunk, _), _)| chunk));
+        }
         self.upto = Some(upto.max(upto_before.unwrap_or_default()));
         replicas.iter().for_each(|report| self.record(*report, number + 1));
         left_out
@@ -138,13 +148,9 @@ impl Memory {
 
     /// Returns the servers, other than `without`, that have reported a good replica of a chunk.
     fn reporting(&self, sealed: &SealedChunk, without: Option<ServerId>, presently: bool) -> Vec<ServerId> {
-        let range = (sealed.chunk, VolumeId(0))..=(sealed.chunk, VolumeId(u64::MAX));
-        let has_good_replica = |reported: &ServerReports| {
-            reported.reports.range(range.clone()).any(|(_, w)| w.is_good(sealed) && (w.present || !presently))
-        };
         self.reported
             .iter()
-            .filter(|(server, reported)| Some(**server) != without && has_good_replica(reported))
+            .filter(|(server, reported)| Some(**server) != without && reported.has_good(sealed, presently))
             .map(|(server, _)| *server)
             .collect()
     }
@@ -267,7 +273,9 @@ pub fn watch(cluster: &Cluster, violations: &Violations) {
 
 fn compare(memory: &Memory, master: &Master, chunk: ChunkId) -> Option<String> {
     let sealed = master.catalog().sealed(chunk)?;
-    let (counted, reporting) = (master.good_replicas(chunk), memory.reporting(&sealed, None, false).len());
+    let counted = master.good_replicas(chunk);
+    let reporting = memory.reported.values().filter(|reported| reported.has_good(&sealed, false));
+    let reporting = reporting.take(counted.into()).count();
     (usize::from(counted) > reporting).then(|| {
         format!("the master counts {counted} good replicas of {chunk}, but {reporting} servers report one")
     })

@@ -6,7 +6,7 @@ use std::collections::BTreeSet;
 use cairn_core::id::ChunkId;
 use cairn_core::master::catalog::Catalog;
 
-use crate::cluster::{Cluster, is_purged};
+use crate::cluster::{Cluster, chunk_of, is_purged};
 
 pub const NAME: &str = "leaks";
 
@@ -21,18 +21,20 @@ pub fn check(cluster: &Cluster) -> Result<(), String> {
         return Err(format!("{uploads} uploads and {open} open chunks are left"));
     }
     for server in cluster.server_names() {
-        for (volume, path, length, chunk) in cluster.chunk_files(&server) {
-            if !known.contains(&chunk) && !is_stray(cluster, chunk) {
-                return Err(format!(
-                    "{server} volume {volume} keeps {path} of {length} bytes, unknown to the catalog"
-                ));
+        let volumes = 0..cluster.volumes(&server);
+        for volume in volumes.clone() {
+            let unknown = |path: &str| chunk_of(path).filter(|chunk| !known.contains(chunk));
+            for (path, length) in cluster.world.files_where(&server, volume, |path| unknown(path).is_some()) {
+                if unknown(&path).is_some_and(|chunk| !is_stray(cluster, chunk)) {
+                    return Err(format!(
+                        "{server} volume {volume} keeps {path} of {length} bytes, unknown to the catalog"
+                    ));
+                }
             }
         }
-        for volume in 0..cluster.volumes(&server) {
+        for volume in volumes {
             let is_left = |path: &str| path.starts_with("staging/") || is_purged(path);
-            if let Some((path, _)) =
-                cluster.world.files(&server, volume).into_iter().find(|(path, _)| is_left(path))
-            {
+            if let Some((path, _)) = cluster.world.files_where(&server, volume, is_left).first() {
                 return Err(format!("{server} volume {volume} keeps {path}"));
             }
         }

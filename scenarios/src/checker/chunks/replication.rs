@@ -1,7 +1,7 @@
 //! Checks that after healing every chunk has its target number of good replicas, with data and sidecar
 //! durable on disk, and that the master reports exactly that number (invariant 5).
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use cairn_core::chunkserver::sidecar::Sidecar;
 use cairn_core::id::ChunkId;
@@ -73,9 +73,10 @@ fn on_disks(
 ) -> Result<BTreeMap<ChunkId, u8>, String> {
     let mut good: BTreeMap<ChunkId, u8> = BTreeMap::new();
     for server in servers {
-        let mut counted = Vec::new();
+        let mut counted = BTreeSet::new();
+        let hidden: Vec<bool> = (0..cluster.volumes(server)).map(|v| is_hidden(cluster, server, v)).collect();
         for (volume, path, length, chunk) in cluster.chunk_files(server) {
-            if is_hidden(cluster, server, volume) {
+            if hidden[usize::from(volume)] {
                 continue;
             }
             let Some(Wanted { sealed, .. }) = chunks.get(&chunk) else { continue };
@@ -87,7 +88,7 @@ fn on_disks(
                 if durable && sum() != Some((length, sealed.crc)) {
                     return Err(format!("{server} has {chunk} in its page cache only"));
                 }
-                counted.push(chunk);
+                counted.insert(chunk);
                 *good.entry(chunk).or_default() += 1;
             }
         }

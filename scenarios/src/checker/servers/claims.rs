@@ -57,8 +57,7 @@ fn check(cluster: &Cluster, name: &str, server: &Chunkserver, lost_journal: bool
         .into_iter()
         .map(|(volume, path, _, chunk)| ((volume, chunk), path))
         .collect();
-    let harmed: Vec<String> =
-        cluster.world.remaining_damage().into_iter().filter(|d| d.node == name).map(|d| d.path).collect();
+    let harmed: Vec<String> = cluster.world.remaining_damage_at(name).into_iter().map(|d| d.path).collect();
     // A file that was removed after recovery found it is noticed by the next block report.
     let by_hand = |d: &&Damage| d.node == name && d.kind == DamageKind::HandEdit;
     let removed: BTreeSet<ChunkId> = cluster

@@ -93,9 +93,9 @@ impl Start {
 /// no power loss can have torn it. A file with a corrupt header can look like anything.
 fn has_bit_rot(cluster: &Cluster, node: &str, path: &DiskPath, unbroken: bool) -> bool {
     let here = |d: &runtime_sim::Damage| {
-        d.node == node && d.volume == path.volume && d.path == *path.name && d.kind == DamageKind::BitFlip
+        d.volume == path.volume && d.path == *path.name && d.kind == DamageKind::BitFlip
     };
     let seems_torn = |bytes: &[u8]| ending(bytes).is_some_and(|end| !end.is_holed || !unbroken);
-    cluster.world.remaining_damage().iter().any(here)
+    cluster.world.remaining_damage_at(node).iter().any(here)
         && cluster.world.with_file(node, path.volume, &path.name, |bytes| !seems_torn(bytes)).unwrap_or(false)
 }

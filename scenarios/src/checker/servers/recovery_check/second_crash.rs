@@ -52,6 +52,7 @@ pub(super) fn draw_second_crash(
 pub(super) fn doubled(cluster: &Cluster, node: &str) -> Option<ChunkId> {
     let mut seen = BTreeSet::new();
     let volumes = 0..cluster.volumes(node);
-    let all = volumes.flat_map(|volume| cluster.world.files(node, volume));
+    let all =
+        volumes.flat_map(|volume| cluster.world.files_where(node, volume, |path| !path.ends_with(SIDECAR)));
     all.filter_map(|(path, _)| chunk_of(&path)).find(|chunk| !seen.insert(*chunk))
 }
