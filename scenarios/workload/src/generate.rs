@@ -38,10 +38,25 @@ pub fn home(user: usize) -> String {
     format!("/user{user}")
 }
 
+/// The distribution of file lengths. Both kinds range from zero to [`Habits::file_bytes`].
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Lengths {
+    /// About a third of the files exceed a quarter of the maximum.
+    OftenLarge,
+    /// About one file in twenty exceeds a quarter of the maximum. A simulation spends most of its time on
+    /// the frames and chunks in the middle of large files, which all take the same path through the code.
+    RarelyLarge,
+}
+
 /// Generates the steps of user number `user` out of `users`. Content numbers are unique across users.
 pub fn steps(rng: &mut Rng, habits: &Habits, user: usize, users: usize) -> Vec<Step> {
-    let mut author =
-        Generator { rng, habits, user, users, intended: Tree::default(), contents: 0, deleted: Vec::new() };
+    steps_with(rng, habits, Lengths::OftenLarge, user, users)
+}
+
+/// Like [`steps`], with a choice of file lengths.
+pub fn steps_with(rng: &mut Rng, habits: &Habits, lengths: Lengths, user: usize, users: usize) -> Vec<Step> {
+    let (intended, deleted) = (Tree::default(), Vec::new());
+    let mut author = Generator { rng, habits, lengths, user, users, intended, contents: 0, deleted };
     let mut operations = vec![
         Operation::Mkdir { path: home(user), parents: true },
         Operation::Mkdir { path: format!("{}/d0", home(user)), parents: false },
@@ -65,6 +80,7 @@ pub fn steps(rng: &mut Rng, habits: &Habits, user: usize, users: usize) -> Vec<S
 struct Generator<'a> {
     rng: &'a mut Rng,
     habits: &'a Habits,
+    lengths: Lengths,
     user: usize,
     users: usize,
     intended: Tree,
@@ -109,7 +125,15 @@ impl Generator<'_> {
     fn range(&mut self) -> Operation {
         let offset = self.rng.below(u64::from(self.habits.file_bytes));
         let length = 1 + self.rng.below(100_000) as u32;
-        Operation::GetRange { path: self.likely_file(), offset, length }
+        let path = self.likely_file();
+        let offset = match self.intended.files().find(|(file, _)| *file == path) {
+            // Most offsets would be beyond the end of a small file.
+            Some((_, content)) if self.lengths == Lengths::RarelyLarge => {
+                offset % (u64::from(content.length) * 5 / 4 + 1)
+            }
+            _ => offset,
+        };
+        Operation::GetRange { path, offset, length }
     }
 
     fn peek(&mut self) -> Operation {
@@ -189,13 +213,19 @@ impl Generator<'_> {
         self.contents += 1;
         let number = (self.user as u32 + 1) << 20 | self.contents;
         // Use lengths of every scale, including empty files and block boundaries.
-        let length = match self.rng.below(12) {
-            0 => self.rng.below(9),
-            1 => 65_536 * (1 + self.rng.below(3)) + self.rng.below(3) - 1,
-            2..7 => self.rng.below(u64::from(self.habits.file_bytes) / 8),
-            _ => self.rng.below(u64::from(self.habits.file_bytes)),
+        let max = u64::from(self.habits.file_bytes);
+        let length = match (self.rng.below(12), self.lengths) {
+            (0, _) => self.rng.below(9),
+            (1, _) => 65_536 * (1 + self.rng.below(3)) + self.rng.below(3) - 1,
+            (2..7, Lengths::OftenLarge) => self.rng.below(max / 8),
+            (_, Lengths::OftenLarge) => self.rng.below(max),
+            (_, Lengths::RarelyLarge) => {
+                let divisor = [1, 4, 4, 16, 16, 16, 16, 16, 16, 64, 64, 64, 64, 64, 64, 64];
+                let divisor = divisor[self.rng.below(divisor.len() as u64) as usize];
+                self.rng.below(max / divisor + 1)
+            }
         };
-        Content { number, length: length.min(u64::from(self.habits.file_bytes)) as u32 }
+        Content { number, length: length.min(max) as u32 }
     }
 
     fn piece(&mut self) -> u32 {
@@ -228,6 +258,22 @@ pub(crate) mod tests {
         let draw = |seed| steps(&mut Rng::stream(seed, "user"), &habits(), 0, 3);
         assert_eq!(draw(1), draw(1));
         assert_ne!(draw(1), draw(2));
+    }
+
+    #[test]
+    fn rarely_large_lengths_write_far_less_but_keep_the_largest_files() {
+        let habits = Habits { operations: 2_000, ..habits() };
+        let draw = |lengths| {
+            let steps = steps_with(&mut Rng::stream(1, "user"), &habits, lengths, 0, 1);
+            let length = |step: Step| match step.operation {
+                Operation::Put { content, .. } => Some(content.length),
+                _ => None,
+            };
+            steps.into_iter().filter_map(length).map(u64::from).collect::<Vec<u64>>()
+        };
+        let (often, rarely) = (draw(Lengths::OftenLarge), draw(Lengths::RarelyLarge));
+        assert!(rarely.iter().sum::<u64>() * 2 < often.iter().sum::<u64>());
+        assert!(rarely.iter().any(|length| *length > u64::from(habits.file_bytes) * 3 / 4));
     }
 
     #[test]
