@@ -59,6 +59,7 @@ fn cut(nodes: &[Node], network: &Network, own: NodeIx) -> Option<String> {
     let said: Vec<_> = (parts.into_iter())
         .filter(|(_, of)| !of.is_empty())
         .map(|(what, of)| what.to_owned() + &names(nodes, of))
+        .chain(network.blocked.contains(&own).then(|| "port blocked".to_owned()))
         .collect();
     (!said.is_empty()).then(|| said.join("; "))
 }

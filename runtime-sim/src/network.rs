@@ -10,6 +10,8 @@
 //! - **Partition**, in one or both directions. Messages are held as TCP holds them, and arrive late if it
 //!   heals in time. After a random time, TCP gives up and the connection is reset. Connection attempts time
 //!   out if either direction is cut.
+//! - **Blocked port.** Like a partition, but only for the connections that other nodes open to one node. The
+//!   connections that the node opens itself work.
 //! - **Slow and lossy links.** A lost packet is retransmitted, which delays it and those behind it.
 //! - **Corruption.** One bit of a data frame is flipped. The receiver must close the connection; if it
 //!   accepts the frame, the run fails.
@@ -121,6 +123,8 @@ pub(crate) struct Network {
     pub(crate) default_link: Link,
     pub(crate) links: BTreeMap<(NodeIx, NodeIx), Link>,
     pub(crate) cut: BTreeSet<(NodeIx, NodeIx)>,
+    /// The nodes whose listening port is blocked.
+    pub(crate) blocked: BTreeSet<NodeIx>,
     pub(crate) corrupt_next: BTreeSet<(NodeIx, NodeIx)>,
     heard: hostile::ReplayLog,
     stolen: intruder::CapturedTokens,
@@ -135,6 +139,7 @@ impl Network {
             default_link,
             links: BTreeMap::new(),
             cut: BTreeSet::new(),
+            blocked: BTreeSet::new(),
             corrupt_next: BTreeSet::new(),
             heard: hostile::ReplayLog::default(),
             stolen: intruder::CapturedTokens::default(),
@@ -151,6 +156,16 @@ impl Network {
 
     fn is_cut(&self, from: NodeIx, to: NodeIx) -> bool {
         !self.cut.is_empty() && self.cut.contains(&(from, to))
+    }
+
+    /// Returns whether a partition or a blocked port holds what end `e` of a connection sends.
+    fn holds(&self, connection: &Connection, e: usize) -> bool {
+        let ends = &connection.ends;
+        self.is_cut(ends[e].node, ends[1 - e].node) || self.blocked.contains(&ends[1].node)
+    }
+
+    fn holds_either_way(&self, connection: &Connection) -> bool {
+        self.holds(connection, 0) || self.holds(connection, 1)
     }
 
     fn latency(&mut self, from: NodeIx, to: NodeIx) -> Span {
@@ -293,7 +308,7 @@ impl State {
         let (from, to) = (connection.ends[0].node, connection.ends[1].node);
         let target = &self.nodes[usize::from(to)];
         let (runs, is_powered_off, life) = (target.runs(), target.is_powered_off, target.life);
-        if is_powered_off || self.network.is_cut(from, to) || self.network.is_cut(to, from) {
+        if is_powered_off || self.network.holds_either_way(connection) {
             let wait = self.network.between_ms(CONNECT_TIMEOUT_MS);
             self.break_link(now, link, [Some(wait), None]);
         } else if runs {
@@ -310,11 +325,11 @@ impl State {
     pub(crate) fn on_arrive(&mut self, now: Time, link: LinkId, from: u8) {
         let e = usize::from(from);
         let Some(connection) = self.network.connections.get(&link).filter(|c| !c.broken) else { return };
-        let (source, target, stalled) = (connection.ends[e], connection.ends[1 - e], connection.stalled[e]);
-        if self.network.is_cut(source.node, target.node) || self.network.is_cut(target.node, source.node) {
+        let is_held = connection.stalled[e] || self.network.holds(connection, e);
+        if self.network.holds_either_way(connection) {
             self.start_giving_up(now, link);
         }
-        if stalled || self.network.is_cut(source.node, target.node) {
+        if is_held {
             self.faults.held_messages += 1;
             self.network.connections.get_mut(&link).expect("the connection exists").owed[e] += 1;
             return;
@@ -390,8 +405,7 @@ impl State {
         while let Some(connection) =
             self.network.connections.get(&link).filter(|c| !c.broken && !c.stalled[e] && c.owed[e] > 0)
         {
-            let (source, target) = (connection.ends[e].node, connection.ends[1 - e].node);
-            if self.network.is_cut(source, target) {
+            if self.network.holds(connection, e) {
                 return;
             }
             self.network.connections.get_mut(&link).expect("the connection exists").owed[e] -= 1;
@@ -403,8 +417,7 @@ impl State {
     pub(crate) fn on_give_up(&mut self, now: Time, link: LinkId) {
         let Some(connection) = self.network.connections.get_mut(&link).filter(|c| !c.broken) else { return };
         connection.giving_up = false;
-        let (a, b) = (connection.ends[0].node, connection.ends[1].node);
-        if self.network.is_cut(a, b) || self.network.is_cut(b, a) {
+        if self.network.holds_either_way(&self.network.connections[&link]) {
             self.faults.resets += 1;
             let waits =
                 [self.network.between_ms(SILENT_LOSS_MS), self.network.between_ms(SILENT_LOSS_MS)].map(Some);

@@ -1,6 +1,8 @@
 //! A cluster in a simulated world: starts the nodes that a shape describes, resolves fault targets by role,
 //! and offers queries for checkers and tests.
 
+mod lasting;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
@@ -20,7 +22,7 @@ use crate::checker::committed::Decided;
 use crate::checker::grants::granted;
 use crate::checker::health;
 use crate::masters::{Records, found, is_master, master_name, read_segments};
-use crate::nemesis::Target;
+use crate::nemesis::{Injected, Target};
 use crate::plan::keeps_trash;
 use crate::shape::{ServerShape, Shape};
 
@@ -57,6 +59,7 @@ pub struct Cluster {
     pub(crate) decided: Decided,
     /// The storage classes that operators have requested.
     pub(crate) said: RequestedClasses,
+    pub(crate) injected: Injected,
     memory: Arc<Mutex<Memory>>,
 }
 
@@ -85,6 +88,7 @@ struct Memory {
     removed_log: Records,
     /// Masters that an operator has abandoned by forcing the cluster to continue without them.
     given_up: BTreeSet<String>,
+    lasting: lasting::Lasting,
 }
 
 /// Returns the simulation options for a shape.
@@ -174,6 +178,7 @@ impl Cluster {
             changes: Changes::watch(world),
             decided: Decided::default(),
             said: RequestedClasses::default(),
+            injected: Injected::default(),
             memory,
         }
     }
@@ -209,19 +214,31 @@ impl Cluster {
         false
     }
 
-    /// Names of the chunkservers.
+    /// Names of the chunkservers, except those that are permanently lost.
     pub fn server_names(&self) -> Vec<String> {
-        (0..self.server_count()).map(server_name).collect()
+        let mut names = self.all_server_names();
+        names.retain(|name| !self.is_lost(name));
+        names
     }
 
-    /// Returns the number of chunkservers, including those that joined later.
+    /// Returns the number of chunkservers, including those that joined later and excluding lost ones.
     pub fn server_count(&self) -> usize {
+        self.started_servers() - self.lost_servers()
+    }
+
+    /// Names of all chunkservers that were ever started.
+    pub(crate) fn all_server_names(&self) -> Vec<String> {
+        (0..self.started_servers()).map(server_name).collect()
+    }
+
+    /// Returns the number of chunkservers that were ever started.
+    pub(crate) fn started_servers(&self) -> usize {
         self.shape.servers.len() + lock(&self.memory).joined.len()
     }
 
     /// Starts another chunkserver, with one blank volume.
     pub fn add_server(&self, rack: &str) {
-        let i = self.server_count();
+        let i = self.started_servers();
         lock(&self.memory).joined.push(rack.to_owned());
         let config = self.shape.chunkserver.clone();
         self.world.start_chunkserver(&server_name(i), rack, 1, config, &self.masters());
@@ -258,18 +275,29 @@ impl Cluster {
 
     /// Names of the chunkservers in a rack.
     pub fn servers_of_rack(&self, rack: &str) -> Vec<String> {
-        let racks = self.initial_racks();
-        let here = |i: &usize| racks.get(*i).is_some_and(|its| its == rack);
-        (0..racks.len()).filter(here).map(server_name).collect()
+        let servers = self.server_racks().into_iter();
+        servers.filter(|(_, its)| its == rack).map(|(server, _)| server).collect()
     }
 
-    /// The rack that each chunkserver was first started in, in the order of their names.
-    pub(crate) fn initial_racks(&self) -> Vec<String> {
+    /// The racks that have chunkservers now.
+    pub(crate) fn racks(&self) -> BTreeSet<String> {
+        self.server_racks().into_iter().map(|(_, rack)| rack).collect()
+    }
+
+    /// Each chunkserver that is not lost, with its current rack.
+    pub(crate) fn server_racks(&self) -> Vec<(String, String)> {
         let first = self.shape.servers.iter().map(|server| server.rack.clone());
-        first.chain(lock(&self.memory).joined.iter().cloned()).collect()
+        let initial: Vec<String> = first.chain(lock(&self.memory).joined.iter().cloned()).collect();
+        let servers =
+            self.all_server_names().into_iter().zip(initial).filter(|(name, _)| !self.is_lost(name));
+        let current = |(name, rack): (String, String)| {
+            let rack = self.changed_rack(&name).unwrap_or(rack);
+            (name, rack)
+        };
+        servers.map(current).collect()
     }
 
-    /// Returns the rack of one of the initial servers.
+    /// Returns the rack that one of the initial servers started in.
     pub(crate) fn rack_of(&self, server: &str) -> Option<&str> {
         let place = self.shape.servers.iter().enumerate().find(|(i, _)| server_name(*i) == server);
         place.map(|(_, shape)| shape.rack.as_str())
@@ -284,7 +312,7 @@ impl Cluster {
     /// Returns the number of a node's volumes.
     pub fn volumes(&self, node: &str) -> u16 {
         match node.strip_prefix("cs").and_then(|i| i.parse::<usize>().ok()) {
-            Some(i) if i >= self.server_count() => 0,
+            Some(i) if i >= self.started_servers() => 0,
             Some(i) => self.shape.servers.get(i).map_or(1, |s| s.volumes),
             None => u16::from(is_master(node)),
         }

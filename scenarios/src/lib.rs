@@ -7,6 +7,7 @@
 pub mod census;
 pub mod checker;
 pub mod cluster;
+pub mod combinations;
 pub mod defects;
 pub mod explain;
 pub mod explore;

@@ -1,12 +1,14 @@
 //! Executes one plan: runs the workload with faults, heals the cluster, waits for convergence, and runs the
 //! final checks.
 
+use std::collections::BTreeSet;
 use std::time::Duration;
 
+use cairn_core::message::MasterRequest;
 use cairn_core::rng::Rng;
 use cairn_core::time::{Span, Time};
 use runtime_sim::record::Record;
-use runtime_sim::{ClientHandle, FaultCounts, TraceMode, World};
+use runtime_sim::{FaultCounts, TraceMode, World};
 use serde::Serialize;
 
 use crate::checker::progress::{self, Progress};
@@ -20,7 +22,9 @@ use crate::checker::{
 };
 use crate::cluster::{self, Cluster};
 use crate::defects::{Defect, switch};
-use crate::plan::Plan;
+use crate::nemesis::Injected;
+use crate::plan::{Feature, Phase, Plan};
+use crate::user::Account;
 use crate::violation::{Violation, Violations};
 use crate::workload::appending::is_log;
 use crate::workload::checker::logs::Ledger;
@@ -28,7 +32,7 @@ use crate::workload::generate::Step;
 use crate::workload::linearizability::history::Recorder;
 use crate::workload::model::Model;
 use crate::workload::operation::{Operation, Outcome, Storage};
-use crate::workload::perform::perform;
+use crate::workload::perform::{PARTS, master, perform};
 use crate::workload::posix::{self, execute::Editor};
 use crate::workload::shared;
 use crate::{census, hosts, masters, memory, nemesis};
@@ -54,6 +58,9 @@ pub struct Report {
     pub record: Option<Record>,
     /// Counts of the injected faults.
     pub faults: FaultCounts,
+    pub features: BTreeSet<Feature>,
+    /// The kinds of faults that took effect.
+    pub injected: BTreeSet<String>,
     /// CPU time used.
     pub cpu: Duration,
 }
@@ -97,11 +104,13 @@ pub fn run_watched(
     let told = plan.clone();
     let violations = Violations::default();
     let found = violations.clone();
+    let injected = Injected::default();
+    let recorded = injected.clone();
     let outcome = runtime_sim::run(plan.seed, options, async move |world| {
         // Each run has its own thread, so the mutant need not be disabled afterwards.
         switch(defect);
         let broken = found.clone();
-        broken.none_during(execute_plan(world, told, found, watch)).await.unwrap_or_default()
+        broken.none_during(execute_plan(world, told, found, recorded, watch)).await.unwrap_or_default()
     });
     let mut all = violations.take();
     let mut figures =
@@ -121,6 +130,8 @@ pub fn run_watched(
         trace: outcome.trace,
         record: outcome.record,
         faults: outcome.faults,
+        features: plan.features(),
+        injected: injected.confirmed_by(&outcome.faults),
         cpu: outcome.cpu,
     }
 }
@@ -129,9 +140,11 @@ async fn execute_plan(
     world: World,
     plan: Plan,
     violations: Violations,
+    injected: Injected,
     watch: impl FnOnce(&Cluster),
 ) -> Figures {
-    let cluster = Cluster::start(&world, &plan.shape).await;
+    let mut cluster = Cluster::start(&world, &plan.shape).await;
+    cluster.injected = injected;
     watch(&cluster);
     let told = world.clone();
     violations.listen(move |violation| told.broken(&violation.checker, &violation.text));
@@ -175,6 +188,9 @@ async fn execute_plan(
         // If no running node remembers the earlier history, users may legitimately see older state.
         violations.restrict_to_checker(&[committed::NAME]);
     }
+    if plan.ordinary_users {
+        make_common_directories(&cluster, &violations).await;
+    }
     let shared_names = shared::names(plan.users.iter().flatten());
     if plan.users.iter().flatten().any(|step| shared::is_shared(&step.operation)) {
         make_shared_directory(&cluster, &violations).await;
@@ -185,7 +201,7 @@ async fn execute_plan(
         .iter()
         .enumerate()
         .map(|(i, steps)| {
-            let client = cluster.clients[i % cluster.clients.len()].clone();
+            let account = Account::of(&plan, i, cluster.clients[i % cluster.clients.len()].clone());
             let watched = Watched {
                 user: i,
                 recorder: recorder.clone(),
@@ -196,13 +212,14 @@ async fn execute_plan(
                 storage: plan.shape.storages[i % plan.shape.storages.len()],
                 quiescent_from: world.now() + Span::from_ms(plan.chaos_ms) + POSIX_WORKLOAD_OVERTIME,
             };
-            world.spawn(user(world.clone(), client, steps.clone(), watched))
+            world.spawn(user(world.clone(), account, steps.clone(), watched))
         })
         .collect();
     let followers = logs::follow(&cluster, &plan, &ledger);
     let made = snapshots::follow(&cluster, &plan, &shared_names, &recorder);
     let programs = locks::follow(&cluster, &plan, &violations);
     let hosts = hosts::follow(&cluster, &plan, &violations);
+    let compactions = nemesis::compactor::follow(&cluster, &plan);
     nemesis::chaos(&cluster, &plan.injections, plan.chaos_ms).await;
     halts::check(&cluster, &violations);
     nemesis::heal(&cluster);
@@ -230,6 +247,7 @@ async fn execute_plan(
     progress.over();
     // The watchdog only observes, and has already reported its findings as violations.
     let _ = watchdog.await;
+    compactions.await;
     locks::check(&cluster, programs, &violations).await;
     let mut hosts = hosts.await;
     figures.done += hosts::found(hosts.as_ref());
@@ -310,10 +328,28 @@ async fn execute_plan(
         }
     }
     once::check(&cluster, &violations);
-    // Last, because the cluster does not get its servers back.
+    // These come last, because the cluster does not return to its earlier state.
     stripes::shrinking::check(&cluster, &plan, &violations).await;
+    if plan.has_phase(Phase::SplitBrain) && !violations.any() {
+        nemesis::split_brain::run(&cluster, plan.seed, &violations).await;
+        settle(&cluster, &mut all_files, &violations).await;
+        hosts::check(&mut hosts, &violations).await;
+        logs::check(&cluster, &ledger, &violations).await;
+        identical::check(&cluster, &violations);
+        halts::check(&cluster, &violations);
+    }
     (figures.ordered, figures.undecided) = (judgement.calls as u64, judgement.undecided as u64);
     figures
+}
+
+/// Creates the directories in which several ordinary users create files.
+async fn make_common_directories(cluster: &Cluster, violations: &Violations) {
+    for path in [shared::ROOT, PARTS] {
+        let mkdir = MasterRequest::Mkdir { path: path.to_owned(), parents: true, mode: 0o777 };
+        if let Err(error) = master(&cluster.clients[0], mkdir).await {
+            violations.add(progress::NAME, format!("cannot create {path}: {error}"));
+        }
+    }
 }
 
 /// Creates the shared directory before any fault is injected.
@@ -344,9 +380,10 @@ struct Watched {
 type Files = (Model, Editor);
 
 /// Runs one user's steps, and returns the models of the resulting files.
-async fn user(world: World, client: ClientHandle, steps: Vec<Step>, watched: Watched) -> (Files, Figures) {
+async fn user(world: World, account: Account, steps: Vec<Step>, watched: Watched) -> (Files, Figures) {
     let Watched { user, recorder, progress, ledger, violations, keeps_trash, storage, quiescent_from } =
         watched;
+    let client = &account.client;
     let caller = format!("user{user}@{}", client.name());
     let (mut model, mut editor) =
         (Model::default(), Editor::new(format!("/desk{user}"), storage, keeps_trash));
@@ -368,8 +405,8 @@ async fn user(world: World, client: ClientHandle, steps: Vec<Step>, watched: Wat
         let asked = shared.then(|| recorder.ask(&caller, &step.operation, world.now()));
         let min = ledger.begin(&step.operation);
         let outcome = match &step.operation {
-            Operation::PosixOp(posix_op) => editor.act(&client, posix_op).await,
-            operation => perform(&client, operation).await,
+            Operation::PosixOp(posix_op) => editor.act(&account, posix_op).await,
+            operation => perform(&account, operation).await,
         };
         progress.ended(user);
         violations.add_err(logs::NAME, ledger.learn(&step.operation, &outcome, min));

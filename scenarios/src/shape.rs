@@ -155,6 +155,11 @@ impl Shape {
         usize::from(self.storages.iter().all(|s| s.quorum >= 2))
     }
 
+    /// Returns the most replicas that a new file can have. Mounts use the master's default.
+    pub(crate) fn max_replication(&self) -> usize {
+        self.storages.iter().map(|storage| storage.replication).fold(self.master.replication, u8::max).into()
+    }
+
     /// Whether losing power may lose acknowledged bytes.
     pub fn is_relaxed(&self) -> bool {
         self.storages.iter().any(|s| s.relaxed)

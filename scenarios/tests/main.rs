@@ -20,7 +20,7 @@ use runtime_sim::TraceMode;
 use runtime_sim::record::What;
 use scenarios::defects::{Defect, HAS_MUTANTS};
 use scenarios::nemesis::{Fault, Target};
-use scenarios::plan::{Injection, Plan, PlanFile};
+use scenarios::plan::{Injection, Phase, Plan, PlanFile};
 use scenarios::profile::Profile;
 use scenarios::run::{run, run_watched};
 use scenarios::shrink::WORLDS;

@@ -42,3 +42,53 @@ fn plan_loaded_from_a_file_produces_the_same_trace() {
     assert_eq!(first.trace_hash, second.trace_hash);
     assert_ne!(first.trace_hash, 0);
 }
+
+/// Runs the tiny plan on four servers, with one fault that begins before its file is written.
+fn with_fault(fault: Fault, for_ms: u64) -> scenarios::run::Report {
+    let mut plan = Plan::tiny(1);
+    plan.shape.servers.push(plan.shape.servers[0].clone());
+    plan.chaos_ms = for_ms + 2_000;
+    plan.injections = vec![Injection { at_ms: 0, cue: None, for_ms, fault }];
+    let report = run(&plan, None, TraceMode::Full);
+    assert_eq!(report.violations, []);
+    report
+}
+
+#[test]
+fn lost_server_never_starts_again_and_the_cluster_converges() {
+    let report = with_fault(Fault::LoseServer { target: Target::Server(1), power: false }, 1);
+    assert_eq!(report.trace.matches("! cs1 starts").count(), 1);
+    assert!(report.trace.matches("! cs0 starts").count() > 1);
+    assert!(report.injected.contains("lose-server"));
+}
+
+#[test]
+fn server_with_a_blocked_port_reaches_the_master_but_receives_nothing_from_clients() {
+    let report = with_fault(Fault::BlockDataPort { target: Target::Server(1) }, 5_000);
+    let lines = report.trace.lines().skip_while(|line| !line.contains("cs1 is blocked"));
+    let inputs: Vec<(&str, &str)> = lines
+        .take_while(|line| !line.contains("cs1 is unblocked"))
+        .filter_map(|line| line.split_once("<- "))
+        .collect();
+    let hears = |to: &str, from: &str| {
+        inputs.iter().any(|(node, input)| node.contains(to) && input.starts_with(from))
+    };
+    assert!(hears("master", "cs1") && hears("cs1", "master"));
+    assert!(!hears("cs1", "client0"));
+}
+
+#[test]
+fn fault_that_finds_nothing_to_damage_is_not_counted_as_injected() {
+    let report = with_fault(Fault::BadSector { target: Target::Server(1) }, 1);
+    assert_eq!(report.injected, BTreeSet::new());
+}
+
+#[test]
+fn majority_overrules_a_master_that_accepted_a_backup_behind_a_partition() {
+    let mut plan = Plan { phases: Some([Phase::SplitBrain].into()), ..Plan::tiny(1) };
+    plan.shape.masters = 3;
+    plan.users[0].truncate(2);
+    let report = run(&plan, None, TraceMode::Off);
+    assert_eq!(report.violations, []);
+    assert!(report.injected.contains("accept-backup"));
+}

@@ -56,10 +56,26 @@ impl World {
         state.release_held(self.now());
     }
 
+    /// Drops all traffic on the connections that other nodes open to `name`, until [`World::unblock_port`].
+    pub fn block_port(&self, name: &str) {
+        let mut state = self.noted(format_args!("the port of {name} is blocked"));
+        let ix = state.ix(name);
+        state.network.blocked.insert(ix);
+    }
+
+    /// Unblocks a port and delivers the held messages.
+    pub fn unblock_port(&self, name: &str) {
+        let mut state = self.noted(format_args!("the port of {name} is unblocked"));
+        let ix = state.ix(name);
+        state.network.blocked.remove(&ix);
+        state.release_held(self.now());
+    }
+
     /// Ends all partitions and restores all links.
     pub fn heal_all(&self) {
         let mut state = self.noted("heal all links");
         state.network.cut.clear();
+        state.network.blocked.clear();
         state.network.links.clear();
         state.network.corrupt_next.clear();
         state.network.default_link.corrupt_per_million = 0;

@@ -66,7 +66,7 @@ impl Hosts {
 
     /// Does a mount's background work for delegations. Returns the open files that a loss has invalidated.
     pub(super) async fn maintain_delegations(&mut self, host: usize) -> Result<Vec<u64>, String> {
-        if self.borrows && !std::mem::replace(&mut self.hosts[host].changes.uses_delegations, true) {
+        if self.write_back[host] && !std::mem::replace(&mut self.hosts[host].changes.uses_delegations, true) {
             let begin = DelegationCall::Begin { host: format!("host{host}"), options: Default::default() };
             let _ = self.hosts[host].mount.delegations(begin).await;
         }
@@ -112,6 +112,12 @@ impl Hosts {
         for all in [unsynced, of_open] {
             all.entry(file).or_default().push(self.judge.next());
         }
+    }
+
+    /// Records that a clean stop has confirmed all of a host's changes as durable.
+    pub(super) fn confirm_all_changes(&mut self, host: usize) -> Result<(), String> {
+        let unsynced = std::mem::take(&mut self.hosts[host].changes.unsynced);
+        self.judge.synced(&unsynced.into_values().flatten().collect::<Vec<usize>>())
     }
 
     /// Completes an `fsync` after all data has been sent.

@@ -13,6 +13,9 @@ use super::mount::Mount;
 use super::program::Host;
 use crate::cluster::lock;
 
+/// A host that is silent for this long loses its delegations and locks.
+const OUTLASTS_DELEGATIONS_MS: u64 = 11_000;
+
 /// The clients whose process has ended since the last check.
 pub(super) struct Lives(Arc<Mutex<BTreeSet<String>>>);
 
@@ -60,15 +63,26 @@ impl Hosts {
         let (world, name) = (self.cluster.world.clone(), self.clients[host].name().to_owned());
         // The fault outlasts delegations and locks, or outlasts request retries, or is very brief.
         let (min_ms, max_ms) =
-            [(11_000, 14_000), (11_000, 14_000), (3_000, 9_000), (0, 500)][self.rng.below(4) as usize];
+            [(OUTLASTS_DELEGATIONS_MS, 14_000), (OUTLASTS_DELEGATIONS_MS, 14_000), (3_000, 9_000), (0, 500)]
+                [self.rng.below(4) as usize];
         let lasts = Span::from_ms(self.rng.between(min_ms, max_ms)).min(until.since(world.now()));
+        self.disturbed_until = self.disturbed_until.max(Some(world.now() + lasts));
         if self.is_calm && self.rng.chance(1, 3) {
             self.stall_masters(lasts);
             return Ok(());
         }
         self.revocations.note_fault(&name, world.now() + lasts);
         let others = self.cluster.node_names();
-        match self.rng.below(4) {
+        let fault = self.rng.below(4);
+        match fault {
+            0 => self.cluster.injected.record("host-crash"),
+            1 => self.cluster.injected.record("host-partition"),
+            _ if lasts >= Span::from_ms(OUTLASTS_DELEGATIONS_MS) => {
+                self.cluster.injected.record("long-pause-host")
+            }
+            _ => {}
+        }
+        match fault {
             0 => return self.reboot(host),
             1 if self.rng.chance(1, 2) => world.partition_one_way(&others, &[&name]),
             1 => world.partition(&[&name], &others),

@@ -30,8 +30,8 @@ use self::oracle::TreeOracle;
 use self::program::{Claim, Host, NAMES};
 use self::revocations::Revocations;
 use crate::cluster::Cluster;
-use crate::nemesis::{Fault, Target};
-use crate::plan::Plan;
+use crate::nemesis::Fault;
+use crate::plan::{Injection, Plan};
 use crate::violation::Violations;
 use crate::workload::perform::{Answer, master};
 
@@ -60,8 +60,12 @@ pub struct Hosts {
     is_calm: bool,
     /// Whether files that are deleted while open must stay readable, even if the disks fill up.
     keeps: bool,
-    /// Whether the mounts use directory delegations.
-    borrows: bool,
+    /// For each host, whether its mount uses directory delegations.
+    write_back: Vec<bool>,
+    /// Whether operators stop mounts cleanly.
+    stops_mounts: bool,
+    /// The end of the latest fault of a host, or stall of the masters.
+    disturbed_until: Option<Time>,
     /// The numbers of tags and of handles issued.
     made: u16,
     handles: u64,
@@ -81,25 +85,30 @@ pub fn follow(
     plan: &Plan,
     violations: &Violations,
 ) -> impl Future<Output = Option<Hosts>> + use<> {
-    let injection = plan.injections.iter().find(|injection| injection.fault == Fault::Hosts);
+    let is_mounts = |injection: &Injection| matches!(injection.fault, Fault::Hosts | Fault::Mounts { .. });
+    let injection = plan.injections.iter().find(|injection| is_mounts(injection));
     let task = injection.map(|injection| {
         let (cluster, violations, keeps) = (cluster.clone(), violations.clone(), plan.keeps_trash());
         let (at, lasts) = (Span::from_ms(injection.at_ms), Span::from_ms(injection.for_ms));
-        // A master whose clock jumps expires holders that correctly consider their delegations valid.
-        let leaps = |fault: &Fault| matches!(fault, Fault::Jump { target, .. } if target.is_master() || *target == Target::Cued);
-        let jumps = plan.injections.iter().any(|injection| leaps(&injection.fault));
-        let is_calm = plan.injections.iter().all(|injection| injection.fault == Fault::Hosts);
+        let (allows_write_back, is_calm) = (plan.allows_write_back(), plan.injections.iter().all(is_mounts));
         let revocations = Revocations::watch(&cluster, &violations, is_calm);
         let mut rng = Rng::stream(plan.seed, "programs of hosts");
         let user = if rng.chance(1, 2) { "root" } else { "worker" };
         let identity = Identity { user: user.into(), groups: vec![user.into()] };
+        let modes = match &injection.fault {
+            Fault::Mounts { write_back } => Some(write_back.clone()),
+            _ => None,
+        };
+        let count = modes.as_ref().map_or_else(|| 2 + rng.below(2) as usize, Vec::len);
         let start = |host| cluster.start_host(&format!("host{host}"), identity.clone());
-        let clients: Vec<ClientHandle> = (0..2 + rng.below(2)).map(start).collect();
+        let clients: Vec<ClientHandle> = (0..count).map(start).collect();
         cluster.world.clone().spawn(async move {
             cluster.world.sleep(at).await;
             let until = cluster.world.now() + lasts;
             let mut hosts = Hosts::begin(cluster, clients, rng, keeps, until).await?;
-            hosts.borrows = hosts.rng.chance(2, 3) && !jumps;
+            hosts.stops_mounts = modes.is_some();
+            let modes = modes.unwrap_or_else(|| vec![hosts.rng.chance(2, 3); count]);
+            hosts.write_back = modes.into_iter().map(|mode| mode && allows_write_back).collect();
             (hosts.revocations, hosts.is_calm) = (revocations, is_calm);
             violations.add_err(NAME, hosts.work(until).await);
             Some(hosts)
@@ -185,7 +194,9 @@ impl Hosts {
             keeps,
             revocations: Revocations::default(),
             is_calm: false,
-            borrows: false,
+            write_back: Vec::new(),
+            stops_mounts: false,
+            disturbed_until: None,
             unpacked: None,
             made,
             handles,
@@ -211,7 +222,11 @@ impl Hosts {
                     break;
                 }
             }
-            self.trouble(host, until)?;
+            if self.is_stop_due(host)? {
+                self.stop(host).await.map_err(|text| format!("on host{host}, {text}"))?;
+            } else {
+                self.trouble(host, until)?;
+            }
             self.follow_up(until).await?;
             if self.rng.chance(1, 2) {
                 world.sleep(Span::from_ms(1 + self.rng.below(pause_ms + 1))).await;

@@ -1,5 +1,6 @@
 //! Generates the programs' calls and checks their results.
 
+mod stop;
 mod trees;
 
 use std::collections::{BTreeMap, BTreeSet};

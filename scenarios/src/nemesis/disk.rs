@@ -23,6 +23,10 @@ pub(super) fn injection(fault: &Fault, cluster: &Cluster) -> Undo {
         }
         // A full disk excuses no violation: existing data stays readable, and nothing is lost.
         Fault::FullDisk { .. } => DiskFaults { capacity_bytes: 1, ..normal },
+        Fault::NearlyFull { free_chunks } => {
+            limit_capacity(cluster, *free_chunks);
+            return None;
+        }
         Fault::StuckSync { names: true, .. } => DiskFaults { stuck_dir_syncs: true, ..normal },
         Fault::StuckSync { .. } => DiskFaults { stuck_syncs: true, ..normal },
         Fault::StuckCopy { .. } => DiskFaults { stuck_file: Some("checkpoint.copy"), ..normal },
@@ -52,6 +56,21 @@ pub(super) fn injection(fault: &Fault, cluster: &Cluster) -> Undo {
     on_end(move |cluster| restore(cluster, &node, restarts))
 }
 
+/// Shrinks each chunkserver volume to what it holds, the space that is kept free, and a few more chunks.
+fn limit_capacity(cluster: &Cluster, free_chunks: u64) {
+    let (world, shape) = (&cluster.world, &cluster.shape);
+    let mut rng = world.rng("nearly full");
+    for server in cluster.server_names() {
+        for volume in 0..cluster.volumes(&server) {
+            let used: u64 = world.files(&server, volume).into_iter().map(|(_, length)| length).sum();
+            let free = shape.master.chunk_bytes * rng.between(free_chunks / 2, free_chunks);
+            let reserved = shape.chunkserver.reserve_bytes + shape.master.min_free_bytes;
+            cluster.record_capacity(&server, volume, used + reserved + free);
+            set_volume(cluster, &server, volume, world.disk_faults(&server, volume));
+        }
+    }
+}
+
 fn volume_away(cluster: &Cluster, node: String) -> Undo {
     let files = cluster.chunk_files(&node);
     let (volume, ..) = files.iter().find(|(.., chunk)| Some(*chunk) == cluster.cued_chunk())?;
@@ -66,7 +85,7 @@ const ALL: u32 = 1_000_000;
 pub(crate) fn hide_volume(cluster: &Cluster, node: &str, volume: u16) {
     cluster.record_disk_errors(node);
     let unreadable = DiskFaults { read_errors_per_million: ALL, ..normal(cluster, node) };
-    cluster.world.set_disk_faults(node, volume, unreadable);
+    set_volume(cluster, node, volume, unreadable);
     force_restart(cluster, node);
 }
 
@@ -80,7 +99,7 @@ pub(super) fn force_restart(cluster: &Cluster, node: &str) {
     if cluster.world.is_up(node) {
         cluster.world.kill(node);
     }
-    cluster.world.restart(node);
+    cluster.restart(node);
 }
 
 /// Returns a node's normal disk behavior. Stuck listings are preserved, because they are independent of other
@@ -119,6 +138,12 @@ pub(super) fn had_errors(cluster: &Cluster, node: &str) -> bool {
 
 fn set(cluster: &Cluster, node: &str, faults: DiskFaults) {
     for volume in 0..cluster.volumes(node) {
-        cluster.world.set_disk_faults(node, volume, faults);
+        set_volume(cluster, node, volume, faults);
     }
+}
+
+/// Sets a volume's faults. A nearly full volume stays so.
+fn set_volume(cluster: &Cluster, node: &str, volume: u16, faults: DiskFaults) {
+    let capacity_bytes = faults.capacity_bytes.min(cluster.capacity(node, volume).unwrap_or(u64::MAX));
+    cluster.world.set_disk_faults(node, volume, DiskFaults { capacity_bytes, ..faults });
 }

@@ -16,6 +16,10 @@ pub enum Fault {
     PowerCut { target: Target },
     /// The process freezes.
     Pause { target: Target },
+    /// The process freezes for longer than its leases and timeouts. The end of another pause does not resume it.
+    LongPause { target: Target },
+    /// All masters freeze in that way, as when the host of their virtual machines is suspended.
+    PauseAllMasters,
     /// The clock's rate changes permanently.
     Drift {
         target: Target,
@@ -46,6 +50,9 @@ pub enum Fault {
         /// Blocks only the direction from `target` to `other`.
         one_way: bool,
     },
+    /// A firewall drops all traffic on the port at which a chunkserver listens. Its own connections work, so its
+    /// heartbeats continue.
+    BlockDataPort { target: Target },
     /// The connections between two nodes are reset. Instantaneous.
     Reset { target: Target, other: Target },
     /// All links of a node are slow and lossy.
@@ -198,6 +205,21 @@ pub enum Fault {
     UnnamedCopy { target: Target },
     /// A new server with blank volumes joins permanently.
     AddServer { rack: String },
+    /// A server fails permanently, and is not replaced.
+    LoseServer {
+        target: Target,
+        /// Whether the machine loses power, so that its peers are not notified.
+        power: bool,
+    },
+    /// An operator stops a server and changes its rack. It restarts at the end.
+    ChangeRack { target: Target, rack: String },
+    /// The chunkservers' disks shrink until the cluster is healed.
+    NearlyFull {
+        /// The most space that a volume has left, in chunks. Each volume gets between half of it and all of it.
+        free_chunks: u64,
+    },
+    /// A compactor rewrites the chunks that have at least this percentage of dead bytes.
+    Compact { dead_percent: u8 },
     /// An operator changes the storage class or replication target of files.
     SetClass {
         /// A file, or a directory with all its files. If absent, all files.
@@ -227,8 +249,13 @@ pub enum Fault {
     WrongTime { ahead_hours: i64 },
     /// A client competes with others for file locks: see [`crate::checker::locks`].
     Locks,
-    /// Applications use mounts on several hosts: see [`crate::hosts`].
+    /// Applications use mounts on several hosts: see [`crate::hosts`]. The seed selects one mode for all.
     Hosts,
+    /// As `Hosts`, and operators also stop mounts cleanly.
+    Mounts {
+        /// For each host, whether its mount is in write-back mode.
+        write_back: Vec<bool>,
+    },
     /// An operator drains a server, and cancels the drain at the end.
     Drain { target: Target },
     /// Disk syncs hang.
@@ -289,6 +316,10 @@ macro_rules! named {
             | Fault::Snapshot
             | Fault::Locks
             | Fault::Hosts
+            | Fault::Mounts { .. }
+            | Fault::PauseAllMasters
+            | Fault::NearlyFull { .. }
+            | Fault::Compact { .. }
             | Fault::KeepSnapshots { .. }
             | Fault::WrongTime { .. }
             | Fault::AddServer { .. } => Vec::new(),
@@ -296,6 +327,10 @@ macro_rules! named {
             | Fault::Stop { target }
             | Fault::PowerCut { target }
             | Fault::Pause { target }
+            | Fault::LongPause { target }
+            | Fault::BlockDataPort { target }
+            | Fault::LoseServer { target, .. }
+            | Fault::ChangeRack { target, .. }
             | Fault::Drift { target, .. }
             | Fault::Isolate { target }
             | Fault::BadLink { target, .. }
@@ -352,6 +387,7 @@ impl Fault {
             | Fault::Misdirect { .. }
             | Fault::Remove { .. }
             | Fault::MasterRot { .. }
+            | Fault::LoseServer { .. }
             | Fault::Wipe { .. } => true,
             Fault::PowerCut { target } | Fault::CrashPoint { target, power: true, .. } => {
                 relaxed && !target.is_master()

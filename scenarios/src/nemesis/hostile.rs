@@ -26,15 +26,22 @@ pub(super) fn injection(fault: &Fault, cluster: &Cluster) -> Undo {
         Fault::Replay { target, back, records, linger_ms } => {
             let node = cluster.resolve(target);
             let chunk = cluster.cued_chunk().filter(|_| *target == super::Target::Cued);
-            // If nothing has been sent to the server yet, there is nothing to replay.
-            let _ = world.replay_writer(&node, chunk, *back, *records, Span::from_ms(*linger_ms));
+            if world.replay_writer(&node, chunk, *back, *records, Span::from_ms(*linger_ms)) {
+                cluster.injected.record("replay");
+            }
         }
         // An insecure cluster has no access control to test.
         Fault::Intruder { target } if cluster.shape.members.is_some() => {
-            world.intrude(&cluster.resolve(target));
+            let attempts = world.intrude(&cluster.resolve(target));
+            if attempts > 0 {
+                cluster.injected.record("intruder");
+            }
         }
         Fault::RepeatCall { back, count } => {
-            world.repeat_requests(&cluster.leader(), *back, *count);
+            let repeated = world.repeat_requests(&cluster.leader(), *back, *count);
+            if repeated > 0 {
+                cluster.injected.record("repeat-call");
+            }
         }
         Fault::Complaint { target } => complain(cluster, &cluster.resolve(target)),
         _ => {}
@@ -48,5 +55,6 @@ fn complain(cluster: &Cluster, node: &str) {
         Some((machine.server(), replica.chunk, replica.version))
     };
     let Some((server, chunk, version)) = cluster.world.inspect(node, look).flatten() else { return };
+    cluster.injected.record("complaint");
     send_master_request(cluster, MasterRequest::ReportBadReplica { chunk, version, server });
 }

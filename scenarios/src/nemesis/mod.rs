@@ -1,20 +1,24 @@
 //! Fault definitions and their injection into a cluster. Each family of faults has its own module.
 
+pub(crate) mod compactor;
 mod cue;
 mod disk;
 mod fault;
 mod hostile;
+mod injected;
 mod network;
 mod old;
 mod operator;
 mod process;
 mod rot;
 mod schedule;
+pub(crate) mod split_brain;
 mod target;
 
 pub use cue::{Cue, CueWatcher};
 pub(crate) use disk::{hang_lists, hide_volume, is_hidden, restore as restore_disks};
 pub use fault::Fault;
+pub(crate) use injected::Injected;
 pub(crate) use schedule::chaos;
 pub use target::Target;
 
@@ -32,19 +36,48 @@ impl Fault {
             return None;
         }
         cluster.record_injection();
+        let is_lost = |target: &&Target| cluster.is_lost(&cluster.resolve(target));
+        let (hits_lost_server, damage) =
+            (self.targets().iter().any(is_lost), cluster.world.damage_injected().len());
+        let undo = self.start(cluster);
+        let had_effect = match self {
+            Fault::Flip { .. } | Fault::BadSector { .. } | Fault::Misdirect { .. } | Fault::Remove { .. } => {
+                cluster.world.damage_injected().len() > damage
+            }
+            Fault::VolumeAway { .. } | Fault::Drain { .. } => undo.is_some(),
+            // These record themselves if they find something to send.
+            Fault::Replay { .. }
+            | Fault::Intruder { .. }
+            | Fault::RepeatCall { .. }
+            | Fault::Complaint { .. } => false,
+            _ => true,
+        };
+        if let Some(kind) = self.counted_as().filter(|_| had_effect && !hits_lost_server) {
+            cluster.injected.record(&kind);
+        }
+        undo
+    }
+
+    fn start(&self, cluster: &Cluster) -> Undo {
         match self {
             Fault::Kill { .. }
             | Fault::Stop { .. }
             | Fault::PowerCut { .. }
             | Fault::Pause { .. }
+            | Fault::LongPause { .. }
+            | Fault::PauseAllMasters
+            | Fault::LoseServer { .. }
             | Fault::Drift { .. }
             | Fault::Jump { .. }
             | Fault::SlowNode { .. }
             | Fault::CrashPoint { .. }
             | Fault::Outage { .. } => process::injection(self, cluster),
             // These run as separate tasks, on their own schedule.
-            Fault::Snapshot | Fault::Locks | Fault::Hosts => None,
+            Fault::Snapshot | Fault::Locks | Fault::Hosts | Fault::Mounts { .. } | Fault::Compact { .. } => {
+                None
+            }
             Fault::AddServer { .. }
+            | Fault::ChangeRack { .. }
             | Fault::SetClass { .. }
             | Fault::KeepSnapshots { .. }
             | Fault::WrongTime { .. }
@@ -58,6 +91,7 @@ impl Fault {
             Fault::Split { .. }
             | Fault::Isolate { .. }
             | Fault::Cut { .. }
+            | Fault::BlockDataPort { .. }
             | Fault::Reset { .. }
             | Fault::BadLink { .. }
             | Fault::Repeats { .. }
@@ -77,6 +111,7 @@ impl Fault {
             Fault::DiskErrors { .. }
             | Fault::VolumeAway { .. }
             | Fault::FullDisk { .. }
+            | Fault::NearlyFull { .. }
             | Fault::SlowDisk { .. }
             | Fault::FailedVolumeSync { .. }
             | Fault::StuckCopy { .. }
@@ -103,19 +138,20 @@ fn on_end(undo: impl FnOnce(&Cluster) + Send + 'static) -> Undo {
 }
 
 fn restart_on_end(nodes: Vec<String>) -> Undo {
-    on_end(move |cluster| nodes.iter().for_each(|node| cluster.world.restart(node)))
+    on_end(move |cluster| nodes.iter().for_each(|node| cluster.restart(node)))
 }
 
-/// Ends all faults and restarts all nodes that are down.
+/// Ends all faults and restarts all nodes that are down, except lost servers.
 pub fn heal(cluster: &Cluster) {
     let world = &cluster.world;
     world.heal_all();
+    cluster.clear_lasting_faults();
     world.clear_disk_faults();
     rot::restore_log(cluster);
     for node in world.nodes() {
         world.set_slowness(&node, Span(0));
         world.resume(&node);
-        world.restart(&node);
+        cluster.restart(&node);
     }
     // A volume that had an error stays out of service until its server restarts.
     for server in cluster.server_names().into_iter().chain(cluster.masters()) {

@@ -22,6 +22,10 @@ pub(super) fn injection(fault: &Fault, cluster: &Cluster) -> Undo {
         Fault::Cut { ref other, one_way, .. } => {
             return part(cluster, vec![node], vec![cluster.resolve(other)], one_way);
         }
+        Fault::BlockDataPort { .. } => {
+            cluster.world.block_port(&node);
+            return on_end(move |cluster| cluster.world.unblock_port(&node));
+        }
         Fault::Reset { ref other, .. } => {
             let other = cluster.resolve(other);
             if node != other {

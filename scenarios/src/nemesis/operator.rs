@@ -1,16 +1,22 @@
-//! Injects operator actions: adding and draining servers, and changing storage classes, snapshot schedules
+//! Injects operator actions: adding, moving and draining servers, and changing storage classes, snapshot schedules
 //! and wall clocks.
 
 use cairn_core::chunkserver::Chunkserver;
 use cairn_core::message::{Keeping, MasterRequest, Schedule, StorageClass};
 
-use super::{Fault, Undo, on_end, send_master_request};
+use super::{Fault, Undo, on_end, restart_on_end, send_master_request};
 use crate::checker::{classes, schedules};
 use crate::cluster::Cluster;
 
 pub(super) fn injection(fault: &Fault, cluster: &Cluster) -> Undo {
     match fault {
         Fault::AddServer { rack } => cluster.add_server(rack),
+        Fault::ChangeRack { target, rack } => {
+            let server = cluster.resolve(target);
+            cluster.world.kill(&server);
+            cluster.set_rack(&server, rack);
+            return restart_on_end(vec![server]);
+        }
         Fault::SetClass { path, replicas, hot, cold, after_ms, back } => {
             let class = match (hot, cold) {
                 (true, _) => StorageClass::Hot,

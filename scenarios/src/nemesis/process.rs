@@ -23,7 +23,14 @@ pub(super) fn injection(fault: &Fault, cluster: &Cluster) -> Undo {
         Fault::Stop { .. } => cluster.world.tell(&node, MasterCall::Shutdown),
         Fault::Pause { .. } => {
             cluster.world.pause(&node);
-            return on_end(move |cluster| cluster.world.resume(&node));
+            return on_end(move |cluster| cluster.end_short_pause(&node));
+        }
+        Fault::LongPause { .. } => return long_pause(cluster, vec![node]),
+        Fault::PauseAllMasters => return long_pause(cluster, cluster.masters()),
+        Fault::LoseServer { power, .. } => {
+            bring_down(cluster, &node, *power);
+            cluster.record_lost_server(&node);
+            return None;
         }
         Fault::Jump { ahead_ms, .. } => {
             cluster.record_clock_jump(&node);
@@ -41,6 +48,11 @@ pub(super) fn injection(fault: &Fault, cluster: &Cluster) -> Undo {
         _ => bring_down(cluster, &node, matches!(fault, Fault::PowerCut { .. })),
     }
     restart_on_end(vec![node])
+}
+
+fn long_pause(cluster: &Cluster, nodes: Vec<String>) -> Undo {
+    nodes.iter().for_each(|node| cluster.begin_long_pause(node));
+    on_end(move |cluster| nodes.iter().for_each(|node| cluster.end_long_pause(node)))
 }
 
 /// Kills the process or, with `power`, cuts the machine's power.

@@ -1,19 +1,22 @@
-//! Adds mixed disk media and storage class changes to a plan. They are generated last, from their own random
-//! stream, so the rest of the plan is unaffected.
+//! Adds mixed disk media and storage class changes to a plan.
 
 use cairn_core::message::Medium;
 use cairn_core::rng::Rng;
 
+use super::incidents::Incident;
+use super::weights::Choices;
 use super::{Injection, insert};
 use crate::nemesis::Fault;
 use crate::shape::Shape;
 use crate::workload::generate::home;
 
-/// Applies to one cluster in four.
-pub(super) fn draw(rng: &mut Rng, shape: &mut Shape, injections: &mut Vec<Injection>, chaos_ms: u64) {
-    if !rng.chance(1, 4) {
-        return;
-    }
+pub(super) fn draw(
+    rng: &mut Rng,
+    choices: &Choices,
+    shape: &mut Shape,
+    injections: &mut Vec<Injection>,
+    chaos_ms: u64,
+) {
     for server in &mut shape.servers {
         let kinds = [Medium::Hdd, Medium::Ssd];
         server.media = (0..server.volumes).map(|_| kinds[rng.below(2) as usize]).collect();
@@ -24,9 +27,11 @@ pub(super) fn draw(rng: &mut Rng, shape: &mut Shape, injections: &mut Vec<Inject
         }
     }
     let of_all = 1 + rng.below(4);
+    // Every file must survive the servers that the run destroys, and fit on those that remain.
+    let min = if choices.loses_two_servers() { 3 } else { 2 };
+    let max = shape.servers.len() as u8 - u8::from(choices.incidents.contains(&Incident::ServerLoss));
     for number in 0..of_all + 6 {
-        // With fewer than two replicas, losing one disk could lose data.
-        let replicas = (2 + rng.below(3) as u8).min(shape.servers.len() as u8);
+        let replicas = (2 + rng.below(3) as u8).clamp(min, max);
         let (hot, mut path, mut back) = (rng.chance(1, 2), None, false);
         if number >= of_all {
             let user = home(rng.below(shape.users as u64) as usize);

@@ -1,4 +1,4 @@
-//! Generates plans for erasure coding: 5 to 11 servers, storage class changes that enable and disable it, and
+//! Adds erasure coding: 5 to 11 servers, storage class changes that enable and disable it, and
 //! faults at each step in the life cycle of a stripe.
 
 use cairn_core::rng::Rng;
@@ -6,27 +6,22 @@ use cairn_core::rng::Rng;
 use super::{Injection, Moment, insert};
 use crate::nemesis::{Cue, Fault, Target};
 use crate::shape::{ServerShape, Shape};
-use crate::workload::generate::{Step, home};
+use crate::workload::generate::home;
 
-/// The duration of fault injection, in simulated milliseconds, and the number of steps per user. Most of the
-/// testing happens afterwards (`checker/chunks/stripes/losses.rs`).
-pub(super) const CHAOS_MS: u64 = 10_000;
-const STEPS: usize = 25;
-
-/// Gives the shape enough servers for each erasure code, and storage options that survive the loss of any
-/// two.
+/// Gives the shape enough servers for each erasure code.
 pub(super) fn widen(rng: &mut Rng, shape: &mut Shape) {
     let (servers, racks) =
         ([5, 6, 7, 7, 8, 10, 11][rng.below(7) as usize], [1, 1, 2, 3, 4][rng.below(5) as usize]);
     let server = |i: u64| ServerShape::new(i % racks, 1 + rng.below(2) as u16);
     shape.servers = (0..servers).map(server).collect();
-    shape.masters = if rng.chance(1, 4) { 3 } else { 1 };
-    (shape.users, shape.disk_slow_factor) = (2, shape.disk_slow_factor.min(8));
-    shape.storages.iter_mut().for_each(|storage| (storage.replication, storage.quorum) = (3, 2));
 }
 
-pub(super) fn shorten(users: &mut [Vec<Step>]) {
-    users.iter_mut().for_each(|steps| steps.truncate(STEPS));
+/// Gives all files enough replicas to survive the loss of any two servers, and disks that repair it in time.
+pub(super) fn tolerate_two_losses(shape: &mut Shape) {
+    (shape.users, shape.disk_slow_factor) = (2, shape.disk_slow_factor.min(8));
+    for storage in shape.storages.iter_mut().filter(|storage| storage.replication < 3) {
+        (storage.replication, storage.quorum) = (3, 2);
+    }
 }
 
 /// Makes all files cold early in the run, and reverts that for some of them later.
@@ -42,6 +37,10 @@ pub(super) fn draw(rng: &mut Rng, shape: &mut Shape, injections: &mut Vec<Inject
         let fault = Fault::SetClass { path, replicas: 3, hot: false, cold, after_ms, back: false };
         insert(injections, Injection { at_ms, cue: None, for_ms: 1, fault });
     }
+}
+
+/// Adds faults that wait for a step in the life cycle of a stripe.
+pub(super) fn draw_faults(rng: &mut Rng, shape: &Shape, injections: &mut Vec<Injection>, chaos_ms: u64) {
     for _ in 0..3 + rng.below(5) {
         let what = Cue::STRIPE_STEPS[rng.below(Cue::STRIPE_STEPS.len() as u64) as usize];
         let cue = Some(Moment { what, at: None, after_us: rng.below(2_000) });

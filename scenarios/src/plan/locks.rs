@@ -1,16 +1,12 @@
-//! Adds clients that compete for file locks. They come from their own random stream, so the rest of the plan
-//! is unaffected.
+//! Adds clients that compete for file locks.
 
 use cairn_core::rng::Rng;
 
 use super::{Injection, insert};
 use crate::nemesis::Fault;
 
-/// Adds several, mostly overlapping in time, to one cluster in four.
+/// Adds several, mostly overlapping in time.
 pub(super) fn draw(rng: &mut Rng, injections: &mut Vec<Injection>, chaos_ms: u64) {
-    if !rng.chance(1, 4) {
-        return;
-    }
     let begin_ms = rng.below(chaos_ms / 2 + 1);
     for _ in 0..2 + rng.below(3) {
         let at_ms = (begin_ms + rng.below(3_000)).min(chaos_ms);

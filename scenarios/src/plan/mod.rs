@@ -3,24 +3,33 @@
 
 mod classes;
 mod cold;
+mod features;
 mod file;
 mod hosts;
+mod incidents;
 mod locks;
 mod posix;
 mod regressions;
 mod security;
 pub(crate) mod short;
 mod snapshots;
+mod space;
 mod summary;
 mod validity;
+mod weights;
 
+pub use features::{Feature, Phase};
 pub use file::{PlanError, PlanFile, VERSION};
+
+use std::collections::BTreeSet;
 
 use cairn_core::rng::Rng;
 use serde::{Deserialize, Serialize};
 
+use self::incidents::Incident;
+use self::weights::Choices;
 use crate::nemesis::{Cue, Fault};
-use crate::profile::{Profile, masters, suit_old_disks};
+use crate::profile::{Profile, suit_old_disks};
 use crate::shape::{ServerShape, Shape, min_window};
 use crate::workload::appending;
 use crate::workload::content::Content;
@@ -43,6 +52,12 @@ pub struct Plan {
     pub injections: Vec<Injection>,
     /// The duration of fault injection, in milliseconds.
     pub chaos_ms: u64,
+    /// Whether the users act as ordinary users instead of root.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub ordinary_users: bool,
+    /// The optional phases at the end of the run. If absent, the profiles `cold` and `slow` run their own.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub phases: Option<BTreeSet<Phase>>,
 }
 
 /// A scheduled fault.
@@ -114,6 +129,53 @@ fn file_bytes(shape: &Shape, drawn: u32) -> u32 {
     drawn.min((chunk * MAX_CHUNKS_PER_FILE).min(u64::from(u32::MAX)) as u32)
 }
 
+fn draw_shape(seed: u64, choices: &Choices) -> Shape {
+    let mut shape = Shape { masters: choices.masters, ..Shape::draw(&mut Rng::stream(seed, "shape")) };
+    if choices.has(Feature::ErasureCoding) {
+        cold::widen(&mut Rng::stream(seed, "servers"), &mut shape);
+    }
+    if choices.loses_two_servers() {
+        cold::tolerate_two_losses(&mut shape);
+    }
+    if choices.incidents.contains(&Incident::ServerLoss) {
+        incidents::add_spare_server(&mut shape);
+    }
+    shape
+}
+
+/// Generates the users of home directories, of the shared directory and of append logs. Also returns the
+/// habits for further users.
+fn draw_users(seed: u64, choices: &Choices, shape: &Shape) -> (Vec<Vec<Step>>, Habits) {
+    let stream = |name: &str| Rng::stream(seed, name);
+    let scaled = |operations: u32| operations * choices.length_percent() as u32 / 100;
+    let mut rng = stream("habits");
+    let habits = Habits {
+        operations: scaled(80 + rng.below(40) as u32),
+        pause_ms: 100 + rng.below(350),
+        file_bytes: file_bytes(shape, (256 << 10) + rng.below(768 << 10) as u32),
+        storages: shape.storages.clone(),
+        piece: shape.client.frame_bytes * 2,
+        restores: keeps_trash(shape),
+    };
+    let mut users: Vec<Vec<Step>> = (0..shape.users)
+        .map(|user| steps(&mut stream(&format!("user{user}")), &habits, user, shape.users))
+        .collect();
+    let mut rng = stream("sharing");
+    let mut sharing = Sharing::draw(&mut rng, shape.master.chunk_bytes);
+    sharing.operations = scaled(sharing.operations);
+    users.extend((0..2 + rng.below(3) as usize).map(|sharer| {
+        let rng = &mut stream(&format!("sharer{sharer}"));
+        shared::steps(rng, &sharing, &habits, shape.users + sharer)
+    }));
+    let writers = if choices.has(Feature::AppendLogs) { 1 + stream("logs").below(3) as usize } else { 0 };
+    let sessions = Habits { operations: habits.operations / 2, ..habits };
+    users.extend(
+        (0..writers)
+            .map(|writer| appending::steps(&mut stream(&format!("writer{writer}")), &sessions, writer)),
+    );
+    (users, sessions)
+}
+
 impl Plan {
     /// The plan of `seed`.
     pub fn draw(seed: u64, profile: Profile) -> Plan {
@@ -121,56 +183,25 @@ impl Plan {
             return regressions::draw(seed);
         }
         let stream = |name: &str| Rng::stream(seed, name);
-        let mut shape = Shape::draw(&mut stream("shape"));
-        let mut rng = stream("masters");
-        if matches!(profile, Profile::Masters | Profile::OldDisks)
-            || matches!(profile, Profile::Short | Profile::Hosts) && seed.is_multiple_of(3)
-        {
-            shape.masters = masters(&mut rng);
-        }
-        if profile == Profile::Cold {
-            cold::widen(&mut stream("servers"), &mut shape);
-        }
-        let mut rng = stream("habits");
-        let habits = Habits {
-            operations: 80 + rng.below(40) as u32,
-            pause_ms: 100 + rng.below(350),
-            file_bytes: file_bytes(&shape, (256 << 10) + rng.below(768 << 10) as u32),
-            storages: shape.storages.clone(),
-            piece: shape.client.frame_bytes * 2,
-            restores: keeps_trash(&shape),
+        let choices = Choices::draw(seed, profile);
+        let mut shape = draw_shape(seed, &choices);
+        let (mut users, habits) = draw_users(seed, &choices, &shape);
+        let mut chaos_ms = match profile {
+            Profile::Short => short::keep_few(&mut users, &mut stream("short")).min(CHAOS_MS),
+            // These cost little, and need time for delegations to expire or for disk copies to age.
+            Profile::Hosts | Profile::OldDisks => CHAOS_MS,
+            _ => CHAOS_MS * choices.length_percent() / 100,
         };
-        let mut users: Vec<Vec<Step>> = (0..shape.users)
-            .map(|user| steps(&mut stream(&format!("user{user}")), &habits, user, shape.users))
-            .collect();
-        let mut rng = stream("sharing");
-        let sharing = Sharing::draw(&mut rng, shape.master.chunk_bytes);
-        users.extend((0..2 + rng.below(3) as usize).map(|sharer| {
-            let rng = &mut stream(&format!("sharer{sharer}"));
-            shared::steps(rng, &sharing, &habits, shape.users + sharer)
-        }));
-        let mut rng = stream("logs");
-        let writers = if rng.chance(2, 3) { 1 + rng.below(3) as usize } else { 0 };
-        let sessions = Habits { operations: habits.operations / 2, ..habits };
-        users.extend(
-            (0..writers)
-                .map(|writer| appending::steps(&mut stream(&format!("writer{writer}")), &sessions, writer)),
-        );
-        let mut chaos_ms = CHAOS_MS;
-        if profile == Profile::Short {
-            chaos_ms = short::keep_few(&mut users, &mut stream("short")).min(CHAOS_MS);
-        }
-        if profile == Profile::Cold {
-            chaos_ms = cold::CHAOS_MS;
-            cold::shorten(&mut users);
-        }
         if profile == Profile::Hosts {
             users.iter_mut().for_each(Vec::clear);
         }
-        let mut injections = profile.injections(&mut stream("faults"), &shape, chaos_ms);
-        if profile == Profile::Hosts && stream("only hosts fail").chance(1, 3) {
-            // Only without other faults can a checker tell that a mount was healthy.
-            injections.clear();
+        // Only without other faults can a checker tell that a mount was healthy.
+        let is_calm =
+            profile == Profile::Calm || profile == Profile::Hosts && stream("only hosts fail").chance(1, 3);
+        let mut injections = Vec::new();
+        if !is_calm {
+            injections = profile.injections(&mut stream("faults"), &shape, chaos_ms);
+            incidents::draw(&mut stream("incidents"), &choices.incidents, &shape, &mut injections, chaos_ms);
         }
         suit_old_disks(&injections, &mut shape, &mut users);
         // Without corruption the scrubber is not needed. Slowing it down forces other mechanisms to find
@@ -179,27 +210,55 @@ impl Plan {
         if !rots && stream("scrubber").chance(1, 2) {
             shape.chunkserver.scrub_bytes_per_second = IDLE_SCRUBBER;
         }
-        security::draw(&mut stream("members"), profile, &mut shape, &mut injections, chaos_ms);
-        if profile == Profile::All {
-            classes::draw(&mut stream("classes"), &mut shape, &mut injections, chaos_ms);
-            snapshots::draw(&mut stream("snapshots"), &mut injections, chaos_ms);
-            snapshots::draw_schedules(&mut stream("schedules"), &mut shape, &mut injections, chaos_ms);
-            locks::draw(&mut stream("locks"), &mut injections, chaos_ms);
+        if profile == Profile::All && stream("step budget").chance(1, 8) {
+            shape.master.step_budget = 1 + stream("tiny step budget").below(8) as u32;
         }
-        let mut rng = stream("cold");
-        if profile == Profile::Cold || profile == Profile::All && shape.servers.len() >= 5 && rng.chance(1, 4)
-        {
-            cold::draw(&mut rng, &mut shape, &mut injections, chaos_ms);
+        if choices.has(Feature::PosixWorkload) {
+            posix::draw(seed, profile, &choices, &habits, &mut users);
         }
-        posix::draw(seed, profile, &sessions, &injections, &mut users);
-        hosts::draw(&mut stream("hosts"), profile, &mut injections, chaos_ms);
-        let mut plan = Plan { seed, profile, shape, users, injections, chaos_ms };
+        let (ordinary_users, phases) = (choices.has(Feature::OrdinaryUsers), Some(choices.phases.clone()));
+        let mut plan = Plan { seed, profile, shape, users, injections, chaos_ms, ordinary_users, phases };
+        plan.add_features(&choices, is_calm);
         if profile == Profile::OldDisks {
             // The consequences of outdated disks appear soon after the fault.
             chaos_ms = (plan.faults_end_ms() + AFTER_OLD_DISKS_MS).min(CHAOS_MS);
         }
         plan.chaos_ms = plan.faults_end_ms().clamp(chaos_ms, CHAOS_MS);
         plan
+    }
+
+    /// Adds the settings and scheduled actions of each chosen feature and, unless `is_calm`, the faults that
+    /// are aimed at it.
+    fn add_features(&mut self, choices: &Choices, is_calm: bool) {
+        let (seed, chaos_ms, shape, injections) =
+            (self.seed, self.chaos_ms, &mut self.shape, &mut self.injections);
+        for (feature, name) in Feature::EACH.into_iter().filter(|(feature, _)| choices.has(*feature)) {
+            let rng = &mut Rng::stream(seed, name);
+            match feature {
+                Feature::Secure => {
+                    security::draw(rng, shape);
+                    if !is_calm {
+                        security::draw_intruders(rng, shape, injections, chaos_ms);
+                    }
+                }
+                Feature::ErasureCoding => {
+                    cold::draw(rng, shape, injections, chaos_ms);
+                    if !is_calm {
+                        cold::draw_faults(rng, shape, injections, chaos_ms);
+                    }
+                }
+                Feature::Snapshots => snapshots::draw(rng, injections, chaos_ms),
+                Feature::SnapshotSchedules => snapshots::draw_schedules(rng, shape, injections, chaos_ms),
+                Feature::Compaction => space::draw_compaction(rng, injections, chaos_ms),
+                Feature::NearlyFullDisks => space::draw_nearly_full(rng, shape, injections, chaos_ms),
+                Feature::StorageClasses => classes::draw(rng, choices, shape, injections, chaos_ms),
+                Feature::Locks => locks::draw(rng, injections, chaos_ms),
+                // The other features are part of the shape or of the users, or are mount modes.
+                _ => {}
+            }
+        }
+        // Last, because the hosts work until the last fault has ended.
+        hosts::draw(&mut Rng::stream(seed, "hosts"), choices, injections, chaos_ms);
     }
 
     /// Returns the latest time at which any fault can end.
@@ -219,10 +278,23 @@ impl Plan {
 
     /// Returns a short, fault-free plan with one user and three servers, whose trace is easy to read.
     pub fn tiny(seed: u64) -> Plan {
-        let mut plan = Plan::draw(seed, Profile::Calm);
+        let mut shape = Shape::draw(&mut Rng::stream(seed, "shape"));
+        if !shape.is_relaxed() && Rng::stream(seed, "scrubber").chance(1, 2) {
+            shape.chunkserver.scrub_bytes_per_second = IDLE_SCRUBBER;
+        }
+        let (users, injections, ordinary_users, phases) = Default::default();
+        let mut plan = Plan {
+            seed,
+            profile: Profile::Calm,
+            shape,
+            users,
+            injections,
+            chaos_ms: 2_000,
+            ordinary_users,
+            phases,
+        };
         plan.shape.servers = vec![ServerShape::new(0, 1); 3];
-        (plan.shape.users, plan.shape.clients, plan.chaos_ms) = (1, 1, 2_000);
-        plan.shape.members = None;
+        (plan.shape.users, plan.shape.clients) = (1, 1);
         let storage = Storage { replication: 3, quorum: 2, chunk_bytes: 65_536, relaxed: false };
         plan.shape.storages = vec![storage];
         (plan.shape.client.frame_bytes, plan.shape.client.read_bytes) = (32_768, 65_536);
@@ -255,7 +327,7 @@ mod tests {
     }
 
     #[test]
-    fn fault_profile_does_not_change_the_workload() {
-        assert_eq!(Plan::draw(3, Profile::Calm).users, Plan::draw(3, Profile::Power).users);
+    fn family_of_faults_does_not_change_the_workload() {
+        assert_eq!(Plan::draw(3, Profile::Crashes).users, Plan::draw(3, Profile::Power).users);
     }
 }

@@ -1,5 +1,4 @@
-//! Adds snapshots, taken while users change files, and snapshot schedules. They come from their own random
-//! streams, so the rest of the plan is unaffected.
+//! Adds snapshots, taken while users change files, and snapshot schedules.
 
 use cairn_core::rng::Rng;
 
@@ -9,31 +8,20 @@ use crate::shape::Shape;
 
 const HOUR_MS: u64 = 60 * 60 * 1000;
 
-/// Adds snapshots to one cluster in three.
 pub(super) fn draw(rng: &mut Rng, injections: &mut Vec<Injection>, chaos_ms: u64) {
-    if !rng.chance(1, 3) {
-        return;
-    }
     for _ in 0..1 + rng.below(4) {
         let at_ms = rng.below(chaos_ms.max(1));
         insert(injections, Injection { at_ms, cue: None, for_ms: 1, fault: Fault::Snapshot });
     }
 }
 
-/// Gives one cluster in eight a snapshot schedule and wall clocks that are sometimes wrong. Independently,
-/// one in eight gets a tiny budget for background steps.
+/// Adds a snapshot schedule, and wall clocks that are sometimes wrong.
 pub(super) fn draw_schedules(
     rng: &mut Rng,
     shape: &mut Shape,
     injections: &mut Vec<Injection>,
     chaos_ms: u64,
 ) {
-    if rng.chance(1, 8) {
-        shape.master.step_budget = 1 + rng.below(8) as u32;
-    }
-    if !rng.chance(1, 8) {
-        return;
-    }
     if keeps_trash(shape) {
         // Each master restart may count up to an hour of a clock jump as downtime.
         shape.master.undelete_ms = 100 * 24 * HOUR_MS;

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use super::Plan;
+use super::{Feature, Plan};
 use crate::nemesis::Fault;
 
 impl Plan {
@@ -28,8 +28,11 @@ impl Plan {
             *faults.entry(injection.fault.kind()).or_default() += 1;
         }
         let faults: Vec<String> = faults.iter().map(|(kind, count)| format!("{count} {kind}")).collect();
+        let used = self.features();
+        let features = Feature::EACH.into_iter().filter(|(feature, _)| used.contains(feature));
         format!(
             "cluster   {}, {} with {}, {}; {}, {}\n\
+             features  {}\n\
              files     {}\n\
              network   {} to {} µs per message, clock drift up to {} ppm, disk slowdown {}x\n\
              settings  heartbeat {} ms, dead after {} ms, lease {} ms, frames of {} bytes\n\
@@ -41,6 +44,7 @@ impl Plan {
             count(shape.racks().len(), "rack"),
             count(shape.clients, "client"),
             count(self.users.len(), "user"),
+            features.map(|(_, name)| name).collect::<Vec<_>>().join(", "),
             storages.join("; "),
             shape.latency_us,
             shape.latency_us + shape.jitter_us,

@@ -1,6 +1,6 @@
 //! Checks whether a plan can be executed, and whether the cluster can be expected to survive it.
 
-use super::Plan;
+use super::{Phase, Plan};
 use crate::nemesis::{Fault, Target};
 
 impl Plan {
@@ -32,6 +32,9 @@ impl Plan {
                 return no(&format!("shape.storages[{i}].replication"), reason);
             }
         }
+        if self.has_phase(Phase::SplitBrain) && self.shape.masters < 3 {
+            return no("phases", "`split-brain` needs at least 3 masters".into());
+        }
         let mut last = 0;
         for (i, injection) in self.injections.iter().enumerate() {
             if injection.at_ms < last {
@@ -44,6 +47,14 @@ impl Plan {
             last = injection.at_ms;
             if matches!(&injection.fault, Fault::Stop { target } if !target.is_master()) {
                 return no(&format!("strikes[{i}].fault"), "only a master can be stopped gracefully".into());
+            }
+            if matches!(&injection.fault, Fault::LoseServer { target, .. } | Fault::ChangeRack { target, .. }
+                if !matches!(target, Target::Server(_)))
+            {
+                return no(&format!("strikes[{i}].fault"), "its target must be a `server`".into());
+            }
+            if matches!(&injection.fault, Fault::Mounts { write_back } if write_back.len() < 2) {
+                return no(&format!("strikes[{i}].fault"), "it needs at least 2 hosts".into());
             }
             if injection.fault.replaces_disks() && self.shape.masters < 3 {
                 return no(&format!("strikes[{i}].fault"), "it needs at least 3 masters".into());
@@ -102,7 +113,25 @@ impl Plan {
             masters_stay_available && (replacing == 0 || replacing == 1 && masters.is_empty());
         let outage = |fault: &Fault| matches!(fault, Fault::Outage { power: true, .. });
         let all_at_once = self.shape.is_relaxed() && self.injections.iter().any(|s| outage(&s.fault));
-        servers.len() <= self.shape.max_victims() && masters_stay_available && !all_at_once
+        servers.len() <= self.shape.max_victims()
+            && masters_stay_available
+            && !all_at_once
+            && self.has_enough_replicas_and_servers()
+    }
+
+    /// Returns whether all files survive the final phases, and fit on the servers that are never lost.
+    fn has_enough_replicas_and_servers(&self) -> bool {
+        let faults = || self.injections.iter().map(|injection| &injection.fault);
+        let classes = faults().filter_map(|fault| match fault {
+            Fault::SetClass { replicas, .. } => Some(*replicas),
+            _ => None,
+        });
+        let mut targets = self.shape.storages.iter().map(|storage| storage.replication).chain(classes);
+        let max = targets.clone().map(usize::from).fold(self.shape.max_replication(), usize::max);
+        let loses_one = faults().any(|fault| matches!(fault, Fault::LoseServer { .. }));
+        let loses_two = self.has_phase(Phase::StripeLosses) || self.has_phase(Phase::Shrinking);
+        (!loses_one || self.shape.servers.len() > max)
+            && (!loses_two || targets.all(|replicas| replicas >= 3))
     }
 
     /// Returns the number of steps: operations plus faults.
@@ -151,6 +180,16 @@ mod tests {
         let mut plan = Plan::tiny(1);
         plan.shape.servers.truncate(2);
         assert_eq!(plan.check().unwrap_err().0, "shape.storages[0].replication");
+    }
+
+    #[test]
+    fn losing_a_server_is_survivable_only_with_a_spare_one() {
+        let fault = Fault::LoseServer { target: Target::Server(0), power: false };
+        let mut plan =
+            Plan { injections: vec![Injection { fault, ..injection(1, Target::Master) }], ..Plan::tiny(1) };
+        assert!(!plan.is_survivable());
+        plan.shape.servers.push(plan.shape.servers[0].clone());
+        assert!(plan.is_survivable());
     }
 
     #[test]

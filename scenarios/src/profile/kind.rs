@@ -64,6 +64,7 @@ pub(super) enum Kind {
     LogRot,
     CheckpointRot,
     Cut,
+    BlockDataPort,
     SlowNode,
     Jump,
     Drift,
@@ -82,7 +83,7 @@ impl Kind {
 
     /// The patterns of the `all` profile. `LogRot` is excluded, because the master is legitimately down until
     /// its log is restored.
-    pub(super) const EACH: [Kind; 58] = [
+    pub(super) const EACH: [Kind; 59] = [
         Kind::Kill,
         Kind::KillClient,
         Kind::CrashPoint,
@@ -136,6 +137,7 @@ impl Kind {
         Kind::Outrun,
         Kind::MessagesFromPreviousProcess,
         Kind::Cut,
+        Kind::BlockDataPort,
         Kind::SlowNode,
         Kind::Jump,
         Kind::Drift,
@@ -395,6 +397,12 @@ impl Draw<'_> {
             Kind::Cut => {
                 let (target, other) = self.pair();
                 Fault::Cut { target, other, one_way: self.rng.chance(1, 2) }
+            }
+            Kind::BlockDataPort => {
+                // Long enough, half of the time, for writers, readers and copies to give up on the server.
+                let lasts = self.duration() + self.rng.below(2) * self.shape.client.operation_deadline_ms;
+                let fault = Fault::BlockDataPort { target: self.holder() };
+                return Some(vec![self.injection(0, lasts, fault)]);
             }
             Kind::SlowNode => {
                 Fault::SlowNode { target: self.any_node(), each_us: 20 + self.rng.below(2_000) }

@@ -58,9 +58,9 @@ const EACH: [MasterFault; 22] = [
     MasterFault::OldPeerMessages,
 ];
 
-/// Draws the number of masters.
-pub(crate) fn count(rng: &mut Rng) -> usize {
-    if rng.chance(1, 3) { 5 } else { 3 }
+/// Selects about as many patterns for masters as make up a third of a mix with `others` general patterns.
+pub(super) fn kinds_beside(rng: &mut Rng, others: usize) -> Vec<Kind> {
+    (0..others.div_ceil(2)).filter_map(|_| rng.pick(&EACH).copied()).map(Kind::OfMasters).collect()
 }
 
 /// Selects many of the patterns for masters, or a few that then recur often, plus some general ones.

@@ -1,4 +1,4 @@
-//! Fault profiles: which faults are generated, and how often.
+//! Fault profiles: which faults are generated, and how often. `plan/weights.rs` has each profile's features.
 
 mod disk;
 mod kind;
@@ -16,7 +16,6 @@ use cairn_core::rng::Rng;
 use serde::{Deserialize, Serialize};
 
 use self::kind::{Draw, Kind};
-pub(crate) use self::masters::count as masters;
 pub(crate) use self::old_disks::suit as suit_old_disks;
 use crate::nemesis::{Fault, Target};
 use crate::plan::Injection;
@@ -131,9 +130,11 @@ impl Profile {
             }
             return few(&kinds, rng, shape, victim.as_ref(), chaos_ms);
         }
-        kinds.retain(|kind| self != Profile::Cold || shape.masters == 1 || !kind.needs_master_alone());
-        if self == Profile::Hosts && shape.masters > 1 {
-            kinds = masters::kinds(rng);
+        if shape.masters > 1 {
+            kinds.retain(|kind| !kind.needs_master_alone());
+            if matches!(self, Profile::All | Profile::Hosts | Profile::Cold) {
+                kinds.extend(masters::kinds_beside(rng, kinds.len().max(1)));
+            }
         }
         // Applications on mounts take turns, so one that is blocked stalls them all.
         let mean_ms = (400 + rng.below(2_000)) * if self == Profile::Hosts { 4 } else { 1 };
@@ -196,6 +197,7 @@ impl Profile {
                 Kind::Garble,
                 Kind::Swizzle,
                 Kind::Cut,
+                Kind::BlockDataPort,
             ],
             Profile::Late => vec![
                 Kind::Stall,

@@ -1,6 +1,8 @@
 //! Simplifies the values in a shrunk plan: a smaller cluster, shorter times, smaller files and simpler
 //! faults.
 
+use std::collections::BTreeSet;
+
 use super::{Search, edit};
 use crate::nemesis::Target;
 use crate::plan::{Injection, Plan};
@@ -15,7 +17,9 @@ const WORLDS: u64 = 2;
 type Edit = fn(&Plan) -> Option<Plan>;
 
 /// All simplifications, starting with those that make runs cheaper.
-const EDITS: [(&str, Edit); 15] = [
+const EDITS: [(&str, Edit); 17] = [
+    ("no final phases", |p| edited(p, |p| p.phases.iter_mut().for_each(BTreeSet::clear))),
+    ("only root", |p| edited(p, |p| p.ordinary_users = false)),
     ("shorter chaos", |p| edited(p, shorten_chaos)),
     ("half the chaos", |p| edited(p, |p| p.chaos_ms /= 2)),
     ("half of all times", |p| edited(p, hurry)),

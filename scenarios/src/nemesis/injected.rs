@@ -1,0 +1,54 @@
+//! Records which kinds of faults a run has really injected. A planned fault is not injected if its cue never
+//! comes, or if there is nothing for it to hit.
+
+use std::collections::BTreeSet;
+use std::sync::{Arc, Mutex};
+
+use runtime_sim::FaultCounts;
+
+use super::{Fault, Target};
+use crate::cluster::lock;
+
+/// The kinds of faults that have been injected so far.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Injected(Arc<Mutex<BTreeSet<String>>>);
+
+impl Injected {
+    pub(crate) fn record(&self, kind: &str) {
+        lock(&self.0).insert(kind.to_owned());
+    }
+
+    /// Returns the recorded kinds, without those that only set a trigger that never fired.
+    pub(crate) fn confirmed_by(&self, counts: &FaultCounts) -> BTreeSet<String> {
+        let mut kinds = lock(&self.0).clone();
+        kinds.retain(|kind| match kind.as_str() {
+            "crash-point" => counts.crash_points > 0,
+            "garble" => counts.corrupted_frames > 0,
+            "repeats" => counts.repeats > 0,
+            "omits" => counts.omissions > 0,
+            _ => true,
+        });
+        kinds
+    }
+}
+
+impl Fault {
+    /// Returns the name under which a sweep counts the fault, or `None` if it only enables a feature.
+    pub(crate) fn counted_as(&self) -> Option<String> {
+        Some(match self {
+            Fault::Snapshot
+            | Fault::Locks
+            | Fault::Hosts
+            | Fault::Mounts { .. }
+            | Fault::Compact { .. }
+            | Fault::NearlyFull { .. }
+            | Fault::SetClass { .. }
+            | Fault::KeepSnapshots { .. }
+            | Fault::Busy { .. } => return None,
+            Fault::LongPause { target } if target.is_master() => "long-pause-master".to_owned(),
+            Fault::LongPause { target: Target::Client(_) } => "long-pause-client".to_owned(),
+            Fault::LongPause { .. } => "long-pause-server".to_owned(),
+            _ => self.kind(),
+        })
+    }
+}

@@ -1,0 +1,144 @@
+//! An operator runs `--accept-backup` on the minority side of a partition, and users on that side delete
+//! everything. The majority must keep serving, overrule the accepted master when the partition heals, and
+//! lose nothing. The caller verifies the users' files afterwards.
+
+use cairn_core::message::{MasterReply, MasterRequest};
+use cairn_core::rng::Rng;
+use cairn_core::time::Span;
+use runtime_sim::{ClientHandle, NodeState};
+
+use crate::checker::{committed, namespace};
+use crate::cluster::{Cluster, root};
+use crate::masters::readd_abandoned_masters;
+use crate::violation::Violations;
+use crate::workload::checker::logs;
+use crate::workload::content::Content;
+use crate::workload::operation::{Operation, Outcome};
+use crate::workload::perform::{PAGE, list, master, perform};
+use crate::workload::posix;
+
+/// The checkers that judge what the majority stores and returns. The others follow a single log across all
+/// masters, and there are two from the acceptance on.
+const CHECKERS: &[&str] = &[
+    committed::NAME,
+    namespace::NAME,
+    posix::NAME,
+    logs::NAME,
+    "ack-durability",
+    "durability",
+    "halts",
+    "hosts",
+    "identical",
+    "no-wrong-bytes",
+];
+
+/// The time limit for each step.
+const WITHIN: Span = Span::from_ms(60_000);
+const RETRY_INTERVAL: Span = Span::from_ms(500);
+
+/// The file that the majority stores during the partition. Its number selects a plain upload.
+const PATH: &str = "/majority-file";
+const CONTENT: Content = Content { number: u32::MAX - 4_095, length: 20_000 };
+
+pub(crate) async fn run(cluster: &Cluster, seed: u64, violations: &Violations) {
+    violations.restrict_to_checker(CHECKERS);
+    violations.add_err(committed::NAME, cluster.decided.learn(cluster));
+    cluster.decided.close();
+    cluster.record_injection();
+    violations.add_err(committed::NAME, play(cluster, &mut Rng::stream(seed, "split brain")).await);
+}
+
+async fn play(cluster: &Cluster, rng: &mut Rng) -> Result<(), String> {
+    let (world, near) = (&cluster.world, &cluster.clients[0]);
+    let (mut majority, mut servers) = (cluster.masters(), cluster.server_names());
+    rng.shuffle(&mut majority);
+    rng.shuffle(&mut servers);
+    let minority = majority.split_off(majority.len() - 1 - rng.below(majority.len() as u64 / 2) as usize);
+    let far_servers = servers.split_off(rng.below(servers.len() as u64 + 1) as usize);
+    let accepted = &minority[0];
+    let far = world.start_client("minority-client", cluster.shape.client.clone(), root(), &minority);
+    let far_side = [&minority[..], &far_servers, &[far.name().to_owned()]].concat();
+    let near_side: Vec<String> = world.nodes().into_iter().filter(|node| !far_side.contains(node)).collect();
+    world.partition(&far_side, &near_side);
+    world.sleep(Span::from_ms(3_000 + rng.below(3_000))).await;
+
+    world.kill(accepted);
+    world.accept_backup(accepted);
+    if !world.eventually(WITHIN, || !world.is_up(accepted)).await {
+        return Err(format!("{accepted} was started with --accept-backup, and does not exit"));
+    }
+    if let NodeState::Halted { reason, failed: true } = world.state(accepted) {
+        return Err(format!("{accepted} reaches no majority, and rejects --accept-backup: {reason}"));
+    }
+    cluster.injected.record("accept-backup");
+    world.restart(accepted);
+    delete_everything(&far).await;
+    world.sleep(Span::from_ms(rng.below(5_000))).await;
+
+    // A change after the acceptance is what entitles the majority to win.
+    retry(cluster, near, &Operation::Mkdir { path: "/majority".to_owned(), parents: true }).await?;
+    let put = Operation::put(PATH, CONTENT, true, 65_536, cluster.shape.storage());
+    let can_store = servers.len() >= usize::from(cluster.shape.storage().replication);
+    if can_store {
+        retry(cluster, near, &put).await?;
+    }
+    world.kill(far.name());
+    if rng.chance(1, 2) {
+        for name in &majority {
+            world.sleep(Span::from_ms(rng.below(3_000))).await;
+            world.kill_and_restart(name);
+        }
+    }
+    world.heal_all();
+    if !world.eventually(WITHIN, || !world.is_up(accepted)).await {
+        return Err(format!("the majority served after the acceptance, but {accepted} keeps running"));
+    }
+    if rng.chance(1, 2) {
+        cluster.record_abandoned_masters(std::slice::from_ref(accepted));
+        readd_abandoned_masters(cluster).await;
+    }
+    if !cluster.until_ready(WITHIN).await {
+        return Err(format!("{accepted} has stopped, but the majority does not get all chunkservers back"));
+    }
+    if let Some(name) = majority.iter().chain(&minority[1..]).find(|name| !world.is_up(name)) {
+        return Err(format!("{name} belongs to the winning history, but is {:?}", world.state(name)));
+    }
+    world.sleep(Span::from_ms(cluster.shape.master.block_report_ms)).await;
+    if !can_store {
+        retry(cluster, near, &put).await?;
+    }
+    match retry(cluster, near, &Operation::Get { path: PATH.to_owned() }).await? {
+        Outcome::Read { content: Some(CONTENT), .. } => Ok(()),
+        other => Err(format!("the majority stored {PATH}, which now reads as {}", other.brief())),
+    }
+}
+
+/// Deletes and purges whatever the accepted master allows. Without chunkservers, it may not serve at all.
+async fn delete_everything(client: &ClientHandle) {
+    for (name, ..) in list(client, "/", PAGE).await.unwrap_or_default() {
+        let delete = MasterRequest::Delete { path: format!("/{name}"), recursive: true };
+        if let Ok(MasterReply::Trashed(entry)) = master(client, delete).await {
+            let _ = master(client, MasterRequest::PurgeTrash { entries: vec![entry] }).await;
+        }
+    }
+}
+
+/// Repeats an idempotent operation until the majority has executed it.
+async fn retry(cluster: &Cluster, client: &ClientHandle, operation: &Operation) -> Result<Outcome, String> {
+    let until = cluster.world.now() + WITHIN;
+    loop {
+        match perform(client, operation).await {
+            outcome @ (Outcome::Done | Outcome::Stored { .. } | Outcome::Read { .. }) => return Ok(outcome),
+            Outcome::Failed(_) | Outcome::Unknown(_) if cluster.world.now() < until => {
+                cluster.world.sleep(RETRY_INTERVAL).await;
+            }
+            outcome => {
+                return Err(format!(
+                    "the majority does not serve {}: {}",
+                    operation.brief(),
+                    outcome.brief()
+                ));
+            }
+        }
+    }
+}

@@ -1,0 +1,168 @@
+//! The features that a run can use, and the optional phases at its end. `weights.rs` draws them.
+
+use std::collections::BTreeSet;
+
+use serde::{Deserialize, Serialize};
+
+use super::Plan;
+use crate::nemesis::{Fault, Target};
+use crate::profile::Profile;
+use crate::workload::appending::is_log;
+use crate::workload::operation::Operation;
+
+/// A property of the cluster or of its workload.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Feature {
+    OneMaster,
+    ThreeMasters,
+    FiveMasters,
+    /// Chunkservers require access tokens.
+    Secure,
+    /// The users are not root.
+    OrdinaryUsers,
+    ErasureCoding,
+    DefaultMounts,
+    WriteBackMounts,
+    Snapshots,
+    SnapshotSchedules,
+    /// A compactor runs while the users work.
+    Compaction,
+    NearlyFullDisks,
+    /// Disks of several media, and changing replication targets.
+    StorageClasses,
+    Locks,
+    AppendLogs,
+    PosixWorkload,
+}
+
+impl Feature {
+    /// All features, with their names in reports.
+    pub const EACH: [(Feature, &str); 16] = [
+        (Feature::OneMaster, "one-master"),
+        (Feature::ThreeMasters, "three-masters"),
+        (Feature::FiveMasters, "five-masters"),
+        (Feature::Secure, "secure"),
+        (Feature::OrdinaryUsers, "ordinary-users"),
+        (Feature::ErasureCoding, "erasure-coding"),
+        (Feature::DefaultMounts, "default-mounts"),
+        (Feature::WriteBackMounts, "write-back-mounts"),
+        (Feature::Snapshots, "snapshots"),
+        (Feature::SnapshotSchedules, "snapshot-schedules"),
+        (Feature::Compaction, "compaction"),
+        (Feature::NearlyFullDisks, "nearly-full-disks"),
+        (Feature::StorageClasses, "storage-classes"),
+        (Feature::Locks, "locks"),
+        (Feature::AppendLogs, "append-logs"),
+        (Feature::PosixWorkload, "posix-workload"),
+    ];
+}
+
+/// A scenario that runs after the cluster has healed and converged.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub enum Phase {
+    /// Two or three servers are replaced by blank ones at once: see [`crate::checker::stripes::losses`].
+    StripeLosses,
+    /// The cluster loses and drains servers, and its racks change: see [`crate::checker::stripes::shrinking`].
+    Shrinking,
+    /// One server is very slow: see [`crate::checker::slow_server`].
+    SlowServer,
+    /// An operator runs `--accept-backup` on the minority side of a partition.
+    SplitBrain,
+}
+
+impl Phase {
+    pub(super) fn loses_two_servers(self) -> bool {
+        matches!(self, Phase::StripeLosses | Phase::Shrinking)
+    }
+}
+
+impl Plan {
+    /// Returns whether the run ends with this phase.
+    pub fn has_phase(&self, phase: Phase) -> bool {
+        match (&self.phases, phase) {
+            (Some(phases), _) => phases.contains(&phase),
+            (None, Phase::StripeLosses | Phase::Shrinking) => self.profile == Profile::Cold,
+            (None, Phase::SlowServer) => self.profile == Profile::Slow,
+            (None, Phase::SplitBrain) => false,
+        }
+    }
+
+    /// Returns whether mounts may use write-back mode. A master whose clock jumps expires holders that
+    /// correctly consider their delegations valid.
+    pub(crate) fn allows_write_back(&self) -> bool {
+        !self.has_fault(
+            |fault| matches!(fault, Fault::Jump { target, .. } if target.is_master() || *target == Target::Cued),
+        )
+    }
+
+    fn has_fault(&self, is: impl Fn(&Fault) -> bool) -> bool {
+        self.injections.iter().any(|injection| is(&injection.fault))
+    }
+
+    fn has_operation(&self, is: impl Fn(&Operation) -> bool) -> bool {
+        self.users.iter().flatten().any(|step| is(&step.operation))
+    }
+
+    /// Returns the features that the plan uses. They are derived from its contents, so they stay correct when
+    /// the plan is edited or shrunk.
+    pub fn features(&self) -> BTreeSet<Feature> {
+        Feature::EACH.into_iter().map(|(feature, _)| feature).filter(|feature| self.uses(*feature)).collect()
+    }
+
+    fn uses(&self, feature: Feature) -> bool {
+        let has_mount = |wanted: bool| {
+            let is_wanted = |mode: &bool| (*mode && self.allows_write_back()) == wanted;
+            self.has_fault(
+                |fault| matches!(fault, Fault::Mounts { write_back } if write_back.iter().any(is_wanted)),
+            )
+        };
+        match feature {
+            Feature::OneMaster => self.shape.masters == 1,
+            Feature::ThreeMasters => self.shape.masters == 3,
+            Feature::FiveMasters => self.shape.masters == 5,
+            Feature::Secure => self.shape.members.is_some(),
+            Feature::OrdinaryUsers => self.ordinary_users,
+            Feature::ErasureCoding => {
+                self.has_fault(|fault| matches!(fault, Fault::SetClass { cold: true, .. }))
+            }
+            Feature::DefaultMounts => has_mount(false),
+            Feature::WriteBackMounts => has_mount(true),
+            Feature::Snapshots => self.has_fault(|fault| *fault == Fault::Snapshot),
+            Feature::SnapshotSchedules => {
+                self.has_fault(|fault| matches!(fault, Fault::KeepSnapshots { .. }))
+            }
+            Feature::Compaction => self.has_fault(|fault| matches!(fault, Fault::Compact { .. })),
+            Feature::NearlyFullDisks => self.has_fault(|fault| matches!(fault, Fault::NearlyFull { .. })),
+            Feature::StorageClasses => self.shape.servers.iter().any(|server| !server.media.is_empty()),
+            Feature::Locks => self.has_fault(|fault| *fault == Fault::Locks),
+            Feature::AppendLogs => self.has_operation(is_log),
+            Feature::PosixWorkload => {
+                self.has_operation(|operation| matches!(operation, Operation::PosixOp(_)))
+            }
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn plan_without_a_list_of_phases_takes_them_from_its_profile() {
+        let stored = |profile| Plan { profile, phases: None, ..Plan::tiny(1) };
+        assert!(stored(Profile::Cold).has_phase(Phase::Shrinking));
+        assert!(stored(Profile::Slow).has_phase(Phase::SlowServer));
+        assert!(!stored(Profile::All).has_phase(Phase::StripeLosses));
+        assert!(!Plan { phases: Some(BTreeSet::new()), ..stored(Profile::Cold) }.has_phase(Phase::Shrinking));
+    }
+
+    #[test]
+    fn general_plans_use_every_feature_and_no_feature_always() {
+        let all: Vec<_> = (0..100).map(|seed| Plan::draw(seed, Profile::All).features()).collect();
+        for (feature, name) in Feature::EACH {
+            let count = all.iter().filter(|features| features.contains(&feature)).count();
+            assert!((1..all.len()).contains(&count), "{name} is in {count} plans");
+        }
+    }
+}
