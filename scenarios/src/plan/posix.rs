@@ -28,15 +28,21 @@ pub(super) fn draw(
         let rng = &mut Rng::stream(seed, &format!("editor{editor}"));
         let mut steps = steps(rng, &habits, users.len());
         if choices.has(Feature::OrdinaryUsers) {
-            steps.iter_mut().for_each(keep_owner_access);
+            for step in &mut steps {
+                if let Operation::PosixOp(posix_op) = &mut step.operation {
+                    keep_owner_access(posix_op);
+                }
+            }
         }
         users.push(steps);
     }
 }
 
 /// The workload's model has no permissions, so an ordinary user must not lock itself out of its own files.
-fn keep_owner_access(step: &mut Step) {
-    if let Operation::PosixOp(PosixOp::Mode { mode, .. }) = &mut step.operation {
-        *mode |= 0o700;
+fn keep_owner_access(posix_op: &mut PosixOp) {
+    match posix_op {
+        PosixOp::Mode { mode, .. } => *mode |= 0o700,
+        PosixOp::Open { then, .. } => then.iter_mut().for_each(keep_owner_access),
+        _ => {}
     }
 }
