@@ -216,6 +216,12 @@ impl Plan {
         if choices.has(Feature::PosixWorkload) {
             posix::draw(seed, profile, &choices, &habits, &mut users);
         }
+        let shares = users.iter().flatten().any(|step| shared::is_shared(&step.operation));
+        if choices.has(Feature::Snapshots) && !shares {
+            // Snapshots are read in the shared directory, which exists only if a user works in it.
+            let operation = Operation::List { path: shared::ROOT.to_owned() };
+            users.push(vec![Step { pause_ms: 0, operation }]);
+        }
         let (ordinary_users, phases) = (choices.has(Feature::OrdinaryUsers), Some(choices.phases.clone()));
         let mut plan = Plan { seed, profile, shape, users, injections, chaos_ms, ordinary_users, phases };
         plan.add_features(&choices, is_calm);
