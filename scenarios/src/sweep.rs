@@ -12,6 +12,7 @@ use runtime_sim::{FaultCounts, TraceMode};
 use serde::Serialize;
 
 use crate::cluster::lock;
+use crate::combinations::{Combinations, Gaps};
 use crate::plan::Plan;
 use crate::profile::Profile;
 use crate::run::{Report, run};
@@ -84,6 +85,8 @@ pub struct Summary {
     pub faults: BTreeMap<String, u64>,
     /// Requests, records and rare branches, and how often each was reached in this process.
     pub marks: BTreeMap<String, u64>,
+    /// The pairs of feature and fault that no run combined.
+    pub combinations: Gaps,
     /// Wall time in milliseconds.
     pub wall_ms: u64,
     /// The commit that was run.
@@ -146,6 +149,7 @@ struct Totals {
     simulated_ms: u64,
     cpu: Duration,
     faults: FaultCounts,
+    combinations: Combinations,
     speeds: Vec<u64>,
 }
 
@@ -168,6 +172,7 @@ impl Totals {
         summary.records += figures.records;
         summary.undecided += figures.undecided;
         self.faults += report.faults;
+        self.combinations.add(&report.features, &report.injected);
         self.simulated_ms += figures.simulated_ms;
         self.cpu += report.cpu;
         summary.cpu_ms_by_seed.insert(report.seed, report.cpu.as_millis() as u64);
@@ -192,6 +197,7 @@ impl Totals {
         self.summary.inputs_per_cpu_second = self.speeds.get(self.speeds.len() / 2).copied().unwrap_or(0);
         self.summary.failing.sort_by_key(|f| f.seed);
         self.summary.faults = self.faults.list().into_iter().map(|(name, n)| (name.to_owned(), n)).collect();
+        self.summary.combinations = self.combinations.gaps();
         self.summary.marks = census::all();
         self.summary.simulated_seconds = self.simulated_ms / 1000;
         self.summary.cpu_ms = self.cpu.as_millis() as u64;

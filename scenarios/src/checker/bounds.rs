@@ -22,7 +22,7 @@ const KEYS: usize = 4;
 
 /// Returns an error that names the first oversized table.
 pub fn check(cluster: &Cluster) -> Result<(), String> {
-    let servers = cluster.server_count();
+    let servers = cluster.started_servers();
     let (chunks, given_out, sizes) = cluster
         .master(|master| {
             let catalog = master.catalog();

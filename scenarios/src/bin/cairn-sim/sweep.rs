@@ -175,6 +175,7 @@ fn print_summary(s: &Summary, profile: Profile, marks: usize) -> anyhow::Result<
     writeln!(out, "  logs             {} records, each at its acknowledged offset", s.records)?;
     let faults: Vec<_> = s.faults.iter().map(|(name, n)| format!("{n} {name}")).collect();
     writeln!(out, "  faults           {}", faults.join(", "))?;
+    write!(out, "{}", s.combinations)?;
     let missed = census::missed(&s.marks);
     let wanted = s.marks.len() - DIRECTED.len();
     writeln!(out, "  marks            {} of {wanted} reached", wanted - missed.len())?;

@@ -76,7 +76,7 @@ impl Memory {
     /// Returns whether undetectable journal corruption may have made a replica vote for less than it had
     /// acknowledged.
     fn misled(&self, since: Time) -> bool {
-        self.cluster.server_names().iter().any(|server| self.cluster.is_journal_torn(server, since))
+        self.cluster.all_server_names().iter().any(|server| self.cluster.is_journal_torn(server, since))
     }
 }
 

@@ -43,7 +43,7 @@ impl Memory {
     fn unheard(&self, cluster: &Cluster) -> BTreeSet<String> {
         let heard = |server: &str| self.heard.get(server).copied().unwrap_or(Time::ZERO);
         let lost = |server: &String| lost_since(cluster, server, heard(server));
-        cluster.server_names().into_iter().filter(lost).collect()
+        cluster.all_server_names().into_iter().filter(lost).collect()
     }
 }
 
@@ -114,7 +114,7 @@ fn check(cluster: &Cluster, dropper: &str, chunk: ChunkId, order: &Order) -> Res
     let is_good = |server: &String| {
         (0..cluster.volumes(server)).any(|volume| cluster.world.file_checksum(server, volume, &path) == whole)
     };
-    let servers = cluster.server_names();
+    let servers = cluster.all_server_names();
     let good = servers.iter().filter(|server| is_good(server)).count();
     let goal = order.goal.map_or(goal, |then| then.min(goal));
     if good >= usize::from(goal) {

@@ -152,11 +152,11 @@ fn taken(cluster: &Cluster) -> Vec<String> {
 /// Adds a server, and checks that it gets a replica of everything stored afterwards: its rack has none, and
 /// the others are full.
 async fn join(cluster: &Cluster) -> Result<(), String> {
-    if cluster.shape.racks().len() >= usize::from(cluster.shape.storage().replication) {
+    if cluster.racks().len() >= usize::from(cluster.shape.storage().replication) {
         // There are enough racks without the new one.
         return Ok(());
     }
-    let name = server_name(cluster.server_count());
+    let name = server_name(cluster.started_servers());
     cluster.add_server(RACK);
     if !cluster.until_ready(WITHIN).await {
         return Err(format!("{name} has not joined within a minute"));
@@ -195,12 +195,12 @@ async fn takes_chunks(cluster: &Cluster, name: &str) -> bool {
 
 /// Returns a chunk of the file at `path` that the server does not have.
 fn lacking(cluster: &Cluster, server: &str, path: &str) -> Option<ChunkId> {
+    let other_racks = cluster.racks().len() - 1;
     let chunks = cluster.catalog(|catalog| {
         let is_of = |chunk: &_| catalog.chunk_path(*chunk).is_some_and(|its| its == path);
         // A storage class may have lowered the replication target to what the other racks can hold.
-        let needing = catalog
-            .chunks_after(None)
-            .filter(|(_, chunk)| usize::from(chunk.replicas()) > cluster.shape.racks().len());
+        let needing =
+            catalog.chunks_after(None).filter(|(_, chunk)| usize::from(chunk.replicas()) > other_racks);
         needing.map(|(chunk, _)| chunk).filter(is_of).collect::<Vec<_>>()
     });
     let has = cluster.chunks_on(server);

@@ -6,8 +6,7 @@ use cairn_core::time::Span;
 use runtime_sim::DiskFaults;
 
 use crate::cluster::Cluster;
-use crate::plan::Plan;
-use crate::profile::Profile;
+use crate::plan::{Phase, Plan};
 use crate::violation::Violations;
 use crate::workload::checker::namespace::short;
 use crate::workload::content::Content;
@@ -22,9 +21,9 @@ const FILES: u32 = 8;
 /// The maximum slowdown factor of a disk.
 const SLOWEST: u32 = 400;
 
-/// Stores files while one server is slow. Applies only to the profile for slow servers.
+/// Stores files while one server is slow, if the plan has this phase.
 pub async fn check(cluster: &Cluster, plan: &Plan, violations: &Violations) {
-    if plan.profile != Profile::Slow {
+    if !plan.has_phase(Phase::SlowServer) {
         return;
     }
     let (world, rng) = (&cluster.world, &mut Rng::stream(plan.seed, NAME));
@@ -34,6 +33,8 @@ pub async fn check(cluster: &Cluster, plan: &Plan, violations: &Violations) {
     let Some(slow) = rng.pick(&servers).filter(|_| usize::from(storage.quorum) < servers.len()) else {
         return;
     };
+    cluster.record_injection();
+    cluster.injected.record("slow-server");
     let volumes = || 0..cluster.volumes(slow);
     let was: Vec<DiskFaults> = volumes().map(|volume| world.disk_faults(slow, volume)).collect();
     let slow_factor = 20 + rng.below(u64::from(SLOWEST) - 20) as u32;

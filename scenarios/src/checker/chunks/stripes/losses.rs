@@ -14,8 +14,7 @@ use super::NAME;
 use crate::checker::{classes, convergence, trash};
 use crate::cluster::Cluster;
 use crate::nemesis::{Cue, CueWatcher};
-use crate::plan::Plan;
-use crate::profile::Profile;
+use crate::plan::{Phase, Plan};
 use crate::user::AsUser;
 use crate::violation::Violations;
 use crate::workload::checker::namespace::short;
@@ -38,10 +37,10 @@ enum Activity {
     RevertingToReplicas,
 }
 
-/// Loses servers twice, in `cold` runs only. Returns whether it ran, in which case the users' files must be
+/// Loses servers twice, if the plan has this phase. Returns whether it ran, in which case the users' files must be
 /// verified again.
 pub async fn check(cluster: &Cluster, plan: &Plan, violations: &Violations) -> bool {
-    if plan.profile != Profile::Cold || violations.any() {
+    if !plan.has_phase(Phase::StripeLosses) || violations.any() {
         return false;
     }
     let rng = &mut Rng::stream(plan.seed, NAME);
@@ -141,6 +140,7 @@ async fn lose(cluster: &Cluster, activity: Activity, files: &[u32], rng: &mut Rn
     let is_three = activity == Activity::Nothing && servers.len() >= 10 && survives(cluster, &servers[..3]);
     servers.truncate(if is_three { 3 } else { 2 });
     cluster.record_injection();
+    cluster.injected.record("stripe-losses");
     world.note(format_args!("{servers:?} are lost permanently during {activity:?}"));
     for server in &servers {
         match rng.chance(1, 2) {

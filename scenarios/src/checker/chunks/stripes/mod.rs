@@ -142,7 +142,7 @@ fn check_stripe(cluster: &Cluster, group: &Stripe, members: &[&[Place]]) -> Resu
     if !is_whole(&servers, &[]) {
         return Err(format!("its shards are on {servers:?}"));
     }
-    let racks = cluster.shape.racks();
+    let racks = cluster.racks();
     for rack in racks.iter().filter(|_| racks.len() > 1) {
         let here = cluster.servers_of_rack(rack);
         let lost = servers

@@ -12,8 +12,7 @@ use super::tolerance::{Disks, Protected, Racks, check_reported, racks_of_servers
 use super::{NAME, losses};
 use crate::checker::{convergence, health};
 use crate::cluster::Cluster;
-use crate::plan::Plan;
-use crate::profile::Profile;
+use crate::plan::{Phase, Plan};
 use crate::violation::Violations;
 use crate::workload::perform::master;
 
@@ -22,17 +21,18 @@ const CHANGES: usize = 4;
 const MIN_SERVERS: usize = 3;
 const POLL_INTERVAL: Span = Span::from_ms(150);
 
-/// Runs at the end of a `cold` run, and leaves the cluster smaller.
+/// Runs at the end of a plan with this phase, and leaves the cluster smaller.
 pub async fn check(cluster: &Cluster, plan: &Plan, violations: &Violations) {
     // Some runs already end by removing a server (`taken_away`), and this check starts from a complete cluster.
     let is_complete = cluster.server_names().iter().all(|server| cluster.world.is_up(server));
-    if plan.profile != Profile::Cold || !is_complete || violations.any() {
+    if !plan.has_phase(Phase::Shrinking) || !is_complete || violations.any() {
         return;
     }
     let files = losses::store(cluster).await;
     losses::set_class(cluster, StorageClass::Cold);
     convergence::check(cluster, violations).await;
     cluster.record_injection();
+    cluster.injected.record("shrinking");
     let mut shrinking =
         Shrinking { cluster, racks: racks_of_servers(cluster), rng: Rng::stream(plan.seed, "shrinking") };
     for _ in 0..CHANGES {

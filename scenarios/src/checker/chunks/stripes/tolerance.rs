@@ -18,7 +18,7 @@ const MAX_FAILURES: u8 = 3;
 pub(super) type Racks = BTreeMap<String, String>;
 
 pub(super) fn racks_of_servers(cluster: &Cluster) -> Racks {
-    cluster.server_names().into_iter().zip(cluster.initial_racks()).collect()
+    cluster.server_racks().into_iter().collect()
 }
 
 /// Chunks that protect each other: a stripe, or a replicated chunk on its own, which has no parity.
