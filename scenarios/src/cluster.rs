@@ -380,7 +380,7 @@ impl Cluster {
     pub fn chunk_files(&self, server: &str) -> Vec<(u16, String, u64, ChunkId)> {
         let mut found = Vec::new();
         for volume in 0..self.volumes(server) {
-            for (path, length) in self.world.files(server, volume) {
+            for (path, length) in self.world.files_where(server, volume, |path| !path.ends_with(SIDECAR)) {
                 if let Some(chunk) = chunk_of(&path) {
                     found.push((volume, path, length, chunk));
                 }

@@ -28,13 +28,15 @@ pub async fn check(cluster: &Cluster, violations: &Violations) {
     let start = world.now();
     let (mut until, mut left) = (start + WITHIN + rounds(cluster), u64::MAX);
     let mut last;
+    let mut suspect = None;
     loop {
-        last = cluster.world.within(REQUEST_TIMEOUT, whole(cluster)).await.unwrap_or_else(|| {
+        // A poll that may be the last runs the checks in order, so that it reports the most basic violation.
+        let first = suspect.filter(|_| world.now() + REQUEST_TIMEOUT < until);
+        last = cluster.world.within(REQUEST_TIMEOUT, whole(cluster, first)).await.unwrap_or_else(|| {
             Err((progress::NAME, format!("no response to a status request within {REQUEST_TIMEOUT:?}")))
         });
-        if last.is_ok() {
-            break;
-        }
+        let Err((checker, _)) = &last else { break };
+        suspect = Some(*checker);
         if world.now() > until {
             let short = short(cluster).await;
             if short == 0 || short.saturating_add(MIN_COPIES_PER_INTERVAL) > left {
@@ -80,7 +82,8 @@ async fn cancel_drains(client: &ClientHandle, status: &ClusterStatus) -> Result<
 }
 
 /// Checks whether the cluster has converged. If not, returns the checker that is not yet satisfied, and why.
-async fn whole(cluster: &Cluster) -> Result<(), (&'static str, String)> {
+/// The checker `suspect` runs before the others that read all disks, because it will probably fail again.
+async fn whole(cluster: &Cluster, suspect: Option<&str>) -> Result<(), (&'static str, String)> {
     for node in cluster.node_names() {
         let state = cluster.world.state(&node);
         if state != runtime_sim::NodeState::Up {
@@ -92,6 +95,13 @@ async fn whole(cluster: &Cluster) -> Result<(), (&'static str, String)> {
     let status = health::status(client).await.map_err(of(NAME))?;
     cancel_drains(client, &status).await.map_err(of(NAME))?;
     health::check_healthy(&status, cluster.server_count()).map_err(of(health::NAME))?;
+    match suspect {
+        Some(replication::NAME) => replication::check(cluster).map_err(of(replication::NAME))?,
+        Some(classes::NAME) => classes::check(cluster, &status).map_err(of(classes::NAME))?,
+        Some(stripes::NAME) => stripes::check(cluster, &status).map_err(of(stripes::NAME))?,
+        Some(bounds::NAME) => bounds::check(cluster).map_err(of(bounds::NAME))?,
+        _ => {}
+    }
     leaks::check(cluster).map_err(of(leaks::NAME))?;
     replication::check(cluster).map_err(of(replication::NAME))?;
     status_accuracy::servers(cluster, &status).map_err(of(health::NAME))?;

@@ -16,6 +16,7 @@ mod snapshots;
 mod space;
 mod summary;
 mod validity;
+mod volume;
 mod weights;
 
 pub use features::{Feature, Phase};
@@ -33,7 +34,7 @@ use crate::profile::{Profile, suit_old_disks};
 use crate::shape::{ServerShape, Shape, min_window};
 use crate::workload::appending;
 use crate::workload::content::Content;
-use crate::workload::generate::{Habits, Step, home, steps};
+use crate::workload::generate::{Habits, Lengths, Step, home, steps_with};
 use crate::workload::operation::{Operation, Storage};
 use crate::workload::shared::{self, Sharing};
 
@@ -140,6 +141,9 @@ fn draw_shape(seed: u64, choices: &Choices) -> Shape {
     if choices.incidents.contains(&Incident::ServerLoss) {
         incidents::add_spare_server(&mut shape);
     }
+    if !choices.is_bulky && Rng::stream(seed, "reports").chance(3, 4) {
+        shape.master.block_report_ms *= 3;
+    }
     shape
 }
 
@@ -157,8 +161,9 @@ fn draw_users(seed: u64, choices: &Choices, shape: &Shape) -> (Vec<Vec<Step>>, H
         piece: shape.client.frame_bytes * 2,
         restores: keeps_trash(shape),
     };
+    let lengths = if choices.is_bulky { Lengths::OftenLarge } else { Lengths::RarelyLarge };
     let mut users: Vec<Vec<Step>> = (0..shape.users)
-        .map(|user| steps(&mut stream(&format!("user{user}")), &habits, user, shape.users))
+        .map(|user| steps_with(&mut stream(&format!("user{user}")), &habits, lengths, user, shape.users))
         .collect();
     let mut rng = stream("sharing");
     let mut sharing = Sharing::draw(&mut rng, shape.master.chunk_bytes);
@@ -173,6 +178,9 @@ fn draw_users(seed: u64, choices: &Choices, shape: &Shape) -> (Vec<Vec<Step>>, H
         (0..writers)
             .map(|writer| appending::steps(&mut stream(&format!("writer{writer}")), &sessions, writer)),
     );
+    if !choices.is_bulky {
+        volume::shorten_records(&mut stream("records"), &mut users);
+    }
     (users, sessions)
 }
 

@@ -62,6 +62,12 @@ const PHASES: [(Phase, Weights); 4] = [
     (Phase::SplitBrain,         [ 25,    10,   0,     30,        0,  10,  10,    5,   10]),
 ];
 
+/// Many large files and frequent block reports. They take most of a run's CPU time.
+#[rustfmt::skip]
+const BULKY: Weights =
+    //                           all family calm masters old-disks slow cold short hosts
+                                [  6,    25,  25,      6,       25, 100,   6,  100,  100];
+
 fn column(profile: Profile) -> usize {
     match profile {
         // Regression plans bring their own features.
@@ -87,6 +93,7 @@ fn column(profile: Profile) -> usize {
 #[derive(Debug)]
 pub(super) struct Choices {
     pub(super) masters: usize,
+    pub(super) is_bulky: bool,
     features: BTreeSet<Feature>,
     pub(super) incidents: BTreeSet<Incident>,
     pub(super) phases: BTreeSet<Phase>,
@@ -115,7 +122,8 @@ impl Choices {
             // Either of the two must be the last phase of its run.
             phases.remove(&Phase::SplitBrain);
         }
-        Choices { masters, features, incidents: draw_each(&INCIDENTS, seed, profile), phases }
+        let is_bulky = Rng::stream(seed, "lengths").below(100) < BULKY[column(profile)].into();
+        Choices { masters, is_bulky, features, incidents: draw_each(&INCIDENTS, seed, profile), phases }
     }
 
     pub(super) fn has(&self, feature: Feature) -> bool {
