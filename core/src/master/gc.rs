@@ -39,7 +39,8 @@ const MAX_LISTED_EXTENTS: usize = 200_000;
 /// The limit if storage classes are in use. It is lower because planning looks up the class of each extent's
 /// file in one step.
 const MAX_PLANNED_EXTENTS: usize = 50_000;
-/// A compactor that waits for its next step gets an empty page after this time, and requests again.
+/// A compactor that waits for the search or for its next step gets an empty page after this time, and requests
+/// again. Its operation timeout therefore limits neither.
 const POLL_TIMEOUT: Span = Span::from_ms(1_000);
 /// The list of extents is discarded if no page was requested for this long.
 const LIST_TTL: Span = Span::from_ms(60_000);
@@ -47,6 +48,8 @@ const LIST_TTL: Span = Span::from_ms(60_000);
 const MAX_QUERIES: usize = 100;
 /// The cursor offset that follows the last page of a truncated list. It requests a new list.
 const MORE: u64 = u64::MAX;
+/// The cursor that follows an empty page while the search is running.
+const SEARCHING: PartPlace = PartPlace { file: FileId(0), offset: MORE - 1 };
 
 /// The catalog's change counters. A pass is due when they differ from those of the last one.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
@@ -61,6 +64,8 @@ struct PendingQuery {
     from: Peer,
     asked: (ClientId, RequestId),
     at: Time,
+    /// Since when a request has been waiting. `None` between an empty page and the next request.
+    unanswered_since: Option<Time>,
     about: ScanQuery,
 }
 
@@ -87,6 +92,8 @@ enum Job {
 #[derive(Clone, Debug, Default, Hash)]
 struct List {
     since: u64,
+    /// The compactor that requested the list, and its query.
+    query: Option<(ClientId, ScanQuery)>,
     parts: Vec<LivePart>,
     is_cut: bool,
     /// The bytes of the extents that were not sent to a compactor yet.
@@ -204,8 +211,15 @@ impl GarbageCollector {
         let same = |question: &&mut PendingQuery| question.asked.0 == asked.0 && question.about == about;
         if let Some(question) = questions.iter_mut().find(same) {
             (question.from, question.asked) = (from, asked);
+            question.unanswered_since.get_or_insert(cx.now);
         } else if questions.len() < MAX_QUERIES {
-            questions.push_back(PendingQuery { from, asked, at: cx.now, about });
+            questions.push_back(PendingQuery {
+                from,
+                asked,
+                at: cx.now,
+                unanswered_since: Some(cx.now),
+                about,
+            });
         } else {
             let why = "too many space usage queries are in progress";
             out.reply(from, asked.1, Err(MasterError::Busy(why.into())));
@@ -229,7 +243,12 @@ impl GarbageCollector {
         cluster.record_compactor(cx, asked.0);
         self.listed = cx.now;
         let limit = limit.clamp(1, MAX_PAGE) as usize;
-        match after.filter(|after| after.offset != MORE) {
+        let about = ScanQuery::Parts { dead_percent, limit };
+        let after = match after {
+            Some(SEARCHING) => self.start_of_list(asked.0, &about),
+            after => after.filter(|after| after.offset != MORE),
+        };
+        match after {
             Some(after) => {
                 self.serve_page(
                     cx,
@@ -239,7 +258,24 @@ impl GarbageCollector {
                     out,
                 );
             }
-            None => self.on_scan_query(cx, from, asked, ScanQuery::Parts { dead_percent, limit }, out),
+            None => self.on_scan_query(cx, from, asked, about, out),
+        }
+    }
+
+    /// Returns the cursor of the first page, if the search for this query of `client` has finished.
+    fn start_of_list(&self, client: ClientId, about: &ScanQuery) -> Option<PartPlace> {
+        let is_pending = self.questions.iter().any(|it| it.asked.0 == client && it.about == *about);
+        let is_listed = self.list.query.as_ref().is_some_and(|(owner, its)| *owner == client && its == about);
+        (is_listed && !is_pending).then_some(PartPlace { file: FileId(self.list.since), offset: 0 })
+    }
+
+    /// Sends an empty page to each compactor that has waited [`POLL_TIMEOUT`] for its search.
+    fn send_empty_pages(&mut self, now: Time, out: &mut Outbox) {
+        for query in self.questions.iter_mut().filter(|it| matches!(it.about, ScanQuery::Parts { .. })) {
+            if query.unanswered_since.take_if(|since| now >= *since + POLL_TIMEOUT).is_some() {
+                let page = MasterReply::Parts { parts: Vec::new(), next: Some(SEARCHING) };
+                out.reply(query.from.clone(), query.asked.1, Ok(page));
+            }
         }
     }
 
@@ -338,6 +374,7 @@ impl GarbageCollector {
         if cx.now > self.listed + LIST_TTL {
             self.list = List::default();
         }
+        self.send_empty_pages(cx.now, out);
         let Some(mut job) = self.job.take().or_else(|| self.next_job(cx, cluster, scan, compaction)) else {
             return;
         };
@@ -357,9 +394,10 @@ impl GarbageCollector {
                 }
             }
             Job::Find(finder) => {
-                if let Some(PendingQuery { from, asked, about, .. }) = self.questions.pop_front() {
-                    let answer = self.found(cx, cluster, compaction, finder, &about);
-                    out.reply(from, asked.1, Ok(answer));
+                if let Some(query) = self.questions.pop_front()
+                    && let Some(answer) = self.found(cx, cluster, compaction, finder, &query)
+                {
+                    out.reply(query.from, query.asked.1, Ok(answer));
                 }
             }
             Job::Hold(holders) => end_holders(scan, holders, out),
@@ -426,29 +464,31 @@ impl GarbageCollector {
         }
     }
 
-    /// Builds the response from a finished search for extents.
+    /// Builds the response from a finished search for extents, if a request is waiting for it.
     fn found(
         &mut self,
         cx: &Context,
         cluster: &mut Cluster,
         compaction: &mut Compaction,
         finder: Finder,
-        about: &ScanQuery,
-    ) -> MasterReply {
+        query: &PendingQuery,
+    ) -> Option<MasterReply> {
         let (since, is_cut) = (finder.since, finder.is_cut);
-        match about {
+        match &query.about {
             ScanQuery::Parts { limit, .. } => {
                 let Plan { parts, unpaced: released, steps } =
                     compaction.plan_compaction(cx, cluster, finder);
                 let steps = Some(VecDeque::from(steps)).filter(|steps| !steps.is_empty());
-                self.list = List { since, left: bytes_of(&parts), parts, is_cut, released, steps };
-                self.next_extent_page(cx, compaction, PartPlace { file: FileId(since), offset: 0 }, *limit)
+                let (left, owner) = (bytes_of(&parts), Some((query.asked.0, query.about.clone())));
+                self.list = List { since, query: owner, left, parts, is_cut, released, steps };
+                let start = PartPlace { file: FileId(since), offset: 0 };
+                query.unanswered_since.is_some().then(|| self.next_extent_page(cx, compaction, start, *limit))
             }
             ScanQuery::Users(chunk) => {
                 let group = shards::stripe_plan(cx, cluster, *chunk, false);
-                MasterReply::Users(ChunkUsers { group, ..cx.catalog.users_of(*chunk, finder) })
+                Some(MasterReply::Users(ChunkUsers { group, ..cx.catalog.users_of(*chunk, finder) }))
             }
-            ScanQuery::Snapshots(_) => MasterReply::Done,
+            ScanQuery::Snapshots(_) => Some(MasterReply::Done),
         }
     }
 }

@@ -76,7 +76,7 @@ fn mixed_packs_are_separated_and_compaction_keeps_cold_files_encoded() {
 
     cluster.cairn(&["class", "set", "cold", "--wait", "--timeout", "120", "/cold"]).ok();
     assert!(cluster.chunks_of(&cold).is_disjoint(&cluster.chunks_of(&plain)));
-    assert!(encoded_percent(&cluster, "/cold") >= 80, "{}", cluster.json(&["class", "show", "/cold"]));
+    until("the separated files are encoded", || encoded_percent(&cluster, "/cold") >= 80);
     assert_intact(&cluster, &[cold, plain].concat());
 
     // The files were modified less than `cold_after_ms` ago, so only compaction can tell that their new chunks are due.
@@ -85,11 +85,11 @@ fn mixed_packs_are_separated_and_compaction_keeps_cold_files_encoded() {
     let left = || (0..60).filter(|n| ![1, 4, 7].contains(&(n % 10)));
     let (cold, plain) = (paths("/cold", left()), paths("/plain", left()));
     let before = cluster.chunks_of(&cold[10..]);
-    until("the cold files have moved", || {
+    // A compaction skips chunks whose pack has not ended, and may return before the new chunks are encoded.
+    until("the cold files have moved and are encoded again", || {
         cluster.cairn(&["clean"]).ok();
-        cluster.chunks_of(&cold[10..]).is_disjoint(&before)
+        cluster.chunks_of(&cold[10..]).is_disjoint(&before) && encoded_percent(&cluster, "/cold") >= 80
     });
-    assert!(encoded_percent(&cluster, "/cold") >= 80, "{}", cluster.json(&["class", "show", "/cold"]));
     assert!(cluster.chunks_of(&cold).is_disjoint(&cluster.chunks_of(&plain)));
     assert_intact(&cluster, &[cold, plain].concat());
 }

@@ -146,7 +146,7 @@ impl Compaction {
         cx: &Context,
         cluster: &Cluster,
         clients: &Clients,
-        stripes: &Stripes,
+        stripes: &mut Stripes,
         is_trusted: bool,
         out: &mut Outbox,
     ) {
@@ -174,6 +174,7 @@ impl Compaction {
             }
             true
         });
+        stripes.reserve(targets.shards_in_progress().collect());
         self.targets = targets;
         if !goals.is_empty() {
             out.propose(Change::SetGoals { files: Vec::new(), chunks: goals });

@@ -73,6 +73,8 @@ pub(super) struct Encoder {
     pub(super) ending: BTreeSet<ChunkId>,
     /// Chunks of dissolved stripes that have their replicas, and have not been offered to a new stripe yet.
     pub(super) to_encode: BTreeSet<ChunkId>,
+    /// Chunks that compaction has laid out as whole stripes. They join only each other.
+    pub(super) reserved: BTreeSet<ChunkId>,
     pub(super) round: Round,
     /// The number of lost shards that were reconstructed.
     pub(super) derived: u64,

@@ -17,6 +17,7 @@ pub(super) mod select;
 pub(super) mod shards;
 mod tolerance;
 
+use alloc::collections::BTreeSet;
 use alloc::vec::Vec;
 
 use self::encode::Encoder;
@@ -107,6 +108,15 @@ impl Stripes {
     /// A reader waits for a shard whose chunkserver is unreachable.
     pub(in crate::master) fn request_reconstruction(&mut self, chunk: ChunkId) {
         self.health.request_reconstruction(chunk);
+    }
+
+    /// Reserves `chunks` for stripes with each other, and releases those that were reserved before. If a
+    /// leftover chunk took the place of one of them, that one would keep its replicas indefinitely.
+    pub(in crate::master) fn reserve(&mut self, chunks: BTreeSet<ChunkId>) {
+        if !self.encoder.reserved.is_subset(&chunks) {
+            self.encoder.round.mark_dirty();
+        }
+        self.encoder.reserved = chunks;
     }
 
     pub(in crate::master) fn on_targets_changed(&mut self) {

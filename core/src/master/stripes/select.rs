@@ -456,7 +456,7 @@ impl Stripes {
         is_last: bool,
     ) -> Option<Choice> {
         let min = if is_last && unit.is_due { 2 } else { code.data.into() };
-        let mut all = PoolEntry::of(unit);
+        let (mut all, reserved) = (PoolEntry::of(unit), &self.encoder.reserved);
         let mut fitting: Vec<PoolEntry> = self
             .encoder
             .round
@@ -464,6 +464,7 @@ impl Stripes {
             .iter()
             .copied()
             .filter(|met| met.name != unit.name && all.with(*met, code).is_some())
+            .filter(|met| reserved.contains(&met.name) == reserved.contains(&unit.name))
             .collect();
         if all.count > code.data.into()
             || all.count + fitting.iter().map(|met| met.count).sum::<usize>() < min

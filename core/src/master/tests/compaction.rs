@@ -19,35 +19,70 @@ struct Fixture {
 }
 
 impl Fixture {
-    /// Four packs of ten cold files in two stripes. Three files of each pack are deleted.
-    fn with_sparse_stripes() -> Fixture {
-        let config = MasterConfig { cold_least_bytes: 4_096, chunk_bytes: 1 << 20, ..fast_start_config() };
+    fn new(step_budget: u32) -> Fixture {
+        let config = MasterConfig {
+            cold_least_bytes: 4_096,
+            chunk_bytes: 1 << 20,
+            step_budget,
+            ..fast_start_config()
+        };
         let mut rig = Rig::started(MemoryDisk::new(), config);
         rig.knows = RECONSTRUCTS;
         for server in SERVERS {
             rig.register(server, server);
             rig.report(server, 1, &[]);
         }
-        let mut fixture = Fixture { rig, heartbeats: 0, written: BTreeMap::new(), refuses_encoding: false };
-        for pack in 0..4 {
-            let make = |n| Edit::Make {
-                path: format!("/{pack}-{n}"),
-                replace: false,
-                mode: 0o644,
-                modified: None,
-                piece: Some(Piece { at: 0, length: FILE_BYTES, crc: 0 }),
-            };
-            let pack = fixture.write_pack((0..10).map(make).collect());
-            fixture.rig.call(MasterRequest::EndPack { pack }).unwrap();
-        }
+        Fixture { rig, heartbeats: 0, written: BTreeMap::new(), refuses_encoding: false }
+    }
+
+    /// Four packs of ten cold files in two stripes. Three files of each pack are deleted.
+    fn with_sparse_stripes() -> Fixture {
+        let mut fixture = Fixture::new(MasterConfig::default().step_budget);
+        (0..4).for_each(|pack| fixture.store_files(pack, 10, FILE_BYTES));
         fixture.rig.set_class("/", Some(StorageClass::Cold), 0);
         (0..30).for_each(|_| fixture.pass_second());
         assert_eq!(fixture.encoded_files(), 40);
-        let paths = (0..4).flat_map(|pack| [1, 4, 7].map(|n| format!("/{pack}-{n}")));
-        let entries = paths.map(|path| fixture.rig.delete(&path, false)).collect();
-        fixture.rig.call(MasterRequest::PurgeTrash { entries }).unwrap();
-        (0..10).for_each(|_| fixture.pass_second());
+        fixture.purge((0..4).flat_map(|pack| [1, 4, 7].map(|n| format!("/{pack}-{n}"))));
         fixture
+    }
+
+    /// Stores the files `/{prefix}-0` and so on in a pack of their own, and ends it.
+    fn store_files(&mut self, prefix: u32, count: u32, length: u32) {
+        let make = |n| Edit::Make {
+            path: format!("/{prefix}-{n}"),
+            replace: false,
+            mode: 0o644,
+            modified: None,
+            piece: Some(Piece { at: 0, length, crc: 0 }),
+        };
+        let pack = self.write_pack((0..count).map(make).collect());
+        self.rig.call(MasterRequest::EndPack { pack }).unwrap();
+    }
+
+    /// Deletes files permanently, and waits until they are freed.
+    fn purge(&mut self, paths: impl Iterator<Item = String>) {
+        let entries = paths.map(|path| self.rig.delete(&path, false)).collect();
+        self.rig.call(MasterRequest::PurgeTrash { entries }).unwrap();
+        (0..10).for_each(|_| self.pass_second());
+    }
+
+    /// A pack with 300 live files and 100 dead ones, on a master that takes several seconds to search it.
+    fn with_slow_search() -> Fixture {
+        let mut fixture = Fixture::new(12);
+        fixture.store_files(0, 400, 100);
+        (0..10).for_each(|_| fixture.pass_second());
+        fixture.purge((0..100).map(|n| format!("/0-{n}")));
+        fixture
+    }
+
+    /// Requests a page, which must arrive within two seconds. Returns its number of extents and the cursor.
+    fn list(&mut self, after: Option<PartPlace>) -> (usize, Option<PartPlace>) {
+        let request = self.rig.ask(MasterRequest::ListParts { after, limit: 1_000, dead_percent: 20 });
+        (0..2).for_each(|_| self.pass_second());
+        match self.rig.answer(request) {
+            Some(Ok(MasterReply::Parts { parts, next })) => (parts.len(), next),
+            other => panic!("{other:?}"),
+        }
     }
 
     /// Puts the pieces of the edits into a new pack, one after the other, and has the edits applied.
@@ -165,4 +200,41 @@ fn encoded_data_is_not_compacted_while_a_chunkserver_is_away() {
     let request = fixture.rig.ask(MasterRequest::ListParts { after: None, limit: 1_000, dead_percent: 20 });
     fixture.rig.pass(1_000, &[]);
     assert_eq!(fixture.rig.answer(request), Some(Ok(MasterReply::Parts { parts: Vec::new(), next: None })));
+}
+
+#[test]
+fn leftover_chunk_does_not_displace_a_compacted_shard_from_its_stripe() {
+    let mut fixture = Fixture::with_sparse_stripes();
+    // Too short for the old shards of ten files, but long enough for the new ones of seven.
+    fixture.store_files(4, 6, FILE_BYTES);
+    fixture.rig.set_class("/", Some(StorageClass::Cold), 0);
+    (0..30).for_each(|_| fixture.pass_second());
+    assert_eq!(fixture.encoded_files(), 28);
+
+    assert_eq!(fixture.compact(None, 55), (2_800_000, None));
+    assert_eq!(fixture.encoded_files(), 28);
+}
+
+#[test]
+fn compactor_gets_empty_pages_until_a_slow_search_has_finished() {
+    let mut fixture = Fixture::with_slow_search();
+    let (mut page, mut empty_pages) = (fixture.list(None), 0);
+    while let (0, Some(next)) = page {
+        empty_pages += 1;
+        assert!(empty_pages < 20, "the search does not finish");
+        page = fixture.list(Some(next));
+    }
+    assert!(empty_pages > 0);
+    assert_eq!(page, (300, None));
+}
+
+#[test]
+fn search_that_finishes_between_two_requests_is_not_repeated() {
+    let mut fixture = Fixture::with_slow_search();
+    let (extents, next) = fixture.list(None);
+    assert_eq!(extents, 0);
+    (0..30).for_each(|_| fixture.pass_second());
+    assert_eq!(fixture.list(next), (300, None));
+    // A new compaction needs a new search.
+    assert_eq!(fixture.list(None), (0, next));
 }
