@@ -8,10 +8,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 
 use cairn_core::client::compaction::clean;
-use cairn_core::error::ClientError;
 use cairn_core::id::ChunkId;
 use cairn_core::master::catalog::Catalog;
-use cairn_core::message::{ChunkUsers, MasterReply, MasterRequest, SnapshotStatus, StorageClass, UserKind};
+use cairn_core::message::{ChunkUsers, MasterReply, MasterRequest, SnapshotStatus, StorageClass};
 use cairn_core::time::Span;
 
 use crate::checker::stored;
@@ -30,16 +29,11 @@ const DEAD_PERCENT: u8 = 20;
 /// Compacts until nothing is left to do, and then checks the master's space accounting. No client may be
 /// writing.
 pub async fn check(cluster: &Cluster, violations: &Violations) {
-    let (until, mut held) = (cluster.world.now() + WITHIN, BTreeSet::new());
-    let left = |held: &BTreeSet<ChunkId>| cluster.catalog(|catalog| Needed::of(catalog).left(held)).flatten();
-    while let Some((chunk, path)) = left(&held) {
+    let until = cluster.world.now() + WITHIN;
+    while let Some((chunk, path)) = cluster.catalog(|catalog| Needed::of(catalog).left()).flatten() {
         if cluster.world.now() > until {
             let users = master(&cluster.clients[0], MasterRequest::FindUsers { chunk }).await;
             let entry = cluster.catalog(|catalog| catalog.chunk(chunk)).flatten();
-            if is_held_by_trash(&users, entry.as_ref().map_or(0, |entry| entry.refs)) {
-                held.insert(chunk);
-                continue;
-            }
             return violations.add(
                 NAME,
                 format!(
@@ -53,15 +47,6 @@ pub async fn check(cluster: &Cluster, violations: &Violations) {
         cluster.world.sleep(STEP).await;
     }
     violations.add_err(NAME, ask(cluster).await);
-}
-
-/// Returns whether the trash has an extent in a chunk and the master accounts for it. Repeated extents hide
-/// that from the model.
-fn is_held_by_trash(users: &Result<MasterReply, ClientError>, refs: u64) -> bool {
-    let Ok(MasterReply::Users(users)) = users else { return false };
-    let of_present = users.users.iter().filter(|user| user.kind != UserKind::Snapshot);
-    users.users.iter().any(|user| matches!(user.kind, UserKind::Trash | UserKind::Backup))
-        && of_present.map(|user| user.bytes).sum::<u64>() == refs
 }
 
 /// Checks the reported live bytes of the first and the last chunk, and the reclaimable space of the oldest
@@ -196,7 +181,7 @@ impl Needed {
 
     /// Returns a chunk that still needs compaction, with a path that references it. Files without a name hold
     /// their chunks until they expire.
-    fn left(&self, held: &BTreeSet<ChunkId>) -> Option<(ChunkId, String)> {
+    fn left(&self) -> Option<(ChunkId, String)> {
         let is_left = |need: &Need| {
             let dead = need.length.saturating_sub(need.bytes(None));
             // Erasure-coded data may stay if too little of it moves to fill a stripe, unless even its replicas would take less space.
@@ -204,9 +189,6 @@ impl Needed {
             let is_sparse = !may_stay && dead * 100 >= need.length * u64::from(DEAD_PERCENT);
             need.is_compactable && !need.is_hidden && (is_sparse || need.is_separable())
         };
-        self.chunks
-            .iter()
-            .find(|(chunk, need)| is_left(need) && !held.contains(chunk))
-            .map(|(chunk, need)| (*chunk, need.path.clone()))
+        self.chunks.iter().find(|(_, need)| is_left(need)).map(|(chunk, need)| (*chunk, need.path.clone()))
     }
 }

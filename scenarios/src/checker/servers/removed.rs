@@ -5,7 +5,7 @@ use cairn_core::id::{ChunkId, ProcessId};
 use cairn_core::message::{FromServer, Message, ReplicaReport, ReplicaState};
 use runtime_sim::DamageKind;
 
-use crate::cluster::{Cluster, chunk_of_data_or_sidecar};
+use crate::cluster::{Cluster, SIDECAR, chunk_of_data_or_sidecar};
 use crate::per_node::PerNode;
 use crate::violation::Violations;
 
@@ -21,8 +21,17 @@ struct Removed {
     /// Whether the report in progress lists the replica as usable.
     counted: bool,
     /// The number of reports by the current process since the removal, excluding those made while its syncs
-    /// hung.
+    /// hung or its directory listings failed.
     reports: u32,
+}
+
+impl Removed {
+    /// Returns whether the master would rely on a replica that needs the removed file. The journal describes
+    /// an unsealed replica, so it does not need the sidecar that an unfinished seal has left behind.
+    fn contradicts(&self, report: &ReplicaReport) -> bool {
+        let needs_file = report.state == ReplicaState::Sealed || !self.path.ends_with(SIDECAR);
+        report.chunk == self.chunk && counts(report) && needs_file
+    }
 }
 
 #[derive(Debug, Default)]
@@ -50,7 +59,7 @@ pub fn watch(cluster: &Cluster, violations: &Violations) {
         let server = servers.of(node);
         server.look(&seen, node, process);
         for removed in &mut server.removed {
-            removed.counted |= replicas.iter().any(|report| report.chunk == removed.chunk && counts(report));
+            removed.counted |= replicas.iter().any(|report| removed.contradicts(report));
             if removed.counted && removed.reports >= MAX_STALE_REPORTS {
                 let Removed { chunk, path, .. } = removed;
                 violations
@@ -59,9 +68,12 @@ pub fn watch(cluster: &Cluster, violations: &Violations) {
         }
         if last {
             server.removed.retain(|removed| removed.counted);
-            // A replica stays in use for as long as syncs hang.
+            // A replica stays in use for as long as syncs hang, and a volume that cannot be listed is reported
+            // unchecked.
             let mut faults = (0..seen.volumes(node)).map(|volume| seen.world.disk_faults(node, volume));
-            let looked = u32::from(!faults.any(|f| f.stuck_syncs || f.stuck_dir_syncs));
+            let looked = u32::from(
+                !faults.any(|f| f.stuck_syncs || f.stuck_dir_syncs || f.read_errors_per_million > 0),
+            );
             for removed in &mut server.removed {
                 (removed.counted, removed.reports) = (false, removed.reports + looked);
             }
