@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use cairn_core::master::catalog::Catalog;
-use cairn_core::message::{ExtentPlan, FileStatus, Identity, SnapshotStatus};
+use cairn_core::message::{ExtentPlan, FileKind, FileStatus, Identity, SnapshotStatus};
 
 /// Returns the superuser's identity.
 pub(super) fn root() -> Identity {
@@ -19,7 +19,7 @@ pub(super) fn top(snapshot: &SnapshotStatus) -> String {
     format!("{}/.snapshot/{}", snapshot.path.trim_end_matches('/'), snapshot.name)
 }
 
-/// Returns the path, attributes and extents of each file below a directory. The root is the empty string.
+/// Returns the path, attributes and extents of each regular file below a directory. The root is the empty string.
 pub(super) fn files_below(catalog: &Catalog, top: String) -> Vec<(String, FileStatus, Vec<ExtentPlan>)> {
     let root = root();
     let (mut open, mut found) = (vec![top], Vec::new());
@@ -29,6 +29,10 @@ pub(super) fn files_below(catalog: &Catalog, top: String) -> Vec<(String, FileSt
             let path = format!("{directory}/{}", status.path);
             if status.directory {
                 open.push(path);
+                continue;
+            }
+            // `plan` follows a symbolic link, which would count its target's extents twice.
+            if status.kind != FileKind::Regular {
                 continue;
             }
             let plan = catalog.plan(&root, &path, 0, u64::MAX, usize::MAX);

@@ -292,7 +292,7 @@ impl Master {
             self.run(fx, |m, out| m.awaited.seal_awaited_tails(out));
         }
         self.run(fx, |m, out| {
-            m.compaction.advance_targets(&m.cx, &m.cluster, &m.clients, &m.stripes, is_trusted, out)
+            m.compaction.advance_targets(&m.cx, &m.cluster, &m.clients, &mut m.stripes, is_trusted, out)
         });
         self.run(fx, |m, out| m.compaction.maintain(&m.cx, &mut m.cluster, out));
         self.run(fx, |m, out| m.gc.respond_to_waiting_compactor(&m.cx, &m.cluster, &mut m.compaction, out));

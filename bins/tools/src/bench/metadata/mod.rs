@@ -198,6 +198,20 @@ fn newest_checkpoint(dir: &Path) -> Result<Option<OsString>> {
     Ok(names.into_iter().filter(|name| name.to_str().and_then(checkpoint::index).is_some()).max())
 }
 
+/// Waits for the result of a scan. The master responds to `ListParts` with empty pages until it has one.
+async fn await_scan(root: &Calls, mut request: MasterRequest) -> Result<()> {
+    loop {
+        match (root.ask(request.clone()).await?, &mut request) {
+            (MasterReply::Parts { parts, next: Some(next) }, MasterRequest::ListParts { after, .. })
+                if parts.is_empty() =>
+            {
+                *after = Some(next);
+            }
+            _ => return Ok(()),
+        }
+    }
+}
+
 /// Measures the operations that scan all files and snapshots: their duration, and their effect on other
 /// clients' latency.
 async fn measure_scans(calls: &Calls, report: &mut Report, snapshots: u64) -> Result<()> {
@@ -216,7 +230,7 @@ async fn measure_scans(calls: &Calls, report: &mut Report, snapshots: u64) -> Re
     }
     for (key, request, what) in looks {
         let started = Instant::now();
-        let (_, waited) = calls.longest_wait(root.ask(request)).await?;
+        let (_, waited) = calls.longest_wait(await_scan(&root, request)).await?;
         report.took(key, started, &format!("to find {what}"))?;
         report.wait(&format!("wait_{key}"), waited, "that scan ran")?;
     }
