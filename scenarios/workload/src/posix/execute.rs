@@ -20,6 +20,8 @@ use crate::perform::{self, Caller, NewFile, changing, master, open, put, read, r
 const COMPARE_EVERY: u32 = 10;
 /// One in this many operations is followed by a read of what it changed.
 const READ_EVERY: u32 = 3;
+/// The number of attempts to compare two stats of a file that background work keeps changing.
+const STAT_ATTEMPTS: u32 = 4;
 /// How long a permanently deleted file stays readable while it is open. Otherwise `SOON_MS` applies, after
 /// which only snapshots retain it.
 const OPEN_FILE_RETENTION_MS: u64 = 600_000;
@@ -154,6 +156,7 @@ impl Editor {
         let path = format!("{}{file}", self.posix_session());
         let Some(was) = self.known(file) else { return Ok(Outcome::Refused(MasterError::NotFound(path))) };
         let (handle, length) = must(&path, open(client, &path).await)?;
+        let may_have_tail = self.state.may_have_tail(file);
         self.has_open = true;
         let mut outcome = Ok(Outcome::Done);
         for posix_op in then {
@@ -168,8 +171,9 @@ impl Editor {
         let _ = client.call(ClientRequest::Release { handle }).await;
         let outcome = outcome?;
         // While the end of a tail is unknown, the reported length is an upper bound, and reading beyond the
-        // true end fails.
-        if length < was.len() as u64 || length > was.len() as u64 && read.is_ok() {
+        // true end fails. Any other length must be exact.
+        let is_upper_bound = may_have_tail && length > was.len() as u64 && read.is_err();
+        if length != was.len() as u64 && !is_upper_bound {
             return broken(&path, format!("it was opened with {length} bytes, but has {}", was.len()));
         }
         let may_be_gone = then.iter().any(|posix_op| match posix_op {
@@ -220,26 +224,38 @@ impl Editor {
     }
 
     /// Occasionally checks that a stat by file id returns the same attributes.
+    ///
+    /// Background work can change some attributes between two requests. If only those differ, the stat by path
+    /// is repeated: while it returns the same attributes as before, the stat by id must do so too.
     async fn stat_by_number(&self, client: &impl Caller, status: &FileStatus) -> Tried<()> {
         if !self.posix_ops.is_multiple_of(READ_EVERY) {
             return Ok(());
         }
-        let answer = perform::status(client, "StatFile", MasterRequest::StatFile { file: status.node }).await;
-        let mut same = must(&status.path, answer)?;
-        same.path.clone_from(&status.path);
-        // Other clients may change storage classes and defragment files meanwhile.
-        (same.replication, same.extents) = (status.replication, status.extents);
-        if status.growing {
-            // The tail may have been sealed since.
-            (same.modified, same.growing, same.crc) = (status.modified, true, status.crc);
-            (same.unsummed, same.changed) = (false, status.changed);
-        }
-        match same == *status {
-            true => Ok(()),
-            false => {
-                broken(&status.path, format!("stat by id returned {same:?}, but stat by path {status:?}"))
+        let (path, mut by_path, mut mismatches) = (&status.path, status.clone(), 0);
+        for _ in 0..STAT_ATTEMPTS {
+            let request = MasterRequest::StatFile { file: status.node };
+            let mut by_id = must(path, perform::status(client, "StatFile", request).await)?;
+            by_id.path.clone_from(path);
+            if by_id == by_path {
+                break;
             }
+            let differs = format!("stat by id returned {by_id:?}, but stat by path {by_path:?}");
+            if !may_become(&by_path, &by_id) {
+                return broken(path, differs);
+            }
+            let request = MasterRequest::Stat { path: path.clone() };
+            let again = must(path, perform::status(client, "Stat", request).await)?;
+            if !may_become(&by_path, &again) {
+                return broken(path, format!("its attributes changed from {by_path:?} to {again:?}"));
+            }
+            // A single mismatch is possible: compaction can split an extent and join it again.
+            mismatches = if again == by_path { mismatches + 1 } else { 0 };
+            if mismatches == 2 {
+                return broken(path, differs);
+            }
+            by_path = again;
         }
+        Ok(())
     }
 
     /// Changes a file in place.
@@ -612,6 +628,19 @@ impl Editor {
         }
         Ok(())
     }
+}
+
+/// Returns whether background work alone can change a file's attributes from `before` to `after`.
+fn may_become(before: &FileStatus, after: &FileStatus) -> bool {
+    let mut after = after.clone();
+    // Other clients may change storage classes and defragment files.
+    (after.replication, after.extents) = (before.replication, before.extents);
+    if before.growing {
+        // Until its tail is sealed, the file has no checksum, and its times are the primary's estimates.
+        (after.growing, after.crc, after.unsummed) = (true, before.crc, false);
+        (after.modified, after.changed) = (before.modified, before.changed);
+    }
+    after == *before
 }
 
 /// Returns the edits to send, and the corresponding model changes, which stop at the first edit that must be

@@ -111,6 +111,11 @@ impl State {
         if let Kind::File { contents, .. } = &mut self.node_mut(path)?.kind { Some(contents) } else { None }
     }
 
+    /// Returns whether a file may have an open tail.
+    pub fn may_have_tail(&self, path: &str) -> bool {
+        matches!(self.node(path), Some(Node { kind: Kind::File { grows: true, .. }, .. }))
+    }
+
     /// Sets whether a file may be open for appends.
     pub fn set_growing(&mut self, path: &str, now: bool) {
         if let Some(Node { kind: Kind::File { grows, .. }, .. }) = self.node_mut(path) {

@@ -5,7 +5,7 @@ use std::pin::pin;
 use std::task::{Context, Poll, Waker};
 
 use cairn_core::client::ClientResult;
-use cairn_core::id::{FileId, TrashId};
+use cairn_core::id::{FileId, HandleId, TrashId};
 
 use super::*;
 
@@ -149,4 +149,41 @@ fn snapshot_is_immutable_and_blocks_deleting_its_directory() {
     state.apply(&PosixOp::DropSnapshot { directory: "/d0".into(), name: "s".into() }).unwrap();
     state.apply(&delete("/d0")).unwrap();
     assert_eq!(state.entries(""), ["back"].into());
+}
+
+#[test]
+fn stat_by_id_may_differ_only_while_the_file_is_changing() {
+    let with_extents = |extents| {
+        let mut status = status();
+        status.extents = extents;
+        status
+    };
+    // The first stat by path returned one extent. The responses then alternate between id and path.
+    let passes = |extents: &[u32]| {
+        let answers = extents.iter().rev().map(|count| replied(MasterReply::Status(with_extents(*count))));
+        let (scripted, editor, first) =
+            (Scripted(RefCell::new(answers.collect())), editor(), with_extents(1));
+        let checked =
+            pin!(editor.stat_by_number(&scripted, &first)).poll(&mut Context::from_waker(Waker::noop()));
+        assert!(scripted.0.borrow().is_empty(), "some scripted responses were not used");
+        matches!(checked, Poll::Ready(Ok(())))
+    };
+    assert!(passes(&[1]));
+    assert!(passes(&[2, 2, 2]), "compaction split the extent");
+    assert!(passes(&[2, 1, 1]), "compaction split the extent and joined it again");
+    assert!(!passes(&[2, 1, 2, 1]));
+}
+
+#[test]
+fn only_a_file_with_a_tail_may_be_opened_with_more_than_its_length() {
+    let open = PosixOp::Open { file: "/d0/f0".into(), then: Vec::new() };
+    let opened = |length| Ok(ClientResponse::Opened { handle: HandleId(1), length, file: FileId(9) });
+    for (is_growing, length, is_broken) in
+        [(false, 100, false), (false, 200, true), (true, 200, false), (true, 99, true)]
+    {
+        let mut editor = editor();
+        editor.state.set_growing("/d0/f0", is_growing);
+        let outcome = act(&mut editor, &open, [opened(length), timeout(), timeout()]);
+        assert_eq!(matches!(outcome, Outcome::Broken(_)), is_broken, "{is_growing} {length}");
+    }
 }
