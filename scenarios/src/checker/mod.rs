@@ -5,6 +5,7 @@ pub mod bounds;
 mod chunks;
 pub mod convergence;
 mod files;
+pub mod liveness;
 mod masters;
 pub mod progress;
 mod servers;
