@@ -9,6 +9,7 @@ use crate::config::MasterConfig;
 use crate::erasure::Code;
 use crate::id::{ChunkId, Peer, ServerId, VolumeId};
 use crate::master::Master;
+use crate::master::context::Phase;
 use crate::master::locations::Quality;
 use crate::master::stripes::select;
 use crate::message::VolumeStatus;
@@ -59,6 +60,11 @@ impl<'a> Background<'a> {
     /// The master's monotonic clock at its last input.
     pub fn now(self) -> Time {
         self.0.cx.now
+    }
+
+    /// When the master began to serve, if it does.
+    pub fn serving_since(self) -> Option<Time> {
+        if let Phase::Ready { since } = self.0.cx.phase { Some(since) } else { None }
     }
 
     /// When the next background step is due. Every step changes this.

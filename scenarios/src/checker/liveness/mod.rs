@@ -90,7 +90,7 @@ struct Term {
 impl Term {
     fn new(leader: Background<'_>) -> Term {
         Term {
-            grace_ends: leader.now() + ms(leader.config().startup_grace_ms),
+            grace_ends: leader.serving_since().unwrap_or(leader.now()) + ms(leader.config().startup_grace_ms),
             next_step: leader.next_step(),
             steps: 0,
             orders: Orders::default(),
