@@ -11,6 +11,7 @@ use runtime_sim::record::Record;
 use runtime_sim::{FaultCounts, TraceMode, World};
 use serde::Serialize;
 
+use crate::checker::liveness;
 use crate::checker::progress::{self, Progress};
 use crate::checker::{
     ack_durability, alarms, batch_headers, bounds, claims, commits, committed, compaction, convergence,
@@ -162,6 +163,7 @@ async fn execute_plan(
     journals::watch(&cluster, &violations);
     let known_damage = known_damage::watch(&cluster, &violations);
     recovery_check::watch(&cluster, plan.steps(), known_damage, &violations);
+    liveness::watch(&cluster, &violations);
     log_agreement::watch(&cluster, &violations);
     stale_leader::watch(&cluster, &violations);
     one_leader::watch(&cluster, &violations);

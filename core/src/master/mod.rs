@@ -59,6 +59,7 @@ use self::log::checkpoint::Checkpoints;
 use self::log::oplog::Oplog;
 pub use self::log::recovery::{SegmentError, check_segment, read_record, segment_index};
 pub use self::log::{checkpoint, identity};
+pub use self::machine::background::{Background, CopyView, ReportedReplica, ServerView};
 pub use self::raft::messages as peer_messages;
 use self::raft::{Group, Membership};
 use self::repair::Repair;

@@ -4,6 +4,7 @@ mod counterexamples;
 mod damage;
 mod degraded;
 mod failover;
+mod guarantees;
 mod limits;
 mod links;
 mod logs;

@@ -2,6 +2,7 @@
 //! schedules wake-ups.
 
 mod apply;
+pub(super) mod background;
 mod events;
 mod reads;
 mod requests;

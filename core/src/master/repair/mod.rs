@@ -91,6 +91,11 @@ impl Repair {
         self.copies.range((chunk, ServerId(0))..=(chunk, ServerId(u64::MAX))).map(|((_, target), _)| *target)
     }
 
+    /// Returns each copy in flight: its chunk, its target, its sources, and whether it is a move.
+    pub(super) fn copies(&self) -> impl Iterator<Item = (ChunkId, ServerId, &[ServerId], bool)> {
+        self.copies.iter().map(|((chunk, target), copy)| (*chunk, *target, &copy.sources[..], copy.moves))
+    }
+
     /// Forgets a chunk that was deleted.
     pub(in crate::master) fn forget(&mut self, chunk: ChunkId) {
         self.delayed.remove(&chunk);
@@ -238,6 +243,7 @@ impl Repair {
         let addresses: Vec<Address> = sources.into_iter().map(|s| s.3).collect();
         for target in chosen.into_iter().take(count) {
             let Some(peer) = cluster.servers.peer(target.server) else { continue };
+            // All these copies read from `first`, so an earlier one may have taken its last stream.
             if self.in_flight() >= cx.config.repair_streams as usize || self.is_busy(cx, first) {
                 return;
             }
