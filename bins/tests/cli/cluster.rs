@@ -205,7 +205,7 @@ impl Daemon {
 
     /// Starts the daemon on another port, and returns its new address.
     pub(crate) fn start_elsewhere(&mut self) -> String {
-        self.listen = "127.0.0.1:0".to_owned();
+        self.port = Some(ReservedPort::new());
         self.start()
     }
 

@@ -120,7 +120,7 @@ fn command_discovers_other_masters_and_reads_stale_without_a_leader() {
 fn moved_master_counts_only_after_the_other_masters_have_logged_the_move() {
     let mut cluster = Daemons::start(1);
     let mut others = cluster.add_masters();
-    let first = leader(&await_voters(&cluster, 3)).to_owned();
+    let first = leader(&cluster.await_voters(3)).to_owned();
     let followers: Vec<usize> =
         (0..3).filter(|at| nth(&mut cluster, &mut others, *at).address() != first).collect();
     let (moved, frozen) = (followers[0], followers[1]);
@@ -136,7 +136,5 @@ fn moved_master_counts_only_after_the_other_masters_have_logged_the_move() {
     cluster.cairn(&["--timeout", "3", "mkdir", "/early"]).failed(4);
 
     nth(&mut cluster, &mut others, frozen).signal(Signal::CONT);
-    until("the move is logged", || {
-        await_voters(&cluster, 3).iter().any(|master| master["address"] == address)
-    });
+    until("the move is logged", || cluster.await_voters(3).iter().any(|master| master["address"] == address));
 }
