@@ -4,7 +4,7 @@ use alloc::sync::Arc;
 
 use super::action::{Context, Origin};
 use super::appender::{Appender, Target};
-use super::follower::Follower;
+use super::follower::{Follower, Tail};
 use super::machine::{Client, Fx, unexpected};
 use super::reader::ReadCall;
 use super::reader::sources::Sources;
@@ -200,6 +200,10 @@ impl Client {
         let Some(follower) = self.followers.remove(&call) else { return };
         self.timers.set(Sleeper::Follower(call), None);
         let range = follower.range(plan.length);
+        // A follower that has caught up must not need the master for its next call.
+        if let Some(reader) = self.readers.get_mut(&follower.handle).filter(|_| range.end == plan.length) {
+            reader.tail = Tail::of(&plan, now);
+        }
         let read = follower.into_read(range, now);
         self.sources.cache.insert(plan);
         self.reads.insert(call, read);

@@ -34,6 +34,20 @@ pub(super) struct Tail {
     until: Time,
 }
 
+impl Tail {
+    /// Returns the open tail in a plan that has just arrived, if it has a primary.
+    pub(super) fn of(plan: &FilePlan, now: Time) -> Option<Tail> {
+        let tail = plan.tail.as_ref()?;
+        Some(Tail {
+            chunk: tail.chunk.chunk,
+            version: tail.chunk.version,
+            file_offset: tail.file_offset,
+            primary: tail.replicas.first()?.clone(),
+            until: now + TAIL_TTL,
+        })
+    }
+}
+
 /// The state of a follower.
 #[derive(Debug)]
 enum Phase {
@@ -113,18 +127,9 @@ impl Follower {
     ) -> Option<FilePlan> {
         match result {
             Ok(MasterReply::Located(plan)) if plan.length > self.offset => return Some(plan),
-            Ok(MasterReply::Located(plan)) => match plan.tail {
-                Some(tail) if !tail.replicas.is_empty() => {
-                    let tail = Tail {
-                        chunk: tail.chunk.chunk,
-                        version: tail.chunk.version,
-                        file_offset: tail.file_offset,
-                        primary: tail.replicas[0].clone(),
-                        until: cx.now + TAIL_TTL,
-                    };
-                    self.poll_primary(cx, sources, tail);
-                }
-                _ => self.phase = Phase::Due(cx.now + POLL_INTERVAL),
+            Ok(MasterReply::Located(plan)) => match Tail::of(&plan, cx.now) {
+                Some(tail) => self.poll_primary(cx, sources, tail),
+                None => self.phase = Phase::Due(cx.now + POLL_INTERVAL),
             },
             Err(ClientError::Master(MasterError::NotFound(_))) => {
                 self.reply(cx, Err(ClientError::Stale(String::from(&*self.path))));
