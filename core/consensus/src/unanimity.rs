@@ -19,6 +19,10 @@ pub(crate) struct Withheld {
     votes: Vec<Message>,
     /// Each master's highest acknowledgement.
     acknowledgements: BTreeMap<u64, Message>,
+    /// The masters that have responded to a heartbeat since all last had. A leader that counted fewer as active could
+    /// outlast the election of its successor.
+    responded: BTreeSet<u64>,
+    heartbeats: BTreeMap<u64, Message>,
 }
 
 impl Group {
@@ -45,9 +49,14 @@ impl Group {
                     self.withheld.acknowledgements.insert(message.from, message);
                 }
             }
-            MessageType::MsgHeartbeatResponse if needs_all => {
+            MessageType::MsgHeartbeatResponse if agrees && needs_all => {
                 // Without its context, the response cannot confirm a read.
                 message.context.clear();
+                self.withheld.responded.insert(message.from);
+                self.withheld.heartbeats.insert(message.from, message);
+            }
+            MessageType::MsgHeartbeatResponse if agrees && !self.withheld.heartbeats.is_empty() => {
+                self.withheld.responded.insert(message.from);
                 self.take(message);
             }
             _ => self.take(message),
@@ -58,13 +67,22 @@ impl Group {
     /// Passes on the withheld responses that all voters now agree with.
     pub(crate) fn release_unanimous(&mut self) {
         let (raft, withheld) = (&self.node.raft, &mut self.withheld);
-        if withheld.term != raft.term || withheld.votes.is_empty() && withheld.acknowledgements.is_empty() {
+        let is_empty = withheld.votes.is_empty()
+            && withheld.acknowledgements.is_empty()
+            && withheld.heartbeats.is_empty();
+        if withheld.term != raft.term || is_empty {
             return;
         }
         let voters = raft.prs().conf().voters().ids();
         let mut released = Vec::new();
-        if voters.iter().all(|voter| voter == raft.id || withheld.granted.contains(&voter)) {
+        let are_all =
+            |masters: &BTreeSet<u64>| voters.iter().all(|voter| voter == raft.id || masters.contains(&voter));
+        if are_all(&withheld.granted) {
             released.append(&mut withheld.votes);
+        }
+        if are_all(&withheld.responded) {
+            withheld.responded.clear();
+            released.extend(std::mem::take(&mut withheld.heartbeats).into_values());
         }
         let matched = |master: u64| raft.prs().get(master).map_or(0, |progress| progress.matched);
         let acknowledged = |master: u64| {
