@@ -35,6 +35,8 @@ pub fn check(cluster: &Cluster) -> Result<(), String> {
             "locations" | "demands on shared chunks" | "chunks that snapshots hold" => chunks + SLACK,
             "clients" | "clients by use" => REMEMBERED_CLIENTS as usize,
             "failed copies" | "delayed repairs" => chunks * servers,
+            // A lost server never responds, and the master remembers a dead server for days.
+            "unacknowledged drops" => given_out * (servers - cluster.server_count()),
             // All requests, seals, copies and queued work have finished.
             _ => 0,
         };

@@ -8,7 +8,7 @@ use std::sync::{Arc, Mutex};
 
 use cairn_core::id::{ChunkId, ServerId};
 use cairn_core::master::{CopyPlaces, Master};
-use cairn_core::message::{Grant, MasterReply, MasterRequest, Message, ToServer};
+use cairn_core::message::{FromServer, Grant, MasterReply, MasterRequest, Message, ToServer};
 
 use super::classes;
 use super::registered::Registered;
@@ -24,13 +24,22 @@ pub fn watch(cluster: &Cluster, violations: &Violations) {
     watch_orders(cluster, violations.clone());
     let (seen, violations) = (cluster.clone(), violations.clone());
     let (mut wary, mut shuns) = (BTreeSet::new(), false);
+    // A server registers before it has formatted its volumes, and cannot take a chunk until then.
+    let mut formatting: BTreeSet<String> = cluster.server_names().into_iter().collect();
     cluster.world.observe_messages(move |_, from, to, message| match message {
-        Message::MasterRequest { body: MasterRequest::OpenChunk { avoid, .. }, .. } if !avoid.is_empty() => {
+        Message::FromServer(FromServer::Heartbeat { volumes, .. })
+            if volumes.iter().any(|volume| volume.writable) =>
+        {
+            formatting.remove(from);
+        }
+        Message::MasterRequest { body: MasterRequest::OpenChunk { avoid, .. }, .. }
+            if !avoid.is_empty() || !formatting.is_empty() =>
+        {
             wary.insert(from.to_owned());
         }
         // A tail is shared by all appenders, so a server that one of them avoids is avoided for all.
         Message::MasterRequest { body: MasterRequest::OpenTail { avoid, .. }, .. } => {
-            shuns |= !avoid.is_empty();
+            shuns |= !avoid.is_empty() || !formatting.is_empty();
         }
         Message::MasterReply {
             result: Ok(reply @ (MasterReply::Grant(grant) | MasterReply::Tail { grant, .. })),
@@ -130,7 +139,7 @@ pub(super) fn empties_rack(master: &Master, chunk: ChunkId, target: ServerId) ->
     (others(own) == 0).then(|| format!("it is alone in {own}, {} are in {crowded}", others(crowded)))
 }
 
-/// Checks a grant. `wary` means that the client has asked to avoid some servers.
+/// Checks a grant. `wary` means that the client has asked to avoid some servers, or that some were not ready.
 fn check(cluster: &Cluster, grant: &Grant, wary: bool) -> Result<(), String> {
     let members = grant.members.len();
     let servers: BTreeSet<_> = grant.members.iter().map(|member| member.server).collect();

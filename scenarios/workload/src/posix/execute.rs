@@ -634,7 +634,8 @@ impl Editor {
 fn may_become(before: &FileStatus, after: &FileStatus) -> bool {
     let mut after = after.clone();
     // Other clients may change storage classes and defragment files.
-    (after.replication, after.extents) = (before.replication, before.extents);
+    (after.replication, after.pack_key, after.extents) =
+        (before.replication, before.pack_key, before.extents);
     if before.growing {
         // Until its tail is sealed, the file has no checksum, and its times are the primary's estimates.
         (after.growing, after.crc, after.unsummed) = (true, before.crc, false);
