@@ -29,6 +29,9 @@ const ENTRIES: usize = 16;
 const MIN_ENTRIES: usize = 200;
 /// The interval between steps.
 const STEP_INTERVAL: Span = Span::from_ms(10);
+/// At most this much of a step's delay counts as duration of its pass. The pause after a pass is a multiple of
+/// that duration, so a stall of the master would otherwise suspend garbage collection for much longer.
+const MAX_STEP_DELAY: Span = Span::from_ms(100);
 /// If there may be chunks to free, the pause after a pass is this multiple of its duration.
 const PAUSE_FACTOR: u64 = 4;
 /// The multiple that applies if only the space statistics may have changed.
@@ -125,6 +128,8 @@ pub(super) struct GarbageCollector {
     last_pass: Option<State>,
     began: Time,
     ended: Time,
+    /// The duration of that pass, without stalls of the master.
+    took: Span,
     uses: Uses,
     /// The bytes that deleting each snapshot alone would free.
     frees: BTreeMap<u16, u64>,
@@ -140,6 +145,12 @@ pub(super) struct GarbageCollector {
 }
 
 impl GarbageCollector {
+    /// Discards all jobs and results. Proposals of the last pass may be lost with the term, so the next term
+    /// must begin with a new pass.
+    pub(super) fn on_leadership_lost(&mut self) {
+        *self = GarbageCollector { asked: self.asked, ..GarbageCollector::default() };
+    }
+
     /// The bytes that deleting each snapshot would free, as of the last mark phase.
     pub(super) fn frees(&self) -> &BTreeMap<u16, u64> {
         &self.frees
@@ -370,7 +381,7 @@ impl GarbageCollector {
         if cx.now < self.next_step {
             return;
         }
-        self.next_step = cx.now + STEP_INTERVAL;
+        self.begin_step(cx.now);
         if cx.now > self.listed + LIST_TTL {
             self.list = List::default();
         }
@@ -404,6 +415,23 @@ impl GarbageCollector {
         }
     }
 
+    /// Adds the time since the last step to the duration of a running pass, and schedules the next step.
+    fn begin_step(&mut self, now: Time) {
+        if self.is_pass_running() {
+            self.took = self.took + STEP_INTERVAL + now.since(self.next_step).min(MAX_STEP_DELAY);
+        }
+        self.next_step = now + STEP_INTERVAL;
+    }
+
+    /// Returns whether the pause after the last pass is over.
+    fn is_pass_due(&self, now: Time, may_free: bool) -> bool {
+        let took = self.took.as_ms();
+        match may_free {
+            true => now >= self.ended + ms(took * PAUSE_FACTOR),
+            false => now >= self.ended + ms(took * STATS_PAUSE_FACTOR).max(MIN_STATS_PAUSE),
+        }
+    }
+
     fn next_job(
         &mut self,
         cx: &Context,
@@ -413,8 +441,9 @@ impl GarbageCollector {
     ) -> Option<Job> {
         let state =
             State { kept: cx.catalog.snapshot_only_state(), parts: cx.catalog.partial_chunks_version() };
-        let GarbageCollector { last_pass, began, ended, questions, .. } = &*self;
+        let GarbageCollector { last_pass, began, questions, .. } = &*self;
         let is_known = *last_pass == Some(state);
+        let may_free = last_pass.is_none_or(|last_pass| state.kept != last_pass.kept);
         match questions.front() {
             Some(PendingQuery { about: ScanQuery::Parts { .. }, asked, .. })
                 if compaction.is_busy_for(cx.now, asked.0) =>
@@ -437,19 +466,13 @@ impl GarbageCollector {
             Some(PendingQuery { about: ScanQuery::Snapshots(numbers), .. }) => {
                 return Some(Job::EstimateReclaimable(GcPass::of_snapshots(&cx.catalog, numbers)));
             }
-            None if is_known
-                || !is_gc_pass_due(
-                    cx,
-                    last_pass.is_none_or(|last_pass| state.kept != last_pass.kept),
-                    (*began, *ended),
-                ) =>
-            {
+            None if is_known || !self.is_pass_due(cx.now, may_free) => {
                 let spare = scan.unchecked();
                 return (!spare.is_empty()).then(|| Job::Hold(Holders::new(&cx.catalog, spare.clone())));
             }
             None => {}
         }
-        (self.last_pass, self.began) = (Some(state), cx.now);
+        (self.last_pass, self.began, self.took) = (Some(state), cx.now, Span::ZERO);
         Some(Job::GcPass(GcPass::new(&cx.catalog)))
     }
 
@@ -497,14 +520,6 @@ fn bytes_of(parts: &[LivePart]) -> u64 {
     parts.iter().map(|part| u64::from(part.length)).sum()
 }
 
-fn is_gc_pass_due(cx: &Context, may_free: bool, (began, ended): (Time, Time)) -> bool {
-    let took = ended.since(began).as_ms();
-    match may_free {
-        true => cx.now >= ended + ms(took * PAUSE_FACTOR),
-        false => cx.now >= ended + ms(took * STATS_PAUSE_FACTOR).max(MIN_STATS_PAUSE),
-    }
-}
-
 /// Downgrades the chunks that no snapshot references to what their files require.
 fn end_holders(scan: &mut ClassScan, holders: Holders, out: &mut Outbox) {
     // Classes may have changed during the search.
@@ -515,4 +530,41 @@ fn end_holders(scan: &mut ClassScan, holders: Holders, out: &mut Outbox) {
         out.propose(Change::LowerGoals { chunks: chunks.to_vec(), since: holders.since });
     }
     scan.on_searched(holders);
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::master::catalog::Catalog;
+
+    fn at(millis: u64) -> Time {
+        Time::ZERO + Span::from_ms(millis)
+    }
+
+    /// Returns a collector whose pass began at time zero.
+    fn with_running_pass() -> GarbageCollector {
+        let job = Some(Job::GcPass(GcPass::new(&Catalog::default())));
+        GarbageCollector { job, next_step: at(10), last_pass: Some(State::default()), ..Default::default() }
+    }
+
+    #[test]
+    fn stall_during_a_pass_does_not_multiply_the_pause_after_it() {
+        for (steps, pause) in [([10, 20, 50], 200), ([10, 20, 3_600_000], 520)] {
+            let mut gc = with_running_pass();
+            for step in steps {
+                gc.begin_step(at(step));
+            }
+            gc.ended = at(steps[2]);
+            assert!(!gc.is_pass_due(at(steps[2] + pause - 1), true), "{steps:?}");
+            assert!(gc.is_pass_due(at(steps[2] + pause), true), "{steps:?}");
+        }
+    }
+
+    #[test]
+    fn deposed_leader_forgets_its_pass_but_not_the_count_of_compaction_requests() {
+        let mut gc = with_running_pass();
+        gc.request_compaction();
+        gc.on_leadership_lost();
+        assert_eq!((gc.is_pass_running(), gc.last_pass, gc.compaction_requests()), (false, None, 1));
+    }
 }

@@ -222,6 +222,7 @@ impl Master {
         self.balancer = Balancer::default();
         self.deletion = ReplicaDeletion::default();
         self.scan = ClassScan::default();
+        self.gc.on_leadership_lost();
         self.space = SpaceReclaimer::default();
         self.meters = Meters::default();
         self.clients.reset(self.cx.config.remembered_clients);
