@@ -18,10 +18,10 @@ pub fn check(cluster: &Cluster, violations: &Violations) {
             .world
             .inspect(&server, |machine: &Chunkserver| {
                 let sealed = machine.replicas().filter(|r| r.state == ReplicaState::Sealed);
-                sealed.map(|r| (r.chunk, r.version, r.volume_index)).collect::<Vec<_>>()
+                sealed.map(|r| (r.chunk, r.version, r.volume_index, r.is_moving)).collect::<Vec<_>>()
             })
             .unwrap_or_default();
-        for (chunk, version, volume) in replicas {
+        for (chunk, version, volume, is_moving) in replicas {
             let sealed = cluster.catalog(|catalog| catalog.sealed(chunk)).flatten();
             let Some(sealed) = sealed.filter(|s| s.version == version) else { continue };
             let path = chunk_path(id, chunk);
@@ -29,6 +29,10 @@ pub fn check(cluster: &Cluster, violations: &Violations) {
                 continue;
             }
             let found = cluster.world.file_checksum(&server, volume, &path);
+            // A replica that is being dropped stays listed until the move of its files is durable.
+            if is_moving && found.is_none() {
+                continue;
+            }
             if found != Some((sealed.length, sealed.crc)) {
                 violations.add(
                     NAME,

@@ -12,7 +12,7 @@ use std::collections::BTreeSet;
 
 use cairn_core::chunkserver::{Chunkserver, ReplicaView};
 use cairn_core::id::ChunkId;
-use cairn_core::message::ReplicaState;
+use cairn_core::message::{Medium, ReplicaState};
 use cairn_core::rng::Rng;
 use runtime_sim::{Again, Crash, Damage, DamageKind, RecoveryCheck};
 
@@ -99,7 +99,12 @@ fn check(
     if let Some(reason) = &back.halted {
         return complain(format!("would halt: {reason}"));
     }
-    if let Some((_, why)) = back.machine.failed_volumes().find(|(volume, _)| !failed.contains(volume)) {
+    // A power loss erases a memory volume, and a blank volume cannot be formatted while it is full.
+    let is_unformatted = |volume: u16, why: &str| {
+        power && is_full(volume) && is_memory(cluster, node, volume) && why.contains("no space left")
+    };
+    let is_excused = |volume: u16, why: &str| failed.contains(&volume) || is_unformatted(volume, why);
+    if let Some((_, why)) = back.machine.failed_volumes().find(|(volume, why)| !is_excused(*volume, why)) {
         return complain(format!("would have {why}"));
     }
     // A failed write took a volume out of service, and may have left a partial record in the journal.
@@ -201,6 +206,13 @@ fn check(
         return complain(format!("would find corruption, although no damage was injected: {alarms}"));
     }
     Ok(())
+}
+
+/// Returns whether a power loss erases the volume.
+pub(super) fn is_memory(cluster: &Cluster, node: &str, volume: u16) -> bool {
+    let place = node.strip_prefix("cs").and_then(|place| place.parse::<usize>().ok());
+    let server = place.and_then(|place| cluster.shape.servers.get(place));
+    server.is_some_and(|server| server.media.get(usize::from(volume)) == Some(&Medium::Ram))
 }
 
 /// Returns whether old journal records have resurrected a replica that was sealed and dropped. A restart
