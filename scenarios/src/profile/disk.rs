@@ -4,6 +4,7 @@
 use super::kind::Draw;
 use crate::nemesis::{Cue, Fault, Target};
 use crate::plan::{Injection, Moment};
+use crate::shape::Shape;
 
 impl Draw<'_> {
     /// Flips bits. Half of the time the server crashes after detecting the corruption, and must not forget
@@ -212,4 +213,60 @@ fn failing_reads(target: Target, read_per_million: u32, chunks_only: bool) -> Fa
 
 pub(super) fn sync_errors(target: Target, sync_per_million: u32, chunks_only: bool) -> Fault {
     Fault::DiskErrors { target, read_per_million: 0, write_per_million: 0, sync_per_million, chunks_only }
+}
+
+/// Moves all failing syncs of chunkservers to the victim, if it loses data and files have two replicas. A failed
+/// sync damages an open replica, and a tail that also loses its other replica can never be sealed.
+pub(crate) fn confine_sync_errors(shape: &Shape, injections: &mut [Injection]) {
+    if !shape.storages.iter().any(|storage| storage.replication == 2) {
+        return;
+    }
+    let victim = injections.iter().find_map(|injection| match injection.fault.target() {
+        Target::Server(place) if injection.fault.loses_data(shape.is_relaxed()) => Some(*place),
+        _ => None,
+    });
+    let Some(victim) = victim else { return };
+    for Injection { cue, fault, .. } in injections {
+        let Fault::DiskErrors { target, sync_per_million: 1.., .. } = fault else { continue };
+        if *target == Target::Cued {
+            let Some(moment) = cue.as_mut().filter(|moment| !moment.what.is_for_masters()) else { continue };
+            moment.at = Some(victim);
+        } else if target.is_master() {
+            continue;
+        }
+        *target = Target::Server(victim);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::plan::Plan;
+
+    #[test]
+    fn only_the_victim_fails_syncs_if_files_have_two_replicas() {
+        let plan = |first: Fault, place: usize, at: Option<usize>| {
+            let injection = |cue, fault| Injection { at_ms: 0, cue, for_ms: 1, fault };
+            let fence = Some(Moment { what: Cue::Fence, at, after_us: 0 });
+            vec![
+                injection(None, first),
+                injection(None, sync_errors(Target::Server(place), 1, false)),
+                injection(fence, sync_errors(at.map_or(Target::Cued, Target::Server), 1, false)),
+                injection(None, sync_errors(Target::Master, 1, false)),
+                injection(None, failing_reads(Target::Server(0), 1, false)),
+            ]
+        };
+        let confined = |replication: u8, first: Fault| {
+            let mut shape = Plan::tiny(1).shape;
+            shape.storages[0].replication = replication;
+            let mut injections = plan(first, 0, None);
+            confine_sync_errors(&shape, &mut injections);
+            injections
+        };
+        let loss = || Fault::Remove { target: Target::Server(2) };
+        let kill = || Fault::Kill { target: Target::Server(2) };
+        assert_eq!(confined(2, loss()), plan(loss(), 2, Some(2)));
+        assert_eq!(confined(3, loss()), plan(loss(), 0, None));
+        assert_eq!(confined(2, kill()), plan(kill(), 0, None));
+    }
 }
