@@ -364,7 +364,17 @@ impl Delegated {
                     holding.state = holding.state.max(State::Ended);
                 }
             }
-            // If the master was not reached, it revokes the delegations when another client needs them.
+            // The master may still have the holder, whose delegations would then block this mount's own changes.
+            (InternalCall::ReturnDelegation(holder), Some(holding))
+                if holding.holder == holder
+                    && self.host.is_some()
+                    && matches!(result, Err(ClientError::Timeout(_))) =>
+            {
+                let identity = holding.identity.clone();
+                let request = ClientRequest::Master(MasterRequest::EndPack { pack: holder });
+                self.call(identity, request, InternalCall::ReturnDelegation(holder));
+            }
+            // If a stopping mount did not reach the master, that revokes the delegations when a client needs them.
             (InternalCall::ReturnDelegation(holder), _) => {
                 if let Some(holding) = self.holding.take_if(|holding| holding.holder == holder) {
                     self.streak.ended(&holding);
