@@ -28,6 +28,8 @@ pub(super) struct Signer {
     /// The number of completed periods, and the end of the current one.
     period: u64,
     ends: Time,
+    /// When the previous key expires. A late rotation does not postpone that.
+    previous_expires: Time,
     /// The length of a period.
     lasts: Span,
     /// Chunkservers that can verify tokens.
@@ -77,13 +79,18 @@ impl Access {
         let signer = &mut self.signer;
         let (first, period, lasts) = (signer.first, signer.period, signer.lasts.as_ms());
         let left = signer.ends.since(now).as_ms();
+        let previous_left = signer.previous_expires.since(now).as_ms();
         // A key is valid until the end of the period after its own.
         let key = |n: u64| TokenKey {
             number: first + n,
             secret: derive_server_key(&authority.secret, first + n, server),
-            left_ms: left.saturating_add((n + 1 - period).saturating_mul(lasts)),
+            left_ms: match n < period {
+                true => previous_left,
+                false => left.saturating_add((n + 1 - period).saturating_mul(lasts)),
+            },
         };
-        let keys: Vec<TokenKey> = (period.saturating_sub(1)..=period + 1).map(key).collect();
+        let keys: Vec<TokenKey> =
+            (period.saturating_sub(1)..=period + 1).map(key).filter(|key| key.left_ms > 0).collect();
         let secret = derive_server_key(&authority.secret, first + period, server);
         signer.given.insert(server, Given { last: period + 1, signs: period, secret });
         Some(ToServer::Keys { keys, closed: authority.closed })
@@ -92,6 +99,11 @@ impl Access {
     /// Forgets the keys of chunkservers that are gone.
     pub(in crate::master) fn forget_keys(&mut self, is_here: impl Fn(ServerId) -> bool) {
         self.signer.given.retain(|server, _| is_here(*server));
+    }
+
+    /// Returns whether the period ended so long ago that the rotation cannot wait for the next background step.
+    pub(in crate::master) fn is_rotation_overdue(&self, now: Time) -> bool {
+        self.authority.is_some() && now.since(self.signer.ends).as_ms() > self.signer.lasts.as_ms() / 4
     }
 
     /// Rotates the keys at the end of a period: the next key signs, and the one after it is distributed. No
@@ -108,6 +120,7 @@ impl Access {
         };
         reached!("tokens.key_turned");
         let period = signer.period + 1;
+        signer.previous_expires = signer.ends + signer.lasts;
         (signer.period, signer.ends) = (period, now + signer.lasts);
         // An unreachable server already has this key, unless it has been away for more than a period.
         signer.given.retain(|_, given| given.last >= period);

@@ -45,7 +45,7 @@ impl Wall {
 
     /// Handles a change of the wall clock.
     ///
-    /// Returns the step to log. `catalog` is `None` while the log is being read.
+    /// Returns the step to log. `catalog` is `None` unless this master is the leader, because no other can log it.
     pub(in crate::master) fn set(
         &mut self,
         now: Time,

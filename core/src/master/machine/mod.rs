@@ -40,6 +40,10 @@ impl Machine for Master {
         self.cx.now = now;
         self.cx.started.get_or_insert(now);
         self.group.wake_up(now);
+        // After a stall, the old key must neither sign a token nor be sent with a new lifetime.
+        if self.is_ready() && self.cx.access.is_rotation_overdue(now) {
+            self.rotate_keys(now, fx);
+        }
         match input {
             Input::Wake => self.on_wake(now, fx),
             Input::Message { from, message } => self.on_message(now, from, message, fx),
@@ -177,12 +181,7 @@ impl Master {
             self.cluster.compare_media(&self.cx);
             self.stripes.compare_layout(&self.cx, &self.cluster);
             self.meters.measure(now, self.report().background_work());
-            let sessions =
-                self.cluster.servers.iter().filter_map(|(id, server)| Some((id, server.peer.clone()?)));
-            for (peer, keys) in self.cx.access.rotate_keys(now, sessions) {
-                fx.send(peer, keys);
-            }
-            self.group.leaders_key = self.cx.access.key();
+            self.rotate_keys(now, fx);
             self.delegations.suspend_recalls(&self.cx, &self.group, &self.cluster);
             // A full log disk blocks only work that must be logged. Copies continue.
             let is_trusted = self.is_trusted();
@@ -276,8 +275,19 @@ impl Master {
         }
     }
 
+    /// Rotates the signing keys if their period has ended.
+    fn rotate_keys(&mut self, now: Time, fx: &mut Fx) {
+        let sessions =
+            self.cluster.servers.iter().filter_map(|(id, server)| Some((id, server.peer.clone()?)));
+        for (peer, keys) in self.cx.access.rotate_keys(now, sessions) {
+            fx.send(peer, keys);
+        }
+        self.group.leaders_key = self.cx.access.key();
+    }
+
     fn on_clock(&mut self, now: Time, clock: WallClock) {
-        let catalog = (!self.cx.log.is_recovering()).then_some(&self.cx.catalog);
+        // Any other master compares its clock with the log when it becomes the leader.
+        let catalog = self.group.leader_term.is_some().then_some(&self.cx.catalog);
         if let Some(step) = self.cx.wall.set(now, clock, catalog) {
             self.propose(now, step);
         }

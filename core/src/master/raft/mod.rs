@@ -285,6 +285,10 @@ impl Group {
 
     /// Proposes a command to Raft. Returns the command if Raft rejects it.
     fn offer(&mut self, command: Command, asked: Option<(ClientId, RequestId)>) -> Option<Command> {
+        // Until Raft runs, `consensus` is that of a single master, which would commit the command without the others.
+        if self.leader_term.is_none() && !self.membership.runs_raft {
+            return Some(command);
+        }
         let (op, payload) = command.encode();
         let Some(index) = self.consensus.propose(op, payload.into()) else { return Some(command) };
         let term = self.consensus.standing().term;

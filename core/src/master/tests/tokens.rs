@@ -63,6 +63,15 @@ fn keys_are_sent_a_period_early_and_only_to_authenticated_servers() {
 }
 
 #[test]
+fn stalled_master_does_not_revive_an_expired_key() {
+    let mut rig = three_servers(2);
+    assert_eq!(keys(&mut rig, 1), [(0, 120), (1, 180)]);
+    rig.now = rig.now + Span::from_ms(3 * PERIOD_MS);
+    rig.pass(100, &[1, 2, 3]);
+    assert_eq!(keys(&mut rig, 1), [(1, 120), (2, 180)]);
+}
+
+#[test]
 fn two_starts_of_a_master_share_no_key() {
     let mut rig = three_servers(2);
     let (_, before) = rig.open_chunk("/f", 2);

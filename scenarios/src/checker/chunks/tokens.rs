@@ -179,6 +179,8 @@ pub fn watch(cluster: &Cluster, violations: &Violations) {
             && token.key().is_some_and(|key| memory.keys.had.contains(&(to.to_owned(), process, key)))
             && memory.keys.servers.get(to) == Some(&token.server())
             && !shown.clock_jumped(to)
+            // A jump of the master's clock shortens the lifetime with which it sends the token's key again.
+            && shown.masters_jumped_at().is_none_or(|at| world.now().since(at).0 > age.0)
             && !token.is_private()
         {
             memory.rightful.insert((to.to_owned(), peer.clone(), *read));
