@@ -79,7 +79,7 @@ pub use self::stripes::placement::{code_for, fits_racks};
 use self::tails::OpenTails;
 use crate::config::MasterConfig;
 use crate::consensus::Consensus;
-use crate::id::{Address, ChunkId, ChunkVersion, ClusterId, ServerId};
+use crate::id::{Address, ChunkId, ChunkVersion, ClusterId, ServerId, VolumeId};
 use crate::machine::Effects;
 use crate::message::FaultTolerance;
 use crate::rng::Rng;
@@ -246,6 +246,11 @@ impl Master {
     /// removed.
     pub fn good_places(&self, chunk: ChunkId) -> Vec<(ServerId, &str)> {
         self.cluster.good_places(&self.cx, chunk)
+    }
+
+    /// Returns whether a replica on `volume` is as durable as a sealed chunk's class requires.
+    pub fn is_durable_on(&self, chunk: ChunkId, volume: VolumeId) -> bool {
+        self.cx.expected(chunk).is_some_and(|(_, goal)| self.cluster.locations.lasts_on(volume, goal))
     }
 
     /// Returns the servers that have or are receiving a sealed chunk, and those that could take a copy now.

@@ -487,9 +487,14 @@ impl Locations {
     /// Returns whether a replica is as durable as its chunk's class requires: durable data must survive a
     /// power failure.
     pub(in crate::master) fn lasts(&self, replica: &Replica, goal: StorageTarget) -> bool {
+        self.lasts_on(replica.report.volume, goal)
+    }
+
+    /// Like [`Self::lasts`], for any replica on `volume`.
+    pub(in crate::master) fn lasts_on(&self, volume: VolumeId, goal: StorageTarget) -> bool {
         goal.class == StorageClass::Scratch
             || self.is_memory_durable
-            || self.medium(replica) != Some(Medium::Ram)
+            || self.media.get(&volume) != Some(&Medium::Ram)
     }
 
     /// Returns whether replicas in memory count as durable.

@@ -161,7 +161,9 @@ impl Memory {
         let server = self.registered.at(to)?;
         let ToServer::Drop { chunk, volume, reason, .. } = order else { return None };
         let wrong = match reason {
-            DropReason::Stale | DropReason::Excess => self.check_drop(look, server, *chunk, *reason),
+            DropReason::Stale | DropReason::Excess => {
+                self.check_drop(look, (server, *volume), *chunk, *reason)
+            }
             DropReason::Reclaimed | DropReason::SpaceNeeded | DropReason::Unknown => None,
         };
         let reported = self.reported.entry(server).or_default();
@@ -174,7 +176,7 @@ impl Memory {
     fn check_drop(
         &self,
         (cluster, master): &Look<'_>,
-        server: ServerId,
+        (server, volume): (ServerId, VolumeId),
         chunk: ChunkId,
         reason: DropReason,
     ) -> Option<(&'static str, String)> {
@@ -215,8 +217,8 @@ impl Memory {
         {
             return None;
         }
-        let wrong =
-            cluster.inspect_master(master, |master| placement::empties_rack(master, chunk, server))??;
+        let wrong = cluster
+            .inspect_master(master, |master| placement::empties_rack(master, chunk, server, volume))??;
         Some((placement::NAME, format!("{chunk} is to be dropped from {server}: {wrong}")))
     }
 }

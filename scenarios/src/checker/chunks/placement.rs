@@ -6,7 +6,7 @@
 use std::collections::BTreeSet;
 use std::sync::{Arc, Mutex};
 
-use cairn_core::id::{ChunkId, ServerId};
+use cairn_core::id::{ChunkId, ServerId, VolumeId};
 use cairn_core::master::{CopyPlaces, Master};
 use cairn_core::message::{FromServer, Grant, MasterReply, MasterRequest, Message, ToServer};
 
@@ -127,7 +127,16 @@ fn crowded(places: &CopyPlaces<'_>, target: ServerId) -> Option<String> {
 }
 
 /// Returns the placement violation of a just-ordered drop of a good replica, if any.
-pub(super) fn empties_rack(master: &Master, chunk: ChunkId, target: ServerId) -> Option<String> {
+pub(super) fn empties_rack(
+    master: &Master,
+    chunk: ChunkId,
+    target: ServerId,
+    volume: VolumeId,
+) -> Option<String> {
+    if !master.is_durable_on(chunk, volume) {
+        // A replica in memory does not count for a durable chunk, so its rack has none already.
+        return None;
+    }
     let own = master.rack_of(target)?;
     let good = master.good_places(chunk);
     if good.len() < usize::from(master.good_replicas(chunk)) {
