@@ -71,6 +71,31 @@ fn cluster_restarts_after_an_outage_without_the_master_that_lost_its_disk() {
 }
 
 #[test]
+fn master_whose_clock_was_stepped_as_a_follower_frees_the_trash_as_the_leader() {
+    let mut shape = Shape { masters: 3, ..shape() };
+    shape.master.undelete_ms = 2_000;
+    run_scenario_on(76, shape, true, async move |stage| {
+        let (world, cluster) = (&stage.world, &stage.cluster);
+        stage.put("/f", content(1, CHUNK)).await;
+        stage.pass(5_000).await;
+        let leader = cluster.leader();
+        for follower in cluster.masters().into_iter().filter(|name| *name != leader) {
+            let right = world.wall_clock(&follower);
+            for clock in [WallClock { at_zero: UnixMs(right.at_zero.0 + 60_000) }, right] {
+                world.tell(&follower, MasterCall::Clock(clock));
+                stage.pass(100).await;
+            }
+        }
+        world.kill(&leader);
+        let delete = Operation::Delete { path: "/f".into(), recursive: false };
+        assert_eq!(stage.perform(&delete).await, Outcome::Done);
+        let is_freed = || cluster.master(|master| master.catalog().counts().trash) == Some(0);
+        stage.until("the trash is empty", is_freed).await;
+        world.restart(&leader);
+    });
+}
+
+#[test]
 fn impaired_leader_transfers_leadership() {
     for death in [Death::Disk, Death::Servers, Death::Clients] {
         let gaps = measure(3, death, 4, 1).expect("another master takes over");

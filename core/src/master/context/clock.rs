@@ -45,7 +45,8 @@ impl Wall {
 
     /// Handles a change of the wall clock.
     ///
-    /// Returns the step to log. `catalog` is `None` while the log is being read.
+    /// Returns the step to log. `catalog` is `None` unless this master leads, because it would wait forever
+    /// for a record that it cannot propose.
     pub(in crate::master) fn set(
         &mut self,
         now: Time,

@@ -277,7 +277,8 @@ impl Master {
     }
 
     fn on_clock(&mut self, now: Time, clock: WallClock) {
-        let catalog = (!self.cx.log.is_recovering()).then_some(&self.cx.catalog);
+        // Only the leader can log a step. Any other master compares its clock with the log when it takes over.
+        let catalog = self.group.leader_term.map(|_| &self.cx.catalog);
         if let Some(step) = self.cx.wall.set(now, clock, catalog) {
             self.propose(now, step);
         }
