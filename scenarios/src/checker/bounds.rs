@@ -3,7 +3,7 @@
 
 use cairn_core::chunkserver::Chunkserver;
 use cairn_core::client::Client;
-use runtime_sim::REMEMBERED_CLIENTS;
+use runtime_sim::{DamageKind, REMEMBERED_CLIENTS};
 
 use super::leaks::is_stray;
 use crate::cluster::Cluster;
@@ -23,6 +23,9 @@ const KEYS: usize = 4;
 /// Returns an error that names the first oversized table.
 pub fn check(cluster: &Cluster) -> Result<(), String> {
     let servers = cluster.started_servers();
+    // A wiped server returns under a new id. The master forgets the old one only while the new one is live.
+    let damage = cluster.world.damage_injected();
+    let former_ids = damage.iter().filter(|d| d.kind == DamageKind::Wipe && cluster.is_lost(&d.node)).count();
     let (chunks, given_out, sizes) = cluster
         .master(|master| {
             let catalog = master.catalog();
@@ -31,12 +34,12 @@ pub fn check(cluster: &Cluster) -> Result<(), String> {
         .ok_or("the master is down")?;
     for (table, size) in sizes {
         let max = match table {
-            "servers" | "witnesses" | "servers with keys" | "callers known by name" => servers,
+            "servers" | "witnesses" | "servers with keys" | "callers known by name" => servers + former_ids,
             "locations" | "demands on shared chunks" | "chunks that snapshots hold" => chunks + SLACK,
             "clients" | "clients by use" => REMEMBERED_CLIENTS as usize,
             "failed copies" | "delayed repairs" => chunks * servers,
             // A lost server never responds, and the master remembers a dead server for days.
-            "unacknowledged drops" => given_out * (servers - cluster.server_count()),
+            "unacknowledged drops" => given_out * (servers - cluster.server_count() + former_ids),
             // All requests, seals, copies and queued work have finished.
             _ => 0,
         };

@@ -182,7 +182,10 @@ impl Wanted {
         if !catalog.has_classes() {
             return (held, BTreeMap::new());
         }
+        let mut counted = BTreeSet::new();
         for (path, status, parts) in stored::files_below(catalog, String::new()) {
+            // A file references its chunks once, however many names it has.
+            let is_first_name = counted.insert(status.node);
             // A name without a class requires the file's original replication, whatever its other names have
             // required since.
             let replicas =
@@ -197,7 +200,9 @@ impl Wanted {
                 }
                 known.keeping.replicas = known.keeping.replicas.max(keeping.replicas);
                 known.keeping.class = known.keeping.class.max(keeping.class);
-                (*parts, *bytes) = (*parts + 1, *bytes + part.length);
+                if is_first_name {
+                    (*parts, *bytes) = (*parts + 1, *bytes + part.length);
+                }
             }
         }
         let judged = wanted.into_iter().filter_map(|(id, (mut wanted, parts, bytes))| {
