@@ -30,7 +30,7 @@ use serde::{Deserialize, Serialize};
 use self::incidents::Incident;
 use self::weights::Choices;
 use crate::nemesis::{Cue, Fault};
-use crate::profile::{Profile, suit_old_disks};
+use crate::profile::{Profile, confine_sync_errors, suit_old_disks};
 use crate::shape::{ServerShape, Shape, min_window};
 use crate::workload::appending;
 use crate::workload::content::Content;
@@ -233,6 +233,7 @@ impl Plan {
         let (ordinary_users, phases) = (choices.has(Feature::OrdinaryUsers), Some(choices.phases.clone()));
         let mut plan = Plan { seed, profile, shape, users, injections, chaos_ms, ordinary_users, phases };
         plan.add_features(&choices, is_calm);
+        confine_sync_errors(&plan.shape, &mut plan.injections);
         if profile == Profile::OldDisks {
             // The consequences of outdated disks appear soon after the fault.
             chaos_ms = (plan.faults_end_ms() + AFTER_OLD_DISKS_MS).min(CHAOS_MS);

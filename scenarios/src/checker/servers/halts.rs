@@ -4,6 +4,7 @@
 use cairn_core::master::checkpoint;
 use runtime_sim::{Damage, DamageKind};
 
+use super::recovery_check::is_memory;
 use crate::cluster::{Cluster, chunk_of_any, is_journal};
 use crate::masters::is_master;
 use crate::violation::Violations;
@@ -34,7 +35,11 @@ fn is_excused(cluster: &Cluster, node: &str, volume: u16, why: &str) -> bool {
     let is_local = |path: &str| chunk_of_any(path).is_some() || is_journal(path) && !is_full;
     let harms =
         |d: &Damage| d.volume == volume && !is_local(&d.path) && (d.kind != DamageKind::Wipe || starts);
-    cluster.disk_errors().contains(node) || cluster.was_damaged(node, harms)
+    // A power loss leaves a memory volume blank.
+    let is_erased = is_memory(cluster, node, volume) && cluster.power_cut_at(node).is_some();
+    (is_erased && starts && is_full)
+        || cluster.disk_errors().contains(node)
+        || cluster.was_damaged(node, harms)
 }
 
 /// Checks every halt of a state machine at the end of fault injection, including those that have been
