@@ -116,3 +116,19 @@ fn moves_are_logged_however_many_masters_have_moved() {
         });
     }
 }
+
+#[test]
+fn leader_that_fails_before_logging_a_move_is_named_and_awaited() {
+    run_scenario_on(8, Shape { masters: 3, ..shape() }, false, async move |stage| {
+        let (world, mut names) = (&stage.world, stage.cluster.masters());
+        names.sort_by_key(|name| *name != stage.cluster.leader());
+        names[..2].iter().for_each(|name| world.kill(name));
+        names[1] = start_copy(&stage, &names[1], 0);
+        stage.pass(4_000).await;
+        let client = start_client(&stage, "moved", &names[1..]);
+        let error = mkdir(&client, "/early").await.expect_err("the moved master does not count").to_string();
+        assert!(error.contains(&format!("to {} is not recorded yet", names[1])), "{error}");
+        world.restart(&names[0]);
+        stage.until("the move is logged", || has_logged(&stage, &names[2], &names[1])).await;
+    });
+}

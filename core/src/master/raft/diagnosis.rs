@@ -88,6 +88,17 @@ impl Group {
             );
         }
         let silent: Vec<String> = self.silent_masters(view).map(|address| address.to_string()).collect();
+        let (here, all) = (self.live_voter_count(view), view.catalog.voters());
+        if here * 2 > all
+            && !silent.is_empty()
+            && let Some((old, new)) = self.unrecorded_move(view)
+        {
+            return format!(
+                "no master leads: no response from {}, and the move of the master at {old} to {new} is not recorded yet. \
+            Start every master, or move that one back",
+                list(&silent)
+            );
+        }
         if let Some(known) = self.newest_known(view) {
             let switch_on = match silent.is_empty() {
                 true => "start the master that has the rest".to_string(),
@@ -99,7 +110,6 @@ impl Group {
                 self.log_end(view)
             );
         }
-        let (here, all) = (self.live_voter_count(view), view.catalog.voters());
         let away = "if their addresses have changed, list them in the setting `masters`; if they are lost \
             permanently, continue with one master: see --accept-backup";
         if here * 2 <= all {
@@ -108,7 +118,7 @@ impl Group {
                 false => format!("no master leads: no response from {}; {away}", list(&silent)),
             };
         }
-        if self.consensus.standing().vouched || here == all && all > 1 {
+        if self.consensus.standing().vouched || all > 1 && (here == all || silent.is_empty()) {
             return "the masters are electing a leader".to_string();
         }
         let (servers, server_reports) = self.server_reports(view);

@@ -50,6 +50,18 @@ impl Group {
         view.catalog.masters().get(&master).is_none_or(|seat| seat.address == *address && !is_moving)
     }
 
+    /// Returns the logged and the actual address of a running voter whose move this master has not applied.
+    pub(super) fn unrecorded_move<'a>(&'a self, view: View<'a>) -> Option<(&'a Address, &'a Address)> {
+        view.catalog.masters().iter().find_map(|(master, seat)| {
+            let address = match *master == self.membership.me {
+                true => &self.membership.address,
+                false => &self.membership.heard.get(master)?.address,
+            };
+            let counts = view.catalog.has_vote(*master) && self.is_recently_heard(view.now, *master);
+            (counts && *address != seat.address).then_some((&seat.address, address))
+        })
+    }
+
     /// Logs the new address of a master that has moved, if this master is the leader.
     pub(super) fn log_changed_address(&mut self, view: View<'_>, master: u64, address: &Address) {
         let Some(seat) = view.catalog.masters().get(&master).filter(|seat| seat.address != *address) else {
