@@ -96,6 +96,26 @@ fn master_whose_clock_was_stepped_as_a_follower_frees_the_trash_as_the_leader() 
 }
 
 #[test]
+fn clock_step_of_a_follower_does_not_expire_the_trash_when_it_takes_over() {
+    run_scenario_on(77, Shape { masters: 3, ..shape() }, false, async move |stage| {
+        let (world, cluster) = (&stage.world, &stage.cluster);
+        stage.put("/f", content(1, CHUNK)).await;
+        let delete = Operation::Delete { path: "/f".into(), recursive: false };
+        assert_eq!(stage.perform(&delete).await, Outcome::Done);
+        let leader = cluster.leader();
+        for follower in cluster.masters().into_iter().filter(|name| *name != leader) {
+            let at_zero = UnixMs(world.wall_clock(&follower).at_zero.0 + 30 * 3_600_000);
+            world.tell(&follower, MasterCall::Clock(WallClock { at_zero }));
+        }
+        stage.pass(100).await;
+        world.kill(&leader);
+        stage.pass(15_000).await;
+        stage.put("/g", content(2, CHUNK)).await;
+        assert_eq!(cluster.master(|master| master.catalog().counts().trash), Some(1));
+    });
+}
+
+#[test]
 fn impaired_leader_transfers_leadership() {
     for death in [Death::Disk, Death::Servers, Death::Clients] {
         let gaps = measure(3, death, 4, 1).expect("another master takes over");

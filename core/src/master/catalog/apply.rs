@@ -119,7 +119,10 @@ impl Catalog {
     pub fn apply(&mut self, command: &Command) -> Applied {
         self.applied += 1;
         self.chunks.kept.now = self.applied;
-        self.latest = command.at;
+        // A term's first record has no time, and the new leader must compare its clock with that of the last.
+        if !matches!(command.change, Change::Lead { .. }) {
+            self.latest = command.at;
+        }
         if command.is_from_client() {
             self.last_client_change = command.at;
         }

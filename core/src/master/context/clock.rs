@@ -19,11 +19,13 @@ pub(in crate::master) struct Wall {
     clock: WallClock,
     /// Proposed `StepClock` records. Until they are applied, the age of trash entries is unknown.
     steps: u32,
+    /// Whether the clock has made a step that this master could not log.
+    has_unlogged_step: bool,
 }
 
 impl Wall {
     pub(in crate::master) fn new(clock: WallClock) -> Wall {
-        Wall { clock, steps: 0 }
+        Wall { clock, ..Wall::default() }
     }
 
     pub(in crate::master) fn at(&self, now: Time) -> UnixMs {
@@ -40,7 +42,7 @@ impl Wall {
 
     /// Stops waiting for proposed steps. A new leader may drop them, and this master would then never expire trash again.
     pub(in crate::master) fn on_leadership_lost(&mut self) {
-        self.steps = 0;
+        self.has_unlogged_step |= core::mem::take(&mut self.steps) > 0;
     }
 
     /// Handles a change of the wall clock.
@@ -54,6 +56,7 @@ impl Wall {
         catalog: Option<&Catalog>,
     ) -> Option<Change> {
         let before = core::mem::replace(&mut self.clock, clock);
+        self.has_unlogged_step |= catalog.is_none() && before.at(now).0.abs_diff(clock.at(now).0) > DRIFT_MS;
         self.step_clock(catalog?, before.at(now), clock.at(now))
     }
 
@@ -61,7 +64,9 @@ impl Wall {
     /// limit since the last record.
     pub(in crate::master) fn compare_clock(&mut self, now: Time, catalog: &Catalog) -> Option<Change> {
         let (latest, here) = (catalog.latest(), self.at(now));
-        let expected = UnixMs(here.0.clamp(latest.0, latest.0.saturating_add(DOWNTIME_MS)));
+        // Otherwise part of that step would pass for downtime, and expire trash entries early.
+        let downtime = if core::mem::take(&mut self.has_unlogged_step) { 0 } else { DOWNTIME_MS };
+        let expected = UnixMs(here.0.clamp(latest.0, latest.0.saturating_add(downtime)));
         self.step_clock(catalog, expected, here)
     }
 
