@@ -4,9 +4,12 @@
 //! the chunks that nothing refers to any more. The same job runner finds the extents to compact and the users
 //! of a chunk, and estimates the space that deleting snapshots would free.
 
+mod pages;
+
 use alloc::collections::{BTreeMap, VecDeque};
 use alloc::vec::Vec;
 
+use self::pages::PageRequest;
 use crate::config::ms;
 use crate::error::MasterError;
 use crate::id::{ChunkId, ClientId, FileId, Peer, RequestId};
@@ -14,12 +17,12 @@ use crate::master::catalog::{Finder, GcPass, Holders, Space, Uses};
 use crate::master::class_scan::ClassScan;
 use crate::master::cluster::Cluster;
 use crate::master::command::{Change, ChunkGoal, MAX_FREED, MAX_TARGET_CHANGES};
+use crate::master::compaction::Compaction;
 use crate::master::compaction::plan::{Plan, Step};
-use crate::master::compaction::{Compaction, Pace};
+use crate::master::context::Context;
 use crate::master::context::outbox::Outbox;
-use crate::master::context::{Context, MAX_PAGE};
 use crate::master::stripes::shards;
-use crate::message::{ChunkUsers, Identity, LivePart, MasterReply, PartPlace};
+use crate::message::{ChunkUsers, LivePart, MasterReply, PartPlace};
 use crate::reached;
 use crate::time::{Span, Time};
 
@@ -42,17 +45,10 @@ const MAX_LISTED_EXTENTS: usize = 200_000;
 /// The limit if storage classes are in use. It is lower because planning looks up the class of each extent's
 /// file in one step.
 const MAX_PLANNED_EXTENTS: usize = 50_000;
-/// A compactor that waits for the search or for its next step gets an empty page after this time, and requests
-/// again. Its operation timeout therefore limits neither.
-const POLL_TIMEOUT: Span = Span::from_ms(1_000);
 /// The list of extents is discarded if no page was requested for this long.
 const LIST_TTL: Span = Span::from_ms(60_000);
 /// The maximum number of queued queries.
 const MAX_QUERIES: usize = 100;
-/// The cursor offset that follows the last page of a truncated list. It requests a new list.
-const MORE: u64 = u64::MAX;
-/// The cursor that follows an empty page while the search is running.
-const SEARCHING: PartPlace = PartPlace { file: FileId(0), offset: MORE - 1 };
 
 /// The catalog's change counters. A pass is due when they differ from those of the last one.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
@@ -106,16 +102,6 @@ struct List {
     /// The steps that follow those. `None` if there is nothing to wait for, not even the encoding of the last
     /// step.
     steps: Option<VecDeque<Step>>,
-}
-
-/// A request for the next page of the list.
-#[derive(Clone, Debug, Hash)]
-struct PageRequest {
-    from: Peer,
-    asked: (ClientId, RequestId),
-    at: Time,
-    after: PartPlace,
-    limit: usize,
 }
 
 /// The state of garbage collection and compaction.
@@ -235,137 +221,6 @@ impl GarbageCollector {
             let why = "too many space usage queries are in progress";
             out.reply(from, asked.1, Err(MasterError::Busy(why.into())));
         }
-    }
-
-    /// Handles [`crate::message::MasterRequest::ListParts`].
-    pub(super) fn on_list_parts(
-        &mut self,
-        cx: &Context,
-        cluster: &mut Cluster,
-        compaction: &mut Compaction,
-        (from, asked): (Peer, (ClientId, RequestId)),
-        identity: &Identity,
-        (after, limit, dead_percent): (Option<PartPlace>, u32, u8),
-        out: &mut Outbox,
-    ) {
-        if let Err(error) = cx.catalog.require_root(identity) {
-            return out.reply(from, asked.1, Err(error));
-        }
-        cluster.record_compactor(cx, asked.0);
-        self.listed = cx.now;
-        let limit = limit.clamp(1, MAX_PAGE) as usize;
-        let about = ScanQuery::Parts { dead_percent, limit };
-        let after = match after {
-            Some(SEARCHING) => self.start_of_list(asked.0, &about),
-            after => after.filter(|after| after.offset != MORE),
-        };
-        match after {
-            Some(after) => {
-                self.serve_page(
-                    cx,
-                    cluster,
-                    compaction,
-                    PageRequest { from, asked, at: cx.now, after, limit },
-                    out,
-                );
-            }
-            None => self.on_scan_query(cx, from, asked, about, out),
-        }
-    }
-
-    /// Returns the cursor of the first page, if the search for this query of `client` has finished.
-    fn start_of_list(&self, client: ClientId, about: &ScanQuery) -> Option<PartPlace> {
-        let is_pending = self.questions.iter().any(|it| it.asked.0 == client && it.about == *about);
-        let is_listed = self.list.query.as_ref().is_some_and(|(owner, its)| *owner == client && its == about);
-        (is_listed && !is_pending).then_some(PartPlace { file: FileId(self.list.since), offset: 0 })
-    }
-
-    /// Sends an empty page to each compactor that has waited [`POLL_TIMEOUT`] for its search.
-    fn send_empty_pages(&mut self, now: Time, out: &mut Outbox) {
-        for query in self.questions.iter_mut().filter(|it| matches!(it.about, ScanQuery::Parts { .. })) {
-            if query.unanswered_since.take_if(|since| now >= *since + POLL_TIMEOUT).is_some() {
-                let page = MasterReply::Parts { parts: Vec::new(), next: Some(SEARCHING) };
-                out.reply(query.from.clone(), query.asked.1, Ok(page));
-            }
-        }
-    }
-
-    /// Responds with the next page. At the end of a step, this waits until the new stripes allow another one.
-    fn serve_page(
-        &mut self,
-        cx: &Context,
-        cluster: &Cluster,
-        compaction: &mut Compaction,
-        request: PageRequest,
-        out: &mut Outbox,
-    ) {
-        let (list, after) = (&self.list, request.after);
-        let is_at_step = after.file.0 == list.since && after.offset >= list.released as u64;
-        if let Some(next) = list.steps.as_ref().filter(|_| is_at_step).map(|steps| steps.front().copied()) {
-            let pace =
-                compaction.pace_compaction(cx, cluster, request.asked.0, next, self.has_list_request(), out);
-            let list = &mut self.list;
-            match pace {
-                Pace::Continue => {
-                    let step = list.steps.as_mut().and_then(VecDeque::pop_front);
-                    list.released = step.map_or(list.released, |step| step.end);
-                }
-                Pace::Wait if cx.now < request.at + POLL_TIMEOUT => {
-                    // A request that is displaced is repeated by its client.
-                    self.waiting = Some(request);
-                    return;
-                }
-                Pace::Wait => {}
-                Pace::Replan | Pace::Stop => {
-                    let has_more = pace == Pace::Replan || list.is_cut && next.is_none();
-                    *list = List::default();
-                    let next = has_more.then_some(PartPlace { offset: MORE, ..after });
-                    let end = MasterReply::Parts { parts: Vec::new(), next };
-                    return out.reply(request.from, request.asked.1, Ok(end));
-                }
-            }
-        }
-        let page = self.next_extent_page(cx, compaction, after, request.limit);
-        out.reply(request.from, request.asked.1, Ok(page));
-    }
-
-    pub(super) fn respond_to_waiting_compactor(
-        &mut self,
-        cx: &Context,
-        cluster: &Cluster,
-        compaction: &mut Compaction,
-        out: &mut Outbox,
-    ) {
-        if let Some(request) = self.waiting.take() {
-            self.serve_page(cx, cluster, compaction, request, out);
-        }
-    }
-
-    /// Returns a page of the result of [`ScanQuery::Parts`].
-    fn next_extent_page(
-        &mut self,
-        cx: &Context,
-        compaction: &mut Compaction,
-        after: PartPlace,
-        limit: usize,
-    ) -> MasterReply {
-        let list = &mut self.list;
-        if after.file.0 != list.since {
-            return MasterReply::Parts { parts: Vec::new(), next: None };
-        }
-        let from = after.offset as usize;
-        let parts: Vec<LivePart> =
-            list.parts[..list.released].iter().skip(from).take(limit).copied().collect();
-        compaction.on_listed(cx.now, &parts);
-        let bytes = bytes_of(&parts).min(list.left);
-        list.left -= bytes;
-        self.handed_out += bytes;
-        let (file, end) = (FileId(list.since), from.saturating_add(parts.len()));
-        let next = match end < list.parts.len() || list.steps.is_some() {
-            true => Some(PartPlace { file, offset: end as u64 }),
-            false => (list.is_cut && !parts.is_empty()).then_some(PartPlace { file, offset: MORE }),
-        };
-        MasterReply::Parts { parts, next }
     }
 
     /// Runs one step of the current job, or starts the next job. A step takes a few milliseconds and is
