@@ -309,9 +309,15 @@ impl Cluster {
         self.masters().into_iter().chain(self.server_names()).chain(clients).collect()
     }
 
+    /// Returns the medium of a node's volume.
+    pub(crate) fn medium(&self, node: &str, volume: u16) -> Medium {
+        let server = server_number(node).and_then(|number| self.shape.servers.get(number));
+        server.and_then(|server| server.media.get(usize::from(volume)).copied()).unwrap_or(Medium::Hdd)
+    }
+
     /// Returns the number of a node's volumes.
     pub fn volumes(&self, node: &str) -> u16 {
-        match node.strip_prefix("cs").and_then(|i| i.parse::<usize>().ok()) {
+        match server_number(node) {
             Some(i) if i >= self.started_servers() => 0,
             Some(i) => self.shape.servers.get(i).map_or(1, |s| s.volumes),
             None => u16::from(is_master(node)),
@@ -592,6 +598,10 @@ pub(crate) fn purged_sidecar(path: &str) -> Option<ChunkId> {
 pub fn chunk_of(path: &str) -> Option<ChunkId> {
     let (_, name) = path.strip_prefix("chunks/")?.rsplit_once('/')?;
     chunk_named(name)
+}
+
+fn server_number(node: &str) -> Option<usize> {
+    node.strip_prefix("cs")?.parse().ok()
 }
 
 fn chunk_named(name: &str) -> Option<ChunkId> {

@@ -1,11 +1,10 @@
-//! Adds faults that last so long, or change the cluster so permanently, that a run has room for only one of
-//! each.
+//! Adds long pauses and permanent changes of the cluster. A run draws each kind at most once.
 
 use std::collections::BTreeSet;
 
 use cairn_core::rng::Rng;
 
-use super::{Injection, Moment, insert};
+use super::{Injection, Moment, insert, victim};
 use crate::nemesis::{Cue, Fault, Target};
 use crate::shape::{ServerShape, Shape};
 
@@ -56,7 +55,7 @@ pub(super) fn draw(
             }
             Incident::ServerLoss if shape.max_victims() == 0 => continue,
             Incident::ServerLoss => {
-                let target = victim(shape, injections).unwrap_or_else(|| server(rng));
+                let target = victim(shape, injections).map_or_else(|| server(rng), Target::Server);
                 // Other faults need the victim alive for a part of the run.
                 let at_ms = chaos_ms / 4 + rng.below(chaos_ms * 3 / 4 + 1).saturating_sub(1);
                 let fault = Fault::LoseServer { target, power: rng.chance(1, 2) };
@@ -82,11 +81,4 @@ pub(super) fn draw(
         let cue = what.map(|what| Moment { what, at: None, after_us: rng.below(400) });
         insert(injections, Injection { at_ms, cue, for_ms, fault });
     }
-}
-
-/// Returns the server whose data other faults already destroy. No second server may lose any.
-fn victim(shape: &Shape, injections: &[Injection]) -> Option<Target> {
-    let faults = injections.iter().map(|injection| &injection.fault);
-    let mut targets = faults.filter(|fault| fault.loses_data(shape.is_relaxed())).map(Fault::target);
-    targets.find(|target| matches!(target, Target::Server(_))).cloned()
 }

@@ -29,7 +29,7 @@ use serde::{Deserialize, Serialize};
 
 use self::incidents::Incident;
 use self::weights::Choices;
-use crate::nemesis::{Cue, Fault};
+use crate::nemesis::{Cue, Fault, Target};
 use crate::profile::{Profile, confine_sync_errors, suit_old_disks};
 use crate::shape::{ServerShape, Shape, min_window};
 use crate::workload::appending;
@@ -117,6 +117,14 @@ const IDLE_SCRUBBER: u64 = 64;
 
 pub(crate) fn keeps_trash(shape: &Shape) -> bool {
     shape.master.undelete_ms > CHAOS_MS * 10
+}
+
+/// Returns the server whose data these faults destroy. No second server may lose any.
+pub(crate) fn victim(shape: &Shape, injections: &[Injection]) -> Option<usize> {
+    injections.iter().find_map(|injection| match injection.fault.target() {
+        Target::Server(place) if injection.fault.loses_data(shape.is_relaxed()) => Some(*place),
+        _ => None,
+    })
 }
 
 /// Inserts a fault in time order, after others with the same time.

@@ -3,7 +3,7 @@
 
 use super::kind::Draw;
 use crate::nemesis::{Cue, Fault, Target};
-use crate::plan::{Injection, Moment};
+use crate::plan::{Injection, Moment, victim};
 use crate::shape::Shape;
 
 impl Draw<'_> {
@@ -221,11 +221,7 @@ pub(crate) fn confine_sync_errors(shape: &Shape, injections: &mut [Injection]) {
     if !shape.storages.iter().any(|storage| storage.replication == 2) {
         return;
     }
-    let victim = injections.iter().find_map(|injection| match injection.fault.target() {
-        Target::Server(place) if injection.fault.loses_data(shape.is_relaxed()) => Some(*place),
-        _ => None,
-    });
-    let Some(victim) = victim else { return };
+    let Some(victim) = victim(shape, injections) else { return };
     for Injection { cue, fault, .. } in injections {
         let Fault::DiskErrors { target, sync_per_million: 1.., .. } = fault else { continue };
         if *target == Target::Cued {

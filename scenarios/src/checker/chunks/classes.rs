@@ -147,7 +147,7 @@ pub fn check(cluster: &Cluster, status: &ClusterStatus) -> Result<(), String> {
     let mut places: BTreeMap<ChunkId, Vec<(String, u16)>> = BTreeMap::new();
     for name in cluster.server_names() {
         for (volume, path, _, chunk) in cluster.chunk_files(&name) {
-            if medium(cluster, &name, volume) == Medium::Ram {
+            if cluster.medium(&name, volume) == Medium::Ram {
                 return Err(format!("{name} has {path} on a RAM volume, which must not hold durable data"));
             }
             places.entry(chunk).or_default().push((name.clone(), volume));
@@ -155,12 +155,6 @@ pub fn check(cluster: &Cluster, status: &ClusterStatus) -> Result<(), String> {
     }
     let of = |chunk| places.get(chunk).map_or(&[][..], Vec::as_slice);
     wanted.iter().try_for_each(|(chunk, wanted)| wanted.check(cluster, of(chunk), *chunk))
-}
-
-fn medium(cluster: &Cluster, server: &str, volume: u16) -> Medium {
-    let place = server.strip_prefix("cs").and_then(|place| place.parse::<usize>().ok());
-    let shape = place.and_then(|place| cluster.shape.servers.get(place));
-    shape.and_then(|shape| shape.media.get(usize::from(volume)).copied()).unwrap_or(Medium::Hdd)
 }
 
 /// What the most demanding of its files requires of a chunk.
@@ -223,7 +217,7 @@ impl Wanted {
         if have < max || have > max && self.is_all {
             return Err(format!("{path} must have {replicas} replicas, but its {chunk} has {have}"));
         }
-        let is = |server: &str, volume: u16, wanted| medium(cluster, server, volume) == wanted;
+        let is = |server: &str, volume: u16, wanted| cluster.medium(server, volume) == wanted;
         let lags = |(server, volume): &&(String, u16)| {
             is(server, *volume, Medium::Hdd)
                 && (0..cluster.volumes(server)).any(|other| is(server, other, Medium::Ssd))

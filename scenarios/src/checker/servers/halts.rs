@@ -2,9 +2,9 @@
 //! 24). Late or repeated messages, restarts and full disks must never cause a permanent failure.
 
 use cairn_core::master::checkpoint;
+use cairn_core::message::Medium;
 use runtime_sim::{Damage, DamageKind};
 
-use super::recovery_check::is_memory;
 use crate::cluster::{Cluster, chunk_of_any, is_journal};
 use crate::masters::is_master;
 use crate::violation::Violations;
@@ -36,7 +36,7 @@ fn is_excused(cluster: &Cluster, node: &str, volume: u16, why: &str) -> bool {
     let harms =
         |d: &Damage| d.volume == volume && !is_local(&d.path) && (d.kind != DamageKind::Wipe || starts);
     // A power loss leaves a memory volume blank.
-    let is_erased = is_memory(cluster, node, volume) && cluster.power_cut_at(node).is_some();
+    let is_erased = cluster.medium(node, volume) == Medium::Ram && cluster.power_cut_at(node).is_some();
     (is_erased && starts && is_full)
         || cluster.disk_errors().contains(node)
         || cluster.was_damaged(node, harms)

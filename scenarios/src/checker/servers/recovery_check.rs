@@ -101,7 +101,10 @@ fn check(
     }
     // A power loss erases a memory volume, and a blank volume cannot be formatted while it is full.
     let is_unformatted = |volume: u16, why: &str| {
-        power && is_full(volume) && is_memory(cluster, node, volume) && why.contains("no space left")
+        power
+            && is_full(volume)
+            && cluster.medium(node, volume) == Medium::Ram
+            && why.contains("no space left")
     };
     let is_excused = |volume: u16, why: &str| failed.contains(&volume) || is_unformatted(volume, why);
     if let Some((_, why)) = back.machine.failed_volumes().find(|(volume, why)| !is_excused(*volume, why)) {
@@ -206,13 +209,6 @@ fn check(
         return complain(format!("would find corruption, although no damage was injected: {alarms}"));
     }
     Ok(())
-}
-
-/// Returns whether a power loss erases the volume.
-pub(super) fn is_memory(cluster: &Cluster, node: &str, volume: u16) -> bool {
-    let place = node.strip_prefix("cs").and_then(|place| place.parse::<usize>().ok());
-    let server = place.and_then(|place| cluster.shape.servers.get(place));
-    server.is_some_and(|server| server.media.get(usize::from(volume)) == Some(&Medium::Ram))
 }
 
 /// Returns whether old journal records have resurrected a replica that was sealed and dropped. A restart

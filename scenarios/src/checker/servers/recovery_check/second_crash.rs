@@ -10,7 +10,7 @@ use cairn_core::message::ReplicaState;
 use cairn_core::rng::Rng;
 use runtime_sim::Again;
 
-use crate::cluster::{Cluster, SIDECAR, chunk_of, chunk_path};
+use crate::cluster::{Cluster, SIDECAR, chunk_path};
 
 /// Maximum number of disk operations before the second crash: roughly the length of a recovery, or of what
 /// follows its first change of a name.
@@ -51,8 +51,5 @@ pub(super) fn draw_second_crash(
 /// Returns a chunk that has files on two of the server's volumes.
 pub(super) fn doubled(cluster: &Cluster, node: &str) -> Option<ChunkId> {
     let mut seen = BTreeSet::new();
-    let volumes = 0..cluster.volumes(node);
-    let all =
-        volumes.flat_map(|volume| cluster.world.files_where(node, volume, |path| !path.ends_with(SIDECAR)));
-    all.filter_map(|(path, _)| chunk_of(&path)).find(|chunk| !seen.insert(*chunk))
+    cluster.chunk_files(node).into_iter().map(|(.., chunk)| chunk).find(|chunk| !seen.insert(*chunk))
 }
