@@ -101,7 +101,7 @@ impl Access {
         self.signer.given.retain(|server, _| is_here(*server));
     }
 
-    /// Returns whether the period ended so long ago that the rotation cannot wait for the next background step.
+    /// Returns whether the key rotation is too late to wait for the next background step.
     pub(in crate::master) fn is_rotation_overdue(&self, now: Time) -> bool {
         self.authority.is_some() && now.since(self.signer.ends).as_ms() > self.signer.lasts.as_ms() / 4
     }
