@@ -1,4 +1,5 @@
-//! Paths: absolute, without empty, `.` or `..` components, bounded in length.
+//! Paths: absolute, without empty, `.` or `..` components, bounded in length, and in the escaped form of
+//! [`crate::name`].
 
 use alloc::format;
 use alloc::string::String;
@@ -6,9 +7,17 @@ use alloc::vec::Vec;
 
 use crate::config::{MAX_NAME_BYTES, MAX_PATH_BYTES};
 use crate::error::MasterError;
+use crate::master::catalog::Catalog;
+use crate::master::command::Change;
+use crate::master::levels;
+use crate::message::{DelegatedChange, Edit};
+use crate::name::{is_canonical, is_escaped, unescape};
 
 /// The maximum number of characters of an invalid path that an error quotes.
 const MAX_QUOTED_CHARS: usize = 80;
+
+/// The reason for a control character that is not part of an escape.
+const CONTROL_CHARACTER: &str = "it has a control character";
 
 /// A valid path.
 #[derive(Clone, Debug, Hash)]
@@ -66,12 +75,50 @@ pub(in crate::master::catalog) fn check_length(text: &str) -> Result<(), MasterE
     Ok(())
 }
 
+impl Catalog {
+    /// Rejects escaped names in a record below [`levels::SAFETY`], as the releases of those levels did.
+    pub(in crate::master::catalog) fn check_name_level(&self, paths: [&str; 2]) -> Result<(), MasterError> {
+        match paths.into_iter().find(|path| self.rules.level < levels::SAFETY && is_escaped(path)) {
+            Some(path) => Err(invalid(path, CONTROL_CHARACTER)),
+            None => Ok(()),
+        }
+    }
+
+    /// Keeps escaped names out of the log below [`levels::SAFETY`], and tells the user why.
+    pub(in crate::master) fn check_new_names(&self, change: &Change) -> Result<(), MasterError> {
+        if self.rules.level >= levels::SAFETY {
+            return Ok(());
+        }
+        let paths: Vec<&str> = match change {
+            // Its second path is the target of a link, which may hold any text.
+            Change::MakeNode { path, .. } => Vec::from([path.as_str()]),
+            Change::Edit { edits, .. } => {
+                edits.iter().filter_map(Edit::created_path).map(String::as_str).collect()
+            }
+            Change::Changes { steps, .. } => steps
+                .iter()
+                .filter_map(|step| match &step.change {
+                    DelegatedChange::Borrow { path, .. }
+                    | DelegatedChange::Make { path, .. }
+                    | DelegatedChange::Move { to: path, .. } => Some(path.as_str()),
+                    _ => None,
+                })
+                .collect(),
+            _ => change.paths().into(),
+        };
+        let reason = "a name must be UTF-8 without control characters until all masters are upgraded";
+        paths.into_iter().find(|path| is_escaped(path)).map_or(Ok(()), |path| Err(invalid(path, reason)))
+    }
+}
+
 fn fault(name: &str) -> Option<String> {
     match name {
         "" => Some("it has an empty component (two slashes in a row or one at the end)".into()),
         "." | ".." => Some(format!("{name} is not resolved here")),
-        _ if name.len() > MAX_NAME_BYTES => Some(format!("name is longer than {MAX_NAME_BYTES} bytes")),
-        _ if name.chars().any(char::is_control) => Some("it has a control character".into()),
+        _ if name.len() > MAX_NAME_BYTES && unescape(name).len() > MAX_NAME_BYTES => {
+            Some(format!("name is longer than {MAX_NAME_BYTES} bytes"))
+        }
+        _ if !is_canonical(name) => Some(CONTROL_CHARACTER.into()),
         _ => None,
     }
 }
@@ -119,11 +166,18 @@ mod tests {
         for empty in ["/a//b", "/a/", "//"] {
             assert!(reason(empty).contains("empty component"), "{empty}");
         }
-        for control in ["/a\0b", "/a\nb", "/a\u{7f}"] {
+        for control in ["/a\0b", "/a\nb", "/a\u{7f}", "/a\u{91}", "/a\u{91}2F", "/a\u{91}C3\u{91}A9"] {
             assert_eq!(reason(control), "it has a control character");
         }
         let error = Path::parse(&"x".repeat(10_000)).unwrap_err().to_string();
         assert!(error.len() < 200, "{error}");
+    }
+
+    #[test]
+    fn escaped_names_are_limited_by_their_raw_length() {
+        let path = |length| format!("/{}", crate::name::escape(&alloc::vec![0xfa; length]));
+        assert_eq!(Path::parse(&path(255)).unwrap().parts().len(), 1);
+        assert_eq!(reason(&path(256)), "name is longer than 255 bytes");
     }
 
     proptest! {
