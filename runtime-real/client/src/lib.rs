@@ -22,6 +22,8 @@
 //!
 //! Every method retries transient failures automatically, for up to `operation_deadline_ms`. A returned
 //! [`ClientError`] is therefore final, and its message says what to do.
+//!
+//! Paths are strings. A name that is not UTF-8 or has control characters is written in the escaped form of [`name`].
 
 #![warn(missing_docs)]
 
@@ -60,6 +62,7 @@ pub use cairn_core::message::{
     Identity, Keeping, MasterReply, MasterRequest, MemberStatus, Period, PeriodKind, Replaces, Schedule,
     ScheduleStatus, SnapshotStatus, StorageClass, Stray, StripeRisk, TrashEntry, UserKind,
 };
+pub use cairn_core::name;
 pub use cairn_core::time::UnixMs;
 pub use cairn_settings::{ClientOptions, ConfigError};
 pub use cluster::{Cluster, ClusterBuilder};

@@ -4,6 +4,7 @@
 use cairn_core::error::{ClientError, MasterError};
 use cairn_core::message::{FileKind, FileStatus};
 use cairn_core::mount::{MAX_LINKS, target_of};
+use cairn_core::name::{escape_target, target_as_path, unescape};
 
 use super::{Boxed, Cluster, Result};
 
@@ -59,7 +60,7 @@ impl Cluster {
                     if check_trust {
                         self.check_trusted(&path[..end], &link).await?;
                     }
-                    (path[..end].to_owned(), link.notes + &path[end..])
+                    (path[..end].to_owned(), format!("{}{}", target_as_path(&link.notes), &path[end..]))
                 }
                 None => match waiting.pop() {
                     Some(way) => (format!("{path}/."), way),
@@ -68,7 +69,7 @@ impl Cluster {
             };
             let (now, later) = split_at_parent_component(&way);
             waiting.extend(later.map(String::from));
-            path = target_of(&from, now)
+            path = target_of(&from, &escape_target(&unescape(now)))
                 .ok_or_else(|| ClientError::Master(MasterError::NotFound(way.clone())))?;
         }
         let text = format!("{named}: too many links in the path, or a cycle");
@@ -86,7 +87,7 @@ impl Cluster {
         let text = format!(
             "{path} is a link created by {} in a world-writable directory; \
             use its target {} directly if you trust it",
-            link.owner, link.notes
+            link.owner, target_as_path(&link.notes)
         );
         Err(ClientError::Master(MasterError::InvalidArgument(text)))
     }

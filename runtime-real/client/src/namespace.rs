@@ -48,7 +48,8 @@ impl Cluster {
         self.file_status(MasterRequest::Stat { path: path.into() }).await
     }
 
-    /// Creates a symbolic link at `path`. The target is not checked.
+    /// Creates a symbolic link at `path`. The target is not checked. Convert one that is not UTF-8 with
+    /// [`name::escape_target`](crate::name::escape_target).
     pub async fn symlink(&self, target: impl Into<String>, path: impl Into<String>) -> Result<FileStatus> {
         let (path, target, options) = (path.into(), target.into(), StorageOptions::default());
         self.file_status(MasterRequest::MakeNode { path, mode: 0o777, kind: FileKind::Link, target, options })

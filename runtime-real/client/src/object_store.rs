@@ -1,8 +1,8 @@
 //! Implements the [`object_store`] interface, which DataFusion, Delta Lake, Lance and others use.
 //!
 //! An object is a file below a root directory, and its location is the relative path. Directories are created
-//! as needed. Objects are ordinary files that `cairn ls` shows, and all files are objects, except those with
-//! control characters in their names, which locations cannot contain.
+//! as needed. Objects are ordinary files that `cairn ls` shows, and all files are objects. Locations hold
+//! names in the escaped form of [`crate::name`].
 
 use std::fmt;
 use std::future::Future;

@@ -1,6 +1,8 @@
 //! Copy destinations: repeating a command writes to the same place, and several sources do not overwrite each
 //! other.
 
+mod fidelity;
+
 use super::*;
 
 #[test]

@@ -44,16 +44,15 @@ fn skipped_pipe_is_always_reported_and_fails_every_copy_but_get() {
 }
 
 #[test]
-fn sync_fails_for_names_it_cannot_store_unless_they_are_excluded() {
+fn sync_fails_for_entries_it_cannot_store_unless_they_are_excluded() {
     let dev = Dev::start();
     let tree = dev.directory("tree");
-    fs::create_dir(tree.join(OsStr::from_bytes(b"caf\xe9"))).unwrap();
-    symlink(OsStr::from_bytes(b"caf\xe9"), tree.join("latest")).unwrap();
+    make_pipe(&tree.join(OsStr::from_bytes(b"caf\xe9")));
     symlink("elsewhere", tree.join("photos")).unwrap();
     dev.cairn(&["mkdir", "-p", "/backup/photos"]).ok();
     let sync = ["--quiet", "sync", "tree", "cairn:/backup"];
-    dev.cairn(&sync).refused_all(1, &["tree/caf", "tree/latest: skipped", "tree/photos: skipped", "3 of 3"]);
-    let excluded = ["--exclude", "caf*/", "--exclude", "latest", "--exclude", "photos"];
+    dev.cairn(&sync).refused_all(1, &["tree/caf", "tree/photos: skipped", "2 of 2"]);
+    let excluded = ["--exclude", "caf%//E9", "--exclude", "photos"];
     let done = dev.cairn(&[&sync[..], &excluded].concat());
     assert_eq!((done.code, done.err.as_str()), (0, ""));
 }

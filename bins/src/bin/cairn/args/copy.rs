@@ -1,11 +1,44 @@
 //! Arguments of the commands that copy data: `put`, `get`, `sync`, `cp`, `concat`, `cat`, `head`.
 
+use std::os::unix::ffi::OsStrExt;
+
 use bytesize::ByteSize;
 use cairn_common::storage::StorageArgs;
+use cairn_core::name;
 use clap::Args;
+use clap::builder::{OsStringValueParser, TypedValueParser};
 
-use super::{Paths, remote_path, remote_target};
+use super::{CLUSTER, Paths, without_slash};
 use crate::complete::remote_completer;
+
+/// Parses a local path into the escaped form of [`name`]. Nothing in it is taken for an escape.
+fn local_path() -> impl TypedValueParser<Value = String> {
+    OsStringValueParser::new().map(|path| name::escape(path.as_bytes()).into_owned())
+}
+
+/// Parses names that are given as raw bytes, in escaped form or in printable form.
+fn names() -> impl TypedValueParser<Value = String> {
+    OsStringValueParser::new().map(|text| name::from_input(text.as_bytes()))
+}
+
+/// Parses a cluster path, and keeps a trailing slash.
+fn remote_target() -> impl TypedValueParser<Value = String> {
+    names().map(|text| {
+        text.strip_prefix(CLUSTER).filter(|path| path.starts_with('/')).unwrap_or(&text).to_owned()
+    })
+}
+
+fn remote_path() -> impl TypedValueParser<Value = String> {
+    remote_target().map(|path| without_slash(&path).to_owned())
+}
+
+/// Parses a local path, or a cluster path with its prefix.
+fn either_path() -> impl TypedValueParser<Value = String> {
+    OsStringValueParser::new().map(|path| match path.as_bytes() {
+        path if path.starts_with(CLUSTER.as_bytes()) => name::from_input(path),
+        path => name::escape(path).into_owned(),
+    })
+}
 
 #[derive(Debug, Args)]
 #[command(after_help = "Examples:
@@ -14,10 +47,10 @@ use crate::complete::remote_completer;
   cairn put -r -T -f data /backup  the same, replacing existing files")]
 pub(crate) struct PutArgs {
     /// Local files or directories; `-` is standard input.
-    #[arg(required = true, value_name = "SOURCE")]
+    #[arg(required = true, value_name = "SOURCE", value_parser = local_path())]
     pub(crate) sources: Vec<String>,
     /// Destination path in Cairn. If it is a directory, the sources are stored in it.
-    #[arg(value_name = "TARGET", value_parser = remote_target, add = remote_completer())]
+    #[arg(value_name = "TARGET", value_parser = remote_target(), add = remote_completer())]
     pub(crate) target: String,
     /// Treat TARGET as the destination itself, even if it is a directory.
     #[arg(short = 'T', long)]
@@ -45,10 +78,10 @@ pub(crate) struct PutArgs {
   cairn get -r -T /backup data  the same, whether or not data exists")]
 pub(crate) struct GetArgs {
     /// Paths in Cairn.
-    #[arg(required = true, value_name = "SOURCE", value_parser = remote_path, add = remote_completer())]
+    #[arg(required = true, value_name = "SOURCE", value_parser = remote_path(), add = remote_completer())]
     pub(crate) sources: Vec<String>,
     /// A local file or directory; `-` is standard output.
-    #[arg(value_name = "TARGET")]
+    #[arg(value_name = "TARGET", value_parser = local_path())]
     pub(crate) target: String,
     /// Treat TARGET as the destination itself, even if it is a directory.
     #[arg(short = 'T', long)]
@@ -72,10 +105,10 @@ Examples:
   cairn sync cairn:/logs cairn:/old -n      show what would be copied")]
 pub(crate) struct SyncArgs {
     /// Directory to copy from: a local path, or cairn:/PATH.
-    #[arg(value_name = "SOURCE", add = remote_completer())]
+    #[arg(value_name = "SOURCE", value_parser = either_path(), add = remote_completer())]
     pub(crate) source: String,
     /// Directory to update: a local path, or cairn:/PATH.
-    #[arg(value_name = "TARGET", add = remote_completer())]
+    #[arg(value_name = "TARGET", value_parser = either_path(), add = remote_completer())]
     pub(crate) target: String,
     /// Compare contents by checksum, even if size and time match.
     #[arg(short, long)]
@@ -88,7 +121,7 @@ pub(crate) struct SyncArgs {
     pub(crate) max_delete: Option<u64>,
     /// Exclude matching entries on both sides: a name such as `*.tmp`, or a path from the top directory such
     /// as `/cache/**`.
-    #[arg(long, value_name = "PATTERN")]
+    #[arg(long, value_name = "PATTERN", value_parser = names())]
     pub(crate) exclude: Vec<String>,
     /// Show what would be done, without changing anything.
     #[arg(short = 'n', long)]
@@ -106,10 +139,10 @@ pub(crate) struct SyncArgs {
 #[derive(Clone, Debug, Args)]
 pub(crate) struct CpArgs {
     /// Paths in Cairn.
-    #[arg(required = true, value_name = "SOURCE", value_parser = remote_target, add = remote_completer())]
+    #[arg(required = true, value_name = "SOURCE", value_parser = remote_target(), add = remote_completer())]
     pub(crate) sources: Vec<String>,
     /// Destination path. If it is a directory, the sources are copied into it.
-    #[arg(value_name = "TARGET", value_parser = remote_target, add = remote_completer())]
+    #[arg(value_name = "TARGET", value_parser = remote_target(), add = remote_completer())]
     pub(crate) target: String,
     /// Treat TARGET as the destination itself, even if it is a directory.
     #[arg(short = 'T', long)]
@@ -132,10 +165,10 @@ pub(crate) struct CpArgs {
 #[derive(Debug, Args)]
 pub(crate) struct ConcatArgs {
     /// Files in Cairn to concatenate, in order. They are not modified.
-    #[arg(required = true, value_name = "SOURCE", value_parser = remote_path, add = remote_completer())]
+    #[arg(required = true, value_name = "SOURCE", value_parser = remote_path(), add = remote_completer())]
     pub(crate) sources: Vec<String>,
     /// Path of the new file.
-    #[arg(value_name = "TARGET", value_parser = remote_path, add = remote_completer())]
+    #[arg(value_name = "TARGET", value_parser = remote_path(), add = remote_completer())]
     pub(crate) target: String,
     /// Replace an existing file, even one of the sources (it goes to the trash).
     #[arg(short, long)]

@@ -14,7 +14,7 @@ use tokio::io::{AsyncSeekExt, AsyncWriteExt};
 
 use super::cat::copy_out;
 use super::copier::{Copier, Options};
-use super::local::StagedFile;
+use super::local::{StagedFile, escaped, local_path};
 use super::place::Place;
 use super::progress::Part;
 use super::results::{Claims, Tally, each};
@@ -50,7 +50,7 @@ async fn sources(copier: &Copier<'_>, args: &GetArgs) -> Result<()> {
     if sources.len() > 1 && args.no_target_directory {
         return Err(usage("-T takes one source, because it names the destination itself"));
     }
-    let local = Path::new(target);
+    let local = &local_path(target);
     let into = !args.no_target_directory && local.is_dir();
     if !local.is_dir() && (sources.len() > 1 || target.ends_with('/')) {
         return Err(usage(format!("{}: no such local directory", shown(local))));
@@ -126,7 +126,7 @@ impl Copier<'_> {
             length
         };
         drop(bar);
-        self.out.done(&json!({ "path": path, "target": local.display().to_string(), "length": length }))
+        self.out.done(&json!({ "path": path, "target": escaped(local), "length": length }))
     }
 
     /// Copies a stored file to a local one. With `holes`, which requires a new file, seeks over blocks of

@@ -1,6 +1,8 @@
 //! Copies symbolic links for `put`, `get` and `sync`, without following or rewriting them.
 
+use std::ffi::OsStr;
 use std::io::ErrorKind;
+use std::os::unix::ffi::OsStrExt;
 use std::path::Path;
 
 use anyhow::Result;
@@ -8,6 +10,7 @@ use cairn_common::exit::Exists;
 use cairn_common::text::shown;
 use cairn_core::error::{ClientError, MasterError};
 use cairn_core::message::FileKind;
+use cairn_core::name::unescape_target;
 use runtime_real::client::Cluster;
 
 use super::place::Place;
@@ -16,7 +19,7 @@ use super::source::local_error;
 /// Creates a link to `target`. With `force`, replaces anything except a directory.
 pub(super) async fn make(cluster: &Cluster, target: &str, place: &Place, force: bool) -> Result<()> {
     match place {
-        Place::Local(path) => fetch(target, path, force),
+        Place::Local(path) => fetch(OsStr::from_bytes(&unescape_target(target)), path, force),
         Place::Stored(path) => store(cluster, target, path, force).await,
     }
 }
@@ -37,7 +40,7 @@ pub(super) async fn store(cluster: &Cluster, target: &str, path: &str, force: bo
     Ok(cluster.symlink(target, path).await.map(drop)?)
 }
 
-fn fetch(target: &str, local: &Path, force: bool) -> Result<()> {
+fn fetch(target: &OsStr, local: &Path, force: bool) -> Result<()> {
     let fault = |error| local_error(local, &error);
     match std::os::unix::fs::symlink(target, local) {
         Err(error) if error.kind() == ErrorKind::AlreadyExists => {}

@@ -1,16 +1,29 @@
-//! Atomic creation of local files for `get`, and the process's umask.
+//! Local names, the process's umask, and atomic creation of local files for `get`.
 
+use std::ffi::{OsStr, OsString};
 use std::fs::{File, Metadata};
 use std::io::ErrorKind;
+use std::os::unix::ffi::{OsStrExt, OsStringExt};
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context, Result};
 use cairn_common::exit::{Exists, Exit, usage};
 use cairn_common::text::shown;
+use cairn_core::name;
 use rustix::fs::Mode;
 use tempfile::TempPath;
 
 use super::source::local_error;
+
+/// Converts a path from the escaped form of [`name`].
+pub(super) fn local_path(escaped: &str) -> PathBuf {
+    OsString::from_vec(name::unescape(escaped).into_owned()).into()
+}
+
+/// Converts a local name or path to the escaped form of [`name`].
+pub(super) fn escaped(local: impl AsRef<OsStr>) -> String {
+    name::escape(local.as_ref().as_bytes()).into_owned()
+}
 
 /// Returns the process's umask.
 pub(crate) fn umask() -> u32 {

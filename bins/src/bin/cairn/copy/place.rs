@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::fs::{FileType, Metadata};
 use std::io::{ErrorKind, Read};
+use std::os::unix::ffi::OsStrExt;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
@@ -12,8 +13,10 @@ use cairn_common::query::pages;
 use cairn_common::text::shown;
 use cairn_core::error::{ClientError, MasterError};
 use cairn_core::message::{FileKind, FileStatus};
+use cairn_core::name::escape_target;
 use runtime_real::client::Cluster;
 
+use super::local::{escaped, local_path};
 use super::preserve::modified;
 use super::source::local_error;
 use crate::args::{CLUSTER, without_slash};
@@ -42,7 +45,7 @@ pub(super) enum Detail {
 pub(super) enum What {
     Directory,
     File,
-    /// A symbolic link, with its target.
+    /// A symbolic link, with its target in stored form.
     Link(String),
     /// Cannot be copied, for this reason.
     Other(&'static str),
@@ -64,8 +67,8 @@ pub(super) struct Entry {
     pub(super) detail: Detail,
 }
 
-/// Entries by name, and the entries that cannot be copied, each with its reason.
-type Listed = (BTreeMap<String, Entry>, Vec<(PathBuf, &'static str)>);
+/// Entries by name, and the names of those that cannot be copied, each with its reason.
+type Listed = (BTreeMap<String, Entry>, Vec<(String, &'static str)>);
 
 impl Detail {
     /// Returns the status, if the entry is in the cluster.
@@ -87,8 +90,7 @@ impl What {
                 _ => SPECIAL,
             });
         }
-        let leads = std::fs::read_link(path)?.into_os_string().into_string();
-        Ok(leads.map_or(What::Other("a link whose target is not valid UTF-8"), What::Link))
+        Ok(What::Link(escape_target(std::fs::read_link(path)?.as_os_str().as_bytes()).into_owned()))
     }
 
     /// Classifies an entry in the cluster.
@@ -171,22 +173,22 @@ impl Place {
             }
             Some(_) => Err(usage(format!("{text}: paths in the cluster must begin with a slash"))),
             None if text.is_empty() => Err(usage("the directory name is empty")),
-            None => Ok(Place::Local(text.into())),
+            None => Ok(Place::Local(local_path(text))),
         }
     }
 
     /// Appends the relative `path`.
     pub(super) fn at(&self, path: &str) -> Place {
         match self {
-            Place::Local(top) => Place::Local(top.join(path)),
+            Place::Local(top) => Place::Local(top.join(local_path(path))),
             Place::Stored(top) => Place::Stored(below(top, path)),
         }
     }
 
-    /// Formats the path for messages.
+    /// Returns the path in escaped form, which is unique.
     pub(super) fn show(&self) -> String {
         match self {
-            Place::Local(path) => shown(path),
+            Place::Local(path) => escaped(path),
             Place::Stored(path) => path.clone(),
         }
     }
@@ -201,9 +203,8 @@ impl Place {
             Some(_) => path.clone(),
             None => path.canonicalize().map_err(|error| local_error(path, &error))?,
         };
-        match whole.file_name().map(|name| name.to_str()) {
-            Some(Some(name)) => Ok(name.to_owned()),
-            Some(None) => Err(usage(format!("{}: the name is not valid UTF-8", shown(path)))),
+        match whole.file_name() {
+            Some(name) => Ok(escaped(name)),
             None => Err(usage(format!("{}: has no name; specify the full target path", shown(path)))),
         }
     }
@@ -236,15 +237,12 @@ impl Place {
                         Err(error) if error.kind() == ErrorKind::NotFound => continue,
                         metadata => metadata.map_err(fault)?,
                     };
-                    let Ok(name) = found.file_name().into_string() else {
-                        left_out.push((found.path(), "the name is not valid UTF-8"));
-                        continue;
-                    };
+                    let name = escaped(found.file_name());
                     let link = match What::local(metadata.file_type(), &found.path()).map_err(fault)? {
                         What::Directory | What::File => None,
                         What::Link(leads) => Some(leads),
                         What::Other(why) => {
-                            left_out.push((found.path(), why));
+                            left_out.push((name, why));
                             continue;
                         }
                     };
@@ -255,7 +253,7 @@ impl Place {
                 pages(cluster, directory, |page| {
                     for status in page {
                         match What::stored(&status) {
-                            What::Other(why) => left_out.push((below(directory, &status.path).into(), why)),
+                            What::Other(why) => left_out.push((status.path, why)),
                             _ => drop(entries.insert(status.path.clone(), status.into())),
                         }
                     }

@@ -13,7 +13,7 @@ use futures_util::future::join_all;
 use runtime_real::client::{Cluster, FileWriter};
 
 use super::copier::{Copier, Options, parent};
-use super::local::masked;
+use super::local::{local_path, masked};
 use super::place::Place;
 use super::preserve::modified;
 use super::progress::Part;
@@ -79,7 +79,7 @@ async fn source(copier: &Copier<'_>, args: &PutArgs, source: &str, into: bool) -
         return copier.tell(&stored).await;
     }
     let contents = contents_of(source);
-    let local = Path::new(contents.unwrap_or(source));
+    let local = &local_path(contents.unwrap_or(source));
     let metadata = std::fs::metadata(local).map_err(|error| local_error(local, &error))?;
     let (from, mut to) = (Place::Local(local.to_owned()), Place::Stored(target.to_owned()));
     if into && contents.is_none() {

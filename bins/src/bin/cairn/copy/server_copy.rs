@@ -12,7 +12,7 @@ use serde_json::json;
 
 use super::copier::{Copier, Options};
 use super::links;
-use super::local::masked;
+use super::local::{local_path, masked};
 use super::place::Place;
 use super::preserve::STICKY;
 use super::results::{Claims, Tally};
@@ -174,7 +174,7 @@ fn or_local(error: anyhow::Error, source: &str, target: &str) -> anyhow::Error {
         _ => return error,
     };
     let is_of = |path: &str| path == missing || path.starts_with(&join(missing, ""));
-    let (from, to) = (Path::new(source), Path::new(target));
+    let (from, to) = (local_path(source), local_path(target));
     let is_here = |directory: &Path| directory.as_os_str().is_empty() || directory.is_dir();
     let recursive = if from.is_dir() { "-r " } else { "" };
     let command = if is_of(source) && from.exists() {

@@ -220,12 +220,9 @@ impl Sync<'_> {
         let (source, left_out) = from.list(self.cluster).await?;
         for (name, why) in left_out {
             // The user can exclude entries that cannot be copied, so that the run succeeds.
-            let relative = below(&path, &name.file_name().unwrap_or_default().to_string_lossy());
-            let is_directory = matches!(from, Place::Local(_))
-                && name.symlink_metadata().is_ok_and(|metadata| metadata.is_dir());
-            if !self.excluded.has(&relative, is_directory) {
+            if !self.excluded.has(&below(&path, &name), false) {
                 self.copier.tally.add();
-                self.copier.leave_out(&Place::Local(name), why)?;
+                self.copier.leave_out(&from.at(&name), why)?;
             }
         }
         let mut target = match to.list(self.cluster).await {

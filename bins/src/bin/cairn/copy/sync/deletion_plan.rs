@@ -3,7 +3,6 @@
 
 use std::cell::{Cell, RefCell};
 use std::collections::{BTreeMap, BTreeSet};
-use std::path::Path;
 
 use anyhow::Result;
 use cairn_common::exit::{Exit, exit_of};
@@ -82,7 +81,7 @@ impl Sync<'_> {
         let (source, left_out) = from.list(self.cluster).await?;
         // Special files are not copied. If one has replaced a file in the source, the target holds the only
         // copy of that file.
-        let left_out: BTreeSet<_> = left_out.iter().filter_map(|(path, _)| name_of(path)).collect();
+        let left_out: BTreeSet<_> = left_out.iter().map(|(name, _)| name.as_str()).collect();
         if path.is_empty() {
             doomed.source_is_empty.set(source.is_empty() && left_out.is_empty());
         }
@@ -159,10 +158,6 @@ impl Sync<'_> {
 fn is_final(error: &anyhow::Error) -> bool {
     let exit = exit_of(error);
     exit == Exit::Unavailable || exit.signal().is_some()
-}
-
-fn name_of(path: &Path) -> Option<&str> {
-    path.file_name()?.to_str()
 }
 
 #[cfg(test)]
