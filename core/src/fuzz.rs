@@ -16,7 +16,7 @@ use crate::wire::{control, frame};
 pub type Target = (&'static str, fn(&[u8]));
 
 /// Every decoder of bytes that come from a network or a disk.
-pub const TARGETS: [Target; 11] = [
+pub const TARGETS: [Target; 12] = [
     ("frame", frame),
     ("control", control),
     ("log_scan", log_scan),
@@ -28,6 +28,7 @@ pub const TARGETS: [Target; 11] = [
     ("checkpoint", checkpoint),
     ("master_letter", master_message),
     ("tokens", tokens),
+    ("name", crate::name::fuzz),
 ];
 
 pub use crate::chunkserver::fuzz::{journal, volume_files};

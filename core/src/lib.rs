@@ -33,6 +33,7 @@ pub mod master;
 pub mod masters;
 pub mod message;
 pub mod mount;
+pub mod name;
 pub mod payload;
 pub mod requests;
 pub mod rng;

@@ -87,7 +87,8 @@ impl Cluster {
         let text = format!(
             "{path} is a link created by {} in a world-writable directory; \
             use its target {} directly if you trust it",
-            link.owner, target_as_path(&link.notes)
+            link.owner,
+            target_as_path(&link.notes)
         );
         Err(ClientError::Master(MasterError::InvalidArgument(text)))
     }

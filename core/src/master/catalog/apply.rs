@@ -208,6 +208,7 @@ impl Catalog {
         // A symbolic link may point into a snapshot.
         let is_target = matches!(change, Change::MakeNode { .. }) && self.rules.level >= levels::JOINED;
         self.check_not_in_snapshot([path, if is_target { "" } else { other }])?;
+        self.check_name_level([path, if matches!(change, Change::MakeNode { .. }) { "" } else { other }])?;
         match change {
             Change::Format { cluster } => self.prepare_format(*cluster),
             Change::Start {} => Ok(Plan::Start),

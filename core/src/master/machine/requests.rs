@@ -371,7 +371,7 @@ impl Master {
         // is then left to apply time.
         let settled = self.group.backlog() == 0;
         let checked = if settled { self.cx.catalog.check(&change) } else { Catalog::check_bounds(&change) };
-        let checked = checked
+        let checked = (self.cx.catalog.check_new_names(&change).and(checked))
             .and_then(|()| self.cluster.check_drain_target(&self.cx, &change))
             .and_then(|()| self.cx.catalog.check_mount_change(&change))
             .and_then(|()| self.cx.catalog.check_reach(&change));

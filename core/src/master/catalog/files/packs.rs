@@ -480,6 +480,7 @@ impl Catalog {
         let node = self.pack_of(plan.identity, plan.pack)?;
         let options = node.file().map_or_else(StorageOptions::default, |file| file.options);
         let extent = piece.as_ref().map(|piece| self.extent_of(plan.pack, piece)).transpose()?;
+        self.check_name_level([path, ""])?;
         let place = self.file_place(plan.identity, &Path::parse(path)?, *replace)?;
         if let Some(node) = place.existing {
             self.commit_discard(&Discard::new(node, path, plan.identity, plan.undelete_ms), at);
