@@ -1,6 +1,7 @@
-//! Authentication types: the verified identity of a peer, the master's security settings, and access tokens
-//! for chunks.
+//! Authentication and authorization: the verified identity of a peer, the master's security settings, access
+//! tokens for chunks, and access control lists.
 
+pub mod acl;
 mod ticket;
 mod token;
 
