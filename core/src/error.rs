@@ -1,12 +1,14 @@
 //! Error types, one enum per failure domain. Expected failures are typed, tell the user what to do, and keep
 //! their type on the wire.
 
+mod quota;
 mod reason;
 
 use alloc::string::String;
 use serde::{Deserialize, Serialize};
 
 use crate::id::{ChunkId, ChunkVersion, ServerId, UploadId};
+pub use quota::{QuotaResource, QuotaViolation};
 pub use reason::Reason;
 pub(crate) use reason::redirect;
 
@@ -46,7 +48,7 @@ pub enum MasterError {
         reason: String,
     },
     /// A value is out of range.
-    #[error("invalid argument: {}", reason::displayed(.0))]
+    #[error("{}", reason::displayed(.0))]
     InvalidArgument(String),
     /// Too few live servers for a safe write.
     #[error(

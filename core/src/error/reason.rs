@@ -39,10 +39,16 @@ pub enum Reason {
     NotEnoughServers,
     /// This master is a follower; [`MasterError::leader`] names the leader.
     NotLeader,
+    /// The change would exceed a directory's quota; [`MasterError::quota_violation`] has the details.
+    QuotaExceeded,
+    /// The master has no totals for this tree, so the caller must walk it.
+    UsageUnknown,
 }
 
 /// For each reason of an invalid argument: its released ending, and the ending that is displayed instead.
-const ENDINGS: [(Reason, &str, &str); 8] = [
+const ENDINGS: [(Reason, &str, &str); 10] = [
+    (Reason::QuotaExceeded, QUOTA_ADVICE, QUOTA_ADVICE),
+    (Reason::UsageUnknown, ": its usage has not been counted", ": its usage has not been counted"),
     (
         Reason::DescendantPathTooLong,
         ", which nobody could name; choose a shorter one",
@@ -76,6 +82,7 @@ const ENDINGS: [(Reason, &str, &str); 8] = [
         " is lost: its class is `scratch`, and the machines that held it in memory were restarted",
     ),
 ];
+pub(super) const QUOTA_ADVICE: &str = "; delete something there, or ask for a higher quota";
 const IN_TRASH: &str = " in the trash";
 const LEADER: (&str, &str) = ("the master at ", " leads");
 /// How [`MasterError::NotEnoughServers`] is displayed when a client error quotes it as its cause.
@@ -162,7 +169,11 @@ pub(crate) fn redirect(leader: impl Display) -> String {
 
 /// Returns the message of an invalid argument as it is shown to users.
 pub(super) fn displayed(text: &str) -> Cow<'_, str> {
-    split(text).map_or(Cow::Borrowed(text), |(detail, _, ending)| format!("{detail}{ending}").into())
+    match split(text) {
+        Some((_, Reason::QuotaExceeded, _)) => text.into(),
+        Some((detail, _, ending)) => format!("invalid argument: {detail}{ending}").into(),
+        None => format!("invalid argument: {text}").into(),
+    }
 }
 
 fn ending(reason: Reason) -> &'static str {

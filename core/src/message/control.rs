@@ -5,6 +5,7 @@ use alloc::string::String;
 use alloc::vec::Vec;
 use serde::{Deserialize, Serialize};
 
+use crate::access::acl::{Acl, ExtendedAcl, Permissions};
 use crate::access::{Proof, Token, Tokens};
 use crate::error::MasterError;
 use crate::id::{
@@ -311,6 +312,17 @@ pub enum MasterReply {
         /// The master's clock.
         clock: UnixMs,
     },
+    /// The totals of a directory tree.
+    Usage(super::Usage),
+    /// A page of quotas.
+    Quotas {
+        /// The quotas.
+        quotas: Vec<super::QuotaStatus>,
+        /// Continue after this directory; `None` at the end.
+        next: Option<FileId>,
+    },
+    /// The space that is available at a file or directory.
+    FileSystem(super::FileSystemStatus),
 }
 
 /// Attributes of a file or directory.
@@ -370,9 +382,37 @@ pub struct FileStatus {
     #[doc(hidden)]
     #[serde(skip)]
     pub pack_key: super::PackKey,
+    /// The entries of the access ACL that the mode cannot express. If present, the group bits of `mode` are the
+    /// mask.
+    #[serde(skip)]
+    pub acl: Option<Box<ExtendedAcl>>,
+    /// The default ACL of a directory.
+    #[serde(skip)]
+    pub default_acl: Option<Box<Acl>>,
+}
+
+/// Both ACLs of a file or directory.
+#[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
+pub struct NodeAcls {
+    /// The access ACL. Without extended entries it is the permission bits.
+    pub access: Acl,
+    /// The default ACL of a directory.
+    pub default: Option<Acl>,
 }
 
 impl FileStatus {
+    /// Returns the attributes that decide access.
+    pub fn permissions(&self) -> Permissions<'_> {
+        let FileStatus { owner, group, mode, directory, acl, .. } = self;
+        Permissions { owner, group, mode: *mode, directory: *directory, acl: acl.as_deref() }
+    }
+
+    /// Returns both ACLs.
+    pub fn acls(&self) -> NodeAcls {
+        let access = Acl::new(self.mode, self.acl.as_deref().cloned());
+        NodeAcls { access, default: self.default_acl.as_deref().cloned() }
+    }
+
     /// Returns the CRC32 of a file's contents if it is known. The master reports it only to callers that may
     /// read the file.
     pub fn known_crc(&self) -> Option<u32> {

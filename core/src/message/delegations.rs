@@ -18,6 +18,12 @@ pub(crate) const DELEGATION_TIMEOUT: Span = Span::from_ms(10_000);
 /// The most file data that a holder acknowledges before it is stored.
 pub(crate) const MAX_QUEUED_BYTES: usize = 64 << 20;
 
+/// The growth that a holder may have acknowledged but not yet had confirmed: a full queue and one more file.
+/// No quota rejects steps within this allowance.
+pub const ALLOWANCE_BYTES: u64 = 68 << 20;
+/// The number of new names that a holder may have acknowledged but not yet had confirmed.
+pub const ALLOWANCE_INODES: u64 = 10_000;
+
 /// The maximum number of steps in one request, and their maximum total [size](Step::weight).
 pub(crate) const MAX_STEPS: usize = 1_000;
 pub(crate) const MAX_WEIGHT: usize = 512 << 10;
@@ -25,7 +31,8 @@ pub(crate) const MAX_WEIGHT: usize = 512 << 10;
 /// One file system call that a holder has applied in memory.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct Step {
-    /// The first of the ids that this step assigns to new files and contents.
+    /// The first of the ids that this step assigns to new files and contents. A request for a delegation
+    /// assigns none, and has 0 or [`Step::KNOWS_QUOTAS_AND_ACLS`] here.
     pub number: FileId,
     /// When the call was made, by the master's clock.
     pub at: UnixMs,
@@ -104,6 +111,10 @@ pub enum DelegatedChange {
 }
 
 impl Step {
+    /// The `number` with which a mount that requests a delegation declares that it stays within its allowance,
+    /// obeys [`Changed::recall`] and applies default ACLs. Masters of earlier releases ignore it.
+    pub const KNOWS_QUOTAS_AND_ACLS: FileId = FileId(1);
+
     /// Returns an upper bound on the step's size in a request or log record, in bytes.
     pub(crate) fn weight(&self) -> usize {
         let texts = match &self.change {
@@ -155,6 +166,10 @@ pub struct Changed {
     pub clock: UnixMs,
     /// The delegation granted for [`DelegatedChange::Borrow`] or [`DelegatedChange::BorrowTree`].
     pub loan: Option<Delegation>,
+    /// A quota is too full to refill the allowance. The holder must queue no more changes, send those that it
+    /// has queued, and return its delegations.
+    #[serde(skip)]
+    pub recall: bool,
 }
 
 /// A delegation on a directory.

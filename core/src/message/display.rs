@@ -128,6 +128,11 @@ impl Display for MasterReply {
                 Some(loan) => write!(f, "Changed lent={} holder={}", loan.status.node.0, loan.holder.0),
                 None => write!(f, "Changed done={} refusal={:?}", changed.done, changed.refusal),
             },
+            MasterReply::Usage(usage) => write!(f, "Usage bytes={} inodes={}", usage.bytes, usage.inodes()),
+            MasterReply::Quotas { quotas, next } => {
+                write!(f, "Quotas count={} more={}", quotas.len(), next.is_some())
+            }
+            MasterReply::FileSystem(status) => write!(f, "FileSystem available={}", status.available_bytes),
             MasterReply::Renewed { back, .. } => write!(f, "Renewed back={back}"),
             MasterReply::ClassProgress(progress) => {
                 write!(f, "ClassProgress pending={} more={}", progress.pending, progress.next.is_some())

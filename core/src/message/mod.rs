@@ -1,11 +1,13 @@
 //! All messages that the state machines exchange, grouped by protocol.
 
 mod control;
+mod creation_mode;
 mod data;
 mod degraded;
 mod delegations;
 mod display;
 mod edit;
+mod quotas;
 mod request;
 mod session;
 mod snapshots;
@@ -13,10 +15,12 @@ mod status;
 mod stripes;
 
 pub use control::*;
+pub use creation_mode::*;
 pub use data::*;
 pub use degraded::*;
 pub use delegations::*;
 pub use edit::*;
+pub use quotas::*;
 pub use request::*;
 pub use session::*;
 pub use snapshots::*;

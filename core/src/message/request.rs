@@ -19,9 +19,10 @@ use serde::{Deserialize, Serialize};
 use self::expand::requests;
 use super::display::At;
 use super::{
-    DiffPlace, Edit, FileKind, FileToDelete, Lock, PartPlace, Replaces, Schedule, StorageClass,
-    StorageOptions,
+    CreationMode, DiffPlace, Edit, FileKind, FileToDelete, Lock, NodeAcls, PartPlace, QuotaLimits, Replaces,
+    Schedule, StorageClass, StorageOptions,
 };
+use crate::access::acl::Acl;
 use crate::access::{Role, Secret};
 use crate::id::{
     Address, ChunkId, ChunkVersion, ExclusiveWriter, FileId, ServerId, TrashId, UploadId, WriterId,
@@ -36,11 +37,11 @@ requests! { $
         path: String,
         /// Also create missing parents, and succeed if the directory exists.
         parents: bool,
-        /// The POSIX permission bits.
+        /// The POSIX permission bits, or a [`CreationMode`].
         mode: u16,
     } => {
         rpc: Mkdir(MkdirRequest) -> MkdirReply, mkdir_reply { Done },
-        line: ("Mkdir path={path:?} parents={parents} mode={mode:o}"),
+        line: ("Mkdir path={path:?} parents={parents} mode={:o}", CreationMode::masked(*mode)),
         rules: CHANGE,
         paths: [path],
     }
@@ -130,7 +131,7 @@ requests! { $
         to: String,
         /// Replace an existing file, even one of `sources`.
         replace: bool,
-        /// The POSIX permission bits.
+        /// The POSIX permission bits, or a [`CreationMode`].
         mode: u16,
     } => {
         rpc: Concat(ConcatRequest) -> ConcatReply, concat_reply { Status },
@@ -204,7 +205,7 @@ requests! { $
         path: String,
         /// Replace an existing file at completion.
         replace: bool,
-        /// The POSIX permission bits.
+        /// The POSIX permission bits, or a [`CreationMode`].
         mode: u16,
         /// The storage options for the data.
         options: StorageOptions,
@@ -311,13 +312,13 @@ requests! { $
     CreateFile {
         /// The path of the new file.
         path: String,
-        /// The POSIX permission bits.
+        /// The POSIX permission bits, or a [`CreationMode`].
         mode: u16,
         /// The storage options for the data.
         options: StorageOptions,
     } => {
         rpc: CreateFile(CreateFileRequest) -> CreateFileReply, create_file_reply { Status },
-        line: ("CreateFile path={path:?} mode={mode:o}"),
+        line: ("CreateFile path={path:?} mode={:o}", CreationMode::masked(*mode)),
         rules: CHANGE,
         paths: [path],
     }
@@ -583,7 +584,7 @@ requests! { $
         path: String,
         /// Whether an existing file may be replaced.
         replace: bool,
-        /// The POSIX permission bits.
+        /// The POSIX permission bits, or a [`CreationMode`].
         mode: u16,
     } => {
         rpc: CheckCreate(CheckCreateRequest) -> CheckCreateReply, check_create_reply { Done, Classes },
@@ -640,7 +641,7 @@ requests! { $
     MakeNode {
         /// The path of the new file.
         path: String,
-        /// The POSIX permission bits.
+        /// The POSIX permission bits, or a [`CreationMode`].
         mode: u16,
         /// The type of the file.
         kind: FileKind,
@@ -650,7 +651,7 @@ requests! { $
         options: StorageOptions,
     } => {
         rpc: MakeNode(MakeNodeRequest) -> MakeNodeReply, make_node_reply { Status },
-        line: ("MakeNode path={path:?} mode={mode:o} kind={kind:?}"),
+        line: ("MakeNode path={path:?} mode={:o} kind={kind:?}", CreationMode::masked(*mode)),
         rules: CHANGE,
         paths: [path],
     }
@@ -1014,6 +1015,97 @@ requests! { $
         line: ("Renew holder={}", holder.0),
         rules: READ,
         paths: [],
+    }
+    /// Returns the totals of a directory tree or file, including appended data. Needs read and search
+    /// permission on the directory only. Fails with [`Reason::UsageUnknown`](crate::error::Reason::UsageUnknown)
+    /// if the caller must walk the tree. → [`MasterReply::Usage`]
+    Usage {
+        /// The path of the file or directory.
+        path: String,
+    } => {
+        rpc: GetUsage(GetUsageRequest) -> GetUsageReply, get_usage_reply { Usage },
+        line: ("Usage path={path:?}"),
+        rules: Rules { tells: Subject::Tree(path), ..READ },
+        paths: [path],
+    }
+    /// Sets or removes the quota of a directory (root only). → [`MasterReply::Done`]
+    SetQuota {
+        /// The path of the directory.
+        path: String,
+        /// The new limits. They may be below the current usage.
+        limits: QuotaLimits,
+        /// Whether a limit that is `None` keeps its value. Otherwise it is removed.
+        merge: bool,
+    } => {
+        rpc: SetQuota(SetQuotaRequest) -> SetQuotaReply, set_quota_reply { Done },
+        line: (
+            "SetQuota path={path:?} bytes={:?} inodes={:?} snapshots={:?} merge={merge}",
+            limits.bytes, limits.inodes, limits.snapshots
+        ),
+        rules: CHANGE,
+        paths: [path],
+    }
+    /// Lists quotas. → [`MasterReply::Quotas`]
+    ListQuotas {
+        /// Return the quotas that apply at this path, innermost first; the path need not exist. `None` returns
+        /// one page of all quotas of directories that the caller may read.
+        path: Option<String>,
+        /// Where the last page ended.
+        after: Option<FileId>,
+    } => {
+        rpc: ListQuotas(ListQuotasRequest) -> ListQuotasReply, list_quotas_reply { Quotas },
+        line: ("ListQuotas path={path:?} after={}", after.map_or(0, |directory| directory.0)),
+        rules: Rules { stale: Stale::Yes, ..READ },
+        paths: path,
+    }
+    /// Returns the space that is available at a file or directory. It recalls no delegation. →
+    /// [`MasterReply::FileSystem`]
+    StatFileSystem {
+        /// The file's or directory's [`FileStatus::node`](super::FileStatus::node).
+        file: FileId,
+    } => {
+        rpc: StatFileSystem(StatFileSystemRequest) -> StatFileSystemReply, stat_file_system_reply { FileSystem },
+        line: ("StatFileSystem id={}", file.0),
+        rules: READ,
+        paths: [],
+    }
+    /// Atomically changes the ACLs of a file or directory (owner only). → [`MasterReply::Status`]
+    SetAcl {
+        /// The file's or directory's [`FileStatus::node`](super::FileStatus::node).
+        file: FileId,
+        /// The new access ACL, which also sets the permission bits, or `None` to keep it.
+        access: Option<Acl>,
+        /// The new default ACL of a directory, or `None` to keep or remove it.
+        default: Option<Acl>,
+        /// Whether to remove the default ACL.
+        remove_default: bool,
+        /// If set, the request fails with [`MasterError::Changed`](crate::error::MasterError::Changed) unless
+        /// the node still has these ACLs.
+        expected: Option<NodeAcls>,
+    } => {
+        rpc: SetAcl(SetAclRequest) -> SetAclReply, set_acl_reply { Status },
+        line: ("SetAcl id={} access={access:?} default={default:?} remove_default={remove_default}", file.0),
+        rules: CHANGE,
+        paths: [],
+    }
+    /// Like `Publish`, but the caller's file also gets the group, mode and ACL of a file that is created at the
+    /// destination. → [`MasterReply::Status`]
+    PublishNew {
+        /// The source path.
+        from: String,
+        /// The destination path.
+        to: String,
+        /// The precondition on the destination.
+        replaces: Replaces,
+        /// The object metadata, at most 8 KiB.
+        notes: String,
+        /// The POSIX permission bits, or a [`CreationMode`].
+        mode: u16,
+    } => {
+        rpc: PublishNew(PublishNewRequest) -> PublishReply, publish_reply { Status },
+        line: ("PublishNew {from} -> {to} replaces={replaces:?} mode={:o}", CreationMode::masked(*mode)),
+        rules: CHANGE,
+        paths: [from, to],
     }
 }
 

@@ -112,6 +112,8 @@ pub struct ClusterStatus {
     pub corrupt: u64,
     /// Milliseconds until the master can start the next repair. `None` if there is nothing that it can repair, and from older masters.
     pub next_repair_ms: Option<u64>,
+    /// The largest directories and the fullest quotas, or `None` if the master does not report them.
+    pub usage: Option<Box<super::UsageSummary>>,
 }
 
 impl ClusterStatus {

@@ -299,7 +299,7 @@ impl Catalog {
             let from = self.namespace.reserve(2 * wanted).0;
             holder.numbers.push(Numbers { from, to: from + 2 * wanted });
         }
-        Changed { done: holder.done, refusal: None, numbers: holder.numbers.clone(), clock, loan: None }
+        Changed { done: holder.done, numbers: holder.numbers.clone(), clock, ..Changed::default() }
     }
 
     fn take_step(

@@ -26,10 +26,11 @@ impl Master {
         asked: (ClientId, RequestId),
         identity: Identity,
         stale_ms: u64,
-        body: MasterRequest,
+        mut body: MasterRequest,
         fx: &mut Fx,
     ) {
         self.clients.count_request();
+        body.apply_umasks();
         let is_stale = stale::serves_as_stale_read(&self.cx, &self.group, &self.witnesses, stale_ms, &body);
         if !is_stale {
             // Daemons send these to the leader all the time, also from its own machine, so they do not show

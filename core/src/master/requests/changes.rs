@@ -152,6 +152,12 @@ pub(in crate::master) fn to_change(
         | MasterRequest::ListSnapshots { .. }
         | MasterRequest::DiffSnapshots { .. }
         | MasterRequest::CheckClass { .. }
+        | MasterRequest::Usage { .. }
+        | MasterRequest::ListQuotas { .. }
+        | MasterRequest::StatFileSystem { .. }
+        | MasterRequest::SetQuota { .. }
+        | MasterRequest::SetAcl { .. }
+        | MasterRequest::PublishNew { .. }
         | MasterRequest::ListMembers { .. }
         | MasterRequest::ListStrays { .. }
         | MasterRequest::Fsck { .. }

@@ -138,6 +138,7 @@ impl Report<'_> {
             corrupt: if missing > 0 { self.corrupt_chunks().min(missing) } else { 0 },
             next_repair_ms: self.next_repair().map(|at| at.since(self.cx.now).as_ms()),
             recalls: self.delegations.recalls(self.cx),
+            usage: None,
         }
     }
 

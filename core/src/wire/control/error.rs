@@ -18,7 +18,9 @@ plain_enum!(
         NotInTrash,
         ScratchDataLost,
         NotEnoughServers,
-        NotLeader
+        NotLeader,
+        QuotaExceeded,
+        UsageUnknown
     }
 );
 

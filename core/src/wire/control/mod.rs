@@ -4,9 +4,11 @@
 //! out of range or too long yields a [`ConvertError`], never a default. The macros below rely on Protobuf
 //! fields having the same names as the core fields.
 
+mod acl;
 mod error;
 mod field;
 mod part;
+mod quota;
 mod rpc;
 mod session;
 

@@ -40,7 +40,7 @@ plain_enum!(Role = proto::MemberRole { User, Server, Master });
 record!(StorageOptions = proto::StorageOptions { replication, quorum, chunk_bytes, durability });
 record!(FileStatus = proto::FileStatus {
     path, id, directory, length, mode, owner, group, modified, replication, chunk_bytes, extents, crc,
-    growing, unsummed, notes, node, kind, changed, names, pack_key
+    growing, unsummed, notes, node, kind, changed, names, pack_key, acl, default_acl
 } max 10_000 as encode_unknown_checksum, decode_unknown_checksum);
 
 /// Earlier releases assume that the checksum is known unless the file is growing, so a file without a
@@ -147,7 +147,7 @@ record!(Lock = proto::Lock { owner, process, kind, place });
 record!(LockPlace = proto::LockPlace { whole, from, to });
 record!(Step = proto::Step { number, at, change });
 record!(Numbers = proto::Numbers { from, to });
-record!(Changed = proto::Changed { done, refusal, numbers, clock, loan });
+record!(Changed = proto::Changed { done, refusal, numbers, clock, loan, recall });
 record!(Delegation = proto::Loan { holder, status, group, options, room, user, parent, name, below });
 record!(Recall = proto::Recall { host, user, waiter, waited_ms });
 record!(Member = proto::Member { server, session, volume, boot, process });
@@ -213,7 +213,8 @@ record!(
         cold,
         recalls,
         corrupt,
-        next_repair_ms
+        next_repair_ms,
+        usage
     }
 );
 record!(ServerStatus = proto::ServerStatus {

@@ -4,6 +4,7 @@
 
 use alloc::string::ToString;
 
+use super::acl::{join_umasks, split_umasks};
 use super::{ConvertError, Wire, required, variants};
 use crate::error::MasterError;
 use crate::id::{ClientId, RequestId};
@@ -31,11 +32,13 @@ fn header(client: ClientId, request: RequestId, identity: &Identity, stale_ms: u
         user: identity.user.put(),
         groups: identity.groups.put(),
         stale_ms,
+        masked_bits: Default::default(),
     }
 }
 
-fn message(header: Option<proto::RequestHeader>, body: MasterRequest) -> Result<Message, ConvertError> {
+fn message(header: Option<proto::RequestHeader>, mut body: MasterRequest) -> Result<Message, ConvertError> {
     let header = header.ok_or(ConvertError::Missing("header"))?;
+    join_umasks(&mut body, &header.masked_bits)?;
     Ok(Message::MasterRequest {
         client: Wire::take(header.client_id, "client_id")?,
         request: Wire::take(header.request_id, "request_id")?,
@@ -67,8 +70,9 @@ macro_rules! rpcs {
             body: &MasterRequest,
         ) -> proto::MasterRequest {
             use proto::master_request::Body;
-            let header = Some(header(client, request, identity, stale_ms));
-            let body = match body {
+            let (body, masked_bits) = split_umasks(body);
+            let header = Some(proto::RequestHeader { masked_bits, ..header(client, request, identity, stale_ms) });
+            let body = match &*body {
                 $(MasterRequest::$core { $($field),* } => {
                     Body::$rpc(proto::$request { header, $($field: Wire::put($field)),* })
                 })*
@@ -126,7 +130,9 @@ crate::message::with_rpcs!(rpcs, $);
 variants! {
     MasterReply = proto::MasterReply, proto::master_reply::Body;
     unit Done;
-    value Status, Trashed, Restored, Grant, Sealed, Located, Taken, Cluster, Pack, Lock, Users, ClassProgress, Changed;
+    value Status, Trashed, Restored, Grant, Sealed, Located, Taken, Cluster, Pack, Lock, Users, ClassProgress, Changed,
+        Usage, FileSystem;
+    Quotas(proto::Quotas) { quotas, next }
     Renewed(proto::Renewed) { back, clock }
     Entries(proto::Entries) { entries, more }
     Deleted(proto::Deletions) { files }
