@@ -19,6 +19,22 @@ pub struct RequestHeader {
     /// Maximum staleness with which a follower may serve a read. 0 allows only the leader to serve it.
     #[prost(uint64, tag = "7")]
     pub stale_ms: u64,
+    /// Empty, or for each file or directory that the request creates: the group and other bits that the caller's umask removed from
+    /// its mode. The master restores them if the parent has a default ACL.
+    #[prost(uint32, repeated, tag = "180")]
+    pub masked_bits: ::prost::alloc::vec::Vec<u32>,
+    /// The client's clock, for the timestamps of the files that the request changes. Without it, the master uses its own.
+    #[prost(message, optional, tag = "200")]
+    pub time: ::core::option::Option<UnixNs>,
+}
+/// A time with nanosecond precision.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct UnixNs {
+    /// Seconds since the Unix epoch, rounded down.
+    #[prost(sint64, tag = "1")]
+    pub seconds: i64,
+    #[prost(uint32, tag = "2")]
+    pub nanos: u32,
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Empty {}
@@ -169,7 +185,7 @@ pub struct Piece {
 /// One change to a file.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Edit {
-    #[prost(oneof = "edit::Body", tags = "1, 2, 3, 4, 5, 6, 7, 8")]
+    #[prost(oneof = "edit::Body", tags = "1, 2, 3, 4, 5, 6, 7, 8, 200, 201")]
     pub body: ::core::option::Option<edit::Body>,
 }
 /// Nested message and enum types in `Edit`.
@@ -250,6 +266,24 @@ pub mod edit {
         #[prost(uint64, tag = "2")]
         pub modified: u64,
     }
+    #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+    pub struct StampNs {
+        #[prost(uint64, tag = "1")]
+        pub file: u64,
+        #[prost(message, optional, tag = "2")]
+        pub modified: ::core::option::Option<super::UnixNs>,
+    }
+    #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+    pub struct Hole {
+        #[prost(uint64, tag = "1")]
+        pub file: u64,
+        #[prost(uint64, tag = "2")]
+        pub offset: u64,
+        #[prost(uint64, tag = "3")]
+        pub length: u64,
+        #[prost(message, optional, tag = "4")]
+        pub piece: ::core::option::Option<super::Piece>,
+    }
     #[derive(Clone, PartialEq, Eq, Hash, ::prost::Oneof)]
     pub enum Body {
         #[prost(message, tag = "1")]
@@ -268,6 +302,10 @@ pub mod edit {
         Guard(Guard),
         #[prost(message, tag = "8")]
         Stamp(Stamp),
+        #[prost(message, tag = "200")]
+        StampNs(StampNs),
+        #[prost(message, tag = "201")]
+        Hole(Hole),
     }
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -573,7 +611,8 @@ pub struct ChangesRequest {
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct Step {
-    /// The first id that this step uses for new files and content versions.
+    /// The first id that this step uses for new files and content versions. In a request for a delegation, 1 declares that the
+    /// holder obeys quota allowances and default ACLs.
     #[prost(uint64, tag = "1")]
     pub number: u64,
     /// The time of the step, by the master's clock.
@@ -581,6 +620,16 @@ pub struct Step {
     pub at: u64,
     #[prost(message, optional, tag = "3")]
     pub change: ::core::option::Option<LentChange>,
+    #[prost(message, optional, tag = "200")]
+    pub precise: ::core::option::Option<StepTimes>,
+}
+/// The times of a step with full precision.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct StepTimes {
+    #[prost(message, optional, tag = "1")]
+    pub at: ::core::option::Option<UnixNs>,
+    #[prost(message, optional, tag = "2")]
+    pub modified: ::core::option::Option<UnixNs>,
 }
 /// A change under a delegation. The fields are those of the equivalent requests.
 #[derive(Clone, PartialEq, ::prost::Message)]
@@ -704,6 +753,9 @@ pub struct Changed {
     pub clock: u64,
     #[prost(message, optional, tag = "5")]
     pub loan: ::core::option::Option<Loan>,
+    /// A quota is nearly full: the holder must send its queue and return its delegations.
+    #[prost(bool, tag = "180")]
+    pub recall: bool,
 }
 /// A range of ids for files and content versions. `to` is exclusive.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
@@ -738,6 +790,104 @@ pub struct Loan {
     /// The entries of the subtree, breadth first. Omitted from the response to a retried request.
     #[prost(message, repeated, tag = "9")]
     pub below: ::prost::alloc::vec::Vec<FileStatus>,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct FeatureLevelRequest {
+    #[prost(message, optional, tag = "1")]
+    pub header: ::core::option::Option<RequestHeader>,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct FeatureLevelReply {
+    #[prost(oneof = "feature_level_reply::Outcome", tags = "1, 15")]
+    pub outcome: ::core::option::Option<feature_level_reply::Outcome>,
+}
+/// Nested message and enum types in `FeatureLevelReply`.
+pub mod feature_level_reply {
+    #[derive(Clone, PartialEq, Eq, Hash, ::prost::Oneof)]
+    pub enum Outcome {
+        #[prost(message, tag = "1")]
+        FeatureLevel(super::LogLevel),
+        #[prost(message, tag = "15")]
+        Error(super::MasterError),
+    }
+}
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct LogLevel {
+    #[prost(uint32, tag = "1")]
+    pub level: u32,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct SetAttributesNsRequest {
+    #[prost(message, optional, tag = "1")]
+    pub header: ::core::option::Option<RequestHeader>,
+    #[prost(uint64, tag = "2")]
+    pub file: u64,
+    #[prost(uint32, optional, tag = "3")]
+    pub mode: ::core::option::Option<u32>,
+    #[prost(string, optional, tag = "4")]
+    pub owner: ::core::option::Option<::prost::alloc::string::String>,
+    #[prost(string, optional, tag = "5")]
+    pub group: ::core::option::Option<::prost::alloc::string::String>,
+    #[prost(message, optional, tag = "6")]
+    pub modified: ::core::option::Option<UnixNs>,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ExchangeRequest {
+    #[prost(message, optional, tag = "1")]
+    pub header: ::core::option::Option<RequestHeader>,
+    #[prost(string, tag = "2")]
+    pub first: ::prost::alloc::string::String,
+    #[prost(string, tag = "3")]
+    pub second: ::prost::alloc::string::String,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct MakeUnnamedRequest {
+    #[prost(message, optional, tag = "1")]
+    pub header: ::core::option::Option<RequestHeader>,
+    #[prost(string, tag = "2")]
+    pub directory: ::prost::alloc::string::String,
+    #[prost(uint32, tag = "3")]
+    pub mode: u32,
+    #[prost(message, optional, tag = "4")]
+    pub options: ::core::option::Option<StorageOptions>,
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct HoldFilesRequest {
+    #[prost(message, optional, tag = "1")]
+    pub header: ::core::option::Option<RequestHeader>,
+    #[prost(uint64, tag = "2")]
+    pub holder: u64,
+    #[prost(message, repeated, tag = "3")]
+    pub hold: ::prost::alloc::vec::Vec<Hold>,
+    #[prost(uint64, repeated, tag = "4")]
+    pub release: ::prost::alloc::vec::Vec<u64>,
+}
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct Hold {
+    #[prost(uint64, tag = "1")]
+    pub file: u64,
+    #[prost(bool, tag = "2")]
+    pub is_writable: bool,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct HoldFilesReply {
+    #[prost(oneof = "hold_files_reply::Outcome", tags = "1, 15")]
+    pub outcome: ::core::option::Option<hold_files_reply::Outcome>,
+}
+/// Nested message and enum types in `HoldFilesReply`.
+pub mod hold_files_reply {
+    #[derive(Clone, PartialEq, Eq, Hash, ::prost::Oneof)]
+    pub enum Outcome {
+        #[prost(message, tag = "1")]
+        Held(super::Held),
+        #[prost(message, tag = "15")]
+        Error(super::MasterError),
+    }
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct Held {
+    #[prost(uint64, repeated, tag = "1")]
+    pub refused: ::prost::alloc::vec::Vec<u64>,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct RenewRequest {
@@ -948,6 +1098,271 @@ pub struct ClassProgress {
     pub short_bytes: u64,
     #[prost(uint64, tag = "64")]
     pub unmatched_bytes: u64,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct GetUsageRequest {
+    #[prost(message, optional, tag = "1")]
+    pub header: ::core::option::Option<RequestHeader>,
+    #[prost(string, tag = "2")]
+    pub path: ::prost::alloc::string::String,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct GetUsageReply {
+    #[prost(oneof = "get_usage_reply::Outcome", tags = "1, 15")]
+    pub outcome: ::core::option::Option<get_usage_reply::Outcome>,
+}
+/// Nested message and enum types in `GetUsageReply`.
+pub mod get_usage_reply {
+    #[derive(Clone, PartialEq, Eq, Hash, ::prost::Oneof)]
+    pub enum Outcome {
+        #[prost(message, tag = "1")]
+        Usage(super::Usage),
+        #[prost(message, tag = "15")]
+        Error(super::MasterError),
+    }
+}
+/// The totals of a directory tree. A file counts once for each of its names.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct Usage {
+    #[prost(uint64, tag = "1")]
+    pub bytes: u64,
+    #[prost(uint64, tag = "2")]
+    pub files: u64,
+    #[prost(uint64, tag = "3")]
+    pub directories: u64,
+    /// Length times replicas. It ignores shared chunks, erasure coding and hard-linked files.
+    #[prost(uint64, tag = "4")]
+    pub replicated_bytes: u64,
+}
+/// An absent field is unlimited. No limit may exceed 2^62.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct QuotaLimits {
+    #[prost(uint64, optional, tag = "1")]
+    pub bytes: ::core::option::Option<u64>,
+    #[prost(uint64, optional, tag = "2")]
+    pub inodes: ::core::option::Option<u64>,
+    #[prost(uint64, optional, tag = "3")]
+    pub snapshots: ::core::option::Option<u64>,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct SetQuotaRequest {
+    #[prost(message, optional, tag = "1")]
+    pub header: ::core::option::Option<RequestHeader>,
+    #[prost(string, tag = "2")]
+    pub path: ::prost::alloc::string::String,
+    #[prost(message, optional, tag = "3")]
+    pub limits: ::core::option::Option<QuotaLimits>,
+    /// An absent limit keeps its value instead of being removed.
+    #[prost(bool, tag = "4")]
+    pub merge: bool,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct SetQuotaReply {
+    #[prost(oneof = "set_quota_reply::Outcome", tags = "1, 15")]
+    pub outcome: ::core::option::Option<set_quota_reply::Outcome>,
+}
+/// Nested message and enum types in `SetQuotaReply`.
+pub mod set_quota_reply {
+    #[derive(Clone, PartialEq, Eq, Hash, ::prost::Oneof)]
+    pub enum Outcome {
+        #[prost(message, tag = "1")]
+        Done(super::Empty),
+        #[prost(message, tag = "15")]
+        Error(super::MasterError),
+    }
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ListQuotasRequest {
+    #[prost(message, optional, tag = "1")]
+    pub header: ::core::option::Option<RequestHeader>,
+    /// If set, list the quotas that apply at this path, innermost first.
+    #[prost(string, optional, tag = "2")]
+    pub path: ::core::option::Option<::prost::alloc::string::String>,
+    #[prost(uint64, optional, tag = "3")]
+    pub after: ::core::option::Option<u64>,
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct ListQuotasReply {
+    #[prost(oneof = "list_quotas_reply::Outcome", tags = "1, 15")]
+    pub outcome: ::core::option::Option<list_quotas_reply::Outcome>,
+}
+/// Nested message and enum types in `ListQuotasReply`.
+pub mod list_quotas_reply {
+    #[derive(Clone, PartialEq, ::prost::Oneof)]
+    pub enum Outcome {
+        #[prost(message, tag = "1")]
+        Quotas(super::Quotas),
+        #[prost(message, tag = "15")]
+        Error(super::MasterError),
+    }
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct Quotas {
+    #[prost(message, repeated, tag = "1")]
+    pub quotas: ::prost::alloc::vec::Vec<QuotaStatus>,
+    #[prost(uint64, optional, tag = "2")]
+    pub next: ::core::option::Option<u64>,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct QuotaStatus {
+    #[prost(string, tag = "1")]
+    pub path: ::prost::alloc::string::String,
+    #[prost(uint64, tag = "2")]
+    pub directory: u64,
+    #[prost(message, optional, tag = "3")]
+    pub limits: ::core::option::Option<QuotaLimits>,
+    #[prost(message, optional, tag = "4")]
+    pub usage: ::core::option::Option<Usage>,
+    #[prost(uint64, tag = "5")]
+    pub snapshots: u64,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct StatFileSystemRequest {
+    #[prost(message, optional, tag = "1")]
+    pub header: ::core::option::Option<RequestHeader>,
+    #[prost(uint64, tag = "2")]
+    pub file: u64,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct StatFileSystemReply {
+    #[prost(oneof = "stat_file_system_reply::Outcome", tags = "1, 15")]
+    pub outcome: ::core::option::Option<stat_file_system_reply::Outcome>,
+}
+/// Nested message and enum types in `StatFileSystemReply`.
+pub mod stat_file_system_reply {
+    #[derive(Clone, PartialEq, Eq, Hash, ::prost::Oneof)]
+    pub enum Outcome {
+        #[prost(message, tag = "1")]
+        FileSystem(super::FileSystemStatus),
+        #[prost(message, tag = "15")]
+        Error(super::MasterError),
+    }
+}
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct Capacity {
+    #[prost(uint64, tag = "1")]
+    pub limit: u64,
+    #[prost(uint64, tag = "2")]
+    pub used: u64,
+}
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct FileSystemStatus {
+    /// The tightest limits at or above the file.
+    #[prost(message, optional, tag = "1")]
+    pub bytes: ::core::option::Option<Capacity>,
+    #[prost(message, optional, tag = "2")]
+    pub inodes: ::core::option::Option<Capacity>,
+    /// The logical bytes that both the limits and the cluster have room for.
+    #[prost(uint64, tag = "3")]
+    pub available_bytes: u64,
+    /// Raw disk space.
+    #[prost(uint64, tag = "4")]
+    pub cluster_bytes: u64,
+    #[prost(uint64, tag = "5")]
+    pub cluster_free_bytes: u64,
+    #[prost(uint64, tag = "6")]
+    pub cluster_inodes: u64,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct DirectoryUsage {
+    #[prost(string, tag = "1")]
+    pub path: ::prost::alloc::string::String,
+    #[prost(message, optional, tag = "2")]
+    pub usage: ::core::option::Option<Usage>,
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct UsageSummary {
+    /// The master is still counting the files of an earlier release.
+    #[prost(bool, tag = "1")]
+    pub counting: bool,
+    #[prost(message, repeated, tag = "2")]
+    pub largest: ::prost::alloc::vec::Vec<DirectoryUsage>,
+    #[prost(uint64, tag = "3")]
+    pub quotas: u64,
+    #[prost(message, repeated, tag = "4")]
+    pub nearly_full: ::prost::alloc::vec::Vec<QuotaStatus>,
+}
+/// A named user or group. The permissions are 4 (read), 2 (write) and 1 (execute).
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct AclEntry {
+    #[prost(string, tag = "1")]
+    pub name: ::prost::alloc::string::String,
+    #[prost(uint32, tag = "2")]
+    pub permissions: u32,
+}
+/// The entries of a POSIX ACL that do not fit in a mode.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct ExtendedAcl {
+    /// The permissions of the owning group.
+    #[prost(uint32, tag = "1")]
+    pub group: u32,
+    #[prost(message, repeated, tag = "2")]
+    pub users: ::prost::alloc::vec::Vec<AclEntry>,
+    #[prost(message, repeated, tag = "3")]
+    pub groups: ::prost::alloc::vec::Vec<AclEntry>,
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct Acl {
+    /// Nine bits: the owner, the mask and others. Without `extended`, the middle bits are those of the owning group.
+    #[prost(uint32, tag = "1")]
+    pub mode: u32,
+    #[prost(message, optional, tag = "2")]
+    pub extended: ::core::option::Option<ExtendedAcl>,
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct NodeAcls {
+    #[prost(message, optional, tag = "1")]
+    pub access: ::core::option::Option<Acl>,
+    #[prost(message, optional, tag = "2")]
+    pub default: ::core::option::Option<Acl>,
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct SetAclRequest {
+    #[prost(message, optional, tag = "1")]
+    pub header: ::core::option::Option<RequestHeader>,
+    #[prost(uint64, tag = "2")]
+    pub file: u64,
+    /// An absent ACL is kept.
+    #[prost(message, optional, tag = "3")]
+    pub access: ::core::option::Option<Acl>,
+    #[prost(message, optional, tag = "4")]
+    pub default: ::core::option::Option<Acl>,
+    #[prost(bool, tag = "5")]
+    pub remove_default: bool,
+    /// If set, the request fails with `changed` unless the file still has these ACLs.
+    #[prost(message, optional, tag = "6")]
+    pub expected: ::core::option::Option<NodeAcls>,
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct SetAclReply {
+    #[prost(oneof = "set_acl_reply::Outcome", tags = "1, 15")]
+    pub outcome: ::core::option::Option<set_acl_reply::Outcome>,
+}
+/// Nested message and enum types in `SetAclReply`.
+pub mod set_acl_reply {
+    #[derive(Clone, PartialEq, ::prost::Oneof)]
+    pub enum Outcome {
+        #[prost(message, tag = "1")]
+        Status(super::FileStatus),
+        #[prost(message, tag = "15")]
+        Error(super::MasterError),
+    }
+}
+/// Like Publish, but the file gets the group, mode and ACL of a file that is created at the destination.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct PublishNewRequest {
+    #[prost(message, optional, tag = "1")]
+    pub header: ::core::option::Option<RequestHeader>,
+    #[prost(string, tag = "2")]
+    pub from: ::prost::alloc::string::String,
+    #[prost(string, tag = "3")]
+    pub to: ::prost::alloc::string::String,
+    #[prost(message, optional, tag = "4")]
+    pub replaces: ::core::option::Option<Replaces>,
+    #[prost(string, tag = "5")]
+    pub notes: ::prost::alloc::string::String,
+    #[prost(uint32, tag = "6")]
+    pub mode: u32,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ListPartsRequest {
@@ -1326,14 +1741,14 @@ pub mod list_reply {
         Error(super::MasterError),
     }
 }
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Clone, PartialEq, ::prost::Message)]
 pub struct StatReply {
     #[prost(oneof = "stat_reply::Outcome", tags = "1, 15")]
     pub outcome: ::core::option::Option<stat_reply::Outcome>,
 }
 /// Nested message and enum types in `StatReply`.
 pub mod stat_reply {
-    #[derive(Clone, PartialEq, Eq, Hash, ::prost::Oneof)]
+    #[derive(Clone, PartialEq, ::prost::Oneof)]
     pub enum Outcome {
         #[prost(message, tag = "1")]
         Status(super::FileStatus),
@@ -1416,14 +1831,14 @@ pub mod rename_reply {
         Error(super::MasterError),
     }
 }
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Clone, PartialEq, ::prost::Message)]
 pub struct ConcatReply {
     #[prost(oneof = "concat_reply::Outcome", tags = "1, 15")]
     pub outcome: ::core::option::Option<concat_reply::Outcome>,
 }
 /// Nested message and enum types in `ConcatReply`.
 pub mod concat_reply {
-    #[derive(Clone, PartialEq, Eq, Hash, ::prost::Oneof)]
+    #[derive(Clone, PartialEq, ::prost::Oneof)]
     pub enum Outcome {
         #[prost(message, tag = "1")]
         Status(super::FileStatus),
@@ -1524,14 +1939,14 @@ pub mod check_create_reply {
         Error(super::MasterError),
     }
 }
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Clone, PartialEq, ::prost::Message)]
 pub struct MakeNodeReply {
     #[prost(oneof = "make_node_reply::Outcome", tags = "1, 15")]
     pub outcome: ::core::option::Option<make_node_reply::Outcome>,
 }
 /// Nested message and enum types in `MakeNodeReply`.
 pub mod make_node_reply {
-    #[derive(Clone, PartialEq, Eq, Hash, ::prost::Oneof)]
+    #[derive(Clone, PartialEq, ::prost::Oneof)]
     pub enum Outcome {
         #[prost(message, tag = "1")]
         Status(super::FileStatus),
@@ -1569,14 +1984,14 @@ pub mod move_reply {
         Error(super::MasterError),
     }
 }
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Clone, PartialEq, ::prost::Message)]
 pub struct SetAttributesReply {
     #[prost(oneof = "set_attributes_reply::Outcome", tags = "1, 15")]
     pub outcome: ::core::option::Option<set_attributes_reply::Outcome>,
 }
 /// Nested message and enum types in `SetAttributesReply`.
 pub mod set_attributes_reply {
-    #[derive(Clone, PartialEq, Eq, Hash, ::prost::Oneof)]
+    #[derive(Clone, PartialEq, ::prost::Oneof)]
     pub enum Outcome {
         #[prost(message, tag = "1")]
         Status(super::FileStatus),
@@ -1584,14 +1999,14 @@ pub mod set_attributes_reply {
         Error(super::MasterError),
     }
 }
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Clone, PartialEq, ::prost::Message)]
 pub struct LinkReply {
     #[prost(oneof = "link_reply::Outcome", tags = "1, 15")]
     pub outcome: ::core::option::Option<link_reply::Outcome>,
 }
 /// Nested message and enum types in `LinkReply`.
 pub mod link_reply {
-    #[derive(Clone, PartialEq, Eq, Hash, ::prost::Oneof)]
+    #[derive(Clone, PartialEq, ::prost::Oneof)]
     pub enum Outcome {
         #[prost(message, tag = "1")]
         Status(super::FileStatus),
@@ -1884,14 +2299,14 @@ pub mod list_parts_reply {
         Error(super::MasterError),
     }
 }
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Clone, PartialEq, ::prost::Message)]
 pub struct StatFileReply {
     #[prost(oneof = "stat_file_reply::Outcome", tags = "1, 15")]
     pub outcome: ::core::option::Option<stat_file_reply::Outcome>,
 }
 /// Nested message and enum types in `StatFileReply`.
 pub mod stat_file_reply {
-    #[derive(Clone, PartialEq, Eq, Hash, ::prost::Oneof)]
+    #[derive(Clone, PartialEq, ::prost::Oneof)]
     pub enum Outcome {
         #[prost(message, tag = "1")]
         Status(super::FileStatus),
@@ -1993,14 +2408,14 @@ pub mod keep_upload_reply {
         Error(super::MasterError),
     }
 }
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Clone, PartialEq, ::prost::Message)]
 pub struct CompleteUploadReply {
     #[prost(oneof = "complete_upload_reply::Outcome", tags = "1, 15")]
     pub outcome: ::core::option::Option<complete_upload_reply::Outcome>,
 }
 /// Nested message and enum types in `CompleteUploadReply`.
 pub mod complete_upload_reply {
-    #[derive(Clone, PartialEq, Eq, Hash, ::prost::Oneof)]
+    #[derive(Clone, PartialEq, ::prost::Oneof)]
     pub enum Outcome {
         #[prost(message, tag = "1")]
         Status(super::FileStatus),
@@ -2053,14 +2468,14 @@ pub mod locate_file_reply {
         Error(super::MasterError),
     }
 }
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Clone, PartialEq, ::prost::Message)]
 pub struct CreateFileReply {
     #[prost(oneof = "create_file_reply::Outcome", tags = "1, 15")]
     pub outcome: ::core::option::Option<create_file_reply::Outcome>,
 }
 /// Nested message and enum types in `CreateFileReply`.
 pub mod create_file_reply {
-    #[derive(Clone, PartialEq, Eq, Hash, ::prost::Oneof)]
+    #[derive(Clone, PartialEq, ::prost::Oneof)]
     pub enum Outcome {
         #[prost(message, tag = "1")]
         Status(super::FileStatus),
@@ -2189,14 +2604,14 @@ pub mod fsck_reply {
         Error(super::MasterError),
     }
 }
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Clone, PartialEq, ::prost::Message)]
 pub struct PublishReply {
     #[prost(oneof = "publish_reply::Outcome", tags = "1, 15")]
     pub outcome: ::core::option::Option<publish_reply::Outcome>,
 }
 /// Nested message and enum types in `PublishReply`.
 pub mod publish_reply {
-    #[derive(Clone, PartialEq, Eq, Hash, ::prost::Oneof)]
+    #[derive(Clone, PartialEq, ::prost::Oneof)]
     pub enum Outcome {
         #[prost(message, tag = "1")]
         Status(super::FileStatus),
@@ -2454,7 +2869,7 @@ pub struct Entries {
     #[prost(bool, tag = "2")]
     pub more: bool,
 }
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Clone, PartialEq, ::prost::Message)]
 pub struct FileStatus {
     #[prost(string, tag = "1")]
     pub path: ::prost::alloc::string::String,
@@ -2505,6 +2920,20 @@ pub struct FileStatus {
     /// Clients put only data with equal keys into one pack. It follows from the storage class; 0 without one.
     #[prost(uint64, tag = "60")]
     pub pack_key: u64,
+    /// If present, the group bits of `mode` are the mask of this access ACL.
+    #[prost(message, optional, tag = "180")]
+    pub acl: ::core::option::Option<ExtendedAcl>,
+    #[prost(message, optional, tag = "181")]
+    pub default_acl: ::core::option::Option<Acl>,
+    /// Set if `modified` is rounded.
+    #[prost(message, optional, tag = "200")]
+    pub modified_ns: ::core::option::Option<UnixNs>,
+    /// Set if `changed` is rounded.
+    #[prost(message, optional, tag = "201")]
+    pub changed_ns: ::core::option::Option<UnixNs>,
+    /// The bytes of a sparse file that are in holes.
+    #[prost(uint64, tag = "202")]
+    pub holes: u64,
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Pack {
@@ -2552,7 +2981,7 @@ pub struct AllEdited {
     #[prost(message, repeated, tag = "1")]
     pub edits: ::prost::alloc::vec::Vec<Edited>,
 }
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Clone, PartialEq, ::prost::Message)]
 pub struct Edited {
     #[prost(oneof = "edited::Body", tags = "1, 2, 3")]
     pub body: ::core::option::Option<edited::Body>,
@@ -2568,7 +2997,7 @@ pub mod edited {
         #[prost(uint64, tag = "3")]
         pub content: u64,
     }
-    #[derive(Clone, PartialEq, Eq, Hash, ::prost::Oneof)]
+    #[derive(Clone, PartialEq, ::prost::Oneof)]
     pub enum Body {
         #[prost(message, tag = "1")]
         Done(Done),
@@ -2750,6 +3179,9 @@ pub struct ExtentPlan {
     /// Present for an erasure-coded chunk if the reader is not given the other shards of its stripe.
     #[prost(message, optional, tag = "50")]
     pub decode: ::core::option::Option<DecodePlan>,
+    /// The bytes are a hole in a sparse file.
+    #[prost(bool, tag = "200")]
+    pub is_hole: bool,
 }
 /// How to have a chunkserver decode an extent whose shard is unavailable.
 #[derive(Clone, PartialEq, ::prost::Message)]
@@ -3029,6 +3461,8 @@ pub struct ClusterStatus {
     /// Chunks that hold files of different storage classes and wait for compaction.
     #[prost(uint64, tag = "160")]
     pub mixed_chunks: u64,
+    #[prost(message, optional, tag = "180")]
+    pub usage: ::core::option::Option<UsageSummary>,
 }
 /// The cluster's authentication status.
 #[derive(Clone, PartialEq, ::prost::Message)]
@@ -3777,7 +4211,7 @@ pub struct TokenKey {
 pub struct MasterRequest {
     #[prost(
         oneof = "master_request::Body",
-        tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16, 17, 18, 19, 20, 21, 22, 23, 24, 25, 26, 27, 28, 29, 30, 31, 32, 33, 34, 35, 36, 37, 38, 39, 40, 41, 42, 43, 80, 81, 67, 44, 45, 46, 47, 48, 49, 50, 64, 65, 51, 52, 53, 55, 56, 54, 61, 62, 63, 60, 66, 70, 71, 72, 73, 74, 75, 76"
+        tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16, 17, 18, 19, 20, 21, 22, 23, 24, 25, 26, 27, 28, 29, 30, 31, 32, 33, 34, 35, 36, 37, 38, 39, 40, 41, 42, 43, 80, 81, 67, 44, 45, 46, 47, 48, 49, 50, 64, 65, 200, 201, 202, 203, 204, 51, 52, 53, 55, 56, 54, 61, 62, 63, 60, 66, 70, 71, 72, 73, 74, 75, 76, 180, 181, 182, 183, 184, 185"
     )]
     pub body: ::core::option::Option<master_request::Body>,
 }
@@ -3895,6 +4329,16 @@ pub mod master_request {
         Changes(super::ChangesRequest),
         #[prost(message, tag = "65")]
         Renew(super::RenewRequest),
+        #[prost(message, tag = "200")]
+        FeatureLevel(super::FeatureLevelRequest),
+        #[prost(message, tag = "201")]
+        SetAttributesNs(super::SetAttributesNsRequest),
+        #[prost(message, tag = "202")]
+        Exchange(super::ExchangeRequest),
+        #[prost(message, tag = "203")]
+        MakeUnnamed(super::MakeUnnamedRequest),
+        #[prost(message, tag = "204")]
+        HoldFiles(super::HoldFilesRequest),
         #[prost(message, tag = "51")]
         Link(super::LinkRequest),
         #[prost(message, tag = "52")]
@@ -3931,6 +4375,18 @@ pub mod master_request {
         BorrowSnapshot(super::BorrowSnapshotRequest),
         #[prost(message, tag = "76")]
         CheckClass(super::CheckClassRequest),
+        #[prost(message, tag = "180")]
+        GetUsage(super::GetUsageRequest),
+        #[prost(message, tag = "181")]
+        SetQuota(super::SetQuotaRequest),
+        #[prost(message, tag = "182")]
+        ListQuotas(super::ListQuotasRequest),
+        #[prost(message, tag = "183")]
+        StatFileSystem(super::StatFileSystemRequest),
+        #[prost(message, tag = "184")]
+        SetAcl(super::SetAclRequest),
+        #[prost(message, tag = "185")]
+        PublishNew(super::PublishNewRequest),
     }
 }
 /// Any successful reply.
@@ -3938,7 +4394,7 @@ pub mod master_request {
 pub struct MasterReply {
     #[prost(
         oneof = "master_reply::Body",
-        tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16, 17, 18, 19, 20, 21, 22, 23, 24, 25, 26, 27, 28, 29, 30, 32, 33, 34"
+        tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16, 17, 18, 19, 20, 21, 22, 23, 24, 25, 26, 27, 28, 29, 200, 201, 30, 32, 33, 34, 180, 181, 182"
     )]
     pub body: ::core::option::Option<master_reply::Body>,
 }
@@ -4004,6 +4460,10 @@ pub mod master_reply {
         Changed(super::Changed),
         #[prost(message, tag = "29")]
         Renewed(super::Renewed),
+        #[prost(message, tag = "200")]
+        FeatureLevel(super::LogLevel),
+        #[prost(message, tag = "201")]
+        Held(super::Held),
         #[prost(message, tag = "30")]
         Users(super::Users),
         #[prost(message, tag = "32")]
@@ -4012,6 +4472,12 @@ pub mod master_reply {
         Differences(super::Differences),
         #[prost(message, tag = "34")]
         ClassProgress(super::ClassProgress),
+        #[prost(message, tag = "180")]
+        Usage(super::Usage),
+        #[prost(message, tag = "181")]
+        Quotas(super::Quotas),
+        #[prost(message, tag = "182")]
+        FileSystem(super::FileSystemStatus),
     }
 }
 /// Any control-plane message, as a single value.
@@ -4238,6 +4704,8 @@ pub enum ErrorReason {
     ScratchDataLost = 9,
     NotEnoughServers = 10,
     NotLeader = 11,
+    QuotaExceeded = 12,
+    UsageUnknown = 13,
 }
 impl ErrorReason {
     /// String value of the enum field names used in the ProtoBuf definition.
@@ -4258,6 +4726,8 @@ impl ErrorReason {
             Self::ScratchDataLost => "ERROR_REASON_SCRATCH_DATA_LOST",
             Self::NotEnoughServers => "ERROR_REASON_NOT_ENOUGH_SERVERS",
             Self::NotLeader => "ERROR_REASON_NOT_LEADER",
+            Self::QuotaExceeded => "ERROR_REASON_QUOTA_EXCEEDED",
+            Self::UsageUnknown => "ERROR_REASON_USAGE_UNKNOWN",
         }
     }
     /// Creates an enum from field names used in the ProtoBuf definition.
@@ -4275,6 +4745,8 @@ impl ErrorReason {
             "ERROR_REASON_SCRATCH_DATA_LOST" => Some(Self::ScratchDataLost),
             "ERROR_REASON_NOT_ENOUGH_SERVERS" => Some(Self::NotEnoughServers),
             "ERROR_REASON_NOT_LEADER" => Some(Self::NotLeader),
+            "ERROR_REASON_QUOTA_EXCEEDED" => Some(Self::QuotaExceeded),
+            "ERROR_REASON_USAGE_UNKNOWN" => Some(Self::UsageUnknown),
             _ => None,
         }
     }

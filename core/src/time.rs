@@ -19,6 +19,52 @@ pub struct Span(pub u64);
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct UnixMs(pub u64);
 
+/// A file's timestamp, with nanosecond precision. It can be before 1970.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
+pub struct UnixNs {
+    /// Whole seconds since the Unix epoch, rounded down.
+    pub seconds: i64,
+    /// Nanoseconds after `seconds`, less than one billion.
+    pub nanos: u32,
+}
+
+const NANOS_PER_MS: i128 = 1_000_000;
+const NANOS_PER_SECOND: i128 = 1_000_000_000;
+
+impl UnixNs {
+    /// The start of 1970.
+    pub const EPOCH: UnixNs = UnixNs { seconds: 0, nanos: 0 };
+
+    /// Converts nanoseconds since the epoch. The result is clamped to 2^64 milliseconds in either direction, which is what the master stores.
+    pub fn from_nanos(nanos: i128) -> UnixNs {
+        let max = i128::from(u64::MAX) * NANOS_PER_MS;
+        let nanos = nanos.clamp(-max, max);
+        UnixNs { seconds: nanos.div_euclid(NANOS_PER_SECOND) as i64, nanos: nanos.rem_euclid(NANOS_PER_SECOND) as u32 }
+    }
+
+    /// Returns the nanoseconds since the epoch.
+    pub fn as_nanos(self) -> i128 {
+        i128::from(self.seconds) * NANOS_PER_SECOND + i128::from(self.nanos)
+    }
+
+    /// Rounds down to milliseconds. A time before 1970 becomes the epoch.
+    pub fn to_ms(self) -> UnixMs {
+        let ms = u64::try_from(self.seconds).map(|seconds| seconds.saturating_mul(1_000).saturating_add((self.nanos / 1_000_000).into()));
+        UnixMs(ms.unwrap_or(0))
+    }
+
+    /// Whether [`UnixNs::to_ms`] loses nothing.
+    pub fn is_whole_ms(self) -> bool {
+        UnixNs::from(self.to_ms()) == self
+    }
+}
+
+impl From<UnixMs> for UnixNs {
+    fn from(ms: UnixMs) -> UnixNs {
+        UnixNs { seconds: (ms.0 / 1_000) as i64, nanos: (ms.0 % 1_000) as u32 * 1_000_000 }
+    }
+}
+
 impl Time {
     /// The start of the clock.
     pub const ZERO: Time = Time(0);
@@ -118,6 +164,15 @@ impl WallClock {
 mod tests {
     use super::*;
     use alloc::string::ToString;
+
+    #[test]
+    fn precise_times_round_down_and_stop_at_the_epoch() {
+        let early = UnixNs::from_nanos(-1);
+        assert_eq!((early, early.to_ms()), (UnixNs { seconds: -1, nanos: 999_999_999 }, UnixMs(0)));
+        assert_eq!(UnixNs::from_nanos(1_999_999).to_ms(), UnixMs(1));
+        assert!(!UnixNs::from_nanos(-1_000_000).is_whole_ms() && !UnixNs::from_nanos(1).is_whole_ms());
+        assert_eq!(UnixNs::from_nanos(i128::MAX), UnixMs(u64::MAX).into());
+    }
 
     #[test]
     fn times_are_shown_as_dates() {

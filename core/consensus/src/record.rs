@@ -83,7 +83,7 @@ mod tests {
             (seat(Role::Joins), Some(ConfChangeType::AddLearnerNode)),
             (Change::UnseatMaster { master: 7 }, Some(ConfChangeType::RemoveNode)),
         ] {
-            let (op, payload) = Command { origin: None, at: UnixMs(3), change }.encode();
+            let (op, payload) = Command { origin: None, at: UnixMs(3), change, time: None }.encode();
             let entry = Entry { index: 4, term: 5, op, payload: payload.into() };
             let written = write(&entry);
             assert_eq!(read(&written), entry);

@@ -255,7 +255,7 @@ impl World {
             if self.changes && (calm || self.rng.chance(1, 60)) {
                 let id = 1 + self.rng.below(self.count);
                 if let Some(change) = seat(&self.gone, id, at as u64 + 1, calm) {
-                    let (op, payload) = Command { origin: None, at: UnixMs(0), change }.encode();
+                    let (op, payload) = Command { origin: None, at: UnixMs(0), change, time: None }.encode();
                     group.propose(op, payload.into());
                 }
             }

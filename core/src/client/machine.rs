@@ -252,6 +252,10 @@ impl Client {
             ClientRequest::As { identity, request } => {
                 return self.on_call(now, call, Arc::new(identity), *request, fx);
             }
+            ClientRequest::SetClock { at_zero, is_precise } => {
+                self.requests.clock = Some((at_zero, is_precise));
+                return fx.reply(call, Ok(ClientResponse::Done));
+            }
             ClientRequest::Master(body) => {
                 self.ask(now, identity, body, Origin::Call(call), fx);
                 true

@@ -30,7 +30,7 @@ use crate::config::ClientConfig;
 use crate::error::ClientError;
 use crate::id::{Address, ChunkId, FileId, HandleId, UploadId};
 use crate::message::{FilePlan, FileStatus, Identity, MasterReply, MasterRequest, PackKey, StorageOptions};
-use crate::time::UnixMs;
+use crate::time::{UnixMs, UnixNs};
 
 /// The parameters of a new client.
 #[derive(Clone, Debug)]
@@ -169,6 +169,14 @@ pub enum ClientRequest {
     Age,
     /// A mount's call about directory delegations.
     Delegations(crate::mount::DelegationCall),
+    /// Gives the client a wall clock. From then on its changes carry its own time, so that all timestamps that a host causes are in order. →
+    /// [`ClientResponse::Done`]
+    SetClock {
+        /// The wall-clock time at the start of the client's monotonic clock.
+        at_zero: UnixNs,
+        /// Whether to keep fractions of a millisecond, which cost the master memory.
+        is_precise: bool,
+    },
 }
 
 /// One edit of a file.
@@ -229,6 +237,18 @@ pub enum FileEdit {
     Stamp {
         /// The modification time.
         modified: UnixMs,
+    },
+    /// See [`Edit::StampNs`](crate::message::Edit::StampNs).
+    StampNs {
+        /// The modification time, by the writer's clock.
+        modified: UnixNs,
+    },
+    /// Replaces a range with a hole: see [`Edit::Hole`](crate::message::Edit::Hole).
+    Hole {
+        /// The offset in the file, at most its length.
+        offset: u64,
+        /// The length of the hole in bytes.
+        length: u64,
     },
 }
 

@@ -19,7 +19,7 @@ use crate::masters::Masters;
 use crate::message::{Identity, MasterReply, MasterRequest, Message};
 use crate::reached;
 use crate::requests::Stale;
-use crate::time::{Span, Time};
+use crate::time::{Span, Time, UnixNs};
 
 /// The maximum number of changes started since the oldest unfinished one. A master remembers the outcomes of
 /// a client's latest 64 changes, and could not deduplicate the retry of an older one.
@@ -79,6 +79,8 @@ pub(super) struct Requests {
     /// The number of times that a request was resent.
     pub(super) resent: u64,
     pub(super) stale: Staleness,
+    /// See [`ClientRequest::SetClock`](super::ClientRequest::SetClock).
+    pub(super) clock: Option<(UnixNs, bool)>,
 }
 
 /// Since when a master has been silent, and whether it has an unanswered request.
@@ -476,11 +478,16 @@ impl Requests {
             false => (0, None),
         };
         pending.age_ms = pending.age_ms.max(age_ms);
+        let time = self.clock.filter(|_| pending.body.rules().changes).map(|(at_zero, is_precise)| {
+            let time = UnixNs::from_nanos(at_zero.as_nanos() + i128::from(cx.now.0));
+            if is_precise { time } else { time.to_ms().into() }
+        });
         let message = Message::MasterRequest {
             client: self.client,
             request,
             identity: (*pending.identity).clone(),
             stale_ms,
+            time,
             body: pending.body.clone(),
         };
         cx.send(Peer::Dial(master), message);

@@ -6,6 +6,7 @@
 mod change;
 mod expand;
 mod properties;
+mod timed;
 
 use serde::{Deserialize, Serialize};
 
@@ -15,7 +16,7 @@ use crate::codec::{self, DecodeError};
 use crate::consensus::MembershipChange;
 use crate::id::{Address, ChunkId, ChunkVersion, ClientId, RequestId, ServerId, VolumeId};
 use crate::message::{DropReason, Keeping};
-use crate::time::UnixMs;
+use crate::time::{UnixMs, UnixNs};
 
 /// Maximum entries in one [`Change::DropReplicas`]. Keeps the record far below the log's size limit.
 pub const MAX_DROPS: usize = 10_000;
@@ -29,6 +30,9 @@ pub const MAX_DELETED: usize = 1_000;
 
 /// Maximum edits in one [`Change::Edit`].
 pub const MAX_EDITS: usize = 1_000;
+
+/// Maximum files to hold, and maximum files to release, in one [`Change::HoldFiles`].
+pub const MAX_HOLDS: usize = 1_000;
 
 /// Maximum entries in one [`Change::PurgeTrash`].
 pub const MAX_PURGED: usize = 1_000;
@@ -50,6 +54,8 @@ pub struct Command {
     pub origin: Option<(ClientId, RequestId)>,
     /// The wall clock of the master that proposed it.
     pub at: UnixMs,
+    /// The clock of the client that requested it, which then replaces `at` in the timestamps of files. Requires [`SAFETY`](super::levels::SAFETY).
+    pub time: Option<UnixNs>,
     pub change: Change,
 }
 

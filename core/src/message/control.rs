@@ -16,7 +16,7 @@ use crate::message::{
     ChunkUsers, ClassProgress, ClusterStatus, DiffPlace, Difference, Edited, Finding, GroupPlan, Invitation,
     LivePart, Lock, Medium, MemberStatus, Pack, PartPlace, Period, Stray, WriterMark, Xattr,
 };
-use crate::time::UnixMs;
+use crate::time::{UnixMs, UnixNs};
 
 /// The user and groups as which a request is made. `root` bypasses all permission checks.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
@@ -323,6 +323,16 @@ pub enum MasterReply {
     },
     /// The space that is available at a file or directory.
     FileSystem(super::FileSystemStatus),
+    /// The feature level of the log.
+    FeatureLevel {
+        /// One of [`levels`](crate::master::levels).
+        level: u32,
+    },
+    /// The result of [`MasterRequest::HoldFiles`](super::MasterRequest::HoldFiles).
+    Held {
+        /// The files that could not be held, because they are gone or the caller lacks the permission.
+        refused: Vec<FileId>,
+    },
 }
 
 /// Attributes of a file or directory.
@@ -382,6 +392,17 @@ pub struct FileStatus {
     #[doc(hidden)]
     #[serde(skip)]
     pub pack_key: super::PackKey,
+    /// The modification time, if `modified` is rounded. See [`FileStatus::modified_at`].
+    #[doc(hidden)]
+    #[serde(skip)]
+    pub modified_ns: Option<UnixNs>,
+    /// The change time, if `changed` is rounded. See [`FileStatus::changed_at`].
+    #[doc(hidden)]
+    #[serde(skip)]
+    pub changed_ns: Option<UnixNs>,
+    /// How many of a sparse file's bytes are in holes.
+    #[serde(skip)]
+    pub holes: u64,
     /// The entries of the access ACL that the mode cannot express. If present, the group bits of `mode` are the
     /// mask.
     #[serde(skip)]
@@ -418,6 +439,25 @@ impl FileStatus {
     pub fn known_crc(&self) -> Option<u32> {
         let is_known = !(self.directory || self.growing || self.unsummed) && self.kind == FileKind::Regular;
         (is_known && (self.crc != 0 || self.length == 0)).then_some(self.crc)
+    }
+
+    /// Returns the modification time with full precision.
+    pub fn modified_at(&self) -> UnixNs {
+        self.modified_ns.filter(|precise| precise.to_ms() == self.modified).unwrap_or(self.modified.into())
+    }
+
+    /// Returns the time of the last change of any kind (ctime) with full precision.
+    pub fn changed_at(&self) -> UnixNs {
+        // Earlier releases do not update a directory's `changed` when its entries change.
+        let rounded = || self.modified_at().max(self.changed.into());
+        self.changed_ns.filter(|precise| precise.to_ms() == self.changed).unwrap_or_else(rounded)
+    }
+
+    /// Sets the precise and the rounded times. `changed` is `None` if the last change was a write.
+    pub fn set_times(&mut self, modified: UnixNs, changed: Option<UnixNs>) {
+        let if_rounded = |time: &UnixNs| !time.is_whole_ms();
+        (self.modified, self.modified_ns) = (modified.to_ms(), Some(modified).filter(if_rounded));
+        (self.changed, self.changed_ns) = (changed.unwrap_or_default().to_ms(), changed.filter(if_rounded));
     }
 
     /// Marks the file as growing if `is_open`.
@@ -633,6 +673,8 @@ pub struct ExtentPlan {
     pub decode: Option<Box<super::DecodePlan>>,
     /// If `replicas` is empty: how many replicas on live chunkservers are corrupt.
     pub corrupt: u8,
+    /// Whether the writer stored these bytes as a hole, so that they are all zeros.
+    pub is_hole: bool,
 }
 
 impl ExtentPlan {

@@ -9,7 +9,7 @@ use serde::{Deserialize, Serialize};
 use crate::error::MasterError;
 use crate::id::FileId;
 use crate::message::{Edit, FileKind, FileStatus, StorageOptions};
-use crate::time::{Span, UnixMs};
+use crate::time::{Span, UnixMs, UnixNs};
 
 /// The master revokes a delegation that another client is waiting for after this time without a request from
 /// its holder.
@@ -38,6 +38,18 @@ pub struct Step {
     pub at: UnixMs,
     /// The change to apply.
     pub change: DelegatedChange,
+    /// Takes precedence over the rounded times. Earlier releases ignore it. The log stores it beside the record.
+    #[serde(skip)]
+    pub precise: Option<StepTimes>,
+}
+
+/// The times of a [`Step`] with full precision.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
+pub struct StepTimes {
+    /// When the call was made, by the holder's clock.
+    pub at: UnixNs,
+    /// The modification time that [`DelegatedChange::Attributes`] sets.
+    pub modified: Option<UnixNs>,
 }
 
 /// A change in a delegated directory. Each path consists of a [directory id](crate::mount::numbered) and one
@@ -98,7 +110,7 @@ pub enum DelegatedChange {
     },
     /// Edits a file: see [`MasterRequest::Edit`](super::MasterRequest::Edit).
     Edits {
-        /// Edits of a single file: `Write`, `Append`, `Cut` or `Stamp`.
+        /// Edits of a single file: `Write`, `Append`, `Cut`, `Stamp` or `StampNs`.
         edits: Vec<Edit>,
     },
     /// Requests a delegation on an existing directory tree. It must be the only step in its request.

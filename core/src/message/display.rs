@@ -133,6 +133,8 @@ impl Display for MasterReply {
                 write!(f, "Quotas count={} more={}", quotas.len(), next.is_some())
             }
             MasterReply::FileSystem(status) => write!(f, "FileSystem available={}", status.available_bytes),
+            MasterReply::FeatureLevel { level } => write!(f, "FeatureLevel {level}"),
+            MasterReply::Held { refused } => write!(f, "Held refused={}", refused.len()),
             MasterReply::Renewed { back, .. } => write!(f, "Renewed back={back}"),
             MasterReply::ClassProgress(progress) => {
                 write!(f, "ClassProgress pending={} more={}", progress.pending, progress.next.is_some())

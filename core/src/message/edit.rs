@@ -8,7 +8,7 @@ use serde::{Deserialize, Serialize};
 use crate::error::MasterError;
 use crate::id::{ChunkId, FileId};
 use crate::message::FileStatus;
-use crate::time::{Span, UnixMs};
+use crate::time::{Span, UnixMs, UnixNs};
 
 /// The master closes a pack after this time without a request from its writer.
 pub(crate) const PACK_TIMEOUT: Span = Span::from_ms(30_000);
@@ -111,6 +111,24 @@ pub enum Edit {
         /// The modification time, by the writer's clock.
         modified: UnixMs,
     },
+    /// Like `Stamp`, with full precision. Requires feature level [`levels::SAFETY`](crate::master::levels::SAFETY).
+    StampNs {
+        /// The file to change.
+        file: FileId,
+        /// The modification time, by the writer's clock.
+        modified: UnixNs,
+    },
+    /// Replaces a range with a hole, extending the file if necessary. `offset` must not be beyond the end of the file. Requires the same level.
+    Hole {
+        /// The file to change.
+        file: FileId,
+        /// The offset in the file.
+        offset: u64,
+        /// The length of the hole in bytes.
+        length: u64,
+        /// The zeros to repeat.
+        piece: Piece,
+    },
 }
 
 impl Edit {
@@ -131,8 +149,19 @@ impl Edit {
             | Edit::Move { file, .. }
             | Edit::Guard { file, .. }
             | Edit::Stamp { file, .. }
+            | Edit::StampNs { file, .. }
+            | Edit::Hole { file, .. }
             | Edit::Cut { file, .. } => Some(*file),
             Edit::Make { .. } => None,
+        }
+    }
+
+    /// Returns the modification time that the edit sets, if it is a timestamp.
+    pub fn stamp(&self) -> Option<UnixNs> {
+        match self {
+            Edit::Stamp { modified, .. } => Some((*modified).into()),
+            Edit::StampNs { modified, .. } => Some(*modified),
+            _ => None,
         }
     }
 
@@ -142,9 +171,10 @@ impl Edit {
             Edit::Write { piece, .. }
             | Edit::Append { piece, .. }
             | Edit::Fill { piece, .. }
+            | Edit::Hole { piece, .. }
             | Edit::Move { piece, .. } => Some(piece),
             Edit::Make { piece, .. } => piece.as_ref(),
-            Edit::Guard { .. } | Edit::Cut { .. } | Edit::Stamp { .. } => None,
+            Edit::Guard { .. } | Edit::Cut { .. } | Edit::Stamp { .. } | Edit::StampNs { .. } => None,
         }
     }
 
@@ -154,9 +184,10 @@ impl Edit {
             Edit::Write { piece, .. }
             | Edit::Append { piece, .. }
             | Edit::Fill { piece, .. }
+            | Edit::Hole { piece, .. }
             | Edit::Move { piece, .. } => Some(piece),
             Edit::Make { piece, .. } => piece.as_mut(),
-            Edit::Guard { .. } | Edit::Cut { .. } | Edit::Stamp { .. } => None,
+            Edit::Guard { .. } | Edit::Cut { .. } | Edit::Stamp { .. } | Edit::StampNs { .. } => None,
         }
     }
 }
@@ -193,6 +224,16 @@ impl Xattr {
     pub const MAX_VALUE: usize = 16 << 10;
     /// The maximum total size of a file's attribute names and values, in bytes.
     pub const MAX_TOTAL_BYTES: usize = 64 << 10;
+}
+
+/// An open file that a client asks the master to keep accessible: see
+/// [`MasterRequest::HoldFiles`](crate::message::MasterRequest::HoldFiles).
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
+pub struct Hold {
+    /// The file's [`FileStatus::node`].
+    pub file: FileId,
+    /// Whether the file is open for writing.
+    pub is_writable: bool,
 }
 
 /// An advisory lock on a file or a byte range.

@@ -55,6 +55,8 @@ pub enum Message {
         /// Allows a follower to serve a read from metadata up to this old, or of any age with [`UNBOUNDED_STALENESS`].
         /// With 0, only the leader may respond.
         stale_ms: u64,
+        /// When the client made the request, by its own clock. It becomes the timestamp of the files that the request changes.
+        time: Option<crate::time::UnixNs>,
         body: MasterRequest,
     },
     /// Master to client.

@@ -28,7 +28,7 @@ use crate::id::{
     Address, ChunkId, ChunkVersion, ExclusiveWriter, FileId, ServerId, TrashId, UploadId, WriterId,
 };
 use crate::requests::{AllowedCallers, CHANGE, Early, READ, REPEATABLE, Rules, Source, Stale, Subject};
-use crate::time::UnixMs;
+use crate::time::{UnixMs, UnixNs};
 
 requests! { $
     /// Creates a directory. → [`MasterReply::Done`]
@@ -1106,6 +1106,76 @@ requests! { $
         line: ("PublishNew {from} -> {to} replaces={replaces:?} mode={:o}", CreationMode::masked(*mode)),
         rules: CHANGE,
         paths: [from, to],
+    }
+    /// Returns the feature level of the log. → [`MasterReply::FeatureLevel`]
+    FeatureLevel => {
+        rpc: FeatureLevel(FeatureLevelRequest) -> FeatureLevelReply, feature_level_reply { FeatureLevel },
+        line: ("FeatureLevel"),
+        rules: Rules { stale: Stale::Yes, ..READ },
+        paths: [],
+    }
+    /// Like `SetAttributes`, with a modification time of full precision. → [`MasterReply::Status`]
+    SetAttributesNs {
+        /// The file's [`FileStatus::node`](super::FileStatus::node) id.
+        file: FileId,
+        /// New permission bits.
+        mode: Option<u16>,
+        /// The new owner.
+        owner: Option<String>,
+        /// The new group.
+        group: Option<String>,
+        /// The new modification time.
+        modified: UnixNs,
+    } => {
+        rpc: SetAttributesNs(SetAttributesNsRequest) -> SetAttributesReply, set_attributes_reply { Status },
+        line: (
+            "SetAttributesNs id={} mode={:?} owner={owner:?} group={group:?} modified={}",
+            file.0, mode.map(|mode| alloc::format!("{mode:o}")), modified.as_nanos()
+        ),
+        rules: CHANGE,
+        paths: [],
+    }
+    /// Atomically swaps two existing entries of any type. → [`MasterReply::Done`]
+    Exchange {
+        /// The path of one entry.
+        first: String,
+        /// The path of the other.
+        second: String,
+    } => {
+        rpc: Exchange(ExchangeRequest) -> EndPackReply, end_pack_reply { Done },
+        line: ("Exchange first={first:?} second={second:?}"),
+        rules: CHANGE,
+        paths: [first, second],
+    }
+    /// Creates an empty file without a name, as `O_TMPFILE` does. It exists for a minute, for as long as it is held, or until `Link` names it. →
+    /// [`MasterReply::Status`]
+    MakeUnnamed {
+        /// The directory from which the file inherits its group, ACL and storage class.
+        directory: String,
+        /// The POSIX permission bits.
+        mode: u16,
+        /// The storage options for the data.
+        options: StorageOptions,
+    } => {
+        rpc: MakeUnnamed(MakeUnnamedRequest) -> MakeNodeReply, make_node_reply { Status },
+        line: ("MakeUnnamed directory={directory:?} mode={mode:o}"),
+        rules: CHANGE,
+        paths: [directory],
+    }
+    /// Records which files a client has open. Permissions are checked now. Until the release, the caller keeps its access by id and the file is not
+    /// freed, whatever happens to its permissions and names. → [`MasterReply::Held`]
+    HoldFiles {
+        /// A pack of the caller, as in `SetLock`. The holds end with it.
+        holder: FileId,
+        /// At most 1,000 files to hold.
+        hold: Vec<super::Hold>,
+        /// At most 1,000 files to release.
+        release: Vec<FileId>,
+    } => {
+        rpc: HoldFiles(HoldFilesRequest) -> HoldFilesReply, hold_files_reply { Held },
+        line: ("HoldFiles holder={} hold={} release={}{}", holder.0, hold.len(), release.len(), First(hold.first())),
+        rules: Rules { pack: Some(*holder), ..CHANGE },
+        paths: [],
     }
 }
 

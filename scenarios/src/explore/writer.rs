@@ -104,8 +104,7 @@ impl Writer {
             stale_ms: 0,
             request: RequestId(request),
             identity: root(),
-            body,
-        };
+            body, time: None };
         (Peer::Dial(Address::new("master")), message)
     }
 

@@ -56,6 +56,10 @@ pub(super) fn parts_of(file: FileId, change: &FileEdit, record_bytes: u64) -> Ve
         (0..data.len()).step_by(record_bytes as usize).map(part).collect::<Vec<Part>>()
     };
     let bare = |edit| Vec::from([Part { edit, bytes: Bytes::new() }]);
+    let zeros = |length: u64| {
+        let block = (length / MAX_FILLS).next_power_of_two().max(MIN_ZEROS).min(length.max(1));
+        Bytes::from(alloc::vec![0; block.min(record_bytes) as usize])
+    };
     match change {
         FileEdit::Write { offset, data } => {
             cut(data, &|at, piece| Edit::Write { file, offset: offset + at, piece })
@@ -63,8 +67,7 @@ pub(super) fn parts_of(file: FileId, change: &FileEdit, record_bytes: u64) -> Ve
         FileEdit::Append { data } => cut(data, &|_, piece| Edit::Append { file, piece }),
         FileEdit::Grow { from, length } => {
             let missing = length.saturating_sub(*from);
-            let zeros = (missing / MAX_FILLS).next_power_of_two().max(MIN_ZEROS).min(missing.max(1));
-            let bytes = Bytes::from(alloc::vec![0; zeros.min(record_bytes) as usize]);
+            let bytes = zeros(missing);
             // A size that no file can reach is sent as one step, so that it is rejected as a whole.
             let step = FILLS_PER_STEP * bytes.len() as u64;
             let steps =
@@ -89,6 +92,11 @@ pub(super) fn parts_of(file: FileId, change: &FileEdit, record_bytes: u64) -> Ve
         }
         FileEdit::Guard { holder } => bare(Edit::Guard { file, holder: *holder }),
         FileEdit::Stamp { modified } => bare(Edit::Stamp { file, modified: *modified }),
+        FileEdit::StampNs { modified } => bare(Edit::StampNs { file, modified: *modified }),
+        &FileEdit::Hole { offset, length } => {
+            let bytes = zeros(length);
+            Vec::from([Part { edit: Edit::Hole { file, offset, length, piece: piece(&bytes) }, bytes }])
+        }
         FileEdit::Cut { length } => bare(Edit::Cut { file, length: *length }),
     }
 }

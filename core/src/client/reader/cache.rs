@@ -103,7 +103,7 @@ mod tests {
                 },
                 replicas: Vec::new(),
                 group: None,
-                corrupt: 0,
+                corrupt: 0, is_hole: false,
                 decode: None,
             })
             .collect();

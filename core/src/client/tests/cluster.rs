@@ -555,7 +555,7 @@ impl Cluster {
                     chunk: sealed,
                     replicas: (1..=SERVERS).map(place).collect(),
                     group: None,
-                    corrupt: 0,
+                    corrupt: 0, is_hole: false,
                     decode: None,
                 });
             }

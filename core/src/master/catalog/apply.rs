@@ -30,7 +30,7 @@ use crate::error::MasterError;
 use crate::id::{ChunkId, ClusterId, ExclusiveWriter, FileId, ServerId, TrashId, UploadId};
 use crate::master::command::{Change, ChunkGoal, Command};
 use crate::master::levels;
-use crate::message::{Identity, Keeping, Lock, MasterReply, Period, Schedule, StorageOptions};
+use crate::message::{Hold, Identity, Keeping, Lock, MasterReply, Period, Schedule, StorageOptions};
 use crate::time::UnixMs;
 
 /// A validated change, with the results of the lookups that validation made.
@@ -112,6 +112,9 @@ pub(super) enum Plan<'a> {
     BorrowSnapshot(FileId, &'a str, FileId, TemporarySnapshot),
     LowerGoals(&'a [ChunkGoal], u64),
     SetMemoryOnly(bool),
+    Exchange([changes::Rename<'a>; 2]),
+    MakeUnnamed(&'a Identity, Box<Change>),
+    Holds(&'a Identity, FileId, &'a [Hold], &'a [FileId]),
 }
 
 impl Catalog {
@@ -142,6 +145,8 @@ impl Catalog {
             };
         }
         let mut events = Vec::new();
+        self.namespace.clock.client = command.time;
+        self.namespace.clock.has_posix_ctime = self.rules.level >= levels::SAFETY;
         let conflicts = self.replay_conflicts(client, &command.change);
         let reply = self.carry_out(&command.change, command.at, &mut events);
         if reply.is_ok() {
@@ -391,8 +396,15 @@ impl Catalog {
             }
             Change::SetAttributes { identity, file, mode, owner, group, modified } => {
                 let names = (owner.as_deref(), group.as_deref());
-                self.prepare_set_attributes(identity, *file, *mode, names, *modified)
+                self.prepare_set_attributes(identity, *file, *mode, names, modified.map(Into::into))
             }
+            Change::SetAttributesNs { identity, file, mode, owner, group, modified } => {
+                let names = (owner.as_deref(), group.as_deref());
+                self.prepare_set_attributes(identity, *file, *mode, names, Some(*modified))
+            }
+            Change::Exchange { identity, first, second } => self.prepare_exchange(identity, first, second),
+            Change::MakeUnnamed { identity, directory, mode, options } => self.prepare_make_unnamed(identity, directory, *mode, *options),
+            Change::HoldFiles { identity, holder, hold, release } => self.prepare_holds(identity, *holder, hold, release),
         }
     }
 
@@ -514,6 +526,9 @@ impl Catalog {
             Plan::RevokeDelegations(holder) => self.commit_revoke_delegations(holder, at, events),
             Plan::Edit(plan) => return self.commit_edit(&plan, at, events),
             Plan::MakeNode(plan) => return self.commit_make_node(plan, at),
+            Plan::MakeUnnamed(identity, make) => return self.commit_make_unnamed(identity, &make, at, events),
+            Plan::Exchange(renames) => self.commit_exchange(renames, at, events),
+            Plan::Holds(identity, holder, hold, release) => return self.commit_holds(identity, holder, hold, release),
             Plan::Unlink(plan) => return MasterReply::Trashed(self.commit_discard(&plan, at)),
             Plan::ForgetServer(server) => {
                 self.places.remove(&server);
@@ -535,6 +550,13 @@ impl Catalog {
             match &mut node.kind {
                 Kind::Directory(directory) if directory.entries > 0 => {
                     at = self.namespace.last_entry(at).unwrap_or(at);
+                    continue;
+                }
+                Kind::File(_) if self.is_held(at) => {
+                    at = self.orphan(entry, at);
+                    if at == NOWHERE {
+                        break;
+                    }
                     continue;
                 }
                 Kind::File(file) => {

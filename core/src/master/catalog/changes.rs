@@ -10,13 +10,13 @@ use super::names::namespace::{Attributes, Place};
 use super::names::node::{Directory, Kind, Node};
 use super::names::path::Path;
 use super::names::permission::{self, EXECUTE, WRITE};
-use super::names::trash::Deleted;
+use super::names::trash::{Deleted, NEVER};
 use crate::config::MAX_PATH_BYTES;
 use crate::error::{MasterError, Reason};
 use crate::id::{FileId, TrashId};
 use crate::master::command::Change;
 use crate::message::{Identity, MasterReply};
-use crate::time::UnixMs;
+use crate::time::{UnixMs, UnixNs};
 
 /// The maximum number of nodes visited to measure the longest path in a tree.
 pub(super) const MAX_PATH_SCAN_NODES: usize = 100_000;
@@ -38,7 +38,7 @@ pub(super) struct NewAttributes<'a> {
     pub(super) mode: Option<u16>,
     pub(super) owner: Option<&'a str>,
     pub(super) group: Option<&'a str>,
-    pub(super) modified: Option<UnixMs>,
+    pub(super) modified: Option<UnixNs>,
 }
 
 impl NewAttributes<'_> {
@@ -155,7 +155,7 @@ impl Catalog {
         modified: UnixMs,
     ) -> Result<Plan<'a>, MasterError> {
         let (id, _) = self.find_owned(identity, path)?;
-        Ok(Plan::Attributes(NewAttributes { modified: Some(modified), ..NewAttributes::of(id) }))
+        Ok(Plan::Attributes(NewAttributes { modified: Some(modified.into()), ..NewAttributes::of(id) }))
     }
 
     pub(super) fn prepare_chown<'a>(
@@ -216,7 +216,7 @@ impl Catalog {
         node.group = group.unwrap_or(node.group);
         node.mode = plan.mode.unwrap_or(node.mode);
         node.modified = plan.modified.unwrap_or(node.modified);
-        node.changed = Some(at).filter(|_| self.supports_mounts());
+        node.changed = Some(self.namespace.clock.time(at)).filter(|_| self.supports_mounts());
         self.namespace.put(plan.node, &node);
     }
 
@@ -287,6 +287,9 @@ impl Catalog {
         let replaced = plan.replaced.as_ref().map(|replaced| self.commit_discard(replaced, at));
         self.namespace.detach(plan.node, at);
         self.namespace.attach(plan.node, plan.to.parent, plan.to.name, at);
+        if self.namespace.clock.has_posix_ctime {
+            self.namespace.touch(self.namespace.file_at(plan.node), at);
+        }
         if let Some(Discard { node, by, .. }) = plan.replaced {
             self.inherit_class_from(node, plan.node, self.may_set_class(&by.user, plan.node));
         }
@@ -344,8 +347,15 @@ impl Catalog {
         self.update_floor_on_unlink(&plan.by.user, plan.node);
         self.namespace.detach(plan.node, at);
         let node = self.namespace.known(plan.node);
+        let mut undelete_ms = plan.undelete_ms;
         if let Kind::Name(file) = node.kind {
             self.namespace.touch(file, at);
+            // Other names keep the file alive, and every access by id would have to skip the deleted ones.
+            if plan.is_permanent && self.namespace.known(file).link_count > Some(0) {
+                undelete_ms = 0;
+            }
+        } else if plan.is_permanent && self.namespace.clock.has_posix_ctime {
+            self.namespace.touch(plan.node, at);
         }
         let (owner, bytes) = (node.owner, node.weight().bytes);
         let since = self.trash.time(at);
@@ -354,7 +364,7 @@ impl Catalog {
             path: Arc::from(plan.path.as_str()),
             deleted: at,
             since,
-            expires: UnixMs(since.0.saturating_add(plan.undelete_ms)),
+            expires: UnixMs(since.0.saturating_add(undelete_ms).min(NEVER.0 - 1)),
             by: self.namespace.names.intern(&plan.by.user),
             owner,
             bytes,

@@ -371,7 +371,7 @@ impl Catalog {
     /// Returns what a file of class `keeping` requires of its chunks at time `now`.
     fn demand_of(&self, id: FileId, keeping: Keeping, now: UnixMs) -> Demand {
         let young = || {
-            let modified = self.namespace.node(id)?.modified;
+            let modified = self.namespace.node(id)?.modified.to_ms();
             let sources = self.cold_sources(id).into_iter();
             sources.map(|source| self.classes.ages.first_too_young(source, modified, now)).min()
         };

@@ -18,6 +18,7 @@ use serde::{Deserialize, Serialize};
 use super::apply::Plan;
 use super::names::path::check_length;
 use super::names::permission;
+use super::times::is_plausible;
 use super::{Catalog, Event};
 use crate::config::MAX_PATH_BYTES;
 use crate::error::MasterError;
@@ -323,7 +324,14 @@ impl Catalog {
             return Err(MasterError::InvalidArgument(why.into()));
         }
         let at = if step.at.0.abs_diff(at.0) <= SKEW_MS { step.at } else { at };
-        let (change, next) = (plan.change(&step.change)?, self.namespace.number_from(step.number));
+        let mut change = plan.change(&step.change)?;
+        if let Some(modified) = step.precise.and_then(|times| times.modified)
+            && let Change::SetAttributes { identity, file, mode, owner, group, .. } = change
+        {
+            change = Change::SetAttributesNs { identity, file, mode, owner, group, modified };
+        }
+        self.namespace.clock.client = step.precise.map(|times| times.at).filter(|time| is_plausible(*time, at));
+        let next = self.namespace.number_from(step.number);
         let done = self.carry_out(&change, at, events);
         let reached = self.namespace.number_from(next).0;
         let Some(holder) = self.delegations.holders.get_mut(&plan.holder) else { return done.map(drop) };
@@ -371,7 +379,7 @@ impl Catalog {
             DelegatedChange::Edits { edits } => edits.iter().all(|edit| {
                 let is_plain = matches!(
                     edit,
-                    Edit::Write { .. } | Edit::Append { .. } | Edit::Cut { .. } | Edit::Stamp { .. }
+                    Edit::Write { .. } | Edit::Append { .. } | Edit::Cut { .. } | Edit::Stamp { .. } | Edit::StampNs { .. }
                 );
                 is_plain && edit.file().is_some_and(is_own)
             }),

@@ -15,6 +15,7 @@ use super::files::stripes::Stripes;
 use super::files::tails::Tails;
 use super::files::uploads::Uploads;
 use super::history::History;
+use super::holds::Holds;
 use super::locks::Locks;
 use super::masters::Masters;
 use super::names::namespace::Namespace;
@@ -40,8 +41,7 @@ use crate::tree::image::Image;
 /// - 7: [`Latest`] and a tree of the files' original storage options. Written from level 6.
 /// - 8: chunk ages, stripes with their tree, and delegations. Written only if `cold` was ever set or a
 ///   delegation exists.
-/// - 9: snapshot generations, revoked delegations and a tree of class floors. Written from level 7, while one
-///   of them is in use.
+/// - 9: snapshot generations, revoked delegations, holds and a tree of class floors. Written from level 7.
 type Head = (ClusterId, u32, u64, UnixMs, Rules);
 
 /// Everything except the trees, in encoding order.
@@ -104,7 +104,7 @@ impl Catalog {
             rest.extend(codec::encode(&(&self.classes.ages, &self.chunks.groups, &self.delegations)));
         }
         if self.image_version() >= 9 {
-            rest.extend(codec::encode(&(&self.snapshots.generations, &self.revoked)));
+            rest.extend(codec::encode(&(&self.snapshots.generations, &self.revoked, &self.holds)));
         }
         let Namespace { nodes, entries, extents, notes, contents, links, .. } = &self.namespace;
         let floors = &self.classes.floors.0;
@@ -138,8 +138,7 @@ impl Catalog {
     /// The format version of [`Catalog::image`].
     pub(in crate::master) fn image_version(&self) -> u32 {
         match self.has_members() {
-            _ if !self.revoked.is_empty() => 9,
-            _ if self.snapshots.generations.is_used() || !self.classes.floors.is_empty() => 9,
+            _ if self.rules.level >= levels::SAFETY => 9,
             _ if self.has_cold() || !self.delegations.is_empty() => 8,
             _ if self.has_joined_level() => 7,
             _ if self.supports_mounts() => 6,
@@ -183,7 +182,7 @@ impl Catalog {
         let mut changed = (Packs::new(), 0, Locks::default(), Later::default());
         let mut latest_part = Latest::default();
         let (mut cold, mut delegations, mut revoked) = <(Cold, Delegations, Revoked)>::default();
-        let mut generations = Generations::default();
+        let (mut generations, mut holds) = <(Generations, Holds)>::default();
         let rest = match version {
             1 => {
                 let (head, a, b, c, d, e, f, g, h, i) =
@@ -227,8 +226,8 @@ impl Catalog {
             }
             _ => {
                 let rest;
-                ((rest, changed, latest_part, cold, delegations), generations, revoked) =
-                    codec::decode::<(Version8, Generations, Revoked), MAX_DECODED_BYTES>(&image.rest).ok()?;
+                ((rest, changed, latest_part, cold, delegations), generations, revoked, holds) =
+                    codec::decode::<(Version8, Generations, Revoked, Holds), MAX_DECODED_BYTES>(&image.rest).ok()?;
                 rest
             }
         };
@@ -266,6 +265,7 @@ impl Catalog {
             members,
             packs,
             locks,
+            holds,
             delegations,
             revoked,
             classes,

@@ -9,8 +9,10 @@ pub(super) mod dedup;
 mod delegations;
 mod digest;
 mod drain;
+mod exchange;
 mod files;
 mod history;
+mod holds;
 mod id_skip;
 mod image;
 mod locks;
@@ -21,6 +23,8 @@ mod principals;
 mod read;
 mod servers;
 mod snapshots;
+mod times;
+mod unnamed;
 mod xattrs;
 
 pub(super) use classes::packing::{Requirement, SharedDemand};
@@ -183,6 +187,7 @@ pub struct Catalog {
     members: Members,
     packs: Packs,
     locks: Locks,
+    holds: holds::Holds,
     delegations: Delegations,
     revoked: Revoked,
     /// See [`Change::Windows`](super::command::Change::Windows).
@@ -291,6 +296,9 @@ impl Catalog {
         (&self.members, &self.packs).hash(&mut hasher);
         if !self.locks.is_empty() {
             self.locks.hash(&mut hasher);
+        }
+        if !self.holds.is_empty() {
+            self.holds.hash(&mut hasher);
         }
         if !self.delegations.is_empty() {
             self.delegations.hash(&mut hasher);

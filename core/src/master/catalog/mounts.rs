@@ -10,7 +10,7 @@ use super::apply::Plan;
 use super::changes::{Discard, NewAttributes, Rename};
 use super::files::file::File;
 use super::files::uploads::check_options;
-use super::names::namespace::Place;
+use super::names::namespace::{MAX_UNCOUNTED_LINKS, Place};
 use super::names::node::{Directory, Kind, Node};
 use super::names::path::Path;
 use super::names::permission::{self, READ, WRITE};
@@ -19,12 +19,12 @@ use crate::error::{MasterError, Reason};
 use crate::id::{FileId, TrashId};
 use crate::master::command::Change;
 use crate::master::levels;
-use crate::message::{Edit, FileKind, FileStatus, Identity, MasterReply, StorageOptions};
+use crate::message::{DelegatedChange, Edit, FileKind, FileStatus, Identity, MasterReply, StorageOptions};
 use crate::mount::NOW;
-use crate::time::UnixMs;
+use crate::time::{UnixMs, UnixNs};
 
 /// The maximum number of hard links to one file.
-const MAX_NAMES: usize = 1_000;
+const MAX_NAMES: usize = 65_000;
 /// The set-user-ID and set-group-ID bits.
 const SET_ID: u16 = 0o6000;
 const SETUID_BIT: u16 = 0o4000;
@@ -100,6 +100,16 @@ impl Catalog {
                 let why = "edits cannot carry timestamps until all masters are upgraded";
                 Err(MasterError::InvalidArgument(why.into()))
             }
+            Change::Edit { edits, .. } => self.check_edit_level(edits),
+            Change::Changes { steps, .. } => steps.iter().try_for_each(|step| match &step.change {
+                DelegatedChange::Edits { edits } => self.check_edit_level(edits),
+                _ => Ok(()),
+            }),
+            Change::Exchange { identity, first, second } => [(first, second), (second, first)].into_iter().try_for_each(|(from, to)| {
+                let (identity, from, to) = (identity.clone(), from.clone(), to.clone());
+                let change = Change::Move { identity, from, to, replace: true, keep_ms: None, undelete_ms: 0 };
+                self.check_mount_change(&change).and_then(|()| self.check_reach(&change))
+            }),
             // Masters of an earlier release would apply such a record, so the leader keeps it out of the log.
             Change::Link { identity, file, to } if self.rules.level < levels::SAFETY => {
                 self.namespace.node(*file).map_or(Ok(()), |node| self.check_link_source(identity, &node, to))
@@ -122,6 +132,14 @@ impl Catalog {
             }
             _ => Ok(()),
         }
+    }
+
+    fn check_edit_level(&self, edits: &[Edit]) -> Result<(), MasterError> {
+        if self.rules.level < levels::SAFETY && edits.iter().any(|edit| matches!(edit, Edit::StampNs { .. } | Edit::Hole { .. })) {
+            let why = "holes cannot be punched, nor precise timestamps set, until all masters are upgraded";
+            return Err(MasterError::InvalidArgument(why.into()));
+        }
+        Ok(())
     }
 
     pub(super) fn commit_make_node(&mut self, plan: MakeNode<'_>, at: UnixMs) -> MasterReply {
@@ -221,15 +239,17 @@ impl Catalog {
         to: &'a str,
     ) -> Result<Plan<'a>, MasterError> {
         let missing = || MasterError::NotFound(file.to_string());
-        if self.check_ancestors(identity, file)? || self.packs.contains(&file) {
+        let node = self.namespace.node(file).ok_or_else(missing)?;
+        let is_own_unnamed = self.is_unnamed(file, &node) && self.namespace.owns(identity, &node);
+        if !is_own_unnamed && self.check_ancestors_ignoring_holds(identity, file)? || self.packs.contains(&file) {
             return Err(missing());
         }
-        let node = self.namespace.node(file).ok_or_else(missing)?;
         if node.directory().is_some() {
             return Err(permission::denied(to, "ownership of something else: a directory has one name"));
         }
-        if self.namespace.names_of(file).count() >= MAX_NAMES {
-            return Err(MasterError::invalid(Reason::TooManyLinks, format!("{file} has {MAX_NAMES}")));
+        let max = if self.rules.level >= levels::SAFETY { MAX_NAMES } else { MAX_UNCOUNTED_LINKS };
+        if node.link_count.map_or_else(|| self.namespace.names_of(file).count(), |count| count as usize) >= max {
+            return Err(MasterError::invalid(Reason::TooManyLinks, format!("{file} has {max}")));
         }
         let place = self.change_by_path(identity, to, |to| self.free_place(identity, to));
         // As on Linux, an existing name is reported first.
@@ -261,7 +281,10 @@ impl Catalog {
         path: &str,
         at: UnixMs,
     ) -> MasterReply {
-        self.namespace.add_name(file, to, at);
+        match self.is_unnamed(file, &self.namespace.known(file)) {
+            true => self.name_unnamed(file, to, at),
+            false => self.namespace.add_name(file, to, at),
+        }
         MasterReply::Status(self.status_for_reply(identity, file, path))
     }
 
@@ -271,7 +294,7 @@ impl Catalog {
         id: FileId,
         mode: Option<u16>,
         (owner, group): (Option<&'a str>, Option<&'a str>),
-        modified: Option<UnixMs>,
+        modified: Option<UnixNs>,
     ) -> Result<Plan<'a>, MasterError> {
         mode.map_or(Ok(()), permission::check_mode)?;
         let missing = || MasterError::NotFound(id.to_string());
@@ -284,7 +307,7 @@ impl Catalog {
         let is_as_written = self.rules.level >= levels::JOINED
             && (owner, group) == (None, None)
             && match (mode, modified) {
-                (None, Some(NOW)) => true,
+                (None, Some(time)) => time == NOW.into(),
                 (Some(mode), None) => {
                     let gone = node.mode ^ mode;
                     node.file().is_some() && gone != 0 && gone & !(node.mode & SET_ID) == 0
@@ -311,8 +334,8 @@ impl Catalog {
         plan: &NewAttributes<'_>,
         at: UnixMs,
     ) -> MasterReply {
-        let is_now = plan.modified == Some(NOW) && self.rules.level >= levels::JOINED;
-        let modified = if is_now { Some(at) } else { plan.modified };
+        let is_now = plan.modified == Some(NOW.into()) && self.rules.level >= levels::JOINED;
+        let modified = if is_now { Some(self.namespace.clock.time(at)) } else { plan.modified };
         self.commit_attributes(&NewAttributes { modified, ..*plan }, at);
         MasterReply::Status(self.status_for_reply(identity, plan.node, ""))
     }

@@ -24,7 +24,7 @@ use crate::time::UnixMs;
 const PAGE: u32 = 1_000;
 
 /// How long a file that a mount unlinked is retained, in case programs on other hosts have it open.
-const REMOTE_OPEN_TTL_MS: u64 = 60_000;
+pub(super) const REMOTE_OPEN_TTL_MS: u64 = 60_000;
 
 impl Catalog {
     /// Returns the status of a file or directory.
@@ -270,7 +270,7 @@ impl Catalog {
                 chunk: self.whole(&extent).or_else(|| self.unsealed(&extent))?,
                 replicas: Vec::new(),
                 group: None,
-                corrupt: 0,
+                corrupt: 0, is_hole: extent.is_hole,
                 decode: None,
             })
         });

@@ -7,6 +7,7 @@ mod generations;
 mod mounts;
 mod notes;
 mod permissions;
+mod posix;
 mod principals;
 mod redundancy;
 mod restores;
@@ -61,7 +62,7 @@ impl Fixture {
     fn apply(&mut self, change: Change) -> Applied {
         self.now += 1;
         let checked = self.catalog.check(&change);
-        let applied = self.catalog.apply(&Command { origin: None, at: UnixMs(self.now), change });
+        let applied = self.catalog.apply(&Command { origin: None, at: UnixMs(self.now), change, time: None });
         assert_eq!(checked.err(), applied.reply.as_ref().err().cloned(), "check and apply agree");
         applied
     }
@@ -522,7 +523,7 @@ fn the_latest_of_several_deletions_is_restored_by_path() {
 fn retry_gets_the_original_response_and_changes_nothing() {
     let mut fixture = Fixture::new();
     let origin = Some((ClientId(5), RequestId(1)));
-    let make = Command { origin, at: UnixMs(1), change: mkdir("ann", "/d") };
+    let make = Command { origin, at: UnixMs(1), change: mkdir("ann", "/d"), time: None };
     assert_eq!(fixture.catalog.apply(&make).reply, Ok(MasterReply::Done));
     assert_eq!(fixture.catalog.apply(&make), Applied { reply: Ok(MasterReply::Done), events: vec![] });
     assert_eq!(fixture.catalog.outcome_of(ClientId(5), RequestId(1)), Some(Ok(MasterReply::Done)));

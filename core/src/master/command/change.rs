@@ -35,7 +35,7 @@ use crate::message::{
     DelegatedChange, Edit, FileKind, FileToDelete, Identity, Keeping, Lock, Member, Period, Replaces,
     Schedule, Step, StorageOptions, WriterMark,
 };
-use crate::time::UnixMs;
+use crate::time::{UnixMs, UnixNs};
 
 changes! {
     /// The first record of a new log.
@@ -835,4 +835,63 @@ changes! {
         /// The pack that identifies the holder.
         holder: FileId,
     } => { level: SAFETY, user: None, paths: ["", ""], limits: [], touches: [] }
+    /// See [`crate::message::MasterRequest::SetAttributesNs`].
+    102 = SetAttributesNs {
+        identity: Identity,
+        file: FileId,
+        /// New permission bits.
+        mode: Option<u16>,
+        owner: Option<String>,
+        group: Option<String>,
+        /// New modification time.
+        modified: UnixNs,
+    } => {
+        level: SAFETY,
+        user: Some(identity),
+        paths: ["", ""],
+        limits: [Limit::Principal(owner), Limit::Principal(group)],
+        touches: [Touch::Attributes {
+            file: *file,
+            permissions: mode.is_some() || owner.is_some() || group.is_some(),
+        }],
+    }
+    /// See [`crate::message::MasterRequest::Exchange`].
+    103 = Exchange {
+        identity: Identity,
+        first: String,
+        second: String,
+    } => {
+        level: SAFETY,
+        user: Some(identity),
+        paths: [first, second],
+        limits: [],
+        touches: [Touch::TreeAt(first), Touch::TreeAt(second)],
+    }
+    /// See [`crate::message::MasterRequest::MakeUnnamed`].
+    104 = MakeUnnamed {
+        identity: Identity,
+        directory: String,
+        /// Permission bits.
+        mode: u16,
+        /// Storage options, with defaults resolved.
+        options: StorageOptions,
+    } => { level: SAFETY, user: Some(identity), paths: [directory, ""], limits: [], touches: [Touch::Path(directory)] }
+    /// See [`crate::message::MasterRequest::HoldFiles`].
+    105 = HoldFiles {
+        identity: Identity,
+        /// The holder's pack. The holds end when the pack does.
+        holder: FileId,
+        hold: Vec<crate::message::Hold>,
+        release: Vec<FileId>,
+    } => {
+        level: SAFETY,
+        user: Some(identity),
+        paths: ["", ""],
+        limits: [Limit::Count(
+            hold.len().max(release.len()),
+            super::MAX_HOLDS,
+            format_args!("{} files held and {} released in one request", hold.len(), release.len()),
+        )],
+        touches: [],
+    }
 }

@@ -72,8 +72,8 @@ macro_rules! changes {
             /// The names of the [`Change`] variants, in the same order.
             pub const NAMES: &'static [&'static str] = &[$(stringify!($name)),*];
 
-            /// Encodes the command as a log record: op code and payload.
-            pub fn encode(&self) -> (u8, Vec<u8>) {
+            /// Encodes the command without its precise times.
+            pub(super) fn encode_plain(&self) -> (u8, Vec<u8>) {
                 match &self.change {
                     $(Change::$name { $($field),* } => {
                         ($op, codec::encode(&(&self.origin, self.at, ($($field,)*))))
@@ -81,14 +81,14 @@ macro_rules! changes {
                 }
             }
 
-            /// Decodes a log record.
-            pub fn decode(op: u8, payload: &[u8]) -> Result<Command, CommandError> {
+            /// The inverse of `encode_plain`.
+            pub(super) fn decode_plain(op: u8, payload: &[u8]) -> Result<Command, CommandError> {
                 match op {
                     $($op => {
                         type Fields = (Option<(ClientId, RequestId)>, UnixMs, ($($type,)*));
                         let (origin, at, ($($field,)*)) = codec::decode::<Fields, MAX_RECORD>(payload)
                             .map_err(|error| CommandError::Malformed { op, error })?;
-                        Ok(Command { origin, at, change: Change::$name { $($field),* } })
+                        Ok(Command { origin, at, time: None, change: Change::$name { $($field),* } })
                     })*
                     _ => Err(CommandError::UnknownOp(op)),
                 }

@@ -195,7 +195,7 @@ fn examples() -> Vec<Change> {
                 },
                 DelegatedChange::Edits { edits: vec![Edit::Cut { file: FileId(4), length: 6 }] },
             ]
-            .map(|change| Step { number: FileId(11), at: UnixMs(12), change })
+            .map(|change| Step { number: FileId(11), at: UnixMs(12), change, precise: None })
             .into(),
             options: StorageOptions::default(),
             undelete_ms,
@@ -257,6 +257,22 @@ fn examples() -> Vec<Change> {
         Change::DissolveGroup { group: ChunkId(9) },
         Change::SkipChunkIds { drawn: 9 },
         Change::RevokeDelegations { holder: FileId(8) },
+        Change::SetAttributesNs {
+            identity: user(),
+            file: FileId(8),
+            mode: None,
+            owner: None,
+            group: None,
+            modified: crate::time::UnixNs { seconds: -2, nanos: 3 },
+        },
+        Change::Exchange { identity: user(), first: "/a".into(), second: "/b".into() },
+        Change::MakeUnnamed { identity: user(), directory: "/d".into(), mode: 0o600, options: Default::default() },
+        Change::HoldFiles {
+            identity: user(),
+            holder: FileId(8),
+            hold: vec![crate::message::Hold { file: FileId(9), is_writable: true }],
+            release: vec![FileId(10)],
+        },
     ]
 }
 
@@ -266,7 +282,7 @@ fn every_record_matches_its_golden_bytes() {
     for (change, op) in examples().into_iter().zip(Command::OPS) {
         let with_origin = *op == 3;
         let origin = with_origin.then_some((ClientId(0xaa), RequestId(0xbb)));
-        let command = Command { origin, at: UnixMs(0xcc), change };
+        let command = Command { origin, at: UnixMs(0xcc), change, time: None };
         let (written, payload) = command.encode();
         assert_eq!(written, *op);
         assert_eq!(requested_at(&payload), with_origin.then_some(command.at));
@@ -347,6 +363,10 @@ fn every_record_matches_its_golden_bytes() {
     77 00cc000000000000000900000000000000
     79 00cc000000000000000900000000000000
     100 00cc000000000000000800000000000000
+    102 00cc0000000000000001000000000000007500000000000000000800000000000000000000feffffffffffffff03000000
+    103 00cc00000000000000010000000000000075000000000000000002000000000000002f6102000000000000002f62
+    104 00cc00000000000000010000000000000075000000000000000002000000000000002f6480010000000000000000000000000000
+    105 00cc0000000000000001000000000000007500000000000000000800000000000000010000000000000009000000000000000101000000000000000a00000000000000
     ");
 }
 
@@ -365,7 +385,7 @@ fn op_codes_keep_the_level_that_introduced_them() {
         39..=41 => Some(4),
         42..=50 | 53..=55 | 59..=60 => Some(5),
         51 | 56..=58 | 64..=70 | 75..=77 => Some(6),
-        79 | 100 => Some(7),
+        79 | 100 | 102..=105 => Some(7),
         _ => None,
     };
     for op in 0..=u8::MAX {
@@ -375,7 +395,7 @@ fn op_codes_keep_the_level_that_introduced_them() {
 
 #[test]
 fn unknown_and_malformed_records_are_rejected() {
-    let (op, payload) = Command { origin: None, at: UnixMs(1), change: Change::Start {} }.encode();
+    let (op, payload) = Command { origin: None, at: UnixMs(1), change: Change::Start {}, time: None }.encode();
     assert_eq!(Command::decode(200, &payload), Err(CommandError::UnknownOp(200)));
     let cut = Command::decode(op, &payload[..payload.len() - 1]);
     assert_eq!(cut, Err(CommandError::Malformed { op, error: DecodeError::Short }));

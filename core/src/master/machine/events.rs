@@ -5,7 +5,7 @@ use alloc::string::{String, ToString};
 use crate::error::MasterError;
 use crate::id::{ClientId, Peer, RequestId};
 use crate::machine::{Effect, Level};
-use crate::master::command::Change;
+use crate::master::command::{Change, Command};
 use crate::master::context::outbox::{ComponentEvent, Outbox};
 use crate::master::requests::changes::to_change;
 use crate::master::{Fx, Master};
@@ -27,7 +27,10 @@ impl Master {
         asked: Option<(ClientId, RequestId)>,
         origin: Option<(ClientId, RequestId)>,
     ) {
-        self.group.propose_for(self.cx.wall.at(now), change, asked, origin);
+        let mut command = Command { origin, at: self.cx.wall.at(now), time: None, change };
+        command.time = asked.and_then(|asked| self.clients.take_time(asked));
+        self.cx.catalog.drop_unusable_times(&mut command);
+        self.group.propose_command(command, asked);
     }
 
     /// Fails the changes that were not accepted because leadership is moving, so that their clients retry.

@@ -16,7 +16,7 @@ use crate::master::requests::{deletes, sources};
 use crate::master::{Fx, Master, grants};
 use crate::message::{Identity, MasterReply, MasterRequest};
 use crate::reached;
-use crate::time::Time;
+use crate::time::{Time, UnixNs};
 
 impl Master {
     pub(super) fn on_request(
@@ -25,7 +25,7 @@ impl Master {
         from: Peer,
         asked: (ClientId, RequestId),
         identity: Identity,
-        stale_ms: u64,
+        (stale_ms, time): (u64, Option<UnixNs>),
         mut body: MasterRequest,
         fx: &mut Fx,
     ) {
@@ -75,6 +75,7 @@ impl Master {
         {
             return;
         }
+        self.clients.note_time(asked, time);
         self.execute_request(now, from, asked, &identity, body, ChunkId(u64::MAX), fx);
     }
 

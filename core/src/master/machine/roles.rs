@@ -192,7 +192,7 @@ impl Master {
             return Ok(());
         }
         let change = Change::Lead { term: entry.term };
-        self.cx.catalog.apply(&Command { origin: None, at: UnixMs(0), change });
+        self.cx.catalog.apply(&Command { origin: None, at: UnixMs(0), change, time: None });
         let standing = self.group.consensus.standing();
         if standing.leads && standing.term == entry.term {
             // All records of earlier leaders have been applied.

@@ -221,7 +221,7 @@ fn to_log(entry: Entry) -> Entry {
         return entry;
     }
     let change = Change::Lead { term: entry.term };
-    let (op, payload) = Command { origin: None, at: UnixMs(0), change }.encode();
+    let (op, payload) = Command { origin: None, at: UnixMs(0), change, time: None }.encode();
     Entry { op, payload: payload.into(), ..entry }
 }
 
@@ -257,7 +257,11 @@ impl Group {
         asked: Option<(ClientId, RequestId)>,
         origin: Option<(ClientId, RequestId)>,
     ) {
-        let command = Command { origin, at, change };
+        self.propose_command(Command { origin, at, time: None, change }, asked);
+    }
+
+    /// Like `propose_for`, for a complete command.
+    pub(super) fn propose_command(&mut self, command: Command, asked: Option<(ClientId, RequestId)>) {
         self.propose_deferred();
         let is_membership_change =
             matches!(command.change, Change::SeatMaster { .. } | Change::UnseatMaster { .. });

@@ -95,6 +95,17 @@ pub(in crate::master) fn to_change(
         MasterRequest::SetAttributes { file, mode, owner, group, modified } => {
             Change::SetAttributes { identity, file, mode, owner, group, modified }
         }
+        MasterRequest::SetAttributesNs { file, mode, owner, group, modified } if catalog.rules().level >= levels::SAFETY => {
+            Change::SetAttributesNs { identity, file, mode, owner, group, modified }
+        }
+        MasterRequest::SetAttributesNs { file, mode, owner, group, modified } => {
+            Change::SetAttributes { identity, file, mode, owner, group, modified: Some(modified.to_ms()) }
+        }
+        MasterRequest::Exchange { first, second } => Change::Exchange { identity, first, second },
+        MasterRequest::MakeUnnamed { directory, mode, options } => {
+            Change::MakeUnnamed { identity, directory, mode, options: resolve_options(options, config) }
+        }
+        MasterRequest::HoldFiles { holder, hold, release } => Change::HoldFiles { identity, holder, hold, release },
         MasterRequest::SetXattr { file, name, value, exists } => {
             Change::SetXattr { identity, file, name, value, exists }
         }
@@ -161,6 +172,7 @@ pub(in crate::master) fn to_change(
         | MasterRequest::ListMembers { .. }
         | MasterRequest::ListStrays { .. }
         | MasterRequest::Fsck { .. }
+        | MasterRequest::FeatureLevel
         | MasterRequest::ClusterStatus
         | MasterRequest::Masters) => return Err(read),
         // `execute_request` handles these, because they need more than the catalog.

@@ -6,7 +6,7 @@ pub(super) mod changes;
 pub(super) mod deletes;
 pub(super) mod sources;
 
-use alloc::collections::BTreeMap;
+use alloc::collections::{BTreeMap, VecDeque};
 use alloc::format;
 use alloc::vec::Vec;
 use core::hash::{Hash, Hasher};
@@ -23,10 +23,13 @@ use crate::master::raft::Group;
 use crate::message::{Identity, MasterRequest, PACK_TIMEOUT};
 use crate::reached;
 use crate::requests::Rules;
-use crate::time::Time;
+use crate::time::{Time, UnixNs};
 
 /// The maximum number of changes that are waiting for the log.
 const MAX_BACKLOG: usize = 10_000;
+
+/// Most changes are proposed at once, so few times are needed for long. A change that waits for longer gets the time of the master.
+const MAX_TIMES: usize = 256;
 
 /// Volatile state about clients: waiting requests and liveness.
 #[derive(Clone, Debug)]
@@ -39,14 +42,16 @@ pub(super) struct Clients {
     waiters: BTreeMap<(ClientId, RequestId), Vec<Peer>>,
     /// Rejections that were not logged, remembered for retries.
     refused: Dedup,
+    /// The clients' times of the latest changes that are not proposed yet, oldest first.
+    times: VecDeque<((ClientId, RequestId), UnixNs)>,
     /// The number of requests received.
     requests: u64,
 }
 
 impl Hash for Clients {
     fn hash<H: Hasher>(&self, state: &mut H) {
-        let Clients { uploads, packs, waiters, refused, requests: _ } = self;
-        (uploads, packs, waiters, refused).hash(state);
+        let Clients { uploads, packs, waiters, refused, times, requests: _ } = self;
+        (uploads, packs, waiters, refused, times).hash(state);
     }
 }
 
@@ -57,8 +62,23 @@ impl Clients {
             packs: BTreeMap::new(),
             waiters: BTreeMap::new(),
             refused: Dedup::new(remembered),
+            times: VecDeque::new(),
             requests: 0,
         }
+    }
+
+    /// Remembers the time that a client sent with a change.
+    pub(in crate::master) fn note_time(&mut self, asked: (ClientId, RequestId), time: Option<UnixNs>) {
+        self.times.extend(time.map(|time| (asked, time)));
+        if self.times.len() > MAX_TIMES {
+            self.times.pop_front();
+        }
+    }
+
+    /// Returns and forgets the time that a client sent with a change.
+    pub(in crate::master) fn take_time(&mut self, asked: (ClientId, RequestId)) -> Option<UnixNs> {
+        let index = self.times.iter().rposition(|(its, _)| *its == asked)?;
+        self.times.remove(index).map(|(_, time)| time)
     }
 
     /// Starts the expiry timers of all uploads and packs when this master begins to lead.

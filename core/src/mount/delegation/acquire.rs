@@ -150,7 +150,7 @@ impl Delegated {
     fn borrow(&mut self, now: Time, call: Call, change: DelegatedChange) {
         let holder = self.holding.as_ref().map_or(FileId(0), |holding| holding.holder);
         let (is_new, options) = (matches!(change, DelegatedChange::Borrow { .. }), self.options);
-        let steps = Vec::from([Step { number: FileId(0), at: UnixMs(0), change }]);
+        let steps = Vec::from([Step { number: FileId(0), at: UnixMs(0), change, precise: None }]);
         let request = MasterRequest::Changes { holder, pack: FileId(0), first: 0, steps, options };
         self.uses_delegations = true;
         self.changed_meanwhile = self.changing.values().copied().collect();

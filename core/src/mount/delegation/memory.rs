@@ -150,7 +150,7 @@ fn done(
     change: DelegatedChange,
     files: &[FileId],
 ) -> Option<Answer> {
-    let (numbers, step) = (change.numbers(), Step { number, at, change });
+    let (numbers, step) = (change.numbers(), Step { number, at, change, precise: None });
     let entry = Entry { step, bytes: Vec::new(), numbers, files: files.into() };
     Some(Answer::Done { response, entry, removes_permissions: false })
 }

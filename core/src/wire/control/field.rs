@@ -56,7 +56,7 @@ macro_rules! newtypes {
     )*};
 }
 
-same!(u32, u64, bool);
+same!(u32, u64, i64, bool);
 narrow!(u8, u16);
 newtypes!(u32: ChunkVersion);
 newtypes!(u64: PackKey);

@@ -15,7 +15,8 @@ use crate::message::{
     StripeRisk, Term, Traffic, TrashEntry, UnauthenticatedPeer, UserKind, VolumeCondition, VolumeStatus,
     Vote, WriterMark, Xattr,
 };
-use crate::message::{DecodePlan, Decoder};
+use crate::message::{DecodePlan, Decoder, Hold, StepTimes};
+use crate::time::UnixNs;
 use crate::wire::{proto, shape};
 
 plain_enum!(Durability = proto::Durability { Sync, Async });
@@ -40,7 +41,8 @@ plain_enum!(Role = proto::MemberRole { User, Server, Master });
 record!(StorageOptions = proto::StorageOptions { replication, quorum, chunk_bytes, durability });
 record!(FileStatus = proto::FileStatus {
     path, id, directory, length, mode, owner, group, modified, replication, chunk_bytes, extents, crc,
-    growing, unsummed, notes, node, kind, changed, names, pack_key, acl, default_acl
+    growing, unsummed, notes, node, kind, changed, names, pack_key, acl, default_acl,
+    modified_ns, changed_ns, holes
 } max 10_000 as encode_unknown_checksum, decode_unknown_checksum);
 
 /// Earlier releases assume that the checksum is known unless the file is growing, so a file without a
@@ -145,7 +147,10 @@ record!(
 );
 record!(Lock = proto::Lock { owner, process, kind, place });
 record!(LockPlace = proto::LockPlace { whole, from, to });
-record!(Step = proto::Step { number, at, change });
+record!(Step = proto::Step { number, at, change, precise });
+record!(StepTimes = proto::StepTimes { at, modified });
+record!(UnixNs = proto::UnixNs { seconds, nanos });
+record!(Hold = proto::Hold { file, is_writable });
 record!(Numbers = proto::Numbers { from, to });
 record!(Changed = proto::Changed { done, refusal, numbers, clock, loan, recall });
 record!(Delegation = proto::Loan { holder, status, group, options, room, user, parent, name, below });
@@ -160,7 +165,7 @@ record!(ChunkUsers = proto::Users { length, replicas, needed, users, count, grou
 record!(Stray = proto::Stray { chunk, server, volume, length } max 100_000);
 record!(FilePlan = proto::FilePlan { file, length, extents, tail });
 record!(WriterMark = proto::WriterMark { writer, number, end } max 10_000);
-record!(ExtentPlan = proto::ExtentPlan { index, file_offset, chunk_offset, length, chunk, replicas, group, corrupt, decode }
+record!(ExtentPlan = proto::ExtentPlan { index, is_hole, file_offset, chunk_offset, length, chunk, replicas, group, corrupt, decode }
     max 10_000 if shape::extent);
 record!(ReplicaPlace = proto::ReplicaPlace { server, address, rack, token, slow, medium });
 record!(DecodePlan = proto::DecodePlan { ticket, decoders });
@@ -270,6 +275,8 @@ variants! {
     Cut(proto::edit::Cut) { file, length }
     Guard(proto::edit::Guard) { file, holder }
     Stamp(proto::edit::Stamp) { file, modified }
+    StampNs(proto::edit::StampNs) { file, modified }
+    Hole(proto::edit::Hole) { file, offset, length, piece }
     Move(proto::edit::Move) { file, offset, chunk, from, piece, keep }
     Make(proto::edit::Make) { path, replace, mode, modified, piece }
 }

@@ -9,6 +9,7 @@ use super::{ConvertError, Wire, required, variants};
 use crate::error::MasterError;
 use crate::id::{ClientId, RequestId};
 use crate::message::{Identity, MasterReply, MasterRequest, Message};
+use crate::time::UnixNs;
 use crate::wire::proto;
 
 /// A request message of the service `Master`: its rpc, its reply, and both conversions.
@@ -25,7 +26,7 @@ pub trait Rpc: prost::Message + Default + 'static {
     fn reply_from_proto(reply: Self::Reply) -> Result<Result<MasterReply, MasterError>, ConvertError>;
 }
 
-fn header(client: ClientId, request: RequestId, identity: &Identity, stale_ms: u64) -> proto::RequestHeader {
+fn header(client: ClientId, request: RequestId, identity: &Identity, (stale_ms, time): (u64, Option<UnixNs>)) -> proto::RequestHeader {
     proto::RequestHeader {
         client_id: client.put(),
         request_id: request.put(),
@@ -33,6 +34,7 @@ fn header(client: ClientId, request: RequestId, identity: &Identity, stale_ms: u
         groups: identity.groups.put(),
         stale_ms,
         masked_bits: Default::default(),
+        time: time.put(),
     }
 }
 
@@ -47,6 +49,7 @@ fn message(header: Option<proto::RequestHeader>, mut body: MasterRequest) -> Res
             groups: Wire::take(header.groups, "groups")?,
         },
         stale_ms: header.stale_ms,
+        time: Wire::take(header.time, "time")?,
         body,
     })
 }
@@ -67,11 +70,12 @@ macro_rules! rpcs {
             request: RequestId,
             identity: &Identity,
             stale_ms: u64,
+            time: Option<UnixNs>,
             body: &MasterRequest,
         ) -> proto::MasterRequest {
             use proto::master_request::Body;
             let (body, masked_bits) = split_umasks(body);
-            let header = Some(proto::RequestHeader { masked_bits, ..header(client, request, identity, stale_ms) });
+            let header = Some(proto::RequestHeader { masked_bits, ..header(client, request, identity, (stale_ms, time)) });
             let body = match &*body {
                 $(MasterRequest::$core { $($field),* } => {
                     Body::$rpc(proto::$request { header, $($field: Wire::put($field)),* })
@@ -134,6 +138,8 @@ variants! {
         Usage, FileSystem;
     Quotas(proto::Quotas) { quotas, next }
     Renewed(proto::Renewed) { back, clock }
+    FeatureLevel(proto::LogLevel) { level }
+    Held(proto::Held) { refused }
     Entries(proto::Entries) { entries, more }
     Deleted(proto::Deletions) { files }
     Edited(proto::AllEdited) { edits }

@@ -36,6 +36,7 @@ impl<'de> Deserializer<'de> for &mut RandomDeserializer {
         deserialize_u8 visit_u8;
         deserialize_u16 visit_u16;
         deserialize_u32 visit_u32;
+        deserialize_i64 visit_i64;
         deserialize_u64 visit_u64;
     }
 
@@ -98,7 +99,7 @@ impl<'de> Deserializer<'de> for &mut RandomDeserializer {
     }
 
     serde::forward_to_deserialize_any! {
-        i8 i16 i32 i64 f32 f64 char str bytes unit unit_struct tuple_struct map identifier ignored_any
+        i8 i16 i32 f32 f64 char str bytes unit unit_struct tuple_struct map identifier ignored_any
     }
 }
 

@@ -218,7 +218,7 @@ impl Catalog {
 
     /// Returns the deepest existing node on `path`, ignoring permissions, and whether it is the path's last
     /// component.
-    fn deepest_at(&self, path: &str) -> (FileId, bool) {
+    pub(in crate::master::catalog) fn deepest_at(&self, path: &str) -> (FileId, bool) {
         let (mut at, rest) = self.start_of(path).unwrap_or((ROOT, path));
         for name in rest.split('/').filter(|name| !name.is_empty()) {
             match self.namespace.entry(at, name) {
@@ -230,7 +230,7 @@ impl Catalog {
     }
 
     /// Resolves `path`, ignoring permissions.
-    pub(super) fn node_at(&self, path: &str) -> Option<FileId> {
+    pub(in crate::master::catalog) fn node_at(&self, path: &str) -> Option<FileId> {
         let (id, is_end) = self.deepest_at(path);
         is_end.then_some(id)
     }

@@ -4,7 +4,7 @@
 use crate::id::FileId;
 use crate::master::catalog::Catalog;
 use crate::master::catalog::apply::Plan;
-use crate::time::UnixMs;
+use crate::time::UnixNs;
 
 /// The search bits of a directory's mode.
 const SEARCH_BITS: u16 = 0o111;
@@ -32,7 +32,7 @@ impl Catalog {
     pub(in crate::master) fn may_be_restricted(&self, file: FileId) -> bool {
         let Some(node) = self.namespace.node(file) else { return false };
         // A modification time in the future was set by a user, and says nothing about writes.
-        let written = if node.modified > self.latest { UnixMs(0) } else { node.modified };
+        let written = if node.modified > self.latest.into() { UnixNs::EPOCH } else { node.modified };
         let is_changed_above = |name: FileId| {
             let path =
                 core::iter::successors(self.namespace.node(name), |node| self.namespace.node(node.parent));

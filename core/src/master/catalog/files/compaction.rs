@@ -33,7 +33,7 @@ impl Catalog {
         self.check_ancestors(plan.identity, *id).map_err(|_| changed())?;
         let node = self.namespace.node(*id).filter(|_| !self.packs.contains(id)).ok_or_else(changed)?;
         let file = node.file().ok_or_else(changed)?.clone();
-        let old = Extent { chunk: *chunk, offset: *from, length: piece.length };
+        let old = Extent::new(*chunk, *from, piece.length);
         let to = offset.checked_add(piece.length.into()).ok_or_else(changed)?;
         let (_, start, found) =
             self.namespace.extents.from(*id, &file, *offset).next().ok_or_else(changed)?;
@@ -43,7 +43,7 @@ impl Catalog {
             return Err(changed());
         }
         self.check_moved(plan, &file, piece)?;
-        let new = self.extent_of(plan.pack, piece)?;
+        let new = Extent { is_hole: found.is_hole, ..self.extent_of(plan.pack, piece)? };
         let (length, content, at) = (file.length, file.content.unwrap_or(*id), node.modified);
         let joins = self.has_joined_level();
         let touched = node.changed.filter(|_| joins);

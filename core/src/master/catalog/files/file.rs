@@ -14,6 +14,19 @@ pub(in crate::master::catalog) struct Extent {
     pub(in crate::master::catalog) chunk: ChunkId,
     pub(in crate::master::catalog) offset: u32,
     pub(in crate::master::catalog) length: u32,
+    /// The bytes are zeros that stand for a hole in a sparse file.
+    pub(in crate::master::catalog) is_hole: bool,
+}
+
+impl Extent {
+    /// Returns an extent that holds data.
+    pub(in crate::master::catalog) fn new(chunk: ChunkId, offset: u32, length: u32) -> Extent {
+        Extent { chunk, offset, length, is_hole: false }
+    }
+
+    fn hole_bytes(self) -> u64 {
+        if self.is_hole { self.length.into() } else { 0 }
+    }
 }
 
 /// The contents of a file.
@@ -31,17 +44,19 @@ pub(in crate::master::catalog) struct File {
     pub(in crate::master::catalog) content: Option<FileId>,
     /// The file's checksum is unknown.
     pub(in crate::master::catalog) is_crc_unknown: bool,
+    /// The total length of the extents that are holes.
+    pub(in crate::master::catalog) holes: u64,
 }
 
 impl File {
     /// Returns an empty file.
     pub(in crate::master::catalog) fn new(options: StorageOptions) -> File {
-        File { length: 0, crc: 0, options, extents: 0, only: None, content: None, is_crc_unknown: false }
+        File { length: 0, crc: 0, options, extents: 0, only: None, content: None, is_crc_unknown: false, holes: 0 }
     }
 
     /// Returns the extent of a single-extent file.
     pub(in crate::master::catalog) fn whole(&self) -> Option<Extent> {
-        self.only.map(|(chunk, offset)| Extent { chunk, offset, length: self.length as u32 })
+        self.only.map(|(chunk, offset)| Extent { chunk, offset, length: self.length as u32, is_hole: self.holes > 0 })
     }
 
     /// Extends the file's checksum by `length` appended bytes, whose checksum is `crc` if known.
@@ -72,7 +87,7 @@ fn read(mut key: &[u8], mut row: &[u8]) -> Option<(FileId, u64, u32, Extent)> {
         file,
         start,
         index,
-        Extent { chunk, offset: take(&mut row)? as u32, length: take(&mut row)? as u32 },
+        Extent { chunk, offset: take(&mut row)? as u32, length: take(&mut row)? as u32, is_hole: !row.is_empty() },
     ))
 }
 
@@ -84,12 +99,14 @@ pub(in crate::master::catalog) fn place_of(key: &[u8], row: &[u8]) -> Option<(Fi
 /// Returns a row of [`Extents`] with `old` replaced by `new`, or `None` if it does not hold `old`.
 pub(in crate::master::catalog) fn moved(key: &[u8], row: &[u8], old: Extent, new: Extent) -> Option<Vec<u8>> {
     let (_, _, index, extent) = read(key, row)?;
-    (extent == old).then(|| write(index, new))
+    let is_hole = extent.is_hole;
+    (extent == Extent { is_hole, ..old }).then(|| write(index, Extent { is_hole, ..new }))
 }
 
-fn write(index: u32, Extent { chunk, offset, length }: Extent) -> Vec<u8> {
+fn write(index: u32, Extent { chunk, offset, length, is_hole }: Extent) -> Vec<u8> {
     let mut row = Vec::with_capacity(24);
     put_each(&mut row, [index.into(), chunk.0, offset.into(), length.into()]);
+    row.extend(is_hole.then_some(1));
     row
 }
 
@@ -150,12 +167,14 @@ impl Extents {
         }
         file.extents += 1;
         file.length += u64::from(extent.length);
+        file.holes += extent.hole_bytes();
     }
 
     /// Moves the inline extent of a single-extent file into a row.
     fn spread(&mut self, id: FileId, file: &mut File) {
-        if let Some((chunk, offset)) = file.only.take() {
-            self.insert(id, 0, 0, Extent { chunk, offset, length: file.length as u32 });
+        if let Some(extent) = file.whole() {
+            file.only = None;
+            self.insert(id, 0, 0, extent);
         }
     }
 
@@ -194,10 +213,12 @@ impl Extents {
             }
             gone.push(part(start.max(from), end.min(to)));
         }
+        file.holes -= gone.iter().map(|extent| extent.hole_bytes()).sum::<u64>();
         let mut at = from;
         for extent in new {
             self.insert(id, at, 0, *extent);
             file.extents += 1;
+            file.holes += extent.hole_bytes();
             at += u64::from(extent.length);
         }
         file.length = if to >= file.length { at } else { file.length };
@@ -216,7 +237,7 @@ impl Extents {
         for (_, start, extent) in rows {
             match joined.last_mut() {
                 Some((_, last, count))
-                    if last.chunk == extent.chunk && last.offset + last.length == extent.offset =>
+                    if (last.chunk, last.is_hole) == (extent.chunk, extent.is_hole) && last.offset + last.length == extent.offset =>
                 {
                     last.length += extent.length;
                     *count += 1;
@@ -256,7 +277,7 @@ impl Extents {
         }
         file.extents -= 1;
         if let Some((chunk, offset)) = file.only.take() {
-            return Some(Extent { chunk, offset, length: file.length as u32 });
+            return Some(Extent::new(chunk, offset, file.length as u32));
         }
         let (last, row) = self.rows.before(&key(FileId(id.0 + 1), 0))?;
         let (_, _, _, extent) = read(&last, row).filter(|(file, ..)| *file == id)?;
@@ -280,11 +301,11 @@ mod tests {
             let id = FileId(300);
             for other in [FileId(2), FileId(299), FileId(301)] {
                 let mut file = File::new(options);
-                (0..others).for_each(|_| extents.push(other, &mut file, Extent { chunk: ChunkId(9), offset: 0, length: 1000 }));
+                (0..others).for_each(|_| extents.push(other, &mut file, Extent::new(ChunkId(9), 0, 1000)));
             }
             let mut file = File::new(options);
             let list: Vec<Extent> = lengths.iter().enumerate()
-                .map(|(i, (offset, length))| Extent { chunk: ChunkId(i as u64 + 1), offset: *offset, length: *length }).collect();
+                .map(|(i, (offset, length))| Extent::new(ChunkId(i as u64 + 1), *offset, *length)).collect();
             list.iter().for_each(|extent| extents.push(id, &mut file, *extent));
             prop_assert_eq!(file.length, list.iter().map(|e| u64::from(e.length)).sum::<u64>());
             let mut place = 0;
@@ -320,7 +341,7 @@ mod tests {
                 // lengths differ.
                 let to = if from + covered >= file.length { file.length } else { from + u64::from(length) };
                 let to = to.min(file.length);
-                let new = Extent { chunk: ChunkId(3), offset: next, length };
+                let new = Extent::new(ChunkId(3), next, length);
                 let new = if length > 0 { Vec::from([new]) } else { Vec::new() };
                 let to = if new.is_empty() { file.length } else { to.max(from) };
                 next += length;

@@ -95,7 +95,7 @@ impl Catalog {
         let node = self.namespace.node(place.file).filter(|node| !node.name.is_empty())?;
         let file = node.file()?;
         // A modification time from a clock that was ahead must not keep a file from counting as idle.
-        let rests = now.0.abs_diff(node.modified.0) >= rest_ms;
+        let rests = now.0.abs_diff(node.modified.to_ms().0) >= rest_ms;
         let average = bytes / parts.len() as u64;
         let is_costly = || parts.iter().any(|part| !self.is_after_snapshots(part.chunk)) || repeats(parts);
         // The new chunk would stay replicated until there are others of similar length for a stripe.

@@ -25,10 +25,11 @@ use crate::master::catalog::names::permission;
 use crate::master::catalog::names::search_permission::conceal;
 use crate::master::catalog::names::trash::Deleted;
 use crate::master::catalog::snapshots::moves::SnapshotMoves;
+use crate::master::catalog::times::is_plausible;
 use crate::master::catalog::{Catalog, Event};
 use crate::master::levels;
-use crate::message::{Deletion, Edit, Edited, Identity, MasterReply, Pack, Piece, SKEW_MS, StorageOptions};
-use crate::time::UnixMs;
+use crate::message::{Deletion, Edit, Edited, Identity, MasterReply, Pack, Piece, StorageOptions};
+use crate::time::{UnixMs, UnixNs};
 
 /// The maximum number of extents that one command adds. Before [`levels::JOINED`], this was also the limit
 /// for an edited file.
@@ -162,6 +163,7 @@ impl Catalog {
     ) {
         self.packs.remove(&pack);
         self.locks.end(pack);
+        self.end_holds(pack);
         self.delegations.end(pack);
         self.revoked.end(pack);
         self.discard_hidden(pack, at, 0, 0);
@@ -197,10 +199,10 @@ impl Catalog {
         let (mut moved, mut past, mut room) = (Vec::new(), SnapshotMoves::new(), MAX_EXTENTS);
         let joins = self.has_joined_level();
         let changed_before = |edit: &Edit| {
-            let Edit::Stamp { file, .. } = edit else { return None };
-            self.namespace.node(*file).map(|node| (*file, node.changed.unwrap_or(node.modified)))
+            let file = edit.stamp().and(edit.file())?;
+            self.namespace.node(file).map(|node| (file, node.changed.unwrap_or(node.modified)))
         };
-        let changed: BTreeMap<FileId, UnixMs> = plan.edits.iter().filter_map(changed_before).collect();
+        let changed: BTreeMap<FileId, UnixNs> = plan.edits.iter().filter_map(changed_before).collect();
         let edit = |edit: &Edit| {
             // A move does not change the content, so later edits do not depend on its success.
             let file = edit.file().filter(|_| !(joins && matches!(edit, Edit::Move { .. })));
@@ -214,8 +216,8 @@ impl Catalog {
                     self.plan_snapshot_move(plan, edit, &mut past, &mut moved)
                 }
                 Edit::Move { .. } => self.apply_extent_move(plan, edit, &mut moved, events),
-                Edit::Stamp { file, modified } => {
-                    let modified = if modified.0.abs_diff(at.0) <= SKEW_MS { *modified } else { at };
+                Edit::Stamp { file, .. } | Edit::StampNs { file, .. } => {
+                    let modified = edit.stamp().filter(|time| is_plausible(*time, at)).unwrap_or(at.into());
                     self.set_written(plan.identity, *file, modified, changed.get(file).copied())
                 }
                 _ => self.edit_file(plan, edit, at, &mut room, events),
@@ -249,7 +251,7 @@ impl Catalog {
             self.namespace.known(plan.pack).file().map_or_else(StorageOptions::default, |f| f.options);
         let id = self.namespace.create_hidden(attributes, File::new(options), at);
         let node = self.namespace.known(id);
-        let bytes = self.namespace.change(id, node, at, |extents, file| {
+        let bytes = self.namespace.change(id, node, at.into(), |extents, file| {
             moved.into_iter().for_each(|extent| extents.push(id, file, extent));
         });
         self.discard_hidden(id, at, plan.undelete_ms, bytes);
@@ -295,7 +297,7 @@ impl Catalog {
         let (start, room, extent) = match self.tails.chunk(pack) {
             Some(chunk) if piece.at >= file.length => {
                 let capacity = self.chunks.granted(chunk).map_or(0, |open| open.capacity);
-                (file.length, capacity, Extent { chunk, offset: 0, length: 0 })
+                (file.length, capacity, Extent::new(chunk, 0, 0))
             }
             _ => {
                 let found = self.namespace.extents.from(pack, file, piece.at).next();
@@ -307,7 +309,7 @@ impl Catalog {
         if piece.length == 0 || inside.saturating_add(piece.length.into()) > room {
             return Err(missing());
         }
-        Ok(Extent { chunk: extent.chunk, offset: extent.offset + inside as u32, length: piece.length })
+        Ok(Extent::new(extent.chunk, extent.offset + inside as u32, piece.length))
     }
 
     /// Returns the node of a file that `identity` may edit now.
@@ -354,7 +356,7 @@ impl Catalog {
             )));
         }
         let splice = match edit {
-            Edit::Write { offset, .. } if *offset > length => {
+            Edit::Write { offset, .. } | Edit::Hole { offset, .. } if *offset > length => {
                 return Err(MasterError::InvalidArgument(format!(
                     "{} ends at {length}, before the write offset {offset}",
                     self.name_for(plan.identity, id)
@@ -370,19 +372,12 @@ impl Catalog {
                 Splice { from: length, to: length, new, crc: Some(piece.crc) }
             }
             Edit::Fill { length: wanted, piece, .. } => {
-                let extent = self.extent_of(plan.pack, piece)?;
-                let missing = wanted.saturating_sub(length);
-                let times = missing.div_ceil(piece.length.into());
-                // Limit the work of one record to that of one file.
-                self.check_fragments(plan.identity, id, &file, times)?;
-                *room = room.checked_sub(times).ok_or_else(|| {
-                    MasterError::Busy("too much to fill in one request; send the rest in the next".into())
-                })?;
-                let mut new = alloc::vec![extent; times as usize];
-                if let Some(last) = new.last_mut() {
-                    last.length = (missing - (times - 1) * u64::from(piece.length)) as u32;
-                }
+                let new = self.hole_extents(plan, (id, &file), piece, wanted.saturating_sub(length), room)?;
                 Splice { from: length, to: length, new, crc: None }
+            }
+            Edit::Hole { offset, length: size, piece, .. } => {
+                let new = self.hole_extents(plan, (id, &file), piece, *size, room)?;
+                Splice { from: *offset, to: offset.saturating_add(*size).min(length), new, crc: None }
             }
             Edit::Cut { length: wanted, .. } => {
                 Splice { from: (*wanted).min(length), to: length, new: Vec::new(), crc: Some(0) }
@@ -394,7 +389,7 @@ impl Catalog {
                 let path = format!("a lock of {}", self.name_for(plan.identity, id));
                 return Err(MasterError::Taken { path, term: 0 });
             }
-            Edit::Make { .. } | Edit::Move { .. } | Edit::Stamp { .. } => {
+            Edit::Make { .. } | Edit::Move { .. } | Edit::Stamp { .. } | Edit::StampNs { .. } => {
                 return Err(MasterError::Protocol("the edit does not modify file data".into()));
             }
         };
@@ -414,7 +409,7 @@ impl Catalog {
         let (mut gone, mut now) = (Vec::new(), (0, FileId(0)));
         let added: u64 = new.iter().map(|extent| u64::from(extent.length)).sum();
         let joins = self.has_joined_level();
-        self.namespace.change(id, node, at, |extents, file| {
+        self.namespace.change(id, node, self.namespace.clock.time(at), |extents, file| {
             if from == 0 && to == length {
                 (file.crc, file.is_crc_unknown) = (0, false);
             }
@@ -434,14 +429,37 @@ impl Catalog {
         Ok(Edited::Done { offset: from, length: now.0, content: now.1 })
     }
 
+    /// Returns the extents of a hole of `length` bytes, which repeat the zeros in `piece`.
+    fn hole_extents(
+        &self,
+        plan: &EditFiles<'_>,
+        (id, file): (FileId, &File),
+        piece: &Piece,
+        length: u64,
+        room: &mut u64,
+    ) -> Result<Vec<Extent>, MasterError> {
+        let extent = Extent { is_hole: self.rules.level >= levels::SAFETY, ..self.extent_of(plan.pack, piece)? };
+        let times = length.div_ceil(piece.length.into());
+        // Limit the work of one record to that of one file.
+        self.check_fragments(plan.identity, id, file, times)?;
+        *room = room.checked_sub(times).ok_or_else(|| {
+            MasterError::Busy("too much to fill in one request; send the rest in the next".into())
+        })?;
+        let mut new = alloc::vec![extent; times as usize];
+        if let Some(last) = new.last_mut() {
+            last.length = (length - (times - 1) * u64::from(piece.length)) as u32;
+        }
+        Ok(new)
+    }
+
     /// Sets a file's modification time to the time of a write. `changed` is its change time before this
     /// record, which may be later.
     fn set_written(
         &mut self,
         identity: &Identity,
         id: FileId,
-        modified: UnixMs,
-        changed: Option<UnixMs>,
+        modified: UnixNs,
+        changed: Option<UnixNs>,
     ) -> Result<Edited, MasterError> {
         let node = self.changeable(identity, id)?;
         let file = node.regular_file(|| id.to_string())?;
@@ -459,7 +477,7 @@ impl Catalog {
         file: &File,
         more: u64,
     ) -> Result<(), MasterError> {
-        let extents = u64::from(file.extents) + more;
+        let extents = u64::from(file.extents).saturating_add(more);
         let by_length = (MAX_EDITED_EXTENTS + file.length / BYTES_PER_EXTENT).min(u64::from(u32::MAX / 2));
         let max = if self.has_joined_level() { by_length } else { MAX_EXTENTS };
         if extents <= max {
@@ -497,7 +515,7 @@ impl Catalog {
         }
         if let Some(modified) = modified {
             let mut node = self.namespace.known(id);
-            node.modified = *modified;
+            node.modified = (*modified).into();
             self.namespace.put(id, &node);
         }
         let node = self.namespace.known(id);

@@ -342,9 +342,11 @@ impl Catalog {
             // The file's attributes may have changed after its last record was appended.
             let changed = self.namespace.known(file).changed.filter(|_| self.has_joined_level());
             let bytes =
-                self.namespace.grow(file, Extent { chunk, offset: 0, length: length as u32 }, crc, modified);
-            if let Some(at) = changed.filter(|at| *at > self.namespace.known(file).modified) {
-                self.namespace.touch(file, at);
+                self.namespace.grow(file, Extent::new(chunk, 0, length as u32), crc, modified);
+            let mut node = self.namespace.known(file);
+            if changed > Some(node.modified) {
+                node.changed = changed;
+                self.namespace.put(file, &node);
             }
             if let Some(top) = self.namespace.top_of(file).filter(|top| *top != ROOT) {
                 self.trash.grow(top, bytes);

@@ -293,7 +293,7 @@ impl Catalog {
                 continue;
             }
             // Capacities are at most 1 GiB, and no seal exceeds them.
-            extents.push(Extent { chunk: sealed.chunk, offset: 0, length: sealed.length as u32 });
+            extents.push(Extent::new(sealed.chunk, 0, sealed.length as u32));
             file.crc = payload::combine(file.crc, sealed.crc, sealed.length);
         }
         let attributes = self.attributes(&upload.identity, upload.mode);

@@ -5,6 +5,7 @@
 //! trash entry, a pack, and a file with hard links.
 
 mod changes;
+mod clock;
 mod status;
 
 use alloc::string::String;
@@ -12,6 +13,7 @@ use alloc::sync::Arc;
 use alloc::vec::Vec;
 use serde::{Deserialize, Serialize};
 
+pub(in crate::master::catalog) use self::changes::MAX_UNCOUNTED_LINKS;
 use super::intern::{NameId, Names};
 use super::node::{Directory, Kind, Node, Weight};
 use super::path::Path;
@@ -21,7 +23,7 @@ use crate::id::FileId;
 use crate::master::catalog::files::file::Extents;
 use crate::master::catalog::id_skip::Leap;
 use crate::message::Identity;
-use crate::time::UnixMs;
+use crate::time::UnixNs;
 use crate::tree::Tree;
 use crate::tree::number::{key, put_key, take, take_key};
 
@@ -67,6 +69,8 @@ pub(in crate::master::catalog) struct Namespace {
     pub(in crate::master::catalog) links: Tree,
     pub(in crate::master::catalog) names: Names,
     next: FileId,
+    #[serde(skip)]
+    pub(in crate::master::catalog) clock: clock::Clock,
 }
 
 impl Default for Namespace {
@@ -78,16 +82,17 @@ impl Default for Namespace {
         let root = Node {
             parent: NOWHERE,
             name: Arc::from(""),
-            modified: UnixMs(0),
+            modified: UnixNs::EPOCH,
             owner,
             group: owner,
             mode: 0o1777,
             kind: Kind::Directory(Directory::default()),
             changed: None,
+            link_count: None,
         };
         let (nodes, entries, extents, notes, contents, links) = Default::default();
         let next = FileId(2);
-        let mut namespace = Namespace { nodes, entries, extents, notes, contents, links, names, next };
+        let mut namespace = Namespace { nodes, entries, extents, notes, contents, links, names, next, clock: Default::default() };
         namespace.put(ROOT, &root);
         namespace
     }
@@ -98,7 +103,7 @@ impl Namespace {
     pub(in crate::master::catalog) fn of_names(other: &Namespace) -> Namespace {
         let (nodes, entries, extents, notes, contents, links) = Default::default();
         let (names, next) = (other.names.clone(), other.next);
-        Namespace { nodes, entries, extents, notes, contents, links, names, next }
+        Namespace { nodes, entries, extents, notes, contents, links, names, next, clock: Default::default() }
     }
 
     /// Skips ids that another log may have allocated.

@@ -10,7 +10,7 @@ use crate::id::{ChunkId, Durability, FileId};
 use crate::master::catalog::files::file::File;
 use crate::message::{FileKind, StorageOptions};
 use crate::mount::target_of;
-use crate::time::UnixMs;
+use crate::time::UnixNs;
 use crate::tree::number::{put, put_each, take};
 
 /// A file or directory.
@@ -18,13 +18,15 @@ use crate::tree::number::{put, put_each, take};
 pub(in crate::master::catalog) struct Node {
     pub(in crate::master::catalog) parent: FileId,
     pub(in crate::master::catalog) name: Arc<str>,
-    pub(in crate::master::catalog) modified: UnixMs,
+    pub(in crate::master::catalog) modified: UnixNs,
     pub(in crate::master::catalog) owner: NameId,
     pub(in crate::master::catalog) group: NameId,
     pub(in crate::master::catalog) mode: u16,
     pub(in crate::master::catalog) kind: Kind,
     /// The time of the last attribute change, if it came after the last write.
-    pub(in crate::master::catalog) changed: Option<UnixMs>,
+    pub(in crate::master::catalog) changed: Option<UnixNs>,
+    /// The number of hard links that are in a directory. It is kept only for a file with too many to count on demand.
+    pub(in crate::master::catalog) link_count: Option<u32>,
 }
 
 /// The type of a node, with its type-specific data.
@@ -72,6 +74,12 @@ const SPECIAL: u64 = 32;
 const NAME: u64 = 64;
 /// The node has a separate change time.
 const HAS_CHANGE_TIME: u64 = 128;
+/// The node has a link count.
+const HAS_LINK_COUNT: u64 = 1 << 11;
+/// The file has holes.
+const HAS_HOLES: u64 = 1 << 12;
+/// Each time is followed by its sign and its nanoseconds.
+const PRECISE: u64 = 1 << 13;
 
 impl Node {
     pub(in crate::master::catalog) fn directory(&self) -> Option<&Directory> {
@@ -149,15 +157,21 @@ impl Node {
                     None => 0,
                 };
                 let is_changed = file.content.is_some() || file.is_crc_unknown;
-                is_async | extents | if is_changed { CHANGED } else { 0 }
+                is_async | extents | if is_changed { CHANGED } else { 0 } | if file.holes > 0 { HAS_HOLES } else { 0 }
             }
         };
         let flags = flags | if self.changed.is_some() { HAS_CHANGE_TIME } else { 0 };
+        let is_precise = !self.changed.iter().chain([&self.modified]).all(|time| time.is_whole_ms());
+        let flags = flags | if is_precise { PRECISE } else { 0 } | self.link_count.map_or(0, |_| HAS_LINK_COUNT);
         let (owner, group) = (u64::from(self.owner.0), u64::from(self.group.0));
-        let common = [flags, self.parent.0, self.modified.0, owner, group, self.mode.into()];
-        put_each(&mut row, common);
+        put_each(&mut row, [flags, self.parent.0]);
+        put_time(&mut row, self.modified, is_precise);
+        put_each(&mut row, [owner, group, self.mode.into()]);
         if let Some(changed) = self.changed {
-            put(&mut row, changed.0);
+            put_time(&mut row, changed, is_precise);
+        }
+        if let Some(count) = self.link_count {
+            put(&mut row, count.into());
         }
         match &self.kind {
             Kind::Directory(Directory { entries, below, reach }) => {
@@ -183,6 +197,9 @@ impl Node {
                     put(&mut row, file.content.unwrap_or_default().0);
                     put(&mut row, file.is_crc_unknown.into());
                 }
+                if flags & HAS_HOLES != 0 {
+                    put(&mut row, file.holes);
+                }
             }
         }
         row.extend_from_slice(self.name.as_bytes());
@@ -192,10 +209,11 @@ impl Node {
     pub(in crate::master::catalog) fn read(mut row: &[u8]) -> Option<Node> {
         let row = &mut row;
         let flags = take(row)?;
-        let (parent, modified) = (FileId(take(row)?), UnixMs(take(row)?));
+        let (parent, modified) = (FileId(take(row)?), take_time(row, flags)?);
         let (owner, group) = (NameId(take(row)? as u32), NameId(take(row)? as u32));
         let mode = take(row)? as u16;
-        let changed = if flags & HAS_CHANGE_TIME != 0 { Some(UnixMs(take(row)?)) } else { None };
+        let changed = if flags & HAS_CHANGE_TIME != 0 { Some(take_time(row, flags)?) } else { None };
+        let link_count = if flags & HAS_LINK_COUNT != 0 { Some(take(row)? as u32) } else { None };
         let kind = if flags & DIRECTORY != 0 {
             let entries = take(row)?;
             let below = Weight { files: take(row)?, directories: take(row)?, bytes: take(row)? };
@@ -225,12 +243,33 @@ impl Node {
                 content = Some(FileId(take(row)?)).filter(|content| content.0 != 0);
                 is_crc_unknown = take(row)? != 0;
             }
+            let holes = if flags & HAS_HOLES != 0 { take(row)? } else { 0 };
             let crc = u32::from_le_bytes(*crc);
-            Kind::File(File { length, crc, options, extents, only, content, is_crc_unknown })
+            Kind::File(File { length, crc, options, extents, only, content, is_crc_unknown, holes })
         };
         let name = Arc::from(core::str::from_utf8(row).ok()?);
-        Some(Node { parent, name, modified, owner, group, mode, kind, changed })
+        Some(Node { parent, name, modified, owner, group, mode, kind, changed, link_count })
     }
+}
+
+/// Encodes the distance of a time from the epoch in milliseconds. A precise time takes at most three bytes more.
+fn put_time(row: &mut Vec<u8>, time: UnixNs, is_precise: bool) {
+    if !is_precise {
+        return put(row, time.to_ms().0);
+    }
+    let nanos = UnixNs::from_nanos(time.as_nanos()).as_nanos();
+    let (ms, rest) = (nanos.unsigned_abs() / 1_000_000, nanos.unsigned_abs() % 1_000_000);
+    put_each(row, [ms as u64, (rest as u64) << 1 | u64::from(nanos < 0)]);
+}
+
+fn take_time(row: &mut &[u8], flags: u64) -> Option<UnixNs> {
+    let ms = take(row)?;
+    if flags & PRECISE == 0 {
+        return Some(crate::time::UnixMs(ms).into());
+    }
+    let rest = take(row)?;
+    let distance = i128::from(ms) * 1_000_000 + i128::from(rest >> 1);
+    Some(UnixNs::from_nanos(if rest & 1 == 0 { distance } else { -distance }))
 }
 
 fn kind_code(kind: FileKind) -> u64 {
@@ -263,6 +302,18 @@ mod tests {
     use super::*;
     use proptest::prelude::*;
 
+    #[test]
+    fn precise_times_cost_at_most_eight_bytes() {
+        let row = |nanos| {
+            let time = UnixNs { seconds: 1_800_000_000, nanos };
+            let kind = Kind::File(File::new(StorageOptions::default()));
+            let (owner, group, name) = (NameId(1), NameId(1), "a".into());
+            let node = Node { parent: FileId(1), name, modified: time, owner, group, mode: 0, kind, changed: Some(time), link_count: None };
+            node.write().len()
+        };
+        assert_eq!((row(999_000_000), row(999_999_999)), (28, 34));
+    }
+
     proptest! {
         #[test]
         fn node_round_trips_and_truncated_rows_do_not_panic(
@@ -273,7 +324,8 @@ mod tests {
             below in proptest::option::of(any::<(u64, u64, u64, u64, u32)>()),
             name in "\\PC{0,20}",
             special in proptest::option::of((1_u64..7, "\\PC{0,20}")),
-            changed in proptest::option::of(any::<u64>().prop_map(UnixMs)),
+            changed in proptest::option::of(any::<i64>().prop_map(|nanos| UnixNs::from_nanos(nanos.into()))),
+            (holes, link_count) in any::<(u64, Option<u32>)>(),
         ) {
             let durability = if is_async { Durability::Async } else { Durability::Sync };
             let options = StorageOptions { replication, quorum, chunk_bytes, durability };
@@ -281,7 +333,7 @@ mod tests {
             let content = content.map(|content| FileId(content.get().into()));
             let extents = if only.is_some() { 1 } else { extents };
             let kind = match below {
-                None => Kind::File(File { length, crc, options, extents, only, content, is_crc_unknown }),
+                None => Kind::File(File { length, crc, options, extents, only, content, is_crc_unknown, holes }),
                 Some((entries, files, directories, bytes, reach)) => {
                     Kind::Directory(Directory { entries, below: Weight { files, directories, bytes }, reach })
                 }
@@ -291,9 +343,9 @@ mod tests {
                 Some((code, target)) => Kind::Special(kind_of_code(code).unwrap(), target.as_str().into()),
                 None => kind,
             };
-            let (parent, modified) = (FileId(parent.into()), UnixMs(modified));
+            let (parent, modified) = (FileId(parent.into()), crate::time::UnixMs(modified).into());
             let (owner, group) = (NameId(ids.0), NameId(ids.1));
-            let node = Node { parent, name: name.as_str().into(), modified, owner, group, mode, kind, changed };
+            let node = Node { parent, name: name.as_str().into(), modified, owner, group, mode, kind, changed, link_count };
             let row = node.write();
             prop_assert_eq!(Node::read(&row), Some(node));
             for length in 0..row.len() {

@@ -9,6 +9,7 @@ use super::namespace::ROOT;
 use super::node::Node;
 use super::path::Path;
 use super::permission::{self, EXECUTE, READ};
+use super::trash::NEVER;
 use crate::error::MasterError;
 use crate::id::FileId;
 use crate::master::catalog::Catalog;
@@ -17,12 +18,20 @@ use crate::message::{FileKind, FileStatus, Identity};
 
 impl Catalog {
     /// Checks that `identity` may search every directory above a file, or above its former location if it is
-    /// deleted. Returns whether the file is deleted.
+    /// deleted. Returns whether the file is deleted. A file that `identity` holds open passes, and does not count as deleted.
     pub(in crate::master::catalog) fn check_ancestors(
         &self,
         identity: &Identity,
         id: FileId,
     ) -> Result<bool, MasterError> {
+        if self.holds_file(identity, id, 0) {
+            return Ok(false);
+        }
+        self.check_ancestors_ignoring_holds(identity, id)
+    }
+
+    /// Like `check_ancestors`, for the operations that an open file does not entitle to.
+    pub(in crate::master::catalog) fn check_ancestors_ignoring_holds(&self, identity: &Identity, id: FileId) -> Result<bool, MasterError> {
         let mut names = self.namespace.names_of(id).peekable();
         if names.peek().is_none() {
             return self.check_ancestors_of_name(identity, id, id);
@@ -60,7 +69,7 @@ impl Catalog {
         let (_, deleted) = self
             .trash
             .of_node(top)
-            .filter(|(_, deleted)| deleted.reclaiming.is_none())
+            .filter(|(_, deleted)| deleted.reclaiming.is_none() && deleted.expires != NEVER)
             .ok_or_else(missing)?;
         let path = Path::parse(&deleted.path)?;
         match self.namespace.deepest(identity, &path) {
@@ -115,6 +124,9 @@ impl Catalog {
         (id, node): (FileId, &Node),
         needs: u16,
     ) -> Result<(), MasterError> {
+        if self.holds_file(identity, id, needs) {
+            return Ok(());
+        }
         let allowed = self.namespace.require(identity, node, needs, "");
         allowed.map_err(|_| permission::lacks(&self.name_for(identity, id), needs))
     }

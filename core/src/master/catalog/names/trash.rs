@@ -14,6 +14,9 @@ use super::intern::NameId;
 use crate::id::{FileId, TrashId};
 use crate::time::UnixMs;
 
+/// The expiry time of a file that is retained for as long as a client [holds](crate::master::catalog::holds) it.
+pub(in crate::master::catalog) const NEVER: UnixMs = UnixMs(u64::MAX);
+
 /// An entry of the trash.
 #[derive(Clone, Debug, Hash, Serialize, Deserialize)]
 pub(in crate::master::catalog) struct Deleted {
@@ -144,7 +147,7 @@ impl Trash {
 
     /// Iterates over the entries in order of expiry, with their expiry times.
     pub(in crate::master::catalog) fn by_expiry(&self) -> impl Iterator<Item = (UnixMs, TrashId)> {
-        self.by_expiry.iter().copied()
+        self.by_expiry.range(..(NEVER, TrashId(0))).copied()
     }
 
     /// Iterates over the entries in order of deletion, with their deletion times. Omits unlinked files that
@@ -155,7 +158,7 @@ impl Trash {
     }
 
     pub(in crate::master::catalog) fn last_expiry(&self) -> Option<UnixMs> {
-        self.by_expiry.last().map(|(expires, _)| *expires)
+        self.by_expiry.range(..(NEVER, TrashId(0))).next_back().map(|(expires, _)| *expires)
     }
 
     /// Returns when the newest entry was deleted.

@@ -108,13 +108,13 @@ pub(super) struct Ranges(BTreeMap<(ChunkId, u32), u32>);
 
 impl Ranges {
     /// Whether the set contains the whole extent.
-    pub(super) fn has(&self, Extent { chunk, offset, length }: Extent) -> bool {
+    pub(super) fn has(&self, Extent { chunk, offset, length, .. }: Extent) -> bool {
         let before = self.0.range((chunk, 0)..=(chunk, offset)).next_back();
         before.is_some_and(|(_, end)| *end >= offset + length)
     }
 
     /// Adds an extent, and returns the number of bytes that were new.
-    pub(super) fn add(&mut self, Extent { chunk, offset, length }: Extent) -> u64 {
+    pub(super) fn add(&mut self, Extent { chunk, offset, length, .. }: Extent) -> u64 {
         let (mut from, mut to, mut had) = (offset, offset + length, 0);
         loop {
             let before = self.0.range((chunk, 0)..=(chunk, to)).next_back();
@@ -145,9 +145,9 @@ mod tests {
             for (chunk, offset, length) in parts {
                 let before = bytes.len();
                 let has = (offset..offset + length).all(|byte| bytes.contains(&(chunk, byte)));
-                prop_assert_eq!(ranges.has(Extent { chunk: ChunkId(chunk), offset, length }), has);
+                prop_assert_eq!(ranges.has(Extent::new(ChunkId(chunk), offset, length)), has);
                 bytes.extend((offset..offset + length).map(|byte| (chunk, byte)));
-                let new = ranges.add(Extent { chunk: ChunkId(chunk), offset, length });
+                let new = ranges.add(Extent::new(ChunkId(chunk), offset, length));
                 prop_assert_eq!(new, (bytes.len() - before) as u64);
             }
         }

@@ -92,7 +92,7 @@ impl Finder {
         let has = past.has(&place);
         let others = all[next..].iter().take_while(|other| has && other.directory == past.directory).count();
         if has && let Some(turn) = self.wanted.get(&place.extent.chunk) {
-            let Extent { chunk, offset, length } = place.extent;
+            let Extent { chunk, offset, length, .. } = place.extent;
             self.found.insert((*turn, chunk, offset, Reverse(length), past.number, place));
             if self.found.len() > self.max {
                 self.found.pop_last();
@@ -151,7 +151,7 @@ impl Catalog {
     }
 
     fn live_part(&self, number: u16, place: &Place) -> Option<LivePart> {
-        let Place { file: id, offset, extent: Extent { chunk, offset: at, length } } = *place;
+        let Place { file: id, offset, extent: Extent { chunk, offset: at, length, .. } } = *place;
         let (names, ..) = self.names_with(self.marked(number, id))?;
         // A nameless file is a pack, or holds the old extents of moved data.
         let node = names.node(id).filter(|node| !node.name.is_empty())?;

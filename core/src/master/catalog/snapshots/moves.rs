@@ -42,7 +42,7 @@ impl Catalog {
             self.names_with(*id).filter(|_| self.has_joined_level()).ok_or_else(changed)?;
         let node = names.node(file_id).ok_or_else(changed)?;
         let file = node.file().ok_or_else(changed)?;
-        let old = Extent { chunk: *chunk, offset: *from, length: piece.length };
+        let old = Extent::new(*chunk, *from, piece.length);
         let place = match file.whole() {
             Some(whole) if whole == old && *offset == 0 => Place { file: file_id, offset: None, extent: old },
             None if names.extents.at(file_id, *offset) == Some(old) => {

@@ -267,7 +267,7 @@ impl Catalog {
         for (was, is) in resets {
             let old = Seen::behind(&then, was);
             let Node { modified, owner, group, mode, .. } = old.node;
-            let node = Node { modified, owner, group, mode, changed: Some(at), ..self.namespace.known(is) };
+            let node = Node { modified, owner, group, mode, changed: Some(self.namespace.clock.time(at)), ..self.namespace.known(is) };
             self.namespace.put(is, &node);
             self.erase_xattrs(is);
             self.namespace.notes.remove(&key(is.0));
@@ -294,14 +294,15 @@ impl Catalog {
                 extents.extend(then.extents.from(old.id, file, 0).map(|(.., extent)| extent));
                 let empty =
                     File { crc: file.crc, is_crc_unknown: file.is_crc_unknown, ..File::new(file.options) };
-                self.namespace.create_file(place, attributes, (empty, extents.clone()), modified)
+                self.namespace.create_file(place, attributes, (empty, extents.clone()), modified.to_ms())
             }
             kind => {
                 let kind =
                     if old.is_directory() { Kind::Directory(Directory::default()) } else { kind.clone() };
-                self.namespace.create(place.parent, place.name.clone(), attributes, kind, modified)
+                self.namespace.create(place.parent, place.name.clone(), attributes, kind, modified.to_ms())
             }
         };
+        self.namespace.put(id, &Node { modified, ..self.namespace.known(id) });
         for extent in &extents {
             self.chunks.share(extent.chunk, id, extent.length);
         }

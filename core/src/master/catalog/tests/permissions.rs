@@ -95,7 +95,7 @@ fn a_chmod_under_a_delegation_reports_a_file_with_an_open_tail() {
         holder,
         pack: FileId(0),
         first: 0,
-        steps: vec![Step { number: FileId(0), at: UnixMs(0), change }],
+        steps: vec![Step { number: FileId(0), at: UnixMs(0), change, precise: None }],
         options: OPTIONS,
         undelete_ms: DAY,
     };

@@ -145,7 +145,7 @@ proptest! {
         let mut void: Vec<Proof> = Vec::new();
         for (change, pause) in changes {
             fixture.now += pause;
-            let command = Command { origin: None, at: UnixMs(fixture.now), change };
+            let command = Command { origin: None, at: UnixMs(fixture.now), change, time: None };
             let applied = fixture.catalog.apply(&command);
             match (&command.change, applied.reply) {
                 (Change::Join { .. }, Ok(reply)) => {

@@ -98,7 +98,7 @@ impl Memory {
             content: status.id,
         };
         node.status = status;
-        let step = Step { number: turn.0, at: turn.1, change: DelegatedChange::Edits { edits } };
+        let step = Step { number: turn.0, at: turn.1, change: DelegatedChange::Edits { edits }, precise: None };
         Some(Answer::Done {
             response,
             entry: Entry { step, bytes, numbers, files: Vec::from([file]) },

@@ -5,10 +5,13 @@ use crate::id::FileId;
 use crate::master::catalog::files::file::{Extent, Extents, File};
 use crate::master::catalog::names::node::{Directory, Kind, Node};
 use crate::message::StorageOptions;
-use crate::time::UnixMs;
+use crate::time::{UnixMs, UnixNs};
 use crate::tree::number::{key, put};
 use alloc::sync::Arc;
 use alloc::vec::Vec;
+
+/// A file with more hard links than this stores their number. Earlier feature levels allow no more.
+pub(in crate::master::catalog) const MAX_UNCOUNTED_LINKS: usize = 1_000;
 
 impl Namespace {
     /// Adds a hard link to a file. On the first call, the file's original name becomes a link too.
@@ -16,19 +19,38 @@ impl Namespace {
         let mut node = self.known(file);
         if self.names_of(file).next().is_none() {
             let first = Place { parent: node.parent, name: node.name.clone(), existing: None };
+            let (directory, Node { modified, changed, .. }) = (node.parent, self.known(node.parent));
             self.detach(file, at);
             self.create_name(file, first, at);
+            if self.clock.has_posix_ctime {
+                self.put(directory, &Node { modified, changed, ..self.known(directory) });
+            }
             node.parent = NOWHERE;
         }
-        node.changed = Some(at);
+        node.changed = Some(self.clock.time(at));
+        if node.link_count.is_none() && self.names_of(file).nth(MAX_UNCOUNTED_LINKS - 1).is_some() {
+            let attached = self.names_of(file).filter(|name| self.known(*name).parent != NOWHERE);
+            node.link_count = Some(attached.count() as u32);
+        }
         self.put(file, &node);
         self.create_name(file, to, at);
+    }
+
+    /// Updates the link count of a file when `name`, if it is a hard link, enters or leaves a directory.
+    fn count_link(&mut self, name: &Node, change: i32) {
+        if let Kind::Name(file) = name.kind
+            && let Some(mut node) = self.node(file)
+            && let Some(count) = &mut node.link_count
+        {
+            *count = count.saturating_add_signed(change);
+            self.put(file, &node);
+        }
     }
 
     /// Sets a file's change time.
     pub(in crate::master::catalog) fn touch(&mut self, file: FileId, at: UnixMs) {
         let node = self.known(file);
-        self.put(file, &Node { changed: Some(at), ..node });
+        self.put(file, &Node { changed: Some(self.clock.time(at)), ..node });
     }
 
     pub(super) fn create_name(&mut self, file: FileId, place: Place, at: UnixMs) {
@@ -58,7 +80,7 @@ impl Namespace {
         let Attributes { owner, group, mode } = attributes;
         let (nowhere, changed) = (NOWHERE, None);
         let node =
-            Node { parent: nowhere, name: Arc::from(""), modified: at, owner, group, mode, kind, changed };
+            Node { parent: nowhere, name: Arc::from(""), modified: self.clock.time(at), owner, group, mode, kind, changed, link_count: None };
         self.put(id, &node);
         self.attach(id, parent, name, at);
         id
@@ -89,10 +111,11 @@ impl Namespace {
         put(&mut row, id.0);
         let is_new = self.entries.insert(&entry_key(parent, &name), &row);
         (node.parent, node.name) = (parent, name);
+        self.count_link(&node, 1);
         self.put(id, &node);
         let (weight, mut reach) = (node.weight(), node.reach());
         let mut above = self.known(parent);
-        above.modified = at;
+        self.clock.on_entries_changed(&mut above, at);
         if let Kind::Directory(directory) = &mut above.kind {
             directory.entries += u64::from(is_new);
         }
@@ -111,7 +134,7 @@ impl Namespace {
         let (parent, weight) = (node.parent, node.weight());
         let is_gone = self.entries.remove(&entry_key(parent, &node.name));
         let mut above = self.known(parent);
-        above.modified = at;
+        self.clock.on_entries_changed(&mut above, at);
         if let Kind::Directory(directory) = &mut above.kind {
             directory.entries -= u64::from(is_gone);
         }
@@ -120,6 +143,7 @@ impl Namespace {
             directory.below.directories -= weight.directories;
             directory.below.bytes -= weight.bytes;
         });
+        self.count_link(&node, -1);
         node.parent = NOWHERE;
         self.put(id, &node);
     }
@@ -134,7 +158,7 @@ impl Namespace {
     ) -> u64 {
         let node = self.known(id);
         let before = node.weight().bytes;
-        let at = node.modified.max(at);
+        let at = node.modified.max(at.into());
         self.change(id, node, at, |extents, file| {
             file.extend_crc(Some(crc), extent.length.into());
             extents.push(id, file, extent);
@@ -146,7 +170,7 @@ impl Namespace {
         &mut self,
         id: FileId,
         mut node: Node,
-        at: UnixMs,
+        at: UnixNs,
         change: impl FnOnce(&mut Extents, &mut File),
     ) -> u64 {
         let before = node.weight().bytes;
@@ -203,7 +227,7 @@ impl Namespace {
         let id = self.next;
         self.next = FileId(id.0 + 1);
         let (parent, name, kind) = (NOWHERE, Arc::from(""), Kind::File(file));
-        self.put(id, &Node { parent, name, modified: at, owner, group, mode, kind, changed: None });
+        self.put(id, &Node { parent, name, modified: at.into(), owner, group, mode, kind, changed: None, link_count: None });
         id
     }
 
@@ -237,6 +261,7 @@ impl Namespace {
         {
             directory.entries -= u64::from(self.entries.remove(&entry_key(node.parent, &node.name)));
             self.put(node.parent, &above);
+            self.count_link(&node, -1);
         }
         node.parent
     }

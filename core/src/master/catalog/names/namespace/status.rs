@@ -19,12 +19,11 @@ impl Namespace {
             mode: node.mode,
             owner: self.names.text(node.owner).into(),
             group: self.names.text(node.group).into(),
-            modified: node.modified,
             node: id,
-            changed: node.changed.unwrap_or_default(),
             names: self.names(id, node),
             ..FileStatus::default()
         };
+        status.set_times(node.modified, node.changed);
         if let Some(notes) = self.notes.get(&key(id.0)) {
             status.notes = String::from_utf8_lossy(notes).into_owned();
         }
@@ -41,6 +40,7 @@ impl Namespace {
                 status.replication = file.options.replication;
                 status.chunk_bytes = file.options.chunk_bytes;
                 status.extents = file.extents;
+                status.holes = file.holes;
                 status.crc = file.crc;
                 status.unsummed = file.is_crc_unknown;
                 status.id = file.content.unwrap_or(id);
@@ -54,7 +54,7 @@ impl Namespace {
         if node.parent != NOWHERE || id == ROOT {
             return 1;
         }
-        self.names_of(id).filter(|name| self.top_from(*name) == Some(ROOT)).count() as u32
+        node.link_count.unwrap_or_else(|| self.names_of(id).filter(|name| self.top_from(*name) == Some(ROOT)).count() as u32)
     }
 
     /// Returns one page of a directory's entries after the name `after`, and whether there are more.
