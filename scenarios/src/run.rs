@@ -4,22 +4,23 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
+use cairn_core::client::ClientRequest;
 use cairn_core::message::MasterRequest;
 use cairn_core::rng::Rng;
 use cairn_core::time::{Span, Time};
 use runtime_sim::record::Record;
-use runtime_sim::{FaultCounts, TraceMode, World};
+use runtime_sim::{ClientHandle, FaultCounts, TraceMode, World};
 use serde::Serialize;
 
 use crate::checker::liveness;
 use crate::checker::progress::{self, Progress};
 use crate::checker::{
     ack_durability, alarms, batch_headers, bounds, claims, commits, committed, compaction, convergence,
-    counted_replicas, drain, drops, durable_votes, end_marker, full, half_freed, halts, identical, journals,
-    known_damage, leader_disk, linearizability, locks, log_agreement, logs, namespace, older_log, once,
-    one_leader, one_log, one_primary, open_files, permissions, placement, primaries, purges, quarantine,
-    recovery_check, removed, seal_basis, serves_all, sessions, slow_server, slow_writer, snapshots,
-    stale_leader, stripes, tokens, trash, versions, votes,
+    counted_replicas, drain, drops, durable_votes, end_marker, full, half_freed, halts, held, identical,
+    journals, known_damage, leader_disk, linearizability, locks, log_agreement, logs, namespace, older_log,
+    once, one_leader, one_log, one_primary, open_files, permissions, placement, primaries, purges,
+    quarantine, quotas, recovery_check, removed, seal_basis, serves_all, sessions, slow_server, slow_writer,
+    snapshots, stale_leader, stripes, tokens, trash, usage, versions, votes,
 };
 use crate::cluster::{self, Cluster};
 use crate::defects::{Defect, switch};
@@ -27,6 +28,7 @@ use crate::nemesis::Injected;
 use crate::plan::{Feature, Phase, Plan};
 use crate::user::Account;
 use crate::violation::{Violation, Violations};
+use crate::workload::access::{self, execute::Team};
 use crate::workload::appending::is_log;
 use crate::workload::checker::logs::Ledger;
 use crate::workload::generate::Step;
@@ -34,7 +36,7 @@ use crate::workload::linearizability::history::Recorder;
 use crate::workload::model::Model;
 use crate::workload::operation::{Operation, Outcome, Storage};
 use crate::workload::perform::{PARTS, master, perform};
-use crate::workload::posix::{self, execute::Editor};
+use crate::workload::posix::{self, PosixOp, execute::Editor};
 use crate::workload::shared;
 use crate::{census, hosts, masters, memory, nemesis};
 
@@ -180,6 +182,7 @@ async fn execute_plan(
     serves_all::watch(&cluster, &violations);
     sessions::watch(&cluster, &violations);
     tokens::watch(&cluster, &violations);
+    usage::watch(&cluster, &violations);
     versions::watch(&cluster, &violations);
     votes::watch(&cluster, &violations);
     if !cluster.until_ready(STARTUP_TIMEOUT).await {
@@ -291,12 +294,20 @@ async fn execute_plan(
         log_agreement::check(&cluster, &violations);
     }
     once::check(&cluster, &violations);
+    usage::check(&cluster, &violations);
+    if plan.features().contains(&Feature::Quotas) {
+        quotas::check(&cluster, &violations);
+    }
+    let released = all_files.iter().flat_map(|(_, editor, _)| editor.released()).copied().collect();
+    held::check(&cluster, plan.seed, released, &violations).await;
     let mut judgement = linearizability::check(&cluster, &shared_names, &recorder, &violations).await;
     if !violations.any() {
         // Everything acknowledged must also survive a simultaneous outage of all nodes.
         let unprivileged = cluster.start_unprivileged_client(permissions::unprivileged());
         let drawn = (&mut Rng::stream(plan.seed, permissions::NAME), plan.keeps_trash());
-        let guarded = permissions::prepare(&cluster.clients[0], &unprivileged, drawn, &violations).await;
+        let has_acls = plan.features().contains(&Feature::Acls);
+        let guarded =
+            permissions::prepare(&cluster.clients[0], &unprivileged, drawn, has_acls, &violations).await;
         slow_writer::check(&cluster, plan.seed, &violations).await;
         slow_server::check(&cluster, &plan, &violations).await;
         full::check(&cluster, plan.seed, &violations).await;
@@ -378,8 +389,8 @@ struct Watched {
     quiescent_from: Time,
 }
 
-/// The models of a user's possible files: in the home directory, and in the POSIX workload.
-type Files = (Model, Editor);
+/// The models of a user's possible files: in the home directory, and in the POSIX and access workloads.
+type Files = (Model, Editor, Team);
 
 /// Runs one user's steps, and returns the models of the resulting files.
 async fn user(world: World, account: Account, steps: Vec<Step>, watched: Watched) -> (Files, Figures) {
@@ -389,18 +400,29 @@ async fn user(world: World, account: Account, steps: Vec<Step>, watched: Watched
     let caller = format!("user{user}@{}", client.name());
     let (mut model, mut editor) =
         (Model::default(), Editor::new(format!("/desk{user}"), storage, keeps_trash));
+    let mut team = Team::new(format!("/team{user}"));
     let mut figures = Figures::default();
+    let sets_times = |step: &Step| matches!(step.operation, Operation::PosixOp(PosixOp::Touch { .. }));
+    let has_precise_clock = steps.iter().any(sets_times);
     for step in steps {
         world.sleep(Span::from_ms(step.pause_ms)).await;
         while !world.is_up(client.name()) {
             world.sleep(Span::from_ms(20)).await;
         }
-        let is_late = matches!(step.operation, Operation::PosixOp(_)) && world.now() > quiescent_from;
-        if violations.any() || is_late {
+        // The checker of a workload that has its own model.
+        let checker = match step.operation {
+            Operation::PosixOp(_) => Some(posix::NAME),
+            Operation::Access(_) => Some(access::NAME),
+            _ => None,
+        };
+        if violations.any() || checker.is_some() && world.now() > quiescent_from {
             break;
         }
         if step.operation.is_change() && model.is_at_pending_limit() {
             continue;
+        }
+        if has_precise_clock {
+            set_clock(&world, client).await;
         }
         let shared = shared::is_shared(&step.operation);
         progress.begins(user, step.operation.brief(), world.now());
@@ -408,6 +430,7 @@ async fn user(world: World, account: Account, steps: Vec<Step>, watched: Watched
         let min = ledger.begin(&step.operation);
         let outcome = match &step.operation {
             Operation::PosixOp(posix_op) => editor.act(&account, posix_op).await,
+            Operation::Access(access_op) => team.act(&account, access_op).await,
             operation => perform(&account, operation).await,
         };
         progress.ended(user);
@@ -425,11 +448,8 @@ async fn user(world: World, account: Account, steps: Vec<Step>, watched: Watched
             recorder.answer(asked, &outcome);
         }
         match outcome {
-            Outcome::Broken(text) if matches!(step.operation, Operation::PosixOp(_)) => {
-                violations.add(posix::NAME, text);
-            }
-            _ if matches!(step.operation, Operation::PosixOp(_)) => {}
-            Outcome::Broken(text) => violations.add("no-wrong-bytes", text),
+            Outcome::Broken(text) => violations.add(checker.unwrap_or("no-wrong-bytes"), text),
+            _ if checker.is_some() => {}
             // A single user's model cannot know about concurrent changes by others.
             _ if shared || is_log(&step.operation) => {}
             outcome => {
@@ -437,22 +457,32 @@ async fn user(world: World, account: Account, steps: Vec<Step>, watched: Watched
             }
         }
     }
-    ((model, editor), figures)
+    editor.forget_lease();
+    ((model, editor, team), figures)
+}
+
+/// Makes a client stamp its requests with nanoseconds, as a mount does. A restarted client has forgotten that.
+async fn set_clock(world: &World, client: &ClientHandle) {
+    let at_zero = world.wall_clock(client.name()).at_zero.into();
+    // This fails only if the client is down.
+    let _ = client.call(ClientRequest::SetClock { at_zero, is_precise: true }).await;
 }
 
 /// Reads all files and compares them with the models.
 async fn settle(cluster: &Cluster, all_files: &mut [Files], violations: &Violations) {
     let Some(client) = cluster.clients.first() else { return };
-    for (user, (model, editor)) in all_files.iter_mut().enumerate() {
+    for (user, (model, editor, team)) in all_files.iter_mut().enumerate() {
         namespace::check(client, user, model, violations).await;
         violations.add_err(posix::NAME, editor.settle(client).await);
+        violations.add_err(access::NAME, team.settle(client).await);
     }
 }
 
 /// Deletes every user's snapshots.
 async fn drop_snapshots(cluster: &Cluster, all_files: &mut [Files], violations: &Violations) {
     let Some(client) = cluster.clients.first() else { return };
-    for (_, editor) in all_files {
+    for (_, editor, team) in all_files {
+        team.forget_snapshot();
         violations.add_err(posix::NAME, editor.drop_snapshots(client).await);
     }
 }

@@ -9,6 +9,7 @@ use crate::nemesis::{Fault, Target};
 use crate::profile::Profile;
 use crate::workload::appending::is_log;
 use crate::workload::operation::Operation;
+use crate::workload::posix::PosixOp;
 
 /// A property of the cluster or of its workload.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -33,11 +34,15 @@ pub enum Feature {
     Locks,
     AppendLogs,
     PosixWorkload,
+    /// Directories have limits, which change while the users work.
+    Quotas,
+    /// Several users share files through POSIX ACLs.
+    Acls,
 }
 
 impl Feature {
     /// All features, with their names in reports.
-    pub const EACH: [(Feature, &str); 16] = [
+    pub const EACH: [(Feature, &str); 18] = [
         (Feature::OneMaster, "one-master"),
         (Feature::ThreeMasters, "three-masters"),
         (Feature::FiveMasters, "five-masters"),
@@ -54,6 +59,8 @@ impl Feature {
         (Feature::Locks, "locks"),
         (Feature::AppendLogs, "append-logs"),
         (Feature::PosixWorkload, "posix-workload"),
+        (Feature::Quotas, "quotas"),
+        (Feature::Acls, "acls"),
     ];
 }
 
@@ -140,6 +147,10 @@ impl Plan {
             Feature::PosixWorkload => {
                 self.has_operation(|operation| matches!(operation, Operation::PosixOp(_)))
             }
+            Feature::Quotas => self.has_operation(|operation| {
+                matches!(operation, Operation::SetQuota { .. } | Operation::PosixOp(PosixOp::Quota { .. }))
+            }),
+            Feature::Acls => self.has_operation(|operation| matches!(operation, Operation::Access(_))),
         }
     }
 }

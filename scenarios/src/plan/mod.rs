@@ -11,6 +11,7 @@ mod locks;
 mod posix;
 mod regressions;
 mod security;
+mod sharing;
 pub(crate) mod short;
 mod snapshots;
 mod space;
@@ -46,7 +47,7 @@ pub struct Plan {
     pub profile: Profile,
     pub shape: Shape,
     /// Each user's steps: first the users of home directories, then the users of the shared directory, and
-    /// last those of the POSIX workload.
+    /// last those of the POSIX, quota and access workloads.
     pub users: Vec<Vec<Step>>,
     /// The faults, ordered by time.
     #[serde(rename = "strikes")]
@@ -231,6 +232,12 @@ impl Plan {
         }
         if choices.has(Feature::PosixWorkload) {
             posix::draw(seed, profile, &choices, &habits, &mut users);
+        }
+        if choices.has(Feature::Quotas) {
+            sharing::draw_quotas(&mut stream("quotas"), &mut users, chaos_ms);
+        }
+        if choices.has(Feature::Acls) {
+            sharing::draw_acls(&mut stream("acls"), &habits, &mut users, chaos_ms);
         }
         let shares = users.iter().flatten().any(|step| shared::is_shared(&step.operation));
         if choices.has(Feature::Snapshots) && !shares {

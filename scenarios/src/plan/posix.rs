@@ -26,7 +26,7 @@ pub(super) fn draw(
     let habits = Habits { operations: operations as u32, pause_ms, ..habits.clone() };
     for editor in 0..editors {
         let rng = &mut Rng::stream(seed, &format!("editor{editor}"));
-        let mut steps = steps(rng, &habits, users.len());
+        let mut steps = steps(rng, &habits, users.len(), choices.has(Feature::Quotas));
         if choices.has(Feature::OrdinaryUsers) {
             for step in &mut steps {
                 if let Operation::PosixOp(posix_op) = &mut step.operation {

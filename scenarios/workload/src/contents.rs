@@ -18,6 +18,15 @@ pub enum Change {
 }
 
 impl Change {
+    /// Returns the length that a file of `length` bytes has after this change.
+    pub fn length_after(&self, length: u64) -> u64 {
+        match self {
+            Change::Write(offset, bytes) => length.max(offset + bytes.len() as u64),
+            Change::Add(bytes) => length + bytes.len() as u64,
+            Change::Length(length) => *length,
+        }
+    }
+
     fn apply(&self, to: &mut Vec<u8>) {
         match self {
             Change::Write(offset, bytes) => {
@@ -74,11 +83,12 @@ impl Contents {
     /// Returns the maximum length of the file after all pending changes.
     pub fn longest(&self) -> u64 {
         let longest = self.possible.iter().map(Vec::len).max().unwrap_or_default() as u64;
-        self.asked.iter().fold(longest, |length, change| match change {
-            Change::Write(offset, bytes) => length.max(offset + bytes.len() as u64),
-            Change::Add(bytes) => length + bytes.len() as u64,
-            Change::Length(length) => *length,
-        })
+        self.asked.iter().fold(longest, |length, change| change.length_after(length))
+    }
+
+    /// Returns the minimum length of the file, ignoring pending changes.
+    pub fn shortest(&self) -> u64 {
+        self.possible.iter().map(Vec::len).min().unwrap_or_default() as u64
     }
 
     /// Applies all pending changes, and returns their number.

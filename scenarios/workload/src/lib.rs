@@ -4,8 +4,9 @@
 //! [`generate::steps`] generates a user's operations, [`perform::perform`] executes them through any
 //! [`perform::Caller`], [`model::Model`] checks each outcome, and the [`checker`]s inspect the final state.
 //! Concurrent operations on [`shared`] names are checked for [`linearizability`]. The POSIX workload,
-//! [`posix`], has its own model.
+//! [`posix`], and the [`access`] workload have their own models.
 
+pub mod access;
 pub mod appending;
 pub mod checker;
 pub mod content;
@@ -17,6 +18,7 @@ pub mod model;
 pub mod operation;
 pub mod perform;
 pub mod posix;
+pub mod quotas;
 pub mod shared;
 pub mod tree;
 pub mod violation;

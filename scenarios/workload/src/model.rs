@@ -54,6 +54,7 @@ impl Model {
         match outcome {
             Outcome::Broken(what) => return Err(what.clone()),
             Outcome::Failed(_) => return Ok(()),
+            _ if matches!(operation, Operation::SetQuota { .. }) => return Ok(()),
             Outcome::Unknown(_) => {
                 if operation.is_change() {
                     for world in &mut self.worlds {

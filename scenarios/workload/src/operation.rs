@@ -4,6 +4,7 @@ use cairn_core::error::{ClientError, MasterError};
 use cairn_core::id::Durability;
 use serde::{Deserialize, Serialize};
 
+use crate::access::AccessOp;
 use crate::content::Content;
 use crate::posix::PosixOp;
 
@@ -134,6 +135,14 @@ pub enum Operation {
     /// An operation of the POSIX workload, which only an [`Editor`](crate::posix::execute::Editor) can perform.
     #[serde(rename = "deed")]
     PosixOp(PosixOp),
+    /// An operation of the access workload, which only a [`Team`](crate::access::execute::Team) can perform.
+    Access(AccessOp),
+    /// Replaces the limits of a directory, as root. The directory is created if it is missing.
+    SetQuota {
+        path: String,
+        bytes: Option<u64>,
+        inodes: Option<u64>,
+    },
 }
 
 impl Operation {
@@ -142,7 +151,7 @@ impl Operation {
         Operation::Put { path: path.to_owned(), content, replace, piece, storage }
     }
 
-    /// Returns the paths that the operation names; none for the POSIX workload.
+    /// Returns the paths that the operation names; none for the POSIX, access and quota workloads.
     pub fn paths(&self) -> Vec<&str> {
         match self {
             Operation::Rename { from, to, .. } | Operation::Copy { from, to, .. } => vec![from, to],
@@ -159,7 +168,7 @@ impl Operation {
             | Operation::Append { path, .. }
             | Operation::ReadLog { path }
             | Operation::Restore { path } => vec![path],
-            Operation::PosixOp(_) => Vec::new(),
+            Operation::PosixOp(_) | Operation::Access(_) | Operation::SetQuota { .. } => Vec::new(),
         }
     }
 
@@ -180,7 +189,7 @@ impl Operation {
             | Operation::Append { path, .. }
             | Operation::ReadLog { path }
             | Operation::Restore { path } => vec![path],
-            Operation::PosixOp(_) => Vec::new(),
+            Operation::PosixOp(_) | Operation::Access(_) | Operation::SetQuota { .. } => Vec::new(),
         }
     }
 
@@ -215,6 +224,8 @@ impl Operation {
             Operation::ReadLog { path } => format!("ReadLog {path}"),
             Operation::Restore { path } => format!("Restore {path}"),
             Operation::PosixOp(posix_op) => posix_op.brief(),
+            Operation::Access(access_op) => format!("{access_op:?}"),
+            Operation::SetQuota { path, bytes, inodes } => format!("SetQuota {path} {bytes:?} {inodes:?}"),
         }
     }
 

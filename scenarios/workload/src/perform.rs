@@ -4,16 +4,18 @@
 use bytes::Bytes;
 pub use cairn_core::client::Caller;
 use cairn_core::client::compaction::clean;
-use cairn_core::client::{ClientRequest, ClientResponse, FileEdit};
+use cairn_core::client::{ClientRequest, ClientResponse, ClientResult, FileEdit};
 use cairn_core::error::{ClientError, MasterError};
-use cairn_core::id::HandleId;
+use cairn_core::id::{FileId, HandleId};
+use cairn_core::master::levels;
 use cairn_core::message::{
-    Deletion, FileStatus, FileToDelete, MasterReply, MasterRequest, Replaces, TrashEntry,
+    Deletion, FileStatus, FileToDelete, Identity, MasterReply, MasterRequest, Replaces, TrashEntry,
 };
 
 use crate::appending::{append, read_log};
 use crate::content::Content;
 use crate::operation::{Operation, Outcome, Storage, is_definite};
+use crate::quotas::{self, is_quota_refusal};
 use crate::shared::is_shared;
 
 /// Bytes per read call.
@@ -44,6 +46,26 @@ pub(crate) struct NewFile<'a> {
     pub(crate) content: Content,
     pub(crate) replace: bool,
     pub(crate) storage: Storage,
+}
+
+/// A client whose calls are made as another user.
+pub(crate) struct Acting<'a, C> {
+    pub(crate) client: &'a C,
+    pub(crate) identity: Identity,
+}
+
+impl<'a, C> Acting<'a, C> {
+    pub(crate) fn root(client: &'a C) -> Self {
+        Acting { client, identity: Identity { user: "root".into(), groups: vec!["root".into()] } }
+    }
+}
+
+impl<C: Caller> Caller for Acting<'_, C> {
+    async fn call(&self, request: ClientRequest) -> ClientResult {
+        self.client
+            .call(ClientRequest::As { identity: self.identity.clone(), request: Box::new(request) })
+            .await
+    }
 }
 
 pub async fn perform(client: &impl Caller, operation: &Operation) -> Outcome {
@@ -110,6 +132,8 @@ pub async fn perform(client: &impl Caller, operation: &Operation) -> Outcome {
         Operation::DeleteSeen { path } => delete_seen(client, path).await,
         // The result depends on the state of the user's working directory.
         Operation::PosixOp(_) => Outcome::Broken("only an `Editor` can perform a POSIX operation".into()),
+        Operation::Access(_) => Outcome::Broken("only a `Team` can perform an access operation".into()),
+        Operation::SetQuota { path, bytes, inodes } => quotas::set(client, path, *bytes, *inodes).await,
         Operation::Restore { path } => {
             let request = MasterRequest::Restore { entry: None, path: path.clone(), to: None };
             change(master(client, request).await)
@@ -174,6 +198,14 @@ pub(crate) async fn status(client: &impl Caller, what: &str, request: MasterRequ
     }
 }
 
+/// Returns whether the masters accept everything that this release can ask.
+pub(crate) async fn has_latest_level(client: &impl Caller) -> Answer<bool> {
+    match master(client, MasterRequest::FeatureLevel).await? {
+        MasterReply::FeatureLevel { level } => Ok(level >= levels::LATEST),
+        other => Err(unexpected("FeatureLevel", &other)),
+    }
+}
+
 pub(crate) fn unexpected(what: &str, answer: &impl std::fmt::Debug) -> ClientError {
     ClientError::Master(MasterError::Protocol(format!("unexpected response to {what}: {answer:?}")))
 }
@@ -194,6 +226,8 @@ fn refused(error: ClientError, otherwise: fn(ClientError) -> Outcome) -> Outcome
         ClientError::Master(refusal) if is_transient(&refusal) => {
             Outcome::Broken(format!("the client returned a transient error instead of retrying: {refusal}"))
         }
+        // Most models know no limits. For them, this is a failure that may happen at any time.
+        ClientError::Master(ref refusal) if is_quota_refusal(refusal) => Outcome::Failed(error),
         ClientError::Master(refusal) if is_definite(&refusal) => Outcome::Refused(refusal),
         // The file must never become visible.
         ClientError::WriteRefused(_) => Outcome::Failed(error),
@@ -476,7 +510,19 @@ async fn read_whole(client: &impl Caller, path: &str) -> Answer<Outcome> {
 
 /// Reads a whole file without verifying it.
 pub(crate) async fn read_bytes(client: &impl Caller, path: &str) -> Answer<Vec<u8>> {
-    let (handle, length) = open(client, path).await?;
+    read_to_end(client, open(client, path).await?).await
+}
+
+/// Like `read_bytes`, for the file with this content id.
+pub(crate) async fn read_bytes_by_id(client: &impl Caller, file: FileId) -> Answer<Vec<u8>> {
+    match client.call(ClientRequest::OpenFile { file }).await? {
+        ClientResponse::Opened { handle, length, .. } => read_to_end(client, (handle, length)).await,
+        other => Err(unexpected("OpenFile", &other)),
+    }
+}
+
+/// Reads an open file, and releases it.
+async fn read_to_end(client: &impl Caller, (handle, length): (HandleId, u64)) -> Answer<Vec<u8>> {
     let mut bytes = Vec::with_capacity(length as usize);
     let mut result = Ok(());
     while result.is_ok() && (bytes.len() as u64) < length {

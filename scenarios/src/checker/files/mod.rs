@@ -2,11 +2,14 @@
 
 pub mod compaction;
 pub mod half_freed;
+pub mod held;
 pub mod linearizability;
 pub mod locks;
 pub mod logs;
 pub mod open_files;
+pub mod quotas;
 pub(crate) mod schedules;
 pub mod slow_writer;
 pub mod snapshots;
 pub mod trash;
+pub mod usage;

@@ -1,8 +1,7 @@
 //! Checks that an operation is rejected exactly if the caller lacks permission (invariant 26).
 //!
-//! All other users of a run are root. Here an unprivileged user tries operations on files and directories
-//! with random modes, owners and groups. The expected result follows the POSIX rules, implemented
-//! independently of the master.
+//! An unprivileged user tries operations on files and directories with random modes, owners, groups and, in
+//! some runs, ACLs. The expected result follows the POSIX rules, implemented independently of the master.
 
 use cairn_core::client::ClientRequest;
 use cairn_core::error::{ClientError, MasterError};
@@ -11,9 +10,10 @@ use cairn_core::message::{Identity, MasterReply, MasterRequest, Replaces, Storag
 use cairn_core::rng::Rng;
 
 use super::namespace::short;
+use crate::access::model::{Acl, READ, Rights, SEARCH, STICKY, WRITE};
 use crate::content::Content;
 use crate::operation::{Operation, Outcome, Storage};
-use crate::perform::{Caller, master, perform, trash, unexpected};
+use crate::perform::{Caller, master, perform, status, trash, unexpected};
 use crate::violation::Violations;
 
 /// The checker name for violations.
@@ -25,10 +25,6 @@ const GUESTS: &str = "guests";
 const OWNERS: [&str; 2] = ["keeper", UNPRIVILEGED];
 const GROUPS: [&str; 2] = ["keepers", GUESTS];
 
-const READ: u16 = 4;
-const WRITE: u16 = 2;
-const SEARCH: u16 = 1;
-const STICKY: u16 = 0o1000;
 const SETGID_BIT: u16 = 0o2000;
 const SETUID_BIT: u16 = 0o4000;
 const GROUP_EXECUTES: u16 = 0o010;
@@ -92,12 +88,14 @@ const ATTEMPTS: [Attempt; 20] = [
     Attempt::Link,
 ];
 
-/// The owner, group and mode of a file.
-#[derive(Clone, Copy, Debug)]
+/// The owner, group, mode and ACL of a file.
+#[derive(Clone, Debug)]
 struct Permissions {
     owner: &'static str,
     group: &'static str,
     mode: u16,
+    /// The entries that the mode does not determine.
+    acl: Option<Acl>,
 }
 
 impl Permissions {
@@ -107,38 +105,37 @@ impl Permissions {
             owner: OWNERS[rng.below(2) as usize],
             group: GROUPS[rng.below(2) as usize],
             mode: rng.below(0o1000) as u16 | sticky,
+            acl: None,
         }
     }
 
-    fn is_owned_by_user(self) -> bool {
+    fn is_owned_by_user(&self) -> bool {
         self.owner == UNPRIVILEGED
     }
 
-    /// Returns whether the first permission class that the user belongs to has all the bits in `needs`.
-    fn grants(self, needs: u16) -> bool {
-        let class = match (self.is_owned_by_user(), self.group == GUESTS) {
-            (true, _) => self.mode >> 6,
-            (false, true) => self.mode >> 3,
-            (false, false) => self.mode,
-        };
-        class & needs == needs
+    /// Returns whether the user has all the bits in `needs`.
+    fn grants(&self, needs: u8) -> bool {
+        let mut rights = Rights::plain(self.owner, self.group, self.mode);
+        rights.access = self.acl.clone().unwrap_or_default();
+        rights.access.set_mode(self.mode);
+        rights.grants(&unprivileged(), needs)
     }
 
     /// Returns whether the mode is set-user-ID, or set-group-ID and group-executable.
-    fn sets_id(self) -> bool {
+    fn sets_id(&self) -> bool {
         self.mode & SETUID_BIT != 0 || self.mode & SETGID_BIT != 0 && self.mode & GROUP_EXECUTES != 0
     }
 
     /// Returns whether the user may remove an entry from this directory. `theirs` means that the user owns
     /// the entry.
-    fn removes(self, theirs: bool) -> bool {
+    fn removes(&self, theirs: bool) -> bool {
         let sticky = self.mode & STICKY != 0;
         self.grants(WRITE | SEARCH) && (!sticky || self.is_owned_by_user() || theirs)
     }
 }
 
 /// An operation, and the permissions of its targets.
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Debug)]
 struct Case {
     attempt: Attempt,
     directory: Permissions,
@@ -158,8 +155,8 @@ impl Case {
         Case { attempt, directory, file }
     }
 
-    fn is_allowed(self) -> bool {
-        let (directory, file) = (self.directory, self.file);
+    fn is_allowed(&self) -> bool {
+        let (directory, file) = (&self.directory, &self.file);
         let enters = directory.grants(SEARCH);
         let changes = directory.grants(WRITE | SEARCH);
         let removes = directory.removes(file.is_owned_by_user());
@@ -196,9 +193,14 @@ pub async fn prepare<C: Caller>(
     root: &C,
     unprivileged: &C,
     (rng, restores): (&mut Rng, bool),
+    has_acls: bool,
     violations: &Violations,
 ) -> Option<Guarded> {
-    let cases: Vec<Case> = (0..TRIED).map(|_| Case::draw(rng, restores)).collect();
+    let mut cases: Vec<Case> = (0..TRIED).map(|_| Case::draw(rng, restores)).collect();
+    for target in cases.iter_mut().filter(|_| has_acls).flat_map(|case| [&mut case.directory, &mut case.file])
+    {
+        target.acl = Some(Acl::draw(rng, &OWNERS, &[UNPRIVILEGED, GROUPS[0], GROUPS[1]]));
+    }
     match lay_out(root, unprivileged, &cases).await {
         Ok(deleted) => Some(Guarded(cases.into_iter().zip(deleted).collect())),
         Err(text) => {
@@ -226,7 +228,7 @@ async fn lay_out<C: Caller>(
         } else {
             did(perform(root, &put(&file, false)).await)?;
         }
-        guard(root, &file, case.file).await?;
+        guard(root, &file, &case.file).await?;
         let mut number = None;
         if matches!(case.attempt, Attempt::Restore | Attempt::RestoreNumber) {
             did(perform(root, &Operation::Delete { path: file.clone(), recursive: false }).await)?;
@@ -235,7 +237,7 @@ async fn lay_out<C: Caller>(
             number = Some(entry.ok_or_else(|| format!("{file} is not in the trash"))?.id);
         }
         deleted.push(number);
-        guard(root, &directory, case.directory).await?;
+        guard(root, &directory, &case.directory).await?;
         if matches!(case.attempt, Attempt::MoveIn | Attempt::MoveOver) {
             did(perform(unprivileged, &put(&format!("{place}/own"), false)).await)?;
         }
@@ -248,12 +250,21 @@ async fn make<C: Caller>(client: &C, path: &str, mode: u16) -> Result<(), String
     master(client, request).await.map(drop).map_err(|error| format!("{path}: {error}"))
 }
 
-async fn guard<C: Caller>(root: &C, path: &str, guard: Permissions) -> Result<(), String> {
+async fn guard<C: Caller>(root: &C, path: &str, guard: &Permissions) -> Result<(), String> {
+    let failed = |error| format!("{path}: {error}");
+    if let Some(acl) = &guard.acl {
+        let file =
+            status(root, "Stat", MasterRequest::Stat { path: path.to_owned() }).await.map_err(failed)?.node;
+        let access = Some(acl.to_protocol());
+        let request =
+            MasterRequest::SetAcl { file, access, default: None, remove_default: false, expected: None };
+        master(root, request).await.map_err(failed)?;
+    }
     let (owner, group) = (Some(guard.owner.to_owned()), Some(guard.group.to_owned()));
     let own = MasterRequest::Chown { path: path.to_owned(), owner, group };
     let mode = MasterRequest::Chmod { path: path.to_owned(), mode: guard.mode };
     for request in [own, mode] {
-        master(root, request).await.map_err(|error| format!("{path}: {error}"))?;
+        master(root, request).await.map_err(failed)?;
     }
     Ok(())
 }
@@ -382,7 +393,8 @@ mod tests {
     use super::*;
 
     fn case(attempt: Attempt, directory: (&'static str, u16), file: (&'static str, u16)) -> bool {
-        let guard = |(owner, mode): (&'static str, u16)| Permissions { owner, group: "keepers", mode };
+        let guard =
+            |(owner, mode): (&'static str, u16)| Permissions { owner, group: "keepers", mode, acl: None };
         Case { attempt, directory: guard(directory), file: guard(file) }.is_allowed()
     }
 

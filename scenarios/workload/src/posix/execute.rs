@@ -1,20 +1,28 @@
 //! Executes the POSIX workload's operations against any client, and checks their results against the model.
 
-use bytes::Bytes;
-use cairn_core::client::compaction::{Cleaned, clean, gather};
-use cairn_core::client::{AppendMode, ClientRequest, ClientResponse, FileEdit};
-use cairn_core::error::{ClientError, MasterError};
-use cairn_core::message::{FileKind, FileStatus, MasterReply, MasterRequest};
+mod changes;
+pub mod held;
+mod usage;
+mod writes;
 
-use super::compare::{
-    CheckError, Tried, broken, compare, compare_all, compare_names, ignore_transient, must, read_file,
-};
+use std::collections::BTreeMap;
+
+use cairn_core::client::ClientRequest;
+use cairn_core::client::compaction::{Cleaned, clean, gather};
+use cairn_core::error::{ClientError, MasterError};
+use cairn_core::id::FileId;
+use cairn_core::message::{FileStatus, MasterReply, MasterRequest};
+
+use self::held::Released;
+use super::compare::{CheckError, Tried, broken, compare, compare_all, ignore_transient, must, read_file};
 use super::state::{SNAPSHOTS, State};
-use super::{Blank, PosixOp, Stroke};
+use super::{Blank, PosixOp};
 use crate::content::Content;
-use crate::contents::Change;
-use crate::operation::{Outcome, Storage, is_definite};
-use crate::perform::{self, Caller, NewFile, changing, master, open, put, read, read_bytes, unexpected};
+use crate::operation::{Outcome, Storage};
+use crate::perform::{
+    self, Caller, NewFile, has_latest_level, master, open, put, read, read_bytes, read_bytes_by_id,
+    unexpected,
+};
 
 /// The whole tree is compared after this many operations.
 const COMPARE_EVERY: u32 = 10;
@@ -22,10 +30,6 @@ const COMPARE_EVERY: u32 = 10;
 const READ_EVERY: u32 = 3;
 /// The number of attempts to compare two stats of a file that background work keeps changing.
 const STAT_ATTEMPTS: u32 = 4;
-/// How long a permanently deleted file stays readable while it is open. Otherwise `SOON_MS` applies, after
-/// which only snapshots retain it.
-const OPEN_FILE_RETENTION_MS: u64 = 600_000;
-const SOON_MS: u64 = 100;
 /// Bytes per write call.
 const PIECE: u32 = 16 << 10;
 /// Chunks with at least this percentage of dead bytes are compacted.
@@ -48,6 +52,13 @@ pub struct Editor {
     /// The abandoned directories, each with its possible states in chronological order.
     left: Vec<(String, Vec<State>)>,
     posix_ops: u32,
+    /// Whether the masters are known to have the log level of this release.
+    has_latest_level: bool,
+    /// The pack whose lifetime is the lease on the held files.
+    holder: Option<FileId>,
+    /// The held files, by handle.
+    held: BTreeMap<String, FileId>,
+    released: Vec<Released>,
 }
 
 impl Editor {
@@ -75,14 +86,23 @@ impl Editor {
         if !self.is_made {
             self.begin(client).await?;
         }
+        self.renew(client).await;
         if let Some(file) = self.state.in_doubt() {
-            let path = format!("{}{file}", self.posix_session());
-            let bytes = must(&path, read_bytes(client, &path).await)?;
-            let seen = self.state.contents_mut(&file).map_or(Ok(()), |contents| contents.see(&bytes));
-            seen.or_else(|text| broken(&path, text))?;
+            let read = self.read_and_learn(client, &file).await;
+            self.if_still_held(client, &file, read).await?;
         }
         let posix_op = self.state.suit(posix_op);
+        if posix_op.needs_latest_level() && !self.has_latest_level {
+            self.has_latest_level = has_latest_level(client).await.map_err(CheckError::Failed)?;
+            if !self.has_latest_level {
+                return Ok(Outcome::Done);
+            }
+        }
         let outcome = match &posix_op {
+            PosixOp::Edit { file, .. } | PosixOp::Link { file, .. } | PosixOp::ReadHeld { file, .. } => {
+                let tried = self.carry_out(client, &posix_op).await;
+                self.if_still_held(client, file, tried).await?
+            }
             PosixOp::Open { file, then } => self.with_open(client, file, then).await?,
             posix_op => self.carry_out(client, posix_op).await?,
         };
@@ -91,6 +111,22 @@ impl Editor {
             self.look(client, false).await?;
         }
         Ok(outcome)
+    }
+
+    /// Reads a file by its path or handle, which settles any doubt about its content.
+    async fn read_and_learn(&mut self, client: &impl Caller, name: &str) -> Tried<()> {
+        let path = format!("{}{name}", self.posix_session());
+        let read = match self.held.get(name) {
+            Some(&file) => {
+                let status =
+                    must(&path, perform::status(client, "StatFile", MasterRequest::StatFile { file }).await)?;
+                read_bytes_by_id(client, status.id).await
+            }
+            None => read_bytes(client, &path).await,
+        };
+        let bytes = must(&path, read)?;
+        let seen = self.state.contents_mut(name).map_or(Ok(()), |contents| contents.see(&bytes));
+        seen.or_else(|text| broken(&path, text))
     }
 
     /// Creates a working directory, populated with cheap copies of the template file.
@@ -147,6 +183,19 @@ impl Editor {
                 Ok(Outcome::Done)
             }
             PosixOp::Look => self.look(client, true).await.map(|()| Outcome::Done),
+            PosixOp::Hold { file } => self.hold(client, file).await,
+            PosixOp::MakeUnnamed { directory } => self.make_unnamed(client, directory).await,
+            PosixOp::ReadHeld { file, release } => self.read_held(client, file, *release).await,
+            PosixOp::EndLease { politely } => {
+                self.end_lease(client, *politely).await;
+                Ok(Outcome::Done)
+            }
+            PosixOp::Usage { directory } => self.compare_usage(client, directory).await,
+            PosixOp::RestoreSnapshot { .. } => {
+                // The model cannot tell which of the held files a restore replaces.
+                self.end_lease(client, true).await;
+                self.change(client, posix_op).await
+            }
             posix_op => self.change(client, posix_op).await,
         }
     }
@@ -200,10 +249,12 @@ impl Editor {
         Some(self.state.node(file)?.contents()?.known()?.to_vec())
     }
 
-    /// Fetches and checks the attributes of a path. Returns `None` if it correctly does not exist.
+    /// Fetches and checks the attributes of a path or handle. Returns `None` if it correctly does not exist.
     async fn stat(&self, client: &impl Caller, name: &str) -> Tried<Option<FileStatus>> {
         let path = format!("{}{name}", self.posix_session());
-        let answer = master(client, MasterRequest::Stat { path: path.clone() }).await;
+        let held = self.held.get(name).map(|&file| MasterRequest::StatFile { file });
+        let is_held = held.is_some();
+        let answer = master(client, held.unwrap_or_else(|| MasterRequest::Stat { path: path.clone() })).await;
         if self.state.node(name).is_none() {
             return match answer {
                 Ok(_) => broken(&path, "it exists but should not"),
@@ -216,7 +267,9 @@ impl Editor {
         match must(&path, answer)? {
             MasterReply::Status(status) => {
                 self.state.judge(name, &status, false).or_else(|text| broken(&path, text))?;
-                self.stat_by_number(client, &status).await?;
+                if !is_held {
+                    self.stat_by_number(client, &status).await?;
+                }
                 Ok(Some(status))
             }
             other => Err(CheckError::Failed(unexpected("Stat", &other))),
@@ -258,294 +311,12 @@ impl Editor {
         Ok(())
     }
 
-    /// Changes a file in place.
-    async fn edit(&mut self, client: &impl Caller, file: &str, strokes: &[Stroke]) -> Tried<Outcome> {
-        let path = format!("{}{file}", self.posix_session());
-        let (Some(status), Some(was)) = (self.stat(client, file).await?, self.known(file)) else {
-            return Ok(Outcome::Refused(MasterError::NotFound(path)));
-        };
-        let Some(contents) = self.state.contents_mut(file) else { return Ok(Outcome::Done) };
-        let (edits, changes) = edits(strokes, was.len() as u64);
-        let is_refused = changes.len() < edits.len();
-        let begins = match &edits[..] {
-            [FileEdit::Write { offset, .. }, ..] => *offset,
-            [FileEdit::Cut { length }, ..] => *length,
-            _ => was.len() as u64,
-        };
-        let before = contents.clone();
-        changes.into_iter().for_each(|change| contents.ask(change));
-        let request = ClientRequest::Edit {
-            file: status.node,
-            storage: (status.replication, 0),
-            pack_key: status.pack_key,
-            edits,
-        };
-        let outcome = match client.call(request).await {
-            Ok(_) if is_refused => return broken(&path, "bytes were written beyond its end"),
-            Ok(ClientResponse::Edited { offset, length, .. }) => {
-                contents.done();
-                let ends = contents.known().unwrap_or_default().len() as u64;
-                if (offset, length) != (begins, ends) {
-                    let text =
-                        format!("an edit at {begins} was reported at {offset} with a new length of {length}");
-                    return broken(&path, format!("{text}, not {ends}"));
-                }
-                Outcome::Done
-            }
-            Ok(other) => return broken(&path, format!("unexpected response to an edit: {other:?}")),
-            Err(ClientError::Master(refusal)) if is_definite(&refusal) => {
-                contents.done();
-                if !is_refused {
-                    return broken(&path, format!("a valid edit was rejected: {refusal}"));
-                }
-                Outcome::Refused(refusal)
-            }
-            Err(error @ (ClientError::Closed | ClientError::BadHandle)) => {
-                // A dead client's request may still arrive.
-                contents.done();
-                let after = self.state.clone();
-                self.state.contents_mut(file).into_iter().for_each(|contents| *contents = before.clone());
-                self.leave(Some(after));
-                return Ok(Outcome::Unknown(error));
-            }
-            Err(error) => {
-                // The edit was either applied or not, and cannot take effect later.
-                contents.mark_atomic_outcome_unknown();
-                return Ok(Outcome::Unknown(error));
-            }
-        };
-        self.state.set_growing(file, false);
-        self.maybe_read_back(client, file).await?;
-        Ok(outcome)
-    }
-
-    /// Appends a record conditionally at the expected end of the file.
-    async fn append(
-        &mut self,
-        client: &impl Caller,
-        file: &str,
-        content: Content,
-        mistaken: bool,
-    ) -> Tried<Outcome> {
-        let path = format!("{}{file}", self.posix_session());
-        let Some(was) = self.known(file) else { return Ok(Outcome::Done) };
-        let request = ClientRequest::OpenAppend { path: path.clone(), mode: AppendMode::default() };
-        let (handle, length) = match must(&path, client.call(request).await)? {
-            ClientResponse::Appending { handle, length, .. } => (handle, length),
-            other => return Err(CheckError::Failed(unexpected("OpenAppend", &other))),
-        };
-        let end = was.len() as u64;
-        let (expected, record) = (Some(end + u64::from(mistaken)), content.bytes(0, content.length.into()));
-        self.state.set_growing(file, true);
-        let answer = client.call(ClientRequest::Append { handle, record: record.clone(), expected }).await;
-        // The outcome of the record is already known.
-        let _ = client.call(ClientRequest::Close { handle }).await;
-        if length != end {
-            return broken(&path, format!("it has {end} bytes, but was opened for appending with {length}"));
-        }
-        match answer {
-            Ok(ClientResponse::Appended { offset }) if !mistaken && offset == end => {
-                self.add(file, record);
-                self.maybe_read_back(client, file).await?;
-                Ok(Outcome::Done)
-            }
-            Ok(answer) => {
-                broken(&path, format!("it has {end} bytes, {expected:?} were expected: {answer:?}"))
-            }
-            Err(error @ ClientError::LengthDiffers { length, .. }) if !mistaken || length != end => {
-                broken(&path, format!("it has {end} bytes, but: {error}"))
-            }
-            Err(ClientError::LengthDiffers { .. }) => Ok(Outcome::Refused(MasterError::Changed(path))),
-            Err(error) => {
-                let before = self.state.clone();
-                self.add(file, record);
-                let after = std::mem::replace(&mut self.state, before);
-                self.leave((!mistaken).then_some(after));
-                Ok(Outcome::Unknown(error))
-            }
-        }
-    }
-
-    fn add(&mut self, file: &str, record: Bytes) {
-        if let Some(contents) = self.state.contents_mut(file) {
-            contents.ask(Change::Add(record));
-            contents.done();
-        }
-    }
-
-    /// Performs a change of names or attributes, and checks it against the model.
-    async fn change(&mut self, client: &impl Caller, posix_op: &PosixOp) -> Tried<Outcome> {
-        let posix_session = self.posix_session();
-        let mut after = self.state.clone();
-        let expected = after.apply(posix_op);
-        let (outcome, status) = self.ask(client, posix_op).await?;
-        let what = || format!("{posix_session}: {}", posix_op.brief());
-        match (expected, &outcome) {
-            (Ok(()), Outcome::Done | Outcome::Stored { .. }) => self.state = after,
-            (Err(why), Outcome::Done | Outcome::Stored { .. }) => {
-                return broken(&what(), format!("it succeeded, but had to be rejected: {why}"));
-            }
-            (Ok(()), Outcome::Refused(refusal)) => {
-                return broken(&what(), format!("it was rejected: {refusal}"));
-            }
-            (Err(_), Outcome::Refused(_)) => return Ok(outcome),
-            (expected, Outcome::Unknown(_)) => {
-                self.leave(expected.ok().map(|()| after));
-                return Ok(outcome);
-            }
-            (_, Outcome::Broken(text)) => return broken(&what(), text),
-            _ => return Ok(outcome),
-        }
-        let made = match posix_op {
-            PosixOp::Store { path, .. }
-            | PosixOp::Make { path, .. }
-            | PosixOp::Restore { path }
-            | PosixOp::Mode { path, .. }
-            | PosixOp::Unlink { path, .. }
-            | PosixOp::Delete { path, .. } => path,
-            PosixOp::Link { to, .. }
-            | PosixOp::Concat { to, .. }
-            | PosixOp::Move { to, .. }
-            | PosixOp::Rename { to, .. } => to,
-            // The remaining snapshots must be unchanged.
-            PosixOp::DropSnapshot { .. }
-            | PosixOp::RenameSnapshot { .. }
-            | PosixOp::DeleteWithSnapshots { .. } => {
-                return self.look(client, true).await.map(|()| outcome);
-            }
-            PosixOp::RestoreSnapshot { directory, name, .. } => {
-                // A directory with its own snapshots survives a restore, even if it was moved there later.
-                if !self.state.snapshots().any(|(path, _)| path.starts_with(&format!("{directory}/"))) {
-                    ignore_transient(
-                        compare_names(client, &format!("{posix_session}{directory}"), name).await,
-                    )?;
-                }
-                return self.look(client, true).await.map(|()| outcome);
-            }
-            _ => return Ok(outcome),
-        };
-        if status.as_ref().is_some_and(|status| status.growing) {
-            // The length of a growing file needs a separate `stat`.
-            ignore_transient(self.stat(client, made).await.map(drop))?;
-        } else if let Some(status) = status {
-            let judged = self.state.judge(made, &status, false);
-            judged.or_else(|text| broken(&format!("{posix_session}{made}"), text))?;
-        }
-        self.maybe_read_back(client, made).await?;
-        Ok(outcome)
-    }
-
-    /// Sends the request for such a change. Also returns the attributes in the response, if any.
-    async fn ask(&self, client: &impl Caller, posix_op: &PosixOp) -> Tried<(Outcome, Option<FileStatus>)> {
-        let posix_session = self.posix_session();
-        let at = |path: &str| format!("{posix_session}{path}");
-        // Some requests identify files by id, so look the id up first.
-        let node = match posix_op {
-            PosixOp::Link { file: path, .. } | PosixOp::Mode { path, .. } | PosixOp::Xattr { path, .. } => {
-                match self.stat(client, path).await? {
-                    Some(status) => status.node,
-                    None => return Ok((Outcome::Refused(MasterError::NotFound(at(path))), None)),
-                }
-            }
-            _ => Default::default(),
-        };
-        let is_directory = |path: &str| self.state.node(path).is_some_and(|node| node.is_directory());
-        let keep_ms =
-            |kept: bool| kept.then_some(if self.has_open { OPEN_FILE_RETENTION_MS } else { SOON_MS });
-        let request = match posix_op {
-            PosixOp::Store { path, content, replace } => {
-                let (path, storage) = (&at(path), self.storage);
-                let outcome =
-                    put(client, NewFile { path, content: *content, replace: *replace, storage }, PIECE).await;
-                if let Outcome::Stored { length, crc } = outcome
-                    && (length, crc) != (content.length.into(), content.crc())
-                {
-                    return broken(path, format!("{length} bytes were stored, not {}", content.brief()));
-                }
-                return Ok((outcome, None));
-            }
-            PosixOp::Make { path, what: Blank::Directory } => {
-                MasterRequest::Mkdir { path: at(path), parents: false, mode: 0o755 }
-            }
-            PosixOp::Make { path, what } => {
-                let (kind, mode, target) = match what {
-                    Blank::Link(target) => (FileKind::Link, 0o777, target.clone()),
-                    _ => (FileKind::Regular, 0o644, String::new()),
-                };
-                MasterRequest::MakeNode {
-                    path: at(path),
-                    mode,
-                    kind,
-                    target,
-                    options: self.storage.options(),
-                }
-            }
-            PosixOp::Link { to, .. } => MasterRequest::Link { file: node, to: at(to) },
-            PosixOp::Unlink { path, kept, mistaken } => {
-                let directory = is_directory(path) != *mistaken;
-                MasterRequest::Unlink { path: at(path), directory, keep_ms: keep_ms(*kept) }
-            }
-            PosixOp::Delete { path, recursive } => {
-                MasterRequest::Delete { path: at(path), recursive: *recursive }
-            }
-            PosixOp::Move { from, to, replace, kept } => {
-                MasterRequest::Move { from: at(from), to: at(to), replace: *replace, keep_ms: keep_ms(*kept) }
-            }
-            PosixOp::Rename { from, to, replace } => {
-                MasterRequest::Rename { from: at(from), to: at(to), replace: *replace }
-            }
-            PosixOp::Concat { sources, to, replace, .. } => {
-                let sources = sources.iter().map(|source| at(source)).collect();
-                MasterRequest::Concat { sources, to: at(to), replace: *replace, mode: 0o644 }
-            }
-            PosixOp::Restore { path } => MasterRequest::Restore { entry: None, path: at(path), to: None },
-            PosixOp::Mode { mode, .. } => MasterRequest::SetAttributes {
-                file: node,
-                mode: Some(*mode),
-                owner: None,
-                group: None,
-                modified: None,
-            },
-            PosixOp::Xattr { name, value, exists, .. } => {
-                let value = value.as_ref().map(|value| value.as_bytes().to_vec());
-                MasterRequest::SetXattr { file: node, name: name.clone(), value, exists: *exists }
-            }
-            PosixOp::Snapshot { directory, name } => {
-                MasterRequest::CreateSnapshot { path: at(directory), name: name.clone() }
-            }
-            PosixOp::DropSnapshot { directory, name } => {
-                MasterRequest::DeleteSnapshot { path: at(directory), name: name.clone() }
-            }
-            PosixOp::RenameSnapshot { directory, name, to } => {
-                MasterRequest::RenameSnapshot { path: at(directory), from: name.clone(), to: to.clone() }
-            }
-            PosixOp::RestoreSnapshot { directory, name, keep_as } => MasterRequest::RestoreSnapshot {
-                path: at(directory),
-                name: name.clone(),
-                keep_as: keep_as.clone(),
-            },
-            PosixOp::DeleteWithSnapshots { path, recursive } => {
-                MasterRequest::DeleteWithSnapshots { path: at(path), recursive: *recursive, dry_run: false }
-            }
-            PosixOp::Edit { .. }
-            | PosixOp::Append { .. }
-            | PosixOp::Open { .. }
-            | PosixOp::Clean { .. }
-            | PosixOp::Look => {
-                return Ok((Outcome::Done, None));
-            }
-        };
-        Ok(match master(client, request).await {
-            Ok(MasterReply::Status(status)) => (Outcome::Done, Some(status)),
-            Ok(_) => (Outcome::Done, None),
-            Err(error) => (changing(error), None),
-        })
-    }
-
     /// Abandons the working directory, which is in its current state or in `after`.
     fn leave(&mut self, after: Option<State>) {
         let posix_session = self.posix_session();
         let before = std::mem::take(&mut self.state);
+        // The lease expires. Which files that frees depends on the change that is in doubt.
+        (self.holder, self.held) = Default::default();
         self.left.push((posix_session, std::iter::once(before).chain(after).collect()));
         self.number += 1;
         self.is_made = false;
@@ -557,7 +328,7 @@ impl Editor {
             return Ok(());
         }
         let seen = match self.stat(client, name).await {
-            Ok(Some(status)) if !status.directory => {
+            Ok(Some(status)) if !status.directory && !self.held.contains_key(name) => {
                 read_file(client, &self.state, name, &format!("{}{name}", self.posix_session())).await
             }
             seen => seen.map(drop),
@@ -604,7 +375,7 @@ impl Editor {
             .iter_mut()
             .flat_map(|(posix_session, states)| states.iter_mut().map(|state| (&*posix_session, state)));
         for (posix_session, state) in all.chain([(&posix_session, &mut self.state)]) {
-            let of = |(path, all): (&str, &std::collections::BTreeMap<String, _>)| {
+            let of = |(path, all): (&str, &BTreeMap<String, _>)| {
                 all.keys().map(|name| (path.to_owned(), name.clone())).collect::<Vec<_>>()
             };
             for (directory, name) in state.snapshots().flat_map(of).collect::<Vec<_>>() {
@@ -639,49 +410,12 @@ fn may_become(before: &FileStatus, after: &FileStatus) -> bool {
     if before.growing {
         // Until its tail is sealed, the file has no checksum, and its times are the primary's estimates.
         (after.growing, after.crc, after.unsummed) = (true, before.crc, false);
-        (after.modified, after.changed) = (before.modified, before.changed);
+        after.set_times(before.modified_at(), Some(before.changed_at()));
+        let mut before = before.clone();
+        before.set_times(before.modified_at(), Some(before.changed_at()));
+        return after == before;
     }
     after == *before
-}
-
-/// Returns the edits to send, and the corresponding model changes, which stop at the first edit that must be
-/// rejected.
-fn edits(strokes: &[Stroke], mut length: u64) -> (Vec<FileEdit>, Vec<Change>) {
-    let (mut edits, mut changes, mut is_refused) = (Vec::new(), Vec::new(), false);
-    let all = |content: &Content| content.bytes(0, content.length.into());
-    for stroke in strokes {
-        let (edit, change) = match stroke {
-            Stroke::Write { at, content } => {
-                let (offset, data) = (u64::from(*at) % (length + 1), all(content));
-                (FileEdit::Write { offset, data: data.clone() }, Change::Write(offset, data))
-            }
-            Stroke::Beyond { content } => {
-                is_refused = true;
-                (FileEdit::Write { offset: length + 1, data: all(content) }, Change::Length(length))
-            }
-            Stroke::Append { content } => {
-                (FileEdit::Append { data: all(content) }, Change::Add(all(content)))
-            }
-            Stroke::Grow { by } => {
-                let to = length + u64::from(*by);
-                (FileEdit::Grow { from: length, length: to }, Change::Length(to))
-            }
-            Stroke::Cut { to } => {
-                let to = u64::from(*to) % (length + 1);
-                (FileEdit::Cut { length: to }, Change::Length(to))
-            }
-        };
-        edits.push(edit);
-        if !is_refused {
-            length = match &change {
-                Change::Write(offset, data) => length.max(offset + data.len() as u64),
-                Change::Add(data) => length + data.len() as u64,
-                Change::Length(length) => *length,
-            };
-            changes.push(change);
-        }
-    }
-    (edits, changes)
 }
 
 #[cfg(test)]

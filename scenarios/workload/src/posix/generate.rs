@@ -3,14 +3,20 @@
 
 use cairn_core::rng::Rng;
 
-use super::{Blank, NOTHING, PosixOp, Stroke};
+use super::{Blank, HELD, NOTHING, PosixOp, Stroke};
 use crate::content::Content;
 use crate::generate::{Habits, Step};
 use crate::operation::Operation;
 
+/// In the escaped form of a name, this character and two hexadecimal digits stand for one byte.
+pub(super) const ESCAPE: char = '\u{91}';
+
+/// The names of files. The last one has a newline and a byte that is not UTF-8.
+const FILES: [&str; 4] = ["f0", "f1", "f2", "f\u{91}0Aé\u{91}FF"];
+
 /// Generates the steps of user number `user`. Content numbers are unique across users.
-pub fn steps(rng: &mut Rng, habits: &Habits, user: usize) -> Vec<Step> {
-    let mut author = Generator { rng, restores: habits.restores, next: (user as u32 + 1) << 20 };
+pub fn steps(rng: &mut Rng, habits: &Habits, user: usize, has_quotas: bool) -> Vec<Step> {
+    let mut author = Generator { rng, restores: habits.restores, has_quotas, next: (user as u32 + 1) << 20 };
     let posix_ops: Vec<PosixOp> = (0..habits.operations).map(|_| author.posix_op()).collect();
     let rng = &mut *author.rng;
     let step =
@@ -21,12 +27,16 @@ pub fn steps(rng: &mut Rng, habits: &Habits, user: usize) -> Vec<Step> {
 struct Generator<'a> {
     rng: &'a mut Rng,
     restores: bool,
+    has_quotas: bool,
     next: u32,
 }
 
 impl Generator<'_> {
     fn posix_op(&mut self) -> PosixOp {
         match self.rng.below(100) {
+            0..7 if self.has_quotas => self.quota(),
+            7..9 => PosixOp::Usage { directory: self.directory() },
+            9..25 => self.on_held(),
             0..86 => self.plain(),
             86..90 => {
                 let keep_as = format!("before{}", self.rng.below(3));
@@ -52,7 +62,9 @@ impl Generator<'_> {
     }
 
     fn plain(&mut self) -> PosixOp {
-        match self.rng.below(100) {
+        match self.rng.below(108) {
+            100..104 => PosixOp::Exchange { first: self.any(), second: self.any() },
+            104..108 => self.touch(),
             0..30 => PosixOp::Edit { file: self.file(), strokes: self.strokes() },
             30..33 => {
                 let (file, content) = (self.file(), self.content(1_500));
@@ -77,6 +89,42 @@ impl Generator<'_> {
         }
     }
 
+    /// Returns an operation that holds a file, or that acts on a held one.
+    fn on_held(&mut self) -> PosixOp {
+        let file = format!("{HELD}{}", self.rng.below(100));
+        match self.rng.below(20) {
+            0..4 => PosixOp::Hold { file: self.file() },
+            4..6 => PosixOp::MakeUnnamed { directory: self.directory() },
+            6..9 => PosixOp::Unlink { path: file, kept: self.rng.chance(3, 4), mistaken: false },
+            9 => self.rename(Some(file)),
+            10..13 => PosixOp::Edit { file, strokes: self.strokes() },
+            13..15 => PosixOp::Link { file, to: self.place() },
+            15..19 => PosixOp::ReadHeld { file, release: self.rng.chance(1, 3) },
+            _ => PosixOp::EndLease { politely: self.rng.chance(1, 2) },
+        }
+    }
+
+    /// Returns limits that the next few operations reach, or that are exceeded already.
+    fn quota(&mut self) -> PosixOp {
+        let directory = self.directory();
+        let mut headroom = |percent, low: i32, high: i32| {
+            let room =
+                if self.rng.chance(1, 5) { 0 } else { low + self.rng.below((high - low) as u64) as i32 };
+            self.rng.chance(percent, 100).then_some(room)
+        };
+        let (bytes, inodes, snapshots) =
+            (headroom(70, -2_000, 15_000), headroom(40, -1, 4), headroom(25, 0, 2));
+        PosixOp::Quota { directory, bytes, inodes, snapshots }
+    }
+
+    fn touch(&mut self) -> PosixOp {
+        // Around 1970, or anywhere between 1901 and 2038.
+        let range: i64 = if self.rng.chance(1, 3) { 2 } else { 1 << 31 };
+        let seconds = self.rng.below(2 * range as u64) as i64 - range;
+        let nanos = [0, 1, 7_000_000, 999_999_999, self.rng.below(1_000_000_000) as u32];
+        PosixOp::Touch { path: self.file(), seconds, nanos: nanos[self.rng.below(5) as usize] }
+    }
+
     /// Returns an operation on a file that is open.
     fn meanwhile(&mut self, file: &str) -> PosixOp {
         match self.rng.below(10) {
@@ -94,7 +142,11 @@ impl Generator<'_> {
     }
 
     fn stroke(&mut self) -> Stroke {
-        match self.rng.below(40) {
+        match self.rng.below(45) {
+            40..45 => {
+                let (at, length) = (self.rng.below(1 << 20) as u32, 1 + self.rng.below(6_000) as u32);
+                Stroke::Hole { at, length, extends: self.rng.chance(1, 3) }
+            }
             0..19 => {
                 // Often overwrite the start of the file, and so also recent writes.
                 let at = if self.rng.chance(1, 4) { 0 } else { self.rng.below(1 << 20) as u32 };
@@ -118,7 +170,7 @@ impl Generator<'_> {
         match self.rng.below(4) {
             0..2 => Blank::Directory,
             2 => Blank::File,
-            _ => Blank::Link(format!("f{}", self.rng.below(4))),
+            _ => Blank::Link(format!("f{}", self.rng.below(3))),
         }
     }
 
@@ -168,7 +220,7 @@ impl Generator<'_> {
         if self.rng.chance(1, 60) {
             NOTHING.into()
         } else {
-            format!("{}/f{}", self.directory(), self.rng.below(4))
+            format!("{}/{}", self.directory(), FILES[self.rng.below(4) as usize])
         }
     }
 
@@ -179,8 +231,12 @@ impl Generator<'_> {
     /// Returns a path at which something can be created or replaced.
     fn place(&mut self) -> String {
         let directory = self.directory();
-        let kind = if self.rng.chance(1, 6) { "d" } else { "f" };
-        format!("{directory}/{kind}{}", self.rng.below(4))
+        let number = self.rng.below(4) as usize;
+        if self.rng.chance(1, 6) {
+            format!("{directory}/d{number}")
+        } else {
+            format!("{directory}/{}", FILES[number])
+        }
     }
 
     fn snapshot(&mut self) -> String {

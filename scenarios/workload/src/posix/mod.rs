@@ -1,9 +1,9 @@
 //! The POSIX workload. Its users treat files as programs on a mount do: they modify, link, move, delete,
-//! restore and copy them, and take snapshots.
+//! restore and copy them, hold them open, and take snapshots. In some runs their directories have quotas.
 //!
 //! Each user works sequentially in a private working directory, so the result of each operation is known
-//! exactly. [`author`] generates the operations, [`state`] is the model, and [`act`] executes them and checks
-//! the responses.
+//! exactly. [`generate`] generates the operations, [`state`] is the model, and [`execute`] executes them and
+//! checks the responses.
 
 mod compare;
 pub mod execute;
@@ -20,6 +20,9 @@ pub const NAME: &str = "desks";
 /// The prefix of paths that never exist. Any other path that is missing when its operation runs is replaced
 /// by an existing one.
 pub const NOTHING: &str = "/nothing";
+
+/// The prefix of paths that stand for a file that is held open, or for one of its names.
+pub const HELD: &str = "/held";
 
 /// One operation of the POSIX workload. Paths are relative to the working directory and begin with `/`; the
 /// empty path is the directory itself.
@@ -157,6 +160,55 @@ pub enum PosixOp {
     },
     /// Compares the whole tree with the model.
     Look,
+    /// Swaps two names atomically.
+    Exchange {
+        first: String,
+        second: String,
+    },
+    /// Sets the modification time of anything but a directory.
+    Touch {
+        path: String,
+        /// Seconds since 1970, possibly negative.
+        seconds: i64,
+        nanos: u32,
+    },
+    /// Holds a file open, as a mount does. Later operations name it with a path that begins with [`HELD`].
+    Hold {
+        file: String,
+    },
+    /// Creates and holds a file without a name, as `O_TMPFILE` does.
+    MakeUnnamed {
+        directory: String,
+    },
+    /// Reads a held file, and then releases it if `release` is set.
+    ReadHeld {
+        file: String,
+        release: bool,
+    },
+    /// Gives up all held files.
+    EndLease {
+        /// Tell the master, instead of letting the lease expire.
+        politely: bool,
+    },
+    /// Replaces the limits of a directory, as root. Each is relative to the current usage.
+    Quota {
+        directory: String,
+        bytes: Option<i32>,
+        inodes: Option<i32>,
+        snapshots: Option<i32>,
+    },
+    /// Compares a directory's totals and limits with the model.
+    Usage {
+        directory: String,
+    },
+}
+
+/// The limits of a directory.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Limits {
+    pub bytes: Option<u64>,
+    pub inodes: Option<u64>,
+    pub snapshots: Option<u64>,
 }
 
 /// A node without data.
@@ -184,9 +236,34 @@ pub enum Stroke {
     Grow { by: u32 },
     /// Truncates the file to `to` bytes.
     Cut { to: u32 },
+    /// Replaces a range by zeros. Punching a hole stops at the end of the file; zeroing a range `extends` it.
+    Hole { at: u32, length: u32, extends: bool },
 }
 
 impl PosixOp {
+    /// Returns whether the operation needs the log level of this release.
+    pub fn needs_latest_level(&self) -> bool {
+        let is_escaped = |path: &String| path.contains(generate::ESCAPE);
+        match self {
+            PosixOp::Edit { strokes, .. } => {
+                strokes.iter().any(|stroke| matches!(stroke, Stroke::Hole { .. }))
+            }
+            PosixOp::Store { path, .. } | PosixOp::Make { path, .. } => is_escaped(path),
+            PosixOp::Link { to, .. }
+            | PosixOp::Move { to, .. }
+            | PosixOp::Rename { to, .. }
+            | PosixOp::Concat { to, .. } => is_escaped(to),
+            PosixOp::Open { then, .. } => then.iter().any(PosixOp::needs_latest_level),
+            PosixOp::Exchange { .. }
+            | PosixOp::Touch { .. }
+            | PosixOp::Hold { .. }
+            | PosixOp::MakeUnnamed { .. }
+            | PosixOp::Quota { .. }
+            | PosixOp::Usage { .. } => true,
+            _ => false,
+        }
+    }
+
     /// Returns a short description.
     pub fn brief(&self) -> String {
         let mut text = format!("{self:?}");

@@ -1,14 +1,19 @@
 //! The model of a working directory: a tree of names with hard links, a trash, and snapshots, which are
 //! frozen copies of the whole state.
 
+mod held;
+mod quotas;
 mod snapshots;
+mod suit;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use cairn_core::message::{FileKind, FileStatus};
 
-use super::{Blank, NOTHING, PosixOp};
+pub use self::held::is_handle;
+pub use self::quotas::{Quota, Totals, Verdict};
+use super::{Blank, PosixOp};
 use crate::contents::Contents;
 
 /// The path component under which a directory's snapshots appear.
@@ -20,6 +25,9 @@ pub struct Node {
     pub kind: Kind,
     pub mode: u16,
     pub xattrs: BTreeMap<String, String>,
+    /// The modification time in seconds and nanoseconds, if it was set explicitly after the last write.
+    pub modified: Option<(i64, u32)>,
+    pub quota: Option<Quota>,
 }
 
 /// The type and content of a node.
@@ -54,6 +62,12 @@ pub struct State {
     trash: Vec<(String, BTreeMap<String, u32>)>,
     /// Whether a snapshot was restored, after which the real trash has entries that the model lacks.
     was_restored: bool,
+    /// The nodes that are held open, by handle.
+    held: BTreeMap<String, u32>,
+    /// The files that have never had a name.
+    unnamed: BTreeSet<u32>,
+    /// The files that the master may retain for a long time after their deletion.
+    retained: BTreeSet<u32>,
     last: u32,
 }
 
@@ -67,7 +81,7 @@ impl Node {
             Kind::Link(_) => 0o777,
             Kind::File { .. } => 0o644,
         };
-        Node { kind, mode, xattrs: BTreeMap::new() }
+        Node { kind, mode, xattrs: BTreeMap::new(), modified: None, quota: None }
     }
 
     fn file(bytes: Vec<u8>) -> Node {
@@ -92,18 +106,39 @@ impl Default for State {
     fn default() -> Self {
         let posix_session = Node::new(Kind::Directory(BTreeMap::new()));
         let (names, nodes) = (BTreeMap::from([(String::new(), 0)]), BTreeMap::from([(0, posix_session)]));
-        State { names, nodes, trash: Vec::new(), was_restored: false, last: 0 }
+        let (trash, held, unnamed, retained) = Default::default();
+        State { names, nodes, trash, was_restored: false, held, unnamed, retained, last: 0 }
     }
 }
 
 impl State {
+    fn id(&self, path: &str) -> Option<u32> {
+        self.names.get(path).or(self.held.get(path)).copied()
+    }
+
+    /// Returns the number of names of the node at a path, not counting those in the trash.
+    pub fn link_count(&self, path: &str) -> usize {
+        let id = self.id(path);
+        self.names.values().filter(|other| Some(**other) == id).count()
+    }
+
+    /// Returns whether two paths lead to the same node.
+    pub fn is_same_node(&self, one: &str, other: &str) -> bool {
+        self.id(one) == self.id(other)
+    }
+
+    /// Records that a file may have been written, at a time that the model does not know.
+    pub fn forget_time(&mut self, path: &str) {
+        self.node_mut(path).into_iter().for_each(|node| node.modified = None);
+    }
+
     /// Returns the node at a path.
     pub fn node(&self, path: &str) -> Option<&Node> {
-        self.nodes.get(self.names.get(path)?)
+        self.nodes.get(&self.id(path)?)
     }
 
     fn node_mut(&mut self, path: &str) -> Option<&mut Node> {
-        self.nodes.get_mut(self.names.get(path)?)
+        self.nodes.get_mut(&self.id(path)?)
     }
 
     /// Returns the contents of the file at a path.
@@ -128,7 +163,7 @@ impl State {
         let is_it = |path: &&String| {
             self.node(path).and_then(Node::contents).is_some_and(|contents| contents.known().is_none())
         };
-        self.names.keys().find(is_it).cloned()
+        self.names.keys().chain(self.held.keys()).find(is_it).cloned()
     }
 
     /// Returns the names in a directory.
@@ -172,8 +207,7 @@ impl State {
     /// Checks a file's attributes against the model, and describes the first mismatch.
     pub fn judge(&self, path: &str, status: &FileStatus, is_listed: bool) -> Result<(), String> {
         let Some(node) = self.node(path) else { return Err("it exists but should not".into()) };
-        let id = self.names.get(path);
-        let names = self.names.values().filter(|other| Some(*other) == id).count() as u64;
+        let names = self.link_count(path) as u64;
         let (kind, length, target) = match &node.kind {
             Kind::Directory(_) => (FileKind::Regular, Some(self.entries(path).len() as u64), ""),
             Kind::Link(target) => (FileKind::Link, Some(0), target.as_str()),
@@ -183,6 +217,10 @@ impl State {
                     && crc32fast::hash(bytes) != status.crc
                 {
                     return Err("its checksum does not match its bytes".into());
+                }
+                let zeros = |bytes: &[u8]| bytes.iter().filter(|byte| **byte == 0).count() as u64;
+                if status.holes > 0 && known.is_some_and(|bytes| zeros(bytes) < status.holes) {
+                    return Err(format!("it has fewer zeros than its {} bytes of holes", status.holes));
                 }
                 let length = known.filter(|_| !(is_listed && *grows)).map(|bytes| bytes.len() as u64);
                 (FileKind::Regular, length, "")
@@ -202,6 +240,10 @@ impl State {
         }
         if u64::from(status.names) != names {
             return differs("link count", &status.names, &names);
+        }
+        let modified = (status.modified_at().seconds, status.modified_at().nanos);
+        if let Some(expected) = node.modified.filter(|expected| *expected != modified) {
+            return differs("modification time", &format!("{modified:?}"), &format!("{expected:?}"));
         }
         if status.notes != target {
             return differs("target", &status.notes, &target);
@@ -227,7 +269,10 @@ impl State {
                 Ok(())
             }
             PosixOp::Link { file, to } => {
-                let id = *self.names.get(file).ok_or("there is no such file")?;
+                let id = self.id(file).ok_or("there is no such file")?;
+                if !self.unnamed.remove(&id) && self.link_count(file) == 0 {
+                    return Err("a deleted file cannot be linked");
+                }
                 if self.nodes[&id].is_directory() {
                     return Err("a directory cannot be hard-linked");
                 }
@@ -303,12 +348,36 @@ impl State {
             PosixOp::DropSnapshot { directory, name } => {
                 self.snapshots_of(directory)?.remove(name).map(drop).ok_or("there is no such snapshot")
             }
-            PosixOp::Edit { .. }
-            | PosixOp::Append { .. }
-            | PosixOp::Open { .. }
-            | PosixOp::Clean { .. }
-            | PosixOp::Look => Ok(()),
+            PosixOp::Exchange { first, second } => self.exchange(first, second),
+            PosixOp::Touch { path, seconds, nanos } => {
+                // Sealing a tail sets the time again.
+                let is_final = !self.may_have_tail(path);
+                let node = self.node_mut(path).ok_or("the path does not exist")?;
+                node.modified = Some((*seconds, *nanos)).filter(|_| is_final && !node.is_directory());
+                Ok(())
+            }
+            PosixOp::Quota { directory, bytes, inodes, snapshots } => {
+                self.set_limits(directory, self.limits_with(directory, [*bytes, *inodes, *snapshots]))
+            }
+            // These change no name and no attribute.
+            _ => Ok(()),
         }
+    }
+
+    fn exchange(&mut self, first: &str, second: &str) -> Result<(), Why> {
+        self.node(first).and(self.node(second)).ok_or("the path does not exist")?;
+        if self.is_same_node(first, second) {
+            return Ok(());
+        }
+        if self.below(first).any(|(path, _)| path == second)
+            || self.below(second).any(|(path, _)| path == first)
+        {
+            return Err("a directory cannot be moved into itself");
+        }
+        for (moved, to) in [(self.cut(first), second), (self.cut(second), first)] {
+            self.names.extend(moved.into_iter().map(|(below, id)| (format!("{to}{below}"), id)));
+        }
+        Ok(())
     }
 
     fn check_parent(&self, path: &str) -> Result<(), Why> {
@@ -390,109 +459,4 @@ impl State {
             .filter_map(|name| Some((name[path.len()..].to_owned(), self.names.remove(&name)?)))
             .collect()
     }
-
-    /// Adapts a generated operation to the current state, replacing missing paths with existing ones.
-    pub fn suit(&self, posix_op: &PosixOp) -> PosixOp {
-        let is_file = |node: &Node| node.contents().is_some();
-        let mut posix_op = posix_op.clone();
-        match &mut posix_op {
-            PosixOp::Edit { file, .. } | PosixOp::Append { file, .. } => self.near(file, is_file),
-            PosixOp::Store { path, .. } | PosixOp::Make { path, .. } => self.place(path),
-            PosixOp::Link { file, to } => {
-                self.near(file, |node| !node.is_directory());
-                self.place(to);
-            }
-            PosixOp::Unlink { path, .. }
-            | PosixOp::Delete { path, .. }
-            | PosixOp::DeleteWithSnapshots { path, .. }
-            | PosixOp::Mode { path, .. }
-            | PosixOp::Xattr { path, .. } => self.near(path, |_| true),
-            PosixOp::Move { from, to, .. } | PosixOp::Rename { from, to, .. } => {
-                self.near(from, |_| true);
-                self.place(to);
-                // Sometimes rename onto another hard link of the same file, which is a special case.
-                let twin =
-                    self.names.iter().find(|(path, id)| *path != from && self.names.get(from) == Some(id));
-                if let Some((twin, _)) = twin.filter(|_| number(to, 2) == Some(0)) {
-                    to.clone_from(twin);
-                }
-            }
-            PosixOp::Concat { sources, past, to, .. } => {
-                sources.iter_mut().for_each(|source| self.near(source, is_file));
-                if let Some(first) = sources.first_mut().filter(|_| *past) {
-                    self.pick_snapshot_file(first);
-                }
-                self.place(to);
-            }
-            PosixOp::Restore { path } => {
-                let deleted: Vec<&String> = self.trash.iter().map(|(path, _)| path).collect();
-                choose(path, &deleted);
-            }
-            PosixOp::Snapshot { directory, .. } => {
-                if !directory.is_empty() {
-                    self.near(directory, Node::is_directory);
-                }
-            }
-            PosixOp::DropSnapshot { directory, name }
-            | PosixOp::RenameSnapshot { directory, name, .. }
-            | PosixOp::RestoreSnapshot { directory, name, .. } => {
-                let all: Vec<(&str, &String)> = self
-                    .snapshots()
-                    .flat_map(|(path, all)| all.keys().map(move |name| (path, name)))
-                    .collect();
-                if let Some((path, one)) = number(name, all.len()).map(|number| all[number]) {
-                    (*directory, *name) = (path.into(), one.clone());
-                }
-            }
-            PosixOp::Open { file, then } => {
-                self.near(file, is_file);
-                then.iter_mut().for_each(|posix_op| *posix_op = self.suit(posix_op));
-            }
-            PosixOp::Clean { .. } | PosixOp::Look => {}
-        }
-        posix_op
-    }
-
-    fn near(&self, path: &mut String, is: impl Fn(&Node) -> bool) {
-        let fits = |path: &&String| !path.is_empty() && self.node(path).is_some_and(&is);
-        if !fits(&&*path) {
-            choose(path, &self.names.keys().filter(fits).collect::<Vec<_>>());
-        }
-    }
-
-    /// Moves a target path into the working directory if its parent does not exist.
-    fn place(&self, path: &mut String) {
-        if self.check_parent(path).is_err()
-            && let Some((_, name)) = path.rsplit_once('/')
-        {
-            *path = format!("/{name}");
-        }
-    }
-
-    fn pick_snapshot_file(&self, path: &mut String) {
-        let mut all = Vec::new();
-        for (directory, snapshots) in self.snapshots() {
-            for (name, past) in snapshots {
-                let files = past.state.below(&past.directory);
-                let files =
-                    files.filter(|(path, _)| past.state.node(path).is_some_and(|n| n.contents().is_some()));
-                let here = format!("{directory}{SNAPSHOTS}{name}");
-                all.extend(files.map(|(path, _)| format!("{here}{}", &path[past.directory.len()..])));
-            }
-        }
-        choose(path, &all.iter().collect::<Vec<_>>());
-    }
-}
-
-/// Replaces `path` with an element of `from`, chosen by its hash. Does nothing if `from` is empty or `path`
-/// is meant not to exist.
-fn choose(path: &mut String, from: &[&String]) {
-    if let Some(number) = number(path, from.len()) {
-        path.clone_from(from[number]);
-    }
-}
-
-fn number(name: &str, of: usize) -> Option<usize> {
-    let is_meant = !name.starts_with(NOTHING) && of > 0;
-    is_meant.then(|| crc32fast::hash(name.as_bytes()) as usize % of)
 }

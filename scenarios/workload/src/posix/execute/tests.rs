@@ -4,10 +4,12 @@ use std::cell::RefCell;
 use std::pin::pin;
 use std::task::{Context, Poll, Waker};
 
-use cairn_core::client::ClientResult;
-use cairn_core::id::{FileId, HandleId, TrashId};
+use cairn_core::client::{ClientResponse, ClientResult};
+use cairn_core::id::{HandleId, TrashId};
+use cairn_core::message::FileKind;
 
 use super::*;
+use crate::posix::Stroke;
 
 /// A client that returns scripted responses, popped from the end.
 struct Scripted(RefCell<Vec<ClientResult>>);

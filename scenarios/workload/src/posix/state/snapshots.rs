@@ -20,6 +20,7 @@ impl State {
     pub(super) fn snapshot(&mut self, directory: &str, name: &str) -> Result<(), Why> {
         let mut then = self.clone();
         then.trash.clear();
+        then.held.clear();
         let named: BTreeSet<u32> = then.names.values().copied().collect();
         then.nodes.retain(|id, _| named.contains(id));
         self.add_snapshot(
@@ -45,12 +46,14 @@ impl State {
         }
     }
 
-    /// Recreates all nodes from the snapshot. Directories that keep their paths keep their own snapshots.
+    /// Recreates all nodes from the snapshot. Directories that keep their paths keep their own snapshots
+    /// and limits.
     pub(super) fn restore_snapshot(&mut self, directory: &str, name: &str, keep_as: &str) -> Result<(), Why> {
         let past = self.snapshots_of(directory)?.get(name).ok_or("there is no such snapshot")?.clone();
         self.snapshot(directory, keep_as)?;
-        let mut snapshots = BTreeMap::new();
+        let (mut snapshots, mut quotas) = (BTreeMap::new(), BTreeMap::new());
         for (below, id) in self.cut(directory) {
+            quotas.extend(self.nodes[&id].quota.map(|quota| (below.clone(), quota)));
             snapshots.extend(
                 self.nodes[&id].snapshots().filter(|all| !all.is_empty()).map(|all| (below, all.clone())),
             );
@@ -61,6 +64,7 @@ impl State {
                 (&path[past.directory.len()..], past.state.nodes[&was].clone());
             if let Kind::Directory(own) = &mut node.kind {
                 *own = snapshots.remove(below).unwrap_or_default();
+                node.quota = quotas.remove(below);
             }
             let id = *made.entry(was).or_insert_with(|| {
                 self.last += 1;
@@ -71,7 +75,8 @@ impl State {
         }
         self.trash.retain(|(path, _)| !path.starts_with(&format!("{directory}/")));
         self.was_restored = true;
-        if snapshots.is_empty() { Ok(()) } else { Err("a directory with snapshots would be removed") }
+        let keeps_all = snapshots.is_empty() && quotas.is_empty();
+        if keeps_all { Ok(()) } else { Err("a directory with snapshots or limits would be removed") }
     }
 
     /// Returns whether the model can predict an operation's result. Which files a snapshot restore replaces

@@ -1,0 +1,158 @@
+//! Checks that usage exceeds a limit only by acknowledged data, within the documented bound, and that each
+//! logged refusal is justified (invariant 66).
+//!
+//! The checker replays the log, because a master can apply several records in one step. It takes the usage
+//! from the counters, which invariant 65 checks.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use cairn_core::error::QuotaViolation;
+use cairn_core::id::{ChunkId, FileId};
+use cairn_core::master::Master;
+use cairn_core::master::catalog::Catalog;
+use cairn_core::master::command::{Change, Command};
+use cairn_core::message::{FileStatus, QuotaLimits};
+
+use crate::cluster::Cluster;
+use crate::masters::Records;
+use crate::violation::Violations;
+
+const NAME: &str = "overshoot";
+
+/// What one mount may have queued under a delegation, in bytes and in inodes.
+const ALLOWANCE: [u64; 2] = [68 << 20, 10_000];
+const RESOURCES: [&str; 2] = ["bytes", "inodes"];
+
+/// The open tails, by file.
+type Tails = BTreeMap<FileId, ChunkId>;
+
+/// What the checker knows about a limited directory.
+struct Limited {
+    limits: QuotaLimits,
+    /// Bytes and inodes.
+    used: [u64; 2],
+    /// While no byte is free: the tails that were open in the tree when it became full.
+    tails: Option<BTreeSet<ChunkId>>,
+    /// What each holder of delegations has added beyond the limits.
+    delegated: BTreeMap<FileId, [u64; 2]>,
+}
+
+pub fn check(cluster: &Cluster, violations: &Violations) {
+    let applied = cluster.master(Master::applied_index).unwrap_or(0);
+    // A master that received a checkpoint has no log before it.
+    let mut records = Records::new();
+    cluster.masters().iter().for_each(|name| records.append(&mut cluster.records(name)));
+    let complete = records.into_iter().zip(1..=applied).take_while(|((index, _), due)| index == due);
+    let mut replay = Replay::default();
+    for ((index, (op, payload)), _) in complete {
+        let Ok(command) = Command::decode(op, &payload) else { return };
+        if let Err(text) = replay.apply(&command) {
+            let mut change = format!("{:?}", command.change);
+            change.truncate(change.floor_char_boundary(300));
+            return violations.add(NAME, format!("record {index} {text}: {change}"));
+        }
+    }
+}
+
+#[derive(Default)]
+struct Replay {
+    catalog: Catalog,
+    limited: BTreeMap<FileId, Limited>,
+}
+
+impl Replay {
+    fn apply(&mut self, command: &Command) -> Result<(), String> {
+        let catalog = &mut self.catalog;
+        let is_retry =
+            command.origin.is_some_and(|(client, request)| catalog.outcome_of(client, request).is_some());
+        let open: Tails =
+            if self.limited.is_empty() { Tails::new() } else { catalog.tails_after(FileId(0)).collect() };
+        let refusal = catalog.apply(command).reply.err().and_then(|error| error.quota_violation());
+        if let Some(refusal) = refusal.filter(|refusal| !is_retry && !self.justifies(refusal)) {
+            return Err(format!("was refused with {refusal:?}, which matches no exceeded limit"));
+        }
+        let (catalog, mut before) = (&self.catalog, std::mem::take(&mut self.limited));
+        for (directory, limits) in catalog.quota_limits() {
+            let Some(usage) = catalog.counters(directory) else { continue };
+            let used = [usage.bytes, usage.inodes()];
+            let new = || Limited { limits, used, tails: None, delegated: BTreeMap::new() };
+            let mut limited =
+                before.remove(&directory).filter(|known| known.limits == limits).unwrap_or_else(new);
+            limited.advance(catalog, directory, used, (&command.change, &open)).map_err(|text| {
+                format!(
+                    "has brought {} {text}",
+                    catalog.path_of(directory).unwrap_or_else(|| directory.to_string())
+                )
+            })?;
+            self.limited.insert(directory, limited);
+        }
+        Ok(())
+    }
+
+    /// Returns whether a refusal quotes a real limit and the real usage, and needs more than is free.
+    fn justifies(&self, refusal: &QuotaViolation) -> bool {
+        let is_quoted = |Limited { limits, used, .. }: &Limited| {
+            [(limits.bytes, used[0]), (limits.inodes, used[1])].contains(&(Some(refusal.limit), refusal.used))
+                || limits.snapshots == Some(refusal.limit)
+        };
+        refusal.needs > 0
+            && refusal.used + refusal.needs > refusal.limit
+            && self.limited.values().any(is_quoted)
+    }
+}
+
+impl Limited {
+    /// Checks the usage after a record. `open` has the tails from before it.
+    fn advance(
+        &mut self,
+        catalog: &Catalog,
+        directory: FileId,
+        used: [u64; 2],
+        (change, open): (&Change, &Tails),
+    ) -> Result<(), String> {
+        let tail = |file: &FileStatus| catalog.tail(file.node).map(|(chunk, ..)| chunk);
+        for (resource, limit) in [self.limits.bytes, self.limits.inodes].into_iter().enumerate() {
+            let Some(limit) = limit else { continue };
+            let excess = used[resource].saturating_sub(limit.max(self.used[resource]));
+            if used[resource] < limit {
+                self.delegated.values_mut().for_each(|added| added[resource] = 0);
+            }
+            if excess == 0 {
+                continue;
+            }
+            let allowed = if let Change::Changes { holder, .. } = change {
+                let added = &mut self.delegated.entry(*holder).or_default()[resource];
+                ALLOWANCE[resource].saturating_sub(std::mem::replace(added, *added + excess))
+            } else if resource == 0 {
+                let is_excused =
+                    |chunk: &ChunkId| self.tails.as_ref().is_none_or(|tails| tails.contains(chunk));
+                let is_sealed = |file: &&FileStatus| {
+                    open.get(&file.node).is_some_and(|chunk| tail(file) != Some(*chunk) && is_excused(chunk))
+                };
+                files_below(catalog, directory).iter().filter(is_sealed).map(|file| file.chunk_bytes).sum()
+            } else {
+                0
+            };
+            if excess > allowed {
+                let (from, to, what) = (self.used[resource], used[resource], RESOURCES[resource]);
+                return Err(format!(
+                    "from {from} to {to} {what}, but its limit is {limit}, and tails and delegations explain {allowed} more"
+                ));
+            }
+        }
+        self.used = used;
+        if self.limits.bytes.is_none_or(|limit| used[0] < limit) {
+            self.tails = None;
+        } else if self.tails.is_none() {
+            self.tails = Some(files_below(catalog, directory).iter().filter_map(tail).collect());
+        }
+        Ok(())
+    }
+}
+
+/// Returns the files below a directory, once for each name.
+fn files_below(catalog: &Catalog, directory: FileId) -> Vec<FileStatus> {
+    let expand =
+        |entry: FileStatus| if entry.directory { files_below(catalog, entry.node) } else { vec![entry] };
+    catalog.children(directory).into_iter().flat_map(expand).collect()
+}

@@ -1,0 +1,33 @@
+//! Adds the users of quotas and of ACLs.
+
+use cairn_core::rng::Rng;
+
+use crate::workload::appending::is_log;
+use crate::workload::generate::{Habits, Step};
+use crate::workload::{access, quotas, shared};
+
+/// The directory of the append logs in runs with quotas.
+const LOGS: &str = "/limited";
+
+/// Adds an administrator who changes the limits of the directories in which several users write, and moves
+/// the append logs below such a limit.
+pub(super) fn draw_quotas(rng: &mut Rng, users: &mut Vec<Vec<Step>>, chaos_ms: u64) {
+    let mut directories = Vec::new();
+    if users.iter().flatten().any(|step| shared::is_shared(&step.operation)) {
+        directories.push(shared::ROOT);
+    }
+    // An append is not refused while a tail is open, so the limits of the logs change more often.
+    directories.extend([LOGS; 2]);
+    for step in users.iter_mut().flatten().filter(|step| is_log(&step.operation)) {
+        step.operation.paths_mut().into_iter().for_each(|path| path.insert_str(0, LOGS));
+    }
+    let count = 3 + chaos_ms / 2_000 + rng.below(6);
+    users.push(quotas::steps(rng, &directories, count, chaos_ms));
+}
+
+/// Adds the users of the access workload, who take turns.
+pub(super) fn draw_acls(rng: &mut Rng, habits: &Habits, users: &mut Vec<Vec<Step>>, chaos_ms: u64) {
+    let operations = 20 + chaos_ms / 300;
+    let habits = Habits { operations: operations as u32, pause_ms: chaos_ms / operations, ..habits.clone() };
+    users.push(access::generate::steps(rng, &habits));
+}
