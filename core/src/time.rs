@@ -39,7 +39,10 @@ impl UnixNs {
     pub fn from_nanos(nanos: i128) -> UnixNs {
         let max = i128::from(u64::MAX) * NANOS_PER_MS;
         let nanos = nanos.clamp(-max, max);
-        UnixNs { seconds: nanos.div_euclid(NANOS_PER_SECOND) as i64, nanos: nanos.rem_euclid(NANOS_PER_SECOND) as u32 }
+        UnixNs {
+            seconds: nanos.div_euclid(NANOS_PER_SECOND) as i64,
+            nanos: nanos.rem_euclid(NANOS_PER_SECOND) as u32,
+        }
     }
 
     /// Returns the nanoseconds since the epoch.
@@ -49,7 +52,8 @@ impl UnixNs {
 
     /// Rounds down to milliseconds. A time before 1970 becomes the epoch.
     pub fn to_ms(self) -> UnixMs {
-        let ms = u64::try_from(self.seconds).map(|seconds| seconds.saturating_mul(1_000).saturating_add((self.nanos / 1_000_000).into()));
+        let ms = u64::try_from(self.seconds)
+            .map(|seconds| seconds.saturating_mul(1_000).saturating_add((self.nanos / 1_000_000).into()));
         UnixMs(ms.unwrap_or(0))
     }
 

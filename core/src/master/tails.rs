@@ -238,7 +238,8 @@ impl OpenTails {
             chunk: SealedChunk { chunk, version, length, crc: 0 },
             replicas: cluster.open_chunk_places(cx, chunk),
             group: None,
-            corrupt: 0, is_hole: false,
+            corrupt: 0,
+            is_hole: false,
             decode: None,
         };
         plan.length = file_offset + length;

@@ -192,7 +192,9 @@ fn controls() -> Vec<(&'static str, Message)> {
         stale_ms: 0,
         request: RequestId(2),
         identity: Identity { user: "ann".into(), groups: vec!["staff".into()] },
-        body: MasterRequest::Mkdir { path: "/d".into(), parents: true, mode: 0o755 }, time: None };
+        body: MasterRequest::Mkdir { path: "/d".into(), parents: true, mode: 0o755 },
+        time: None,
+    };
     vec![
         ("request", request),
         ("reply", reply(Ok(MasterReply::Grant(grant())))),

@@ -123,7 +123,9 @@ fn request(number: u64, body: MasterRequest) -> Message {
         stale_ms: 0,
         request: RequestId(number),
         identity: Identity { user: "ann".into(), groups: vec!["staff".into()] },
-        body, time: None }
+        body,
+        time: None,
+    }
 }
 
 fn register() -> Message {

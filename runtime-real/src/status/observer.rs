@@ -95,8 +95,14 @@ pub(crate) async fn observe(calls: Calls, observer: Arc<Observer>) {
 async fn look(calls: &Calls) -> Result<ClusterStatus, MasterError> {
     let identity = Identity { user: "root".into(), groups: Vec::new() };
     let body = MasterRequest::ClusterStatus;
-    let question =
-        Message::MasterRequest { client: ClientId(0), stale_ms: 0, request: RequestId(0), identity, body, time: None };
+    let question = Message::MasterRequest {
+        client: ClientId(0),
+        stale_ms: 0,
+        request: RequestId(0),
+        identity,
+        body,
+        time: None,
+    };
     let proof = Proof { role: Role::Master, name: "master".into(), joined: 0 };
     let this = Caller { proof: Some(Arc::new(proof)), from: None };
     match calls.ask(&this, question).await? {

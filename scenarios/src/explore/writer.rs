@@ -104,7 +104,9 @@ impl Writer {
             stale_ms: 0,
             request: RequestId(request),
             identity: root(),
-            body, time: None };
+            body,
+            time: None,
+        };
         (Peer::Dial(Address::new("master")), message)
     }
 

@@ -126,7 +126,12 @@ pub(crate) async fn ask(world: &World, body: MasterRequest) -> Result<MasterRepl
 
 async fn begin_to_ask(world: &World, body: MasterRequest) -> RequestId {
     let (client, request) = (ClientId(7), RequestId(world.now().0));
-    say(world, MASTER, Message::MasterRequest { client, stale_ms: 0, request, identity: root(), body, time: None }).await;
+    say(
+        world,
+        MASTER,
+        Message::MasterRequest { client, stale_ms: 0, request, identity: root(), body, time: None },
+    )
+    .await;
     pass(world, 1).await;
     request
 }

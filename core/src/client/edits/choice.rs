@@ -33,10 +33,18 @@ impl Client {
         job: Job,
         fx: &mut Fx,
     ) {
-        let is_zeros = job.changes.iter().any(|change| matches!(change, FileEdit::Grow { .. } | FileEdit::Hole { .. }))
-            && job.changes.iter().all(|change| {
-                matches!(change, FileEdit::Grow { .. } | FileEdit::Hole { .. } | FileEdit::Guard { .. } | FileEdit::Stamp { .. } | FileEdit::StampNs { .. })
-            });
+        let is_zeros =
+            job.changes.iter().any(|change| matches!(change, FileEdit::Grow { .. } | FileEdit::Hole { .. }))
+                && job.changes.iter().all(|change| {
+                    matches!(
+                        change,
+                        FileEdit::Grow { .. }
+                            | FileEdit::Hole { .. }
+                            | FileEdit::Guard { .. }
+                            | FileEdit::Stamp { .. }
+                            | FileEdit::StampNs { .. }
+                    )
+                });
         let has_own = self.find_pack(&identity, options, Some(job.key), (Some(job.file), false)).is_some();
         let is_apart = now < self.packs.separate_packs_until || !is_zeros && (has_own || is_large(&job));
         let only = is_apart.then_some(job.file);

@@ -103,7 +103,8 @@ mod tests {
                 },
                 replicas: Vec::new(),
                 group: None,
-                corrupt: 0, is_hole: false,
+                corrupt: 0,
+                is_hole: false,
                 decode: None,
             })
             .collect();

@@ -555,7 +555,8 @@ impl Cluster {
                     chunk: sealed,
                     replicas: (1..=SERVERS).map(place).collect(),
                     group: None,
-                    corrupt: 0, is_hole: false,
+                    corrupt: 0,
+                    is_hole: false,
                     decode: None,
                 });
             }

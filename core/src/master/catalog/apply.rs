@@ -403,8 +403,12 @@ impl Catalog {
                 self.prepare_set_attributes(identity, *file, *mode, names, Some(*modified))
             }
             Change::Exchange { identity, first, second } => self.prepare_exchange(identity, first, second),
-            Change::MakeUnnamed { identity, directory, mode, options } => self.prepare_make_unnamed(identity, directory, *mode, *options),
-            Change::HoldFiles { identity, holder, hold, release } => self.prepare_holds(identity, *holder, hold, release),
+            Change::MakeUnnamed { identity, directory, mode, options } => {
+                self.prepare_make_unnamed(identity, directory, *mode, *options)
+            }
+            Change::HoldFiles { identity, holder, hold, release } => {
+                self.prepare_holds(identity, *holder, hold, release)
+            }
         }
     }
 
@@ -526,9 +530,13 @@ impl Catalog {
             Plan::RevokeDelegations(holder) => self.commit_revoke_delegations(holder, at, events),
             Plan::Edit(plan) => return self.commit_edit(&plan, at, events),
             Plan::MakeNode(plan) => return self.commit_make_node(plan, at),
-            Plan::MakeUnnamed(identity, make) => return self.commit_make_unnamed(identity, &make, at, events),
+            Plan::MakeUnnamed(identity, make) => {
+                return self.commit_make_unnamed(identity, &make, at, events);
+            }
             Plan::Exchange(renames) => self.commit_exchange(renames, at, events),
-            Plan::Holds(identity, holder, hold, release) => return self.commit_holds(identity, holder, hold, release),
+            Plan::Holds(identity, holder, hold, release) => {
+                return self.commit_holds(identity, holder, hold, release);
+            }
             Plan::Unlink(plan) => return MasterReply::Trashed(self.commit_discard(&plan, at)),
             Plan::ForgetServer(server) => {
                 self.places.remove(&server);

@@ -15,6 +15,7 @@ use crate::config::MAX_PATH_BYTES;
 use crate::error::{MasterError, Reason};
 use crate::id::{FileId, TrashId};
 use crate::master::command::Change;
+use crate::master::levels;
 use crate::message::{Identity, MasterReply};
 use crate::time::{UnixMs, UnixNs};
 
@@ -183,8 +184,18 @@ impl Catalog {
             return Err(permission::denied(path, "root, to give it to another user"));
         }
         let own_group = |group| identity.groups.iter().any(|own| own == group);
-        if group.is_some_and(|group| !own_group(group)) && !permission::is_root(identity) {
-            return Err(permission::denied(path, "membership of the new group"));
+        let is_posix = self.rules.level >= levels::SAFETY;
+        let is_unchanged = |group| is_posix && group == self.namespace.names.text(node.group);
+        if group.is_some_and(|group| !own_group(group) && !is_unchanged(group))
+            && !permission::is_root(identity)
+        {
+            // Mounts return EPERM if the text mentions ownership. Stored rejections of earlier levels must not change.
+            let needs = if is_posix {
+                "ownership and membership of the new group"
+            } else {
+                "membership of the new group"
+            };
+            return Err(permission::denied(path, needs));
         }
         Ok(())
     }

@@ -330,7 +330,8 @@ impl Catalog {
         {
             change = Change::SetAttributesNs { identity, file, mode, owner, group, modified };
         }
-        self.namespace.clock.client = step.precise.map(|times| times.at).filter(|time| is_plausible(*time, at));
+        self.namespace.clock.client =
+            step.precise.map(|times| times.at).filter(|time| is_plausible(*time, at));
         let next = self.namespace.number_from(step.number);
         let done = self.carry_out(&change, at, events);
         let reached = self.namespace.number_from(next).0;
@@ -379,7 +380,11 @@ impl Catalog {
             DelegatedChange::Edits { edits } => edits.iter().all(|edit| {
                 let is_plain = matches!(
                     edit,
-                    Edit::Write { .. } | Edit::Append { .. } | Edit::Cut { .. } | Edit::Stamp { .. } | Edit::StampNs { .. }
+                    Edit::Write { .. }
+                        | Edit::Append { .. }
+                        | Edit::Cut { .. }
+                        | Edit::Stamp { .. }
+                        | Edit::StampNs { .. }
                 );
                 is_plain && edit.file().is_some_and(is_own)
             }),

@@ -12,7 +12,12 @@ use crate::message::{Identity, MasterReply};
 use crate::time::UnixMs;
 
 impl Catalog {
-    pub(super) fn prepare_exchange<'a>(&self, identity: &Identity, first: &str, second: &str) -> Result<Plan<'a>, MasterError> {
+    pub(super) fn prepare_exchange<'a>(
+        &self,
+        identity: &Identity,
+        first: &str,
+        second: &str,
+    ) -> Result<Plan<'a>, MasterError> {
         self.change_by_path(identity, first, |first| {
             self.change_by_path(identity, second, |second| {
                 let (first, second) = (Path::parse(first)?, Path::parse(second)?);
@@ -21,7 +26,9 @@ impl Catalog {
                     return Ok(Plan::Answered(MasterReply::Done));
                 }
                 if first.is_within(&second) || second.is_within(&first) {
-                    return Err(MasterError::InvalidArgument("a directory can't be moved into itself".into()));
+                    return Err(MasterError::InvalidArgument(
+                        "a directory can't be moved into itself".into(),
+                    ));
                 }
                 let rename = |node: FileId, other: &Node| Rename {
                     node,
@@ -33,7 +40,12 @@ impl Catalog {
         })
     }
 
-    pub(super) fn commit_exchange(&mut self, renames: [Rename<'_>; 2], at: UnixMs, events: &mut alloc::vec::Vec<Event>) {
+    pub(super) fn commit_exchange(
+        &mut self,
+        renames: [Rename<'_>; 2],
+        at: UnixMs,
+        events: &mut alloc::vec::Vec<Event>,
+    ) {
         renames.iter().for_each(|rename| self.namespace.detach(rename.node, at));
         for Rename { node, to, .. } in renames {
             self.namespace.attach(node, to.parent, to.name, at);

@@ -34,7 +34,9 @@ impl Holds {
     }
 
     fn of(&self, file: FileId) -> impl Iterator<Item = (FileId, u16)> + '_ {
-        self.by_file.range((file, FileId(0))..=(file, FileId(u64::MAX))).map(|((_, holder), bits)| (*holder, *bits))
+        self.by_file
+            .range((file, FileId(0))..=(file, FileId(u64::MAX)))
+            .map(|((_, holder), bits)| (*holder, *bits))
     }
 }
 
@@ -61,7 +63,13 @@ impl Catalog {
         self.pack_of(identity, holder).map(|_| Plan::Holds(identity, holder, hold, release))
     }
 
-    pub(super) fn commit_holds(&mut self, identity: &Identity, holder: FileId, hold: &[Hold], release: &[FileId]) -> MasterReply {
+    pub(super) fn commit_holds(
+        &mut self,
+        identity: &Identity,
+        holder: FileId,
+        hold: &[Hold],
+        release: &[FileId],
+    ) -> MasterReply {
         release.iter().for_each(|file| self.release_hold(holder, *file));
         let mut refused = Vec::new();
         for &Hold { file, is_writable } in hold {
@@ -78,12 +86,17 @@ impl Catalog {
 
     /// Returns the permission bits of a new hold, or `None` if `identity` could not have opened the file.
     fn grantable(&self, identity: &Identity, file: FileId, is_writable: bool) -> Option<u16> {
-        let node = self.namespace.node(file).filter(|node| node.file().is_some() && !self.packs.contains(&file))?;
+        let node =
+            self.namespace.node(file).filter(|node| node.file().is_some() && !self.packs.contains(&file))?;
         self.check_ancestors(identity, file).ok()?;
         // The owner could change the mode, and a program may read a file that it has created with mode 0.
-        let may_read = self.namespace.owns(identity, &node) || self.require_access_by_id(identity, (file, &node), READ).is_ok();
+        let may_read = self.namespace.owns(identity, &node)
+            || self.require_access_by_id(identity, (file, &node), READ).is_ok();
         match is_writable {
-            true => self.check_writable(identity, file, &node).ok().map(|()| if may_read { READ | WRITE } else { WRITE }),
+            true => self
+                .check_writable(identity, file, &node)
+                .ok()
+                .map(|()| if may_read { READ | WRITE } else { WRITE }),
             false => may_read.then_some(READ),
         }
     }
@@ -100,7 +113,9 @@ impl Catalog {
 
     /// Releases the holds of a pack that has ended.
     pub(super) fn end_holds(&mut self, holder: FileId) {
-        while let Some(&(_, file)) = self.holds.by_holder.range((holder, FileId(0))..=(holder, FileId(u64::MAX))).next() {
+        while let Some(&(_, file)) =
+            self.holds.by_holder.range((holder, FileId(0))..=(holder, FileId(u64::MAX))).next()
+        {
             self.release_hold(holder, file);
         }
     }
@@ -114,7 +129,14 @@ impl Catalog {
             _ => self.namespace.detach(file, self.latest),
         }
         let bytes = node.weight().bytes;
-        self.trash.insert(Deleted { node: file, expires: NEVER, bytes, is_purged: true, reclaiming: None, ..deleted });
+        self.trash.insert(Deleted {
+            node: file,
+            expires: NEVER,
+            bytes,
+            is_purged: true,
+            reclaiming: None,
+            ..deleted
+        });
         node.parent
     }
 }

@@ -227,7 +227,8 @@ impl Catalog {
             _ => {
                 let rest;
                 ((rest, changed, latest_part, cold, delegations), generations, revoked, holds) =
-                    codec::decode::<(Version8, Generations, Revoked, Holds), MAX_DECODED_BYTES>(&image.rest).ok()?;
+                    codec::decode::<(Version8, Generations, Revoked, Holds), MAX_DECODED_BYTES>(&image.rest)
+                        .ok()?;
                 rest
             }
         };

@@ -28,6 +28,7 @@ const MAX_NAMES: usize = 65_000;
 /// The set-user-ID and set-group-ID bits.
 const SET_ID: u16 = 0o6000;
 const SETUID_BIT: u16 = 0o4000;
+const SETGID_BIT: u16 = 0o2000;
 /// The set-group-ID bit together with the group's execute bit, without which it has no such effect.
 const RUNS_AS_GROUP: u16 = 0o2010;
 /// The trash id that is returned when a move replaces nothing.
@@ -105,11 +106,14 @@ impl Catalog {
                 DelegatedChange::Edits { edits } => self.check_edit_level(edits),
                 _ => Ok(()),
             }),
-            Change::Exchange { identity, first, second } => [(first, second), (second, first)].into_iter().try_for_each(|(from, to)| {
-                let (identity, from, to) = (identity.clone(), from.clone(), to.clone());
-                let change = Change::Move { identity, from, to, replace: true, keep_ms: None, undelete_ms: 0 };
-                self.check_mount_change(&change).and_then(|()| self.check_reach(&change))
-            }),
+            Change::Exchange { identity, first, second } => {
+                [(first, second), (second, first)].into_iter().try_for_each(|(from, to)| {
+                    let (identity, from, to) = (identity.clone(), from.clone(), to.clone());
+                    let change =
+                        Change::Move { identity, from, to, replace: true, keep_ms: None, undelete_ms: 0 };
+                    self.check_mount_change(&change).and_then(|()| self.check_reach(&change))
+                })
+            }
             // Masters of an earlier release would apply such a record, so the leader keeps it out of the log.
             Change::Link { identity, file, to } if self.rules.level < levels::SAFETY => {
                 self.namespace.node(*file).map_or(Ok(()), |node| self.check_link_source(identity, &node, to))
@@ -135,7 +139,9 @@ impl Catalog {
     }
 
     fn check_edit_level(&self, edits: &[Edit]) -> Result<(), MasterError> {
-        if self.rules.level < levels::SAFETY && edits.iter().any(|edit| matches!(edit, Edit::StampNs { .. } | Edit::Hole { .. })) {
+        if self.rules.level < levels::SAFETY
+            && edits.iter().any(|edit| matches!(edit, Edit::StampNs { .. } | Edit::Hole { .. }))
+        {
             let why = "holes cannot be punched, nor precise timestamps set, until all masters are upgraded";
             return Err(MasterError::InvalidArgument(why.into()));
         }
@@ -241,14 +247,18 @@ impl Catalog {
         let missing = || MasterError::NotFound(file.to_string());
         let node = self.namespace.node(file).ok_or_else(missing)?;
         let is_own_unnamed = self.is_unnamed(file, &node) && self.namespace.owns(identity, &node);
-        if !is_own_unnamed && self.check_ancestors_ignoring_holds(identity, file)? || self.packs.contains(&file) {
+        if !is_own_unnamed && self.check_ancestors_ignoring_holds(identity, file)?
+            || self.packs.contains(&file)
+        {
             return Err(missing());
         }
         if node.directory().is_some() {
             return Err(permission::denied(to, "ownership of something else: a directory has one name"));
         }
         let max = if self.rules.level >= levels::SAFETY { MAX_NAMES } else { MAX_UNCOUNTED_LINKS };
-        if node.link_count.map_or_else(|| self.namespace.names_of(file).count(), |count| count as usize) >= max {
+        if node.link_count.map_or_else(|| self.namespace.names_of(file).count(), |count| count as usize)
+            >= max
+        {
             return Err(MasterError::invalid(Reason::TooManyLinks, format!("{file} has {max}")));
         }
         let place = self.change_by_path(identity, to, |to| self.free_place(identity, to));
@@ -307,6 +317,7 @@ impl Catalog {
         let is_as_written = self.rules.level >= levels::JOINED
             && (owner, group) == (None, None)
             && match (mode, modified) {
+                (None, None) => self.rules.level >= levels::SAFETY,
                 (None, Some(time)) => time == NOW.into(),
                 (Some(mode), None) => {
                     let gone = node.mode ^ mode;
@@ -322,6 +333,13 @@ impl Catalog {
         if owner.is_some() || group.is_some() {
             self.check_new_owner(identity, &node, (owner, group), &self.name_for(identity, id))?;
         }
+        // As on Linux, only root and members of the group can set the set-group-ID bit.
+        let may_set_group_id = self.rules.level < levels::SAFETY
+            || is_as_written
+            || group.is_some()
+            || permission::is_root(identity)
+            || identity.groups.iter().any(|own| own == self.namespace.names.text(node.group));
+        let mode = mode.map(|mode| if may_set_group_id { mode } else { mode & !SETGID_BIT });
         Ok(Plan::SetAttributes(
             identity,
             NewAttributes { mode, owner, group, modified, ..NewAttributes::of(id) },

@@ -270,7 +270,8 @@ impl Catalog {
                 chunk: self.whole(&extent).or_else(|| self.unsealed(&extent))?,
                 replicas: Vec::new(),
                 group: None,
-                corrupt: 0, is_hole: extent.is_hole,
+                corrupt: 0,
+                is_hole: extent.is_hole,
                 decode: None,
             })
         });

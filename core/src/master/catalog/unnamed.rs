@@ -25,14 +25,28 @@ impl Catalog {
         mode: u16,
         options: StorageOptions,
     ) -> Result<Plan<'a>, MasterError> {
-        let mut paths = (0..=u64::MAX).map(|attempt| format!("{}/#{attempt}", directory.trim_end_matches('/')));
+        let mut paths =
+            (0..=u64::MAX).map(|attempt| format!("{}/#{attempt}", directory.trim_end_matches('/')));
         let path: String = paths.find(|path| self.node_at(path).is_none()).unwrap_or_default();
         let options = self.options_at(&path, options);
-        let make = Change::MakeNode { identity: identity.clone(), path, mode, kind: FileKind::Regular, target: String::new(), options };
+        let make = Change::MakeNode {
+            identity: identity.clone(),
+            path,
+            mode,
+            kind: FileKind::Regular,
+            target: String::new(),
+            options,
+        };
         self.check(&make).map(|()| Plan::MakeUnnamed(identity, make.into()))
     }
 
-    pub(super) fn commit_make_unnamed(&mut self, identity: &Identity, make: &Change, at: UnixMs, events: &mut Vec<Event>) -> MasterReply {
+    pub(super) fn commit_make_unnamed(
+        &mut self,
+        identity: &Identity,
+        make: &Change,
+        at: UnixMs,
+        events: &mut Vec<Event>,
+    ) -> MasterReply {
         let [path, _] = make.paths();
         let directory = self.deepest_at(path).0;
         let Node { modified, changed, .. } = self.namespace.known(directory);
@@ -40,7 +54,13 @@ impl Catalog {
             unreachable!("the plan has validated the file's creation")
         };
         let path = self.path_of(made.node).unwrap_or_default();
-        let discard = Discard { node: made.node, path, by: identity, undelete_ms: REMOTE_OPEN_TTL_MS, is_permanent: true };
+        let discard = Discard {
+            node: made.node,
+            path,
+            by: identity,
+            undelete_ms: REMOTE_OPEN_TTL_MS,
+            is_permanent: true,
+        };
         self.commit_discard(&discard, at);
         self.namespace.put(directory, &Node { modified, changed, ..self.namespace.known(directory) });
         let node = Node { name: "".into(), ..self.namespace.known(made.node) };
@@ -51,7 +71,11 @@ impl Catalog {
     /// Whether a file was created without a name, and can still get one.
     pub(super) fn is_unnamed(&self, file: FileId, node: &Node) -> bool {
         // An ended pack has no name either, but it is being reclaimed and cannot be held.
-        node.name.is_empty() && self.trash.of_node(file).is_some_and(|(_, deleted)| deleted.is_unlinked() || self.is_held(file))
+        node.name.is_empty()
+            && self
+                .trash
+                .of_node(file)
+                .is_some_and(|(_, deleted)| deleted.is_unlinked() || self.is_held(file))
     }
 
     /// Gives an [unnamed](Catalog::is_unnamed) file its first name.

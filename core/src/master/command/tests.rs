@@ -266,7 +266,12 @@ fn examples() -> Vec<Change> {
             modified: crate::time::UnixNs { seconds: -2, nanos: 3 },
         },
         Change::Exchange { identity: user(), first: "/a".into(), second: "/b".into() },
-        Change::MakeUnnamed { identity: user(), directory: "/d".into(), mode: 0o600, options: Default::default() },
+        Change::MakeUnnamed {
+            identity: user(),
+            directory: "/d".into(),
+            mode: 0o600,
+            options: Default::default(),
+        },
         Change::HoldFiles {
             identity: user(),
             holder: FileId(8),
@@ -395,7 +400,8 @@ fn op_codes_keep_the_level_that_introduced_them() {
 
 #[test]
 fn unknown_and_malformed_records_are_rejected() {
-    let (op, payload) = Command { origin: None, at: UnixMs(1), change: Change::Start {}, time: None }.encode();
+    let (op, payload) =
+        Command { origin: None, at: UnixMs(1), change: Change::Start {}, time: None }.encode();
     assert_eq!(Command::decode(200, &payload), Err(CommandError::UnknownOp(200)));
     let cut = Command::decode(op, &payload[..payload.len() - 1]);
     assert_eq!(cut, Err(CommandError::Malformed { op, error: DecodeError::Short }));

@@ -25,7 +25,8 @@ impl Command {
             _ => &[],
         };
         payload.drain(..codec::encode(&(self.origin, self.at)).len());
-        let timed: Timed = (self.origin, self.at, self.time, steps.iter().map(|step| step.precise).collect(), op, payload);
+        let timed: Timed =
+            (self.origin, self.at, self.time, steps.iter().map(|step| step.precise).collect(), op, payload);
         (TIMED, codec::encode(&timed))
     }
 
@@ -34,9 +35,12 @@ impl Command {
         if op != TIMED {
             return Command::decode_plain(op, payload);
         }
-        let (origin, at, time, times, inner, fields) =
-            codec::decode::<Timed, MAX_RECORD>(payload).map_err(|error| CommandError::Malformed { op, error })?;
-        let mut command = Command { time, ..Command::decode_plain(inner, &[codec::encode(&(origin, at)), fields].concat())? };
+        let (origin, at, time, times, inner, fields) = codec::decode::<Timed, MAX_RECORD>(payload)
+            .map_err(|error| CommandError::Malformed { op, error })?;
+        let mut command = Command {
+            time,
+            ..Command::decode_plain(inner, &[codec::encode(&(origin, at)), fields].concat())?
+        };
         if let Change::Changes { steps, .. } = &mut command.change {
             steps.iter_mut().zip(times).for_each(|(step, times)| step.precise = times);
         }
@@ -54,13 +58,19 @@ mod tests {
     fn precise_times_survive_the_log() {
         assert!(!Command::OPS.contains(&TIMED));
         let (time, origin) = (UnixNs { seconds: -2, nanos: 3 }, Some((ClientId(4), RequestId(5))));
-        let command = Command { origin: None, at: UnixMs(1), time: Some(time), change: Change::Lead { term: 9 } };
+        let command =
+            Command { origin: None, at: UnixMs(1), time: Some(time), change: Change::Lead { term: 9 } };
         let golden = "00 0100000000000000 01 feffffffffffffff 03000000 0000000000000000 20 0800000000000000 0900000000000000";
         let (op, payload) = command.encode();
         let hex: alloc::string::String = payload.iter().map(|byte| alloc::format!("{byte:02x}")).collect();
         assert_eq!((op, hex), (TIMED, golden.replace(' ', "")));
 
-        let step = |precise| Step { number: FileId(7), at: UnixMs(8), change: DelegatedChange::Edits { edits: Vec::new() }, precise };
+        let step = |precise| Step {
+            number: FileId(7),
+            at: UnixMs(8),
+            change: DelegatedChange::Edits { edits: Vec::new() },
+            precise,
+        };
         let change = Change::Changes {
             identity: Default::default(),
             client: ClientId(4),

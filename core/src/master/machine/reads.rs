@@ -148,7 +148,9 @@ impl Master {
                 let (at, limit) = (self.cx.wall.at(now), limit.clamp(1, MAX_PAGE) as usize);
                 Ok(list_members(&self.cx.catalog, at, identity, after.as_deref(), limit))
             }
-            MasterRequest::FeatureLevel => Ok(MasterReply::FeatureLevel { level: self.cx.catalog.rules().level }),
+            MasterRequest::FeatureLevel => {
+                Ok(MasterReply::FeatureLevel { level: self.cx.catalog.rules().level })
+            }
             MasterRequest::Masters => Ok(MasterReply::Masters { masters: self.cx.master_addresses() }),
             MasterRequest::Fsck { after, limit } => Ok(self.report().fsck(after, limit)),
             MasterRequest::ListStrays { after, limit } => Ok(self.report().strays(after, limit)),

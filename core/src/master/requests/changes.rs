@@ -95,7 +95,9 @@ pub(in crate::master) fn to_change(
         MasterRequest::SetAttributes { file, mode, owner, group, modified } => {
             Change::SetAttributes { identity, file, mode, owner, group, modified }
         }
-        MasterRequest::SetAttributesNs { file, mode, owner, group, modified } if catalog.rules().level >= levels::SAFETY => {
+        MasterRequest::SetAttributesNs { file, mode, owner, group, modified }
+            if catalog.rules().level >= levels::SAFETY =>
+        {
             Change::SetAttributesNs { identity, file, mode, owner, group, modified }
         }
         MasterRequest::SetAttributesNs { file, mode, owner, group, modified } => {
@@ -105,7 +107,9 @@ pub(in crate::master) fn to_change(
         MasterRequest::MakeUnnamed { directory, mode, options } => {
             Change::MakeUnnamed { identity, directory, mode, options: resolve_options(options, config) }
         }
-        MasterRequest::HoldFiles { holder, hold, release } => Change::HoldFiles { identity, holder, hold, release },
+        MasterRequest::HoldFiles { holder, hold, release } => {
+            Change::HoldFiles { identity, holder, hold, release }
+        }
         MasterRequest::SetXattr { file, name, value, exists } => {
             Change::SetXattr { identity, file, name, value, exists }
         }

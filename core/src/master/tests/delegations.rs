@@ -176,7 +176,8 @@ fn chmod(file: FileId, mode: u16) -> MasterRequest {
 }
 
 fn one_step(holder: FileId, first: u64, number: FileId, change: DelegatedChange) -> MasterRequest {
-    let (steps, options) = (Vec::from([Step { number, at: UnixMs(0), change, precise: None }]), StorageOptions::default());
+    let (steps, options) =
+        (Vec::from([Step { number, at: UnixMs(0), change, precise: None }]), StorageOptions::default());
     MasterRequest::Changes { holder, pack: FileId(0), first, steps, options }
 }
 

@@ -296,7 +296,10 @@ impl Rig {
         body: MasterRequest,
     ) {
         let (client, request) = asked;
-        self.message(conn(n), Message::MasterRequest { client, stale_ms: 0, request, identity, body, time: None });
+        self.message(
+            conn(n),
+            Message::MasterRequest { client, stale_ms: 0, request, identity, body, time: None },
+        );
     }
 
     /// Returns the last response on connection `n`, and discards all earlier messages.

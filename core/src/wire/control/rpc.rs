@@ -26,7 +26,12 @@ pub trait Rpc: prost::Message + Default + 'static {
     fn reply_from_proto(reply: Self::Reply) -> Result<Result<MasterReply, MasterError>, ConvertError>;
 }
 
-fn header(client: ClientId, request: RequestId, identity: &Identity, (stale_ms, time): (u64, Option<UnixNs>)) -> proto::RequestHeader {
+fn header(
+    client: ClientId,
+    request: RequestId,
+    identity: &Identity,
+    (stale_ms, time): (u64, Option<UnixNs>),
+) -> proto::RequestHeader {
     proto::RequestHeader {
         client_id: client.put(),
         request_id: request.put(),

@@ -100,7 +100,9 @@ impl Catalog {
         let user = || Catalog::user_of(change);
         match plan {
             Plan::Rename(rename) | Plan::Move(rename) => self.update_floor_on_rename(user(), rename),
-            Plan::Exchange(renames) => renames.iter().for_each(|rename| self.update_floor_on_rename(user(), rename)),
+            Plan::Exchange(renames) => {
+                renames.iter().for_each(|rename| self.update_floor_on_rename(user(), rename))
+            }
             Plan::Publish(publish) => {
                 publish.rename().into_iter().for_each(|rename| self.update_floor_on_rename(user(), rename));
             }

@@ -51,12 +51,26 @@ pub(in crate::master::catalog) struct File {
 impl File {
     /// Returns an empty file.
     pub(in crate::master::catalog) fn new(options: StorageOptions) -> File {
-        File { length: 0, crc: 0, options, extents: 0, only: None, content: None, is_crc_unknown: false, holes: 0 }
+        File {
+            length: 0,
+            crc: 0,
+            options,
+            extents: 0,
+            only: None,
+            content: None,
+            is_crc_unknown: false,
+            holes: 0,
+        }
     }
 
     /// Returns the extent of a single-extent file.
     pub(in crate::master::catalog) fn whole(&self) -> Option<Extent> {
-        self.only.map(|(chunk, offset)| Extent { chunk, offset, length: self.length as u32, is_hole: self.holes > 0 })
+        self.only.map(|(chunk, offset)| Extent {
+            chunk,
+            offset,
+            length: self.length as u32,
+            is_hole: self.holes > 0,
+        })
     }
 
     /// Extends the file's checksum by `length` appended bytes, whose checksum is `crc` if known.
@@ -87,7 +101,12 @@ fn read(mut key: &[u8], mut row: &[u8]) -> Option<(FileId, u64, u32, Extent)> {
         file,
         start,
         index,
-        Extent { chunk, offset: take(&mut row)? as u32, length: take(&mut row)? as u32, is_hole: !row.is_empty() },
+        Extent {
+            chunk,
+            offset: take(&mut row)? as u32,
+            length: take(&mut row)? as u32,
+            is_hole: !row.is_empty(),
+        },
     ))
 }
 
@@ -237,7 +256,8 @@ impl Extents {
         for (_, start, extent) in rows {
             match joined.last_mut() {
                 Some((_, last, count))
-                    if (last.chunk, last.is_hole) == (extent.chunk, extent.is_hole) && last.offset + last.length == extent.offset =>
+                    if (last.chunk, last.is_hole) == (extent.chunk, extent.is_hole)
+                        && last.offset + last.length == extent.offset =>
                 {
                     last.length += extent.length;
                     *count += 1;

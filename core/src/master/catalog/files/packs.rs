@@ -438,7 +438,8 @@ impl Catalog {
         length: u64,
         room: &mut u64,
     ) -> Result<Vec<Extent>, MasterError> {
-        let extent = Extent { is_hole: self.rules.level >= levels::SAFETY, ..self.extent_of(plan.pack, piece)? };
+        let extent =
+            Extent { is_hole: self.rules.level >= levels::SAFETY, ..self.extent_of(plan.pack, piece)? };
         let times = length.div_ceil(piece.length.into());
         // Limit the work of one record to that of one file.
         self.check_fragments(plan.identity, id, file, times)?;

@@ -341,8 +341,7 @@ impl Catalog {
         } else {
             // The file's attributes may have changed after its last record was appended.
             let changed = self.namespace.known(file).changed.filter(|_| self.has_joined_level());
-            let bytes =
-                self.namespace.grow(file, Extent::new(chunk, 0, length as u32), crc, modified);
+            let bytes = self.namespace.grow(file, Extent::new(chunk, 0, length as u32), crc, modified);
             let mut node = self.namespace.known(file);
             if changed > Some(node.modified) {
                 node.changed = changed;

@@ -92,7 +92,17 @@ impl Default for Namespace {
         };
         let (nodes, entries, extents, notes, contents, links) = Default::default();
         let next = FileId(2);
-        let mut namespace = Namespace { nodes, entries, extents, notes, contents, links, names, next, clock: Default::default() };
+        let mut namespace = Namespace {
+            nodes,
+            entries,
+            extents,
+            notes,
+            contents,
+            links,
+            names,
+            next,
+            clock: Default::default(),
+        };
         namespace.put(ROOT, &root);
         namespace
     }

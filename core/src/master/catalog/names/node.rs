@@ -157,12 +157,16 @@ impl Node {
                     None => 0,
                 };
                 let is_changed = file.content.is_some() || file.is_crc_unknown;
-                is_async | extents | if is_changed { CHANGED } else { 0 } | if file.holes > 0 { HAS_HOLES } else { 0 }
+                is_async
+                    | extents
+                    | if is_changed { CHANGED } else { 0 }
+                    | if file.holes > 0 { HAS_HOLES } else { 0 }
             }
         };
         let flags = flags | if self.changed.is_some() { HAS_CHANGE_TIME } else { 0 };
         let is_precise = !self.changed.iter().chain([&self.modified]).all(|time| time.is_whole_ms());
-        let flags = flags | if is_precise { PRECISE } else { 0 } | self.link_count.map_or(0, |_| HAS_LINK_COUNT);
+        let flags =
+            flags | if is_precise { PRECISE } else { 0 } | self.link_count.map_or(0, |_| HAS_LINK_COUNT);
         let (owner, group) = (u64::from(self.owner.0), u64::from(self.group.0));
         put_each(&mut row, [flags, self.parent.0]);
         put_time(&mut row, self.modified, is_precise);
@@ -308,7 +312,17 @@ mod tests {
             let time = UnixNs { seconds: 1_800_000_000, nanos };
             let kind = Kind::File(File::new(StorageOptions::default()));
             let (owner, group, name) = (NameId(1), NameId(1), "a".into());
-            let node = Node { parent: FileId(1), name, modified: time, owner, group, mode: 0, kind, changed: Some(time), link_count: None };
+            let node = Node {
+                parent: FileId(1),
+                name,
+                modified: time,
+                owner,
+                group,
+                mode: 0,
+                kind,
+                changed: Some(time),
+                link_count: None,
+            };
             node.write().len()
         };
         assert_eq!((row(999_000_000), row(999_999_999)), (28, 34));

@@ -31,7 +31,11 @@ impl Catalog {
     }
 
     /// Like `check_ancestors`, for the operations that an open file does not entitle to.
-    pub(in crate::master::catalog) fn check_ancestors_ignoring_holds(&self, identity: &Identity, id: FileId) -> Result<bool, MasterError> {
+    pub(in crate::master::catalog) fn check_ancestors_ignoring_holds(
+        &self,
+        identity: &Identity,
+        id: FileId,
+    ) -> Result<bool, MasterError> {
         let mut names = self.namespace.names_of(id).peekable();
         if names.peek().is_none() {
             return self.check_ancestors_of_name(identity, id, id);

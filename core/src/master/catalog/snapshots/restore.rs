@@ -267,7 +267,14 @@ impl Catalog {
         for (was, is) in resets {
             let old = Seen::behind(&then, was);
             let Node { modified, owner, group, mode, .. } = old.node;
-            let node = Node { modified, owner, group, mode, changed: Some(self.namespace.clock.time(at)), ..self.namespace.known(is) };
+            let node = Node {
+                modified,
+                owner,
+                group,
+                mode,
+                changed: Some(self.namespace.clock.time(at)),
+                ..self.namespace.known(is)
+            };
             self.namespace.put(is, &node);
             self.erase_xattrs(is);
             self.namespace.notes.remove(&key(is.0));

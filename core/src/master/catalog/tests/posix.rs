@@ -26,20 +26,36 @@ impl Fixture {
     /// Returns whether the hold was granted.
     fn hold(&mut self, user: &str, holder: FileId, file: FileId, is_writable: bool) -> bool {
         let (identity, hold) = (caller(user), vec![Hold { file, is_writable }]);
-        self.ok(Change::HoldFiles { identity, holder, hold, release: Vec::new() }) == MasterReply::Held { refused: Vec::new() }
+        self.ok(Change::HoldFiles { identity, holder, hold, release: Vec::new() })
+            == MasterReply::Held { refused: Vec::new() }
     }
 
     fn may_read(&self, user: &str, file: FileId) -> bool {
-        self.catalog.plan_by_content_id(&caller(user), file, 0, 9, 9).is_ok_and(|plan| !plan.extents.is_empty())
+        self.catalog
+            .plan_by_content_id(&caller(user), file, 0, 9, 9)
+            .is_ok_and(|plan| !plan.extents.is_empty())
     }
 }
 
 fn moved(from: &str, to: &str) -> Change {
-    Change::Move { identity: caller("ann"), from: from.into(), to: to.into(), replace: true, keep_ms: None, undelete_ms: DAY }
+    Change::Move {
+        identity: caller("ann"),
+        from: from.into(),
+        to: to.into(),
+        replace: true,
+        keep_ms: None,
+        undelete_ms: DAY,
+    }
 }
 
 fn unlinked(path: &str) -> Change {
-    Change::Unlink { identity: caller("ann"), path: path.into(), directory: false, keep_ms: Some(60_000), undelete_ms: DAY }
+    Change::Unlink {
+        identity: caller("ann"),
+        path: path.into(),
+        directory: false,
+        keep_ms: Some(60_000),
+        undelete_ms: DAY,
+    }
 }
 
 fn exchange(user: &str, first: &str, second: &str) -> Change {
@@ -80,7 +96,10 @@ fn a_clients_time_is_logged_only_if_it_is_plausible_and_all_masters_can_read_it(
         fixture.catalog.drop_unusable_times(&mut command);
         command.time.is_some()
     };
-    assert_eq!([5_000, 8_000, 12_000, 13_000].map(|seconds| is_kept(&Fixture::raised(), seconds)), [false, true, true, false]);
+    assert_eq!(
+        [5_000, 8_000, 12_000, 13_000].map(|seconds| is_kept(&Fixture::raised(), seconds)),
+        [false, true, true, false]
+    );
     let mut old = Fixture::new();
     old.ok(Change::Raise { level: levels::JOINED, clients: 10 });
     assert!(!is_kept(&old, 9_000));
@@ -133,15 +152,28 @@ fn a_held_file_outlives_its_tree_until_the_last_hold_ends() {
     assert!(!fixture.hold("bob", bobs, file, true));
     assert!(fixture.hold("bob", bobs, file, false) && fixture.hold("ann", anns, file, true));
     fixture.ok(Change::Chmod { identity: caller("ann"), path: "/d/f".into(), mode: 0 });
-    fixture.ok(Change::Delete { identity: caller("ann"), path: "/d".into(), recursive: true, undelete_ms: 0 });
+    fixture.ok(Change::Delete {
+        identity: caller("ann"),
+        path: "/d".into(),
+        recursive: true,
+        undelete_ms: 0,
+    });
     assert_eq!(fixture.empty_trash(), other);
     assert_eq!(["ann", "bob", "eve"].map(|user| fixture.may_read(user, file)), [true, true, false]);
     assert_eq!(fixture.catalog.stat_file(&caller("bob"), file).unwrap().names, 0);
-    assert!(matches!(fixture.edit("bob", bobs, vec![Edit::Cut { file, length: 1 }])[..], [Edited::Refused(_)]));
+    assert!(matches!(
+        fixture.edit("bob", bobs, vec![Edit::Cut { file, length: 1 }])[..],
+        [Edited::Refused(_)]
+    ));
     fixture.refused(Change::Link { identity: caller("ann"), file, to: "/again".into() });
     fixture.checkpointed();
 
-    fixture.ok(Change::HoldFiles { identity: caller("ann"), holder: anns, hold: Vec::new(), release: vec![file] });
+    fixture.ok(Change::HoldFiles {
+        identity: caller("ann"),
+        holder: anns,
+        hold: Vec::new(),
+        release: vec![file],
+    });
     assert_eq!(fixture.empty_trash(), []);
     assert_eq!(["ann", "bob"].map(|user| fixture.may_read(user, file)), [false, true]);
     fixture.ok(Change::EndPack { identity: caller("bob"), pack: bobs });
@@ -156,17 +188,30 @@ fn a_writable_hold_survives_a_change_of_owner() {
     let (file, pack) = (fixture.status_at("/d/f").node, fixture.pack("ann"));
     assert!(fixture.hold("ann", pack, file, true));
     for path in ["/d", "/d/f"] {
-        fixture.ok(Change::Chown { identity: caller("root"), path: path.into(), owner: Some("root".into()), group: None });
+        fixture.ok(Change::Chown {
+            identity: caller("root"),
+            path: path.into(),
+            owner: Some("root".into()),
+            group: None,
+        });
         fixture.ok(Change::Chmod { identity: caller("root"), path: path.into(), mode: 0o700 });
     }
-    assert!(matches!(fixture.edit("ann", pack, vec![Edit::Cut { file, length: 1 }])[..], [Edited::Done { .. }]));
+    assert!(matches!(
+        fixture.edit("ann", pack, vec![Edit::Cut { file, length: 1 }])[..],
+        [Edited::Done { .. }]
+    ));
 }
 
 #[test]
 fn an_unnamed_file_can_be_linked_by_its_owner() {
     let mut fixture = Fixture::with_directories(&["/d"]);
     let before = fixture.status_at("/d");
-    let make = |user| Change::MakeUnnamed { identity: caller(user), directory: "/d".into(), mode: 0o666, options: OPTIONS };
+    let make = |user| Change::MakeUnnamed {
+        identity: caller(user),
+        directory: "/d".into(),
+        mode: 0o666,
+        options: OPTIONS,
+    };
     fixture.refused(make("bob"));
     let (kept, dropped) = (fixture.status_of(make("ann")), fixture.status_of(make("ann")));
     assert_eq!((kept.names, fixture.status_at("/d")), (0, before));
@@ -192,7 +237,12 @@ fn the_link_count_stays_exact_beyond_a_thousand_names() {
     fixture.ok(moved("/d/2", "/g"));
     fixture.ok(unlinked("/d/3"));
     assert_eq!(fixture.status_at("/f").names, 1_099);
-    fixture.ok(Change::Delete { identity: caller("ann"), path: "/d".into(), recursive: true, undelete_ms: 0 });
+    fixture.ok(Change::Delete {
+        identity: caller("ann"),
+        path: "/d".into(),
+        recursive: true,
+        undelete_ms: 0,
+    });
     fixture.empty_trash();
     assert_eq!(fixture.status_at("/f").names, 2);
 }

@@ -98,7 +98,8 @@ impl Memory {
             content: status.id,
         };
         node.status = status;
-        let step = Step { number: turn.0, at: turn.1, change: DelegatedChange::Edits { edits }, precise: None };
+        let step =
+            Step { number: turn.0, at: turn.1, change: DelegatedChange::Edits { edits }, precise: None };
         Some(Answer::Done {
             response,
             entry: Entry { step, bytes, numbers, files: Vec::from([file]) },

@@ -79,8 +79,17 @@ impl Namespace {
         self.next = FileId(id.0 + 1);
         let Attributes { owner, group, mode } = attributes;
         let (nowhere, changed) = (NOWHERE, None);
-        let node =
-            Node { parent: nowhere, name: Arc::from(""), modified: self.clock.time(at), owner, group, mode, kind, changed, link_count: None };
+        let node = Node {
+            parent: nowhere,
+            name: Arc::from(""),
+            modified: self.clock.time(at),
+            owner,
+            group,
+            mode,
+            kind,
+            changed,
+            link_count: None,
+        };
         self.put(id, &node);
         self.attach(id, parent, name, at);
         id
@@ -227,7 +236,20 @@ impl Namespace {
         let id = self.next;
         self.next = FileId(id.0 + 1);
         let (parent, name, kind) = (NOWHERE, Arc::from(""), Kind::File(file));
-        self.put(id, &Node { parent, name, modified: at.into(), owner, group, mode, kind, changed: None, link_count: None });
+        self.put(
+            id,
+            &Node {
+                parent,
+                name,
+                modified: at.into(),
+                owner,
+                group,
+                mode,
+                kind,
+                changed: None,
+                link_count: None,
+            },
+        );
         id
     }
 

@@ -54,7 +54,9 @@ impl Namespace {
         if node.parent != NOWHERE || id == ROOT {
             return 1;
         }
-        node.link_count.unwrap_or_else(|| self.names_of(id).filter(|name| self.top_from(*name) == Some(ROOT)).count() as u32)
+        node.link_count.unwrap_or_else(|| {
+            self.names_of(id).filter(|name| self.top_from(*name) == Some(ROOT)).count() as u32
+        })
     }
 
     /// Returns one page of a directory's entries after the name `after`, and whether there are more.
