@@ -7,7 +7,7 @@ use cairn_core::rng::Rng;
 use cairn_core::time::Span;
 use runtime_sim::{ClientHandle, NodeState};
 
-use crate::checker::{committed, namespace};
+use crate::checker::{classes, committed, namespace};
 use crate::cluster::{Cluster, root};
 use crate::masters::readd_abandoned_masters;
 use crate::violation::Violations;
@@ -51,6 +51,7 @@ pub(crate) async fn run(cluster: &Cluster, seed: u64, violations: &Violations) {
 async fn play(cluster: &Cluster, rng: &mut Rng) -> Result<(), String> {
     let (world, near) = (&cluster.world, &cluster.clients[0]);
     let (mut majority, mut servers) = (cluster.masters(), cluster.server_names());
+    let (storage, _) = classes::effective_storage(cluster);
     rng.shuffle(&mut majority);
     rng.shuffle(&mut servers);
     let minority = majority.split_off(majority.len() - 1 - rng.below(majority.len() as u64 / 2) as usize);
@@ -78,7 +79,7 @@ async fn play(cluster: &Cluster, rng: &mut Rng) -> Result<(), String> {
     // A change after the acceptance is what entitles the majority to win.
     retry(cluster, near, &Operation::Mkdir { path: "/majority".to_owned(), parents: true }).await?;
     let put = Operation::put(PATH, CONTENT, true, 65_536, cluster.shape.storage());
-    let can_store = servers.len() >= usize::from(cluster.shape.storage().replication);
+    let can_store = servers.len() >= usize::from(storage.replication);
     if can_store {
         retry(cluster, near, &put).await?;
     }

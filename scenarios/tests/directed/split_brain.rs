@@ -204,6 +204,27 @@ fn a_master_that_was_cut_off_with_the_accepted_one_rejoins_the_majority_of_five(
     }
 }
 
+/// The first masters have no checkpoint that lists all five, so they must count the voters in their logs.
+#[test]
+fn backup_is_accepted_unless_the_other_running_masters_are_a_majority_of_five() {
+    for (accepted, others) in (0..5).flat_map(|accepted| [(accepted, 1), (accepted, 2), (accepted, 3)]) {
+        run_scenario_on(7, cluster_of(5), false, async move |stage| {
+            let (world, mut masters) = (&stage.world, stage.cluster.masters());
+            until_served(&stage.cluster.clients[0], "/before").await;
+            stage.pass(1_000).await;
+            masters.rotate_left(accepted);
+            // Without chunkservers, restarted masters do not elect a leader while one of them is absent.
+            masters.iter().chain(&stage.cluster.server_names()).for_each(|name| world.kill(name));
+            masters[1..=others].iter().for_each(|name| world.restart(name));
+            world.accept_backup(&masters[0]);
+            stage.until("the master exits", || !world.is_up(&masters[0])).await;
+            let state = world.state(&masters[0]);
+            let is_refused = matches!(state, NodeState::Halted { failed: true, .. });
+            assert_eq!(is_refused, others == 3, "{} with {others} others: {state:?}", masters[0]);
+        });
+    }
+}
+
 #[test]
 fn the_majority_wins_when_more_chunkservers_followed_the_accepted_master() {
     for (servers, restart) in

@@ -78,6 +78,33 @@ fn replica_that_voted_absent_can_be_completed() {
 }
 
 #[test]
+fn failed_sync_during_completion_voids_only_a_vote_that_has_data() {
+    let bytes = pattern(70_000);
+    let mut world = World::new();
+    let mut grant = world.grant(5, Durability::Sync);
+    let absent = grant.members.pop().unwrap();
+    grant.addresses.pop();
+    world.open(&grant);
+    world.append(5, 1, 0, &bytes[..10_000]);
+    world.lose(0, World::dial(1));
+    world.append(5, 2, 10_000, &bytes[10_000..]);
+    grant.members.push(absent);
+    assert_eq!(world.fence(0, &grant), prefix(&bytes));
+    assert_eq!(world.fence(1, &grant), prefix(&bytes[..10_000]));
+    assert_eq!(world.fence(2, &grant), Vote::Absent);
+    for (node, vote) in [(1, Vote::Damaged), (2, prefix(&[]))] {
+        world.while_failing(node, DATA_SYNC, io(), |world| {
+            world.complete(node, &grant, prefix(&bytes), "cs0")
+        });
+        assert_eq!(world.last_vote(node), Some(vote));
+    }
+    world.complete(2, &grant, prefix(&bytes), "cs0");
+    world.restart(2, true);
+    assert_eq!(world.fence(2, &grant), prefix(&bytes));
+    assert_eq!(world.contents(2, "chunks/05/"), bytes);
+}
+
+#[test]
 fn a_seal_cuts_inside_a_block_and_survives_power_loss() {
     let bytes = pattern(200_000);
     let (mut world, _) = World::with_written(&bytes);

@@ -1,6 +1,7 @@
 //! Handles `--accept-backup`, with which an operator makes this master continue alone from its own log. The
 //! master refuses while the other masters are serving, and afterwards tells any that contact it.
 
+use alloc::collections::BTreeSet;
 use alloc::format;
 use alloc::string::{String, ToString};
 
@@ -8,7 +9,9 @@ use super::actions::{Action, Actions};
 use super::messages::PeerMessage;
 use super::startup_quorum::STATUS_LEVEL;
 use super::{Group, View};
+use crate::consensus::MembershipChange;
 use crate::id::Address;
+use crate::master::command::membership_change;
 use crate::reached;
 use crate::time::{Span, Time};
 
@@ -38,12 +41,14 @@ impl Group {
         }
         // Masters of an earlier release do not report whether they serve. Assume that they do if a majority
         // is running.
-        let others = view.catalog.masters().keys().filter(|master| **master != self.membership.me);
+        let voters = self.logged_voters(view);
+        let members: BTreeSet<&u64> = view.catalog.masters().keys().chain(&voters).collect();
+        let others = members.into_iter().filter(|master| **master != self.membership.me);
         let old = others.filter(|master| {
             self.level_of(**master).is_some_and(|level| level < STATUS_LEVEL)
                 && !self.startup.stands.heard(view.now).any(|(other, ..)| other == **master)
         });
-        if (old.count() + 1) * 2 > view.catalog.voters() && view.catalog.voters() > 1 {
+        if (old.count() + 1) * 2 > voters.len() && voters.len() > 1 {
             let text = "a majority of the masters is running and will recover automatically: nothing was changed. \
             Start this master without --accept-backup";
             return out.halt(text, true);
@@ -51,7 +56,7 @@ impl Group {
         if view.now < until {
             return;
         }
-        if self.others_can_elect_leader(view) {
+        if self.others_can_elect_leader(view.now, voters.len()) {
             if view.now < until + ELECTION_WAIT {
                 return;
             }
@@ -64,11 +69,33 @@ impl Group {
         out.push(Action::StartSingleMaster);
     }
 
-    /// Returns whether the other masters that are running form a majority that can elect a leader.
-    fn others_can_elect_leader(&self, view: View<'_>) -> bool {
-        let heard = self.startup.stands.heard(view.now);
-        heard.filter(|(_, _, stand)| !stand.lacks && stand.parted.is_none()).count() * 2
-            > view.catalog.voters()
+    /// Returns the voters according to the whole log. The catalog may know only those of the checkpoint, because
+    /// later records are applied only once the log is accepted.
+    fn logged_voters(&self, view: View<'_>) -> BTreeSet<u64> {
+        let seated = view.catalog.masters().keys().copied();
+        let mut voters: BTreeSet<u64> = seated.filter(|master| view.catalog.has_vote(*master)).collect();
+        for entry in &self.restored {
+            match membership_change(entry.op, &entry.payload) {
+                // The others may not have committed a new voter, and then need only the smaller majority.
+                Some(MembershipChange::Seated { master, votes: true }) if entry.index <= self.decided => {
+                    voters.insert(master);
+                }
+                Some(
+                    MembershipChange::Seated { master, votes: false } | MembershipChange::Gone { master },
+                ) => {
+                    voters.remove(&master);
+                }
+                _ => {}
+            }
+        }
+        voters
+    }
+
+    /// Returns whether the other masters that are running form a majority of `voters` that can elect a leader.
+    /// All of them count, because they may have become voters after this log ended.
+    fn others_can_elect_leader(&self, now: Time, voters: usize) -> bool {
+        let heard = self.startup.stands.heard(now);
+        heard.filter(|(_, _, stand)| !stand.lacks && stand.parted.is_none()).count() * 2 > voters
     }
 
     /// Responds to a master of the Raft group that this master left with `--accept-backup`.

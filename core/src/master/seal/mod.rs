@@ -10,7 +10,7 @@ mod ballot;
 mod outcome;
 mod votes;
 
-use alloc::collections::BTreeMap;
+use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::vec::Vec;
 
 use self::backup::{awaits_seal_since_backup, sealed_since_backup, wait_for_all};
@@ -70,6 +70,8 @@ struct SealTask {
     /// When each order was last sent. The key is the replica's index for a fence, and that plus the number of
     /// replicas for a completion.
     asked: BTreeMap<usize, Time>,
+    /// The replicas that responded to a completion order with their old length.
+    failed_completions: BTreeSet<usize>,
     /// Set once the seal is proposed to the log, with the replicas that hold the full length.
     proposed: Option<Vec<usize>>,
     conflict: bool,
@@ -416,6 +418,9 @@ impl Seals {
                 reached!("seal.complete_short_voter");
                 // The length is known, but too few replicas hold the longest prefix durably.
                 self.request_completion(cx, cluster, chunk, (length, crc), &holders, &short, out);
+                if stage == Timeouts::Over && self.is_completion_failing(cluster, chunk, &ballots, &short) {
+                    self.add_stand_in(cx, cluster, chunk, length, out);
+                }
                 (2, holders.len() as u8)
             }
             Decision::StandIn { length } => {

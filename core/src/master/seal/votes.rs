@@ -14,6 +14,10 @@ use crate::message::{Member, StorageClass, ToServer, Vote, WriterMark};
 use crate::reached;
 use crate::time::Time;
 
+/// Failed completions add no stand-ins beyond this many. If these fail too, the holder is the likely cause, and
+/// every further server would fail as well.
+const MAX_STAND_INS: usize = 2;
+
 impl Seals {
     pub(in crate::master) fn on_vote(
         &mut self,
@@ -77,6 +81,9 @@ impl Seals {
             // A replica that is extended to this length gets its writer sequence numbers from here.
             task.marks.entry(length).or_insert(marks);
         }
+        if task.votes[i] == Some(ballot) && task.asked.contains_key(&(task.votes.len() + i)) {
+            task.failed_completions.insert(i);
+        }
         if shrinks {
             reached!("seal.vote_shrinks");
         } else {
@@ -98,6 +105,24 @@ impl Seals {
                 task.wake = Time::ZERO;
             }
         }
+    }
+
+    /// Returns whether a stand-in should take over, because each of the `short` replicas is dead or has failed
+    /// to copy the missing bytes, for example to a full or failing disk.
+    pub(super) fn is_completion_failing(
+        &self,
+        cluster: &Cluster,
+        chunk: ChunkId,
+        ballots: &[Ballot],
+        short: &[usize],
+    ) -> bool {
+        let Some(task) = self.tasks.get(&chunk) else { return false };
+        let has_failed = |i: &usize| {
+            task.failed_completions.contains(i) || cluster.servers.is_dead(task.grant.members[*i].server)
+        };
+        task.votes.len() < task.members + MAX_STAND_INS
+            && !ballots.contains(&Ballot::Waiting)
+            && short.iter().all(has_failed)
     }
 
     /// Adds a server outside the grant to hold the prefix that only one surviving replica has. If the seal

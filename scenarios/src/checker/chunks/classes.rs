@@ -14,7 +14,7 @@ use cairn_core::time::{Span, Time, UnixMs};
 
 use crate::checker::stored;
 use crate::cluster::{Cluster, lock};
-use crate::workload::operation::is_definite;
+use crate::workload::operation::{Storage, is_definite};
 use crate::workload::perform::master;
 
 pub const NAME: &str = "classes";
@@ -101,6 +101,26 @@ impl RequestedClasses {
     /// Returns whether `keeping` was requested for any path that may have been renamed since.
     fn was_requested(&self, keeping: Keeping) -> bool {
         lock(&self.0).iter().any(|change| change.keeping == Some(keeping) && !is_settled(&change.path))
+    }
+}
+
+/// Returns the storage options that a new file in the root directory gets, and its class. The class of the root
+/// overrides the options that the writer requests.
+pub(crate) fn effective_storage(cluster: &Cluster) -> (Storage, StorageClass) {
+    let requested = cluster.shape.storage();
+    let of_root = |catalog: &Catalog| {
+        catalog
+            .all_classes(&stored::root())
+            .into_iter()
+            .find(|said| said.from == "/")
+            .map(|said| said.keeping)
+    };
+    match cluster.catalog(of_root).flatten() {
+        None => (requested, StorageClass::Standard),
+        Some(Keeping { class, replicas }) if replicas == requested.replication => (requested, class),
+        Some(Keeping { class, replicas }) => {
+            (Storage { replication: replicas, quorum: replicas / 2 + 1, ..requested }, class)
+        }
     }
 }
 

@@ -1,10 +1,12 @@
 //! Checks that one chunkserver with very slow disks does not delay writes for long, if nothing else is wrong
 //! (invariant 62).
 
+use cairn_core::message::{Medium, StorageClass};
 use cairn_core::rng::Rng;
 use cairn_core::time::Span;
 use runtime_sim::DiskFaults;
 
+use crate::checker::classes;
 use crate::cluster::Cluster;
 use crate::plan::{Phase, Plan};
 use crate::violation::Violations;
@@ -21,18 +23,46 @@ const FILES: u32 = 8;
 /// The maximum slowdown factor of a disk.
 const SLOWEST: u32 = 400;
 
+/// A chunkserver that could take a replica.
+struct Candidate {
+    name: String,
+    rack: String,
+    /// Whether it lacks the medium that the storage class prefers.
+    is_unsuitable: bool,
+}
+
+/// Returns whether every write must wait for `slow`: the quorum is all replicas, and placement cannot skip that
+/// server, because racks and media take precedence over speed.
+fn quorum_needs(slow: &str, servers: &[Candidate], (replicas, quorum): (usize, usize)) -> bool {
+    let mut left: Vec<&Candidate> = servers.iter().collect();
+    let mut chosen: Vec<&Candidate> = Vec::new();
+    while chosen.len() < replicas && !left.is_empty() {
+        let load = |rack: &str| chosen.iter().filter(|other| other.rack == rack).count();
+        left.sort_by_key(|server| (load(&server.rack), server.is_unsuitable, server.name == slow));
+        chosen.push(left.remove(0));
+    }
+    chosen.iter().filter(|server| server.name != slow).count() < quorum
+}
+
 /// Stores files while one server is slow, if the plan has this phase.
 pub async fn check(cluster: &Cluster, plan: &Plan, violations: &Violations) {
     if !plan.has_phase(Phase::SlowServer) {
         return;
     }
     let (world, rng) = (&cluster.world, &mut Rng::stream(plan.seed, NAME));
-    let servers = cluster.server_names();
-    let storage = cluster.shape.storage();
-    // If the quorum needs all servers, every write waits for the slowest.
-    let Some(slow) = rng.pick(&servers).filter(|_| usize::from(storage.quorum) < servers.len()) else {
-        return;
+    let (storage, (effective, class)) = (cluster.shape.storage(), classes::effective_storage(cluster));
+    let candidate = |(name, rack): (String, String)| {
+        let has_ssd = (0..cluster.volumes(&name)).any(|volume| cluster.medium(&name, volume) == Medium::Ssd);
+        Candidate { name, rack, is_unsuitable: class == StorageClass::Hot && !has_ssd }
     };
+    let servers: Vec<Candidate> = cluster.server_racks().into_iter().map(candidate).collect();
+    let counts = (effective.replication.into(), effective.quorum.into());
+    let dispensable: Vec<&String> = servers
+        .iter()
+        .map(|server| &server.name)
+        .filter(|name| !quorum_needs(name, &servers, counts))
+        .collect();
+    let Some(&slow) = rng.pick(&dispensable) else { return };
     cluster.record_injection();
     cluster.injected.record("slow-server");
     let volumes = || 0..cluster.volumes(slow);
@@ -59,5 +89,39 @@ pub async fn check(cluster: &Cluster, plan: &Plan, violations: &Violations) {
     }
     for (volume, faults) in volumes().zip(was) {
         world.set_disk_faults(slow, volume, faults);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn quorum_needs_a_slow_server_only_if_placement_cannot_skip_it() {
+        // Each word is a server's rack, with `!` for an unsuitable medium. The first server is slow.
+        for (racks, replicas, quorum, is_needed) in [
+            ("a a a", 2, 2, false),
+            ("a a", 2, 2, true),
+            ("a a", 3, 2, true),
+            ("a b b b", 2, 2, true),
+            ("a b b b", 3, 2, false),
+            ("a b c", 2, 2, false),
+            ("a a b b", 3, 3, false),
+            ("a a b b b", 4, 4, true),
+            ("a a a!", 2, 2, true),
+            ("a! a a", 2, 2, false),
+        ] {
+            let server = |(i, word): (usize, &str)| Candidate {
+                name: i.to_string(),
+                rack: word.trim_end_matches('!').to_owned(),
+                is_unsuitable: word.ends_with('!'),
+            };
+            let servers: Vec<Candidate> = racks.split(' ').enumerate().map(server).collect();
+            assert_eq!(
+                quorum_needs("0", &servers, (replicas, quorum)),
+                is_needed,
+                "{racks}, {quorum} of {replicas}"
+            );
+        }
     }
 }

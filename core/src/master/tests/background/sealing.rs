@@ -143,6 +143,35 @@ fn stand_in_is_recruited_for_a_tail_after_the_seal_timeout_but_never_for_an_uplo
 }
 
 #[test]
+fn two_stand_ins_are_recruited_for_a_tail_whose_completions_fail() {
+    // Whether the short replicas respond to completion orders with their old length, or are still copying.
+    assert_table(&[(true, 2), (false, 0)], |do_fail| {
+        let mut f = Fixture::new("aa", config());
+        f.held.extend([Kind::Fence, Kind::Complete]);
+        let (file, grant) = f.rig.open_log("/log", 2);
+        f.add_servers("aaaa");
+        f.rig.ask(seal_tail(file, &grant));
+        let mut fenced = alloc::collections::BTreeSet::new();
+        for _ in 0..4 * SEAL_TIMEOUT.max(DEAD_AFTER) / STEP {
+            let (fences, completions) = (f.take(Kind::Fence), f.take(Kind::Complete));
+            for order in fences.into_iter().chain(completions.into_iter().filter(|_| do_fail)) {
+                let (ToServer::Fence { chunk, version, incarnation, .. }
+                | ToServer::Complete { chunk, version, incarnation, .. }) = order.body
+                else {
+                    panic!("{:?}", order.body)
+                };
+                fenced.insert(order.server);
+                let vote = if order.server == 1 { prefix(9) } else { Vote::Absent };
+                let vote = FromServer::Vote { chunk, version, incarnation, vote, marks: Vec::new() };
+                f.rig.message(conn(order.server), vote);
+            }
+            f.run(STEP);
+        }
+        fenced.len() - grant.members.len()
+    });
+}
+
+#[test]
 fn sealed_tail_records_the_writer_sequence_of_the_prefix_that_was_sealed() {
     let mark = |number, end| WriterMark { writer: WriterId(1), number, end };
     assert_table(&[(true, Some(mark(2, 9))), (false, Some(mark(1, 5)))], |completes| {
