@@ -215,12 +215,9 @@ pub(super) fn sync_errors(target: Target, sync_per_million: u32, chunks_only: bo
     Fault::DiskErrors { target, read_per_million: 0, write_per_million: 0, sync_per_million, chunks_only }
 }
 
-/// Moves all failing syncs of chunkservers to the victim, if it loses data and files have two replicas. A failed
-/// sync damages an open replica, and a tail that also loses its other replica can never be sealed.
+/// Moves all failing syncs of chunkservers to the victim, if it loses data. A failed sync damages an open
+/// replica, and a tail with a quorum of two that also loses a second replica can never be sealed.
 pub(crate) fn confine_sync_errors(shape: &Shape, injections: &mut [Injection]) {
-    if !shape.storages.iter().any(|storage| storage.replication == 2) {
-        return;
-    }
     let Some(victim) = victim(shape, injections) else { return };
     for Injection { cue, fault, .. } in injections {
         let Fault::DiskErrors { target, sync_per_million: 1.., .. } = fault else { continue };
@@ -240,7 +237,7 @@ mod tests {
     use crate::plan::Plan;
 
     #[test]
-    fn only_the_victim_fails_syncs_if_files_have_two_replicas() {
+    fn only_the_victim_fails_syncs_if_it_loses_data() {
         let plan = |first: Fault, place: usize, at: Option<usize>| {
             let injection = |cue, fault| Injection { at_ms: 0, cue, for_ms: 1, fault };
             let fence = Some(Moment { what: Cue::Fence, at, after_us: 0 });
@@ -262,7 +259,7 @@ mod tests {
         let loss = || Fault::Remove { target: Target::Server(2) };
         let kill = || Fault::Kill { target: Target::Server(2) };
         assert_eq!(confined(2, loss()), plan(loss(), 2, Some(2)));
-        assert_eq!(confined(3, loss()), plan(loss(), 0, None));
+        assert_eq!(confined(3, loss()), plan(loss(), 2, Some(2)));
         assert_eq!(confined(2, kill()), plan(kill(), 0, None));
     }
 }
