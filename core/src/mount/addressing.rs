@@ -3,7 +3,7 @@
 use alloc::format;
 use alloc::string::String;
 
-use super::{Nodes, ROOT, numbered};
+use super::{Nodes, ROOT, Route, numbered};
 use crate::id::FileId;
 
 /// The mounted directory, and the kind of path that the masters support.
@@ -24,6 +24,11 @@ impl Naming {
     /// Returns the path by which to refer to a directory in a request.
     pub fn directory(self, nodes: &Nodes, number: u64) -> Option<String> {
         if self.by_number { Some(numbered(self.file(number))) } else { nodes.path(number) }
+    }
+
+    /// Returns the path that follows a route's names.
+    pub fn route(self, nodes: &Nodes, route: &Route) -> Option<String> {
+        Some(route.below(self.directory(nodes, route.start)?.trim_end_matches('/').into()))
     }
 
     /// Returns the path by which to refer to a name in a directory.

@@ -11,6 +11,7 @@ mod blocked;
 mod losses;
 mod memory;
 mod queue;
+mod routes;
 mod unsent;
 
 use alloc::boxed::Box;
@@ -26,6 +27,7 @@ use self::blocked::Shortage;
 use self::losses::{Losses, lost};
 use self::memory::{Answer, Memory, Reach};
 use self::queue::{Queue, QueueCall};
+use self::routes::RouteCheck;
 pub use self::unsent::{Location, Loss, Operation, QueueReport, Unsent, UnsentFile};
 use crate::client::{ClientRequest, ClientResponse, ClientResult};
 use crate::error::{ClientError, MasterError};
@@ -115,6 +117,7 @@ enum Wait {
 #[derive(Debug)]
 enum InternalCall {
     Borrow(Box<DelegationRequest>),
+    Route(Box<RouteCheck>),
     Renew(FileId, Time),
     Queue(FileId, QueueCall),
     ReturnDelegation(FileId),
@@ -255,6 +258,14 @@ impl Delegated {
                 None => {}
             }
         }
+        if let Some(call) = self.check_route(call, 0) {
+            self.forward(now, call);
+        }
+    }
+
+    /// Sends a call to the master as soon as the queue allows.
+    fn forward(&mut self, now: Time, call: Call) {
+        let Some(holding) = &mut self.holding else { return self.ask(now, call) };
         match holding.memory.reach(&call.request) {
             Reach::Apart => self.ask(now, call),
             Reach::Behind => self.waiting.push_back((call, Wait::Ask(holding.queue.end()))),
@@ -352,6 +363,7 @@ impl Delegated {
         };
         match (own, &mut self.holding) {
             (InternalCall::Borrow(asked), _) => self.on_delegation_response(now, *asked, result),
+            (InternalCall::Route(check), _) => self.on_route_checked(now, *check, result),
             (InternalCall::Renew(holder, sent), Some(holding)) if holding.holder == holder => {
                 if holding.on_renewed(now, sent, result) {
                     reached!("loans.recalled");

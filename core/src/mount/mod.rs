@@ -19,7 +19,7 @@ pub use delegation::{Delegated, DelegationCall, Location, Loss, Operation, Queue
 pub use links::{MAX_LINKS, target_of};
 pub use listing::{Listing, Step};
 pub use locks::{Locks, Owner};
-pub use nodes::{Known, Nodes, ROOT};
+pub use nodes::{Known, Nodes, ROOT, Route};
 pub use numbered::{numbered, split_numbered};
 pub use write_buffer::WriteBuffer;
 

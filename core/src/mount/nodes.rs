@@ -4,17 +4,24 @@
 //! node ids, which survive renames and content changes. The table also records the directory in which each
 //! file was found, so that it can build full paths for masters of older releases.
 
+mod dentries;
+mod routes;
+
+use alloc::boxed::Box;
 use alloc::collections::BTreeMap;
 use alloc::string::String;
 use alloc::sync::Arc;
 use alloc::vec::Vec;
 use sha2::{Digest, Sha256};
 
+use self::dentries::{Dentries, Place};
+use self::routes::FormerName;
+pub use self::routes::Route;
 use super::Cached;
 use crate::config::MAX_PATH_BYTES;
 use crate::id::FileId;
 use crate::message::{FileKind, FileStatus};
-use crate::time::UnixMs;
+use crate::time::{Span, Time, UnixMs};
 
 /// The inode number of the mounted directory.
 pub const ROOT: u64 = 1;
@@ -97,23 +104,20 @@ fn device(status: &FileStatus) -> Option<(u32, u32)> {
     Some((major.parse().ok()?, minor.parse().ok()?))
 }
 
-type Place = (u64, Arc<str>);
-
 #[derive(Clone, Debug)]
 struct Node {
-    /// The directories in which it was found, with its name in each. The most recent is last.
-    places: Vec<Place>,
     known: Known,
     /// The kernel's lookup count.
     lookups: u64,
     /// The number of open handles.
     open: u32,
     cached: Cached,
+    former: Option<Box<FormerName>>,
 }
 
 impl Node {
     fn new(known: Known) -> Node {
-        Node { places: Vec::new(), known, lookups: 0, open: 0, cached: Cached::new(known.version()) }
+        Node { known, lookups: 0, open: 0, cached: Cached::new(known.version()), former: None }
     }
 }
 
@@ -127,8 +131,9 @@ fn snapshot_of(number: u64) -> u64 {
 pub struct Nodes {
     root: Arc<str>,
     nodes: BTreeMap<u64, Node>,
-    /// The inode last found under each directory and name.
-    places: BTreeMap<Place, u64>,
+    dentries: Dentries,
+    entry_timeout: Span,
+    now: Time,
     /// The name of each snapshot, and the bits that its generation flips in file ids. The keys are snapshot numbers, so there are at most 4,096.
     snapshots: BTreeMap<u64, (Arc<str>, u64)>,
 }
@@ -138,7 +143,8 @@ impl Nodes {
     pub fn new(root: &str, known: Known) -> Nodes {
         let root: Arc<str> = root.trim_end_matches('/').into();
         let nodes = BTreeMap::from([(ROOT, Node::new(known))]);
-        Nodes { root, nodes, places: BTreeMap::new(), snapshots: BTreeMap::new() }
+        let (dentries, now, snapshots) = Default::default();
+        Nodes { root, nodes, dentries, entry_timeout: Span::from_ms(1_000), now, snapshots }
     }
 
     /// Returns the number of inodes.
@@ -161,8 +167,7 @@ impl Nodes {
     fn path_below(&self, number: u64) -> Option<String> {
         let (mut names, mut at) = (Vec::new(), number);
         while at != ROOT {
-            let node = self.nodes.get(&at).filter(|_| names.len() < MAX_DEPTH)?;
-            let (above, name) = node.places.last()?;
+            let ((above, name), _) = self.dentries.of(at).next().filter(|_| names.len() < MAX_DEPTH)?;
             names.push(&**name);
             at = *above;
         }
@@ -174,17 +179,9 @@ impl Nodes {
         Some(path)
     }
 
-    /// Returns the path of a name in a directory, if the directory is known and the path is not too long.
-    pub fn child(&self, directory: u64, name: &str) -> Option<String> {
-        let mut path = self.path_below(directory)?;
-        path.push('/');
-        path.push_str(name);
-        (path.len() <= MAX_PATH_BYTES).then_some(path)
-    }
-
     /// Returns the directory and name under which a file was last found.
     pub fn place(&self, number: u64) -> Option<(u64, Arc<str>)> {
-        self.nodes.get(&number)?.places.last().cloned()
+        Some(self.dentries.of(number).next()?.0.clone())
     }
 
     /// Returns the `st_ino` shown to applications. Backup tools reread a file whose number has changed, and
@@ -213,7 +210,7 @@ impl Nodes {
 
     /// Returns the inode last found under a name.
     pub fn at(&self, directory: u64, name: &str) -> Option<u64> {
-        self.places.get(&(directory, name.into())).copied()
+        self.dentries.get(&(directory, name.into())).map(|dentry| dentry.number)
     }
 
     /// Returns a file's attributes as last seen.
@@ -243,7 +240,7 @@ impl Nodes {
 
     /// Counts a lookup from a possibly outdated listing, without changing the known names.
     pub fn met(&mut self, number: u64, directory: u64, name: &str, seen: Known) {
-        if !self.nodes.contains_key(&number) && !self.places.contains_key(&(directory, name.into())) {
+        if !self.nodes.contains_key(&number) && self.at(directory, name).is_none() {
             self.found(number, directory, name, seen);
             return;
         }
@@ -262,42 +259,42 @@ impl Nodes {
 
     /// Records that a name refers to this file.
     fn put(&mut self, number: u64, place: Place) {
-        if let Some(before) = self.places.insert(place.clone(), number).filter(|before| *before != number) {
-            self.lose(before, &place);
+        if let Some(before) = self.dentries.remove(&place).filter(|before| before.number != number) {
+            self.displaced(place.clone(), before, false);
         }
-        let Some(node) = self.nodes.get_mut(&number) else { return };
+        let Some(known) = self.known(number) else { return };
         // A directory has one name, so any earlier one is outdated. For a file, it may be another hard link.
-        let is_only = node.known.directory || node.known.names < 2;
-        let old: Vec<Place> = node.places.extract_if(.., |old| *old == place || is_only).collect();
-        node.places.push(place.clone());
-        for old in old.into_iter().filter(|old| *old != place) {
-            if self.places.get(&old) == Some(&number) {
-                self.places.remove(&old);
-            }
+        while (known.directory || known.names < 2)
+            && let Some((old, dentry)) = self.dentries.pop(number)
+        {
+            // The kernel moves a directory's cached name, but keeps all those of a file.
+            self.displaced(old, dentry, !known.directory);
         }
-    }
-
-    fn lose(&mut self, number: u64, place: &Place) {
-        if let Some(node) = self.nodes.get_mut(&number) {
-            node.places.retain(|other| other != place);
-        }
+        self.dentries.insert(place, number, self.now);
     }
 
     /// Records a rename, which replaces any existing target.
     pub fn moved(&mut self, from: (u64, &str), to: (u64, &str)) {
         self.unlinked(to.0, to.1);
-        let old: Place = (from.0, from.1.into());
-        let Some(number) = self.places.remove(&old) else { return };
-        self.lose(number, &old);
-        self.put(number, (to.0, to.1.into()));
+        self.exchanged(from, to);
+    }
+
+    /// Records that two names have swapped their files.
+    pub fn exchanged(&mut self, first: (u64, &str), second: (u64, &str)) {
+        let [first, second] = [first, second].map(|(directory, name)| (directory, Arc::from(name)));
+        let swapped =
+            [(self.dentries.remove(&first), second.clone()), (self.dentries.remove(&second), first)];
+        for (dentry, place) in swapped {
+            if let Some(dentry) = dentry {
+                self.dentries.insert(place, dentry.number, self.now);
+            }
+        }
     }
 
     /// Records that a name was unlinked.
     pub fn unlinked(&mut self, directory: u64, name: &str) {
-        let place: Place = (directory, name.into());
-        let Some(number) = self.places.remove(&place) else { return };
-        self.lose(number, &place);
-        if let Some(node) = self.nodes.get_mut(&number) {
+        let Some(dentry) = self.dentries.remove(&(directory, name.into())) else { return };
+        if let Some(node) = self.nodes.get_mut(&dentry.number) {
             node.known.names = node.known.names.saturating_sub(1);
         }
     }
@@ -305,7 +302,7 @@ impl Nodes {
     /// Records that another client removed a name. Returns whether it was known.
     pub fn vanished(&mut self, directory: u64, name: &str) -> bool {
         let place: Place = (directory, name.into());
-        self.places.remove(&place).inspect(|number| self.lose(*number, &place)).is_some()
+        self.dentries.remove(&place).map(|dentry| self.displaced(place, dentry, false)).is_some()
     }
 
     /// Updates a file's attributes and returns the merged result.
@@ -372,12 +369,8 @@ impl Nodes {
         if self.nodes.get(&number).filter(is_unused).is_none() {
             return;
         }
-        let node = self.nodes.remove(&number);
-        for place in node.into_iter().flat_map(|node| node.places) {
-            if self.places.get(&place) == Some(&number) {
-                self.places.remove(&place);
-            }
-        }
+        self.nodes.remove(&number);
+        while self.dentries.pop(number).is_some() {}
     }
 }
 
@@ -393,13 +386,14 @@ mod tests {
     #[test]
     fn paths_are_relative_to_the_mounted_directory() {
         let mut nodes = Nodes::new("/", known(0));
-        assert_eq!((nodes.path(ROOT).as_deref(), nodes.child(ROOT, "a").as_deref()), (Some("/"), Some("/a")));
         nodes.found(7, ROOT, "a", known(0));
-        assert_eq!(nodes.child(7, "b").as_deref(), Some("/a/b"));
-        assert_eq!(nodes.child(8, "b"), None);
-        assert_eq!(nodes.child(7, &"x".repeat(MAX_PATH_BYTES)), None);
-        let below = Nodes::new("/data/sets/", known(0));
-        assert_eq!(below.child(ROOT, "a").as_deref(), Some("/data/sets/a"));
+        assert_eq!(
+            [ROOT, 7, 8].map(|number| nodes.path(number)),
+            [Some("/".into()), Some("/a".into()), None]
+        );
+        let mut below = Nodes::new("/data/sets/", known(0));
+        below.found(7, ROOT, "a", known(0));
+        assert_eq!(below.path(7).as_deref(), Some("/data/sets/a"));
         assert_eq!(below.path(ROOT).as_deref(), Some("/data/sets"));
     }
 

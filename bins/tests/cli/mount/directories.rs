@@ -169,3 +169,99 @@ fn a_small_buffer_and_seeks_skip_no_entry_while_listed_files_are_deleted() {
         assert_eq!(read_entries(&directory)[0], listed[index + 1], "after entry {index}");
     }
 }
+
+/// Names stay cached for the whole test, so only the check of the path can reveal a change.
+const LONG_CACHE: [&str; 2] = ["-o", "entry_timeout=600,attr_timeout=600"];
+
+fn save(directory: &Path, step: u32) {
+    fs::create_dir_all(directory.join("shard")).unwrap();
+    fs::write(directory.join("shard/model"), step.to_string()).unwrap();
+    fs::write(directory.join(format!("shard/only-{step}")), b"").unwrap();
+}
+
+/// Calls `publish` with each new step, and opens `latest` in a different way after each.
+fn assert_every_open_sees_the_latest(here: &Path, there: &Path, publish: impl Fn(u32)) {
+    let shard = here.join("latest/shard");
+    for step in 0..10 {
+        publish(step);
+        match step % 5 {
+            0 => {}
+            1 => drop(File::open(shard.join(format!("only-{step}"))).unwrap()),
+            2 => assert_eq!(names(&shard), ["model".to_owned(), format!("only-{step}")]),
+            3 => {
+                fs::write(shard.join("result"), b"").unwrap();
+                File::open(there.join("latest/shard/result")).unwrap();
+            }
+            _ => assert_eq!(errno_of(File::open(shard.join(format!("only-{}", step - 1)))), Errno::NOENT),
+        }
+        assert_eq!(fs::read_to_string(shard.join("model")).unwrap(), step.to_string());
+        fs::metadata(shard.join(format!("only-{step}"))).unwrap();
+    }
+}
+
+#[test]
+fn open_sees_a_directory_or_link_that_another_mount_has_just_replaced() {
+    let Some((dev, there)) = mounted() else { return };
+    for (mode, options) in [("default", &[][..]), ("writeback", &["-o", "writeback"])] {
+        let here = Mount::at(&dev, mode, &[&LONG_CACHE, options].concat());
+        let (renamed, linked) = (format!("{mode}-renamed"), format!("{mode}-linked"));
+        let run = there.path(&renamed);
+        assert_every_open_sees_the_latest(&here.path(&renamed), &run, |step| {
+            save(&run.join("next"), step);
+            let _ = fs::rename(run.join("latest"), run.join(format!("before-{step}")));
+            fs::rename(run.join("next"), run.join("latest")).unwrap();
+        });
+        let run = there.path(&linked);
+        assert_every_open_sees_the_latest(&here.path(&linked), &run, |step| {
+            save(&run.join(step.to_string()), step);
+            symlink(step.to_string(), run.join("next")).unwrap();
+            fs::rename(run.join("next"), run.join("latest")).unwrap();
+        });
+    }
+}
+
+#[test]
+fn open_sees_the_replacement_of_any_cached_hard_link() {
+    let Some((dev, there)) = mounted() else { return };
+    let here = Mount::at(&dev, "cached", &LONG_CACHE);
+    fs::write(there.path("first"), b"1").unwrap();
+    fs::hard_link(there.path("first"), there.path("latest")).unwrap();
+    ["latest", "first"].iter().for_each(|name| drop(fs::metadata(here.path(name)).unwrap()));
+    fs::write(there.path("next"), b"2").unwrap();
+    fs::rename(there.path("next"), there.path("latest")).unwrap();
+    assert_eq!(fs::read(here.path("latest")).unwrap(), b"2");
+}
+
+#[test]
+fn renamed_working_directory_accepts_names_that_its_successor_has() {
+    let Some((dev, there)) = mounted() else { return };
+    let here = Mount::at(&dev, "cached", &LONG_CACHE);
+    fs::create_dir(here.path("current")).unwrap();
+    let old = File::open(here.path("current")).unwrap();
+    fs::rename(there.path("current"), there.path("old")).unwrap();
+    ["d", "f", "g"].iter().for_each(|name| fs::create_dir_all(there.path("current").join(name)).unwrap());
+    mkdirat(&old, "d", Mode::RWXU).unwrap();
+    make(&old, "f").unwrap();
+    renameat(&old, "f", &old, "g").unwrap();
+    assert_eq!(openat(&old, "f", OFlags::CLOEXEC, Mode::empty()).map(drop), Err(Errno::NOENT));
+    assert_eq!(names(&there.path("old")), ["d", "g"]);
+}
+
+#[test]
+fn listing_does_not_move_a_directory_back_to_its_old_name() {
+    let Some((_dev, mount)) = mounted() else { return };
+    fs::create_dir_all(mount.path("d/old")).unwrap();
+    let directory = File::open(mount.path("d")).unwrap();
+    (0..40).for_each(|number| make(&directory, &format!("{number:0200}")).unwrap());
+    let directory = File::open(mount.path("d")).unwrap();
+    let mut entries = read_entries(&directory);
+    fs::rename(mount.path("d/old"), mount.path("d/renamed")).unwrap();
+    let renamed = File::open(mount.path("d/renamed")).unwrap();
+    while let Some((name, _)) = entries.last() {
+        // This makes the kernel ask for the next entries with their attributes.
+        let _ = fs::metadata(mount.path("d").join(name));
+        entries = read_entries(&directory);
+    }
+    let name = fs::read_link(format!("/proc/self/fd/{}", renamed.as_raw_fd())).unwrap();
+    assert_eq!(name.file_name().unwrap(), "renamed");
+}

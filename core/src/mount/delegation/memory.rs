@@ -3,6 +3,7 @@
 
 mod contents;
 mod names;
+mod routes;
 mod trees;
 
 use alloc::collections::{BTreeMap, BTreeSet};
@@ -54,6 +55,8 @@ pub(super) struct Memory {
     nodes: BTreeMap<FileId, Node>,
     /// The delegated top directories, by parent and name.
     delegations: BTreeMap<FileId, BTreeMap<String, FileId>>,
+    /// For each top directory, a numbered path that is known to lead to it.
+    routes: BTreeMap<FileId, String>,
     /// A lower bound for the ids created under these delegations.
     first: FileId,
     /// The ids of files and contents that existed before their delegation.
@@ -126,11 +129,12 @@ pub(super) fn changed_file(request: &ClientRequest) -> Option<FileId> {
 fn place(path: &str) -> Option<(FileId, &str)> {
     let (directory, rest) = split_numbered(path)?;
     let name = rest.strip_prefix('/')?;
+    is_plain_name(name).then_some((directory, name))
+}
+
+fn is_plain_name(name: &str) -> bool {
     let is_odd = |c: char| c == '/' || c.is_control();
-    let is_plain = !["", ".", "..", ".snapshot"].contains(&name)
-        && name.len() <= MAX_NAME_BYTES
-        && !name.contains(is_odd);
-    is_plain.then_some((directory, name))
+    !["", ".", "..", ".snapshot"].contains(&name) && name.len() <= MAX_NAME_BYTES && !name.contains(is_odd)
 }
 
 fn told(reply: MasterReply) -> ClientResponse {
@@ -158,8 +162,8 @@ fn done(
 impl Memory {
     pub(super) fn new(loan: &Delegation, asked: StorageOptions) -> Memory {
         let (user, group, first) = (loan.user.clone(), loan.group.clone(), loan.holder);
-        let (nodes, delegations, old) = Default::default();
-        Memory { user, group, options: (asked, loan.options), nodes, delegations, first, old }
+        let (nodes, delegations, routes, old) = Default::default();
+        Memory { user, group, options: (asked, loan.options), nodes, delegations, routes, first, old }
     }
 
     pub(super) fn is_full(&self) -> bool {
@@ -199,8 +203,11 @@ impl Memory {
 
     /// Returns a directory if the user has full permissions on it.
     fn directory(&self, id: FileId) -> Option<&Node> {
-        self.reachable(id)
-            .filter(|node| node.status.directory && (self.is_root() || node.status.mode & 0o700 == 0o700))
+        self.reachable(id).filter(|node| self.is_open_directory(node))
+    }
+
+    fn is_open_directory(&self, node: &Node) -> bool {
+        node.status.directory && (self.is_root() || node.status.mode & 0o700 == 0o700)
     }
 
     /// Resolves a path in such a directory to the directory's id, the name and the existing node, if any.
@@ -259,9 +266,14 @@ impl Memory {
         let ClientRequest::Master(request) = request else { return None };
         let reply = match request {
             MasterRequest::Stat { path } => {
-                match self.delegation_at(path).map(Some).or_else(|| Some(self.at(path)?.2))? {
-                    Some(node) => MasterReply::Status(status(node, path.clone())?),
-                    None => return refused(MasterError::NotFound(path.clone())),
+                let top = self.delegation_at(path).map(|top| Some(top.status.node));
+                match top.or_else(|| self.resolve(path))? {
+                    Some(id) => MasterReply::Status(status(self.nodes.get(&id)?, path.clone())?),
+                    None => {
+                        return refused(MasterError::NotFound(
+                            self.routed(path).unwrap_or_else(|| path.clone()),
+                        ));
+                    }
                 }
             }
             MasterRequest::StatFile { file } => {
@@ -418,7 +430,7 @@ impl Memory {
                 let is_near = |(id, rest): (FileId, &str)| {
                     let shows_delegations = rest.is_empty() && self.delegations.contains_key(&id)
                         || self.delegation_at(path).is_some();
-                    self.may_have(id) || shows_delegations || rest.matches('/').count() > 1
+                    self.may_have(id) || shows_delegations || self.may_enter(path)
                 };
                 unless_apart(split_numbered(path).is_none_or(is_near))
             }

@@ -83,8 +83,7 @@ impl AsyncFilesystem for Kernel {
     }
 
     async fn readlink(&self, context: &RequestContext, number: INodeNo) -> Result<PathBuf> {
-        let status = self.status_of(context, number).await?;
-        if status.kind == FileKind::Link { Ok(status.notes.into()) } else { Err(Errno::EINVAL) }
+        self.link_target(context, number).await
     }
 
     async fn mknod(

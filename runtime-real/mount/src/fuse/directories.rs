@@ -4,13 +4,14 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Instant;
 
-use cairn_client::{MasterReply, MasterRequest};
+use cairn_client::{FileStatus, MasterReply, MasterRequest};
 use cairn_core::mount::{Known, Listing, ROOT, Step};
 use fuser::asynchronous::{OpenResponse, RequestContext, Result};
 use fuser::{Errno, FileHandle, FopenFlags, INodeNo};
 
 use super::Kernel;
 use super::errno::{ATTR_TTL, errno};
+use super::names::Name;
 use super::requests::Answer;
 use crate::files::is_missing;
 use crate::locked;
@@ -25,8 +26,17 @@ pub(super) struct OpenDirectory {
     listing: Listing,
     /// The first page was fetched on open and has not been read yet.
     unread: bool,
-    /// When the current page was requested, and the mount's count of namespace changes at that time.
-    as_of: Option<(Instant, u64)>,
+    as_of: Option<AsOf>,
+}
+
+/// When a page was requested.
+#[derive(Clone, Copy)]
+struct AsOf {
+    at: Instant,
+    /// The mount's count of namespace changes.
+    changes: u64,
+    /// The version of the kernel's cached names.
+    names: u64,
 }
 
 /// One name of a listing.
@@ -51,7 +61,11 @@ impl Kernel {
         // A page that takes several requests is as old as the first of them.
         let as_of = match open.listing.is_partly_reloaded() {
             true => open.as_of,
-            false => Some((Instant::now(), self.changes.load(Ordering::Relaxed))),
+            false => Some(AsOf {
+                at: Instant::now(),
+                changes: self.changes.load(Ordering::Relaxed),
+                names: locked(&self.nodes).version(),
+            }),
         };
         let request = MasterRequest::List { path: self.path(number)?, after, limit: PAGE };
         Ok(self.ask(context, request).await?.map(|reply| match reply {
@@ -64,8 +78,8 @@ impl Kernel {
     }
 
     /// Whether a page may be out of date.
-    fn is_old(&self, as_of: Option<(Instant, u64)>) -> bool {
-        as_of.is_none_or(|(at, changes)| {
+    fn is_old(&self, as_of: Option<AsOf>) -> bool {
+        as_of.is_none_or(|AsOf { at, changes, .. }| {
             at.elapsed() >= ATTR_TTL || changes != self.changes.load(Ordering::Relaxed)
         })
     }
@@ -83,18 +97,32 @@ impl Kernel {
                 self.look(context, number, None).await?;
             }
             // Fetch the first page now: it checks read permission, and most callers go on to read it.
-            match self.page(context, (number, &mut open), None).await? {
+            let (checked, page) = tokio::join!(
+                self.check_directory(context, number),
+                self.page(context, (number, &mut open), None)
+            );
+            checked?;
+            match page? {
                 Ok(()) => open.unread = true,
                 Err(error) if !is_missing(&error) => return Err(errno(&error)),
                 // A deleted directory can still be opened as a working directory.
-                Err(_) if self.stale.is_again(context.pid(), self.file(number)) => {}
-                Err(_) => return Err(Errno::ESTALE),
+                Err(_) => self.require_fresh_walk(context, number)?,
             }
         }
+        self.stale.is_over(context.pid());
         let handle = self.files.handle();
         locked(&self.directories).insert(handle, Arc::new(tokio::sync::Mutex::new(open)));
         locked(&self.nodes).opened(number.0);
         Ok(OpenResponse::new(FileHandle(handle), FopenFlags::empty()))
+    }
+
+    /// Looks up a listed name again. Returns `None` if it has been removed.
+    async fn current_entry(&self, context: &RequestContext, name: Name<'_>) -> Result<Option<FileStatus>> {
+        match self.status(context, MasterRequest::Stat { path: self.child(name)? }).await? {
+            Ok(status) => Ok(Some(status)),
+            Err(error) if is_missing(&error) => Ok(None),
+            Err(error) => Err(errno(&error)),
+        }
     }
 
     /// Calls `add` with each entry from `offset` onwards, until it reports that the buffer is full. The first
@@ -143,16 +171,31 @@ impl Kernel {
                 Step::Entries(entries) => {
                     for (position, status) in entries {
                         let next = position + 2;
-                        let (name, found) = (&*status.path, status.node.0);
+                        let name = &*status.path;
+                        let current;
+                        let version = as_of.map_or(0, |as_of| as_of.names);
+                        let is_contradicted = is_plus
+                            && locked(&self.nodes).contradicts(status.node.0, (number.0, name), version);
+                        let status = if is_contradicted {
+                            current = self.current_entry(context, (number, name)).await?;
+                            let Some(current) = &current else {
+                                place = next;
+                                continue;
+                            };
+                            current
+                        } else {
+                            status
+                        };
+                        let found = status.node.0;
                         let seen = Known::of(status, self.owners.of(status).await);
                         let known = if is_plus { self.tell(found, seen, false).await } else { seen };
-                        let is_old = self.is_guess(found, &known) || self.is_old(as_of);
+                        let is_old = self.is_guess(found, &known) || !is_contradicted && self.is_old(as_of);
                         if !add(Listed { offset: next, name, number: found, known, is_old }) {
                             return Ok(());
                         }
                         match (is_plus, is_old) {
-                            (true, true) => locked(&self.nodes).met(found, number.0, name, seen),
-                            (true, false) => drop(locked(&self.nodes).found(found, number.0, name, seen)),
+                            (true, true) => self.names().met(found, number.0, name, seen),
+                            (true, false) => drop(self.names().found(found, number.0, name, seen)),
                             (false, _) => {}
                         }
                         (place, any) = (next, true);

@@ -11,6 +11,7 @@ mod loss;
 mod names;
 mod opening;
 mod pages;
+mod paths;
 mod requests;
 mod stale;
 
@@ -52,6 +53,8 @@ pub(crate) struct Kernel {
     /// The number of namespace changes made through this mount.
     changes: AtomicU64,
     stale: Stale,
+    /// The start of the clock by which cached names expire.
+    started: std::time::Instant,
     pages: Pages,
     owners: Owners,
     notifier: Arc<OnceLock<Notifier>>,
@@ -108,6 +111,7 @@ impl Kernel {
             directories: Mutex::default(),
             changes: AtomicU64::new(0),
             stale: Stale::default(),
+            started: std::time::Instant::now(),
             pages: Pages::default(),
             owners,
             notifier: Arc::default(),

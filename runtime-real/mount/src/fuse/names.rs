@@ -2,6 +2,7 @@
 //! inode.
 
 use std::ffi::OsStr;
+use std::path::PathBuf;
 use std::sync::atomic::Ordering;
 
 use cairn_client::{Cluster, FileStatus, MasterReply, MasterRequest, TrashId};
@@ -11,8 +12,7 @@ use fuser::asynchronous::{EntryResponse, RequestContext, Result};
 use fuser::{Errno, INodeNo};
 
 use super::Kernel;
-use super::errno::{entry, is_in_snapshot};
-use super::stale::is_gone;
+use super::errno::{entry, errno, is_in_snapshot};
 use crate::files::REMOTE_UNLINK_GRACE;
 use crate::{delegations, locked};
 
@@ -58,7 +58,7 @@ impl Kernel {
     /// Records a successful lookup and builds the reply for the kernel.
     pub(super) async fn found(&self, (parent, name): Name<'_>, status: &FileStatus) -> EntryResponse {
         let seen = Known::of(status, self.owners.of(status).await);
-        let known = locked(&self.nodes).found(status.node.0, parent.0, name, seen);
+        let known = self.names().found(status.node.0, parent.0, name, seen);
         let known = self.tell(status.node.0, known, false).await;
         entry(status.node.0, &known, self.is_guess(status.node.0, &known))
     }
@@ -67,30 +67,37 @@ impl Kernel {
     pub(super) async fn at(&self, context: &RequestContext, (parent, name): Name<'_>) -> Result<FileStatus> {
         let request = MasterRequest::Stat { path: self.child((parent, name))? };
         let found = self.status(context, request).await?;
-        self.stale.has_found(context.pid(), found.as_ref().ok().map(|status| status.node));
         let error = match found {
-            Ok(status) => return Ok(status),
+            Ok(status) => {
+                self.stale.has_found(context.pid(), status.node);
+                return Ok(status);
+            }
             Err(error) => error,
         };
-        let directory = self.file(parent);
-        let was_there = crate::files::is_missing(&error) && locked(&self.nodes).vanished(parent.0, name);
-        // For a name that it had cached, the kernel repeats the lookup after any error. A call that is about
-        // to create the name does not retry after this lookup, only after the next request.
-        if is_gone(&error, directory) && (was_there || !self.is_in_successor(context, (parent, name)).await?)
-        {
-            return Err(Errno::ENOENT);
+        if !crate::files::is_missing(&error) {
+            return Err(match self.refusal(context, &error, &[]) {
+                // An invalid name cannot exist.
+                Errno::EINVAL => Errno::ENOENT,
+                other => other,
+            });
         }
-        match self.refusal(context, &error, &[directory]) {
-            // An invalid name cannot exist.
-            Errno::EINVAL => Err(Errno::ENOENT),
-            other => Err(other),
+        // For a name that it had cached, the kernel repeats the lookup after any error.
+        let was_there = self.names().vanished(parent.0, name);
+        if !was_there {
+            self.check_absence(context, (parent, name), &error).await?;
+            self.stale.has_missed(context.pid(), self.file(parent));
         }
+        Err(errno(&error))
     }
 
-    /// Returns whether the name exists in a new directory that has taken over the path of a deleted one.
-    async fn is_in_successor(&self, context: &RequestContext, (parent, name): Name<'_>) -> Result<bool> {
-        let Some(path) = locked(&self.nodes).child(parent.0, name) else { return Ok(false) };
-        Ok(self.ask(context, MasterRequest::Stat { path }).await?.is_ok())
+    /// Returns the target of a symbolic link, which the kernel is following or a program is reading.
+    pub(super) async fn link_target(&self, context: &RequestContext, number: INodeNo) -> Result<PathBuf> {
+        let status = match self.still_named(context, number).await? {
+            Some(status) => status,
+            None => self.status_of(context, number).await?,
+        };
+        self.stale.has_followed(context.pid(), status.node);
+        if status.kind == FileKind::Link { Ok(status.notes.into()) } else { Err(Errno::EINVAL) }
     }
 
     pub(super) async fn find(&self, context: &RequestContext, name: Name<'_>) -> Result<EntryResponse> {
@@ -115,6 +122,10 @@ impl Kernel {
         mode: u16,
         (kind, target): (FileKind, String),
     ) -> Result<FileStatus> {
+        // `bind` is the only call that does not retry after `ESTALE`.
+        if kind != FileKind::Socket {
+            self.check_parent(context, parent)?;
+        }
         if self.write_back.is_some() {
             delegations::read_clock(&self.masters.cluster).await;
         }
@@ -122,6 +133,7 @@ impl Kernel {
         let request = MasterRequest::MakeNode { path, mode: mode & 0o7777, kind, target, options };
         let made = self.status(context, request).await?;
         let mut status = made.map_err(|error| self.refusal(context, &error, &[self.file(parent)]))?;
+        self.stale.is_over(context.pid());
         self.names_changed();
         if status.node.0 == 0 {
             // A response that a master remembers from before its restart lacks the node id. A new file's node
@@ -235,7 +247,7 @@ impl Kernel {
             Err(error) => return Err(self.refusal(context, &error, &[self.file(from.0), self.file(to.0)])),
         }
         if moved != replaced || moved.is_none() {
-            locked(&self.nodes).moved(old, new);
+            self.names().moved(old, new);
         }
         self.names_changed();
         Ok(())

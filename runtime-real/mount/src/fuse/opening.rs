@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use cairn_client::{FileStatus, MasterRequest};
+use cairn_client::FileStatus;
 use cairn_core::message::FileKind;
 use fuser::asynchronous::{EntryResponse, OpenResponse, RequestContext, Result};
 use fuser::{AccessFlags, Errno, FileHandle, FopenFlags, INodeNo, OpenAccMode, OpenFlags};
@@ -10,7 +10,7 @@ use fuser::{AccessFlags, Errno, FileHandle, FopenFlags, INodeNo, OpenAccMode, Op
 use super::Kernel;
 use super::errno::{entry, errno, io_errno};
 use super::names::Name;
-use crate::files::{Handle, OpenMode, is_missing};
+use crate::files::{Handle, OpenMode};
 use crate::locks::Owner;
 use crate::{CommitMode, locked};
 
@@ -82,24 +82,6 @@ impl Kernel {
         // Close-to-open consistency: an open sees what other clients have written.
         self.tell(number.0, seen, true).await;
         Ok(opened(id, handle.how))
-    }
-
-    /// Returns the status of a file being opened if the kernel's cached name still refers to it. Returns
-    /// `None` if the caller wants this inode regardless of its name.
-    async fn still_named(&self, context: &RequestContext, number: INodeNo) -> Result<Option<FileStatus>> {
-        let place = locked(&self.nodes).place(number.0);
-        if let Some((parent, name)) = place {
-            let path = self.child((INodeNo(parent), &name))?;
-            match self.status(context, MasterRequest::Stat { path }).await? {
-                Ok(status) if status.node.0 == number.0 => return Ok(Some(status)),
-                Err(error) if !is_missing(&error) && errno(&error) != Errno::EACCES => {
-                    return Err(errno(&error));
-                }
-                _ => {}
-            }
-        }
-        // `ESTALE` makes the kernel look the name up again and open the current file.
-        if self.stale.opens_again(context.pid(), self.file(number)) { Ok(None) } else { Err(Errno::ESTALE) }
     }
 
     pub(super) async fn create_file(

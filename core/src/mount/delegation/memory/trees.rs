@@ -1,10 +1,12 @@
 //! Loads the tree listing that comes with a delegation.
 
 use alloc::collections::{BTreeMap, VecDeque};
+use alloc::format;
 
 use super::{Memory, Node};
 use crate::id::FileId;
 use crate::message::{Delegation, FileStatus, StorageOptions};
+use crate::mount::numbered;
 
 impl Memory {
     /// Adds a newly delegated tree. Returns `None` if its options differ from the others' or its listing is
@@ -20,6 +22,8 @@ impl Memory {
         if is_new {
             self.first = self.first.min(top);
         }
+        // The only route that needs no confirmation. It is the whole path if the parent is the mounted directory.
+        self.routes.insert(top, format!("{}/{name}", numbered(parent)));
         self.delegations.entry(parent).or_default().insert(name.clone(), top);
         let mut due = VecDeque::from([(FileStatus { path: name, ..status }, parent, room as usize)]);
         while let Some((status, parent, room)) = due.pop_front() {
