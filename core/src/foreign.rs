@@ -5,7 +5,7 @@ use std::io;
 use std::time::{Duration, SystemTime};
 
 use crate::error::{ClientError, MasterError};
-use crate::time::UnixMs;
+use crate::time::{UnixMs, UnixNs};
 
 impl ClientError {
     /// Returns the corresponding [`io::ErrorKind`].
@@ -58,6 +58,24 @@ impl From<SystemTime> for UnixMs {
     }
 }
 
+impl From<UnixNs> for SystemTime {
+    /// A time that the system cannot represent becomes the Unix epoch.
+    fn from(time: UnixNs) -> SystemTime {
+        let (epoch, seconds) = (SystemTime::UNIX_EPOCH, Duration::from_secs(time.seconds.unsigned_abs()));
+        let whole = if time.seconds < 0 { epoch.checked_sub(seconds) } else { epoch.checked_add(seconds) };
+        whole.and_then(|whole| whole.checked_add(Duration::from_nanos(time.nanos.into()))).unwrap_or(epoch)
+    }
+}
+
+impl From<SystemTime> for UnixNs {
+    fn from(time: SystemTime) -> UnixNs {
+        UnixNs::from_nanos(match time.duration_since(SystemTime::UNIX_EPOCH) {
+            Ok(after) => after.as_nanos().cast_signed(),
+            Err(before) => -before.duration().as_nanos().cast_signed(),
+        })
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -66,6 +84,9 @@ mod tests {
     fn unix_ms_round_trips_through_system_time() {
         for time in [0, 1, 1_790_000_000_123, u64::MAX] {
             assert_eq!(UnixMs::from(SystemTime::from(UnixMs(time))), UnixMs(time));
+        }
+        for time in [-1_500_000_001, -1, 0, 1_999_999_999].map(UnixNs::from_nanos) {
+            assert_eq!(UnixNs::from(SystemTime::from(time)), time);
         }
         assert_eq!(UnixMs::from(SystemTime::UNIX_EPOCH - Duration::from_secs(1)), UnixMs(0));
     }

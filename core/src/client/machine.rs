@@ -635,6 +635,7 @@ impl Machine for Client {
     fn handle(&mut self, now: Time, input: Input<ClientRequest>, fx: &mut Fx) {
         self.sources.expire_suspects(now);
         let Some(mut delegated) = self.delegated.take() else { return self.serve(now, input, fx) };
+        delegated.host_clock = self.requests.clock;
         self.serve_with_delegations(&mut delegated, now, input, fx);
         self.delegated = Some(delegated);
     }

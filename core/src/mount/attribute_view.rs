@@ -3,7 +3,7 @@
 
 use super::{Known, Nodes};
 use crate::id::FileId;
-use crate::time::UnixMs;
+use crate::time::UnixNs;
 
 /// A point-in-time view of an open file.
 #[derive(Clone, Copy, Debug)]
@@ -11,9 +11,9 @@ pub struct Sight {
     /// The stored content id and length.
     pub stored: (FileId, u64),
     /// When that version was written, if it was through this open file.
-    pub stamp: Option<UnixMs>,
+    pub stamp: Option<UnixNs>,
     /// The time of the last buffered write, and the length including all buffered writes.
-    pub held: Option<(UnixMs, u64)>,
+    pub held: Option<(UnixNs, u64)>,
 }
 
 impl Nodes {
@@ -40,7 +40,7 @@ impl Nodes {
         }
         let mut known = self.newest(number, seen);
         known.modified = written.unwrap_or(known.modified);
-        known.changed = known.changed.max(known.modified);
+        known.changed = written.map_or(known.changed, |written| written.max(known.changed));
         known.length = known.length.max(end);
         known
     }

@@ -8,6 +8,7 @@
 
 mod acquire;
 mod blocked;
+mod clock;
 mod losses;
 mod memory;
 mod queue;
@@ -24,6 +25,7 @@ use serde::{Deserialize, Serialize};
 
 use self::acquire::{DelegationRequest, Streak};
 use self::blocked::Shortage;
+use self::clock::Reading;
 use self::losses::{Losses, lost};
 use self::memory::{Answer, Memory, Reach};
 use self::queue::{Queue, QueueCall};
@@ -32,9 +34,10 @@ pub use self::unsent::{Location, Loss, Operation, QueueReport, Unsent, UnsentFil
 use crate::client::{ClientRequest, ClientResponse, ClientResult};
 use crate::error::{ClientError, MasterError};
 use crate::id::{CallId, FileId};
-use crate::message::{Identity, MasterReply, MasterRequest, Pack, SKEW_MS, StorageOptions};
+use crate::master::levels;
+use crate::message::{Identity, MasterReply, MasterRequest, Pack, StorageOptions};
 use crate::reached;
-use crate::time::{Span, Time, UnixMs};
+use crate::time::{Span, Time, UnixNs};
 
 /// The first call id used for internal calls.
 const FIRST_INTERNAL_CALL: u64 = 1 << 62;
@@ -63,8 +66,6 @@ pub enum DelegationCall {
         /// The mount's storage options for new files.
         options: StorageOptions,
     },
-    /// The host's wall clock. Writes carry its time, so new files must too, or they could appear older than earlier writes.
-    Clock(UnixMs),
     /// Waits until all changes of a file or directory are committed; with `None`, all changes. Fails after an unacknowledged loss.
     Settle(Option<FileId>),
     /// Reports on the queue. → [`ClientResponse::Queue`]
@@ -117,6 +118,7 @@ enum Wait {
 #[derive(Debug)]
 enum InternalCall {
     Borrow(Box<DelegationRequest>),
+    FeatureLevel,
     Route(Box<RouteCheck>),
     Renew(FileId, Time),
     Queue(FileId, QueueCall),
@@ -133,8 +135,8 @@ struct Holding {
     serves_until: Time,
     /// `None` while a renewal is in flight.
     renew_at: Option<Time>,
-    /// The master's wall clock, and when that reading arrived.
-    clock: (UnixMs, Time),
+    /// The master's wall clock.
+    clock: Reading,
     used: Time,
     state: State,
     shortage: Shortage,
@@ -171,8 +173,10 @@ pub struct Delegated {
     changed_meanwhile: BTreeSet<FileId>,
     /// The paths of deletions in flight that have overtaken a blocked queue.
     deleting: BTreeMap<CallId, String>,
-    /// The last [`DelegationCall::Clock`], and when it came.
-    host_clock: Option<(UnixMs, Time)>,
+    /// The client's wall clock: see [`ClientRequest::SetClock`].
+    pub(crate) host_clock: Option<(UnixNs, bool)>,
+    /// The log is known to be at [`levels::SAFETY`], so it accepts precise times and escaped names.
+    is_upgraded: bool,
     paused_until: Time,
     pause: Span,
     losses: Losses,
@@ -235,7 +239,7 @@ impl Delegated {
         {
             return self.out.push_back(Out::Reply(call.id, Err(error)));
         }
-        let at = self.time_of_change(now);
+        let at = self.moment(now);
         let Some(holding) = &mut self.holding else { return self.ask(now, call) };
         if holding.is_blocked() {
             return self.take_while_blocked(now, call);
@@ -279,18 +283,10 @@ impl Delegated {
         }
     }
 
-    /// The time of a change made now: by the host's clock, unless the master would reject that as too far off.
-    fn time_of_change(&self, now: Time) -> UnixMs {
-        let masters = self.holding.as_ref().map_or(UnixMs(0), |holding| advanced(holding.clock, now));
-        let hosts = self.host_clock.map(|clock| advanced(clock, now));
-        hosts.filter(|hosts| hosts.0.abs_diff(masters.0) <= SKEW_MS).unwrap_or(masters)
-    }
-
     fn on_delegation_call(&mut self, now: Time, asked: DelegationCall, call: Call) {
         let mut result = Ok(ClientResponse::Done);
         match asked {
             DelegationCall::Begin { host, options } => (self.host, self.options) = (Some(host), options),
-            DelegationCall::Clock(clock) => self.host_clock = Some((clock, now)),
             DelegationCall::Poll { copy } => result = Ok(ClientResponse::Queue(self.report(copy))),
             DelegationCall::Saved => self
                 .holding
@@ -363,17 +359,27 @@ impl Delegated {
         };
         match (own, &mut self.holding) {
             (InternalCall::Borrow(asked), _) => self.on_delegation_response(now, *asked, result),
+            (InternalCall::FeatureLevel, _) => {
+                if let Ok(ClientResponse::Master(MasterReply::FeatureLevel { level })) = result {
+                    self.is_upgraded |= level >= levels::SAFETY;
+                }
+            }
             (InternalCall::Route(check), _) => self.on_route_checked(now, *check, result),
             (InternalCall::Renew(holder, sent), Some(holding)) if holding.holder == holder => {
                 if holding.on_renewed(now, sent, result) {
                     reached!("loans.recalled");
-                    self.paused_until = now + self.pause;
-                    self.pause = (self.pause + self.pause).min(MAX_RECALL_BACKOFF);
+                    self.back_off(now);
                 }
             }
             (InternalCall::Queue(holder, purpose), Some(holding)) if holding.holder == holder => {
+                let is_recall = matches!(&result, Ok(ClientResponse::Master(MasterReply::Changed(changed))) if changed.recall);
                 if holding.queue.on_reply(now, purpose, result).is_err() {
                     holding.state = holding.state.max(State::Ended);
+                } else if is_recall && holding.state == State::Serving {
+                    // The reply has made room in the queue, but not in the allowance.
+                    reached!("loans.recalled_for_quota");
+                    holding.leave();
+                    self.back_off(now);
                 }
             }
             // The master may still have the holder, whose delegations would then block this mount's own changes.
@@ -395,6 +401,12 @@ impl Delegated {
             (InternalCall::Renew(..) | InternalCall::Queue(..), _) => {}
         }
         self.go_on(now);
+    }
+
+    /// Requests no delegation for a while after a recall.
+    fn back_off(&mut self, now: Time) {
+        self.paused_until = now + self.pause;
+        self.pause = (self.pause + self.pause).min(MAX_RECALL_BACKOFF);
     }
 
     /// Makes all progress that is currently possible.
@@ -505,11 +517,6 @@ impl Delegated {
     }
 }
 
-/// Extrapolates a clock to `now` from one reading and the time of that reading.
-fn advanced((shown, heard): (UnixMs, Time), now: Time) -> UnixMs {
-    UnixMs(shown.0.saturating_add(now.since(heard).as_ms()))
-}
-
 impl Holding {
     /// Stops serving from memory. The delegations are returned once the queue is flushed.
     fn leave(&mut self) {
@@ -522,9 +529,7 @@ impl Holding {
         self.shortage.error = None;
         match result {
             Ok(ClientResponse::Master(MasterReply::Renewed { back: false, clock })) => {
-                // A delayed clock reading must not give later files earlier timestamps.
-                (self.serves_until, self.clock) =
-                    (sent + RENEWAL_TTL, (clock.max(advanced(self.clock, now)), now));
+                (self.serves_until, self.clock) = (sent + RENEWAL_TTL, self.clock.updated(clock, now));
                 false
             }
             Ok(_) => {

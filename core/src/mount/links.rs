@@ -11,6 +11,7 @@ pub const MAX_LINKS: usize = 40;
 /// Returns the path that a link at `path` points to. An absolute target starts at the cluster's root. Returns
 /// `None` if the result is too long.
 pub fn target_of(path: &str, link: &str) -> Option<String> {
+    let link = crate::name::target_as_path(link);
     let mut names: Vec<&str> = Vec::new();
     if !link.starts_with('/') {
         names.extend(path.split('/').filter(|name| !name.is_empty()));

@@ -21,7 +21,8 @@ use super::Cached;
 use crate::config::MAX_PATH_BYTES;
 use crate::id::FileId;
 use crate::message::{FileKind, FileStatus};
-use crate::time::{Span, Time, UnixMs};
+use crate::name;
+use crate::time::{Span, Time, UnixNs};
 
 /// The inode number of the mounted directory.
 pub const ROOT: u64 = 1;
@@ -46,13 +47,19 @@ pub struct Known {
     /// The local uid and gid.
     pub owner: (u32, u32),
     /// The modification time (`mtime`).
-    pub modified: UnixMs,
+    pub modified: UnixNs,
     /// The status change time (`ctime`).
-    pub changed: UnixMs,
+    pub changed: UnixNs,
     /// The link count.
     pub names: u32,
     /// Whether it may have holes.
     pub is_sparse: bool,
+    /// How many of its bytes the master knows to be in holes.
+    pub holes: u64,
+    /// Whether its access ACL has entries that the mode cannot express.
+    pub has_acl: bool,
+    /// Whether it is a directory with a default ACL.
+    pub has_default_acl: bool,
 }
 
 impl Known {
@@ -64,14 +71,17 @@ impl Known {
             kind: status.kind,
             device: device(status).unwrap_or_default(),
             content: status.id,
-            length: if is_link { status.notes.len() as u64 } else { status.length },
+            length: if is_link { name::unescape_target(&status.notes).len() as u64 } else { status.length },
             mode: status.mode,
             owner,
-            modified: status.modified,
-            changed: status.changed.max(status.modified),
+            modified: status.modified_at(),
+            changed: status.changed_at(),
             names: status.names,
             // A file that was extended with zeros has no known checksum.
             is_sparse: status.crc == 0 && status.extents > 1,
+            holes: status.holes,
+            has_acl: status.acl.is_some(),
+            has_default_acl: status.default_acl.is_some(),
         }
     }
 
@@ -83,13 +93,14 @@ impl Known {
     /// Merges two observations, keeping the newer contents: a listing may be older than the last lookup.
     fn newest(self, before: Known) -> Known {
         let is_older = !self.directory && self.version() < before.version();
-        let Known { content, length, modified, is_sparse, .. } = before;
+        let Known { content, length, modified, is_sparse, holes, .. } = before;
         match is_older {
             true => Known {
                 content,
                 length,
                 modified,
                 is_sparse,
+                holes,
                 changed: self.changed.max(before.changed),
                 ..self
             },
@@ -199,7 +210,10 @@ impl Nodes {
         match name.filter(|_| known.directory) {
             Some(name) => sum.update(name.as_bytes()),
             None => {
-                for figure in [original(known.content), known.length, known.modified.0, known.changed.0] {
+                // Backup tools compare the times themselves, and the numbers of existing snapshots must not change.
+                let [modified, changed] =
+                    [known.modified, known.changed.max(known.modified)].map(|time| time.to_ms().0);
+                for figure in [original(known.content), known.length, modified, changed] {
                     sum.update(figure.to_le_bytes());
                 }
             }
@@ -329,7 +343,7 @@ impl Nodes {
 
     /// Records the stored version of a file, unless a later one is known. `written` is the time of the write
     /// if this host made it.
-    pub fn stored(&mut self, number: u64, version: (FileId, u64), written: Option<UnixMs>) {
+    pub fn stored(&mut self, number: u64, version: (FileId, u64), written: Option<UnixNs>) {
         let Some(Node { known, cached, .. }) = self.nodes.get_mut(&number) else { return };
         if written.is_some() {
             cached.sent(version.0);
@@ -337,7 +351,7 @@ impl Nodes {
         if version > known.version() {
             (known.content, known.length) = version;
             known.modified = written.unwrap_or(known.modified);
-            known.changed = known.changed.max(known.modified);
+            known.changed = written.map_or(known.changed, |written| written.max(known.changed));
         }
     }
 

@@ -100,7 +100,7 @@ impl DeferredAttributes {
         let id = |caller: &Option<(u32, String)>, otherwise| caller.as_ref().map_or(otherwise, |(id, _)| *id);
         known.mode = mode.unwrap_or(known.mode);
         known.owner = (id(owner, known.owner.0), id(group, known.owner.1));
-        known.modified = modified.unwrap_or(known.modified);
-        known.changed = known.changed.max(at).max(known.modified);
+        known.modified = modified.map_or(known.modified, Into::into);
+        known.changed = known.changed.max(at.into());
     }
 }

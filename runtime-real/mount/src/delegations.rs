@@ -1,7 +1,7 @@
 //! Calls of a mount to the [delegation state machine](cairn_core::mount::Delegated) in its client.
 //! Outside write-back mode each one returns at once.
 
-use std::time::{Duration, SystemTime};
+use std::time::Duration;
 
 use cairn_client::{Cluster, FileId, Result};
 use cairn_core::client::{Caller, ClientRequest, ClientResponse};
@@ -20,11 +20,6 @@ pub(crate) async fn begin(cluster: &Cluster) -> Result<()> {
     let host: String = name.chars().filter(|c| c.is_ascii_graphic()).collect();
     let host = if host.is_empty() { "unnamed host".to_owned() } else { host };
     call(cluster, DelegationCall::Begin { host, options: cluster.storage() }).await
-}
-
-/// Passes this host's time on, for the file that is about to be created.
-pub(crate) async fn read_clock(cluster: &Cluster) {
-    let _ = call(cluster, DelegationCall::Clock(SystemTime::now().into())).await;
 }
 
 /// Waits until all changes of a file or directory are committed; with `None`, all changes.

@@ -3,12 +3,15 @@
 //! Only the mount's user can read one. File data is sorted by whether it can be copied back as it is, and everything is synced before a save returns.
 
 use std::collections::BTreeMap;
+use std::ffi::OsStr;
 use std::fs::{DirBuilder, File, OpenOptions, Permissions};
 use std::io::{self, Write};
+use std::os::unix::ffi::OsStrExt;
 use std::os::unix::fs::{DirBuilderExt, FileExt, OpenOptionsExt, PermissionsExt};
 use std::path::{Component, Path, PathBuf};
 
 use cairn_core::mount::{Location, Unsent, UnsentFile};
+use cairn_core::name;
 
 const README: &str = "\
 A Cairn mount in write-back mode saved changes here that it could not store in the cluster.
@@ -92,7 +95,8 @@ pub(crate) fn add(
 ) -> io::Result<()> {
     let mut journal = String::new();
     for operation in &unsent.operations {
-        let paths: Vec<String> = operation.locations.iter().map(|at| format!("{:?}", path_of(at))).collect();
+        let paths: Vec<String> =
+            operation.locations.iter().map(|at| format!("{:?}", name::printable(&path_of(at)))).collect();
         journal += &format!("{}: {}\n", paths.join(" -> "), operation.action);
     }
     // An open file may have its beginning in the queue and its end in the write buffer.
@@ -109,7 +113,7 @@ pub(crate) fn add(
             open_below(&directory.join(folder), &path, append).or_else(|_| {
                 // The cluster path may be too long here, or lead through a file that was saved before.
                 let other = format!("file-{number}-{}", file.location.base.0);
-                journal += &format!("{path:?}: saved as {folder}/{other}\n");
+                journal += &format!("{:?}: saved as {folder}/{other}\n", name::printable(&path));
                 open_below(&directory.join(folder), &other, append)
             })
         };
@@ -132,7 +136,9 @@ pub(crate) fn add(
 
 /// Opens a file for writing. Only plain names of `path` count, so it stays below `top`.
 fn open_below(top: &Path, path: &str, append: bool) -> io::Result<File> {
-    let names = Path::new(path).components().filter(|part| matches!(part, Component::Normal(_)));
+    let path = name::unescape(path);
+    let names =
+        Path::new(OsStr::from_bytes(&path)).components().filter(|part| matches!(part, Component::Normal(_)));
     let path = top.join(names.collect::<PathBuf>());
     std::fs::create_dir_all(path.parent().unwrap_or(top))?;
     OpenOptions::new().write(true).append(append).create(true).truncate(false).open(path)
@@ -158,6 +164,7 @@ mod tests {
             file("/job/whole", 5, &[(Some(3), "lo")]),
             file("/job/tail", 4, &[(Some(2), "ab")]),
             file("/../log", 9, &[(None, "1\n"), (None, "2\n")]),
+            file(&name::escape(b"/zz\xff"), 1, &[(Some(0), "y")]),
             file("/job/whole/below", 1, &[(Some(0), "x")]),
         ];
         let parents = ["/dev/null/nowhere".into(), parent.path().to_owned()];
@@ -168,6 +175,7 @@ mod tests {
         assert_eq!(read("partial/job/tail"), "\0\0ab");
         assert_eq!(read("appended/log"), "1\n2\n");
         assert_eq!(read("complete/file-3-7"), "x");
+        assert_eq!(std::fs::read(saved.join(OsStr::from_bytes(b"complete/zz\xff"))).unwrap(), b"y");
         assert_eq!(saved.metadata().unwrap().permissions().mode() & 0o777, 0o700);
     }
 

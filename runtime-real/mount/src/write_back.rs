@@ -164,6 +164,7 @@ impl WriteBack {
         let (count, first) =
             (unsent.operations.len(), unsent.operations.first().and_then(|first| first.locations.first()));
         let first = first.map(|at| path_of(&self.nodes, self.root, at)).unwrap_or_default();
+        let first = cairn_core::name::printable(&first);
         unsent.files.extend(closed);
         // Later writes through these descriptors would follow a gap, even after the acknowledgement.
         for file in self.files.writable() {

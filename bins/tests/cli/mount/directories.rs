@@ -1,6 +1,12 @@
 //! An open directory keeps its identity when its path changes, and snapshots appear as ordinary directories.
 
-use rustix::fs::{AtFlags, Mode, XattrFlags, flistxattr, fsetxattr, mkdirat, openat, renameat, unlinkat};
+use std::ffi::OsStr;
+use std::os::unix::ffi::OsStrExt;
+
+use rustix::fs::{
+    AtFlags, CWD, Mode, RenameFlags, XattrFlags, flistxattr, fsetxattr, mkdirat, openat, renameat,
+    renameat_with, unlinkat,
+};
 
 use super::*;
 
@@ -264,4 +270,77 @@ fn listing_does_not_move_a_directory_back_to_its_old_name() {
     }
     let name = fs::read_link(format!("/proc/self/fd/{}", renamed.as_raw_fd())).unwrap();
     assert_eq!(name.file_name().unwrap(), "renamed");
+}
+
+/// Runs a test in a new directory of a mount in each mode. The second path is that directory in another mount.
+fn in_both_modes(test: impl Fn(&Path, &Path)) {
+    let Some((dev, there)) = mounted() else { return };
+    for (mode, options) in [("default", &[][..]), ("writeback", &["-o", "writeback"])] {
+        let here = Mount::at(&dev, mode, options);
+        fs::create_dir(here.path(mode)).unwrap();
+        test(&here.path(mode), &there.path(mode));
+    }
+}
+
+#[test]
+fn names_and_link_targets_can_have_any_bytes() {
+    in_both_modes(|here, there| {
+        let all =
+            [&b"caf\xe9"[..], b"line\nbreak", "\u{91}E9".as_bytes(), &[0xff; 255]].map(OsStr::from_bytes);
+        for (index, name) in all.into_iter().enumerate() {
+            fs::write(here.join("new"), name.as_bytes()).unwrap();
+            fs::rename(here.join("new"), here.join(name)).unwrap();
+            symlink(name, here.join(index.to_string())).unwrap();
+        }
+        let too_long = here.join(OsStr::from_bytes(&[0xff; 256]));
+        assert_eq!(errno_of(fs::write(&too_long, b"")), Errno::NAMETOOLONG);
+        for directory in [here, there] {
+            let listed: Vec<_> =
+                fs::read_dir(directory).unwrap().map(|entry| entry.unwrap().file_name()).collect();
+            assert!(listed.len() == 8 && all.iter().all(|name| listed.contains(&name.into())), "{listed:?}");
+            for (index, name) in all.into_iter().enumerate() {
+                let link = directory.join(index.to_string());
+                assert_eq!(fs::read_link(&link).unwrap(), name);
+                assert_eq!(fs::symlink_metadata(&link).unwrap().len(), name.len() as u64);
+                assert_eq!(fs::read(&link).unwrap(), name.as_bytes());
+            }
+        }
+        all.into_iter().for_each(|name| fs::remove_file(here.join(name)).unwrap());
+    });
+}
+
+#[test]
+fn exchange_swaps_a_file_and_a_directory() {
+    in_both_modes(|here, there| {
+        let exchange = |a, b| renameat_with(CWD, here.join(a), CWD, here.join(b), RenameFlags::EXCHANGE);
+        fs::create_dir_all(here.join("d/sub")).unwrap();
+        let mut open = File::create(here.join("f")).unwrap();
+        open.write_all(b"buffered").unwrap();
+        exchange("f", "d").unwrap();
+        for directory in [here, there] {
+            assert_eq!(fs::read(directory.join("d")).unwrap(), b"buffered");
+            assert_eq!(names(&directory.join("f")), ["sub"]);
+        }
+        assert_eq!(exchange("f", "missing"), Err(Errno::NOENT));
+        assert_eq!(exchange("f", "f/sub"), Err(Errno::INVAL));
+    });
+}
+
+#[test]
+fn rename_and_link_advance_ctime_and_other_mounts_see_the_same_times() {
+    in_both_modes(|here, there| {
+        let times = |path: PathBuf| {
+            let it = File::open(path).unwrap().metadata().unwrap();
+            ((it.mtime(), it.mtime_nsec()), (it.ctime(), it.ctime_nsec()))
+        };
+        fs::write(here.join("a"), b"x").unwrap();
+        let written = times(here.join("a"));
+        fs::rename(here.join("a"), here.join("b")).unwrap();
+        let (renamed, directory) = (times(here.join("b")), times(here.into()));
+        assert!(renamed.0 == written.0 && renamed.1 > written.1, "{written:?} {renamed:?}");
+        assert_eq!((times(there.join("b")), times(there.into())), (renamed, directory));
+        fs::hard_link(here.join("b"), here.join("c")).unwrap();
+        let linked = times(here.join("c"));
+        assert!(linked.0 == written.0 && linked.1 > renamed.1, "{renamed:?} {linked:?}");
+    });
 }

@@ -1,7 +1,10 @@
 //! Tests of directory delegations: a mount's state machine talks to a master, and no chunkserver stores its
 //! data.
 
+mod attributes;
 mod full;
+mod paths;
+mod quotas;
 mod revocation;
 mod trees;
 
@@ -29,6 +32,7 @@ struct Host {
     appended: u64,
     /// Appends get no response.
     is_full: bool,
+    loses_renewals: bool,
 }
 
 impl Host {
@@ -49,7 +53,20 @@ impl Host {
         let identity = Arc::new(Identity { user: user.into(), groups: Vec::from(["staff".into()]) });
         let (unsent, answers, calls, appended) = Default::default();
         let delegated = Delegated::new("laptop".into(), Span::from_ms(60_000), StorageOptions::default());
-        (Host { rig, delegated, identity, unsent, answers, calls, appended, is_full: false }, above)
+        (
+            Host {
+                rig,
+                delegated,
+                identity,
+                unsent,
+                answers,
+                calls,
+                appended,
+                is_full: false,
+                loses_renewals: false,
+            },
+            above,
+        )
     }
 
     fn call(&mut self, request: impl Into<Asked>) -> CallId {
@@ -91,6 +108,11 @@ impl Host {
     fn deliver(&mut self) {
         while let Some(out) = self.unsent.pop_front() {
             let (call, result) = match out {
+                Out::Call(_, _, ClientRequest::Master(MasterRequest::Renew { .. }))
+                    if self.loses_renewals =>
+                {
+                    continue;
+                }
                 Out::Call(call, _, ClientRequest::Master(body)) => {
                     (call, self.master(body).map(ClientResponse::Master).map_err(ClientError::Master))
                 }
@@ -437,14 +459,4 @@ fn live_holder_is_not_revoked_while_no_chunkserver_is_available() {
         assert!(host.rig.master.cluster.servers.usable().count() > 0 || host.waits(stat("/above/top")));
     }
     assert!(host.waits(stat("/above/top")) && host.holder().is_some());
-}
-
-#[test]
-fn a_new_file_takes_its_time_from_the_hosts_clock() {
-    let (mut host, top) = Host::new("ann");
-    let ahead = UnixMs(host.rig.master.catalog().latest().0 + 700);
-    host.at_once(DelegationCall::Clock(ahead));
-    assert_eq!(told(host.at_once(make(top, "stamp", 0o644))).modified, ahead);
-    host.complete(DelegationCall::End);
-    assert_eq!(host.rig.stat("/above/top/stamp").modified, ahead);
 }

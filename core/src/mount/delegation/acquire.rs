@@ -6,6 +6,7 @@ use alloc::string::String;
 use alloc::vec::Vec;
 
 use super::blocked::Shortage;
+use super::clock::Reading;
 use super::memory::{self, Memory};
 use super::queue::Queue;
 use super::{
@@ -150,11 +151,16 @@ impl Delegated {
     fn borrow(&mut self, now: Time, call: Call, change: DelegatedChange) {
         let holder = self.holding.as_ref().map_or(FileId(0), |holding| holding.holder);
         let (is_new, options) = (matches!(change, DelegatedChange::Borrow { .. }), self.options);
-        let steps = Vec::from([Step { number: FileId(0), at: UnixMs(0), change, precise: None }]);
+        let steps =
+            Vec::from([Step { number: Step::KNOWS_QUOTAS_AND_ACLS, at: UnixMs(0), change, precise: None }]);
         let request = MasterRequest::Changes { holder, pack: FileId(0), first: 0, steps, options };
         self.uses_delegations = true;
         self.changed_meanwhile = self.changing.values().copied().collect();
         let identity = call.identity.clone();
+        if !self.is_upgraded {
+            let request = ClientRequest::Master(MasterRequest::FeatureLevel);
+            self.call(identity.clone(), request, InternalCall::FeatureLevel);
+        }
         let borrowing = DelegationRequest { call, holder, sent: now, is_new };
         self.call(identity, ClientRequest::Master(request), InternalCall::Borrow(Box::new(borrowing)));
     }
@@ -188,7 +194,7 @@ impl Delegated {
         &mut self,
         now: Time,
         asked: DelegationRequest,
-        Changed { numbers, clock, loan, .. }: Changed,
+        Changed { numbers, clock, loan, recall, .. }: Changed,
     ) {
         let Some(loan @ Delegation { holder, .. }) = loan else {
             let error =
@@ -204,7 +210,7 @@ impl Delegated {
                 queue: Queue::new(holder, numbers, loan.options),
                 serves_until: asked.sent + RENEWAL_TTL,
                 renew_at: Some(now + RENEW_INTERVAL),
-                clock: (clock, now),
+                clock: Reading(clock, now),
                 used: now,
                 state: State::Serving,
                 shortage: Shortage::default(),
@@ -212,7 +218,7 @@ impl Delegated {
         }
         if let Some(holding) = self.holding.as_mut().filter(|holding| holding.holder == holder) {
             holding.used = now;
-            if holding.memory.borrowed(self.options, loan, asked.is_new).is_none() {
+            if holding.memory.borrowed(self.options, loan, asked.is_new).is_none() || recall {
                 holding.leave();
             }
             self.changed_meanwhile.iter().for_each(|file| holding.memory.forget(*file));

@@ -46,7 +46,7 @@ impl Delegated {
     /// Serves a call from memory, forwards it ahead of the queue, rejects it, or makes it wait for free
     /// space.
     pub(super) fn take_while_blocked(&mut self, now: Time, mut call: Call) {
-        let at = self.time_of_change(now);
+        let at = self.moment(now);
         let Some(Holding { memory, queue, identity, shortage, .. }) = &mut self.holding else { return };
         let is_holder = call.identity == *identity;
         let may_overtake = match &call.request {
@@ -71,9 +71,18 @@ impl Delegated {
                 }
             }
             ClientRequest::Master(MasterRequest::PurgeTrash { .. }) => true,
+            // The master refuses the files that it does not know yet, and holds the others.
+            ClientRequest::Master(MasterRequest::HoldFiles { .. }) => true,
             ClientRequest::Edit { file, edits, .. } => {
                 let frees = |edit: &FileEdit| {
-                    matches!(edit, FileEdit::Cut { .. } | FileEdit::Stamp { .. } | FileEdit::Guard { .. })
+                    matches!(
+                        edit,
+                        FileEdit::Cut { .. }
+                            | FileEdit::Hole { .. }
+                            | FileEdit::Stamp { .. }
+                            | FileEdit::StampNs { .. }
+                            | FileEdit::Guard { .. }
+                    )
                 };
                 edits.iter().all(frees) && !queue.mentions(*file)
             }

@@ -2,6 +2,7 @@
 //! there is any doubt that the master would agree, it produces none and the call goes to the master.
 
 mod contents;
+mod entries;
 mod names;
 mod routes;
 mod trees;
@@ -11,26 +12,22 @@ use alloc::string::{String, ToString};
 use alloc::vec::Vec;
 use core::ops::Bound;
 
+use super::clock::Moment;
 use super::queue::Entry;
 use crate::client::{ClientRequest, ClientResponse, ClientResult};
-use crate::config::{MAX_NAME_BYTES, MAX_PATH_BYTES};
 use crate::error::{ClientError, MasterError};
-use crate::id::{FileId, TrashId};
+use crate::id::FileId;
 use crate::message::{
-    DelegatedChange, Delegation, FileKind, FileStatus, MasterReply, MasterRequest, Step, StorageOptions,
+    DelegatedChange, Delegation, FileStatus, Identity, MasterReply, MasterRequest, Step, StepTimes,
+    StorageOptions,
 };
 use crate::mount::split_numbered;
-use crate::time::UnixMs;
+use crate::name;
+use crate::time::UnixNs;
 
 /// The delegations are returned when either limit is reached.
 const MAX_NODES: usize = 100_000;
 const MAX_DELEGATIONS: usize = 256;
-
-/// A longer retention means that the deleted file is open. Closing it needs its trash id, which only the
-/// master can assign.
-const MAX_KEEP_MS: u64 = 60_000;
-
-const SETGID_BIT: u16 = 0o2000;
 
 #[derive(Debug)]
 struct Node {
@@ -47,9 +44,8 @@ struct Node {
 
 #[derive(Debug)]
 pub(super) struct Memory {
-    /// The owner of new files. Only root may change ownership.
-    user: String,
-    group: String,
+    /// The owner and the group of new files. The user's other groups are unknown.
+    creator: Identity,
     /// The storage options as requested by the mount, and as resolved by the master.
     options: (StorageOptions, StorageOptions),
     nodes: BTreeMap<FileId, Node>,
@@ -94,11 +90,14 @@ pub(super) fn changes(request: &ClientRequest) -> bool {
     }
 }
 
-/// Whether a call may depend on earlier changes. Locks and their packs must still be taken and released after a loss.
+/// Whether a call may depend on earlier changes. Locks, holds and their packs must still be taken and released after a loss.
 pub(super) fn depends_on_earlier_changes(request: &ClientRequest) -> bool {
-    use MasterRequest::{BeginPack, EndPack, SetLock};
+    use MasterRequest::{BeginPack, EndPack, HoldFiles, SetLock};
     changes(request)
-        && !matches!(request, ClientRequest::Master(SetLock { .. } | BeginPack { .. } | EndPack { .. }))
+        && !matches!(
+            request,
+            ClientRequest::Master(SetLock { .. } | HoldFiles { .. } | BeginPack { .. } | EndPack { .. })
+        )
 }
 
 /// The file or content that a call reads by its id.
@@ -107,6 +106,7 @@ pub(super) fn read_file(request: &ClientRequest) -> Option<FileId> {
         ClientRequest::OpenFile { file }
         | ClientRequest::Master(
             MasterRequest::StatFile { file }
+            | MasterRequest::StatFileSystem { file }
             | MasterRequest::Xattrs { file }
             | MasterRequest::LocateFile { file, .. },
         ) => Some(*file),
@@ -119,7 +119,9 @@ pub(super) fn changed_file(request: &ClientRequest) -> Option<FileId> {
     match request {
         ClientRequest::Edit { file, .. }
         | ClientRequest::Master(
-            MasterRequest::SetAttributes { file, .. } | MasterRequest::SetXattr { file, .. },
+            MasterRequest::SetAttributes { file, .. }
+            | MasterRequest::SetAttributesNs { file, .. }
+            | MasterRequest::SetXattr { file, .. },
         ) => Some(*file),
         _ => None,
     }
@@ -133,8 +135,7 @@ fn place(path: &str) -> Option<(FileId, &str)> {
 }
 
 fn is_plain_name(name: &str) -> bool {
-    let is_odd = |c: char| c == '/' || c.is_control();
-    !["", ".", "..", ".snapshot"].contains(&name) && name.len() <= MAX_NAME_BYTES && !name.contains(is_odd)
+    name != ".snapshot" && name::is_valid(name)
 }
 
 fn told(reply: MasterReply) -> ClientResponse {
@@ -146,24 +147,37 @@ fn refused(error: MasterError) -> Option<Answer> {
 }
 
 /// The first id that a step may allocate, and its timestamp.
-type Turn = (FileId, UnixMs);
+type Turn = (FileId, Moment);
 
-fn done(
-    response: ClientResponse,
-    (number, at): Turn,
-    change: DelegatedChange,
-    files: &[FileId],
-) -> Option<Answer> {
-    let (numbers, step) = (change.numbers(), Step { number, at, change, precise: None });
+fn step((number, Moment { time, is_upgraded }): Turn, change: DelegatedChange) -> Step {
+    let precise = is_upgraded.then_some(StepTimes { at: time, modified: None });
+    Step { number, at: time.to_ms(), change, precise }
+}
+
+/// The change time as the master stores it: `None` if the last change was a write.
+fn stored_change_time(status: &FileStatus) -> Option<UnixNs> {
+    (status.changed.0 != 0).then(|| status.changed_ns.unwrap_or(status.changed.into()))
+}
+
+fn done(response: ClientResponse, turn: Turn, change: DelegatedChange, files: &[FileId]) -> Option<Answer> {
+    let (numbers, step) = (change.numbers(), step(turn, change));
     let entry = Entry { step, bytes: Vec::new(), numbers, files: files.into() };
     Some(Answer::Done { response, entry, removes_permissions: false })
 }
 
 impl Memory {
     pub(super) fn new(loan: &Delegation, asked: StorageOptions) -> Memory {
-        let (user, group, first) = (loan.user.clone(), loan.group.clone(), loan.holder);
+        let creator = Identity { user: loan.user.clone(), groups: Vec::from([loan.group.clone()]) };
         let (nodes, delegations, routes, old) = Default::default();
-        Memory { user, group, options: (asked, loan.options), nodes, delegations, routes, first, old }
+        Memory {
+            creator,
+            options: (asked, loan.options),
+            nodes,
+            delegations,
+            routes,
+            first: loan.holder,
+            old,
+        }
     }
 
     pub(super) fn is_full(&self) -> bool {
@@ -189,7 +203,12 @@ impl Memory {
     }
 
     fn is_root(&self) -> bool {
-        self.user == "root"
+        self.creator.user == "root"
+    }
+
+    /// Whether the master is known to let the user keep a set-group-ID bit on a file of this group.
+    fn may_set_group_id(&self, group: &String) -> bool {
+        self.is_root() || self.creator.groups.contains(group)
     }
 
     /// Returns a node if the user can reach it. Directories that do not give their owner full permissions are
@@ -229,7 +248,7 @@ impl Memory {
         &mut self,
         request: &ClientRequest,
         number: Option<FileId>,
-        at: UnixMs,
+        at: Moment,
     ) -> Option<Answer> {
         if !changes(request) {
             return self.read(request, false);
@@ -251,7 +270,12 @@ impl Memory {
                 self.rename(turn, (from, to), *replace, *keep_ms)
             }
             ClientRequest::Master(MasterRequest::SetAttributes { file, mode, owner, group, modified }) => {
-                self.set_attributes(turn, *file, *mode, (owner, group), *modified)
+                self.set_attributes(turn, *file, *mode, (owner, group), modified.map(UnixNs::from))
+            }
+            ClientRequest::Master(MasterRequest::SetAttributesNs { file, mode, owner, group, modified })
+                if at.is_upgraded =>
+            {
+                self.set_attributes(turn, *file, *mode, (owner, group), Some(*modified))
             }
             _ => None,
         }
@@ -294,103 +318,6 @@ impl Memory {
         Some(Answer::Known(Ok(told(reply))))
     }
 
-    fn make(
-        &mut self,
-        turn @ (number, at): Turn,
-        path: &str,
-        mode: u16,
-        (kind, target): (FileKind, &str),
-    ) -> Option<Answer> {
-        let named = path.strip_suffix('/').filter(|_| kind == FileKind::Regular);
-        let (parent, name, there) = self.at(named.unwrap_or(path))?;
-        let is_plain = kind == FileKind::Regular && target.is_empty()
-            || kind == FileKind::Link && (1..=MAX_PATH_BYTES).contains(&target.len());
-        (is_plain && mode <= 0o7777).then_some(())?;
-        if there.is_some() {
-            return refused(MasterError::AlreadyExists(path.into()));
-        }
-        let (above, directory) = (self.nodes.get(&parent)?, named.is_some());
-        let inherits = above.status.mode & SETGID_BIT != 0;
-        let stored =
-            if directory || kind != FileKind::Regular { StorageOptions::default() } else { self.options.1 };
-        let status = FileStatus {
-            path: name.into(),
-            id: number,
-            node: number,
-            directory,
-            kind,
-            notes: target.into(),
-            mode: if inherits && directory { mode | SETGID_BIT } else { mode },
-            owner: self.user.clone(),
-            group: if inherits { &above.status.group } else { &self.group }.clone(),
-            modified: at,
-            names: 1,
-            replication: stored.replication,
-            chunk_bytes: stored.chunk_bytes,
-            pack_key: above.status.pack_key,
-            ..FileStatus::default()
-        };
-        let room = if directory { above.room - name.len() - 1 } else { contents::MAX_EDITS };
-        let response = told(MasterReply::Status(FileStatus { path: path.into(), ..status.clone() }));
-        self.nodes.insert(number, Node { status, is_known: true, parent, names: BTreeMap::new(), room });
-        self.put(parent, name, Some(number), at);
-        done(
-            response,
-            turn,
-            DelegatedChange::Make { path: path.into(), mode, kind, target: target.into() },
-            &[number, parent],
-        )
-    }
-
-    /// Points a name at a node, or removes it. Returns the node that it referred to before.
-    fn put(&mut self, directory: FileId, name: &str, node: Option<FileId>, at: UnixMs) -> Option<FileId> {
-        let Node { names, status, .. } = self.nodes.get_mut(&directory)?;
-        let before = match node {
-            Some(node) => names.insert(name.into(), node),
-            None => names.remove(name),
-        };
-        (status.length, status.modified) = (names.len() as u64, at);
-        before
-    }
-
-    fn unlink(&mut self, turn: Turn, path: &str, directory: bool, keep_ms: Option<u64>) -> Option<Answer> {
-        let (parent, name, there) = self.at(path)?;
-        let there =
-            there.filter(|there| there.status.directory == directory && keep_ms <= Some(MAX_KEEP_MS))?;
-        if !there.names.is_empty() {
-            return refused(MasterError::NotEmpty(path.into()));
-        }
-        let gone = self.put(parent, name, None, turn.1)?;
-        self.nodes.remove(&gone);
-        let change = DelegatedChange::Unlink { path: path.into(), directory, keep_ms };
-        done(told(MasterReply::Trashed(TrashId(0))), turn, change, &[parent])
-    }
-
-    /// Renames a file. Directories are left to the master, because paths below them could become too long.
-    fn rename(
-        &mut self,
-        turn: Turn,
-        (from, to): (&str, &str),
-        replace: bool,
-        keep_ms: Option<u64>,
-    ) -> Option<Answer> {
-        let ((old, name, moved), (new, new_name, there)) = (self.at(from)?, self.at(to)?);
-        let moved = moved.filter(|moved| !moved.status.directory)?.status.node;
-        let is_replaced = |there: &Node| {
-            replace && !there.status.directory && there.status.node != moved && keep_ms <= Some(MAX_KEEP_MS)
-        };
-        there.is_none_or(is_replaced).then_some(())?;
-        self.put(old, name, None, turn.1);
-        let replaced = self.put(new, new_name, Some(moved), turn.1);
-        replaced.iter().for_each(|replaced| drop(self.nodes.remove(replaced)));
-        let node = self.nodes.get_mut(&moved)?;
-        (node.parent, node.status.path) = (new, new_name.into());
-        let change = DelegatedChange::Move { from: from.into(), to: to.into(), keep_ms };
-        // Include the replaced file: if this step is lost, a sync of the new name refers to that one.
-        let files: Vec<FileId> = [moved, old, new].into_iter().chain(replaced).collect();
-        done(told(MasterReply::Trashed(TrashId(0))), turn, change, &files)
-    }
-
     pub(super) fn is_delegation_removed_by(&self, request: &ClientRequest) -> bool {
         matches!(request, ClientRequest::Master(MasterRequest::Unlink { path, .. }) if self.delegation_at(path).is_some())
     }
@@ -403,9 +330,14 @@ impl Memory {
         };
         match request {
             ClientRequest::Master(
-                MasterRequest::MakeNode { path, .. } | MasterRequest::Unlink { path, .. },
+                MasterRequest::MakeNode { path, .. }
+                | MasterRequest::Unlink { path, .. }
+                | MasterRequest::MakeUnnamed { directory: path, .. },
             ) => enters(path.trim_end_matches('/')),
-            ClientRequest::Master(MasterRequest::Move { from, to, .. }) => enters(from) || enters(to),
+            ClientRequest::Master(
+                MasterRequest::Move { from, to, .. } | MasterRequest::Exchange { first: from, second: to },
+            ) => enters(from) || enters(to),
+            ClientRequest::Master(MasterRequest::SetAcl { file, .. }) => has(file),
             ClientRequest::Master(MasterRequest::Link { file, to }) => has(file) || enters(to),
             _ => changed_file(request).is_some_and(|file| has(&file)),
         }
@@ -434,12 +366,19 @@ impl Memory {
                 };
                 unless_apart(split_numbered(path).is_none_or(is_near))
             }
+            ClientRequest::Master(MasterRequest::HoldFiles { hold, .. }) => {
+                unless_apart(hold.iter().any(|hold| self.may_have(hold.file)))
+            }
             // Keep-alives must not wait.
             ClientRequest::Master(
-                MasterRequest::TestLock { .. } | MasterRequest::ClusterStatus | MasterRequest::Masters,
+                MasterRequest::TestLock { .. }
+                | MasterRequest::ClusterStatus
+                | MasterRequest::Masters
+                | MasterRequest::FeatureLevel,
             )
             | ClientRequest::Read { .. }
             | ClientRequest::Release { .. }
+            | ClientRequest::SetClock { .. }
             | ClientRequest::Age => Reach::Apart,
             _ => Reach::Behind,
         }

@@ -13,8 +13,8 @@ use crate::client::{ClientRequest, ClientResponse, ClientResult};
 use crate::error::{ClientError, MasterError};
 use crate::id::{Durability, FileId, HandleId};
 use crate::message::{
-    Changed, DelegatedChange, Edit, MAX_QUEUED_BYTES, MAX_STEPS, MAX_WEIGHT, MasterReply, MasterRequest,
-    Numbers, Pack, Step, StorageOptions,
+    ALLOWANCE_BYTES, ALLOWANCE_INODES, Changed, DelegatedChange, Edit, MAX_QUEUED_BYTES, MAX_STEPS,
+    MAX_WEIGHT, MasterReply, MasterRequest, Numbers, Pack, Step, StorageOptions,
 };
 use crate::reached;
 use crate::time::{Span, Time};
@@ -22,6 +22,14 @@ use crate::time::{Span, Time};
 /// Applications block when the queue holds this many steps, or a step of this age.
 const MAX_ENTRIES: usize = 10_000;
 const MAX_STEP_AGE: Span = Span::from_ms(5_000);
+
+/// The most data in one step.
+pub(super) const MAX_STEP_BYTES: u64 = 4 << 20;
+
+// A step adds at most one name, and no more bytes than it carries. Whatever is queued therefore fits into the allowance, which no quota can reject.
+const _: () = assert!(
+    MAX_ENTRIES as u64 <= ALLOWANCE_INODES && MAX_QUEUED_BYTES as u64 + MAX_STEP_BYTES <= ALLOWANCE_BYTES
+);
 
 /// How long steps are batched unless a caller is waiting. Sent one by one, each small file would cost four
 /// syncs on other machines.

@@ -10,7 +10,9 @@ use serde::{Deserialize, Serialize};
 use super::Holding;
 use super::queue::Entry;
 use crate::id::FileId;
-use crate::message::{DelegatedChange, Edit, FileKind};
+use crate::message::{CreationMode, DelegatedChange, Edit, FileKind};
+use crate::name;
+use crate::time::UnixNs;
 
 /// The state of a mount's write-back queue.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
@@ -86,19 +88,21 @@ impl Holding {
         let (memory, file) = (&self.memory, entry.files.first().copied().unwrap_or_default());
         let (action, paths) = match &entry.step.change {
             DelegatedChange::Make { path, kind: FileKind::Link, target, .. } => {
-                (format!("create symbolic link to {target:?}"), Vec::from([path]))
+                let target = name::target_as_path(target);
+                (format!("create symbolic link to {:?}", name::printable(&target)), Vec::from([path]))
             }
             DelegatedChange::Make { path, mode, .. } => {
-                (format!("create with mode {mode:04o}"), Vec::from([path]))
+                (format!("create with mode {:04o}", CreationMode::masked(*mode)), Vec::from([path]))
             }
             DelegatedChange::Unlink { path, .. } => ("delete".into(), Vec::from([path])),
             DelegatedChange::Move { from, to, .. } => ("rename".into(), Vec::from([from, to])),
             DelegatedChange::Attributes { mode, owner, group, modified, .. } => {
+                let precise = entry.step.precise.and_then(|times| times.modified);
                 let set = [
                     mode.map(|mode| format!(" mode={mode:04o}")),
                     owner.as_ref().map(|owner| format!(" owner={owner:?}")),
                     group.as_ref().map(|group| format!(" group={group:?}")),
-                    modified.map(|at| format!(" mtime_ms={}", at.0)),
+                    precise.or(modified.map(UnixNs::from)).map(|at| format!(" mtime_ns={}", at.as_nanos())),
                 ];
                 (format!("set{}", set.into_iter().flatten().collect::<String>()), Vec::new())
             }

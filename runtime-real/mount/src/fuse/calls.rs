@@ -1,9 +1,11 @@
 //! Implements the FUSE operations by dispatching them to the other modules.
 
 use std::ffi::{OsStr, OsString};
+use std::os::unix::ffi::OsStrExt;
 use std::path::{Path, PathBuf};
 
 use cairn_core::message::{FileKind, Lock, LockPlace};
+use cairn_core::name;
 use fuser::asynchronous::{
     AsyncFilesystem, AttrResponse, DirEntList, DirEntListBuilder, DirEntPlusList, DirEntPlusListBuilder,
     EntryResponse, LockResponse, OpenResponse, ReadResponse, RequestContext, Result, SetAttr, StatfsResponse,
@@ -17,7 +19,7 @@ use fuser::{
 use super::directories::Listed;
 use super::locking::kind_of;
 use super::loss::is_loss_attribute;
-use super::names::text;
+use super::names::{creation_mode, escaped};
 use super::requests::FAST_FAIL_TIMEOUT;
 use super::{Kernel, errno};
 use crate::locked;
@@ -43,7 +45,7 @@ impl AsyncFilesystem for Kernel {
     }
 
     async fn lookup(&self, context: &RequestContext, parent: INodeNo, name: &OsStr) -> Result<EntryResponse> {
-        self.find(context, (parent, text(name).or(Err(Errno::ENOENT))?)).await
+        self.find(context, (parent, &escaped(name))).await
     }
 
     async fn forget(&self, forgets: &[Forget]) {
@@ -93,7 +95,7 @@ impl AsyncFilesystem for Kernel {
         name: &OsStr,
         kind: FileType,
         mode: Mode,
-        _umask: Mode,
+        umask: Mode,
         device: u32,
         _owner: Owner,
     ) -> Result<EntryResponse> {
@@ -101,8 +103,10 @@ impl AsyncFilesystem for Kernel {
         let (major, minor) = errno::major_minor(device);
         let is_device = matches!(kind, FileKind::CharDevice | FileKind::BlockDevice);
         let target = if is_device { format!("{major}:{minor}") } else { String::new() };
-        let name = (parent, text(name)?);
-        Ok(self.found(name, &self.make(context, name, mode.bits(), (kind, target)).await?).await)
+        let name = (parent, &*escaped(name));
+        Ok(self
+            .found(name, &self.make(context, name, creation_mode(mode, umask), (kind, target)).await?)
+            .await)
     }
 
     async fn mkdir(
@@ -111,10 +115,10 @@ impl AsyncFilesystem for Kernel {
         parent: INodeNo,
         name: &OsStr,
         mode: Mode,
-        _umask: Mode,
+        umask: Mode,
         _owner: Owner,
     ) -> Result<EntryResponse> {
-        self.make_directory(context, (parent, text(name)?), mode.bits()).await
+        self.make_directory(context, (parent, &escaped(name)), creation_mode(mode, umask)).await
     }
 
     async fn symlink(
@@ -125,7 +129,8 @@ impl AsyncFilesystem for Kernel {
         target: &Path,
         _owner: Owner,
     ) -> Result<EntryResponse> {
-        let (name, target) = ((parent, text(name)?), text(target.as_os_str())?.to_owned());
+        let name = (parent, &*escaped(name));
+        let target = name::escape_target(target.as_os_str().as_bytes()).into_owned();
         Ok(self.found(name, &self.make(context, name, 0o777, (FileKind::Link, target)).await?).await)
     }
 
@@ -135,20 +140,20 @@ impl AsyncFilesystem for Kernel {
         parent: INodeNo,
         name: &OsStr,
         mode: Mode,
-        _umask: Mode,
+        umask: Mode,
         flags: OpenFlags,
         _kill_suid_gid: bool,
         _owner: Owner,
     ) -> Result<(EntryResponse, OpenResponse)> {
-        self.create_file(context, (parent, text(name)?), mode.bits(), flags).await
+        self.create_file(context, (parent, &escaped(name)), creation_mode(mode, umask), flags).await
     }
 
     async fn unlink(&self, context: &RequestContext, parent: INodeNo, name: &OsStr) -> Result<()> {
-        self.remove_name(context, (parent, text(name)?), false).await
+        self.remove_name(context, (parent, &escaped(name)), false).await
     }
 
     async fn rmdir(&self, context: &RequestContext, parent: INodeNo, name: &OsStr) -> Result<()> {
-        self.remove_name(context, (parent, text(name)?), true).await
+        self.remove_name(context, (parent, &escaped(name)), true).await
     }
 
     async fn link(
@@ -158,7 +163,7 @@ impl AsyncFilesystem for Kernel {
         new_parent: INodeNo,
         new_name: &OsStr,
     ) -> Result<EntryResponse> {
-        self.hard_link(context, number, (new_parent, text(new_name)?)).await
+        self.hard_link(context, number, (new_parent, &escaped(new_name))).await
     }
 
     async fn rename(
@@ -171,11 +176,15 @@ impl AsyncFilesystem for Kernel {
         flags: RenameFlags,
         _owner: Option<Owner>,
     ) -> Result<()> {
+        let (from, to) = ((parent, &*escaped(name)), (new_parent, &*escaped(new_name)));
+        if flags == RenameFlags::RENAME_EXCHANGE {
+            return self.exchange(context, from, to).await;
+        }
         if !(flags - RenameFlags::RENAME_NOREPLACE).is_empty() {
             return Err(Errno::EINVAL);
         }
         let replace = !flags.contains(RenameFlags::RENAME_NOREPLACE);
-        self.rename_entry(context, (parent, text(name)?), (new_parent, text(new_name)?), replace).await
+        self.rename_entry(context, from, to, replace).await
     }
 
     async fn open(

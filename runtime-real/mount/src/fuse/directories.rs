@@ -1,11 +1,14 @@
 //! Opens and lists directories.
 
+use std::ffi::OsStr;
+use std::os::unix::ffi::OsStrExt;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Instant;
 
 use cairn_client::{FileStatus, MasterReply, MasterRequest};
 use cairn_core::mount::{Known, Listing, ROOT, Step};
+use cairn_core::name;
 use fuser::asynchronous::{OpenResponse, RequestContext, Result};
 use fuser::{Errno, FileHandle, FopenFlags, INodeNo};
 
@@ -43,7 +46,7 @@ struct AsOf {
 pub(super) struct Listed<'a> {
     /// The offset at which the listing continues after this name.
     pub(super) offset: u64,
-    pub(super) name: &'a str,
+    pub(super) name: &'a OsStr,
     pub(super) number: u64,
     pub(super) known: Known,
     /// Whether it may be out of date.
@@ -150,7 +153,7 @@ impl Kernel {
         let mut place = offset;
         for (name, number) in [(".", number.0), ("..", above)].into_iter().skip(offset as usize) {
             place += 1;
-            if !add(Listed { offset: place, name, number, known, is_old: false }) {
+            if !add(Listed { offset: place, name: name.as_ref(), number, known, is_old: false }) {
                 return Ok(());
             }
         }
@@ -190,7 +193,14 @@ impl Kernel {
                         let seen = Known::of(status, self.owners.of(status).await);
                         let known = if is_plus { self.tell(found, seen, false).await } else { seen };
                         let is_old = self.is_guess(found, &known) || !is_contradicted && self.is_old(as_of);
-                        if !add(Listed { offset: next, name, number: found, known, is_old }) {
+                        let bytes = name::unescape(name);
+                        if !add(Listed {
+                            offset: next,
+                            name: OsStr::from_bytes(&bytes),
+                            number: found,
+                            known,
+                            is_old,
+                        }) {
                             return Ok(());
                         }
                         match (is_plus, is_old) {

@@ -1,20 +1,23 @@
 //! Namespace operations: lookup, create, link, unlink and rename. Each name is relative to its directory's
 //! inode.
 
+use std::borrow::Cow;
 use std::ffi::OsStr;
+use std::os::unix::ffi::OsStrExt;
 use std::path::PathBuf;
 use std::sync::atomic::Ordering;
 
-use cairn_client::{Cluster, FileStatus, MasterReply, MasterRequest, TrashId};
-use cairn_core::message::FileKind;
+use cairn_client::{ClientError, Cluster, FileStatus, MasterError, MasterReply, MasterRequest, TrashId};
+use cairn_core::message::{CreationMode, FileKind};
 use cairn_core::mount::Known;
+use cairn_core::name;
 use fuser::asynchronous::{EntryResponse, RequestContext, Result};
-use fuser::{Errno, INodeNo};
+use fuser::{Errno, INodeNo, Mode};
 
 use super::Kernel;
 use super::errno::{entry, errno, is_in_snapshot};
 use crate::files::REMOTE_UNLINK_GRACE;
-use crate::{delegations, locked};
+use crate::locked;
 
 /// How long an unlinked file is retained if this host has it open. It is purged earlier, when the last local
 /// handle closes.
@@ -23,9 +26,14 @@ const OPEN_UNLINKED_KEEP_MS: u64 = 7 * 24 * 3_600_000;
 /// A name in a directory.
 pub(super) type Name<'a> = (INodeNo, &'a str);
 
-/// Converts a name to UTF-8, which the cluster requires.
-pub(super) fn text(name: &OsStr) -> Result<&str> {
-    name.to_str().ok_or(Errno::EINVAL)
+/// Converts a name to the escaped form in which the cluster holds it.
+pub(super) fn escaped(name: &OsStr) -> Cow<'_, str> {
+    name::escape(name.as_bytes())
+}
+
+/// Combines a new file's mode with the caller's umask, which does not apply under a default ACL.
+pub(super) fn creation_mode(mode: Mode, umask: Mode) -> u16 {
+    CreationMode::encode(mode.bits(), umask.bits())
 }
 
 impl Kernel {
@@ -97,7 +105,10 @@ impl Kernel {
             None => self.status_of(context, number).await?,
         };
         self.stale.has_followed(context.pid(), status.node);
-        if status.kind == FileKind::Link { Ok(status.notes.into()) } else { Err(Errno::EINVAL) }
+        if status.kind != FileKind::Link {
+            return Err(Errno::EINVAL);
+        }
+        Ok(OsStr::from_bytes(&name::unescape_target(&status.notes)).into())
     }
 
     pub(super) async fn find(&self, context: &RequestContext, name: Name<'_>) -> Result<EntryResponse> {
@@ -126,11 +137,8 @@ impl Kernel {
         if kind != FileKind::Socket {
             self.check_parent(context, parent)?;
         }
-        if self.write_back.is_some() {
-            delegations::read_clock(&self.masters.cluster).await;
-        }
         let options = self.masters.cluster.storage();
-        let request = MasterRequest::MakeNode { path, mode: mode & 0o7777, kind, target, options };
+        let request = MasterRequest::MakeNode { path, mode, kind, target, options };
         let made = self.status(context, request).await?;
         let mut status = made.map_err(|error| self.refusal(context, &error, &[self.file(parent)]))?;
         self.stale.is_over(context.pid());
@@ -214,6 +222,33 @@ impl Kernel {
             Err(error) => return Err(self.refusal(context, &error, &[self.file(name.0)])),
         }
         locked(&self.nodes).unlinked(name.0.0, name.1);
+        self.names_changed();
+        Ok(())
+    }
+
+    /// Swaps the files of two names in one step.
+    pub(super) async fn exchange(
+        &self,
+        context: &RequestContext,
+        first: Name<'_>,
+        second: Name<'_>,
+    ) -> Result<()> {
+        let request =
+            MasterRequest::Exchange { first: self.changeable(first)?, second: self.changeable(second)? };
+        for (parent, name) in [first, second] {
+            let Some(number) = locked(&self.nodes).at(parent.0, name) else { continue };
+            // Each file replaces the other, so a crash must not leave it empty.
+            self.settle(context, number).await?;
+            self.files.check_no_lost_writes(number).or(Err(Errno::EIO))?;
+        }
+        match self.ask(context, request).await? {
+            Ok(_) => self.names().exchanged((first.0.0, first.1), (second.0.0, second.1)),
+            // The masters are of an earlier release. Programs fall back to renames on this error.
+            Err(ClientError::Master(MasterError::Protocol(_))) => return Err(Errno::EINVAL),
+            Err(error) => {
+                return Err(self.refusal(context, &error, &[self.file(first.0), self.file(second.0)]));
+            }
+        }
         self.names_changed();
         Ok(())
     }

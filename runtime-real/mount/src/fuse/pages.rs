@@ -5,8 +5,9 @@ use std::collections::{BTreeSet, HashMap};
 use std::sync::Mutex;
 use std::time::{Duration, Instant};
 
-use cairn_client::{FileId, UnixMs};
+use cairn_client::FileId;
 use cairn_core::mount::{Cached, Known, Sight};
+use cairn_core::time::UnixNs;
 use fuser::{INodeNo, Notifier};
 
 use super::Kernel;
@@ -68,8 +69,8 @@ impl Kernel {
         let mut nodes = locked(&self.nodes);
         let mut known = nodes.with_written((number, seen), &files, |file, told| {
             let sight = file.sight(told);
-            let held = sight.held.map(|(written, end)| (UnixMs::from(written), end));
-            Sight { stored: sight.stored, stamp: sight.stamp.map(UnixMs::from), held }
+            let held = sight.held.map(|(written, end)| (UnixNs::from(written), end));
+            Sight { stored: sight.stored, stamp: sight.stamp.map(UnixNs::from), held }
         });
         files.iter().for_each(|file| locked(&file.later).show(&mut known));
         known

@@ -4,18 +4,20 @@
 use alloc::string::{String, ToString};
 use alloc::vec::Vec;
 
-use super::{Answer, Memory, Turn, done, told};
+use super::{Answer, Memory, Turn, done, step, stored_change_time, told};
+use crate::access::acl::SET_GROUP_ID;
 use crate::client::{ClientResponse, FileEdit};
 use crate::config::MAX_NAME_BYTES;
 use crate::id::FileId;
-use crate::message::{DelegatedChange, Edit, FileKind, FileStatus, MasterReply, Piece, SKEW_MS, Step};
+use crate::message::{DelegatedChange, Edit, FileKind, FileStatus, MasterReply, Piece};
 use crate::mount::NOW;
-use crate::mount::delegation::queue::{Entry, MAX_IDS_PER_STEP};
+use crate::mount::delegation::clock::is_plausible;
+use crate::mount::delegation::queue::{Entry, MAX_IDS_PER_STEP, MAX_STEP_BYTES};
 use crate::payload::MAX_BATCH;
-use crate::time::UnixMs;
+use crate::time::UnixNs;
 
 /// Larger files, and files with more edits, gain nothing from a delegation because data transfer dominates.
-const MAX_FILE_BYTES: u64 = 4 << 20;
+const MAX_FILE_BYTES: u64 = MAX_STEP_BYTES;
 pub(super) const MAX_EDITS: usize = 1_000;
 
 /// A file's state while one call edits it.
@@ -35,9 +37,16 @@ impl Editing {
         }
         if from < to || length > 0 {
             self.status.length = self.status.length - (to - from) + length;
-            (self.status.modified, self.status.changed) = (self.turn.1, UnixMs(0));
+            self.status.set_times(self.turn.1.time, None);
             self.status.extents = u32::from(self.status.length > 0);
         }
+    }
+
+    /// Sets the time of a write. `before` is the change time before the call.
+    fn stamp(&mut self, modified: UnixNs, before: UnixNs) {
+        let now = self.turn.1.time;
+        let modified = if is_plausible(modified, now) { modified } else { now };
+        self.status.set_times(modified, Some(before).filter(|before| *before > modified));
     }
 }
 
@@ -54,7 +63,7 @@ impl Memory {
             node.is_known && !node.status.directory && node.status.kind == FileKind::Regular
         })?;
         (replicas <= stored.replication && quorum <= stored.quorum).then_some(())?;
-        let before = Some(node.status.changed).filter(|at| at.0 != 0).unwrap_or(node.status.modified);
+        let before = stored_change_time(&node.status).unwrap_or(node.status.modified_at());
         let mut now = Editing { status: node.status.clone(), turn, numbers: 0, edits: Vec::new() };
         let (mut first, mut bytes, record) =
             (None, Vec::new(), MAX_BATCH.min(stored.chunk_bytes).max(1) as usize);
@@ -70,10 +79,13 @@ impl Memory {
                     continue;
                 }
                 FileEdit::Stamp { modified } => {
-                    let at = if modified.0.abs_diff(turn.1.0) <= SKEW_MS { *modified } else { turn.1 };
-                    (now.status.modified, now.status.changed) =
-                        (at, if before > at { before } else { UnixMs(0) });
+                    now.stamp((*modified).into(), before);
                     now.edits.push(Edit::Stamp { file, modified: *modified });
+                    continue;
+                }
+                FileEdit::StampNs { modified } if turn.1.is_upgraded => {
+                    now.stamp(*modified, before);
+                    now.edits.push(Edit::StampNs { file, modified: *modified });
                     continue;
                 }
                 _ => return None,
@@ -90,6 +102,7 @@ impl Memory {
         }
         let Editing { status, numbers, edits, .. } = now;
         (1..=MAX_IDS_PER_STEP as usize).contains(&edits.len()).then_some(())?;
+        (bytes.iter().map(|part| part.len() as u64).sum::<u64>() <= MAX_STEP_BYTES).then_some(())?;
         let node = self.nodes.get_mut(&file)?;
         node.room = node.room.checked_sub(edits.len())?;
         let response = ClientResponse::Edited {
@@ -98,8 +111,7 @@ impl Memory {
             content: status.id,
         };
         node.status = status;
-        let step =
-            Step { number: turn.0, at: turn.1, change: DelegatedChange::Edits { edits }, precise: None };
+        let step = step(turn, DelegatedChange::Edits { edits });
         Some(Answer::Done {
             response,
             entry: Entry { step, bytes, numbers, files: Vec::from([file]) },
@@ -113,7 +125,7 @@ impl Memory {
         file: FileId,
         mode: Option<u16>,
         (owner, group): (&Option<String>, &Option<String>),
-        modified: Option<UnixMs>,
+        modified: Option<UnixNs>,
     ) -> Option<Answer> {
         let old = &self.reachable(file).filter(|node| node.is_known)?.status;
         let is_name =
@@ -121,25 +133,34 @@ impl Memory {
         let may_give = self.is_root() && owner.iter().chain(group).all(is_name);
         (mode.is_none_or(|mode| mode <= 0o7777) && (may_give || owner.is_none() && group.is_none()))
             .then_some(())?;
-        let new = FileStatus {
+        let may_keep_bits =
+            mode.is_none_or(|mode| mode & SET_GROUP_ID == 0) || self.may_set_group_id(&old.group);
+        may_keep_bits.then_some(())?;
+        let mut new = FileStatus {
             mode: mode.unwrap_or(old.mode),
             owner: owner.as_ref().unwrap_or(&old.owner).clone(),
             group: group.as_ref().unwrap_or(&old.group).clone(),
-            modified: modified.map_or(old.modified, |modified| if modified == NOW { at } else { modified }),
-            changed: at,
             ..old.clone()
         };
-        let group_bits_equal_other_bits = (old.mode >> 3 ^ old.mode) & 7 == 0;
+        let given = modified.map(|modified| if modified == NOW.into() { at.time } else { modified });
+        new.set_times(given.unwrap_or(old.modified_at()), Some(at.time));
+        let group_bits_equal_other_bits = (old.mode >> 3 ^ old.mode) & 7 == 0 && old.acl.is_none();
         let takes = old.mode & !new.mode != 0
             || old.owner != new.owner && old.owner != "root"
             || old.group != new.group && !group_bits_equal_other_bits;
         let response = told(MasterReply::Status(FileStatus { path: file.to_string(), ..new.clone() }));
         self.nodes.get_mut(&file)?.status = new;
+        let (owner, group) = (owner.clone(), group.clone());
         let change =
-            DelegatedChange::Attributes { file, mode, owner: owner.clone(), group: group.clone(), modified };
+            DelegatedChange::Attributes { file, mode, owner, group, modified: modified.map(UnixNs::to_ms) };
         let mut answer = done(response, turn, change, &[file]);
-        if let Some(Answer::Done { removes_permissions, .. }) = &mut answer {
+        if let Some(Answer::Done { removes_permissions, entry, .. }) = &mut answer {
             *removes_permissions = takes;
+            entry
+                .step
+                .precise
+                .iter_mut()
+                .for_each(|times| times.modified = modified.filter(|at| !at.is_whole_ms()));
         }
         answer
     }

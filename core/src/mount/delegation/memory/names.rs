@@ -29,11 +29,13 @@ impl Memory {
     /// The master has deleted a name at this mount's direct request.
     pub(in crate::mount::delegation) fn remove(&mut self, path: &str) -> Option<()> {
         let (node, (parent, name)) = (self.node_at(path)?, place(path)?);
-        let modified = self.nodes.get(&parent).map(|parent| parent.status.modified);
-        match modified {
-            Some(modified) => self.put(parent, name, None, modified),
-            None => self.delegations.get_mut(&parent)?.remove(name),
-        };
+        match self.nodes.get_mut(&parent) {
+            Some(directory) => {
+                directory.names.remove(name);
+                directory.status.length = directory.names.len() as u64;
+            }
+            None => drop(self.delegations.get_mut(&parent)?.remove(name)),
+        }
         self.nodes.remove(&node).map(drop)
     }
 

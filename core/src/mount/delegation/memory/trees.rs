@@ -42,7 +42,7 @@ impl Memory {
             self.nodes.insert(id, Node { status, is_known: true, parent, names, room });
             is_whole.then_some(())?;
         }
-        (self.options == (asked, loan.options) && loan.group == self.group).then_some(())
+        (self.options == (asked, loan.options) && self.creator.groups == [loan.group]).then_some(())
     }
 
     /// Returns roughly how many names were listed, if any directory existed before its delegation.
