@@ -66,6 +66,7 @@ impl Hosts {
 
     /// Does a mount's background work for delegations. Returns the open files that a loss has invalidated.
     pub(super) async fn maintain_delegations(&mut self, host: usize) -> Result<Vec<u64>, String> {
+        self.hosts[host].mount.connect().await;
         if self.write_back[host] && !std::mem::replace(&mut self.hosts[host].changes.uses_delegations, true) {
             let begin = DelegationCall::Begin { host: format!("host{host}"), options: Default::default() };
             let _ = self.hosts[host].mount.delegations(begin).await;

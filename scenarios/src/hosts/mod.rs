@@ -12,6 +12,7 @@ mod mount;
 mod oracle;
 mod pages;
 mod program;
+mod quotas;
 mod revocations;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -27,7 +28,8 @@ use self::faults::Lives;
 use self::model::{Call, CallResult, TOP, Tag};
 use self::mount::Mount;
 use self::oracle::TreeOracle;
-use self::program::{Claim, Host, NAMES};
+use self::program::{Claim, Host, NAMES, NAMES_WITH_ESCAPE};
+use self::quotas::{Operator, is_over_quota};
 use self::revocations::Revocations;
 use crate::cluster::Cluster;
 use crate::nemesis::Fault;
@@ -51,6 +53,7 @@ pub struct Hosts {
     /// The time at which the programs stop.
     until: Time,
     root: FileStatus,
+    names: [&'static str; 3],
     clients: Vec<ClientHandle>,
     lives: Lives,
     hosts: Vec<Host>,
@@ -102,6 +105,7 @@ pub fn follow(
         let count = modes.as_ref().map_or_else(|| 2 + rng.below(2) as usize, Vec::len);
         let start = |host| cluster.start_host(&format!("host{host}"), identity.clone());
         let clients: Vec<ClientHandle> = (0..count).map(start).collect();
+        let operator = Operator::start(&cluster, plan.seed);
         cluster.world.clone().spawn(async move {
             cluster.world.sleep(at).await;
             let until = cluster.world.now() + lasts;
@@ -110,7 +114,14 @@ pub fn follow(
             let modes = modes.unwrap_or_else(|| vec![hosts.rng.chance(2, 3); count]);
             hosts.write_back = modes.into_iter().map(|mode| mode && allows_write_back).collect();
             (hosts.revocations, hosts.is_calm) = (revocations, is_calm);
+            let operating = operator.map(|operator| {
+                let clients = hosts.clients.iter().map(|client| client.name().to_owned()).collect();
+                hosts.cluster.world.spawn(operator.work(hosts.cluster.clone(), clients, hosts.names, until))
+            });
             violations.add_err(NAME, hosts.work(until).await);
+            if let Some(operating) = operating {
+                let _ = operating.await;
+            }
             Some(hosts)
         })
     });
@@ -138,6 +149,7 @@ fn heard<T>(answer: &Answer<T>, good: impl FnOnce(&T) -> CallResult) -> Option<C
     use MasterError::{AlreadyExists, InvalidArgument, IsADirectory, NotADirectory, NotEmpty, NotFound};
     match answer {
         Ok(answer) => Some(good(answer)),
+        Err(error) if is_over_quota(error) => Some(CallResult::OverQuota),
         Err(ClientError::Master(
             NotFound(_) | AlreadyExists(_) | NotEmpty(_) | IsADirectory(_) | NotADirectory(_)
             | InvalidArgument(_),
@@ -178,6 +190,7 @@ impl Hosts {
             cluster.world.sleep(Span::from_ms(100)).await;
             (cluster.world.now() < until).then_some(())?;
         };
+        let names = if mount::is_upgraded(&clients[0]).await { NAMES_WITH_ESCAPE } else { NAMES };
         let mount =
             |client: &ClientHandle| Host::new(Mount::new(cluster.world.clone(), client.clone(), &root));
         let (hosts, lives) = (clients.iter().map(mount).collect(), Lives::watch(&cluster.world));
@@ -187,6 +200,7 @@ impl Hosts {
             rng,
             until,
             root,
+            names,
             clients,
             lives,
             hosts,
@@ -300,7 +314,7 @@ impl Hosts {
         };
         let mut below = Vec::new();
         for entry in entries {
-            let name = NAMES.into_iter().find(|name| entry.path == *name).unwrap_or_default();
+            let name = self.names.into_iter().find(|name| entry.path == *name).unwrap_or_default();
             let status = match self.find(0, directory, name).await? {
                 Ok(status) => status,
                 Err(error) => return Ok(Err(error)),

@@ -3,7 +3,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use cairn_core::time::UnixMs;
+use cairn_core::time::UnixNs;
 
 /// Identifies a file or directory regardless of its name and inode number. Each is created with unique
 /// permission bits.
@@ -20,10 +20,10 @@ pub(super) const TOP: Tag = Tag::Directory(0);
 pub(super) type Place = (Tag, &'static str);
 
 /// A write: its offset (`None` to append), its bytes and its time.
-pub(super) type Write = (Option<u64>, Vec<u8>, UnixMs);
+pub(super) type Write = (Option<u64>, Vec<u8>, UnixNs);
 
 /// A master whose clock is off by more than this stamps writes with its own time.
-const SKEW_MS: u64 = 3_500_000;
+const SKEW_NS: u128 = 3_500_000_000_000;
 
 /// A call of a program, as far as other hosts can observe it.
 #[derive(Clone, Debug)]
@@ -33,11 +33,14 @@ pub(super) enum Call {
     Unlink(Place, bool, bool),
     /// The flag says whether the replaced file must stay available.
     Move(Place, Place, bool),
+    Exchange(Place, Place),
     /// Buffered writes are sent.
     Store(Tag, Vec<Write>),
-    Resize(Tag, u64, UnixMs),
-    Touch(Tag, UnixMs),
+    Resize(Tag, u64, UnixNs),
+    Touch(Tag, UnixNs),
     Find(Place),
+    /// Looks up a path from the mounted directory.
+    Resolve(Vec<&'static str>),
     List(Tag),
     /// `Look` and `Read` include the host's unsent writes.
     Look(Tag, Vec<Write>),
@@ -49,17 +52,21 @@ pub(super) enum Call {
 pub(super) enum CallResult {
     Done,
     Refused,
+    /// A quota has rejected the change. The checker of the log decides whether it was right to.
+    OverQuota,
     Found(Tag),
     Names(Vec<(String, Tag)>),
     /// A length, and a modification time if that is to be checked.
-    Attributes(u64, Option<UnixMs>),
+    Attributes(u64, Option<UnixNs>),
     Bytes(Vec<u8>),
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 struct File {
     bytes: Vec<u8>,
-    written: Option<UnixMs>,
+    written: Option<UnixNs>,
+    /// A program has set that time, so no clock can have replaced it.
+    is_time_set: bool,
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
@@ -73,7 +80,7 @@ pub(super) struct Tree {
 
 impl Call {
     pub(super) fn is_change(&self) -> bool {
-        !matches!(self, Call::Find(_) | Call::List(_) | Call::Look(..) | Call::Read(..))
+        !matches!(self, Call::Find(_) | Call::Resolve(_) | Call::List(_) | Call::Look(..) | Call::Read(..))
     }
 
     /// The file that it creates or whose content or attributes it changes.
@@ -103,7 +110,7 @@ impl File {
             let from = place.map_or(self.bytes.len(), |place| place as usize);
             self.bytes.resize(self.bytes.len().max(from + bytes.len()), 0);
             self.bytes[from..from + bytes.len()].copy_from_slice(bytes);
-            self.written = Some(*at);
+            (self.written, self.is_time_set) = (Some(*at), false);
         }
         self
     }
@@ -116,12 +123,19 @@ impl Tree {
         if may_be_gone && *heard == CallResult::Refused {
             return Ok(());
         }
+        if *heard == CallResult::OverQuota
+            && matches!(call, Call::Make(..) | Call::Move(..) | Call::Exchange(..))
+        {
+            return Ok(());
+        }
+        let is_time_set = matches!(call, Call::Look(tag, held) if held.is_empty() && self.files.get(tag).is_some_and(|file| file.is_time_set));
         match (self.apply(call), heard) {
             (CallResult::Attributes(length, written), CallResult::Attributes(told, at))
                 if length == *told =>
             {
-                let off = written.zip(*at).map_or(0, |(written, at)| written.0.abs_diff(at.0));
-                if (1..SKEW_MS).contains(&off) {
+                let off =
+                    written.zip(*at).map_or(0, |(written, at)| written.as_nanos().abs_diff(at.as_nanos()));
+                if off > 0 && (is_time_set || off < SKEW_NS) {
                     Err(CallResult::Attributes(length, written))
                 } else {
                     Ok(())
@@ -165,6 +179,12 @@ impl Tree {
                 self.names.remove(from);
                 self.names.insert(*to, moved);
             }
+            Call::Exchange(first, second) => {
+                let (one, other) = (*self.names.get(first)?, *self.names.get(second)?);
+                let contains = |tag, place: &Place| self.ancestors_of(place.0).any(|above| above == tag);
+                (!contains(one, second) && !contains(other, first)).then_some(())?;
+                self.names.extend([(*first, other), (*second, one)]);
+            }
             Call::Store(tag, writes) => {
                 let file = self.files.get_mut(tag)?;
                 *file = std::mem::take(file).with(writes);
@@ -172,9 +192,16 @@ impl Tree {
             Call::Resize(tag, length, at) => {
                 let file = self.files.get_mut(tag)?;
                 file.bytes.resize(*length as usize, 0);
-                file.written = Some(*at);
+                (file.written, file.is_time_set) = (Some(*at), false);
             }
-            Call::Touch(tag, at) => self.files.get_mut(tag)?.written = Some(*at),
+            Call::Touch(tag, at) => {
+                let file = self.files.get_mut(tag)?;
+                (file.written, file.is_time_set) = (Some(*at), true);
+            }
+            Call::Resolve(names) => {
+                let found = names.iter().try_fold(TOP, |at, name| self.names.get(&(at, *name)).copied());
+                return found.map(CallResult::Found);
+            }
             Call::Find(place) => return self.names.get(place).copied().map(CallResult::Found),
             Call::List(directory) => {
                 let names = self.inside(*directory).map(|(name, tag)| (name.to_owned(), tag));

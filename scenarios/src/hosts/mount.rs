@@ -6,10 +6,12 @@ mod files;
 
 use std::collections::BTreeMap;
 
+use cairn_core::client::ClientRequest;
 use cairn_core::error::{ClientError, MasterError};
+use cairn_core::master::levels;
 use cairn_core::message::{FileKind, FileStatus, MasterReply, MasterRequest, StorageOptions};
-use cairn_core::mount::{Known, Listing, Locks, Naming, Nodes, Step, split_numbered};
-use cairn_core::time::UnixMs;
+use cairn_core::mount::{Known, Listing, Locks, Naming, Nodes, Route, Step, split_numbered};
+use cairn_core::time::UnixNs;
 use runtime_sim::{ClientHandle, World};
 
 use self::files::OpenFile;
@@ -27,6 +29,12 @@ pub(super) struct Mount {
     world: World,
     client: ClientHandle,
     naming: Naming,
+    /// The wall-clock time at which the client's clock started.
+    at_zero: UnixNs,
+    /// The client has been given that time.
+    has_clock: bool,
+    /// The log is known to accept precise times and exchanges.
+    pub(super) is_upgraded: bool,
     nodes: Nodes,
     locks: Locks,
     open: BTreeMap<u64, OpenFile>,
@@ -40,6 +48,12 @@ fn known(status: &FileStatus) -> Known {
     Known::of(status, (0, 0))
 }
 
+/// Whether the log accepts precise times, exchanges and escaped names.
+pub(super) async fn is_upgraded(client: &ClientHandle) -> bool {
+    let reply = master(client, MasterRequest::FeatureLevel).await;
+    matches!(reply, Ok(MasterReply::FeatureLevel { level: levels::SAFETY.. }))
+}
+
 fn unexpected<T>(what: impl std::fmt::Debug) -> T {
     panic!("a mount received the unexpected response {what:?}")
 }
@@ -49,12 +63,40 @@ impl Mount {
         let (naming, nodes) =
             (Naming { root: root.node, by_number: true }, Nodes::new(&root.path, known(root)));
         let (locks, open, pages) = Default::default();
-        Mount { world, client, naming, nodes, locks, open, losses: 0, pages }
+        let at_zero = world.wall_clock(client.name()).at_zero.into();
+        Mount {
+            world,
+            client,
+            naming,
+            at_zero,
+            has_clock: false,
+            is_upgraded: false,
+            nodes,
+            locks,
+            open,
+            losses: 0,
+            pages,
+        }
     }
 
-    /// Returns this host's wall-clock time.
-    pub(super) fn wall(&self) -> UnixMs {
-        self.world.wall_clock(self.client.name()).at(self.world.clock(self.client.name()))
+    /// Sets the client's clock, and finds out whether the masters have been upgraded.
+    pub(super) async fn connect(&mut self) {
+        if !std::mem::replace(&mut self.has_clock, true) {
+            let _ =
+                self.client.call(ClientRequest::SetClock { at_zero: self.at_zero, is_precise: true }).await;
+            self.is_upgraded = is_upgraded(&self.client).await;
+        }
+    }
+
+    /// Returns this host's wall-clock time, as precisely as the log can store it.
+    pub(super) fn wall(&self) -> UnixNs {
+        self.storable(self.at_zero.as_nanos() + i128::from(self.world.clock(self.client.name()).0))
+    }
+
+    /// Rounds nanoseconds since the epoch to a time that the log can store.
+    pub(super) fn storable(&self, nanos: i128) -> UnixNs {
+        let time = UnixNs::from_nanos(nanos);
+        if self.is_upgraded { time } else { time.to_ms().into() }
     }
 
     async fn status(&self, request: MasterRequest) -> Answer<FileStatus> {
@@ -152,6 +194,25 @@ impl Mount {
         Ok(())
     }
 
+    pub(super) async fn exchange(&mut self, one: Name, other: Name) -> Answer<()> {
+        let (first, second) = (self.child(one)?, self.child(other)?);
+        master(&self.client, MasterRequest::Exchange { first, second }).await?;
+        if one != other {
+            self.nodes.exchanged(one, other);
+        }
+        Ok(())
+    }
+
+    pub(super) fn route(&self, number: u64) -> Route {
+        self.nodes.route(number)
+    }
+
+    /// Makes the request with which `open` checks the kernel's cached names.
+    pub(super) async fn follow(&self, route: &Route) -> Answer<FileStatus> {
+        let path = self.naming.route(&self.nodes, route).unwrap_or_default();
+        self.status(MasterRequest::Stat { path }).await
+    }
+
     /// Fetches a whole directory, in pages of `limit` names.
     pub(super) async fn list(&mut self, number: u64, limit: u32) -> Answer<Vec<FileStatus>> {
         let (mut listing, mut all) = (Listing::default(), Vec::new());
@@ -192,9 +253,12 @@ impl Mount {
         Ok(self.tell(number, seen, is_strict))
     }
 
-    pub(super) async fn touch(&mut self, number: u64, at: UnixMs) -> Answer<()> {
-        let (file, modified) = (self.naming.file(number), Some(at));
-        let request = MasterRequest::SetAttributes { file, mode: None, owner: None, group: None, modified };
+    pub(super) async fn touch(&mut self, number: u64, at: UnixNs) -> Answer<()> {
+        let (file, mode, owner, group) = (self.naming.file(number), None, None, None);
+        let request = match at.is_whole_ms() {
+            true => MasterRequest::SetAttributes { file, mode, owner, group, modified: Some(at.to_ms()) },
+            false => MasterRequest::SetAttributesNs { file, mode, owner, group, modified: at },
+        };
         let status = self.status(request).await?;
         let seen = self.nodes.seen(number, known(&status));
         self.tell(number, seen, false);

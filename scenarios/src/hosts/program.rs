@@ -1,5 +1,6 @@
 //! Generates the programs' calls and checks their results.
 
+mod paths;
 mod stop;
 mod trees;
 
@@ -8,16 +9,19 @@ use std::collections::{BTreeMap, BTreeSet};
 use cairn_core::error::{ClientError, MasterError};
 use cairn_core::message::FileStatus;
 use cairn_core::mount::ROOT;
-use cairn_core::time::{Span, Time, UnixMs};
+use cairn_core::time::{Span, Time, UnixNs};
 
 use super::delegations::Changes;
 use super::model::{Call, CallResult, TOP, Tag, Write};
 use super::mount::Mount;
+use super::quotas::is_over_quota;
 use super::{Hosts, heard};
 use crate::workload::perform::Answer;
 
 /// Only a few names, so that hosts collide.
 pub(super) const NAMES: [&str; 3] = ["a", "b", "c"];
+/// The same, with a name that is not UTF-8.
+pub(super) const NAMES_WITH_ESCAPE: [&str; 3] = ["a", "b", "c\u{91}FF"];
 
 /// The permission bits cannot encode more.
 const MAX_TAGS: u16 = 127;
@@ -101,6 +105,9 @@ impl Hosts {
         if self.rng.chance(1, 16) {
             return self.rebuild(host).await;
         }
+        if self.rng.chance(1, 12) {
+            return self.follow_route(host).await;
+        }
         let handles = &self.hosts[host].handles;
         let handle = if self.rng.chance(1, 2) { handles.last() } else { self.rng.pick(handles) };
         match handle.copied().filter(|_| self.rng.chance(3, 5)) {
@@ -116,7 +123,7 @@ impl Hosts {
             1 | 2 => self.rng.pick(open),
             _ => open.last(),
         };
-        (directory.copied().unwrap_or((ROOT, TOP)), NAMES[self.rng.below(3) as usize])
+        (directory.copied().unwrap_or((ROOT, TOP)), self.names[self.rng.below(3) as usize])
     }
 
     async fn use_names(&mut self, host: usize) -> Result<(), String> {
@@ -139,6 +146,11 @@ impl Hosts {
                     || !self.send(host, (status.node.0, Tag::of(&status))).await?
                 {
                     return Ok(());
+                }
+                if self.hosts[host].mount.is_upgraded
+                    && self.rng.chance(if found.is_ok() { 4 } else { 1 }, 10)
+                {
+                    return self.exchange(host, (directory, name), (other, new)).await;
                 }
                 let keeps = self.keeps && self.hosts[host].mount.is_open((other.0, new));
                 let done = self.hosts[host].mount.rename(at, (other.0, new)).await;
@@ -175,7 +187,7 @@ impl Hosts {
     /// Has another host rename a directory that a program has just entered, and then lists it from that
     /// program.
     async fn move_away(&mut self, host: usize, name: &'static str, entered: Node) -> Result<(), String> {
-        let (other, new) = ((host + 1) % self.hosts.len(), NAMES[self.rng.below(3) as usize]);
+        let (other, new) = ((host + 1) % self.hosts.len(), self.names[self.rng.below(3) as usize]);
         if !self.is_available(other)? || self.find(other, (ROOT, TOP), name).await?.is_err() {
             return Ok(());
         }
@@ -308,7 +320,9 @@ impl Hosts {
                 self.changed(host, (number, tag), Call::Resize(tag, length, now), done).await.map(drop)
             }
             14 if self.send(host, (number, tag)).await? => {
-                let at = UnixMs(now.0.saturating_sub(self.rng.below(100_000)));
+                // Shortly before now, or around 1970.
+                let base = if self.rng.chance(1, 2) { now.as_nanos() } else { 20_000_000_000 };
+                let at = self.hosts[host].mount.storable(base - i128::from(self.rng.below(100_000_000_000)));
                 let done = self.hosts[host].mount.touch(number, at).await;
                 self.learn(host, Call::Touch(tag, at), heard(&done, |()| CallResult::Done))
             }
@@ -385,6 +399,8 @@ impl Hosts {
         {
             return Err(format!("{tag:?} was changed under a lock that another host has acquired since"));
         }
+        // A quota rejects each edit by itself, so the earlier ones of this call may have been applied.
+        self.torn.extend(done.as_ref().is_err_and(is_over_quota).then_some(tag));
         // A write that is rejected because its locks have expired changes nothing.
         if !matches!(done, Err(ClientError::Master(MasterError::Taken { .. }))) {
             if done.is_ok() && !self.torn.contains(&tag) {

@@ -5,7 +5,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex};
 
-use cairn_core::error::MasterError;
+use cairn_core::error::{MasterError, Reason};
 use cairn_core::id::FileId;
 use cairn_core::message::{MasterReply, MasterRequest, Message};
 use cairn_core::time::Time;
@@ -71,7 +71,7 @@ impl Revocations {
             Message::MasterRequest { body: MasterRequest::Renew { holder }, .. } => {
                 lock(&seen).renewed.insert(*holder);
             }
-            // Only a revocation, or the end of the pack with its data, can make an acknowledged change fail.
+            // Only a revocation, or the end of the pack with its data, can make an acknowledged change fail. A quota never can.
             Message::MasterReply { result: Ok(MasterReply::Changed(changed)), .. } => {
                 let Some(refusal) =
                     changed.refusal.as_ref().filter(|why| !matches!(why, MasterError::UploadGone(_)))
@@ -79,7 +79,9 @@ impl Revocations {
                     return;
                 };
                 let seen = lock(&seen);
-                if !seen.holders.values().any(|holder| holder.host == to && holder.revoked_at.is_some()) {
+                let is_revoked =
+                    seen.holders.values().any(|holder| holder.host == to && holder.revoked_at.is_some());
+                if !is_revoked || refusal.reason() == Some(Reason::QuotaExceeded) {
                     found.add(super::NAME, format!("an acknowledged change of {to} is rejected: {refusal}"));
                 }
             }

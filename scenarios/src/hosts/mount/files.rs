@@ -7,9 +7,10 @@ use cairn_core::error::{ClientError, MasterError};
 use cairn_core::id::FileId;
 use cairn_core::message::{FileStatus, Lock, LockKind, MasterReply, MasterRequest, StorageOptions};
 use cairn_core::mount::{DelegationCall, Known, Owner, QueueReport, Sight, WriteBuffer};
-use cairn_core::time::UnixMs;
+use cairn_core::time::UnixNs;
 
 use super::{Answer, Mount, known, unexpected};
+use crate::hosts::quotas::is_over_quota;
 use crate::workload::perform::master;
 
 /// The state that all handles of a file share.
@@ -17,9 +18,9 @@ pub(super) struct OpenFile {
     replicas: u8,
     held: WriteBuffer,
     /// The stored content and length, and their modification time if this host wrote them.
-    stored: ((FileId, u64), Option<UnixMs>),
+    stored: ((FileId, u64), Option<UnixNs>),
     /// The time of the latest buffered write.
-    written: UnixMs,
+    written: UnixNs,
 }
 
 impl Mount {
@@ -46,7 +47,7 @@ impl Mount {
             replicas: status.replication,
             held: WriteBuffer::default(),
             stored,
-            written: UnixMs(0),
+            written: UnixNs::EPOCH,
         };
         self.open.entry(number).or_insert(new);
         let seen = self.nodes.seen(number, known(status));
@@ -55,7 +56,7 @@ impl Mount {
     }
 
     /// Buffers a write. Appends bypass the kernel's page cache.
-    pub(in crate::hosts) fn write(&mut self, number: u64, place: Option<u64>, bytes: &[u8], at: UnixMs) {
+    pub(in crate::hosts) fn write(&mut self, number: u64, place: Option<u64>, bytes: &[u8], at: UnixNs) {
         let file = self.file(number);
         file.held.write(place, bytes);
         file.written = at;
@@ -65,10 +66,13 @@ impl Mount {
         }
     }
 
-    async fn change(&mut self, number: u64, mut edits: Vec<FileEdit>, modified: UnixMs) -> Answer<()> {
+    async fn change(&mut self, number: u64, mut edits: Vec<FileEdit>, modified: UnixNs) -> Answer<()> {
         let (file, storage) = (FileId(number), (self.file(number).replicas, 0));
         edits.splice(..0, self.locks.guard(file).map(|holder| FileEdit::Guard { holder }));
-        edits.push(FileEdit::Stamp { modified });
+        edits.push(match modified.is_whole_ms() {
+            true => FileEdit::Stamp { modified: modified.to_ms() },
+            false => FileEdit::StampNs { modified },
+        });
         match self
             .client
             .call(ClientRequest::Edit { file, storage, pack_key: Default::default(), edits })
@@ -102,6 +106,7 @@ impl Mount {
             let mut sent = self.change(number, edits, written).await;
             match sent {
                 Ok(()) => drop(self.file(number).held.stored()),
+                Err(ref error) if is_over_quota(error) => {}
                 // Another host has truncated the file.
                 Err(ClientError::Master(MasterError::InvalidArgument(_))) if !is_again => {
                     is_again = true;
@@ -122,7 +127,7 @@ impl Mount {
         self.nodes.cached(number).into_iter().for_each(|cached| cached.spoil());
     }
 
-    pub(in crate::hosts) async fn resize(&mut self, number: u64, length: u64, at: UnixMs) -> Answer<()> {
+    pub(in crate::hosts) async fn resize(&mut self, number: u64, length: u64, at: UnixNs) -> Answer<()> {
         let (_, from) = self.refresh(number).await?;
         let edit = if length <= from { FileEdit::Cut { length } } else { FileEdit::Grow { from, length } };
         self.change(number, vec![edit], at).await?;

@@ -3,7 +3,7 @@
 
 use cairn_core::time::{Span, Time};
 
-use super::{CallResult, Hosts, NAMES, heard};
+use super::{CallResult, Hosts, heard};
 
 impl Hosts {
     pub(super) async fn unpack(&mut self, host: usize) -> Result<(), String> {
@@ -19,7 +19,7 @@ impl Hosts {
         };
         // No other host can know the inode number of a directory that has not been sent.
         self.unpacked = Some((host, (!self.update_delegation_state(host)?).then_some(directory)));
-        for name in NAMES.into_iter().take(1 + self.rng.below(2) as usize) {
+        for name in self.names.into_iter().take(1 + self.rng.below(2) as usize) {
             let is_made =
                 !self.judge.has_too_many_unknowns() && self.make(host, (directory, name), false).await?;
             let Some(handle) = self.hosts[host].handles.last().copied().filter(|_| is_made) else {
@@ -48,7 +48,7 @@ impl Hosts {
         let log = self.hosts[host].handles.first().copied();
         // No other host can know the inode number of a directory that has not been sent.
         self.unpacked = Some((host, (!self.update_delegation_state(host)?).then_some(directory)));
-        for name in NAMES.into_iter().cycle().take(4 + self.rng.below(3) as usize) {
+        for name in self.names.into_iter().cycle().take(4 + self.rng.below(3) as usize) {
             if self.judge.has_too_many_unknowns() {
                 return Ok(());
             }
@@ -70,7 +70,7 @@ impl Hosts {
             return Ok(());
         };
         let (host, world) = ((maker + 1) % self.hosts.len(), self.cluster.world.clone());
-        let name = NAMES[self.rng.below(3) as usize];
+        let name = self.names[self.rng.below(3) as usize];
         let mut looks_first = self.rng.chance(3, 4);
         while looks_first && world.now() < until && self.is_available(host)? {
             looks_first = heard(&self.list(host, directory).await?, |_| CallResult::Done).is_none();

@@ -1,0 +1,31 @@
+//! Calls that involve more than one name: opening a file by a cached path, and exchanging two names.
+
+use cairn_core::mount::ROOT;
+
+use super::{Call, CallResult, Hosts, Node, Tag, heard};
+
+impl Hosts {
+    /// Looks up a name through the whole chain of names by which the host last reached its directory.
+    pub(super) async fn follow_route(&mut self, host: usize) -> Result<(), String> {
+        let (directory, name) = self.place(host);
+        let mut route = self.hosts[host].mount.route(directory.0);
+        route.names.push((name.into(), 0));
+        let known = |name: &str| self.names.into_iter().find(|known| *known == name);
+        let names: Option<Vec<&str>> = route.names.iter().map(|(name, _)| known(name)).collect();
+        let Some(names) = names.filter(|_| route.start == ROOT) else { return Ok(()) };
+        let found = self.hosts[host].mount.follow(&route).await;
+        self.learn(host, Call::Resolve(names), heard(&found, |status| CallResult::Found(Tag::of(status))))
+    }
+
+    /// Exchanges a name, whose file has no buffered writes, with another one.
+    pub(super) async fn exchange(
+        &mut self,
+        host: usize,
+        (directory, name): (Node, &'static str),
+        (other, new): (Node, &'static str),
+    ) -> Result<(), String> {
+        let done = self.hosts[host].mount.exchange((directory.0, name), (other.0, new)).await;
+        let call = Call::Exchange((directory.1, name), (other.1, new));
+        self.learn(host, call, heard(&done, |()| CallResult::Done))
+    }
+}
