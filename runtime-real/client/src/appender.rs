@@ -34,7 +34,7 @@ impl OpenAppend {
         self
     }
 
-    /// Sets the permission bits of a new file. The default is 0644.
+    /// Sets the permission bits of a new file. The default is 0644, or what the directory's default ACL gives.
     pub fn mode(mut self, mode: u16) -> OpenAppend {
         self.options.mode = mode;
         self

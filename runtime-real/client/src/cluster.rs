@@ -10,11 +10,14 @@ use cairn_core::config::ClientConfig;
 use cairn_core::error::{ClientError, MasterError};
 use cairn_core::id::Address;
 use cairn_core::message::{FileStatus, Identity, MasterReply, MasterRequest};
+use cairn_core::time::UnixNs;
 
 use cairn_settings::{ClientOptions, ConfigError};
 
 use super::{File, FileReader, OpenAppend, OpenEdit, Result, identity, membership, writer::CreateFile};
+use crate::clock::HostClock;
 use crate::edit::Recent;
+use crate::features::KnownLevel;
 use cairn_node::connection::Budget;
 use cairn_node::entropy::random_u64;
 use cairn_node::environment::{self, Node};
@@ -41,6 +44,8 @@ struct Handle {
     waits: Arc<Mutex<Option<String>>>,
     identity: Identity,
     recent: Mutex<Recent>,
+    clock: Arc<HostClock>,
+    level: KnownLevel,
 }
 
 impl Drop for Handle {
@@ -55,6 +60,7 @@ pub struct ClusterBuilder {
     options: ClientOptions,
     identity: Option<Identity>,
     membership: Option<Membership>,
+    precise_times: bool,
 }
 
 impl ClusterBuilder {
@@ -108,6 +114,13 @@ impl ClusterBuilder {
         self
     }
 
+    /// Sets whether this client's changes get times with nanosecond precision. The default is whole
+    /// milliseconds, which take less memory in the master.
+    pub fn precise_times(mut self, precise: bool) -> ClusterBuilder {
+        self.precise_times = precise;
+        self
+    }
+
     /// Starts the client. It connects lazily; use [`Cluster::ping`] to check connectivity. If a master
     /// address is invalid, every operation fails with that error.
     ///
@@ -129,6 +142,7 @@ impl ClusterBuilder {
         };
         let node = Node::new("client".into(), Budget::unlimited(), membership);
         let (mailbox, silence) = (node.mailbox.clone(), node.silence());
+        let clock = Arc::new(HostClock::new(node.clock, mailbox.clone(), self.precise_times));
         let waits: Arc<Mutex<Option<String>>> = Arc::default();
         let told = waits.clone();
         let node = node.with_listener(move |text| {
@@ -136,9 +150,19 @@ impl ClusterBuilder {
         });
         // The task needs no supervision: once the client has halted, every call fails with `Closed`.
         drop(environment::run(Client::new(setup).with_gf_kernel(cairn_node::gf_simd::quickest()), node));
-        let (config, recent) = (options.tuning, Mutex::default());
+        let (config, recent, level) = (options.tuning, Mutex::default(), KnownLevel::default());
         Cluster {
-            client: Arc::new(Handle { mailbox, config, refused, silence, waits, identity, recent }),
+            client: Arc::new(Handle {
+                mailbox,
+                config,
+                refused,
+                silence,
+                waits,
+                identity,
+                recent,
+                clock,
+                level,
+            }),
             identity: None,
         }
     }
@@ -176,7 +200,12 @@ impl Cluster {
 
     /// Returns a builder for a client with custom settings.
     pub fn builder() -> ClusterBuilder {
-        ClusterBuilder { options: ClientOptions::default(), identity: None, membership: None }
+        ClusterBuilder {
+            options: ClientOptions::default(),
+            identity: None,
+            membership: None,
+            precise_times: false,
+        }
     }
 
     /// Returns a handle that shares this one's connections but acts as another user, for all its requests and
@@ -228,6 +257,20 @@ impl Cluster {
             from = Some(next);
         }
         Ok(gathered)
+    }
+
+    /// Returns the time that a change by this client gets now. It never goes backwards, even if the system's
+    /// clock does.
+    pub fn now(&self) -> UnixNs {
+        self.client.clock.now()
+    }
+
+    pub(super) fn clock(&self) -> &Arc<HostClock> {
+        &self.client.clock
+    }
+
+    pub(super) fn known_level(&self) -> &KnownLevel {
+        &self.client.level
     }
 
     /// Returns the tuning parameters in use.
@@ -286,6 +329,8 @@ impl Cluster {
             let _ = answer.send(Err(ClientError::Master(error)));
             return receiver;
         }
+        // Reading the clock passes any step of it on to the state machine.
+        self.now();
         // Requests on an open handle use the identity that opened it.
         let needs_identity = matches!(
             request,

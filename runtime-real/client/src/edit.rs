@@ -24,6 +24,7 @@ use cairn_core::mount::WriteBuffer;
 use tokio::sync::Mutex;
 
 use self::failed_reads::MIN_RETRY_TIMEOUT;
+use super::clock::HostClock;
 use super::options::Options;
 use super::{Cluster, FileReader, Result};
 
@@ -52,7 +53,7 @@ impl OpenEdit {
         self
     }
 
-    /// Sets the permission bits of a new file. The default is 0644.
+    /// Sets the permission bits of a new file. The default is 0644, or what the directory's default ACL gives.
     pub fn mode(mut self, mode: u16) -> OpenEdit {
         self.options.mode = mode;
         self
@@ -131,6 +132,7 @@ impl File {
             failed: None,
             failures: 0,
             mounted: None,
+            clock: cluster.clock().clone(),
         };
         Ok(File {
             cluster,
@@ -186,6 +188,7 @@ struct State {
     failed: Option<ClientError>,
     failures: u64,
     mounted: Option<mounted::Mounted>,
+    clock: Arc<HostClock>,
 }
 
 impl State {
@@ -205,7 +208,7 @@ impl State {
     fn update_unsent(&mut self, is_written: bool) {
         if is_written {
             self.unsent =
-                Some((self.unsent.map_or_else(Instant::now, |(since, _)| since), SystemTime::now()));
+                Some((self.unsent.map_or_else(Instant::now, |(since, _)| since), self.clock.system_time()));
         }
         self.unsent.take_if(|_| self.held.is_empty());
     }
@@ -227,6 +230,10 @@ impl State {
 impl File {
     fn state(&self) -> MutexGuard<'_, State> {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    fn now(&self) -> SystemTime {
+        self.cluster.clock().system_time()
     }
 
     /// Reads `length` bytes at `offset`, or fewer at the end of the file. If buffered writes affect the
@@ -277,7 +284,7 @@ impl File {
         if data.is_empty() {
             return Ok(self.state().stored.1);
         }
-        let added = self.change(Vec::from([FileEdit::Append { data }]), SystemTime::now(), |_| {}).await;
+        let added = self.change(Vec::from([FileEdit::Append { data }]), self.now(), |_| {}).await;
         added.inspect_err(|error| self.state().fail(error))
     }
 
@@ -288,7 +295,7 @@ impl File {
         let _turn = self.sent().await?;
         let (_, from) = self.look().await?;
         let edit = if length <= from { FileEdit::Cut { length } } else { FileEdit::Grow { from, length } };
-        self.change(Vec::from([edit]), SystemTime::now(), |_| {}).await.map(drop)
+        self.change(Vec::from([edit]), self.now(), |_| {}).await.map(drop)
     }
 
     /// Waits until all writes are stored and visible to all clients. A failure is permanent: the file must be

@@ -24,15 +24,22 @@
 //! [`ClientError`] is therefore final, and its message says what to do.
 //!
 //! Paths are strings. A name that is not UTF-8 or has control characters is written in the escaped form of [`name`].
+//!
+//! The library does not apply the process's umask to the `mode` of a new file or directory. To apply a umask that a
+//! default ACL overrides, as POSIX does, pass [`CreationMode::encode`] as the mode.
 
 #![warn(missing_docs)]
 
 pub mod account;
 mod appender;
+mod attributes;
+mod clock;
 mod cluster;
 mod edit;
+mod features;
 mod follower;
 mod identity;
+mod inodes;
 mod links;
 mod members;
 pub mod membership;
@@ -40,8 +47,10 @@ mod namespace;
 #[cfg(feature = "object_store")]
 pub mod object_store;
 mod options;
+mod quotas;
 mod reader;
 mod snapshots;
+mod tree_copy;
 mod whole;
 mod writer;
 
@@ -50,20 +59,22 @@ mod writer;
 pub use cairn_node as node;
 
 pub use appender::{Appending, FileAppender, OpenAppend};
+pub use cairn_core::access::acl::{Acl, ExtendedAcl};
 pub use cairn_core::client::compaction::Cleaned;
 pub use cairn_core::config::ClientConfig;
 pub use cairn_core::erasure::Code;
-pub use cairn_core::error::{ClientError, MasterError, Reason};
+pub use cairn_core::error::{ClientError, MasterError, QuotaResource, QuotaViolation, Reason};
 pub use cairn_core::id::Durability;
 pub use cairn_core::id::{Address, ChunkId, FileId, ServerId, TrashId, UploadId};
 pub use cairn_core::message::{
-    Backlog, Chore, ChunkUser, ChunkUsers, ClassProgress, ClassStatus, ClusterStatus, ColdStatus, Difference,
-    DifferenceKind, FaultTolerance, FileKind, FileStatus, Finding, GroupMember, GroupPlan, GroupProblem,
-    Identity, Keeping, MasterReply, MasterRequest, MemberStatus, Period, PeriodKind, Replaces, Schedule,
-    ScheduleStatus, SnapshotStatus, StorageClass, Stray, StripeRisk, TrashEntry, UserKind,
+    Backlog, Capacity, Chore, ChunkUser, ChunkUsers, ClassProgress, ClassStatus, ClusterStatus, ColdStatus,
+    CreationMode, Difference, DifferenceKind, FaultTolerance, FileKind, FileStatus, FileSystemStatus,
+    Finding, GroupMember, GroupPlan, GroupProblem, Identity, Keeping, MasterReply, MasterRequest,
+    MemberStatus, NodeAcls, Period, PeriodKind, QuotaLimits, QuotaStatus, Replaces, Schedule, ScheduleStatus,
+    SnapshotStatus, StorageClass, Stray, StripeRisk, TrashEntry, Usage, UserKind, Xattr,
 };
 pub use cairn_core::name;
-pub use cairn_core::time::UnixMs;
+pub use cairn_core::time::{UnixMs, UnixNs};
 pub use cairn_settings::{ClientOptions, ConfigError};
 pub use cluster::{Cluster, ClusterBuilder};
 pub use edit::{File, FileStream, OpenEdit};
@@ -72,6 +83,7 @@ pub use identity::current as current_identity;
 pub use namespace::{FsckScan, Listing, TrashListing};
 pub use reader::FileReader;
 pub use snapshots::{BorrowedSnapshot, Differences};
+pub use tree_copy::{CopiedEntry, CopyError, TreeCopy};
 pub use writer::{CreateFile, FileWriter};
 
 /// The result of a client operation.

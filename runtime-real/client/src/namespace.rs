@@ -273,6 +273,20 @@ impl Cluster {
         self.file_status(MasterRequest::Publish { from, to, replaces, notes }).await
     }
 
+    /// Like [`Cluster::publish`], but the file also gets the group, mode and ACL that a file created at `to` with
+    /// `mode` would get. A master of an earlier release fails with [`MasterError::Protocol`] and changes nothing.
+    pub async fn publish_new(
+        &self,
+        from: impl Into<String>,
+        to: impl Into<String>,
+        replaces: Replaces,
+        notes: impl Into<String>,
+        mode: u16,
+    ) -> Result<FileStatus> {
+        let (from, to, notes) = (from.into(), to.into(), notes.into());
+        self.file_status(MasterRequest::PublishNew { from, to, replaces, notes, mode }).await
+    }
+
     /// Changes permission bits.
     pub async fn chmod(&self, path: impl Into<String>, mode: u16) -> Result<()> {
         self.done(MasterRequest::Chmod { path: path.into(), mode }).await

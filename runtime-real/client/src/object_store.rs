@@ -23,6 +23,7 @@ use object_store::{
 };
 use tokio::sync::{mpsc, oneshot};
 
+use crate::options::{DEFAULT_DIRECTORY_MODE, DEFAULT_FILE_MODE};
 use crate::{ClientError, Cluster, CreateFile, FileReader, FileWriter};
 
 const NAME: &str = "Cairn";
@@ -73,7 +74,10 @@ impl CairnStore {
             let path = self.path(location);
             let above = path.rsplit_once('/').map_or("", |(above, _)| above);
             if !above.is_empty() {
-                self.cluster.mkdir(above, true, 0o755).await.map_err(|error| failure(location, error))?;
+                self.cluster
+                    .mkdir(above, true, DEFAULT_DIRECTORY_MODE)
+                    .await
+                    .map_err(|error| failure(location, error))?;
             }
             done = act().await;
         }
@@ -291,7 +295,9 @@ impl ObjectStore for CairnStore {
         self.object(from).await?;
         let (source, target) = (self.path(from), self.path(to));
         let replace = matches!(options.mode, CopyMode::Overwrite);
-        self.with_parents(to, || self.cluster.concat([&source], &target, replace, 0o644)).await.map(drop)
+        self.with_parents(to, || self.cluster.concat([&source], &target, replace, DEFAULT_FILE_MODE))
+            .await
+            .map(drop)
     }
 
     async fn rename_opts(&self, from: &Path, to: &Path, options: RenameOptions) -> object_store::Result<()> {

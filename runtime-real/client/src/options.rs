@@ -1,8 +1,12 @@
 //! Options shared by the builders of writers, appenders and editable files.
 
-use cairn_core::message::StorageOptions;
+use cairn_core::message::{CreationMode, StorageOptions};
 
 use super::{ClientConfig, Cluster};
+
+/// The default modes: 0644 and 0755, unless the parent has a default ACL.
+pub(super) const DEFAULT_FILE_MODE: u16 = CreationMode::encode(0o666, 0o022);
+pub(super) const DEFAULT_DIRECTORY_MODE: u16 = CreationMode::encode(0o777, 0o022);
 
 /// A file's path, and its mode and storage options if it is created.
 #[derive(Clone, Debug)]
@@ -22,6 +26,6 @@ impl Cluster {
     }
 
     pub(super) fn options(&self, path: String) -> Options {
-        Options { cluster: self.clone(), path, mode: 0o644, storage: self.storage() }
+        Options { cluster: self.clone(), path, mode: DEFAULT_FILE_MODE, storage: self.storage() }
     }
 }

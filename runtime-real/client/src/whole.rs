@@ -8,6 +8,7 @@ use cairn_core::error::{ClientError, MasterError};
 use cairn_core::message::{FileStatus, MasterRequest};
 use tokio::io::AsyncReadExt as _;
 
+use super::options::DEFAULT_DIRECTORY_MODE;
 use super::{Cluster, Result};
 
 /// The size of each read from a local file.
@@ -47,7 +48,7 @@ impl Cluster {
 
     /// Creates a directory and any missing ancestors. Succeeds if it already exists.
     pub async fn create_dir_all(&self, path: impl Into<String>) -> Result<()> {
-        self.mkdir(path, true, 0o755).await
+        self.mkdir(path, true, DEFAULT_DIRECTORY_MODE).await
     }
 
     /// Moves a file to the trash, from which [`Cluster::restore`] can recover it. Fails for a directory.

@@ -36,7 +36,7 @@ impl CreateFile {
         self
     }
 
-    /// Sets the permission bits. The default is 0644.
+    /// Sets the permission bits. The default is 0644, or what the directory's default ACL gives.
     pub fn mode(mut self, mode: u16) -> CreateFile {
         self.options.mode = mode;
         self

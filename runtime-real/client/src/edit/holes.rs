@@ -1,16 +1,18 @@
-//! Finds the holes of a file. A hole is stored as one block of zeros that is referenced repeatedly, and
-//! nothing marks such blocks. Repeated extents are therefore read, and only verified zeros are reported as a
-//! hole.
+//! Creates and finds the holes of a file. A hole is stored as one block of zeros that is referenced repeatedly.
+//! Below feature level 7 nothing marked such blocks. Unmarked extents that repeat are therefore read, and only
+//! verified zeros are reported as a hole.
 
 use std::collections::HashMap;
+use std::ops::Range;
 use std::sync::PoisonError;
 
+use cairn_core::client::FileEdit;
 use cairn_core::error::{ClientError, MasterError};
 use cairn_core::id::ChunkId;
 use cairn_core::message::{ExtentPlan, MasterReply, MasterRequest};
 
 use super::{File, PIECE_BYTES, TRIES};
-use crate::Result;
+use crate::{FileReader, Result};
 
 /// The maximum number of zero ranges remembered.
 const MAX_ZERO_RANGES: usize = 256;
@@ -23,6 +25,75 @@ pub(super) struct Zeros(Vec<(ChunkId, u64, u64)>);
 
 fn part(extent: &ExtentPlan) -> (ChunkId, u64, u64) {
     (extent.chunk.chunk, extent.chunk_offset, extent.chunk_offset + extent.length)
+}
+
+impl File {
+    /// Replaces a range with a hole, which reads as zeros, and frees its data. The file keeps its length. The
+    /// change is immediately visible to all clients. Requires feature level 7.
+    pub async fn punch_hole(&self, offset: u64, length: u64) -> Result<()> {
+        self.make_hole(offset, length, false).await
+    }
+
+    /// Like [`File::punch_hole`], but extends the file if the range reaches beyond its end.
+    pub async fn zero_range(&self, offset: u64, length: u64) -> Result<()> {
+        self.make_hole(offset, length, true).await
+    }
+
+    async fn make_hole(&self, offset: u64, length: u64, may_extend: bool) -> Result<()> {
+        self.cluster.require_safety_level("hole punching").await?;
+        // Flush first, so that earlier writes do not fill the hole again.
+        let _turn = self.sent().await?;
+        let (_, stored) = self.look().await?;
+        let end = match offset.checked_add(length) {
+            _ if length == 0 => return Ok(()),
+            end if !may_extend => end.unwrap_or(u64::MAX).min(stored),
+            Some(end) => end,
+            None => {
+                let text = format!("{length} bytes at offset {offset} exceed the maximum file size");
+                return Err(ClientError::Master(MasterError::InvalidArgument(text)));
+            }
+        };
+        let offset = offset.min(stored);
+        if offset < end {
+            let hole = FileEdit::Hole { offset, length: end - offset };
+            self.change(Vec::from([hole]), self.now(), |_| {}).await?;
+        }
+        Ok(())
+    }
+}
+
+impl FileReader {
+    /// Returns the ranges that are holes, in order. They read as zeros, so a copy can skip them. Holes that were
+    /// made below feature level 7 are not included.
+    pub async fn holes(&self) -> Result<Vec<Range<u64>>> {
+        let (mut holes, mut at) = (Vec::<Range<u64>>::new(), 0);
+        while at < self.len() {
+            let before = at;
+            for extent in self.extents_from(at).await? {
+                let range = extent.file_offset.max(at)..self.len().min(extent.file_offset + extent.length);
+                at = at.max(range.end);
+                match holes.last_mut() {
+                    _ if !extent.is_hole || range.is_empty() => {}
+                    Some(last) if last.end == range.start => last.end = range.end,
+                    _ => holes.push(range),
+                }
+            }
+            // The rest is appended data that is not sealed yet.
+            if at == before {
+                break;
+            }
+        }
+        Ok(holes)
+    }
+
+    /// Returns one page of the extents from `offset` on.
+    async fn extents_from(&self, offset: u64) -> Result<Vec<ExtentPlan>> {
+        let request = MasterRequest::LocateFile { file: self.id(), offset, length: self.len() - offset };
+        match self.cluster.master(request).await? {
+            MasterReply::Located(plan) => Ok(plan.extents),
+            other => unreachable!("unexpected response to LocateFile: {other:?}"),
+        }
+    }
 }
 
 #[doc(hidden)]
@@ -46,12 +117,7 @@ impl File {
         let reader = self.reader(true).await?;
         let mut at = offset;
         while at < reader.len() {
-            let request =
-                MasterRequest::LocateFile { file: reader.id(), offset: at, length: reader.len() - at };
-            let extents = match self.cluster.master(request).await? {
-                MasterReply::Located(plan) => plan.extents,
-                other => unreachable!("unexpected response to LocateFile: {other:?}"),
-            };
+            let extents = reader.extents_from(at).await?;
             let mut uses: HashMap<(ChunkId, u64), u32> = HashMap::new();
             for (chunk, from, _) in extents.iter().map(part) {
                 *uses.entry((chunk, from)).or_default() += 1;
@@ -64,8 +130,8 @@ impl File {
                     continue;
                 }
                 let zeros = || self.zeros.lock().unwrap_or_else(PoisonError::into_inner);
-                let mut is_zeros =
-                    zeros().0.iter().any(|known| known.0 == chunk && known.1 <= from && to <= known.2);
+                let mut is_zeros = extent.is_hole
+                    || zeros().0.iter().any(|known| known.0 == chunk && known.1 <= from && to <= known.2);
                 if !is_zeros && uses.get(&(chunk, from)).is_some_and(|uses| *uses > 1) {
                     let end = reader.len().min(extent.file_offset + extent.length);
                     is_zeros = end - extent.file_offset == extent.length
@@ -91,7 +157,7 @@ impl File {
     }
 }
 
-async fn has_only_zeros(reader: &crate::FileReader, mut from: u64, to: u64) -> Result<bool> {
+async fn has_only_zeros(reader: &FileReader, mut from: u64, to: u64) -> Result<bool> {
     let mut step = FIRST_BYTES;
     while from < to {
         let length = step.min(to - from) as usize;

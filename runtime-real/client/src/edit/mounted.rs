@@ -184,7 +184,7 @@ impl File {
             (state.held, state.failed) = Default::default();
             state.update_unsent(false);
         };
-        self.change(Vec::from([FileEdit::Cut { length: 0 }]), SystemTime::now(), done).await.map(drop)
+        self.change(Vec::from([FileEdit::Cut { length: 0 }]), self.now(), done).await.map(drop)
     }
 
     /// Extends the file with zeros to at least `length` bytes. It never truncates data that other clients
@@ -193,7 +193,7 @@ impl File {
         let _turn = self.sent().await?;
         let (_, from) = self.look().await?;
         if from < length {
-            self.change(Vec::from([FileEdit::Grow { from, length }]), SystemTime::now(), |_| {}).await?;
+            self.change(Vec::from([FileEdit::Grow { from, length }]), self.now(), |_| {}).await?;
         }
         Ok(())
     }

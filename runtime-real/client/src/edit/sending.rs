@@ -4,9 +4,11 @@ use std::time::SystemTime;
 
 use cairn_core::client::{Caller, ClientRequest, ClientResponse, FileEdit};
 use cairn_core::error::{ClientError, MasterError};
+use cairn_core::master::levels;
 use tokio::sync::MutexGuard;
 
 use super::{File, State};
+use crate::clock::unix_time;
 use crate::{Boxed, Result};
 
 impl State {
@@ -48,8 +50,7 @@ impl File {
         while due > 0 {
             let (edits, written) = {
                 let mut state = self.state();
-                let (length, written) =
-                    (state.stored.1, state.unsent.map_or_else(SystemTime::now, |at| at.1));
+                let (length, written) = (state.stored.1, state.unsent.map_or_else(|| self.now(), |at| at.1));
                 (state.held.batch(length), written)
             };
             let is_placed = !has_appends(&edits);
@@ -61,7 +62,7 @@ impl File {
             let mut sent = self.change(edits, written, stored).await.map(drop);
             // Another client has truncated the file. A rejected batch can be resent, unless it has appends,
             // which could be duplicated.
-            let is_cut = matches!(sent, Err(ClientError::Master(MasterError::InvalidArgument(_))));
+            let is_cut = matches!(&sent, Err(ClientError::Master(error @ MasterError::InvalidArgument(_))) if error.quota_violation().is_none());
             if is_cut && is_placed && !std::mem::replace(&mut is_again, true) {
                 sent = self.look().await.map(drop);
             }
@@ -78,13 +79,18 @@ impl File {
         written: SystemTime,
         done: impl FnOnce(&mut State),
     ) -> Result<u64> {
+        let stamps = self.state().stamps();
+        if stamps {
+            let modified = unix_time(written);
+            edits.push(match self.cluster.last_feature_level().await? >= levels::SAFETY {
+                true => FileEdit::StampNs { modified },
+                false => FileEdit::Stamp { modified: modified.to_ms() },
+            });
+        }
         let (before, pack_key) = {
             let state = self.state();
             if let Some(holder) = state.guard {
                 edits.insert(0, FileEdit::Guard { holder });
-            }
-            if state.stamps() {
-                edits.push(FileEdit::Stamp { modified: written.into() });
             }
             (state.stored, state.pack_key)
         };

@@ -1,0 +1,164 @@
+//! The requests that copy one entry of a tree. An entry is accessible only to its owner until it has its final
+//! attributes.
+
+use cairn_core::error::{ClientError, MasterError};
+use cairn_core::id::FileId;
+use cairn_core::message::{FileKind, FileStatus, MasterRequest, Replaces, StorageOptions};
+
+use super::{CopyError, check_distinct};
+use crate::attributes::has_id;
+use crate::{Cluster, Result};
+
+const PRIVATE_FILE: u16 = 0o600;
+const PRIVATE_DIRECTORY: u16 = 0o700;
+
+/// A source, whose status has its full path, and the path of its copy.
+#[derive(Debug)]
+pub(super) struct Entry {
+    pub(super) source: FileStatus,
+    pub(super) to: String,
+}
+
+#[derive(Debug)]
+pub(super) enum Task {
+    /// Looks up the top of a tree.
+    Find {
+        from: String,
+        to: String,
+    },
+    Copy(Entry),
+    /// Adds a name to this copy of a file.
+    Link(Entry, FileId),
+    /// Sets the attributes of this copy of a directory.
+    Finish(Entry, Box<FileStatus>),
+}
+
+#[derive(Debug)]
+#[allow(clippy::large_enum_variant, reason = "only a few exist at a time")]
+pub(super) enum Outcome {
+    Found(Entry),
+    /// A directory exists, and is ready for its children.
+    Created {
+        entry: Entry,
+        copy: FileStatus,
+        children: Vec<Entry>,
+    },
+    Copied {
+        entry: Entry,
+        copy: FileId,
+        is_ownership_kept: bool,
+    },
+}
+
+impl Task {
+    pub(super) async fn run(
+        self,
+        cluster: Cluster,
+        replace: bool,
+    ) -> std::result::Result<Outcome, CopyError> {
+        let from = match &self {
+            Task::Find { from, .. } => from.clone(),
+            Task::Copy(entry) | Task::Link(entry, _) | Task::Finish(entry, _) => entry.source.path.clone(),
+        };
+        self.execute(&cluster, replace).await.map_err(|error| CopyError { from, error })
+    }
+
+    async fn execute(self, cluster: &Cluster, replace: bool) -> Result<Outcome> {
+        match self {
+            Task::Find { from, to } => {
+                let mut source = cluster.stat(&from).await?;
+                check_distinct(&from, &to)?;
+                source.path = from;
+                Ok(Outcome::Found(Entry { source, to }))
+            }
+            Task::Copy(entry) if entry.source.directory => entry.create_directory(cluster).await,
+            Task::Copy(entry) => {
+                let copy = entry.create_file(cluster, replace).await?;
+                entry.finish(cluster, &copy).await
+            }
+            Task::Link(entry, file) => {
+                let request = MasterRequest::Link { file, to: entry.to.clone() };
+                let copy = entry.create_name(cluster, request, replace).await?;
+                let is_ownership_kept =
+                    (&copy.owner, &copy.group) == (&entry.source.owner, &entry.source.group);
+                Ok(Outcome::Copied { entry, copy: file, is_ownership_kept })
+            }
+            Task::Finish(entry, copy) => entry.finish(cluster, &copy).await,
+        }
+    }
+}
+
+impl Entry {
+    async fn create_directory(self, cluster: &Cluster) -> Result<Outcome> {
+        // List first, so that an unreadable directory is not copied as an empty one, and so that the listing does
+        // not include copies.
+        let listed = cluster.list(&self.source.path).all().await?;
+        match cluster.mkdir(&self.to, false, PRIVATE_DIRECTORY).await {
+            Err(ClientError::Master(MasterError::AlreadyExists(_))) => {}
+            created => created?,
+        }
+        let copy = cluster.stat(&self.to).await?;
+        if !copy.directory {
+            return Err(ClientError::Master(MasterError::AlreadyExists(self.to)));
+        }
+        // An earlier copy or a default ACL may have left the owner without access.
+        if copy.mode & PRIVATE_DIRECTORY != PRIVATE_DIRECTORY && copy.owner == cluster.identity().user {
+            cluster.chmod(&self.to, copy.mode | PRIVATE_DIRECTORY).await?;
+        }
+        let child = |mut source: FileStatus| {
+            let to = join(&self.to, &source.path);
+            source.path = join(&self.source.path, &source.path);
+            Entry { source, to }
+        };
+        let children = listed.into_iter().map(child).collect();
+        Ok(Outcome::Created { entry: self, copy, children })
+    }
+
+    async fn create_file(&self, cluster: &Cluster, replace: bool) -> Result<FileStatus> {
+        let (source, to) = (&self.source, self.to.clone());
+        if source.kind != FileKind::Regular {
+            let (kind, target, options) = (source.kind, source.notes.clone(), StorageOptions::default());
+            let mode = if kind == FileKind::Link { source.mode } else { PRIVATE_FILE };
+            let request = MasterRequest::MakeNode { path: to, mode, kind, target, options };
+            return self.create_name(cluster, request, replace).await;
+        }
+        // Unlike `Cluster::concat`, the request does not follow a link that has replaced the file.
+        let sources = vec![source.path.clone()];
+        let copy =
+            cluster.file_status(MasterRequest::Concat { sources, to, replace, mode: PRIVATE_FILE }).await?;
+        if source.notes.is_empty() {
+            return Ok(copy);
+        }
+        cluster.publish(&self.to, &self.to, Replaces::File(copy.id), &source.notes).await
+    }
+
+    /// Sends a request that cannot replace an existing entry by itself.
+    async fn create_name(
+        &self,
+        cluster: &Cluster,
+        request: MasterRequest,
+        replace: bool,
+    ) -> Result<FileStatus> {
+        match cluster.file_status(request.clone()).await {
+            Err(ClientError::Master(MasterError::AlreadyExists(_))) if replace => {
+                cluster.remove_file(&self.to).await?;
+                cluster.file_status(request).await
+            }
+            created => created,
+        }
+    }
+
+    async fn finish(self, cluster: &Cluster, copy: &FileStatus) -> Result<Outcome> {
+        if has_id(&self.source) && self.source.kind == FileKind::Regular {
+            for xattr in cluster.xattrs(self.source.node).await? {
+                cluster.set_xattr(copy.node, xattr.name, Some(xattr.value)).await?;
+            }
+        }
+        let is_ownership_kept = cluster.copy_attributes(&self.source, copy).await?;
+        Ok(Outcome::Copied { entry: self, copy: copy.node, is_ownership_kept })
+    }
+}
+
+fn join(directory: &str, name: &str) -> String {
+    format!("{}/{name}", directory.trim_end_matches('/'))
+}
