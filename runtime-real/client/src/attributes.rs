@@ -55,7 +55,12 @@ impl Cluster {
         self.replace_acls(file.node, acls.clone(), Some(file.acls())).await
     }
 
-    async fn replace_acls(&self, file: FileId, acls: NodeAcls, expected: Option<NodeAcls>) -> Result<FileStatus> {
+    async fn replace_acls(
+        &self,
+        file: FileId,
+        acls: NodeAcls,
+        expected: Option<NodeAcls>,
+    ) -> Result<FileStatus> {
         let NodeAcls { access, default } = acls;
         let (access, remove_default) = (Some(access), default.is_none());
         self.file_status(MasterRequest::SetAcl { file, access, default, remove_default, expected }).await

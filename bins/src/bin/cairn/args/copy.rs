@@ -5,8 +5,8 @@ use std::os::unix::ffi::OsStrExt;
 use bytesize::ByteSize;
 use cairn_common::storage::StorageArgs;
 use cairn_core::name;
-use clap::Args;
 use clap::builder::{OsStringValueParser, TypedValueParser};
+use clap::{ArgGroup, Args};
 
 use super::{CLUSTER, Paths, without_slash};
 use crate::complete::remote_completer;
@@ -129,7 +129,7 @@ pub(crate) struct SyncArgs {
     /// Print each change.
     #[arg(short, long)]
     pub(crate) verbose: bool,
-    /// Also preserve owners and all permission bits where permitted.
+    /// Also preserve owners and all permission bits where permitted, and ACLs within the cluster.
     #[arg(short, long)]
     pub(crate) preserve: bool,
     #[command(flatten)]
@@ -137,6 +137,7 @@ pub(crate) struct SyncArgs {
 }
 
 #[derive(Clone, Debug, Args)]
+#[command(group = ArgGroup::new("tree").multiple(true))]
 pub(crate) struct CpArgs {
     /// Paths in Cairn.
     #[arg(required = true, value_name = "SOURCE", value_parser = remote_target(), add = remote_completer())]
@@ -151,14 +152,17 @@ pub(crate) struct CpArgs {
     #[arg(short, long)]
     pub(crate) force: bool,
     /// Copy directories recursively.
-    #[arg(short, long, visible_short_alias = 'R')]
+    #[arg(short, long, visible_short_alias = 'R', group = "tree")]
     pub(crate) recursive: bool,
-    /// Preserve times, owners and all permission bits where permitted.
+    /// Preserve times, owners, ACLs and all permission bits where permitted.
     #[arg(short, long)]
     pub(crate) preserve: bool,
+    /// Like `-r -p`, and also preserve hard links, extended attributes and special files.
+    #[arg(short, long, group = "tree")]
+    pub(crate) archive: bool,
     /// Copy a directory from a point-in-time snapshot, unaffected by concurrent writes. The copy appears only
     /// when it is complete.
-    #[arg(long, requires = "recursive", conflicts_with = "force")]
+    #[arg(long, requires = "tree", conflicts_with = "force")]
     pub(crate) at_once: bool,
 }
 

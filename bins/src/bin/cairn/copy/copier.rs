@@ -15,14 +15,13 @@ use cairn_common::output::Output;
 use cairn_common::storage::StorageArgs;
 use cairn_core::error::{ClientError, MasterError};
 use cairn_core::id::UploadId;
-use cairn_core::message::FileStatus;
+use cairn_core::message::{CreationMode, FileStatus};
 use runtime_real::client::{Cluster, Listing};
 use tokio::sync::{OnceCell, Semaphore};
 
-use super::links;
-use super::local::masked;
+use super::local::{new_directory_mode, umask};
 use super::place::{Detail, Place, What};
-use super::preserve::{OWNER, Preserve, STICKY};
+use super::preserve::{OWNER, Preserve, STICKY, mode_without_acl};
 use super::progress::Progress;
 use super::results::{Claims, Tally};
 use super::source::local_error;
@@ -38,6 +37,8 @@ pub(super) struct Options {
     pub(super) preserve: bool,
     /// Preserve modification times.
     pub(super) times: bool,
+    /// Give each entry the mode of its source, even where a default ACL would narrow it.
+    pub(super) exact_modes: bool,
     /// Storage options for files created in the cluster.
     pub(super) storage: StorageArgs,
 }
@@ -69,7 +70,7 @@ pub(super) struct Copier<'a> {
 pub(super) enum Finish {
     /// The attributes of its source.
     As(Detail),
-    /// This mode. The directory was made writable by its owner only for the copy.
+    /// The owner's permissions of this mode. The directory was made writable by its owner only for the copy.
     Mode(u32),
 }
 
@@ -114,7 +115,7 @@ impl<'a> Copier<'a> {
             claims: Claims::default(),
             progress: Progress::new(out),
             places: Semaphore::new(MAX_CONCURRENCY),
-            keep: Preserve::new(cluster, options.preserve, options.times),
+            keep: Preserve::new(cluster, options),
             open: RefCell::default(),
             servers: OnceCell::new(),
             noted: Cell::new(false),
@@ -131,6 +132,10 @@ impl<'a> Copier<'a> {
     pub(super) fn count(&self, ended: Result<()>) -> Result<()> {
         if ended.is_err() {
             self.check()?;
+        }
+        // The remaining entries would be sent in full only to be rejected too.
+        if ended.as_ref().is_err_and(exceeds_quota) {
+            return ended;
         }
         self.tally.count(self.out, ended)
     }
@@ -189,7 +194,15 @@ impl<'a> Copier<'a> {
         match what {
             What::Directory => return self.directory(from, status, to).await,
             // Copy the link itself: its target may be outside the tree, or contain it.
-            What::Link(leads) => links::make(self.cluster, &leads, &to, self.options.force).await?,
+            What::Link(target) => {
+                let source = match (&from, status) {
+                    (Place::Local(path), _) => {
+                        Detail::Local(path.symlink_metadata().map_err(|error| local_error(path, &error))?)
+                    }
+                    (Place::Stored(_), status) => Detail::Stored(status.expect(ONE_IS_STORED)),
+                };
+                self.link(&target, &source, &to).await?
+            }
             _ => self.file(&from, status.as_ref(), &to).await?,
         }
         Ok(Vec::new())
@@ -248,10 +261,13 @@ impl<'a> Copier<'a> {
             (Place::Stored(to), Detail::Local(local)) => self.make_stored(to, local).await,
             (Place::Local(to), Detail::Stored(status)) => self.make_local(to, status),
             (Place::Stored(to), Detail::Stored(status)) => {
-                let mode = masked(status.mode & STICKY as u16);
-                match self.cluster.mkdir(to, false, mode | OWNER as u16).await {
+                let umask = umask();
+                let mode =
+                    u32::from(mode_without_acl(&status)) & if self.options.preserve { OWNER } else { STICKY };
+                let first = CreationMode::encode((mode | OWNER) as u16, (umask & !OWNER) as u16);
+                match self.cluster.mkdir(to, false, first).await {
                     Ok(()) if self.options.preserve => Ok(Some(Finish::As(Detail::Stored(status)))),
-                    Ok(()) => Ok(denies_owner(mode.into()).then_some(Finish::Mode(mode.into()))),
+                    Ok(()) => Ok(denies_owner(mode & !umask).then_some(Finish::Mode(mode & !umask))),
                     Err(ClientError::Master(MasterError::AlreadyExists(_)))
                         if self.cluster.stat(to).await?.directory =>
                     {
@@ -270,7 +286,7 @@ impl<'a> Copier<'a> {
         let mode = self.keep.first_mode(&local);
         let mut made = self.cluster.mkdir(to, false, mode).await;
         if let Err(ClientError::Master(MasterError::NotFound(_))) = made {
-            self.cluster.mkdir(parent(to), true, masked(0o755)).await?;
+            self.cluster.mkdir(parent(to), true, new_directory_mode()).await?;
             made = self.cluster.mkdir(to, false, mode).await;
         }
         match made {
@@ -317,15 +333,11 @@ impl<'a> Copier<'a> {
     pub(super) async fn set(&self, to: &Place, source: &Detail) -> Result<()> {
         match (to, source) {
             (Place::Stored(to), Detail::Local(metadata)) => {
-                self.keep.finish(&self.cluster.stat(to).await?, metadata).await
+                self.keep.finish(self.cluster.stat(to).await?, metadata).await.map(drop)
             }
             (Place::Local(to), Detail::Stored(status)) => self.set_local(to, status),
             (Place::Stored(to), Detail::Stored(status)) => {
-                let there = self.cluster.stat(to).await?;
-                match self.options.preserve {
-                    true => self.set_all(&there, status).await,
-                    false => self.set_mode_and_time(&there, status).await,
-                }
+                self.set_stored(&self.cluster.stat(to).await?, status).await
             }
             _ => unreachable!("{ONE_IS_STORED}"),
         }
@@ -347,7 +359,11 @@ impl<'a> Copier<'a> {
         let finish = async |(to, finish): (Place, Finish)| {
             match finish {
                 Finish::As(source) => self.set(&to, &source).await?,
-                Finish::Mode(mode) => self.cluster.chmod(to.show(), mode as u16).await?,
+                Finish::Mode(mode) => {
+                    // The other bits may be inherited.
+                    let current = self.cluster.stat(to.show()).await?.mode;
+                    self.cluster.chmod(to.show(), current & (mode | !OWNER) as u16).await?
+                }
             }
             Ok(Vec::new())
         };
@@ -377,6 +393,10 @@ impl<'a> Copier<'a> {
 pub(super) const OWN_VOLUME: &str = "a data directory of this cluster";
 /// Why other combinations of source and target cannot occur.
 const ONE_IS_STORED: &str = "one end is in the cluster, and its entries have a status";
+
+fn exceeds_quota(error: &anyhow::Error) -> bool {
+    matches!(error.downcast_ref(), Some(ClientError::Master(error)) if error.quota_violation().is_some())
+}
 
 /// Returns whether the owner lacks any of the permissions needed to fill a directory.
 fn denies_owner(mode: u32) -> bool {

@@ -113,11 +113,11 @@ impl Copier<'_> {
             // A device or a pipe is written to; a rename would replace it.
             let file = tokio::fs::File::options().write(true).open(local).await;
             let mut file = file.map_err(|error| local_error(local, &error))?;
-            self.read(path, &mut file, local, &bar, false).await?
+            self.read(path, &mut file, local, &bar, None).await?
         } else {
             let landing = StagedFile::new(local, self.options.force)?;
             let mut file = tokio::fs::File::from_std(landing.file.try_clone()?);
-            let length = self.read(path, &mut file, local, &bar, true).await?;
+            let length = self.read(path, &mut file, local, &bar, Some(status)).await?;
             let context = || format!("writing {}", shown(local));
             self.keep.apply(&landing.file, status, landing.replaced.as_ref()).with_context(context)?;
             // The disk may report that it is full only on sync.
@@ -129,42 +129,58 @@ impl Copier<'_> {
         self.out.done(&json!({ "path": path, "target": escaped(local), "length": length }))
     }
 
-    /// Copies a stored file to a local one. With `holes`, which requires a new file, seeks over blocks of
-    /// zeros.
+    /// Copies a stored file to a local one, and returns its length. If `sparse` gives the file's status, the local
+    /// file must be new: it gets the same holes, and others in place of large blocks of zeros.
     async fn read(
         &self,
         path: &str,
         file: &mut tokio::fs::File,
         local: &Path,
         bar: &Part<'_>,
-        holes: bool,
+        sparse: Option<&FileStatus>,
     ) -> Result<u64> {
-        let context = || format!("writing {}", shown(local));
+        let (writing, reading) = (|| format!("writing {}", shown(local)), || format!("reading {path}"));
         let mut reader = self.cluster.open(path).await?;
-        let (mut length, mut hole) = (0, 0);
-        while let Some(bytes) = reader.next_bytes().await.with_context(|| format!("reading {path}"))? {
+        let holes = match sparse.filter(|status| status.holes > 0) {
+            Some(_) => reader.holes().await.with_context(reading)?,
+            None => Vec::new(),
+        };
+        let mut holes = holes.into_iter().peekable();
+        // The offsets of the next byte of the source and of the local file.
+        let (mut at, mut written) = (0, 0);
+        loop {
+            if let Some(hole) = holes.next_if(|hole| hole.start <= at) {
+                bar.inc(hole.end - at);
+                at = hole.end;
+                reader.seek_to(at);
+            }
+            let Some(bytes) = reader.next_bytes().await.with_context(reading)? else { break };
             let mut rest = &bytes[..];
             while !rest.is_empty() {
-                let (zeros, stretch) = stretch(rest);
-                if zeros && holes {
-                    hole += stretch as i64;
-                } else {
-                    if hole > 0 {
-                        file.seek(SeekFrom::Current(hole)).await.with_context(context)?;
-                        hole = 0;
+                // Holes that have been read ahead are skipped here, which keeps the rest of the buffer.
+                let in_rest = |offset: u64| (offset - at).min(rest.len() as u64) as usize;
+                let (is_skipped, length) = match holes.peek() {
+                    Some(hole) if hole.start <= at => (true, in_rest(hole.end)),
+                    Some(hole) => stretch(&rest[..in_rest(hole.start)]),
+                    None => stretch(rest),
+                };
+                if !is_skipped || sparse.is_none() {
+                    if written != at {
+                        file.seek(SeekFrom::Start(at)).await.with_context(writing)?;
                     }
-                    file.write_all(&rest[..stretch]).await.with_context(context)?;
+                    file.write_all(&rest[..length]).await.with_context(writing)?;
+                    written = at + length as u64;
                 }
-                rest = &rest[stretch..];
+                (at, rest) = (at + length as u64, &rest[length..]);
+                holes.next_if(|hole| hole.end <= at);
             }
-            length += bytes.len() as u64;
             bar.inc(bytes.len() as u64);
         }
-        file.flush().await.with_context(context)?;
-        if hole > 0 {
-            file.set_len(length).await.with_context(context)?;
+        file.flush().await.with_context(writing)?;
+        if written != at {
+            file.set_len(at).await.with_context(writing)?;
         }
-        Ok(length)
+        Ok(at)
     }
 }
 

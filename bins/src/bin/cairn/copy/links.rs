@@ -1,4 +1,4 @@
-//! Copies symbolic links for `put`, `get` and `sync`, without following or rewriting them.
+//! Copies symbolic links for `put`, `get`, `cp` and `sync`, without following or rewriting them.
 
 use std::ffi::OsStr;
 use std::io::ErrorKind;
@@ -9,48 +9,66 @@ use anyhow::Result;
 use cairn_common::exit::Exists;
 use cairn_common::text::shown;
 use cairn_core::error::{ClientError, MasterError};
-use cairn_core::message::FileKind;
+use cairn_core::message::{FileKind, FileStatus};
 use cairn_core::name::unescape_target;
 use runtime_real::client::Cluster;
 
-use super::place::Place;
+use super::copier::Copier;
+use super::place::{Detail, Place};
 use super::source::local_error;
 
-/// Creates a link to `target`. With `force`, replaces anything except a directory.
-pub(super) async fn make(cluster: &Cluster, target: &str, place: &Place, force: bool) -> Result<()> {
-    match place {
-        Place::Local(path) => fetch(OsStr::from_bytes(&unescape_target(target)), path, force),
-        Place::Stored(path) => store(cluster, target, path, force).await,
+impl Copier<'_> {
+    /// Creates a link to `target` with the attributes of `source`. With `force`, replaces anything except a
+    /// directory. An existing link to the same target is left as it is.
+    pub(super) async fn link(&self, target: &str, source: &Detail, to: &Place) -> Result<()> {
+        let force = self.options.force;
+        match to {
+            Place::Local(path) => {
+                let is_new = fetch(OsStr::from_bytes(&unescape_target(target)), path, force)?;
+                if let Some(status) = source.status().filter(|_| is_new) {
+                    self.keep.apply_to_link(path, status).map_err(|error| local_error(path, &error))?;
+                }
+            }
+            Place::Stored(path) => match (store(self.cluster, target, path, force).await?, source) {
+                (Some(link), Detail::Local(local)) => drop(self.keep.finish(link, local).await?),
+                (Some(link), Detail::Stored(status)) => self.set_stored(&link, status).await?,
+                (None, _) => {}
+            },
+        }
+        Ok(())
     }
 }
 
-pub(super) async fn store(cluster: &Cluster, target: &str, path: &str, force: bool) -> Result<()> {
+/// Returns the status of the link if it is new.
+async fn store(cluster: &Cluster, target: &str, path: &str, force: bool) -> Result<Option<FileStatus>> {
     match cluster.symlink(target, path).await {
         Err(ClientError::Master(MasterError::AlreadyExists(_))) => {}
-        made => return made.map(drop).map_err(Into::into),
+        made => return Ok(Some(made?)),
     }
     let there = cluster.stat(path).await?;
     if there.kind == FileKind::Link && there.notes == target {
-        return Ok(());
+        return Ok(None);
     }
     if !force || there.directory {
         return Err(Exists { path: path.to_owned(), hint: "use -f to overwrite" }.into());
     }
     cluster.delete(path, false).await?;
-    Ok(cluster.symlink(target, path).await.map(drop)?)
+    Ok(Some(cluster.symlink(target, path).await?))
 }
 
-fn fetch(target: &OsStr, local: &Path, force: bool) -> Result<()> {
+/// Returns whether the link is new.
+fn fetch(target: &OsStr, local: &Path, force: bool) -> Result<bool> {
     let fault = |error| local_error(local, &error);
     match std::os::unix::fs::symlink(target, local) {
         Err(error) if error.kind() == ErrorKind::AlreadyExists => {}
-        made => return made.map_err(fault),
+        made => return made.map(|()| true).map_err(fault),
     }
     if std::fs::read_link(local).is_ok_and(|there| there == Path::new(target)) {
-        return Ok(());
+        return Ok(false);
     }
     if !force {
         return Err(Exists { path: shown(local), hint: "use -f to overwrite" }.into());
     }
-    std::fs::remove_file(local).and_then(|()| std::os::unix::fs::symlink(target, local)).map_err(fault)
+    std::fs::remove_file(local).and_then(|()| std::os::unix::fs::symlink(target, local)).map_err(fault)?;
+    Ok(true)
 }

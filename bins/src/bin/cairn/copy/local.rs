@@ -9,6 +9,7 @@ use std::path::{Path, PathBuf};
 use anyhow::{Context, Result};
 use cairn_common::exit::{Exists, Exit, usage};
 use cairn_common::text::shown;
+use cairn_core::message::CreationMode;
 use cairn_core::name;
 use rustix::fs::Mode;
 use tempfile::TempPath;
@@ -33,9 +34,19 @@ pub(crate) fn umask() -> u32 {
     mask.as_raw_mode()
 }
 
-/// Applies the umask to `mode`, for a new cluster entry that has no mode of its own.
+/// Returns the creation mode of a cluster entry: `mode` less the umask, which a default ACL overrides.
 pub(crate) fn masked(mode: u16) -> u16 {
-    mode & !umask() as u16
+    CreationMode::encode(mode, umask() as u16)
+}
+
+/// The creation modes of a file and a directory that have no source: 0644 and 0755 less the umask, unless the
+/// parent has a default ACL.
+pub(super) fn new_file_mode() -> u16 {
+    CreationMode::encode(0o666, umask() as u16 | 0o022)
+}
+
+pub(super) fn new_directory_mode() -> u16 {
+    CreationMode::encode(0o777, umask() as u16 | 0o022)
 }
 
 /// A temporary file next to its destination, accessible only to its owner. It is deleted on drop.

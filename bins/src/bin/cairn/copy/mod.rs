@@ -1,6 +1,7 @@
 //! The commands that copy data, and their shared parts.
 
 pub(crate) mod accounts;
+mod archive;
 pub(crate) mod cat;
 mod copier;
 pub(crate) mod get;

@@ -14,6 +14,7 @@ use cairn_common::text::shown;
 use cairn_core::error::{ClientError, MasterError};
 use cairn_core::message::{FileKind, FileStatus};
 use cairn_core::name::escape_target;
+use cairn_core::time::UnixNs;
 use runtime_real::client::Cluster;
 
 use super::local::{escaped, local_path};
@@ -59,8 +60,7 @@ const SPECIAL: What = What::Other("not a file or directory");
 pub(super) struct Entry {
     pub(super) directory: bool,
     pub(super) length: u64,
-    /// Milliseconds since 1970.
-    pub(super) modified: u64,
+    pub(super) modified: UnixNs,
     pub(super) mode: u32,
     /// The target, if this is a symbolic link.
     pub(super) link: Option<String>,
@@ -122,7 +122,7 @@ impl From<FileStatus> for Entry {
         Entry {
             directory: status.directory,
             length: if status.directory { 0 } else { status.length },
-            modified: status.modified.0,
+            modified: status.modified_at(),
             mode: status.mode.into(),
             link: (status.kind == FileKind::Link).then(|| status.notes.clone()),
             detail: Detail::Stored(status),
@@ -130,18 +130,16 @@ impl From<FileStatus> for Entry {
     }
 }
 
-impl TryFrom<Metadata> for Entry {
-    type Error = std::io::Error;
-
-    fn try_from(metadata: Metadata) -> std::io::Result<Entry> {
-        Ok(Entry {
+impl From<Metadata> for Entry {
+    fn from(metadata: Metadata) -> Entry {
+        Entry {
             directory: metadata.is_dir(),
             length: if metadata.is_dir() { 0 } else { metadata.len() },
-            modified: modified(&metadata)?.0,
+            modified: modified(&metadata),
             mode: metadata.mode() & 0o7777,
             link: None,
             detail: Detail::Local(metadata),
-        })
+        }
     }
 }
 
@@ -213,7 +211,7 @@ impl Place {
     pub(super) async fn top(&self, cluster: &Cluster) -> Result<Entry> {
         let entry: Entry = match self {
             Place::Local(top) => {
-                let found = std::fs::metadata(top).and_then(Entry::try_from);
+                let found = std::fs::metadata(top).map(Entry::from);
                 found.map_err(|error| local_error(top, &error))?
             }
             Place::Stored(top) => cluster.stat(top).await?.into(),
@@ -246,7 +244,7 @@ impl Place {
                             continue;
                         }
                     };
-                    entries.insert(name, Entry { link, ..metadata.try_into().map_err(fault)? });
+                    entries.insert(name, Entry { link, ..metadata.into() });
                 }
             }
             Place::Stored(directory) => {

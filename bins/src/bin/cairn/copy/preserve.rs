@@ -2,18 +2,21 @@
 
 use std::cell::Cell;
 use std::fs::{File, Metadata, Permissions};
-use std::os::unix::fs::{MetadataExt, PermissionsExt, fchown};
-use std::time::{Duration, UNIX_EPOCH};
+use std::os::unix::fs::{MetadataExt, PermissionsExt, fchown, lchown};
+use std::path::Path;
 
 use anyhow::Result;
 use cairn_common::output::Output;
 use cairn_core::error::{ClientError, MasterError};
-use cairn_core::message::FileStatus;
-use cairn_core::time::UnixMs;
+use cairn_core::master::levels;
+use cairn_core::message::{FileKind, FileStatus};
+use cairn_core::time::UnixNs;
 use runtime_real::client::Cluster;
+use rustix::fs::{AtFlags, CWD, Timespec, Timestamps, UTIME_OMIT};
 use tokio::sync::OnceCell;
 
 use super::accounts::Accounts;
+use super::copier::Options;
 use super::local::umask;
 
 /// Mode masks: the owner, group and other bits; those plus the sticky bit, which only restricts access; and
@@ -21,6 +24,7 @@ use super::local::umask;
 const PLAIN: u32 = 0o777;
 pub(super) const STICKY: u32 = 0o1777;
 const ALL: u32 = 0o7777;
+const SET_GROUP_ID: u32 = 0o2000;
 /// The permissions that the owner of a directory needs to create entries in it.
 pub(super) const OWNER: u32 = 0o700;
 
@@ -30,22 +34,29 @@ pub(super) struct Preserve<'a> {
     accounts: Option<Accounts>,
     /// Whether to preserve times: true for trees and with `--preserve`.
     pub(super) times: bool,
+    /// See [`Options::exact_modes`]. `--preserve` implies it.
+    exact_modes: bool,
     /// Bits to clear on new local entries.
     umask: u32,
-    /// The owner and group that this user's new cluster entries get, known after the first one.
-    creator: OnceCell<(String, String)>,
+    /// The owner that this user's new cluster entries get, known after the first one.
+    creator: OnceCell<String>,
     disowned: Cell<u64>,
+    /// The number of times before 1970 that the masters could not store.
+    clamped: Cell<u64>,
 }
 
 impl<'a> Preserve<'a> {
-    pub(super) fn new(cluster: &'a Cluster, preserve: bool, times: bool) -> Preserve<'a> {
+    pub(super) fn new(cluster: &'a Cluster, options: Options) -> Preserve<'a> {
+        let Options { preserve, times, exact_modes, .. } = options;
         Preserve {
             cluster,
             accounts: preserve.then(Accounts::read),
             times: times || preserve,
+            exact_modes: exact_modes || preserve,
             umask: if preserve { 0 } else { umask() },
             creator: OnceCell::new(),
             disowned: Cell::new(0),
+            clamped: Cell::new(0),
         }
     }
 
@@ -66,20 +77,20 @@ impl<'a> Preserve<'a> {
 
     /// Returns the mode of a new local copy, assuming that all requested changes are permitted.
     pub(super) fn local_mode(&self, stored: &FileStatus) -> u32 {
-        self.kept(stored.mode.into(), stored.directory) & !self.umask
+        self.kept(mode_without_acl(stored).into(), stored.directory) & !self.umask
     }
 
-    /// Returns the mode to create an entry with. It is owner-only while its owner or group may still have to
-    /// change.
+    /// Returns the mode to create an entry with. It is owner-only while its owner may still have to change, or its
+    /// group, which a set-group-ID directory decides.
     pub(super) fn first_mode(&self, local: &Metadata) -> u16 {
-        let settled = match &self.accounts {
-            None => true,
-            Some(accounts) => self.creator.get().is_some_and(|(owner, group)| {
-                *owner == accounts.users.name(local.uid()) && *group == accounts.groups.name(local.gid())
-            }),
-        };
-        let mode = self.mode(local) & if settled { ALL } else { OWNER } as u16;
-        if local.is_dir() { mode | OWNER as u16 } else { mode }
+        let mode = u32::from(self.mode(local));
+        let ignores_group = mode & SET_GROUP_ID == 0 && mode >> 3 & 7 == mode & 7;
+        let settled = self.accounts.as_ref().is_none_or(|accounts| {
+            ignores_group
+                && self.creator.get().is_some_and(|owner| *owner == accounts.users.name(local.uid()))
+        });
+        let mode = mode & if settled { ALL } else { OWNER };
+        (if local.is_dir() { mode | OWNER } else { mode }) as u16
     }
 
     /// Returns whether an entry needs attributes set after its creation.
@@ -87,25 +98,60 @@ impl<'a> Preserve<'a> {
         self.times || self.first_mode(local) != self.mode(local)
     }
 
-    /// Sets the attributes that a stored entry could not be created with.
-    pub(super) async fn finish(&self, stored: &FileStatus, local: &Metadata) -> Result<()> {
-        let mut mode = self.mode(local);
+    /// Returns `mode` with the set-group-ID bit of a directory whose mode is `current`. Only `--preserve` clears
+    /// that bit, so that new entries in a shared directory keep getting its group.
+    pub(super) fn with_inherited(&self, mode: u32, current: u32, directory: bool) -> u32 {
+        if directory && self.accounts.is_none() { mode | current & SET_GROUP_ID } else { mode }
+    }
+
+    /// Sets the attributes that a stored entry could not be created with, and returns its new status.
+    pub(super) async fn finish(&self, mut stored: FileStatus, local: &Metadata) -> Result<FileStatus> {
+        let mut mode = match (u32::from(self.mode(local)), u32::from(stored.mode)) {
+            (source, current) if self.exact_modes => self.with_inherited(source, current, stored.directory),
+            // The entry was created with its mode, and a default ACL may have narrowed it.
+            (source, current) => current & (source | !OWNER),
+        } as u16;
         if let Some(accounts) = &self.accounts {
-            let ours = || async { (stored.owner.clone(), stored.group.clone()) };
-            self.creator.get_or_init(ours).await;
+            self.creator.get_or_init(|| async { stored.owner.clone() }).await;
             let (owner, group) = (accounts.users.name(local.uid()), accounts.groups.name(local.gid()));
-            if !self.give(stored, owner, group).await? {
-                self.disowned.set(self.disowned.get() + 1);
-                mode &= STICKY as u16;
-            }
+            let is_owned = self.give(&stored, owner, group).await?;
+            self.count_ownership(is_owned);
+            mode &= if is_owned { ALL } else { STICKY } as u16;
         }
-        if stored.mode != mode {
+        if stored.mode != mode && stored.kind != FileKind::Link {
             self.cluster.chmod(&stored.path, mode).await?;
+            stored.mode = mode;
         }
         if self.times {
-            self.cluster.set_modified(&stored.path, modified(local)?).await?;
+            let time = self.storable(modified(local)).await?;
+            if time.seconds != local.mtime() {
+                self.clamped.set(self.clamped.get() + 1);
+            }
+            self.set_time(&stored, time).await?;
+            stored.set_times(time, None);
+        }
+        Ok(if self.accounts.is_some() { self.cluster.stat(&stored.path).await? } else { stored })
+    }
+
+    /// Returns what the cluster keeps of a time.
+    async fn storable(&self, time: UnixNs) -> Result<UnixNs> {
+        let is_exact = time.is_whole_ms() || self.cluster.feature_level().await? >= levels::SAFETY;
+        Ok(if is_exact { time } else { time.to_ms().into() })
+    }
+
+    /// Sets a time that the cluster can store.
+    pub(super) async fn set_time(&self, stored: &FileStatus, time: UnixNs) -> Result<()> {
+        // Masters of the first releases know only the request by path.
+        match time.is_whole_ms() {
+            true => self.cluster.set_modified(&stored.path, time.to_ms()).await?,
+            false => drop(self.cluster.set_modified_ns(stored.node, time).await?),
         }
         Ok(())
+    }
+
+    /// Records whether an entry got the owner and group of its source.
+    pub(super) fn count_ownership(&self, is_kept: bool) {
+        self.disowned.set(self.disowned.get() + u64::from(!is_kept));
     }
 
     /// Changes the owner and group, and returns whether both now match.
@@ -144,16 +190,16 @@ impl<'a> Preserve<'a> {
         replaced: Option<&Metadata>,
     ) -> std::io::Result<()> {
         if self.times {
-            file.set_modified(UNIX_EPOCH + Duration::from_millis(status.modified.0))?;
+            rustix::fs::futimens(file, &times_of(status))?;
         }
-        let mode = u32::from(status.mode);
+        let mode = u32::from(mode_without_acl(status));
         let mode = match (&self.accounts, replaced) {
             (Some(accounts), _) => {
                 let (user, group) = (accounts.users.id(&status.owner), accounts.groups.id(&status.group));
                 if give(file, user, group)? {
                     mode
                 } else {
-                    self.disowned.set(self.disowned.get() + 1);
+                    self.count_ownership(false);
                     narrowed(mode, file, group)? & STICKY
                 }
             }
@@ -162,13 +208,33 @@ impl<'a> Preserve<'a> {
                 give(file, Some(old.uid()), Some(old.gid()))?;
                 narrowed(mode & old.mode(), file, Some(old.gid()))? & PLAIN
             }
+            (None, None) if status.directory => {
+                self.with_inherited(self.local_mode(status), file.metadata()?.mode(), true)
+            }
             (None, None) => self.local_mode(status),
         };
         file.set_permissions(Permissions::from_mode(mode))
     }
 
-    /// Reports the number of entries whose owner could not be preserved.
+    /// Like [`Preserve::apply`], for a symbolic link.
+    pub(super) fn apply_to_link(&self, link: &Path, status: &FileStatus) -> std::io::Result<()> {
+        if let Some(accounts) = &self.accounts {
+            let (user, group) = (accounts.users.id(&status.owner), accounts.groups.id(&status.group));
+            self.count_ownership(lchown(link, user, group).is_ok() && user.and(group).is_some());
+        }
+        if self.times {
+            rustix::fs::utimensat(CWD, link, &times_of(status), AtFlags::SYMLINK_NOFOLLOW)?;
+        }
+        Ok(())
+    }
+
+    /// Reports the number of entries whose time or owner could not be preserved.
     pub(super) fn tell(&self, out: Output) -> Result<()> {
+        if let entries @ 1.. = self.clamped.get() {
+            out.complain(&format!(
+                "the time of {entries} entries became 1970-01-01; earlier times can be stored once all masters are upgraded"
+            ));
+        }
         match self.disowned.get() {
             0 => Ok(()),
             entries => out.note(&format!(
@@ -178,10 +244,24 @@ impl<'a> Preserve<'a> {
     }
 }
 
-/// Returns the modification time of a local file. Times before 1970 become 0.
-pub(super) fn modified(local: &Metadata) -> std::io::Result<UnixMs> {
-    let since = local.modified()?.duration_since(UNIX_EPOCH).unwrap_or_default();
-    Ok(UnixMs(since.as_millis() as u64))
+/// Returns the modification time of a local file.
+pub(super) fn modified(local: &Metadata) -> UnixNs {
+    UnixNs { seconds: local.mtime(), nanos: local.mtime_nsec() as u32 }
+}
+
+/// Returns the times that set a local entry's modification time to that of `status`.
+fn times_of(status: &FileStatus) -> Timestamps {
+    let UnixNs { seconds, nanos } = status.modified_at();
+    Timestamps {
+        last_access: Timespec { tv_sec: 0, tv_nsec: UTIME_OMIT },
+        last_modification: Timespec { tv_sec: seconds, tv_nsec: nanos.into() },
+    }
+}
+
+/// Returns the mode for a copy that does not get the ACL. With an ACL the group bits are the mask, which may grant
+/// more than the owning group has.
+pub(super) fn mode_without_acl(status: &FileStatus) -> u16 {
+    status.mode & !0o070 | status.permissions().owning_group_bits() << 3
 }
 
 /// Changes the owner and group of `file`, and returns whether both now match. If the owner cannot be changed,

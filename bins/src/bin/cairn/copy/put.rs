@@ -13,9 +13,8 @@ use futures_util::future::join_all;
 use runtime_real::client::{Cluster, FileWriter};
 
 use super::copier::{Copier, Options, parent};
-use super::local::{local_path, masked};
+use super::local::{local_path, new_directory_mode, new_file_mode};
 use super::place::Place;
-use super::preserve::modified;
 use super::progress::Part;
 use super::results::{Claims, Tally};
 use super::source::{Source, local_error};
@@ -28,7 +27,7 @@ use crate::operate::health;
 pub(crate) async fn put(cluster: &Cluster, out: Output, args: PutArgs, stop: Stop) -> Result<()> {
     let PutArgs { force, preserve, recursive: times, storage, .. } = args;
     let tally = Tally::default();
-    let options = Options { force, preserve, times, storage };
+    let options = Options { force, preserve, times, storage, ..Options::default() };
     let mut copier = Copier::new(cluster, out, &tally, options, Some(stop));
     copier.claims = Claims::of(&args.sources);
     let stored = sources(&copier, &args).await;
@@ -46,7 +45,7 @@ async fn sources(copier: &Copier<'_>, args: &PutArgs) -> Result<()> {
         let itself = several || (target.ends_with('/') && !args.no_target_directory);
         let parent = if itself { target } else { parent(without_slash(target)) };
         if !parent.trim_end_matches('/').is_empty() {
-            copier.cluster.mkdir(without_slash(parent), true, masked(0o755)).await?;
+            copier.cluster.mkdir(without_slash(parent), true, new_directory_mode()).await?;
         }
     }
     let is_directory = is_directory(copier.cluster, target).await?;
@@ -75,7 +74,7 @@ async fn source(copier: &Copier<'_>, args: &PutArgs, source: &str, into: bool) -
         if into {
             return Err(usage("standard input has no name: specify the full target path"));
         }
-        let stored = copier.stream(Source::standard_input().await?, "-", target, masked(0o644)).await?;
+        let stored = copier.stream(Source::standard_input().await?, "-", target, new_file_mode()).await?;
         return copier.tell(&stored).await;
     }
     let contents = contents_of(source);
@@ -121,11 +120,7 @@ impl Copier<'_> {
     async fn store_source(&self, source: Source, metadata: &Metadata, from: &Path, to: &str) -> Result<()> {
         let mut stored = self.stream(source, &shown(from), to, self.keep.first_mode(metadata)).await?;
         if self.keep.is_unfinished(metadata) {
-            self.keep.finish(&stored, metadata).await?;
-            match self.options.preserve {
-                true => stored = self.cluster.stat(to).await?,
-                false => stored.modified = modified(metadata)?,
-            }
+            stored = self.keep.finish(stored, metadata).await?;
         }
         self.tell(&stored).await
     }

@@ -5,25 +5,28 @@ use std::path::Path;
 use anyhow::{Context, Result};
 use cairn_common::exit::{unless_forced, usage};
 use cairn_common::output::{Output, status_json};
-use cairn_core::error::{ClientError, MasterError};
+use cairn_core::error::{ClientError, MasterError, QuotaResource, QuotaViolation};
 use cairn_core::message::{FileKind, FileStatus};
 use runtime_real::client::Cluster;
 use serde_json::json;
 
+use super::archive::Failures;
 use super::copier::{Copier, Options};
-use super::links;
-use super::local::{local_path, masked};
-use super::place::Place;
-use super::preserve::STICKY;
+use super::local::{local_path, masked, new_file_mode};
+use super::place::{Detail, Place};
+use super::preserve::mode_without_acl;
 use super::results::{Claims, Tally};
 use super::walk::walk;
 use crate::args::{ConcatArgs, CpArgs, without_slash};
 use crate::names::class::Scratch;
 use crate::names::{base_name, check_target, contents_of, if_there, into_directory, join, snapshot};
 
+/// A longer name would not fit into the hidden name of its unfinished copy.
+const MAX_QUOTED_NAME_BYTES: usize = 200;
+
 pub(crate) async fn concat(cluster: &Cluster, out: Output, args: ConcatArgs) -> Result<()> {
     let scratch = Scratch::find(cluster, out).await?;
-    let made = cluster.concat(args.sources.clone(), &args.target, args.force, masked(0o644)).await;
+    let made = cluster.concat(args.sources.clone(), &args.target, args.force, new_file_mode()).await;
     let status = made.map_err(|error| unless_forced(args.force, error))?;
     for source in &args.sources {
         scratch.secure(source, &args.target).await?;
@@ -34,53 +37,44 @@ pub(crate) async fn concat(cluster: &Cluster, out: Output, args: ConcatArgs) -> 
 impl Copier<'_> {
     /// Creates a file that shares its data with the one at `from`.
     pub(super) async fn share(&self, from: &str, source: &FileStatus, to: &str) -> Result<()> {
-        let Options { force, preserve, times, .. } = self.options;
-        let copy = if source.kind == FileKind::Link {
-            links::store(self.cluster, &source.notes, to, force).await?;
-            self.cluster.stat(to).await?
+        let Options { force, preserve, .. } = self.options;
+        let length = if source.kind == FileKind::Link {
+            self.link(&source.notes, &Detail::Stored(source.clone()), &Place::Stored(to.to_owned())).await?;
+            source.length
         } else {
-            // Drop setuid and setgid, because the copy has a different owner.
-            let mode = if preserve { source.mode } else { masked(source.mode & 0o777) };
+            // With `preserve`, the copy is private until it has its owner and ACL. Otherwise it has a different
+            // owner, so setuid and setgid are dropped.
+            let mode = if preserve { source.mode & 0o700 } else { masked(mode_without_acl(source) & 0o777) };
             let made = self.cluster.concat([from], to, force, mode).await;
             let copy = made.map_err(|error| unless_forced(force, error))?;
-            if preserve {
-                self.set_all(&copy, source).await?;
-            }
-            copy
+            self.set_stored(&copy, source).await?;
+            copy.length
         };
-        if times {
-            self.set_mode_and_time(&copy, source).await?;
-        }
-        self.out.done(&json!({ "path": to, "from": from, "length": copy.length }))
+        self.out.done(&json!({ "path": to, "from": from, "length": length }))
     }
 
-    /// Gives a copy the owner, group, mode and time of its source, where permitted.
-    pub(super) async fn set_all(&self, copy: &FileStatus, source: &FileStatus) -> Result<()> {
-        let mut mode = source.mode;
-        if (&source.owner, &source.group) != (&copy.owner, &copy.group) {
-            let (owner, group) = (source.owner.clone(), source.group.clone());
-            match self.cluster.chown(&copy.path, Some(owner), Some(group)).await {
-                // The caller remains the owner, so drop setuid and setgid.
-                Err(ClientError::Master(MasterError::PermissionDenied { .. })) => mode &= STICKY as u16,
-                given => given?,
+    /// Gives a copy those attributes of its source that the command preserves, where permitted.
+    pub(super) async fn set_stored(&self, copy: &FileStatus, source: &FileStatus) -> Result<()> {
+        if self.options.preserve {
+            self.keep.count_ownership(self.cluster.copy_attributes(source, copy).await?);
+        } else if self.options.times {
+            let mode =
+                self.keep.with_inherited(mode_without_acl(source).into(), copy.mode.into(), copy.directory);
+            if mode != copy.mode.into() && copy.kind != FileKind::Link {
+                self.cluster.chmod(&copy.path, mode as u16).await?;
             }
+            self.keep.set_time(copy, source.modified_at()).await?;
         }
-        self.cluster.chmod(&copy.path, mode).await?;
-        Ok(self.cluster.set_modified(&copy.path, source.modified).await?)
-    }
-
-    pub(super) async fn set_mode_and_time(&self, copy: &FileStatus, source: &FileStatus) -> Result<()> {
-        if copy.mode != source.mode {
-            self.cluster.chmod(&copy.path, source.mode).await?;
-        }
-        Ok(self.cluster.set_modified(&copy.path, source.modified).await?)
+        Ok(())
     }
 }
 
 /// A source in the cluster, its status, and its destination.
 type Found = (String, FileStatus, String);
 
-pub(crate) async fn cp(cluster: &Cluster, out: Output, args: CpArgs) -> Result<()> {
+pub(crate) async fn cp(cluster: &Cluster, out: Output, mut args: CpArgs) -> Result<()> {
+    args.recursive |= args.archive;
+    args.preserve |= args.archive;
     check_target(cluster, args.sources.len(), &args.target, args.no_target_directory).await?;
     let tally = Tally::default();
     let options = Options { force: args.force, preserve: args.preserve, ..Options::default() };
@@ -115,6 +109,20 @@ async fn sources(copier: &Copier<'_>, args: &CpArgs, scratch: &Scratch<'_>) -> R
             Err(error) => copier.count(Err(explain(error, source)))?,
         }
     }
+    if args.archive && !args.at_once {
+        let mut trees = Vec::new();
+        for (from, status, to) in &found {
+            match check_ends(args, from, status, to) {
+                Ok(()) => trees.push((from.as_str(), to.as_str())),
+                Err(error) => copier.count(Err(error))?,
+            }
+        }
+        copier.archive(&trees, Failures::Count).await?;
+        for (from, to) in trees {
+            copier.count(scratch.secure(from, to).await)?;
+        }
+        return Ok(());
+    }
     let copy = async |found: Found| {
         let from = found.0.clone();
         let copied = safely(found).await;
@@ -145,22 +153,30 @@ async fn claim(copier: &Copier<'_>, args: &CpArgs, source: &str) -> Result<Optio
     Ok(is_free.then(|| (status.path.clone(), status, to)))
 }
 
-async fn source(copier: &Copier<'_>, args: &CpArgs, (from, status, to): Found) -> Result<()> {
+fn check_ends(args: &CpArgs, from: &str, status: &FileStatus, to: &str) -> Result<()> {
     if from == to {
         return Err(usage(format!("{from}: source and target are the same")));
+    }
+    if status.directory && !args.recursive {
+        return Err(usage(format!("{from}: is a directory (use -r)")));
+    }
+    if status.directory && to.starts_with(&join(from, "")) {
+        return Err(usage(format!("{from}: can't be copied into itself")));
+    }
+    Ok(())
+}
+
+async fn source(copier: &Copier<'_>, args: &CpArgs, (from, status, to): Found) -> Result<()> {
+    check_ends(args, &from, &status, &to)?;
+    if status.directory && args.at_once {
+        return at_once(copier, &from, &to, args.archive).await;
+    }
+    if args.archive {
+        return copier.archive(&[(&from, &to)], Failures::Count).await;
     }
     let place = |path: &str| Place::Stored(path.to_owned());
     if !status.directory {
         return copier.file(&place(&from), Some(&status), &place(&to)).await;
-    }
-    if !args.recursive {
-        return Err(usage(format!("{from}: is a directory (use -r)")));
-    }
-    if to.starts_with(&join(&from, "")) {
-        return Err(usage(format!("{from}: can't be copied into itself")));
-    }
-    if args.at_once {
-        return at_once(copier, &from, &to).await;
     }
     copier.count(copier.tree(place(&from), Some(status), place(&to)).await)
 }
@@ -188,15 +204,17 @@ fn or_local(error: anyhow::Error, source: &str, target: &str) -> anyhow::Error {
 }
 
 /// Copies a directory from a temporary snapshot to a hidden name, and renames the copy when it is complete.
-async fn at_once(copier: &Copier<'_>, from: &str, to: &str) -> Result<()> {
+async fn at_once(copier: &Copier<'_>, from: &str, to: &str, archive: bool) -> Result<()> {
     let cluster = copier.cluster;
     if if_there(cluster, to).await?.is_some() {
         return Err(ClientError::Master(MasterError::AlreadyExists(to.to_owned())).into());
     }
+    check_room(cluster, from, to).await.with_context(|| format!("{to}: was not created"))?;
     let (above, name) = to.rsplit_once('/').unwrap_or(("", to));
+    let name = if name.len() > MAX_QUOTED_NAME_BYTES { "long-name" } else { name };
     let hidden = format!("{above}/.{name}.copying-{}", std::process::id());
     snapshot::frozen(cluster, from, &hidden, async |frozen| {
-        let named = match whole(copier, &frozen, &hidden).await {
+        let named = match whole(copier, &frozen, &hidden, archive).await {
             Ok(()) => cluster.rename(&hidden, to, false).await.map_err(Into::into),
             Err(error) => Err(error),
         };
@@ -210,17 +228,49 @@ async fn at_once(copier: &Copier<'_>, from: &str, to: &str) -> Result<()> {
     .await
 }
 
+/// Fails if a copy of the directory `from` would exceed a quota at `to`. Without the figures it succeeds: the master
+/// still checks each entry.
+async fn check_room(cluster: &Cluster, from: &str, to: &str) -> Result<(), ClientError> {
+    let figures = async {
+        let quotas = cluster.quotas_at(to).await?;
+        let usage = if quotas.is_empty() { Default::default() } else { cluster.usage(from).await? };
+        Ok((quotas, usage))
+    };
+    let (quotas, usage) = match figures.await {
+        Err(ClientError::Master(_)) => return Ok(()),
+        figures => figures?,
+    };
+    for quota in quotas {
+        for (resource, used, limit, needs) in [
+            (QuotaResource::Bytes, quota.usage.bytes, quota.limits.bytes, usage.bytes),
+            (QuotaResource::Inodes, quota.usage.inodes(), quota.limits.inodes, usage.inodes() + 1),
+        ] {
+            if let Some(limit) = limit.filter(|limit| needs > limit.saturating_sub(used)) {
+                let violation = QuotaViolation { directory: quota.path, resource, used, limit, needs };
+                return Err(ClientError::Master(violation.into()));
+            }
+        }
+    }
+    Ok(())
+}
+
 /// Copies a whole directory, and fails if any entry fails.
-async fn whole(copier: &Copier<'_>, from: &str, to: &str) -> Result<()> {
-    let Copier { cluster, out, options, .. } = *copier;
+async fn whole(outer: &Copier<'_>, from: &str, to: &str, archive: bool) -> Result<()> {
+    let Copier { cluster, out, options, .. } = *outer;
     let tally = Tally::default();
     tally.add();
     let copier = Copier::new(cluster, out, &tally, options, None);
-    let status = cluster.stat(from).await?;
-    copier.tree(Place::Stored(from.to_owned()), Some(status), Place::Stored(to.to_owned())).await?;
+    if archive {
+        // Stopping at the first error keeps directories from getting their final modes.
+        copier.archive(&[(from, to)], Failures::Stop).await?;
+    } else {
+        let status = cluster.stat(from).await?;
+        copier.tree(Place::Stored(from.to_owned()), Some(status), Place::Stored(to.to_owned())).await?;
+    }
     // Fail before directories get their final modes, so that this user can still remove them.
     tally.end("copied", None)?;
-    copier.finish(|ended| ended).await
+    copier.finish(|ended| ended).await?;
+    copier.keep.tell(out)
 }
 
 /// Removes a failed copy, and purges it from the trash.

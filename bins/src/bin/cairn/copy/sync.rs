@@ -12,14 +12,14 @@ use anyhow::Result;
 use cairn_common::exit::{Exit, exit_of, usage};
 use cairn_common::output::{self, Output};
 use cairn_core::error::{ClientError, MasterError};
+use cairn_core::master::levels;
 use runtime_real::client::Cluster;
 use serde_json::json;
 
 use super::copier::{Copier, OWN_VOLUME, Options, parent};
-use super::links;
-use super::local::masked;
+use super::local::new_directory_mode;
 use super::place::{Detail, Entry, Place, below};
-use super::preserve::OWNER;
+use super::preserve::{OWNER, mode_without_acl};
 use super::results::Tally;
 use super::source::local_error;
 use super::walk::walk;
@@ -56,6 +56,8 @@ struct Sync<'a> {
     excluded: Excluded,
     copier: Copier<'a>,
     sums: SyncTotals,
+    /// Whether the target is a cluster that stores only milliseconds since 1970.
+    rounds_times: Cell<bool>,
     /// Directories whose attributes are set at the end, each with whether that is needed.
     directories: RefCell<BTreeMap<String, (Entry, bool)>>,
     /// The entries that a dry run would have deleted.
@@ -83,7 +85,13 @@ pub(crate) async fn sync(cluster: &Cluster, out: Output, args: SyncArgs, stop: S
     }
     // The copier prints only warnings and errors; `sync` reports the results itself.
     let quiet = Output { json: false, quiet: out.quiet || out.json, ..out };
-    let options = Options { force: true, preserve: args.preserve, times: true, storage: args.storage };
+    let options = Options {
+        force: true,
+        preserve: args.preserve,
+        times: true,
+        exact_modes: true,
+        storage: args.storage,
+    };
     let tally = Tally::default();
     let sync = Sync {
         cluster,
@@ -94,6 +102,7 @@ pub(crate) async fn sync(cluster: &Cluster, out: Output, args: SyncArgs, stop: S
         excluded: Excluded::new(&args.exclude)?,
         copier: Copier::new(cluster, quiet, &tally, options, Some(stop)),
         sums: SyncTotals::default(),
+        rounds_times: Cell::new(false),
         directories: RefCell::default(),
         spared: RefCell::default(),
     };
@@ -112,6 +121,9 @@ pub(crate) async fn sync(cluster: &Cluster, out: Output, args: SyncArgs, stop: S
 impl Sync<'_> {
     async fn tree(&self) -> Result<()> {
         let top = self.from.top(self.cluster).await?;
+        if let Place::Stored(_) = self.to {
+            self.rounds_times.set(self.cluster.feature_level().await? < levels::SAFETY);
+        }
         self.copier.progress.begin_tree();
         if self.args.delete {
             self.delete_extraneous().await?;
@@ -154,7 +166,7 @@ impl Sync<'_> {
                 made.map_err(|error| local_error(top, &error))
             }
             Place::Stored(top) => {
-                self.cluster.mkdir(parent(top), true, masked(0o755)).await?;
+                self.cluster.mkdir(parent(top), true, new_directory_mode()).await?;
                 Ok(self.cluster.mkdir(top, true, mode as u16).await?)
             }
         }
@@ -299,7 +311,13 @@ impl Sync<'_> {
     }
 
     fn has_attributes(&self, entry: &Entry, old: &Entry) -> bool {
-        entry.modified == old.modified && self.mode(entry) == old.mode
+        let modified = if self.rounds_times.get() { entry.modified.to_ms().into() } else { entry.modified };
+        let has_acls = match (entry.detail.status(), old.detail.status()) {
+            (Some(source), Some(copy)) if self.args.preserve => source.acls() == copy.acls(),
+            _ => true,
+        };
+        let mode = self.copier.keep.with_inherited(self.mode(entry), old.mode, old.directory);
+        modified == old.modified && mode == old.mode && has_acls
     }
 
     /// Returns the permission bits that an entry gets in the target.
@@ -307,7 +325,8 @@ impl Sync<'_> {
         match (&entry.detail, &self.to) {
             (Detail::Local(metadata), _) => self.copier.keep.mode(metadata).into(),
             (Detail::Stored(status), Place::Local(_)) => self.copier.keep.local_mode(status),
-            (Detail::Stored(status), Place::Stored(_)) => status.mode.into(),
+            (Detail::Stored(status), Place::Stored(_)) if self.args.preserve => status.mode.into(),
+            (Detail::Stored(status), Place::Stored(_)) => mode_without_acl(status).into(),
         }
     }
 
@@ -328,7 +347,7 @@ impl Sync<'_> {
         self.say("copy", path, entry)?;
         if !self.args.dry_run {
             if let Some(link) = &entry.link {
-                links::make(self.cluster, link, &to, true).await?;
+                self.copier.link(link, &entry.detail, &to).await?;
                 add(&self.sums.copied, 1);
                 return Ok(());
             }
