@@ -98,8 +98,10 @@ impl Tree {
                 Action::Rename { .. } => removes() && creates(),
                 Action::Delete => removes(),
                 Action::Use { how: Use::Stat, .. } | Action::Snapshot | Action::RestoreSnapshot => true,
-                Action::Use { how: Use::List | Use::Read, .. } | Action::Hold { is_writable: false } => {
-                    rights.grants(caller, READ)
+                Action::Use { how: Use::List | Use::Read, .. } => rights.grants(caller, READ),
+                // A program may read a file that it has created with mode 0.
+                Action::Hold { is_writable: false } => {
+                    rights.is_owned_by(caller) || rights.grants(caller, READ)
                 }
                 Action::Use { how: Use::Usage, .. } => rights.grants(caller, READ | SEARCH),
                 // The owner may write regardless of the mode, because programs create read-only files.

@@ -143,7 +143,7 @@ impl Generator<'_> {
 
     fn stroke(&mut self) -> Stroke {
         match self.rng.below(45) {
-            40..45 => {
+            39..44 => {
                 let (at, length) = (self.rng.below(1 << 20) as u32, 1 + self.rng.below(6_000) as u32);
                 Stroke::Hole { at, length, extends: self.rng.chance(1, 3) }
             }
