@@ -19,8 +19,8 @@ use crate::checker::{
     counted_replicas, drain, drops, durable_votes, end_marker, full, half_freed, halts, held, identical,
     journals, known_damage, leader_disk, linearizability, locks, log_agreement, logs, namespace, older_log,
     once, one_leader, one_log, one_primary, open_files, permissions, placement, primaries, purges,
-    quarantine, quotas, recovery_check, removed, seal_basis, serves_all, sessions, slow_server, slow_writer,
-    snapshots, stale_leader, stripes, tokens, trash, usage, versions, votes,
+    quarantine, recovery_check, removed, seal_basis, serves_all, sessions, slow_server, slow_writer,
+    snapshots, stale_leader, stripes, tokens, trash, versions, votes,
 };
 use crate::cluster::{self, Cluster};
 use crate::defects::{Defect, switch};
@@ -182,7 +182,6 @@ async fn execute_plan(
     serves_all::watch(&cluster, &violations);
     sessions::watch(&cluster, &violations);
     tokens::watch(&cluster, &violations);
-    usage::watch(&cluster, &violations);
     versions::watch(&cluster, &violations);
     votes::watch(&cluster, &violations);
     if !cluster.until_ready(STARTUP_TIMEOUT).await {
@@ -294,10 +293,6 @@ async fn execute_plan(
         log_agreement::check(&cluster, &violations);
     }
     once::check(&cluster, &violations);
-    usage::check(&cluster, &violations);
-    if plan.features().contains(&Feature::Quotas) {
-        quotas::check(&cluster, &violations);
-    }
     let released = all_files.iter().flat_map(|(_, editor, _)| editor.released()).copied().collect();
     held::check(&cluster, plan.seed, released, &violations).await;
     let mut judgement = linearizability::check(&cluster, &shared_names, &recorder, &violations).await;

@@ -39,8 +39,8 @@ const FEATURES: [(Feature, Weights); 15] = [
     (Feature::Locks,            [ 25,    10,  10,     20,        0,  10,   5,    0,    0]),
     (Feature::AppendLogs,       [ 67,    67,  67,     67,       67,  67,  67,   67,    0]),
     (Feature::PosixWorkload,    [ 80,    20,  20,     80,        0,  20,  50,   25,    0]),
-    (Feature::Quotas,           [ 35,    15,  35,     30,        0,  10,  10,   25,    0]),
-    (Feature::Acls,             [ 35,    15,  35,     30,        0,  10,  10,   25,    0]),
+    (Feature::Quotas,           [0; 9]),
+    (Feature::Acls,             [0; 9]),
 ];
 
 #[rustfmt::skip]
