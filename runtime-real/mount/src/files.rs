@@ -4,7 +4,7 @@
 use std::collections::HashMap;
 use std::ops::Deref;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::sync::{Arc, Mutex};
+use std::sync::{Arc, LazyLock, Mutex};
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
@@ -24,10 +24,12 @@ const MAX_BATCHES: usize = 3;
 /// How long an unlinked file is retained for other hosts that may have it open.
 pub(crate) const REMOTE_UNLINK_GRACE: Duration = Duration::from_secs(60);
 
-const PAGE: u64 = 4_096;
-/// The kernel forwards at most 256 pages per request, so it splits an unaligned write of 1 MiB. A request of
-/// at least this size may have a remainder; the margin allows for the unaligned ends of eight buffers.
-const SPLIT_WRITE_BYTES: usize = (1 << 20) - 16 * PAGE as usize;
+/// The size of a page of memory, which is 4, 16 or 64 KiB depending on the kernel.
+// SAFETY: `sysconf` has no preconditions.
+static PAGE: LazyLock<u64> = LazyLock::new(|| unsafe { libc::sysconf(libc::_SC_PAGESIZE) } as u64);
+/// The kernel forwards at most 256 pages per request, so it splits an unaligned write of that size. A request
+/// of at least this many pages may have a remainder; the margin allows for the unaligned ends of eight buffers.
+const SPLIT_WRITE_PAGES: u64 = 256 - 16;
 /// How long to wait for such a remainder, which normally follows immediately.
 const REMAINDER_TIMEOUT: Duration = Duration::from_secs(1);
 
@@ -44,7 +46,8 @@ pub(crate) struct OpenFile {
     file: File,
     begun: Mutex<Option<Begun>>,
     pub(crate) later: Mutex<DeferredAttributes>,
-    /// Ensures that the deferred attributes are sent only once.
+    /// Held while the deferred attributes are being sent, so that they are sent only once and no write
+    /// overtakes them.
     setting: tokio::sync::Mutex<()>,
     /// A background flush is running.
     is_sending: AtomicBool,
@@ -120,9 +123,9 @@ impl OpenFile {
         let may_have_rest = match offset {
             // If the first page is not cached, the kernel sends the part in that page as a separate request.
             Some(offset) => {
-                !offset.is_multiple_of(PAGE) && (offset + bytes.len() as u64).is_multiple_of(PAGE)
+                !offset.is_multiple_of(*PAGE) && (offset + bytes.len() as u64).is_multiple_of(*PAGE)
             }
-            None => bytes.len() >= SPLIT_WRITE_BYTES,
+            None => bytes.len() as u64 >= SPLIT_WRITE_PAGES * *PAGE,
         };
         let is_rest = !may_have_rest && locked(&self.begun).is_some();
         if !is_rest && (self.file.is_stuck() || self.file.weight() >= MAX_BATCHES) {
@@ -195,6 +198,15 @@ impl OpenFile {
             locked(&self.later).sent();
         }
         set.map(drop)
+    }
+
+    /// Keeps a deferred modification time from overwriting that of the write that follows. A time that is
+    /// already on its way to the master must arrive first.
+    async fn supersede_deferred_time(&self) {
+        if locked(&self.later).changes().modified.is_some() {
+            let _sent = self.setting.lock().await;
+            locked(&self.later).written();
+        }
     }
 
     /// Returns whether any data or attributes are unsent.
@@ -368,7 +380,7 @@ impl Files {
         let file = &handle.file;
         handle.tell(file.check())?;
         self.flush_other_users(thread, file).await?;
-        locked(&file.later).written();
+        file.supersede_deferred_time().await;
         let written = match is_sync {
             true => file.write_through(thread, offset, bytes).await,
             false => file.write(thread, offset, bytes).await,

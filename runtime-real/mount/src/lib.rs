@@ -1,6 +1,6 @@
 //! Mounts a directory of a Cairn cluster through FUSE.
 //!
-//! The caches and logic are in [`cairn_core::mount`]. `kernel` handles the FUSE protocol and is the only
+//! The caches and logic are in [`cairn_core::mount`]. `fuse` handles the FUSE protocol and is the only
 //! module that depends on `fuser`.
 
 mod deferred_attributes;
@@ -9,11 +9,13 @@ mod file_mutex;
 mod files;
 mod fuse;
 mod locks;
+mod namespace;
 mod owners;
 mod process;
 mod rescue;
 mod write_back;
 
+pub use namespace::{MountNamespace, mount_table};
 pub use rescue::open_default_log;
 
 use std::path::{Path, PathBuf};
@@ -58,6 +60,21 @@ pub enum CommitMode {
     Sync,
 }
 
+/// How long the kernel may use what it has learned without asking again.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct CacheTimeouts {
+    /// For the attributes of a file.
+    pub attributes: Duration,
+    /// For the file that a name refers to.
+    pub entries: Duration,
+}
+
+impl Default for CacheTimeouts {
+    fn default() -> CacheTimeouts {
+        CacheTimeouts { attributes: Duration::from_secs(1), entries: Duration::from_secs(1) }
+    }
+}
+
 /// The options of a mount.
 #[derive(Clone, Debug, Default)]
 pub struct MountOptions {
@@ -78,6 +95,10 @@ pub struct MountOptions {
     pub mode: CommitMode,
     /// Where a write-back mount saves changes that it cannot store; by default in the user's state directory.
     pub rescue_dir: Option<PathBuf>,
+    /// How long names and attributes are cached.
+    pub timeouts: CacheTimeouts,
+    /// The namespace that has the mount point.
+    pub namespace: MountNamespace,
 }
 
 /// The reason why mounting failed.

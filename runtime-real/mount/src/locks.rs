@@ -1,6 +1,10 @@
 //! Cluster-wide file locks: sends the requests for the state that [`cairn_core::mount::Locks`] tracks.
 
+mod close_notices;
+
+use std::collections::BTreeMap;
 use std::sync::Mutex;
+use std::sync::atomic::AtomicU64;
 use std::time::{Duration, Instant};
 
 use cairn_client::{ClientError, Cluster, FileId, MasterError, MasterReply, MasterRequest, Result};
@@ -11,6 +15,7 @@ use tokio::sync::OwnedMutexGuard;
 
 use crate::file_mutex::Turns;
 use crate::locked;
+use close_notices::HandleLocks;
 
 /// How often the mount sends a keep-alive for its locks.
 pub(crate) const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(5);
@@ -24,12 +29,16 @@ pub(crate) struct Locks {
     began: Instant,
     beginning: tokio::sync::Mutex<()>,
     turns: Turns,
+    /// The open handles that were used for locking, by file.
+    handles: Mutex<BTreeMap<(FileId, u64), HandleLocks>>,
+    /// The number of close notices so far.
+    notices: AtomicU64,
 }
 
 impl Locks {
     pub(crate) fn new(cluster: Cluster) -> Locks {
-        let (held, beginning, turns) = Default::default();
-        Locks { cluster, held, began: Instant::now(), beginning, turns }
+        let (held, beginning, turns, handles, notices) = Default::default();
+        Locks { cluster, held, began: Instant::now(), beginning, turns, handles, notices }
     }
 
     fn now(&self) -> Time {
@@ -58,7 +67,7 @@ impl Locks {
     }
 
     /// Returns the conflicting lock, or one of kind [`LockKind::Free`] if there is none.
-    pub(crate) async fn test(&self, file: FileId, lock: Lock) -> Result<Lock> {
+    async fn test(&self, file: FileId, lock: Lock) -> Result<Lock> {
         let holder = self.holder().await?;
         match self.cluster.master(MasterRequest::TestLock { holder, file, lock }).await? {
             MasterReply::Lock(lock) => Ok(lock),

@@ -1,6 +1,8 @@
 //! Reads from `/proc` what a FUSE request does not say about the calling thread: its groups and pending
 //! signals.
 
+use std::sync::LazyLock;
+
 /// Signals whose default action does not terminate the process.
 const HARMLESS: [i32; 8] = [
     libc::SIGCHLD,
@@ -13,10 +15,23 @@ const HARMLESS: [i32; 8] = [
     libc::SIGTTOU,
 ];
 
+/// The bit of a thread's flags that says that a signal has killed it (`PF_SIGNALED`).
+const KILLED_FLAG: u64 = 0x400;
+
+/// Returns whether `/proc` describes the thread. The kernel reports 0 for a thread outside this process's PID
+/// namespace, and `/proc` may belong to another namespace.
+pub(crate) fn is_visible(thread: u32) -> bool {
+    static IS_OWN_PROC: LazyLock<bool> = LazyLock::new(|| {
+        std::fs::read_link("/proc/self").is_ok_and(|id| id.as_os_str() == &*std::process::id().to_string())
+    });
+    thread != 0 && *IS_OWN_PROC
+}
+
 /// Returns `None` if the thread is not visible from this process.
-fn status(thread: u32) -> Option<String> {
+fn read(thread: u32, file: &str) -> Option<String> {
+    let bytes = is_visible(thread).then(|| std::fs::read(format!("/proc/{thread}/{file}")))?.ok()?;
     // A program's name need not be valid UTF-8.
-    Some(String::from_utf8_lossy(&std::fs::read(format!("/proc/{thread}/status")).ok()?).into_owned())
+    Some(String::from_utf8_lossy(&bytes).into_owned())
 }
 
 fn field<'a>(status: &'a str, name: &str) -> Option<&'a str> {
@@ -25,12 +40,18 @@ fn field<'a>(status: &'a str, name: &str) -> Option<&'a str> {
 
 /// Returns a thread's supplementary groups.
 pub(crate) fn groups(thread: u32) -> Option<Vec<u32>> {
-    field(&status(thread)?, "Groups")?.split_whitespace().map(|group| group.parse().ok()).collect()
+    field(&read(thread, "status")?, "Groups")?.split_whitespace().map(|group| group.parse().ok()).collect()
 }
 
-/// Returns whether a thread has a fatal signal pending.
+/// Returns whether a thread has a fatal signal pending, or is exiting because of one.
 pub(crate) fn is_dying(thread: u32) -> bool {
-    status(thread).is_some_and(|status| has_deadly_signal(&status))
+    read(thread, "status").is_some_and(|status| has_deadly_signal(&status))
+        || read(thread, "stat").and_then(|stat| flags(&stat)).is_some_and(|flags| flags & KILLED_FLAG != 0)
+}
+
+fn flags(stat: &str) -> Option<u64> {
+    // The program's name precedes the numbers, and may contain any character.
+    stat.rsplit_once(')')?.1.split_whitespace().nth(6)?.parse().ok()
 }
 
 fn has_deadly_signal(status: &str) -> bool {
@@ -51,6 +72,7 @@ mod tests {
         };
         assert!(is_deadly(libc::SIGKILL, libc::SIGALRM) && is_deadly(libc::SIGQUIT, libc::SIGALRM));
         assert!(!is_deadly(libc::SIGALRM, libc::SIGALRM) && !is_deadly(libc::SIGTSTP, libc::SIGALRM));
+        assert_eq!(flags("7 (a) b) R 1 7 7 0 -1 4195340 9"), Some(0x40040c));
         assert!(!is_dying(std::process::id()) && !is_dying(0));
     }
 }

@@ -1,6 +1,7 @@
 //! Mounting and unmounting, for `cairn mount`, `cairn umount` and `cairn dev --mount`.
 
 pub mod table;
+pub mod watchdog;
 
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -20,11 +21,15 @@ pub fn place(at: &Path) -> Result<PathBuf> {
 
 /// Mounts at a path returned by [`place`].
 pub async fn mount_at(cluster: &Cluster, at: &Path, options: MountOptions) -> Result<Mounted> {
-    clear(at)?;
-    if !at.is_dir() {
+    let namespace = options.namespace.clone();
+    namespace.enter(|| clear(at))??;
+    if !namespace.enter(|| at.is_dir())? {
         return Err(usage(format!("{} is not a directory; create it first", at.display())));
     }
-    cairn_mount::mount(cluster.clone(), at, options).await.map_err(refused)
+    let mounted = cairn_mount::mount(cluster.clone(), at, options).await.map_err(refused)?;
+    // The mount also works without one.
+    let _ = watchdog::start(at, &namespace);
+    Ok(mounted)
 }
 
 fn refused(error: MountError) -> anyhow::Error {

@@ -5,7 +5,7 @@ use std::io;
 use std::os::unix::ffi::{OsStrExt, OsStringExt};
 use std::path::{Path, PathBuf};
 
-use cairn_mount::SCHEME;
+use cairn_mount::{MountNamespace, SCHEME, mount_table};
 
 /// A mount of a cluster.
 #[derive(Debug, PartialEq)]
@@ -19,8 +19,12 @@ pub struct Entry {
 
 /// Returns the most recent Cairn mount at `place`.
 pub fn at(place: &Path) -> io::Result<Option<Entry>> {
-    let table = std::fs::read("/proc/self/mountinfo")?;
-    Ok(parse(&table).into_iter().rfind(|entry| entry.at == place))
+    Ok(parse(&mount_table()?).into_iter().rfind(|entry| entry.at == place))
+}
+
+/// Like [`at`], in the given namespace.
+pub fn in_namespace(namespace: &MountNamespace, place: &Path) -> io::Result<Option<Entry>> {
+    namespace.enter(|| at(place))?
 }
 
 /// Parses mountinfo, and returns the Cairn mounts, most recent last.

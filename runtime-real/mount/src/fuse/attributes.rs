@@ -10,7 +10,7 @@ use fuser::asynchronous::{AttrResponse, RequestContext, Result, SetAttr};
 use fuser::{AccessFlags, Errno, FileHandle, INodeNo, TimeOrNow};
 
 use super::Kernel;
-use super::errno::{ATTR_TTL, attributes, errno, is_in_snapshot, is_xattr};
+use super::errno::{attributes, errno, is_in_snapshot, is_xattr};
 use super::requests::FAST_FAIL_TIMEOUT;
 use super::stale::is_gone;
 use crate::deferred_attributes::Changes;
@@ -78,7 +78,7 @@ impl Kernel {
         };
         let known = self.tell(number.0, seen, false).await;
         let shown = locked(&self.nodes).shown(number.0, &known);
-        let ttl = if self.is_guess(number.0, &known) { Duration::ZERO } else { ATTR_TTL };
+        let ttl = if self.is_guess(number.0, &known) { Duration::ZERO } else { self.timeouts.attributes };
         Ok(AttrResponse::new(ttl, attributes(shown, &known)))
     }
 
@@ -96,7 +96,7 @@ impl Kernel {
         if changes.size.is_none()
             && let Some(known) = self.set_later(context, number, &wanted).await
         {
-            return Ok(AttrResponse::new(ATTR_TTL, attributes(number.0, &known)));
+            return Ok(AttrResponse::new(self.timeouts.attributes, attributes(number.0, &known)));
         }
         self.settle_attributes(context, number).await?;
         // A file must not run as its new owner after `chown`, even if another host set the bit a moment ago.
@@ -115,7 +115,7 @@ impl Kernel {
             Some(_) => self.with_written(number.0, seen),
             None => self.tell(number.0, seen, false).await,
         };
-        Ok(AttrResponse::new(ATTR_TTL, attributes(number.0, &known)))
+        Ok(AttrResponse::new(self.timeouts.attributes, attributes(number.0, &known)))
     }
 
     /// Converts all changes except the size to the form that the masters accept.

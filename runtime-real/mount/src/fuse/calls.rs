@@ -235,7 +235,14 @@ impl AsyncFilesystem for Kernel {
         handle: FileHandle,
         lock_owner: LockOwner,
     ) -> Result<()> {
-        self.close(context, handle, lock_owner.0).await
+        let closed = tokio::select! {
+            biased;
+            closed = self.close(context, handle, lock_owner.0) => closed,
+            // Not `EINTR`, which programs take for a successful `close`.
+            () = self.until_killed_in_flush(context) => Err(Errno::EIO),
+        };
+        self.flushes.finish(context.request_id());
+        closed
     }
 
     async fn fsync(
@@ -422,7 +429,7 @@ impl AsyncFilesystem for Kernel {
         mut builder: DirEntPlusListBuilder,
     ) -> Result<DirEntPlusList> {
         let add = |Listed { offset, name, number, known, is_old }: Listed<'_>| {
-            builder.add(offset, name, &errno::entry(number, &known, is_old)).is_ok()
+            builder.add(offset, name, &self.entry(number, &known, is_old)).is_ok()
         };
         self.list(context, (number, handle, offset), true, add).await?;
         Ok(builder.build())

@@ -9,7 +9,9 @@ use cairn_core::mount::Known;
 use fuser::asynchronous::EntryResponse;
 use fuser::{Errno, FileAttr, FileType, Generation, INodeNo};
 
-/// How long the kernel caches names and attributes.
+use super::Kernel;
+
+/// The default time for which the kernel caches names and attributes.
 pub(super) const ATTR_TTL: Duration = Duration::from_secs(1);
 const BLOCK: u64 = 512;
 
@@ -138,15 +140,18 @@ pub(super) fn major_minor(device: u32) -> (u32, u32) {
     ((device >> 8) & 0xfff, (device & 0xff) | ((device >> 12) & 0xfff00))
 }
 
-/// Builds the reply to a lookup. An entry that may be outdated gets a TTL of zero, so the kernel revalidates
-/// it before use.
-pub(super) fn entry(number: u64, known: &Known, is_old: bool) -> EntryResponse {
-    let name = if is_old { Duration::ZERO } else { ATTR_TTL };
-    // A file in a snapshot shows an `st_ino` that differs from its inode number, and only `getattr` can
-    // report that.
-    let file = if is_in_snapshot(FileId(number)) { Duration::ZERO } else { name };
-    // Inode numbers are never reused.
-    EntryResponse::new(file, name, attributes(number, known), Generation(0))
+impl Kernel {
+    /// Builds the reply to a lookup. An entry that may be outdated gets a TTL of zero, so the kernel
+    /// revalidates it before use.
+    pub(super) fn entry(&self, number: u64, known: &Known, is_old: bool) -> EntryResponse {
+        let name = if is_old { Duration::ZERO } else { self.timeouts.entries };
+        // A file in a snapshot shows an `st_ino` that differs from its inode number, and only `getattr` can
+        // report that.
+        let is_uncached = is_old || is_in_snapshot(FileId(number));
+        let file = if is_uncached { Duration::ZERO } else { self.timeouts.attributes };
+        // Inode numbers are never reused.
+        EntryResponse::new(file, name, attributes(number, known), Generation(0))
+    }
 }
 
 #[cfg(test)]

@@ -50,6 +50,7 @@ async fn try_lock(
 ) -> Answer<bool> {
     let _turn = locks.turn(file).await;
     let owner = Owner { file, id: lock.owner, whole: lock.place.whole };
+    locks.note_use(handle, owner);
     let mut set = locks.set(file, handle, lock).await;
     if owner.whole && matches!(set, Ok(false)) {
         // As on a local disk, a failed `flock` conversion releases the old lock. Otherwise two holders of a
@@ -58,6 +59,26 @@ async fn try_lock(
     }
     guard(&files, &locks, file).await;
     set
+}
+
+/// Flushes a file and releases these owners' locks on it. The caller must hold the file's turn.
+pub(super) async fn release_locks(
+    files: &Files,
+    locks: &Locks,
+    handle: &Handle,
+    owners: &[Owner],
+) -> Answer<()> {
+    let mut done = Ok(());
+    match handle.file.is_stuck() {
+        // A flush has just failed.
+        true => handle.file.give_up().await,
+        false => done = handle.file.send_or_give_up(0).await,
+    }
+    for owner in owners {
+        done = done.and(locks.free(*owner).await);
+        guard(files, locks, owner.file).await;
+    }
+    done
 }
 
 impl Kernel {
@@ -71,7 +92,7 @@ impl Kernel {
         let file = self.file(number);
         let testing = async {
             drop(self.locks.turn(file).await);
-            self.locks.test(file, lock).await
+            self.locks.test_after_closes(file, lock).await
         };
         let found = self.answer(context, testing).await?.map_err(no_lock)?;
         let kind = match found.kind {
@@ -104,12 +125,20 @@ impl Kernel {
         if sent == Err(Errno::EINTR) || sent.is_err() && lock.kind != LockKind::Free {
             return sent;
         }
-        let mut pause = MIN_RETRY_INTERVAL;
+        let (mut pause, mut is_retry) = (MIN_RETRY_INTERVAL, false);
         loop {
             let trying = try_lock(self.files.clone(), self.locks.clone(), (file, id.0), lock.clone());
             match self.run_to_completion(context, Box::pin(trying)).await?.map_err(no_lock)? {
                 true => break,
-                false if non_blocking => return Err(Errno::EAGAIN),
+                false if non_blocking => {
+                    let testing = self.locks.test_after_closes(file, lock.clone());
+                    if is_retry
+                        || self.answer(context, testing).await?.map_err(no_lock)?.kind != LockKind::Free
+                    {
+                        return Err(Errno::EAGAIN);
+                    }
+                    is_retry = true;
+                }
                 // Any signal interrupts this wait, as on a local disk. No request is in flight that could
                 // still grant the lock.
                 false => context.interruptible(tokio::time::sleep(pause)).await?,
@@ -122,20 +151,5 @@ impl Kernel {
             self.tell(number.0, seen, true).await;
         }
         sent
-    }
-
-    /// Flushes a file and releases these owners' locks on it. The caller must hold the file's turn.
-    pub(super) async fn release_locks(&self, handle: &Handle, owners: &[Owner]) -> Answer<()> {
-        let mut done = Ok(());
-        match handle.file.is_stuck() {
-            // A flush has just failed.
-            true => handle.file.give_up().await,
-            false => done = handle.file.send_or_give_up(0).await,
-        }
-        for owner in owners {
-            done = done.and(self.locks.free(*owner).await);
-            guard(&self.files, &self.locks, owner.file).await;
-        }
-        done
     }
 }

@@ -15,7 +15,7 @@ use fuser::asynchronous::{EntryResponse, RequestContext, Result};
 use fuser::{Errno, INodeNo, Mode};
 
 use super::Kernel;
-use super::errno::{entry, errno, is_in_snapshot};
+use super::errno::{errno, is_in_snapshot};
 use crate::files::REMOTE_UNLINK_GRACE;
 use crate::locked;
 
@@ -68,7 +68,7 @@ impl Kernel {
         let seen = Known::of(status, self.owners.of(status).await);
         let known = self.names().found(status.node.0, parent.0, name, seen);
         let known = self.tell(status.node.0, known, false).await;
-        entry(status.node.0, &known, self.is_guess(status.node.0, &known))
+        self.entry(status.node.0, &known, self.is_guess(status.node.0, &known))
     }
 
     /// Looks up a name at the master.

@@ -8,7 +8,8 @@ use fuser::asynchronous::{EntryResponse, OpenResponse, RequestContext, Result};
 use fuser::{AccessFlags, Errno, FileHandle, FopenFlags, INodeNo, OpenAccMode, OpenFlags};
 
 use super::Kernel;
-use super::errno::{entry, errno, io_errno};
+use super::errno::{errno, io_errno};
+use super::locking::release_locks;
 use super::names::Name;
 use crate::files::{Handle, OpenMode};
 use crate::locks::Owner;
@@ -102,7 +103,7 @@ impl Kernel {
         self.found(name, &status).await;
         locked(&self.nodes).opened(number);
         let known = self.tell(number, self.seen(number, &status).await, true).await;
-        Ok((entry(number, &known, false), opened(id, handle.how)))
+        Ok((self.entry(number, &known, false), opened(id, handle.how)))
     }
 
     /// Creates or finds a regular file with this name, and returns whether it is new.
@@ -134,26 +135,29 @@ impl Kernel {
     }
 
     /// Handles `flush`: a process closes one of its descriptors.
-    pub(super) async fn close(
-        &self,
-        context: &RequestContext,
-        handle: FileHandle,
-        process: u64,
-    ) -> Result<()> {
-        let (handle, thread) = (self.handle(handle)?, context.pid());
+    pub(super) async fn close(&self, context: &RequestContext, id: FileHandle, process: u64) -> Result<()> {
+        let (handle, thread) = (self.handle(id)?, context.pid());
         let number = handle.file.number;
         let owner = Owner { file: self.file(INodeNo(number)), id: process, whole: false };
-        let mut sent = Ok(());
-        if handle.how.writes {
-            let handle = handle.clone();
-            let sending = async move { handle.tell(handle.file.send(thread).await) };
-            sent = self.on_file(context, Box::pin(sending)).await;
+        if !handle.how.writes && !self.locks.is_used(owner.file) {
+            return Ok(());
         }
-        // Closing any descriptor releases all of the process's `fcntl` locks on the file.
-        let _turn = self.locks.turn(owner.file).await;
-        if self.locks.has(owner) {
-            sent = sent.and(self.release_locks(&handle, &[owner]).await.map_err(|error| errno(&error)));
-        }
+        let (files, locks) = (self.files.clone(), self.locks.clone());
+        // One task does it all, so that the locks are released even if the caller stops waiting.
+        let closing = async move {
+            let mut sent =
+                if handle.how.writes { handle.tell(handle.file.send(thread).await) } else { Ok(()) };
+            if locks.is_used(owner.file) {
+                let _turn = locks.turn(owner.file).await;
+                // Closing any descriptor releases all of the process's `fcntl` locks on the file.
+                if locks.has(owner) {
+                    sent = sent.and(release_locks(&files, &locks, &handle, &[owner]).await);
+                }
+                locks.announce_close(owner.file, id.0).await;
+            }
+            sent
+        };
+        let sent = self.on_file(context, Box::pin(closing)).await;
         self.after_sending(number, sent).map_err(io_errno)
     }
 
@@ -163,7 +167,11 @@ impl Kernel {
         let file = self.file(number);
         let turn = self.locks.turn(file).await;
         let owners = self.locks.orphans(file, id.0);
-        let mut sent = if owners.is_empty() { Ok(()) } else { self.release_locks(&handle, &owners).await };
+        let mut sent = match owners.is_empty() {
+            true => Ok(()),
+            false => release_locks(&self.files, &self.locks, &handle, &owners).await,
+        };
+        self.locks.forget_handle(file, id.0);
         drop(turn);
         if handle.how.writes && !handle.file.is_stuck() {
             // Mapped pages may have been written after the last close.

@@ -1,24 +1,17 @@
-//! Requests to the cluster on behalf of FUSE calls: which identity they use, and how long applications wait
-//! for them.
+//! Requests to the cluster on behalf of FUSE calls, and the identity that they use.
 
 use std::pin::{Pin, pin};
-use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use cairn_client::{
-    ClientError, Cluster, ClusterStatus, FileStatus, MasterError, MasterReply, MasterRequest, Reason,
-};
+use cairn_client::{ClientError, Cluster, ClusterStatus, FileStatus, MasterReply, MasterRequest, Reason};
 use fuser::Errno;
 use fuser::asynchronous::{RequestContext, Result};
 
 use super::Kernel;
 use super::errno::errno;
-use crate::process;
 
 /// The timeout for the root's attributes and for `statfs`: `df` queries all mounts and must not hang.
 pub(super) const FAST_FAIL_TIMEOUT: Duration = Duration::from_secs(3);
-/// The kernel reports only the first signal of a call, and not which one, so the thread is polled after that.
-const SIGNAL_POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 /// The result of a request to the cluster.
 pub(super) type Answer<T> = std::result::Result<T, ClientError>;
@@ -34,15 +27,6 @@ pub(super) enum Serves {
     Account(Vec<String>),
     /// The identity given by the settings or a certificate.
     Named,
-}
-
-/// Waits until the calling thread has a fatal signal pending. Other signals do not interrupt a call: they do
-/// not on a local disk, so few programs retry.
-async fn wait_for_fatal_signal(context: &RequestContext) {
-    let _ = context.interruptible(std::future::pending::<()>()).await;
-    while !process::is_dying(context.pid()) {
-        tokio::time::sleep(SIGNAL_POLL_INTERVAL).await;
-    }
 }
 
 impl Kernel {
@@ -61,32 +45,6 @@ impl Kernel {
         cluster.with_identity(identity)
     }
 
-    /// Waits for work that involves the cluster, unless the cluster is unreachable or the calling thread is
-    /// killed.
-    async fn wait_for(
-        &self,
-        context: &RequestContext,
-        work: Pin<&mut (dyn Future<Output = ()> + Send + '_)>,
-    ) -> Result<()> {
-        let timeout =
-            if self.is_unreachable.load(Ordering::Relaxed) { FAST_FAIL_TIMEOUT } else { Duration::MAX };
-        let mut answered = pin!(async {
-            tokio::select! {
-                biased;
-                () = work => Ok(()),
-                () = wait_for_fatal_signal(context) => Err(Errno::EINTR),
-            }
-        });
-        match tokio::time::timeout(timeout, &mut answered).await {
-            Ok(answered) => answered,
-            // The masters may be back, and only this operation is slow.
-            Err(_) => match tokio::time::timeout(FAST_FAIL_TIMEOUT, self.masters.cluster.ping()).await {
-                Ok(Ok(())) => answered.await,
-                _ => Err(Errno::EIO),
-            },
-        }
-    }
-
     /// Waits for a request's result, and records whether the cluster was unreachable.
     pub(super) async fn answer<T: Send>(
         &self,
@@ -95,12 +53,7 @@ impl Kernel {
     ) -> Result<Answer<T>> {
         let mut answer = Err(ClientError::Closed);
         self.wait_for(context, pin!(async { answer = work.await })).await?;
-        let is_unreachable = matches!(
-            answer,
-            Err(ClientError::Timeout(_)
-                | ClientError::Master(MasterError::Unavailable(_) | MasterError::Busy(_)))
-        );
-        self.is_unreachable.store(is_unreachable, Ordering::Relaxed);
+        self.waiting.record(answer.as_ref().err());
         Ok(answer)
     }
 

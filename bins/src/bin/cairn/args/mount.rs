@@ -18,6 +18,9 @@ pub(crate) struct MountArgs {
     /// Mount read-only.
     #[arg(long)]
     pub(crate) read_only: bool,
+    /// Mount in another mount namespace, given as a process id or a file such as /proc/PID/ns/mnt. Requires root.
+    #[arg(short = 'N', long, value_name = "NAMESPACE")]
+    pub(crate) namespace: Option<PathBuf>,
     /// Stay in the foreground until unmounted or terminated.
     #[arg(short, long)]
     pub(crate) foreground: bool,
@@ -35,11 +38,13 @@ pub(crate) struct MountArgs {
     ///
     /// `trash`: move deleted files to the trash, where they can be restored.
     ///
+    /// `attr_timeout=SECONDS`, `entry_timeout=SECONDS`: how long attributes and names are cached (default: 1). `actimeo=SECONDS` sets both.
+    ///
     /// Also `ro`, `noexec`, `allow_other`, and `nodeleg` or `noloans` (no directory delegations, which is the default).
     #[arg(short, value_name = "OPTION[,OPTION…]", value_delimiter = ',')]
     pub(crate) options: Vec<String>,
     /// Do not mount: let the write-back mount at this directory accept changes again after it has lost some.
-    #[arg(long, conflicts_with_all = ["path", "allow_other", "read_only", "foreground", "log", "options"])]
+    #[arg(long, conflicts_with_all = ["path", "allow_other", "read_only", "foreground", "log", "options", "namespace"])]
     pub(crate) acknowledge_loss: bool,
 }
 

@@ -1,5 +1,5 @@
-//! Support for `mount -t cairn` and /etc/fstab. mount(8) runs `mount.cairn SOURCE DIRECTORY [-sfnv] [-o
-//! OPTIONS]`, which is this program under another name. This module translates the arguments into those of
+//! Support for `mount -t cairn` and /etc/fstab. mount(8) runs `mount.cairn SOURCE DIRECTORY [-sfnv] [-N NAMESPACE]
+//! [-o OPTIONS]`, which is this program under another name. This module translates the arguments into those of
 //! `cairn mount`.
 
 use std::ffi::{OsStr, OsString};
@@ -32,11 +32,12 @@ pub(crate) fn code(succeeded: bool, is_usage: bool) -> ExitCode {
 pub(crate) fn translated(arguments: &[OsString]) -> Result<Option<Vec<OsString>>, String> {
     let (mut places, mut options) = (Vec::new(), Vec::new());
     let mut given = arguments.iter().skip(1);
-    let (mut is_fake, mut is_sloppy) = (false, false);
+    let (mut is_fake, mut is_sloppy, mut namespace) = (false, false, None);
     while let Some(argument) = given.next() {
         match argument.to_str() {
             Some("-o") => options.extend(given.next().map(OsString::as_os_str)),
-            Some("-t" | "-N") => drop(given.next()),
+            Some("-t") => drop(given.next()),
+            Some("-N") => namespace = Some(given.next().ok_or("-N needs a namespace")?),
             Some("-r") => options.push(OsStr::new("ro")),
             Some("-w") => options.push(OsStr::new("rw")),
             Some(flags) if flags.starts_with('-') && flags.len() > 1 => {
@@ -77,6 +78,9 @@ pub(crate) fn translated(arguments: &[OsString]) -> Result<Option<Vec<OsString>>
         }
     }
     call.extend(["mount".into(), "--path".into(), path.into()]);
+    if let Some(namespace) = namespace {
+        call.extend(["--namespace".into(), namespace.clone()]);
+    }
     if !left.is_empty() {
         call.extend(["-o".into(), left.join(",").into()]);
     }
@@ -118,6 +122,7 @@ mod tests {
                 "mount.cairn m1,m2:7,[::1]:/data /mnt",
                 "--master m1:7400,m2:7,[::1]:7400 mount --path /data -- /mnt",
             ),
+            ("mount.cairn :/ /mnt -N /proc/7/fd/4", "mount --path / --namespace /proc/7/fd/4 -- /mnt"),
             ("mount.cairn :/ /mnt -o ro,_netdev", "mount --path / -o ro,_netdev -- /mnt"),
             ("mount.cairn m1:/a:b/c /mnt -sn -o odd", "--master m1:7400 mount --path /a:b/c -- /mnt"),
             (
@@ -135,6 +140,7 @@ mod tests {
             "mount.cairn m1:/",
             "mount.cairn m1/a /mnt",
             "mount.cairn m1:/ /mnt -x",
+            "mount.cairn m1:/ /mnt -N",
         ] {
             assert!(told(line).is_err(), "{line}");
         }

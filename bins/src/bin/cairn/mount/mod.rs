@@ -7,13 +7,14 @@ mod options;
 
 use std::fs::{File, OpenOptions};
 use std::io::{BufRead, BufReader, Write};
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 
 use anyhow::{Context, Result};
 use cairn_common::exit::{Exit, usage};
-use cairn_common::mount::{mount_at, place, table, unmount_with_fallback};
+use cairn_common::mount::{mount_at, place, table, unmount_with_fallback, watchdog};
 use cairn_common::output::Output;
+use cairn_mount::MountNamespace;
 use runtime_real::client::Cluster;
 use rustix::io::Errno;
 use serde_json::json;
@@ -28,6 +29,7 @@ const DONE: &str = "mounted";
 /// Closes inherited file descriptors in the background process. An inherited lock, for example, would
 /// otherwise be held for the life of the mount.
 pub(crate) fn close_inherited_fds() {
+    watchdog::serve_if_requested();
     if std::env::var_os(BACKGROUND_VAR).is_none() {
         return;
     }
@@ -45,9 +47,26 @@ pub(crate) fn starts_another(args: &MountArgs) -> bool {
     !args.foreground && std::env::var_os(BACKGROUND_VAR).is_none()
 }
 
+/// Resolves the mount point, in its namespace.
+fn mount_point(args: &MountArgs) -> Result<(MountNamespace, PathBuf)> {
+    let Some(given) = &args.namespace else { return Ok((MountNamespace::default(), place(&args.at)?)) };
+    let path = match given.to_str().and_then(|text| text.parse::<u32>().ok()) {
+        Some(process) => PathBuf::from(format!("/proc/{process}/ns/mnt")),
+        None => std::path::absolute(given)?,
+    };
+    let namespace = MountNamespace::at(&path).map_err(|error| {
+        usage(format!(
+            "cannot enter the mount namespace {}: {error}; as root, give a process id or a file such as /proc/PID/ns/mnt",
+            path.display()
+        ))
+    })?;
+    let at = namespace.enter(|| place(&args.at))??;
+    Ok((namespace, at))
+}
+
 /// Runs this command again in the background, and waits until it has mounted or failed.
 pub(crate) fn in_background(out: Output, args: &MountArgs) -> Result<()> {
-    let place = place(&args.at)?;
+    let (_, place) = mount_point(args)?;
     let mut again = Command::new(std::env::current_exe().context("finding this executable")?);
     // Preserve `argv[0]`, which identifies an invocation as `mount.cairn` with its different arguments.
     std::os::unix::process::CommandExt::arg0(&mut again, std::env::args_os().next().unwrap_or_default());
@@ -71,10 +90,10 @@ pub(crate) fn in_background(out: Output, args: &MountArgs) -> Result<()> {
 
 /// Mounts the cluster, and serves it until it is unmounted or a signal arrives.
 pub(crate) async fn mount(cluster: &Cluster, masters: &[String], out: Output, args: MountArgs) -> Result<()> {
-    let at = place(&args.at)?;
-    let options = options::parse(&args, masters, &at)?;
+    let (namespace, at) = mount_point(&args)?;
+    let options = options::parse(&args, masters, &namespace, &at)?;
     let arguments: Vec<_> = std::env::args_os().collect();
-    if helper::is_called(&arguments) && is_served(&at, &options.source)? {
+    if helper::is_called(&arguments) && namespace.enter(|| is_served(&at, &options.source))?? {
         // `mount -a` requests every fstab entry each time, even if it is already mounted.
         writeln!(std::io::stdout(), "{DONE}")?;
         return Ok(());
@@ -91,7 +110,7 @@ pub(crate) async fn mount(cluster: &Cluster, masters: &[String], out: Output, ar
         _ = terminate.recv() => return Err(Exit::Terminated.because("terminated")),
         silent = super::report_unresponsive_master(cluster, out) => return silent,
     };
-    let device = table::at(&at)?.map(|entry| entry.device);
+    let device = table::in_namespace(&namespace, &at)?.map(|entry| entry.device);
     let told = match std::env::var_os(BACKGROUND_VAR) {
         Some(_) => leave(&log),
         None => out.result(
@@ -116,7 +135,9 @@ pub(crate) async fn mount(cluster: &Cluster, masters: &[String], out: Output, ar
     let ended = match unmounted {
         Some(ended) => mounted.finish().await.and(ended),
         // It was detached while in use, and another mount may be there now.
-        None if table::at(&at).is_ok_and(|entry| entry.map(|entry| entry.device) != device) => {
+        None if table::in_namespace(&namespace, &at)
+            .is_ok_and(|entry| entry.map(|entry| entry.device) != device) =>
+        {
             mounted.finish().await
         }
         None => mounted.unmount().await,

@@ -1,17 +1,23 @@
 //! The options of `cairn mount -o`.
 
 use std::path::{Path, PathBuf};
+use std::time::Duration;
 
 use anyhow::Result;
 use cairn_common::exit::usage;
 use cairn_common::mount::place;
-use cairn_mount::{CommitMode, MountOptions};
+use cairn_mount::{CacheTimeouts, CommitMode, MountNamespace, MountOptions};
 
 use crate::args::MountArgs;
 
 const FLAGS: [&str; 9] =
     ["allow_other", "loans", "nodeleg", "noexec", "noloans", "ro", "sync", "trash", "writeback"];
 const RESCUE: &str = "rescue=";
+const ATTR_TIMEOUT: &str = "attr_timeout=";
+const ENTRY_TIMEOUT: &str = "entry_timeout=";
+/// Sets both timeouts, as for NFS.
+const BOTH_TIMEOUTS: &str = "actimeo=";
+const MAX_CACHE_SECONDS: f64 = 86_400.0;
 
 /// Options of mount(8) that are accepted and ignored: they control when to mount, restate a default, or do
 /// not apply to this file system.
@@ -44,10 +50,17 @@ const IGNORED_OPTIONS: [&str; 23] = [
 /// Whether an option of mount(8) is known.
 pub(super) fn is_known(option: &str) -> bool {
     let is_comment = option.starts_with("x-") || option.starts_with("comment=");
-    FLAGS.contains(&option) || option.starts_with(RESCUE) || IGNORED_OPTIONS.contains(&option) || is_comment
+    let has_value =
+        [RESCUE, ATTR_TIMEOUT, ENTRY_TIMEOUT, BOTH_TIMEOUTS].iter().any(|name| option.starts_with(name));
+    FLAGS.contains(&option) || has_value || IGNORED_OPTIONS.contains(&option) || is_comment
 }
 
-pub(super) fn parse(args: &MountArgs, masters: &[String], at: &Path) -> Result<MountOptions> {
+pub(super) fn parse(
+    args: &MountArgs,
+    masters: &[String],
+    namespace: &MountNamespace,
+    at: &Path,
+) -> Result<MountOptions> {
     if let Some(other) = args.options.iter().find(|option| !option.is_empty() && !is_known(option)) {
         return Err(usage(format!("-o {other}: unknown mount option")));
     }
@@ -65,7 +78,27 @@ pub(super) fn parse(args: &MountArgs, masters: &[String], at: &Path) -> Result<M
         rescue_dir: rescue_dir
             .map(|directory| rescue_directory(Path::new(directory), mode, at))
             .transpose()?,
+        timeouts: cache_timeouts(&args.options).map_err(usage)?,
+        namespace: namespace.clone(),
     })
+}
+
+/// A later option overrides an earlier one.
+fn cache_timeouts(options: &[String]) -> Result<CacheTimeouts, String> {
+    let mut timeouts = CacheTimeouts::default();
+    for option in options {
+        let value = |name| option.strip_prefix(name).or(option.strip_prefix(BOTH_TIMEOUTS));
+        for (name, timeout) in
+            [(ATTR_TIMEOUT, &mut timeouts.attributes), (ENTRY_TIMEOUT, &mut timeouts.entries)]
+        {
+            let Some(value) = value(name) else { continue };
+            let seconds = value.parse().ok().filter(|seconds| (0.0..=MAX_CACHE_SECONDS).contains(seconds));
+            *timeout = seconds.map(Duration::from_secs_f64).ok_or_else(|| {
+                format!("-o {option}: give a number of seconds from 0 to {MAX_CACHE_SECONDS}, such as 0.5")
+            })?;
+        }
+    }
+    Ok(timeouts)
 }
 
 fn commit_mode(has: impl Fn(&str) -> bool) -> Result<CommitMode, String> {
@@ -101,6 +134,20 @@ fn rescue_directory(directory: &Path, mode: CommitMode, at: &Path) -> Result<Pat
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn cache_timeouts_are_bounded_numbers_of_seconds() {
+        let millis = |options: &str| {
+            let timeouts = cache_timeouts(&options.split(',').map(String::from).collect::<Vec<_>>()).ok()?;
+            Some((timeouts.attributes.as_millis(), timeouts.entries.as_millis()))
+        };
+        assert_eq!(millis("ro"), Some((1_000, 1_000)));
+        assert_eq!(millis("attr_timeout=0.25"), Some((250, 1_000)));
+        assert_eq!(millis("actimeo=30,entry_timeout=0"), Some((30_000, 0)));
+        for value in ["", "-1", "NaN", "inf", "1s", "86401"] {
+            assert_eq!(millis(&format!("entry_timeout={value}")), None, "{value}");
+        }
+    }
 
     #[test]
     fn write_back_is_opt_in_and_contradictions_are_rejected() {

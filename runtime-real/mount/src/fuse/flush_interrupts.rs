@@ -1,0 +1,125 @@
+//! Reports the kernel's interrupts of `flush` requests, which `fuser`'s asynchronous adapter discards. For a
+//! caller in another PID namespace they are the only sign that it was killed.
+
+use std::collections::HashMap;
+use std::ffi::OsStr;
+use std::path::Path;
+use std::sync::{Arc, Mutex};
+use std::time::SystemTime;
+
+use fuser::asynchronous::AsyncAdapter;
+use fuser::{
+    AccessFlags, BsdFileFlags, Errno, FileHandle, Filesystem, Forget, INodeNo, KernelConfig, LockOwner,
+    OpenFlags, Owner, RenameFlags, ReplyAttr, ReplyCreate, ReplyData, ReplyDirectory, ReplyDirectoryPlus,
+    ReplyEmpty, ReplyEntry, ReplyLock, ReplyLseek, ReplyOpen, ReplyStatfs, ReplyWrite, ReplyXattr, Request,
+    RequestId, TimeOrNow, WriteFlags,
+};
+use tokio::sync::Notify;
+
+use super::Kernel;
+use crate::{locked, process};
+
+/// The running flushes of threads that this process cannot see.
+#[derive(Clone, Default)]
+pub(super) struct Flushes(Arc<Mutex<HashMap<u64, Arc<Notify>>>>);
+
+impl Flushes {
+    pub(super) fn interrupt_of(&self, request: RequestId) -> Option<Arc<Notify>> {
+        locked(&self.0).get(&request.0).cloned()
+    }
+
+    pub(super) fn finish(&self, request: RequestId) {
+        locked(&self.0).remove(&request.0);
+    }
+}
+
+pub(super) struct WithFlushInterrupts {
+    pub(super) adapter: AsyncAdapter<Kernel>,
+    pub(super) flushes: Flushes,
+}
+
+macro_rules! forward {
+    ($($method:ident($($name:ident: $kind:ty),*);)*) => {$(
+        fn $method(&self, request: &Request, $($name: $kind),*) {
+            self.adapter.$method(request, $($name),*)
+        }
+    )*};
+}
+
+impl Filesystem for WithFlushInterrupts {
+    fn init(&mut self, request: &Request, config: &mut KernelConfig) -> std::io::Result<()> {
+        self.adapter.init(request, config)
+    }
+
+    fn destroy(&self) {
+        self.adapter.destroy();
+    }
+
+    fn interrupt(&self, request: &Request, interrupted: RequestId) -> Result<(), Errno> {
+        if let Some(interrupt) = self.flushes.interrupt_of(interrupted) {
+            interrupt.notify_one();
+        }
+        self.adapter.interrupt(request, interrupted)
+    }
+
+    fn flush(&self, request: &Request, ino: INodeNo, fh: FileHandle, owner: LockOwner, reply: ReplyEmpty) {
+        if !process::is_visible(request.pid()) {
+            locked(&self.flushes.0).insert(request.request_id().0, Arc::default());
+        }
+        self.adapter.flush(request, ino, fh, owner, reply);
+    }
+
+    // Every other operation that `calls` implements must be listed here.
+    forward! {
+        lookup(parent: INodeNo, name: &OsStr, reply: ReplyEntry);
+        forget(ino: INodeNo, lookups: u64);
+        batch_forget(nodes: &[Forget]);
+        getattr(ino: INodeNo, fh: Option<FileHandle>, reply: ReplyAttr);
+        setattr(ino: INodeNo, mode: Option<u32>, uid: Option<u32>, gid: Option<u32>, size: Option<u64>,
+            atime: Option<TimeOrNow>, mtime: Option<TimeOrNow>, ctime: Option<SystemTime>,
+            fh: Option<FileHandle>, crtime: Option<SystemTime>, chgtime: Option<SystemTime>,
+            bkuptime: Option<SystemTime>, flags: Option<BsdFileFlags>, kill_suid_gid: bool, reply: ReplyAttr);
+        readlink(ino: INodeNo, reply: ReplyData);
+        mknod(parent: INodeNo, name: &OsStr, mode: u32, umask: u32, rdev: u32, owner: Owner,
+            reply: ReplyEntry);
+        mkdir(parent: INodeNo, name: &OsStr, mode: u32, umask: u32, owner: Owner, reply: ReplyEntry);
+        unlink(parent: INodeNo, name: &OsStr, reply: ReplyEmpty);
+        rmdir(parent: INodeNo, name: &OsStr, reply: ReplyEmpty);
+        symlink(parent: INodeNo, name: &OsStr, target: &Path, owner: Owner, reply: ReplyEntry);
+        rename(parent: INodeNo, name: &OsStr, new_parent: INodeNo, new_name: &OsStr, flags: RenameFlags,
+            owner: Option<Owner>, reply: ReplyEmpty);
+        link(ino: INodeNo, new_parent: INodeNo, new_name: &OsStr, reply: ReplyEntry);
+        open(ino: INodeNo, flags: OpenFlags, kill_suid_gid: bool, reply: ReplyOpen);
+        create(parent: INodeNo, name: &OsStr, mode: u32, umask: u32, flags: i32, kill_suid_gid: bool,
+            owner: Owner, reply: ReplyCreate);
+        tmpfile(parent: INodeNo, mode: u32, umask: u32, flags: i32, kill_suid_gid: bool, owner: Owner,
+            reply: ReplyCreate);
+        read(ino: INodeNo, fh: FileHandle, offset: u64, size: u32, flags: OpenFlags, owner: Option<LockOwner>,
+            reply: ReplyData);
+        write(ino: INodeNo, fh: FileHandle, offset: u64, data: &[u8], write_flags: WriteFlags,
+            flags: OpenFlags, owner: Option<LockOwner>, reply: ReplyWrite);
+        release(ino: INodeNo, fh: FileHandle, flags: OpenFlags, owner: Option<LockOwner>, flush: bool,
+            reply: ReplyEmpty);
+        fsync(ino: INodeNo, fh: FileHandle, datasync: bool, reply: ReplyEmpty);
+        fallocate(ino: INodeNo, fh: FileHandle, offset: u64, length: u64, mode: i32, reply: ReplyEmpty);
+        lseek(ino: INodeNo, fh: FileHandle, offset: i64, whence: i32, reply: ReplyLseek);
+        opendir(ino: INodeNo, flags: OpenFlags, reply: ReplyOpen);
+        readdir(ino: INodeNo, fh: FileHandle, offset: u64, reply: ReplyDirectory);
+        readdirplus(ino: INodeNo, fh: FileHandle, offset: u64, reply: ReplyDirectoryPlus);
+        releasedir(ino: INodeNo, fh: FileHandle, flags: OpenFlags, reply: ReplyEmpty);
+        fsyncdir(ino: INodeNo, fh: FileHandle, datasync: bool, reply: ReplyEmpty);
+        statfs(ino: INodeNo, reply: ReplyStatfs);
+        syncfs(ino: INodeNo, reply: ReplyEmpty);
+        setxattr(ino: INodeNo, name: &OsStr, value: &[u8], flags: i32, position: u32, reply: ReplyEmpty);
+        getxattr(ino: INodeNo, name: &OsStr, size: u32, reply: ReplyXattr);
+        listxattr(ino: INodeNo, size: u32, reply: ReplyXattr);
+        removexattr(ino: INodeNo, name: &OsStr, reply: ReplyEmpty);
+        access(ino: INodeNo, mask: AccessFlags, reply: ReplyEmpty);
+        getlk(ino: INodeNo, fh: FileHandle, owner: LockOwner, start: u64, end: u64, kind: i32, pid: u32,
+            reply: ReplyLock);
+        setlk(ino: INodeNo, fh: FileHandle, owner: LockOwner, start: u64, end: u64, kind: i32, pid: u32,
+            sleep: bool, reply: ReplyEmpty);
+        flock(ino: INodeNo, fh: FileHandle, owner: LockOwner, kind: i32, pid: u32, sleep: bool,
+            reply: ReplyEmpty);
+    }
+}

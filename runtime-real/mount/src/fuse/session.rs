@@ -1,0 +1,132 @@
+//! Attaches the file system to a mount point, and detaches it.
+
+use std::ffi::CString;
+use std::io;
+use std::os::fd::{AsRawFd, OwnedFd};
+use std::path::{Path, PathBuf};
+use std::sync::{Arc, Mutex};
+
+use fuser::asynchronous::AsyncAdapter;
+use fuser::{Config, MountOption, Session, SessionACL, SessionUnmounter};
+use rustix::mount::{MountFlags, UnmountFlags};
+use tokio::runtime::Handle;
+
+use super::Kernel;
+use super::flush_interrupts::WithFlushInterrupts;
+use crate::{CommitMode, MountNamespace, MountOptions, SCHEME, locked, mount_table};
+
+/// The kernel's read-ahead size for sequential reads.
+const READ_AHEAD_KIB: &str = "4096";
+
+/// Ends a mount.
+#[derive(Clone)]
+pub(crate) enum Unmounter {
+    Session(Arc<Mutex<SessionUnmounter>>),
+    Namespace(MountNamespace, PathBuf),
+}
+
+impl std::fmt::Debug for Unmounter {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.write_str("Unmounter")
+    }
+}
+
+impl Unmounter {
+    pub(crate) fn unmount(&self) -> io::Result<()> {
+        match self {
+            Unmounter::Session(session) => locked(session).unmount(),
+            Unmounter::Namespace(namespace, at) => {
+                Ok(namespace.enter(|| rustix::mount::unmount(at, UnmountFlags::DETACH))??)
+            }
+        }
+    }
+}
+
+fn config(options: &MountOptions) -> Config {
+    let mut config = Config::default();
+    config.mount_options = vec![
+        if options.read_only { MountOption::RO } else { MountOption::RW },
+        MountOption::NoSuid,
+        MountOption::NoDev,
+        MountOption::FSName(format!("{SCHEME}{}", options.source)),
+    ];
+    if options.no_programs {
+        config.mount_options.push(MountOption::NoExec);
+    }
+    if options.mode == CommitMode::Sync {
+        // The kernel then follows each write through its page cache with an fsync.
+        config.mount_options.push(MountOption::Sync);
+    }
+    if options.everybody {
+        config.acl = SessionACL::All;
+        // Have the kernel check permissions, because it may serve one user from entries cached for another.
+        config.mount_options.push(MountOption::DefaultPermissions);
+    }
+    config
+}
+
+/// Mounts with the settings of [`config`] in another namespace, which need not have `/dev/fuse`. Returns the
+/// connection.
+fn mount_in_namespace(at: &Path, options: &MountOptions) -> io::Result<OwnedFd> {
+    let device = std::fs::File::options().read(true).write(true).open("/dev/fuse")?;
+    let mut flags = MountFlags::NOSUID | MountFlags::NODEV;
+    flags.set(MountFlags::RDONLY, options.read_only);
+    flags.set(MountFlags::NOEXEC, options.no_programs);
+    flags.set(MountFlags::SYNCHRONOUS, options.mode == CommitMode::Sync);
+    let data = CString::new(format!(
+        "fd={},rootmode=40000,user_id={},group_id={}{}",
+        device.as_raw_fd(),
+        rustix::process::getuid().as_raw(),
+        rustix::process::getgid().as_raw(),
+        if options.everybody { ",allow_other,default_permissions" } else { "" },
+    ))?;
+    let source = format!("{SCHEME}{}", options.source);
+    options.namespace.enter(|| rustix::mount::mount(&source, at, "fuse", flags, data.as_c_str()))??;
+    Ok(device.into())
+}
+
+impl Kernel {
+    /// Mounts the file system and serves it on its own thread, which passes the final result to `tell`.
+    pub(crate) fn mount(
+        self,
+        at: &Path,
+        options: &MountOptions,
+        runtime: Handle,
+        tell: impl FnOnce(Result<(), String>) + Send + 'static,
+    ) -> io::Result<Unmounter> {
+        let (config, namespace) = (config(options), &options.namespace);
+        let (notifier, flushes) = (self.notifier.clone(), self.flushes.clone());
+        let served = WithFlushInterrupts { adapter: AsyncAdapter::with_runtime(self, runtime), flushes };
+        // Resolve the path first: between mounting and serving, any access to it blocks.
+        let place = namespace.enter(|| at.canonicalize())??;
+        let (session, unmounter) = if namespace.is_own() {
+            let mut session = Session::new(served, at, &config)?;
+            let unmounter = Unmounter::Session(Arc::new(Mutex::new(session.unmount_callable())));
+            (session, unmounter)
+        } else {
+            let device = mount_in_namespace(&place, options)?;
+            let unmounter = Unmounter::Namespace(namespace.clone(), place.clone());
+            let session = Session::from_fd(served, device, config.acl, config);
+            (session.inspect_err(|_| drop(unmounter.unmount()))?, unmounter)
+        };
+        if let Ok(Ok(table)) = namespace.enter(mount_table) {
+            read_ahead(&table, &place);
+        }
+        let _ = notifier.set(session.notifier());
+        std::thread::Builder::new()
+            .name("mount".to_owned())
+            .spawn(move || tell(session.run().map_err(|error| error.to_string())))?;
+        Ok(unmounter)
+    }
+}
+
+/// Raises the read-ahead of a new mount above the default of 128 KiB, if this process is permitted to.
+fn read_ahead(table: &[u8], place: &Path) {
+    let escaped = |c: char| if " \t\n\\".contains(c) { format!("\\{:03o}", c as u8) } else { c.to_string() };
+    let place: String = place.to_string_lossy().chars().map(escaped).collect();
+    let is_here = |line: &&str| line.split(' ').nth(4) == Some(&place) && line.contains(SCHEME);
+    let mounts = String::from_utf8_lossy(table);
+    if let Some(device) = mounts.lines().rev().find(is_here).and_then(|line| line.split(' ').nth(2)) {
+        let _ = std::fs::write(format!("/sys/class/bdi/{device}/read_ahead_kb"), READ_AHEAD_KIB);
+    }
+}

@@ -1,0 +1,105 @@
+//! Makes a lock appear free on all hosts as soon as `close` has returned.
+//!
+//! `flock` and open file description locks end with the last descriptor. The kernel waits for `flush`, which
+//! does not say whether it is the last one, but not for `release`, which does. So `flush` leaves a *close
+//! notice* at the master: a shared lock on a byte that programs cannot address. A non-blocking request that
+//! meets a conflict waits while there is a notice. The notice ends with the release, or soon after it has
+//! become clear that another descriptor remains.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::time::{Duration, Instant};
+
+use cairn_client::{FileId, MasterRequest, Result};
+use cairn_core::message::{Lock, LockKind, LockPlace};
+use tokio::sync::oneshot;
+
+use super::{KEEPALIVE_INTERVAL, Locks, Owner};
+use crate::locked;
+
+/// The first byte beyond the largest file offset.
+const PLACE: LockPlace = LockPlace { whole: false, from: 1 << 63, to: 1 << 63 };
+/// How long a notice waits for the release. A flush in the first half of this time needs no new notice.
+const LIFETIME: Duration = Duration::from_millis(600);
+/// The longest wait for one notice, which outlives its lifetime if its host is slow or has crashed.
+const MAX_WAIT: Duration = Duration::from_secs(3);
+const POLL_INTERVAL: (Duration, Duration) = (Duration::from_millis(1), Duration::from_millis(50));
+
+/// What was done with locks through one handle.
+#[derive(Debug, Default)]
+pub(super) struct HandleLocks {
+    owners: BTreeSet<Owner>,
+    /// When the current notice was placed. Dropping the sender withdraws it.
+    notice: Option<(Instant, oneshot::Sender<()>)>,
+}
+
+impl Locks {
+    /// Records that an owner is about to lock through a handle. The caller must hold the file's turn.
+    pub(crate) fn note_use(&self, handle: u64, owner: Owner) {
+        locked(&self.handles).entry((owner.file, handle)).or_default().owners.insert(owner);
+    }
+
+    /// Returns whether any open handle of the file was used for locking.
+    pub(crate) fn is_used(&self, file: FileId) -> bool {
+        locked(&self.handles).range((file, 0)..=(file, u64::MAX)).next().is_some()
+    }
+
+    /// Forgets a handle whose locks have been released, and withdraws its notice.
+    pub(crate) fn forget_handle(&self, file: FileId, handle: u64) {
+        locked(&self.handles).remove(&(file, handle));
+    }
+
+    /// Leaves a notice if locks would end with this handle. The caller must hold the file's turn.
+    pub(crate) async fn announce_close(self: &Arc<Self>, file: FileId, handle: u64) {
+        let is_needed = locked(&self.handles).get_mut(&(file, handle)).is_some_and(|used| {
+            used.owners.retain(|owner| self.has(*owner));
+            !used.owners.is_empty()
+                && used.notice.as_ref().is_none_or(|(since, _)| since.elapsed() >= LIFETIME / 2)
+        });
+        let Some(holder) = self.guard(file).filter(|_| is_needed) else { return };
+        let owner = u64::MAX - self.notices.fetch_add(1, Ordering::Relaxed);
+        let request = move |kind| MasterRequest::SetLock {
+            holder,
+            file,
+            lock: Lock { owner, process: 0, kind, place: PLACE },
+        };
+        // Without the notice, the locks still end a moment later.
+        let _ = self.cluster.master(request(LockKind::Shared)).await;
+        let (keep, withdrawn) = oneshot::channel();
+        if let Some(used) = locked(&self.handles).get_mut(&(file, handle)) {
+            used.notice = Some((Instant::now(), keep));
+        }
+        let locks = self.clone();
+        tokio::spawn(async move {
+            let _ = tokio::time::timeout(LIFETIME, withdrawn).await;
+            // A release that has begun holds the turn.
+            drop(locks.turn(file).await);
+            while locks.cluster.master(request(LockKind::Free)).await.is_err()
+                && locked(&locks.held).holder() == Some(holder)
+            {
+                tokio::time::sleep(KEEPALIVE_INTERVAL).await;
+            }
+        });
+    }
+
+    /// Like [`Locks::test`], but first waits for the outcome of closes that have already returned.
+    pub(crate) async fn test_after_closes(&self, file: FileId, lock: Lock) -> Result<Lock> {
+        let probe = Lock { owner: 0, process: 0, kind: LockKind::Exclusive, place: PLACE };
+        let (began, mut first, mut pause) = (Instant::now(), None, POLL_INTERVAL.0);
+        loop {
+            // In this order: a notice ends only after the locks that it announces.
+            let notice = self.test(file, probe.clone()).await?;
+            let conflict = self.test(file, lock.clone()).await?;
+            // A holder that keeps closing duplicates of its descriptor keeps leaving new notices.
+            let patience =
+                if *first.get_or_insert(notice.owner) == notice.owner { MAX_WAIT } else { LIFETIME };
+            if conflict.kind == LockKind::Free || notice.kind == LockKind::Free || began.elapsed() >= patience
+            {
+                return Ok(conflict);
+            }
+            tokio::time::sleep(pause).await;
+            pause = (pause * 2).min(POLL_INTERVAL.1);
+        }
+    }
+}
