@@ -1,10 +1,11 @@
 //! Defers attribute changes on a new file until `close`. Programs that unpack or copy files set the time,
 //! owner and mode in three calls, which then take one log record.
 
-use std::time::{Duration, Instant, SystemTime};
+use std::time::{Duration, Instant};
 
-use cairn_client::{FileId, MasterRequest, UnixMs};
-use cairn_core::mount::Known;
+use cairn_client::{Cluster, FileId, MasterRequest};
+use cairn_core::mount::{Known, NOW};
+use cairn_core::time::UnixNs;
 
 /// The maximum delay. Other hosts cache attributes for a second anyway.
 const MAX_DELAY: Duration = Duration::from_secs(1);
@@ -17,14 +18,23 @@ pub(crate) struct Changes {
     pub(crate) mode: Option<u16>,
     pub(crate) owner: Option<(u32, String)>,
     pub(crate) group: Option<(u32, String)>,
-    pub(crate) modified: Option<UnixMs>,
+    pub(crate) modified: Option<UnixNs>,
 }
 
 impl Changes {
     pub(crate) fn request(&self, file: FileId) -> MasterRequest {
         let [owner, group] =
             [&self.owner, &self.group].map(|caller| caller.as_ref().map(|(_, name)| name.clone()));
-        MasterRequest::SetAttributes { file, mode: self.mode, owner, group, modified: self.modified }
+        let mode = self.mode;
+        match self.modified {
+            Some(modified) if UnixNs::from(modified.to_ms()) != modified || modified.to_ms() >= NOW => {
+                MasterRequest::SetAttributesNs { file, mode, owner, group, modified }
+            }
+            // Older masters accept only this form.
+            whole => {
+                MasterRequest::SetAttributes { file, mode, owner, group, modified: whole.map(UnixNs::to_ms) }
+            }
+        }
     }
 
     /// Returns whether the changes can be deferred: the master cannot reject them for the file's creator, and
@@ -35,10 +45,9 @@ impl Changes {
         known.mode & !mode == 0
             && mode & SET_ID == 0
             && self.owner.as_ref().is_none_or(|(id, _)| is_root && [0, *id].contains(&known.owner.0))
-            && self
-                .group
-                .as_ref()
-                .is_none_or(|(id, _)| is_root && (group_bits_equal_other_bits || *id == known.owner.1))
+            && self.group.as_ref().is_none_or(|(id, _)| {
+                is_root && (group_bits_equal_other_bits && !known.has_acl || *id == known.owner.1)
+            })
     }
 }
 
@@ -48,13 +57,21 @@ pub(crate) struct DeferredAttributes {
     /// Whether changes may be deferred. False once others were sent, because more may then have changed than
     /// is known here.
     pub(crate) is_allowed: bool,
+    /// The cluster handle with the identity of the file's creator, under which the changes are sent.
+    pub(crate) creator: Option<Cluster>,
     changes: Changes,
     /// The times of the first and the last deferred change.
-    set: Option<(Instant, UnixMs)>,
+    set: Option<(Instant, UnixNs)>,
 }
 
 impl DeferredAttributes {
-    pub(crate) fn add(&mut self, new: Changes) {
+    /// Allows a new file's creator to defer changes, or with `None` nobody.
+    pub(crate) fn allow_for(&mut self, creator: Option<Cluster>) {
+        self.is_allowed = creator.is_some();
+        self.creator = creator.or(self.creator.take());
+    }
+
+    pub(crate) fn add(&mut self, new: Changes, now: UnixNs) {
         let old = std::mem::take(&mut self.changes);
         self.changes = Changes {
             mode: new.mode.or(old.mode),
@@ -62,7 +79,7 @@ impl DeferredAttributes {
             group: new.group.or(old.group),
             modified: new.modified.or(old.modified),
         };
-        self.set = Some((self.set.map_or_else(Instant::now, |(since, _)| since), SystemTime::now().into()));
+        self.set = Some((self.set.map_or_else(Instant::now, |(since, _)| since), now));
     }
 
     /// Drops the deferred modification time, because a write sets a new one.
@@ -100,7 +117,7 @@ impl DeferredAttributes {
         let id = |caller: &Option<(u32, String)>, otherwise| caller.as_ref().map_or(otherwise, |(id, _)| *id);
         known.mode = mode.unwrap_or(known.mode);
         known.owner = (id(owner, known.owner.0), id(group, known.owner.1));
-        known.modified = modified.map_or(known.modified, Into::into);
-        known.changed = known.changed.max(at.into());
+        known.modified = modified.unwrap_or(known.modified);
+        known.changed = known.changed.max(at);
     }
 }

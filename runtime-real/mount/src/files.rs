@@ -8,7 +8,7 @@ use std::sync::{Arc, LazyLock, Mutex};
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
-use cairn_client::{ClientError, Cluster, File, FileStatus, MasterError, Result, TrashId};
+use cairn_client::{ClientError, Cluster, File, FileStatus, Identity, MasterError, Result, TrashId};
 use cairn_core::config::MAX_EDITED_EXTENTS;
 use cairn_core::payload::MAX_BATCH;
 
@@ -21,7 +21,7 @@ const FLUSH_DELAY: Duration = Duration::from_secs(5);
 /// Applications can keep writing while a batch is in flight, until this many batches are buffered.
 const MAX_BATCHES: usize = 3;
 
-/// How long an unlinked file is retained for other hosts that may have it open.
+/// How long an unlinked file is retained for hosts that have it open and do not hold it yet.
 pub(crate) const REMOTE_UNLINK_GRACE: Duration = Duration::from_secs(60);
 
 /// The size of a page of memory, which is 4, 16 or 64 KiB depending on the kernel.
@@ -38,7 +38,7 @@ const REMAINDER_TIMEOUT: Duration = Duration::from_secs(1);
 pub(crate) struct OpenFile {
     /// The inode number.
     pub(crate) number: u64,
-    /// The cluster handle with the identity of the user who opened it.
+    /// The cluster handle with the identity of root if the mount has it, and otherwise of the user who opened it.
     pub(crate) cluster: Cluster,
     /// The file's maximum size and its replication target.
     pub(crate) longest: u64,
@@ -68,6 +68,8 @@ struct Begun {
 pub(crate) struct Handle {
     pub(crate) file: Arc<OpenFile>,
     pub(crate) how: OpenMode,
+    pub(crate) opener: Identity,
+    pub(crate) opened: Instant,
     /// The number of losses that were reported through this handle, or that predate it.
     told: AtomicU64,
 }
@@ -88,7 +90,7 @@ type Unlinked = (Cluster, TrashId, Instant);
 pub(crate) struct Files {
     handles: Mutex<HashMap<u64, Arc<Handle>>>,
     by_file: Mutex<HashMap<u64, Vec<Arc<Handle>>>>,
-    /// Unlinked files that are still open, and when they were unlinked. They are purged after the last handle
+    /// With masters that cannot hold files: unlinked files that are still open, and when they were unlinked. They are purged after the last handle
     /// closes.
     unlinked: Mutex<HashMap<u64, Unlinked>>,
     last: AtomicU64,
@@ -192,7 +194,8 @@ impl OpenFile {
         }
         self.file.sync().await?;
         let request = locked(&self.later).changes().request(self.file.node());
-        let set = self.cluster.master(request).await;
+        let creator = locked(&self.later).creator.clone();
+        let set = creator.as_ref().unwrap_or(&self.cluster).master(request).await;
         // A rejection would only repeat. After a timeout, `close` retries and reports the error.
         if !matches!(set, Err(ClientError::Timeout(_))) {
             locked(&self.later).sent();
@@ -276,7 +279,7 @@ impl Files {
     /// Opens a file from a fresh status. `stamps` says whether the masters accept the timestamps of writes.
     pub(crate) async fn open(
         &self,
-        cluster: Cluster,
+        (opener, cluster): (Identity, Cluster),
         status: FileStatus,
         how: OpenMode,
         stamps: bool,
@@ -306,7 +309,8 @@ impl Files {
             }
         };
         let told = AtomicU64::new(file.losses().0);
-        let (id, handle) = (self.handle(), Arc::new(Handle { file, how, told }));
+        let (id, handle) =
+            (self.handle(), Arc::new(Handle { file, how, opener, opened: Instant::now(), told }));
         locked(&self.handles).insert(id, handle.clone());
         locked(&self.by_file).entry(number).or_default().push(handle.clone());
         Ok((id, handle))
@@ -314,6 +318,10 @@ impl Files {
 
     pub(crate) fn at(&self, id: u64) -> Option<Arc<Handle>> {
         locked(&self.handles).get(&id).cloned()
+    }
+
+    pub(crate) fn handles(&self) -> Vec<Arc<Handle>> {
+        locked(&self.handles).values().cloned().collect()
     }
 
     /// Returns a handle of the file that matches the predicate.

@@ -8,6 +8,7 @@ mod delegations;
 mod file_mutex;
 mod files;
 mod fuse;
+mod holds;
 mod locks;
 mod namespace;
 mod owners;
@@ -24,6 +25,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use cairn_client::{ClientError, Cluster, FileId, MasterError};
+use cairn_core::master::levels;
 use cairn_core::mount::{Naming, numbered};
 use tokio::sync::watch;
 
@@ -149,11 +151,17 @@ pub async fn mount(cluster: Cluster, at: &Path, options: MountOptions) -> Result
     if root.node.0 == 0 {
         return Err(MountError::Outdated);
     }
-    let masters = Arc::new(Masters { cluster: cluster.clone(), root: root.node, are_current: false.into() });
+    let masters = Arc::new(Masters {
+        cluster: cluster.clone(),
+        root: root.node,
+        are_current: false.into(),
+        are_latest: false.into(),
+    });
     masters.ask().await?;
     let (files, locks) = (Arc::new(Files::default()), Arc::new(Locks::new(cluster.clone())));
     let kernel = Kernel::new(masters.clone(), (files.clone(), locks.clone()), (&root, at), &options).await;
     let (write_back, (tell, ended)) = (kernel.write_back(), watch::channel(None));
+    let holds = kernel.holds();
     if write_back.is_some() {
         delegations::begin(&cluster).await?;
     }
@@ -168,6 +176,7 @@ pub async fn mount(cluster: Cluster, at: &Path, options: MountOptions) -> Result
     if let Some(write_back) = &write_back {
         tokio::spawn(write_back.clone().watch(ended.clone()));
     }
+    tokio::spawn(holds.maintain(masters.clone(), ended.clone()));
     tokio::spawn(masters.await_upgrade(ended.clone()));
     Ok(Mounted { unmounter, files, write_back, cluster, ended })
 }
@@ -179,6 +188,7 @@ struct Masters {
     /// The cluster's id of the mounted directory.
     root: FileId,
     are_current: AtomicBool,
+    are_latest: AtomicBool,
 }
 
 impl Masters {
@@ -186,6 +196,11 @@ impl Masters {
     /// full paths.
     fn are_current(&self) -> bool {
         self.are_current.load(Ordering::Relaxed)
+    }
+
+    /// Returns whether the masters support precise times, holes, held and unnamed files, quotas and ACLs.
+    fn are_latest(&self) -> bool {
+        self.are_latest.load(Ordering::Relaxed)
     }
 
     fn naming(&self) -> Naming {
@@ -198,12 +213,13 @@ impl Masters {
             Err(ClientError::Master(MasterError::InvalidPath { .. })) => {}
             Err(error) => return Err(error),
         }
+        self.are_latest.store(self.cluster.feature_level().await? >= levels::SAFETY, Ordering::Relaxed);
         Ok(())
     }
 
     /// Polls older masters until they are upgraded, so that the mount starts using the new features.
     async fn await_upgrade(self: Arc<Self>, mut ended: Ended) {
-        while !self.are_current()
+        while !self.are_latest()
             && tokio::time::timeout(locks::KEEPALIVE_INTERVAL, ended.wait_for(Option::is_some)).await.is_err()
         {
             let _ = self.ask().await;

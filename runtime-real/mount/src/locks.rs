@@ -35,6 +35,15 @@ pub(crate) struct Locks {
     notices: AtomicU64,
 }
 
+/// Begins a pack that serves as a session: the master releases its locks or holds when it ends.
+pub(crate) async fn begin_holder(cluster: &Cluster) -> Result<FileId> {
+    let options = StorageOptions { durability: cairn_client::Durability::Sync, ..StorageOptions::default() };
+    match cluster.master(MasterRequest::BeginPack { options }).await? {
+        MasterReply::Pack(pack) => Ok(pack.file),
+        other => unreachable!("unexpected response to BeginPack: {other:?}"),
+    }
+}
+
 impl Locks {
     pub(crate) fn new(cluster: Cluster) -> Locks {
         let (held, beginning, turns, handles, notices) = Default::default();
@@ -55,15 +64,9 @@ impl Locks {
             return Ok(holder);
         }
         let since = self.now();
-        let options =
-            StorageOptions { durability: cairn_client::Durability::Sync, ..StorageOptions::default() };
-        match self.cluster.master(MasterRequest::BeginPack { options }).await? {
-            MasterReply::Pack(pack) => {
-                locked(&self.held).heard(pack.file, since);
-                Ok(pack.file)
-            }
-            other => unreachable!("unexpected response to BeginPack: {other:?}"),
-        }
+        let holder = begin_holder(&self.cluster).await?;
+        locked(&self.held).heard(holder, since);
+        Ok(holder)
     }
 
     /// Returns the conflicting lock, or one of kind [`LockKind::Free`] if there is none.

@@ -21,8 +21,8 @@ const NOBODY: u32 = 65_534;
 /// Caches account lookups, which may need a directory server.
 #[derive(Debug, Default)]
 pub(crate) struct Owners {
-    users: LookupCache<String, u32>,
-    groups: LookupCache<String, u32>,
+    users: LookupCache<String, Option<u32>>,
+    groups: LookupCache<String, Option<u32>>,
     group_names: LookupCache<u32, String>,
     identities: LookupCache<(u32, u32), Identity>,
 }
@@ -61,20 +61,26 @@ where
     }
 }
 
-/// Returns the id for a name: that of its account, the name itself if it is numeric, or that of `fallback`.
-fn number(account: Option<u32>, name: &str) -> u32 {
-    account.or_else(|| name.parse().ok()).unwrap_or(NOBODY)
+/// Returns the id for a name: that of its account, or the name itself if it is numeric.
+fn number(account: Option<u32>, name: &str) -> Option<u32> {
+    account.or_else(|| name.parse().ok())
 }
 
 impl Owners {
     /// Returns the uid and gid of a file's owner and group.
     pub(crate) async fn of(&self, status: &FileStatus) -> (u32, u32) {
-        let user = |name: &String| number(account::user_id(name), name);
-        let group = |name: &String| number(account::group_id(name), name);
         (
-            self.users.get(&status.owner, user, NOBODY).await,
-            self.groups.get(&status.group, group, NOBODY).await,
+            self.user_id(&status.owner).await.unwrap_or(NOBODY),
+            self.group_id(&status.group).await.unwrap_or(NOBODY),
         )
+    }
+
+    pub(crate) async fn user_id(&self, name: &String) -> Option<u32> {
+        self.users.get(name, |name| number(account::user_id(name), name), None).await
+    }
+
+    pub(crate) async fn group_id(&self, name: &String) -> Option<u32> {
+        self.groups.get(name, |name| number(account::group_id(name), name), None).await
     }
 
     /// Returns the identity of a local thread, with the thread's own groups: a container's groups are in no
@@ -114,7 +120,7 @@ impl Owners {
     pub(crate) async fn assigned_group_name(&self, id: u32) -> String {
         let name = tokio::task::spawn_blocking(move || account::group_name(id)).await;
         let name = name.ok().flatten().unwrap_or_else(|| id.to_string());
-        locked(&self.groups.0).insert(name.clone(), (Instant::now(), id));
+        locked(&self.groups.0).insert(name.clone(), (Instant::now(), Some(id)));
         name
     }
 }
@@ -124,10 +130,10 @@ mod tests {
     use super::*;
 
     #[test]
-    fn unknown_names_map_to_the_overflow_id_and_numeric_names_to_themselves() {
-        assert_eq!(number(Some(7), "ann"), 7);
-        assert_eq!(number(None, "1234"), 1234);
-        assert_eq!(number(None, "ann"), NOBODY);
+    fn numeric_names_map_to_themselves_and_unknown_names_to_nothing() {
+        assert_eq!(number(Some(7), "ann"), Some(7));
+        assert_eq!(number(None, "1234"), Some(1234));
+        assert_eq!(number(None, "ann"), None);
     }
 
     #[tokio::test]

@@ -1,32 +1,37 @@
-//! File attributes, extended attributes and permission checks.
+//! Reads and changes file attributes.
 
-use std::ffi::OsStr;
 use std::time::{Duration, SystemTime};
 
-use cairn_client::{ClientError, FileStatus, MasterError, MasterReply, MasterRequest, UnixMs, account};
-use cairn_core::message::Xattr;
+use cairn_client::{ClientError, FileStatus, MasterError, MasterRequest, UnixMs, account};
 use cairn_core::mount::{Known, NOW, ROOT};
+use cairn_core::time::UnixNs;
 use fuser::asynchronous::{AttrResponse, RequestContext, Result, SetAttr};
-use fuser::{AccessFlags, Errno, FileHandle, INodeNo, TimeOrNow};
+use fuser::{Errno, FileHandle, INodeNo, TimeOrNow};
 
 use super::Kernel;
-use super::errno::{attributes, errno, is_in_snapshot, is_xattr};
+use super::errno::{errno, is_in_snapshot};
+use super::permissions::is_root;
 use super::requests::FAST_FAIL_TIMEOUT;
-use super::stale::is_gone;
 use crate::deferred_attributes::Changes;
 use crate::files::is_missing;
-use crate::locked;
+use crate::{locked, process};
 
-/// Returns the file's mode without its set-user-ID and set-group-ID bits, if it has any.
-fn without_set_id(known: &Known) -> Option<u16> {
-    // Without group execute permission, the set-group-ID bit has another meaning.
-    let bits = if known.mode & 0o010 == 0 { 0o4000 } else { 0o6000 };
+/// Returns the file's mode without its set-user-ID and set-group-ID bits, if the caller's change clears any.
+fn without_set_id(context: &RequestContext, known: &Known) -> Option<u16> {
+    let is_in_group = || {
+        context.uid() == Some(0)
+            || context.gid() == Some(known.owner.1)
+            || process::groups(context.pid()).is_none_or(|groups| groups.contains(&known.owner.1))
+    };
+    // Without group execute permission the set-group-ID bit has another meaning, and the group may keep it.
+    let bits = if known.mode & 0o2010 == 0o2000 && is_in_group() { 0o4000 } else { 0o6000 };
     (!known.directory && known.mode & bits != 0).then_some(known.mode & !bits)
 }
 
 impl Kernel {
     /// Records a status from the master. Returns the latest known attributes.
     pub(super) async fn seen(&self, number: u64, status: &FileStatus) -> Known {
+        self.acls.record(status, true);
         let seen = Known::of(status, self.owners.of(status).await);
         locked(&self.nodes).seen(number, seen)
     }
@@ -77,9 +82,10 @@ impl Kernel {
             None => self.look(context, number, handle).await?,
         };
         let known = self.tell(number.0, seen, false).await;
-        let shown = locked(&self.nodes).shown(number.0, &known);
+        let mut attributes = self.file_attr(number.0, &known);
+        attributes.ino = INodeNo(locked(&self.nodes).shown(number.0, &known));
         let ttl = if self.is_guess(number.0, &known) { Duration::ZERO } else { self.timeouts.attributes };
-        Ok(AttrResponse::new(ttl, attributes(shown, &known)))
+        Ok(AttrResponse::new(ttl, attributes))
     }
 
     pub(super) async fn change_attributes(
@@ -93,21 +99,27 @@ impl Kernel {
             return Err(Errno::EROFS);
         }
         let mut wanted = self.in_names(changes).await;
+        let before = self.known(number.0);
         if changes.size.is_none()
             && let Some(known) = self.set_later(context, number, &wanted).await
         {
-            return Ok(AttrResponse::new(self.timeouts.attributes, attributes(number.0, &known)));
+            self.keep_access_time(number, changes, before);
+            return Ok(AttrResponse::new(self.timeouts.attributes, self.file_attr(number.0, &known)));
         }
         self.settle_attributes(context, number).await?;
         // A file must not run as its new owner after `chown`, even if another host set the bit a moment ago.
-        if drops_set_id && wanted.mode.is_none() && (changes.size.is_none() || self.has_set_id(number)) {
-            wanted.mode = without_set_id(&self.look(context, number, handle).await?);
+        if drops_set_id
+            && wanted.mode.is_none()
+            && (changes.size.is_none() || self.has_set_id(context, number))
+        {
+            wanted.mode = without_set_id(context, &self.look(context, number, handle).await?);
         }
         if let Some(size) = changes.size {
             self.resize(context, number, size, handle).await?;
         }
-        let is_touch = changes.mtime == Some(TimeOrNow::Now);
-        let seen = match wanted == Changes::default() {
+        let is_touch = [changes.atime, changes.mtime] == [Some(TimeOrNow::Now); 2];
+        // A new access time is not stored, but it needs ownership and updates `ctime`.
+        let seen = match wanted == Changes::default() && changes.atime.is_none() {
             true => self.look(context, number, handle).await?,
             false => self.set_attributes(context, number, wanted, is_touch).await?,
         };
@@ -115,7 +127,33 @@ impl Kernel {
             Some(_) => self.with_written(number.0, seen),
             None => self.tell(number.0, seen, false).await,
         };
-        Ok(AttrResponse::new(self.timeouts.attributes, attributes(number.0, &known)))
+        self.keep_access_time(number, changes, before);
+        Ok(AttrResponse::new(self.timeouts.attributes, self.file_attr(number.0, &known)))
+    }
+
+    /// The cluster stores no access times, and files show their modification time instead. One that a program
+    /// has set, or has asked to leave alone, is kept while the kernel caches the inode.
+    fn keep_access_time(&self, number: INodeNo, changes: &SetAttr, before: Option<Known>) {
+        let mut kept = locked(&self.access_times);
+        match (changes.atime, before) {
+            (Some(TimeOrNow::Now), _) if changes.mtime == changes.atime => drop(kept.remove(&number.0)),
+            (Some(TimeOrNow::Now), _) => {
+                drop(kept.insert(number.0, SystemTime::from(self.masters.cluster.now())))
+            }
+            (Some(TimeOrNow::SpecificTime(at)), _) => drop(kept.insert(number.0, at)),
+            (None, Some(before)) if changes.mtime.is_some() && changes.size.is_none() => {
+                kept.entry(number.0).or_insert(SystemTime::from(before.modified));
+            }
+            (None, _) => {}
+        }
+    }
+
+    /// Rounds a time to what the masters can store.
+    fn storable(&self, time: SystemTime) -> UnixNs {
+        match self.masters.are_latest() {
+            true => UnixNs::from(time),
+            false => UnixMs::from(time).min(UnixMs(NOW.0 - 1)).into(),
+        }
     }
 
     /// Converts all changes except the size to the form that the masters accept.
@@ -128,23 +166,35 @@ impl Kernel {
         let modified = match changes.mtime {
             // A size change already sets the modification time.
             Some(TimeOrNow::Now) if changes.size.is_some() => None,
-            Some(TimeOrNow::Now) => Some(UnixMs::from(SystemTime::now())),
-            Some(TimeOrNow::SpecificTime(at)) => Some(UnixMs::from(at).min(UnixMs(NOW.0 - 1))),
+            Some(TimeOrNow::Now) => Some(self.storable(SystemTime::from(self.masters.cluster.now()))),
+            Some(TimeOrNow::SpecificTime(at)) => Some(self.storable(at)),
             None => None,
         };
         Changes { mode: changes.mode.map(|mode| mode.bits() & 0o7777), owner, group, modified }
     }
 
     /// Defers attribute changes if that is allowed. Returns the attributes with them applied.
-    async fn set_later(&self, context: &RequestContext, number: INodeNo, wanted: &Changes) -> Option<Known> {
+    pub(super) async fn set_later(
+        &self,
+        context: &RequestContext,
+        number: INodeNo,
+        wanted: &Changes,
+    ) -> Option<Known> {
         let made = self.files.usable(number.0).into_iter().find(|file| locked(&file.later).is_allowed)?;
-        let identity = self.cluster(context).await.identity();
-        let may_wait = wanted.may_wait(&self.known(number.0)?, identity.user == "root");
+        let caller = self.cluster(context).await;
+        let may_wait = wanted.may_wait(&self.known(number.0)?, is_root(&caller));
         let mut later = locked(&made.later);
-        later.is_allowed &= may_wait && identity == made.cluster.identity() && *wanted != Changes::default();
-        later.is_allowed.then(|| later.add(wanted.clone()))?;
+        let is_creator =
+            later.creator.as_ref().is_some_and(|creator| creator.identity() == caller.identity());
+        later.is_allowed &= may_wait && is_creator && *wanted != Changes::default();
+        later.is_allowed.then(|| later.add(wanted.clone(), caller.now()))?;
         drop(later);
         self.known(number.0)
+    }
+
+    /// Stops deferring changes to a file, because more than its mode decides who may access it.
+    pub(super) fn end_deferral(&self, number: INodeNo) {
+        self.files.of(number.0).iter().for_each(|file| locked(&file.later).is_allowed = false);
     }
 
     /// Sends deferred attributes, before a request that depends on them.
@@ -153,13 +203,16 @@ impl Kernel {
         if waits { self.settle(context, number.0).await } else { Ok(()) }
     }
 
-    async fn set_attributes(
+    pub(super) async fn set_attributes(
         &self,
         context: &RequestContext,
         number: INodeNo,
         wanted: Changes,
         is_touch: bool,
     ) -> Result<Known> {
+        if self.may_revoke_access(number, &wanted) {
+            self.hold_open_files(context, number).await?;
+        }
         // Flush first: data sent afterwards would reset the time, or be rejected for its writer.
         if wanted.modified.is_some()
             || wanted.owner.is_some()
@@ -172,22 +225,32 @@ impl Kernel {
         let is_denied = matches!(set, Err(ClientError::Master(MasterError::PermissionDenied { .. })));
         if is_denied && is_touch && self.masters.are_current() {
             // `touch` only needs write permission, in which case the master's clock is used.
-            set = self.status(context, Changes { modified: Some(NOW), ..wanted }.request(file)).await?;
+            let request = MasterRequest::SetAttributes {
+                file,
+                mode: None,
+                owner: None,
+                group: None,
+                modified: Some(NOW),
+            };
+            set = self.status(context, request).await?;
         }
         Ok(self.seen(number.0, &set.map_err(|error| self.refusal(context, &error, &[file]))?).await)
     }
 
-    fn has_set_id(&self, number: INodeNo) -> bool {
-        locked(&self.nodes).known(number.0).is_some_and(|known| without_set_id(&known).is_some())
+    fn has_set_id(&self, context: &RequestContext, number: INodeNo) -> bool {
+        locked(&self.nodes).known(number.0).is_some_and(|known| without_set_id(context, &known).is_some())
     }
 
     /// Clears the set-user-ID and set-group-ID bits of a file that is being written.
     pub(super) async fn drop_set_id(&self, context: &RequestContext, number: INodeNo) -> Result<()> {
-        if self.has_set_id(number)
-            && let Some(mode) = without_set_id(&self.look(context, number, None).await?)
+        if self.has_set_id(context, number)
+            && let Some(mode) = without_set_id(context, &self.look(context, number, None).await?)
         {
             let wanted = Changes { mode: Some(mode), ..Changes::default() };
-            self.set_attributes(context, number, wanted, false).await?;
+            // The writer may have lost its permission since it opened the file.
+            let (cluster, file) = (self.data_cluster(self.cluster(context).await), self.file(number));
+            let set = self.answer(context, cluster.file_status(wanted.request(file))).await?;
+            self.seen(number.0, &set.map_err(|error| self.refusal(context, &error, &[file]))?).await;
             self.notify(Box::new(move |kernel| kernel.inval_inode(number, -1, 0))).await;
         }
         Ok(())
@@ -195,34 +258,11 @@ impl Kernel {
 
     async fn is_written_by_others(&self, context: &RequestContext, number: u64) -> bool {
         let mut written = self.files.usable(number);
-        written.retain(|file| file.unsent().is_some());
+        written.retain(|file| file.unsent().is_some() && !is_root(&file.cluster));
         !written.is_empty() && {
             let user = self.cluster(context).await.identity().user;
             written.iter().any(|file| file.cluster.identity().user != user)
         }
-    }
-
-    /// Checks the caller's access to a file against its permission bits.
-    pub(super) async fn check_access(
-        &self,
-        context: &RequestContext,
-        status: &FileStatus,
-        wanted: AccessFlags,
-    ) -> Result<()> {
-        if wanted.contains(AccessFlags::W_OK) && is_in_snapshot(status.node) {
-            return Err(Errno::EROFS);
-        }
-        let (identity, mode) = (self.cluster(context).await.identity(), status.mode);
-        let has = match () {
-            () if identity.user == "root" => 6 | u16::from(status.directory || mode & 0o111 != 0),
-            () if identity.user == status.owner => mode >> 6,
-            // In a secure cluster, only the master knows a user's groups.
-            () if identity.groups.is_empty() => mode >> 3 | mode,
-            () if identity.groups.contains(&status.group) => mode >> 3,
-            () => mode,
-        };
-        let wanted = wanted.bits() as u16 & 7;
-        if has & wanted == wanted { Ok(()) } else { Err(Errno::EACCES) }
     }
 
     /// Fetches a file's status by id, under the caller's identity.
@@ -230,71 +270,5 @@ impl Kernel {
         let file = self.file(number);
         let found = self.status(context, MasterRequest::StatFile { file }).await?;
         found.map_err(|error| self.refusal(context, &error, &[file]))
-    }
-
-    pub(super) async fn may(
-        &self,
-        context: &RequestContext,
-        number: INodeNo,
-        wanted: AccessFlags,
-    ) -> Result<()> {
-        self.settle_attributes(context, number).await?;
-        let status = self.status_of(context, number).await?;
-        self.check_access(context, &status, wanted).await?;
-        if !self.cluster(context).await.identity().groups.is_empty() {
-            return Ok(());
-        }
-        // The groups are unknown here, so probe with requests that need the permission.
-        let mut trials = Vec::new();
-        if wanted.contains(AccessFlags::R_OK) {
-            trials.push(match status.directory {
-                true => MasterRequest::List { path: self.path(number)?, after: None, limit: 1 },
-                false => MasterRequest::LocateFile { file: status.id, offset: 0, length: 0 },
-            });
-        }
-        if wanted.contains(AccessFlags::X_OK) && status.directory {
-            trials.push(MasterRequest::Stat { path: self.child((number, "-"))? });
-        }
-        for trial in trials {
-            if let Err(ClientError::Master(MasterError::PermissionDenied { .. })) =
-                self.ask(context, trial).await?
-            {
-                return Err(Errno::EACCES);
-            }
-        }
-        Ok(())
-    }
-
-    pub(super) async fn xattrs(&self, context: &RequestContext, number: INodeNo) -> Result<Vec<Xattr>> {
-        let file = self.file(number);
-        match self.ask(context, MasterRequest::Xattrs { file }).await? {
-            Ok(MasterReply::Xattrs { attributes }) => Ok(attributes),
-            Ok(other) => unreachable!("unexpected response to Xattrs: {other:?}"),
-            Err(error) => Err(self.refusal(context, &error, &[file])),
-        }
-    }
-
-    pub(super) async fn set_xattr(
-        &self,
-        context: &RequestContext,
-        number: INodeNo,
-        name: &OsStr,
-        value: Option<Vec<u8>>,
-        exists: Option<bool>,
-    ) -> Result<()> {
-        let known = Some(name).filter(|name| is_xattr(name)).and_then(OsStr::to_str);
-        let (name, file) = (known.ok_or(Errno::EOPNOTSUPP)?.to_owned(), self.file(number));
-        if is_in_snapshot(file) {
-            return Err(Errno::EROFS);
-        }
-        if value.as_ref().is_some_and(|value| value.len() > Xattr::MAX_VALUE) {
-            return Err(Errno::ENOSPC);
-        }
-        match self.ask(context, MasterRequest::SetXattr { file, name, value, exists }).await? {
-            Ok(_) => Ok(()),
-            Err(error) if is_missing(&error) && !is_gone(&error, file) => Err(Errno::ENODATA),
-            Err(ClientError::Master(MasterError::InvalidArgument(_))) => Err(Errno::ENOSPC),
-            Err(error) => Err(self.refusal(context, &error, &[file])),
-        }
     }
 }

@@ -1,10 +1,10 @@
-//! Data operations on open files: read, write, sync, truncate, allocate and seek for holes.
+//! Data operations on open files: read, write, sync, truncate and seek for holes.
 
 use std::sync::Arc;
 
 use cairn_core::mount::ROOT;
 use fuser::asynchronous::{ReadResponse, RequestContext, Result, WriteData};
-use fuser::{AccessFlags, Errno, FallocateFlags, FileHandle, INodeNo, OpenFlags, Whence};
+use fuser::{AccessFlags, Errno, FileHandle, INodeNo, OpenFlags, Whence};
 
 use super::Kernel;
 use super::errno::io_errno;
@@ -107,9 +107,8 @@ impl Kernel {
         handle: Option<FileHandle>,
     ) -> Result<()> {
         let identity = self.cluster(context).await.identity();
-        let may_write = |open: &Handle| {
-            open.how.writes && open.file.check().is_ok() && open.file.cluster.identity() == identity
-        };
+        let may_write =
+            |open: &Handle| open.how.writes && open.file.check().is_ok() && open.opener == identity;
         // For `O_TRUNC` the kernel passes no handle.
         let open = handle.and_then(|handle| self.files.at(handle.0));
         if let Some(open) = open.or_else(|| self.files.find(number.0, may_write)) {
@@ -139,39 +138,6 @@ impl Kernel {
             Ok(()) => self.cached(handle.file.number, |cached| cached.resized(size)),
             Err(error @ (Errno::EACCES | Errno::EPERM)) => return Err(error),
             Err(error) => return Err(io_errno(error)),
-        }
-        Ok(())
-    }
-
-    /// Implements `fallocate`. Space cannot be reserved, because every write takes new space, but the call
-    /// fails if there is not enough now.
-    pub(super) async fn allocate(
-        &self,
-        context: &RequestContext,
-        handle: FileHandle,
-        (offset, length): (u64, u64),
-        mode: FallocateFlags,
-    ) -> Result<()> {
-        if mode.bits() & !libc::FALLOC_FL_KEEP_SIZE != 0 {
-            return Err(Errno::EOPNOTSUPP);
-        }
-        let (file, files, thread) = (self.handle(handle)?.file.clone(), self.files.clone(), context.pid());
-        let (number, end) = (file.number, offset.saturating_add(length));
-        if end > file.longest {
-            return Err(Errno::EFBIG);
-        }
-        let new = end.saturating_sub(file.seen().1.max(offset));
-        if new > 0 && new * u64::from(file.replication) > self.cluster_status(context).await?.space().1 {
-            return Err(Errno::ENOSPC);
-        }
-        if mode.is_empty() {
-            let growing = async move {
-                file.check()?;
-                files.settle(thread, number).await?;
-                file.grow(end).await
-            };
-            self.on_file(context, Box::pin(growing)).await.map_err(io_errno)?;
-            self.notify_from_cache(number).await;
         }
         Ok(())
     }

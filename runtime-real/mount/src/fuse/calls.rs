@@ -16,6 +16,7 @@ use fuser::{
     LockOwner, LockType, Mode, OpenFlags, Owner, RenameFlags, Whence, WriteFlags, XattrFlags,
 };
 
+use super::acls::AclKind;
 use super::directories::Listed;
 use super::locking::kind_of;
 use super::loss::is_loss_attribute;
@@ -32,6 +33,8 @@ impl AsyncFilesystem for Kernel {
             InitFlags::FUSE_PARALLEL_DIROPS,
             InitFlags::FUSE_DO_READDIRPLUS,
             InitFlags::FUSE_READDIRPLUS_AUTO,
+            // A default ACL overrides the umask, so the master applies it.
+            InitFlags::FUSE_DONT_MASK,
             InitFlags::FUSE_POSIX_LOCKS,
             InitFlags::FUSE_FLOCK_LOCKS,
             InitFlags::FUSE_DIRECT_IO_ALLOW_MMAP,
@@ -40,6 +43,11 @@ impl AsyncFilesystem for Kernel {
             InitFlags::FUSE_HANDLE_KILLPRIV_V2,
         ] {
             let _ = config.add_capabilities(wanted);
+        }
+        // This makes the kernel check permissions, which it does only in a shared mount. In a private one it
+        // lacks a secure cluster's groups, and passes the ACL attributes through without this.
+        if self.is_shared() {
+            let _ = config.add_capabilities(InitFlags::FUSE_POSIX_ACL);
         }
         Ok(())
     }
@@ -52,6 +60,9 @@ impl AsyncFilesystem for Kernel {
         let mut nodes = locked(&self.nodes);
         for forget in forgets {
             nodes.forget(forget.ino().0, forget.nlookup());
+            if nodes.known(forget.ino().0).is_none() {
+                locked(&self.access_times).remove(&forget.ino().0);
+            }
         }
     }
 
@@ -146,6 +157,19 @@ impl AsyncFilesystem for Kernel {
         _owner: Owner,
     ) -> Result<(EntryResponse, OpenResponse)> {
         self.create_file(context, (parent, &escaped(name)), creation_mode(mode, umask), flags).await
+    }
+
+    async fn tmpfile(
+        &self,
+        context: &RequestContext,
+        parent: INodeNo,
+        mode: Mode,
+        umask: Mode,
+        flags: OpenFlags,
+        _kill_suid_gid: bool,
+        _owner: Owner,
+    ) -> Result<(EntryResponse, OpenResponse)> {
+        self.create_unnamed(context, parent, creation_mode(mode, umask), flags).await
     }
 
     async fn unlink(&self, context: &RequestContext, parent: INodeNo, name: &OsStr) -> Result<()> {
@@ -315,6 +339,9 @@ impl AsyncFilesystem for Kernel {
         value: &[u8],
         flags: XattrFlags,
     ) -> Result<()> {
+        if let Some(kind) = AclKind::of(name) {
+            return self.set_acl(context, number, kind, value).await;
+        }
         let exists = match () {
             () if flags.contains(XattrFlags::XATTR_CREATE) => Some(false),
             () if flags.contains(XattrFlags::XATTR_REPLACE) => Some(true),
@@ -327,21 +354,22 @@ impl AsyncFilesystem for Kernel {
         if is_loss_attribute(number, name) {
             return self.describe_loss(context).await;
         }
-        // The kernel requests attributes of other namespaces before writes.
-        if !errno::is_xattr(name) {
-            return Err(Errno::ENODATA);
+        match AclKind::of(name) {
+            Some(kind) => self.get_acl(context, number, kind).await,
+            None => self.get_xattr(context, number, name).await,
         }
-        let all = self.xattrs(context, number).await?;
-        all.into_iter().find(|one| *one.name == *name).map(|one| one.value).ok_or(Errno::ENODATA)
     }
 
     async fn listxattr(&self, context: &RequestContext, number: INodeNo) -> Result<Vec<OsString>> {
-        Ok(self.xattrs(context, number).await?.into_iter().map(|one| one.name.into()).collect())
+        self.list_xattrs(context, number).await
     }
 
     async fn removexattr(&self, context: &RequestContext, number: INodeNo, name: &OsStr) -> Result<()> {
         if is_loss_attribute(number, name) {
             return self.acknowledge_loss(context).await;
+        }
+        if let Some(kind) = AclKind::of(name) {
+            return self.set_acl(context, number, kind, &[]).await;
         }
         self.set_xattr(context, number, name, None, Some(true)).await
     }
@@ -441,16 +469,9 @@ impl AsyncFilesystem for Kernel {
         Ok(())
     }
 
-    async fn statfs(&self, context: &RequestContext, _number: INodeNo) -> Result<StatfsResponse> {
-        let status = tokio::time::timeout(FAST_FAIL_TIMEOUT, self.cluster_status(context))
+    async fn statfs(&self, context: &RequestContext, number: INodeNo) -> Result<StatfsResponse> {
+        tokio::time::timeout(FAST_FAIL_TIMEOUT, self.file_system_status(context, number))
             .await
-            .or(Err(Errno::EIO))??;
-        let (total, free) = status.space();
-        let block = 64 * 1024;
-        let mut told = StatfsResponse::default();
-        (told.bsize, told.frsize) = (block, block);
-        (told.blocks, told.bfree) = (total / u64::from(block), free / u64::from(block));
-        told.bavail = told.bfree;
-        Ok(told)
+            .or(Err(Errno::EIO))?
     }
 }

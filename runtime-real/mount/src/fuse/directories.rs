@@ -13,7 +13,7 @@ use fuser::asynchronous::{OpenResponse, RequestContext, Result};
 use fuser::{Errno, FileHandle, FopenFlags, INodeNo};
 
 use super::Kernel;
-use super::errno::{ATTR_TTL, errno};
+use super::errno::errno;
 use super::names::Name;
 use super::requests::Answer;
 use crate::files::is_missing;
@@ -83,7 +83,8 @@ impl Kernel {
     /// Whether a page may be out of date.
     fn is_old(&self, as_of: Option<AsOf>) -> bool {
         as_of.is_none_or(|AsOf { at, changes, .. }| {
-            at.elapsed() >= ATTR_TTL || changes != self.changes.load(Ordering::Relaxed)
+            at.elapsed() >= self.timeouts.entries.min(self.timeouts.attributes)
+                || changes != self.changes.load(Ordering::Relaxed)
         })
     }
 
@@ -190,6 +191,7 @@ impl Kernel {
                             status
                         };
                         let found = status.node.0;
+                        self.acls.record(status, false);
                         let seen = Known::of(status, self.owners.of(status).await);
                         let known = if is_plus { self.tell(found, seen, false).await } else { seen };
                         let is_old = self.is_guess(found, &known) || !is_contradicted && self.is_old(as_of);

@@ -1,6 +1,5 @@
 //! Converts errors to errno values, and attributes to their FUSE form.
 
-use std::ffi::OsStr;
 use std::time::{Duration, SystemTime};
 
 use cairn_client::{ClientError, FileId, MasterError, Reason};
@@ -10,9 +9,8 @@ use fuser::asynchronous::EntryResponse;
 use fuser::{Errno, FileAttr, FileType, Generation, INodeNo};
 
 use super::Kernel;
+use crate::locked;
 
-/// The default time for which the kernel caches names and attributes.
-pub(super) const ATTR_TTL: Duration = Duration::from_secs(1);
 const BLOCK: u64 = 512;
 
 /// Maps an error to an errno. Errors that the errno does not describe are also logged.
@@ -29,6 +27,7 @@ pub(super) fn errno(error: &ClientError) -> Errno {
         Some(Reason::NotOwner) => return Errno::EPERM,
         Some(Reason::ReadOnlySnapshot) => return Errno::EROFS,
         Some(Reason::HasSnapshots) => return Errno::EBUSY,
+        Some(Reason::QuotaExceeded) => return Errno::EDQUOT,
         Some(Reason::TooManyLinks) => return Errno::EMLINK,
         Some(Reason::TooManyExtents) => return Errno::EFBIG,
         _ => {}
@@ -60,7 +59,7 @@ pub(super) fn errno(error: &ClientError) -> Errno {
 pub(super) fn io_errno(error: Errno) -> Errno {
     match error {
         Errno::ENOENT => Errno::ESTALE,
-        Errno::ENOSPC | Errno::EFBIG | Errno::EINTR | Errno::ESTALE | Errno::EIO => error,
+        Errno::ENOSPC | Errno::EDQUOT | Errno::EFBIG | Errno::EINTR | Errno::ESTALE | Errno::EIO => error,
         other => {
             tracing::warn!("I/O on an open file failed: {}", std::io::Error::from_raw_os_error(other.code()));
             Errno::EIO
@@ -71,11 +70,6 @@ pub(super) fn io_errno(error: Errno) -> Errno {
 /// Returns whether a file is in a snapshot, or is a list of snapshots.
 pub(super) fn is_in_snapshot(file: FileId) -> bool {
     file.of_present() != file
-}
-
-/// Whether there can be an extended attribute with this name.
-pub(super) fn is_xattr(name: &OsStr) -> bool {
-    name.as_encoded_bytes().starts_with(b"user.")
 }
 
 pub(super) fn file_type(known: &Known) -> FileType {
@@ -102,21 +96,21 @@ pub(super) fn kind_of(file_type: FileType) -> Option<FileKind> {
     }
 }
 
-pub(super) fn attributes(number: u64, known: &Known) -> FileAttr {
-    let modified: SystemTime = known.modified.into();
+fn attributes(number: u64, known: &Known, accessed: Option<SystemTime>) -> FileAttr {
+    let modified = SystemTime::from(known.modified);
     FileAttr {
         ino: INodeNo(number),
         size: known.length,
         blocks: match known {
             Known { directory: true, .. } => 0,
-            // `cp` and `tar` only look for holes if blocks are missing. The real count is unknown, so report
-            // one fewer.
-            Known { is_sparse: true, .. } => (known.length / BLOCK).saturating_sub(1).max(1),
-            _ => known.length.div_ceil(BLOCK),
+            // Holes that an earlier release made are not counted, and `cp` and `tar` only look for holes if
+            // blocks are missing.
+            Known { is_sparse: true, holes: 0, .. } => (known.length / BLOCK).saturating_sub(1).max(1),
+            _ => known.length.saturating_sub(known.holes).div_ceil(BLOCK),
         },
-        atime: modified,
+        atime: accessed.unwrap_or(modified),
         mtime: modified,
-        ctime: known.changed.into(),
+        ctime: SystemTime::from(known.changed),
         crtime: modified,
         kind: file_type(known),
         perm: known.mode,
@@ -141,6 +135,10 @@ pub(super) fn major_minor(device: u32) -> (u32, u32) {
 }
 
 impl Kernel {
+    pub(super) fn file_attr(&self, number: u64, known: &Known) -> FileAttr {
+        attributes(number, known, locked(&self.access_times).get(&number).copied())
+    }
+
     /// Builds the reply to a lookup. An entry that may be outdated gets a TTL of zero, so the kernel
     /// revalidates it before use.
     pub(super) fn entry(&self, number: u64, known: &Known, is_old: bool) -> EntryResponse {
@@ -150,7 +148,7 @@ impl Kernel {
         let is_uncached = is_old || is_in_snapshot(FileId(number));
         let file = if is_uncached { Duration::ZERO } else { self.timeouts.attributes };
         // Inode numbers are never reused.
-        EntryResponse::new(file, name, attributes(number, known), Generation(0))
+        EntryResponse::new(file, name, self.file_attr(number, known), Generation(0))
     }
 }
 

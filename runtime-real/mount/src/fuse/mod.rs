@@ -1,6 +1,7 @@
 //! Handles FUSE requests. Only this module depends on `fuser`; `calls` lists the operations and their
 //! handlers.
 
+mod acls;
 mod attributes;
 mod bytes;
 mod calls;
@@ -13,25 +14,32 @@ mod names;
 mod opening;
 mod pages;
 mod paths;
+mod permissions;
 mod requests;
 mod session;
+mod space;
 mod stale;
 mod waiting;
+mod xattrs;
 
 use std::collections::HashMap;
 use std::path::Path;
 use std::sync::atomic::AtomicU64;
 use std::sync::{Arc, Mutex, OnceLock};
+use std::time::SystemTime;
 
 use cairn_client::{FileId, FileStatus, current_identity};
 use cairn_core::mount::{Known, Nodes};
+use cairn_core::time::Span;
 use fuser::{INodeNo, Notifier};
 
 use crate::files::Files;
+use crate::holds::Holds;
 use crate::locks::Locks;
 use crate::owners::Owners;
 use crate::write_back::WriteBack;
 use crate::{CacheTimeouts, CommitMode, Masters, MountOptions, rescue};
+use acls::AclCache;
 use directories::Directory;
 use flush_interrupts::Flushes;
 use pages::Pages;
@@ -50,6 +58,10 @@ pub(crate) struct Kernel {
     nodes: Arc<Mutex<Nodes>>,
     files: Arc<Files>,
     locks: Arc<Locks>,
+    holds: Arc<Holds>,
+    acls: AclCache,
+    /// The access times that programs have set, by inode.
+    access_times: Mutex<HashMap<u64, SystemTime>>,
     directories: Mutex<HashMap<u64, Directory>>,
     /// The number of namespace changes made through this mount.
     changes: AtomicU64,
@@ -78,7 +90,9 @@ impl Kernel {
             identity if identity == current_identity() => Serves::Account(identity.groups),
             _ => Serves::Named,
         };
-        let nodes = Arc::new(Mutex::new(Nodes::new(&root.path, known)));
+        let mut nodes = Nodes::new(&root.path, known);
+        nodes.set_entry_timeout(Span(options.timeouts.entries.as_nanos() as u64));
+        let nodes = Arc::new(Mutex::new(nodes));
         let write_back = (options.mode == CommitMode::WriteBack && !options.read_only).then(|| {
             let parents = rescue::parents(options.rescue_dir.as_deref(), at);
             let cluster = (masters.cluster.clone(), root.node);
@@ -91,6 +105,9 @@ impl Kernel {
             mode: options.mode,
             write_back,
             nodes,
+            holds: Arc::new(Holds::new(files.clone())),
+            acls: AclCache::default(),
+            access_times: Mutex::default(),
             files,
             locks,
             directories: Mutex::default(),
@@ -104,6 +121,10 @@ impl Kernel {
             waiting: Waiting::default(),
             flushes: Flushes::default(),
         }
+    }
+
+    pub(crate) fn holds(&self) -> Arc<Holds> {
+        self.holds.clone()
     }
 
     pub(crate) fn write_back(&self) -> Option<Arc<WriteBack>> {

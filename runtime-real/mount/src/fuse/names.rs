@@ -19,7 +19,7 @@ use super::errno::{errno, is_in_snapshot};
 use crate::files::REMOTE_UNLINK_GRACE;
 use crate::locked;
 
-/// How long an unlinked file is retained if this host has it open. It is purged earlier, when the last local
+/// How long an unlinked file is retained if this host has it open and the masters cannot hold it. It is purged earlier, when the last local
 /// handle closes.
 const OPEN_UNLINKED_KEEP_MS: u64 = 7 * 24 * 3_600_000;
 
@@ -65,6 +65,7 @@ impl Kernel {
 
     /// Records a successful lookup and builds the reply for the kernel.
     pub(super) async fn found(&self, (parent, name): Name<'_>, status: &FileStatus) -> EntryResponse {
+        self.acls.record(status, true);
         let seen = Known::of(status, self.owners.of(status).await);
         let known = self.names().found(status.node.0, parent.0, name, seen);
         let known = self.tell(status.node.0, known, false).await;
@@ -191,9 +192,10 @@ impl Kernel {
 
     /// Returns how long to retain a file that is being unlinked. `None` is the normal trash period.
     fn keep_ms(&self, number: Option<u64>) -> Option<u64> {
+        let is_open = number.is_some_and(|number| !self.files.of(number).is_empty());
         match number {
-            Some(number) if !self.files.of(number).is_empty() => Some(OPEN_UNLINKED_KEEP_MS),
-            _ if self.keeps => None,
+            Some(_) if is_open && !self.masters.are_latest() => Some(OPEN_UNLINKED_KEEP_MS),
+            _ if self.keeps && !is_open => None,
             _ => Some(REMOTE_UNLINK_GRACE.as_millis() as u64),
         }
     }

@@ -2,13 +2,14 @@
 
 use std::sync::Arc;
 
-use cairn_client::FileStatus;
+use cairn_client::{FileStatus, MasterRequest};
 use cairn_core::message::FileKind;
+use cairn_core::mount::Known;
 use fuser::asynchronous::{EntryResponse, OpenResponse, RequestContext, Result};
 use fuser::{AccessFlags, Errno, FileHandle, FopenFlags, INodeNo, OpenAccMode, OpenFlags};
 
 use super::Kernel;
-use super::errno::{errno, io_errno};
+use super::errno::{errno, io_errno, is_in_snapshot};
 use super::locking::release_locks;
 use super::names::Name;
 use crate::files::{Handle, OpenMode};
@@ -55,8 +56,9 @@ impl Kernel {
         status: FileStatus,
         how: OpenMode,
     ) -> Result<(u64, Arc<Handle>)> {
-        let (file, cluster) = (status.node, self.cluster(context).await);
-        let opening = self.files.open(cluster, status, how, self.masters.are_current());
+        let (file, opener) = (status.node, self.cluster(context).await);
+        let clusters = (opener.identity(), self.data_cluster(opener));
+        let opening = self.files.open(clusters, status, how, self.masters.are_current());
         let (id, handle) =
             self.answer(context, opening).await?.map_err(|error| self.refusal(context, &error, &[file]))?;
         // Locks belong to the process, whichever handle it writes through.
@@ -76,7 +78,12 @@ impl Kernel {
             None => self.status_of(context, number).await?,
         };
         self.stale.is_over(context.pid());
-        self.check_access(context, &status, needs(flags)).await?;
+        let mut needs = needs(flags);
+        // Executing needs no read permission, but the master would refuse the reads of any user but root.
+        if needs.contains(AccessFlags::X_OK) && self.acts_as_root() {
+            needs.remove(AccessFlags::R_OK);
+        }
+        self.check_access(context, &status, needs).await?;
         let seen = self.seen(number.0, &status).await;
         let (id, handle) = self.handle_for(context, status, how(flags)).await?;
         locked(&self.nodes).opened(number.0);
@@ -99,11 +106,61 @@ impl Kernel {
         if !is_new && flags.0 & libc::O_TRUNC != 0 {
             self.cut(context, &handle, 0).await.inspect_err(|_| self.files.close(id))?;
         }
-        locked(&handle.file.later).is_allowed = is_new && handle.how.writes && self.mode != CommitMode::Sync;
+        if is_new {
+            self.keep_creators_access(context, &status, id).await?;
+        }
+        let may_defer = is_new && handle.how.writes && self.mode != CommitMode::Sync;
+        let creator = if may_defer { Some(self.cluster(context).await) } else { None };
+        locked(&handle.file.later).allow_for(creator);
         self.found(name, &status).await;
         locked(&self.nodes).opened(number);
         let known = self.tell(number, self.seen(number, &status).await, true).await;
         Ok((self.entry(number, &known, false), opened(id, handle.how)))
+    }
+
+    /// Handles `O_TMPFILE`.
+    pub(super) async fn create_unnamed(
+        &self,
+        context: &RequestContext,
+        parent: INodeNo,
+        mode: u16,
+        flags: OpenFlags,
+    ) -> Result<(EntryResponse, OpenResponse)> {
+        if is_in_snapshot(self.file(parent)) {
+            return Err(Errno::EROFS);
+        }
+        if !self.masters.are_latest() {
+            return Err(Errno::EOPNOTSUPP);
+        }
+        self.check_fence()?;
+        self.check_directory(context, parent).await?;
+        let (directory, options) = (self.path(parent)?, self.masters.cluster.storage());
+        let made = self.status(context, MasterRequest::MakeUnnamed { directory, mode, options }).await?;
+        let status = made.map_err(|error| self.refusal(context, &error, &[self.file(parent)]))?;
+        self.stale.is_over(context.pid());
+        let (number, known) = (status.node.0, Known::of(&status, self.owners.of(&status).await));
+        let (id, handle) = self.handle_for(context, status.clone(), how(flags)).await?;
+        self.keep_creators_access(context, &status, id).await?;
+        self.acls.record(&status, true);
+        let mut nodes = self.names();
+        // The kernel counts this as a lookup, although there is no name.
+        nodes.found(number, parent.0, "", known);
+        nodes.vanished(parent.0, "");
+        nodes.opened(number);
+        Ok((self.entry(number, &known, false), opened(id, handle.how)))
+    }
+
+    /// A program may read the file that it has just created, whatever the mode.
+    async fn keep_creators_access(
+        &self,
+        context: &RequestContext,
+        status: &FileStatus,
+        handle: u64,
+    ) -> Result<()> {
+        if status.mode & 0o400 != 0 {
+            return Ok(());
+        }
+        self.hold_open_files(context, INodeNo(status.node.0)).await.inspect_err(|_| self.files.close(handle))
     }
 
     /// Creates or finds a regular file with this name, and returns whether it is new.

@@ -73,6 +73,10 @@ impl Kernel {
             Sight { stored: sight.stored, stamp: sight.stamp.map(UnixNs::from), held }
         });
         files.iter().for_each(|file| locked(&file.later).show(&mut known));
+        // The count of holes predates local writes, and `tar` skips the contents of a file without blocks.
+        if known.version() != seen.version() || files.iter().any(|file| file.unsent().is_some()) {
+            known.holes = known.holes.min(known.length.saturating_sub(1));
+        }
         known
     }
 

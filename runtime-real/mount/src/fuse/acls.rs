@@ -1,0 +1,210 @@
+//! POSIX ACLs, which Linux reads and writes as two extended attributes.
+
+use std::collections::HashMap;
+use std::ffi::{OsStr, OsString};
+use std::sync::Mutex;
+
+use cairn_client::{ClientError, FileId, FileStatus, MasterError, MasterRequest, account};
+use cairn_core::access::acl::xattr::{self, ACCESS_NAME, DEFAULT_NAME};
+use cairn_core::access::acl::{Acl, Qualifier};
+use cairn_core::message::NodeAcls;
+use cairn_core::mount::Known;
+use cairn_core::time::UnixNs;
+use fuser::asynchronous::{RequestContext, Result};
+use fuser::{Errno, INodeNo};
+
+use super::Kernel;
+use super::errno::is_in_snapshot;
+use crate::deferred_attributes::Changes;
+use crate::locked;
+
+const MAX_CACHED: usize = 16_384;
+/// How many times to try an ACL that other clients keep changing.
+const TRIES: u32 = 10;
+
+#[derive(Clone, Copy, PartialEq)]
+pub(super) enum AclKind {
+    Access,
+    Default,
+}
+
+impl AclKind {
+    pub(super) fn of(name: &OsStr) -> Option<AclKind> {
+        [AclKind::Access, AclKind::Default].into_iter().find(|kind| name == kind.name())
+    }
+
+    fn name(self) -> &'static str {
+        if self == AclKind::Access { ACCESS_NAME } else { DEFAULT_NAME }
+    }
+
+    fn exists_on(self, known: &Known) -> bool {
+        if self == AclKind::Access { known.has_acl } else { known.has_default_acl }
+    }
+
+    /// An access ACL that says no more than the mode counts as absent.
+    fn pick(self, acls: NodeAcls) -> Option<Acl> {
+        match self {
+            AclKind::Access => Some(acls.access).filter(|acl| acl.extended.is_some()),
+            AclKind::Default => acls.default,
+        }
+    }
+}
+
+/// The ACLs that came with recent attributes, and their `ctime`. The kernel and `ls -l` ask for them
+/// constantly.
+#[derive(Default)]
+pub(super) struct AclCache(Mutex<HashMap<FileId, (UnixNs, NodeAcls)>>);
+
+impl AclCache {
+    /// `is_fresh` is false for a status from a listing, which may be older than what is cached.
+    pub(super) fn record(&self, status: &FileStatus, is_fresh: bool) {
+        if status.acl.is_none() && status.default_acl.is_none() {
+            return;
+        }
+        let mut all = locked(&self.0);
+        if all.len() >= MAX_CACHED {
+            all.clear();
+        }
+        if is_fresh || all.get(&status.node).is_none_or(|(changed, _)| *changed <= status.changed_at()) {
+            all.insert(status.node, (status.changed_at(), status.acls()));
+        }
+    }
+}
+
+impl Kernel {
+    /// Returns the names of the ACL attributes that a file has.
+    pub(super) fn acl_names(&self, number: INodeNo) -> impl Iterator<Item = OsString> {
+        let known = locked(&self.nodes).known(number.0);
+        let exists = move |kind: &AclKind| known.is_some_and(|known| kind.exists_on(&known));
+        [AclKind::Access, AclKind::Default].into_iter().filter(exists).map(|kind| kind.name().into())
+    }
+
+    pub(super) async fn get_acl(
+        &self,
+        context: &RequestContext,
+        number: INodeNo,
+        kind: AclKind,
+    ) -> Result<Vec<u8>> {
+        let known = self.known(number.0).filter(|known| kind.exists_on(known)).ok_or(Errno::ENODATA)?;
+        let cached = locked(&self.acls.0).get(&self.file(number)).map(|(_, acls)| acls.clone());
+        let acls = match cached {
+            // A `chmod` changes the mask, and may still be deferred.
+            Some(acls) => NodeAcls { access: Acl::new(known.mode, acls.access.extended), ..acls },
+            None => {
+                self.settle_attributes(context, number).await?;
+                let status = self.status_of(context, number).await?;
+                self.seen(number.0, &status).await;
+                status.acls()
+            }
+        };
+        let acl = kind.pick(acls).ok_or(Errno::ENODATA)?;
+        Ok(xattr::encode(&acl, self.local_ids(&acl).await))
+    }
+
+    /// Returns a function that gives the local ids of an ACL's users and groups.
+    async fn local_ids(&self, acl: &Acl) -> impl Fn(Qualifier, &str) -> Option<u32> + use<> {
+        let (mut users, mut groups) = (HashMap::new(), HashMap::new());
+        if let Some(extended) = &acl.extended {
+            for name in extended.users.keys() {
+                users.insert(name.clone(), self.owners.user_id(name).await);
+            }
+            for name in extended.groups.keys() {
+                groups.insert(name.clone(), self.owners.group_id(name).await);
+            }
+        }
+        move |qualifier, name| *if qualifier == Qualifier::User { &users } else { &groups }.get(name)?
+    }
+
+    /// Sets an ACL, or removes it if the value is empty.
+    pub(super) async fn set_acl(
+        &self,
+        context: &RequestContext,
+        number: INodeNo,
+        kind: AclKind,
+        value: &[u8],
+    ) -> Result<()> {
+        if is_in_snapshot(self.file(number)) {
+            return Err(Errno::EROFS);
+        }
+        let acl = decode(value).await?;
+        let known = self.known(number.0).ok_or(Errno::ESTALE)?;
+        let is_plain = !kind.exists_on(&known);
+        match &acl {
+            None if is_plain => return Ok(()),
+            // `cp -a` sets every mode in this way. As a `chmod`, it can be deferred or stay in a delegation.
+            Some(acl) if is_plain && kind == AclKind::Access && acl.extended.is_none() => {
+                // Cached set-ID bits may have been cleared since.
+                let mode = if known.mode > 0o777 { self.look(context, number, None).await?.mode } else { 0 };
+                let wanted = Changes { mode: Some(acl.apply_to(mode)), ..Changes::default() };
+                if self.set_later(context, number, &wanted).await.is_none() {
+                    self.settle_attributes(context, number).await?;
+                    self.set_attributes(context, number, wanted, false).await?;
+                }
+            }
+            _ => self.store_acl(context, number, kind, acl).await?,
+        }
+        // The mode has changed, which the kernel expects only with `FUSE_POSIX_ACL`.
+        if kind == AclKind::Access && !self.is_shared() {
+            self.notify(Box::new(move |kernel| kernel.inval_inode(number, -1, 0))).await;
+        }
+        Ok(())
+    }
+
+    async fn store_acl(
+        &self,
+        context: &RequestContext,
+        number: INodeNo,
+        kind: AclKind,
+        acl: Option<Acl>,
+    ) -> Result<()> {
+        if !self.masters.are_latest() {
+            return Err(Errno::EOPNOTSUPP);
+        }
+        self.settle_attributes(context, number).await?;
+        self.end_deferral(number);
+        if kind == AclKind::Access {
+            self.hold_open_files(context, number).await?;
+        }
+        let file = self.file(number);
+        for _ in 0..TRIES {
+            let before = self.status_of(context, number).await?.acls();
+            let mut acl = acl.clone();
+            if let Some((acl, old)) = acl.as_mut().zip(kind.pick(before.clone())) {
+                xattr::keep_unmapped(acl, &old, self.local_ids(&old).await);
+                acl.validate().or(Err(Errno::EINVAL))?;
+            }
+            let remove_default = kind == AclKind::Default && acl.is_none();
+            let (access, default) = match kind {
+                AclKind::Access => (Some(acl.unwrap_or(Acl::new(before.access.mode, None))), None),
+                AclKind::Default => (None, acl),
+            };
+            let request =
+                MasterRequest::SetAcl { file, access, default, remove_default, expected: Some(before) };
+            match self.status(context, request).await? {
+                Ok(status) => {
+                    self.seen(number.0, &status).await;
+                    return Ok(());
+                }
+                Err(ClientError::Master(MasterError::Changed(_))) => {}
+                Err(error) => return Err(self.refusal(context, &error, &[file])),
+            }
+        }
+        Err(Errno::EBUSY)
+    }
+}
+
+/// Decodes an attribute. As for owners, an id without a local account is stored as a number.
+async fn decode(value: &[u8]) -> Result<Option<Acl>> {
+    // Most values name nobody, and need no thread for looking up accounts.
+    if let Ok(acl) = xattr::decode(value, |_, _| None) {
+        return Ok(acl);
+    }
+    let name_of = |qualifier, id: u32| {
+        let name =
+            if qualifier == Qualifier::User { account::user_name(id) } else { account::group_name(id) };
+        Some(name.unwrap_or_else(|| id.to_string()))
+    };
+    let value = value.to_vec();
+    let decoded = tokio::task::spawn_blocking(move || xattr::decode(&value, name_of)).await;
+    decoded.or(Err(Errno::EIO))?.or(Err(Errno::EINVAL))
+}

@@ -1,0 +1,107 @@
+//! Permission checks. They happen when a file is opened, and an open file keeps its access.
+
+use cairn_client::{ClientError, Cluster, FileStatus, MasterError, MasterRequest};
+use cairn_core::mount::Known;
+use fuser::asynchronous::{RequestContext, Result};
+use fuser::{AccessFlags, Errno, INodeNo};
+
+use super::Kernel;
+use super::errno::{errno, is_in_snapshot};
+use super::requests::Serves;
+use crate::deferred_attributes::Changes;
+use crate::locked;
+
+pub(super) fn is_root(cluster: &Cluster) -> bool {
+    cluster.identity().user == "root"
+}
+
+impl Kernel {
+    /// Returns whether the mount serves all users.
+    pub(super) fn is_shared(&self) -> bool {
+        matches!(self.serves, Serves::AllUsers)
+    }
+
+    /// Returns whether all data is read and written as root, which no later change of permissions affects.
+    pub(super) fn acts_as_root(&self) -> bool {
+        is_root(&self.masters.cluster)
+    }
+
+    /// Returns the handle through which to access a file that `opener` was allowed to open.
+    pub(super) fn data_cluster(&self, opener: Cluster) -> Cluster {
+        if self.acts_as_root() { self.masters.cluster.clone() } else { opener }
+    }
+
+    /// Returns whether these changes could take a permission away from a program that has a file open.
+    pub(super) fn may_revoke_access(&self, number: INodeNo, wanted: &Changes) -> bool {
+        let Some(Known { mode, owner, .. }) = locked(&self.nodes).known(number.0) else { return false };
+        let removed = mode & !wanted.mode.unwrap_or(mode);
+        let is_given_away = [(&wanted.owner, owner.0), (&wanted.group, owner.1)]
+            .iter()
+            .any(|(new, old)| new.as_ref().is_some_and(|(id, _)| id != old));
+        // The only user of a private mount is the owner, whom the master always allows to write.
+        if self.is_shared() { removed != 0 || is_given_away } else { removed & 0o500 != 0 }
+    }
+
+    /// Holds the open files now, if their access depends on the permissions of this file or directory.
+    pub(super) async fn hold_open_files(&self, context: &RequestContext, number: INodeNo) -> Result<()> {
+        let is_directory = locked(&self.nodes).known(number.0).is_some_and(|known| known.directory);
+        let is_affected = is_directory || !self.files.of(number.0).is_empty();
+        if !is_affected || self.acts_as_root() || !self.masters.are_latest() {
+            return Ok(());
+        }
+        self.answer(context, self.holds.hold_all()).await?.map_err(|error| errno(&error))
+    }
+
+    /// Checks the caller's access to a file against its mode and ACL.
+    pub(super) async fn check_access(
+        &self,
+        context: &RequestContext,
+        status: &FileStatus,
+        wanted: AccessFlags,
+    ) -> Result<()> {
+        if wanted.contains(AccessFlags::W_OK) && is_in_snapshot(status.node) {
+            return Err(Errno::EROFS);
+        }
+        let (identity, needs) = (self.cluster(context).await.identity(), wanted.bits() as u16 & 7);
+        let is_allowed = match identity.groups.is_empty() {
+            // In a secure cluster, only the master knows a user's groups.
+            true => status.permissions().could_allow(&identity.user, needs),
+            false => status.permissions().allows(&identity.user, &identity.groups, needs),
+        };
+        if is_allowed { Ok(()) } else { Err(Errno::EACCES) }
+    }
+
+    /// Handles `access`.
+    pub(super) async fn may(
+        &self,
+        context: &RequestContext,
+        number: INodeNo,
+        wanted: AccessFlags,
+    ) -> Result<()> {
+        self.settle_attributes(context, number).await?;
+        let status = self.status_of(context, number).await?;
+        self.check_access(context, &status, wanted).await?;
+        if !self.cluster(context).await.identity().groups.is_empty() {
+            return Ok(());
+        }
+        // The groups are unknown here, so probe with requests that need the permission.
+        let mut trials = Vec::new();
+        if wanted.contains(AccessFlags::R_OK) {
+            trials.push(match status.directory {
+                true => MasterRequest::List { path: self.path(number)?, after: None, limit: 1 },
+                false => MasterRequest::LocateFile { file: status.id, offset: 0, length: 0 },
+            });
+        }
+        if wanted.contains(AccessFlags::X_OK) && status.directory {
+            trials.push(MasterRequest::Stat { path: self.child((number, "-"))? });
+        }
+        for trial in trials {
+            if let Err(ClientError::Master(MasterError::PermissionDenied { .. })) =
+                self.ask(context, trial).await?
+            {
+                return Err(Errno::EACCES);
+            }
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,105 @@
+//! Reports free space and quotas, and implements `fallocate`.
+
+use cairn_client::{ClientError, MasterReply, MasterRequest};
+use cairn_core::message::FileSystemStatus;
+use cairn_core::mount::ROOT;
+use fuser::asynchronous::{RequestContext, Result, StatfsResponse};
+use fuser::{Errno, FallocateFlags, FileHandle, INodeNo};
+
+use super::Kernel;
+use super::errno::{errno, io_errno};
+
+const CLUSTER_BLOCK: u32 = 64 * 1024;
+/// Quotas can be small.
+const QUOTA_BLOCK: u32 = 1024;
+
+impl Kernel {
+    /// Returns the cluster's space and the quotas that apply to a file.
+    async fn space(&self, context: &RequestContext, number: INodeNo) -> Result<FileSystemStatus> {
+        // A file that is deleted, in a snapshot or not yet sent gets the figures of the mounted directory.
+        for number in [number, INodeNo(ROOT)].into_iter().filter(|_| self.masters.are_latest()) {
+            let request = MasterRequest::StatFileSystem { file: self.file(number) };
+            match self.answer(context, self.masters.cluster.master(request)).await? {
+                Ok(MasterReply::FileSystem(status)) => return Ok(status),
+                Ok(other) => unreachable!("unexpected response to StatFileSystem: {other:?}"),
+                Err(ClientError::Master(_)) => {}
+                Err(error) => return Err(errno(&error)),
+            }
+        }
+        let mut status = FileSystemStatus::default();
+        (status.cluster_bytes, status.cluster_free_bytes) = self.cluster_status(context).await?.space();
+        Ok(status)
+    }
+
+    pub(super) async fn file_system_status(
+        &self,
+        context: &RequestContext,
+        number: INodeNo,
+    ) -> Result<StatfsResponse> {
+        let space = self.space(context, number).await?;
+        let (block, bytes) = match &space.bytes {
+            Some(quota) => {
+                (QUOTA_BLOCK, [quota.limit, quota.limit.saturating_sub(quota.used), space.available_bytes])
+            }
+            None => {
+                (CLUSTER_BLOCK, [space.cluster_bytes, space.cluster_free_bytes, space.cluster_free_bytes])
+            }
+        };
+        let mut told = StatfsResponse::default();
+        (told.bsize, told.frsize) = (block, block);
+        [told.blocks, told.bfree, told.bavail] = bytes.map(|bytes| bytes / u64::from(block));
+        if let Some(quota) = &space.inodes {
+            (told.files, told.ffree) = (quota.limit, quota.limit.saturating_sub(quota.used));
+        }
+        Ok(told)
+    }
+
+    /// Implements `fallocate`. Space cannot be reserved, because every write takes new space, but an
+    /// allocation fails if there is not enough now.
+    pub(super) async fn allocate(
+        &self,
+        context: &RequestContext,
+        handle: FileHandle,
+        (offset, length): (u64, u64),
+        mode: FallocateFlags,
+    ) -> Result<()> {
+        let keeps_size = mode.bits() & libc::FALLOC_FL_KEEP_SIZE != 0;
+        let zeroes = match mode.bits() & !libc::FALLOC_FL_KEEP_SIZE {
+            0 => false,
+            libc::FALLOC_FL_PUNCH_HOLE | libc::FALLOC_FL_ZERO_RANGE if self.masters.are_latest() => true,
+            _ => return Err(Errno::EOPNOTSUPP),
+        };
+        let (file, files, thread) = (self.handle(handle)?.file.clone(), self.files.clone(), context.pid());
+        let (number, end) = (file.number, offset.saturating_add(length));
+        if end > file.longest && !(zeroes && keeps_size) {
+            return Err(Errno::EFBIG);
+        }
+        self.check_fence()?;
+        let new = end.saturating_sub(file.seen().1.max(offset));
+        if new > 0 && !zeroes {
+            let space = self.space(context, INodeNo(number)).await?;
+            if space.bytes.is_some_and(|quota| new > quota.limit.saturating_sub(quota.used)) {
+                return Err(Errno::EDQUOT);
+            }
+            if new * u64::from(file.replication) > space.cluster_free_bytes {
+                return Err(Errno::ENOSPC);
+            }
+        }
+        if keeps_size && !zeroes {
+            return Ok(());
+        }
+        let changing = async move {
+            file.check()?;
+            files.settle(thread, number).await?;
+            match (zeroes, keeps_size) {
+                (false, _) => file.grow(end).await,
+                (true, true) => file.punch_hole(offset, length).await,
+                (true, false) => file.zero_range(offset, length).await,
+            }
+        };
+        let changed = self.on_file(context, Box::pin(changing)).await;
+        self.after_sending(number, changed).map_err(io_errno)?;
+        self.notify_from_cache(number).await;
+        Ok(())
+    }
+}

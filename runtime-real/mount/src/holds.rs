@@ -1,0 +1,157 @@
+//! Tells the master which files are open here, so that they stay usable when they are deleted or their
+//! permissions change.
+//!
+//! Most files are closed within moments, so a file is held only once it has been open for a while, in a batch
+//! with others. A deleted file is retained long enough to cover that delay.
+
+use std::collections::HashMap;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use cairn_client::{ClientError, Cluster, FileId, Identity, MasterError, MasterRequest, Result};
+use cairn_core::message::{Hold, Lock, MasterReply};
+
+use crate::files::Files;
+use crate::locks::{KEEPALIVE_INTERVAL, begin_holder};
+use crate::{Ended, Masters};
+
+/// How long a file is open before it is held.
+const DELAY: Duration = Duration::from_secs(1);
+const UPDATE_INTERVAL: Duration = Duration::from_millis(500);
+/// The most files that one request may hold, and the most that it may release.
+const BATCH: usize = 1_000;
+
+#[derive(Debug)]
+pub(crate) struct Holds {
+    files: Arc<Files>,
+    /// A hold serves the user who took it, so each has a holder.
+    holders: tokio::sync::Mutex<Vec<Holder>>,
+}
+
+#[derive(Debug)]
+struct Holder {
+    cluster: Cluster,
+    /// The pack whose end releases the holds, and when it was last renewed.
+    pack: Option<(FileId, Instant)>,
+    /// Whether each file was requested for writing, or `None` if the response is missing. A refused file
+    /// stays here too, so that it is not requested again.
+    requested: HashMap<FileId, Option<bool>>,
+}
+
+/// How one user has a file open.
+#[derive(Clone, Copy, Default)]
+struct Use {
+    is_writable: bool,
+    is_due: bool,
+}
+
+impl Holds {
+    pub(crate) fn new(files: Arc<Files>) -> Holds {
+        Holds { files, holders: Default::default() }
+    }
+
+    /// Keeps the holds up to date until the mount ends.
+    pub(crate) async fn maintain(self: Arc<Self>, masters: Arc<Masters>, mut ended: Ended) {
+        while tokio::time::timeout(UPDATE_INTERVAL, ended.wait_for(Option::is_some)).await.is_err() {
+            if masters.are_latest()
+                && let Err(error) = self.update(DELAY).await
+            {
+                tracing::warn!("cannot tell the master which files are open: {error}");
+            }
+        }
+    }
+
+    /// Holds all open files now, before a change that could take away the right to do so.
+    pub(crate) async fn hold_all(&self) -> Result<()> {
+        self.update(Duration::ZERO).await
+    }
+
+    async fn update(&self, delay: Duration) -> Result<()> {
+        let mut holders = self.holders.lock().await;
+        let mut open: Vec<(Identity, HashMap<FileId, Use>)> =
+            holders.iter().map(|holder| (holder.cluster.identity(), HashMap::new())).collect();
+        for handle in self.files.handles() {
+            let (file, identity) = (handle.file.node(), handle.file.cluster.identity());
+            // Files in snapshots cannot be held.
+            if file.of_present() != file {
+                continue;
+            }
+            let index = open.iter().position(|(other, _)| *other == identity).unwrap_or_else(|| {
+                let cluster = handle.file.cluster.clone();
+                holders.push(Holder { cluster, pack: None, requested: HashMap::new() });
+                open.push((identity, HashMap::new()));
+                open.len() - 1
+            });
+            let used = open[index].1.entry(file).or_default();
+            used.is_writable |= handle.how.writes;
+            used.is_due |= handle.opened.elapsed() >= delay;
+        }
+        let mut updated = Ok(());
+        for (holder, (_, files)) in holders.iter_mut().zip(&open) {
+            let mut done = holder.update(files).await;
+            if let Err(ClientError::Master(MasterError::UploadGone(_))) = done {
+                // The master has not heard from this host for too long, and has released everything.
+                (holder.pack, holder.requested) = Default::default();
+                done = holder.update(files).await;
+            }
+            updated = updated.and(done);
+        }
+        // An idle pack is reused for a while, and then left to expire.
+        holders.retain(|holder| {
+            !holder.requested.is_empty()
+                || holder.pack.is_some_and(|(_, at)| at.elapsed() < 3 * KEEPALIVE_INTERVAL)
+        });
+        updated
+    }
+}
+
+impl Holder {
+    async fn update(&mut self, open: &HashMap<FileId, Use>) -> Result<()> {
+        let is_needed = |file: &FileId, used: &Use| match self.requested.get(file) {
+            Some(Some(is_writable)) => used.is_writable && !is_writable,
+            Some(None) => true,
+            None => used.is_due,
+        };
+        let mut hold: Vec<Hold> = open
+            .iter()
+            .filter(|(file, used)| is_needed(file, used))
+            .map(|(file, used)| Hold { file: *file, is_writable: used.is_writable })
+            .collect();
+        let mut release: Vec<FileId> =
+            self.requested.keys().filter(|file| !open.contains_key(file)).copied().collect();
+        while !hold.is_empty() || !release.is_empty() {
+            let hold = hold.split_off(hold.len().saturating_sub(BATCH));
+            self.send(hold, release.split_off(release.len().saturating_sub(BATCH))).await?;
+        }
+        if let Some((holder, renewed)) = self.pack
+            && !self.requested.is_empty()
+            && renewed.elapsed() >= KEEPALIVE_INTERVAL
+        {
+            // This renews the pack without a log record.
+            self.cluster
+                .master(MasterRequest::TestLock { holder, file: holder, lock: Lock::default() })
+                .await?;
+            self.pack = Some((holder, Instant::now()));
+        }
+        Ok(())
+    }
+
+    async fn send(&mut self, hold: Vec<Hold>, release: Vec<FileId>) -> Result<()> {
+        let (holder, _) = match self.pack {
+            Some(pack) => pack,
+            None => *self.pack.insert((begin_holder(&self.cluster).await?, Instant::now())),
+        };
+        let files = hold.iter().map(|hold| &hold.file).chain(&release);
+        self.requested.extend(files.map(|file| (*file, None)));
+        let request = MasterRequest::HoldFiles { holder, hold: hold.clone(), release: release.clone() };
+        if let MasterReply::Held { refused } = self.cluster.master(request).await? {
+            refused.iter().for_each(|file| tracing::debug!("the master refused to hold the open {file}"));
+        }
+        self.pack = Some((holder, Instant::now()));
+        self.requested.extend(hold.iter().map(|hold| (hold.file, Some(hold.is_writable))));
+        for file in &release {
+            self.requested.remove(file);
+        }
+        Ok(())
+    }
+}
