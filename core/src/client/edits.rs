@@ -381,7 +381,11 @@ impl Client {
             let is_behind = job.file.0 != 0 && result.is_err() && !unmade.insert(job.file);
             match result {
                 Err(error) if is_behind || matches!(error, MasterError::Busy(_)) => waits.push_back(job),
-                result => fx.reply(job.call, result.map_err(ClientError::Master)),
+                result => {
+                    // The master makes progress, so the remaining edits need no longer pause.
+                    pack.attempt = 0;
+                    fx.reply(job.call, result.map_err(ClientError::Master));
+                }
             }
         }
         if waits.is_empty() {

@@ -93,8 +93,16 @@ pub struct MasterConfig {
     pub min_free_bytes: u64,
     /// The number of namespace entries or chunks examined in one background step.
     pub step_budget: u32,
+    /// The highest feature level that this master proposes. Only tests of upgrades lower it.
+    #[doc(hidden)]
+    #[serde(skip, default = "latest_level")]
+    pub max_level: u32,
     /// How long after `--accept-backup` on one of several masters no replica of an older chunk is deleted: the other masters may still need it.
     pub accept_backup_hold_ms: u64,
+}
+
+fn latest_level() -> u32 {
+    crate::master::levels::LATEST
 }
 
 impl Default for MasterConfig {
@@ -129,6 +137,7 @@ impl Default for MasterConfig {
             chunk_bytes: DEFAULT_CHUNK_BYTES,
             min_free_bytes: 256 * 1024 * 1024,
             step_budget: 1_000,
+            max_level: latest_level(),
             accept_backup_hold_ms: 7 * 24 * 60 * 60 * 1000,
         }
     }

@@ -171,7 +171,10 @@ impl Delegations {
             return Err(MasterError::NotEnoughServers { needed: default_quorum(cx), live: 0 });
         }
         let is_space_scarce = cx.grace_is_over() && !has_room(cx, cluster, default_quorum(cx));
-        let back = self.recalls.contains_key(&holder) || cx.catalog.is_revoked(holder) || is_space_scarce;
+        let back = self.recalls.contains_key(&holder)
+            || cx.catalog.is_revoked(holder)
+            || is_space_scarce
+            || !cx.catalog.may_refill_allowance(holder);
         if !back {
             self.availability.last_lease = cx.now;
         }

@@ -70,6 +70,7 @@ fn plan_grant(
             entry.chunks.len()
         )));
     }
+    cx.catalog.check_upload_quota(entry)?;
     let Upload { options, path, .. } = entry;
     let (class, options) = cx.catalog.granted_at(path, *options);
     let members = choose_replica_servers(cx, cluster, options, class, avoid, cx.config.min_free_bytes)?;

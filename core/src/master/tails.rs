@@ -63,6 +63,8 @@ pub(in crate::master) struct OpenTails {
     /// Tails below this chunk id are sealed if they are held up by a server that was found to be slow after
     /// they were opened.
     slow_below: ChunkId,
+    /// Whether a primary has reported a length since the lengths were last compared with the quotas.
+    has_new_lengths: bool,
 }
 
 impl LengthQuery {
@@ -80,6 +82,11 @@ impl OpenTails {
     /// Returns the time of the last write to a tail, if the primary has reported exactly this length.
     pub(in crate::master) fn modified(&self, chunk: ChunkId, length: u64) -> Option<UnixMs> {
         self.known.get(&chunk).filter(|known| known.committed == length).map(|known| known.modified)
+    }
+
+    /// Returns the committed length of a tail that its primary last reported.
+    pub(in crate::master) fn committed(&self, chunk: ChunkId) -> u64 {
+        self.known.get(&chunk).map_or(0, |known| known.committed)
     }
 
     /// Notes that a server has become slow, so that tails below `next` stop using it.
@@ -157,6 +164,7 @@ impl OpenTails {
         let known = self.known.entry(chunk).or_insert(Known { committed, modified });
         known.committed = known.committed.max(committed);
         known.modified = known.modified.max(modified);
+        self.has_new_lengths = true;
         if let Some(asked) = self.questions.get_mut(&question) {
             asked.awaits.remove(&chunk);
             if asked.awaits.is_empty() {
@@ -187,7 +195,8 @@ impl OpenTails {
     /// Fails the requests that need a tail's length when it cannot be determined. Listings and reads of the
     /// sealed part still succeed.
     pub(super) fn fail_length_queries(&mut self, error: &MasterError, chunk: ChunkId, out: &mut Outbox) {
-        let lists = |body: &MasterRequest| matches!(body, MasterRequest::List { .. });
+        let lists =
+            |body: &MasterRequest| matches!(body, MasterRequest::List { .. } | MasterRequest::Usage { .. });
         let asks = |question: &LengthQuery| question.awaits.contains(&chunk) && !lists(&question.body);
         let hopeless = self.questions.extract_if(.., |_, question| asks(question));
         for (_, question) in hopeless.collect::<Vec<_>>() {
@@ -304,6 +313,13 @@ impl OpenTails {
                 query_length(cx, cluster, chunk, 0, out);
             }
         }
+        if core::mem::take(&mut self.has_new_lengths) {
+            // The appenders then request a new tail, which a full quota denies.
+            cx.catalog
+                .tails_over_quota(|chunk| self.committed(chunk))
+                .into_iter()
+                .for_each(|chunk| out.want_seal(chunk));
+        }
         if self.cursor == FileId(0) {
             self.asks_below = ChunkId(0);
             if cx.now >= self.next_round {
@@ -336,6 +352,9 @@ pub(super) fn tails_in(cx: &Context, body: &MasterRequest, reply: &MasterReply) 
         MasterReply::Status(status) => tail(status.id).into_iter().collect(),
         MasterReply::Entries { entries, .. } => entries.iter().filter_map(|entry| tail(entry.id)).collect(),
         MasterReply::Located(plan) => tail(plan.file).into_iter().collect(),
+        MasterReply::Usage(_) => {
+            body.paths().into_iter().flat_map(|path| cx.catalog.tails_at(path)).collect()
+        }
         _ => BTreeSet::new(),
     }
 }

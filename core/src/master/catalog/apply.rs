@@ -8,6 +8,7 @@ use alloc::boxed::Box;
 use alloc::string::{String, ToString};
 use alloc::vec::Vec;
 
+use super::acls::SetAcl;
 use super::delegations::{Steps, recall_pending};
 use super::files::ages::ColdAge;
 use super::files::chunks::{OpenChunk, Owner};
@@ -30,7 +31,9 @@ use crate::error::MasterError;
 use crate::id::{ChunkId, ClusterId, ExclusiveWriter, FileId, ServerId, TrashId, UploadId};
 use crate::master::command::{Change, ChunkGoal, Command};
 use crate::master::levels;
-use crate::message::{Hold, Identity, Keeping, Lock, MasterReply, Period, Schedule, StorageOptions};
+use crate::message::{
+    Hold, Identity, Keeping, Lock, MasterReply, Period, QuotaLimits, Schedule, StorageOptions,
+};
 use crate::time::UnixMs;
 
 /// A validated change, with the results of the lookups that validation made.
@@ -112,6 +115,9 @@ pub(super) enum Plan<'a> {
     BorrowSnapshot(FileId, &'a str, FileId, TemporarySnapshot),
     LowerGoals(&'a [ChunkGoal], u64),
     SetMemoryOnly(bool),
+    Recount(u32),
+    SetQuota(FileId, QuotaLimits),
+    SetAcl(SetAcl<'a>),
     Exchange([changes::Rename<'a>; 2]),
     MakeUnnamed(&'a Identity, Box<Change>),
     Holds(&'a Identity, FileId, &'a [Hold], &'a [FileId]),
@@ -166,6 +172,7 @@ impl Catalog {
         events: &mut Vec<Event>,
     ) -> Result<MasterReply, MasterError> {
         let plan = self.prepare(change)?;
+        self.check_quotas(change, &plan)?;
         // With this number of replicas, the comparison also shows whether the default class has started or
         // ceased to apply.
         let class_of = |catalog: &Catalog, node| catalog.resolve_class(node, u8::MAX).0;
@@ -205,7 +212,7 @@ impl Catalog {
     /// Checks whether `change` could be applied now. This lets the master reject a change that is certain to
     /// fail without logging it.
     pub fn check(&self, change: &Change) -> Result<(), MasterError> {
-        self.prepare(change).map(drop)
+        self.check_quotas(change, &self.prepare(change)?)
     }
 
     fn prepare<'a>(&self, change: &'a Change) -> Result<Plan<'a>, MasterError> {
@@ -225,6 +232,21 @@ impl Catalog {
             Change::Lead { term } => Ok(Plan::Lead(*term)),
             Change::Publish { identity, from, to, replaces, notes, undelete_ms } => {
                 self.prepare_publish(identity, (from, to), *replaces, notes, *undelete_ms)
+            }
+            Change::PublishNew { identity, from, to, replaces, notes, mode, undelete_ms } => {
+                let plan = self.prepare_publish(identity, (from, to), *replaces, notes, *undelete_ms)?;
+                self.prepare_publish_new(plan, *mode)
+            }
+            Change::Recount { nodes } => Ok(Plan::Recount(*nodes)),
+            Change::SetQuota { identity, path, limits, merge } => {
+                self.prepare_set_quota(identity, path, *limits, *merge)
+            }
+            &Change::SetAcl { ref identity, file, ref access, ref default, remove_default, ref expected } => {
+                let (access, default) = (access.as_ref(), default.as_ref());
+                self.prepare_set_acl(
+                    SetAcl { identity, file, access, default, remove_default },
+                    expected.as_ref(),
+                )
             }
             Change::SeatMaster { master, address, role } => {
                 Ok(Plan::SeatMaster(*master, Seat { address: address.clone(), role: *role }))
@@ -449,6 +471,9 @@ impl Catalog {
                     self.commit_end_pack(pack, at, events);
                 }
             }
+            Plan::Recount(nodes) => self.namespace.recount(nodes),
+            Plan::SetQuota(directory, limits) => self.quotas.set(directory, limits),
+            Plan::SetAcl(plan) => return self.commit_set_acl(&plan, at),
             Plan::Mkdir(plan) => self.commit_mkdir(&plan, at),
             Plan::Attributes(plan) => self.commit_attributes(&plan, at),
             Plan::SetClass(id, keeping, age) => self.commit_set_class(id, keeping, age, events),
@@ -509,6 +534,10 @@ impl Catalog {
                 self.rules = rules;
                 self.dedup.keep(rules.clients);
                 self.stamp_snapshots();
+                if self.supports_quotas_and_acls() {
+                    // A new cluster has only its root, and needs no record for the count.
+                    self.namespace.recount(1);
+                }
             }
             Plan::Seal { chunk, length, crc } => {
                 let sealed = self.chunks.seal(chunk, length, crc);
@@ -586,6 +615,7 @@ impl Catalog {
             self.erase_xattrs(at);
             self.classes.erase(at);
             self.snapshots.erase(at);
+            self.quotas.set(at, QuotaLimits::default());
             at = self.namespace.erase(at);
             if let Some(file) = file {
                 // That was the file's last name.

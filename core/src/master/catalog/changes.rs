@@ -11,6 +11,7 @@ use super::names::node::{Directory, Kind, Node};
 use super::names::path::Path;
 use super::names::permission::{self, EXECUTE, WRITE};
 use super::names::trash::{Deleted, NEVER};
+use crate::access::acl::NodeKind;
 use crate::config::MAX_PATH_BYTES;
 use crate::error::{MasterError, Reason};
 use crate::id::{FileId, TrashId};
@@ -29,8 +30,8 @@ const OWNER_WRITE_EXECUTE: u16 = 0o300;
 /// A chain of directories to create, each inside the previous one.
 pub(super) struct Mkdir<'a> {
     identity: &'a Identity,
-    parent: FileId,
-    names: Vec<&'a str>,
+    pub(super) parent: FileId,
+    pub(super) names: Vec<&'a str>,
     mode: u16,
 }
 
@@ -77,7 +78,7 @@ impl<'a> Discard<'a> {
 /// A node to restore from the trash.
 pub(super) struct Restore {
     pub(super) entry: TrashId,
-    to: Place,
+    pub(super) to: Place,
     path: String,
 }
 
@@ -89,7 +90,7 @@ impl Catalog {
         parents: bool,
         mode: u16,
     ) -> Result<Plan<'a>, MasterError> {
-        permission::check_mode(mode)?;
+        self.check_creation_mode(mode)?;
         let path = Path::parse(path)?;
         let (parent, depth) = self.namespace.deepest(identity, &path)?;
         let directory = self.namespace.node(parent).filter(|node| node.directory().is_some());
@@ -108,19 +109,19 @@ impl Catalog {
     }
 
     pub(super) fn commit_mkdir(&mut self, plan: &Mkdir<'_>, at: UnixMs) {
-        let attributes = self.attributes(plan.identity, plan.mode);
         let mut parent = plan.parent;
         for (index, name) in plan.names.iter().enumerate() {
             let last = index + 1 == plan.names.len();
-            let mode = if last { plan.mode } else { plan.mode | OWNER_WRITE_EXECUTE };
+
             let kind = Kind::Directory(Directory::default());
-            let attributes = self.inherited(parent, Attributes { mode, ..attributes }, true);
+            let mut attributes = self.new_attributes(plan.identity, parent, plan.mode, NodeKind::Directory);
+            attributes.mode |= if last { 0 } else { OWNER_WRITE_EXECUTE };
             parent = self.namespace.create(parent, Arc::from(*name), attributes, kind, at);
         }
     }
 
-    /// Applies the set-group-ID rule: a node created in such a directory inherits its group, and a
-    /// subdirectory also inherits the bit.
+    /// Applies the set-group-ID rule of levels without ACLs: a node created in such a directory inherits its group,
+    /// and a subdirectory also inherits the bit.
     pub(super) fn inherited(&self, parent: FileId, attributes: Attributes, is_directory: bool) -> Attributes {
         let above = self
             .namespace
@@ -131,11 +132,11 @@ impl Catalog {
         Attributes { group: above.group, mode: attributes.mode | bit, ..attributes }
     }
 
-    /// Returns the attributes of a node that `identity` creates.
+    /// Returns the attributes of a node that `identity` creates and that inherits nothing.
     pub(super) fn attributes(&mut self, identity: &Identity, mode: u16) -> Attributes {
         let names = &mut self.namespace.names;
         let group = names.intern(permission::primary_group(identity));
-        Attributes { owner: names.intern(&identity.user), group, mode }
+        Attributes { owner: names.intern(&identity.user), group, mode, acls: Default::default() }
     }
 
     pub(super) fn prepare_chmod<'a>(

@@ -4,6 +4,7 @@
 //! and in order, by the rules of the equivalent ordinary request. It uses the ids and times that the mount
 //! has already reported to applications.
 
+mod allowance;
 mod conflicts;
 mod revoked;
 mod trees;
@@ -31,6 +32,7 @@ use crate::message::{
 use crate::mount::numbered;
 use crate::time::UnixMs;
 
+pub(super) use self::allowance::Allowances;
 pub(super) use self::revoked::Revoked;
 pub use self::trees::not_delegated;
 
@@ -238,7 +240,9 @@ impl Catalog {
         if let [Step { change: borrow @ DelegatedChange::Borrow { host, .. }, .. }] = plan.steps {
             let made = plan.change(borrow).and_then(|change| self.carry_out(&change, at, events));
             return match made.expect("the plan has validated the directory's creation") {
-                MasterReply::Status(status) if self.may_hold(plan) => {
+                MasterReply::Status(status)
+                    if self.may_hold(plan) && self.may_delegate_under_rules(plan, status.node, &[]) =>
+                {
                     self.delegate(plan, host, status, at, events)
                 }
                 // The directory stays as an ordinary, undelegated one.
@@ -254,7 +258,12 @@ impl Catalog {
         let mut new = plan.steps.iter().skip((done - plan.first).min(MAX_STEPS as u64) as usize);
         let refusal = new.try_for_each(|step| self.take_step(plan, step, at, events)).err();
         let used: u64 = plan.steps.iter().map(|step| step.change.numbers()).sum();
-        MasterReply::Changed(Box::new(Changed { refusal, ..self.progress(plan.holder, used * 4, at) }))
+        let recall = !self.refill_allowance(plan.holder);
+        MasterReply::Changed(Box::new(Changed {
+            refusal,
+            recall,
+            ..self.progress(plan.holder, used * 4, at)
+        }))
     }
 
     /// Whether the caller may get one more delegation.
@@ -333,7 +342,9 @@ impl Catalog {
         self.namespace.clock.client =
             step.precise.map(|times| times.at).filter(|time| is_plausible(*time, at));
         let next = self.namespace.number_from(step.number);
+        self.quotas.is_waived = self.allowances.spend(plan.holder, &step.change);
         let done = self.carry_out(&change, at, events);
+        self.quotas.is_waived = false;
         let reached = self.namespace.number_from(next).0;
         let Some(holder) = self.delegations.holders.get_mut(&plan.holder) else { return done.map(drop) };
         if reached > from {

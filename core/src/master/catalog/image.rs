@@ -6,7 +6,7 @@ use alloc::vec::Vec;
 
 use super::classes::Classes;
 use super::dedup::Dedup;
-use super::delegations::{Delegations, Revoked};
+use super::delegations::{Allowances, Delegations, Revoked};
 use super::files::ages::Ages;
 use super::files::chunks::ChunkTable;
 use super::files::packs::Packs;
@@ -21,11 +21,12 @@ use super::masters::Masters;
 use super::names::namespace::Namespace;
 use super::names::trash::Trash;
 use super::principals::Members;
+use super::quotas::Quotas;
 use super::servers::Places;
 use super::snapshots::{Generations, Ledger, Snapshots};
 use super::{Catalog, Rules};
 use crate::codec;
-use crate::id::{ClusterId, ServerId};
+use crate::id::{ClusterId, FileId, ServerId};
 use crate::master::levels;
 use crate::time::UnixMs;
 use crate::tree::Tree;
@@ -41,7 +42,7 @@ use crate::tree::image::Image;
 /// - 7: [`Latest`] and a tree of the files' original storage options. Written from level 6.
 /// - 8: chunk ages, stripes with their tree, and delegations. Written only if `cold` was ever set or a
 ///   delegation exists.
-/// - 9: snapshot generations, revoked delegations, holds and a tree of class floors. Written from level 7.
+/// - 9: snapshot generations, revoked delegations, holds, [`Limits`], and trees of class floors and ACLs. Written from level 7.
 type Head = (ClusterId, u32, u64, UnixMs, Rules);
 
 /// Everything except the trees, in encoding order.
@@ -60,8 +61,11 @@ type Cold = (Ages, Stripes);
 /// All of version 8 except the trees.
 type Version8 = (Rest<(Head, u64, Masters, Members)>, (Packs, u64, Locks, Later), Latest, Cold, Delegations);
 
+/// The recount cursors of the live state and of each snapshot, the quotas, and the allowances of delegations.
+type Limits = (FileId, Vec<FileId>, Quotas, Allowances);
+
 /// The number of trees of the live state. The trees of snapshots follow them.
-const TREES: usize = 10;
+const TREES: usize = 11;
 
 /// A decoding limit above the size of any record. The file's size already bounds the lengths that it can
 /// claim.
@@ -105,6 +109,13 @@ impl Catalog {
         }
         if self.image_version() >= 9 {
             rest.extend(codec::encode(&(&self.snapshots.generations, &self.revoked, &self.holds)));
+            let cursors: Vec<FileId> = self.snapshots.recount_cursors().collect();
+            rest.extend(codec::encode(&(
+                self.namespace.lengths.cursor,
+                cursors,
+                &self.quotas,
+                &self.allowances,
+            )));
         }
         let Namespace { nodes, entries, extents, notes, contents, links, .. } = &self.namespace;
         let floors = &self.classes.floors.0;
@@ -120,9 +131,10 @@ impl Catalog {
             stored,
             groups,
             floors,
+            &self.namespace.acls.0,
         ];
         let count = match self.image_version() {
-            9 => 10,
+            9 => 11,
             8 => 9,
             7 => 8,
             6 => 7,
@@ -166,23 +178,25 @@ impl Catalog {
         }
         if version < 7 {
             // No original storage options.
-            trees.insert(trees.len().min(TREES - 3), Tree::default());
+            trees.insert(trees.len().min(TREES - 4), Tree::default());
         }
         if version < 8 {
             // No stripes.
-            trees.insert(trees.len().min(TREES - 2), Tree::default());
+            trees.insert(trees.len().min(TREES - 3), Tree::default());
         }
         if version < 9 {
-            // No class floors.
+            // No class floors and no ACLs.
+            trees.insert(trees.len().min(TREES - 2), Tree::default());
             trees.insert(trees.len().min(TREES - 1), Tree::default());
         }
         let of_snapshots = if trees.len() > TREES { trees.split_off(TREES) } else { Vec::new() };
-        let [nodes, entries, extents, table, notes, contents, links, stored, groups, floors] =
+        let [nodes, entries, extents, table, notes, contents, links, stored, groups, floors, acls] =
             <[_; TREES]>::try_from(trees).ok()?;
         let mut changed = (Packs::new(), 0, Locks::default(), Later::default());
         let mut latest_part = Latest::default();
         let (mut cold, mut delegations, mut revoked) = <(Cold, Delegations, Revoked)>::default();
         let (mut generations, mut holds) = <(Generations, Holds)>::default();
+        let mut limits = Limits::default();
         let rest = match version {
             1 => {
                 let (head, a, b, c, d, e, f, g, h, i) =
@@ -226,9 +240,11 @@ impl Catalog {
             }
             _ => {
                 let rest;
-                ((rest, changed, latest_part, cold, delegations), generations, revoked, holds) =
-                    codec::decode::<(Version8, Generations, Revoked, Holds), MAX_DECODED_BYTES>(&image.rest)
-                        .ok()?;
+                ((rest, changed, latest_part, cold, delegations), generations, revoked, holds, limits) =
+                    codec::decode::<(Version8, Generations, Revoked, Holds, Limits), MAX_DECODED_BYTES>(
+                        &image.rest,
+                    )
+                    .ok()?;
                 rest
             }
         };
@@ -243,7 +259,9 @@ impl Catalog {
         (classes.ages, chunks.groups) = cold;
         chunks.groups.rows = groups;
         (classes.floors.0, snapshots.generations) = (floors, generations);
-        snapshots.take_trees(of_snapshots, &namespace)?;
+        let (cursor, cursors, quotas, allowances) = limits;
+        (namespace.lengths.cursor, namespace.acls.0) = (cursor, acls);
+        snapshots.take_trees(of_snapshots, cursors, &namespace)?;
         let ((cluster, epoch, applied, latest, rules), term, masters, members) = head;
         chunks.kept.now = applied;
         (rules.level <= levels::LATEST).then_some(Catalog {
@@ -269,6 +287,8 @@ impl Catalog {
             holds,
             delegations,
             revoked,
+            allowances,
+            quotas,
             classes,
             snapshots,
             memory_only,

@@ -2,9 +2,11 @@
 //! principals. It changes only by applying log commands, so all masters that apply the same log have
 //! identical catalogs. Design: `docs/internals/catalog.md`.
 
+mod acls;
 mod apply;
 mod changes;
 mod classes;
+mod creation;
 pub(super) mod dedup;
 mod delegations;
 mod digest;
@@ -20,11 +22,13 @@ mod masters;
 mod mounts;
 mod names;
 mod principals;
+mod quotas;
 mod read;
 mod servers;
 mod snapshots;
 mod times;
 mod unnamed;
+mod usage;
 mod xattrs;
 
 pub(super) use classes::packing::{Requirement, SharedDemand};
@@ -190,6 +194,8 @@ pub struct Catalog {
     holds: holds::Holds,
     delegations: Delegations,
     revoked: Revoked,
+    allowances: delegations::Allowances,
+    quotas: quotas::Quotas,
     /// See [`Change::Windows`](super::command::Change::Windows).
     windows: bool,
     classes: Classes,
@@ -302,6 +308,9 @@ impl Catalog {
         }
         if !self.delegations.is_empty() {
             self.delegations.hash(&mut hasher);
+        }
+        if !self.quotas.is_empty() || !self.allowances.is_empty() {
+            (&self.quotas, &self.allowances).hash(&mut hasher);
         }
         if !self.revoked.is_empty() {
             self.revoked.hash(&mut hasher);

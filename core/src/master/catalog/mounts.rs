@@ -15,6 +15,7 @@ use super::names::node::{Directory, Kind, Node};
 use super::names::path::Path;
 use super::names::permission::{self, READ, WRITE};
 use super::names::search_permission::conceal;
+use crate::access::acl::NodeKind;
 use crate::error::{MasterError, Reason};
 use crate::id::{FileId, TrashId};
 use crate::master::command::Change;
@@ -37,7 +38,7 @@ pub(super) const NO_ENTRY: TrashId = TrashId(0);
 /// An empty node to create.
 pub(super) struct MakeNode<'a> {
     identity: &'a Identity,
-    to: Place,
+    pub(super) to: Place,
     path: &'a str,
     mode: u16,
     kind: Kind,
@@ -57,7 +58,7 @@ impl Catalog {
         (kind, target): (FileKind, &str),
         options: StorageOptions,
     ) -> Result<Plan<'a>, MasterError> {
-        permission::check_mode(mode)?;
+        self.check_creation_mode(mode)?;
         check_options(options)?;
         let is_numbered = self.start_of(path).is_some();
         let directory = path.strip_suffix('/').filter(|_| is_numbered && kind == FileKind::Regular);
@@ -149,8 +150,12 @@ impl Catalog {
     }
 
     pub(super) fn commit_make_node(&mut self, plan: MakeNode<'_>, at: UnixMs) -> MasterReply {
-        let attributes = self.attributes(plan.identity, plan.mode);
-        let attributes = self.inherited(plan.to.parent, attributes, matches!(plan.kind, Kind::Directory(_)));
+        let kind = match plan.kind {
+            Kind::Directory(_) => NodeKind::Directory,
+            Kind::Special(FileKind::Link, _) => NodeKind::Symlink,
+            _ => NodeKind::File,
+        };
+        let attributes = self.new_attributes(plan.identity, plan.to.parent, plan.mode, kind);
         let id = self.namespace.create(plan.to.parent, plan.to.name, attributes, plan.kind, at);
         let mut status = self.namespace.status(id, &self.namespace.known(id), plan.path);
         conceal(plan.identity, &mut status);

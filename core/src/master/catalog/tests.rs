@@ -1,5 +1,7 @@
 //! Directed tests of the catalog, which apply commands and check the responses and events.
 
+mod acls;
+mod allowances;
 mod copies;
 mod deletes;
 mod edits;
@@ -9,11 +11,13 @@ mod notes;
 mod permissions;
 mod posix;
 mod principals;
+mod quotas;
 mod redundancy;
 mod restores;
 mod schedules;
 mod search_rights;
 mod snapshots;
+mod usage;
 
 use super::*;
 use crate::id::{

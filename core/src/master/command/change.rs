@@ -21,6 +21,7 @@ use super::{
     MAX_SOURCES, MAX_TARGET_CHANGES, MAX_WRITER_SEQUENCES, ReplicaDrop, Role, Touch,
 };
 use crate::access;
+use crate::access::acl::Acl;
 use crate::codec;
 use crate::config::MAX_REPLICATION;
 use crate::erasure::Code;
@@ -32,8 +33,8 @@ use crate::id::{
 use crate::log::MAX_RECORD;
 use crate::master::levels;
 use crate::message::{
-    DelegatedChange, Edit, FileKind, FileToDelete, Identity, Keeping, Lock, Member, Period, Replaces,
-    Schedule, Step, StorageOptions, WriterMark,
+    DelegatedChange, Edit, FileKind, FileToDelete, Identity, Keeping, Lock, Member, NodeAcls, Period,
+    QuotaLimits, Replaces, Schedule, Step, StorageOptions, WriterMark,
 };
 use crate::time::{UnixMs, UnixNs};
 
@@ -830,6 +831,73 @@ changes! {
         /// How far to skip, as in [`Change::Accept`].
         drawn: u64,
     } => { level: SAFETY, user: None, paths: ["", ""], limits: [], touches: [] }
+    /// Adds the lengths of the next files to the totals of their directories, which earlier levels did not keep.
+    80 = Recount {
+        /// The number of nodes to visit.
+        nodes: u32,
+    } => { level: SAFETY, user: None, paths: ["", ""], limits: [], touches: [] }
+    /// See [`crate::message::MasterRequest::SetQuota`].
+    81 = SetQuota {
+        identity: Identity,
+        path: String,
+        limits: QuotaLimits,
+        /// Whether a limit that is `None` keeps its value.
+        merge: bool,
+    } => {
+        level: SAFETY,
+        user: Some(identity),
+        paths: [path, ""],
+        limits: [Limit::Holds(
+            limits.bytes.max(limits.inodes).max(limits.snapshots) <= Some(QuotaLimits::MAX),
+            format_args!("a quota limit cannot exceed {}", QuotaLimits::MAX),
+        )],
+        touches: [Touch::TreeAt(path)],
+    }
+    /// See [`crate::message::MasterRequest::SetAcl`].
+    82 = SetAcl {
+        identity: Identity,
+        file: FileId,
+        access: Option<Acl>,
+        default: Option<Acl>,
+        remove_default: bool,
+        /// The ACLs that the node must still have.
+        expected: Option<NodeAcls>,
+    } => {
+        level: SAFETY,
+        user: Some(identity),
+        paths: ["", ""],
+        limits: [
+            Limit::Acl(access.as_ref()),
+            Limit::Acl(default.as_ref()),
+            Limit::Acl(expected.as_ref().map(|expected| &expected.access)),
+            Limit::Acl(expected.as_ref().and_then(|expected| expected.default.as_ref())),
+            Limit::Holds(
+                default.is_none() || !remove_default,
+                format_args!("a default ACL cannot be both set and removed"),
+            ),
+        ],
+        touches: [Touch::Attributes { file: *file, permissions: true }],
+    }
+    /// See [`crate::message::MasterRequest::PublishNew`].
+    83 = PublishNew {
+        identity: Identity,
+        from: String,
+        to: String,
+        /// The condition on an existing file at the destination.
+        replaces: Replaces,
+        /// Object metadata to store with the file.
+        notes: String,
+        /// The creation mode.
+        mode: u16,
+        /// How long a replaced file stays in the trash.
+        undelete_ms: u64,
+    } => {
+        level: SAFETY,
+        user: Some(identity),
+        paths: [from, to],
+        limits: [],
+        touches: [Touch::TreeAt(from), Touch::Path(to)],
+    }
     /// Opens a holder's directories to other clients. The holder may still send its queued changes, unless they conflict.
     100 = RevokeDelegations {
         /// The pack that identifies the holder.

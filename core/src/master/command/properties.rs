@@ -5,6 +5,7 @@
 use alloc::string::String;
 use core::fmt::Arguments;
 
+use crate::access::acl::Acl;
 use crate::id::{FileId, TrashId, UploadId};
 use crate::message::{Edit, Step};
 
@@ -24,6 +25,8 @@ pub(in crate::master) enum Limit<'a, 'change> {
     Account(&'change str, &'change [String]),
     /// A batch of changes that a mount made under its delegations.
     Steps(&'change [Step]),
+    /// An access control list, if one is given.
+    Acl(Option<&'change Acl>),
 }
 
 /// A part of the namespace that a change reads or alters. It conflicts with a delegation on any directory above it.

@@ -2,6 +2,7 @@
 
 use super::*;
 use crate::access;
+use crate::access::acl::{Acl, ExtendedAcl};
 use crate::id::*;
 use crate::message::*;
 use alloc::format;
@@ -15,6 +16,10 @@ fn examples() -> Vec<Change> {
     let staff = || Identity { user: "u".into(), groups: vec!["g".into()] };
     let user = || Identity { user: "u".into(), groups: Vec::new() };
     let undelete_ms = 0x1122;
+    let acl = Acl::new(
+        0o750,
+        Some(ExtendedAcl { group: 4, users: [("a".into(), 6)].into(), groups: [("b".into(), 5)].into() }),
+    );
     let member = Member {
         server: ServerId(1),
         session: SessionId(2),
@@ -256,6 +261,30 @@ fn examples() -> Vec<Change> {
         Change::SetCold { identity: staff(), path: "/d".into(), replicas: 3, after_ms: 9, at_once: true },
         Change::DissolveGroup { group: ChunkId(9) },
         Change::SkipChunkIds { drawn: 9 },
+        Change::Recount { nodes: 9 },
+        Change::SetQuota {
+            identity: user(),
+            path: "/d".into(),
+            limits: crate::message::QuotaLimits { bytes: Some(7), inodes: None, snapshots: Some(8) },
+            merge: true,
+        },
+        Change::SetAcl {
+            identity: user(),
+            file: FileId(8),
+            access: Some(acl.clone()),
+            default: None,
+            remove_default: true,
+            expected: Some(crate::message::NodeAcls { access: Acl::new(0o600, None), default: Some(acl) }),
+        },
+        Change::PublishNew {
+            identity: user(),
+            from: "/a".into(),
+            to: "/b".into(),
+            replaces: Replaces::Nothing,
+            notes: "n".into(),
+            mode: 0o644,
+            undelete_ms,
+        },
         Change::RevokeDelegations { holder: FileId(8) },
         Change::SetAttributesNs {
             identity: user(),
@@ -390,7 +419,7 @@ fn op_codes_keep_the_level_that_introduced_them() {
         39..=41 => Some(4),
         42..=50 | 53..=55 | 59..=60 => Some(5),
         51 | 56..=58 | 64..=70 | 75..=77 => Some(6),
-        79 | 100 | 102..=105 => Some(7),
+        79..=83 | 100 | 102..=105 => Some(7),
         _ => None,
     };
     for op in 0..=u8::MAX {

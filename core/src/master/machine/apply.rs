@@ -127,6 +127,7 @@ impl Master {
                 }
             }
             Change::ReclaimTrash { .. } => self.run(fx, |m, out| m.deletion.on_trash_reclaimed(&m.cx, out)),
+            Change::Recount { .. } => self.step_recount(now),
             Change::SetGoals { .. } => self.scan.on_ordered(),
             Change::BeginGroup { data, .. } => self.run(fx, |m, out| {
                 m.stripes.on_stripe_begun(

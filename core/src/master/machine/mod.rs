@@ -5,6 +5,7 @@ mod apply;
 pub(super) mod background;
 mod events;
 mod reads;
+mod recount;
 mod requests;
 mod roles;
 mod sessions;
@@ -193,6 +194,7 @@ impl Master {
             self.start_checkpoint(now, fx);
             self.step_length_queries(fx);
             self.step_compaction(fx);
+            self.step_recount(now);
             if is_trusted {
                 self.run(fx, |m, out| m.tails.step_growing(&m.cx, &m.cluster, out));
             }

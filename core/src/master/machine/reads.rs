@@ -127,6 +127,21 @@ impl Master {
                 };
                 check.class_progress(identity, &path, after)
             }
+            MasterRequest::Usage { path } => self
+                .cx
+                .catalog
+                .usage(identity, &path, |tail| self.tails.committed(tail))
+                .map(MasterReply::Usage),
+            MasterRequest::ListQuotas { path, after } => {
+                let (quotas, next) = match path {
+                    Some(path) => (self.cx.catalog.quotas_at(identity, &path)?, None),
+                    None => self.cx.catalog.list_quotas(identity, after),
+                };
+                Ok(MasterReply::Quotas { quotas, next })
+            }
+            MasterRequest::StatFileSystem { file } => {
+                self.report().file_system_status(identity, file).map(MasterReply::FileSystem)
+            }
             MasterRequest::Xattrs { file } => {
                 Ok(MasterReply::Xattrs { attributes: self.cx.catalog.xattrs(identity, file)? })
             }
@@ -139,6 +154,7 @@ impl Master {
             }
             MasterRequest::ClusterStatus => {
                 let mut status = self.report().cluster_status();
+                status.usage = Some(self.cx.catalog.usage_summary(identity).into());
                 if let Some(access) = status.access.as_mut().filter(|_| identity.user != ROOT_USER) {
                     access.strangers.clear();
                 }

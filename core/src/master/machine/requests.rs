@@ -30,7 +30,9 @@ impl Master {
         fx: &mut Fx,
     ) {
         self.clients.count_request();
-        body.apply_umasks();
+        if !self.cx.catalog.supports_quotas_and_acls() {
+            body.apply_umasks();
+        }
         let is_stale = stale::serves_as_stale_read(&self.cx, &self.group, &self.witnesses, stale_ms, &body);
         if !is_stale {
             // Daemons send these to the leader all the time, also from its own machine, so they do not show
@@ -299,6 +301,10 @@ impl Master {
             body => match to_change(&self.cx.catalog, &self.cx.config, identity, body) {
                 Ok(change) if Change::level_of(change.op()) > Some(self.cx.catalog.rules().level) => {
                     let why = "this change is unavailable until all masters run this release";
+                    self.reply(from, asked.1, Err(MasterError::Busy(why.into())), fx);
+                }
+                Ok(Change::SetQuota { .. }) if self.cx.catalog.recount_cursor().is_some() => {
+                    let why = "quotas are unavailable until the master has counted the existing files";
                     self.reply(from, asked.1, Err(MasterError::Busy(why.into())), fx);
                 }
                 Ok(change @ Change::DeleteWithSnapshots { .. }) if is_trial => {

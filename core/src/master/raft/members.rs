@@ -467,7 +467,8 @@ impl Group {
 
     /// Proposes this release's feature level, unless the log already has it.
     pub(in crate::master) fn propose_feature_level(&mut self, view: View<'_>) {
-        let rules = Rules { level: levels::LATEST, clients: view.config.remembered_clients };
+        let level = levels::LATEST.min(view.config.max_level).max(view.catalog.rules().level);
+        let rules = Rules { level, clients: view.config.remembered_clients };
         if view.catalog.rules() != rules && !self.proposes(|change| matches!(change, Change::Raise { .. })) {
             let Rules { level, clients } = rules;
             self.propose(view, Change::Raise { level, clients });

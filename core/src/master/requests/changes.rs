@@ -64,7 +64,18 @@ pub(in crate::master) fn to_change(
             let options = options_at(catalog, config, &path, options);
             Change::CreateFile { identity, path, mode, options }
         }
-        MasterRequest::Publish { from, to, replaces, notes } => {
+        MasterRequest::PublishNew { from, to, replaces, notes, mode }
+            if catalog.supports_quotas_and_acls() =>
+        {
+            Change::PublishNew { identity, from, to, replaces, notes, mode, undelete_ms }
+        }
+        MasterRequest::SetQuota { path, limits, merge } => Change::SetQuota { identity, path, limits, merge },
+        MasterRequest::SetAcl { file, access, default, remove_default, expected } => {
+            Change::SetAcl { identity, file, access, default, remove_default, expected }
+        }
+        // While masters of an earlier release are present, a published file keeps its attributes.
+        MasterRequest::Publish { from, to, replaces, notes }
+        | MasterRequest::PublishNew { from, to, replaces, notes, .. } => {
             Change::Publish { identity, from, to, replaces, notes, undelete_ms }
         }
         MasterRequest::TakeTail { file } => Change::TakeTail { identity, file: catalog.file_of(file) },
@@ -170,9 +181,6 @@ pub(in crate::master) fn to_change(
         | MasterRequest::Usage { .. }
         | MasterRequest::ListQuotas { .. }
         | MasterRequest::StatFileSystem { .. }
-        | MasterRequest::SetQuota { .. }
-        | MasterRequest::SetAcl { .. }
-        | MasterRequest::PublishNew { .. }
         | MasterRequest::ListMembers { .. }
         | MasterRequest::ListStrays { .. }
         | MasterRequest::Fsck { .. }

@@ -1,6 +1,7 @@
 //! The master's metrics.
 
 use super::Report;
+use super::quotas::put_quota_metrics;
 use super::risk::put_risk_metrics;
 use crate::message::Medium;
 use crate::stats::{MetricKind, Metrics, put};
@@ -169,6 +170,7 @@ impl Report<'_> {
         }
         if !self.group.follows(self.cx.now) {
             put_risk_metrics(&mut metrics, &status);
+            put_quota_metrics(&mut metrics, &self.cx.catalog);
         }
         metrics
     }

@@ -4,7 +4,7 @@
 use super::*;
 
 /// Responds to the latest length request that was sent to the primary.
-fn measure(rig: &mut Rig, grant: &Grant, committed: u64) {
+pub(super) fn measure(rig: &mut Rig, grant: &Grant, committed: u64) {
     let primary = grant.members[0].server.0;
     let orders = rig.orders(primary);
     let question = orders.iter().rev().find_map(|order| match order {

@@ -1,6 +1,7 @@
 //! Checks that need no catalog state: the size limits of a change, which ensure that it fits in one log
 //! record. Also extracts the caller and the affected paths.
 
+use crate::access::acl::Acl;
 use crate::error::MasterError;
 use crate::master::catalog::Catalog;
 use crate::master::catalog::delegations::check_steps;
@@ -49,6 +50,9 @@ fn check_limit(limit: Limit<'_, '_>) -> Result<(), MasterError> {
             permission::check_identity(&Identity { user: user.into(), groups: groups.to_vec() })
         }
         Limit::Steps(steps) => check_steps(steps),
+        Limit::Acl(acl) => {
+            acl.map_or(Ok(()), Acl::validate).map_err(|error| MasterError::InvalidArgument(error.to_string()))
+        }
     }
 }
 

@@ -212,7 +212,7 @@ impl Catalog {
     }
 
     /// Iterates over a node and then its ancestors.
-    pub(super) fn ancestry(&self, id: FileId) -> impl Iterator<Item = FileId> + '_ {
+    pub(in crate::master::catalog) fn ancestry(&self, id: FileId) -> impl Iterator<Item = FileId> + '_ {
         core::iter::successors(Some(id), |id| Some(self.namespace.node(*id)?.parent))
     }
 

@@ -47,6 +47,11 @@ impl Revoked {
         }
     }
 
+    /// Iterates over the directories in which `holder` may replay steps.
+    pub(super) fn directories_of(&self, holder: FileId) -> impl Iterator<Item = FileId> + '_ {
+        self.directories.iter().filter(move |(_, its)| **its == holder).map(|(directory, _)| *directory)
+    }
+
     /// Whether another client created a file after the revocation of `holder`.
     fn is_newer(&self, holder: FileId, file: FileId) -> bool {
         self.holders.get(&holder).is_some_and(|first| file >= *first)
@@ -119,6 +124,7 @@ impl Catalog {
             | Change::BorrowSnapshot { .. }
             | Change::KeepSnapshots { .. }
             | Change::SetClass { .. }
+            | Change::SetQuota { .. }
             | Change::SetCold { .. } => true,
             Change::Changes { steps, .. } => {
                 matches!(steps[..], [Step { change: DelegatedChange::Borrow { .. }, .. }])
@@ -132,12 +138,14 @@ impl Catalog {
             Change::DeleteFiles { files, .. } => files.iter().all(|file| is_newer_or_free(&file.path)),
             Change::Rename { from, to, .. }
             | Change::Move { from, to, .. }
+            | Change::PublishNew { from, to, .. }
             | Change::Publish { from, to, .. } => is_newer_or_free(from) && is_newer_or_free(to),
             Change::CompleteUpload { upload, .. } => {
                 self.upload(*upload).is_none_or(|upload| is_newer_or_free(&upload.path))
             }
             Change::SetAttributes { file, .. }
             | Change::SetXattr { file, .. }
+            | Change::SetAcl { file, .. }
             | Change::GrantTail { file, .. }
             | Change::TakeTail { file, .. } => is_newer(*file),
             Change::Edit { edits, .. } => edits.iter().all(|edit| match edit {

@@ -23,6 +23,13 @@ const MAX_LISTING_BYTES: usize = 2 << 20;
 /// An upper bound on the encoded size of the numeric fields of a [`FileStatus`].
 const NUMERIC_FIELDS_BYTES: usize = 100;
 
+/// Returns an upper bound on the encoded size of a node's ACLs.
+fn acl_bytes(status: &FileStatus) -> usize {
+    let all =
+        status.acl.as_deref().into_iter().chain(status.default_acl.iter().flat_map(|acl| &acl.extended));
+    all.flat_map(|acl| acl.named()).map(|(_, name, _)| name.len() + 8).sum()
+}
+
 /// Returns the error that declines a delegation. The mount then sends each change in that directory to the
 /// master.
 pub fn not_delegated() -> MasterError {
@@ -45,7 +52,7 @@ impl Catalog {
             && self.holder_above(top).is_none()
             && !self.overlaps_revoked(top)
             && !self.has_snapshots_below(top)
-            && self.tree(plan.identity, top).is_some();
+            && self.tree(plan.identity, top).is_some_and(|below| self.may_delegate_under_rules(plan, top, &below));
         may_delegate.then_some(()).ok_or_else(not_delegated)
     }
 
@@ -62,7 +69,8 @@ impl Catalog {
                     + name.len()
                     + status.owner.len()
                     + status.group.len()
-                    + status.notes.len();
+                    + status.notes.len()
+                    + acl_bytes(&status);
                 (bytes <= MAX_LISTING_BYTES).then_some(())?;
                 due.extend(status.directory.then_some(id));
                 below.push(status);

@@ -12,6 +12,12 @@ const SEARCH_BITS: u16 = 0o111;
 impl Catalog {
     /// The file or directory on which `plan` may take a permission away from a running appender.
     pub(in crate::master::catalog) fn restricted_by(&self, plan: &Plan<'_>) -> Option<FileId> {
+        if let Plan::SetAcl(new) = plan {
+            let is_directory = self.namespace.node(new.file)?.directory().is_some();
+            let may_govern_tail = self.tails.chunk(new.file).is_some()
+                || is_directory && self.tails_after(FileId(0)).next().is_some();
+            return (new.access.is_some() && may_govern_tail).then_some(new.file);
+        }
         let (Plan::Attributes(new) | Plan::SetAttributes(_, new)) = plan else { return None };
         if new.mode.is_none() && new.owner.is_none() && new.group.is_none() {
             return None;

@@ -13,7 +13,7 @@ use crate::master::catalog::changes::Discard;
 use crate::master::catalog::names::namespace::Place;
 use crate::master::catalog::names::node::Node;
 use crate::master::catalog::names::path::Path;
-use crate::master::catalog::names::permission::{self, READ};
+use crate::master::catalog::names::permission::READ;
 use crate::master::catalog::{Catalog, Event};
 use crate::message::{Identity, MasterReply, StorageOptions};
 use crate::time::UnixMs;
@@ -27,7 +27,8 @@ pub(in crate::master::catalog) struct Concat<'a> {
     identity: &'a Identity,
     sources: Vec<FileId>,
     options: StorageOptions,
-    to: Place,
+    pub(in crate::master::catalog) to: Place,
+    pub(in crate::master::catalog) length: u64,
     path: String,
     mode: u16,
     replaced: Option<Discard<'a>>,
@@ -43,7 +44,8 @@ impl Catalog {
         mode: u16,
         undelete_ms: u64,
     ) -> Result<Plan<'a>, MasterError> {
-        permission::check_mode(mode)?;
+        self.check_creation_mode(mode)?;
+        let mut length = 0_u64;
         let mut found = Vec::with_capacity(sources.len());
         let (mut options, mut extents): (Option<StorageOptions>, _) = (None, 0);
         for source in sources {
@@ -62,6 +64,7 @@ impl Catalog {
                 *first = file.options;
             }
             extents += file.extents as usize;
+            length = length.saturating_add(file.length);
             found.push(self.marked(snapshot, id));
         }
         let options =
@@ -79,6 +82,7 @@ impl Catalog {
             sources: found,
             options,
             to: place,
+            length,
             path: to.into(),
             mode,
             replaced,
@@ -103,7 +107,7 @@ impl Catalog {
             self.commit_discard(replaced, at);
         }
         let shared = extents.clone();
-        let attributes = self.attributes(plan.identity, plan.mode);
+        let attributes = self.new_file_attributes(plan.identity, plan.to.parent, plan.mode);
         let id = self.namespace.create_file(&plan.to, attributes, (new, extents), at);
         for extent in &shared {
             self.chunks.share(extent.chunk, id, extent.length);

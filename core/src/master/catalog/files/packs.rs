@@ -24,6 +24,7 @@ use crate::master::catalog::names::path::Path;
 use crate::master::catalog::names::permission;
 use crate::master::catalog::names::search_permission::conceal;
 use crate::master::catalog::names::trash::Deleted;
+use crate::master::catalog::quotas::links::LinkBudget;
 use crate::master::catalog::snapshots::moves::SnapshotMoves;
 use crate::master::catalog::times::is_plausible;
 use crate::master::catalog::{Catalog, Event};
@@ -49,6 +50,7 @@ pub(in crate::master::catalog) struct EditFiles<'a> {
     pub(in crate::master::catalog) pack: FileId,
     edits: &'a [Edit],
     undelete_ms: u64,
+    links: LinkBudget,
 }
 
 /// A byte range of a file, and the extents that replace it.
@@ -166,6 +168,7 @@ impl Catalog {
         self.end_holds(pack);
         self.delegations.end(pack);
         self.revoked.end(pack);
+        self.allowances.reset(pack);
         self.discard_hidden(pack, at, 0, 0);
         events.push(Event::PackGone(pack));
     }
@@ -186,7 +189,7 @@ impl Catalog {
         if pack != NOWHERE {
             self.pack_of(identity, pack)?;
         }
-        Ok(Plan::Edit(EditFiles { identity, pack, edits, undelete_ms }))
+        Ok(Plan::Edit(EditFiles { identity, pack, edits, undelete_ms, links: LinkBudget::default() }))
     }
 
     pub(in crate::master::catalog) fn commit_edit(
@@ -209,6 +212,9 @@ impl Catalog {
             if file.is_some_and(|file| refused.contains(&file)) {
                 let why = "an earlier change to the same file was rejected";
                 return Edited::Refused(MasterError::InvalidArgument(why.into()));
+            }
+            if edit.file() != self.namespace.deferred_file() {
+                self.namespace.settle_lengths();
             }
             let done = match edit {
                 Edit::Make { .. } => self.make_file(plan, edit, at),
@@ -236,6 +242,7 @@ impl Catalog {
             })
         };
         let edits = plan.edits.iter().map(edit).collect();
+        self.namespace.settle_lengths();
         self.move_in_snapshots(past);
         self.keep_moved(plan, moved, at);
         MasterReply::Edited { edits }
@@ -400,6 +407,10 @@ impl Catalog {
         if !new.is_empty() {
             self.check_fragments(plan.identity, id, &file, new.len() as u64 + 1)?;
         }
+        let added: u64 = new.iter().map(|extent| u64::from(extent.length)).sum();
+        if to == length && from + added != length {
+            self.admit_length(plan.identity, &plan.links, (id, &node), from + added)?;
+        }
         // A file that only grows keeps its content id.
         if from < to {
             let mut file = file;
@@ -407,7 +418,7 @@ impl Catalog {
             node.kind = Kind::File(file);
         }
         let (mut gone, mut now) = (Vec::new(), (0, FileId(0)));
-        let added: u64 = new.iter().map(|extent| u64::from(extent.length)).sum();
+
         let joins = self.has_joined_level();
         self.namespace.change(id, node, self.namespace.clock.time(at), |extents, file| {
             if from == 0 && to == length {
@@ -495,18 +506,20 @@ impl Catalog {
         let Edit::Make { path, replace, mode, modified, piece } = edit else {
             return Err(MasterError::Protocol("the edit does not create a file".into()));
         };
-        permission::check_mode(*mode)?;
+        self.check_creation_mode(*mode)?;
         let node = self.pack_of(plan.identity, plan.pack)?;
         let options = node.file().map_or_else(StorageOptions::default, |file| file.options);
         let extent = piece.as_ref().map(|piece| self.extent_of(plan.pack, piece)).transpose()?;
         self.check_name_level([path, ""])?;
         let place = self.file_place(plan.identity, &Path::parse(path)?, *replace)?;
+        self.check_new_file_quota(plan.identity, &place, extent.map_or(0, |extent| extent.length.into()))?;
+
         if let Some(node) = place.existing {
             self.commit_discard(&Discard::new(node, path, plan.identity, plan.undelete_ms), at);
         }
         let mut file = File::new(options);
         file.crc = piece.map_or(0, |piece| piece.crc);
-        let attributes = self.attributes(plan.identity, *mode);
+        let attributes = self.new_file_attributes(plan.identity, place.parent, *mode);
         let id = self.namespace.create_file(&place, attributes, (file, extent.into_iter().collect()), at);
         if let Some(replaced) = place.existing {
             self.inherit_class(replaced, id);

@@ -11,6 +11,8 @@ use crate::id::FileId;
 use crate::master::catalog::Catalog;
 use crate::master::catalog::apply::Plan;
 use crate::master::catalog::changes::Rename;
+use crate::master::catalog::names::namespace::{Attributes, NOWHERE};
+use crate::master::catalog::names::node::Node;
 use crate::master::catalog::names::path::Path;
 use crate::master::catalog::names::permission::WRITE;
 use crate::master::catalog::names::search_permission::conceal;
@@ -25,6 +27,8 @@ pub(in crate::master::catalog) struct Publish<'a> {
     path: &'a str,
     notes: &'a str,
     by: &'a Identity,
+    /// The creation mode, if the file is to inherit from its destination like a new one.
+    mode: Option<u16>,
 }
 
 impl Publish<'_> {
@@ -78,7 +82,29 @@ impl Catalog {
             }
             false => Some(Box::new(self.prepare_rename(identity, from, to, true, undelete_ms)?)),
         };
-        Ok(Plan::Publish(Publish { node, moved, path: to, notes, by: identity }))
+        Ok(Plan::Publish(Publish { node, moved, path: to, notes, by: identity, mode: None }))
+    }
+
+    /// Turns the plan of a publish into one that also gives the file the attributes of a new one.
+    pub(in crate::master::catalog) fn prepare_publish_new<'a>(
+        &self,
+        plan: Plan<'a>,
+        mode: u16,
+    ) -> Result<Plan<'a>, MasterError> {
+        self.check_creation_mode(mode)?;
+        let Plan::Publish(publish) = plan else { return Ok(plan) };
+        let node = self.namespace.known(publish.node);
+        self.require_owner(publish.by, &node, publish.path)?;
+        // Other names and running appenders would keep access under the old permissions.
+        let is_finished =
+            node.file().is_some() && node.parent != NOWHERE && self.tails.chunk(publish.node).is_none();
+        if !is_finished || publish.rename().is_none() {
+            return Err(MasterError::InvalidArgument(format!(
+                "{}: the source must be another path, and a regular file without hard links or appenders",
+                publish.path
+            )));
+        }
+        Ok(Plan::Publish(Publish { mode: Some(mode), ..publish }))
     }
 
     pub(in crate::master::catalog) fn commit_publish(
@@ -88,6 +114,11 @@ impl Catalog {
     ) -> MasterReply {
         if let Some(Plan::Rename(rename)) = plan.moved.map(|plan| *plan) {
             self.commit_rename(rename, at);
+        }
+        if let Some(mode) = plan.mode {
+            let node = self.namespace.known(plan.node);
+            let Attributes { group, mode, acls, .. } = self.new_file_attributes(plan.by, node.parent, mode);
+            self.namespace.put(plan.node, &Node { group, mode, acls, ..node });
         }
         match plan.notes.is_empty() {
             true => self.namespace.notes.remove(&key(plan.node.0)),

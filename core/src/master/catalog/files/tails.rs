@@ -88,7 +88,7 @@ impl Tails {
 
 /// A new tail to grant.
 pub(in crate::master::catalog) struct GrantTail {
-    file: FileId,
+    pub(in crate::master::catalog) file: FileId,
     open: OpenChunk,
     goal: Keeping,
 }
@@ -106,7 +106,7 @@ pub(in crate::master::catalog) struct SealTail<'a> {
 /// An empty file to create.
 pub(in crate::master::catalog) struct CreateFile<'a> {
     identity: &'a Identity,
-    to: Place,
+    pub(in crate::master::catalog) to: Place,
     path: &'a str,
     mode: u16,
     options: StorageOptions,
@@ -228,7 +228,7 @@ impl Catalog {
         mode: u16,
         options: StorageOptions,
     ) -> Result<Plan<'a>, MasterError> {
-        permission::check_mode(mode)?;
+        self.check_creation_mode(mode)?;
         check_options(options)?;
         let parsed = Path::parse(path)?;
         match self.file_place(identity, &parsed, false) {
@@ -248,7 +248,7 @@ impl Catalog {
         plan: CreateFile<'_>,
         at: UnixMs,
     ) -> MasterReply {
-        let attributes = self.attributes(plan.identity, plan.mode);
+        let attributes = self.new_file_attributes(plan.identity, plan.to.parent, plan.mode);
         let id = self.namespace.create_file(&plan.to, attributes, (File::new(plan.options), Vec::new()), at);
         let node = self.namespace.node(id).expect("the file was just created");
         MasterReply::Status(self.status(id, &node, plan.path))

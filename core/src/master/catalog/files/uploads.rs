@@ -31,7 +31,7 @@ pub struct Upload {
     pub path: String,
     /// Whether an existing file is replaced.
     pub replace: bool,
-    /// The permission bits that the file will have.
+    /// The requested permission bits, or a [`CreationMode`](crate::message::CreationMode).
     pub mode: u16,
     /// The file's storage options.
     pub options: StorageOptions,
@@ -51,7 +51,8 @@ pub(in crate::master::catalog) struct Uploads {
 /// An upload that is ready to become a file.
 pub(in crate::master::catalog) struct Completion<'a> {
     upload: UploadId,
-    to: Place,
+    pub(in crate::master::catalog) to: Place,
+    pub(in crate::master::catalog) length: u64,
     replaced: Option<Discard<'a>>,
 }
 
@@ -94,7 +95,7 @@ impl Catalog {
         mode: u16,
         options: StorageOptions,
     ) -> Result<Plan<'a>, MasterError> {
-        permission::check_mode(mode)?;
+        self.check_creation_mode(mode)?;
         check_options(options)?;
         self.file_place(identity, &Path::parse(path)?, replace)?;
         let (path, identity) = (path.into(), identity.clone());
@@ -109,8 +110,9 @@ impl Catalog {
         replace: bool,
         mode: u16,
     ) -> Result<(), MasterError> {
-        permission::check_mode(mode)?;
-        self.file_place(identity, &Path::parse(path)?, replace).map(drop)
+        self.check_creation_mode(mode)?;
+        let place = self.file_place(identity, &Path::parse(path)?, replace)?;
+        self.check_new_file_quota(identity, &place, 0)
     }
 
     /// Returns the directory entry for a new file. The name must be free or, with `replace`, belong to a file
@@ -272,7 +274,7 @@ impl Catalog {
         let path = Path::parse(&upload.path)?;
         let to = self.file_place(identity, &path, upload.replace)?;
         let replaced = to.existing.map(|node| Discard::new(node, &upload.path, identity, undelete_ms));
-        Ok(Plan::Complete(Completion { upload: id, to, replaced }))
+        Ok(Plan::Complete(Completion { upload: id, to, length, replaced }))
     }
 
     pub(in crate::master::catalog) fn commit_complete(
@@ -296,7 +298,7 @@ impl Catalog {
             extents.push(Extent::new(sealed.chunk, 0, sealed.length as u32));
             file.crc = payload::combine(file.crc, sealed.crc, sealed.length);
         }
-        let attributes = self.attributes(&upload.identity, upload.mode);
+        let attributes = self.new_file_attributes(&upload.identity, plan.to.parent, upload.mode);
         let id = self.namespace.create_file(&plan.to, attributes, (file, extents), at);
         if let Some(replaced) = &plan.replaced {
             self.inherit_class(replaced.node, id);

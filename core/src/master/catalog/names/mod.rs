@@ -1,5 +1,6 @@
 //! The namespace: directories, paths, permissions and the trash.
 
+pub(super) mod acl_table;
 pub(super) mod intern;
 pub(super) mod namespace;
 pub(super) mod node;

@@ -6,6 +6,7 @@
 
 mod changes;
 mod clock;
+mod lengths;
 mod status;
 
 use alloc::string::String;
@@ -14,10 +15,12 @@ use alloc::vec::Vec;
 use serde::{Deserialize, Serialize};
 
 pub(in crate::master::catalog) use self::changes::MAX_UNCOUNTED_LINKS;
+use super::acl_table::{AclNumbers, AclTable};
 use super::intern::{NameId, Names};
 use super::node::{Directory, Kind, Node, Weight};
 use super::path::Path;
 use super::permission::{self, EXECUTE, READ, ROOT_USER, STICKY, WRITE};
+use crate::access::acl::Permissions;
 use crate::error::MasterError;
 use crate::id::FileId;
 use crate::master::catalog::files::file::Extents;
@@ -37,6 +40,7 @@ pub(in crate::master::catalog) struct Attributes {
     pub(in crate::master::catalog) owner: NameId,
     pub(in crate::master::catalog) group: NameId,
     pub(in crate::master::catalog) mode: u16,
+    pub(in crate::master::catalog) acls: AclNumbers,
 }
 
 /// A name in a directory, and the node that has it, if any.
@@ -71,6 +75,10 @@ pub(in crate::master::catalog) struct Namespace {
     next: FileId,
     #[serde(skip)]
     pub(in crate::master::catalog) clock: clock::Clock,
+    #[serde(skip)]
+    pub(in crate::master::catalog) lengths: lengths::Lengths,
+    #[serde(skip)]
+    pub(in crate::master::catalog) acls: AclTable,
 }
 
 impl Default for Namespace {
@@ -86,6 +94,7 @@ impl Default for Namespace {
             owner,
             group: owner,
             mode: 0o1777,
+            acls: AclNumbers::default(),
             kind: Kind::Directory(Directory::default()),
             changed: None,
             link_count: None,
@@ -102,6 +111,8 @@ impl Default for Namespace {
             names,
             next,
             clock: Default::default(),
+            lengths: Default::default(),
+            acls: AclTable::default(),
         };
         namespace.put(ROOT, &root);
         namespace
@@ -109,11 +120,23 @@ impl Default for Namespace {
 }
 
 impl Namespace {
-    /// Returns a namespace without nodes that has the user and group names of `other`.
+    /// Returns a namespace without nodes that has the user names, group names and ACL table of `other`.
     pub(in crate::master::catalog) fn of_names(other: &Namespace) -> Namespace {
         let (nodes, entries, extents, notes, contents, links) = Default::default();
         let (names, next) = (other.names.clone(), other.next);
-        Namespace { nodes, entries, extents, notes, contents, links, names, next, clock: Default::default() }
+        Namespace {
+            nodes,
+            entries,
+            extents,
+            notes,
+            contents,
+            links,
+            names,
+            next,
+            clock: Default::default(),
+            lengths: Default::default(),
+            acls: other.acls.clone(),
+        }
     }
 
     /// Skips ids that another log may have allocated.
@@ -221,7 +244,16 @@ impl Namespace {
         path: &str,
     ) -> Result<(), MasterError> {
         let (owner, group) = (self.names.text(node.owner), self.names.text(node.group));
-        if permission::allows(identity, owner, group, node.mode, needs) {
+        // The ACL cannot affect these callers, so it need not be read for them.
+        let acl = if self.owns(identity, node) { None } else { self.acls.entries(node.acls.access) };
+        let permissions = Permissions {
+            owner,
+            group,
+            mode: node.mode,
+            directory: node.directory().is_some(),
+            acl: acl.as_ref(),
+        };
+        if permissions.allows(&identity.user, &identity.groups, needs) {
             return Ok(());
         }
         Err(permission::lacks(path, needs))

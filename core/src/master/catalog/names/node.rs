@@ -4,6 +4,7 @@ use alloc::string::String;
 use alloc::sync::Arc;
 use alloc::vec::Vec;
 
+use super::acl_table::{AclNumber, AclNumbers};
 use super::intern::NameId;
 use crate::error::MasterError;
 use crate::id::{ChunkId, Durability, FileId};
@@ -22,6 +23,7 @@ pub(in crate::master::catalog) struct Node {
     pub(in crate::master::catalog) owner: NameId,
     pub(in crate::master::catalog) group: NameId,
     pub(in crate::master::catalog) mode: u16,
+    pub(in crate::master::catalog) acls: AclNumbers,
     pub(in crate::master::catalog) kind: Kind,
     /// The time of the last attribute change, if it came after the last write.
     pub(in crate::master::catalog) changed: Option<UnixNs>,
@@ -57,6 +59,8 @@ pub(in crate::master::catalog) struct Weight {
     pub(in crate::master::catalog) directories: u64,
     /// Disk space, counting all replicas.
     pub(in crate::master::catalog) bytes: u64,
+    /// The sum of file lengths, once for each name. [`Node::weight`] has it only for a directory: see `Namespace::weight_of`.
+    pub(in crate::master::catalog) length: u64,
 }
 
 // Flags at the start of a row.
@@ -74,6 +78,12 @@ const SPECIAL: u64 = 32;
 const NAME: u64 = 64;
 /// The node has a separate change time.
 const HAS_CHANGE_TIME: u64 = 128;
+/// The directory has a total file length.
+const HAS_LENGTH: u64 = 1 << 8;
+/// The node has an access ACL with extended entries.
+const HAS_ACL: u64 = 1 << 9;
+/// The directory has a default ACL.
+const HAS_DEFAULT_ACL: u64 = 1 << 10;
 /// The node has a link count.
 const HAS_LINK_COUNT: u64 = 1 << 11;
 /// The file has holes.
@@ -130,9 +140,9 @@ impl Node {
             }
             Kind::File(file) => {
                 let bytes = file.length.saturating_mul(u64::from(file.options.replication));
-                Weight { files: 1, directories: 0, bytes }
+                Weight { files: 1, directories: 0, bytes, length: 0 }
             }
-            Kind::Special(..) | Kind::Name(_) => Weight { files: 1, directories: 0, bytes: 0 },
+            Kind::Special(..) | Kind::Name(_) => Weight { files: 1, ..Weight::default() },
         }
     }
 
@@ -146,7 +156,7 @@ impl Node {
     pub(in crate::master::catalog) fn write(&self) -> Vec<u8> {
         let mut row = Vec::with_capacity(64 + self.name.len());
         let flags = match &self.kind {
-            Kind::Directory(_) => DIRECTORY,
+            Kind::Directory(directory) => DIRECTORY | if directory.below.length > 0 { HAS_LENGTH } else { 0 },
             Kind::Special(..) => SPECIAL,
             Kind::Name(_) => NAME,
             Kind::File(file) => {
@@ -167,6 +177,9 @@ impl Node {
         let is_precise = !self.changed.iter().chain([&self.modified]).all(|time| time.is_whole_ms());
         let flags =
             flags | if is_precise { PRECISE } else { 0 } | self.link_count.map_or(0, |_| HAS_LINK_COUNT);
+        let flags = flags
+            | if self.acls.access.0 > 0 { HAS_ACL } else { 0 }
+            | self.acls.default.map_or(0, |_| HAS_DEFAULT_ACL);
         let (owner, group) = (u64::from(self.owner.0), u64::from(self.group.0));
         put_each(&mut row, [flags, self.parent.0]);
         put_time(&mut row, self.modified, is_precise);
@@ -177,10 +190,19 @@ impl Node {
         if let Some(count) = self.link_count {
             put(&mut row, count.into());
         }
+        if flags & HAS_ACL != 0 {
+            put(&mut row, self.acls.access.0.into());
+        }
+        if let Some((mode, number)) = self.acls.default {
+            put_each(&mut row, [mode.into(), number.0.into()]);
+        }
         match &self.kind {
             Kind::Directory(Directory { entries, below, reach }) => {
                 let numbers = [*entries, below.files, below.directories, below.bytes, u64::from(*reach)];
                 put_each(&mut row, numbers);
+                if flags & HAS_LENGTH != 0 {
+                    put(&mut row, below.length);
+                }
             }
             Kind::Name(file) => put(&mut row, file.0),
             Kind::Special(kind, target) => {
@@ -218,10 +240,18 @@ impl Node {
         let mode = take(row)? as u16;
         let changed = if flags & HAS_CHANGE_TIME != 0 { Some(take_time(row, flags)?) } else { None };
         let link_count = if flags & HAS_LINK_COUNT != 0 { Some(take(row)? as u32) } else { None };
+        let mut acls = AclNumbers::default();
+        if flags & HAS_ACL != 0 {
+            acls.access = AclNumber(take(row)? as u32);
+        }
+        if flags & HAS_DEFAULT_ACL != 0 {
+            acls.default = Some((take(row)? as u16, AclNumber(take(row)? as u32)));
+        }
         let kind = if flags & DIRECTORY != 0 {
             let entries = take(row)?;
-            let below = Weight { files: take(row)?, directories: take(row)?, bytes: take(row)? };
-            Kind::Directory(Directory { entries, below, reach: take(row)? as u32 })
+            let (files, directories, bytes, reach) = (take(row)?, take(row)?, take(row)?, take(row)? as u32);
+            let length = if flags & HAS_LENGTH != 0 { take(row)? } else { 0 };
+            Kind::Directory(Directory { entries, below: Weight { files, directories, bytes, length }, reach })
         } else if flags & NAME != 0 {
             Kind::Name(FileId(take(row)?))
         } else if flags & SPECIAL != 0 {
@@ -252,7 +282,7 @@ impl Node {
             Kind::File(File { length, crc, options, extents, only, content, is_crc_unknown, holes })
         };
         let name = Arc::from(core::str::from_utf8(row).ok()?);
-        Some(Node { parent, name, modified, owner, group, mode, kind, changed, link_count })
+        Some(Node { parent, name, modified, owner, group, mode, acls, kind, changed, link_count })
     }
 }
 
@@ -319,6 +349,7 @@ mod tests {
                 owner,
                 group,
                 mode: 0,
+                acls: AclNumbers::default(),
                 kind,
                 changed: Some(time),
                 link_count: None,
@@ -337,6 +368,7 @@ mod tests {
             (replication, quorum, chunk_bytes, is_async) in (0..9_u8, 0..9_u8, prop_oneof![Just(1_u64 << 26), 0..1_u64 << 31], any::<bool>()),
             below in proptest::option::of(any::<(u64, u64, u64, u64, u32)>()),
             name in "\\PC{0,20}",
+            (access, default) in (0..3_u32, proptest::option::of((0..512_u16, any::<u32>()))),
             special in proptest::option::of((1_u64..7, "\\PC{0,20}")),
             changed in proptest::option::of(any::<i64>().prop_map(|nanos| UnixNs::from_nanos(nanos.into()))),
             (holes, link_count) in any::<(u64, Option<u32>)>(),
@@ -349,7 +381,7 @@ mod tests {
             let kind = match below {
                 None => Kind::File(File { length, crc, options, extents, only, content, is_crc_unknown, holes }),
                 Some((entries, files, directories, bytes, reach)) => {
-                    Kind::Directory(Directory { entries, below: Weight { files, directories, bytes }, reach })
+                    Kind::Directory(Directory { entries, below: Weight { files, directories, bytes, length }, reach })
                 }
             };
             let kind = match special {
@@ -359,7 +391,8 @@ mod tests {
             };
             let (parent, modified) = (FileId(parent.into()), crate::time::UnixMs(modified).into());
             let (owner, group) = (NameId(ids.0), NameId(ids.1));
-            let node = Node { parent, name: name.as_str().into(), modified, owner, group, mode, kind, changed, link_count };
+            let acls = AclNumbers { access: AclNumber(access), default: default.map(|(mode, number)| (mode, AclNumber(number))) };
+            let node = Node { parent, name: name.as_str().into(), modified, owner, group, mode, acls, kind, changed, link_count };
             let row = node.write();
             prop_assert_eq!(Node::read(&row), Some(node));
             for length in 0..row.len() {

@@ -8,9 +8,7 @@ use crate::config::MAX_NAME_BYTES;
 use crate::error::MasterError;
 use crate::message::Identity;
 
-pub(in crate::master::catalog) const READ: u16 = 4;
-pub(in crate::master::catalog) const WRITE: u16 = 2;
-pub(in crate::master::catalog) const EXECUTE: u16 = 1;
+pub(in crate::master::catalog) use crate::access::acl::{EXECUTE, READ, WRITE};
 /// In a directory with this bit only the owners of an entry and of the directory may remove or rename the entry.
 pub(in crate::master::catalog) const STICKY: u16 = 0o1000;
 
@@ -33,25 +31,6 @@ pub(in crate::master::catalog) fn is_root(identity: &Identity) -> bool {
 /// Returns the group of the nodes that `identity` creates: its first group, or else one named after the user.
 pub(in crate::master::catalog) fn primary_group(identity: &Identity) -> &str {
     identity.groups.first().unwrap_or(&identity.user)
-}
-
-/// Whether the mode bits of the one class that applies to `identity` (owner, else group, else others) contain
-/// `needs`. Always true for root.
-pub(in crate::master::catalog) fn allows(
-    identity: &Identity,
-    owner: &str,
-    group: &str,
-    mode: u16,
-    needs: u16,
-) -> bool {
-    let class = if identity.user == owner {
-        mode >> 6
-    } else if identity.groups.iter().any(|g| g == group) {
-        mode >> 3
-    } else {
-        mode
-    };
-    is_root(identity) || class & needs == needs
 }
 
 /// Returns the error for missing permission bits `needs` on `path`.
@@ -113,6 +92,7 @@ fn check_bounded(name: &str) -> Result<(), MasterError> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::access::acl::Permissions;
     use alloc::string::ToString;
     use alloc::vec::Vec;
 
@@ -125,7 +105,10 @@ mod tests {
         let owner = caller("ann", &["staff"]);
         let member = caller("bob", &["x", "staff"]);
         let other = caller("eve", &[]);
-        let may = |identity: &Identity, mode, needs| allows(identity, "ann", "staff", mode, needs);
+        let may = |identity: &Identity, mode, needs| {
+            let permissions = Permissions { owner: "ann", group: "staff", mode, directory: true, acl: None };
+            permissions.allows(&identity.user, &identity.groups, needs)
+        };
         assert!(may(&owner, 0o400, READ) && !may(&owner, 0o400, WRITE));
         assert!(may(&member, 0o040, READ) && !may(&member, 0o400, READ));
         assert!(may(&other, 0o004, READ) && !may(&other, 0o440, READ));

@@ -157,10 +157,9 @@ impl Catalog {
 /// Removes information about a file's content from `status`, unless `identity` may read the file: the
 /// checksum, and the object metadata, which may hold other checksums.
 pub(in crate::master::catalog) fn conceal(identity: &Identity, status: &mut FileStatus) {
-    let FileStatus { owner, group, mode, .. } = &status;
     if !status.directory
         && status.kind == FileKind::Regular
-        && !permission::allows(identity, owner, group, *mode, READ)
+        && !status.permissions().allows(&identity.user, &identity.groups, READ)
     {
         status.crc = 0;
         status.notes.clear();

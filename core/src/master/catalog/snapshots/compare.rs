@@ -105,6 +105,8 @@ impl<'a> Seen<'a> {
             }
             (x, y) => x == y,
         };
-        (a.mode, a.owner, a.group) == (b.mode, b.owner, b.group) && is_same() && self.notes() == other.notes()
+        (a.mode, a.owner, a.group, a.acls) == (b.mode, b.owner, b.group, b.acls)
+            && is_same()
+            && self.notes() == other.notes()
     }
 }

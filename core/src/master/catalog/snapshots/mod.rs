@@ -156,16 +156,32 @@ impl Snapshots {
         self.all.iter().find(is_it).map(|(number, _)| *number)
     }
 
+    /// Iterates over the directory of each snapshot.
+    pub(super) fn directories(&self) -> impl Iterator<Item = FileId> + '_ {
+        self.all.values().map(|snapshot| snapshot.directory)
+    }
+
+    /// Iterates over how far the file lengths in each snapshot were counted, for a checkpoint.
+    pub(super) fn recount_cursors(&self) -> impl Iterator<Item = FileId> + '_ {
+        self.all.values().flat_map(|snapshot| &snapshot.names).map(|names| names.lengths.cursor)
+    }
+
     /// Iterates over the trees of all snapshots, for a checkpoint.
     pub(super) fn trees(&self) -> impl Iterator<Item = Tree> + '_ {
         self.all.values().flat_map(Snapshot::trees).cloned()
     }
 
     /// Restores the snapshots' trees from a checkpoint. Returns `None` if there are too few or too many.
-    pub(super) fn take_trees(&mut self, trees: Vec<Tree>, present: &Namespace) -> Option<()> {
-        let mut trees = trees.into_iter();
+    pub(super) fn take_trees(
+        &mut self,
+        trees: Vec<Tree>,
+        cursors: Vec<FileId>,
+        present: &Namespace,
+    ) -> Option<()> {
+        let (mut trees, mut cursors) = (trees.into_iter(), cursors.into_iter());
         for snapshot in self.all.values_mut() {
             let mut names = Namespace::of_names(present);
+            names.lengths.cursor = cursors.next().unwrap_or_default();
             for tree in [
                 &mut names.nodes,
                 &mut names.entries,

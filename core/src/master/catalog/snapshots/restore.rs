@@ -20,6 +20,7 @@ use crate::master::catalog::files::file::{Extent, File};
 use crate::master::catalog::names::namespace::{Attributes, NOWHERE, Namespace, Place};
 use crate::master::catalog::names::node::{Directory, Kind, Node};
 use crate::master::catalog::names::permission::{self, EXECUTE};
+use crate::master::catalog::quotas::growth::Growth;
 use crate::master::catalog::{Catalog, Event};
 use crate::message::Identity;
 use crate::time::UnixMs;
@@ -38,7 +39,7 @@ type Marks = BTreeSet<(FileId, Arc<str>)>;
 /// The plan of a restore.
 pub(in crate::master::catalog) struct Restoration<'a> {
     identity: &'a Identity,
-    top: FileId,
+    pub(in crate::master::catalog) top: FileId,
     path: &'a str,
     then: Arc<Namespace>,
     keep_as: &'a str,
@@ -53,6 +54,17 @@ pub(in crate::master::catalog) struct Restoration<'a> {
 }
 
 impl Restoration<'_> {
+    /// Returns what the restore creates and discards.
+    pub(in crate::master::catalog) fn growth(&self, catalog: &Catalog) -> Growth {
+        let mut growth = Growth::default();
+        self.discards.iter().for_each(|(entry, _)| growth.remove(catalog, *entry));
+        for (like, place) in &self.makes {
+            let weight = self.then.known(*like).weight();
+            growth.add(place.parent, self.then.total_length(*like), weight.files + weight.directories);
+        }
+        growth
+    }
+
     /// Fails unless `is_own`. The error names nothing below the directory, because the caller may not be
     /// allowed to see it.
     fn require(&self, is_own: bool) -> Result<(), MasterError> {
@@ -148,11 +160,11 @@ impl Catalog {
         marks
     }
 
-    /// Returns the directories that have snapshots, and all their ancestors.
+    /// Returns the directories that have snapshots or a quota, and all their ancestors. They must keep their ids.
     fn above_snapshots(&self) -> BTreeSet<FileId> {
         let mut all = BTreeSet::new();
-        for snapshot in self.snapshots.all.values() {
-            let mut at = snapshot.directory;
+        for mut at in self.snapshots.directories().chain(self.quota_limits().map(|(directory, _)| directory))
+        {
             while at != NOWHERE && all.insert(at) {
                 at = self.namespace.known(at).parent;
             }
@@ -206,8 +218,11 @@ impl Catalog {
             if let Some(gone) = existing {
                 plan.require(is_own && now.require_emptiable(identity, gone, "").is_ok())?;
                 if guarded.contains(&gone) {
+                    let has_snapshot =
+                        self.snapshots.directories().any(|directory| self.is_below(directory, gone));
+                    let what = if has_snapshot { "snapshot" } else { "quota" };
                     return Err(MasterError::InvalidArgument(format!(
-                        "{} would be deleted, but it or a directory below it has a snapshot; move it away first",
+                        "{} would be deleted, but it or a directory below it has a {what}; move it away first",
                         self.name_for(identity, gone)
                     )));
                 }
@@ -266,12 +281,13 @@ impl Catalog {
         }
         for (was, is) in resets {
             let old = Seen::behind(&then, was);
-            let Node { modified, owner, group, mode, .. } = old.node;
+            let Node { modified, owner, group, mode, acls, .. } = old.node;
             let node = Node {
                 modified,
                 owner,
                 group,
                 mode,
+                acls,
                 changed: Some(self.namespace.clock.time(at)),
                 ..self.namespace.known(is)
             };
@@ -294,8 +310,8 @@ impl Catalog {
         place: &Place,
         events: &mut Vec<Event>,
     ) -> FileId {
-        let Node { modified, owner, group, mode, ref kind, .. } = old.node;
-        let (attributes, mut extents) = (Attributes { owner, group, mode }, Vec::<Extent>::new());
+        let Node { modified, owner, group, mode, acls, ref kind, .. } = old.node;
+        let (attributes, mut extents) = (Attributes { owner, group, mode, acls }, Vec::<Extent>::new());
         let id = match kind {
             Kind::File(file) => {
                 extents.extend(then.extents.from(old.id, file, 0).map(|(.., extent)| extent));

@@ -22,7 +22,7 @@ impl Fixture {
     }
 
     /// Returns the changes to `/d` since a snapshot, as readable lines.
-    fn told(&self, user: &str, from: &str, to: Option<&str>) -> Result<Vec<String>, MasterError> {
+    pub(super) fn told(&self, user: &str, from: &str, to: Option<&str>) -> Result<Vec<String>, MasterError> {
         let mut diff = self.catalog.diff(&caller(user), "/d", from, to)?;
         while !diff.step(1)? {}
         let line = |told: crate::message::Difference| match told.kind {

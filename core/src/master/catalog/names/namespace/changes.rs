@@ -3,7 +3,7 @@
 use super::{Attributes, NOWHERE, Namespace, Place, entry_key, link_key};
 use crate::id::FileId;
 use crate::master::catalog::files::file::{Extent, Extents, File};
-use crate::master::catalog::names::node::{Directory, Kind, Node};
+use crate::master::catalog::names::node::{Directory, Kind, Node, Weight};
 use crate::message::StorageOptions;
 use crate::time::{UnixMs, UnixNs};
 use crate::tree::number::{key, put};
@@ -55,7 +55,7 @@ impl Namespace {
 
     pub(super) fn create_name(&mut self, file: FileId, place: Place, at: UnixMs) {
         let Node { owner, group, mode, .. } = self.known(file);
-        let attributes = Attributes { owner, group, mode };
+        let attributes = Attributes { owner, group, mode, acls: Default::default() };
         let name = self.create(place.parent, place.name, attributes, Kind::Name(file), at);
         self.links.insert(&link_key(file, name), &[]);
     }
@@ -77,7 +77,7 @@ impl Namespace {
     ) -> FileId {
         let id = self.next;
         self.next = FileId(id.0 + 1);
-        let Attributes { owner, group, mode } = attributes;
+        let Attributes { owner, group, mode, acls } = attributes;
         let (nowhere, changed) = (NOWHERE, None);
         let node = Node {
             parent: nowhere,
@@ -86,6 +86,7 @@ impl Namespace {
             owner,
             group,
             mode,
+            acls,
             kind,
             changed,
             link_count: None,
@@ -122,7 +123,7 @@ impl Namespace {
         (node.parent, node.name) = (parent, name);
         self.count_link(&node, 1);
         self.put(id, &node);
-        let (weight, mut reach) = (node.weight(), node.reach());
+        let (weight, mut reach) = (self.weight_of(id, &node), node.reach());
         let mut above = self.known(parent);
         self.clock.on_entries_changed(&mut above, at);
         if let Kind::Directory(directory) = &mut above.kind {
@@ -132,6 +133,7 @@ impl Namespace {
             directory.below.files += weight.files;
             directory.below.directories += weight.directories;
             directory.below.bytes += weight.bytes;
+            directory.below.length = directory.below.length.wrapping_add(weight.length);
             directory.reach = directory.reach.max(reach);
             reach += name.len() as u32 + 1;
         });
@@ -140,7 +142,7 @@ impl Namespace {
     /// Detaches a node and its subtree from its directory.
     pub(in crate::master::catalog) fn detach(&mut self, id: FileId, at: UnixMs) {
         let mut node = self.known(id);
-        let (parent, weight) = (node.parent, node.weight());
+        let (parent, weight) = (node.parent, self.weight_of(id, &node));
         let is_gone = self.entries.remove(&entry_key(parent, &node.name));
         let mut above = self.known(parent);
         self.clock.on_entries_changed(&mut above, at);
@@ -151,6 +153,7 @@ impl Namespace {
             directory.below.files -= weight.files;
             directory.below.directories -= weight.directories;
             directory.below.bytes -= weight.bytes;
+            directory.below.length = directory.below.length.wrapping_sub(weight.length);
         });
         self.count_link(&node, -1);
         node.parent = NOWHERE;
@@ -182,33 +185,37 @@ impl Namespace {
         at: UnixNs,
         change: impl FnOnce(&mut Extents, &mut File),
     ) -> u64 {
-        let before = node.weight().bytes;
+        let before = self.weight_of(id, &node);
         if let Kind::File(file) = &mut node.kind {
             change(&mut self.extents, file);
         }
         (node.modified, node.changed) = (at, None);
         self.put(id, &node);
-        self.update_ancestor_bytes(&node, before);
+        self.update_ancestor_bytes(id, &node, before);
         node.weight().bytes
     }
 
     /// Sets a file's storage options without changing its timestamps.
     pub(in crate::master::catalog) fn adapt(&mut self, id: FileId, mut node: Node, to: StorageOptions) {
-        let before = node.weight().bytes;
+        let before = self.weight_of(id, &node);
         if let Kind::File(file) = &mut node.kind {
             file.options = to;
         }
         self.put(id, &node);
-        self.update_ancestor_bytes(&node, before);
+        self.update_ancestor_bytes(id, &node, before);
     }
 
-    /// Updates the ancestors' totals after a file's disk space has changed from `before`.
-    pub(super) fn update_ancestor_bytes(&mut self, node: &Node, before: u64) {
-        let bytes = node.weight().bytes;
+    /// Updates the ancestors' totals after a file's weight has changed from `before`.
+    pub(super) fn update_ancestor_bytes(&mut self, id: FileId, node: &Node, before: Weight) {
+        let Weight { bytes, length, .. } = self.weight_of(id, node);
+        let more = length.wrapping_sub(before.length);
         if let Some(above) = self.node(node.parent) {
             self.each_from(node.parent, above, |_, directory| {
-                directory.below.bytes = directory.below.bytes - before + bytes;
+                directory.below.bytes = directory.below.bytes - before.bytes + bytes;
+                directory.below.length = directory.below.length.wrapping_add(more);
             });
+        } else if more != 0 {
+            self.add_length_above_links(id, node, more);
         }
     }
 
@@ -229,7 +236,7 @@ impl Namespace {
     /// Creates a file that is in no directory.
     pub(in crate::master::catalog) fn create_hidden(
         &mut self,
-        Attributes { owner, group, mode }: Attributes,
+        Attributes { owner, group, mode, acls }: Attributes,
         file: File,
         at: UnixMs,
     ) -> FileId {
@@ -245,6 +252,7 @@ impl Namespace {
                 owner,
                 group,
                 mode,
+                acls,
                 kind,
                 changed: None,
                 link_count: None,

@@ -6,6 +6,7 @@ use crate::master::catalog::names::node::{Kind, Node};
 use crate::message::FileStatus;
 use crate::tree::number::{key, take_key};
 use crate::tree::{Cursor, Tree};
+use alloc::boxed::Box;
 use alloc::string::String;
 use alloc::vec::Vec;
 
@@ -17,6 +18,8 @@ impl Namespace {
             id,
             directory: true,
             mode: node.mode,
+            acl: self.acls.entries(node.acls.access).map(Box::new),
+            default_acl: self.acls.default_acl(node.acls).map(Box::new),
             owner: self.names.text(node.owner).into(),
             group: self.names.text(node.group).into(),
             node: id,
