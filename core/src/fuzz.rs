@@ -16,7 +16,7 @@ use crate::wire::{control, frame};
 pub type Target = (&'static str, fn(&[u8]));
 
 /// Every decoder of bytes that come from a network or a disk.
-pub const TARGETS: [Target; 12] = [
+pub const TARGETS: [Target; 14] = [
     ("frame", frame),
     ("control", control),
     ("log_scan", log_scan),
@@ -28,9 +28,12 @@ pub const TARGETS: [Target; 12] = [
     ("checkpoint", checkpoint),
     ("master_letter", master_message),
     ("tokens", tokens),
+    ("acl_text", acl_text),
+    ("acl_xattr", acl_xattr),
     ("name", crate::name::fuzz),
 ];
 
+pub use crate::access::acl::fuzz::{acl_text, acl_xattr};
 pub use crate::chunkserver::fuzz::{journal, volume_files};
 pub use crate::master::peer_messages::fuzz as master_message;
 pub use crate::tree::fuzz::checkpoint;

@@ -3,6 +3,12 @@
 //! The master, the mount and the gateway all decide with [`Permissions::allows`] and create with [`inherit`].
 //! Both follow Linux where it departs from the POSIX.1e draft.
 
+pub mod edit;
+#[cfg(any(test, feature = "fuzz"))]
+pub mod fuzz;
+#[cfg(test)]
+mod tests;
+pub mod text;
 pub mod xattr;
 
 use alloc::collections::BTreeMap;
