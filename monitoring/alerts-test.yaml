@@ -127,3 +127,25 @@ tests:
         exp_samples:
           - {labels: 'ALERTS{alertname="CairnStripesAtRisk", alertstate="firing", severity="warning", job="cairn-master", instance="blocked"}', value: 1}
           - {labels: 'ALERTS{alertname="CairnStripesWithoutRedundancy", alertstate="firing", severity="critical", job="cairn-master", instance="blocked"}', value: 1}
+  - name: a nearly full quota alerts once for its directory, unless its limit is 0 or only a follower reports it
+    interval: 1m
+    input_series:
+      - {series: 'cairn_master_leads{job="cairn-master", instance="leader"}', values: '1x30'}
+      - {series: 'cairn_master_leads{job="cairn-master", instance="follower"}', values: '0x30'}
+      - {series: 'cairn_master_quota_used_bytes{job="cairn-master", instance="leader", directory="1"}', values: '90x30'}
+      - {series: 'cairn_master_quota_limit_bytes{job="cairn-master", instance="leader", directory="1"}', values: '100x30'}
+      - {series: 'cairn_master_quota_used_bytes{job="cairn-master", instance="leader", directory="2"}', values: '89x30'}
+      - {series: 'cairn_master_quota_limit_bytes{job="cairn-master", instance="leader", directory="2"}', values: '100x30'}
+      - {series: 'cairn_master_quota_used_inodes{job="cairn-master", instance="leader", directory="3"}', values: '10x30'}
+      - {series: 'cairn_master_quota_limit_inodes{job="cairn-master", instance="leader", directory="3"}', values: '10x30'}
+      - {series: 'cairn_master_quota_used_bytes{job="cairn-master", instance="leader", directory="4"}', values: '5x30'}
+      - {series: 'cairn_master_quota_limit_bytes{job="cairn-master", instance="leader", directory="4"}', values: '0x30'}
+      - {series: 'cairn_master_quota_used_bytes{job="cairn-master", instance="follower", directory="2"}', values: '99x30'}
+      - {series: 'cairn_master_quota_limit_bytes{job="cairn-master", instance="follower", directory="2"}', values: '100x30'}
+    promql_expr_test:
+      - {expr: 'count(ALERTS{alertstate="firing"})', eval_time: 10m, exp_samples: []}
+      - expr: 'ALERTS{alertstate="firing"}'
+        eval_time: 20m
+        exp_samples:
+          - {labels: 'ALERTS{alertname="CairnQuotaNearlyFull", alertstate="firing", severity="warning", directory="1"}', value: 1}
+          - {labels: 'ALERTS{alertname="CairnQuotaNearlyFull", alertstate="firing", severity="warning", directory="3"}', value: 1}

@@ -145,6 +145,22 @@ groups:
           summary: >-
             Less than 10% of the cluster's space is free. `cairn df` shows what uses it. Run `cairn trash empty` to reclaim deleted files,
             or add disks.
+      - alert: CairnQuotaNearlyFull
+        # One alert for each directory, whichever master reports it. A limit of 0 is deliberate, and raises none.
+        expr: >-
+          max by (directory) (
+            (
+              cairn_master_quota_used_bytes / (cairn_master_quota_limit_bytes > 0) >= 0.9
+              or cairn_master_quota_used_inodes / (cairn_master_quota_limit_inodes > 0) >= 0.9
+            )
+            unless on (job, instance) cairn_master_leads == 0
+          )
+        for: 15m
+        labels: {severity: warning}
+        annotations:
+          summary: >-
+            Directory {{ $labels.directory }} uses {{ $value | humanizePercentage }} of its quota. At the limit, its users cannot add data.
+            `cairn status` shows its path. Delete files there, or raise the limit with `cairn quota set`.
       - alert: CairnRot
         expr: increase(cairn_chunkserver_damage_found_total[1h]) > 0
         labels: {severity: warning}

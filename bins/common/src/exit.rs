@@ -4,7 +4,7 @@ use std::fmt;
 use std::io::Write;
 use std::process::ExitCode;
 
-use cairn_core::error::{ClientError, MasterError};
+use cairn_core::error::{ClientError, MasterError, Reason};
 use rustix::process::Signal;
 use signal_hook::low_level::emulate_default_handler;
 
@@ -17,7 +17,7 @@ pub enum Exit {
     Failed = 1,
     /// Invalid usage, configuration, directory, port, path or name.
     Usage = 2,
-    /// Refused in the current state: already exists, not empty, or permission denied.
+    /// Refused in the current state: already exists, not empty, permission denied, or quota exceeded.
     Refused = 3,
     /// The cluster is unreachable, or cannot write safely now. The outcome of a change may be unknown.
     Unavailable = 4,
@@ -113,6 +113,7 @@ impl std::error::Error for Exists {}
 /// The exit code of a client error.
 pub fn code_of(error: &ClientError) -> Exit {
     match error {
+        _ if error.reason() == Some(Reason::QuotaExceeded) => Exit::Refused,
         ClientError::Master(master) if master.is_lost_scratch() => Exit::Data,
         ClientError::Master(master) => match master {
             MasterError::NotFound(_)

@@ -6,7 +6,7 @@ use std::sync::OnceLock;
 use anyhow::Result;
 use bytesize::ByteSize;
 use cairn_core::message::{FileKind, FileStatus};
-use cairn_core::time::UnixMs;
+use cairn_core::time::{UnixMs, UnixNs};
 use chrono::{Local, TimeZone};
 use comfy_table::{CellAlignment, Table, presets};
 use indicatif::{ProgressBar, ProgressFinish, ProgressStyle};
@@ -14,7 +14,7 @@ use serde_json::{Value, json};
 
 use crate::exit::{Exit, OutputClosed};
 use crate::streams::stdout_closed;
-use crate::text::{escaped, escaped_lines};
+use crate::text::{escaped, escaped_json, escaped_lines, escaped_output};
 
 /// The first error from writing to standard output in a command that continued its work. It is reported at
 /// the end.
@@ -69,7 +69,11 @@ impl Output {
 
     fn line(self, text: &str) -> Result<()> {
         let mut out = std::io::stdout().lock();
-        let text = if out.is_terminal() { escaped_lines(text) } else { text.into() };
+        let text = match (out.is_terminal(), self.json) {
+            (true, true) => escaped_json(text),
+            (true, false) => escaped_output(text),
+            (false, _) => text.into(),
+        };
         self.written(writeln!(out, "{text}"))
     }
 
@@ -151,7 +155,7 @@ pub fn size(bytes: u64) -> String {
     ByteSize(bytes).display().iec().to_string()
 }
 
-/// Formats the type and mode, such as `drwxr-xr-x`.
+/// Formats the type and mode, such as `drwxr-xr-x`, with `+` at the end if there is an ACL.
 pub fn mode_in(status: &FileStatus) -> String {
     let kind = match status.kind {
         _ if status.directory => 'd',
@@ -162,28 +166,49 @@ pub fn mode_in(status: &FileStatus) -> String {
         FileKind::CharDevice => 'c',
         FileKind::BlockDevice => 'b',
     };
-    mode_of(kind, status.mode)
+    let more = if status.acl.is_some() || status.default_acl.is_some() { "+" } else { "" };
+    mode_of(kind, permission_bits(status)) + more
 }
 
 fn mode_of(kind: char, mode: u16) -> String {
     let mut text = String::from(kind);
-    for shift in [6, 3, 0] {
+    for (shift, special, letter) in [(6, 0o4000, 's'), (3, 0o2000, 's'), (0, 0o1000, 't')] {
         let bits = mode >> shift;
         text.push(if bits & 4 != 0 { 'r' } else { '-' });
         text.push(if bits & 2 != 0 { 'w' } else { '-' });
-        text.push(if bits & 1 != 0 { 'x' } else { '-' });
-    }
-    if mode & 0o1000 != 0 {
-        text.pop();
-        text.push(if mode & 1 != 0 { 't' } else { 'T' });
+        text.push(match (mode & special != 0, bits & 1 != 0) {
+            (true, true) => letter,
+            (true, false) => letter.to_ascii_uppercase(),
+            (false, true) => 'x',
+            (false, false) => '-',
+        });
     }
     text
 }
 
+/// On a directory, the setuid bit is not a permission: S3 gateways use it to mark a public bucket.
+fn permission_bits(status: &FileStatus) -> u16 {
+    if status.directory { status.mode & !0o4000 } else { status.mode }
+}
+
 /// Formats a time in the local time zone, such as `2026-11-20 09:30:00`.
 pub fn time(at: UnixMs) -> String {
-    let time = i64::try_from(at.0).ok().and_then(|at| Local.timestamp_millis_opt(at).single());
-    time.map_or_else(|| format!("{} ms", at.0), |time| time.format("%Y-%m-%d %H:%M:%S").to_string())
+    file_time(at.into())
+}
+
+/// Like [`time`], for a time that may be before 1970.
+pub fn file_time(at: UnixNs) -> String {
+    formatted(at, "%Y-%m-%d %H:%M:%S")
+}
+
+/// Like [`file_time`], with as many decimals as the time has.
+pub fn precise_time(at: UnixNs) -> String {
+    formatted(at, "%Y-%m-%d %H:%M:%S%.f")
+}
+
+fn formatted(at: UnixNs, format: &str) -> String {
+    let time = Local.timestamp_opt(at.seconds, at.nanos).single();
+    time.map_or_else(|| format!("@{}", at.seconds), |time| time.format(format).to_string())
 }
 
 fn type_of(status: &FileStatus) -> &'static str {
@@ -204,11 +229,16 @@ pub fn status_json(status: &FileStatus) -> Value {
         "id": status.id.0,
         "type": type_of(status),
         "length": status.length,
-        // On a directory, the setuid bit is not a permission: S3 gateways use it to mark a public bucket.
-        "mode": format!("{:04o}", if status.directory { status.mode & !0o4000 } else { status.mode }),
+        "mode": format!("{:04o}", permission_bits(status)),
         "owner": status.owner,
         "group": status.group,
         "modified_ms": status.modified.0,
+        // Strings, because many JSON parsers round numbers above 2^53.
+        "modified_ns": status.modified_at().as_nanos().to_string(),
+        "changed_ns": status.changed_at().as_nanos().to_string(),
+        "hole_bytes": status.holes,
+        "acl": status.acl.is_some().then(|| status.acls().access.to_string()),
+        "default_acl": status.default_acl.as_ref().map(ToString::to_string),
         "replication": status.replication,
         "chunk_bytes": status.chunk_bytes,
         "extents": status.extents,
@@ -231,5 +261,6 @@ mod tests {
         assert_eq!(mode_of('d', 0o1777), "drwxrwxrwt");
         assert_eq!(mode_of('-', 0o640), "-rw-r-----");
         assert_eq!(mode_of('d', 0o1770), "drwxrwx--T");
+        assert_eq!(mode_of('-', 0o6670), "-rwSrws---");
     }
 }

@@ -2,21 +2,41 @@
 //! it.
 
 use std::borrow::Cow;
+use std::os::unix::ffi::OsStrExt;
 use std::path::Path;
 
-/// Escapes control characters and bidirectional overrides. The escapes are JSON's, so valid JSON stays valid.
+use cairn_core::name;
+
+/// Shows file names in their printable form, and escapes control characters and bidirectional overrides.
 pub fn escaped(text: &str) -> Cow<'_, str> {
-    replaced(text, acts)
+    printable(text, acts)
 }
 
 /// Like [`escaped`], but keeps newlines.
 pub fn escaped_lines(text: &str) -> Cow<'_, str> {
-    replaced(text, |c| c != '\n' && acts(c))
+    printable(text, |c| c != '\n' && acts(c))
+}
+
+/// Like [`escaped_lines`], but also keeps tabs, which the output of `getfacl` has.
+pub(crate) fn escaped_output(text: &str) -> Cow<'_, str> {
+    printable(text, |c| !matches!(c, '\n' | '\t') && acts(c))
+}
+
+/// Escapes control characters and bidirectional overrides in one line of JSON, without changing its value.
+pub(crate) fn escaped_json(text: &str) -> Cow<'_, str> {
+    replaced(text, acts)
 }
 
 /// Formats a local path for messages.
 pub fn shown(path: &Path) -> String {
-    escaped(&path.to_string_lossy()).into_owned()
+    escaped(&name::escape(path.as_os_str().as_bytes())).into_owned()
+}
+
+fn printable(text: &str, acts: impl Fn(char) -> bool) -> Cow<'_, str> {
+    match name::printable(text) {
+        Cow::Borrowed(text) => replaced(text, acts),
+        Cow::Owned(text) => replaced(&text, acts).into_owned().into(),
+    }
 }
 
 fn acts(c: char) -> bool {
@@ -50,5 +70,13 @@ mod tests {
         assert_eq!(escaped("\u{202e}txt.exe"), "\\u202etxt.exe");
         assert_eq!(escaped_lines("two\nlines\r"), "two\nlines\\u000d");
         assert!(matches!(escaped("café 日本語 🗂"), Cow::Borrowed(_)));
+    }
+
+    #[test]
+    fn names_are_printable_except_in_json() {
+        let path = Path::new(std::ffi::OsStr::from_bytes(b"men\xfa\x1b"));
+        assert_eq!(shown(path), "men%//FA%//1B");
+        assert_eq!(escaped_output("men\u{91}FA\t\u{202e}"), "men%//FA\t\\u202e");
+        assert_eq!(escaped_json("\"men\u{91}FA\""), "\"men\\u0091FA\"");
     }
 }

@@ -1,6 +1,8 @@
 //! Cluster status as JSON: the output of `cairn status --json`, and the basis of `/status.json`.
 
-use cairn_core::message::{ClusterStatus, FaultTolerance, MasterStatus, Medium, UnauthenticatedPeer};
+use cairn_core::message::{
+    ClusterStatus, FaultTolerance, MasterStatus, Medium, QuotaStatus, UnauthenticatedPeer,
+};
 use serde_json::{Value, json};
 
 use super::health::{condition_label, headline, health, server_state};
@@ -55,7 +57,7 @@ pub fn cluster_json(status: &ClusterStatus) -> Value {
         "uptime_ms": status.uptime_ms, "dead_after_ms": status.dead_after_ms, "outdated": status.outdated,
         "moves": status.moves, "bytes_to_move": status.bytes_to_move, "move_rate": status.move_rate,
         "lost_scratch": status.lost_scratch, "classes_pending": status.classes_pending,
-        "cold": cold_json(status),
+        "cold": cold_json(status), "usage": usage_json(status),
         "snapshots": status.snapshots, "snapshot_bytes": status.snapshot_bytes,
         "snapshot_trouble": status.snapshot_trouble,
         "backlog": status.backlog.iter().map(backlog_json).collect::<Vec<_>>(),
@@ -63,6 +65,29 @@ pub fn cluster_json(status: &ClusterStatus) -> Value {
         "recalls": status.recalls.iter().map(|recall| json!({
             "host": recall.host, "user": recall.user, "waiter": recall.waiter, "waited_ms": recall.waited_ms,
         })).collect::<Vec<_>>(),
+    })
+}
+
+/// Returns the largest directories and the fullest quotas as JSON, or null if the master does not report them.
+pub fn usage_json(status: &ClusterStatus) -> Value {
+    let Some(summary) = &status.usage else { return Value::Null };
+    let largest = summary.largest.iter().map(|directory| {
+        let usage = directory.usage;
+        json!({ "path": directory.path, "bytes": usage.bytes, "inodes": usage.inodes() })
+    });
+    json!({
+        "counting": summary.counting, "quotas": summary.quotas, "largest": largest.collect::<Value>(),
+        "nearly_full": summary.nearly_full.iter().map(quota_json).collect::<Value>(),
+    })
+}
+
+/// Converts a quota and its usage to JSON.
+pub fn quota_json(quota: &QuotaStatus) -> Value {
+    json!({
+        "path": quota.path, "directory": quota.directory.0, "percent": quota.percent_used(),
+        "used_bytes": quota.usage.bytes, "limit_bytes": quota.limits.bytes,
+        "used_inodes": quota.usage.inodes(), "limit_inodes": quota.limits.inodes,
+        "used_snapshots": quota.snapshots, "limit_snapshots": quota.limits.snapshots,
     })
 }
 

@@ -15,7 +15,7 @@ mod routes;
 
 pub use health::{Health, away, chunks, headline, health, server_state, usable};
 pub use history::MINUTES;
-pub use json::{cluster_json, cold_json, master_json, tolerance_json};
+pub use json::{cluster_json, cold_json, master_json, quota_json, tolerance_json, usage_json};
 pub use page::page;
 pub use remote::{Remote, RemoteError};
 pub use risk::counted;

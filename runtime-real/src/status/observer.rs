@@ -67,6 +67,9 @@ impl Observer {
         }
         let Look { status, at_ms } = seen.latest.as_ref().map_err(Clone::clone)?;
         let mut state = cluster_json(status);
+        if status.access.is_some() {
+            remove_paths(&mut state["usage"]);
+        }
         seen.history.add_to(&mut state, status, span);
         let (total, free) = status.space();
         let taken = [
@@ -79,6 +82,15 @@ impl Observer {
         ];
         taken.into_iter().for_each(|(name, value)| state[name] = value.into());
         Ok(state)
+    }
+}
+
+/// The observer polls as root, and serves peers that have not authenticated. That reveals nothing new in a cluster
+/// without authentication, where any peer can act as root.
+fn remove_paths(usage: &mut Value) {
+    for list in ["largest", "nearly_full"] {
+        let entries = usage.get_mut(list).and_then(Value::as_array_mut);
+        entries.into_iter().flatten().for_each(|entry| entry["path"] = Value::Null);
     }
 }
 

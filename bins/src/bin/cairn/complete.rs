@@ -2,12 +2,14 @@
 //! in the cluster.
 
 use std::ffi::OsStr;
+use std::os::unix::ffi::OsStrExt;
 use std::path::Path;
 use std::time::Duration;
 
 use anyhow::{Context, Result};
 use cairn_common::exit::usage;
 use cairn_common::text::shown;
+use cairn_core::name;
 use clap::CommandFactory;
 use clap_complete::engine::{ArgValueCompleter, CompletionCandidate};
 use clap_complete::env::{CompleteEnv, Shells};
@@ -52,13 +54,15 @@ pub(crate) fn remote_completer() -> ArgValueCompleter {
 }
 
 fn paths(typed: &OsStr) -> Vec<CompletionCandidate> {
-    let Some(typed) = typed.to_str() else { return Vec::new() };
+    let typed = &name::from_input(typed.as_bytes());
     let path = typed.strip_prefix(CLUSTER).unwrap_or(typed);
     let Some((directory, begun)) = path.rsplit_once('/') else { return Vec::new() };
     let before = &typed[..typed.len() - begun.len()];
     let found = list(if directory.is_empty() { "/" } else { directory }, begun);
     let fitting = found.unwrap_or_default().into_iter().filter(|name| name.starts_with(begun));
-    fitting.map(|name| CompletionCandidate::new(format!("{before}{name}"))).collect()
+    fitting
+        .map(|name| CompletionCandidate::new(name::printable(&format!("{before}{name}")).into_owned()))
+        .collect()
 }
 
 /// Lists the names in a directory that start with `begun`, with a slash after directories. Errors are not

@@ -14,7 +14,7 @@ use runtime_real::config::ClientOptions;
 use serde::{Deserialize, Serialize};
 use tokio::time::{sleep, timeout};
 
-use crate::args::{ClassCommand, Command, Global};
+use crate::args::{ClassCommand, Command, Global, QuotaCommand};
 
 /// Default timeout of `status`. An operator wants to learn quickly that there is no leader, and an election
 /// takes under two seconds.
@@ -61,7 +61,7 @@ pub(crate) async fn connect(global: &Global, command: &Command) -> Result<Connec
         (false, None | Some(0)) => 0,
         (false, Some(_)) => {
             let text = "--stale is for commands that only read: ls, stat, find, du, cat, head, get, checksum, \
-            sha256sum";
+            sha256sum, getfacl, quota list";
             return Err(usage(text));
         }
     };
@@ -109,6 +109,8 @@ pub(crate) fn only_reads(command: &Command) -> bool {
             | Command::Stat(_)
             | Command::Find(_)
             | Command::Du(_)
+            | Command::Getfacl(_)
+            | Command::Quota(QuotaCommand::List { .. })
             | Command::Cat(_)
             | Command::Head(_)
             | Command::Get(_)

@@ -26,13 +26,13 @@ use runtime_real::client::Cluster;
 use rustix::fs::Mode;
 
 use crate::args::{
-    AdminCommand, ClassCommand, Cli, Command, DaemonCommand, FindArgs, Global, SnapshotCommand,
+    AdminCommand, ClassCommand, Cli, Command, DaemonCommand, FindArgs, Global, QuotaCommand, SnapshotCommand,
 };
 use crate::connect::Connection;
 use crate::copy::{cat, get, put, server_copy, sync};
 use crate::logs::{append, tail};
-use crate::names::{attributes, class, edit, find, links, list, show, snapshot, trash};
-use crate::operate::{doctor, drain, health, keys, masters, principals, stats};
+use crate::names::{acl, attributes, class, edit, find, links, list, show, snapshot, times, trash};
+use crate::operate::{doctor, drain, health, keys, masters, principals, quota, stats};
 
 /// How long a master may be unresponsive before the user is notified.
 const SILENCE_NOTICE_DELAY: Duration = Duration::from_secs(2);
@@ -199,6 +199,8 @@ fn only_prints(command: &Command) -> bool {
         | Command::Ls(_)
         | Command::Find(_)
         | Command::Stat(_)
+        | Command::Getfacl(_)
+        | Command::Quota(QuotaCommand::List { .. })
         | Command::Class(ClassCommand::Show(_) | ClassCommand::List)
         | Command::Snapshot(SnapshotCommand::List { .. } | SnapshotCommand::Diff { .. }) => true,
         Command::Du(_) | Command::Df(_) | Command::Completions { .. } => true,
@@ -239,7 +241,7 @@ async fn client_command(
         Command::Ls(args) => list::ls(cluster, out, args).await,
         Command::Find(args) => find::find(cluster, out, args).await,
         Command::Mkdir(args) => names::mkdir(cluster, out, args).await,
-        Command::Touch(args) => attributes::touch(cluster, out, args).await,
+        Command::Touch(args) => times::touch(cluster, out, args).await,
         Command::Truncate(args) => edit::truncate(cluster, out, args).await,
         Command::Write(args) => edit::write(cluster, out, args).await,
         Command::Mv(args) => names::mv(cluster, out, args).await,
@@ -248,12 +250,15 @@ async fn client_command(
         Command::Trash(args) => trash::trash(cluster, out, args).await,
         Command::Chmod(args) => attributes::chmod(cluster, out, args).await,
         Command::Chown(args) => attributes::chown(cluster, out, args).await,
+        Command::Getfacl(args) => acl::getfacl(cluster, out, args).await,
+        Command::Setfacl(args) => acl::setfacl(cluster, out, args).await,
+        Command::Quota(command) => quota::quota(cluster, out, command).await,
         Command::Class(command) => class::class(cluster, out, command, timeout).await,
         Command::Snapshot(command) => snapshot::snapshot(cluster, out, command).await,
         Command::Stat(args) => show::stat(cluster, out, args).await,
         Command::Checksum(args) => show::checksum(cluster, out, args).await,
         Command::Sha256sum(args) => show::sha256sum(cluster, out, args).await,
-        Command::Du(args) => list::du(cluster, out, args).await,
+        Command::Du(args) => names::usage::du(cluster, out, args).await,
         Command::Df(args) => health::df(cluster, out, args).await,
         Command::Clean(args) => health::clean(cluster, out, args).await,
         Command::Status(args) => health::status(cluster, out, args, timeout).await,

@@ -94,6 +94,27 @@ function renderDisks(state) {
   table("disks", "Disks", [["Chunkserver", "name"], ["Volume", "id"], ["Medium", ""], ["Condition", "state"], ["Free", "number"], ["Quarantine", "number"], ["Used", "room"]], rows, "No chunkserver has reported its disks yet.");
 }
 
+// A secure cluster sends no paths. Escaped bytes in a path get the printable form that the CLI accepts.
+const directoryName = ({ path, directory }) => path?.replaceAll("\u0091", "%//") ?? (directory ? `directory ${directory}` : "(hidden)");
+function renderDirectories({ usage }) {
+  $("quotas").hidden = !usage?.quotas;
+  $("largest").hidden = !usage;
+  if (!usage) return;
+  const share = (used, limit, text) => (limit === null ? text(used) : `${text(used)} of ${text(limit)}`);
+  const quotas = usage.nearly_full.map((quota) => ({
+    tone: quota.percent >= 100 ? "bad" : "odd",
+    cells: [directoryName(quota), share(quota.used_bytes, quota.limit_bytes, size), share(quota.used_inodes, quota.limit_inodes, count),
+      share(quota.used_snapshots, quota.limit_snapshots, count), [bar(quota.percent, 100), `${count(quota.percent)} %`]],
+  }));
+  table("quotas", "Nearly full quotas", [["Directory", "name"], ["Size", "number"], ["Inodes", "number"], ["Snapshots", "number"], ["Full", "room"]], quotas, "No quota is 90 % full.");
+  const largest = usage.largest.map((directory) => ({ cells: [directoryName(directory), size(directory.bytes), count(directory.inodes)] }));
+  table("largest", "Largest directories", [["Directory", "name"], ["Size", "number"], ["Inodes", "number"]], largest,
+    usage.counting ? "The master is still counting the existing files." : "There are no directories yet.");
+  if (usage.largest.some(({ path }) => path === null)) {
+    $("largest").append(el("p", { class: "hint" }, "This page needs no authentication, so it shows no paths. `cairn stats --html FILE` saves it with the paths that you may read."));
+  }
+}
+
 function facts(id, title, pairs) {
   $(id).replaceChildren(el("h2", { id: `${id}-title` }, title),
     el("dl", { class: "card" }, pairs.flatMap(([name, value, tone]) => [el("dt", {}, name), el("dd", { class: tone }, value)])));

@@ -6,6 +6,8 @@ async function selftest() {
   checks["a row for each server"] = texts("#servers tbody tr").length === Math.min(50, state.servers.length);
   checks["a row for each disk"] = texts("#disks tbody tr").length === Math.min(50, state.servers.flatMap((server) => server.volumes).length);
   checks["rack names are rendered as text"] = state.servers.slice(0, 50).every((server) => !server.rack || texts("#servers td").includes(server.rack));
+  checks["a row for each large directory"] = texts("#largest td.name").join() === (state.usage?.largest ?? []).map(directoryName).join();
+  checks["a row for each nearly full quota"] = texts("#quotas tbody tr").length === (state.usage?.nearly_full.length ?? 0);
   checks["names do not inject elements"] = document.scripts.length === 2 && !document.querySelector("main script, main img");
   checks["charts have their lines"] = document.querySelectorAll("#traffic-chart path.line").length === 3 && document.querySelectorAll("#space-chart path.line").length === 2;
   checks["no invalid numbers"] = !/NaN|undefined|Infinity/.test(document.querySelector("main").innerHTML);

@@ -14,7 +14,7 @@ use crate::complete::remote_completer;
   cairn append --expect-length 120 /queue < job   append only if the file is still 120 bytes long")]
 pub(crate) struct AppendArgs {
     /// File in Cairn; created if it does not exist.
-    #[arg(value_name = "PATH", value_parser = remote_path, add = remote_completer())]
+    #[arg(value_name = "PATH", value_parser = remote_path(), add = remote_completer())]
     pub(crate) path: String,
     /// Append all of standard input as one record, of at most 16 MiB.
     #[arg(long, conflicts_with = "delimiter")]
@@ -38,7 +38,7 @@ pub(crate) struct AppendArgs {
 #[derive(Debug, Args)]
 pub(crate) struct TailArgs {
     /// File in Cairn.
-    #[arg(value_name = "PATH", value_parser = remote_path, add = remote_completer())]
+    #[arg(value_name = "PATH", value_parser = remote_path(), add = remote_completer())]
     pub(crate) path: String,
     /// Print the last NUMBER lines, or with +NUMBER start at that line.
     #[arg(short = 'n', long, default_value = "10", value_name = "NUMBER", value_parser = lines, allow_hyphen_values = true)]

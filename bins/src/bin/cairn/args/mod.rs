@@ -8,10 +8,12 @@ mod operate;
 mod principals;
 #[cfg(test)]
 mod released;
+mod sharing;
 
-use std::convert::Infallible;
+use std::os::unix::ffi::OsStrExt;
 
 use cairn_tools::{BenchArgs, ChaosArgs, DevArgs};
+use clap::builder::{OsStringValueParser, TypedValueParser};
 use clap::{Args, Parser, Subcommand};
 
 pub(crate) use copy::{CatArgs, ConcatArgs, CpArgs, GetArgs, HeadArgs, PutArgs, SyncArgs};
@@ -19,12 +21,13 @@ pub(crate) use logs::{AppendArgs, Place, TailArgs};
 pub(crate) use mount::{MountArgs, UmountArgs};
 pub(crate) use names::{
     ChecksumArgs, ChmodArgs, ChownArgs, CleanArgs, DfArgs, DuArgs, FindArgs, KindArg, LsArgs, MkdirArgs,
-    MvArgs, Paths, RestoreArgs, RmArgs, Size, TouchArgs, TruncateArgs, WriteArgs,
+    MvArgs, Paths, RestoreArgs, RmArgs, Size, TouchArgs, TruncateArgs, Units, WriteArgs,
 };
 pub(crate) use operate::{
     AdminCommand, DoctorArgs, DrainArgs, FsckArgs, PublicArgs, S3KeyCommand, StatsArgs, StatusArgs,
 };
 pub(crate) use principals::{InviteArgs, JoinArgs, RevokeArgs};
+pub(crate) use sharing::{Entries, GetfaclArgs, QuotaCommand, SetfaclArgs};
 
 pub(crate) use crate::names::class::ClassCommand;
 pub(crate) use crate::names::snapshot::SnapshotCommand;
@@ -35,7 +38,7 @@ use crate::names::trash::TrashArgs;
 #[command(name = "cairn", version, propagate_version = true, arg_required_else_help = true)]
 #[command(
     after_help = "Exit codes: 0 success; 1 failure, or a check found a problem; 2 invalid usage, configuration, path or name; \
-            3 refused (exists, not empty, permission denied); 4 cluster unreachable or unable to write safely; \
+            3 refused (exists, not empty, permission denied, quota exceeded); 4 cluster unreachable or unable to write safely; \
             5 data unreadable."
 )]
 pub(crate) struct Cli {
@@ -126,6 +129,13 @@ pub(crate) enum Command {
     Chmod(ChmodArgs),
     /// Change owner and group.
     Chown(ChownArgs),
+    /// Show access control lists (ACLs).
+    Getfacl(GetfaclArgs),
+    /// Change access control lists, to share files with more users and groups.
+    Setfacl(SetfaclArgs),
+    /// Set, clear and list directory quotas.
+    #[command(subcommand)]
+    Quota(QuotaCommand),
     /// Manage storage classes, replica counts and erasure coding.
     #[command(subcommand)]
     Class(ClassCommand),
@@ -144,7 +154,7 @@ pub(crate) enum Command {
     Sha256sum(Paths),
     /// Show the total size of files and directories.
     Du(DuArgs),
-    /// Show capacity and space usage.
+    /// Show capacity and space usage, or the quota at a path.
     Df(DfArgs),
     /// Run compaction now, to reclaim dead space in chunks.
     #[command(name = "compact", visible_alias = "clean")]
@@ -214,6 +224,11 @@ impl Command {
             Command::Rm(args) => &mut args.paths.all,
             Command::Chmod(args) => &mut args.paths.all,
             Command::Chown(args) => &mut args.paths,
+            Command::Getfacl(args) => &mut args.paths.all,
+            Command::Setfacl(args) => &mut args.paths.all,
+            Command::Quota(QuotaCommand::Set { paths, .. } | QuotaCommand::Clear { paths, .. }) => {
+                &mut paths.all
+            }
             Command::Truncate(args) => &mut args.paths.all,
             Command::Stat(paths) | Command::Sha256sum(paths) => &mut paths.all,
             Command::Checksum(args) => &mut args.paths.all,
@@ -228,15 +243,21 @@ impl Command {
 /// Prefix of cluster paths. `sync` requires it; other commands accept it.
 pub(crate) const CLUSTER: &str = "cairn:";
 
+/// Parses a name, path or pattern in raw, escaped or printable form into the escaped form.
+pub(crate) fn name_text() -> impl TypedValueParser<Value = String> {
+    OsStringValueParser::new().map(|text| cairn_core::name::from_input(text.as_bytes()))
+}
+
 /// Parses a cluster path, keeping trailing slashes.
-fn remote_target(text: &str) -> Result<String, Infallible> {
-    let path = text.strip_prefix(CLUSTER).filter(|path| path.starts_with('/'));
-    Ok(path.unwrap_or(text).to_owned())
+fn remote_target() -> impl TypedValueParser<Value = String> {
+    name_text().map(|text| {
+        text.strip_prefix(CLUSTER).filter(|path| path.starts_with('/')).unwrap_or(&text).to_owned()
+    })
 }
 
 /// Parses a cluster path and strips trailing slashes, because the master accepts only canonical paths.
-pub(crate) fn remote_path(text: &str) -> Result<String, Infallible> {
-    remote_target(text).map(|path| without_slash(&path).to_owned())
+pub(crate) fn remote_path() -> impl TypedValueParser<Value = String> {
+    remote_target().map(|path| without_slash(&path).to_owned())
 }
 
 /// Returns `path` without trailing slashes. `/` is unchanged.

@@ -5,9 +5,11 @@ use std::ffi::OsString;
 use std::str::FromStr;
 
 use bytesize::ByteSize;
+use cairn_common::output;
+use cairn_core::time::UnixNs;
 use clap::{ArgAction, Args, ValueEnum};
 
-use super::{octal_mode, remote_path, remote_target};
+use super::{name_text, octal_mode, remote_path, remote_target};
 use crate::complete::remote_completer;
 use crate::names::attributes::Mode;
 use crate::names::find::{Amount, Compared};
@@ -16,14 +18,14 @@ use crate::names::links::Operand;
 #[derive(Debug, Args)]
 pub(crate) struct Paths {
     /// Paths in Cairn.
-    #[arg(required = true, value_name = "PATHS", value_parser = remote_path, add = remote_completer())]
+    #[arg(required = true, value_name = "PATHS", value_parser = remote_path(), add = remote_completer())]
     pub(crate) all: Vec<String>,
 }
 
 #[derive(Debug, Args)]
 pub(crate) struct PathsOrRoot {
     /// Paths in Cairn.
-    #[arg(default_value = "/", value_name = "PATHS", value_parser = remote_target, add = remote_completer())]
+    #[arg(default_value = "/", value_name = "PATHS", value_parser = remote_target(), add = remote_completer())]
     pub(crate) all: Vec<String>,
     /// `all` with patterns expanded and links resolved.
     #[arg(skip)]
@@ -42,6 +44,13 @@ pub(crate) struct Units {
     /// Print help.
     #[arg(long, action = ArgAction::HelpLong)]
     help: Option<bool>,
+}
+
+impl Units {
+    /// Formats a size in the selected unit.
+    pub(crate) fn size(&self, bytes: u64) -> String {
+        if self.bytes { bytes.to_string() } else { output::size(bytes) }
+    }
 }
 
 #[derive(Debug, Args)]
@@ -79,6 +88,9 @@ pub(crate) struct LsArgs {
 pub(crate) struct DuArgs {
     #[command(flatten)]
     pub(crate) paths: PathsOrRoot,
+    /// List the whole tree instead of reading the master's counters.
+    #[arg(long)]
+    pub(crate) walk: bool,
     /// Ignored, for compatibility with `du`: each path always gets one total.
     #[arg(short, long, hide = true)]
     pub(crate) summarize: bool,
@@ -100,8 +112,11 @@ pub(crate) struct CleanArgs {
 #[derive(Debug, Args)]
 #[command(disable_help_flag = true)]
 pub(crate) struct DfArgs {
+    /// Show the tightest quota that applies at this path. Without one, show the cluster's space.
+    #[arg(value_parser = remote_path(), conflicts_with = "why", add = remote_completer())]
+    pub(crate) path: Option<String>,
     /// Explain why chunks are still stored: those of a file, or one chunk such as `chunk-7`.
-    #[arg(long, value_name = "PATH|CHUNK", add = remote_completer())]
+    #[arg(long, value_name = "PATH|CHUNK", value_parser = name_text(), add = remote_completer())]
     pub(crate) why: Option<String>,
     #[command(flatten)]
     pub(crate) units: Units,
@@ -127,13 +142,13 @@ pub(crate) struct FindArgs {
     #[command(flatten)]
     pub(crate) paths: PathsOrRoot,
     /// Match the name against a pattern, such as `*.log`.
-    #[arg(long, value_name = "PATTERN")]
+    #[arg(long, value_name = "PATTERN", value_parser = name_text())]
     pub(crate) name: Option<String>,
     /// Like `--name`, but case-insensitive.
-    #[arg(long, value_name = "PATTERN")]
+    #[arg(long, value_name = "PATTERN", value_parser = name_text())]
     pub(crate) iname: Option<String>,
     /// Match the whole path against a pattern, such as `/logs/2026-*/**`.
-    #[arg(long, value_name = "PATTERN")]
+    #[arg(long, value_name = "PATTERN", value_parser = name_text())]
     pub(crate) path: Option<String>,
     /// Match files (`f`), directories (`d`) or symbolic links (`l`).
     #[arg(long = "type", value_name = "KIND")]
@@ -209,7 +224,7 @@ pub(crate) struct MkdirArgs {
     /// Create missing parent directories, and succeed if the directory exists.
     #[arg(short, long)]
     pub(crate) parents: bool,
-    /// Permission bits, in octal [default: 755 minus the umask].
+    /// Permission bits, in octal [default: 755 minus the umask, or what a default ACL gives].
     #[arg(short, long, value_parser = octal_mode)]
     pub(crate) mode: Option<u16>,
 }
@@ -217,10 +232,10 @@ pub(crate) struct MkdirArgs {
 #[derive(Debug, Args)]
 pub(crate) struct MvArgs {
     /// Paths to move.
-    #[arg(required = true, value_name = "FROM", value_parser = remote_path, add = remote_completer())]
+    #[arg(required = true, value_name = "FROM", value_parser = remote_path(), add = remote_completer())]
     pub(crate) from: Vec<String>,
     /// Destination path. If it is a directory, the sources are moved into it.
-    #[arg(value_parser = remote_target, add = remote_completer())]
+    #[arg(value_parser = remote_target(), add = remote_completer())]
     pub(crate) to: String,
     /// Treat the last path as the destination itself, even if it is a directory.
     #[arg(short = 'T', long)]
@@ -251,10 +266,10 @@ pub(crate) struct RmArgs {
 #[derive(Debug, Args)]
 pub(crate) struct RestoreArgs {
     /// Original path or trash number of the entry to restore. If omitted, list the trash.
-    #[arg(value_parser = remote_path)]
+    #[arg(value_parser = remote_path())]
     pub(crate) what: Option<String>,
     /// Restore to PATH instead, or into it if it is a directory.
-    #[arg(long, value_name = "PATH", requires = "what", value_parser = remote_target, add = remote_completer())]
+    #[arg(long, value_name = "PATH", requires = "what", value_parser = remote_target(), add = remote_completer())]
     pub(crate) to: Option<String>,
 }
 
@@ -275,7 +290,7 @@ pub(crate) struct ChownArgs {
     /// `OWNER`, `OWNER:GROUP` or `:GROUP`.
     pub(crate) owner: String,
     /// Paths in Cairn.
-    #[arg(required = true, value_name = "PATHS", value_parser = remote_target, add = remote_completer())]
+    #[arg(required = true, value_name = "PATHS", value_parser = remote_target(), add = remote_completer())]
     pub(crate) paths: Vec<String>,
     /// Change directories and their contents recursively.
     #[arg(short = 'R', long)]
@@ -289,9 +304,9 @@ pub(crate) struct TouchArgs {
     /// Do not create files.
     #[arg(short = 'c', long)]
     pub(crate) no_create: bool,
-    /// The time to set, such as `2026-12-21`, `2026-12-21 09:30` or `@1798000000` [default: now].
-    #[arg(short, long, value_name = "TIME", value_parser = crate::names::attributes::moment)]
-    pub(crate) date: Option<u64>,
+    /// The time to set, such as `2026-12-21`, `2026-12-21 09:30:00.25` or `@1798000000` [default: now].
+    #[arg(short, long, value_name = "TIME", value_parser = crate::names::times::moment)]
+    pub(crate) date: Option<UnixNs>,
 }
 
 #[derive(Debug, Args)]
@@ -338,7 +353,7 @@ pub(crate) struct WriteArgs {
     #[arg(long, value_name = "OFFSET")]
     pub(crate) at: ByteSize,
     /// File in Cairn.
-    #[arg(value_parser = remote_path, add = remote_completer())]
+    #[arg(value_parser = remote_path(), add = remote_completer())]
     pub(crate) path: String,
     /// Create the file if it does not exist.
     #[arg(long)]

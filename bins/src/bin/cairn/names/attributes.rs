@@ -1,4 +1,4 @@
-//! Commands that change attributes: `chmod`, `chown`, `touch`.
+//! Commands that change attributes: `chmod` and `chown`.
 
 use std::cell::RefCell;
 use std::str::FromStr;
@@ -7,21 +7,18 @@ use anyhow::Result;
 use cairn_common::exit::usage;
 use cairn_common::output::Output;
 use cairn_common::query::pages;
-use cairn_core::error::{ClientError, MasterError};
 use cairn_core::message::FileStatus;
-use cairn_core::time::UnixMs;
-use chrono::{DateTime, Local, NaiveDate, NaiveDateTime, NaiveTime};
 use runtime_real::client::Cluster;
 use serde_json::json;
 
-use super::{join, now_ms};
-use crate::args::{ChmodArgs, ChownArgs, TouchArgs};
-use crate::copy::local::{masked, umask};
+use super::join;
+use crate::args::{ChmodArgs, ChownArgs};
+use crate::copy::local::umask;
 use crate::copy::results::{Tally, each};
 use crate::copy::walk::{inner_first, walk};
 
 /// The permissions that the owner of a directory needs to traverse it.
-const SEARCHABLE: u16 = 0o500;
+pub(super) const SEARCHABLE: u16 = 0o500;
 
 /// The mode argument of `chmod`.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -142,7 +139,7 @@ type Entry = (String, FileStatus);
 
 /// Runs `work` on each path and everything below it. A value that it returns is passed to `finish`
 /// afterwards, deepest paths first.
-async fn each_below<Later>(
+pub(super) async fn each_below<Later>(
     cluster: &Cluster,
     out: Output,
     paths: &[String],
@@ -232,45 +229,6 @@ pub(crate) async fn chown(cluster: &Cluster, out: Output, args: ChownArgs) -> Re
     each_below(cluster, out, &args.paths, change, async |_, ()| Ok(())).await
 }
 
-pub(crate) async fn touch(cluster: &Cluster, out: Output, args: TouchArgs) -> Result<()> {
-    let touch = async |path: &String| {
-        let at = args.date.unwrap_or_else(now_ms);
-        let mut set = cluster.set_modified(path, UnixMs(at)).await;
-        if let Err(ClientError::Master(MasterError::NotFound(_))) = set {
-            if args.no_create {
-                return Ok(());
-            }
-            cluster.create(path).mode(masked(0o644)).await?.close().await?;
-            set = if args.date.is_some() { cluster.set_modified(path, UnixMs(at)).await } else { Ok(()) };
-        }
-        set?;
-        out.done(&json!({ "path": path, "modified_ms": at }))
-    };
-    each(out, &args.paths.all, "touched", touch).await
-}
-
-/// Parses a time into milliseconds since 1970. A time without a zone is local.
-pub(crate) fn moment(text: &str) -> Result<u64, String> {
-    let local = |time: NaiveDateTime| Some(time.and_local_timezone(Local).earliest()?.timestamp_millis());
-    let naive = |format| NaiveDateTime::parse_from_str(text, format).ok().and_then(local);
-    let seconds = || text.strip_prefix('@')?.parse::<i64>().ok()?.checked_mul(1000);
-    let zoned = || DateTime::parse_from_rfc3339(text).ok().map(|time| time.timestamp_millis());
-    let day = || {
-        let day = NaiveDate::parse_from_str(text, "%Y-%m-%d").ok()?;
-        local(day.and_time(NaiveTime::MIN))
-    };
-    let found = seconds()
-        .or_else(zoned)
-        .or_else(|| naive("%Y-%m-%d %H:%M:%S"))
-        .or_else(|| naive("%Y-%m-%dT%H:%M:%S"))
-        .or_else(|| naive("%Y-%m-%d %H:%M"))
-        .or_else(day);
-    let found = found.and_then(|at| u64::try_from(at).ok());
-    found.ok_or_else(|| {
-        format!("{text:?} is not a time since 1970; use 2026-12-21, 2026-12-21 09:30 or @1798000000")
-    })
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -304,14 +262,5 @@ mod tests {
         for text in ["", "u", "x+r", "u+q", "u+rg", "888", "77777", "u+x,", "é+x"] {
             assert!(text.parse::<Mode>().is_err(), "{text}");
         }
-    }
-
-    #[test]
-    fn times_parse_in_all_supported_formats() {
-        assert_eq!(moment("@1798000000"), Ok(1_798_000_000_000));
-        assert_eq!(moment("2026-12-21T09:30:00+01:00"), Ok(1_797_841_800_000));
-        assert_eq!(moment("2026-12-21").unwrap() + 34_200_000, moment("2026-12-21 09:30").unwrap());
-        assert!(moment("yesterday").unwrap_err().contains("2026-12-21"));
-        assert!(moment("1969-01-01").is_err());
     }
 }

@@ -7,10 +7,11 @@ use bytesize::ByteSize;
 use cairn_common::output::{Output, status_json};
 use cairn_common::query::pages;
 use cairn_core::message::{FileKind, FileStatus};
-use glob::{MatchOptions, Pattern};
+use glob::MatchOptions;
 use runtime_real::client::Cluster;
 
 use super::links::Operand;
+use super::pattern::Pattern;
 use super::{base_name, now_ms, pattern};
 use crate::args::{FindArgs, KindArg};
 use crate::copy::results::{Tally, each};
@@ -84,16 +85,17 @@ impl Wanted<'_> {
         let args = self.args;
         let name = base_name(path).unwrap_or("/");
         let any_case = MatchOptions { case_sensitive: false, ..MatchOptions::default() };
-        let minutes = self.now_ms.saturating_sub(entry.modified.0) as f64 / 60_000.0;
+        let minutes =
+            (i128::from(self.now_ms) * 1_000_000 - entry.modified_at().as_nanos()).max(0) as f64 / 60e9;
         let kind = match entry.kind {
             _ if entry.directory => Some(KindArg::Directory),
             FileKind::Regular => Some(KindArg::File),
             FileKind::Link => Some(KindArg::Link),
             _ => None,
         };
-        self.name.as_ref().is_none_or(|pattern| pattern.matches(name))
+        self.name.as_ref().is_none_or(|pattern| pattern.matches_with(name, MatchOptions::new()))
             && self.iname.as_ref().is_none_or(|pattern| pattern.matches_with(name, any_case))
-            && self.path.as_ref().is_none_or(|pattern| pattern.matches(path))
+            && self.path.as_ref().is_none_or(|pattern| pattern.matches_with(path, MatchOptions::new()))
             && args.kind.is_none_or(|wanted| Some(wanted) == kind)
             && args.size.is_none_or(|size| !entry.directory && size.holds(entry.length))
             && args.mtime.is_none_or(|days| days.has_passed(minutes / 1440.0))

@@ -9,7 +9,7 @@ use cairn_core::error::ClientError;
 use runtime_real::client::{Cluster, FileKind, FileStatus};
 
 use super::{join, pattern};
-use crate::args::{CLUSTER, ClassCommand, Command, CpArgs, SnapshotCommand, without_slash};
+use crate::args::{CLUSTER, ClassCommand, Command, CpArgs, QuotaCommand, SnapshotCommand, without_slash};
 use crate::connect::only_reads;
 
 /// Whether a symbolic link in the last component of a path is followed.
@@ -86,6 +86,8 @@ fn named(command: &mut Command) -> Vec<(&mut String, Last)> {
             args.paths.iter_mut().map(|path| (last(path), path)).map(|(last, path)| (path, last)).collect()
         }
         Command::Touch(args) => all(&mut args.paths.all, Followed),
+        Command::Df(args) => all(args.path.as_mut_slice(), Followed),
+        Command::Quota(QuotaCommand::List { path, .. }) => all(path.as_mut_slice(), Followed),
         Command::Snapshot(command) => match command {
             SnapshotCommand::List { path } => all(path.as_mut_slice(), Followed),
             SnapshotCommand::Create { path, .. }
@@ -99,6 +101,9 @@ fn named(command: &mut Command) -> Vec<(&mut String, Last)> {
             let is_followed = matches!(
                 command,
                 Command::Chmod(_)
+                    | Command::Getfacl(_)
+                    | Command::Setfacl(_)
+                    | Command::Quota(_)
                     | Command::Class(
                         ClassCommand::Set { .. } | ClassCommand::Show(_) | ClassCommand::Unset(_)
                     )

@@ -1,4 +1,4 @@
-//! `cairn ls` and `cairn du`: directory listings and sizes.
+//! `cairn ls`: directory listings.
 
 use std::cmp::Reverse;
 
@@ -6,12 +6,12 @@ use anyhow::Result;
 use cairn_common::output::{self, Output, status_json};
 use cairn_common::query::pages;
 use cairn_core::message::{FileKind, FileStatus};
+use cairn_core::name::target_as_path;
 use runtime_real::client::Cluster;
-use serde_json::{Value, json};
+use serde_json::Value;
 
-use super::join;
 use super::links::Operand;
-use crate::args::{DuArgs, LsArgs};
+use crate::args::LsArgs;
 use crate::copy::results::{Tally, each};
 
 pub(crate) async fn ls(cluster: &Cluster, out: Output, args: LsArgs) -> Result<()> {
@@ -65,7 +65,7 @@ async fn directory(
     })
     .await?;
     if args.by_time {
-        all.sort_by_key(|entry| Reverse(entry.modified));
+        all.sort_by_key(|entry| Reverse(entry.modified_at()));
     } else if args.by_size {
         all.sort_by_key(|entry| Reverse(if entry.directory { 0 } else { entry.length }));
     }
@@ -127,49 +127,17 @@ fn long(entries: &[FileStatus], bytes: bool) -> Vec<String> {
             entry.group.clone(),
             if entry.directory { "-".into() } else { entry.replication.to_string() },
             if entry.directory || bytes { entry.length.to_string() } else { output::size(entry.length) },
-            output::time(entry.modified),
+            output::file_time(entry.modified_at()),
         ]
     });
     let table = output::table(&[], rows.collect(), &[3, 4]);
     let named = table.lines().zip(entries).map(|(row, entry)| {
-        let leads = if entry.kind == FileKind::Link { format!(" -> {}", entry.notes) } else { String::new() };
+        let leads = if entry.kind == FileKind::Link {
+            format!(" -> {}", target_as_path(&entry.notes))
+        } else {
+            String::new()
+        };
         format!("{row}  {}{leads}", name_of(entry))
     });
     named.collect()
-}
-
-pub(crate) async fn du(cluster: &Cluster, out: Output, args: DuArgs) -> Result<()> {
-    let sum = async |operand: &Operand| {
-        let status = operand.stat(cluster).await?;
-        let (mut bytes, mut files, mut directories) = (0, 0_u64, 0_u64);
-        let mut pending = Vec::new();
-        if status.directory {
-            pending.push(operand.path.clone());
-        } else {
-            (bytes, files) = (status.length, 1);
-        }
-        while let Some(directory) = pending.pop() {
-            directories += 1;
-            pages(cluster, &directory, |entries| {
-                for entry in entries {
-                    if entry.directory {
-                        pending.push(join(&directory, &entry.path));
-                    } else {
-                        bytes += entry.length;
-                        files += 1;
-                    }
-                }
-                Ok(())
-            })
-            .await?;
-        }
-        let path = &operand.shown;
-        let text = format!(
-            "{}  {files} files  {directories} directories  {path}",
-            if args.units.bytes { bytes.to_string() } else { output::size(bytes) }
-        );
-        let value = json!({ "path": path, "bytes": bytes, "files": files, "directories": directories });
-        out.result(&text, &value)
-    };
-    each(out, &args.paths.operands, "measured", sum).await
 }

@@ -1,6 +1,7 @@
 //! Namespace commands. This module has `mkdir`, `mv`, `rm` and `restore`, and the path helpers that all
 //! commands share.
 
+pub(crate) mod acl;
 pub(crate) mod attributes;
 pub(crate) mod class;
 mod class_fallback;
@@ -11,7 +12,9 @@ pub(crate) mod list;
 pub(crate) mod pattern;
 pub(crate) mod show;
 pub(crate) mod snapshot;
+pub(crate) mod times;
 pub(crate) mod trash;
+pub(crate) mod usage;
 
 use std::collections::HashMap;
 use std::time::{SystemTime, UNIX_EPOCH};
@@ -21,13 +24,13 @@ use cairn_common::exit::{Exit, unless_forced, usage};
 use cairn_common::output::{self, Output};
 use cairn_core::error::{ClientError, MasterError};
 use cairn_core::id::TrashId;
-use cairn_core::message::FileStatus;
+use cairn_core::message::{CreationMode, FileStatus};
 use runtime_real::client::Cluster;
 use serde_json::{Value, json};
 
 use self::class::Scratch;
 use crate::args::{MkdirArgs, MvArgs, RestoreArgs, RmArgs, without_slash};
-use crate::copy::local::masked;
+use crate::copy::local::umask;
 use crate::copy::results::each;
 
 /// Milliseconds since 1970.
@@ -35,8 +38,23 @@ fn now_ms() -> u64 {
     SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default().as_millis() as u64
 }
 
+/// Returns the creation mode for `mode` and this process's umask, which a default ACL overrides.
+pub(crate) fn creation_mode(mode: u16) -> u16 {
+    CreationMode::encode(mode, umask() as u16)
+}
+
+/// Returns the creation mode of a file: 644 less the umask, or all that a default ACL grants except execute.
+pub(crate) fn new_file_mode() -> u16 {
+    CreationMode::encode(0o666, umask() as u16 | 0o022)
+}
+
+/// Returns the creation mode of a directory: 755 less the umask, or all that a default ACL grants.
+pub(crate) fn new_directory_mode() -> u16 {
+    CreationMode::encode(0o777, umask() as u16 | 0o022)
+}
+
 pub(crate) async fn mkdir(cluster: &Cluster, out: Output, args: MkdirArgs) -> Result<()> {
-    let mode = args.mode.unwrap_or_else(|| masked(0o755));
+    let mode = args.mode.unwrap_or_else(new_directory_mode);
     let make = async |path: &String| {
         cluster.mkdir(path, args.parents, mode).await?;
         out.done(&json!({ "path": path }))

@@ -1,12 +1,14 @@
 //! Shell-style wildcards in cluster paths: `*`, `?` and `[…]`, each within one path component.
 
+use std::borrow::Cow;
 use std::collections::BTreeSet;
 
 use anyhow::Result;
 use cairn_common::exit::usage;
 use cairn_common::query::pages;
 use cairn_core::error::{ClientError, MasterError};
-use glob::{MatchOptions, Pattern};
+use cairn_core::name;
+use glob::{MatchOptions, PatternError};
 use runtime_real::client::Cluster;
 
 use super::join;
@@ -15,6 +17,37 @@ use crate::args::without_slash;
 /// As in a shell, a wildcard does not match a leading dot.
 const NAMES: MatchOptions =
     MatchOptions { case_sensitive: true, require_literal_separator: true, require_literal_leading_dot: true };
+
+/// A pattern over names or paths in escaped form.
+#[derive(Debug)]
+pub(crate) struct Pattern(glob::Pattern);
+
+impl Pattern {
+    fn new(text: &str) -> Result<Pattern, PatternError> {
+        glob::Pattern::new(&one_character_per_escape(text)).map(Pattern)
+    }
+
+    pub(crate) fn matches_with(&self, text: &str, options: MatchOptions) -> bool {
+        self.0.matches_with(&one_character_per_escape(text), options)
+    }
+}
+
+/// Replaces each escaped byte with one private-use character, so that `?` matches it and no pattern can match
+/// its hexadecimal digits.
+fn one_character_per_escape(text: &str) -> Cow<'_, str> {
+    const FIRST: u32 = 0x10_fe00;
+    let Some((start, escapes)) = text.split_once(name::MARKER) else { return text.into() };
+    let mut result = String::from(start);
+    for piece in escapes.split(name::MARKER) {
+        let escape = piece.split_at_checked(2).and_then(|(digits, rest)| {
+            Some((char::from_u32(FIRST + u32::from_str_radix(digits, 16).ok()?)?, rest))
+        });
+        let (character, rest) = escape.unwrap_or((name::MARKER, piece));
+        result.push(character);
+        result.push_str(rest);
+    }
+    result.into()
+}
 
 /// Parses an argument that must be a pattern.
 pub(crate) fn parse(text: &str) -> Result<Pattern> {
@@ -129,6 +162,15 @@ impl Excluded {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn escaped_byte_matches_as_one_character() {
+        let matches = |pattern: &[u8]| {
+            parse(&name::from_input(pattern)).unwrap().matches_with(&name::escape(b"men\xfa"), NAMES)
+        };
+        assert!(matches(b"men?") && matches(b"*\xfa") && matches(b"men[%//F0-%//FF]"));
+        assert!(!matches(b"*A") && !matches(b"men???") && !matches(b"*\xfb"));
+    }
 
     #[test]
     fn names_are_excluded_anywhere_and_paths_from_the_top() {

@@ -67,7 +67,7 @@ fn stat_text(
     let content = if status.directory {
         format!("{} entries", status.length)
     } else if status.kind == FileKind::Link {
-        format!("link to {}", status.notes)
+        format!("link to {}", cairn_core::name::target_as_path(&status.notes))
     } else if status.kind != FileKind::Regular {
         format!("device, pipe or socket {}", status.notes).trim_end().to_owned()
     } else if status.growing {
@@ -78,16 +78,26 @@ fn stat_text(
         format!("{} bytes, checksum unknown", status.length)
     };
     let mut text = format!(
-        "{}\n  {}  {}:{}  {content}  modified {}",
+        "{}\n  {}  {}:{}  {content}  modified {}\n  changed {}",
         status.path,
         output::mode_in(status),
         status.owner,
         status.group,
-        output::time(status.modified),
+        output::precise_time(status.modified_at()),
+        output::precise_time(status.changed_at()),
     );
     if !status.directory && status.kind == FileKind::Regular {
         let chunk = output::size(status.chunk_bytes);
         text.push_str(&format!("\n  replication {}, chunks of {chunk}", status.replication));
+    }
+    if status.holes > 0 {
+        text.push_str(&format!("\n  {} of the bytes are holes", status.holes));
+    }
+    if status.acl.is_some() {
+        text.push_str(&format!("\n  ACL {}", status.acls().access));
+    }
+    if let Some(default) = &status.default_acl {
+        text.push_str(&format!("\n  default ACL {default}"));
     }
     if let Some(class) = class {
         text.push_str(&format!("\n  class {}, set on {}", class::kept(class), escaped(&class.from)));

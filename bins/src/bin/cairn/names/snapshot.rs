@@ -21,7 +21,7 @@ pub(crate) enum SnapshotCommand {
     /// Create a snapshot of a directory, readable at `.snapshot/NAME` inside it.
     Create {
         /// A directory in Cairn.
-        #[arg(value_parser = remote_path, add = remote_completer())]
+        #[arg(value_parser = remote_path(), add = remote_completer())]
         path: String,
         /// Name of the snapshot [default: the current time].
         name: Option<String>,
@@ -29,13 +29,13 @@ pub(crate) enum SnapshotCommand {
     /// List snapshots, oldest first.
     List {
         /// A directory in Cairn [default: all directories with snapshots].
-        #[arg(value_parser = remote_path, add = remote_completer())]
+        #[arg(value_parser = remote_path(), add = remote_completer())]
         path: Option<String>,
     },
     /// Delete snapshots permanently.
     Delete {
         /// A directory in Cairn.
-        #[arg(value_parser = remote_path, add = remote_completer())]
+        #[arg(value_parser = remote_path(), add = remote_completer())]
         path: String,
         #[arg(required = true)]
         names: Vec<String>,
@@ -46,7 +46,7 @@ pub(crate) enum SnapshotCommand {
     /// Atomically roll a directory back to a snapshot. Its current state is saved as another snapshot.
     Restore {
         /// A directory in Cairn.
-        #[arg(value_parser = remote_path, add = remote_completer())]
+        #[arg(value_parser = remote_path(), add = remote_completer())]
         path: String,
         /// Snapshot to restore.
         name: String,
@@ -57,7 +57,7 @@ pub(crate) enum SnapshotCommand {
     /// Rename a snapshot. A renamed scheduled snapshot no longer expires.
     Rename {
         /// A directory in Cairn.
-        #[arg(value_parser = remote_path, add = remote_completer())]
+        #[arg(value_parser = remote_path(), add = remote_completer())]
         path: String,
         /// Current name.
         from: String,
@@ -67,7 +67,7 @@ pub(crate) enum SnapshotCommand {
     /// Show what was created, modified, moved and deleted since a snapshot.
     Diff {
         /// A directory in Cairn.
-        #[arg(value_parser = remote_path, add = remote_completer())]
+        #[arg(value_parser = remote_path(), add = remote_completer())]
         path: String,
         /// The older snapshot.
         from: String,
@@ -78,7 +78,7 @@ pub(crate) enum SnapshotCommand {
     /// creating them.
     Keep {
         /// A directory in Cairn.
-        #[arg(value_parser = remote_path, add = remote_completer())]
+        #[arg(value_parser = remote_path(), add = remote_completer())]
         path: String,
         /// Number of hourly snapshots to keep.
         #[arg(long, value_name = "N", default_value_t = 0)]

@@ -28,7 +28,7 @@ enum TrashCommand {
     /// Permanently delete all entries, or only the named ones, and reclaim their space.
     Empty {
         /// Original paths, including everything below them, or numbers from the list.
-        #[arg(value_name = "PATH|NUMBER")]
+        #[arg(value_name = "PATH|NUMBER", value_parser = crate::args::name_text())]
         what: Vec<String>,
     },
 }

@@ -14,8 +14,8 @@ use runtime_real::status::{Health, chunks, cluster_json, headline, health, serve
 pub(crate) use runtime_real::status::{away, usable};
 use serde_json::json;
 
-use crate::args::{CleanArgs, DfArgs, StatusArgs};
-use crate::operate::{cold, masters, tolerance};
+use crate::args::{CleanArgs, DfArgs, StatusArgs, Units};
+use crate::operate::{cold, masters, quota, tolerance};
 
 /// Interval between status polls while waiting.
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
@@ -118,6 +118,7 @@ fn status_text(status: &ClusterStatus) -> String {
         text.push_str(&moves_text(status));
     }
     text.push_str(&cold::lines(status));
+    text.extend(status.usage.as_deref().map(quota::status_lines));
     if status.lost_scratch > 0 {
         let lost = status.lost_scratch;
         text.push_str(&format!("\nscratch       {lost} chunks were only in memory and are lost"));
@@ -253,7 +254,19 @@ pub(crate) async fn df(cluster: &Cluster, out: Output, args: DfArgs) -> Result<(
     if let Some(what) = &args.why {
         return super::why::why(cluster, out, what, args.units.bytes).await;
     }
-    let size = |bytes: u64| if args.units.bytes { bytes.to_string() } else { output::size(bytes) };
+    let (mut text, mut value) = cluster_space(cluster, &args.units).await?;
+    if let Some(path) = &args.path {
+        let space = quota::limited_space(cluster, path).await?;
+        value["path"] = path.as_str().into();
+        value["quota"] = space.as_ref().map(quota::space_json).into();
+        text = space.map_or(text, |space| quota::space_text(path, &space, &args.units));
+    }
+    out.result(&text, &value)
+}
+
+/// Returns the raw space of the cluster and what uses it, as text and as JSON.
+async fn cluster_space(cluster: &Cluster, units: &Units) -> Result<(String, serde_json::Value)> {
+    let size = |bytes: u64| units.size(bytes);
     let status = cluster.status().await?;
     let live = status.servers.iter().filter(|server| server.live).count();
     let Space { total, free, quarantine, others, .. } = Space::of(&status);
@@ -308,9 +321,9 @@ pub(crate) async fn df(cluster: &Cluster, out: Output, args: DfArgs) -> Result<(
         .into_iter()
         .map(|(medium, (total, free))| (medium.into(), json!({ "total_bytes": total, "free_bytes": free })))
         .collect();
-    out.result(
-        &text,
-        &json!({
+    Ok((
+        text,
+        json!({
             "total_bytes": total, "free_bytes": free, "servers": live, "file_bytes": status.file_bytes,
             "trash_bytes": status.trash_bytes, "trash_until_ms": status.trash_until.map(|at| at.0),
             "upload_bytes": status.upload_bytes, "shared_bytes": status.shared_bytes,
@@ -318,7 +331,7 @@ pub(crate) async fn df(cluster: &Cluster, out: Output, args: DfArgs) -> Result<(
             "snapshot_bytes": status.snapshot_bytes, "coded_bytes": cold.coded_bytes, "saved_bytes": cold.saved_bytes,
             "parity_bytes": cold.parity_bytes, "dead_member_bytes": cold.dead_bytes,
         }),
-    )
+    ))
 }
 
 /// Returns the note for the `snapshots` row of `df`, naming the snapshot whose deletion would free the most

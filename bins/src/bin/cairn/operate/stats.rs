@@ -12,7 +12,7 @@ use cairn_common::text::escaped;
 use cairn_core::time::UnixMs;
 use runtime_real::client::Cluster;
 use runtime_real::config::ClientOptions;
-use runtime_real::status::{MINUTES, Remote, RemoteError, page};
+use runtime_real::status::{MINUTES, Remote, RemoteError, page, usage_json};
 use serde_json::{Value, json};
 
 use crate::args::StatsArgs;
@@ -36,10 +36,10 @@ pub(crate) async fn stats(
     args: StatsArgs,
 ) -> Result<()> {
     // This call reports which master it waits for and honors `--timeout`, like any other command.
-    cluster.status().await?;
+    let status = cluster.status().await?;
     let remote = Remote::of(options).map_err(failure)?;
     if let Some(file) = &args.html {
-        return save(&remote, out, file, args.force).await;
+        return save(&remote, &usage_json(&status), out, file, args.force).await;
     }
     let first = first(&remote, args.minutes).await?;
     if args.once || !stdout().is_terminal() {
@@ -81,11 +81,14 @@ fn failure(error: RemoteError) -> anyhow::Error {
     exit.because(error)
 }
 
-/// Saves the status page with the data for all time spans.
-async fn save(remote: &Remote, out: Output, file: &Path, force: bool) -> Result<()> {
+/// Saves the status page with the data for all time spans. `directories` replaces the master's own summary,
+/// which has no paths in a secure cluster.
+async fn save(remote: &Remote, directories: &Value, out: Output, file: &Path, force: bool) -> Result<()> {
     let mut saved = Vec::new();
     for minutes in MINUTES {
-        saved.push(first(remote, minutes).await?);
+        let mut state = first(remote, minutes).await?;
+        state["usage"] = directories.clone();
+        saved.push(state);
     }
     let page = page(&saved);
     if file.as_os_str() == "-" {

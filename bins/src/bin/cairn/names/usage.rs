@@ -1,0 +1,92 @@
+//! `cairn du`: the totals of directory trees, from the master's counters or by listing.
+
+use anyhow::Result;
+use cairn_common::output::Output;
+use cairn_common::query::pages;
+use cairn_core::error::{ClientError, MasterError, Reason};
+use cairn_core::message::FileStatus;
+use runtime_real::client::Cluster;
+use serde_json::json;
+
+use super::join;
+use super::links::Operand;
+use crate::args::DuArgs;
+use crate::copy::results::each;
+
+/// The totals of a tree. `directories` includes its top.
+#[derive(Default)]
+struct Totals {
+    bytes: u64,
+    files: u64,
+    directories: u64,
+    replicated_bytes: u64,
+}
+
+impl Totals {
+    fn add(&mut self, entry: &FileStatus) {
+        if entry.directory {
+            self.directories += 1;
+            return;
+        }
+        self.files += 1;
+        self.bytes = self.bytes.saturating_add(entry.length);
+        // Like the master, leave out hard-linked files, whose replicas belong to no single directory.
+        if entry.names <= 1 {
+            let replicated = entry.length.saturating_mul(entry.replication.into());
+            self.replicated_bytes = self.replicated_bytes.saturating_add(replicated);
+        }
+    }
+}
+
+pub(crate) async fn du(cluster: &Cluster, out: Output, args: DuArgs) -> Result<()> {
+    // Only the leader serves the counters, and stale reads must work without one.
+    let walks = args.walk || cluster.tuning().stale_ms > 0;
+    let sum = async |operand: &Operand| {
+        let status = operand.stat(cluster).await?;
+        let counted = if status.directory && !walks { counted(cluster, &operand.path).await? } else { None };
+        let Totals { bytes, files, directories, replicated_bytes } = match counted {
+            Some(totals) => totals,
+            None => walked(cluster, &operand.path, &status).await?,
+        };
+        let path = &operand.shown;
+        let text = format!("{}  {files} files  {directories} directories  {path}", args.units.size(bytes));
+        let value = json!({
+            "path": path, "bytes": bytes, "files": files, "directories": directories,
+            "replicated_bytes": replicated_bytes,
+        });
+        out.result(&text, &value)
+    };
+    each(out, &args.paths.operands, "measured", sum).await
+}
+
+/// Returns the master's totals for a directory, or `None` if it has none.
+async fn counted(cluster: &Cluster, path: &str) -> Result<Option<Totals>> {
+    match cluster.usage(path).await {
+        Ok(usage) => Ok(Some(Totals {
+            bytes: usage.bytes,
+            files: usage.files,
+            directories: usage.directories + 1,
+            replicated_bytes: usage.replicated_bytes,
+        })),
+        Err(ClientError::Master(MasterError::Protocol(_))) => Ok(None),
+        Err(error) if error.reason() == Some(Reason::UsageUnknown) => Ok(None),
+        Err(error) => Err(error.into()),
+    }
+}
+
+async fn walked(cluster: &Cluster, path: &str, top: &FileStatus) -> Result<Totals> {
+    let mut totals = Totals::default();
+    totals.add(top);
+    let mut pending = Vec::from_iter(top.directory.then(|| path.to_owned()));
+    while let Some(directory) = pending.pop() {
+        pages(cluster, &directory, |entries| {
+            for entry in entries {
+                totals.add(&entry);
+                pending.extend(entry.directory.then(|| join(&directory, &entry.path)));
+            }
+            Ok(())
+        })
+        .await?;
+    }
+    Ok(totals)
+}
