@@ -16,7 +16,9 @@ mod readers;
 mod refusals;
 mod skipped;
 mod snapshots;
+mod teams;
 mod trees;
+mod unusual;
 mod verbs;
 
 use super::*;

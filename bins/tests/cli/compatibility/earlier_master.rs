@@ -142,3 +142,19 @@ fn released_commands_work_with_a_master_that_lacks_newer_requests() {
     cluster.run("rm -r --snapshots /d /other").refused(0, "deleted snapshot kept of /d/sub");
     cluster.run("stat /d").failed(2);
 }
+
+#[test]
+fn du_walks_and_quota_and_acl_commands_explain_that_the_master_is_too_old() {
+    let cluster = EarlierMaster::start();
+    cluster.run("mkdir -p /d/sub").ok();
+    cluster.put("/d/sub/file", b"data");
+    assert_eq!(cluster.run("du -b /d").ok(), "4  1 files  2 directories  /d\n");
+    assert_contains(&cluster.run("df /d").ok(), "live chunkservers");
+    assert_contains(&cluster.run("getfacl /d").ok(), "user::rwx");
+    for command in ["quota set /d --bytes 1", "quota list", "setfacl -m u:ann:r /d", "touch -d @-1 /d/old"] {
+        cluster.run(command).refused(1, "earlier release");
+    }
+    cluster.run("stat /d/old").failed(2);
+    cluster.run("touch -d @1.0019 /d").refused(0, "rounded to milliseconds");
+    assert_eq!(cluster.json(&["stat", "/d"])["modified_ms"], 1001);
+}

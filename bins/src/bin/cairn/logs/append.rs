@@ -13,8 +13,9 @@ use serde_json::json;
 use tokio::io::{AsyncRead, AsyncReadExt};
 
 use crate::args::{AppendArgs, without_slash};
+use crate::copy::local::masked;
 use crate::interrupt::Stop;
-use crate::names::{creation_mode, new_directory_mode};
+use crate::names::new_directory_mode;
 
 /// Bytes in flight at which reading standard input pauses.
 const MAX_BYTES_IN_FLIGHT: usize = 32 * 1024 * 1024;
@@ -47,7 +48,7 @@ pub(crate) async fn append(cluster: &Cluster, out: Output, args: AppendArgs, sto
     {
         cluster.mkdir(parent, true, new_directory_mode()).await?;
     }
-    let open = cluster.append(&args.path).mode(creation_mode(0o666)).exclusive(args.exclusive);
+    let open = cluster.append(&args.path).mode(masked(0o666)).exclusive(args.exclusive);
     let appender = stop.or(async { Ok(args.storage.apply_to_log(open).await?) }).await?;
     let mut sums = AppendTotals::default();
     let appended = match whole {

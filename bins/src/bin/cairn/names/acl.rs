@@ -125,11 +125,11 @@ pub(crate) async fn setfacl(cluster: &Cluster, out: Output, args: SetfaclArgs) -
             if status.kind == FileKind::Link {
                 return Ok(());
             }
-            let (old, new) = (status.acls(), edited(path, &status)?);
-            if old == new {
+            let new = edited(path, &status)?;
+            if new == status.acls() {
                 break;
             }
-            match cluster.set_acls(status.node, new, Some(old)).await {
+            match cluster.set_acls(&status, &new).await {
                 Err(ClientError::Master(MasterError::Changed(_))) if attempt < MAX_ATTEMPTS => {
                     status = cluster.stat(path).await?;
                 }

@@ -8,8 +8,8 @@ use runtime_real::client::{ClientError, Cluster, MasterError};
 use serde_json::json;
 use tokio::io::AsyncReadExt;
 
-use super::creation_mode;
 use crate::args::{Size, TruncateArgs, WriteArgs};
+use crate::copy::local::masked;
 use crate::copy::results::each;
 
 /// Read size for standard input, in bytes.
@@ -17,7 +17,7 @@ const PIECE: usize = 1 << 20;
 
 pub(crate) async fn truncate(cluster: &Cluster, out: Output, args: TruncateArgs) -> Result<()> {
     let truncate = async |path: &String| {
-        let file = match cluster.edit(path).create(!args.no_create).mode(creation_mode(0o666)).await {
+        let file = match cluster.edit(path).create(!args.no_create).mode(masked(0o666)).await {
             Err(ClientError::Master(MasterError::NotFound(_))) if args.no_create => return Ok(()),
             opened => opened?,
         };
@@ -36,7 +36,7 @@ pub(crate) async fn write(cluster: &Cluster, out: Output, args: WriteArgs) -> Re
     if stdin_closed() {
         return Err(usage("standard input is closed; pipe the data into it"));
     }
-    let file = cluster.edit(&args.path).create(args.create).mode(creation_mode(0o666)).await?;
+    let file = cluster.edit(&args.path).create(args.create).mode(masked(0o666)).await?;
     let (start, mut at) = (args.at.0, args.at.0);
     let mut stdin = tokio::io::stdin();
     loop {

@@ -38,11 +38,6 @@ fn now_ms() -> u64 {
     SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default().as_millis() as u64
 }
 
-/// Returns the creation mode for `mode` and this process's umask, which a default ACL overrides.
-pub(crate) fn creation_mode(mode: u16) -> u16 {
-    CreationMode::encode(mode, umask() as u16)
-}
-
 /// Returns the creation mode of a file: 644 less the umask, or all that a default ACL grants except execute.
 pub(crate) fn new_file_mode() -> u16 {
     CreationMode::encode(0o666, umask() as u16 | 0o022)

@@ -23,13 +23,13 @@ pub(crate) async fn touch(cluster: &Cluster, out: Output, args: TouchArgs) -> Re
     };
     let touch = async |path: &String| {
         let at = date.unwrap_or_else(|| UnixMs(now_ms()).into());
-        let mut set = set_modified(cluster, path, at).await;
+        let mut set = cluster.set_modified_at(path, at).await;
         if let Err(ClientError::Master(MasterError::NotFound(_))) = set {
             if args.no_create {
                 return Ok(());
             }
             cluster.create(path).mode(new_file_mode()).await?.close().await?;
-            set = if date.is_some() { set_modified(cluster, path, at).await } else { Ok(()) };
+            set = if date.is_some() { cluster.set_modified_at(path, at).await } else { Ok(()) };
         }
         set?;
         out.done(
@@ -50,13 +50,6 @@ async fn storable(cluster: &Cluster, out: Output, time: UnixNs) -> Result<UnixNs
     }
     out.note("the time is rounded to milliseconds, because a master runs an earlier release")?;
     Ok(time.to_ms().into())
-}
-
-async fn set_modified(cluster: &Cluster, path: &str, at: UnixNs) -> Result<(), ClientError> {
-    if at.is_whole_ms() {
-        return cluster.set_modified(path, at.to_ms()).await;
-    }
-    cluster.set_modified_ns(cluster.stat(path).await?.node, at).await.map(drop)
 }
 
 /// Parses a time. A time without a zone is local.

@@ -18,7 +18,7 @@ pub(crate) async fn quota(cluster: &Cluster, out: Output, command: QuotaCommand)
     match command {
         QuotaCommand::Set { paths, bytes, inodes, snapshots } => {
             let set = async |path: &String| {
-                cluster.update_quota(path, QuotaLimits { bytes, inodes, snapshots }).await?;
+                cluster.set_quota(path, QuotaLimits { bytes, inodes, snapshots }, true).await?;
                 report(cluster, out, path).await
             };
             each(out, &paths.all, "limited", set).await
@@ -33,7 +33,7 @@ pub(crate) async fn quota(cluster: &Cluster, out: Output, command: QuotaCommand)
                     kept.inodes = limits.inodes.filter(|_| !inodes);
                     kept.snapshots = limits.snapshots.filter(|_| !snapshots);
                 }
-                cluster.set_quota(path, kept).await?;
+                cluster.set_quota(path, kept, false).await?;
                 out.done(&limits_json(path, kept))
             };
             each(out, &paths.all, "cleared", clear).await
@@ -111,7 +111,7 @@ async fn list(cluster: &Cluster, out: Output, path: Option<String>, units: &Unit
 
 /// Returns the space at `path` if a quota limits its bytes or inodes.
 pub(super) async fn limited_space(cluster: &Cluster, path: &str) -> Result<Option<FileSystemStatus>> {
-    match cluster.stat_file_system(cluster.stat(path).await?.node).await {
+    match cluster.file_system(path).await {
         Ok(space) => Ok((space.bytes.is_some() || space.inodes.is_some()).then_some(space)),
         // Masters of earlier releases have no quotas.
         Err(ClientError::Master(MasterError::Protocol(_))) => Ok(None),
