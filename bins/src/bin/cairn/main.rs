@@ -38,6 +38,7 @@ use crate::operate::{doctor, drain, health, keys, masters, principals, quota, st
 const SILENCE_NOTICE_DELAY: Duration = Duration::from_secs(2);
 
 fn main() -> ExitCode {
+    cairn_common::mount::watchdog::serve_if_requested();
     mount::close_inherited_fds();
     complete::answer();
     let mut arguments: Vec<OsString> = std::env::args_os().collect();

@@ -154,7 +154,6 @@ fn get_does_not_replace_a_directory_with_a_file() {
 
 #[test]
 fn one_bad_entry_of_a_tree_does_not_stop_the_others() {
-    use std::os::unix::ffi::OsStrExt;
     let dev = Dev::start();
     let tree = dev.directory("tree");
     dev.local("tree/a", b"a");
@@ -188,9 +187,9 @@ fn one_bad_entry_of_a_tree_does_not_stop_the_others() {
         format!("/dot:\n{links}/into:\ntree/\n/into/tree:\n{links}")
     );
 
-    fs::write(tree.join(std::ffi::OsStr::from_bytes(b"bad-\xff")), b"").unwrap();
+    make_pipe(&tree.join("pipe"));
     let said = dev.cairn(&["put", "-r", "tree", "/rest"]).failed(1);
-    assert!(said.contains("the name is not valid UTF-8"), "{said}");
+    assert!(said.contains("pipe: skipped"), "{said}");
     assert!(said.ends_with("cairn: 1 of 8 entries were not stored; see above"), "{said}");
     assert_eq!(dev.cairn(&["ls", "/rest", "/rest/sub"]).ok(), format!("/rest:\n{links}/rest/sub:\nz\n"));
     let said = dev.cairn(&["put", "tree/a", "tree/none", "tree/sub/z", "/into"]).failed(1);

@@ -12,7 +12,7 @@ use std::process::{Command, Stdio};
 
 use anyhow::{Context, Result};
 use cairn_common::exit::{Exit, usage};
-use cairn_common::mount::{mount_at, place, table, unmount_with_fallback, watchdog};
+use cairn_common::mount::{mount_at, place, table, unmount_with_fallback};
 use cairn_common::output::Output;
 use cairn_mount::MountNamespace;
 use runtime_real::client::Cluster;
@@ -29,7 +29,6 @@ const DONE: &str = "mounted";
 /// Closes inherited file descriptors in the background process. An inherited lock, for example, would
 /// otherwise be held for the life of the mount.
 pub(crate) fn close_inherited_fds() {
-    watchdog::serve_if_requested();
     if std::env::var_os(BACKGROUND_VAR).is_none() {
         return;
     }
