@@ -65,6 +65,7 @@ fn call(request: &ClientRequest) -> String {
         ClientRequest::Fetch(plan) => format!("Fetch {} parts={}", plan.file, plan.extents.len()),
         ClientRequest::Delegations(asked) => format!("Delegations {asked:?}"),
         ClientRequest::Age => "Age".into(),
+        ClientRequest::SetClock { at_zero, .. } => format!("SetClock {}", at_zero.as_nanos()),
         ClientRequest::OpenFile { file } => format!("OpenFile {file}"),
         ClientRequest::Edit { file, edits, .. } => format!("Edit {file} changes={}", edits.len()),
     }

@@ -195,6 +195,7 @@ impl Walk {
             | ClientRequest::OpenFile { .. }
             | ClientRequest::Fetch(_)
             | ClientRequest::Delegations(_)
+            | ClientRequest::SetClock { .. }
             | ClientRequest::Age => About::default(),
         }
     }
