@@ -91,3 +91,138 @@ fn arguments_name_a_file_in_any_form() {
     run(&[b"get", b"/men%//FA", b"copy\xfe"]);
     assert_eq!(fs::read(dev.home().join(OsStr::from_bytes(b"copy\xfe"))).unwrap(), b"4");
 }
+
+fn run_all(dev: &Dev, lines: &[&str]) {
+    for line in lines {
+        dev.cairn(&line.split(' ').collect::<Vec<_>>()).ok();
+    }
+}
+
+fn stored(dev: &Dev, path: &str) -> FileStatus {
+    ask(dev, "root", async |cluster| cluster.stat(path).await.unwrap())
+}
+
+#[test]
+fn preserved_times_have_nanoseconds_and_may_precede_1970() {
+    let dev = Dev::start();
+    dev.local("tree/sub/old", b"old");
+    dev.local("tree/new", b"new");
+    let tree = dev.home().join("tree");
+    symlink("new", tree.join("link")).unwrap();
+    for (path, tv_sec) in [("sub/old", -460_000_000), ("new", 2_200_000_000), ("link", 0), ("sub", -1), ("", 1)] {
+        let time = Timespec { tv_sec, tv_nsec: 123_456_789 };
+        let times = Timestamps { last_access: time, last_modification: time };
+        rustix::fs::utimensat(CWD, tree.join(path), &times, AtFlags::SYMLINK_NOFOLLOW).unwrap();
+    }
+    run_all(&dev, &["put -r tree /put", "cp -r -p /put /cp", "cp -a /cp /archive", "get -r /archive got"]);
+    run_all(&dev, &["sync tree cairn:/first", "sync cairn:/first cairn:/second", "sync cairn:/second synced"]);
+    let time = |path: &Path| path.symlink_metadata().unwrap().modified().unwrap();
+    for copy in ["got", "synced"] {
+        assert_eq!(described(&dev.home().join(copy), time), described(&tree, time), "{copy}");
+    }
+    for (from, to) in [("tree", "cairn:/first"), ("cairn:/first", "cairn:/second"), ("cairn:/second", "synced")] {
+        assert_eq!(dev.json(&["sync", from, to])["unchanged"], 3, "{to}");
+    }
+}
+
+#[test]
+fn get_keeps_small_and_huge_holes() {
+    const END: u64 = 16 << 30;
+    let dev = Dev::start();
+    let mut start = vec![7; 1 << 20];
+    ask(&dev, "root", async |cluster| {
+        let file = cluster.edit("/sparse").create(true).await.unwrap();
+        file.write_at(0, start.clone()).await.unwrap();
+        file.punch_hole(8192, 8192).await.unwrap();
+        file.set_len(END - 3).await.unwrap();
+        file.append("end").await.unwrap();
+    });
+    start[8192..16384].fill(0);
+    dev.cairn(&["get", "/sparse", "sparse"]).ok();
+    let file = fs::File::open(dev.home().join("sparse")).unwrap();
+    let (mut head, mut tail) = (vec![1; start.len()], [1; 4]);
+    file.read_exact_at(&mut head, 0).unwrap();
+    file.read_exact_at(&mut tail, END - 4).unwrap();
+    assert!(head == start && tail == *b"\0end" && file.metadata().unwrap().len() == END);
+    assert_eq!(rustix::fs::seek(&file, rustix::fs::SeekFrom::Hole(0)).unwrap(), 8192);
+    assert!(file.metadata().unwrap().blocks() * 512 < 2 << 20);
+}
+
+#[test]
+fn copies_into_a_set_group_id_directory_get_its_group() {
+    let dev = Dev::start();
+    dev.local("tree/sub/file", b"data");
+    chmod(&dev.home().join("tree/sub"), 0o555);
+    run_all(&dev, &["put -r tree /source"]);
+    ask(&dev, "root", async |cluster| {
+        cluster.mkdir("/team", false, 0o777).await.unwrap();
+        cluster.chown("/team", None, Some("team".into())).await.unwrap();
+        cluster.chmod("/team", 0o2777).await.unwrap();
+    });
+    run_all(&dev, &["put -r tree /team/put", "cp -r /source /team/cp"]);
+    run_all(&dev, &["sync tree cairn:/team/sync", "sync cairn:/source cairn:/team/within"]);
+    chmod(&dev.home().join("tree/sub"), 0o755);
+    for copy in ["put", "cp", "sync", "within"] {
+        let [top, sub, file] = ["", "/sub", "/sub/file"].map(|path| stored(&dev, &format!("/team/{copy}{path}")));
+        assert_eq!([&top.group, &sub.group, &file.group], ["team"; 3], "{copy}");
+        assert_eq!((top.mode & 0o2000, sub.mode & 0o7700), (0o2000, 0o2500), "{copy}");
+    }
+}
+
+#[test]
+fn acls_are_copied_only_with_preservation() {
+    let dev = Dev::start();
+    dev.local("tree/file", b"data");
+    run_all(&dev, &["put -r tree /tree", "sync -p cairn:/tree cairn:/earlier"]);
+    ask(&dev, "root", async |cluster| {
+        let extended = ExtendedAcl { group: 0, users: [("bob".into(), 7)].into(), ..ExtendedAcl::default() };
+        for path in ["/tree/file", "/tree"] {
+            let status = cluster.stat(path).await.unwrap();
+            let access = Acl::new(status.mode, Some(extended.clone()));
+            let default = status.directory.then(|| access.clone());
+            cluster.set_acls(&status, &NodeAcls { access, default }).await.unwrap();
+        }
+    });
+    run_all(&dev, &["cp -r -p /tree /cp", "cp -a --at-once /tree /archive", "cp -r /tree /plain"]);
+    run_all(&dev, &["sync -p cairn:/tree cairn:/earlier", "sync cairn:/tree cairn:/synced"]);
+    for path in ["", "/file"] {
+        let of = |top: &str| stored(&dev, &format!("{top}{path}"));
+        for copy in ["/cp", "/archive", "/earlier"] {
+            assert_eq!(of(copy).acls(), of("/tree").acls(), "{copy}{path}");
+        }
+        // The mask must not become the permission of the owning group.
+        for copy in ["/plain", "/synced"] {
+            assert_eq!((of(copy).acl, of(copy).mode & 0o070), (None, 0), "{copy}{path}");
+        }
+    }
+}
+
+#[test]
+fn archive_keeps_hard_links_between_its_sources() {
+    let dev = Dev::start();
+    dev.put("/first", b"data");
+    run_all(&dev, &["mkdir /tree /copy"]);
+    let file = stored(&dev, "/first").node;
+    ask(&dev, "root", async |cluster| cluster.hard_link(file, "/tree/second").await.unwrap());
+    run_all(&dev, &["cp -a /first /tree /copy"]);
+    let [first, second] = ["/copy/first", "/copy/tree/second"].map(|path| stored(&dev, path).node);
+    assert!(first == second && first != file);
+    dev.cairn(&["cp", "-a", "/first", "/copy"]).refused(3, "use -f");
+}
+
+#[test]
+fn copies_stop_at_a_quota() {
+    let dev = Dev::start();
+    for name in ["a", "b", "c"] {
+        dev.local(&format!("tree/{name}"), b"1234");
+    }
+    run_all(&dev, &["put -r tree /tree", "mkdir /small"]);
+    let limits = QuotaLimits { bytes: Some(10), ..QuotaLimits::default() };
+    until("the quota", || ask(&dev, "root", async |cluster| cluster.set_quota("/small", limits, false).await.is_ok()));
+    // The whole tree is rejected, not its third file.
+    dev.cairn(&["cp", "-r", "--at-once", "/tree", "/small"]).refused(3, "used 0 of 10, needs 12 more");
+    assert_eq!(dev.cairn(&["ls", "/small"]).ok(), "");
+    for line in ["put -r tree /small/put", "cp -r /tree /small/cp", "cp -a /tree /small/a", "sync tree cairn:/small/s"] {
+        dev.cairn(&line.split(' ').collect::<Vec<_>>()).refused(3, "/small: quota exceeded");
+    }
+}
