@@ -2934,6 +2934,9 @@ pub struct FileStatus {
     /// The bytes of a sparse file that are in holes.
     #[prost(uint64, tag = "202")]
     pub holes: u64,
+    /// The link target in `notes` is not UTF-8, and is in the escaped form of file names.
+    #[prost(bool, tag = "90")]
+    pub escaped_target: bool,
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Pack {

@@ -27,7 +27,7 @@ const PRINTABLE_MARKER: &str = "%//";
 
 /// Ends a link target that is in escaped form. Targets could always contain control characters, so the marker
 /// alone does not distinguish them.
-const TARGET_END: char = '\0';
+pub(crate) const TARGET_END: char = '\0';
 
 /// Returns the escaped form of a name or path. A NUL is kept, so that the master rejects the name.
 pub fn escape(raw: &[u8]) -> Cow<'_, str> {

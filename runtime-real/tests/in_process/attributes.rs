@@ -4,8 +4,8 @@ use std::collections::BTreeMap;
 
 use cairn_core::message::StorageOptions;
 use runtime_real::client::{
-    Acl, ClientError, Cluster, ExtendedAcl, FileKind, Identity, MasterError, MasterRequest, NodeAcls, QuotaLimits,
-    Reason, Replaces, UnixNs, name,
+    Acl, ClientError, Cluster, ExtendedAcl, FileKind, Identity, MasterError, MasterRequest, NodeAcls,
+    QuotaLimits, Reason, Replaces, UnixNs, name,
 };
 use runtime_real::daemon::Handle;
 use tempfile::TempDir;
@@ -56,7 +56,8 @@ async fn punched_and_zeroed_ranges_are_holes() {
 #[tokio::test(flavor = "multi_thread")]
 async fn changes_get_the_time_of_the_client() {
     let (_, daemons, _directory) = root().await;
-    let cluster = Cluster::builder().masters([daemons[0].address().to_string()]).precise_times(true).connect();
+    let cluster =
+        Cluster::builder().masters([daemons[0].address().to_string()]).precise_times(true).connect();
     for number in 0..20 {
         let before = cluster.now();
         let modified = cluster.make_unnamed("/", 0o600).await.unwrap().modified_at();
@@ -77,7 +78,12 @@ async fn default_modes_yield_to_a_default_acl() {
         cluster.append(format!("{top}/appended")).await.unwrap();
         cluster.create_dir_all(format!("{top}/a/b")).await.unwrap();
         for entry in cluster.list(top).all().await.unwrap() {
-            assert_eq!(entry.mode, if entry.directory { directory_mode } else { file_mode }, "{top}/{}", entry.path);
+            assert_eq!(
+                entry.mode,
+                if entry.directory { directory_mode } else { file_mode },
+                "{top}/{}",
+                entry.path
+            );
         }
     }
 }
@@ -113,7 +119,9 @@ async fn varied_tree(cluster: &Cluster) {
     }
     cluster.symlink("/outside", "/tree/link").await.unwrap();
     cluster.symlink(name::escape_target(b"men\xfa"), "/tree/escaped").await.unwrap();
-    for (path, kind, target) in [("/tree/pipe", FileKind::Fifo, ""), ("/tree/null", FileKind::CharDevice, "1:3")] {
+    for (path, kind, target) in
+        [("/tree/pipe", FileKind::Fifo, ""), ("/tree/null", FileKind::CharDevice, "1:3")]
+    {
         let (path, target, options) = (path.into(), target.into(), StorageOptions::default());
         cluster.master(MasterRequest::MakeNode { path, mode: 0o640, kind, target, options }).await.unwrap();
     }
@@ -145,7 +153,10 @@ async fn described(cluster: &Cluster, top: &str) -> BTreeMap<String, String> {
         let first_name = first_names.entry(status.node).or_insert(relative.clone());
         let contents = (status.kind, status.length, status.holes, status.crc, &status.notes, first_name);
         let attributes = (&status.owner, &status.group, status.mode, status.acls(), status.modified_at());
-        all.insert(relative, format!("{contents:?} {attributes:?} {:?}", cluster.xattrs(status.node).await.unwrap()));
+        all.insert(
+            relative,
+            format!("{contents:?} {attributes:?} {:?}", cluster.xattrs(status.node).await.unwrap()),
+        );
     }
     all
 }

@@ -1,5 +1,6 @@
 //! Tests that run daemons inside the test process. They share one binary, because each binary links and instantiates all of the daemons' code.
 
+mod attributes;
 mod cluster;
 mod object_store;
 #[path = "../rig/mod.rs"]

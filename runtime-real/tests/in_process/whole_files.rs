@@ -13,7 +13,7 @@ use tokio::io::{AsyncReadExt as _, AsyncSeekExt as _, AsyncWriteExt as _};
 use crate::rig;
 
 /// One master and one chunkserver.
-async fn cluster() -> (Cluster, [Handle; 2], TempDir) {
+pub(crate) async fn cluster() -> (Cluster, [Handle; 2], TempDir) {
     let directory = TempDir::new().unwrap();
     let mut options = rig::master_options(directory.path());
     options.tuning.startup_grace_ms = 500;

@@ -5,6 +5,7 @@ mod allowances;
 mod copies;
 mod deletes;
 mod edits;
+mod file_names;
 mod generations;
 mod mounts;
 mod notes;

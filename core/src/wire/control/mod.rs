@@ -83,15 +83,16 @@ trait Wire<P>: Sized {
 
 /// Implements `Wire` for a struct whose Protobuf fields have the same names. `if check` rejects decoded
 /// values that fail `check`. `as out, back` names functions that adjust the Protobuf value after encoding and
-/// before decoding, for fields that have a different meaning on the wire.
+/// before decoding, for fields that have a different meaning on the wire. `and field` names a Protobuf field that
+/// only these functions use.
 macro_rules! record {
-    ($core:ident = $proto:path { $($field:ident),* } $(max $max:literal)? $(if $check:path)? $(as $out:ident, $back:ident)?) => {
+    ($core:ident = $proto:path { $($field:ident),* } $(and $derived:ident)? $(max $max:literal)? $(if $check:path)? $(as $out:ident, $back:ident)?) => {
         impl Wire<$proto> for $core {
             $(const MAX_LIST_LEN: usize = $max;)?
 
             fn put(&self) -> $proto {
                 use $proto as Proto;
-                let proto = Proto { $($field: Wire::put(&self.$field)),* };
+                let proto = Proto { $($field: Wire::put(&self.$field),)* $($derived: Default::default())? };
                 $(let proto = $out(proto);)?
                 proto
             }

@@ -43,15 +43,22 @@ record!(FileStatus = proto::FileStatus {
     path, id, directory, length, mode, owner, group, modified, replication, chunk_bytes, extents, crc,
     growing, unsummed, notes, node, kind, changed, names, pack_key, acl, default_acl,
     modified_ns, changed_ns, holes
-} max 10_000 as encode_unknown_checksum, decode_unknown_checksum);
+} and escaped_target max 10_000 as encode_status, decode_status);
 
 /// Earlier releases assume that the checksum is known unless the file is growing, so a file without a
-/// checksum is sent as growing.
-fn encode_unknown_checksum(status: proto::FileStatus) -> proto::FileStatus {
+/// checksum is sent as growing. They cannot create a link whose target has a NUL, so a flag replaces the one that
+/// ends an [escaped target](crate::name::escape_target).
+fn encode_status(mut status: proto::FileStatus) -> proto::FileStatus {
+    if status.kind == proto::FileKind::Link as i32 && status.notes.ends_with(crate::name::TARGET_END) {
+        status.escaped_target = status.notes.pop().is_some();
+    }
     proto::FileStatus { growing: status.growing || status.unsummed, ..status }
 }
 
-fn decode_unknown_checksum(status: proto::FileStatus) -> proto::FileStatus {
+fn decode_status(mut status: proto::FileStatus) -> proto::FileStatus {
+    if status.escaped_target {
+        status.notes.push(crate::name::TARGET_END);
+    }
     proto::FileStatus { growing: status.growing && !status.unsummed, ..status }
 }
 

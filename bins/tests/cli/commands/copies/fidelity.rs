@@ -1,9 +1,13 @@
-//! Copies keep every name, link target, time and hole.
+//! Copies keep every name, link target, time and hole, and obey ACLs, set-group-ID directories and quotas.
 
 use std::collections::BTreeMap;
 use std::ffi::{OsStr, OsString};
 use std::os::unix::ffi::OsStrExt;
+use std::os::unix::fs::{FileExt, MetadataExt};
 use std::path::{Path, PathBuf};
+
+use runtime_real::client::{Acl, ExtendedAcl, FileStatus, NodeAcls, QuotaLimits};
+use rustix::fs::{AtFlags, CWD, Timespec, Timestamps};
 
 use super::*;
 
@@ -109,18 +113,25 @@ fn preserved_times_have_nanoseconds_and_may_precede_1970() {
     dev.local("tree/new", b"new");
     let tree = dev.home().join("tree");
     symlink("new", tree.join("link")).unwrap();
-    for (path, tv_sec) in [("sub/old", -460_000_000), ("new", 2_200_000_000), ("link", 0), ("sub", -1), ("", 1)] {
+    for (path, tv_sec) in
+        [("sub/old", -460_000_000), ("new", 2_200_000_000), ("link", 0), ("sub", -1), ("", 1)]
+    {
         let time = Timespec { tv_sec, tv_nsec: 123_456_789 };
         let times = Timestamps { last_access: time, last_modification: time };
         rustix::fs::utimensat(CWD, tree.join(path), &times, AtFlags::SYMLINK_NOFOLLOW).unwrap();
     }
     run_all(&dev, &["put -r tree /put", "cp -r -p /put /cp", "cp -a /cp /archive", "get -r /archive got"]);
-    run_all(&dev, &["sync tree cairn:/first", "sync cairn:/first cairn:/second", "sync cairn:/second synced"]);
+    run_all(
+        &dev,
+        &["sync tree cairn:/first", "sync cairn:/first cairn:/second", "sync cairn:/second synced"],
+    );
     let time = |path: &Path| path.symlink_metadata().unwrap().modified().unwrap();
     for copy in ["got", "synced"] {
         assert_eq!(described(&dev.home().join(copy), time), described(&tree, time), "{copy}");
     }
-    for (from, to) in [("tree", "cairn:/first"), ("cairn:/first", "cairn:/second"), ("cairn:/second", "synced")] {
+    for (from, to) in
+        [("tree", "cairn:/first"), ("cairn:/first", "cairn:/second"), ("cairn:/second", "synced")]
+    {
         assert_eq!(dev.json(&["sync", from, to])["unchanged"], 3, "{to}");
     }
 }
@@ -163,7 +174,8 @@ fn copies_into_a_set_group_id_directory_get_its_group() {
     run_all(&dev, &["sync tree cairn:/team/sync", "sync cairn:/source cairn:/team/within"]);
     chmod(&dev.home().join("tree/sub"), 0o755);
     for copy in ["put", "cp", "sync", "within"] {
-        let [top, sub, file] = ["", "/sub", "/sub/file"].map(|path| stored(&dev, &format!("/team/{copy}{path}")));
+        let [top, sub, file] =
+            ["", "/sub", "/sub/file"].map(|path| stored(&dev, &format!("/team/{copy}{path}")));
         assert_eq!([&top.group, &sub.group, &file.group], ["team"; 3], "{copy}");
         assert_eq!((top.mode & 0o2000, sub.mode & 0o7700), (0o2000, 0o2500), "{copy}");
     }
@@ -218,11 +230,18 @@ fn copies_stop_at_a_quota() {
     }
     run_all(&dev, &["put -r tree /tree", "mkdir /small"]);
     let limits = QuotaLimits { bytes: Some(10), ..QuotaLimits::default() };
-    until("the quota", || ask(&dev, "root", async |cluster| cluster.set_quota("/small", limits, false).await.is_ok()));
+    until("the quota", || {
+        ask(&dev, "root", async |cluster| cluster.set_quota("/small", limits, false).await.is_ok())
+    });
     // The whole tree is rejected, not its third file.
     dev.cairn(&["cp", "-r", "--at-once", "/tree", "/small"]).refused(3, "used 0 of 10, needs 12 more");
     assert_eq!(dev.cairn(&["ls", "/small"]).ok(), "");
-    for line in ["put -r tree /small/put", "cp -r /tree /small/cp", "cp -a /tree /small/a", "sync tree cairn:/small/s"] {
+    for line in [
+        "put -r tree /small/put",
+        "cp -r /tree /small/cp",
+        "cp -a /tree /small/a",
+        "sync tree cairn:/small/s",
+    ] {
         dev.cairn(&line.split(' ').collect::<Vec<_>>()).refused(3, "/small: quota exceeded");
     }
 }
