@@ -17,14 +17,26 @@ pub(crate) struct HostClock {
     /// The monotonic clock of the client's state machine.
     monotonic: Clock,
     mailbox: Mailbox<Client>,
+    setting: Mutex<Setting>,
+}
+
+#[derive(Debug, Default)]
+struct Setting {
+    /// The wall-clock time at which the monotonic clock was zero, in nanoseconds.
+    at_zero: i128,
     is_precise: bool,
-    /// The wall-clock time at which `monotonic` was zero, in nanoseconds, once the state machine has been told.
-    at_zero: Mutex<Option<i128>>,
+    /// Whether the state machine has been sent both values.
+    is_sent: bool,
 }
 
 impl HostClock {
-    pub(crate) fn new(monotonic: Clock, mailbox: Mailbox<Client>, is_precise: bool) -> HostClock {
-        HostClock { monotonic, mailbox, is_precise, at_zero: Mutex::default() }
+    pub(crate) fn new(monotonic: Clock, mailbox: Mailbox<Client>) -> HostClock {
+        HostClock { monotonic, mailbox, setting: Mutex::default() }
+    }
+
+    pub(crate) fn enable_precision(&self) {
+        let mut setting = self.setting.lock().unwrap_or_else(PoisonError::into_inner);
+        (setting.is_precise, setting.is_sent) = (true, false);
     }
 
     /// Returns the current time. The state machine learns of any step before it gets a later request.
@@ -33,17 +45,19 @@ impl HostClock {
     }
 
     fn at(&self, wall: SystemTime) -> UnixNs {
-        let mut known = self.at_zero.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut setting = self.setting.lock().unwrap_or_else(PoisonError::into_inner);
         // `wall` was read first, so a delay can only make this estimate too low, and the next call corrects it.
         let elapsed = i128::from(self.monotonic.now().0);
         let estimate = unix_time(wall).as_nanos() - elapsed;
-        let at_zero = known.filter(|known| estimate < known + MIN_STEP_NANOS).unwrap_or(estimate);
-        if known.replace(at_zero) != Some(at_zero) {
-            let (at_zero, is_precise) = (UnixNs::from_nanos(at_zero), self.is_precise);
+        if estimate >= setting.at_zero + MIN_STEP_NANOS {
+            (setting.at_zero, setting.is_sent) = (estimate, false);
+        }
+        if !std::mem::replace(&mut setting.is_sent, true) {
+            let (at_zero, is_precise) = (UnixNs::from_nanos(setting.at_zero), setting.is_precise);
             drop(self.mailbox.call(ClientRequest::SetClock { at_zero, is_precise }));
         }
-        let now = UnixNs::from_nanos(at_zero + elapsed);
-        if self.is_precise { now } else { now.to_ms().into() }
+        let now = UnixNs::from_nanos(setting.at_zero + elapsed);
+        if setting.is_precise { now } else { now.to_ms().into() }
     }
 
     /// Like [`HostClock::now`], in the standard library's type.
@@ -71,7 +85,8 @@ mod tests {
     #[tokio::test]
     async fn clock_follows_steps_forwards_only() {
         let node = Node::<Client>::new("client".into(), Budget::unlimited(), Default::default());
-        let clock = HostClock::new(node.clock, node.mailbox.clone(), true);
+        let clock = HostClock::new(node.clock, node.mailbox.clone());
+        clock.enable_precision();
         let wall = |seconds| UNIX_EPOCH + Duration::new(seconds, 7);
         let first = clock.at(wall(2_000_000));
         assert_eq!(first, UnixNs { seconds: 2_000_000, nanos: 7 });

@@ -60,7 +60,6 @@ pub struct ClusterBuilder {
     options: ClientOptions,
     identity: Option<Identity>,
     membership: Option<Membership>,
-    precise_times: bool,
 }
 
 impl ClusterBuilder {
@@ -114,13 +113,6 @@ impl ClusterBuilder {
         self
     }
 
-    /// Sets whether this client's changes get times with nanosecond precision. The default is whole
-    /// milliseconds, which take less memory in the master.
-    pub fn precise_times(mut self, precise: bool) -> ClusterBuilder {
-        self.precise_times = precise;
-        self
-    }
-
     /// Starts the client. It connects lazily; use [`Cluster::ping`] to check connectivity. If a master
     /// address is invalid, every operation fails with that error.
     ///
@@ -142,7 +134,7 @@ impl ClusterBuilder {
         };
         let node = Node::new("client".into(), Budget::unlimited(), membership);
         let (mailbox, silence) = (node.mailbox.clone(), node.silence());
-        let clock = Arc::new(HostClock::new(node.clock, mailbox.clone(), self.precise_times));
+        let clock = Arc::new(HostClock::new(node.clock, mailbox.clone()));
         let waits: Arc<Mutex<Option<String>>> = Arc::default();
         let told = waits.clone();
         let node = node.with_listener(move |text| {
@@ -200,12 +192,7 @@ impl Cluster {
 
     /// Returns a builder for a client with custom settings.
     pub fn builder() -> ClusterBuilder {
-        ClusterBuilder {
-            options: ClientOptions::default(),
-            identity: None,
-            membership: None,
-            precise_times: false,
-        }
+        ClusterBuilder { options: ClientOptions::default(), identity: None, membership: None }
     }
 
     /// Returns a handle that shares this one's connections but acts as another user, for all its requests and
@@ -263,6 +250,12 @@ impl Cluster {
     /// clock does.
     pub fn now(&self) -> UnixNs {
         self.client.clock.now()
+    }
+
+    /// Gives the changes of this client and its clones times with nanosecond precision. The default is whole
+    /// milliseconds, which take less memory in the master.
+    pub fn enable_precise_times(&self) {
+        self.client.clock.enable_precision();
     }
 
     pub(super) fn clock(&self) -> &Arc<HostClock> {

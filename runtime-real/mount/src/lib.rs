@@ -143,6 +143,7 @@ const UNMOUNT_GRACE: Duration = Duration::from_secs(3);
 
 /// Mounts a directory of the cluster at `at`, a directory that exists.
 pub async fn mount(cluster: Cluster, at: &Path, options: MountOptions) -> Result<Mounted, MountError> {
+    cluster.enable_precise_times();
     let path = if options.path.is_empty() { "/" } else { &options.path };
     let root = cluster.stat(path).await?;
     if !root.directory {

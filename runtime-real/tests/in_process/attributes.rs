@@ -55,9 +55,8 @@ async fn punched_and_zeroed_ranges_are_holes() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn changes_get_the_time_of_the_client() {
-    let (_, daemons, _directory) = root().await;
-    let cluster =
-        Cluster::builder().masters([daemons[0].address().to_string()]).precise_times(true).connect();
+    let (cluster, _daemons, _directory) = root().await;
+    cluster.enable_precise_times();
     for number in 0..20 {
         let before = cluster.now();
         let modified = cluster.make_unnamed("/", 0o600).await.unwrap().modified_at();

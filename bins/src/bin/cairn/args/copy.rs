@@ -8,28 +8,12 @@ use cairn_core::name;
 use clap::builder::{OsStringValueParser, TypedValueParser};
 use clap::{ArgGroup, Args};
 
-use super::{CLUSTER, Paths, without_slash};
+use super::{CLUSTER, Paths, name_text, remote_path, remote_target};
 use crate::complete::remote_completer;
 
 /// Parses a local path into the escaped form of [`name`]. Nothing in it is taken for an escape.
 fn local_path() -> impl TypedValueParser<Value = String> {
     OsStringValueParser::new().map(|path| name::escape(path.as_bytes()).into_owned())
-}
-
-/// Parses names that are given as raw bytes, in escaped form or in printable form.
-fn names() -> impl TypedValueParser<Value = String> {
-    OsStringValueParser::new().map(|text| name::from_input(text.as_bytes()))
-}
-
-/// Parses a cluster path, and keeps a trailing slash.
-fn remote_target() -> impl TypedValueParser<Value = String> {
-    names().map(|text| {
-        text.strip_prefix(CLUSTER).filter(|path| path.starts_with('/')).unwrap_or(&text).to_owned()
-    })
-}
-
-fn remote_path() -> impl TypedValueParser<Value = String> {
-    remote_target().map(|path| without_slash(&path).to_owned())
 }
 
 /// Parses a local path, or a cluster path with its prefix.
@@ -121,7 +105,7 @@ pub(crate) struct SyncArgs {
     pub(crate) max_delete: Option<u64>,
     /// Exclude matching entries on both sides: a name such as `*.tmp`, or a path from the top directory such
     /// as `/cache/**`.
-    #[arg(long, value_name = "PATTERN", value_parser = names())]
+    #[arg(long, value_name = "PATTERN", value_parser = name_text())]
     pub(crate) exclude: Vec<String>,
     /// Show what would be done, without changing anything.
     #[arg(short = 'n', long)]

@@ -19,7 +19,7 @@ use cairn_core::message::{CreationMode, FileStatus};
 use runtime_real::client::{Cluster, Listing};
 use tokio::sync::{OnceCell, Semaphore};
 
-use super::local::{new_directory_mode, umask};
+use super::local::umask;
 use super::place::{Detail, Place, What};
 use super::preserve::{OWNER, Preserve, STICKY, mode_without_acl};
 use super::progress::Progress;
@@ -27,6 +27,7 @@ use super::results::{Claims, Tally};
 use super::source::local_error;
 use super::walk::{MAX_CONCURRENCY, walk};
 use crate::interrupt::Stop;
+use crate::names::new_directory_mode;
 
 /// Options of a copy.
 #[derive(Clone, Copy, Debug, Default)]

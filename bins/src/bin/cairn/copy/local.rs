@@ -39,16 +39,6 @@ pub(crate) fn masked(mode: u16) -> u16 {
     CreationMode::encode(mode, umask() as u16)
 }
 
-/// The creation modes of a file and a directory that have no source: 0644 and 0755 less the umask, unless the
-/// parent has a default ACL.
-pub(super) fn new_file_mode() -> u16 {
-    CreationMode::encode(0o666, umask() as u16 | 0o022)
-}
-
-pub(super) fn new_directory_mode() -> u16 {
-    CreationMode::encode(0o777, umask() as u16 | 0o022)
-}
-
 /// A temporary file next to its destination, accessible only to its owner. It is deleted on drop.
 #[derive(Debug)]
 pub(crate) struct StagedFile {

@@ -13,7 +13,7 @@ use futures_util::future::join_all;
 use runtime_real::client::{Cluster, FileWriter};
 
 use super::copier::{Copier, Options, parent};
-use super::local::{local_path, new_directory_mode, new_file_mode};
+use super::local::local_path;
 use super::place::Place;
 use super::progress::Part;
 use super::results::{Claims, Tally};
@@ -21,7 +21,7 @@ use super::source::{Source, local_error};
 use super::walk::{places, walk};
 use crate::args::{PutArgs, without_slash};
 use crate::interrupt::{GRACE, Stop};
-use crate::names::{contents_of, is_directory};
+use crate::names::{contents_of, is_directory, new_directory_mode, new_file_mode};
 use crate::operate::health;
 
 pub(crate) async fn put(cluster: &Cluster, out: Output, args: PutArgs, stop: Stop) -> Result<()> {

@@ -12,14 +12,16 @@ use serde_json::json;
 
 use super::archive::Failures;
 use super::copier::{Copier, Options};
-use super::local::{local_path, masked, new_file_mode};
+use super::local::{local_path, masked};
 use super::place::{Detail, Place};
 use super::preserve::mode_without_acl;
 use super::results::{Claims, Tally};
 use super::walk::walk;
 use crate::args::{ConcatArgs, CpArgs, without_slash};
 use crate::names::class::Scratch;
-use crate::names::{base_name, check_target, contents_of, if_there, into_directory, join, snapshot};
+use crate::names::{
+    base_name, check_target, contents_of, if_there, into_directory, join, new_file_mode, snapshot,
+};
 
 /// A longer name would not fit into the hidden name of its unfinished copy.
 const MAX_QUOTED_NAME_BYTES: usize = 200;

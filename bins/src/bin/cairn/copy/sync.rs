@@ -17,7 +17,6 @@ use runtime_real::client::Cluster;
 use serde_json::json;
 
 use super::copier::{Copier, OWN_VOLUME, Options, parent};
-use super::local::new_directory_mode;
 use super::place::{Detail, Entry, Place, below};
 use super::preserve::{OWNER, mode_without_acl};
 use super::results::Tally;
@@ -26,9 +25,9 @@ use super::walk::walk;
 use crate::args::SyncArgs;
 use crate::interrupt::Stop;
 use crate::names::class::Scratch;
-use crate::names::join;
 use crate::names::pattern::Excluded;
 use crate::names::snapshot;
+use crate::names::{join, new_directory_mode};
 
 /// Counts of what was done, or would be done in a dry run.
 #[derive(Debug, Default)]
