@@ -232,7 +232,7 @@ impl Delegated {
     /// Serves a call from memory, forwards it, or makes it wait.
     fn take(&mut self, now: Time, call: Call) {
         if let ClientRequest::Delegations(asked) = &call.request {
-            return self.on_delegation_call(now, asked.clone(), call);
+            return self.on_delegation_call(asked.clone(), call);
         }
         if let Err(error) = self.losses.check()
             && memory::depends_on_earlier_changes(&call.request)
@@ -283,7 +283,7 @@ impl Delegated {
         }
     }
 
-    fn on_delegation_call(&mut self, now: Time, asked: DelegationCall, call: Call) {
+    fn on_delegation_call(&mut self, asked: DelegationCall, call: Call) {
         let mut result = Ok(ClientResponse::Done);
         match asked {
             DelegationCall::Begin { host, options } => (self.host, self.options) = (Some(host), options),

@@ -9,7 +9,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use cairn_core::error::{ClientError, MasterError};
 use cairn_core::message::FileStatus;
 use cairn_core::mount::ROOT;
-use cairn_core::time::{Span, Time, UnixNs};
+use cairn_core::time::{Span, Time};
 
 use super::delegations::Changes;
 use super::model::{Call, CallResult, TOP, Tag, Write};
