@@ -143,8 +143,7 @@ fn fallocate_and_seek_handle_holes() {
     assert_eq!(seek(&file, SeekFrom::Data(0)), Ok(middle));
     assert_eq!(seek(&file, SeekFrom::Hole(middle)), Ok(middle + 16_384));
     assert_eq!(seek(&file, SeekFrom::Data(middle + 16_384)), Err(Errno::NXIO));
-    let punch = FallocateFlags::PUNCH_HOLE | FallocateFlags::KEEP_SIZE;
-    assert_eq!(fallocate(&file, punch, middle, 9), Err(Errno::OPNOTSUPP));
+    assert_eq!(fallocate(&file, FallocateFlags::COLLAPSE_RANGE, middle, 4_096), Err(Errno::OPNOTSUPP));
 
     // A range that a file references twice is not mistaken for a hole.
     let part = [vec![0; 8_192], vec![1]].concat();

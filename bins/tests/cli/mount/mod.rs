@@ -1,9 +1,13 @@
 //! Tests of the FUSE mount. Most are skipped if the user is not permitted to mount.
 
+mod acls;
+mod attributes;
 mod bytes;
 mod classes;
 mod directories;
 mod durability;
+mod open_files;
+mod outages;
 mod processes;
 mod timeouts;
 mod write_back;
@@ -217,6 +221,32 @@ fn mount_exits_cleanly_and_a_stale_mount_point_is_recovered() {
         assert_eq!(fs::read(mount.path("file")).unwrap(), b"here");
     }
     call("/gone", &["/nowhere"]).failed(1);
+}
+
+#[test]
+fn mount_in_another_namespace_appears_only_there() {
+    let Some(dev) = mountable() else { return };
+    dev.put("/file", b"here");
+    let at = dev.directory("mnt");
+    // Like a container's, this namespace has neither the device nor this process in its `/proc`.
+    let mut container = command("unshare", dev.home());
+    let script = "mount -t tmpfs none /dev && mount -t tmpfs none /proc && echo ready && exec cat";
+    container.args(["--mount", "sh", "-c", script]).stdin(Stdio::piped()).stdout(Stdio::piped());
+    let mut container = KillOnDrop(container.spawn().unwrap());
+    assert_eq!(lines(container.0.stdout.take()).next().unwrap(), "ready");
+    let (id, place) = (container.0.id().to_string(), at.to_str().unwrap());
+    let inside = PathBuf::from(format!("/proc/{id}/root{place}"));
+    let mount = || served(dev.cairn_command(&["mount", "-f", "-N", &id, place]));
+
+    let mut process = mount();
+    assert_eq!((fs::read(inside.join("file")).unwrap(), names(&at).len()), (b"here".to_vec(), 0));
+    assert_eq!(process.end(Signal::TERM), 0);
+    assert_eq!(names(&inside), [""; 0]);
+    dev.cairn(&["mount", "-N", "/dev/null", place]).refused(2, "cannot enter the mount namespace");
+
+    let mut process = mount();
+    drop(container);
+    assert!(eventually("the mount has ended with its namespace", || process.0.try_wait().unwrap()).success());
 }
 
 #[test]

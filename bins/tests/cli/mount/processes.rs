@@ -55,6 +55,7 @@ fn locks_of_an_open_file_end_with_its_last_descriptor() {
     drop((first.try_clone().unwrap(), open(&here)));
     assert_eq!([lock_byte(&beside, 100), lock_byte(&other, 100)], [Err(Errno::AGAIN); 2]);
     drop(first);
+    // A process that another test is spawning may still have a copy of the descriptor.
     eventually("the lock is released", || lock_byte(&other, 100).ok());
     assert_eq!(lock_byte(&other, 101), Err(Errno::AGAIN));
 

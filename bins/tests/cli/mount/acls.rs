@@ -1,0 +1,106 @@
+//! ACLs and quotas, as the stock tools see them.
+
+use std::os::unix::process::CommandExt;
+
+use rustix::fs::{
+    FallocateFlags, XattrFlags, fallocate, getxattr, listxattr, removexattr, setxattr, statvfs,
+};
+
+use super::*;
+
+const ACCESS: &str = "system.posix_acl_access";
+const DEFAULT: &str = "system.posix_acl_default";
+const GUEST: u32 = 54_321;
+
+/// Encodes an ACL with one named user: the permissions of the owner, that user, the group, the mask and others.
+fn acl(permissions: [u16; 5]) -> Vec<u8> {
+    let entries = [1_u16, 2, 4, 0x10, 0x20].into_iter().zip(permissions).flat_map(|(tag, bits)| {
+        let id = if tag == 2 { GUEST } else { u32::MAX };
+        [&tag.to_le_bytes()[..], &bits.to_le_bytes(), &id.to_le_bytes()].concat()
+    });
+    2_u32.to_le_bytes().into_iter().chain(entries).collect()
+}
+
+fn get(path: &Path, name: &str) -> rustix::io::Result<Vec<u8>> {
+    let mut value = [0; 512];
+    getxattr(path, name, &mut value).map(|length| value[..length].to_vec())
+}
+
+fn set(path: &Path, name: &str, value: &[u8]) -> rustix::io::Result<()> {
+    setxattr(path, name, value, XattrFlags::empty())
+}
+
+#[test]
+fn acls_are_stored_inherited_and_follow_the_mode() {
+    let Some(dev) = mountable() else { return };
+    let there = Mount::at(&dev, "there", &["-o", "actimeo=0"]);
+    for (name, options) in [("private", "rw"), ("shared", "allow_other"), ("queued", "writeback")] {
+        let mount = Mount::at(&dev, name, &["-o", options]);
+        let (team, file) = (mount.path(name), mount.path(name).join("file"));
+        fs::create_dir(&team).unwrap();
+        assert_eq!([get(&team, ACCESS), get(&team, DEFAULT)], [Err(Errno::NODATA), Err(Errno::NODATA)]);
+        set(&team, DEFAULT, &acl([7, 7, 5, 7, 0])).unwrap();
+        dev.run("/bin/sh", &["-c", "umask 077; : > \"$0\"", file.to_str().unwrap()]).ok();
+        assert_eq!((mode(&file), get(&file, ACCESS)), (0o660, Ok(acl([6, 7, 5, 6, 0]))), "{name}");
+        chmod(&file, 0o640);
+        assert_eq!(get(&there.path(name).join("file"), ACCESS), Ok(acl([6, 7, 5, 4, 0])), "{name}");
+        set(&file, ACCESS, &acl([7, 4, 0, 5, 1])).unwrap();
+        assert_eq!(mode(&file), 0o751, "{name}");
+        assert_eq!(set(&file, ACCESS, &acl([7, 8, 0, 5, 1])), Err(Errno::INVAL));
+        let mut names = [0; 64];
+        let length = listxattr(&file, &mut names).unwrap();
+        assert_eq!(&names[..length], format!("{ACCESS}\0").as_bytes());
+        removexattr(&file, ACCESS).unwrap();
+        removexattr(&team, DEFAULT).unwrap();
+        assert_eq!([get(&file, ACCESS), get(&team, DEFAULT)], [Err(Errno::NODATA), Err(Errno::NODATA)]);
+        let plain = team.join("plain");
+        dev.run("/bin/sh", &["-c", "umask 077; : > \"$0\"", plain.to_str().unwrap()]).ok();
+        assert_eq!(mode(&plain), 0o600, "{name}");
+    }
+}
+
+#[test]
+fn acls_decide_who_may_open_a_file() {
+    let Some(dev) = mountable() else { return };
+    chmod(dev.home(), 0o755);
+    let mount = Mount::at(&dev, "here", &["--allow-other"]);
+    let own = Mount::at(&dev, "own", &["--user", &GUEST.to_string()]);
+    let file = mount.path("file");
+    fs::write(&file, b"bytes").unwrap();
+    let may = |redirection: &str| {
+        let mut shell = command("/bin/sh", dev.home());
+        shell.uid(GUEST).gid(GUEST).args(["-c", &format!("true {redirection} \"$0\"")]).arg(&file).done().code
+            == 0
+    };
+    for (permissions, expected) in
+        [([6, 6, 0, 6, 0], [true, true]), ([6, 6, 0, 4, 0], [true, false]), ([6, 0, 6, 6, 6], [false, false])]
+    {
+        set(&file, ACCESS, &acl(permissions)).unwrap();
+        assert_eq!([may("<"), may(">>")], expected, "{permissions:?}");
+        let opens =
+            [fs::read(own.path("file")).is_ok(), File::options().write(true).open(own.path("file")).is_ok()];
+        assert_eq!(opens, expected, "{permissions:?}");
+    }
+}
+
+#[test]
+fn quota_shows_in_statfs_and_fails_calls_with_edquot() {
+    let Some((dev, mount)) = mounted() else { return };
+    dev.cairn(&["mkdir", "/team"]).ok();
+    dev.cairn(&["quota", "set", "/team", "--bytes", "1048576", "--inodes", "2"]).ok();
+    fs::write(mount.path("team/half"), vec![1; MIB / 2]).unwrap();
+    let space = statvfs(mount.path("team/half")).unwrap();
+    let bytes = [space.f_blocks, space.f_bavail].map(|blocks| (blocks * space.f_frsize) as usize);
+    assert_eq!((bytes, space.f_files, space.f_ffree), ([MIB, MIB / 2], 2, 1));
+    assert_ne!(statvfs(&mount.at).unwrap().f_blocks, space.f_blocks);
+
+    let mut file = File::create(mount.path("team/more")).unwrap();
+    assert_eq!(errno_of(fs::create_dir(mount.path("team/third"))), Errno::DQUOT);
+    assert_eq!(errno_of(file.write_all(&vec![2; MIB]).and_then(|()| file.sync_all())), Errno::DQUOT);
+    assert_eq!(errno_of(file.set_len(MIB as u64)), Errno::DQUOT);
+    for flags in [FallocateFlags::empty(), FallocateFlags::KEEP_SIZE, FallocateFlags::ZERO_RANGE] {
+        assert_eq!(fallocate(&file, flags, 0, 2 * MIB as u64), Err(Errno::DQUOT), "{flags:?}");
+    }
+    fs::remove_file(mount.path("team/half")).unwrap();
+    file.write_all_at(&vec![3; MIB], 0).and_then(|()| file.sync_all()).unwrap();
+}

@@ -1,0 +1,98 @@
+//! Programs and mounts that are killed, and calls that fail, while the cluster is unreachable.
+
+use super::*;
+
+/// Far longer than any test, so that only a kill can end a call.
+const FOR_EVER: &str = "3000";
+
+/// Kills a program that has unsent writes in several files, and one that waits in a lookup.
+fn kill_waiting_programs(cluster: &Daemons, mount: &Mount) {
+    let mut writer = command("/bin/sh", cluster.home());
+    writer.args(["-c", "exec 3>\"$0/a\" 4>\"$0/b\"; echo open; read _; exec cat >&3"]).arg(&mount.at);
+    let mut writer = KillOnDrop(writer.stdin(Stdio::piped()).stdout(Stdio::piped()).spawn().unwrap());
+    assert_eq!(lines(writer.0.stdout.take()).next().unwrap(), "open");
+    let input = writer.0.stdin.as_mut().unwrap();
+    writeln!(input).unwrap();
+    let id = writer.0.id();
+    let is_asleep = |id: u32, name: &str| {
+        fs::read_to_string(format!("/proc/{id}/stat")).unwrap().contains(&format!("({name}) S"))
+    };
+    until("cat is reading", || is_asleep(id, "cat"));
+    cluster.master_daemon.signal(Signal::STOP);
+    // More than the pipe holds, so some of it is in the mount's buffer when this returns.
+    writer.0.stdin.as_mut().unwrap().write_all(&[7; 300_000]).unwrap();
+    let mut waiter = KillOnDrop(command("stat", cluster.home()).arg(mount.path("name")).spawn().unwrap());
+    until("stat is waiting", || is_asleep(waiter.0.id(), "stat"));
+    for program in [&mut writer, &mut waiter] {
+        send_signal(&program.0, Signal::KILL);
+        let ended = eventually("the program has ended", || program.0.try_wait().unwrap());
+        assert_eq!(ended.signal(), Some(Signal::KILL.as_raw()));
+    }
+    cluster.master_daemon.signal(Signal::CONT);
+    until("the mount has stored the writes", || cluster.json(&["stat", "/a"])["length"].as_u64() > Some(0));
+}
+
+#[test]
+fn killed_programs_end_during_an_outage() {
+    let Some(cluster) = mountable_daemons() else { return };
+    kill_waiting_programs(&cluster, &Mount::at(&cluster, "here", &["--timeout", FOR_EVER]));
+}
+
+#[test]
+fn killed_programs_end_although_the_mount_cannot_see_them() {
+    let Some(cluster) = mountable_daemons() else { return };
+    let mount = Mount::to_be(&cluster, cluster.directory("here"));
+    let mut unshare = command("unshare", cluster.home());
+    unshare.args(["--pid", "--fork", "--kill-child", CAIRN, "--master", cluster.master()]);
+    unshare.args(["--timeout", FOR_EVER, "mount", "-f"]).arg(&mount.at);
+    let _process = served(unshare);
+    kill_waiting_programs(&cluster, &mount);
+}
+
+#[test]
+fn calls_that_queue_behind_each_other_share_one_timeout() {
+    const TIMEOUT: Duration = Duration::from_secs(8);
+    let Some(cluster) = mountable_daemons() else { return };
+    cluster.put("/f", b"bytes");
+    let mount = Mount::at(&cluster, "here", &["--timeout", &TIMEOUT.as_secs().to_string()]);
+    let files: Vec<File> = (0..8).map(|_| File::open(mount.path("f")).unwrap()).collect();
+    cluster.master_daemon.signal(Signal::STOP);
+    let began = Instant::now();
+    std::thread::scope(|scope| {
+        for file in &files {
+            scope.spawn(move || flock(file, FlockOperation::LockShared).unwrap_err());
+        }
+    });
+    let took = began.elapsed();
+    cluster.master_daemon.signal(Signal::CONT);
+    assert!((TIMEOUT..4 * TIMEOUT).contains(&took), "{took:?}");
+}
+
+/// The mount invalidates the pages of a growing file while programs read them, and so often waits for a read.
+#[test]
+fn killed_mount_exits_while_it_invalidates_pages() {
+    let Some((dev, there)) = mounted() else { return };
+    let log = File::create(there.path("log")).unwrap();
+    log.write_all_at(&noise(1, MIB), 0).unwrap();
+    for round in 0..6 {
+        let mount = Mount::to_be(&dev, dev.directory(&format!("here{round}")));
+        let mut process =
+            served(dev.cairn_command(&["mount", "-f", "-o", "actimeo=0", mount.at.to_str().unwrap()]));
+        let reads = std::sync::atomic::AtomicU32::new(0);
+        std::thread::scope(|scope| {
+            for _ in 0..4 {
+                scope.spawn(|| {
+                    while fs::read(mount.path("log")).is_ok() {
+                        reads.fetch_add(1, Ordering::Relaxed);
+                    }
+                });
+            }
+            until("the file has been read while it changed", || {
+                log.write_all_at(b"x", 9).and_then(|()| log.sync_all()).unwrap();
+                reads.load(Ordering::Relaxed) > 8
+            });
+            send_signal(&process.0, Signal::KILL);
+            eventually("the mount has exited", || process.0.try_wait().unwrap());
+        });
+    }
+}
