@@ -135,17 +135,19 @@ impl Kernel {
     /// has set, or has asked to leave alone, is kept while the kernel caches the inode.
     fn keep_access_time(&self, number: INodeNo, changes: &SetAttr, before: Option<Known>) {
         let mut kept = locked(&self.access_times);
-        match (changes.atime, before) {
-            (Some(TimeOrNow::Now), _) if changes.mtime == changes.atime => drop(kept.remove(&number.0)),
-            (Some(TimeOrNow::Now), _) => {
-                drop(kept.insert(number.0, SystemTime::from(self.masters.cluster.now())))
-            }
-            (Some(TimeOrNow::SpecificTime(at)), _) => drop(kept.insert(number.0, at)),
+        let accessed = match (changes.atime, before) {
+            (Some(TimeOrNow::Now), _) if changes.mtime == changes.atime => None,
+            (Some(TimeOrNow::Now), _) => Some(self.masters.cluster.now().into()),
+            (Some(TimeOrNow::SpecificTime(at)), _) => Some(at),
             (None, Some(before)) if changes.mtime.is_some() && changes.size.is_none() => {
-                kept.entry(number.0).or_insert(SystemTime::from(before.modified));
+                kept.get(&number.0).copied().or(Some(before.modified.into()))
             }
-            (None, _) => {}
-        }
+            (None, _) => return,
+        };
+        match accessed {
+            Some(accessed) => kept.insert(number.0, accessed),
+            None => kept.remove(&number.0),
+        };
     }
 
     /// Rounds a time to what the masters can store.

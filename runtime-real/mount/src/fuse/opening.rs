@@ -9,7 +9,7 @@ use fuser::asynchronous::{EntryResponse, OpenResponse, RequestContext, Result};
 use fuser::{AccessFlags, Errno, FileHandle, FopenFlags, INodeNo, OpenAccMode, OpenFlags};
 
 use super::Kernel;
-use super::errno::{errno, io_errno, is_in_snapshot};
+use super::errno::{io_errno, is_in_snapshot};
 use super::locking::release_locks;
 use super::names::Name;
 use crate::files::{Handle, OpenMode};

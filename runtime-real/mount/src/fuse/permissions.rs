@@ -49,7 +49,11 @@ impl Kernel {
         if !is_affected || self.acts_as_root() || !self.masters.are_latest() {
             return Ok(());
         }
-        self.answer(context, self.holds.hold_all()).await?.map_err(|error| errno(&error))
+        match self.answer(context, self.holds.hold_all()).await? {
+            Err(error @ ClientError::Timeout(_)) => Err(errno(&error)),
+            // A refusal must not keep a program from changing permissions.
+            _ => Ok(()),
+        }
     }
 
     /// Checks the caller's access to a file against its mode and ACL.
