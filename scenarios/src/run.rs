@@ -5,6 +5,7 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use cairn_core::client::ClientRequest;
+use cairn_core::master::levels;
 use cairn_core::message::MasterRequest;
 use cairn_core::rng::Rng;
 use cairn_core::time::{Span, Time};
@@ -19,8 +20,8 @@ use crate::checker::{
     counted_replicas, drain, drops, durable_votes, end_marker, full, half_freed, halts, held, identical,
     journals, known_damage, leader_disk, linearizability, locks, log_agreement, logs, namespace, older_log,
     once, one_leader, one_log, one_primary, open_files, permissions, placement, primaries, purges,
-    quarantine, recovery_check, removed, seal_basis, serves_all, sessions, slow_server, slow_writer,
-    snapshots, stale_leader, stripes, tokens, trash, versions, votes,
+    quarantine, quotas, recovery_check, removed, seal_basis, serves_all, sessions, slow_server, slow_writer,
+    snapshots, stale_leader, stripes, tokens, trash, usage, versions, votes,
 };
 use crate::cluster::{self, Cluster};
 use crate::defects::{Defect, switch};
@@ -146,6 +147,9 @@ async fn execute_plan(
     injected: Injected,
     watch: impl FnOnce(&Cluster),
 ) -> Figures {
+    if plan.upgrade_ms.is_some() {
+        world.set_max_level(levels::LATEST - 1);
+    }
     let mut cluster = Cluster::start(&world, &plan.shape).await;
     cluster.injected = injected;
     watch(&cluster);
@@ -182,6 +186,7 @@ async fn execute_plan(
     serves_all::watch(&cluster, &violations);
     sessions::watch(&cluster, &violations);
     tokens::watch(&cluster, &violations);
+    usage::watch(&cluster, &violations);
     versions::watch(&cluster, &violations);
     votes::watch(&cluster, &violations);
     if !cluster.until_ready(STARTUP_TIMEOUT).await {
@@ -224,6 +229,13 @@ async fn execute_plan(
     let programs = locks::follow(&cluster, &plan, &violations);
     let hosts = hosts::follow(&cluster, &plan, &violations);
     let compactions = nemesis::compactor::follow(&cluster, &plan);
+    if let Some(upgrade_ms) = plan.upgrade_ms {
+        let upgraded = world.clone();
+        world.spawn(async move {
+            upgraded.sleep(Span::from_ms(upgrade_ms)).await;
+            upgraded.set_max_level(levels::LATEST);
+        });
+    }
     nemesis::chaos(&cluster, &plan.injections, plan.chaos_ms).await;
     halts::check(&cluster, &violations);
     nemesis::heal(&cluster);
@@ -293,6 +305,10 @@ async fn execute_plan(
         log_agreement::check(&cluster, &violations);
     }
     once::check(&cluster, &violations);
+    usage::check(&cluster, &violations);
+    if plan.features().contains(&Feature::Quotas) {
+        quotas::check(&cluster, &violations);
+    }
     let released = all_files.iter().flat_map(|(_, editor, _)| editor.released()).copied().collect();
     held::check(&cluster, plan.seed, released, &violations).await;
     let mut judgement = linearizability::check(&cluster, &shared_names, &recorder, &violations).await;

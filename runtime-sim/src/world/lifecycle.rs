@@ -3,6 +3,7 @@
 use std::any::Any;
 use std::collections::{BTreeMap, VecDeque};
 use std::hash::Hash;
+use std::sync::atomic::Ordering;
 use std::sync::{Arc, Mutex};
 
 use cairn_consensus::Member;
@@ -43,14 +44,20 @@ impl World {
         self.start_master_with(name, config, true, addresses(masters));
     }
 
+    /// Sets the highest feature level that masters propose, from their next start on.
+    pub fn set_max_level(&self, level: u32) {
+        self.inner.max_level.store(level, Ordering::Relaxed);
+    }
+
     fn start_master_with(&self, name: &str, config: MasterConfig, joins: bool, masters: Vec<Address>) {
-        let members = self.lock().options.members;
+        let (members, max_level) = (self.lock().options.members, self.inner.max_level.clone());
         self.start_machine(name, 1, move |birth| {
+            let max_level = config.max_level.min(max_level.load(Ordering::Relaxed));
             let mut secret = Secret([0; 32]);
             let mut rng = Rng::stream(birth.seed, "secret of chunk tokens");
             secret.0.as_chunks_mut().0.iter_mut().for_each(|part| *part = rng.u64().to_le_bytes());
             Master::new(MasterSetup {
-                config: config.clone(),
+                config: MasterConfig { max_level, ..config.clone() },
                 seed: birth.seed,
                 wall: birth.wall,
                 adopt: birth.accepts_backup,

@@ -11,7 +11,7 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::fmt::Display;
 use std::future::poll_fn;
 use std::pin::pin;
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::task::{Poll, Waker};
 use std::time::Duration;
@@ -53,6 +53,8 @@ struct Inner {
     state: Mutex<State>,
     observers: Mutex<Observers>,
     watched: AtomicBool,
+    /// See [`World::set_max_level`].
+    max_level: Arc<AtomicU32>,
     records: bool,
 }
 
@@ -182,6 +184,7 @@ impl World {
                 state: Mutex::new(state),
                 observers: Mutex::default(),
                 watched: AtomicBool::new(false),
+                max_level: Arc::new(AtomicU32::new(u32::MAX)),
                 records,
             }),
         }

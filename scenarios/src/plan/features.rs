@@ -38,11 +38,13 @@ pub enum Feature {
     Quotas,
     /// Several users share files through POSIX ACLs.
     Acls,
+    /// The log begins at the previous feature level, and the masters recount all files when it rises.
+    Upgrade,
 }
 
 impl Feature {
     /// All features, with their names in reports.
-    pub const EACH: [(Feature, &str); 18] = [
+    pub const EACH: [(Feature, &str); 19] = [
         (Feature::OneMaster, "one-master"),
         (Feature::ThreeMasters, "three-masters"),
         (Feature::FiveMasters, "five-masters"),
@@ -61,6 +63,7 @@ impl Feature {
         (Feature::PosixWorkload, "posix-workload"),
         (Feature::Quotas, "quotas"),
         (Feature::Acls, "acls"),
+        (Feature::Upgrade, "upgrade"),
     ];
 }
 
@@ -150,6 +153,7 @@ impl Plan {
             Feature::Quotas => self.has_operation(|operation| {
                 matches!(operation, Operation::SetQuota { .. } | Operation::PosixOp(PosixOp::Quota { .. }))
             }),
+            Feature::Upgrade => self.upgrade_ms.is_some(),
             Feature::Acls => self.has_operation(|operation| matches!(operation, Operation::Access(_))),
         }
     }

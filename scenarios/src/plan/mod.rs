@@ -16,6 +16,7 @@ pub(crate) mod short;
 mod snapshots;
 mod space;
 mod summary;
+mod upgrade;
 mod validity;
 mod volume;
 mod weights;
@@ -60,6 +61,10 @@ pub struct Plan {
     /// The optional phases at the end of the run. If absent, the profiles `cold` and `slow` run their own.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub phases: Option<BTreeSet<Phase>>,
+    /// If present, the log begins at the previous feature level. Masters that start later than this many
+    /// milliseconds into the workload raise it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub upgrade_ms: Option<u64>,
 }
 
 /// A scheduled fault.
@@ -246,7 +251,17 @@ impl Plan {
             users.push(vec![Step { pause_ms: 0, operation }]);
         }
         let (ordinary_users, phases) = (choices.has(Feature::OrdinaryUsers), Some(choices.phases.clone()));
-        let mut plan = Plan { seed, profile, shape, users, injections, chaos_ms, ordinary_users, phases };
+        let mut plan = Plan {
+            seed,
+            profile,
+            shape,
+            users,
+            injections,
+            chaos_ms,
+            ordinary_users,
+            phases,
+            upgrade_ms: None,
+        };
         plan.add_features(&choices, is_calm);
         confine_sync_errors(&plan.shape, &mut plan.injections);
         if profile == Profile::OldDisks {
@@ -283,6 +298,7 @@ impl Plan {
                 Feature::NearlyFullDisks => space::draw_nearly_full(rng, shape, injections, chaos_ms),
                 Feature::StorageClasses => classes::draw(rng, choices, shape, injections, chaos_ms),
                 Feature::Locks => locks::draw(rng, injections, chaos_ms),
+                Feature::Upgrade => self.upgrade_ms = Some(upgrade::draw(rng, shape, injections, chaos_ms)),
                 // The other features are part of the shape or of the users, or are mount modes.
                 _ => {}
             }
@@ -322,6 +338,7 @@ impl Plan {
             chaos_ms: 2_000,
             ordinary_users,
             phases,
+            upgrade_ms: None,
         };
         plan.shape.servers = vec![ServerShape::new(0, 1); 3];
         (plan.shape.users, plan.shape.clients) = (1, 1);

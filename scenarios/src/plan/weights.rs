@@ -24,7 +24,7 @@ const MASTERS: [(usize, Weights); 3] = [
 
 /// An outdated-disk scenario needs every master fault to be its own, so it gets only features without faults.
 #[rustfmt::skip]
-const FEATURES: [(Feature, Weights); 15] = [
+const FEATURES: [(Feature, Weights); 16] = [
     //                           all family calm masters old-disks slow cold short hosts
     (Feature::Secure,           [ 50,    50,  50,     50,       50,  50,  90,   50,   50]),
     (Feature::OrdinaryUsers,    [ 40,    40,  40,     40,       40,  40,  50,   40,    0]),
@@ -39,8 +39,9 @@ const FEATURES: [(Feature, Weights); 15] = [
     (Feature::Locks,            [ 25,    10,  10,     20,        0,  10,   5,    0,    0]),
     (Feature::AppendLogs,       [ 67,    67,  67,     67,       67,  67,  67,   67,    0]),
     (Feature::PosixWorkload,    [ 80,    20,  20,     80,        0,  20,  50,   25,    0]),
-    (Feature::Quotas,           [0; 9]),
-    (Feature::Acls,             [0; 9]),
+    (Feature::Quotas,           [ 35,    15,  35,     30,        0,  10,  10,   25,    0]),
+    (Feature::Acls,             [ 35,    15,  35,     30,        0,  10,  10,   25,    0]),
+    (Feature::Upgrade,          [ 20,     5,   0,     20,        0,   0,   0,   10,    0]),
 ];
 
 #[rustfmt::skip]

@@ -13,7 +13,7 @@ use cairn_core::master::catalog::Catalog;
 use cairn_core::master::command::{Change, Command};
 use cairn_core::message::{FileStatus, QuotaLimits};
 
-use crate::cluster::Cluster;
+use crate::cluster::{Cluster, root};
 use crate::masters::Records;
 use crate::violation::Violations;
 
@@ -73,7 +73,9 @@ impl Replay {
         }
         let (catalog, mut before) = (&self.catalog, std::mem::take(&mut self.limited));
         for (directory, limits) in catalog.quota_limits() {
-            let Some(usage) = catalog.counters(directory) else { continue };
+            // The limits of a directory in the trash do not apply.
+            let is_live = |_: &_| catalog.stat_file(&root(), directory).is_ok();
+            let Some(usage) = catalog.counters(directory).filter(is_live) else { continue };
             let used = [usage.bytes, usage.inodes()];
             let new = || Limited { limits, used, tails: None, delegated: BTreeMap::new() };
             let mut limited =
