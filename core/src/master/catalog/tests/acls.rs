@@ -63,7 +63,7 @@ impl Fixture {
         self.catalog.stat(&caller("root"), path).unwrap()
     }
 
-    fn may_read(&self, user: &str, path: &str) -> bool {
+    fn may_locate(&self, user: &str, path: &str) -> bool {
         self.catalog.plan(&caller(user), path, 0, 1, 1).is_ok()
     }
 
@@ -121,7 +121,7 @@ fn every_way_of_creating_a_file_inherits_the_group_and_the_default_acl() {
                 ("team", NodeAcls { access: access.clone(), default: None }),
                 "{path}"
             );
-            assert_eq!(fixture.may_read("bob", path), default.is_some());
+            assert_eq!(fixture.may_locate("bob", path), default.is_some());
         }
         assert_eq!(fixture.catalog.acl_count(), u64::from(default.is_some()));
     }
@@ -190,14 +190,14 @@ fn an_acl_decides_access_and_chmod_changes_its_mask() {
     fixture.put("ann", "/d/f", 10, false);
     let (directory, file) = (fixture.inode("/d"), fixture.inode("/d/f"));
     let crc = |fixture: &Fixture| fixture.catalog.stat(&caller("bob"), "/d/f").unwrap().crc;
-    assert_eq!((fixture.may_read("bob", "/d/f"), crc(&fixture)), (false, 0));
+    assert_eq!((fixture.may_locate("bob", "/d/f"), crc(&fixture)), (false, 0));
     for node in [directory, file] {
         assert_eq!(fixture.status_of(set_acl("ann", node, shared(), None)).mode, 0o770);
     }
-    assert!(fixture.may_read("bob", "/d/f") && crc(&fixture) != 0 && !fixture.may_read("eve", "/d/f"));
+    assert!(fixture.may_locate("bob", "/d/f") && crc(&fixture) != 0 && !fixture.may_locate("eve", "/d/f"));
     fixture.ok(mkdir("bob", "/d/sub"));
     fixture.ok(chmod("ann", "/d/f", 0o610));
-    assert!(!fixture.may_read("bob", "/d/f"));
+    assert!(!fixture.may_locate("bob", "/d/f"));
     assert_eq!(fixture.catalog.acl_count(), 1);
 }
 
@@ -257,7 +257,7 @@ fn a_snapshot_keeps_its_acls_and_a_restore_brings_them_back() {
     fixture.ok(snapshot("ann", "/d", "s"));
     set_all(&mut fixture, for_user("eve"));
     fixture.catalog = fixture.checkpointed();
-    assert!(fixture.may_read("bob", "/d/.snapshot/s/f") && !fixture.may_read("bob", "/d/f"));
+    assert!(fixture.may_locate("bob", "/d/.snapshot/s/f") && !fixture.may_locate("bob", "/d/f"));
     assert_eq!(fixture.told("ann", "s", None).unwrap().len(), 2);
     fixture.ok(back("ann", "/d", "s", "before"));
     assert_eq!(fixture.attributes_of("/d/f").acls().access, shared());
