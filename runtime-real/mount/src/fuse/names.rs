@@ -12,10 +12,11 @@ use cairn_core::message::{CreationMode, FileKind};
 use cairn_core::mount::Known;
 use cairn_core::name;
 use fuser::asynchronous::{EntryResponse, RequestContext, Result};
-use fuser::{Errno, INodeNo, Mode};
+use fuser::{AccessFlags, Errno, INodeNo, Mode};
 
 use super::Kernel;
 use super::errno::{errno, is_in_snapshot};
+use super::requests::Serves;
 use crate::files::REMOTE_UNLINK_GRACE;
 use crate::locked;
 
@@ -228,6 +229,25 @@ impl Kernel {
         Ok(())
     }
 
+    /// As on Linux, a directory needs write permission to get another parent. The kernel checks that only in a mount for all users.
+    async fn check_movable(
+        &self,
+        context: &RequestContext,
+        (parent, name): Name<'_>,
+        to: INodeNo,
+    ) -> Result<()> {
+        let directory = {
+            let nodes = locked(&self.nodes);
+            nodes
+                .at(parent.0, name)
+                .filter(|number| nodes.known(*number).is_some_and(|known| known.directory))
+        };
+        match directory.filter(|_| parent != to && !matches!(self.serves, Serves::AllUsers)) {
+            Some(number) => self.may(context, INodeNo(number), AccessFlags::W_OK).await,
+            None => Ok(()),
+        }
+    }
+
     /// Swaps the files of two names in one step.
     pub(super) async fn exchange(
         &self,
@@ -237,7 +257,8 @@ impl Kernel {
     ) -> Result<()> {
         let request =
             MasterRequest::Exchange { first: self.changeable(first)?, second: self.changeable(second)? };
-        for (parent, name) in [first, second] {
+        for ((parent, name), other) in [(first, second.0), (second, first.0)] {
+            self.check_movable(context, (parent, name), other).await?;
             let Some(number) = locked(&self.nodes).at(parent.0, name) else { continue };
             // Each file replaces the other, so a crash must not leave it empty.
             self.settle(context, number).await?;
@@ -264,6 +285,7 @@ impl Kernel {
         replace: bool,
     ) -> Result<()> {
         let (path, new_path) = (self.changeable(from)?, self.changeable(to)?);
+        self.check_movable(context, from, to.0).await?;
         let [old, new] = [from, to].map(|(parent, name)| (parent.0, name));
         let (moved, replaced) = {
             let nodes = locked(&self.nodes);
