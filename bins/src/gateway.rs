@@ -6,9 +6,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::Result;
+use bytesize::ByteSize;
 use cairn_common::exit::usage;
 use cairn_common::root;
-use cairn_gateway::{Gateway, GatewayError, GatewayOptions, Serving};
+use cairn_gateway::{Controls, Gateway, GatewayError, GatewayOptions, Network, Serving};
 use clap::Args;
 use runtime_real::client::Cluster;
 use runtime_real::config::ClientOptions;
@@ -41,9 +42,23 @@ pub struct GatewayArgs {
     /// by others.
     #[arg(long, value_name = "MODE", default_value = "700", value_parser = bucket_mode)]
     bucket_mode: u16,
-    /// Origins allowed for cross-origin (CORS) requests, such as `https://photos.example`; `*` allows all.
+    /// Origins allowed for cross-origin (CORS) requests to buckets without CORS rules, such as
+    /// `https://photos.example`; `*` allows all.
     #[arg(long, value_name = "ORIGIN[,ORIGIN…]", value_delimiter = ',')]
     allow_origin: Vec<String>,
+    /// Refuse all requests without an access key, even for public buckets and if a policy allows them.
+    #[arg(long)]
+    no_public: bool,
+    /// Addresses or ranges (such as 10.0.0.0/24) of the proxies whose `X-Forwarded-For` and
+    /// `X-Forwarded-Proto` headers count in bucket policies.
+    #[arg(long, value_name = "IP[,IP…]", value_delimiter = ',')]
+    trusted_proxy: Vec<Network>,
+    /// Maximum total size of one user's unfinished uploads, which count towards no bucket's quota.
+    #[arg(long, value_name = "SIZE", default_value = "1TiB")]
+    staging_bytes: ByteSize,
+    /// Length of a day for lifecycle passes. For tests only: a short day expires objects early.
+    #[arg(long, value_name = "TIME", hide = true, value_parser = runtime_real::config::milliseconds)]
+    lifecycle_day: Option<u64>,
     /// Allow HEAD and listings to be up to TIME out of date (for example 5s), or older while there is no
     /// leader. S3 clients may not expect this.
     #[arg(long, value_name = "TIME", value_parser = runtime_real::config::milliseconds)]
@@ -110,7 +125,12 @@ async fn serve(args: GatewayArgs, options: ClientOptions) -> Result<()> {
     let gateway_options =
         GatewayOptions { cluster: cluster.clone(), root: args.root, origins: args.allow_origin };
     let serving = Serving { domains: args.domain, bucket_mode: args.bucket_mode };
-    let gateway = Gateway::start_lagging(listener, gateway_options, serving, lagging).await.map_err(
+    let mut controls = Controls::default();
+    controls.is_public = !args.no_public;
+    controls.trusted_proxies = args.trusted_proxy;
+    controls.staging_bytes = args.staging_bytes.0;
+    controls.day_ms = args.lifecycle_day.unwrap_or(controls.day_ms);
+    let gateway = Gateway::start_with(listener, gateway_options, serving, lagging, controls).await.map_err(
         |error| match error {
             GatewayError::Domain(_) => usage(format!("--domain: {error}")),
             error => anyhow::Error::from(error),

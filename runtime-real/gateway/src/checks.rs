@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use s3s::dto::Metadata;
+use s3s::dto::{Metadata, Tagging};
 use s3s::{S3Result, s3_error};
 
 use crate::responses::ONLY_VERSION;
@@ -12,6 +12,7 @@ pub(crate) const MAX_KEYS: i32 = 1_000;
 /// The maximum number of tags on an object, and the maximum size of its user metadata in bytes.
 const MAX_TAGS: usize = 10;
 const MAX_METADATA: usize = 2 * 1024;
+const MAX_BUCKET_TAGS: usize = 50;
 
 /// Rejects a request for encryption or object locking, which the gateway cannot provide.
 macro_rules! reject_unsupported {
@@ -37,15 +38,33 @@ pub(crate) fn metadata(given: Option<Metadata>) -> S3Result<BTreeMap<String, Str
     Ok(metadata)
 }
 
+/// Validates the tags of an object.
 pub(crate) fn check_tags(tags: Vec<(String, String)>) -> S3Result<Vec<(String, String)>> {
+    check_tag_set(tags, MAX_TAGS)
+}
+
+/// Validates the tags of a bucket.
+pub(crate) fn bucket_tags(tagging: Tagging) -> S3Result<Vec<(String, String)>> {
+    check_tag_set(tag_pairs(tagging), MAX_BUCKET_TAGS)
+}
+
+pub(crate) fn tag_pairs(tagging: Tagging) -> Vec<(String, String)> {
+    tagging
+        .tag_set
+        .into_iter()
+        .map(|tag| (tag.key.unwrap_or_default(), tag.value.unwrap_or_default()))
+        .collect()
+}
+
+fn check_tag_set(tags: Vec<(String, String)>, max: usize) -> S3Result<Vec<(String, String)>> {
     let is_valid = |(key, value): &(String, String)| {
         (1..=128).contains(&key.chars().count()) && value.chars().count() <= 256
     };
     let is_double = |at: usize| tags[..at].iter().any(|other| other.0 == tags[at].0);
-    if tags.len() > MAX_TAGS || !tags.iter().all(is_valid) || (0..tags.len()).any(is_double) {
+    if tags.len() > max || !tags.iter().all(is_valid) || (0..tags.len()).any(is_double) {
         return Err(s3_error!(
             InvalidTag,
-            "an object can have at most {MAX_TAGS} tags, with unique keys of 1 to 128 characters \
+            "there can be at most {max} tags, with unique keys of 1 to 128 characters \
             and values of at most 256"
         ));
     }

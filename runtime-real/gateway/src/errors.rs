@@ -1,7 +1,7 @@
 //! Maps Cairn errors to S3 errors.
 
 use axum::http::StatusCode;
-use cairn_client::{ClientError, MasterError};
+use cairn_client::{ClientError, MasterError, Reason};
 use s3s::{S3Error, S3ErrorCode, StdError, s3_error};
 
 /// Converts a client error to an S3 error. `bucket` is the path of the bucket's directory.
@@ -24,6 +24,13 @@ pub(crate) fn refused(error: ClientError, bucket: &str) -> S3Error {
             let why = "key conflict: a name cannot be both an object and a directory of other objects";
             s3_error!(InvalidRequest, "{why}")
         }
+        ClientError::Master(cause) if cause.reason() == Some(Reason::QuotaExceeded) => {
+            // The quota may be on a directory above the bucket, whose path the caller need not know.
+            let detail = cause.quota_violation().map(|violation| {
+                format!(" (used {} of {}, needs {} more)", violation.used, violation.limit, violation.needs)
+            });
+            quota_exceeded(format!("quota exceeded{}", detail.unwrap_or_default()))
+        }
         ClientError::Master(MasterError::InvalidPath { .. } | MasterError::InvalidArgument(_)) => {
             s3_error!(InvalidArgument, "{text}")
         }
@@ -38,9 +45,20 @@ pub(crate) fn refused(error: ClientError, bucket: &str) -> S3Error {
     }
 }
 
+pub(crate) fn quota_exceeded(message: String) -> S3Error {
+    custom("QuotaExceeded", StatusCode::FORBIDDEN, message)
+}
+
+pub(crate) fn bucket_exists(is_own: bool) -> S3Error {
+    match is_own {
+        true => s3_error!(BucketAlreadyOwnedByYou, "the bucket already exists, and you own it"),
+        false => s3_error!(BucketAlreadyExists, "the bucket already exists"),
+    }
+}
+
 /// Builds an S3 error whose code `s3s` does not define.
-pub(crate) fn custom(code: &'static str, status: StatusCode, message: &'static str) -> S3Error {
-    let mut error = S3Error::with_message(S3ErrorCode::Custom(code.into()), message);
+pub(crate) fn custom(code: &'static str, status: StatusCode, message: impl Into<String>) -> S3Error {
+    let mut error = S3Error::with_message(S3ErrorCode::Custom(code.into()), message.into());
     error.set_status_code(status);
     error
 }

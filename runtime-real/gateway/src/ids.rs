@@ -26,6 +26,18 @@ pub(crate) fn random_name() -> S3Result<String> {
     random_string(LENGTH).map_err(|error| s3_error!(InternalError, "{error}"))
 }
 
+/// Generates an identifier that sorts after those generated earlier, by the clock.
+pub(crate) fn ordered_name() -> S3Result<String> {
+    let now = std::time::UNIX_EPOCH.elapsed().unwrap_or_default();
+    let time = format!("{:014X}", now.as_micros());
+    Ok(format!("{time}{}", &random_name()?[time.len()..]))
+}
+
+/// Returns a short hash, for noticing changes.
+pub(crate) fn hash(bytes: &[u8]) -> String {
+    to_alphabet(&Sha256::checksum(bytes)[..12])
+}
+
 /// Returns the hash that represents a user in paths. User names may contain slashes, and may be as long as a
 /// whole path component.
 pub(crate) fn of_user(name: &str) -> String {

@@ -2,10 +2,12 @@
 //! visible through the others.
 //!
 //! A gateway is stateless, so any number of them can run. S3 attributes that a file lacks are stored in the
-//! file's object metadata. Access keys and unfinished uploads are files under `.s3` in the gateway's root
-//! directory.
+//! file's object metadata. Access keys, bucket settings and unfinished uploads are files under `.s3` in the
+//! gateway's root directory.
 
 mod absent_configs;
+mod access;
+mod buckets;
 mod checks;
 mod checksums;
 mod conditions;
@@ -14,6 +16,7 @@ mod expires;
 mod http;
 mod ids;
 mod keys;
+mod lifecycle;
 mod metadata;
 mod names;
 mod objects;
@@ -21,14 +24,18 @@ mod permissions;
 mod responses;
 mod server;
 mod service;
+mod space;
 mod store;
 mod sweep;
 mod ttl_cache;
 mod uploads;
 
+pub use access::network::Network;
+pub use access::scope::{Right, Scope};
 pub use keys::{AccessKey, Keys};
+pub use lifecycle::{Due, Lifecycle, LifecycleStatus, Pass, Preview};
 pub use permissions::set_public;
-pub use server::{Gateway, GatewayError, GatewayOptions, Serving};
+pub use server::{Controls, Gateway, GatewayError, GatewayOptions, Serving};
 
 #[cfg(test)]
 mod tests {

@@ -11,6 +11,9 @@ use serde::{Deserialize, Serialize};
 
 use crate::checksums::StoredChecksum;
 
+/// The years 1000 to 9999 in seconds since the Unix epoch. Clients cannot parse dates outside them.
+const DATES: std::ops::RangeInclusive<i64> = -30_610_224_000..=253_402_300_799;
+
 /// An object's headers and hashes. Fields with default values are not serialized.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
@@ -34,8 +37,12 @@ pub(crate) struct Notes {
     /// followed by a slash.
     #[serde(skip_serializing_if = "is_default")]
     pub(crate) marker: bool,
-    /// For a current or deleted directory marker: the permission bits that its ACL requested. They do not
-    /// prevent the removal of the empty directory.
+    /// For a directory that the gateway created: a hash of what it was like then. The gateway removes it with
+    /// its last object if it still is. Empty for another directory that has had a marker.
+    #[serde(skip_serializing_if = "is_default")]
+    pub(crate) created: Option<String>,
+    /// For a current or deleted directory marker: the permission bits that its ACL requested. Earlier releases
+    /// go by this instead of `created`.
     #[serde(skip_serializing_if = "is_default")]
     pub(crate) asked: Option<u16>,
     /// The run-length encoded part sizes of a multipart object, as in `[[9, 5242880], [1, 17]]`. Empty for a
@@ -94,6 +101,9 @@ pub(crate) struct Upload {
     /// The object's permission bits, if they differ from the default.
     #[serde(default, skip_serializing_if = "is_default")]
     pub(crate) mode: Option<u16>,
+    /// The user who began the upload, if a policy let it run as the bucket's owner.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub(crate) initiator: Option<String>,
     /// Set once the parts have been concatenated. The hashes in the enclosing `Notes` then describe the whole
     /// object.
     #[serde(default, skip_serializing_if = "is_default")]
@@ -109,7 +119,7 @@ pub(crate) struct Joined {
     pub(crate) at: u64,
 }
 
-fn is_default<T: Default + PartialEq>(value: &T) -> bool {
+pub(crate) fn is_default<T: Default + PartialEq>(value: &T) -> bool {
     *value == T::default()
 }
 
@@ -174,8 +184,9 @@ pub(crate) fn etag(status: &FileStatus, notes: &Notes) -> ETag {
 /// Returns a file's modification time.
 pub(crate) fn modified(status: &FileStatus) -> Timestamp {
     // Truncate to seconds, because S3 clients compare it with HTTP dates.
-    let at = std::time::UNIX_EPOCH + std::time::Duration::from_secs(status.modified.0 / 1000);
-    Timestamp::from(at)
+    let seconds = status.modified_at().seconds.clamp(*DATES.start(), *DATES.end());
+    let (epoch, distance) = (std::time::UNIX_EPOCH, std::time::Duration::from_secs(seconds.unsigned_abs()));
+    Timestamp::from(if seconds < 0 { epoch - distance } else { epoch + distance })
 }
 
 /// Returns the S3 checksum type: full-object or composite.

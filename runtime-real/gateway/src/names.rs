@@ -1,17 +1,18 @@
 //! Maps S3 keys to paths. A bucket is a directory in the gateway's root, and a key is a path inside it.
 //!
-//! Every key either maps to a path from which it can be recovered exactly, or is rejected.
+//! Every key either maps to a path from which it can be recovered exactly, or is rejected. A name that is
+//! not UTF-8, or has a control character, appears in a key in the escaped form of [`cairn_core::name`].
 
+use cairn_core::config::MAX_NAME_BYTES;
+use cairn_core::name;
 use s3s::{S3Error, S3Result, s3_error};
 
 use crate::ids;
 
 /// The gateway's internal directory. This is not a valid bucket name.
 const OWN: &str = ".s3";
-/// Cairn's maximum length of a path component, in bytes.
-const MAX_NAME: usize = 255;
 /// S3's maximum length of a key, in bytes.
-const MAX_KEY: usize = 1024;
+pub(crate) const MAX_KEY: usize = 1024;
 
 /// The directory that contains the buckets.
 #[derive(Clone, Debug)]
@@ -26,6 +27,13 @@ pub(crate) struct Place {
     pub(crate) path: String,
     /// Whether the key ends with a slash, and so denotes a directory.
     pub(crate) is_directory: bool,
+}
+
+impl Place {
+    /// Returns the key, without a trailing slash.
+    pub(crate) fn key(&self) -> &str {
+        &self.path[self.bucket.len() + 1..]
+    }
 }
 
 impl Root {
@@ -75,11 +83,8 @@ impl Root {
 
 /// Whether a valid key can start with `directories`, a sequence of names that each end with a slash.
 pub(crate) fn can_begin_keys(directories: &str) -> bool {
-    let is_name = |name: &str| {
-        !matches!(name, "" | "." | "..") && !name.contains(char::is_control) && name.len() <= MAX_NAME
-    };
     directories.len() <= MAX_KEY
-        && directories.strip_suffix('/').unwrap_or(directories).split('/').all(is_name)
+        && directories.strip_suffix('/').unwrap_or(directories).split('/').all(name::is_valid)
 }
 
 fn check(key: &str) -> S3Result<()> {
@@ -91,13 +96,13 @@ fn check(key: &str) -> S3Result<()> {
     if names.split('/').any(|name| name == "." || name == "..") {
         return refuse("it has . or .. as a path component");
     }
-    if names.contains(char::is_control) {
+    if !name::is_canonical(names) {
         return refuse("it contains a control character");
     }
-    if key.len() > MAX_KEY || names.split('/').any(|name| name.len() > MAX_NAME) {
+    if key.len() > MAX_KEY || names.split('/').any(|part| name::unescape(part).len() > MAX_NAME_BYTES) {
         let error: S3Error = s3_error!(
             KeyTooLongError,
-            "a key can have at most {MAX_KEY} bytes, and at most {MAX_NAME} between two slashes"
+            "a key can have at most {MAX_KEY} bytes, and at most {MAX_NAME_BYTES} between two slashes"
         );
         return Err(error);
     }
@@ -125,8 +130,13 @@ mod tests {
                 assert_eq!(root.place("b", key).unwrap(), Place { bucket: top.clone(), path, is_directory });
             }
         }
+        let escaped = name::escape(&[0xff; 255]);
+        assert_eq!(Root::new("/").place("b", &escaped).unwrap().key(), escaped);
         let (long, deep) = ("x".repeat(256), "x/".repeat(513));
-        for key in ["", "/", "/a", "a//b", "a//", ".", "a/..", "a/./b", "a\0b", "a\nb", &long, &deep] {
+        for key in [
+            "", "/", "/a", "a//b", "a//", ".", "a/..", "a/./b", "a\0b", "a\nb", "\u{91}41", "\u{91}2F",
+            &long, &deep,
+        ] {
             assert!(Root::new("/").place("b", key).is_err(), "{key:?}");
         }
     }

@@ -1,13 +1,15 @@
 //! Permissions: maps S3 canned ACLs to permission bits, checks access to buckets, and makes buckets public.
 
 use cairn_client::{ClientError, Cluster, FileStatus, MasterError, Replaces};
+use cairn_core::message::CreationMode;
 use s3s::dto::{BucketCannedACL, ObjectCannedACL};
 use s3s::{S3Result, s3_error};
 
+use crate::access::User;
 use crate::errors::refused;
-use crate::http::User;
 use crate::metadata::Notes;
 use crate::names::{Root, is_bucket};
+use crate::store::set_mode;
 
 /// The permission bits within one class: owner, group or others.
 pub(crate) const READ: u16 = 4;
@@ -20,6 +22,39 @@ const FOR_ALL: u16 = 0o055;
 /// The mode bit of a bucket that anonymous clients may read. The bucket's metadata has a flag too, but any
 /// user with write access can change that, whereas only the owner and root can change the mode.
 pub(crate) const OPEN: u16 = 0o4000;
+
+/// The mode of an object that all users may read.
+const SHARED_MODE: u16 = 0o644;
+
+/// How a new object gets its permissions. A default ACL of its directory limits each mode.
+#[derive(Clone, Copy, Debug, PartialEq)]
+pub(crate) enum NewMode {
+    Default,
+    /// The mode of a canned ACL.
+    Requested(u16),
+    /// The mode of a copy's source.
+    Copied(u16),
+}
+
+impl NewMode {
+    pub(crate) fn of(requested: Option<u16>) -> NewMode {
+        requested.map_or(NewMode::Default, NewMode::Requested)
+    }
+
+    /// Returns the mode for the request that creates the file.
+    pub(crate) fn bits(self) -> u16 {
+        match self {
+            NewMode::Default => CreationMode::encode(0o666, 0o022),
+            NewMode::Requested(mode) | NewMode::Copied(mode) => mode,
+        }
+    }
+
+    /// Returns the mode to set afterwards, if a default ACL has withheld the access that was requested.
+    pub(crate) fn correction(self, created: &FileStatus) -> Option<u16> {
+        (self == NewMode::Requested(SHARED_MODE) && created.mode & READ == 0)
+            .then_some(created.mode & 0o777 | SHARED_MODE)
+    }
+}
 
 /// Whether anonymous clients may read a bucket.
 pub(crate) fn is_open(bucket: &FileStatus) -> bool {
@@ -43,14 +78,9 @@ pub(crate) fn of_marker(mode: u16) -> u16 {
 }
 
 impl User {
-    /// Whether the permission bits of a file or directory grant this user `needs`.
+    /// Whether the mode and ACL of a file or directory grant this user `needs`.
     pub(crate) fn may(&self, status: &FileStatus, needs: u16) -> bool {
-        let class = match () {
-            () if self.name == status.owner => 6,
-            () if self.groups.contains(&status.group) => 3,
-            () => 0,
-        };
-        self.name == "root" || status.mode >> class & needs == needs
+        status.permissions().allows(&self.name, &self.groups, needs)
     }
 
     /// Whether this user may list or search a directory.
@@ -80,10 +110,38 @@ impl User {
                         "other users cannot access this bucket: store the object without authenticated-read";
                     return Err(s3_error!(NotImplemented, "{why}"));
                 }
-                Ok(Some(0o644))
+                Ok(Some(SHARED_MODE))
+            }
+            Some(ObjectCannedACL::PUBLIC_READ) => {
+                if !is_open(&self.bucket(bucket).await?) {
+                    let why = "an object can be public-read only in a public bucket: make the bucket public, or \
+                        allow s3:GetObject in its policy and store the object without an ACL";
+                    return Err(s3_error!(NotImplemented, "{why}"));
+                }
+                Ok(Some(SHARED_MODE))
             }
             _ => Ok(None),
         }
+    }
+
+    /// Applies a canned ACL to an existing bucket.
+    pub(crate) async fn set_bucket_acl(&self, bucket: &str, acl: &str) -> S3Result<()> {
+        let to_s3_error = |error| refused(error, &self.root.bucket(bucket));
+        let is_public = acl == BucketCannedACL::PUBLIC_READ;
+        if !is_public && of_bucket(Some(acl)).is_none() {
+            return Err(s3_error!(InvalidArgument, "the ACL {acl} does not apply to buckets"));
+        }
+        set_public(&self.cluster, self.root.path(), bucket, is_public).await.map_err(to_s3_error)?;
+        if !is_public {
+            let status = self.bucket(bucket).await?;
+            let mode = if acl == BucketCannedACL::PRIVATE {
+                status.mode & 0o700
+            } else {
+                status.mode & 0o777 | FOR_ALL
+            };
+            set_mode(&self.cluster, &status, mode).await.map_err(to_s3_error)?;
+        }
+        Ok(())
     }
 }
 
@@ -110,9 +168,13 @@ pub async fn set_public(
         // Remove the permissions that making the bucket public had added.
         false => (status.mode & !OPEN & !(FOR_ALL & !notes.before.unwrap_or(FOR_ALL)), None),
     };
-    cluster.chmod(&path, mode).await?;
     let text = Notes { public, before, ..notes }.text();
-    cluster.publish(&path, &path, Replaces::File(status.id), text).await.map(drop)
+    // The earlier mode is recorded before it is widened, or a concurrent call would record the wider one.
+    if !public {
+        cluster.chmod(&path, mode).await?;
+    }
+    cluster.publish(&path, &path, Replaces::File(status.id), text).await?;
+    if public { cluster.chmod(&path, mode).await } else { Ok(()) }
 }
 
 /// Sets the `OPEN` bit on buckets that were made public by a release without that bit.

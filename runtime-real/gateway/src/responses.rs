@@ -6,8 +6,8 @@ use cairn_core::message::{MasterReply, MasterRequest};
 use s3s::dto::*;
 use s3s::{S3Response, S3Result, s3_error};
 
+use crate::access::User;
 use crate::errors::refused;
-use crate::http::User;
 use crate::metadata::{Notes, etag, modified};
 use crate::objects::listing::{Directories, ListQuery, Listed, MAX_KEYS_SCANNED, list};
 use crate::permissions::{READ, SEARCH, is_open};
@@ -78,6 +78,10 @@ pub(crate) use describe;
 pub(crate) struct Encoding(pub(crate) Option<EncodingType>);
 
 impl Encoding {
+    pub(crate) fn url() -> Encoding {
+        Encoding(Some(EncodingType::from_static(EncodingType::URL)))
+    }
+
     pub(crate) fn asked(kind: &Option<EncodingType>) -> S3Result<Encoding> {
         match kind.as_ref().map(EncodingType::as_str) {
             None | Some("" | EncodingType::URL) => Ok(Encoding(kind.clone())),
@@ -107,22 +111,17 @@ impl Encoding {
     }
 }
 
-#[async_trait]
-impl Directories for User {
-    async fn page(&self, directory: &str, after: Option<&str>) -> S3Result<(Vec<FileStatus>, bool)> {
+impl User {
+    /// Reads one page of a directory, without resolving links.
+    pub(crate) async fn read_directory(
+        &self,
+        directory: &str,
+        after: Option<&str>,
+    ) -> S3Result<(Vec<FileStatus>, bool)> {
         let request =
             MasterRequest::List { path: directory.to_owned(), after: after.map(str::to_owned), limit: PAGE };
         match self.cluster.master(request).await {
-            Ok(MasterReply::Entries { mut entries, more }) => {
-                for entry in entries.iter_mut().filter(|entry| entry.kind == FileKind::Link) {
-                    let link = format!("{directory}/{}", entry.path);
-                    if let Some(target) = self.follow(self.root.bucket_of(directory), &link).await {
-                        let name = std::mem::replace(entry, target).path;
-                        entry.path = name;
-                    }
-                }
-                Ok((entries, more))
-            }
+            Ok(MasterReply::Entries { entries, more }) => Ok((entries, more)),
             // In a shared bucket, directories that the user may not read are omitted from the listing.
             Err(ClientError::Master(
                 MasterError::NotFound(_)
@@ -132,6 +131,26 @@ impl Directories for User {
             Ok(other) => Err(s3_error!(InternalError, "unexpected reply to List: {other:?}")),
             Err(error) => Err(refused(error, "")),
         }
+    }
+
+    /// Returns the `x-amz-expiration` header of an object in the request's bucket.
+    pub(crate) fn expiration(&self, key: &str, status: &FileStatus) -> Option<String> {
+        self.admitted_bucket().ok()?.lifecycle()?.0.header(key, status)
+    }
+}
+
+#[async_trait]
+impl Directories for User {
+    async fn page(&self, directory: &str, after: Option<&str>) -> S3Result<(Vec<FileStatus>, bool)> {
+        let (mut entries, more) = self.read_directory(directory, after).await?;
+        for entry in entries.iter_mut().filter(|entry| entry.kind == FileKind::Link) {
+            let link = format!("{directory}/{}", entry.path);
+            if let Some(target) = self.follow(self.root.bucket_of(directory), &link).await {
+                let name = std::mem::replace(entry, target).path;
+                entry.path = name;
+            }
+        }
+        Ok((entries, more))
     }
 
     async fn stat(&self, path: &str) -> S3Result<Option<FileStatus>> {
@@ -227,6 +246,10 @@ pub(crate) fn only_version(object: Object) -> ObjectVersion {
     }
 }
 
+pub(crate) fn tag_set(tags: Vec<(String, String)>) -> Vec<Tag> {
+    tags.into_iter().map(|(key, value)| Tag { key: Some(key), value: Some(value) }).collect()
+}
+
 pub(crate) fn owner(name: &str) -> Owner {
     Owner { display_name: Some(name.to_owned()), id: Some(name.to_owned()) }
 }
@@ -243,7 +266,7 @@ pub(crate) fn grants(bucket: &FileStatus, object: Option<&FileStatus>) -> Vec<Gr
     if status.mode & READ != 0 && bucket.mode & SEARCH != 0 {
         let group = if is_open(bucket) { "AllUsers" } else { "AuthenticatedUsers" };
         let uri = format!("http://acs.amazonaws.com/groups/global/{group}");
-        grants.push(grant(Type::GROUP, Permission::READ, None, Some(uri)));
+        grants.insert(0, grant(Type::GROUP, Permission::READ, None, Some(uri)));
     }
     grants
 }

@@ -18,18 +18,19 @@ use tokio::sync::mpsc;
 use tokio::task::JoinHandle;
 use tokio_util::sync::CancellationToken;
 
+use crate::access::network::Network;
 use crate::http::hosts::Hosts;
-use crate::http::idle::{Requests, Sent};
+use crate::http::idle::{IDLE_TIMEOUT, Requests, Sent};
 use crate::http::{Counts, Frontend};
 use crate::keys::Keys;
+use crate::lifecycle;
 use crate::store::Store;
 use crate::sweep::sweep;
+use crate::uploads::parts::now_ms;
 
 /// Limits for unauthenticated connections. One address may be a proxy for many clients, and each response may
 /// buffer several MiB of an object.
 const ANONYMOUS_LIMITS: Limits = Limits { all: 1024, of_one: 256, answers: 256 };
-/// The server closes a connection if the request headers take longer than this to arrive.
-const HEADER_TIMEOUT: Duration = Duration::from_secs(30);
 /// The server closes a connection if the client accepts no response data for this long.
 const SEND_TIMEOUT: Duration = Duration::from_secs(60);
 /// The maximum size of a connection's read buffer. Upload data is queued in these buffers, and larger ones
@@ -68,6 +69,33 @@ impl Default for Serving {
     }
 }
 
+/// Limits on what a gateway permits and whom it believes.
+#[derive(Clone, Debug)]
+#[non_exhaustive]
+pub struct Controls {
+    /// Whether public buckets and bucket policies can admit requests without an access key.
+    pub is_public: bool,
+    /// The proxies whose `X-Forwarded-For` and `X-Forwarded-Proto` headers count in bucket policies.
+    pub trusted_proxies: Vec<Network>,
+    /// The maximum total size of one user's unfinished uploads.
+    pub staging_bytes: u64,
+    /// The length of a day for lifecycle passes, which tests shorten.
+    #[doc(hidden)]
+    pub day_ms: u64,
+}
+
+impl Default for Controls {
+    /// Public buckets work, no proxy is trusted, and a user can stage 1 TiB.
+    fn default() -> Controls {
+        Controls {
+            is_public: true,
+            trusted_proxies: Vec::new(),
+            staging_bytes: 1 << 40,
+            day_ms: lifecycle::DAY_MS,
+        }
+    }
+}
+
 /// Why a gateway can't start.
 #[derive(Debug, thiserror::Error)]
 pub enum GatewayError {
@@ -92,6 +120,7 @@ pub struct Gateway {
     ended: CancellationToken,
     serving: JoinHandle<()>,
     counts: Arc<Counts>,
+    passes: Arc<lifecycle::Metrics>,
 }
 
 impl Gateway {
@@ -117,8 +146,19 @@ impl Gateway {
         serving: Serving,
         lagging: Option<Cluster>,
     ) -> BoxFuture<'static, Result<Gateway, GatewayError>> {
+        Gateway::start_with(listener, options, serving, lagging, Controls::default())
+    }
+
+    /// Like `start_lagging`, with the given `controls`.
+    pub fn start_with(
+        listener: TcpListener,
+        options: GatewayOptions,
+        serving: Serving,
+        lagging: Option<Cluster>,
+        controls: Controls,
+    ) -> BoxFuture<'static, Result<Gateway, GatewayError>> {
         // Boxed, so that the server is compiled once in this crate, not in every crate that starts one.
-        Box::pin(Gateway::begin(listener, options, serving, lagging))
+        Box::pin(Gateway::begin(listener, options, serving, lagging, controls))
     }
 
     async fn begin(
@@ -126,13 +166,14 @@ impl Gateway {
         options: GatewayOptions,
         serving: Serving,
         lagging: Option<Cluster>,
+        controls: Controls,
     ) -> Result<Gateway, GatewayError> {
         let GatewayOptions { cluster, root, origins } = options;
         let Serving { domains, bucket_mode } = serving;
         let wrong = || domains.iter().find(|domain| Hosts::new(&[(*domain).clone()]).is_none());
         let hosts =
             Hosts::new(&domains).ok_or_else(|| GatewayError::Domain(wrong().cloned().unwrap_or_default()))?;
-        let store = Store::new(cluster, &root, bucket_mode);
+        let store = Store::new(cluster, &root, bucket_mode, &controls);
         store.prepare().await?;
         for warning in store.keys.warnings().await? {
             tracing::warn!("S3: {warning}");
@@ -140,11 +181,22 @@ impl Gateway {
         let (address, stop) = (listener.local_addr()?, CancellationToken::new());
         let (keys, counts) = (store.keys.clone(), Arc::new(Counts::default()));
         tokio::spawn(sweep(store.clone(), stop.clone()));
-        let to = |store| Frontend::new(store, hosts.clone(), origins.clone(), counts.clone());
+        let passes = Arc::new(lifecycle::Metrics::default());
+        tokio::spawn(lifecycle::work(store.clone(), controls.day_ms.max(1), passes.clone(), stop.clone()));
+        let to = |store| {
+            Frontend::new(
+                store,
+                hosts.clone(),
+                origins.clone(),
+                controls.trusted_proxies.clone(),
+                counts.clone(),
+            )
+        };
         let mut door = to(store.clone());
         if let Some(cluster) = lagging {
             let keys = Arc::new(Keys::lagging(cluster.clone(), &root, store.cluster.is_closed().await?));
-            door.lagging = Some(Box::new(to(Store { cluster, keys, ..store })));
+            let buckets = Arc::new(store.buckets.through(cluster.clone()));
+            door.lagging = Some(Box::new(to(Store { cluster, keys, buckets, ..store })));
         }
         let door = Arc::new(door);
         let (ended, serving) = (CancellationToken::new(), serve(listener, door, stop.clone()));
@@ -153,7 +205,7 @@ impl Gateway {
             let _guard = guard;
             serving.await;
         });
-        Ok(Gateway { address, keys, stop, ended, serving, counts })
+        Ok(Gateway { address, keys, stop, ended, serving, counts, passes })
     }
 
     /// Returns the address that the gateway listens on.
@@ -169,9 +221,14 @@ impl Gateway {
     /// Returns the metrics in the Prometheus text format.
     pub fn metrics(&self) -> String {
         let Counts { requests, refused, failed } = &*self.counts;
-        let figure = |name: &str, help: &str, value: &AtomicU64| {
-            let value = value.load(Ordering::Relaxed);
-            format!("# HELP {name} {help}\n# TYPE {name} counter\n{name} {value}\n")
+        let metric = |kind: &str, name: &str, help: &str, value: u64| {
+            format!("# HELP {name} {help}\n# TYPE {name} {kind}\n{name} {value}\n")
+        };
+        let figure =
+            |name, help, value: &AtomicU64| metric("counter", name, help, value.load(Ordering::Relaxed));
+        let age = match self.passes.oldest_pass_ms.load(Ordering::Relaxed) {
+            0 => 0,
+            end => now_ms().saturating_sub(end) / 1000,
         };
         [
             figure("cairn_gateway_requests_total", "S3 requests served.", requests),
@@ -180,6 +237,28 @@ impl Gateway {
                 "cairn_gateway_failed_total",
                 "S3 requests that failed with a server error (5xx).",
                 failed,
+            ),
+            figure(
+                "cairn_gateway_lifecycle_expired_total",
+                "Objects that lifecycle rules moved to the trash.",
+                &self.passes.expired,
+            ),
+            figure(
+                "cairn_gateway_lifecycle_failed_total",
+                "Objects and directories to which a lifecycle rule could not be applied.",
+                &self.passes.failed,
+            ),
+            metric(
+                "gauge",
+                "cairn_gateway_lifecycle_pass_age_seconds",
+                "Age of the oldest of the buckets' last complete lifecycle passes.",
+                age,
+            ),
+            metric(
+                "gauge",
+                "cairn_gateway_lifecycle_clock_fault",
+                "1 if lifecycle passes have stopped because a clock is wrong.",
+                self.passes.clock_fault.load(Ordering::Relaxed),
             ),
         ]
         .concat()
@@ -202,7 +281,8 @@ impl Drop for Gateway {
 async fn serve(listener: TcpListener, door: Arc<Frontend>, stop: CancellationToken) {
     // HTTP/1 only: an HTTP/2 client could open many requests and leave the responses unread indefinitely.
     let mut server = http1::Builder::new();
-    server.timer(TokioTimer::new()).header_read_timeout(HEADER_TIMEOUT).max_buf_size(READ_BYTES);
+    // The time for the headers starts when the previous response ends, so it also limits idle time.
+    server.timer(TokioTimer::new()).header_read_timeout(IDLE_TIMEOUT).max_buf_size(READ_BYTES);
     server.max_headers(MAX_HEADERS);
     let crowd = ConnectionLimiter::new(ANONYMOUS_LIMITS);
     // Each connection holds a sender, so the channel closes when the last connection ends.

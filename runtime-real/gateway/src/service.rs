@@ -1,32 +1,50 @@
-//! The S3 operations. A call gets here only if `http::admission` lists it and has authorized the caller.
+//! The S3 operations. A call gets here only if `access::actions` lists it and `http::admission` has admitted
+//! it.
 
 use async_trait::async_trait;
 use cairn_client::{ClientError, MasterError};
-use cairn_core::message::PackKey;
 use s3s::dto::*;
-use s3s::{S3, S3Request, S3Response, s3_error};
+use s3s::{S3, S3Error, S3Request, S3Response, S3Result, s3_error};
 
 use crate::absent_configs::without;
-use crate::checks::{check_tags, limit, metadata, reject_unsupported, tags_of};
-use crate::checksums::{DeclaredChecksums, fields, set_checksum};
+use crate::access::{Caller, User};
+use crate::buckets::calls::stamped;
+use crate::buckets::storage::{from_xml, to_xml};
+use crate::checks::{bucket_tags, check_tags, limit, tag_pairs};
+use crate::checksums::set_checksum;
 use crate::conditions::Conditions;
-use crate::errors::refused;
-use crate::http::User;
-use crate::http::access_log::{BareEtag, Location};
-use crate::http::forms::{Form, Posted};
-use crate::metadata::{self, Headers, Notes, etag, modified};
+use crate::errors::{bucket_exists, refused};
+use crate::http::access_log::BareEtag;
+use crate::metadata::{self, Notes, etag, modified};
 use crate::names::is_bucket;
 use crate::objects::listing::{Directories as _, ListQuery};
-use crate::objects::{copying, deleting, reading};
-use crate::permissions::of_bucket;
+use crate::objects::{copying, deleting, reading, writing};
+use crate::permissions::{is_open, of_bucket};
 use crate::responses::{
-    Answer, Encoding, ONLY_VERSION, answer, bytes, grants, headers, only_version, owner, parts_of, read_token,
+    Answer, Encoding, ONLY_VERSION, answer, bytes, grants, only_version, owner, parts_of, read_token, tag_set,
 };
-use crate::store::{Content, OBJECT_MODE, Store};
+use crate::store::{Store, set_mode};
 use crate::uploads;
 
 /// The maximum number of buckets in one page.
 const MAX_BUCKETS: i32 = 10_000;
+/// The region that S3 means by an empty location constraint. The gateway accepts any.
+const REGION: &str = "us-east-1";
+
+impl Store {
+    fn check_public(&self, acl: Option<&str>) -> S3Result<()> {
+        match acl {
+            Some(BucketCannedACL::PUBLIC_READ) if !self.is_public => {
+                Err(s3_error!(AccessDenied, "this gateway does not allow public buckets"))
+            }
+            _ => Ok(()),
+        }
+    }
+}
+
+fn only_canned() -> S3Error {
+    s3_error!(NotImplemented, "grants are not supported: use a canned ACL in x-amz-acl, or a bucket policy")
+}
 
 #[async_trait]
 impl S3 for Store {
@@ -41,16 +59,19 @@ impl S3 for Store {
         if is_odd && user.bucket(&req.input.bucket).await.is_err() {
             return Err(s3_error!(InvalidBucketName, "a bucket name must not have a hyphen next to a dot"));
         }
-        let mode = of_bucket(req.input.acl.as_ref().map(BucketCannedACL::as_str)).unwrap_or(self.bucket_mode);
+        let acl = req.input.acl.as_ref().map(BucketCannedACL::as_str);
+        self.check_public(acl)?;
+        let mode = of_bucket(acl).unwrap_or(self.bucket_mode);
         match user.cluster.mkdir(&bucket, false, mode).await {
             Err(ClientError::Master(MasterError::AlreadyExists(_))) => {
                 let status = user.cluster.stat(&bucket).await.map_err(|error| refused(error, &bucket))?;
-                return Err(match status.owner == user.name {
-                    true => s3_error!(BucketAlreadyOwnedByYou, "the bucket already exists, and you own it"),
-                    false => s3_error!(BucketAlreadyExists, "the bucket already exists"),
-                });
+                return Err(bucket_exists(status.owner == user.name));
             }
             made => made.map_err(|error| refused(error, &bucket))?,
+        }
+        self.buckets.invalidate();
+        if let Some(acl @ BucketCannedACL::PUBLIC_READ) = acl {
+            user.set_bucket_acl(&req.input.bucket, acl).await?;
         }
         answer(CreateBucketOutput { location: Some(format!("/{}", req.input.bucket)) })
     }
@@ -58,12 +79,18 @@ impl S3 for Store {
     async fn delete_bucket(&self, req: S3Request<DeleteBucketInput>) -> Answer<DeleteBucketOutput> {
         let user = User::of(&req.extensions)?;
         user.delete_bucket(&self.root.bucket(&req.input.bucket)).await?;
+        self.buckets.forget(user.admitted_bucket()?.status.node).await;
         answer(DeleteBucketOutput::default())
+    }
+
+    async fn head_bucket(&self, _: S3Request<HeadBucketInput>) -> Answer<HeadBucketOutput> {
+        answer(HeadBucketOutput { bucket_region: Some(REGION.into()), ..HeadBucketOutput::default() })
     }
 
     async fn list_buckets(&self, req: S3Request<ListBucketsInput>) -> Answer<ListBucketsOutput> {
         let user = User::of(&req.extensions)?;
         let input = req.input;
+        let only = Caller::of(&req.extensions)?.requester.scope.clone().and_then(|scope| scope.bucket);
         let is_paged = input.prefix.is_some() || input.continuation_token.is_some();
         let max = match input.max_buckets {
             None if is_paged => MAX_BUCKETS as usize,
@@ -83,7 +110,7 @@ impl S3 for Store {
             // Users see only the buckets that they can access.
             let shown = entries.into_iter().filter(|status| {
                 let is_it = status.directory && is_bucket(&status.path) && status.path.starts_with(prefix);
-                is_it && user.may_enter(status)
+                is_it && only.as_ref().is_none_or(|only| *only == status.path) && user.may_enter(status)
             });
             buckets.extend(shown.map(|status| {
                 let creation_date = Some(modified(&status));
@@ -125,77 +152,148 @@ impl S3 for Store {
         })
     }
 
-    async fn put_object(&self, req: S3Request<PutObjectInput>) -> Answer<PutObjectOutput> {
-        let trailers = req.extensions.get().cloned();
-        let posted = req.extensions.get::<Form>().and_then(Form::take);
-        let mut location = None;
-        let mut input = req.input;
-        let (mut claim, mut conditions) =
-            (DeclaredChecksums::of(&req.headers)?, Conditions::of(&req.extensions));
-        if let Some(Posted { file, tagging, acl }) = posted {
-            // For a form upload, the form's file and fields replace the body and headers.
-            (input.body, input.content_length) = (Some(file), None);
-            claim = DeclaredChecksums {
-                md5: input.content_md5.take(),
-                values: fields!(input),
-                ..DeclaredChecksums::default()
-            };
-            conditions.if_match.extend(input.if_match.take());
-            conditions.if_none_match.extend(input.if_none_match.take());
-            input.tagging = tagging.or(input.tagging);
-            input.acl = acl.map(ObjectCannedACL::from).or(input.acl);
-            let url = Encoding(Some(EncodingType::from_static(EncodingType::URL)));
-            let (origin, path) =
-                (uploads::origin(&req.headers, &req.uri), req.uri.path().trim_end_matches('/'));
-            location = Some(Location(format!("{origin}{path}/{}", url.of(&input.key))));
-        }
-        reject_unsupported!(input);
-        let user = User::of(&req.extensions)?;
+    async fn put_bucket_acl(&self, req: S3Request<PutBucketAclInput>) -> Answer<PutBucketAclOutput> {
+        let acl =
+            req.input.acl.filter(|_| req.input.access_control_policy.is_none()).ok_or_else(only_canned)?;
+        self.check_public(Some(acl.as_str()))?;
+        User::of(&req.extensions)?.set_bucket_acl(&req.input.bucket, acl.as_str()).await?;
+        self.buckets.invalidate();
+        answer(PutBucketAclOutput::default())
+    }
+
+    async fn put_object_acl(&self, req: S3Request<PutObjectAclInput>) -> Answer<PutObjectAclOutput> {
+        let (user, input) = (User::of(&req.extensions)?, req.input);
+        let acl = input.acl.filter(|_| input.access_control_policy.is_none()).ok_or_else(only_canned)?;
         let place = self.root.place(&input.bucket, &input.key)?;
-        if place.is_directory && !conditions.are_none() {
-            return Err(s3_error!(
-                NotImplemented,
-                "preconditions are not supported for a key that ends with a slash"
-            ));
+        let (status, notes) = user.readable(&place).await?;
+        match user.of_object(Some(acl.as_str()), &input.bucket).await? {
+            Some(mode) if status.directory => drop(user.mark(&place, notes, Some(mode)).await?),
+            Some(mode) => drop(
+                set_mode(&user.cluster, &status, mode)
+                    .await
+                    .map_err(|error| refused(error, &place.bucket))?,
+            ),
+            None => {}
         }
-        let mode = user.of_object(input.acl.as_ref().map(ObjectCannedACL::as_str), &input.bucket).await?;
-        let mut notes = Notes {
-            headers: headers!(input, &req.extensions),
-            metadata: metadata(input.metadata)?,
-            tags: tags_of(input.tagging.as_deref())?,
-            ..Notes::default()
-        };
-        notes.checked_text()?;
-        let claim = claim.or(input.checksum_algorithm.as_ref().map(ChecksumAlgorithm::as_str));
-        let content = Content { body: input.body, length: input.content_length, claim, trailers };
-        let pack_key = match place.is_directory {
-            true => PackKey::default(),
-            false => user.check_place(&place, &conditions).await?,
-        };
-        let stored = user.store(content, mode.unwrap_or(OBJECT_MODE), pack_key).await?;
-        (notes.length, notes.etag, notes.sums) = (stored.length, stored.etag, stored.sums);
-        let status = if place.is_directory {
-            user.discard(&stored.path, false).await;
-            if stored.length > 0 {
-                return Err(s3_error!(
-                    InvalidArgument,
-                    "an object whose key ends with a slash must be empty"
-                ));
-            }
-            user.mark(&place, notes.clone(), mode).await?
-        } else {
-            user.publish(&stored.path, &place, &conditions, &notes).await?
-        };
-        let mut output = PutObjectOutput { e_tag: Some(etag(&status, &notes)), ..PutObjectOutput::default() };
-        if !notes.sums.value.is_empty() {
-            set_checksum!(notes.sums, output);
-            output.checksum_type = Some(metadata::checksum_type(true));
+        answer(PutObjectAclOutput::default())
+    }
+
+    async fn get_bucket_tagging(
+        &self,
+        req: S3Request<GetBucketTaggingInput>,
+    ) -> Answer<GetBucketTaggingOutput> {
+        match self.documents(&req.extensions).await?.tags {
+            tags if tags.is_empty() => Err(s3_error!(NoSuchTagSet, "the bucket has no tags")),
+            tags => answer(GetBucketTaggingOutput { tag_set: tag_set(tags) }),
         }
-        let mut answer = S3Response::new(output);
-        if let Some(location) = location {
-            answer.extensions.insert(location);
+    }
+
+    async fn put_bucket_tagging(
+        &self,
+        req: S3Request<PutBucketTaggingInput>,
+    ) -> Answer<PutBucketTaggingOutput> {
+        let tags = bucket_tags(req.input.tagging)?;
+        self.configure(&req.extensions, |documents| documents.tags = tags.clone()).await?;
+        answer(PutBucketTaggingOutput::default())
+    }
+
+    async fn delete_bucket_tagging(
+        &self,
+        req: S3Request<DeleteBucketTaggingInput>,
+    ) -> Answer<DeleteBucketTaggingOutput> {
+        self.configure(&req.extensions, |documents| documents.tags = Vec::new()).await?;
+        answer(DeleteBucketTaggingOutput::default())
+    }
+
+    async fn get_bucket_cors(&self, req: S3Request<GetBucketCorsInput>) -> Answer<GetBucketCorsOutput> {
+        let text = self.documents(&req.extensions).await?.cors;
+        let text = text.ok_or_else(|| s3_error!(NoSuchCORSConfiguration, "the bucket has no CORS rules"))?;
+        answer(GetBucketCorsOutput { cors_rules: Some(from_xml::<CORSConfiguration>(&text)?.cors_rules) })
+    }
+
+    async fn put_bucket_cors(&self, req: S3Request<PutBucketCorsInput>) -> Answer<PutBucketCorsOutput> {
+        let text = to_xml(&req.input.cors_configuration)?;
+        self.configure(&req.extensions, |documents| documents.cors = Some(text.clone())).await?;
+        answer(PutBucketCorsOutput::default())
+    }
+
+    async fn delete_bucket_cors(
+        &self,
+        req: S3Request<DeleteBucketCorsInput>,
+    ) -> Answer<DeleteBucketCorsOutput> {
+        self.configure(&req.extensions, |documents| documents.cors = None).await?;
+        answer(DeleteBucketCorsOutput::default())
+    }
+
+    async fn get_bucket_policy(&self, req: S3Request<GetBucketPolicyInput>) -> Answer<GetBucketPolicyOutput> {
+        let policy = self.documents(&req.extensions).await?.policy;
+        let policy = policy.ok_or_else(|| s3_error!(NoSuchBucketPolicy, "the bucket has no policy"))?;
+        answer(GetBucketPolicyOutput { policy: Some(policy.text) })
+    }
+
+    async fn put_bucket_policy(&self, req: S3Request<PutBucketPolicyInput>) -> Answer<PutBucketPolicyOutput> {
+        if req.input.confirm_remove_self_bucket_access == Some(true) {
+            return Err(s3_error!(NotImplemented, "a bucket's owner can always replace its policy"));
         }
-        Ok(answer)
+        let policy = stamped(&req.extensions, req.input.bucket, req.input.policy)?;
+        self.configure(&req.extensions, |documents| documents.policy = Some(policy.clone())).await?;
+        answer(PutBucketPolicyOutput::default())
+    }
+
+    async fn delete_bucket_policy(
+        &self,
+        req: S3Request<DeleteBucketPolicyInput>,
+    ) -> Answer<DeleteBucketPolicyOutput> {
+        self.configure(&req.extensions, |documents| documents.policy = None).await?;
+        answer(DeleteBucketPolicyOutput::default())
+    }
+
+    async fn get_bucket_policy_status(
+        &self,
+        req: S3Request<GetBucketPolicyStatusInput>,
+    ) -> Answer<GetBucketPolicyStatusOutput> {
+        let user = User::of(&req.extensions)?;
+        let bucket = user.admitted_bucket()?;
+        let policy =
+            bucket.settings.policy.as_ref().filter(|(_, grantor)| grantor.user == bucket.status.owner);
+        let is_public =
+            self.is_public && is_open(&bucket.status) || policy.is_some_and(|(policy, _)| policy.is_public());
+        answer(GetBucketPolicyStatusOutput {
+            policy_status: Some(PolicyStatus { is_public: Some(is_public) }),
+        })
+    }
+
+    async fn get_bucket_lifecycle_configuration(
+        &self,
+        req: S3Request<GetBucketLifecycleConfigurationInput>,
+    ) -> Answer<GetBucketLifecycleConfigurationOutput> {
+        let rules = self.documents(&req.extensions).await?.lifecycle;
+        let rules = rules
+            .ok_or_else(|| s3_error!(NoSuchLifecycleConfiguration, "the bucket has no lifecycle rules"))?;
+        let rules = Some(from_xml::<BucketLifecycleConfiguration>(&rules.text)?.rules);
+        answer(GetBucketLifecycleConfigurationOutput { rules, ..Default::default() })
+    }
+
+    async fn put_bucket_lifecycle_configuration(
+        &self,
+        req: S3Request<PutBucketLifecycleConfigurationInput>,
+    ) -> Answer<PutBucketLifecycleConfigurationOutput> {
+        let text = self.lifecycle_document(req.input.lifecycle_configuration.unwrap_or_default()).await?;
+        let rules = stamped(&req.extensions, req.input.bucket, text)?;
+        self.configure(&req.extensions, |documents| documents.lifecycle = Some(rules.clone())).await?;
+        answer(PutBucketLifecycleConfigurationOutput::default())
+    }
+
+    async fn delete_bucket_lifecycle(
+        &self,
+        req: S3Request<DeleteBucketLifecycleInput>,
+    ) -> Answer<DeleteBucketLifecycleOutput> {
+        self.configure(&req.extensions, |documents| documents.lifecycle = None).await?;
+        answer(DeleteBucketLifecycleOutput::default())
+    }
+
+    async fn put_object(&self, req: S3Request<PutObjectInput>) -> Answer<PutObjectOutput> {
+        writing::put(self, req).await
     }
 
     async fn get_object(&self, req: S3Request<GetObjectInput>) -> Answer<GetObjectOutput> {
@@ -273,11 +371,7 @@ impl S3 for Store {
     ) -> Answer<GetObjectTaggingOutput> {
         let user = User::of(&req.extensions)?;
         let (_, notes) = user.readable(&self.root.place(&req.input.bucket, &req.input.key)?).await?;
-        let tag = |(key, value)| Tag { key: Some(key), value: Some(value) };
-        answer(GetObjectTaggingOutput {
-            tag_set: notes.tags.into_iter().map(tag).collect(),
-            version_id: None,
-        })
+        answer(GetObjectTaggingOutput { tag_set: tag_set(notes.tags), version_id: None })
     }
 
     async fn put_object_tagging(
@@ -289,8 +383,7 @@ impl S3 for Store {
         // Require read permission: without it the existing metadata is hidden, and the update would erase it.
         let (status, notes) = user.readable(&place).await?;
         Conditions::of(&req.extensions).check_changing(&status, &notes)?;
-        let pair = |tag: Tag| (tag.key.unwrap_or_default(), tag.value.unwrap_or_default());
-        let tags = check_tags(req.input.tagging.tag_set.into_iter().map(pair).collect())?;
+        let tags = check_tags(tag_pairs(req.input.tagging))?;
         user.put_object_metadata(&place, &Notes { tags, ..notes }, &status).await?;
         answer(PutObjectTaggingOutput::default())
     }
@@ -404,7 +497,6 @@ impl S3 for Store {
     }
 
     without! {
-        head_bucket(HeadBucketInput) -> HeadBucketOutput;
         get_bucket_accelerate_configuration(GetBucketAccelerateConfigurationInput) -> GetBucketAccelerateConfigurationOutput;
         get_bucket_location(GetBucketLocationInput) -> GetBucketLocationOutput;
         get_bucket_logging(GetBucketLoggingInput) -> GetBucketLoggingOutput;

@@ -5,29 +5,30 @@ use std::future::{Future, IntoFuture as _};
 use std::sync::Arc;
 use std::time::Duration;
 
-use cairn_client::{ClientError, Cluster, FileKind, FileStatus, MasterError, Replaces};
+use cairn_client::{ClientError, Cluster, FileKind, FileStatus, MasterError, MasterRequest, Replaces};
+use cairn_core::access::acl::Acl;
 use cairn_core::message::PackKey;
 use futures_util::StreamExt as _;
 use s3s::dto::StreamingBlob;
 use s3s::{S3Error, S3ErrorCode, S3Result, TrailingHeaders, s3_error};
 
+use crate::access::User;
+use crate::buckets::Buckets;
 use crate::checksums::{DeclaredChecksums, Hashing, StoredChecksum};
 use crate::conditions::Conditions;
 use crate::errors::{broken_body, if_there, is_denied, is_missing, refused};
-use crate::http::User;
 use crate::ids;
 use crate::keys::Keys;
 use crate::metadata::Notes;
 use crate::names::{Place, Root};
-use crate::permissions::{READ, SEARCH, STICKY, WRITE, of_marker};
+use crate::permissions::{NewMode, READ, SEARCH, STICKY, WRITE};
+use crate::server::Controls;
+use crate::space::{Room, Staging};
 
 /// An upload fails if no bytes of its body arrive for this long.
 const BODY_TIMEOUT: Duration = Duration::from_secs(60);
 /// The maximum number of attempts when concurrent requests change an object or remove its directory.
 pub(crate) const ATTEMPTS: usize = 8;
-/// The default permission bits of objects, and of the directories created for them.
-pub(crate) const OBJECT_MODE: u16 = 0o644;
-pub(crate) const DIRECTORY_MODE: u16 = 0o755;
 
 /// The context that all requests share. The gateway has no persistent state of its own.
 #[derive(Clone, Debug)]
@@ -36,8 +37,12 @@ pub(crate) struct Store {
     pub(crate) cluster: Cluster,
     pub(crate) root: Root,
     pub(crate) keys: Arc<Keys>,
+    pub(crate) buckets: Arc<Buckets>,
+    pub(crate) staging: Arc<Staging>,
     /// The permission bits of new buckets.
     pub(crate) bucket_mode: u16,
+    /// Whether requests without an access key may be served.
+    pub(crate) is_public: bool,
 }
 
 /// A body to store, with the length and checksums that the client declared.
@@ -47,6 +52,7 @@ pub(crate) struct Content {
     pub(crate) length: Option<i64>,
     pub(crate) claim: DeclaredChecksums,
     pub(crate) trailers: Option<TrailingHeaders>,
+    pub(crate) room: Option<Room>,
 }
 
 /// A temporary file that has been written but not yet published.
@@ -58,10 +64,21 @@ pub(crate) struct Stored {
 }
 
 impl Store {
-    pub(crate) fn new(cluster: Cluster, root: &str, bucket_mode: u16) -> Store {
-        let keys = Arc::new(Keys::new(cluster.clone(), root));
-        Store { cluster, root: Root::new(root), keys, bucket_mode }
+    pub(crate) fn new(cluster: Cluster, root: &str, bucket_mode: u16, controls: &Controls) -> Store {
+        Store {
+            keys: Arc::new(Keys::new(cluster.clone(), root)),
+            buckets: Arc::new(Buckets::new(cluster.clone(), Root::new(root))),
+            staging: Arc::new(Staging::new(controls.staging_bytes)),
+            cluster,
+            root: Root::new(root),
+            bucket_mode,
+            is_public: controls.is_public,
+        }
     }
+}
+
+fn not_readable() -> S3Error {
+    s3_error!(AccessDenied, "you do not have permission to read this object")
 }
 
 impl User {
@@ -85,20 +102,30 @@ impl User {
     }
 
     /// Resolves a symbolic link to an object. A link that leaves its bucket is ignored, because the bucket
-    /// may have other readers than the target.
+    /// may have other readers than the target. So is one to a key for which the request would be refused.
     pub(crate) async fn follow(&self, bucket: &str, link: &str) -> Option<FileStatus> {
         let found = self.cluster.stat_target(link).await.ok()?;
-        let is_within = found.path.strip_prefix(bucket).is_some_and(|rest| rest.starts_with('/'));
-        (is_within && found.kind == FileKind::Regular && !found.directory).then_some(found)
+        let key = found.path.strip_prefix(bucket)?.strip_prefix('/')?;
+        (found.kind == FileKind::Regular && !found.directory && self.may_reach(key)).then_some(found)
     }
 
     /// Like `find`, but requires read permission, because hashes and metadata reveal information about the
     /// content.
     pub(crate) async fn readable(&self, place: &Place) -> S3Result<(FileStatus, Notes)> {
-        let found = self.find(place).await?;
+        let found = self.find(place).await.map_err(|error| match error.code() {
+            S3ErrorCode::NoSuchKey if !self.may_learn_absence(place.key()) => not_readable(),
+            _ => error,
+        })?;
+        // A policy grants access by name, and the file's other names are unknown.
+        if self.is_lent() && !found.0.directory && found.0.names > 1 {
+            return Err(s3_error!(
+                AccessDenied,
+                "a bucket policy does not grant access to a file with hard links"
+            ));
+        }
         match self.may(&found.0, READ) {
             true => Ok(found),
-            false => Err(s3_error!(AccessDenied, "you do not have permission to read this object")),
+            false => Err(not_readable()),
         }
     }
 
@@ -167,7 +194,7 @@ impl User {
     /// Streams a body into a temporary file in the user's private directory, with backpressure on the client.
     /// `pack_key` is that of the final location.
     pub(crate) async fn store(&self, content: Content, mode: u16, pack_key: PackKey) -> S3Result<Stored> {
-        let Content { body, length, claim, trailers } = content;
+        let Content { body, length, claim, trailers, mut room } = content;
         let to_s3_error = |error| refused(error, "");
         let (path, mut hashing) = (self.own_path()?, Hashing::new(claim)?);
         let create = || self.cluster.create(&path).mode(mode).into_future();
@@ -182,6 +209,7 @@ impl User {
                 let bytes = bytes.map_err(broken_body)?;
                 hashing.update(&bytes);
                 stored += bytes.len() as u64;
+                room.iter_mut().try_for_each(|room| room.reserve(stored))?;
                 file.write_bytes(bytes).await.map_err(to_s3_error)?;
             }
         }
@@ -219,8 +247,9 @@ impl User {
         place: &Place,
         conditions: &Conditions,
         notes: &Notes,
+        mode: NewMode,
     ) -> S3Result<FileStatus> {
-        let published = self.try_publish(from, place, conditions, notes).await;
+        let published = self.try_publish(from, place, conditions, notes, mode).await;
         if published.is_err() {
             self.discard(from, false).await;
         }
@@ -234,16 +263,34 @@ impl User {
         place: &Place,
         conditions: &Conditions,
         notes: &Notes,
+        mode: NewMode,
     ) -> S3Result<FileStatus> {
-        let text = notes.checked_text()?;
-        for _ in 0..ATTEMPTS {
+        let (text, to_s3_error) = (notes.checked_text()?, |error| refused(error, &place.bucket));
+        for attempt in 0..ATTEMPTS {
             let replaces = self.replaces(place, conditions).await?;
-            match self.cluster.publish(from, &place.path, replaces, &text).await {
+            let published =
+                match self.cluster.publish_new(from, &*place.path, replaces, &*text, mode.bits()).await {
+                    // A master of an earlier release has neither ACLs nor this request.
+                    Err(ClientError::Master(MasterError::Protocol(_))) => {
+                        self.cluster.publish(from, &place.path, replaces, &text).await
+                    }
+                    published => published,
+                };
+            match published {
+                Ok(status) => {
+                    let Some(mode) = mode.correction(&status) else { return Ok(status) };
+                    return set_mode(&self.cluster, &status, mode).await.map_err(to_s3_error);
+                }
                 // Directories are created on demand, and removed when they become empty.
                 Err(error) if is_missing(&error) => self.make_parents(place).await?,
                 // Retry: the new object may also satisfy the preconditions.
                 Err(ClientError::Master(MasterError::Changed(_))) => {}
-                published => return published.map_err(|error| refused(error, &place.bucket)),
+                Err(error) => {
+                    if attempt > 0 {
+                        self.prune(&place.bucket, parent(&place.path)).await;
+                    }
+                    return Err(to_s3_error(error));
+                }
             }
         }
         Err(s3_error!(
@@ -252,42 +299,69 @@ impl User {
         ))
     }
 
-    async fn make_parents(&self, place: &Place) -> S3Result<()> {
-        let to_s3_error = |error| refused(error, &place.bucket);
-        self.cluster.stat(&place.bucket).await.map_err(to_s3_error)?;
-        self.make_directory(place, parent(&place.path), DIRECTORY_MODE).await
-    }
-
-    async fn make_directory(&self, place: &Place, path: &str, mode: u16) -> S3Result<()> {
-        self.cluster.mkdir(path, true, mode).await.map_err(|error| match error {
-            // An object is in the way. Report a key conflict, not a failed precondition.
-            ClientError::Master(MasterError::AlreadyExists(path)) => {
-                refused(ClientError::Master(MasterError::NotADirectory(path)), &place.bucket)
-            }
-            error => refused(error, &place.bucket),
-        })
-    }
-
-    /// Stores a directory marker, the object for a key with a trailing slash. `mode` holds the object's
-    /// permission bits, if the request specified any.
-    pub(crate) async fn mark(&self, place: &Place, notes: Notes, mode: Option<u16>) -> S3Result<FileStatus> {
-        let to_s3_error = |error| refused(error, &place.bucket);
-        self.make_parents(place).await?;
-        let wanted = mode.map(of_marker);
-        self.make_directory(place, &place.path, wanted.unwrap_or(DIRECTORY_MODE)).await?;
-        let there = self.cluster.stat(&place.path).await.map_err(to_s3_error)?;
-        if let Some(wanted) = wanted.filter(|wanted| *wanted != there.mode) {
-            self.cluster.chmod(&place.path, wanted).await.map_err(to_s3_error)?;
-        }
-        let asked = wanted.or(Notes::of(&there).asked);
-        let text = Notes { marker: true, asked, ..notes }.checked_text()?;
-        self.cluster.publish(&place.path, &place.path, Replaces::Anything, text).await.map_err(to_s3_error)
-    }
-
     /// Permanently deletes one of the gateway's temporary files. If that fails, a later sweep removes it.
     pub(crate) async fn discard(&self, path: &str, recursive: bool) {
         let _ = purge(&self.cluster, path, recursive).await;
     }
+}
+
+/// Sets the nine permission bits of the file that `status` describes, wherever it is now.
+pub(crate) async fn set_mode(
+    cluster: &Cluster,
+    status: &FileStatus,
+    bits: u16,
+) -> cairn_client::Result<FileStatus> {
+    let mode = Some(status.mode & !0o777 | bits);
+    cluster
+        .file_status(MasterRequest::SetAttributes {
+            file: status.node,
+            mode,
+            owner: None,
+            group: None,
+            modified: None,
+        })
+        .await
+}
+
+/// Sets a file's modification time to now. Write permission is enough for that.
+pub(crate) async fn touch(cluster: &Cluster, status: &FileStatus) -> cairn_client::Result<FileStatus> {
+    let modified = Some(cairn_core::mount::NOW);
+    cluster
+        .file_status(MasterRequest::SetAttributes {
+            file: status.node,
+            mode: None,
+            owner: None,
+            group: None,
+            modified,
+        })
+        .await
+}
+
+/// Creates one of the gateway's directories with exactly this mode, whatever a default ACL would make of it.
+/// Returns false if it already exists.
+pub(crate) async fn make_internal_directory(
+    cluster: &Cluster,
+    path: &str,
+    mode: u16,
+) -> cairn_client::Result<bool> {
+    match cluster.mkdir(path, false, mode).await {
+        Err(ClientError::Master(MasterError::AlreadyExists(_))) => return Ok(false),
+        made => made?,
+    }
+    let status = cluster.stat(path).await?;
+    if status.default_acl.is_some() {
+        let (file, access) = (status.node, Some(Acl::new(mode, None)));
+        cluster
+            .master(MasterRequest::SetAcl {
+                file,
+                access,
+                default: None,
+                remove_default: true,
+                expected: None,
+            })
+            .await?;
+    }
+    Ok(true)
 }
 
 /// Deletes a path permanently, bypassing the trash. Returns whether it existed.

@@ -4,13 +4,15 @@
 
 use std::time::Duration;
 
-use cairn_client::{ClientError, FileStatus, MasterError};
+use cairn_client::FileStatus;
 use tokio_util::sync::CancellationToken;
 
 use crate::errors::if_there;
-use crate::metadata::Notes;
+use crate::lifecycle::DAY_MS;
+use crate::metadata::{Notes, Upload};
+use crate::names::is_bucket;
 use crate::permissions::migrate_public_buckets;
-use crate::store::{Store, entries, purge};
+use crate::store::{Store, entries, make_internal_directory, purge};
 use crate::uploads::parts::{PARTS, now_ms};
 
 const SWEEP_INTERVAL: Duration = Duration::from_secs(3600);
@@ -32,10 +34,7 @@ impl Store {
             return Ok(());
         }
         migrate_public_buckets(&self.cluster, &self.root).await?;
-        match self.cluster.mkdir(users, false, 0o711).await {
-            Err(ClientError::Master(MasterError::AlreadyExists(_))) => Ok(()),
-            made => made,
-        }
+        make_internal_directory(&self.cluster, &users, 0o711).await.map(drop)
     }
 
     /// Removes unfinished uploads left by clients or by crashed gateways.
@@ -51,7 +50,14 @@ impl Store {
             let home = format!("{users}/{}", home.path);
             for status in entries(&self.cluster, &home).await? {
                 let path = format!("{home}/{}", status.path);
-                let joined = Notes::of(&status).upload.and_then(|upload| upload.joined);
+                let upload = Notes::of(&status).upload;
+                if is_old(&status)
+                    && let Some(upload) = &upload
+                    && self.has_rule_for(upload).await
+                {
+                    continue;
+                }
+                let joined = upload.and_then(|upload| upload.joined);
                 let is_forgotten =
                     joined.is_some_and(|joined| joined.at + COMPLETED_UPLOAD_TTL_MS <= now_ms());
                 let is_left = match status.directory && (is_old(&status) || is_forgotten) {
@@ -67,6 +73,16 @@ impl Store {
             }
         }
         Ok(())
+    }
+
+    /// Whether a lifecycle rule decides when an upload is removed, or that cannot be found out.
+    async fn has_rule_for(&self, upload: &Upload) -> bool {
+        if upload.joined.is_some() || !is_bucket(&upload.bucket) {
+            return false;
+        }
+        let Ok(bucket) = self.buckets.fetch(&self.cluster, &upload.bucket).await else { return true };
+        let rules = bucket.as_ref().and_then(|bucket| bucket.lifecycle());
+        rules.is_some_and(|(rules, _)| rules.abort(&upload.key, 0, DAY_MS).is_some())
     }
 
     async fn upgrade(&self) -> cairn_client::Result<()> {
@@ -88,7 +104,9 @@ pub(crate) async fn sweep(store: Store, stop: CancellationToken) {
                 // Listing the keys binds each to its user's principal.
                 false => drop(store.keys.list().await?),
             }
-            store.clean().await
+            store.clean().await?;
+            store.keys.remove_expired().await?;
+            store.buckets.sweep().await
         };
         let done: cairn_client::Result<()> = done.await;
         if let Err(error) = done {

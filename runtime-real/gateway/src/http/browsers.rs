@@ -1,9 +1,13 @@
-//! CORS: which origins may use the gateway from a browser. Other clients ignore CORS; access keys control
-//! what they may do.
+//! CORS: which origins may use a bucket from a browser. Other clients ignore CORS; access keys control what
+//! they may do.
 
-use axum::http::{HeaderMap, HeaderName, HeaderValue, Method, Request, Response, StatusCode, header};
+use axum::http::request::Parts;
+use axum::http::{HeaderMap, HeaderValue, Method, header};
+use s3s::{HttpResponse, S3Result, s3_error};
 
-/// The allowed origins, such as `https://photos.example`; `*` allows all.
+use crate::buckets::cors::CorsRules;
+
+/// The origins that may use the buckets without CORS rules, such as `https://photos.example`; `*` allows all.
 #[derive(Debug)]
 pub(crate) struct Origins(pub(crate) Vec<String>);
 
@@ -15,39 +19,70 @@ const EXPOSED_HEADERS: HeaderValue = HeaderValue::from_static(
 );
 /// How long a browser may cache a preflight response, in seconds.
 const PREFLIGHT_MAX_AGE: HeaderValue = HeaderValue::from_static("3000");
+const VARY: HeaderValue = HeaderValue::from_static("Origin");
+const VARY_PREFLIGHT: HeaderValue =
+    HeaderValue::from_static("Origin, Access-Control-Request-Method, Access-Control-Request-Headers");
+/// The maximum size of `Access-Control-Request-Headers`, which bounds the time spent on matching rules.
+const MAX_ASKED_BYTES: usize = 4096;
 
 impl Origins {
-    /// Returns the CORS headers to add to the response or, as `Err`, the complete response to a preflight
-    /// request.
-    pub(crate) fn before<B>(&self, request: &Request<B>) -> Result<HeaderMap, Box<s3s::HttpResponse>> {
-        let header = |name: HeaderName| request.headers().get(name);
-        let origin = header(header::ORIGIN);
-        let asks =
-            request.method() == Method::OPTIONS && header(header::ACCESS_CONTROL_REQUEST_METHOD).is_some();
-        let may = |origin: &&HeaderValue| {
-            self.0.iter().any(|known| known == "*" || known.as_bytes() == origin.as_bytes())
-        };
-        let mut headers = HeaderMap::new();
-        if let Some(origin) = origin.filter(may) {
-            headers.insert(header::ACCESS_CONTROL_ALLOW_ORIGIN, origin.clone());
-            headers.insert(header::ACCESS_CONTROL_EXPOSE_HEADERS, EXPOSED_HEADERS);
-            headers.append(header::VARY, HeaderValue::from_static("Origin"));
+    /// Returns the CORS headers for the response to a request. `rules` are those of its bucket.
+    pub(crate) fn headers(&self, request: &Parts, rules: Option<&CorsRules>) -> HeaderMap {
+        let is_preflight = request.method == Method::OPTIONS;
+        let method = request.headers.get(header::ACCESS_CONTROL_REQUEST_METHOD);
+        let asked = request.headers.get(header::ACCESS_CONTROL_REQUEST_HEADERS).filter(|_| is_preflight);
+        let is_complete =
+            !is_preflight || method.is_some() && asked.is_none_or(|list| list.len() <= MAX_ASKED_BYTES);
+        let origin = request.headers.get(header::ORIGIN).filter(|_| is_complete);
+        let allowed = origin.and_then(|origin| match rules {
+            Some(rules) => rules.allow(
+                origin,
+                method.map_or(request.method.as_str().as_bytes(), HeaderValue::as_bytes),
+                asked,
+            ),
+            None => self.allow(origin, is_preflight, asked),
+        });
+        let mut headers = allowed.unwrap_or_default();
+        // A cache must not give a page the response to a request without an origin, or with another.
+        if rules.is_some() || !self.0.is_empty() {
+            headers.insert(header::VARY, if is_preflight { VARY_PREFLIGHT } else { VARY });
         }
-        if !asks {
-            return Ok(headers);
-        }
-        let mut answer = Response::new(s3s::Body::empty());
-        *answer.status_mut() = if headers.is_empty() { StatusCode::FORBIDDEN } else { StatusCode::OK };
-        if !headers.is_empty() {
-            headers.insert(header::ACCESS_CONTROL_ALLOW_METHODS, METHODS);
-            headers.insert(header::ACCESS_CONTROL_MAX_AGE, PREFLIGHT_MAX_AGE);
-            if let Some(asked) = header(header::ACCESS_CONTROL_REQUEST_HEADERS) {
-                headers.insert(header::ACCESS_CONTROL_ALLOW_HEADERS, asked.clone());
-            }
-        }
-        *answer.headers_mut() = headers;
-        Err(Box::new(answer))
+        headers
     }
+
+    fn allow(
+        &self,
+        origin: &HeaderValue,
+        is_preflight: bool,
+        asked: Option<&HeaderValue>,
+    ) -> Option<HeaderMap> {
+        self.0.iter().find(|known| *known == "*" || known.as_bytes() == origin.as_bytes())?;
+        let headers = [
+            (header::ACCESS_CONTROL_ALLOW_ORIGIN, Some(origin.clone())),
+            (header::ACCESS_CONTROL_EXPOSE_HEADERS, Some(EXPOSED_HEADERS)),
+            (header::ACCESS_CONTROL_ALLOW_METHODS, is_preflight.then_some(METHODS)),
+            (header::ACCESS_CONTROL_MAX_AGE, is_preflight.then_some(PREFLIGHT_MAX_AGE)),
+            (header::ACCESS_CONTROL_ALLOW_HEADERS, asked.cloned()),
+        ];
+        Some(headers.into_iter().filter_map(|(name, value)| Some((name, value?))).collect())
+    }
+}
+
+/// Responds to a preflight request, for which [`Origins::headers`] has returned `headers`.
+pub(super) fn preflight(request: &Parts, headers: &HeaderMap) -> S3Result<HttpResponse> {
+    if ![header::ORIGIN, header::ACCESS_CONTROL_REQUEST_METHOD]
+        .iter()
+        .all(|name| request.headers.contains_key(name))
+    {
+        return Err(s3_error!(
+            InvalidRequest,
+            "OPTIONS needs the headers Origin and Access-Control-Request-Method"
+        ));
+    }
+    if !headers.contains_key(header::ACCESS_CONTROL_ALLOW_ORIGIN) {
+        return Err(s3_error!(AccessDenied, "no CORS rule allows this origin, method and headers"));
+    }
+    Ok(HttpResponse::new(s3s::Body::empty()))
 }
 
 #[cfg(test)]
@@ -57,24 +92,19 @@ mod tests {
     #[test]
     fn cors_allows_only_configured_origins() {
         let known = Origins(vec!["https://photos.example".into()]);
-        let request = |method: &str, origin: &str| {
-            let request = Request::builder().method(method).header("origin", origin);
-            request
-                .header("access-control-request-method", "PUT")
-                .header("access-control-request-headers", "x-a")
-                .body(())
-                .unwrap()
+        let request = |method, origin| {
+            let asks = [("access-control-request-method", "PUT"), ("access-control-request-headers", "x-a")];
+            crate::tests::request(method, "/b", &[("origin", origin), asks[0], asks[1]])
         };
-        let asked = known.before(&request("OPTIONS", "https://photos.example")).unwrap_err();
-        assert_eq!(
-            (asked.status(), &asked.headers()["access-control-allow-headers"]),
-            (StatusCode::OK, &HeaderValue::from_static("x-a"))
-        );
-        let refused = known.before(&request("OPTIONS", "https://photos.example.org")).unwrap_err();
-        assert_eq!((refused.status(), refused.headers().len()), (StatusCode::FORBIDDEN, 0));
-        let read = known.before(&request("GET", "https://photos.example")).unwrap();
+        let [allowed, refused] =
+            ["https://photos.example", "https://photos.example.org"].map(|origin| request("OPTIONS", origin));
+        let headers = known.headers(&allowed, None);
+        assert!(preflight(&allowed, &headers).is_ok() && headers["access-control-allow-headers"] == "x-a");
+        assert!(preflight(&refused, &known.headers(&refused, None)).is_err());
+        let read = known.headers(&request("GET", "https://photos.example"), None);
         assert_eq!(read["access-control-allow-origin"], "https://photos.example");
-        assert!(known.before(&request("GET", "https://other.example")).unwrap().is_empty());
-        assert_eq!(Origins(vec!["*".into()]).before(&request("GET", "null")).unwrap().len(), 3);
+        let other = known.headers(&request("GET", "https://other.example"), None);
+        assert_eq!(other, HeaderMap::from_iter([(header::VARY, VARY)]));
+        assert_eq!(Origins(vec!["*".into()]).headers(&request("GET", "null"), None).len(), 3);
     }
 }

@@ -13,7 +13,7 @@ use axum::http::request::Parts;
 use bytes::Bytes;
 use futures_util::{FutureExt as _, StreamExt as _, stream};
 use multer::{Field, Multipart};
-use s3s::dto::{EncodingType, StreamingBlob, Tag, Tagging};
+use s3s::dto::{StreamingBlob, Tag, Tagging};
 use s3s::post_policy::{PostPolicy, PostPolicyCondition};
 use s3s::xml::{Deserialize as _, Deserializer};
 use s3s::{Body, S3Error, S3Result, s3_error};
@@ -154,7 +154,7 @@ fn tags_of_form(xml: &str) -> S3Result<String> {
     let tagging = Tagging::deserialize(&mut document).and_then(|tags| document.expect_eof().map(|()| tags));
     let tagging =
         tagging.map_err(|_| s3_error!(MalformedXML, "the tagging field is not a valid Tagging document"))?;
-    let url = Encoding(Some(EncodingType::from_static(EncodingType::URL)));
+    let url = Encoding::url();
     let encoded = |text: Option<String>| url.of(&text.unwrap_or_default());
     let pair = |tag: Tag| format!("{}={}", encoded(tag.key), encoded(tag.value));
     Ok(tagging.tag_set.into_iter().map(pair).collect::<Vec<_>>().join("&"))
@@ -338,7 +338,7 @@ mod tests {
         );
         let signed = ("x-amz-signature", "a");
         assert_eq!(
-            refusal(&[signed, ("policy", "b"), ("acl", "public-read")], "").await.as_deref(),
+            refusal(&[signed, ("policy", "b"), ("acl", "public-read-write")], "").await.as_deref(),
             Some("NotImplemented")
         );
         assert_eq!(refusal(&[("key", &"a".repeat(200_000))], "").await.as_deref(), Some("EntityTooLarge"));
@@ -389,7 +389,7 @@ mod tests {
         assert_eq!(refusal(&[("Policy", "c")], "").await, invalid);
         assert_eq!(refusal(&[("key", "${filename}")], "a\nb").await, invalid);
         assert_eq!(
-            refusal(&[("acl", "${filename}")], "public-read").await.as_deref(),
+            refusal(&[("acl", "${filename}")], "public-read-write").await.as_deref(),
             Some("NotImplemented")
         );
 

@@ -21,7 +21,7 @@ use std::time::{Duration, Instant};
 
 use axum::http::header::{CONNECTION, EXPECT};
 use axum::http::request::Parts;
-use axum::http::{HeaderValue, Method};
+use axum::http::{HeaderMap, HeaderValue, Method};
 use cairn_client::node::conn_limit::{Place, Taken};
 use hyper::body::Incoming;
 use s3s::config::{S3Config, StaticConfigProvider};
@@ -29,11 +29,14 @@ use s3s::service::{S3Service, S3ServiceBuilder};
 use s3s::{Body, HttpError, HttpRequest, HttpResponse, S3, S3Error, S3Result, s3_error};
 use tokio::sync::oneshot;
 
+use crate::access::network::{Network, Source};
+use crate::checks::decoded;
+use crate::errors::refused;
 use crate::keys::Verifier;
+use crate::names::is_bucket;
 use crate::store::Store;
 use access_log::LoggedRequest;
 use admission::Admission;
-pub(crate) use admission::User;
 use browsers::Origins;
 use hosts::Hosts;
 use plain::Plain;
@@ -65,6 +68,7 @@ pub(crate) struct Frontend {
     store: Store,
     hosts: Hosts,
     origins: Origins,
+    trusted_proxies: Vec<Network>,
     counts: Arc<Counts>,
     /// Serves HEAD and listings if stale reads are enabled. It has its own cache of access keys, so that a
     /// stale key never authorizes a write.
@@ -77,7 +81,13 @@ struct NoCalls;
 impl S3 for NoCalls {}
 
 impl Frontend {
-    pub(crate) fn new(store: Store, hosts: Hosts, origins: Vec<String>, counts: Arc<Counts>) -> Frontend {
+    pub(crate) fn new(
+        store: Store,
+        hosts: Hosts,
+        origins: Vec<String>,
+        trusted_proxies: Vec<Network>,
+        counts: Arc<Counts>,
+    ) -> Frontend {
         let build = |mut service: S3ServiceBuilder, mut config: S3Config| {
             // Without an authenticator, `s3s` would also skip the access check.
             service.set_auth(Verifier(store.keys.clone()));
@@ -90,14 +100,23 @@ impl Frontend {
             service.build()
         };
         let (mut calls, mut of_forms) = (S3ServiceBuilder::new(store.clone()), S3Config::default());
-        calls.set_access(Admission::new(store.clone(), hosts.clone()));
+        calls.set_access(Admission { store: store.clone(), hosts: hosts.clone() });
         // The signature of a form is valid until its policy expires.
         of_forms.presigned_url_max_skew_time_secs = u32::MAX;
         let calls = build(calls, of_forms);
         let mut signatures = S3ServiceBuilder::new(NoCalls);
         signatures.set_route(Plain(calls.clone()));
         let signatures = build(signatures, S3Config::default());
-        Frontend { signatures, calls, store, hosts, origins: Origins(origins), counts, lagging: None }
+        Frontend {
+            signatures,
+            calls,
+            store,
+            hosts,
+            origins: Origins(origins),
+            trusted_proxies,
+            counts,
+            lagging: None,
+        }
     }
 
     /// Serves a request and writes the access log (level INFO, target `s3`). A successful response to an
@@ -113,21 +132,15 @@ impl Frontend {
         let expects = request.headers().contains_key(EXPECT);
         let request = request.map(|body| Received::new(body, expects, logged.clone()));
         let body = request.body().clone();
-        let (mut answer, taken) = match self.origins.before(&request) {
-            Ok(headers) => {
-                let (mut answer, mut taken) = (self.serve(request, &logged).await?, None);
-                if !logged.has_key() && answer.status().as_u16() < 400 {
-                    taken = place.take();
-                    if taken.is_none() {
-                        answer =
-                            refusal(s3_error!(SlowDown, "too many concurrent anonymous reads; retry later"))?;
-                    }
-                }
-                answer.headers_mut().extend(headers);
-                (answer, taken)
+        let (mut cors, mut taken) = (HeaderMap::new(), None);
+        let mut answer = self.serve(request, peer, &logged, &mut cors).await?;
+        if !logged.has_key() && answer.status().as_u16() < 400 && method != Method::OPTIONS {
+            taken = place.take();
+            if taken.is_none() {
+                answer = refusal(s3_error!(SlowDown, "too many concurrent anonymous reads; retry later"))?;
             }
-            Err(answer) => (*answer, None),
-        };
+        }
+        answer.headers_mut().extend(cors);
         if !body.drain_body().await {
             answer.headers_mut().insert(CONNECTION, HeaderValue::from_static("close"));
         }
@@ -149,19 +162,28 @@ impl Frontend {
         Ok((answer, taken))
     }
 
-    /// Serves a request if it uses only supported features and its signature covers it.
+    /// Serves a request if it uses only supported features and its signature covers it. Fills `cors` with
+    /// the headers that any response to it needs.
     async fn serve(
         &self,
         request: HttpRequest<Received>,
+        peer: SocketAddr,
         logged: &Arc<LoggedRequest>,
+        cors: &mut HeaderMap,
     ) -> Result<HttpResponse, HttpError> {
         let (mut head, body) = request.into_parts();
         let body = Body::http_body(body);
-        let (error_tx, refused) = oneshot::channel();
+        let (error_tx, error_rx) = oneshot::channel();
         let door = self.lagging.as_deref().filter(|_| self.allows_stale(&head)).unwrap_or(self);
         let answer = async {
+            if let Err(error) = door.add_cors_headers(&head, cors).await {
+                return refusal(error);
+            }
+            if head.method == Method::OPTIONS {
+                return browsers::preflight(&head, cors).or_else(refusal);
+            }
             let service = if forms::is_form(&head) { &door.calls } else { &door.signatures };
-            match self.examine(&mut head, body, error_tx).await {
+            match self.examine(&mut head, peer, body, error_tx).await {
                 Ok(body) => service.call(HttpRequest::from_parts(head, body)).await,
                 Err(error) => refusal(error),
             }
@@ -169,9 +191,21 @@ impl Frontend {
         tokio::select! {
             biased;
             answer = answer => answer,
-            Ok(error) = refused => refusal(error),
+            Ok(error) = error_rx => refusal(error),
             error = door.no_master(logged) => refusal(error),
         }
+    }
+
+    async fn add_cors_headers(&self, head: &Parts, headers: &mut HeaderMap) -> S3Result<()> {
+        let path = decoded(&self.hosts.path(head));
+        let settings = match path.split('/').nth(1).filter(|name| is_bucket(name)) {
+            Some(bucket) => {
+                self.store.buckets.settings_by_name(bucket).await.map_err(|error| refused(error, ""))?
+            }
+            None => None,
+        };
+        *headers = self.origins.headers(head, settings.as_ref().and_then(|settings| settings.cors.as_ref()));
+        Ok(())
     }
 
     /// Whether the request is a HEAD, or a GET that names no object.
@@ -187,14 +221,16 @@ impl Frontend {
     async fn examine(
         &self,
         head: &mut Parts,
+        peer: SocketAddr,
         body: Body,
         error_tx: oneshot::Sender<S3Error>,
     ) -> S3Result<Body> {
         let path = self.hosts.path(head);
         let query = unsupported::check(head, &path)?;
         signed::check(head, &query)?;
-        if xml::has_document(&head.method, &path, &query) {
-            head.extensions.insert(xml::HasDocument);
+        head.extensions.insert(Source::of(peer.ip(), &head.headers, &self.trusted_proxies)?);
+        if let Some(document) = xml::document_of(&head.method, &path, &query) {
+            head.extensions.insert(document);
         }
         if query.iter().any(|(name, _)| name == "X-Amz-Signature") {
             unsupported::take_headers(head, &query)?;

@@ -41,12 +41,12 @@ fn unsigned(path: &str, query: &str) -> S3Result<Uri> {
     address.parse().map_err(|_| s3_error!(InvalidURI, "the request URI is invalid"))
 }
 
-/// Returns the declared checksums of a body that is an XML document for `s3s`. Objects and parts are verified
+/// Returns the declared checksums of a body that is a document for `s3s`. Objects and parts are verified
 /// where they are stored.
 fn of_document(request: &S3Request<Body>) -> S3Result<Option<DeclaredChecksums>> {
     let query = pairs(request.uri.query().unwrap_or_default());
     let has = |wanted: &str| query.iter().any(|(name, _)| name == wanted);
-    Ok(if has("delete") || has("tagging") {
+    Ok(if ["delete", "tagging", "cors", "lifecycle", "policy"].into_iter().any(has) {
         Some(DeclaredChecksums::of(&request.headers)?)
     } else if request.method == Method::POST {
         // In `CompleteMultipartUpload`, the checksum headers describe the object, not the body.
@@ -83,7 +83,7 @@ fn checked(body: Body, hashing: Option<Hashing>, trailers: Option<TrailingHeader
 }
 
 /// Reads a [`checked`] XML body to its end, and returns it in the form that `s3s` reads correctly.
-async fn read_document(body: Body, fault: &Fault) -> S3Result<String> {
+async fn read_document(kind: xml::Document, body: Body, fault: &Fault) -> S3Result<String> {
     let (mut body, mut document) = (StreamingBlob::from(body), Vec::new());
     while let Some(next) = body.next().await {
         let Ok(bytes) = next else {
@@ -95,7 +95,7 @@ async fn read_document(body: Body, fault: &Fault) -> S3Result<String> {
         }
         document.extend_from_slice(&bytes);
     }
-    xml::normalize(&document)
+    kind.read(&document)
 }
 
 #[async_trait]
@@ -118,7 +118,7 @@ impl S3Route for Plain {
         expires::take_header(&mut headers, &mut extensions);
         let query = expires::take_override(uri.query().unwrap_or_default(), &mut extensions)?;
         // Anonymous clients may only read. Their bodies are not buffered, because admission rejects them before `s3s` reads a body.
-        let has_document = credentials.is_some() && extensions.get::<xml::HasDocument>().is_some();
+        let document = extensions.get::<xml::Document>().copied().filter(|_| credentials.is_some());
         match range(&headers) {
             Some(range) => headers.insert(RANGE, range),
             None => headers.remove(RANGE),
@@ -132,8 +132,8 @@ impl S3Route for Plain {
         }
         let fault = Fault::default();
         let mut body = checked(input, hashing, trailing_headers, fault.clone());
-        if has_document {
-            let document = read_document(body, &fault).await?;
+        if let Some(kind) = document {
+            let document = read_document(kind, body, &fault).await?;
             headers.insert(CONTENT_LENGTH, document.len().into());
             body = Body::from(document);
         }

@@ -131,9 +131,13 @@ pub(super) fn is_unsupported(name: &str, value: &str) -> bool {
     let is_none_of = |kept: &[&str]| !value.is_empty() && !kept.contains(&value);
     match name {
         // These canned ACLs can be expressed as permission bits.
-        "acl" | "x-amz-acl" => {
-            is_none_of(&["private", "authenticated-read", "bucket-owner-read", "bucket-owner-full-control"])
-        }
+        "acl" | "x-amz-acl" => is_none_of(&[
+            "private",
+            "public-read",
+            "authenticated-read",
+            "bucket-owner-read",
+            "bucket-owner-full-control",
+        ]),
         "x-amz-storage-class" => is_none_of(&["STANDARD"]),
         "x-amz-object-ownership" => is_none_of(&["ObjectWriter"]),
         "x-amz-bucket-namespace" => is_none_of(&["global"]),
@@ -287,7 +291,7 @@ mod tests {
             ("GET", "/b/k?annotation&annotationName=a", "x-id", ""),
             ("PUT", "/b/k?x-amz-write-offset-bytes=5", "x-id", ""),
             ("PUT", "/b/k", "x-amz-write-offset-bytes", "5"),
-            ("PUT", "/b/k", "x-amz-acl", "public-read"),
+            ("PUT", "/b/k", "x-amz-acl", "public-read-write"),
             ("PUT", "/b/k", "x-amz-grant-read", "id=a"),
             ("PUT", "/b/k", "x-amz-storage-class", "GLACIER"),
             ("PUT", "/b/k", "x-amz-server-side-encryption", "AES256"),

@@ -8,29 +8,68 @@ use axum::http::Method;
 use s3s::{S3Error, S3Result, s3_error};
 
 use super::unsupported::{Level, Query};
+use crate::buckets::cors;
+use crate::lifecycle::rules;
 
 /// Elements whose content is an integer.
-const INTEGERS: [&str; 2] = ["PartNumber", "Size"];
+const INTEGERS: [&str; 7] = [
+    "PartNumber",
+    "Size",
+    "Days",
+    "DaysAfterInitiation",
+    "MaxAgeSeconds",
+    "ObjectSizeGreaterThan",
+    "ObjectSizeLessThan",
+];
 /// The white space of XML.
 const SPACE: [char; 4] = [' ', '\t', '\r', '\n'];
 
 /// Marks a request whose body is an XML document that the gateway acts on.
-#[derive(Clone)]
-pub(super) struct HasDocument;
+#[derive(Clone, Copy)]
+pub(super) struct Document {
+    /// For a bucket setting: the supported elements. `s3s` rejects unknown ones without naming them.
+    elements: Option<&'static [&'static str]>,
+}
 
-/// Whether a request is `CreateBucket`, `DeleteObjects`, `CompleteMultipartUpload` or `PutObjectTagging`. The gateway implements no other call with
-/// an XML body. `path` begins with the bucket.
-pub(super) fn has_document(method: &Method, path: &str, query: &Query) -> bool {
+/// Returns the kind of XML body of a request, if the gateway implements it. `path` begins with the bucket.
+pub(super) fn document_of(method: &Method, path: &str, query: &Query) -> Option<Document> {
     let has = |wanted: &str| query.iter().any(|(name, _)| name == wanted);
-    match *method {
+    let has_any = match *method {
         Method::POST => has("delete") || has("uploadId"),
-        // Any other name in the query selects a bucket configuration, and setting one is not implemented.
         Method::PUT if Level::of(path) == Level::Bucket => {
-            query.iter().all(|(name, _)| name.to_ascii_lowercase().starts_with("x-"))
+            let settings = [("cors", cors::ELEMENTS), ("lifecycle", rules::ELEMENTS)];
+            if let Some((_, elements)) = settings.into_iter().find(|(name, _)| has(name)) {
+                return Some(Document { elements: Some(elements) });
+            }
+            // Without any other name in the query, the request creates the bucket.
+            has("tagging") || query.iter().all(|(name, _)| name.to_ascii_lowercase().starts_with("x-"))
         }
         Method::PUT => has("tagging"),
         _ => false,
+    };
+    has_any.then_some(Document { elements: None })
+}
+
+impl Document {
+    /// Normalizes a body, and rejects unsupported elements.
+    pub(super) fn read(self, body: &[u8]) -> S3Result<String> {
+        let text = normalize(body)?;
+        let Some(elements) = self.elements else { return Ok(text) };
+        let mut names = text.split('<').skip(1).map(name_in).filter(|name| !name.is_empty());
+        match names.find(|name| !elements.contains(name)) {
+            Some(name) if name.starts_with("Noncurrent") => Err(s3_error!(
+                NotImplemented,
+                "the element {name:.64} is not supported, because it needs versioning"
+            )),
+            Some(name) => Err(malformed(&format!("the element {name:.64} is not supported"))),
+            None => Ok(text),
+        }
     }
+}
+
+/// Returns the name with which the inside of a tag begins. It is empty for an end tag.
+fn name_in(tag: &str) -> &str {
+    tag.split(|c| SPACE.contains(&c) || c == '/' || c == '>').next().unwrap_or_default()
 }
 
 fn malformed(reason: &str) -> S3Error {
@@ -93,7 +132,7 @@ fn take_tag<'a>(rest: &mut &'a str) -> S3Result<(&'a str, &'a str)> {
     });
     let end = end.filter(|end| rest[end + 1..].starts_with('>'));
     let (tag, after) = rest.split_at(end.ok_or_else(|| malformed("a tag is not closed"))? + 2);
-    let name = tag[1..].split(|c| SPACE.contains(&c) || c == '/' || c == '>').next().unwrap_or_default();
+    let name = name_in(&tag[1..]);
     if name.contains(':') {
         return Err(malformed("element names with a namespace prefix are not supported"));
     }
@@ -146,7 +185,7 @@ fn trim_integer(output: &mut String, start: usize) -> S3Result<()> {
     let content = output.split_off(start);
     let number = content.trim_matches(SPACE);
     if !number.is_empty() && number.parse::<i64>().is_err() {
-        return Err(malformed("a part number or size is not an integer"));
+        return Err(malformed("an element that takes an integer has another value"));
     }
     output.push_str(number);
     Ok(())

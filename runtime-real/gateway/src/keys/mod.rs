@@ -11,20 +11,26 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use async_trait::async_trait;
-use cairn_client::{ClientError, Cluster, FileStatus, Identity, MasterError, MemberStatus};
+use cairn_client::{ClientError, Cluster, Identity, MasterError, MemberStatus};
 use cairn_core::access::Role;
 use futures_util::future::BoxFuture;
 use s3s::auth::{S3Auth, SecretKey};
 use s3s::{S3Result, s3_error};
 use serde::{Deserialize, Serialize};
 
+use crate::access::scope::Scope;
 use crate::ids::random_string;
 use crate::names::Root;
 use crate::store::{entries, purge};
 use crate::ttl_cache::TtlCache;
+use crate::uploads::parts::now_ms;
+use storage::StoredKey;
+pub(crate) use storage::check_root_only;
 
 /// The user that anonymous reads run as.
 pub(crate) const NOBODY: &str = "nobody";
+/// How long an expired key is still listed, so that an operator can see why it stopped working.
+const EXPIRED_KEY_TTL_MS: u64 = 30 * 24 * 3600 * 1000;
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct AccessKey {
@@ -54,7 +60,9 @@ fn is_none(member: &u64) -> bool {
 pub struct Keys {
     cluster: Cluster,
     root: Root,
-    known: TtlCache<Option<AccessKey>>,
+    known: TtlCache<Option<(AccessKey, Option<Scope>)>>,
+    /// The groups of principals, by name.
+    groups: TtlCache<Option<Vec<String>>>,
     closed: TtlCache<bool>,
     /// With stale reads: the leader's last response, which is used while there is no leader.
     was_closed: Option<AtomicBool>,
@@ -84,6 +92,7 @@ impl Keys {
             cluster,
             root: Root::new(root),
             known: TtlCache::default(),
+            groups: TtlCache::default(),
             closed: TtlCache::default(),
             was_closed: None,
         }
@@ -98,6 +107,17 @@ impl Keys {
     /// Creates a key for a user. In a secure cluster, the user must be a principal, and the principal's
     /// groups replace `groups`.
     pub async fn create(&self, user: &str, groups: &[String]) -> cairn_client::Result<AccessKey> {
+        self.create_scoped(user, groups, None).await
+    }
+
+    /// Like [`Keys::create`], for a key that is limited to `scope`.
+    pub async fn create_scoped(
+        &self,
+        user: &str,
+        groups: &[String],
+        scope: Option<&Scope>,
+    ) -> cairn_client::Result<AccessKey> {
+        scope.map_or(Ok(()), Scope::validate).map_err(invalid)?;
         if user.is_empty() || groups.iter().any(String::is_empty) {
             return Err(invalid("the user name and group names must not be empty".into()));
         }
@@ -124,30 +144,68 @@ impl Keys {
         let (id, secret) = (drawn(20)?, drawn(40)?);
         let member = member.map_or(0, |member| member.since);
         let key = AccessKey { id, secret, user: user.into(), groups, member, is_void: false };
-        self.write(&self.path(&key.id), &key).await?;
+        let path = if scope.is_some() { self.scoped_path(&key.id) } else { self.path(&key.id) };
+        self.write(&path, &key, scope).await?;
         Ok(key)
     }
 
     /// Lists all keys, each with its user's current groups.
     pub fn list(&self) -> BoxFuture<'_, cairn_client::Result<Vec<AccessKey>>> {
+        Box::pin(async move { Ok(self.list_scoped().await?.into_iter().map(|(key, _)| key).collect()) })
+    }
+
+    /// Like [`Keys::list`], and returns the scope of each key that has one.
+    pub fn list_scoped(&self) -> BoxFuture<'_, cairn_client::Result<Vec<(AccessKey, Option<Scope>)>>> {
         // Boxed, so that this future is compiled only in this crate.
         Box::pin(async move {
             let mut keys = Vec::new();
-            for status in entries(&self.cluster, &self.directory()).await? {
-                if is_id(&status.path)
-                    && let Some(found) = self.read(&status.path).await?
-                {
-                    keys.push(self.validated(found).await?);
+            for directory in [self.directory(), self.scoped_directory()] {
+                for status in entries(&self.cluster, &directory).await? {
+                    if is_id(&status.path)
+                        && let Some(found) = self.read(&status.path).await?
+                    {
+                        keys.push((self.validated(&found).await?, found.scope));
+                    }
                 }
             }
             Ok(keys)
         })
     }
 
+    /// Removes the keys that expired long ago.
+    pub(crate) async fn remove_expired(&self) -> cairn_client::Result<()> {
+        for status in entries(&self.cluster, &self.scoped_directory()).await? {
+            let scope = self.read(&status.path).await?.and_then(|found| found.scope);
+            if scope.is_some_and(|scope| scope.has_expired(now_ms().saturating_sub(EXPIRED_KEY_TTL_MS))) {
+                purge(&self.cluster, &self.scoped_path(&status.path), false).await?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Returns a user with the groups that the user has now, or `None` if the user was revoked. An insecure
+    /// cluster records neither.
+    pub(crate) async fn current(&self, known: &Identity) -> cairn_client::Result<Option<Identity>> {
+        if known.user == "root" || !self.is_closed().await? {
+            return Ok(Some(known.clone()));
+        }
+        let groups = match self.groups.get(&known.user) {
+            Some(groups) => groups,
+            None => {
+                let groups = self.member(&known.user).await?.map(|member| member.groups);
+                self.groups.put(&known.user, groups.clone());
+                groups
+            }
+        };
+        Ok(groups.map(|groups| Identity { user: known.user.clone(), groups }))
+    }
+
     /// Revokes a key. Gateways may accept it from their caches for a few more seconds.
     pub async fn revoke(&self, id: &str) -> cairn_client::Result<()> {
-        if is_id(id) && purge(&self.cluster, &self.path(id), false).await? {
-            return Ok(());
+        for path in [self.path(id), self.scoped_path(id)] {
+            if is_id(id) && purge(&self.cluster, &path, false).await? {
+                return Ok(());
+            }
         }
         Err(invalid(format!("there is no access key {id:?}; list the keys with `cairn admin s3-key list`")))
     }
@@ -175,7 +233,8 @@ impl Keys {
     }
 
     /// Updates a key with its user's current groups, and marks it void if the user was revoked.
-    async fn validated(&self, (key, status): (AccessKey, FileStatus)) -> cairn_client::Result<AccessKey> {
+    async fn validated(&self, stored: &StoredKey) -> cairn_client::Result<AccessKey> {
+        let key = stored.key.clone();
         let (member, is_closed) = (self.member(&key.user).await?, self.is_closed().await?);
         let Some(MemberStatus { since, groups, .. }) = member else {
             // An insecure cluster accepts any user name, but the keys of a revoked principal stay void.
@@ -184,14 +243,23 @@ impl Keys {
         // Masters of earlier releases report 0.
         let (knows, was) = (since != 0, key.member);
         if knows && was == 0 {
-            self.bind(&key, &status, since).await?;
+            self.bind(stored, since).await?;
         }
         let groups = if is_closed { groups } else { key.groups };
         Ok(AccessKey { groups, is_void: knows && was != 0 && was != since, ..key })
     }
 
-    /// Looks up a valid key. The result may be a few seconds out of date.
-    pub(crate) async fn find(&self, id: &str) -> S3Result<AccessKey> {
+    /// Looks up a valid key and its scope. The result may be a few seconds out of date.
+    pub(crate) async fn find(&self, id: &str) -> S3Result<(AccessKey, Option<Scope>)> {
+        match self.lookup(id).await? {
+            (_, Some(scope)) if scope.has_expired(now_ms()) => {
+                Err(s3_error!(InvalidAccessKeyId, "the access key has expired"))
+            }
+            found => Ok(found),
+        }
+    }
+
+    async fn lookup(&self, id: &str) -> S3Result<(AccessKey, Option<Scope>)> {
         let unknown =
             || s3_error!(InvalidAccessKeyId, "the access key does not exist, or its user was revoked");
         if !is_id(id) {
@@ -202,7 +270,7 @@ impl Keys {
         }
         let found = async {
             let Some(found) = self.read(id).await? else { return Ok(None) };
-            self.validated(found).await.map(|key| Some(key).filter(|key| !key.is_void))
+            self.validated(&found).await.map(|key| (!key.is_void).then_some((key, found.scope)))
         };
         let found: cairn_client::Result<_> = found.await;
         let key = found.map_err(|error| s3_error!(ServiceUnavailable, "{error}"))?;
@@ -223,6 +291,6 @@ pub(crate) struct Verifier(pub(crate) Arc<Keys>);
 #[async_trait]
 impl S3Auth for Verifier {
     async fn get_secret_key(&self, id: &str) -> S3Result<SecretKey> {
-        self.0.find(id).await.map(|key| SecretKey::from(key.secret))
+        self.0.find(id).await.map(|(key, _)| SecretKey::from(key.secret))
     }
 }

@@ -5,14 +5,19 @@
 //! A user who can write to the key directory could create a key for root, so keys are trusted only if root
 //! alone owns and can write the directory and its files. A user who can rename an ancestor directory can
 //! disable all keys. Such deployments exist, so that causes only a warning.
+//!
+//! Keys with a scope are in a directory of their own. A gateway of an earlier release would ignore the scope, and
+//! does not find them there.
 
 use cairn_client::{ClientError, FileStatus, MasterError, Replaces};
 use serde::{Deserialize, Serialize};
 
 use super::{AccessKey, Keys, invalid, is_id};
+use crate::access::scope::Scope;
+use crate::buckets;
 use crate::errors::{if_there, is_missing};
 use crate::permissions::STICKY;
-use crate::store::purge;
+use crate::store::{make_internal_directory, purge};
 
 /// The maximum number of attempts to read a key that is being rewritten.
 const ATTEMPTS: usize = 8;
@@ -28,12 +33,31 @@ struct Bound {
     member: u64,
 }
 
+/// The object metadata of a key with a scope.
+#[derive(Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+struct Scoped {
+    key: AccessKey,
+    scope: Scope,
+}
+
+/// A key as it was read.
+pub(super) struct StoredKey {
+    pub(super) key: AccessKey,
+    pub(super) scope: Option<Scope>,
+    pub(super) status: FileStatus,
+}
+
+fn notes_of(key: &AccessKey, scope: Option<&Scope>) -> String {
+    scope.map_or_else(|| text(key), |scope| text(&Scoped { key: key.clone(), scope: scope.clone() }))
+}
+
 fn text(of: &impl Serialize) -> String {
     serde_json::to_string(of).unwrap_or_default()
 }
 
 /// Rejects a file or directory that a user other than root owns or can write.
-fn check_root_only(path: &str, status: &FileStatus) -> cairn_client::Result<()> {
+pub(crate) fn check_root_only(path: &str, status: &FileStatus) -> cairn_client::Result<()> {
     let FileStatus { owner, mode, .. } = status;
     if owner == "root" && mode & 0o022 == 0 {
         return Ok(());
@@ -88,6 +112,8 @@ impl Keys {
             .chain([
                 (self.own(), 0o755, check_root_only as Check),
                 (self.directory(), 0o700, check_root_only),
+                (self.scoped_directory(), 0o700, check_root_only),
+                (self.root.own(buckets::storage::DIRECTORY), 0o700, check_root_only),
             ])
             .collect()
     }
@@ -121,6 +147,14 @@ impl Keys {
         self.root.own("keys")
     }
 
+    pub(super) fn scoped_directory(&self) -> String {
+        self.root.own("scoped-keys")
+    }
+
+    pub(super) fn scoped_path(&self, id: &str) -> String {
+        format!("{}/{id}", self.scoped_directory())
+    }
+
     pub(super) fn path(&self, id: &str) -> String {
         format!("{}/{id}", self.directory())
     }
@@ -130,10 +164,9 @@ impl Keys {
     pub(crate) async fn prepare(&self) -> cairn_client::Result<()> {
         for (path, mode, check) in self.way() {
             let is_new = match self.cluster.stat(&path).await {
-                Err(error) if is_missing(&error) => match self.cluster.mkdir(&path, false, mode).await {
-                    Err(ClientError::Master(MasterError::AlreadyExists(_))) => false,
-                    made => made.map(|()| true)?,
-                },
+                Err(error) if is_missing(&error) => {
+                    make_internal_directory(&self.cluster, &path, mode).await?
+                }
                 there => there.map(|_| false)?,
             };
             let status = self.cluster.stat(&path).await?;
@@ -153,25 +186,42 @@ impl Keys {
         Ok(())
     }
 
-    async fn check_directories(&self) -> cairn_client::Result<()> {
-        for path in [self.own(), self.directory()] {
+    async fn check_directories(&self, key: &str) -> cairn_client::Result<()> {
+        for path in [self.own(), crate::store::parent(key).to_owned()] {
             check_root_only(&path, &self.cluster.stat(&path).await?)?;
         }
         Ok(())
     }
 
-    pub(super) async fn write(&self, path: &str, key: &AccessKey) -> cairn_client::Result<()> {
+    pub(super) async fn write(
+        &self,
+        path: &str,
+        key: &AccessKey,
+        scope: Option<&Scope>,
+    ) -> cairn_client::Result<()> {
         let file = self.cluster.create(path).replace(true).mode(0o600).await?;
         file.close().await?;
-        self.cluster.publish(path, path, Replaces::Anything, text(key)).await.map(drop)
+        self.cluster.publish(path, path, Replaces::Anything, notes_of(key, scope)).await.map(drop)
     }
 
-    /// Reads a key and the status of its file.
-    pub(super) async fn read(&self, id: &str) -> cairn_client::Result<Option<(AccessKey, FileStatus)>> {
+    /// Reads a key of either kind.
+    pub(super) async fn read(&self, id: &str) -> cairn_client::Result<Option<StoredKey>> {
+        if let Some((key, status)) = self.read_unscoped(id).await? {
+            return Ok(Some(StoredKey { key, scope: None, status }));
+        }
+        let path = self.scoped_path(id);
+        let Some(status) = if_there(self.cluster.stat(&path).await)? else { return Ok(None) };
+        self.check_directories(&path).await?;
+        check_root_only(&path, &status)?;
+        let Ok(Scoped { key, scope }) = serde_json::from_str(&status.notes) else { return Ok(None) };
+        Ok(Some(StoredKey { key: AccessKey { id: id.to_owned(), ..key }, scope: Some(scope), status }))
+    }
+
+    async fn read_unscoped(&self, id: &str) -> cairn_client::Result<Option<(AccessKey, FileStatus)>> {
         let path = self.path(id);
         for _ in 0..ATTEMPTS {
             let Some(status) = if_there(self.cluster.stat(&path).await)? else { return Ok(None) };
-            self.check_directories().await?;
+            self.check_directories(&path).await?;
             check_root_only(&path, &status)?;
             let key = if status.length == 0 {
                 serde_json::from_str(&status.notes).ok()
@@ -192,17 +242,13 @@ impl Keys {
     }
 
     /// Binds a key to its user's current principal, by recording when that principal joined.
-    pub(super) async fn bind(
-        &self,
-        key: &AccessKey,
-        status: &FileStatus,
-        member: u64,
-    ) -> cairn_client::Result<()> {
+    pub(super) async fn bind(&self, stored: &StoredKey, member: u64) -> cairn_client::Result<()> {
+        let StoredKey { key, scope, status } = stored;
         let notes = match status.length {
-            0 => text(&AccessKey { member, ..key.clone() }),
+            0 => notes_of(&AccessKey { member, ..key.clone() }, scope.as_ref()),
             _ => text(&Bound { member }),
         };
-        let path = self.path(&key.id);
+        let path = if scope.is_some() { self.scoped_path(&key.id) } else { self.path(&key.id) };
         match self.cluster.publish(&path, &path, Replaces::File(status.id), notes).await {
             // Another client rewrote or revoked the key.
             Err(ClientError::Master(MasterError::Changed(_) | MasterError::NotFound(_))) => Ok(()),
@@ -220,7 +266,7 @@ impl Keys {
                 if is_left {
                     purge(&self.cluster, &self.path(name), false).await?;
                 } else if is_id(name)
-                    && let Some((key, old)) = self.read(name).await?
+                    && let Some((key, old)) = self.read_unscoped(name).await?
                     && old.length > 0
                 {
                     self.replace(&key, &old).await?;
@@ -233,7 +279,7 @@ impl Keys {
     async fn replace(&self, key: &AccessKey, old: &FileStatus) -> cairn_client::Result<()> {
         let path = self.path(&key.id);
         let [new, was] = TEMP_SUFFIXES.map(|end| format!("{path}{end}"));
-        self.write(&new, key).await?;
+        self.write(&new, key, None).await?;
         self.cluster.publish(&new, &path, Replaces::File(old.id), text(key)).await?;
         // The replaced file is the newest trash entry for this path, unless the key was revoked concurrently.
         while if_there(self.cluster.restore(&path, None, Some(was.clone())).await)?.is_some() {

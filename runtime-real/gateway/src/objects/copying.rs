@@ -1,28 +1,34 @@
 //! `CopyObject`. A copy shares the chunks of its source, so no data is moved.
 
+use axum::http::Extensions;
 use cairn_client::{FileStatus, Replaces};
 use cairn_core::message::PackKey;
 use s3s::dto::*;
 use s3s::{S3Request, S3Result, s3_error};
 
+use crate::access::actions::{GET_OBJECT, GET_VERSION};
+use crate::access::decision::Target;
+use crate::access::{Caller, User};
 use crate::checks::{check_version, metadata, reject_unsupported, tags_of};
 use crate::checksums::set_checksum;
 use crate::conditions::Conditions;
 use crate::errors::refused;
-use crate::http::User;
 use crate::metadata::{Headers, Notes, etag, modified};
 use crate::names::Place;
-use crate::permissions::of_marker;
+use crate::objects::directories::USUAL_MODE;
+use crate::permissions::{NewMode, of_marker};
 use crate::responses::{Answer, answer, bytes, headers};
-use crate::store::{ATTEMPTS, Content, DIRECTORY_MODE, Store};
+use crate::store::{ATTEMPTS, Content, Store, set_mode, touch};
 
 impl Store {
-    /// Resolves the source of a copy.
-    pub(crate) fn source(&self, source: &CopySource) -> S3Result<Place> {
+    /// Has reading the source of a copy decided. Returns its location, and the user as whom it is read.
+    pub(crate) async fn source(&self, request: &Extensions, source: &CopySource) -> S3Result<(Place, User)> {
         match source {
             CopySource::Bucket { bucket, key, version_id } => {
                 check_version(version_id.as_deref())?;
-                self.root.place(bucket, key)
+                let action = if version_id.is_some() { GET_VERSION } else { GET_OBJECT };
+                let reader = Caller::of(request)?.authorize(action, bucket, Target::Object(key)).await?;
+                Ok((self.root.place(bucket, key)?, reader))
             }
             _ => Err(s3_error!(NotImplemented, "access points are not supported")),
         }
@@ -30,6 +36,23 @@ impl Store {
 }
 
 impl User {
+    /// Copies a file that this user can read into the private directory of `to`, who then owns the copy.
+    async fn copy_for(&self, to: &User, source: &str, mode: u16) -> S3Result<(String, FileStatus)> {
+        let (path, to_s3_error) = (self.own_path()?, |error| refused(error, self.root.bucket_of(source)));
+        let copy = || self.cluster.concat([source], &*path, true, mode);
+        let copied = self.in_private_dir(copy).await.map_err(to_s3_error)?;
+        if to.name == self.name {
+            return Ok((path, copied));
+        }
+        let theirs = to.own_path()?;
+        let handed = async {
+            to.in_private_dir(|| self.gateway.rename(&*path, &*theirs, false)).await?;
+            self.gateway.chown(&*theirs, Some(to.name.clone()), to.groups.first().cloned()).await
+        };
+        handed.await.map_err(to_s3_error)?;
+        Ok((theirs, copied))
+    }
+
     /// Replaces an object's metadata.
     pub(crate) async fn put_object_metadata(
         &self,
@@ -63,7 +86,7 @@ pub(crate) async fn copy(store: &Store, req: S3Request<CopyObjectInput>) -> Answ
     reject_unsupported!(input);
     let user = User::of(&req.extensions)?;
     let to = store.root.place(&input.bucket, &input.key)?;
-    let from = store.source(&input.copy_source)?;
+    let (from, reader) = store.source(&req.extensions, &input.copy_source).await?;
     let acl = input.acl.as_ref().map(ObjectCannedACL::as_str);
     let requested_mode = user.of_object(acl, &input.bucket).await?;
     let replaces_metadata = replaces(input.metadata_directive.as_ref().map(MetadataDirective::as_str))?;
@@ -73,9 +96,10 @@ pub(crate) async fn copy(store: &Store, req: S3Request<CopyObjectInput>) -> Answ
     }
     let given =
         (headers!(input, &req.extensions), metadata(input.metadata)?, tags_of(input.tagging.as_deref())?);
+    user.check_attributes(&input.key, acl.is_some(), new_tags)?;
     let algorithm = input.checksum_algorithm.as_ref().map(ChecksumAlgorithm::as_str);
     for _ in 0..ATTEMPTS {
-        let (status, old) = user.readable(&from).await?;
+        let (status, old) = reader.readable(&from).await?;
         of_source.check_copying(&status, &old)?;
         if !conditions.are_none() && (to.is_directory || from == to) {
             return Err(s3_error!(
@@ -86,7 +110,7 @@ pub(crate) async fn copy(store: &Store, req: S3Request<CopyObjectInput>) -> Answ
         if to.is_directory && bytes(&status) > 0 {
             return Err(s3_error!(InvalidArgument, "an object whose key ends with a slash must be empty"));
         }
-        let mut notes = Notes { public: false, marker: false, asked: None, ..old };
+        let mut notes = Notes { public: false, marker: false, asked: None, created: None, ..old };
         if replaces_metadata {
             (notes.headers, notes.metadata) = (given.0.clone(), given.1.clone());
         }
@@ -96,31 +120,37 @@ pub(crate) async fn copy(store: &Store, req: S3Request<CopyObjectInput>) -> Answ
         if let Some(algorithm) = algorithm.filter(|asked| *asked != notes.sums.algorithm && !status.directory)
         {
             // If the source has been replaced in the meantime, that is detected below.
-            (notes.sums, notes.length) = (user.compute_checksum(&from.path, algorithm).await?, status.length);
+            (notes.sums, notes.length) =
+                (reader.compute_checksum(&from.path, algorithm).await?, status.length);
         }
-        // By default, the copy gets the source's mode, so that it is no more widely readable.
-        let mode = requested_mode.unwrap_or(status.mode & 0o777);
+        // By default, the copy gets the source's mode, so that it is no more widely readable. With an ACL, the
+        // group bits are the mask, which may exceed what the group may do.
+        let source_mode = status.mode & 0o707 | status.permissions().owning_group_bits() << 3;
+        let mode = requested_mode.map_or(NewMode::Copied(source_mode), NewMode::Requested);
+        let to_s3_error = |error| refused(error, &to.bucket);
         let copied = if to.is_directory {
-            let is_usual = requested_mode.is_none() && of_marker(mode) == DIRECTORY_MODE;
-            user.mark(&to, notes, Some(mode).filter(|_| !is_usual)).await?
+            let is_usual = requested_mode.is_none() && (from == to || of_marker(source_mode) == USUAL_MODE);
+            user.mark(&to, notes, Some(mode.bits()).filter(|_| !is_usual)).await?
         } else if status.directory {
-            let empty = user.store(Content::default(), mode & 0o666, PackKey::default()).await?;
-            user.publish(&empty.path, &to, &conditions, &Notes { etag: empty.etag, ..notes }).await?
+            let mode = if requested_mode.is_some() { mode } else { NewMode::Copied(source_mode & 0o666) };
+            let empty = user.store(Content::default(), mode.bits(), PackKey::default()).await?;
+            user.publish(&empty.path, &to, &conditions, &Notes { etag: empty.etag, ..notes }, mode).await?
         } else if from == to {
+            // A change in place would also reach the file's other names.
+            user.readable(&to).await?;
             if let Some(mode) = requested_mode {
-                user.cluster.chmod(&to.path, mode).await.map_err(|error| refused(error, &to.bucket))?;
+                set_mode(&user.cluster, &status, mode).await.map_err(to_s3_error)?;
             }
-            user.put_object_metadata(&to, &notes, &status).await?
+            let status = user.put_object_metadata(&to, &notes, &status).await?;
+            touch(&user.cluster, &status).await.map_err(to_s3_error)?
         } else {
-            let path = user.own_path()?;
-            let copy = || user.cluster.concat([&*from.path], &*path, true, mode);
-            let copied = user.in_private_dir(copy).await.map_err(|error| refused(error, &from.bucket))?;
+            let (path, copied) = reader.copy_for(&user, &status.path, mode.bits()).await?;
             // The source may have been replaced since it was read, in which case the hashes do not match.
             if !status.growing && (copied.length, copied.crc) != (status.length, status.crc) {
                 user.discard(&path, false).await;
                 continue;
             }
-            user.publish(&path, &to, &conditions, &notes).await?
+            user.publish(&path, &to, &conditions, &notes, mode).await?
         };
         let notes = Notes::of(&copied);
         let mut result = CopyObjectResult {
@@ -129,7 +159,12 @@ pub(crate) async fn copy(store: &Store, req: S3Request<CopyObjectInput>) -> Answ
             ..CopyObjectResult::default()
         };
         set_checksum!(notes.sums, result);
-        return answer(CopyObjectOutput { copy_object_result: Some(result), ..CopyObjectOutput::default() });
+        let expiration = user.expiration(&input.key, &copied);
+        return answer(CopyObjectOutput {
+            copy_object_result: Some(result),
+            expiration,
+            ..CopyObjectOutput::default()
+        });
     }
     Err(s3_error!(SlowDown, "the source keeps being replaced during the copy; retry later"))
 }

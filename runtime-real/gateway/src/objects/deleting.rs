@@ -3,22 +3,24 @@
 
 use std::collections::BTreeSet;
 
-use cairn_client::{ClientError, FileId, FileStatus, MasterError, Replaces};
+use cairn_client::{ClientError, FileId, FileStatus, MasterError};
 use futures_util::{StreamExt as _, stream};
 use s3s::dto::*;
 use s3s::{S3Error, S3ErrorCode, S3Request, S3Result, s3_error};
 
+use crate::access::actions::{DELETE_OBJECT, DELETE_VERSION};
+use crate::access::decision::Target;
+use crate::access::{Caller, User};
 use crate::checks::{MAX_KEYS, check_version};
 use crate::conditions::Conditions;
-use crate::errors::{if_there, is_denied, is_missing, refused};
-use crate::http::User;
+use crate::errors::{is_denied, is_missing, refused};
 use crate::metadata::Notes;
 use crate::names::Place;
 use crate::responses::{Answer, answer};
-use crate::store::{ATTEMPTS, DIRECTORY_MODE, Store, parent};
+use crate::store::{ATTEMPTS, Store, parent};
 
 /// The number of concurrent requests to the master for one `DeleteObjects` call.
-const DELETE_CONCURRENCY: usize = 16;
+pub(super) const DELETE_CONCURRENCY: usize = 16;
 /// The maximum number of empty directories that `DeleteBucket` removes with the bucket.
 const MAX_DIRECTORIES: usize = 1_000;
 
@@ -26,15 +28,8 @@ const MAX_DIRECTORIES: usize = 1_000;
 enum Remaining {
     /// Already done, or failed.
     Nothing(S3Result<()>),
-    /// Delete this path. With an id, only if it is still that file.
-    File(String, Option<FileId>),
-}
-
-/// Whether a directory is empty and existed only to contain objects. A directory with customized permissions
-/// is kept, because they also apply to future objects.
-fn is_superfluous(directory: &FileStatus) -> bool {
-    let notes = Notes::of(directory);
-    directory.length == 0 && !notes.marker && directory.mode == notes.asked.unwrap_or(DIRECTORY_MODE)
+    /// Delete this path as this user. With an id, only if it is still that file.
+    File(Box<User>, String, Option<FileId>),
 }
 
 /// Returns the code and message of an error, for a `DeleteObjects` response.
@@ -54,60 +49,76 @@ pub(crate) async fn one(store: &Store, req: S3Request<DeleteObjectInput>) -> Ans
 }
 
 pub(crate) async fn many(store: &Store, req: S3Request<DeleteObjectsInput>) -> Answer<DeleteObjectsOutput> {
-    let user = User::of(&req.extensions)?;
+    let caller = Caller::of(&req.extensions)?;
     let Delete { objects, quiet } = req.input.delete;
     if objects.len() > MAX_KEYS as usize {
         return Err(s3_error!(MalformedXML, "one request can delete at most {MAX_KEYS} objects"));
     }
     let bucket = store.root.bucket(&req.input.bucket);
-    let (asker, bucket_name) = (&user, &*req.input.bucket);
+    let name = &*req.input.bucket;
+    let found = caller.bucket_for(DELETE_OBJECT, name, Target::UnknownObjects).await?;
+    let (caller, found) = (&caller, &found);
     let looks = objects.clone().into_iter().map(|object| async move {
-        match store.root.place(bucket_name, &object.key) {
-            Ok(place) => asker.look(&place, &object).await,
-            // No object can have an invalid key.
-            Err(_) => Remaining::Nothing(Ok(())),
+        let action = if object.version_id.is_some() { DELETE_VERSION } else { DELETE_OBJECT };
+        // A long policy takes a while to evaluate for each of many keys.
+        tokio::task::consume_budget().await;
+        // No object can have an invalid key.
+        let Ok(place) = store.root.place(name, &object.key) else { return Remaining::Nothing(Ok(())) };
+        match caller.authorize_in(action, name, found, Target::Object(&object.key)).await {
+            Ok(user) => user.look(&place, &object).await,
+            Err(refusal) => Remaining::Nothing(Err(refusal)),
         }
     });
-    let looked: Vec<Remaining> = stream::iter(looks).buffered(DELETE_CONCURRENCY).collect().await;
-    let mut files: Vec<(String, Option<FileId>)> = Vec::new();
-    for left in &looked {
-        if let Remaining::File(path, only) = left {
-            files.push((path.clone(), *only));
-        }
+    let mut looked: Vec<Remaining> = stream::iter(looks).buffered(DELETE_CONCURRENCY).collect().await;
+    for is_lent in [false, true] {
+        delete_remaining(&bucket, &mut looked, is_lent).await?;
     }
-    let answers = user.cluster.delete_files(files).await.map_err(|error| refused(error, &bucket))?;
-    let (mut answers, mut emptied) = (answers.into_iter(), BTreeSet::new());
     let (mut deleted, mut errors) = (Vec::new(), Vec::new());
-    for (object, left) in objects.into_iter().zip(&looked) {
-        let done = match left {
-            Remaining::Nothing(Ok(())) => Ok(()),
-            Remaining::Nothing(Err(error)) => Err(code_and_message(error)),
-            Remaining::File(path, _) => match answers.next() {
-                Some(Ok(_)) => {
-                    emptied.insert(parent(path).to_owned());
-                    Ok(())
-                }
-                // The object did not exist.
-                Some(Err(
-                    MasterError::NotFound(_) | MasterError::IsADirectory(_) | MasterError::NotADirectory(_),
-                ))
-                | None => Ok(()),
-                Some(Err(error)) => Err(code_and_message(&refused(ClientError::Master(error), &bucket))),
-            },
-        };
+    for (object, done) in objects.into_iter().zip(looked) {
         let key = Some(object.key);
         match done {
-            Ok(()) => deleted.push(DeletedObject { key, ..DeletedObject::default() }),
-            Err((code, message)) => {
+            Remaining::Nothing(Err(error)) => {
+                let (code, message) = code_and_message(&error);
                 errors.push(Error { code: Some(code), message, key, version_id: None });
             }
+            _ => deleted.push(DeletedObject { key, ..DeletedObject::default() }),
         }
     }
-    let within = &*bucket;
-    let tidies = emptied.into_iter().map(|path| async move { asker.tidy(within, &path).await });
-    stream::iter(tidies).buffer_unordered(DELETE_CONCURRENCY).collect::<()>().await;
     let deleted = Some(deleted).filter(|_| quiet != Some(true));
     answer(DeleteObjectsOutput { deleted, errors: Some(errors), ..DeleteObjectsOutput::default() })
+}
+
+/// Deletes, in one request, the remaining files of the caller or else those that a policy lets the caller delete
+/// as the bucket's owner.
+async fn delete_remaining(bucket: &str, all: &mut [Remaining], is_lent: bool) -> S3Result<()> {
+    let (mut deleter, mut files, mut positions) = (None, Vec::new(), Vec::new());
+    for (at, left) in all.iter().enumerate() {
+        if let Remaining::File(user, path, only) = left
+            && user.is_lent() == is_lent
+        {
+            deleter.get_or_insert_with(|| user.clone());
+            files.push((path.clone(), *only));
+            positions.push((at, parent(path).to_owned()));
+        }
+    }
+    let Some(user) = deleter else { return Ok(()) };
+    let results = user.cluster.delete_files(files).await.map_err(|error| refused(error, bucket))?;
+    let mut emptied = BTreeSet::new();
+    for ((at, directory), result) in positions.into_iter().zip(results) {
+        all[at] = Remaining::Nothing(match result {
+            Ok(_) => {
+                emptied.insert(directory);
+                Ok(())
+            }
+            // The object did not exist.
+            Err(MasterError::NotFound(_) | MasterError::IsADirectory(_) | MasterError::NotADirectory(_)) => {
+                Ok(())
+            }
+            Err(error) => Err(refused(ClientError::Master(error), bucket)),
+        });
+    }
+    user.prune_all(bucket, emptied).await;
+    Ok(())
 }
 
 impl User {
@@ -127,7 +138,7 @@ impl User {
                 ..Conditions::default()
             };
             match (&meant.e_tag, place.is_directory) {
-                (None, false) => Ok(Remaining::File(place.path.clone(), None)),
+                (None, false) => Ok(Remaining::File(Box::new(self.clone()), place.path.clone(), None)),
                 (None, true) => self.delete(place).await.map(|()| Remaining::Nothing(Ok(()))),
                 (Some(etag), true) => {
                     self.delete_if(place, &only(etag)).await.map(|()| Remaining::Nothing(Ok(())))
@@ -135,7 +146,7 @@ impl User {
                 (Some(etag), false) => {
                     let (status, notes) = self.find(place).await?;
                     only(etag).check_changing(&status, &notes)?;
-                    Ok(Remaining::File(place.path.clone(), Some(status.id)))
+                    Ok(Remaining::File(Box::new(self.clone()), place.path.clone(), Some(status.id)))
                 }
             }
         };
@@ -154,7 +165,7 @@ impl User {
         }
         let answers = self.cluster.delete_files([(place.path.clone(), None)]).await;
         match answers.map_err(|error| refused(error, &place.bucket))?.pop() {
-            Some(Ok(_)) => self.tidy(&place.bucket, parent(&place.path)).await,
+            Some(Ok(_)) => self.prune(&place.bucket, parent(&place.path)).await,
             Some(Err(MasterError::NotFound(_))) => {
                 let absent = self.absent(place).await;
                 return if *absent.code() == S3ErrorCode::NoSuchKey { Ok(()) } else { Err(absent) };
@@ -183,22 +194,12 @@ impl User {
                 Err(ClientError::Master(MasterError::Changed(_) | MasterError::NotFound(_))) => {}
                 deleted => {
                     deleted.map_err(|error| refused(error, &place.bucket))?;
-                    self.tidy(&place.bucket, parent(&place.path)).await;
+                    self.prune(&place.bucket, parent(&place.path)).await;
                     return Ok(());
                 }
             }
         }
         Err(s3_error!(SlowDown, "the object keeps being replaced; retry later"))
-    }
-
-    /// Deletes a directory marker. The directory stays if it contains other objects.
-    async fn unmark(&self, place: &Place, directory: &FileStatus) -> S3Result<()> {
-        let asked = Notes::of(directory).asked;
-        let left = asked.map(|_| Notes { asked, ..Notes::default() }.text()).unwrap_or_default();
-        let done = self.cluster.publish(&place.path, &place.path, Replaces::File(directory.id), left).await;
-        if_there(done).map_err(|error| refused(error, &place.bucket))?;
-        self.tidy(&place.bucket, &place.path).await;
-        Ok(())
     }
 
     /// Deletes a bucket that contains no objects.
@@ -233,43 +234,5 @@ impl User {
             }
         }
         Ok(())
-    }
-
-    /// Removes a directory and then its ancestors within the bucket, as long as they are empty and not
-    /// needed.
-    async fn tidy(&self, bucket: &str, mut path: &str) {
-        while path.len() > bucket.len() {
-            let Ok(above) = self.cluster.stat(path).await else { break };
-            if !is_superfluous(&above) {
-                break;
-            }
-            // This fails, as it should, if another client has just stored an object there.
-            let Ok(entry) = self.cluster.delete(path, false).await else { break };
-            let _ = self.cluster.purge_trash(&[entry]).await;
-            path = parent(path);
-        }
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn empty_directory_with_custom_mode_is_kept() {
-        let directory = |mode, notes: Notes| FileStatus {
-            directory: true,
-            mode,
-            notes: notes.text(),
-            ..crate::tests::status()
-        };
-        assert!(is_superfluous(&directory(0o755, Notes::default())));
-        assert!(!is_superfluous(&directory(0o700, Notes::default())));
-        assert!(!is_superfluous(&FileStatus { length: 1, ..directory(0o755, Notes::default()) }));
-        // Permissions that a directory marker requested do not outlive it.
-        let asked = Notes { asked: Some(0o700), ..Notes::default() };
-        assert!(!is_superfluous(&directory(0o700, Notes { marker: true, ..asked.clone() })));
-        assert!(is_superfluous(&directory(0o700, asked.clone())));
-        assert!(!is_superfluous(&directory(0o750, asked)));
     }
 }

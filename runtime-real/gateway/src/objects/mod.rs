@@ -2,5 +2,7 @@
 
 pub(crate) mod copying;
 pub(crate) mod deleting;
+pub(crate) mod directories;
 pub(crate) mod listing;
 pub(crate) mod reading;
+pub(crate) mod writing;

@@ -13,11 +13,11 @@ use futures_util::{Stream, StreamExt as _};
 use s3s::dto::*;
 use s3s::{S3Error, S3Request, S3Response, S3Result, s3_error};
 
+use crate::access::User;
 use crate::checks::check_version;
 use crate::checksums::{DeclaredChecksums, Hashing, StoredChecksum, set_checksum};
 use crate::conditions::{Conditions, date};
 use crate::errors::{custom, is_missing, refused};
-use crate::http::User;
 use crate::metadata::{self, Notes, etag, modified};
 use crate::names::Place;
 use crate::responses::{Answer, bytes, describe};
@@ -167,6 +167,7 @@ pub(crate) async fn get(store: &Store, req: S3Request<GetObjectInput>) -> Answer
     let span = Span::of((input.range, input.part_number), &req.headers, (&status, &notes))?;
     let mut output = GetObjectOutput::default();
     describe!(output, input, &status, &notes, span);
+    output.expiration = user.expiration(&input.key, &status);
     output.tag_count = (!notes.tags.is_empty()).then_some(notes.tags.len() as i32);
     // Limit the length: the file may have grown beyond what its ETag describes.
     output.body =
@@ -183,6 +184,7 @@ pub(crate) async fn head(store: &Store, req: S3Request<HeadObjectInput>) -> Answ
     let span = Span::of((input.range, input.part_number), &req.headers, (&status, &notes))?;
     let mut output = HeadObjectOutput::default();
     describe!(output, input, &status, &notes, span);
+    output.expiration = user.expiration(&input.key, &status);
     let mut answer = with_expires(output, &req.extensions, &notes);
     if !notes.tags.is_empty() {
         answer.headers.insert("x-amz-tagging-count", notes.tags.len().into());

@@ -4,8 +4,8 @@
 use s3s::dto::{ChecksumType, CompletedPart};
 use s3s::{S3Error, S3Result, s3_error};
 
+use crate::access::User;
 use crate::checksums::{Part, Values, fields, multipart_checksum, named};
-use crate::http::User;
 use crate::metadata::{Notes, Upload, checksum_type};
 
 /// The declared size and checksums of the whole object.

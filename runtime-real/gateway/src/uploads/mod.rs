@@ -8,10 +8,10 @@ use cairn_client::FileStatus;
 use s3s::dto::*;
 use s3s::{S3Request, S3Result, s3_error};
 
+use crate::access::User;
 use crate::checks::{limit, metadata, reject_unsupported, tags_of};
 use crate::checksums::{DeclaredChecksums, check_joinable, fields, set_checksum};
 use crate::conditions::Conditions;
-use crate::http::User;
 use crate::http::hosts::host_of;
 use crate::metadata::{self, Headers, Notes, Upload, modified};
 use crate::objects::listing::ListQuery;
@@ -40,6 +40,7 @@ pub(crate) async fn create(
     }
     user.check_place(&place, &Conditions::default()).await?;
     let mode = user.of_object(input.acl.as_ref().map(ObjectCannedACL::as_str), &input.bucket).await?;
+    user.check_attributes(&input.key, input.acl.is_some(), input.tagging.is_some())?;
     let algorithm = input.checksum_algorithm.as_ref().map(|algorithm| algorithm.as_str().to_owned());
     let asked = input.checksum_type.as_ref().map(ChecksumType::as_str);
     let is_full = match asked {
@@ -57,6 +58,7 @@ pub(crate) async fn create(
             algorithm: algorithm.clone(),
             is_full,
             mode,
+            initiator: user.is_lent().then(|| user.sender().to_owned()),
             joined: None,
         }),
         ..Notes::default()
@@ -85,7 +87,7 @@ pub(crate) async fn put_part(req: S3Request<UploadPartInput>) -> Answer<UploadPa
     };
     let claim = claim.or(input.checksum_algorithm.as_ref().map(ChecksumAlgorithm::as_str));
     let mut values = claim.values.clone();
-    let content = Content { body: input.body, length: input.content_length, claim, trailers };
+    let content = Content { body: input.body, length: input.content_length, claim, trailers, room: None };
     let notes = user.add_part(&under, input.part_number, content).await?;
     let e_tag = Some(ETag::Strong(notes.etag.clone()));
     let mut output = UploadPartOutput { e_tag, ..UploadPartOutput::default() };
@@ -121,8 +123,8 @@ pub(crate) async fn copy_part(
     let input = req.input;
     let user = User::of(&req.extensions)?;
     let under = user.upload_for(&input.upload_id, &input.bucket, &input.key, input.part_number).await?;
-    let from = store.source(&input.copy_source)?;
-    let (status, old, reader) = user.open(&from).await?;
+    let (from, source_user) = store.source(&req.extensions, &input.copy_source).await?;
+    let (status, old, reader) = source_user.open(&from).await?;
     Conditions::of_source(&req.extensions).check_copying(&status, &old)?;
     let range = match input.copy_source_range {
         Some(range) => copied(&range, bytes(&status))?,
@@ -133,7 +135,7 @@ pub(crate) async fn copy_part(
     let body = reader.map(|reader| StreamingBlob::wrap(Body::new(reader, range.start, length)));
     let claim =
         DeclaredChecksums { algorithm: under.upload.algorithm.clone(), ..DeclaredChecksums::default() };
-    let content = Content { body, length: Some(length as i64), claim, trailers: None };
+    let content = Content { body, length: Some(length as i64), claim, trailers: None, room: None };
     let notes = user.add_part(&under, input.part_number, content).await?;
     let e_tag = Some(ETag::Strong(notes.etag.clone()));
     let mut result =
@@ -152,8 +154,9 @@ pub(crate) async fn complete(
         DeclaredObject { length: input.mpu_object_size, sums: fields!(input), kind: input.checksum_type };
     let conditions = Conditions::of(&req.extensions);
     let upload = (&*input.upload_id, &*input.bucket, &*input.key);
-    let notes = user.complete(upload, parts, &conditions, &claimed).await?;
+    let (notes, stored) = user.complete(upload, parts, &conditions, &claimed).await?;
     let mut output = CompleteMultipartUploadOutput {
+        expiration: stored.and_then(|status| user.expiration(&input.key, &status)),
         location: Some(format!("{}{}", origin(&req.headers, &req.uri), req.uri.path())),
         bucket: Some(input.bucket),
         key: Some(input.key),
@@ -213,7 +216,7 @@ pub(crate) async fn list(req: S3Request<ListMultipartUploadsInput>) -> Answer<Li
     let prefix = input.prefix.clone().unwrap_or_default();
     let marker = (input.key_marker.clone().unwrap_or_default(), input.upload_id_marker.clone());
     let is_later = |id: &String, key: &String| match &marker {
-        (after, Some(upload)) => (key, id) > (after, upload),
+        (after, Some(upload)) => (key, parts::order(id)) > (after, parts::order(upload)),
         (after, None) => after.is_empty() || key > after,
     };
     let all = user.uploads(&input.bucket).await?;
@@ -253,7 +256,10 @@ pub(crate) async fn list(req: S3Request<ListMultipartUploadsInput>) -> Answer<Li
         upload_id: Some(id),
         initiated: Some(modified(&status)),
         owner: Some(owner(&status.owner)),
-        initiator: Some(Initiator { display_name: Some(status.owner.clone()), id: Some(status.owner) }),
+        initiator: upload
+            .initiator
+            .or(Some(status.owner))
+            .map(|name| Initiator { display_name: Some(name.clone()), id: Some(name) }),
         storage_class: Some(StorageClass::from_static(StorageClass::STANDARD)),
         ..MultipartUpload::default()
     };

@@ -8,19 +8,20 @@
 
 use std::time::{SystemTime, UNIX_EPOCH};
 
-use cairn_client::{ClientError, FileId, FileStatus, MasterError, Replaces};
+use cairn_client::{ClientError, Cluster, FileId, FileStatus, MasterError, Replaces};
 use cairn_core::message::PackKey;
 use s3s::dto::CompletedPart;
 use s3s::{S3Error, S3Result, s3_error};
 
 use super::claims::DeclaredObject;
+use crate::access::User;
 use crate::checksums::{Part, multipart_checksum, multipart_etag};
 use crate::conditions::Conditions;
 use crate::errors::{if_there, is_missing, refused};
-use crate::http::User;
 use crate::ids::{self, LENGTH, is_name};
 use crate::metadata::{Joined, Notes, Upload};
-use crate::store::{ATTEMPTS, Content, OBJECT_MODE, Stored, purge};
+use crate::permissions::NewMode;
+use crate::store::{ATTEMPTS, Content, Stored, purge};
 
 /// The highest valid part number.
 const MAX_PARTS: i32 = 10_000;
@@ -73,6 +74,12 @@ impl UploadState {
     }
 }
 
+/// Returns the value by which the ids of uploads sort in order of initiation, whichever users began them.
+pub(super) fn order(id: &str) -> (&str, &str) {
+    let (user, name) = id.split_at_checked(LENGTH).unwrap_or((id, ""));
+    (name, user)
+}
+
 /// Run-length encodes the part sizes.
 fn runs(parts: &[Part]) -> Vec<(u32, u64)> {
     let mut runs: Vec<(u32, u64)> = Vec::new();
@@ -83,6 +90,21 @@ fn runs(parts: &[Part]) -> Vec<(u32, u64)> {
         }
     }
     Some(runs).filter(|runs| runs.len() <= MAX_RUNS).unwrap_or_default()
+}
+
+/// Calls `take` for each entry of a directory. A missing or unreadable directory counts as empty.
+async fn each_of(cluster: &Cluster, directory: &str, mut take: impl FnMut(FileStatus)) -> S3Result<()> {
+    let mut listing = cluster.list(directory);
+    loop {
+        match listing.next_page().await {
+            Ok(Some(page)) => page.into_iter().for_each(&mut take),
+            Ok(None) => return Ok(()),
+            Err(ClientError::Master(MasterError::NotFound(_) | MasterError::PermissionDenied { .. })) => {
+                return Ok(());
+            }
+            Err(error) => return Err(refused(error, "")),
+        }
+    }
 }
 
 impl User {
@@ -98,8 +120,13 @@ impl User {
         }
     }
 
+    /// Whether an upload is in this user's private directory, or in that of an earlier release.
+    pub(crate) fn holds_upload(&self, id: &str) -> bool {
+        self.name == "root" || is_name(id) || id.starts_with(&ids::of_user(&self.name))
+    }
+
     pub(crate) async fn begin_upload(&self, notes: Notes) -> S3Result<String> {
-        let id = format!("{}{}", ids::of_user(&self.name), ids::random_name()?);
+        let id = format!("{}{}", ids::of_user(&self.name), ids::ordered_name()?);
         let (path, to_s3_error) = (self.upload_path(&id)?, |error| refused(error, ""));
         let text = notes.checked_text()?;
         // Create both directories in one request.
@@ -116,6 +143,9 @@ impl User {
         let upload = notes.upload.clone().filter(|upload| (&*upload.bucket, &*upload.key) == (bucket, key));
         let upload = upload
             .ok_or_else(|| s3_error!(NoSuchUpload, "the upload belongs to a different bucket or key"))?;
+        if self.is_lent() && upload.initiator.as_deref() != Some(self.sender()) {
+            return Err(s3_error!(AccessDenied, "another user began this upload"));
+        }
         let is_over = self.is_over(&path, &notes, &upload).await?;
         Ok(UploadState { path, is_old: is_name(id), notes, upload, is_over, pack_key: PackKey::default() })
     }
@@ -123,7 +153,9 @@ impl User {
     /// Whether the upload's object has been stored; see the module documentation.
     async fn is_over(&self, path: &str, notes: &Notes, upload: &Upload) -> S3Result<bool> {
         let Some(joined) = &upload.joined else { return Ok(false) };
-        Ok(self.file_at(&whole(path, &notes.etag)).await? != Some(FileId(joined.file)))
+        let file = if_there(self.gateway.stat(whole(path, &notes.etag)).await)
+            .map_err(|error| refused(error, ""))?;
+        Ok(file.map(|file| file.id) != Some(FileId(joined.file)))
     }
 
     async fn status_at(&self, path: &str) -> S3Result<Option<FileStatus>> {
@@ -141,23 +173,26 @@ impl User {
             .and_then(|under| if under.is_over { Err(gone()) } else { Ok(under) })
     }
 
-    /// Lists this user's uploads in progress to a bucket, sorted by key. Root sees those of all users.
+    /// Lists the sender's uploads in progress to a bucket, by key and then by age. Root sees those of all users.
     pub(crate) async fn uploads(&self, bucket: &str) -> S3Result<Vec<(String, Upload, FileStatus)>> {
-        let mut homes = vec![ids::of_user(&self.name)];
-        if self.name == "root" {
+        let (sender, admitted) = (self.sender(), self.admitted_bucket()?);
+        let mut homes = vec![ids::of_user(sender)];
+        if sender == "root" {
             homes.clear();
-            self.each_of(&self.root.own("users"), |status| homes.push(status.path)).await?;
+            each_of(&self.gateway, &self.root.own("users"), |status| homes.push(status.path)).await?;
+        } else if admitted.settings.policy.is_some() && admitted.status.owner != sender {
+            homes.push(ids::of_user(&admitted.status.owner));
         }
         let mut found = Vec::new();
         for home in homes.iter().map(String::as_str).chain([""]) {
             // Uploads created by an earlier release share one directory.
             let path = if home.is_empty() { "uploads".into() } else { format!("users/{home}") };
-            self.each_of(&self.root.own(&path), |status| {
+            each_of(&self.gateway, &self.root.own(&path), |status| {
                 let upload = Notes::of(&status).upload.filter(|upload| upload.bucket == bucket);
-                let is_own = self.name == "root" || self.name == status.owner;
+                let is_own = sender == "root" || sender == status.owner;
                 found.extend(
                     upload
-                        .filter(|_| is_own)
+                        .filter(|upload| is_own || upload.initiator.as_deref() == Some(sender))
                         .map(|upload| (format!("{home}{}", status.path), upload, status)),
                 );
             })
@@ -169,29 +204,14 @@ impl User {
                 uploads.push((id, upload, status));
             }
         }
-        uploads.sort_by(|a, b| (&a.1.key, &a.0).cmp(&(&b.1.key, &b.0)));
+        uploads.sort_by(|a, b| (&a.1.key, order(&a.0)).cmp(&(&b.1.key, order(&b.0))));
         Ok(uploads)
-    }
-
-    /// Calls `take` for each entry of a directory. A missing or unreadable directory counts as empty.
-    async fn each_of(&self, directory: &str, mut take: impl FnMut(FileStatus)) -> S3Result<()> {
-        let mut listing = self.cluster.list(directory);
-        loop {
-            match listing.next_page().await {
-                Ok(Some(page)) => page.into_iter().for_each(&mut take),
-                Ok(None) => return Ok(()),
-                Err(ClientError::Master(MasterError::NotFound(_) | MasterError::PermissionDenied { .. })) => {
-                    return Ok(());
-                }
-                Err(error) => return Err(refused(error, "")),
-            }
-        }
     }
 
     /// Lists the parts of an upload, sorted by number.
     pub(crate) async fn parts(&self, under: &UploadState) -> S3Result<Vec<(i32, FileStatus, Notes)>> {
         let mut found = Vec::new();
-        self.each_of(&under.parts(), |status| {
+        each_of(&self.cluster, &under.parts(), |status| {
             let number = status.path.strip_prefix("part-").and_then(|number| number.parse().ok());
             let notes = Notes::of(&status);
             // A part that is still being stored has no metadata yet.
@@ -222,9 +242,11 @@ impl User {
         number: i32,
         content: Content,
     ) -> S3Result<Notes> {
+        let to = format!("{}/part-{number:05}", under.parts());
+        let place = self.root.place(&under.upload.bucket, &under.upload.key)?;
+        let content = Content { room: Some(self.room(&place, Some(&to), content.length).await?), ..content };
         let Stored { path, length, etag, sums } = self.store(content, PART_MODE, under.pack_key).await?;
         let notes = Notes { length, etag, sums, ..Notes::default() };
-        let to = format!("{}/part-{number:05}", under.parts());
         match self.cluster.publish(&path, to, Replaces::Anything, notes.text()).await {
             Ok(_) => Ok(notes),
             Err(error) => {
@@ -246,19 +268,19 @@ impl User {
     }
 
     /// Completes an upload from the listed parts, if they match the declared size and checksums. Returns the
-    /// object's metadata.
+    /// object's metadata, and its status unless an earlier request stored it.
     pub(crate) async fn complete(
         &self,
         (id, bucket, key): (&str, &str, &str),
         named: Vec<CompletedPart>,
         conditions: &Conditions,
         claimed: &DeclaredObject,
-    ) -> S3Result<Notes> {
+    ) -> S3Result<(Notes, Option<FileStatus>)> {
         for _ in 0..ATTEMPTS {
             let under = self.under(id, bucket, key).await?;
             if under.is_over {
                 return match is_made_of(&under.notes, &named) {
-                    true => claimed.check_stored(&under.notes).map(|()| under.notes),
+                    true => claimed.check_stored(&under.notes).map(|()| (under.notes, None)),
                     false => Err(gone()),
                 };
             }
@@ -294,16 +316,17 @@ impl User {
                 noted.map_err(|error| refused(error, ""))?;
             }
             let place = self.root.place(bucket, key)?;
-            let published = self.try_publish(&whole, &place, conditions, &notes).await;
+            let published =
+                self.try_publish(&whole, &place, conditions, &notes, NewMode::of(under.upload.mode)).await;
             if published.is_err() && self.file_at(&whole).await? != Some(file) {
                 // A concurrent request for the same completion published it.
                 continue;
             }
-            published?;
+            let status = published?;
             // Keep the directory as a record of the completion, unless an earlier release would mistake it
             // for an upload in progress.
             self.discard(&if under.is_old { under.path } else { under.parts() }, true).await;
-            return Ok(notes);
+            return Ok((notes, Some(status)));
         }
         Err(s3_error!(SlowDown, "other requests are completing this upload concurrently; retry later"))
     }
@@ -373,7 +396,7 @@ impl User {
             }
             sources = joined;
         }
-        let mode = under.upload.mode.unwrap_or(OBJECT_MODE);
+        let mode = NewMode::of(under.upload.mode).bits();
         self.cluster.concat(sources, to, false, mode).await
     }
 }

@@ -5,6 +5,7 @@ use std::path::PathBuf;
 use clap::{Args, Subcommand};
 use runtime_real::status::MINUTES;
 
+use super::s3::{LifecycleArgs, PublicArgs, S3KeyCommand};
 use crate::operate::masters::MastersCommand;
 
 #[derive(Debug, Args)]
@@ -87,56 +88,6 @@ pub(crate) enum AdminCommand {
     },
     /// Allow anonymous reads of a bucket.
     S3Public(PublicArgs),
-}
-
-/// The directory that holds the gateways' buckets.
-#[derive(Debug, Args)]
-pub(crate) struct RootArgs {
-    /// The root directory that the gateways were started with.
-    #[arg(long, default_value = "/", value_name = "DIR")]
-    pub(crate) root: String,
-}
-
-#[derive(Debug, Args)]
-pub(crate) struct PublicArgs {
-    /// Name of the bucket.
-    pub(crate) bucket: String,
-    /// Disable anonymous reads.
-    #[arg(long)]
-    pub(crate) off: bool,
-    #[command(flatten)]
-    pub(crate) root: RootArgs,
-}
-
-#[derive(Debug, Args)]
-pub(crate) struct KeyOwner {
-    /// User that requests signed with the key act as.
-    #[arg(value_name = "USER")]
-    pub(crate) owner: String,
-    /// The user's groups; the first owns new objects [default: one group named after the user].
-    #[arg(long = "group", value_name = "NAME[,NAME…]", value_delimiter = ',')]
-    pub(crate) of_groups: Vec<String>,
-}
-
-#[derive(Debug, Subcommand)]
-pub(crate) enum S3KeyCommand {
-    /// Create an access key and print it. The secret is shown only once.
-    Create {
-        #[command(flatten)]
-        of: KeyOwner,
-        #[command(flatten)]
-        root: RootArgs,
-    },
-    /// List access keys.
-    List {
-        #[command(flatten)]
-        root: RootArgs,
-    },
-    /// Revoke an access key.
-    Revoke {
-        /// The access key, as `list` shows it.
-        key: String,
-        #[command(flatten)]
-        root: RootArgs,
-    },
+    /// Show the last pass of a bucket's lifecycle rules, or preview the next.
+    S3Lifecycle(LifecycleArgs),
 }

@@ -1,17 +1,42 @@
-//! `cairn admin s3-key` and `s3-public`: manage access to the S3 gateways.
+//! `cairn admin s3-key`, `s3-public` and `s3-lifecycle`: manage the S3 gateways.
 
 use anyhow::Result;
 use cairn_common::exit::usage;
 use cairn_common::output::{self, Output};
-use cairn_gateway::{AccessKey, Keys, set_public};
-use runtime_real::client::Cluster;
-use serde_json::json;
+use cairn_common::text::escaped;
+use cairn_gateway::{AccessKey, Due, Keys, Lifecycle, Pass, Right, Scope, set_public};
+use runtime_real::client::{Cluster, UnixMs};
+use serde_json::{Value, json};
 
-use crate::args::{PublicArgs, S3KeyCommand};
+use crate::args::{LifecycleArgs, PublicArgs, S3KeyCommand, ScopeArgs};
+
+fn now_ms() -> u64 {
+    std::time::UNIX_EPOCH.elapsed().unwrap_or_default().as_millis() as u64
+}
+
+fn scope_of(args: ScopeArgs) -> Result<Option<Scope>> {
+    if args.allow.is_empty() && args.expires.is_none() {
+        return Ok(None);
+    }
+    let mut scope = Scope::new(if args.allow.is_empty() { Right::ALL.to_vec() } else { args.allow });
+    scope.bucket = args.bucket;
+    scope.prefix = args.prefix.unwrap_or_default();
+    scope.expires_ms = args.expires.map(|lifetime| now_ms().saturating_add(lifetime));
+    scope.validate().map_err(usage)?;
+    Ok(Some(scope))
+}
+
+fn scope_text(scope: &Scope) -> String {
+    let rights: Vec<_> = scope.rights.iter().map(|right| right.name()).collect();
+    let place = scope.bucket.as_ref().map(|bucket| format!(" in {bucket}/{}", escaped(&scope.prefix)));
+    let end = scope.expires_ms.map(|end| format!(" until {}", output::time(UnixMs(end))));
+    format!("{}{}{}", rights.join(","), place.unwrap_or_default(), end.unwrap_or_default())
+}
 
 pub(crate) async fn keys(cluster: &Cluster, out: Output, command: S3KeyCommand) -> Result<()> {
     match command {
-        S3KeyCommand::Create { of, root } => {
+        S3KeyCommand::Create { of, scope, root } => {
+            let scope = scope_of(scope)?;
             if !of.of_groups.is_empty() && cluster.is_closed().await? {
                 let user = &of.owner;
                 return Err(usage(format!(
@@ -21,28 +46,39 @@ pub(crate) async fn keys(cluster: &Cluster, out: Output, command: S3KeyCommand) 
             }
             let groups = if of.of_groups.is_empty() { vec![of.owner.clone()] } else { of.of_groups };
             let keys = Keys::new(cluster.clone(), &root.root);
-            let key = keys.create(&of.owner, &groups).await?;
+            let key = keys.create_scoped(&of.owner, &groups, scope.as_ref()).await?;
             warn(&keys, out).await?;
             let text =
                 format!("export AWS_ACCESS_KEY_ID={}\nexport AWS_SECRET_ACCESS_KEY={}", key.id, key.secret);
             let value = json!({
                 "access_key": key.id, "secret_key": key.secret, "user": key.user, "groups": key.groups,
+                "scope": scope,
             });
             out.result(&text, &value)
         }
         S3KeyCommand::List { root } => {
             let keys = Keys::new(cluster.clone(), &root.root);
             warn(&keys, out).await?;
-            let keys = keys.list().await?;
-            let state = |key: &AccessKey| {
-                if key.is_void { "void: its user was revoked" } else { "good" }
+            let keys = keys.list_scoped().await?;
+            let has_expired =
+                |scope: &Option<Scope>| scope.as_ref().is_some_and(|scope| scope.has_expired(now_ms()));
+            let row = |(key, scope): &(AccessKey, Option<Scope>)| {
+                let state = match (key.is_void, has_expired(scope)) {
+                    (true, _) => "void: its user was revoked",
+                    (_, true) => "expired",
+                    _ => "good",
+                };
+                let scope = scope.as_ref().map_or("-".into(), scope_text);
+                vec![key.id.clone(), key.user.clone(), key.groups.join(","), state.to_owned(), scope]
             };
-            let row = |key: &AccessKey| {
-                vec![key.id.clone(), key.user.clone(), key.groups.join(","), state(key).to_owned()]
+            let json = |(key, scope): &(AccessKey, Option<Scope>)| {
+                json!({
+                    "access_key": key.id, "user": key.user, "groups": key.groups, "void": key.is_void,
+                    "scope": scope, "expired": has_expired(scope),
+                })
             };
-            let json = |key: &AccessKey| json!({ "access_key": key.id, "user": key.user, "groups": key.groups, "void": key.is_void });
             let all: Vec<_> = keys.iter().map(json).collect();
-            let heads = ["ACCESS KEY", "USER", "GROUPS", "STATE"];
+            let heads = ["ACCESS KEY", "USER", "GROUPS", "STATE", "SCOPE"];
             out.result(&output::table(&heads, keys.iter().map(row).collect(), &[]), &json!({ "keys": all }))
         }
         S3KeyCommand::Revoke { key, root } => {
@@ -60,7 +96,80 @@ pub(crate) async fn public(cluster: &Cluster, out: Output, args: PublicArgs) -> 
     set_public(cluster, &args.root.root, &args.bucket, !args.off).await?;
     let text = match args.off {
         false => format!("{} allows anonymous reads of files that are readable by others.", args.bucket),
-        true => format!("{} now requires an access key.", args.bucket),
+        true => format!(
+            "{} now requires an access key, except where its policy allows anonymous reads.",
+            args.bucket
+        ),
     };
     out.result(&text, &json!({ "bucket": args.bucket, "public": !args.off }))
+}
+
+fn pass_text(pass: &Pass) -> String {
+    let Pass { scanned, expired, skipped, aborted, failed, .. } = pass;
+    let size = output::size(pass.expired_bytes);
+    let failure = pass.failure.as_ref().map(|why| format!(" The first failure: {}", escaped(why)));
+    format!(
+        "{scanned} examined, {expired} expired ({size}), {skipped} skipped, {failed} failed; incomplete uploads \
+         removed: {aborted}.{}",
+        failure.unwrap_or_default()
+    )
+}
+
+pub(crate) async fn lifecycle(cluster: &Cluster, out: Output, args: LifecycleArgs) -> Result<()> {
+    let lifecycle = Lifecycle::new(cluster.clone(), &args.root.root);
+    let status = lifecycle.status(&args.bucket).await?;
+    let mut lines = vec![format!("Enabled lifecycle rules of {}: {}", args.bucket, status.rules)];
+    if status.is_void {
+        lines.push("The rules are void, because the bucket has another owner now. Set them again.".into());
+    }
+    lines.extend(status.stopped.as_ref().map(|why| format!("The last attempt stopped: {}", escaped(why))));
+    let mut value = json!({
+        "bucket": args.bucket, "rules": status.rules, "void": status.is_void, "stopped": status.stopped,
+        "last": status.last, "current": status.current,
+    });
+    if args.dry_run {
+        value["dry_run"] = preview(&lifecycle, &args, &mut lines).await?;
+    } else {
+        let time = |ms| output::time(UnixMs(ms));
+        lines.push(status.last.map_or("No pass has completed yet.".into(), |pass| {
+            format!("The last pass ended {}: {}", time(pass.finished_ms.unwrap_or(0)), pass_text(&pass))
+        }));
+        lines.extend(
+            status.current.map(|pass| {
+                format!("An unfinished pass began {}: {}", time(pass.started_ms), pass_text(&pass))
+            }),
+        );
+    }
+    out.result(&lines.join("\n"), &value)
+}
+
+/// Adds the text of a preview to `lines`, and returns its JSON.
+async fn preview(lifecycle: &Lifecycle, args: &LifecycleArgs, lines: &mut Vec<String>) -> Result<Value> {
+    let preview = lifecycle.preview(&args.bucket, args.include_disabled, args.limit).await?;
+    let row = |due: &Due| {
+        let size = due.bytes.map_or("incomplete upload".into(), output::size);
+        vec![escaped(&due.key).into_owned(), size, escaped(&due.rule).into_owned()]
+    };
+    if !preview.due.is_empty() {
+        lines.push(output::table(&["KEY", "SIZE", "RULE"], preview.due.iter().map(row).collect(), &[1]));
+    }
+    let omitted = preview.totals.expired + preview.totals.aborted - preview.due.len() as u64;
+    if omitted > 0 {
+        lines.push(format!("{omitted} more are not listed; raise --limit to see them."));
+    }
+    for (prefix, days) in &preview.transitions {
+        lines.push(format!(
+            "Data in {}/{} is erasure-coded at an age of {days}d.",
+            args.bucket,
+            escaped(prefix)
+        ));
+    }
+    lines.push(format!("Nothing was changed. A pass now would end with {}", pass_text(&preview.totals)));
+    let due = |due: &Due| json!({ "key": due.key, "rule": due.rule, "bytes": due.bytes, "upload": due.bytes.is_none() });
+    let transitions =
+        preview.transitions.iter().map(|(prefix, days)| json!({ "prefix": prefix, "days": days }));
+    Ok(json!({
+        "totals": preview.totals, "omitted": omitted, "due": preview.due.iter().map(due).collect::<Vec<_>>(),
+        "transitions": transitions.collect::<Vec<_>>(),
+    }))
 }

@@ -1,0 +1,186 @@
+//! Applies the decision to a request: fetches the bucket and its settings, and chooses the user to run as.
+
+use std::sync::Arc;
+
+use axum::http::Extensions;
+use cairn_client::Identity;
+use s3s::{S3Error, S3ErrorCode, S3Result, s3_error};
+
+use super::actions::{Action, Effect, Needs};
+use super::decision::{Refusal, Requester, Target, Verdict, decide};
+use super::user::{Grant, User};
+use crate::buckets::Bucket;
+use crate::conditions::Conditions;
+use crate::errors::{is_denied, refused};
+use crate::keys::NOBODY;
+use crate::names::MAX_KEY;
+use crate::permissions::{READ, WRITE};
+use crate::store::Store;
+
+/// The authenticated sender of a request, before any action has been permitted.
+#[derive(Clone, Debug)]
+pub(crate) struct Caller {
+    store: Store,
+    pub(crate) requester: Arc<Requester>,
+    /// The multipart upload that the request names.
+    upload: Option<String>,
+}
+
+impl From<Refusal> for S3Error {
+    fn from(refusal: Refusal) -> S3Error {
+        let why = match refusal {
+            Refusal::NoSuchBucket => return s3_error!(NoSuchBucket, "no such bucket"),
+            Refusal::LacksRight(right) => {
+                return s3_error!(AccessDenied, "this access key does not have the right {}", right.name());
+            }
+            Refusal::NeedsKey => "an access key is required; anonymous clients can only read public buckets",
+            Refusal::OtherBucket => "this access key is limited to another bucket",
+            Refusal::OutsidePrefix => "this access key is limited to another prefix",
+            Refusal::DeniedByPolicy => "the bucket policy denies this request",
+            Refusal::LacksPermission(Needs::Listing) => "you do not have permission to list this bucket",
+            Refusal::LacksPermission(Needs::Ownership) => "you do not own this bucket",
+            Refusal::LacksPermission(Needs::Key | Needs::Entry) => "you do not have access to this bucket",
+        };
+        s3_error!(AccessDenied, "{why}")
+    }
+}
+
+impl Caller {
+    pub(crate) fn new(store: Store, requester: Requester, upload: Option<String>) -> Caller {
+        Caller { store, requester: Arc::new(requester), upload }
+    }
+
+    /// Returns the caller that admission attached to a request.
+    pub(crate) fn of(request: &Extensions) -> S3Result<Caller> {
+        request.get().cloned().ok_or_else(|| s3_error!(AccessDenied, "the request has no authorized caller"))
+    }
+
+    fn identity(&self) -> Identity {
+        let anonymous = || Identity { user: NOBODY.into(), groups: Vec::new() };
+        self.requester.identity.clone().unwrap_or_else(anonymous)
+    }
+
+    /// Permits an action that does not concern an existing bucket.
+    pub(crate) fn authorize_without_bucket(&self, action: Action, name: Option<&str>) -> S3Result<User> {
+        match decide(&self.requester, &action, name, None, Target::Bucket) {
+            Verdict::Refuse(refusal) => Err(refusal.into()),
+            _ => Ok(User::new(&self.store, self.identity(), None)),
+        }
+    }
+
+    /// Permits an action in a bucket, and returns the user as whom it runs.
+    pub(crate) async fn authorize(&self, action: Action, name: &str, target: Target<'_>) -> S3Result<User> {
+        let bucket = self.bucket_for(action, name, target).await?;
+        self.authorize_in(action, name, &bucket, target).await
+    }
+
+    /// Returns the bucket, unless the action is refused.
+    pub(crate) async fn bucket_for(
+        &self,
+        action: Action,
+        name: &str,
+        target: Target<'_>,
+    ) -> S3Result<Arc<Bucket>> {
+        let verdict = |bucket: Option<&Bucket>| decide(&self.requester, &action, Some(name), bucket, target);
+        let (buckets, has_key) = (&self.store.buckets, self.requester.identity.is_some());
+        if has_key
+            && action.accepts_cached_bucket()
+            && target != Target::UnknownObjects
+            && let Some(bucket) = buckets.cached(name)
+            && verdict(Some(&bucket)) == Verdict::AsCaller
+        {
+            return Ok(bucket);
+        }
+        let client = if has_key {
+            self.store.cluster.with_identity(self.identity())
+        } else {
+            self.store.cluster.clone()
+        };
+        let bucket = match buckets.fetch(&client, name).await {
+            // A policy can admit a user who may not search the directories above the bucket.
+            Err(error) if is_denied(&error) => {
+                let found =
+                    buckets.fetch(&self.store.cluster, name).await.map_err(|error| refused(error, ""))?;
+                let hidden = found.ok_or_else(|| refused(error, ""))?;
+                Some(Arc::new(Bucket { is_reachable: false, ..Bucket::clone(&hidden) }))
+            }
+            found => found.map_err(|error| refused(error, ""))?,
+        };
+        // This bounds the time spent on matching patterns.
+        if let Target::Listing { prefix, delimiter } = target
+            && prefix.len().max(delimiter.len()) > MAX_KEY
+            && bucket.as_ref().is_some_and(|bucket| bucket.settings.policy.is_some())
+        {
+            return Err(s3_error!(AccessDenied, "a prefix or delimiter can have at most {MAX_KEY} bytes"));
+        }
+        match (verdict(bucket.as_deref()), bucket) {
+            (Verdict::Refuse(refusal), _) => Err(refusal.into()),
+            (_, bucket) => bucket.ok_or_else(|| Refusal::NoSuchBucket.into()),
+        }
+    }
+
+    /// Like `authorize`, for a bucket that has been fetched.
+    pub(crate) async fn authorize_in(
+        &self,
+        action: Action,
+        name: &str,
+        bucket: &Arc<Bucket>,
+        target: Target<'_>,
+    ) -> S3Result<User> {
+        let user = |identity, is_as_owner| {
+            let (requester, bucket) = (self.requester.clone(), bucket.clone());
+            let grant = Grant { requester, action, name: name.to_owned(), bucket, is_as_owner };
+            User::new(&self.store, identity, Some(grant))
+        };
+        match decide(&self.requester, &action, Some(name), Some(bucket), target) {
+            Verdict::Refuse(refusal) => return Err(refusal.into()),
+            Verdict::AsCaller => return Ok(user(self.identity(), false)),
+            Verdict::AsCallerOrOwner => {
+                let caller = user(self.identity(), false);
+                if caller.name == bucket.status.owner || self.suffices(&caller, action, name, target).await {
+                    return Ok(caller);
+                }
+            }
+            Verdict::AsOwner => {}
+        }
+        let owner = match &bucket.settings.policy {
+            Some((_, grantor)) => {
+                self.store.keys.current(grantor).await.map_err(|error| refused(error, ""))?
+            }
+            None => None,
+        };
+        let revoked =
+            || s3_error!(AccessDenied, "the bucket policy grants nothing, because the owner was revoked");
+        Ok(user(owner.ok_or_else(revoked)?, true))
+    }
+
+    /// Whether the caller's own permissions inside the bucket suffice. Other errors are left to the request.
+    async fn suffices(&self, user: &User, action: Action, bucket: &str, target: Target<'_>) -> bool {
+        let is_no_denial = |error: S3Error| *error.code() != S3ErrorCode::AccessDenied;
+        let key = match target {
+            Target::Bucket | Target::UnknownObjects => return true,
+            Target::Object(key) => key,
+            Target::Listing { prefix, .. } => prefix.rfind('/').map_or("", |at| &prefix[..=at]),
+        };
+        let Ok(place) = user.root.place(bucket, key) else { return true };
+        match action.effect {
+            Effect::OnBucket => true,
+            Effect::Lists => match user.cluster.stat(&place.path).await {
+                Ok(directory) => user.may(&directory, READ),
+                Err(error) => !is_denied(&error),
+            },
+            Effect::WritesName => {
+                user.check_place(&place, &Conditions::default()).await.map_or_else(is_no_denial, |_| true)
+            }
+            // An upload continues as the user as whom it began.
+            Effect::OnUpload => self.upload.as_ref().is_none_or(|id| user.holds_upload(id)),
+            Effect::ReadsObject | Effect::ChangesTags | Effect::ChangesMode => {
+                user.readable(&place).await.map_or_else(is_no_denial, |(status, _)| match action.effect {
+                    Effect::ChangesTags => user.owns(&status) || user.may(&status, WRITE),
+                    Effect::ChangesMode => user.owns(&status),
+                    _ => true,
+                })
+            }
+        }
+    }
+}

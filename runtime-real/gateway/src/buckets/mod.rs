@@ -1,0 +1,132 @@
+//! Buckets and their settings: tags, CORS rules, the policy and lifecycle rules.
+
+pub(crate) mod calls;
+pub(crate) mod cors;
+pub(crate) mod storage;
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+
+use cairn_client::{ClientError, Cluster, FileId, FileStatus, Identity, MasterError};
+
+use crate::access::policy::Policy;
+use crate::lifecycle::rules::Rules;
+use crate::names::Root;
+use crate::ttl_cache::TtlCache;
+use cors::CorsRules;
+use storage::Documents;
+
+/// A bucket's directory and its settings.
+#[derive(Clone, Debug)]
+pub(crate) struct Bucket {
+    pub(crate) status: FileStatus,
+    /// Whether the caller may search the directories above the bucket.
+    pub(crate) is_reachable: bool,
+    pub(crate) settings: Arc<Settings>,
+}
+
+/// The parsed settings of a bucket. The policy and the lifecycle rules come with the user who owned the bucket
+/// when they were set, because they act with that user's permissions.
+#[derive(Debug, Default)]
+pub(crate) struct Settings {
+    pub(crate) documents: Documents,
+    pub(crate) cors: Option<CorsRules>,
+    pub(crate) policy: Option<(Policy, Identity)>,
+    pub(crate) lifecycle: Option<(Rules, Identity)>,
+}
+
+impl Bucket {
+    /// Returns the lifecycle rules, unless the bucket has had another owner since they were set.
+    pub(crate) fn lifecycle(&self) -> Option<&(Rules, Identity)> {
+        self.settings.lifecycle.as_ref().filter(|(_, owner)| owner.user == self.status.owner)
+    }
+}
+
+/// Looks up buckets, and caches them for a few seconds.
+#[derive(Debug)]
+pub(crate) struct Buckets {
+    cluster: Cluster,
+    root: Root,
+    /// Counts this gateway's changes. A cache entry is valid only if none happened after its lookup began.
+    changes: Arc<AtomicU64>,
+    statuses: TtlCache<(u64, Option<FileStatus>)>,
+    settings: TtlCache<(u64, Arc<Settings>)>,
+}
+
+impl Buckets {
+    /// `cluster` must act as root.
+    pub(crate) fn new(cluster: Cluster, root: Root) -> Buckets {
+        Buckets {
+            cluster,
+            root,
+            changes: Arc::default(),
+            statuses: TtlCache::default(),
+            settings: TtlCache::default(),
+        }
+    }
+
+    /// Returns a separate cache that reads through `cluster`, and that the same changes invalidate.
+    pub(crate) fn through(&self, cluster: Cluster) -> Buckets {
+        Buckets { changes: self.changes.clone(), ..Buckets::new(cluster, self.root.clone()) }
+    }
+
+    /// Makes a change by this gateway visible at once.
+    pub(crate) fn invalidate(&self) {
+        self.changes.fetch_add(1, Ordering::SeqCst);
+    }
+
+    fn valid<T: Clone>(&self, cache: &TtlCache<(u64, T)>, name: &str) -> Option<T> {
+        cache
+            .get(name)
+            .filter(|(changes, _)| *changes == self.changes.load(Ordering::SeqCst))
+            .map(|(_, value)| value)
+    }
+
+    /// Returns a bucket if that needs no request.
+    pub(crate) fn cached(&self, name: &str) -> Option<Arc<Bucket>> {
+        let status = self.valid(&self.statuses, name)??;
+        let settings = self.valid(&self.settings, &status.node.0.to_string())?;
+        Some(Arc::new(Bucket { status, is_reachable: true, settings }))
+    }
+
+    /// Returns a bucket with its current status, as `client` sees it. The settings may come from the cache.
+    pub(crate) async fn fetch(
+        &self,
+        client: &Cluster,
+        name: &str,
+    ) -> cairn_client::Result<Option<Arc<Bucket>>> {
+        let Some(status) = self.stat(client, name).await? else { return Ok(None) };
+        let settings = self.settings(status.node).await?;
+        Ok(Some(Arc::new(Bucket { status, is_reachable: true, settings })))
+    }
+
+    /// Returns the settings of the bucket that recently had this name.
+    pub(crate) async fn settings_by_name(&self, name: &str) -> cairn_client::Result<Option<Arc<Settings>>> {
+        let status = match self.valid(&self.statuses, name) {
+            Some(status) => status,
+            None => self.stat(&self.cluster, name).await?,
+        };
+        let Some(status) = status else { return Ok(None) };
+        self.settings(status.node).await.map(Some)
+    }
+
+    async fn stat(&self, client: &Cluster, name: &str) -> cairn_client::Result<Option<FileStatus>> {
+        let changes = self.changes.load(Ordering::SeqCst);
+        let status = match client.stat(self.root.bucket(name)).await {
+            Err(ClientError::Master(MasterError::NotFound(_))) => None,
+            status => Some(status?).filter(|status| status.directory),
+        };
+        self.statuses.put(name, (changes, status.clone()));
+        Ok(status)
+    }
+
+    pub(crate) async fn settings(&self, directory: FileId) -> cairn_client::Result<Arc<Settings>> {
+        let (name, changes) = (directory.0.to_string(), self.changes.load(Ordering::SeqCst));
+        if let Some(settings) = self.valid(&self.settings, &name) {
+            return Ok(settings);
+        }
+        let settings = Arc::new(self.load(directory).await?);
+        self.settings.put(&name, (changes, settings.clone()));
+        Ok(settings)
+    }
+}

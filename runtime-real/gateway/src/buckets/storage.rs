@@ -1,0 +1,235 @@
+//! Storage of bucket settings. Each bucket that has any has one file of root's, named by the number of the
+//! bucket's directory. The directory's own metadata would not do, because any writer can change it.
+//!
+//! Settings that fit are the file's object metadata, so that reading and changing them needs no chunkserver.
+
+use cairn_client::{ClientError, FileId, FileStatus, Identity, MasterError, MasterRequest, Replaces};
+use cairn_core::config::MAX_OBJECT_METADATA_BYTES;
+use s3s::xml::{Deserializer, Serializer};
+use s3s::{S3Result, s3_error};
+use serde::{Deserialize, Serialize};
+
+use super::cors::CorsRules;
+use super::{Buckets, Settings};
+use crate::access::policy::Policy;
+use crate::errors::{if_there, is_missing, refused};
+use crate::ids;
+use crate::keys::check_root_only;
+use crate::lifecycle::rules::Rules;
+use crate::metadata::is_default;
+use crate::store::{ATTEMPTS, entries, purge};
+use crate::uploads::parts::now_ms;
+
+/// The name of the settings directory in the gateway's internal directory.
+pub(crate) const DIRECTORY: &str = "buckets";
+/// The maximum size of a bucket's settings, which every gateway holds in memory.
+const MAX_BYTES: usize = 1024 * 1024;
+pub(crate) const FILE_MODE: u16 = 0o600;
+/// The mode of a file whose bucket is missing. Its change time says when that was noticed.
+const ORPHAN_MODE: u16 = 0o400;
+/// How long the settings of a missing bucket are kept, in case it is restored from the trash.
+const ORPHAN_TTL_MS: u64 = 400 * 24 * 3600 * 1000;
+const TEMPORARY_TTL_MS: u64 = 24 * 3600 * 1000;
+
+/// The settings as they are stored. A gateway must not serve a bucket with a setting that it does not know.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[serde(default, deny_unknown_fields)]
+pub(crate) struct Documents {
+    #[serde(skip_serializing_if = "is_default")]
+    pub(crate) tags: Vec<(String, String)>,
+    /// An XML document.
+    #[serde(skip_serializing_if = "is_default")]
+    pub(crate) cors: Option<String>,
+    /// A JSON document, as it was sent.
+    #[serde(skip_serializing_if = "is_default")]
+    pub(crate) policy: Option<Stamped>,
+    /// An XML document.
+    #[serde(skip_serializing_if = "is_default")]
+    pub(crate) lifecycle: Option<Stamped>,
+}
+
+/// A document, with the name and owner that the bucket had when it was set.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub(crate) struct Stamped {
+    pub(crate) text: String,
+    pub(crate) bucket: String,
+    pub(crate) owner: String,
+    /// The owner's groups in an insecure cluster, which does not record them.
+    pub(crate) groups: Vec<String>,
+}
+
+impl Stamped {
+    fn identity(&self) -> Identity {
+        Identity { user: self.owner.clone(), groups: self.groups.clone() }
+    }
+}
+
+pub(crate) fn to_xml(value: &impl s3s::xml::Serialize) -> S3Result<String> {
+    let mut text = Vec::new();
+    value.serialize(&mut Serializer::new(&mut text)).map_err(|error| s3_error!(InternalError, "{error}"))?;
+    Ok(String::from_utf8_lossy(&text).into_owned())
+}
+
+pub(crate) fn from_xml<T: for<'xml> s3s::xml::Deserialize<'xml>>(text: &str) -> S3Result<T> {
+    T::deserialize(&mut Deserializer::new(text.as_bytes()))
+        .map_err(|error| s3_error!(InternalError, "{error}"))
+}
+
+impl Settings {
+    /// Validates and parses all documents.
+    fn new(documents: Documents) -> S3Result<Settings> {
+        let policy = |stamped: &Stamped| match Policy::parse(&stamped.text, &stamped.bucket) {
+            Ok(policy) => Ok((policy, stamped.identity())),
+            Err(why) => Err(s3_error!(MalformedPolicy, "{why}")),
+        };
+        let lifecycle = |stamped: &Stamped| {
+            Rules::new(&from_xml(&stamped.text)?).map(|rules| (rules, stamped.identity()))
+        };
+        Ok(Settings {
+            cors: documents.cors.as_ref().map(|text| CorsRules::new(from_xml(text)?)).transpose()?,
+            policy: documents.policy.as_ref().map(policy).transpose()?,
+            lifecycle: documents.lifecycle.as_ref().map(lifecycle).transpose()?,
+            documents,
+        })
+    }
+}
+
+fn unreadable(path: &str, why: impl std::fmt::Display) -> ClientError {
+    tracing::warn!("S3: cannot read the bucket settings in {path}: {why}");
+    MasterError::Unavailable("the bucket's settings cannot be read; the gateway's log says why".into()).into()
+}
+
+/// Returns the number of the directory that a file in the settings directory belongs to.
+pub(crate) fn directory_of(name: &str) -> Option<FileId> {
+    name.split('.').next()?.parse().ok().map(FileId)
+}
+
+impl Buckets {
+    pub(crate) fn path(&self, directory: FileId) -> String {
+        self.root.own(&format!("{DIRECTORY}/{}", directory.0))
+    }
+
+    /// Reads a bucket's settings, bypassing the cache.
+    pub(crate) async fn load(&self, directory: FileId) -> cairn_client::Result<Settings> {
+        let (documents, _) = self.read(directory).await?;
+        Settings::new(documents).map_err(|error| unreadable(&self.path(directory), error))
+    }
+
+    /// Returns the documents, and the condition under which a new file replaces exactly these.
+    async fn read(&self, directory: FileId) -> cairn_client::Result<(Documents, Replaces)> {
+        let path = self.path(directory);
+        for _ in 0..ATTEMPTS {
+            let status = match self.cluster.stat(&path).await {
+                Err(ClientError::Master(MasterError::NotFound(missing))) if missing == path => {
+                    return Ok((Documents::default(), Replaces::Nothing));
+                }
+                // Without the directory, it is unknown whether a policy denies the request.
+                Err(error) if is_missing(&error) => return Err(unreadable(&path, error)),
+                status => status?,
+            };
+            check_root_only(&path, &status).map_err(|error| unreadable(&path, error))?;
+            let text = if status.length == 0 {
+                status.notes.into_bytes().into()
+            } else {
+                let reader = if_there(self.cluster.open(&path).await)?;
+                let Some(reader) = reader.filter(|reader| reader.id() == status.id) else { continue };
+                reader.read_at(0, MAX_BYTES).await?
+            };
+            let documents = serde_json::from_slice(&text).map_err(|error| unreadable(&path, error))?;
+            return Ok((documents, Replaces::File(status.id)));
+        }
+        Err(MasterError::Busy("the bucket's settings keep changing".into()).into())
+    }
+
+    /// Changes a bucket's settings atomically, if the result is valid.
+    pub(crate) async fn update(
+        &self,
+        directory: FileId,
+        change: impl Fn(&mut Documents) + Send,
+    ) -> S3Result<()> {
+        if directory == FileId::default() {
+            return Err(s3_error!(NotImplemented, "bucket settings need newer masters: upgrade them first"));
+        }
+        let (path, to_s3_error) = (self.path(directory), |error| refused(error, ""));
+        for _ in 0..ATTEMPTS {
+            let (old, replaces) = self.read(directory).await.map_err(to_s3_error)?;
+            let mut documents = old.clone();
+            change(&mut documents);
+            let text = serde_json::to_string(&documents).unwrap_or_default();
+            if text.len() > MAX_BYTES {
+                return Err(s3_error!(
+                    InvalidRequest,
+                    "a bucket's settings can have at most {MAX_BYTES} bytes"
+                ));
+            }
+            let written = match documents == old {
+                true => Ok(()),
+                false => {
+                    Settings::new(documents)?;
+                    self.write(&format!("{path}.{}", ids::random_name()?), &path, replaces, text).await
+                }
+            };
+            self.invalidate();
+            match written {
+                // Another request changed one of the settings.
+                Err(ClientError::Master(MasterError::Changed(_) | MasterError::AlreadyExists(_))) => {}
+                written => return written.map_err(to_s3_error),
+            }
+        }
+        Err(s3_error!(SlowDown, "other requests keep changing the bucket's settings; retry later"))
+    }
+
+    async fn write(
+        &self,
+        temporary: &str,
+        path: &str,
+        replaces: Replaces,
+        mut text: String,
+    ) -> cairn_client::Result<()> {
+        let mut file = self.cluster.create(temporary).mode(FILE_MODE).await?;
+        if text.len() > MAX_OBJECT_METADATA_BYTES {
+            file.write_bytes(std::mem::take(&mut text).into()).await?;
+        }
+        file.close().await?;
+        let published = self.cluster.publish(temporary, path, replaces, text).await;
+        if published.is_err() {
+            let _ = purge(&self.cluster, temporary, false).await;
+        }
+        published.map(drop)
+    }
+
+    /// Removes the files of a bucket that was deleted. If that fails, a later sweep does.
+    pub(crate) async fn forget(&self, directory: FileId) {
+        let paths = [self.path(directory), self.progress_path(directory)];
+        let _ = self.cluster.delete_files(paths.map(|path| (path, None))).await;
+        self.invalidate();
+    }
+
+    /// Lists the files in the settings directory, except those of missing buckets.
+    pub(crate) async fn files(&self) -> cairn_client::Result<Vec<FileStatus>> {
+        let mut files = entries(&self.cluster, &self.root.own(DIRECTORY)).await?;
+        files.retain(|file| file.mode != ORPHAN_MODE);
+        Ok(files)
+    }
+
+    /// Removes temporary files left by crashes, and the settings of directories that were deleted long ago.
+    pub(crate) async fn sweep(&self) -> cairn_client::Result<()> {
+        for file in entries(&self.cluster, &self.root.own(DIRECTORY)).await? {
+            let Some(directory) = directory_of(&file.path) else { continue };
+            let path = self.root.own(&format!("{DIRECTORY}/{}", file.path));
+            let age = now_ms().saturating_sub(file.changed_at().to_ms().0);
+            let is_temporary = file.path.rsplit('.').next().is_some_and(ids::is_name);
+            let exists =
+                if_there(self.cluster.file_status(MasterRequest::StatFile { file: directory }).await)?
+                    .is_some();
+            let mode = if exists { FILE_MODE } else { ORPHAN_MODE };
+            if mode != file.mode {
+                if_there(self.cluster.chmod(path, mode).await)?;
+            } else if is_temporary && age > TEMPORARY_TTL_MS || !exists && age > ORPHAN_TTL_MS {
+                if_there(self.cluster.delete(path, false).await)?;
+            }
+        }
+        Ok(())
+    }
+}

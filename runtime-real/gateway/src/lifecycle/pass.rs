@@ -1,0 +1,158 @@
+//! The steps of a pass. Finding what is due is separate from removing it, so that a preview finds the same.
+
+use std::collections::BTreeSet;
+
+use async_trait::async_trait;
+use cairn_client::{ClientError, FileStatus, MasterError};
+use s3s::S3Result;
+
+use super::progress::Pass;
+use super::rules::{Rule, Rules};
+use crate::access::User;
+use crate::errors::refused;
+use crate::metadata::Notes;
+use crate::objects::listing::{Directories, ListQuery, Listed, list};
+use crate::responses::bytes;
+use crate::store::{entries, parent, purge};
+
+/// The number of objects examined between two saves of the cursor.
+const BATCH: usize = 4_000;
+
+/// A user's view of a bucket without its symbolic links. A link is not as old as its target, and never expires.
+struct WithoutLinks<'a>(&'a User);
+
+#[async_trait]
+impl Directories for WithoutLinks<'_> {
+    async fn page(&self, directory: &str, after: Option<&str>) -> S3Result<(Vec<FileStatus>, bool)> {
+        self.0.read_directory(directory, after).await
+    }
+
+    async fn stat(&self, path: &str) -> S3Result<Option<FileStatus>> {
+        self.0.stat(path).await
+    }
+}
+
+/// An object or an incomplete upload that a rule removes now.
+pub(super) struct Found<'a> {
+    pub(super) key: String,
+    pub(super) path: String,
+    pub(super) status: FileStatus,
+    pub(super) rule: &'a Rule,
+}
+
+/// Applies a bucket's rules as its owner.
+pub(super) struct Scan<'a> {
+    pub(super) owner: User,
+    pub(super) bucket: &'a str,
+    pub(super) rules: &'a Rules,
+    pub(super) day_ms: u64,
+}
+
+impl<'a> Scan<'a> {
+    pub(super) fn top(&self) -> String {
+        self.owner.root.bucket(self.bucket)
+    }
+
+    /// Examines the next batch after `cursor`. Returns the objects that are due at `now_ms`, and the next
+    /// cursor unless the pass is complete.
+    pub(super) async fn next_batch(
+        &self,
+        cursor: &str,
+        now_ms: u64,
+        pass: &mut Pass,
+    ) -> S3Result<(Vec<Found<'a>>, Option<String>)> {
+        let (top, mut due, mut room) = (self.top(), Vec::new(), BATCH);
+        for prefix in
+            self.rules.prefixes().into_iter().filter(|prefix| *prefix > cursor || cursor.starts_with(prefix))
+        {
+            let wanted =
+                ListQuery { prefix: prefix.into(), delimiter: None, after: cursor.into(), limit: room };
+            let (listed, next) = list(&WithoutLinks(&self.owner), &top, &wanted, usize::MAX).await?;
+            let last = listed.last().map(|last| last.key().to_owned());
+            room -= listed.len();
+            for listed in listed {
+                let Listed::Object(key, status) = listed else { continue };
+                pass.scanned += 1;
+                match self.rules.expiry(&key, &status, self.day_ms).filter(|(at, _)| *at <= now_ms) {
+                    // The time of a file that is open for appends says nothing about its last append.
+                    Some(_) if status.growing => pass.skipped += 1,
+                    Some((_, rule)) => {
+                        let path = format!("{top}/{}", key.trim_end_matches('/'));
+                        due.push(Found { key, path, status: *status, rule });
+                    }
+                    None => {}
+                }
+            }
+            if next.is_some() || room == 0 {
+                return Ok((due, last));
+            }
+        }
+        Ok((due, None))
+    }
+
+    /// Moves objects to the trash, unless they have been replaced since they were listed.
+    pub(super) async fn expire(&self, due: Vec<Found<'_>>, pass: &mut Pass) -> S3Result<()> {
+        let (markers, files): (Vec<_>, Vec<_>) = due.into_iter().partition(|found| found.status.directory);
+        let names: Vec<_> = files.iter().map(|found| (found.path.clone(), Some(found.status.id))).collect();
+        let results = self.owner.cluster.delete_files(names).await.map_err(|error| refused(error, ""))?;
+        let mut emptied = BTreeSet::new();
+        for (found, result) in files.iter().zip(results) {
+            match result {
+                Ok(_) => {
+                    pass.expired += 1;
+                    pass.expired_bytes += bytes(&found.status);
+                    emptied.insert(parent(&found.path).to_owned());
+                }
+                Err(MasterError::Changed(_) | MasterError::NotFound(_) | MasterError::IsADirectory(_)) => {
+                    pass.skipped += 1
+                }
+                Err(error) => {
+                    pass.fail(&found.key, refused(ClientError::Master(error), "").message().unwrap_or(""))
+                }
+            }
+        }
+        for found in markers {
+            let Ok(place) = self.owner.root.place(self.bucket, &found.key) else { continue };
+            match self.owner.unmark(&place, &found.status).await {
+                Ok(()) => pass.expired += 1,
+                Err(error) => pass.fail(&found.key, error.message().unwrap_or("")),
+            }
+        }
+        self.owner.prune_all(&self.top(), emptied).await;
+        Ok(())
+    }
+
+    /// Returns the incomplete uploads of all users that are due at `now_ms`.
+    pub(super) async fn due_uploads(&self, now_ms: u64) -> cairn_client::Result<Vec<Found<'a>>> {
+        let (gateway, users, mut due) = (&self.owner.gateway, self.owner.root.own("users"), Vec::new());
+        if !self.rules.abort_uploads() {
+            return Ok(due);
+        }
+        for home in entries(gateway, &users).await? {
+            let home = format!("{users}/{}", home.path);
+            for status in entries(gateway, &home).await? {
+                // Once its parts are joined, an upload is complete or about to be.
+                let upload = Notes::of(&status).upload.filter(|upload| upload.bucket == self.bucket);
+                let Some(upload) = upload.filter(|upload| upload.joined.is_none()) else { continue };
+                if let Some((at, rule)) = self.rules.abort(&upload.key, status.modified.0, self.day_ms)
+                    && at <= now_ms
+                {
+                    due.push(Found {
+                        key: upload.key,
+                        path: format!("{home}/{}", status.path),
+                        status,
+                        rule,
+                    });
+                }
+            }
+        }
+        Ok(due)
+    }
+
+    pub(super) async fn abort_uploads(&self, now_ms: u64, pass: &mut Pass) -> cairn_client::Result<()> {
+        for found in self.due_uploads(now_ms).await? {
+            pass.aborted += u64::from(purge(&self.owner.gateway, &found.path, true).await?);
+        }
+        Ok(())
+    }
+}

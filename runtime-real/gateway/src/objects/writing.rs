@@ -1,0 +1,99 @@
+//! `PutObject`, and form uploads, which `s3s` passes to the same handler.
+
+use cairn_core::message::PackKey;
+use s3s::dto::*;
+use s3s::{S3Request, S3Response, s3_error};
+
+use crate::access::actions::PUT_OBJECT;
+use crate::access::decision::Target;
+use crate::access::{Caller, User};
+use crate::checks::{metadata, reject_unsupported, tags_of};
+use crate::checksums::{DeclaredChecksums, fields, set_checksum};
+use crate::conditions::Conditions;
+use crate::http::access_log::Location;
+use crate::http::forms::{Form, Posted};
+use crate::metadata::{self, Headers, Notes, etag};
+use crate::permissions::NewMode;
+use crate::responses::{Answer, Encoding, headers};
+use crate::store::{Content, Store};
+use crate::uploads;
+
+pub(crate) async fn put(store: &Store, req: S3Request<PutObjectInput>) -> Answer<PutObjectOutput> {
+    let trailers = req.extensions.get().cloned();
+    let posted = req.extensions.get::<Form>().and_then(Form::take);
+    let mut location = None;
+    let mut input = req.input;
+    let (mut claim, mut conditions) = (DeclaredChecksums::of(&req.headers)?, Conditions::of(&req.extensions));
+    if let Some(Posted { file, tagging, acl }) = posted {
+        // For a form upload, the form's file and fields replace the body and headers.
+        (input.body, input.content_length) = (Some(file), None);
+        claim = DeclaredChecksums {
+            md5: input.content_md5.take(),
+            values: fields!(input),
+            ..DeclaredChecksums::default()
+        };
+        conditions.if_match.extend(input.if_match.take());
+        conditions.if_none_match.extend(input.if_none_match.take());
+        input.tagging = tagging.or(input.tagging);
+        input.acl = acl.map(ObjectCannedACL::from).or(input.acl);
+        let url = Encoding::url();
+        let (origin, path) = (uploads::origin(&req.headers, &req.uri), req.uri.path().trim_end_matches('/'));
+        location = Some(Location(format!("{origin}{path}/{}", url.of(&input.key))));
+    }
+    reject_unsupported!(input);
+    let user = match location {
+        // The key of a form was not known at admission.
+        Some(_) => {
+            Caller::of(&req.extensions)?
+                .authorize(PUT_OBJECT, &input.bucket, Target::Object(&input.key))
+                .await?
+        }
+        None => User::of(&req.extensions)?,
+    };
+    user.check_attributes(&input.key, input.acl.is_some(), input.tagging.is_some())?;
+    let place = store.root.place(&input.bucket, &input.key)?;
+    if place.is_directory && !conditions.are_none() {
+        return Err(s3_error!(
+            NotImplemented,
+            "preconditions are not supported for a key that ends with a slash"
+        ));
+    }
+    let mode = user.of_object(input.acl.as_ref().map(ObjectCannedACL::as_str), &input.bucket).await?;
+    let mut notes = Notes {
+        headers: headers!(input, &req.extensions),
+        metadata: metadata(input.metadata)?,
+        tags: tags_of(input.tagging.as_deref())?,
+        ..Notes::default()
+    };
+    notes.checked_text()?;
+    let claim = claim.or(input.checksum_algorithm.as_ref().map(ChecksumAlgorithm::as_str));
+    let pack_key = match place.is_directory {
+        true => PackKey::default(),
+        false => user.check_place(&place, &conditions).await?,
+    };
+    let room = Some(user.room(&place, None, input.content_length).await?);
+    let content = Content { body: input.body, length: input.content_length, claim, trailers, room };
+    let stored = user.store(content, NewMode::of(mode).bits(), pack_key).await?;
+    (notes.length, notes.etag, notes.sums) = (stored.length, stored.etag, stored.sums);
+    let status = if place.is_directory {
+        user.discard(&stored.path, false).await;
+        if stored.length > 0 {
+            return Err(s3_error!(InvalidArgument, "an object whose key ends with a slash must be empty"));
+        }
+        user.mark(&place, notes.clone(), mode).await?
+    } else {
+        user.publish(&stored.path, &place, &conditions, &notes, NewMode::of(mode)).await?
+    };
+    let expiration = user.expiration(&input.key, &status);
+    let mut output =
+        PutObjectOutput { e_tag: Some(etag(&status, &notes)), expiration, ..PutObjectOutput::default() };
+    if !notes.sums.value.is_empty() {
+        set_checksum!(notes.sums, output);
+        output.checksum_type = Some(metadata::checksum_type(true));
+    }
+    let mut answer = S3Response::new(output);
+    if let Some(location) = location {
+        answer.extensions.insert(location);
+    }
+    Ok(answer)
+}

@@ -1,0 +1,179 @@
+//! Refuses an upload that cannot fit, before its body is sent. For directory quotas this is only a courtesy,
+//! because the master checks them exactly when the object is published. The limit on a user's staged bytes is
+//! enforced here alone, because staged data is outside every bucket.
+
+use std::collections::HashMap;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+
+use cairn_client::{ClientError, MasterError, MasterReply, MasterRequest};
+use cairn_core::message::QuotaStatus;
+use s3s::S3Result;
+
+use crate::access::User;
+use crate::errors::{quota_exceeded, refused};
+use crate::names::Place;
+use crate::responses::bytes;
+
+/// A single object up to this size is stored without asking first: that would cost more than it could save.
+const UNCHECKED_BYTES: u64 = 64 * 1024;
+
+/// The limit on each user's staged bytes, and the bytes of the bodies that this gateway is receiving. The master
+/// counts those only once they are complete.
+#[derive(Debug)]
+pub(crate) struct Staging {
+    limit: u64,
+    receiving: Mutex<HashMap<String, u64>>,
+}
+
+impl Staging {
+    pub(crate) fn new(limit: u64) -> Staging {
+        Staging { limit, receiving: Mutex::default() }
+    }
+
+    fn receiving(&self) -> MutexGuard<'_, HashMap<String, u64>> {
+        self.receiving.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+/// The space that one body may take. Dropping it ends the reservation.
+#[derive(Debug)]
+pub(crate) struct Room {
+    staging: Arc<Staging>,
+    user: String,
+    /// The user's staged bytes that the master knows of.
+    staged: u64,
+    /// The bytes that fit into the tightest quota, and its limit.
+    quota: Option<(u64, u64)>,
+    reserved: u64,
+}
+
+impl Room {
+    /// Extends the reservation to `length` bytes.
+    pub(crate) fn reserve(&mut self, length: u64) -> S3Result<()> {
+        let Some(more) = length.checked_sub(self.reserved).filter(|more| *more > 0) else { return Ok(()) };
+        if let Some((free, limit)) = self.quota.filter(|(free, _)| length > *free) {
+            return Err(quota_exceeded(format!(
+                "quota exceeded: the upload needs {length} bytes, but only {free} of {limit} are free"
+            )));
+        }
+        let (mut receiving, limit) = (self.staging.receiving(), self.staging.limit);
+        let received = receiving.get(&self.user).copied().unwrap_or(0).saturating_add(more);
+        if self.staged.saturating_add(received) > limit {
+            return Err(quota_exceeded(format!(
+                "the unfinished uploads of {} would exceed {limit} bytes: complete or abort some of them",
+                self.user
+            )));
+        }
+        receiving.insert(self.user.clone(), received);
+        self.reserved = length;
+        Ok(())
+    }
+}
+
+impl Drop for Room {
+    fn drop(&mut self) {
+        let mut receiving = self.staging.receiving();
+        let left = receiving.remove(&self.user).unwrap_or(0).saturating_sub(self.reserved);
+        if left > 0 {
+            receiving.insert(self.user.clone(), left);
+        }
+    }
+}
+
+/// Turns the errors of a master that keeps no counters, or has not finished counting, into `None`.
+fn if_known(reply: cairn_client::Result<MasterReply>) -> cairn_client::Result<Option<MasterReply>> {
+    match reply {
+        Err(ClientError::Master(
+            MasterError::Protocol(_)
+            | MasterError::InvalidArgument(_)
+            | MasterError::NotFound(_)
+            | MasterError::NotADirectory(_),
+        )) => Ok(None),
+        reply => reply.map(Some),
+    }
+}
+
+impl User {
+    /// Returns the quotas that apply at a path.
+    pub(crate) async fn quotas(&self, path: &str) -> cairn_client::Result<Vec<QuotaStatus>> {
+        let request = MasterRequest::ListQuotas { path: Some(path.to_owned()), after: None };
+        Ok(match if_known(self.gateway.master(request).await)? {
+            Some(MasterReply::Quotas { quotas, .. }) => quotas,
+            _ => Vec::new(),
+        })
+    }
+
+    async fn usage(&self, path: String) -> cairn_client::Result<u64> {
+        Ok(match if_known(self.gateway.master(MasterRequest::Usage { path }).await)? {
+            Some(MasterReply::Usage(usage)) => usage.bytes,
+            _ => 0,
+        })
+    }
+
+    async fn length_at(&self, path: &str) -> u64 {
+        self.gateway.stat(path).await.map_or(0, |status| bytes(&status))
+    }
+
+    /// Reserves space for a body of `length` bytes, if that is known, which becomes the object at `place`. If
+    /// it is one part of that object, `part` is the path that it will get among the other parts.
+    pub(crate) async fn room(
+        &self,
+        place: &Place,
+        part: Option<&str>,
+        length: Option<i64>,
+    ) -> S3Result<Room> {
+        let length = length.and_then(|length| u64::try_from(length).ok());
+        let (staging, user) = (self.staging.clone(), self.name.clone());
+        let mut room = Room { staging, user, staged: 0, quota: None, reserved: 0 };
+        if part.is_some() || length.is_none_or(|length| length > UNCHECKED_BYTES) {
+            self.measure(&mut room, place, part).await.map_err(|error| refused(error, ""))?;
+        }
+        room.reserve(length.unwrap_or(0))?;
+        Ok(room)
+    }
+
+    async fn measure(&self, room: &mut Room, place: &Place, part: Option<&str>) -> cairn_client::Result<()> {
+        let home = self.root.home(&self.name);
+        let old_part = async { Ok(if let Some(part) = part { self.length_at(part).await } else { 0 }) };
+        let (staged, quotas, old_part) =
+            tokio::try_join!(self.usage(home.clone()), self.quotas(&place.path), old_part)?;
+        room.staged = staged.saturating_sub(old_part);
+        // Publishing adds nothing to a quota that also covers the staged data.
+        let free = |quota: &QuotaStatus| {
+            let limit = quota.limits.bytes.filter(|_| quota.path.len() >= place.bucket.len())?;
+            Some((limit.saturating_sub(quota.usage.bytes), limit))
+        };
+        let Some((free, limit)) = quotas.iter().filter_map(free).min() else { return Ok(()) };
+        let other_parts = match part {
+            Some(part) => self.usage(crate::store::parent(part).to_owned()).await?.saturating_sub(old_part),
+            None => 0,
+        };
+        let free = free.saturating_add(self.length_at(&place.path).await).saturating_sub(other_parts);
+        room.quota = Some((free, limit));
+        Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn concurrent_bodies_share_the_staging_limit_until_they_end() {
+        let staging = Arc::new(Staging::new(100));
+        let room = |user: &str| Room {
+            staging: staging.clone(),
+            user: user.into(),
+            staged: 10,
+            quota: None,
+            reserved: 0,
+        };
+        let (mut first, mut second, mut other) = (room("ann"), room("ann"), room("bob"));
+        first.reserve(50).and(second.reserve(40)).and(second.reserve(30)).and(other.reserve(90)).unwrap();
+        assert_eq!(second.reserve(41).unwrap_err().code().as_str(), "QuotaExceeded");
+        drop(first);
+        second.reserve(90).unwrap();
+        drop((second, other));
+        assert!(staging.receiving().is_empty());
+    }
+}
