@@ -47,6 +47,9 @@ pub fn cluster_json(status: &ClusterStatus) -> Value {
         let outsider = |outsider: &UnauthenticatedPeer| json!({ "role": outsider.role.to_string(), "name": outsider.name, "at_ms": outsider.at.0 });
         json!({ "closed": access.closed, "strangers": access.strangers.iter().map(outsider).collect::<Vec<_>>() })
     });
+    let recalls = status.recalls.iter().map(|recall| {
+        json!({ "host": recall.host, "user": recall.user, "waiter": recall.waiter, "waited_ms": recall.waited_ms })
+    });
     json!({
         "access": access, "cluster": status.cluster.0.to_string(), "health": health.word(), "headline": headline(status, health),
         "masters": masters, "servers": servers, "files": status.files, "directories": status.directories,
@@ -62,9 +65,7 @@ pub fn cluster_json(status: &ClusterStatus) -> Value {
         "snapshot_trouble": status.snapshot_trouble,
         "backlog": status.backlog.iter().map(backlog_json).collect::<Vec<_>>(),
         "snapshot_trouble_since_ms": status.snapshot_trouble_since.map(|at| at.0), "few_racks": status.few_racks,
-        "recalls": status.recalls.iter().map(|recall| json!({
-            "host": recall.host, "user": recall.user, "waiter": recall.waiter, "waited_ms": recall.waited_ms,
-        })).collect::<Vec<_>>(),
+        "recalls": recalls.collect::<Value>(),
     })
 }
 
