@@ -2,12 +2,13 @@
 
 use std::collections::VecDeque;
 use std::io::{self, SeekFrom};
+use std::ops::Range;
 use std::pin::Pin;
 use std::task::{Context, Poll, ready};
 
 use bytes::{Buf, Bytes, BytesMut};
-use cairn_core::client::{ClientRequest, ClientResponse};
-use cairn_core::error::ClientError;
+use cairn_core::client::{Caller, ClientRequest, ClientResponse};
+use cairn_core::error::{ClientError, MasterError};
 use cairn_core::id::{FileId, HandleId};
 use tokio::io::{AsyncRead, AsyncSeek, ReadBuf};
 use tokio::sync::oneshot;
@@ -20,6 +21,42 @@ const AHEAD_BYTES: u64 = 4 * 1024 * 1024;
 const MAX_READ_AHEAD_REQUESTS: usize = 4;
 /// The size of the first read after opening or seeking, when access is not yet known to be sequential.
 const FIRST_BYTES: u64 = 256 * 1024;
+
+/// The most data that one call requests at a time.
+const MAX_BYTES_IN_FLIGHT: u64 = 64 * 1024 * 1024;
+/// Reading a gap of less than this costs less than another request.
+const MERGE_GAP_BYTES: u64 = 64 * 1024;
+
+/// Returns sorted, disjoint ranges that cover all of `ranges`.
+fn merged(ranges: &[Range<u64>]) -> Vec<Range<u64>> {
+    let mut spans: Vec<Range<u64>> = ranges.iter().filter(|range| !range.is_empty()).cloned().collect();
+    spans.sort_by_key(|span| span.start);
+    spans.dedup_by(|next, last| {
+        let is_close = next.start < last.end.saturating_add(MERGE_GAP_BYTES);
+        if is_close {
+            last.end = last.end.max(next.end);
+        }
+        is_close
+    });
+    spans
+}
+
+impl Cluster {
+    /// Opens the contents that another [`FileReader`] had, given its [`id`](FileReader::id) and [`len`](FileReader::len). Fails with
+    /// [`ClientError::Stale`] if they no longer exist.
+    pub async fn reopen(&self, id: FileId, length: u64) -> Result<FileReader> {
+        let stale = || ClientError::Stale(id.to_string());
+        let mut reader = match self.call(ClientRequest::OpenFile { file: id }).await {
+            Err(ClientError::Master(MasterError::NotFound(_))) => return Err(stale()),
+            opened => FileReader::new(self.clone(), opened?),
+        };
+        if reader.length < length {
+            return Err(stale());
+        }
+        reader.length = length;
+        Ok(reader)
+    }
+}
 
 struct Ahead {
     offset: u64,
@@ -92,24 +129,84 @@ impl FileReader {
     /// calls may run concurrently.
     pub async fn read_at(&self, offset: u64, length: usize) -> Result<Bytes> {
         let end = self.length.min(offset.saturating_add(length as u64));
-        let (mut at, mut reads) = (offset, Vec::new());
-        while at < end {
-            let piece = AHEAD_BYTES.min(end - at);
-            reads.push(self.start(at, piece));
-            at += piece;
+        let (mut first, mut whole) = (None, BytesMut::new());
+        self.read_parts(offset, end, |part| {
+            if part.len() as u64 == end - offset {
+                first = Some(part);
+            } else {
+                whole.reserve((end - offset) as usize - whole.len());
+                whole.extend_from_slice(&part);
+            }
+        })
+        .await?;
+        Ok(first.unwrap_or_else(|| whole.freeze()))
+    }
+
+    /// Like [`FileReader::read_at`], but fills `buffer`. Returns the number of bytes read.
+    pub async fn read_into(&self, offset: u64, buffer: &mut [u8]) -> Result<usize> {
+        let (end, mut filled) = (self.length.min(offset.saturating_add(buffer.len() as u64)), 0);
+        self.read_parts(offset, end, |part| {
+            buffer[filled..filled + part.len()].copy_from_slice(&part);
+            filled += part.len();
+        })
+        .await?;
+        Ok(filled)
+    }
+
+    /// Passes the bytes from `at` to `end` to `take`, in order.
+    async fn read_parts(&self, mut at: u64, end: u64, mut take: impl FnMut(Bytes)) -> Result<()> {
+        let mut reads = VecDeque::new();
+        loop {
+            while at < end && (reads.len() as u64) < MAX_BYTES_IN_FLIGHT / AHEAD_BYTES {
+                let piece = AHEAD_BYTES.min(end - at);
+                reads.push_back(self.start(at, piece));
+                at += piece;
+            }
+            let Some(read) = reads.pop_front() else { return Ok(()) };
+            data(read.answer.await)?.into_iter().for_each(&mut take);
         }
-        let mut parts = Vec::new();
-        for read in reads {
-            parts.extend(data(read.answer.await)?);
+    }
+
+    /// Reads several ranges concurrently, and returns their bytes in the same order. Ranges that are close together are read with one request.
+    pub async fn read_ranges(&self, ranges: &[Range<u64>]) -> Result<Vec<Bytes>> {
+        let ranges: Vec<Range<u64>> =
+            ranges.iter().map(|range| range.start..range.end.min(self.length)).collect();
+        let spans = merged(&ranges);
+        let mut buffers: Vec<BytesMut> =
+            spans.iter().map(|span| BytesMut::with_capacity((span.end - span.start) as usize)).collect();
+        let mut pieces = Vec::new();
+        for (index, span) in spans.iter().enumerate() {
+            pieces.extend(
+                span.clone()
+                    .step_by(AHEAD_BYTES as usize)
+                    .map(|at| (index, at, AHEAD_BYTES.min(span.end - at))),
+            );
         }
-        if parts.len() == 1 {
-            return Ok(parts.remove(0));
+        let (mut pieces, mut reads, mut in_flight) = (pieces.into_iter(), VecDeque::new(), 0);
+        loop {
+            while in_flight + AHEAD_BYTES <= MAX_BYTES_IN_FLIGHT
+                && let Some((index, at, length)) = pieces.next()
+            {
+                in_flight += length.max(MERGE_GAP_BYTES);
+                reads.push_back((index, self.start(at, length)));
+            }
+            let Some((index, read)) = reads.pop_front() else { break };
+            in_flight -= read.length.max(MERGE_GAP_BYTES);
+            data(read.answer.await)?.iter().for_each(|part| buffers[index].extend_from_slice(part));
         }
-        let mut whole = BytesMut::with_capacity(parts.iter().map(Bytes::len).sum());
-        for part in parts {
-            whole.extend_from_slice(&part);
-        }
-        Ok(whole.freeze())
+        let buffers: Vec<Bytes> = buffers.into_iter().map(BytesMut::freeze).collect();
+        let cut = |range: &Range<u64>| {
+            let index = spans.partition_point(|span| span.end < range.end);
+            buffers[index]
+                .slice((range.start - spans[index].start) as usize..(range.end - spans[index].start) as usize)
+        };
+        Ok(ranges.iter().map(|range| if range.is_empty() { Bytes::new() } else { cut(range) }).collect())
+    }
+
+    /// Returns the next bytes without consuming them, or nothing at the end of the file. [`FileReader::seek_to`] moves past them.
+    pub async fn peek(&mut self) -> Result<Bytes> {
+        std::future::poll_fn(|cx| self.poll_ready(cx)).await?;
+        Ok(self.ready.front().cloned().unwrap_or_default())
     }
 
     /// Returns the next buffer of sequential data, or `None` at the end of the file.

@@ -51,6 +51,17 @@ impl Cluster {
         self.mkdir(path, true, DEFAULT_DIRECTORY_MODE).await
     }
 
+    /// Creates the missing directories above `path`. It changes nothing, and needs no write permission, if they exist.
+    pub async fn create_parents(&self, path: &str) -> Result<()> {
+        let Some((parent, _)) = path.rsplit_once('/').filter(|(parent, _)| !parent.is_empty()) else {
+            return Ok(());
+        };
+        match self.stat(parent).await {
+            Err(ClientError::Master(MasterError::NotFound(_))) => self.create_dir_all(parent).await,
+            found => found.map(drop),
+        }
+    }
+
     /// Moves a file to the trash, from which [`Cluster::restore`] can recover it. Fails for a directory.
     pub async fn remove_file(&self, path: impl Into<String>) -> Result<()> {
         let path = path.into();

@@ -3,6 +3,7 @@
 use std::fmt;
 use std::io;
 use std::net::SocketAddr;
+use std::sync::{PoisonError, RwLock, RwLockWriteGuard};
 use std::time::Duration;
 
 use tokio::net::TcpStream;
@@ -38,9 +39,29 @@ pub fn tune(stream: &TcpStream) -> io::Result<()> {
 /// Connects to `host:port`, trying each address of the name. Name resolution has a separate timeout.
 pub async fn dial(address: &str) -> io::Result<TcpStream> {
     let late = || io::Error::new(io::ErrorKind::TimedOut, format!("timed out resolving {address:?}"));
-    let found = timeout(RESOLVE_TIMEOUT, tokio::net::lookup_host(address)).await.map_err(|_| late())?;
-    let found: Vec<SocketAddr> = found.map_err(|error| explained(&error))?.collect();
-    dial_first(&found).await
+    let found = timeout(RESOLVE_TIMEOUT, resolve(address)).await.map_err(|_| late())?;
+    dial_first(&found.map_err(|error| explained(&error))?).await
+}
+
+/// Held for reading during each name lookup.
+static LOOKUPS: RwLock<()> = RwLock::new(());
+
+async fn resolve(address: &str) -> io::Result<Vec<SocketAddr>> {
+    if let Ok(literal) = address.parse() {
+        return Ok(vec![literal]);
+    }
+    let address = address.to_owned();
+    let lookup = tokio::task::spawn_blocking(move || {
+        let _running = LOOKUPS.read().unwrap_or_else(PoisonError::into_inner);
+        Ok(std::net::ToSocketAddrs::to_socket_addrs(&address)?.collect())
+    });
+    lookup.await?
+}
+
+/// Waits for the name lookups in flight, and delays new ones until the result is dropped. A process must do this around `fork`, or the child may
+/// inherit a locked resolver.
+pub fn pause_lookups() -> RwLockWriteGuard<'static, ()> {
+    LOOKUPS.write().unwrap_or_else(PoisonError::into_inner)
 }
 
 /// Returns the first successful connection to any of `addresses`, or else the first error.

@@ -2,7 +2,7 @@
 
 use std::time::{Duration, SystemTime};
 
-use cairn_client::{ClientError, FileId, MasterError, Reason};
+use cairn_client::{ClientError, FileId, MasterError};
 use cairn_core::message::FileKind;
 use cairn_core::mount::Known;
 use fuser::asynchronous::EntryResponse;
@@ -15,43 +15,17 @@ const BLOCK: u64 = 512;
 
 /// Maps an error to an errno. Errors that the errno does not describe are also logged.
 pub(super) fn errno(error: &ClientError) -> Errno {
-    let ClientError::Master(refused) = error else {
-        if let ClientError::Stale(_) = error {
-            return Errno::ESTALE;
-        }
-        tracing::warn!("{error}");
-        return Errno::EIO;
+    let errno = match cairn_client::errno(error) {
+        // Programs do not expect these of a file system.
+        libc::ETIMEDOUT | libc::EBADF => libc::EIO,
+        errno => errno,
     };
-    match refused.reason() {
-        Some(Reason::NameTooLong | Reason::DescendantPathTooLong) => return Errno::ENAMETOOLONG,
-        Some(Reason::NotOwner) => return Errno::EPERM,
-        Some(Reason::ReadOnlySnapshot) => return Errno::EROFS,
-        Some(Reason::HasSnapshots) => return Errno::EBUSY,
-        Some(Reason::QuotaExceeded) => return Errno::EDQUOT,
-        Some(Reason::TooManyLinks) => return Errno::EMLINK,
-        Some(Reason::TooManyExtents) => return Errno::EFBIG,
-        _ => {}
+    if errno == libc::EIO
+        || errno == libc::EINVAL && matches!(error, ClientError::Master(MasterError::InvalidArgument(_)))
+    {
+        tracing::warn!("{error}");
     }
-    match refused {
-        MasterError::NotFound(_) => Errno::ENOENT,
-        MasterError::InvalidPath { .. } => Errno::EINVAL,
-        MasterError::NotADirectory(_) => Errno::ENOTDIR,
-        MasterError::IsADirectory(_) => Errno::EISDIR,
-        MasterError::AlreadyExists(_) => Errno::EEXIST,
-        MasterError::NotEmpty(_) => Errno::ENOTEMPTY,
-        // The locks that guarded the write have expired.
-        MasterError::Taken { term: 0, .. } => Errno::ESTALE,
-        MasterError::Taken { .. } => Errno::EBUSY,
-        MasterError::PermissionDenied { .. } | MasterError::NotAdmitted(_) => Errno::EACCES,
-        MasterError::InvalidArgument(_) => {
-            tracing::warn!("{error}");
-            Errno::EINVAL
-        }
-        _ => {
-            tracing::warn!("{error}");
-            Errno::EIO
-        }
-    }
+    Errno::from_i32(errno)
 }
 
 /// Maps an errno to one that `read`, `write`, `fsync` and `close` may return. Their callers do not expect
