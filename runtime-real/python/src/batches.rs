@@ -1,0 +1,227 @@
+//! Operations on many files, which run concurrently.
+
+use std::collections::HashMap;
+use std::path::PathBuf;
+
+use bytes::Bytes;
+use cairn_client::{ClientError, Cluster, MasterError};
+use futures_util::future::BoxFuture;
+use futures_util::{StreamExt, stream};
+use pyo3::buffer::PyBuffer;
+use pyo3::prelude::*;
+use pyo3::types::PyBytes;
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
+
+use crate::client::{Client, prepared, through_links};
+use crate::convert::{Failure, Path, copied};
+
+/// The number of small operations in flight.
+const MAX_OPERATIONS: usize = 64;
+/// The number of local files in flight. Each large one has its own window of data in memory.
+const MAX_TRANSFERS: usize = 8;
+const BLOCK_BYTES: usize = 1 << 20;
+
+/// A file, and the start and end of a slice of it as in Python.
+pub(crate) type Range = (Path, Option<i64>, Option<i64>);
+
+type Job<'a> = (&'a Path, BoxFuture<'a, Result<(), Failure>>);
+
+/// Runs all jobs, up to the first failure.
+fn run_all(client: &Client, py: Python<'_>, limit: usize, jobs: Vec<Job<'_>>) -> PyResult<()> {
+    let jobs: Vec<_> = jobs
+        .into_iter()
+        .map(|(path, job)| async move { job.await.map_err(|failure| (path, failure)) })
+        .collect();
+    let mut running = stream::iter(jobs).buffer_unordered(limit);
+    let all = async move {
+        while let Some(result) = running.next().await {
+            result?;
+        }
+        Ok(())
+    };
+    client.connect(py)?.0.wait(py, all)?.map_err(|(path, failure): (&Path, Failure)| failure.raised(py, path))
+}
+
+/// Creates the directories above all paths, each once. Returns the paths without symbolic links among their directories.
+fn prepare_all<'a>(
+    client: &Client,
+    py: Python<'_>,
+    paths: impl Iterator<Item = &'a Path>,
+) -> PyResult<Vec<String>> {
+    let (process, cluster) = client.connect(py)?;
+    let (mut parents, mut real) = (HashMap::<&str, String>::new(), Vec::new());
+    for path in paths {
+        let (parent, name) = path.0.rsplit_once('/').unwrap_or_default();
+        if !parents.contains_key(parent) {
+            let made = process
+                .wait(py, prepared(&cluster, &path.0))?
+                .map_err(|error| Failure::from(error).raised(py, path))?;
+            parents.insert(parent, made[..made.len() - name.len()].into());
+        }
+        real.push(format!("{}{name}", parents[parent]));
+    }
+    Ok(real)
+}
+
+pub(crate) fn delete(client: &Client, py: Python<'_>, paths: &[Path], recursive: bool) -> PyResult<()> {
+    let cluster = &client.connect(py)?.1;
+    let mut jobs: Vec<Job<'_>> = Vec::new();
+    for path in paths {
+        let job = async move {
+            Ok(through_links(cluster, &path.0, true, |path| cluster.delete(path, recursive))
+                .await
+                .map(drop)?)
+        };
+        jobs.push((path, Box::pin(job)));
+    }
+    run_all(client, py, MAX_OPERATIONS, jobs)
+}
+
+async fn read_slices(
+    cluster: &Cluster,
+    path: &Path,
+    slices: Vec<(Option<i64>, Option<i64>)>,
+) -> cairn_client::Result<Vec<Bytes>> {
+    let reader = through_links(cluster, &path.0, false, |path| cluster.open(path)).await?;
+    let offset = |index: i64| u64::try_from(index).unwrap_or(reader.len().saturating_add_signed(index));
+    let ranges: Vec<_> = slices
+        .into_iter()
+        .map(|(start, end)| start.map_or(0, offset)..end.map_or(reader.len(), offset))
+        .collect();
+    reader.read_ranges(&ranges).await
+}
+
+/// Returns the bytes or the exception for each range. Each file is opened once.
+pub(crate) fn read_ranges<'py>(
+    client: &Client,
+    py: Python<'py>,
+    ranges: &[Range],
+) -> PyResult<Vec<Bound<'py, PyAny>>> {
+    let (process, cluster) = client.connect(py)?;
+    let (mut files, mut positions) = (Vec::<(&Path, Vec<usize>)>::new(), HashMap::new());
+    for (index, (path, ..)) in ranges.iter().enumerate() {
+        let position = *positions.entry(path).or_insert(files.len());
+        if position == files.len() {
+            files.push((path, Vec::new()));
+        }
+        files[position].1.push(index);
+    }
+    let mut jobs: Vec<BoxFuture<'_, _>> = Vec::new();
+    for (path, indexes) in files {
+        let (cluster, slices) =
+            (&cluster, indexes.iter().map(|index| (ranges[*index].1, ranges[*index].2)).collect());
+        jobs.push(Box::pin(async move { (path, indexes, read_slices(cluster, path, slices).await) }));
+    }
+    let mut finished = stream::iter(jobs).buffer_unordered(MAX_OPERATIONS).ready_chunks(MAX_OPERATIONS);
+    let mut results = vec![py.None().into_bound(py); ranges.len()];
+    while let Some(batch) = process.wait(py, finished.next())? {
+        for (path, indexes, read) in batch {
+            for (nth, index) in indexes.into_iter().enumerate() {
+                results[index] = match &read {
+                    Ok(parts) => PyBytes::new(py, &parts[nth]).into_any(),
+                    Err(error) => {
+                        Failure::from(error.clone()).raised(py, path).into_value(py).into_bound(py).into_any()
+                    }
+                };
+            }
+        }
+        py.check_signals()?;
+    }
+    Ok(results)
+}
+
+pub(crate) fn write_files(
+    client: &Client,
+    py: Python<'_>,
+    files: &[(Path, PyBuffer<u8>)],
+    replace: bool,
+) -> PyResult<()> {
+    let (cluster, real) =
+        (&client.connect(py)?.1, prepare_all(client, py, files.iter().map(|(path, _)| path))?);
+    let mut jobs: Vec<Job<'_>> = Vec::new();
+    for ((path, buffer), real) in files.iter().zip(real) {
+        let bytes = copied(py, buffer)?;
+        let job = async move {
+            let mut file = cluster.create(real).replace(replace).await?;
+            file.write_bytes(bytes).await?;
+            Ok(file.close().await.map(drop)?)
+        };
+        jobs.push((path, Box::pin(job)));
+    }
+    run_all(client, py, MAX_OPERATIONS, jobs)
+}
+
+pub(crate) fn upload(
+    client: &Client,
+    py: Python<'_>,
+    files: &[(Path, PathBuf)],
+    replace: bool,
+) -> PyResult<()> {
+    let (cluster, real) =
+        (&client.connect(py)?.1, prepare_all(client, py, files.iter().map(|(path, _)| path))?);
+    let mut jobs: Vec<Job<'_>> = Vec::new();
+    for ((path, local), real) in files.iter().zip(real) {
+        let job = async move {
+            let failed = |error| Failure::Local(error, local.clone());
+            let mut source = tokio::fs::File::open(local).await.map_err(failed)?;
+            if source.metadata().await.map_err(failed)?.is_dir() {
+                return Ok(cluster.create_dir_all(real).await?);
+            }
+            let mut file = cluster.create(real).replace(replace).await?;
+            loop {
+                let mut block = bytes::BytesMut::with_capacity(BLOCK_BYTES);
+                if source.read_buf(&mut block).await.map_err(failed)? == 0 {
+                    return Ok(file.close().await.map(drop)?);
+                }
+                file.write_bytes(block.freeze()).await?;
+            }
+        };
+        jobs.push((path, Box::pin(job)));
+    }
+    run_all(client, py, MAX_TRANSFERS, jobs)
+}
+
+/// A local file that is removed unless it was renamed into place.
+struct Partial(PathBuf);
+
+impl Drop for Partial {
+    fn drop(&mut self) {
+        let _ = std::fs::remove_file(&self.0);
+    }
+}
+
+async fn download_one(cluster: &Cluster, path: &Path, local: &PathBuf) -> Result<(), Failure> {
+    let failed = |error| Failure::Local(error, local.clone());
+    let mut reader = match through_links(cluster, &path.0, false, |path| cluster.open(path)).await {
+        Err(ClientError::Master(MasterError::IsADirectory(_))) => {
+            return tokio::fs::create_dir_all(local).await.map_err(failed);
+        }
+        reader => reader?,
+    };
+    tokio::fs::create_dir_all(local.parent().unwrap_or(local)).await.map_err(failed)?;
+    // A device or a pipe must not be replaced.
+    let is_special = tokio::fs::symlink_metadata(local).await.is_ok_and(|there| !there.is_file());
+    let partial = (!is_special).then(|| {
+        Partial(local.with_file_name(format!(".cairn-{:016x}", cairn_client::node::entropy::random_u64())))
+    });
+    let mut file = tokio::fs::File::create(partial.as_ref().map_or(local, |partial| &partial.0))
+        .await
+        .map_err(failed)?;
+    while let Some(bytes) = reader.next_bytes().await? {
+        file.write_all(&bytes).await.map_err(failed)?;
+    }
+    file.flush().await.map_err(failed)?;
+    match partial {
+        Some(partial) => tokio::fs::rename(&partial.0, local).await.map_err(failed),
+        None => Ok(()),
+    }
+}
+
+pub(crate) fn download(client: &Client, py: Python<'_>, files: &[(Path, PathBuf)]) -> PyResult<()> {
+    let cluster = &client.connect(py)?.1;
+    let mut jobs: Vec<Job<'_>> = Vec::new();
+    for (path, local) in files {
+        jobs.push((path, Box::pin(download_one(cluster, path, local))));
+    }
+    run_all(client, py, MAX_TRANSFERS, jobs)
+}

@@ -1,0 +1,315 @@
+//! The settings of a client, and its operations on names.
+
+use std::ffi::OsString;
+use std::path::PathBuf;
+
+use cairn_client::membership::{self, Membership};
+use cairn_client::{
+    ClientError, ClientOptions, Cluster, CreationMode, DifferenceKind, FileId, MasterError, Result,
+};
+use pyo3::buffer::PyBuffer;
+use pyo3::exceptions::PyValueError;
+use pyo3::prelude::*;
+use pyo3::types::PyDict;
+
+use crate::batches;
+use crate::convert::{Failure, Path, info, os};
+use crate::logs::{Follower, Log};
+use crate::process::Process;
+use crate::reader::Reader;
+use crate::writers::{Editor, Sink, Writer};
+
+const DIRECTORY_MODE: u16 = CreationMode::encode(0o777, 0o022);
+
+/// Runs `act` on `path`. The master does not follow symbolic links among a path's directories, so if it meets one, `act` runs again on the real path.
+pub(crate) async fn through_links<T, F: Future<Output = Result<T>>>(
+    cluster: &Cluster,
+    path: &str,
+    is_change: bool,
+    act: impl Fn(String) -> F,
+) -> Result<T> {
+    let refused = match act(path.into()).await {
+        Err(error @ ClientError::Master(MasterError::NotADirectory(_))) => error,
+        done => return done,
+    };
+    let (parent, name) = path.rsplit_once('/').unwrap_or_default();
+    let real =
+        if is_change { cluster.trusted_path(parent).await? } else { cluster.real_path(parent).await? };
+    if real == parent { Err(refused) } else { act(format!("{}/{name}", real.trim_end_matches('/'))).await }
+}
+
+/// Creates the missing directories above `path`. Returns it without symbolic links among them.
+pub(crate) async fn prepared(cluster: &Cluster, path: &str) -> Result<String> {
+    let (parent, name) = path.rsplit_once('/').unwrap_or_default();
+    if parent.is_empty() {
+        return Ok(path.into());
+    }
+    let real = match cluster.stat(parent).await {
+        Ok(status) if status.directory => return Ok(path.into()),
+        Err(ClientError::Master(MasterError::NotFound(_))) => path.into(),
+        Ok(_) | Err(ClientError::Master(MasterError::NotADirectory(_))) => {
+            format!("{}/{name}", cluster.trusted_path(parent).await?.trim_end_matches('/'))
+        }
+        Err(error) => return Err(error),
+    };
+    cluster.create_parents(&real).await.map(|()| real)
+}
+
+/// Validated settings. Each process connects with them at its first call.
+#[pyclass(frozen, module = "cairnfs._native")]
+pub(crate) struct Client {
+    options: ClientOptions,
+    key: String,
+}
+
+impl Client {
+    pub(crate) fn connect(&self, py: Python<'_>) -> PyResult<(&'static Process, Cluster)> {
+        let process = Process::current(py)?;
+        Ok((process, process.cluster(&self.key, &self.options)))
+    }
+
+    fn run<T: Send>(
+        &self,
+        py: Python<'_>,
+        path: &Path,
+        work: impl FnOnce(Cluster, String) -> Work<T>,
+    ) -> PyResult<T> {
+        let (process, cluster) = self.connect(py)?;
+        process
+            .wait(py, work(cluster, path.0.clone()))?
+            .map_err(|error| Failure::from(error).raised(py, path))
+    }
+}
+
+type Work<T> = std::pin::Pin<Box<dyn Future<Output = Result<T>> + Send>>;
+
+/// Runs an asynchronous expression with the client and the path.
+macro_rules! run {
+    ($client:ident, $py:ident, $path:ident, |$cluster:ident| $work:expr) => {
+        $client.run($py, &$path, |$cluster, $path| Box::pin(async move { $work }))
+    };
+}
+
+#[pymethods]
+impl Client {
+    #[new]
+    fn new(
+        masters: Vec<String>,
+        identity: Option<PathBuf>,
+        user: Option<String>,
+        timeout_ms: Option<u64>,
+        stale_ms: Option<u64>,
+    ) -> PyResult<Client> {
+        let invalid = |error: cairn_client::ConfigError| PyValueError::new_err(error.to_string());
+        let mut options = membership::options(identity.as_deref()).map_err(invalid)?;
+        options.name_masters(&masters);
+        options.user = user.unwrap_or(options.user);
+        options.tuning.operation_deadline_ms = timeout_ms.unwrap_or(options.tuning.operation_deadline_ms);
+        // Stale reads are only for those who ask, because a program may delete what it believes to be unused.
+        options.tuning.stale_ms = stale_ms.unwrap_or(0);
+        options.validate().map_err(invalid)?;
+        if let Membership::Unusable(why) = membership::of(&options) {
+            return Err(PyValueError::new_err(why.to_string()));
+        }
+        Ok(Client { key: format!("{options:?}"), options })
+    }
+
+    fn info<'py>(&self, py: Python<'py>, path: Path, follow: bool) -> PyResult<Bound<'py, PyDict>> {
+        let status = run!(self, py, path, |cluster| {
+            let cluster = &cluster;
+            through_links(cluster, &path, false, |path| async move {
+                if follow { cluster.stat_target(path).await } else { cluster.stat(path).await }
+            })
+            .await
+        })?;
+        info(py, &path.0, &status)
+    }
+
+    /// Lists the tree below a directory. For any other file, returns that file.
+    fn walk<'py>(
+        &self,
+        py: Python<'py>,
+        path: Path,
+        max_depth: Option<u32>,
+    ) -> PyResult<Vec<Bound<'py, PyDict>>> {
+        let entries = run!(self, py, path, |cluster| {
+            let is_directory = cluster.stat(&path).await.map(|status| status.directory);
+            let real = match is_directory {
+                Ok(true) => path.clone(),
+                Ok(false) | Err(ClientError::Master(MasterError::NotADirectory(_))) => {
+                    let real = cluster.real_path(&path).await?;
+                    let mut status = cluster.stat(&real).await?;
+                    if !status.directory {
+                        status.path = path;
+                        return Ok(vec![status]);
+                    }
+                    real
+                }
+                Err(error) => return Err(error),
+            };
+            let (mut entries, prefix) =
+                (cluster.walk(&real, max_depth).await?, real.trim_end_matches('/').len());
+            entries
+                .iter_mut()
+                .for_each(|entry| entry.path.replace_range(..prefix, path.trim_end_matches('/')));
+            Ok(entries)
+        })?;
+        entries.iter().map(|entry| info(py, &entry.path, entry)).collect()
+    }
+
+    fn mkdir(&self, py: Python<'_>, path: Path, parents: bool) -> PyResult<()> {
+        run!(self, py, path, |cluster| match parents {
+            true => cluster.mkdir(prepared(&cluster, &path).await?, false, DIRECTORY_MODE).await,
+            false =>
+                through_links(&cluster, &path, true, |path| cluster.mkdir(path, false, DIRECTORY_MODE)).await,
+        })
+    }
+
+    fn rename(&self, py: Python<'_>, path: Path, to: Path) -> PyResult<()> {
+        run!(self, py, path, |cluster| {
+            // A missing source must not leave new directories behind.
+            through_links(&cluster, &path, false, |path| cluster.stat(path)).await?;
+            let to = prepared(&cluster, &to.0).await?;
+            through_links(&cluster, &path, true, |from| cluster.rename(from, &to, true)).await
+        })
+    }
+
+    fn copy(&self, py: Python<'_>, path: Path, to: Path) -> PyResult<()> {
+        run!(self, py, path, |cluster| {
+            let source = through_links(&cluster, &path, false, |path| cluster.stat_target(path)).await?;
+            let to = prepared(&cluster, &to.0).await?;
+            match source.directory {
+                true => cluster.create_dir_all(to).await,
+                false => cluster
+                    .concat([source.path], to, true, CreationMode::encode(source.mode & 0o777, 0o022))
+                    .await
+                    .map(drop),
+            }
+        })
+    }
+
+    fn delete(&self, py: Python<'_>, paths: Vec<Path>, recursive: bool) -> PyResult<()> {
+        batches::delete(self, py, &paths, recursive)
+    }
+
+    fn read_ranges<'py>(
+        &self,
+        py: Python<'py>,
+        ranges: Vec<batches::Range>,
+    ) -> PyResult<Vec<Bound<'py, PyAny>>> {
+        batches::read_ranges(self, py, &ranges)
+    }
+
+    fn write_files(&self, py: Python<'_>, files: Vec<(Path, PyBuffer<u8>)>, replace: bool) -> PyResult<()> {
+        batches::write_files(self, py, &files, replace)
+    }
+
+    fn download(&self, py: Python<'_>, files: Vec<(Path, PathBuf)>) -> PyResult<()> {
+        batches::download(self, py, &files)
+    }
+
+    fn upload(&self, py: Python<'_>, files: Vec<(Path, PathBuf)>, replace: bool) -> PyResult<()> {
+        batches::upload(self, py, &files, replace)
+    }
+
+    fn open(&self, py: Python<'_>, path: Path) -> PyResult<Reader> {
+        let reader = run!(self, py, path, |cluster| through_links(&cluster, &path, false, |path| cluster
+            .open(path))
+        .await)?;
+        Ok(Reader::new(self.connect(py)?, path, reader))
+    }
+
+    fn reopen(&self, py: Python<'_>, path: Path, content_id: u64, size: u64) -> PyResult<Reader> {
+        let reader = self.run(py, &path, |cluster, _| {
+            Box::pin(async move { cluster.reopen(FileId(content_id), size).await })
+        })?;
+        Ok(Reader::new(self.connect(py)?, path, reader))
+    }
+
+    fn create(&self, py: Python<'_>, path: Path, replace: bool) -> PyResult<Writer> {
+        let writer = run!(self, py, path, |cluster| {
+            let path = prepared(&cluster, &path).await?;
+            // A small file would learn of the conflict only when it is closed.
+            if !replace && cluster.stat(&path).await.is_ok() {
+                return Err(MasterError::AlreadyExists(path).into());
+            }
+            cluster.create(path).replace(replace).await
+        })?;
+        Ok(Writer::new(Process::current(py)?, path, Sink::New(Box::new(writer))))
+    }
+
+    /// Returns the writer and the file's length.
+    fn append(&self, py: Python<'_>, path: Path) -> PyResult<(Writer, u64)> {
+        let appender =
+            run!(self, py, path, |cluster| cluster.append(prepared(&cluster, &path).await?).await)?;
+        let length = appender.opened_at();
+        Ok((Writer::new(Process::current(py)?, path, Sink::End(Box::new(appender))), length))
+    }
+
+    fn edit(&self, py: Python<'_>, path: Path) -> PyResult<Editor> {
+        let file = run!(self, py, path, |cluster| through_links(&cluster, &path, true, |path| cluster
+            .edit(path)
+            .into_future())
+        .await)?;
+        Ok(Editor::new(Process::current(py)?, path, file))
+    }
+
+    fn log(&self, py: Python<'_>, path: Path, exclusive: bool) -> PyResult<Log> {
+        let appender = run!(self, py, path, |cluster| cluster
+            .append(prepared(&cluster, &path).await?)
+            .exclusive(exclusive)
+            .await)?;
+        Ok(Log::new(Process::current(py)?, path, appender))
+    }
+
+    fn follow(&self, py: Python<'_>, path: Path, offset: u64) -> PyResult<Follower> {
+        let mut reader =
+            run!(self, py, path, |cluster| through_links(&cluster, &path, false, |path| cluster.open(path))
+                .await)?;
+        reader.seek_to(offset);
+        Ok(Follower::new(Process::current(py)?, path, reader.follow()))
+    }
+
+    fn create_snapshot(&self, py: Python<'_>, path: Path, name: String) -> PyResult<()> {
+        run!(self, py, path, |cluster| cluster.create_snapshot(path, name).await)
+    }
+
+    fn delete_snapshot(&self, py: Python<'_>, path: Path, name: String) -> PyResult<()> {
+        run!(self, py, path, |cluster| cluster.delete_snapshot(path, name).await)
+    }
+
+    fn restore_snapshot(&self, py: Python<'_>, path: Path, name: String, keep_as: String) -> PyResult<()> {
+        run!(self, py, path, |cluster| cluster.restore_snapshot(path, name, keep_as).await)
+    }
+
+    /// Returns the name of each snapshot, and its time in milliseconds.
+    fn snapshots(&self, py: Python<'_>, path: Path) -> PyResult<Vec<(String, u64)>> {
+        let (snapshots, _) = run!(self, py, path, |cluster| cluster.snapshots(Some(path)).await)?;
+        Ok(snapshots.into_iter().map(|snapshot| (snapshot.name, snapshot.at.0)).collect())
+    }
+
+    /// Returns the kind, the path and the former path of each change.
+    fn diff_snapshots(
+        &self,
+        py: Python<'_>,
+        path: Path,
+        old: String,
+        new: Option<String>,
+    ) -> PyResult<Vec<(&'static str, OsString, Option<OsString>)>> {
+        run!(self, py, path, |cluster| {
+            let (mut pages, mut all) = (cluster.diff_snapshots(path, old, new), Vec::new());
+            while let Some(page) = pages.next_page().await? {
+                all.extend(page.iter().map(|difference| {
+                    let kind = match difference.kind {
+                        DifferenceKind::Moved => "moved",
+                        DifferenceKind::Changed => "changed",
+                        DifferenceKind::Deleted => "deleted",
+                        DifferenceKind::Made => "created",
+                    };
+                    (kind, os(&difference.path), difference.from.as_deref().map(os))
+                }));
+            }
+            Ok(all)
+        })
+    }
+}

@@ -1,0 +1,24 @@
+//! The native module of the Python package `cairnfs`. It offers the client library's calls in blocking form; `cairnfs/` builds the public classes on them.
+
+mod batches;
+mod client;
+mod convert;
+mod logs;
+mod process;
+mod reader;
+mod slot;
+mod writers;
+
+#[pyo3::pymodule]
+mod _native {
+    #[pymodule_export]
+    use super::{
+        client::Client, logs::Follower, logs::Log, reader::Buffer, reader::Reader, writers::Editor,
+        writers::Writer,
+    };
+
+    #[pymodule_init]
+    fn init(_: &pyo3::Bound<'_, pyo3::types::PyModule>) -> pyo3::PyResult<()> {
+        super::process::watch_forks()
+    }
+}

@@ -1,0 +1,215 @@
+//! A file that is open for reading.
+
+use std::ffi::c_int;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+
+use bytes::Bytes;
+use cairn_client::{Cluster, FileId, FileReader, Result};
+use pyo3::buffer::PyBuffer;
+use pyo3::exceptions::PyOSError;
+use pyo3::prelude::*;
+use pyo3::types::PyBytes;
+
+use crate::convert::{Path, with_writable};
+use crate::process::Process;
+use crate::slot::Slot;
+
+/// After a seek, a read of this size is not worth starting read-ahead for.
+const DIRECT_BYTES: usize = 256 << 10;
+
+struct Open {
+    cluster: Cluster,
+    sequential: FileReader,
+    /// Where the last read ended.
+    end: u64,
+    /// A second reader for `read_at`, which runs without the lock.
+    shared: Option<Arc<FileReader>>,
+}
+
+impl Open {
+    /// Fills `buffer`, which must end within the file.
+    async fn fill(&mut self, mut at: u64, mut buffer: &mut [u8]) -> Result<()> {
+        let follows = std::mem::replace(&mut self.end, at + buffer.len() as u64) == at;
+        if !follows && buffer.len() >= DIRECT_BYTES {
+            return self.sequential.read_into(at, buffer).await.map(drop);
+        }
+        while !buffer.is_empty() {
+            let bytes = self.peek(at).await?;
+            let (now, later) = buffer.split_at_mut(bytes.len().min(buffer.len()));
+            now.copy_from_slice(&bytes[..now.len()]);
+            (at, buffer) = (at + now.len() as u64, later);
+        }
+        Ok(())
+    }
+
+    async fn peek(&mut self, at: u64) -> Result<Bytes> {
+        self.sequential.seek_to(at);
+        self.sequential.peek().await
+    }
+}
+
+#[pyclass(frozen, module = "cairnfs._native")]
+pub(crate) struct Reader {
+    slot: Slot<Open>,
+    /// Outside the lock, so that a child process can read it.
+    position: AtomicU64,
+    #[pyo3(get)]
+    size: u64,
+    #[pyo3(get)]
+    content_id: u64,
+}
+
+/// Returns the position after a seek, with Python's values of `whence`.
+pub(crate) fn sought(offset: i64, whence: u8, position: u64, size: u64) -> PyResult<u64> {
+    let base = [0, position, size].get(usize::from(whence)).copied();
+    base.and_then(|base| base.checked_add_signed(offset))
+        .ok_or_else(|| PyOSError::new_err((libc::EINVAL, "invalid seek position")))
+}
+
+impl Reader {
+    pub(crate) fn new(
+        (process, cluster): (&'static Process, Cluster),
+        path: Path,
+        sequential: FileReader,
+    ) -> Reader {
+        let (size, content_id) = (sequential.len(), sequential.id().0);
+        let slot = Slot::new(process, path, Open { cluster, sequential, end: 0, shared: None });
+        Reader { slot, position: AtomicU64::new(0), size, content_id }
+    }
+
+    /// Returns how many of `wanted` bytes the file has at `at`. A negative number means all.
+    fn available(&self, at: u64, wanted: i64) -> usize {
+        self.size.saturating_sub(at).min(u64::try_from(wanted).unwrap_or(u64::MAX)) as usize
+    }
+
+    /// Runs `read` with the position and the number of bytes to read, and advances by the number that it returns.
+    fn advance<T>(
+        &self,
+        py: Python<'_>,
+        wanted: i64,
+        read: impl FnOnce(&mut Open, u64, usize) -> PyResult<(T, usize)>,
+    ) -> PyResult<T> {
+        let mut locked = self.slot.lock(py)?;
+        let at = self.tell();
+        let (result, count) = read(locked.file()?, at, self.available(at, wanted))?;
+        self.position.store(at + count as u64, Ordering::Relaxed);
+        Ok(result)
+    }
+}
+
+#[pymethods]
+impl Reader {
+    #[getter]
+    fn is_inherited(&self) -> bool {
+        !self.slot.process.is_current()
+    }
+
+    fn tell(&self) -> u64 {
+        self.position.load(Ordering::Relaxed)
+    }
+
+    fn seek(&self, py: Python<'_>, offset: i64, whence: u8) -> PyResult<u64> {
+        self.slot.lock(py)?.file().and_then(|_| {
+            let position = sought(offset, whence, self.tell(), self.size)?;
+            self.position.store(position, Ordering::Relaxed);
+            Ok(position)
+        })
+    }
+
+    fn read<'py>(&self, py: Python<'py>, size: i64) -> PyResult<Bound<'py, PyBytes>> {
+        self.advance(py, size, |open, at, count| {
+            Ok((PyBytes::new_with(py, count, |buffer| self.slot.wait(py, open.fill(at, buffer)))?, count))
+        })
+    }
+
+    fn readinto(&self, py: Python<'_>, buffer: PyBuffer<u8>) -> PyResult<usize> {
+        self.advance(py, buffer.len_bytes() as i64, |open, at, count| {
+            with_writable(&buffer, |buffer| self.slot.wait(py, open.fill(at, &mut buffer[..count])))
+                .map(|()| (count, count))
+        })
+    }
+
+    fn readline<'py>(&self, py: Python<'py>, size: i64) -> PyResult<Bound<'py, PyBytes>> {
+        self.advance(py, size, |open, at, count| {
+            let mut line = Vec::new();
+            while line.len() < count && !line.ends_with(b"\n") {
+                let bytes = self.slot.wait(py, open.peek(at + line.len() as u64))?;
+                let bytes = &bytes[..bytes.len().min(count - line.len())];
+                line.extend_from_slice(
+                    bytes.split_inclusive(|byte| *byte == b'\n').next().unwrap_or_default(),
+                );
+            }
+            Ok((PyBytes::new(py, &line), line.len()))
+        })
+    }
+
+    /// Like `read`, but lends the received memory if that has all the bytes.
+    fn read_buffer(&self, py: Python<'_>, size: i64) -> PyResult<Buffer> {
+        self.advance(py, size, |open, at, count| {
+            let read = async {
+                if open.end != at {
+                    open.end = at + count as u64;
+                    return open.sequential.read_at(at, count).await;
+                }
+                let first = open.peek(at).await?;
+                if first.len() >= count {
+                    open.end += count as u64;
+                    return Ok(first.slice(..count));
+                }
+                let mut buffer = vec![0; count];
+                open.fill(at, &mut buffer).await.map(|()| buffer.into())
+            };
+            Ok((Buffer(self.slot.wait(py, read)?), count))
+        })
+    }
+
+    fn read_at<'py>(&self, py: Python<'py>, offset: u64, size: i64) -> PyResult<Bound<'py, PyBytes>> {
+        let shared = {
+            let mut locked = self.slot.lock(py)?;
+            let open = locked.file()?;
+            match &open.shared {
+                Some(shared) => shared.clone(),
+                None => {
+                    let reopened =
+                        self.slot.wait(py, open.cluster.reopen(FileId(self.content_id), self.size))?;
+                    open.shared.insert(Arc::new(reopened)).clone()
+                }
+            }
+        };
+        PyBytes::new_with(py, self.available(offset, size), |buffer| {
+            self.slot.wait(py, shared.read_into(offset, buffer)).map(drop)
+        })
+    }
+
+    fn close(&self, py: Python<'_>) -> PyResult<()> {
+        self.slot.discard(py)
+    }
+}
+
+/// Read-only memory that supports the buffer protocol.
+#[pyclass(frozen, module = "cairnfs._native")]
+pub(crate) struct Buffer(Bytes);
+
+#[pymethods]
+impl Buffer {
+    unsafe fn __getbuffer__(
+        this: Bound<'_, Self>,
+        view: *mut pyo3::ffi::Py_buffer,
+        flags: c_int,
+    ) -> PyResult<()> {
+        let bytes = &this.get().0;
+        // SAFETY: the view is read-only and holds a reference to this object, whose bytes never change or move.
+        let status = unsafe {
+            pyo3::ffi::PyBuffer_FillInfo(
+                view,
+                this.as_ptr(),
+                bytes.as_ptr().cast_mut().cast(),
+                bytes.len() as isize,
+                1,
+                flags,
+            )
+        };
+        if status == 0 { Ok(()) } else { Err(PyErr::fetch(this.py())) }
+    }
+}
