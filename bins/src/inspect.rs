@@ -218,7 +218,7 @@ fn entry(
 fn log(out: &mut impl Write, what: &Inspected) -> Result<()> {
     let cluster = cluster(&what.dir)?;
     let mut records = 0;
-    let segments = read_log(&what.dir, cluster, |index, Command { origin, at, change, time: None }| {
+    let segments = read_log(&what.dir, cluster, |index, Command { origin, at, change, .. }| {
         records += 1;
         let line = match what.json {
             true => json!({ "index": index, "at": at.0, "origin": origin, "change": change }).to_string(),
