@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 
 use cairn_core::message::Identity;
 
-use super::model::{Kind, READ, Rights, SEARCH, WRITE, is_root};
+use super::model::{Kind, READ, Rights, SEARCH, SET_GROUP_ID, WRITE, is_root};
 use super::{Action, Creation, Use};
 
 /// The nodes by path. The top directory has the empty path, and all others begin with `/`.
@@ -88,12 +88,17 @@ impl Tree {
         self.reaches(caller, target)
             && match action {
                 Action::Create { .. } => creates(),
+                Action::Chmod { mode, by_id: true } if self.0[target].0 == Kind::File => {
+                    // A write clears the set-ID bits, so a writer may do just that.
+                    let clears = rights.special == SET_GROUP_ID && *mode == rights.access.mode();
+                    rights.is_owned_by(caller) || clears && rights.grants(caller, WRITE)
+                }
                 Action::SetAccess(_) | Action::SetDefault(_) | Action::Chmod { .. } => {
                     rights.is_owned_by(caller)
                 }
                 Action::Chown { owner, group } => {
                     let keeps_owner = rights.is_owned_by(caller) && *owner == rights.owner;
-                    is_root(caller) || keeps_owner && caller.groups.contains(group)
+                    is_root(caller) || keeps_owner && (*group == rights.group || caller.groups.contains(group))
                 }
                 Action::Rename { .. } => removes() && creates(),
                 Action::Delete => removes(),
