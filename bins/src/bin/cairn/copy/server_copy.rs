@@ -62,7 +62,7 @@ impl Copier<'_> {
         } else if self.options.times {
             let mode =
                 self.keep.with_inherited(mode_without_acl(source).into(), copy.mode.into(), copy.directory);
-            if mode != copy.mode.into() && copy.kind != FileKind::Link {
+            if mode != u32::from(copy.mode) && copy.kind != FileKind::Link {
                 self.cluster.chmod(&copy.path, mode as u16).await?;
             }
             self.keep.set_time(copy, source.modified_at()).await?;
