@@ -65,7 +65,9 @@ class CairnFileSystem(AbstractFileSystem):  # type: ignore[misc]
         **options: Any,
     ) -> None:
         if unknown := sorted(options.keys() - _IGNORED_OPTIONS):
-            raise TypeError(f"unknown option {unknown[0]!r}; the options are masters, identity, user, timeout and stale")
+            raise TypeError(
+                f"unknown option {unknown[0]!r}; the options are masters, identity, user, timeout and stale"
+            )
         super().__init__()
         masters = masters or os.environ.get("CAIRN_MASTER", "")
         identity = identity or os.environ.get("CAIRN_IDENTITY")

@@ -1,0 +1,109 @@
+import contextlib
+import errno
+import os
+import pickle
+
+import fsspec
+import pytest
+from clusters import Dev
+
+from cairnfs import CairnFileSystem, Change
+
+
+def test_a_url_is_only_a_path(fs, root):
+    fs.pipe(f"{root}/f", b"x")
+    for url in (f"cairn:/{root}/f", f"cairn://{root}/f", f"cairn:{root}/f", f"cairn://{root}/d/.././f"):
+        assert fs.cat(url) == b"x"
+    with fsspec.open(f"cairn:/{root}/f") as file:
+        assert file.read() == b"x"
+    with pytest.raises(ValueError, match="CAIRN_MASTER"):
+        fs.exists("cairn://host:7400/f")
+
+
+@pytest.mark.parametrize("options", [{"timeout": "1"}, {"stale": -1}, {"masters": "no port"}, {"identity": "/missing"}])
+def test_invalid_options_are_rejected(dev, options):
+    with pytest.raises(ValueError):
+        CairnFileSystem(**options)
+    with pytest.raises(TypeError, match="host"):
+        CairnFileSystem(host="m1")
+
+
+def test_errors_are_those_of_local_files(dev, fs, root):
+    fs.pipe(f"{root}/d/f", b"x")
+    dev.cairn("quota", "set", f"{root}/d", "--bytes", "10")
+    snapshot = fs.snapshots.create(root, "s")
+    for number, call, path in [
+        (errno.ENOENT, fs.open, f"{root}/missing"),
+        (errno.EISDIR, fs.open, f"{root}/d"),
+        (errno.ENOTDIR, fs.info, f"{root}/d/f/g"),
+        (errno.ENOTDIR, fs.rmdir, f"{root}/d/f"),
+        (errno.ENOTEMPTY, fs.rmdir, f"{root}/d"),
+        (errno.EEXIST, fs.mkdir, f"{root}/d"),
+        (errno.EEXIST, lambda path: fs.makedirs(path, exist_ok=True), f"{root}/d/f"),
+        (errno.EACCES, CairnFileSystem(user="ann").rm, f"{root}/d/f"),
+        (errno.ENAMETOOLONG, fs.mkdir, f"{root}/{'n' * 256}"),
+        (errno.EDQUOT, lambda path: fs.pipe(path, bytes(20)), f"{root}/d/g"),
+        (errno.EROFS, fs.rm, f"{snapshot.removeprefix('cairn://')}/d/f"),
+    ]:
+        with pytest.raises(OSError) as raised:
+            call(path)
+        error = pickle.loads(pickle.dumps(raised.value))
+        assert (error.errno, error.filename, type(error)) == (number, path, type(OSError(number, "")))
+
+
+def test_any_name_round_trips(fs, root, tmp_path):
+    names = sorted(["a[1]", "a1", "line\nbreak", os.fsdecode(b"caf\xe9"), "100%41"])
+    fs.pipe({f"{root}/d/{name}": os.fsencode(name) for name in names})
+    assert fs.find(root) == [f"{root}/d/{name}" for name in names]
+    fs.get(f"{root}/d", str(tmp_path), recursive=True)
+    assert {file.name: file.read_bytes() for file in (tmp_path / "d").iterdir()} == {n: os.fsencode(n) for n in names}
+    fs.mv(f"{root}/d/a[1]", f"{root}/moved")
+    assert fs.cat(f"{root}/moved") == b"a[1]"
+
+
+def test_mv_renames_and_never_loses_a_file(fs, root):
+    fs.pipe({f"{root}/d/a": b"a", f"{root}/d/sub/b": b"b"})
+    key = fs.ukey(f"{root}/d/sub/b")
+    fs.mv(f"{root}/d/*", f"{root}/d/")
+    fs.mv(f"{root}/d", f"{root}/new/e", recursive=True)
+    fs.mv(f"{root}/new/e/a", f"{root}/new")
+    assert fs.find(root) == [f"{root}/new/a", f"{root}/new/e/sub/b"]
+    assert fs.ukey(f"{root}/new/e/sub/b") == key
+    assert list(fs.walk(f"{root}/new", maxdepth=2)) == [(f"{root}/new", ["e"], ["a"]), (f"{root}/new/e", ["sub"], [])]
+    fs.rm([f"{root}/new", f"{root}/new/e"], recursive=True)
+    assert fs.ls(root) == []
+
+
+def test_symbolic_links_are_followed_but_not_walked(dev, fs, root):
+    fs.pipe(f"{root}/run-1/model", b"weights")
+    dev.cairn("ln", "-s", "run-1", f"{root}/latest")
+    dev.cairn("ln", "-s", "run-1/model", f"{root}/best")
+    fs.pipe(f"{root}/latest/notes", b"good")
+    assert fs.cat(f"{root}/latest/model") == fs.cat(f"{root}/best") == b"weights"
+    assert fs.ls(f"{root}/latest", detail=False) == [f"{root}/latest/model", f"{root}/latest/notes"]
+    assert [entry["type"] for entry in fs.ls(root)] == ["file", "link", "directory"]
+    fs.rm(f"{root}/latest", recursive=True)
+    assert fs.cat(f"{root}/run-1/notes") == b"good"
+
+
+def test_a_snapshot_pins_a_directory(fs, root):
+    fs.pipe(f"{root}/f", b"old")
+    url = fs.snapshots.create(root, "pinned")
+    fs.pipe({f"{root}/f": b"new", f"{root}/g": b""})
+    assert fs.cat(f"{url}/f") == b"old"
+    assert sorted(fs.snapshots.diff(root, "pinned")) == [Change("changed", "f", None), Change("created", "g", None)]
+    before = fs.snapshots.restore(root, "pinned")
+    assert (fs.cat(f"{root}/f"), fs.cat(f"{before}/f")) == (b"old", b"new")
+    fs.snapshots.delete(root, "pinned")
+    assert [snapshot.url for snapshot in fs.snapshots.list(root)] == [before]
+
+
+def test_a_secure_cluster_needs_the_identity_of_the_cli(dev, tmp_path):
+    with contextlib.closing(Dev(tmp_path, "--secure")) as secure:
+        identity = secure.greeting["identity"]
+        fs = CairnFileSystem(masters=secure.master, identity=identity)
+        fs.pipe("/f", b"secret")
+        assert secure.cairn("--identity", identity, "cat", "/f") == b"secret"
+        assert b"PRIVATE" not in pickle.dumps(fs) and pickle.loads(pickle.dumps(fs)).cat("/f") == b"secret"
+        with pytest.raises((PermissionError, TimeoutError)):
+            CairnFileSystem(masters=secure.master, timeout=3).exists("/f")
