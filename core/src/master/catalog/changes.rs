@@ -146,7 +146,14 @@ impl Catalog {
         mode: u16,
     ) -> Result<Plan<'a>, MasterError> {
         permission::check_mode(mode)?;
-        let (id, _) = self.find_owned(identity, path)?;
+        let (id, node) = self.find_owned(identity, path)?;
+        // Otherwise the owner of a file that inherited its group could make it run as that group.
+        let allowed = self.namespace.status(id, &node, "").permissions().mode_after_change(
+            &identity.user,
+            &identity.groups,
+            mode,
+        );
+        let mode = if self.supports_quotas_and_acls() { allowed } else { mode };
         Ok(Plan::Attributes(NewAttributes { mode: Some(mode), ..NewAttributes::of(id) }))
     }
 

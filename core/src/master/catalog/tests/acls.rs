@@ -128,6 +128,18 @@ fn every_way_of_creating_a_file_inherits_the_group_and_the_default_acl() {
 }
 
 #[test]
+fn only_root_and_members_of_the_group_can_set_the_set_group_id_bit() {
+    let mut fixture = Fixture::raised();
+    fixture.make_team_directory();
+    fixture.ok(create("ann", "/d/f", 0o755));
+    fixture.ok(create("ann", "/own", 0o755));
+    for (user, path, mode) in [("ann", "/d/f", 0o755), ("root", "/d/f", 0o2755), ("ann", "/own", 0o2755)] {
+        fixture.ok(chmod(user, path, 0o2755));
+        assert_eq!(fixture.attributes_of(path).mode, mode, "{user} {path}");
+    }
+}
+
+#[test]
 fn records_of_the_released_level_keep_their_meaning() {
     let mut fixture = Fixture::new();
     fixture.ok(Change::Raise { level: levels::JOINED, clients: 10 });
