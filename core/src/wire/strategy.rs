@@ -103,6 +103,7 @@ impl RandomDeserializer {
                 }
             }
             MasterReply::Changed(changed) => {
+                changed.recall = self.any();
                 if let Some(loan) = &mut changed.loan {
                     loan.below
                         .iter_mut()
@@ -138,6 +139,7 @@ impl RandomDeserializer {
     fn fit_status(&mut self, status: &mut FileStatus) {
         (status.notes, status.node, status.kind, status.changed, status.names) = self.any();
         status.unsummed = !status.growing && self.any();
+        (status.acl, status.default_acl) = self.any();
     }
 
     fn fit_extent(&mut self, extent: &mut ExtentPlan) {

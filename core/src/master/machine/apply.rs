@@ -21,6 +21,9 @@ use crate::master::{Fx, Master, read_record};
 use crate::message::DropReason;
 use crate::time::Time;
 
+/// A `Recount` record covers this many nodes for each unit of the step budget.
+const RECOUNT_NODES_PER_UNIT: u32 = 5;
+
 impl Master {
     pub(super) fn take_log_outcome(&mut self, now: Time, outcome: Outcome, fx: &mut Fx) {
         if let Some((op, request)) = outcome.disk {
@@ -240,6 +243,22 @@ impl Master {
         self.run(fx, |m, out| announce_hold(&m.cx, out));
         for registration in core::mem::take(&mut self.early) {
             self.on_register(now, registration, fx);
+        }
+    }
+
+    /// Proposes the next batch of the count of file lengths after an upgrade, unless one is in flight. Requests are served between the batches.
+    pub(super) fn step_recount(&mut self, now: Time) {
+        let is_due = self.cx.catalog.supports_quotas_and_acls() && self.cx.catalog.recount_cursor().is_some();
+        if is_due
+            && self.is_ready()
+            && self.is_trusted()
+            && !self.cx.log.is_full()
+            && !self.group.proposes(|change| matches!(change, Change::Recount { .. }))
+        {
+            self.propose(
+                now,
+                Change::Recount { nodes: self.cx.config.step_budget.saturating_mul(RECOUNT_NODES_PER_UNIT) },
+            );
         }
     }
 

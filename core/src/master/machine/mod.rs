@@ -5,7 +5,7 @@ mod apply;
 pub(super) mod background;
 mod events;
 mod reads;
-mod recount;
+
 mod requests;
 mod roles;
 mod sessions;

@@ -67,6 +67,11 @@ impl<'de> Deserializer<'de> for &mut RandomDeserializer {
         visitor.visit_seq(Items { inventor: self, left: length })
     }
 
+    fn deserialize_map<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, Error> {
+        let left = self.0.below(ITEMS) as usize;
+        visitor.visit_map(Items { inventor: self, left })
+    }
+
     fn deserialize_newtype_struct<V: Visitor<'de>>(self, _: &str, visitor: V) -> Result<V::Value, Error> {
         visitor.visit_newtype_struct(self)
     }
@@ -99,7 +104,7 @@ impl<'de> Deserializer<'de> for &mut RandomDeserializer {
     }
 
     serde::forward_to_deserialize_any! {
-        i8 i16 i32 f32 f64 char str bytes unit unit_struct tuple_struct map identifier ignored_any
+        i8 i16 i32 f32 f64 char str bytes unit unit_struct tuple_struct identifier ignored_any
     }
 }
 
@@ -116,6 +121,18 @@ impl<'de> de::SeqAccess<'de> for Items<'_> {
         let Some(left) = self.left.checked_sub(1) else { return Ok(None) };
         self.left = left;
         seed.deserialize(&mut *self.inventor).map(Some)
+    }
+}
+
+impl<'de> de::MapAccess<'de> for Items<'_> {
+    type Error = Error;
+
+    fn next_key_seed<S: DeserializeSeed<'de>>(&mut self, seed: S) -> Result<Option<S::Value>, Error> {
+        de::SeqAccess::next_element_seed(self, seed)
+    }
+
+    fn next_value_seed<S: DeserializeSeed<'de>>(&mut self, seed: S) -> Result<S::Value, Error> {
+        seed.deserialize(&mut *self.inventor)
     }
 }
 
