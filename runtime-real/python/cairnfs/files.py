@@ -1,5 +1,6 @@
 """The file objects that `CairnFileSystem.open` returns."""
 
+import contextlib
 import io
 import warnings
 from collections.abc import Callable
@@ -183,9 +184,12 @@ class CairnWriter(_WritableFile[_native.Writer]):
     def __exit__(
         self, kind: type[BaseException] | None, error: BaseException | None, traceback: TracebackType | None
     ) -> None:
-        if kind is not None and self.mode != "ab":
-            self.discard()
+        self._discard_after(kind)
         self.close()
+
+    def _discard_after(self, exception: type[BaseException] | None) -> None:
+        if exception is not None and self.mode != "ab":
+            self.discard()
 
 
 class CairnEditor(_WritableFile[_native.Editor]):
@@ -221,6 +225,50 @@ class CairnEditor(_WritableFile[_native.Editor]):
         return size
 
 
+class CompressedWriter(io.BufferedIOBase):
+    """Closes a file together with its compressor, which `gzip` and others would leave open and so unpublished."""
+
+    def __init__(self, compressor: Any, writer: CairnWriter) -> None:
+        self._compressor = compressor
+        self._writer = writer
+
+    @property
+    def closed(self) -> bool:
+        return self._writer.closed
+
+    def writable(self) -> bool:
+        return True
+
+    def write(self, data: "ReadableBuffer", /) -> int:
+        self._compressor.write(data)
+        return view(data).nbytes
+
+    def flush(self) -> None:
+        self._compressor.flush()
+
+    def close(self) -> None:
+        if self.closed:
+            # The file was discarded, so the compressor cannot write its trailer.
+            with contextlib.suppress(ValueError):
+                self._compressor.close()
+            return
+        with self._writer:
+            self._compressor.close()
+
+    def __exit__(
+        self, kind: type[BaseException] | None, error: BaseException | None, traceback: TracebackType | None
+    ) -> None:
+        self._writer._discard_after(kind)
+        self.close()
+
+    def _dealloc_warn(self, source: object) -> None:
+        self._writer._dealloc_warn(source)
+        self.close()
+
+    def __del__(self) -> None:
+        self._dealloc_warn(self)
+
+
 class TextWriter(io.TextIOWrapper):
     """A text file that, like a binary one, does not appear if its `with` block raises an exception."""
 
@@ -231,6 +279,5 @@ class TextWriter(io.TextIOWrapper):
     def __exit__(
         self, kind: type[BaseException] | None, error: BaseException | None, traceback: TracebackType | None
     ) -> None:
-        if kind is not None:
-            self._writer.discard()
+        self._writer._discard_after(kind)
         self.close()

@@ -15,7 +15,7 @@ from fsspec.core import get_compression
 
 from . import _native
 from ._values import PathLike, absolute, milliseconds, view
-from .files import CairnEditor, CairnReader, CairnWriter, TextWriter
+from .files import CairnEditor, CairnReader, CairnWriter, CompressedWriter, TextWriter
 from .logs import Log, Record, records
 from .snapshots import Snapshots
 
@@ -382,12 +382,15 @@ class CairnFileSystem(AbstractFileSystem):  # type: ignore[misc]
         **kwargs: Any,
     ) -> Any:
         """Opens a file. The client does its own read-ahead, so `block_size` and `cache_type` have no effect."""
-        if mode.replace("t", "") not in ("w", "x"):
+        kind = mode.replace("t", "").replace("b", "")
+        if kind not in ("w", "x", "a"):
             return super().open(path, mode, compression=compression, **kwargs)
         text = {key: kwargs.pop(key) for key in ("encoding", "errors", "newline") if key in kwargs}
-        compress = compr[get_compression(absolute(path), compression)]
-        writer = super().open(path, mode.replace("t", "") + "b", **kwargs)
-        return TextWriter(compress(writer, mode="w"), writer, **text)
+        compression = get_compression(absolute(path), compression)
+        file = writer = super().open(path, kind + "b", **kwargs)
+        if compression is not None:
+            file = CompressedWriter(compr[compression](writer, mode=kind), writer)
+        return file if "b" in mode else TextWriter(file, writer, **text)
 
     def _open(self, path: str, mode: str = "rb", autocommit: bool = True, **kwargs: Any) -> io.BufferedIOBase:
         path, kind = absolute(path), mode.replace("b", "")

@@ -91,6 +91,12 @@ def test_text_compression_and_appends(fs, root):
     with fs.open(f"{root}/f.gz", "wt", compression="infer", encoding="utf-8") as file:
         file.write("grüße\n")
     assert gzip.decompress(fs.cat(f"{root}/f.gz")).decode() == "grüße\n"
+    with pytest.raises(KeyError), fs.open(f"{root}/f.gz", "wb", compression="gzip") as file:
+        file.write(b"half")
+        raise KeyError
+    with fs.open(f"{root}/f.gz", "ab", compression="gzip") as file:
+        file.write(b"more")
+    assert gzip.decompress(fs.cat(f"{root}/f.gz")).decode() == "grüße\nmore"
     for start in (0, 4):
         with fs.open(f"{root}/log", "ab") as file:
             assert file.tell() == start

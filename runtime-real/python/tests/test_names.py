@@ -74,10 +74,12 @@ def test_mv_renames_and_never_loses_a_file(fs, root):
     assert fs.ls(root) == []
 
 
-def test_symbolic_links_are_followed_but_not_walked(dev, fs, root):
+def test_symbolic_links_are_followed_but_not_walked(dev, fs, root, tmp_path):
+    (tmp_path / "latest").symlink_to("run-1")
+    (tmp_path / "best").symlink_to("run-1/model")
+    root += "/links"
+    dev.cairn("put", "-r", tmp_path, root)
     fs.pipe(f"{root}/run-1/model", b"weights")
-    dev.cairn("ln", "-s", "run-1", f"{root}/latest")
-    dev.cairn("ln", "-s", "run-1/model", f"{root}/best")
     fs.pipe(f"{root}/latest/notes", b"good")
     assert fs.cat(f"{root}/latest/model") == fs.cat(f"{root}/best") == b"weights"
     assert fs.ls(f"{root}/latest", detail=False) == [f"{root}/latest/model", f"{root}/latest/notes"]
