@@ -4,6 +4,9 @@ use super::*;
 
 const MANUAL: &str = include_str!("../../../../docs/reference/s3-compatibility.md");
 
+const LIFECYCLE: &str = "<LifecycleConfiguration><Rule><Status>Enabled</Status><Expiration><Days>9</Days>\
+    </Expiration></Rule></LifecycleConfiguration>";
+
 struct Row {
     name: &'static str,
     method: &'static str,
@@ -11,6 +14,9 @@ struct Row {
     /// The required permission if the operation is supported, otherwise the expected error.
     said: String,
     is_done: bool,
+    /// For a supported operation: its action in a policy, and the right that a scoped key needs.
+    action: &'static str,
+    right: &'static str,
 }
 
 fn rows() -> Vec<Row> {
@@ -20,9 +26,17 @@ fn rows() -> Vec<Row> {
         let cells: Vec<&str> = line.strip_prefix("| `")?.split('|').map(|cell| cell.trim()).collect();
         let (method, target) = cells[1].trim_matches('`').split_once(' ').unwrap();
         let (name, said) = (cells[0].trim_matches('`'), cells[2].replace('`', ""));
-        Some(Row { name, method, target, said, is_done: table.starts_with("Supported") })
+        let [action, right] = [3, 4].map(|at| cells.get(at).map_or("", |cell| cell.trim_matches('`')));
+        Some(Row { name, method, target, said, action, right, is_done: table.starts_with("Supported") })
     };
     tables.filter_map(row).collect()
+}
+
+/// Returns a policy that denies a user one action in a bucket.
+fn denial(bucket: &str, action: &str, user: &str) -> String {
+    let (principal, resource) = (format!("arn:aws:iam:::user/{user}"), format!("arn:aws:s3:::{bucket}*"));
+    let statement = serde_json::json!({ "Effect": "Deny", "Principal": { "AWS": principal }, "Action": action, "Resource": resource });
+    format!("{{\"Statement\": {statement}}}")
 }
 
 /// Sends the row's request to the client's bucket. The bucket has an object `key`, and `upload` is a
@@ -35,9 +49,15 @@ fn make(row: &Row, client: &Client, upload: &str) -> Reply {
     let target = target.replace("uploadId=…", &format!("uploadId={upload}")).replace('…', "1");
     let source = format!("/{}/source", client.bucket.name());
     let copies = [("x-amz-copy-source", &*source)];
+    let policy = denial(client.bucket.name(), "s3:PutObjectAcl", "nobody");
     let (headers, body): (&[_], _) = match row.name {
         "CopyObject" | "UploadPartCopy" => (&copies, ""),
         "GetObjectAttributes" => (&[("x-amz-object-attributes", "ETag")], ""),
+        "PutBucketAcl" | "PutObjectAcl" => (&[("x-amz-acl", "private")], ""),
+        "PutBucketCors" => (&[], super::settings::CORS),
+        "PutBucketTagging" => (&[], "<Tagging><TagSet><Tag><Key>k</Key></Tag></TagSet></Tagging>"),
+        "PutBucketLifecycle" | "PutBucketLifecycleConfiguration" => (&[], LIFECYCLE),
+        "PutBucketPolicy" => (&[], &*policy),
         "DeleteObjects" => (&[], "<Delete><Object><Key>key</Key></Object></Delete>"),
         "PutObjectTagging" => (&[], "<Tagging><TagSet></TagSet></Tagging>"),
         "CompleteMultipartUpload" => (
@@ -68,6 +88,18 @@ fn every_s3_operation_responds_as_documented() {
         if row.target.contains("uploadId") {
             upload = owner.begin("key", &[]);
             owner.part("key", &upload, 1, b"");
+        }
+        let setter = rows.iter().find(|other| other.method == "PUT" && other.target == row.target);
+        if let Some(setter) = setter
+            .filter(|setter| row.method == "GET" && setter.name.starts_with("PutBucket") && setter.is_done)
+        {
+            // Without the setting, the response would be 404.
+            for bucket in ["own", "passage"]
+                .into_iter()
+                .filter(|_| !row.target.ends_with("?acl") && row.target.contains('?'))
+            {
+                make(setter, &of(bucket, Some(&ann)), "");
+            }
         }
         let told = |bucket: &str, key| make(row, &of(bucket, key), &upload);
         let is_refusal =
@@ -106,6 +138,55 @@ fn every_s3_operation_responds_as_documented() {
         if ["DeleteObject", "DeleteObjects"].contains(&name) {
             assert_eq!((owner.get("key").0, owner.put("key", "", b"").0), (404, 200), "{name}");
         }
+    }
+}
+
+#[test]
+fn every_operation_needs_its_documented_right_and_obeys_a_deny_of_its_action() {
+    let (cluster, gateway, ann) = start_with_bucket("own");
+    let root = Client::new(&gateway, "own", Some(&key(&cluster, "root")));
+    let all = ["list", "read", "write", "delete", "purge", "admin"];
+    let without = |right: &str| {
+        let others = all.into_iter().filter(|other| *other != right).collect::<Vec<_>>().join(",");
+        let key = cluster.json(&["admin", "s3-key", "create", "ann", "--allow", &others]);
+        let key = Credentials::new(key["access_key"].as_str().unwrap(), key["secret_key"].as_str().unwrap());
+        (right.to_owned(), Client::new(&gateway, "own", Some(&key)))
+    };
+    let lacking: std::collections::HashMap<_, _> = all.into_iter().map(without).collect();
+    cluster.cairn(&["chmod", "777", "/own"]).ok();
+    ann.put_all(&["key", "source"]);
+    let upload = ann.begin("key", &[]);
+    let is_denied =
+        |reply: &Reply, why: &str| reply.text().contains(why) || reply.status == 403 && reply.body.is_empty();
+    for row in rows().iter().filter(|row| row.is_done && row.said != "Any access key") {
+        let name = row.name;
+        if row.right != "Any" {
+            let reply = make(row, &lacking[row.right], &upload);
+            assert!(is_denied(&reply, &format!("the right {}", row.right)), "{name}: {reply:?}");
+        }
+        // Not even a policy keeps the owner and root from the policy.
+        let (user, client) = match row.action.ends_with("BucketPolicy") {
+            true => ("eve", &Client::new(&gateway, "own", Some(&key(&cluster, "eve")))),
+            false => ("root", &root),
+        };
+        assert_eq!(
+            ann.call("PUT", "/own?policy", &[], denial("own", row.action, user).as_bytes()).status,
+            204,
+            "{name}"
+        );
+        let reply = make(row, client, &upload);
+        assert!(is_denied(&reply, "policy denies"), "{name}: {reply:?}");
+    }
+}
+
+#[test]
+fn uploads_of_one_key_are_listed_in_order_of_initiation() {
+    let (_cluster, _gateway, client) = start_with_bucket("parts");
+    let mut marker = String::new();
+    for id in [(); 8].map(|()| client.begin("key", &[])) {
+        let page = client.call("GET", &format!("/parts?uploads&max-uploads=1{marker}"), &[], b"").text();
+        assert_contains(&page, &format!("<UploadId>{id}<"));
+        marker = format!("&key-marker=key&upload-id-marker={id}");
     }
 }
 

@@ -6,10 +6,14 @@ mod calls;
 mod checksums;
 mod forms;
 mod http;
+mod lifecycle;
 mod members;
 mod parsing;
+mod policies;
 mod privacy;
 mod replacing;
+mod settings;
+mod teams;
 
 use rusty_s3::actions::{CreateMultipartUpload, ListParts, S3Action};
 use rusty_s3::{Bucket, Credentials, Method, UrlStyle};
@@ -149,6 +153,18 @@ impl Client {
         let (line, length) = (self.request_line(method, target, headers), body.len());
         let head = format!("{line}Content-Length: {length}\r\nConnection: close\r\n\r\n");
         Reply::read(connect(&self.at, &[head.as_bytes(), body].concat()))
+    }
+
+    /// Sends a request without headers or a body, and returns its [`Reply::code`].
+    fn code(&self, method: &str, target: &str) -> String {
+        self.call(method, target, &[], b"").code()
+    }
+
+    /// Stores objects whose contents are their keys.
+    fn put_all(&self, keys: &[&str]) {
+        for key in keys {
+            assert_eq!(self.put(key, "", key.as_bytes()).0, 200, "{key}");
+        }
     }
 
     fn put(&self, key: &str, headers: &str, bytes: &[u8]) -> Answer {

@@ -98,7 +98,8 @@ impl Tree {
                 }
                 Action::Chown { owner, group } => {
                     let keeps_owner = rights.is_owned_by(caller) && *owner == rights.owner;
-                    is_root(caller) || keeps_owner && (*group == rights.group || caller.groups.contains(group))
+                    is_root(caller)
+                        || keeps_owner && (*group == rights.group || caller.groups.contains(group))
                 }
                 Action::Rename { .. } => removes() && creates(),
                 Action::Delete => removes(),

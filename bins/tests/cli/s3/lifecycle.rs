@@ -1,0 +1,131 @@
+//! Lifecycle rules: what a pass removes and spares, its preview, its resumption, and transitions.
+
+use runtime_real::client::{Replaces, StorageClass, UnixMs};
+use serde_json::json;
+
+use super::settings::settings_file;
+use super::*;
+
+const LONG_AGO: &str = "<Expiration><Date>2020-01-01T00:00:00Z</Date></Expiration>";
+const COLD: &str = "<Transition><Days>30</Days><StorageClass>STANDARD_IA</StorageClass></Transition>";
+const SHORT_DAY: [&str; 2] = ["--lifecycle-day", "1s"];
+
+fn put_rules(owner: &Client, status: &str, rules: &[(&str, &str)]) -> Reply {
+    let rule = |(prefix, action): &(&str, &str)| {
+        format!(
+            "<Rule><ID>for {prefix}</ID><Status>{status}</Status><Prefix>{prefix}</Prefix>{action}</Rule>"
+        )
+    };
+    let document = format!(
+        "<LifecycleConfiguration>{}</LifecycleConfiguration>",
+        rules.iter().map(rule).collect::<String>()
+    );
+    owner.call("PUT", "/logs?lifecycle", &[], document.as_bytes())
+}
+
+fn report(cluster: &Daemons, flags: &[&str]) -> Value {
+    cluster.json(&[&["admin", "s3-lifecycle", "logs"], flags].concat())
+}
+
+#[test]
+fn pass_moves_what_the_preview_lists_to_the_trash() {
+    let (cluster, mut gateway, ann) = start_with_bucket("logs");
+    ann.put_all(&["old/a", "old/b/c", "older", "month/new"]);
+    cluster.put("/logs/month/copied", b"dated 1970");
+    ask(&cluster, "ann", async |client| client.symlink("../older", "/logs/old/link").await.unwrap());
+    ask(&cluster, "root", async |client| client.set_modified("/logs/month/copied", UnixMs(1)).await.unwrap());
+    let rules = [("old/", LONG_AGO), ("month/", "<Expiration><Days>30000</Days></Expiration>")];
+    assert_eq!(put_rules(&ann, "Disabled", &rules).status, 200);
+    assert_eq!(report(&cluster, &["--dry-run"])["dry_run"]["due"], json!([]));
+    let preview = report(&cluster, &["--dry-run", "--include-disabled", "--limit", "1"])["dry_run"].clone();
+    assert_eq!(preview["due"], json!([{ "key": "old/a", "rule": "for old/", "bytes": 5, "upload": false }]));
+    assert_eq!((&preview["omitted"], ann.get("old/a").0), (&json!(1), 200));
+
+    gateway.restart_with(&SHORT_DAY);
+    assert_eq!(put_rules(&ann, "Enabled", &rules).status, 200);
+    until("both objects have expired", || ann.get("old/a").0 == 404 && ann.get("old/b/c").0 == 404);
+    for key in ["older", "old/link", "month/copied", "month/new"] {
+        assert_eq!(ann.get(key).0, 200, "{key}");
+    }
+    let head = ann.call("HEAD", "/logs/month/new", &[], b"");
+    assert_contains(head.header("x-amz-expiration").unwrap(), "00:00:00 GMT\", rule-id=\"for%20month/\"");
+    cluster.cairn(&["restore", "/logs/old/a", "--to", "/logs/back"]).ok();
+    assert_eq!(ann.get("back"), (200, b"old/a".to_vec()));
+
+    cluster.cairn(&["chown", "bob", "/logs"]).ok();
+    cluster.put("/logs/old/bobs", b"");
+    until("the rules are void", || {
+        report(&cluster, &[])["stopped"].as_str().is_some_and(|why| why.contains("void"))
+    });
+    cluster.assert_has("/logs/old/bobs", b"");
+}
+
+#[test]
+fn pass_spares_open_files_and_removes_incomplete_uploads() {
+    let (cluster, mut gateway, ann) = start_with_bucket("logs");
+    gateway.restart_with(&SHORT_DAY);
+    let [stale, kept] = ["tmp/a", "b"].map(|key| ann.begin(key, &[]));
+    let abort = "<AbortIncompleteMultipartUpload><DaysAfterInitiation>1</DaysAfterInitiation></AbortIncompleteMultipartUpload>";
+    let noncurrent =
+        "<NoncurrentVersionExpiration><NoncurrentDays>1</NoncurrentDays></NoncurrentVersionExpiration>";
+    assert_contains(
+        &put_rules(&ann, "Enabled", &[("", LONG_AGO), ("a", noncurrent)]).text(),
+        "NoncurrentVersionExpiration",
+    );
+    assert_contains(&put_rules(&ann, "Enabled", &[("", COLD)]).text(), "5 chunkservers");
+    assert_eq!(ann.code("GET", "/logs?lifecycle"), "404 NoSuchLifecycleConfiguration");
+    ask(&cluster, "ann", async |client| {
+        let appender = client.append("/logs/open").await.unwrap();
+        appender.append(b"record".to_vec()).await.unwrap();
+        assert_eq!(put_rules(&ann, "Enabled", &[("open", LONG_AGO), ("tmp/", abort)]).status, 200);
+        until("a pass has skipped the file", || report(&cluster, &[])["last"]["skipped"] == 1);
+    });
+    until("the upload is removed", || {
+        ann.code("GET", &format!("/logs/tmp/a?uploadId={stale}")) == "404 NoSuchUpload"
+    });
+    assert_eq!(ann.code("GET", &format!("/logs/b?uploadId={kept}")), "200");
+}
+
+#[test]
+fn pass_of_a_dead_gateway_is_resumed_at_its_cursor() {
+    let (cluster, mut gateway, ann) = start_with_bucket("logs");
+    assert_eq!(put_rules(&ann, "Enabled", &[("", LONG_AGO)]).status, 200);
+    gateway.restart();
+    until("the first pass has ended", || report(&cluster, &[])["last"].is_object());
+    ann.put_all(&["a", "b", "c"]);
+    gateway.kill();
+    let file = settings_file(&cluster, "logs") + ".lifecycle";
+    ask(&cluster, "root", async |client| {
+        let mut progress: Value = serde_json::from_str(&client.stat(&file).await.unwrap().notes).unwrap();
+        (progress["worker"], progress["cursor"]) = (json!("dead"), json!("a"));
+        progress["current"] = json!({ "started_ms": progress["last"]["started_ms"], "scanned": 100 });
+        client.publish(&file, &file, Replaces::Anything, progress.to_string()).await.unwrap();
+        client.set_modified(&file, UnixMs(1)).await.unwrap();
+    });
+    let other = cluster.gateway("other");
+    until("the pass has been completed", || report(&cluster, &[])["last"]["scanned"] == 102);
+    let ann = Client::new(&other, "logs", ann.key.as_ref());
+    assert_eq!(["a", "b", "c"].map(|key| ann.get(key).0), [200, 404, 404]);
+}
+
+#[test]
+fn transition_sets_a_class_on_its_directory_unless_an_operator_has() {
+    let rules = [("a/", COLD), ("hot/", COLD)];
+    let cluster = Daemons::start(5);
+    let gateway = cluster.gateway_with("gateway", &SHORT_DAY);
+    let ann = new_bucket(&gateway, "logs", &key(&cluster, "ann"));
+    ann.put_all(&["a/1", "hot/1"]);
+    ask(&cluster, "root", async |client| {
+        client.set_class("/logs/hot", Some(StorageClass::Hot), 0).await.unwrap()
+    });
+    let class = |path: &str| ask(&cluster, "root", async |client| client.class_of(path).await.unwrap());
+    assert_eq!(put_rules(&ann, "Enabled", &rules).status, 200);
+    until("the class is set", || class("/logs/a").cold_after_ms == Some(30_000));
+    cluster.cairn(&["rm", "-r", "/logs/a"]).ok();
+    ann.put_all(&["a/2"]);
+    until("the class is set again", || class("/logs/a").cold_after_ms == Some(30_000));
+    until("the conflict is reported", || report(&cluster, &[])["last"]["failed"] == 1);
+    assert_eq!(ann.code("DELETE", "/logs?lifecycle"), "204");
+    until("the class is removed", || class("/logs/a").from.is_empty());
+    assert_eq!(class("/logs/hot").keeping.class, StorageClass::Hot);
+}

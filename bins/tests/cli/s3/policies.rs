@@ -1,0 +1,212 @@
+//! Scoped keys and bucket policies, tried as users with limited access would.
+
+use serde_json::json;
+
+use super::forms::post_now;
+use super::*;
+
+const DENIED: &str = "403 AccessDenied";
+
+fn scoped(cluster: &Daemons, flags: &[&str]) -> Credentials {
+    let key = cluster.json(&[&["admin", "s3-key", "create", "ann"], flags].concat());
+    Credentials::new(key["access_key"].as_str().unwrap(), key["secret_key"].as_str().unwrap())
+}
+
+/// Returns a statement for the bucket `team`. `user` may be `*`, and `resource` follows the bucket's name.
+fn statement(effect: &str, user: &str, action: &str, resource: &str) -> Value {
+    let principal = if user == "*" { user.to_owned() } else { format!("arn:aws:iam:::user/{user}") };
+    let resource = format!("arn:aws:s3:::team{resource}");
+    json!({ "Effect": effect, "Principal": { "AWS": principal }, "Action": action, "Resource": resource })
+}
+
+fn set_policy(owner: &Client, statements: &[Value]) {
+    let policy = json!({ "Version": "2012-10-17", "Statement": statements }).to_string();
+    let reply = owner.call("PUT", "/team?policy", &[], policy.as_bytes());
+    assert_eq!(reply.status, 204, "{reply:?}");
+}
+
+fn copy(client: &Client, from: &str, to: &str) -> String {
+    client.call("PUT", to, &[("x-amz-copy-source", from)], b"").code()
+}
+
+fn delete_all(client: &Client, keys: &[&str]) -> String {
+    let objects: String = keys.iter().map(|key| format!("<Object><Key>{key}</Key></Object>")).collect();
+    client.call("POST", "/team?delete", &[], format!("<Delete>{objects}</Delete>").as_bytes()).text()
+}
+
+#[test]
+fn scoped_key_does_only_what_its_scope_names() {
+    let (cluster, gateway, ann) = start_with_bucket("team");
+    new_bucket(&gateway, "other", ann.key.as_ref().unwrap());
+    ann.put_all(&["in/a", "in/b", "out"]);
+    let within = |rights| {
+        let key = scoped(&cluster, &["--bucket", "team", "--prefix", "in/", "--allow", rights]);
+        Client::new(&gateway, "team", Some(&key))
+    };
+    let calls = [
+        ("list", "GET", "/team?list-type=2&prefix=in/"),
+        ("read", "GET", "/team/in/a"),
+        ("write", "PUT", "/team/in/c"),
+        ("write", "POST", "/team/in/c?uploads"),
+        ("delete", "DELETE", "/team/in/c"),
+        ("purge", "DELETE", "/team/in/c?versionId=null"),
+        ("admin", "DELETE", "/team?policy"),
+    ];
+    for right in ["list", "read", "write", "delete", "purge"] {
+        let client = within(right);
+        for (needed, method, target) in calls {
+            assert_eq!(client.code(method, target) == DENIED, needed != right, "{right}: {method} {target}");
+            for outside in [target.replace("in/", "i"), target.replace("team", "other")] {
+                assert_eq!(client.code(method, &outside), DENIED, "{right}: {method} {outside}");
+            }
+        }
+        assert_eq!(client.code("HEAD", "/team"), "200");
+    }
+
+    let all = within("list,read,write,delete");
+    let buckets = all.call("GET", "/", &[], b"").text();
+    assert!(buckets.contains("<Name>team<") && !buckets.contains("other"), "{buckets}");
+    assert_eq!([all.code("PUT", "/new"), all.code("PUT", "/team")], [DENIED, "409 BucketAlreadyOwnedByYou"]);
+    assert_eq!(all.code("GET", "/team?prefix=in/&prefix=o"), "400 InvalidRequest");
+    assert_eq!([copy(&all, "/team/out", "/team/in/c"), copy(&all, "/team/in/a", "/team/c")], [DENIED; 2]);
+    assert_eq!(["out", "in/form"].map(|key| post_now(&all, &[("key", key)]).status), [403, 204]);
+    assert_contains_all(&delete_all(&all, &["in/b", "out"]), &["<Deleted><Key>in/b<", "AccessDenied"]);
+    ask(&cluster, "ann", async |client| client.symlink("../out", "/team/in/link").await.unwrap());
+    assert_eq!([all.get("in/link").0, ann.get("in/link").0, ann.get("out").0], [404, 200, 200]);
+    assert_eq!([within("read").get("in/missing").0, all.get("in/missing").0], [403, 404]);
+
+    // A gateway of an earlier release looks only here, and would ignore the scope.
+    let id = all.key.as_ref().unwrap().key();
+    assert!(!cluster.cairn(&["ls", "/.s3/keys"]).ok().contains(id));
+    assert_contains(&cluster.cairn(&["admin", "s3-key", "list"]).ok(), "list,read,write,delete in team/in/");
+    cluster.cairn(&["admin", "s3-key", "revoke", id]).ok();
+    let brief = Client::new(&gateway, "team", Some(&scoped(&cluster, &["--expires", "1s"])));
+    for client in [brief, all] {
+        until("the key is refused", || client.code("GET", "/team/in/a") == "403 InvalidAccessKeyId");
+    }
+    let escapable =
+        ["admin", "s3-key", "create", "ann", "--bucket", "team", "--prefix", "in/", "--allow", "admin"];
+    cluster.cairn(&escapable).refused(2, "admin cannot be limited to a prefix");
+}
+
+#[test]
+fn allow_lends_the_owners_permissions_for_the_named_keys_only() {
+    let (cluster, gateway, ann) = start_with_bucket("team");
+    let [bob, eve] = ["bob", "eve"].map(|user| Client::new(&gateway, "team", Some(&key(&cluster, user))));
+    let anonymous = Client::new(&gateway, "team", None);
+    ann.put_all(&["www/page", "secret"]);
+    set_policy(
+        &ann,
+        &[
+            statement("Allow", "*", "s3:GetObject", "/www/*"),
+            statement("Allow", "*", "s3:*", "/home/${aws:username}/*"),
+            statement("Allow", "*", "s3:*", "/drop/*"),
+            statement("Allow", "bob", "s3:ListBucketMultipartUploads", ""),
+        ],
+    );
+    assert_eq!(["www/page", "www/missing", "secret"].map(|key| anonymous.get(key).0), [200, 403, 403]);
+    assert_eq!([anonymous.code("GET", "/team"), anonymous.code("PUT", "/team/drop/a")], [DENIED; 2]);
+    assert_eq!([&bob, &eve].map(|client| client.put("home/bob/a", "", b"bob's").0), [200, 403]);
+    assert_eq!(cluster.json(&["stat", "/team/home/bob/a"])["owner"], "ann");
+
+    ask(&cluster, "ann", async |client| {
+        client.symlink("../secret", "/team/www/soft").await.unwrap();
+        client.symlink("page", "/team/www/alias").await.unwrap();
+        client.hard_link("/team/secret", "/team/www/hard").await.unwrap();
+    });
+    assert_eq!(["www/soft", "www/hard", "www/alias"].map(|key| bob.get(key).0), [403, 403, 200]);
+
+    // Each side of a copy runs as its own user.
+    let own = new_bucket(&gateway, "bobs", bob.key.as_ref().unwrap());
+    assert_eq!(
+        [copy(&bob, "/team/www/page", "/bobs/page"), copy(&bob, "/bobs/page", "/team/drop/page")],
+        ["200"; 2]
+    );
+    assert_eq!(
+        ["/bobs/page", "/team/drop/page"].map(|path| cluster.json(&["stat", path])["owner"].clone()),
+        ["bob", "ann"]
+    );
+    assert_eq!(own.get("page"), (200, b"www/page".to_vec()));
+    assert_eq!(
+        [copy(&bob, "/team/secret", "/team/drop/s"), copy(&eve, "/bobs/page", "/team/drop/s")],
+        [DENIED; 2]
+    );
+
+    let (upload, anns) = (bob.begin("drop/big", &[]), ann.begin("drop/anns", &[]));
+    let etag = bob.part("drop/big", &upload, 1, b"part");
+    let listed = bob.call("GET", "/team?uploads", &[], b"").text();
+    assert!(listed.contains(&upload) && !listed.contains(&anns), "{listed}");
+    assert_eq!(eve.code("DELETE", &format!("/team/drop/big?uploadId={upload}")), DENIED);
+    assert_eq!(bob.complete("drop/big", &upload, &[&etag], &[]).status, 200);
+    assert_contains_all(
+        &delete_all(&eve, &["drop/big", "www/page"]),
+        &["<Deleted><Key>drop/big<", "AccessDenied"],
+    );
+    assert_eq!(["drop/big", "www/page"].map(|key| ann.get(key).0), [404, 200]);
+
+    // A user whose own permissions suffice keeps the new object.
+    cluster.cairn(&["chmod", "777", "/team", "/team/drop"]).ok();
+    assert_eq!(["drop/mine", "home/bob/b"].map(|key| bob.put(key, "", b"").0), [200; 2]);
+    assert_eq!(
+        ["/team/drop/mine", "/team/home/bob/b"].map(|path| cluster.json(&["stat", path])["owner"].clone()),
+        ["bob", "ann"]
+    );
+
+    let closed = cluster.gateway_with("closed", &["--no-public"]);
+    assert_eq!(Client::new(&closed, "team", None).get("www/page").0, 403);
+    cluster.cairn(&["chown", "eve", "/team"]).ok();
+    assert_eq!(anonymous.get("www/page").0, 403);
+}
+
+#[test]
+fn deny_binds_everyone_through_every_name() {
+    let (cluster, gateway, ann) = start_with_bucket("team");
+    let root = Client::new(&gateway, "team", Some(&key(&cluster, "root")));
+    ann.put_all(&["kept/a", "free"]);
+    ask(&cluster, "ann", async |client| {
+        client.symlink("kept/a", "/team/link").await.unwrap();
+        client.create_snapshot("/team", "daily").await.unwrap();
+    });
+    set_policy(&ann, &[statement("Deny", "*", "s3:*Object", "/kept/*"), statement("Deny", "*", "s3:*", "")]);
+    for client in [&ann, &root] {
+        for target in
+            ["/team/kept/a", "/team/kept/a?versionId=null", "/team/.snapshot/daily/kept/a", "/team?versions"]
+        {
+            assert_eq!(client.code("GET", target), DENIED, "{target}");
+        }
+        assert_eq!([client.get("link").0, client.get("free").0], [403, 200]);
+        assert_eq!(
+            [copy(client, "/team/kept/a", "/team/b"), copy(client, "/team/free", "/team/kept/a")],
+            [DENIED; 2]
+        );
+        assert_eq!(client.code("DELETE", "/team/kept/a?versionId=null"), DENIED);
+        assert_eq!(post_now(client, &[("key", "kept/a")]).code(), DENIED);
+        assert_contains(&delete_all(client, &["kept/a"]), "AccessDenied");
+    }
+    let unsupported = json!({ "Statement": { "Effect": "Deny", "NotAction": "s3:GetObject" } }).to_string();
+    let refused = ann.call("PUT", "/team?policy", &[], unsupported.as_bytes());
+    assert_contains_all(&refused.text(), &["MalformedPolicy", "NotAction"]);
+
+    cluster.cairn(&["mv", "/team", "/renamed"]).ok();
+    assert_eq!(ann.code("GET", "/renamed/kept/a"), DENIED);
+    assert_eq!([ann.code("DELETE", "/renamed?policy"), ann.code("GET", "/renamed/kept/a")], ["204", "200"]);
+}
+
+#[test]
+fn address_and_tls_conditions_believe_only_trusted_proxies() {
+    let (cluster, direct, ann) = start_with_bucket("team");
+    ann.put_all(&["a"]);
+    let mut allow = statement("Allow", "*", "s3:GetObject", "/*");
+    allow["Condition"] =
+        json!({ "IpAddress": { "aws:SourceIp": "192.0.2.0/24" }, "Bool": { "aws:SecureTransport": "true" } });
+    set_policy(&ann, &[allow]);
+    let proxied = cluster.gateway_with("proxied", &["--trusted-proxy", "127.0.0.0/8"]);
+    let status = |gateway, address, scheme| {
+        let headers = [("x-forwarded-for", address), ("x-forwarded-proto", scheme)];
+        Client::new(gateway, "team", None).call("GET", "/team/a", &headers, b"").status
+    };
+    assert_eq!(status(&proxied, "192.0.2.7", "https"), 200);
+    assert_eq!(status(&direct, "192.0.2.7", "https"), 403);
+    assert_eq!(status(&proxied, "192.0.2.7", "http"), 403);
+    assert_eq!(status(&proxied, "192.0.2.7, 198.51.100.1", "https"), 403);
+}

@@ -1,0 +1,102 @@
+//! The storage of bucket settings, public buckets, tags and CORS rules.
+
+use super::*;
+
+pub(super) const CORS: &str = "<CORSConfiguration><CORSRule><AllowedOrigin>https://*.example</AllowedOrigin>\
+    <AllowedMethod>PUT</AllowedMethod><AllowedMethod>GET</AllowedMethod><AllowedHeader>content-*</AllowedHeader>\
+    <ExposeHeader>ETag</ExposeHeader></CORSRule></CORSConfiguration>";
+
+/// Returns the path of the file that holds a bucket's settings.
+pub(super) fn settings_file(cluster: &Daemons, bucket: &str) -> String {
+    let status = ask(cluster, "root", async |client| client.stat(format!("/{bucket}")).await.unwrap());
+    format!("/.s3/buckets/{}", status.node.0)
+}
+
+#[test]
+fn settings_are_shared_by_gateways_and_end_with_their_bucket() {
+    let (cluster, _gateway, here) = start_with_bucket("site");
+    let other = cluster.gateway("other");
+    let there = Client::new(&other, "site", here.key.as_ref());
+    // These tags exceed the size of object metadata.
+    let tag = |number| format!("<Tag><Key>k{number}</Key><Value>{}</Value></Tag>", "v".repeat(256));
+    let tags = format!("<Tagging><TagSet>{}</TagSet></Tagging>", (0..50).map(tag).collect::<String>());
+    std::thread::scope(|scope| {
+        scope.spawn(|| assert_eq!(here.call("PUT", "/site?cors", &[], CORS.as_bytes()).status, 200));
+        assert_eq!(there.call("PUT", "/site?tagging", &[], tags.as_bytes()).status / 100, 2);
+    });
+    for client in [&here, &there] {
+        assert_contains(&client.call("GET", "/site?cors", &[], b"").text(), "https://*.example");
+        assert_contains(&client.call("GET", "/site?tagging", &[], b"").text(), "<Key>k49<");
+    }
+    let unknown = here.call("PUT", "/site?cors", &[], CORS.replace("ExposeHeader", "HideHeader").as_bytes());
+    assert_contains_all(&unknown.text(), &["MalformedXML", "HideHeader"]);
+    assert_eq!(here.call("HEAD", "/site", &[], b"").header("x-amz-bucket-region"), Some("us-east-1"));
+
+    assert_eq!([here.code("DELETE", "/site"), here.code("PUT", "/site")], ["204", "200"]);
+    assert_eq!(there.code("GET", "/site?tagging"), "404 NoSuchTagSet");
+    assert_eq!(cluster.cairn(&["ls", "/.s3/buckets"]).ok(), "");
+}
+
+#[test]
+fn requests_fail_while_settings_cannot_be_read() {
+    let (cluster, _gateway, ann) = start_with_bucket("site");
+    ann.put_all(&["a"]);
+    let file = settings_file(&cluster, "site");
+    cluster.put(&file, br#"{"a_later_setting": true}"#);
+    until("the request fails", || ann.code("GET", "/site/a") == "503 ServiceUnavailable");
+    cluster.cairn(&["mv", "/.s3/buckets", "/.s3/moved"]).ok();
+    assert_eq!(ann.get("a").0, 503);
+    cluster.cairn(&["mv", "/.s3/moved", "/.s3/buckets"]).ok();
+    cluster.cairn(&["rm", &file]).ok();
+    assert_eq!(ann.get("a").0, 200);
+}
+
+#[test]
+fn cors_rules_of_a_bucket_replace_the_gateways_origins() {
+    let cluster = Daemons::start(2);
+    let gateway = cluster.gateway_with("gateway", &["--allow-origin", "https://all.test"]);
+    let (ann, browser) =
+        (new_bucket(&gateway, "site", &key(&cluster, "ann")), Client::new(&gateway, "site", None));
+    let preflight = |origin, method, names| {
+        let asks = [("access-control-request-method", method), ("access-control-request-headers", names)];
+        browser.call("OPTIONS", "/site/a", &[("origin", origin), asks[0], asks[1]], b"").status
+    };
+    assert_eq!(
+        ["https://all.test", "https://a.example"].map(|origin| preflight(origin, "PUT", "")),
+        [200, 403]
+    );
+    assert_eq!(ann.call("PUT", "/site?cors", &[], CORS.as_bytes()).status, 200);
+    assert_eq!(
+        ["https://all.test", "https://a.example"].map(|origin| preflight(origin, "PUT", "content-type")),
+        [403, 200]
+    );
+    assert_eq!(
+        [preflight("https://a.example", "DELETE", ""), preflight("https://a.example", "PUT", "range")],
+        [403; 2]
+    );
+
+    let refused = browser.call("GET", "/site/a", &[("origin", "https://a.example")], b"");
+    assert_eq!(
+        (refused.status, refused.header("access-control-allow-origin")),
+        (403, Some("https://a.example"))
+    );
+    for target in ["/site", "/site/missing", "/site/a?unknown"] {
+        assert_eq!(ann.call("GET", target, &[], b"").header("vary"), Some("Origin"), "{target}");
+    }
+}
+
+#[test]
+fn public_read_opens_a_bucket_and_applies_to_objects_only_there() {
+    let (_cluster, gateway, ann) = start_with_bucket("site");
+    let anonymous = Client::new(&gateway, "site", None);
+    let set = |target, acl| ann.call("PUT", target, &[("x-amz-acl", acl)], b"").status;
+    assert_eq!([set("/site/a", "public-read"), ann.get("a").0], [501, 404]);
+    assert_eq!(
+        [set("/site?acl", "public-read"), set("/site/a", "public-read"), anonymous.get("a").0],
+        [200; 3]
+    );
+    assert_eq!([set("/site/a?acl", "private"), anonymous.get("a").0], [200, 403]);
+    assert_eq!([set("/site/a?acl", "public-read"), anonymous.get("a").0], [200; 2]);
+    assert_eq!([set("/site?acl", "private"), anonymous.get("a").0], [200, 403]);
+    assert_eq!((set("/open", "public-read"), anonymous.code("GET", "/open")), (200, "200".into()));
+}
