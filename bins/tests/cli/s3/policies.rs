@@ -112,7 +112,7 @@ fn allow_lends_the_owners_permissions_for_the_named_keys_only() {
     ask(&cluster, "ann", async |client| {
         client.symlink("../secret", "/team/www/soft").await.unwrap();
         client.symlink("page", "/team/www/alias").await.unwrap();
-        client.hard_link("/team/secret", "/team/www/hard").await.unwrap();
+        client.hard_link(client.stat("/team/secret").await.unwrap().node, "/team/www/hard").await.unwrap();
     });
     assert_eq!(["www/soft", "www/hard", "www/alias"].map(|key| bob.get(key).0), [403, 403, 200]);
 

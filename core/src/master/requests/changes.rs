@@ -27,6 +27,10 @@ fn pack_options(catalog: &Catalog, config: &MasterConfig, asked: StorageOptions)
 
 /// Converts a request into a change, with storage options that follow the storage class of its path. Returns
 /// the request itself if it does not map directly to a change.
+#[expect(
+    clippy::result_large_err,
+    reason = "the request is passed on, and boxing it would slow down every read"
+)]
 pub(in crate::master) fn to_change(
     catalog: &Catalog,
     config: &MasterConfig,

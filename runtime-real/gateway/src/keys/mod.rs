@@ -85,6 +85,9 @@ fn is_id(id: &str) -> bool {
     (8..=128).contains(&id.len()) && id.bytes().all(|byte| byte.is_ascii_alphanumeric())
 }
 
+/// A key, and its scope if it has one.
+type ScopedKey = (AccessKey, Option<Scope>);
+
 impl Keys {
     /// Opens the keys of the gateways whose buckets are under `root`. `cluster` must act as root.
     pub fn new(cluster: Cluster, root: &str) -> Keys {
@@ -155,7 +158,7 @@ impl Keys {
     }
 
     /// Like [`Keys::list`], and returns the scope of each key that has one.
-    pub fn list_scoped(&self) -> BoxFuture<'_, cairn_client::Result<Vec<(AccessKey, Option<Scope>)>>> {
+    pub fn list_scoped(&self) -> BoxFuture<'_, cairn_client::Result<Vec<ScopedKey>>> {
         // Boxed, so that this future is compiled only in this crate.
         Box::pin(async move {
             let mut keys = Vec::new();

@@ -7,6 +7,7 @@
 mod calls;
 mod catalog_builder;
 mod server;
+mod usage;
 
 use std::ffi::OsString;
 use std::fs::File;
@@ -99,10 +100,10 @@ pub(crate) async fn measure(out: Output, dir: &Path, spec: CatalogSpec) -> Resul
         &format!("files/s created ({changes}, without log or network)"),
     )?;
 
-    let started = Instant::now();
+    let launched = Instant::now();
     master.start().await?;
     calls.wait(&MasterRequest::ClusterStatus, TIMEOUT).await?;
-    let seconds = started.elapsed().as_secs_f64();
+    let seconds = launched.elapsed().as_secs_f64();
     report.say("start_seconds", seconds, 1, "s     for a master to start with this catalog")?;
     let each = |bytes: u64| bytes.saturating_sub(empty) as f64 / files as f64;
     let alone = each(memory(&master)?);
@@ -139,7 +140,9 @@ pub(crate) async fn measure(out: Output, dir: &Path, spec: CatalogSpec) -> Resul
     report.say("bytes_each", bytes, 0, &text)?;
 
     calls.wait(&MasterRequest::Stat { path: "/".into() }, TIMEOUT).await?;
+    usage::measure_usage(&calls, &mut report, files, launched).await?;
     rates(&calls, &mut report, files).await?;
+    usage::measure_quota(&calls, &mut report).await?;
     measure_scans(&calls, &mut report, snapshots).await?;
     waits(&calls, &mut report, &dir.join("master"), spec.chunks(), servers).await?;
     ensure!(master.is_running(), "the master exited unexpectedly: {}", master.last_log_line()?);
