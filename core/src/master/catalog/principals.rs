@@ -23,7 +23,7 @@ use crate::time::UnixMs;
 
 /// The principal name that all masters share. Every master also holds the certificate authority's key, so
 /// distinguishing them would add no security.
-const MASTER: &str = "master";
+pub(super) const MASTER: &str = "master";
 /// The maximum number of principals.
 pub const MAX_PRINCIPALS: usize = 100_000;
 /// The maximum number of unexpired invitations, including used ones.

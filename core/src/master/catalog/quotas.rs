@@ -164,6 +164,9 @@ impl Catalog {
 
     /// Returns the largest directories and the fullest quotas that `identity` may see.
     pub(in crate::master) fn usage_summary(&self, identity: &Identity) -> UsageSummary {
+        // The status page of a secure cluster asks as the master. It counts every directory, and removes the names.
+        let root = super::as_root();
+        let identity = if identity.user == super::principals::MASTER { &root } else { identity };
         let mut all = self.all_quotas();
         let quotas = all.len() as u64;
         all.retain(|status| status.percent_used() >= NEARLY_FULL_PERCENT);

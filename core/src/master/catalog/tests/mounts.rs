@@ -105,7 +105,7 @@ fn unlink_and_rename_follow_posix() {
     assert!(fixture.catalog.stat_file(&caller("ann"), file).is_ok(), "the replaced file stays usable by id");
     // Nodes created in a set-group-ID directory inherit its group.
     fixture.ok(chown("root", "/e", None, Some("team")));
-    fixture.ok(Change::Chmod { identity: caller("ann"), path: "/e".into(), mode: 0o2775 });
+    fixture.ok(Change::Chmod { identity: caller("root"), path: "/e".into(), mode: 0o2775 });
     fixture.ok(mkdir("ann", "/e/sub"));
     fixture.node("ann", "/e/sub/file", 0o644, FileKind::Regular, "");
     let [sub, file] =
