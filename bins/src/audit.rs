@@ -13,7 +13,7 @@ use cairn_core::master::command::{Change, Command};
 use runtime_real::audit::{AUDIT, before};
 use serde_json::{Value, json};
 
-use crate::inspect::{cluster, read_log, tell};
+use crate::inspect::{change_json, cluster, read_log, tell};
 
 /// One entry of the audit output.
 struct Event {
@@ -68,7 +68,7 @@ fn read_trail(dir: &Path) -> Result<Vec<Event>> {
 /// Returns the audit event for a change made by a user, or `None` for a change that the cluster made
 /// automatically.
 fn change(command: &Command) -> Result<Option<Event>> {
-    let change = serde_json::to_value(redacted(command.change.clone()))?;
+    let change = change_json(&redacted(command.change.clone()))?;
     let Some((name, fields)) = change.as_object().and_then(|change| change.iter().next()) else {
         return Ok(None);
     };
@@ -84,7 +84,7 @@ fn change(command: &Command) -> Result<Option<Event>> {
 
 /// Removes object metadata, in which S3 gateways store their users' secret keys.
 fn redacted(mut change: Change) -> Change {
-    if let Change::Publish { notes, .. } = &mut change {
+    if let Change::Publish { notes, .. } | Change::PublishNew { notes, .. } = &mut change {
         *notes = "(redacted)".to_owned();
     }
     change
@@ -117,9 +117,27 @@ fn print(out: &mut impl Write, event: &Event, json: bool) -> Result<()> {
 
 #[cfg(test)]
 mod tests {
-    use cairn_core::message::{Identity, Replaces};
+    use cairn_core::message::{CreationMode, Identity, Replaces};
 
     use super::*;
+
+    #[test]
+    fn a_new_object_shows_its_mode_but_not_its_metadata() {
+        let publish = Change::PublishNew {
+            identity: Identity::default(),
+            from: "/new".into(),
+            to: "/key".into(),
+            replaces: Replaces::Nothing,
+            notes: "secret".into(),
+            mode: CreationMode::encode(0o666, 0o027),
+            undelete_ms: 0,
+        };
+        let fields = &change_json(&redacted(publish)).unwrap()["PublishNew"];
+        assert_eq!(
+            [&fields["mode"], &fields["umask"], &fields["notes"]],
+            [&json!(0o640), &json!(0o026), &json!("(redacted)")]
+        );
+    }
 
     #[test]
     fn object_metadata_is_redacted() {

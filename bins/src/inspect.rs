@@ -12,11 +12,11 @@ use cairn_core::id::ClusterId;
 use cairn_core::log::{HEADER_BYTES, Scan};
 use cairn_core::master::catalog::Catalog;
 use cairn_core::master::checkpoint::{self, CheckpointReader};
-use cairn_core::master::command::Command;
+use cairn_core::master::command::{Change, Command};
 use cairn_core::master::{check_segment, identity, segment_index};
-use cairn_core::message::{FileStatus, Identity};
+use cairn_core::message::{CreationMode, FileStatus, Identity};
 use clap::Subcommand;
-use serde_json::json;
+use serde_json::{Value, json};
 
 use crate::authority::SecureArgs;
 use crate::daemon::MasterArgs;
@@ -215,13 +215,36 @@ fn entry(
     Ok(writeln!(out, "{kind} {:04o} {owner}:{group} {:>12} {}", status.mode, status.length, escaped(path))?)
 }
 
+/// Converts a change to JSON. A creation mode that encodes a umask becomes the keys `mode` and `umask`.
+pub(crate) fn change_json(change: &Change) -> Result<Value> {
+    fn split_modes(value: &mut Value) {
+        match value {
+            Value::Array(items) => items.iter_mut().for_each(split_modes),
+            Value::Object(fields) => {
+                fields.values_mut().for_each(split_modes);
+                let mode =
+                    fields.get("mode").and_then(|mode| CreationMode::decode(mode.as_u64()?.try_into().ok()?));
+                if let Some(mode) = mode.filter(|mode| mode.umask() != 0) {
+                    fields
+                        .extend([("mode".into(), mode.masked.into()), ("umask".into(), mode.umask().into())]);
+                }
+            }
+            _ => {}
+        }
+    }
+    let mut value = serde_json::to_value(change)?;
+    split_modes(&mut value);
+    Ok(value)
+}
+
 fn log(out: &mut impl Write, what: &Inspected) -> Result<()> {
     let cluster = cluster(&what.dir)?;
     let mut records = 0;
     let segments = read_log(&what.dir, cluster, |index, Command { origin, at, change, .. }| {
         records += 1;
         let line = match what.json {
-            true => json!({ "index": index, "at": at.0, "origin": origin, "change": change }).to_string(),
+            true => json!({ "index": index, "at": at.0, "origin": origin, "change": change_json(&change)? })
+                .to_string(),
             false => format!("{index} {} {change:?}", at.0),
         };
         Ok(writeln!(out, "{line}")?)
