@@ -86,21 +86,23 @@ fn json_keys_are_the_documented_ones() {
     let source = dev.local("source", b"bytes");
     let target = dev.home().join("target");
     let run = |arguments: &[&str]| keys(&dev.json(arguments));
-    let file =
-        "chunk_bytes crc32 extents group growing id length mode modified_ms owner path replication type";
-    let put = "chunk_bytes crc32 extents group growing id length mode modified_ms owner path replicas_lacking replication type";
+    let file = "acl changed_ns chunk_bytes crc32 default_acl extents group growing hole_bytes id length mode modified_ms modified_ns owner path \
+         replication type";
+    let put = "acl changed_ns chunk_bytes crc32 default_acl extents group growing hole_bytes id length mode modified_ms modified_ns owner path \
+         replicas_lacking replication type";
     assert_eq!(run(&["put", &source, "/dir/file"]), put);
     assert_eq!(run(&["ls", "/dir"]), file);
     assert_eq!(
         run(&["stat", "/dir/file"]),
-        "chunk_bytes chunks class crc32 extents group growing id length mode modified_ms owner path replication type"
+        "acl changed_ns chunk_bytes chunks class crc32 default_acl extents group growing hole_bytes id length mode modified_ms modified_ns \
+         owner path replication type"
     );
     let chunk = &dev.json(&["stat", "/dir/file"])["chunks"][0];
     assert_eq!(keys(chunk), "chunk crc32 file_offset group index length replicas uuid version");
     assert_eq!(keys(&chunk["replicas"][0]), "address medium rack server");
     assert_eq!(run(&["get", "/dir/file", target.to_str().unwrap()]), "length path target");
     assert_eq!(run(&["checksum", "/dir/file"]), "crc32 path verified");
-    assert_eq!(run(&["du", "/dir"]), "bytes directories files path");
+    assert_eq!(run(&["du", "/dir"]), "bytes directories files path replicated_bytes");
     assert_eq!(
         run(&["df"]),
         "coded_bytes dead_bytes dead_member_bytes file_bytes free_bytes media other_bytes parity_bytes quarantine_bytes saved_bytes servers \
@@ -117,9 +119,10 @@ fn json_keys_are_the_documented_ones() {
     assert_eq!(run(&["trash", "empty"]), "bytes entries");
     assert_eq!(
         run(&["status"]),
-        "access backlog bytes_to_move chunks classes_pending cluster cold dead_after_ms directories few_racks files headline health log_bytes log_full log_index \
-         lost_scratch masters missing move_rate moves open_chunks outdated over_replicated recalls repairs servers snapshot_bytes snapshot_trouble \
-         snapshot_trouble_since_ms snapshots starting trash under_replicated uploads uptime_ms"
+        "access backlog bytes_to_move chunks classes_pending cluster cold dead_after_ms directories few_racks files headline health \
+         log_bytes log_full log_index lost_scratch masters missing move_rate moves open_chunks outdated over_replicated recalls repairs \
+         servers snapshot_bytes snapshot_trouble snapshot_trouble_since_ms snapshots starting trash under_replicated uploads uptime_ms \
+         usage"
     );
     let status = dev.json(&["status"]);
     assert_eq!(
@@ -129,10 +132,11 @@ fn json_keys_are_the_documented_ones() {
     );
     assert_eq!(
         run(&["stats"]),
-        "access at_ms backlog bytes_to_move chunks classes_pending cluster cold copied_bytes_per_second dead_after_ms directories few_racks file_bytes files \
-         free_bytes headline health history log_bytes log_full log_index lost_scratch masters missing move_rate moves open_chunks outdated \
-         over_replicated read_bytes_per_second recalls repairs servers snapshot_bytes snapshot_trouble snapshot_trouble_since_ms snapshots starting total_bytes trash \
-         trash_bytes under_replicated upload_bytes uploads uptime_ms written_bytes_per_second"
+        "access at_ms backlog bytes_to_move chunks classes_pending cluster cold copied_bytes_per_second dead_after_ms directories few_racks \
+         file_bytes files free_bytes headline health history log_bytes log_full log_index lost_scratch masters missing move_rate moves \
+         open_chunks outdated over_replicated read_bytes_per_second recalls repairs servers snapshot_bytes snapshot_trouble \
+         snapshot_trouble_since_ms snapshots starting total_bytes trash trash_bytes under_replicated upload_bytes uploads uptime_ms usage \
+         written_bytes_per_second"
     );
     assert_eq!(
         keys(&dev.json(&["stats"])["history"]),

@@ -87,6 +87,7 @@ fn released_json_keys_are_still_printed_with_their_types() {
             "cp /d/tree/file /d/copy",
             "concat /d/copy /d/copy /d/both",
             "touch /d/empty",
+            "touch /d/copy",
             "chmod 600 /d/copy",
             "chown ann:staff /d/copy",
             "checksum --verify /d/copy",
