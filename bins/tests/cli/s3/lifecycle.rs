@@ -42,6 +42,7 @@ fn pass_moves_what_the_preview_lists_to_the_trash() {
     assert_eq!((&preview["omitted"], ann.get("old/a").0), (&json!(1), 200));
 
     gateway.restart_with(&SHORT_DAY);
+    let ann = Client::new(&gateway, "logs", ann.key.as_ref());
     assert_eq!(put_rules(&ann, "Enabled", &rules).status, 200);
     until("both objects have expired", || ann.get("old/a").0 == 404 && ann.get("old/b/c").0 == 404);
     for key in ["older", "old/link", "month/copied", "month/new"] {
@@ -64,6 +65,7 @@ fn pass_moves_what_the_preview_lists_to_the_trash() {
 fn pass_spares_open_files_and_removes_incomplete_uploads() {
     let (cluster, mut gateway, ann) = start_with_bucket("logs");
     gateway.restart_with(&SHORT_DAY);
+    let ann = Client::new(&gateway, "logs", ann.key.as_ref());
     let [stale, kept] = ["tmp/a", "b"].map(|key| ann.begin(key, &[]));
     let abort = "<AbortIncompleteMultipartUpload><DaysAfterInitiation>1</DaysAfterInitiation></AbortIncompleteMultipartUpload>";
     let noncurrent =
@@ -91,6 +93,7 @@ fn pass_of_a_dead_gateway_is_resumed_at_its_cursor() {
     let (cluster, mut gateway, ann) = start_with_bucket("logs");
     assert_eq!(put_rules(&ann, "Enabled", &[("", LONG_AGO)]).status, 200);
     gateway.restart();
+    let ann = Client::new(&gateway, "logs", ann.key.as_ref());
     until("the first pass has ended", || report(&cluster, &[])["last"].is_object());
     ann.put_all(&["a", "b", "c"]);
     gateway.kill();

@@ -210,3 +210,23 @@ fn address_and_tls_conditions_believe_only_trusted_proxies() {
     assert_eq!(status(&proxied, "192.0.2.7", "http"), 403);
     assert_eq!(status(&proxied, "192.0.2.7, 198.51.100.1", "https"), 403);
 }
+
+#[test]
+fn copy_does_not_carry_tags_past_a_deny() {
+    let (_cluster, _gateway, ann) = start_with_bucket("team");
+    for key in ["/team/hidden/a", "/team/a"] {
+        assert_eq!(ann.call("PUT", key, &[("x-amz-tagging", "a=b")], b"").status, 200);
+    }
+    set_policy(
+        &ann,
+        &[
+            statement("Deny", "*", "s3:GetObjectTagging", "/hidden/*"),
+            statement("Deny", "*", "s3:PutObjectTagging", "/plain/*"),
+        ],
+    );
+    assert_eq!(
+        [copy(&ann, "/team/hidden/a", "/team/b"), copy(&ann, "/team/a", "/team/plain/a")],
+        [DENIED; 2]
+    );
+    assert_eq!(copy(&ann, "/team/a", "/team/b"), "200");
+}

@@ -35,6 +35,7 @@ fn delete_objects_is_batched_and_checks_each_condition() {
     let tree = cluster.directory("tree");
     (0..300).for_each(|number| fs::write(tree.join(number.to_string()), b"").unwrap());
     cluster.cairn(&["--user", "ann", "put", "-r", tree.to_str().unwrap(), "/many/tree"]).ok();
+    client.put_all(&["made/by/gateway"]);
     let kept = client.ask(client.bucket.put_object(Some(&ann), "kept"), &[], b"kept");
     let delete = |body: &str| {
         let mut action = client.bucket.delete_objects(Some(&ann), std::iter::empty::<&ObjectIdentifier>());
@@ -44,11 +45,11 @@ fn delete_objects_is_batched_and_checks_each_condition() {
     let records = || cluster.status().unwrap()["log_index"].as_u64().unwrap();
     let (all, before): (String, u64) =
         ((0..300).map(|number| format!("<Object><Key>tree/{number}</Key></Object>")).collect(), records());
-    let told = delete(&format!("<Delete>{all}</Delete>"));
+    let told = delete(&format!("<Delete>{all}<Object><Key>made/by/gateway</Key></Object></Delete>"));
     let took = records() - before;
-    assert_eq!(told.matches("<Deleted>").count(), 300, "{told}");
+    assert_eq!(told.matches("<Deleted>").count(), 301, "{told}");
     assert!(took < 30, "{took} records for one request");
-    assert_eq!(cluster.cairn(&["ls", "/many"]).ok(), "kept\n", "the empty directory is deleted too");
+    assert_eq!(cluster.cairn(&["ls", "/many"]).ok(), "kept\ntree/\n", "only the gateway's directories go");
 
     let etag = kept.header("etag").unwrap().replace('"', "&quot;");
     let one = |more: &str| delete(&format!("<Delete><Object><Key>kept</Key>{more}</Object></Delete>"));

@@ -90,6 +90,11 @@ impl Action {
         [GET_POLICY, PUT_POLICY, DELETE_POLICY].contains(self)
     }
 
+    /// Whether the action's resource in a policy is an object rather than the bucket.
+    pub(crate) fn is_on_object(&self) -> bool {
+        !matches!(self.effect, Effect::OnBucket | Effect::Lists)
+    }
+
     /// Whether a recently cached status of the bucket is enough to admit the action. These frequent actions
     /// have no effect until the master has checked search permission on the bucket's directory.
     pub(crate) fn accepts_cached_bucket(&self) -> bool {
@@ -107,6 +112,8 @@ pub(crate) const GET_OBJECT: Action =
 pub(crate) const GET_VERSION: Action =
     Action { name: "GetObjectVersion", ..GET_OBJECT }.or_denied_by("GetObject");
 pub(crate) const PUT_OBJECT: Action = Action::on_object("PutObject", Right::Write, Effect::WritesName);
+pub(crate) const GET_OBJECT_TAGS: Action =
+    Action::on_object("GetObjectTagging", Right::Read, Effect::ReadsObject).anonymous_by_policy();
 pub(crate) const PUT_OBJECT_TAGS: Action =
     Action::on_object("PutObjectTagging", Right::Write, Effect::ChangesTags);
 pub(crate) const PUT_OBJECT_ACL: Action =
@@ -163,10 +170,7 @@ static CALLS: &[(&str, Action, Handling)] = &[
     served("HeadObject", GET_OBJECT),
     served("GetObjectAttributes", GET_OBJECT.anonymous_by_policy().or_denied_by("GetObjectAttributes")),
     served("GetObjectAcl", Action::on_object("GetObjectAcl", Right::Read, Effect::ReadsObject)),
-    served(
-        "GetObjectTagging",
-        Action::on_object("GetObjectTagging", Right::Read, Effect::ReadsObject).anonymous_by_policy(),
-    ),
+    served("GetObjectTagging", GET_OBJECT_TAGS),
     served("PutObject", PUT_OBJECT),
     ("PostObject", PUT_OBJECT, Handling::ServePerKey),
     served("CopyObject", PUT_OBJECT),

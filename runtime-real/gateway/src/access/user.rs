@@ -128,16 +128,24 @@ impl User {
 
     /// Rejects a new object with an ACL or tags if the policy denies setting them.
     pub(crate) fn check_attributes(&self, key: &str, has_acl: bool, has_tags: bool) -> S3Result<()> {
+        let implied = [(has_acl, PUT_OBJECT_ACL), (has_tags, PUT_OBJECT_TAGS)];
+        implied
+            .iter()
+            .filter(|(is_set, _)| *is_set)
+            .try_for_each(|(_, action)| self.check_implied(action, key))
+    }
+
+    /// Rejects a request that performs `action` besides its own, if the policy denies that.
+    pub(crate) fn check_implied(&self, action: &Action, key: &str) -> S3Result<()> {
         let Some(grant) = &self.grant else { return Ok(()) };
-        // The scope has permitted the upload, and would hide a Deny for an action that it lacks.
-        let requester = || Requester { scope: None, ..Requester::clone(&grant.requester) };
-        for (is_set, action) in [(has_acl, PUT_OBJECT_ACL), (has_tags, PUT_OBJECT_TAGS)] {
-            let verdict = || decide(&requester(), &action, None, Some(&grant.bucket), Target::Object(key));
-            if is_set && verdict() == Verdict::Refuse(Refusal::DeniedByPolicy) {
-                return Err(s3_error!(AccessDenied, "the bucket policy denies s3:{}", action.name));
+        // The scope has permitted the request, and would hide a Deny for an action that it lacks.
+        let requester = Requester { scope: None, ..Requester::clone(&grant.requester) };
+        match decide(&requester, action, None, Some(&grant.bucket), Target::Object(key)) {
+            Verdict::Refuse(Refusal::DeniedByPolicy) => {
+                Err(s3_error!(AccessDenied, "the bucket policy denies s3:{}", action.name))
             }
+            _ => Ok(()),
         }
-        Ok(())
     }
 
     /// Creates the directory for this user's unfinished uploads, unless it exists.

@@ -6,7 +6,7 @@ use cairn_core::message::PackKey;
 use s3s::dto::*;
 use s3s::{S3Request, S3Result, s3_error};
 
-use crate::access::actions::{GET_OBJECT, GET_VERSION};
+use crate::access::actions::{GET_OBJECT, GET_OBJECT_TAGS, GET_VERSION, PUT_OBJECT_TAGS};
 use crate::access::decision::Target;
 use crate::access::{Caller, User};
 use crate::checks::{check_version, metadata, reject_unsupported, tags_of};
@@ -116,6 +116,10 @@ pub(crate) async fn copy(store: &Store, req: S3Request<CopyObjectInput>) -> Answ
         }
         if new_tags {
             notes.tags.clone_from(&given.2);
+        } else if !notes.tags.is_empty() && from != to {
+            let slash = if from.is_directory { "/" } else { "" };
+            reader.check_implied(&GET_OBJECT_TAGS, &format!("{}{slash}", from.key()))?;
+            user.check_implied(&PUT_OBJECT_TAGS, &input.key)?;
         }
         if let Some(algorithm) = algorithm.filter(|asked| *asked != notes.sums.algorithm && !status.directory)
         {

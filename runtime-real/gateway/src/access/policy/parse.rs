@@ -96,16 +96,25 @@ impl Parser<'_> {
             "Deny" => Effect::Deny,
             other => return Err(format!("the Effect must be Allow or Deny, not {other:?}")),
         };
+        let resources = texts(resource, "Resource")?;
+        let resources: Vec<_> = resources.iter().map(|arn| self.resource(arn)).collect::<Parsed<_>>()?;
         let mut actions = BTreeSet::new();
         for pattern in texts(action, "Action")? {
-            actions.extend(expand_action(&pattern)?);
+            let named = expand_action(&pattern)?;
+            // Otherwise a Deny would be accepted and protect nothing.
+            if !named.iter().any(|(_, is_object)| resources.iter().any(|name| name.can_match(*is_object))) {
+                let (bucket, rest) = (self.bucket, if named[0].1 { "/*" } else { "" });
+                return Err(format!(
+                    "the Action {pattern:?} does not apply to any Resource: add {RESOURCE_ARN}{bucket}{rest}"
+                ));
+            }
+            actions.extend(named.into_iter().map(|(name, _)| name));
         }
-        let resources = texts(resource, "Resource")?;
         Ok(Statement {
             effect,
             users: users(principal.ok_or("the element Principal is missing")?)?,
             actions,
-            resources: resources.iter().map(|arn| self.resource(arn)).collect::<Parsed<_>>()?,
+            resources,
             conditions: condition
                 .map(|condition| self.conditions(condition))
                 .transpose()?
@@ -206,16 +215,17 @@ fn users(value: Json) -> Parsed<Option<BTreeSet<String>>> {
     Ok((!is_everyone).then_some(users))
 }
 
-/// Returns the names of the actions that match a pattern, ignoring case.
-fn expand_action(text: &str) -> Parsed<Vec<&'static str>> {
+/// Returns the names of the actions that match a pattern, ignoring case, and whether each is on an object.
+fn expand_action(text: &str) -> Parsed<Vec<(&'static str, bool)>> {
     let lower = text.to_ascii_lowercase();
     let pattern = if text == "*" { Some(text) } else { lower.strip_prefix("s3:") };
     let pattern = pattern.and_then(|pattern| Pattern::parse(pattern, true).ok());
-    let matches = |name: &&str| {
+    let matches = |(name, _): &(&str, bool)| {
         pattern.as_ref().is_some_and(|pattern| pattern.matches(&name.to_ascii_lowercase(), None))
     };
-    let known =
-        actions::in_policies().flat_map(|action| [Some(action.name), action.also_denied_by]).flatten();
+    let known = actions::in_policies().flat_map(|action| {
+        [action.name].into_iter().chain(action.also_denied_by).map(move |name| (name, action.is_on_object()))
+    });
     let names: Vec<_> = known.filter(matches).collect();
     if names.is_empty() { Err(format!("the Action {text:?} is not supported")) } else { Ok(names) }
 }

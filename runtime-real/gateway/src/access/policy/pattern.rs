@@ -43,6 +43,12 @@ impl Pattern {
         Pattern(first.collect()).matches(bucket, None)
     }
 
+    /// Whether a pattern that can name a bucket can match an object in it, or else the bucket itself.
+    pub(super) fn can_match(&self, is_object: bool) -> bool {
+        let has_slash = self.0.contains(&Token::Literal('/'));
+        if is_object { has_slash || self.0.contains(&Token::AnyText) } else { !has_slash }
+    }
+
     /// A user's name matches only itself, even if it contains a wildcard. Without a user, a pattern with the
     /// variable matches nothing. Takes at most the product of both lengths in time.
     pub(super) fn matches(&self, text: &str, user: Option<&str>) -> bool {

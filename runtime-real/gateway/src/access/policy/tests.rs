@@ -50,6 +50,16 @@ impl Random {
                 _ => format!("arn:aws:s3:::bkt/{}", random.pattern()).into(),
             }),
         });
+        let lacks = |action: fn(&str) -> bool, resource: fn(&str) -> bool| {
+            any(&statement["Action"], action) && !any(&statement["Resource"], resource)
+        };
+        if lacks(|name| name.ends_with("Bucket"), |arn| !arn.contains('/'))
+            || lacks(|name| name.ends_with("bject"), |arn| arn.contains(['/', '*']))
+        {
+            let document = json!({ "Version": "2012-10-17", "Statement": statement }).to_string();
+            assert!(Policy::parse(&document, "bkt").is_err(), "{document}");
+            return self.statement();
+        }
         for _ in 0..self.below(3) {
             let (operator, key, values) = match self.below(4) {
                 0 => ("Bool", "aws:SecureTransport", [json!(true), json!("false")][self.below(2)].clone()),
@@ -202,6 +212,8 @@ fn unsupported_elements_are_rejected_by_name() {
         ("s3:GetObject", "s3:GetObjects", "s3:GetObjects"),
         ("s3:GetObject", "iam:*", "iam:*"),
         (r#""s3:GetObject""#, "[]", "Action"),
+        ("bkt/*", "bkt", "s3:GetObject"),
+        (r#""s3:GetObject""#, r#"["s3:GetObject", "s3:ListBucket"]"#, "s3:ListBucket"),
         ("bkt/*", "other/*", "other/*"),
         ("bkt/*", "bkt/${aws:userid}", "${aws:userid}"),
         ("IpAddress", "IpAddressIfExists", "IpAddressIfExists"),
