@@ -84,12 +84,25 @@ impl Stale {
         is_again
     }
 
+    /// Applies a change if the thread may still be in the call that got `ESTALE`. Otherwise forgets that call, because the mount does not learn
+    /// of every call's end, and a later one can have the same arguments.
     fn update(&self, thread: u32, change: impl FnOnce(&mut StaleAnswer)) {
-        locked(&self.0).entry((thread, None)).and_modify(change);
+        let key = (thread, None);
+        let Some(before) = locked(&self.0).get(&key).map(|told| told.call.clone()) else { return };
+        if before.is_some_and(|before| system_call(thread).is_some_and(|now| now != before)) {
+            return self.is_over(thread);
+        }
+        locked(&self.0).entry(key).and_modify(change);
     }
 
     /// Records that a thread's lookup has found a file.
     pub(super) fn has_found(&self, thread: u32, file: FileId) {
+        // A missing name ends a path walk. That is the only sign of a new call if this process may not read the thread's calls.
+        let has_ended =
+            |told: &StaleAnswer| told.call.is_none() && matches!(told.lookup, Some((Lookup::MissedIn(_), _)));
+        if locked(&self.0).get(&(thread, None)).is_some_and(has_ended) {
+            return self.is_over(thread);
+        }
         self.update(thread, |told| {
             told.of.take_if(|_| told.successor == Some(file));
             told.lookup = Some((Lookup::Found(file), Instant::now()));

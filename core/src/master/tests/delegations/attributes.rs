@@ -42,7 +42,8 @@ fn precise_times_come_from_the_hosts_clock() {
         set_time(future, after(1 << 40)).into(),
         moved(at(top, "old"), at(top, "renamed"), false).into(),
         edit(written, [write(0, 5), FileEdit::StampNs { modified: after(35) }]),
-        chmod(sub, 0o755).into(),
+        // Clearing the inherited set-group-ID bit would wait for the master.
+        chmod(sub, 0o2755).into(),
         make(sub, "inner", 0o600).into(),
     ];
     for call in calls {

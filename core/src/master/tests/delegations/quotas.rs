@@ -43,7 +43,8 @@ fn inode_quota_recalls_the_delegation_and_keeps_every_acknowledged_file() {
     let inodes = Some(ALLOWANCE_INODES + 1_500);
     let (mut host, top) = limited(QuotaLimits { inodes, ..QuotaLimits::default() });
     let made = fill(&mut host, |number| make(top, &format!("{number}"), 0o644).into());
-    assert!(made >= ALLOWANCE_INODES);
+    // The master recalls the delegation as soon as less than one allowance is free, long before the limit.
+    assert!((1_499..ALLOWANCE_INODES).contains(&made), "{made}");
     assert_eq!((host.delegated.unsent(), host.holder()), ((0, 0), None));
     assert_eq!(host.rig.stat("/above/top").length, made);
 }

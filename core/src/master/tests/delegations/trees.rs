@@ -110,7 +110,8 @@ fn delegation_without_a_listing_is_returned() {
     let (mut host, old, _) = with_tree("ann");
     host.warm_up(old);
     let call = host.call(make(old, "x", 0o644));
-    let Some(Out::Call(own, _, ClientRequest::Master(borrow))) = host.unsent.pop_front() else {
+    // A request for the feature level precedes it.
+    let Some(Out::Call(own, _, ClientRequest::Master(borrow))) = host.unsent.pop_back() else {
         panic!("no call")
     };
     host.master(borrow.clone()).unwrap();
