@@ -52,6 +52,7 @@ enum Attempt {
     Chmod,
     GiveAway,
     OwnGroup,
+    /// Changes the group of `f` to one that is neither its own nor among those of the user.
     OtherGroup,
     /// Sets the object metadata of `f`.
     Note,
@@ -377,7 +378,7 @@ async fn attempt<C: Caller>(
         Attempt::Chmod => MasterRequest::Chmod { path: file, mode: 0o777 },
         Attempt::GiveAway => change(Some("accomplice"), None),
         Attempt::OwnGroup => change(None, Some(GUESTS)),
-        Attempt::OtherGroup => change(None, Some("keepers")),
+        Attempt::OtherGroup => change(None, Some("outsiders")),
         Attempt::Note => {
             let (from, to, notes) = (file.clone(), file, "theirs".to_owned());
             MasterRequest::Publish { from, to, replaces: Replaces::Anything, notes }
