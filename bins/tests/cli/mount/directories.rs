@@ -294,6 +294,10 @@ fn names_and_link_targets_can_have_any_bytes() {
         }
         let too_long = here.join(OsStr::from_bytes(&[0xff; 256]));
         assert_eq!(errno_of(fs::write(&too_long, b"")), Errno::NAMETOOLONG);
+        for length in [1_024, 4_095] {
+            let target = vec![0xff; length];
+            assert_eq!(errno_of(symlink(OsStr::from_bytes(&target), here.join("long"))), Errno::NAMETOOLONG);
+        }
         for directory in [here, there] {
             let listed: Vec<_> =
                 fs::read_dir(directory).unwrap().map(|entry| entry.unwrap().file_name()).collect();

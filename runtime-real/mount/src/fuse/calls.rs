@@ -4,6 +4,7 @@ use std::ffi::{OsStr, OsString};
 use std::os::unix::ffi::OsStrExt;
 use std::path::{Path, PathBuf};
 
+use cairn_core::config::MAX_PATH_BYTES;
 use cairn_core::message::{FileKind, Lock, LockPlace};
 use cairn_core::name;
 use fuser::asynchronous::{
@@ -142,6 +143,10 @@ impl AsyncFilesystem for Kernel {
     ) -> Result<EntryResponse> {
         let name = (parent, &*escaped(name));
         let target = name::escape_target(target.as_os_str().as_bytes()).into_owned();
+        // The kernel has only checked the length before escaping.
+        if target.len() > MAX_PATH_BYTES {
+            return Err(Errno::ENAMETOOLONG);
+        }
         Ok(self.found(name, &self.make(context, name, 0o777, (FileKind::Link, target)).await?).await)
     }
 
