@@ -8,7 +8,9 @@ use super::Editor;
 use crate::operation::Outcome;
 use crate::perform::{self, Answer, Caller, master, unexpected};
 use crate::posix::compare::{CheckError, Tried, broken, must};
-use crate::posix::state::is_handle;
+use crate::posix::state::{Verdict, is_handle};
+use crate::posix::{Blank, PosixOp};
+use crate::quotas::is_over_quota;
 
 /// A file that nothing retains any more.
 #[derive(Clone, Copy, Debug)]
@@ -113,7 +115,21 @@ impl Editor {
             mode: 0o644,
             options: self.storage.options(),
         };
-        let status = must(&path, perform::status(client, "MakeUnnamed", request).await)?;
+        // The file is not counted until it is linked, but it needs room for one inode, as on Linux.
+        let mut after = self.state.clone();
+        let make = PosixOp::Make { path: format!("{directory}/unnamed"), what: Blank::File };
+        // This cannot fail, because the workload never uses that name.
+        let _ = after.apply(&make);
+        let verdict = self.state.judge_change(&after, false);
+        let status = match perform::status(client, "MakeUnnamed", request).await {
+            Err(error) if is_over_quota(&error) && verdict != Verdict::Fits => {
+                return Ok(Outcome::Failed(error));
+            }
+            Ok(_) if verdict == Verdict::Exceeds => {
+                return broken(&path, "an unnamed file was created although no inode is free");
+            }
+            answer => must(&path, answer)?,
+        };
         match self.take_hold(client, status.node).await {
             // A master whose clock jumps may have freed it already.
             Err(CheckError::Broken(_)) => return Ok(Outcome::Done),
