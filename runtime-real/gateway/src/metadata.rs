@@ -56,6 +56,9 @@ pub(crate) struct Notes {
     /// For a public bucket: its permission bits before it was made public.
     #[serde(skip_serializing_if = "is_default")]
     pub(crate) before: Option<u16>,
+    /// For a public bucket: a canned ACL made it public, which does not add it to other users' `ListBuckets`.
+    #[serde(skip_serializing_if = "is_default")]
+    pub(crate) unlisted: bool,
     /// For the directory of a multipart upload: the object that it will create.
     #[serde(skip_serializing_if = "is_default")]
     pub(crate) upload: Option<Upload>,

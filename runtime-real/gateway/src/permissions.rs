@@ -88,6 +88,15 @@ impl User {
         self.may(directory, READ) || self.may(directory, SEARCH)
     }
 
+    /// Whether `ListBuckets` shows a bucket to this user. As in S3, the ACL `public-read` does not show it to
+    /// more users: tools take the listed buckets for their own.
+    pub(crate) fn is_shown(&self, bucket: &FileStatus) -> bool {
+        let notes = Notes::of(bucket);
+        let before = notes.before.filter(|_| notes.unlisted && is_open(bucket) && !self.owns(bucket));
+        self.may_enter(bucket)
+            && before.is_none_or(|mode| self.may_enter(&FileStatus { mode, ..bucket.clone() }))
+    }
+
     /// Returns the status of a bucket's directory.
     pub(crate) async fn bucket(&self, bucket: &str) -> S3Result<FileStatus> {
         let path = self.root.bucket(bucket);
@@ -131,7 +140,9 @@ impl User {
         if !is_public && of_bucket(Some(acl)).is_none() {
             return Err(s3_error!(InvalidArgument, "the ACL {acl} does not apply to buckets"));
         }
-        set_public(&self.cluster, self.root.path(), bucket, is_public).await.map_err(to_s3_error)?;
+        change_public(&self.cluster, self.root.path(), bucket, is_public, is_public)
+            .await
+            .map_err(to_s3_error)?;
         if !is_public {
             let status = self.bucket(bucket).await?;
             let mode = if acl == BucketCannedACL::PRIVATE {
@@ -153,6 +164,16 @@ pub async fn set_public(
     bucket: &str,
     public: bool,
 ) -> cairn_client::Result<()> {
+    change_public(cluster, root, bucket, public, false).await
+}
+
+async fn change_public(
+    cluster: &Cluster,
+    root: &str,
+    bucket: &str,
+    public: bool,
+    unlisted: bool,
+) -> cairn_client::Result<()> {
     let path = Root::new(root).bucket(bucket);
     let status = cluster.stat(&path).await?;
     if public && !(is_bucket(bucket) && status.directory) {
@@ -168,7 +189,7 @@ pub async fn set_public(
         // Remove the permissions that making the bucket public had added.
         false => (status.mode & !OPEN & !(FOR_ALL & !notes.before.unwrap_or(FOR_ALL)), None),
     };
-    let text = Notes { public, before, ..notes }.text();
+    let text = Notes { public, before, unlisted, ..notes }.text();
     // The earlier mode is recorded before it is widened, or a concurrent call would record the wider one.
     if !public {
         cluster.chmod(&path, mode).await?;

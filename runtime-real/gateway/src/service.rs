@@ -110,7 +110,7 @@ impl S3 for Store {
             // Users see only the buckets that they can access.
             let shown = entries.into_iter().filter(|status| {
                 let is_it = status.directory && is_bucket(&status.path) && status.path.starts_with(prefix);
-                is_it && only.as_ref().is_none_or(|only| *only == status.path) && user.may_enter(status)
+                is_it && only.as_ref().is_none_or(|only| *only == status.path) && user.is_shown(status)
             });
             buckets.extend(shown.map(|status| {
                 let creation_date = Some(modified(&status));

@@ -230,3 +230,18 @@ fn copy_does_not_carry_tags_past_a_deny() {
     );
     assert_eq!(copy(&ann, "/team/a", "/team/b"), "200");
 }
+
+#[test]
+fn public_read_does_not_add_a_bucket_to_other_users_lists() {
+    let (cluster, gateway, ann) = start_with_bucket("team");
+    let bob = Client::new(&gateway, "team", Some(&key(&cluster, "bob")));
+    let is_listed = |client: &Client| client.call("GET", "/", &[], b"").text().contains("<Name>team<");
+    ann.put_all(&["a"]);
+    assert_eq!(ann.call("PUT", "/team?acl", &[("x-amz-acl", "public-read")], b"").status, 200);
+    assert_eq!((is_listed(&ann), is_listed(&bob), bob.get("a").0), (true, false, 200));
+    let delete = b"<Delete><Object><Key>a</Key><VersionId>null</VersionId></Object></Delete>";
+    let refused = bob.call("POST", "/team?delete", &[], delete).text();
+    assert_contains_all(&refused, &["AccessDenied", "<VersionId>null<"]);
+    cluster.cairn(&["admin", "s3-public", "team"]).ok();
+    assert!(is_listed(&bob));
+}

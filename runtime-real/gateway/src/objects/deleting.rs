@@ -75,13 +75,13 @@ pub(crate) async fn many(store: &Store, req: S3Request<DeleteObjectsInput>) -> A
     }
     let (mut deleted, mut errors) = (Vec::new(), Vec::new());
     for (object, done) in objects.into_iter().zip(looked) {
-        let key = Some(object.key);
+        let (key, version_id) = (Some(object.key), object.version_id);
         match done {
             Remaining::Nothing(Err(error)) => {
                 let (code, message) = code_and_message(&error);
-                errors.push(Error { code: Some(code), message, key, version_id: None });
+                errors.push(Error { code: Some(code), message, key, version_id });
             }
-            _ => deleted.push(DeletedObject { key, ..DeletedObject::default() }),
+            _ => deleted.push(DeletedObject { key, version_id, ..DeletedObject::default() }),
         }
     }
     let deleted = Some(deleted).filter(|_| quiet != Some(true));
