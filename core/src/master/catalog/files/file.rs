@@ -24,6 +24,11 @@ impl Extent {
         Extent { chunk, offset, length, is_hole: false }
     }
 
+    /// Returns the same range of the chunk, without the hole flag.
+    pub(in crate::master::catalog) fn as_data(self) -> Extent {
+        Extent { is_hole: false, ..self }
+    }
+
     fn hole_bytes(self) -> u64 {
         if self.is_hole { self.length.into() } else { 0 }
     }
@@ -118,8 +123,7 @@ pub(in crate::master::catalog) fn place_of(key: &[u8], row: &[u8]) -> Option<(Fi
 /// Returns a row of [`Extents`] with `old` replaced by `new`, or `None` if it does not hold `old`.
 pub(in crate::master::catalog) fn moved(key: &[u8], row: &[u8], old: Extent, new: Extent) -> Option<Vec<u8>> {
     let (_, _, index, extent) = read(key, row)?;
-    let is_hole = extent.is_hole;
-    (extent == Extent { is_hole, ..old }).then(|| write(index, Extent { is_hole, ..new }))
+    (extent.as_data() == old).then(|| write(index, Extent { is_hole: extent.is_hole, ..new }))
 }
 
 fn write(index: u32, Extent { chunk, offset, length, is_hole }: Extent) -> Vec<u8> {

@@ -44,8 +44,10 @@ impl Catalog {
         let file = node.file().ok_or_else(changed)?;
         let old = Extent::new(*chunk, *from, piece.length);
         let place = match file.whole() {
-            Some(whole) if whole == old && *offset == 0 => Place { file: file_id, offset: None, extent: old },
-            None if names.extents.at(file_id, *offset) == Some(old) => {
+            Some(whole) if whole.as_data() == old && *offset == 0 => {
+                Place { file: file_id, offset: None, extent: old }
+            }
+            None if names.extents.at(file_id, *offset).map(Extent::as_data) == Some(old) => {
                 Place { file: file_id, offset: Some(*offset), extent: old }
             }
             _ => return Err(changed()),
@@ -104,7 +106,8 @@ impl Catalog {
                 let (old, new) = files.get(key)?;
                 let mut node = Node::read(row)?;
                 let Kind::File(file) = &mut node.kind else { return None };
-                (file.whole() == Some(*old)).then(|| file.only = Some((new.chunk, new.offset)))?;
+                (file.whole().map(Extent::as_data) == Some(*old))
+                    .then(|| file.only = Some((new.chunk, new.offset)))?;
                 Some(node.write())
             };
             let of_part = |key: &[u8], row: &[u8]| {
