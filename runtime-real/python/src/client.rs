@@ -5,7 +5,8 @@ use std::path::PathBuf;
 
 use cairn_client::membership::{self, Membership};
 use cairn_client::{
-    ClientError, ClientOptions, Cluster, CreationMode, DifferenceKind, FileId, MasterError, Result,
+    ClientError, ClientOptions, Cluster, CreationMode, DifferenceKind, FileAppender, FileId, MasterError,
+    Result,
 };
 use pyo3::buffer::PyBuffer;
 use pyo3::exceptions::PyValueError;
@@ -53,6 +54,15 @@ pub(crate) async fn prepared(cluster: &Cluster, path: &str) -> Result<String> {
         Err(error) => return Err(error),
     };
     cluster.create_parents(&real).await.map(|()| real)
+}
+
+/// Opens or creates a file for appends, and returns its length too.
+async fn appender(cluster: &Cluster, path: &str, exclusive: bool) -> Result<(FileAppender, u64)> {
+    let path = prepared(cluster, path).await?;
+    let appender = cluster.append(&path).exclusive(exclusive).await?;
+    // Only an exclusive writer seals the tail, and so learns its length.
+    let length = if exclusive { appender.opened_at() } else { cluster.stat_target(path).await?.length };
+    Ok((appender, length))
 }
 
 /// Validated settings. Each process connects with them at its first call.
@@ -240,9 +250,7 @@ impl Client {
 
     /// Returns the writer and the file's length.
     fn append(&self, py: Python<'_>, path: Path) -> PyResult<(Writer, u64)> {
-        let appender =
-            run!(self, py, path, |cluster| cluster.append(prepared(&cluster, &path).await?).await)?;
-        let length = appender.opened_at();
+        let (appender, length) = run!(self, py, path, |cluster| appender(&cluster, &path, false).await)?;
         Ok((Writer::new(Process::current(py)?, path, Sink::End(Box::new(appender))), length))
     }
 
@@ -255,11 +263,8 @@ impl Client {
     }
 
     fn log(&self, py: Python<'_>, path: Path, exclusive: bool) -> PyResult<Log> {
-        let appender = run!(self, py, path, |cluster| cluster
-            .append(prepared(&cluster, &path).await?)
-            .exclusive(exclusive)
-            .await)?;
-        Ok(Log::new(Process::current(py)?, path, appender))
+        let (appender, length) = run!(self, py, path, |cluster| appender(&cluster, &path, exclusive).await)?;
+        Ok(Log::new(Process::current(py)?, path, appender, length))
     }
 
     fn follow(&self, py: Python<'_>, path: Path, offset: u64) -> PyResult<Follower> {

@@ -25,8 +25,8 @@ pub(crate) struct Log {
 }
 
 impl Log {
-    pub(crate) fn new(process: &'static Process, path: Path, appender: FileAppender) -> Log {
-        Log { opened_at: appender.opened_at(), slot: Slot::new(process, path, appender) }
+    pub(crate) fn new(process: &'static Process, path: Path, appender: FileAppender, opened_at: u64) -> Log {
+        Log { opened_at, slot: Slot::new(process, path, appender) }
     }
 }
 

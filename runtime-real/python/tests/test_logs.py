@@ -20,6 +20,8 @@ def test_conditional_appends_and_fencing(fs, root):
         with pytest.raises(ValueError):
             first.append(b"")
         assert first.append(b"c\n", expected_length=5) == 5
+        with fs.log(f"{root}/log") as shared:
+            assert shared.opened_at == 7
         with fs.log(f"{root}/log", exclusive=True) as second:
             assert second.opened_at == 7
             with pytest.raises(Fenced):
