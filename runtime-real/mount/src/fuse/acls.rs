@@ -165,9 +165,13 @@ impl Kernel {
         if kind == AclKind::Access {
             self.hold_open_files(context, number).await?;
         }
-        let file = self.file(number);
+        let (file, caller) = (self.file(number), self.cluster(context).await);
         for _ in 0..TRIES {
-            let before = self.status_of(context, number).await?.acls();
+            let status = self.status_of(context, number).await?;
+            // The master clears the set-group-ID bit for an owner outside the group. Linux keeps it if the ACL is only removed.
+            let is_owners_removal = acl.is_none() && status.owner == caller.identity().user;
+            let cluster = if is_owners_removal { self.data_cluster(caller.clone()) } else { caller.clone() };
+            let before = status.acls();
             let mut acl = acl.clone();
             if let Some((acl, old)) = acl.as_mut().zip(kind.pick(before.clone())) {
                 xattr::keep_unmapped(acl, &old, self.local_ids(&old).await);
@@ -180,7 +184,7 @@ impl Kernel {
             };
             let request =
                 MasterRequest::SetAcl { file, access, default, remove_default, expected: Some(before) };
-            match self.status(context, request).await? {
+            match self.answer(context, cluster.file_status(request)).await? {
                 Ok(status) => {
                     self.seen(number.0, &status).await;
                     return Ok(());
