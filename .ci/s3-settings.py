@@ -98,7 +98,7 @@ def with_rclone(bucket="settings-rclone"):
     run(*rclone, "rcat", f"c:{bucket}/in/a", input="text", env=limited)
     assert run(*rclone, "cat", f"c:{bucket}/in/a", env=limited) == "text" and anonymous_status(f"{bucket}/in/a") == 200
     for forbidden in [("rcat", f"c:{bucket}/out"), ("deletefile", f"c:{bucket}/in/a"), ("ls", f"c:{bucket}")]:
-        refused = subprocess.run([*rclone, *forbidden], input="text", capture_output=True, text=True, env=limited)
+        refused = subprocess.run([*rclone, *forbidden], input="text", capture_output=True, text=True, env=limited, check=False)
         assert refused.returncode != 0 and "403" in refused.stderr, refused
     say("rclone", "public-read and a scoped key")
 
