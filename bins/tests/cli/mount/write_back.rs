@@ -16,10 +16,9 @@ fn write_back(cluster: &impl Target, arguments: &[&str]) -> (PathBuf, PathBuf, K
 
 /// Closes `new/queued` in a write-back mount while no chunkserver can store it. `new/stored` is committed.
 fn queue_file(cluster: &mut Daemons, at: &Path) {
-    // Killing can take so long that the mount would return an idle delegation.
-    cluster.kill_servers();
     fs::create_dir(at.join("new")).unwrap();
     File::create(at.join("new/stored")).unwrap().sync_all().unwrap();
+    cluster.kill_servers();
     fs::write(at.join("new/queued"), b"closed").unwrap();
 }
 
