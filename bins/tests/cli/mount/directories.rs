@@ -232,7 +232,9 @@ fn open_sees_the_replacement_of_any_cached_hard_link() {
     let here = Mount::at(&dev, "cached", &LONG_CACHE);
     fs::write(there.path("first"), b"1").unwrap();
     fs::hard_link(there.path("first"), there.path("latest")).unwrap();
-    ["latest", "first"].iter().for_each(|name| drop(fs::metadata(here.path(name)).unwrap()));
+    for name in ["latest", "first"] {
+        fs::metadata(here.path(name)).unwrap();
+    }
     fs::write(there.path("next"), b"2").unwrap();
     fs::rename(there.path("next"), there.path("latest")).unwrap();
     assert_eq!(fs::read(here.path("latest")).unwrap(), b"2");

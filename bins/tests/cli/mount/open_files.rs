@@ -36,7 +36,7 @@ fn held_file_survives_a_change_of_mode_and_the_trash() {
     let mount = Mount::at(&dev, "here", &["--user", "ann"]);
     let mut file = File::open(mount.path("data")).unwrap();
     // Creating an unreadable file makes the mount hold all its open files at once.
-    let _other = File::options().write(true).create_new(true).mode(0).open(mount.path("other")).unwrap();
+    let _other = File::options().write(true).create_new(true).mode(0o0).open(mount.path("other")).unwrap();
     dev.cairn(&["chmod", "600", "/data"]).ok();
     dev.cairn(&["rm", "/data"]).ok();
     dev.cairn(&["trash", "empty"]).ok();
