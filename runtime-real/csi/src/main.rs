@@ -1,0 +1,37 @@
+//! The program `cairn-csi`.
+
+use std::io::IsTerminal;
+use std::process::ExitCode;
+
+use cairn_csi::{keeper, setup};
+use clap::Parser;
+use tracing_subscriber::EnvFilter;
+
+/// Cairn on Kubernetes: the CSI driver and the cluster's bootstrap. The Helm chart runs these commands.
+#[derive(Debug, Parser)]
+#[command(name = "cairn-csi", version)]
+enum Command {
+    /// Hold the node's FUSE connections while the node plugin restarts.
+    Keep(keeper::Args),
+    /// Create the cluster's secrets, add its masters and invite its chunkservers.
+    Setup(setup::Args),
+}
+
+#[tokio::main]
+async fn main() -> ExitCode {
+    let command = Command::parse();
+    let filter = EnvFilter::try_from_env("CAIRN_LOG").unwrap_or_else(|_| EnvFilter::new("info"));
+    let log = tracing_subscriber::fmt().with_env_filter(filter).with_target(false);
+    log.with_writer(std::io::stderr).with_ansi(std::io::stderr().is_terminal()).init();
+    let result = match command {
+        Command::Keep(args) => keeper::run(args).await,
+        Command::Setup(args) => setup::run(args).await,
+    };
+    match result {
+        Ok(()) => ExitCode::SUCCESS,
+        Err(error) => {
+            tracing::error!("{error:#}");
+            ExitCode::FAILURE
+        }
+    }
+}
