@@ -17,7 +17,7 @@
 # Address for chunk reads and writes. Port 0 selects a free port.
 #listen: 127.0.0.1:7410
 
-# Address of /health and /metrics. Empty disables them.
+# Address of /health, /live, /ready and /metrics. Empty disables them.
 #http_listen: 127.0.0.1:7411
 
 # Address at which clients and other chunkservers reach this chunkserver. Empty means the address that `listen` is bound to.
@@ -33,6 +33,9 @@
 # Allow ports without authentication on addresses other than loopback: `http_listen`, and `listen` if this chunkserver has not
 # joined a secure cluster. In that case any client that can reach the port can read and write every chunk.
 #insecure_any_interface: false
+
+# Allow `http_listen`, and no other port, on addresses other than loopback. That port has no authentication and changes nothing.
+#http_any_interface: false
 
 # Format of the log on standard error: `text` or `json`.
 #log_format: text

@@ -23,7 +23,7 @@
 # Address of the gRPC service for clients, chunkservers and other masters. Port 0 selects a free port.
 #listen: 127.0.0.1:7400
 
-# Address of the status page, /health and /metrics. Empty disables them.
+# Address of the status page, /health, /live, /ready and /metrics. Empty disables them.
 #http_listen: 127.0.0.1:7401
 
 # Require mutual TLS from every peer (a secure cluster). Run `cairn-master secure` first; see docs/guides/security.md.
@@ -39,6 +39,9 @@
 # Allow ports without authentication on addresses other than loopback: `http_listen`, and `listen` of an insecure cluster.
 # Any client that can reach the gRPC port of an insecure cluster has full access to all files.
 #insecure_any_interface: false
+
+# Allow `http_listen`, and no other port, on addresses other than loopback. That port has no authentication and changes nothing.
+#http_any_interface: false
 
 # Format of the log on standard error: `text` or `json`.
 #log_format: text

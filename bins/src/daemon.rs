@@ -38,6 +38,9 @@ struct Common {
     /// full access.
     #[arg(long)]
     insecure_any_interface: bool,
+    /// Allow `--http-listen`, and no other port, on non-loopback interfaces.
+    #[arg(long)]
+    http_any_interface: bool,
     /// Log format.
     #[arg(long, value_name = "FORMAT")]
     log_format: Option<Format>,
@@ -58,6 +61,7 @@ impl Common {
         *options.require_formatted |= self.require_formatted;
         set(options.http_listen, self.http_listen.clone());
         *options.insecure_any_interface |= self.insecure_any_interface;
+        *options.http_any_interface |= self.http_any_interface;
         set(options.log_format, self.log_format.map(Into::into));
         set(options.log_filter, self.log_filter.clone());
     }

@@ -3543,6 +3543,9 @@ pub struct ServerStatus {
     /// The chunkserver is so much slower than the others that new chunks are placed elsewhere.
     #[prost(bool, tag = "16")]
     pub slow: bool,
+    /// The counts of chunks in the status include its complete block report of the current session.
+    #[prost(bool, tag = "17")]
+    pub reported: bool,
 }
 /// Latencies that a chunkserver measures itself: the median over its recent heartbeats.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]

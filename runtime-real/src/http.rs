@@ -1,4 +1,7 @@
-//! A daemon's HTTP port: `/health`, `/metrics` and, on a master, the status page.
+//! A daemon's HTTP port: `/health`, the probes `/live` and `/ready`, `/metrics` and, on a master, the status
+//! page.
+
+mod readiness;
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -17,6 +20,7 @@ use tokio::sync::Semaphore;
 use tokio::task::JoinSet;
 use tokio::time::timeout;
 
+pub(crate) use self::readiness::{Readiness, Subject};
 use crate::daemon::{Health, Hosted};
 use crate::entrance::Acceptor;
 use crate::exposition;
@@ -35,19 +39,29 @@ const LOG_FULL: &str = "cairn_master_log_full";
 const HTTP2: &[u8; 3] = b"PRI";
 
 /// Serves until aborted. With an `observer`, also serves the status page.
-pub(crate) async fn serve(listener: TcpListener, hosted: Arc<dyn Hosted>, observer: Option<Arc<Observer>>) {
+pub(crate) async fn serve(
+    listener: TcpListener,
+    hosted: Arc<dyn Hosted>,
+    readiness: Readiness,
+    observer: Option<Arc<Observer>>,
+) {
+    let readiness = Arc::new(readiness);
     let routes = Router::new()
         .route("/health", get(health))
         .route("/health/", get(health))
+        .route("/live", get(live))
+        .route("/ready", get(move |State(hosted)| ready(hosted, readiness)))
         .route("/metrics", get(metrics))
         .route("/metrics/", get(metrics))
         .with_state(hosted);
     let routes = match observer {
         Some(observer) => {
             let routes = routes.merge(status::front()).merge(status::document(observer));
-            routes.fallback(|asked| elsewhere(asked, "there are /, /status.json, /health and /metrics\n"))
+            routes.fallback(|asked| {
+                elsewhere(asked, "there are /, /status.json, /health, /live, /ready and /metrics\n")
+            })
         }
-        None => routes.fallback(|asked| elsewhere(asked, "there are /health and /metrics\n")),
+        None => routes.fallback(|asked| elsewhere(asked, "there are /health, /live, /ready and /metrics\n")),
     };
     let mut server = Builder::new(TokioExecutor::new());
     server.http1().timer(TokioTimer::new()).header_read_timeout(REQUEST_TIMEOUT);
@@ -94,6 +108,19 @@ async fn ask(hosted: &Arc<dyn Hosted>) -> Result<Health, String> {
 
 async fn health(State(hosted): State<Arc<dyn Hosted>>) -> (StatusCode, String) {
     let told = ask(&hosted).await.and_then(|(figures, ready)| ready.and_then(|()| has_space(&figures)));
+    verdict(told)
+}
+
+/// Succeeds while the event loop responds, whatever the state of the cluster: a restart would not improve that.
+async fn live(State(hosted): State<Arc<dyn Hosted>>) -> (StatusCode, String) {
+    verdict(ask(&hosted).await.map(drop))
+}
+
+async fn ready(hosted: Arc<dyn Hosted>, readiness: Arc<Readiness>) -> (StatusCode, String) {
+    verdict(readiness.check(async { ask(&hosted).await.and_then(|(_, serves)| serves) }).await)
+}
+
+fn verdict(told: Result<(), String>) -> (StatusCode, String) {
     match told {
         Ok(()) => (StatusCode::OK, "ok\n".into()),
         Err(reason) => (StatusCode::SERVICE_UNAVAILABLE, format!("{reason}\n")),
@@ -146,6 +173,10 @@ mod tests {
         answer_of(Ready(Vec::new()), &request, observer).await
     }
 
+    fn readiness() -> Readiness {
+        Readiness::new(Subject::Master, "", [], Default::default())
+    }
+
     fn is(said: &str, status: &str, body: &str) -> bool {
         said.starts_with(&format!("HTTP/1.1 {status} ")) && said.ends_with(body)
     }
@@ -153,7 +184,7 @@ mod tests {
     async fn answer_of(hosted: Ready, request: &str, observer: Option<Arc<Observer>>) -> String {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let address = listener.local_addr().unwrap();
-        let server = tokio::spawn(serve(listener, Arc::new(hosted), observer));
+        let server = tokio::spawn(serve(listener, Arc::new(hosted), readiness(), observer));
         let mut stream = TcpStream::connect(address).await.unwrap();
         stream.write_all(request.as_bytes()).await.unwrap();
         let mut answer = String::new();
@@ -168,11 +199,12 @@ mod tests {
             ("GET /health", "200", "ok\n"),
             ("GET /health/", "200", "ok\n"),
             ("GET /health?verbose=1", "200", "ok\n"),
+            ("GET /live", "200", "ok\n"),
             ("HEAD /health", "200", "\r\n\r\n"),
             ("HEAD /metrics", "200", "\r\n\r\n"),
-            ("GET /", "404", "there are /health and /metrics\n"),
+            ("GET /", "404", "there are /health, /live, /ready and /metrics\n"),
             ("POST /metrics", "405", "\r\n\r\n"),
-            ("GET //metrics", "404", "there are /health and /metrics\n"),
+            ("GET //metrics", "404", "there are /health, /live, /ready and /metrics\n"),
             ("nonsense", "400", "\r\n\r\n"),
         ] {
             let said = answer(request, None).await;
@@ -205,7 +237,12 @@ mod tests {
             ("GET /status.json?minutes=1", "400", &[], "minutes is one of [15, 180, 1440]\n"),
             ("POST /", "405", &[], "\r\n\r\n"),
             ("GET /health", "200", &[], "ok\n"),
-            ("GET /favicon.ico", "404", &[], "there are /, /status.json, /health and /metrics\n"),
+            (
+                "GET /favicon.ico",
+                "404",
+                &[],
+                "there are /, /status.json, /health, /live, /ready and /metrics\n",
+            ),
         ] {
             let said = answer(request, Some(Arc::new(Observer::new()))).await;
             assert!(is(&said, status, body), "{request}: {said}");
@@ -218,7 +255,7 @@ mod tests {
     async fn grpc_client_on_the_http_port_gets_a_clear_error() {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let address = format!("http://{}", listener.local_addr().unwrap());
-        let server = tokio::spawn(serve(listener, Arc::new(Ready(Vec::new())), None));
+        let server = tokio::spawn(serve(listener, Arc::new(Ready(Vec::new())), readiness(), None));
         let channel = tonic::transport::Endpoint::from_shared(address).unwrap().connect().await.unwrap();
         let asked = tonic_health::pb::HealthCheckRequest::default();
         let said =

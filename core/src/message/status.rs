@@ -286,6 +286,9 @@ pub struct ServerStatus {
     pub pace: Option<Pace>,
     /// Whether it is slow enough, compared with the others, that new chunks are placed elsewhere.
     pub slow: bool,
+    /// Whether the counts of chunks in the status include its complete block report of the current session.
+    /// Older masters always report `false`.
+    pub reported: bool,
 }
 
 /// The latencies that a chunkserver measures, in microseconds, as medians over its recent heartbeats.

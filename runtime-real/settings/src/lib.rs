@@ -78,6 +78,8 @@ pub struct MasterOptions {
     /// Allow an insecure cluster to listen on non-loopback interfaces. Any client that can reach the port can
     /// act as root.
     pub insecure_any_interface: bool,
+    /// Allow `http_listen`, and no other port, on non-loopback interfaces.
+    pub http_any_interface: bool,
     /// The format of log lines.
     pub log_format: LogFormat,
     /// Log filter, in the syntax of `tracing`.
@@ -109,6 +111,7 @@ impl Default for MasterOptions {
             closed: false,
             data_plane: DataPlane::Tls,
             insecure_any_interface: false,
+            http_any_interface: false,
             log_format: LogFormat::Text,
             log_filter: "info".into(),
             disk_threads: 2,
@@ -143,6 +146,8 @@ pub struct ChunkserverOptions {
     /// Allow a chunkserver without an identity to listen on non-loopback interfaces. Any client that can
     /// reach the port can read and write every chunk.
     pub insecure_any_interface: bool,
+    /// Allow `http_listen`, and no other port, on non-loopback interfaces.
+    pub http_any_interface: bool,
     /// The format of log lines.
     pub log_format: LogFormat,
     /// Log filter, in the syntax of `tracing`.
@@ -175,6 +180,7 @@ impl Default for ChunkserverOptions {
             masters: vec!["127.0.0.1:7400".into()],
             rack: "default".into(),
             insecure_any_interface: false,
+            http_any_interface: false,
             log_format: LogFormat::Text,
             log_filter: "info".into(),
             disk_threads: 4,
@@ -197,6 +203,8 @@ pub struct CommonOptions<'a> {
     pub http_listen: &'a mut String,
     /// Allow listening on non-loopback interfaces.
     pub insecure_any_interface: &'a mut bool,
+    /// Allow only the HTTP port on non-loopback interfaces.
+    pub http_any_interface: &'a mut bool,
     /// The format of log lines.
     pub log_format: &'a mut LogFormat,
     pub log_filter: &'a mut String,
@@ -211,9 +219,15 @@ macro_rules! common_options {
                     require_formatted: &mut self.require_formatted,
                     http_listen: &mut self.http_listen,
                     insecure_any_interface: &mut self.insecure_any_interface,
+                    http_any_interface: &mut self.http_any_interface,
                     log_format: &mut self.log_format,
                     log_filter: &mut self.log_filter,
                 }
+            }
+
+            /// Returns whether `http_listen` may be a non-loopback address.
+            pub fn may_expose_http(&self) -> bool {
+                self.http_any_interface || self.insecure_any_interface
             }
         })*
     };
@@ -303,7 +317,7 @@ impl MasterOptions {
         if self.data.as_os_str().is_empty() {
             return Err(fault("data", "specify a directory"));
         }
-        if self.closed && !self.insecure_any_interface && address::is_elsewhere(&self.http_listen) {
+        if self.closed && !self.may_expose_http() && address::is_elsewhere(&self.http_listen) {
             return Err(fault("http_listen", monitored(&self.http_listen)));
         }
         if !self.masters.is_empty() {
@@ -394,7 +408,7 @@ impl ChunkserverOptions {
             );
             return Err(fault("listen", what));
         }
-        if is_member && address::is_elsewhere(&self.http_listen) {
+        if is_member && !self.may_expose_http() && address::is_elsewhere(&self.http_listen) {
             return Err(fault("http_listen", monitored(&self.http_listen)));
         }
         Ok(())
@@ -465,7 +479,7 @@ impl ClientOptions {
 fn monitored(http_listen: &str) -> String {
     format!(
         "{http_listen} is not a loopback address: it exposes metrics, but no file names, without \
-            authentication. Allow that with insecure_any_interface: true (--insecure-any-interface); the \
+            authentication. Allow that with http_any_interface: true (--http-any-interface); the \
             cluster stays secure"
     )
 }

@@ -15,6 +15,7 @@ use super::{Boxed, Handle, Health, Hosted, StartError, credentials, ended, servi
 use crate::config::{ChunkserverOptions, ConfigError};
 use crate::descriptors::Share;
 use crate::directory::{DataDir, Kind};
+use crate::http::{Readiness, Subject};
 use crate::page_cache::PageCache;
 use crate::{data_plane, directory, http};
 use cairn_node::connection::Budget;
@@ -74,7 +75,7 @@ impl ChunkserverDaemon {
             options.validate()?;
             let any = options.insecure_any_interface;
             let listen = (options.listen.as_str(), any || credentials::has_identity(&options));
-            check_listen(listen, (&options.http_listen, any)).await?;
+            check_listen(listen, (&options.http_listen, options.may_expose_http())).await?;
             let listen: Option<SocketAddr> = options.listen.trim().parse().ok();
             listen.map_or(Ok(()), |listen| advertised(&options, listen).map(drop))
         }) as Boxed<_>
@@ -94,7 +95,7 @@ async fn start(mut options: ChunkserverOptions) -> Result<Handle, StartError> {
     }
     let any = options.insecure_any_interface;
     let (listener, address) = bind("listen", &options.listen, any || members.server.is_some()).await?;
-    let http = bind_optional("http_listen", &options.http_listen, any).await?;
+    let http = bind_optional("http_listen", &options.http_listen, options.may_expose_http()).await?;
     let cache = PageCache::of(directories.iter().flatten());
     let medium = |(i, path): (usize, &PathBuf)| options.medium(i).or_else(|| directory::medium(path));
     let media: Vec<_> = options.data.iter().enumerate().map(medium).collect();
@@ -118,6 +119,9 @@ async fn start(mut options: ChunkserverOptions) -> Result<Handle, StartError> {
     let locked = directories.iter().flatten().cloned().collect();
     let budget = Budget::new(options.payload_bytes, options.payload_bytes_per_connection);
     let node = format!("chunkserver {}", setup.address);
+    let masters = options.masters.iter().map(String::as_str);
+    let readiness =
+        Readiness::new(Subject::Chunkserver, &setup.address.0, masters, members.membership.clone());
     let environment = Node::new(node.clone(), budget.clone(), members.membership);
     let environment = with_disks(environment, directories, options.disk_threads)?;
     let mailbox = environment.mailbox.clone();
@@ -135,7 +139,7 @@ async fn start(mut options: ChunkserverOptions) -> Result<Handle, StartError> {
     };
     let mut tasks = vec![tokio::spawn(accept).abort_handle()];
     let http_address = http.map(|(listener, address)| {
-        tasks.push(tokio::spawn(http::serve(listener, hosted.clone(), None)).abort_handle());
+        tasks.push(tokio::spawn(http::serve(listener, hosted.clone(), readiness, None)).abort_handle());
         address
     });
     let http = serving(http_address);

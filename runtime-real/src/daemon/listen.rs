@@ -93,6 +93,12 @@ async fn listen_addresses(
     // A name may resolve to both loopback and other addresses.
     let permitted: Vec<SocketAddr> =
         found.iter().copied().filter(|address| any || address.ip().is_loopback()).collect();
+    if permitted.is_empty() && key == "http_listen" {
+        return Err(fault(format!(
+            "{listen} is not a loopback address, and this port has no authentication. Allow that with \
+            http_any_interface: true (--http-any-interface), which opens no other port"
+        )));
+    }
     if permitted.is_empty() {
         return Err(fault(format!(
             "{listen} is not a loopback address, and this cluster is insecure: any client that can \

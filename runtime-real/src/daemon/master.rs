@@ -18,6 +18,7 @@ use super::{Boxed, Handle, Health, Hosted, StartError, credentials, ended, servi
 use crate::config::{ConfigError, MasterOptions};
 use crate::directory::{DataDir, Kind};
 use crate::grpc::{Port, Registrar};
+use crate::http::{Readiness, Subject};
 use crate::status::{Observer, observe};
 use crate::{audit, directory, grpc, http, status};
 use cairn_node::connection::Budget;
@@ -72,7 +73,11 @@ impl MasterDaemon {
         Box::pin(async move {
             options.validate()?;
             let any = options.insecure_any_interface;
-            check_listen((&options.listen, any || options.closed), (&options.http_listen, any)).await
+            check_listen(
+                (&options.listen, any || options.closed),
+                (&options.http_listen, options.may_expose_http()),
+            )
+            .await
         }) as Boxed<_>
     }
 }
@@ -87,14 +92,15 @@ async fn start(options: MasterOptions) -> Result<Handle, StartError> {
     check_ca_present(&options, &directory)?;
     let members = credentials::of_master(&options)?;
     let (listener, address) = bind("listen", &options.listen, any || options.closed).await?;
-    let http = bind_optional("http_listen", &options.http_listen, any).await?;
+    let http = bind_optional("http_listen", &options.http_listen, options.may_expose_http()).await?;
+    let membership = members.membership.clone();
     let node = Node::new("master".into(), Budget::unlimited(), members.membership);
     let (mailbox, wall) = (node.mailbox.clone(), node.clock.wall());
     let advertised = advertised(&options, address);
     let joins = joins(&options, &advertised, directory.is_formatted());
     let seed = random_u64();
     let setup = MasterSetup {
-        config: options.tuning,
+        config: options.tuning.clone(),
         seed,
         wall,
         adopt: options.accept_backup,
@@ -134,7 +140,11 @@ async fn start(options: MasterOptions) -> Result<Handle, StartError> {
     tasks.push(tokio::spawn(served).abort_handle());
     tasks.push(tokio::spawn(watch_readiness(hosted.clone(), tell)).abort_handle());
     let http_address = http.map(|(listener, address)| {
-        tasks.push(tokio::spawn(http::serve(listener, hosted.clone(), Some(observer))).abort_handle());
+        let masters = [advertised.as_str()].into_iter().chain(options.other_masters(&advertised));
+        let readiness = Readiness::new(Subject::Master, &advertised, masters, membership);
+        tasks.push(
+            tokio::spawn(http::serve(listener, hosted.clone(), readiness, Some(observer))).abort_handle(),
+        );
         address
     });
     super::warn_of_build("master");

@@ -406,6 +406,7 @@ pub(super) mod tests {
             paths: vec!["/srv/disk1".into()],
             pace: None,
             slow: false,
+            reported: true,
         }
     }
 

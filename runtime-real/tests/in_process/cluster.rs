@@ -179,6 +179,60 @@ async fn health_and_metrics_are_served() {
     }
 }
 
+/// Waits until the daemon's `/ready` responds with this status and text.
+async fn await_probe(daemon: &Handle, status: &str, text: &str) {
+    let address = daemon.http_address().expect("configured");
+    eventually(text, async || {
+        let said = fetch(address, "/ready").await;
+        (said.starts_with(&format!("HTTP/1.1 {status}")) && said.contains(text)).then_some(())
+    })
+    .await;
+    assert!(fetch(address, "/live").await.starts_with("HTTP/1.1 200"));
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn chunkserver_is_ready_once_nothing_is_under_replicated_and_stays_ready() {
+    let mut fixture = Fixture::start(2).await;
+    await_probe(fixture.master.as_ref().unwrap(), "200", "ok\n").await;
+    // Two chunkservers are a write quorum, but cannot hold three replicas.
+    store(fixture.client().create("/f").replication(3), &pattern(2_000_000)).await;
+    await_probe(&fixture.servers[0], "503", "under-replicated chunks: 1").await;
+    let third = fixture.server(2).await;
+    await_probe(&fixture.servers[0], "200", "ok\n").await;
+
+    third.kill().await;
+    fixture.master.take().unwrap().kill().await;
+    await_probe(&fixture.servers[0], "200", "ok\n").await;
+    // This one was never asked before, so it has no earlier result to keep.
+    await_probe(&fixture.servers[1], "503", "").await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn new_master_is_ready_once_it_votes() {
+    let fixture = Fixture::start(1).await;
+    let directory = TempDir::new().unwrap();
+    let options = MasterOptions { join: true, ..rig::master_options(directory.path()) };
+    let second = MasterDaemon::start(options).await.unwrap();
+    await_probe(&second, "503", "").await;
+    let root = cairn_core::message::Identity { user: "root".into(), groups: Vec::new() };
+    let root = fixture.client().with_identity(root);
+    root.add_master(second.address().to_string(), false).await.unwrap();
+    await_probe(&second, "503", "does not vote").await;
+    root.add_master(second.address().to_string(), true).await.unwrap();
+    await_probe(&second, "200", "ok\n").await;
+}
+
+#[tokio::test]
+async fn http_any_interface_allows_only_the_http_port() {
+    let directory = TempDir::new().unwrap();
+    let closed = MasterOptions { http_listen: "0.0.0.0:0".into(), ..rig::master_options(directory.path()) };
+    assert!(MasterDaemon::check(&closed).await.unwrap_err().to_string().contains("http_any_interface"));
+    let open = MasterOptions { http_any_interface: true, ..closed };
+    MasterDaemon::check(&open).await.unwrap();
+    let refused = MasterDaemon::check(&MasterOptions { listen: "0.0.0.0:0".into(), ..open }).await;
+    assert!(refused.unwrap_err().to_string().starts_with("listen: "));
+}
+
 /// Simulates an unmount: moves the contents of `place` away and leaves an empty directory. Returns their new
 /// location.
 fn unmount(place: &Path) -> PathBuf {

@@ -30,6 +30,16 @@ impl Key {
         Ok(Key(KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256)?))
     }
 
+    /// Serializes the key, for a caller that must store it before it joins.
+    pub fn to_bytes(&self) -> Vec<u8> {
+        self.0.serialize_der()
+    }
+
+    /// Parses the output of [`Key::to_bytes`].
+    pub fn from_bytes(bytes: &[u8]) -> Option<Key> {
+        KeyPair::try_from(bytes).ok().map(Key)
+    }
+
     /// Returns the public key, which the authority certifies.
     pub fn public(&self) -> Vec<u8> {
         self.0.der_bytes().to_vec()

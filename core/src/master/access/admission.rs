@@ -125,8 +125,13 @@ impl Access {
         body: &MasterRequest,
     ) -> Result<Identity, MasterError> {
         let name = &proof.name;
-        if proof.role == Role::Master && matches!(body, MasterRequest::ClusterStatus) {
-            // The master needs this for its status page.
+        let is_daemon = match proof.role {
+            Role::Master => true,
+            Role::Server => catalog.proven(proof).is_some(),
+            Role::User => false,
+        };
+        if is_daemon && matches!(body, MasterRequest::ClusterStatus) {
+            // Masters need this for their status page, and all daemons for their readiness probe.
             return Ok(Identity { user: name.clone(), groups: Vec::new() });
         }
         if proof.role == Role::Master && is_compactor_request(body) {

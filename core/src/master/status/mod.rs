@@ -165,6 +165,7 @@ impl Report<'_> {
             paths: Vec::new(),
             pace: None,
             slow: false,
+            reported: false,
         });
         met.chain(absent).collect()
     }
@@ -187,6 +188,7 @@ impl Report<'_> {
             paths: server.paths.clone(),
             pace: server.speed.told,
             slow: server.is_slow(),
+            reported: self.cluster.locations.has_reported_all(id) && self.cluster.locations.is_indexed(),
         }
     }
 

@@ -175,6 +175,8 @@ fn a_chunkserver_registers_as_itself_until_it_is_revoked() {
     rig.register(11, 1);
     assert!(matches!(rig.orders(11)[..], [ToServer::Registered { .. }, ToServer::Keys { .. }]));
     assert!(text(rig.told(11, "root", mkdir("/d"))).contains("is not a user"));
+    // A chunkserver needs the cluster status for its readiness probe.
+    rig.told(11, "root", MasterRequest::ClusterStatus).unwrap();
 
     rig.told(1, "", MasterRequest::Revoke { name: "server-11".into() }).unwrap();
     assert_eq!(rig.closed, [conn(11)]);

@@ -231,7 +231,7 @@ record!(
 );
 record!(ServerStatus = proto::ServerStatus {
     server, address, rack, live, last_heartbeat_ms, replicas, total_bytes, free_bytes, volumes, connected,
-    draining, needed_for, traffic, paths, pace, slow
+    draining, needed_for, traffic, paths, pace, slow, reported
 } max 10_000);
 record!(MasterStatus = proto::MasterStatus { address, leads, votes, live, log_index, full });
 record!(AccessStatus = proto::AccessStatus { closed, strangers });

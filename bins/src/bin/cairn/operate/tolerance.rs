@@ -129,6 +129,7 @@ mod tests {
             paths: Vec::new(),
             pace: None,
             slow: false,
+            reported: true,
         };
         let cold = ColdStatus { codes: vec![Code { data, parity }], ..ColdStatus::default() };
         let servers = (0..).zip(racks.chars()).map(server).collect();
