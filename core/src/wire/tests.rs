@@ -246,6 +246,7 @@ fn cluster_status() -> ClusterStatus {
         paths: Vec::new(),
         pace: None,
         slow: false,
+        reported: true,
     };
     ClusterStatus { servers: vec![server], uptime_ms: 5, dead_after_ms: 6, ..ClusterStatus::default() }
 }
