@@ -230,7 +230,7 @@ pub struct Invitation {
 
 /// The state of one master, as seen by the leader.
 #[derive(Clone, Debug, PartialEq, Hash, Serialize, Deserialize)]
-#[non_exhaustive]
+#[cfg_attr(not(feature = "building"), non_exhaustive)]
 pub struct MasterStatus {
     /// The address of the master.
     pub address: Address,
