@@ -87,6 +87,13 @@ fn redacted(mut change: Change) -> Change {
     if let Change::Publish { notes, .. } | Change::PublishNew { notes, .. } = &mut change {
         *notes = "(redacted)".to_owned();
     }
+    if let Change::Edit { edits, .. } = &mut change {
+        for edit in edits {
+            if let cairn_core::message::Edit::Publish { notes, .. } = edit {
+                *notes = "(redacted)".to_owned();
+            }
+        }
+    }
     change
 }
 
@@ -137,6 +144,26 @@ mod tests {
             [&fields["mode"], &fields["umask"], &fields["notes"]],
             [&json!(0o640), &json!(0o026), &json!("(redacted)")]
         );
+    }
+
+    #[test]
+    fn object_metadata_of_a_packed_file_is_redacted() {
+        let (path, notes) = ("/key".into(), "secret".into());
+        let edit = cairn_core::message::Edit::Publish {
+            path,
+            replaces: Replaces::Nothing,
+            mode: 0o600,
+            notes,
+            piece: None,
+        };
+        let change = Change::Edit {
+            identity: Identity::default(),
+            pack: Default::default(),
+            edits: vec![edit],
+            undelete_ms: 0,
+        };
+        let printed = serde_json::to_string(&redacted(change)).unwrap();
+        assert!(printed.contains("/key") && !printed.contains("secret"), "{printed}");
     }
 
     #[test]

@@ -185,7 +185,7 @@ pub struct Piece {
 /// One change to a file.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Edit {
-    #[prost(oneof = "edit::Body", tags = "1, 2, 3, 4, 5, 6, 7, 8, 200, 201")]
+    #[prost(oneof = "edit::Body", tags = "1, 2, 3, 4, 5, 6, 7, 8, 200, 201, 202")]
     pub body: ::core::option::Option<edit::Body>,
 }
 /// Nested message and enum types in `Edit`.
@@ -284,6 +284,20 @@ pub mod edit {
         #[prost(message, optional, tag = "4")]
         pub piece: ::core::option::Option<super::Piece>,
     }
+    /// Creates a file with its contents and object metadata. The result omits the metadata.
+    #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+    pub struct Publish {
+        #[prost(string, tag = "1")]
+        pub path: ::prost::alloc::string::String,
+        #[prost(message, optional, tag = "2")]
+        pub replaces: ::core::option::Option<super::Replaces>,
+        #[prost(uint32, tag = "3")]
+        pub mode: u32,
+        #[prost(string, tag = "4")]
+        pub notes: ::prost::alloc::string::String,
+        #[prost(message, optional, tag = "5")]
+        pub piece: ::core::option::Option<super::Piece>,
+    }
     #[derive(Clone, PartialEq, Eq, Hash, ::prost::Oneof)]
     pub enum Body {
         #[prost(message, tag = "1")]
@@ -306,6 +320,8 @@ pub mod edit {
         StampNs(StampNs),
         #[prost(message, tag = "201")]
         Hole(Hole),
+        #[prost(message, tag = "202")]
+        Publish(Publish),
     }
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]

@@ -44,7 +44,7 @@ const KEEPALIVE_INTERVAL: Span = Span::from_ms(3_000);
 const MAX_PACK_BYTES: u64 = 256 << 20;
 /// The maximum number of edits per request.
 const MAX_EDITS: usize = 1_000;
-/// The maximum total length of the paths in one request. Masters accept requests of up to 1 MiB.
+/// The maximum total length of the paths and object metadata in one request. Masters accept requests of up to 1 MiB.
 const MAX_PATH_BYTES: usize = 512 << 10;
 /// The maximum number of moved extents remembered per pack.
 const MAX_MOVED: usize = 100_000;
@@ -198,7 +198,7 @@ impl Client {
         self.packs.separate_packs_until = if alone { now + UNSHARED_TTL } else { now };
         if alone {
             // New files cannot share a pack, and have no id yet to which one could be restricted.
-            let is_new = |job: &Job| matches!(job.changes.first(), Some(FileEdit::Make { .. }));
+            let is_new = |job: &Job| job.changes.first().and_then(FileEdit::created_path).is_some();
             let (new, jobs): (VecDeque<Job>, VecDeque<Job>) =
                 core::mem::take(&mut pack.jobs).into_iter().partition(is_new);
             new.iter().for_each(|job| fx.reply(job.call, Err(became_secure())));
@@ -481,10 +481,11 @@ impl Client {
 
 /// Adds the path, which the master omits, to the error for a new file.
 fn named(error: MasterError, job: &Job) -> MasterError {
-    let Some(FileEdit::Make { path, .. }) = job.changes.first() else { return error };
+    let Some(path) = job.changes.first().and_then(FileEdit::created_path) else { return error };
     match error {
         MasterError::NotFound(_) => MasterError::NotFound(path.clone()),
         MasterError::AlreadyExists(_) => MasterError::AlreadyExists(path.clone()),
+        MasterError::Changed(_) => MasterError::Changed(path.clone()),
         error => {
             Deletion::Refused(error).at(path).err().unwrap_or_else(|| MasterError::Changed(path.clone()))
         }
@@ -508,8 +509,11 @@ fn outcome(job: &Job, edits: Vec<Edited>) -> Result<ClientResponse, MasterError>
                 ClientResponse::Edited { offset, length, content }
             }
             (Edited::Made(mut status), _) => {
-                if let Some(FileEdit::Make { path, .. }) = job.changes.first() {
+                if let Some(path) = job.changes.first().and_then(FileEdit::created_path) {
                     status.path.clone_from(path);
+                }
+                if let Some(FileEdit::Publish(file)) = job.changes.first() {
+                    status.notes.clone_from(&file.notes);
                 }
                 ClientResponse::Status(status)
             }

@@ -347,6 +347,9 @@ impl Client {
                 return self.with_read(now, call, fx, |read, cx, sources| read.pump(cx, sources));
             }
             ClientRequest::Delegations(asked) => return self.on_delegation_call(call, asked, fx),
+            ClientRequest::PublishSmall { file, pack_key, options } => {
+                return self.on_publish_small(now, call, identity, (file, pack_key), options, fx);
+            }
             ClientRequest::Age => {
                 return fx.reply(call, Ok(ClientResponse::Age(self.requests.stale.oldest_ms)));
             }

@@ -29,7 +29,9 @@ use serde::{Deserialize, Serialize};
 use crate::config::ClientConfig;
 use crate::error::ClientError;
 use crate::id::{Address, ChunkId, FileId, HandleId, UploadId};
-use crate::message::{FilePlan, FileStatus, Identity, MasterReply, MasterRequest, PackKey, StorageOptions};
+use crate::message::{
+    FilePlan, FileStatus, Identity, MasterReply, MasterRequest, PackKey, Replaces, StorageOptions,
+};
 use crate::time::{UnixMs, UnixNs};
 
 /// The parameters of a new client.
@@ -177,6 +179,16 @@ pub enum ClientRequest {
         /// Whether to keep fractions of a millisecond, which cost the master memory.
         is_precise: bool,
     },
+    /// Stores a small file and its object metadata with one log record, if the file fits into a pack that is already open.
+    /// → [`ClientResponse::Status`], or [`ClientResponse::Done`] if nothing was stored
+    PublishSmall {
+        /// The file to store.
+        file: SmallFile,
+        /// The [`FileStatus::pack_key`] of its directory.
+        pack_key: PackKey,
+        /// Storage options, as in `Create`.
+        options: StorageOptions,
+    },
 }
 
 /// One edit of a file.
@@ -250,12 +262,38 @@ pub enum FileEdit {
         /// The length of the hole in bytes.
         length: u64,
     },
+    /// Creates a file with object metadata. It must be the only edit in its call.
+    Publish(SmallFile),
+}
+
+/// A whole file with its object metadata: see [`Edit::Publish`](crate::message::Edit::Publish).
+#[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
+pub struct SmallFile {
+    /// The path of the new file.
+    pub path: String,
+    /// The precondition on the destination.
+    pub replaces: Replaces,
+    /// Permission bits, or a creation mode.
+    pub mode: u16,
+    /// The object metadata.
+    pub notes: String,
+    /// The complete contents.
+    pub data: Bytes,
 }
 
 impl FileEdit {
-    /// Returns the length of the path in this edit, if it has one.
+    /// Returns the path of the file that this edit creates, if it creates one.
+    fn created_path(&self) -> Option<&String> {
+        match self {
+            FileEdit::Make { path, .. } | FileEdit::Publish(SmallFile { path, .. }) => Some(path),
+            _ => None,
+        }
+    }
+
+    /// Returns the length of the path and the object metadata in this edit.
     fn name_bytes(&self) -> usize {
-        if let FileEdit::Make { path, .. } = self { path.len() } else { 0 }
+        let notes = if let FileEdit::Publish(file) = self { file.notes.len() } else { 0 };
+        self.created_path().map_or(0, String::len) + notes
     }
 }
 

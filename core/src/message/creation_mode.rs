@@ -84,7 +84,13 @@ macro_rules! creation_modes {
             | MasterRequest::PublishNew { mode, .. } => Vec::from([mode]),
             MasterRequest::Edit { edits, .. } => edits
                 .$iter()
-                .filter_map(|edit| if let Edit::Make { mode, .. } = edit { Some(mode) } else { None })
+                .filter_map(|edit| {
+                    if let Edit::Make { mode, .. } | Edit::Publish { mode, .. } = edit {
+                        Some(mode)
+                    } else {
+                        None
+                    }
+                })
                 .collect(),
             MasterRequest::Changes { steps, .. } => steps
                 .$iter()

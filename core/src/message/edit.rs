@@ -7,7 +7,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::error::MasterError;
 use crate::id::{ChunkId, FileId};
-use crate::message::FileStatus;
+use crate::message::{FileStatus, Replaces};
 use crate::time::{Span, UnixMs, UnixNs};
 
 /// The master closes a pack after this time without a request from its writer.
@@ -129,15 +129,34 @@ pub enum Edit {
         /// The zeros to repeat.
         piece: Piece,
     },
+    /// Creates a file with its contents and object metadata, provided that the destination is in the expected state. The
+    /// result omits the metadata. Requires the same level.
+    Publish {
+        /// The path of the new file.
+        path: String,
+        /// The precondition on the destination.
+        replaces: Replaces,
+        /// The POSIX permission bits, or a [`CreationMode`](crate::message::CreationMode).
+        mode: u16,
+        /// The object metadata, at most 8 KiB.
+        notes: String,
+        /// The whole contents, or `None` for an empty file.
+        piece: Option<Piece>,
+    },
 }
 
 impl Edit {
     /// The path of the file that this edit creates, if it creates one.
     pub(crate) fn created_path(&self) -> Option<&String> {
         match self {
-            Edit::Make { path, .. } => Some(path),
+            Edit::Make { path, .. } | Edit::Publish { path, .. } => Some(path),
             _ => None,
         }
+    }
+
+    /// The size of the object metadata that this edit stores.
+    pub(crate) fn metadata_bytes(&self) -> usize {
+        if let Edit::Publish { notes, .. } = self { notes.len() } else { 0 }
     }
 
     /// Returns the file that the edit changes, or `None` if it creates one.
@@ -152,7 +171,7 @@ impl Edit {
             | Edit::StampNs { file, .. }
             | Edit::Hole { file, .. }
             | Edit::Cut { file, .. } => Some(*file),
-            Edit::Make { .. } => None,
+            Edit::Make { .. } | Edit::Publish { .. } => None,
         }
     }
 
@@ -173,7 +192,7 @@ impl Edit {
             | Edit::Fill { piece, .. }
             | Edit::Hole { piece, .. }
             | Edit::Move { piece, .. } => Some(piece),
-            Edit::Make { piece, .. } => piece.as_ref(),
+            Edit::Make { piece, .. } | Edit::Publish { piece, .. } => piece.as_ref(),
             Edit::Guard { .. } | Edit::Cut { .. } | Edit::Stamp { .. } | Edit::StampNs { .. } => None,
         }
     }
@@ -186,7 +205,7 @@ impl Edit {
             | Edit::Fill { piece, .. }
             | Edit::Hole { piece, .. }
             | Edit::Move { piece, .. } => Some(piece),
-            Edit::Make { piece, .. } => piece.as_mut(),
+            Edit::Make { piece, .. } | Edit::Publish { piece, .. } => piece.as_mut(),
             Edit::Guard { .. } | Edit::Cut { .. } | Edit::Stamp { .. } | Edit::StampNs { .. } => None,
         }
     }

@@ -334,6 +334,7 @@ impl Cluster {
                 | ClientRequest::OpenFile { .. }
                 | ClientRequest::Fetch(_)
                 | ClientRequest::Edit { .. }
+                | ClientRequest::PublishSmall { .. }
         );
         let request = match &self.identity {
             Some(identity) if needs_identity => {

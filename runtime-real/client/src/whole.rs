@@ -4,8 +4,10 @@ use std::path::Path;
 use std::time::Duration;
 
 use bytes::Bytes;
+use cairn_core::client::{Caller as _, ClientRequest, ClientResponse, SmallFile};
 use cairn_core::error::{ClientError, MasterError};
-use cairn_core::message::{FileStatus, MasterRequest};
+use cairn_core::master::levels;
+use cairn_core::message::{FileStatus, MasterRequest, PackKey};
 use tokio::io::AsyncReadExt as _;
 
 use super::options::DEFAULT_DIRECTORY_MODE;
@@ -44,6 +46,20 @@ impl Cluster {
         let mut file = self.create(path).replace(true).await?;
         file.write_bytes(bytes.into()).await?;
         file.close().await
+    }
+
+    /// Stores a small file and its object metadata with one log record. `pack_key` is that of its directory.
+    /// Returns `None`, and changes nothing, if the file cannot be packed now or the masters are too old.
+    #[doc(hidden)]
+    pub async fn publish_small(&self, file: SmallFile, pack_key: PackKey) -> Result<Option<FileStatus>> {
+        if self.last_feature_level().await? < levels::SAFETY {
+            return Ok(None);
+        }
+        match self.call(ClientRequest::PublishSmall { file, pack_key, options: self.storage() }).await? {
+            ClientResponse::Status(status) => Ok(Some(status)),
+            ClientResponse::Done => Ok(None),
+            other => unreachable!("unexpected response to PublishSmall: {other:?}"),
+        }
     }
 
     /// Creates a directory and any missing ancestors. Succeeds if it already exists.

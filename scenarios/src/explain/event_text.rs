@@ -64,6 +64,9 @@ fn call(request: &ClientRequest) -> String {
         ClientRequest::Follow { handle, offset, .. } => format!("Follow {handle} at={offset}"),
         ClientRequest::Fetch(plan) => format!("Fetch {} parts={}", plan.file, plan.extents.len()),
         ClientRequest::Delegations(asked) => format!("Delegations {asked:?}"),
+        ClientRequest::PublishSmall { file, .. } => {
+            format!("PublishSmall path={:?} len={}", file.path, file.data.len())
+        }
         ClientRequest::Age => "Age".into(),
         ClientRequest::SetClock { at_zero, .. } => format!("SetClock {}", at_zero.as_nanos()),
         ClientRequest::OpenFile { file } => format!("OpenFile {file}"),

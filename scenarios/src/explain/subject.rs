@@ -177,6 +177,7 @@ impl Walk {
         match request {
             ClientRequest::As { request, .. } => self.call(node, request),
             ClientRequest::Master(request) => self.request(request),
+            ClientRequest::PublishSmall { file, .. } => self.about_path(&file.path),
             ClientRequest::Create { path, .. }
             | ClientRequest::Open { path }
             | ClientRequest::OpenAppend { path, .. } => self.about_path(path),

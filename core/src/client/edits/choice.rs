@@ -83,7 +83,7 @@ impl Client {
 
     /// Finds a pack that accepts jobs and matches `kind`: restricted to one file, or to zeros. Without a
     /// `key`, any storage class matches.
-    fn find_pack(
+    pub(super) fn find_pack(
         &self,
         identity: &Identity,
         options: StorageOptions,

@@ -4,7 +4,7 @@ use alloc::collections::BTreeMap;
 use alloc::vec::Vec;
 use bytes::Bytes;
 
-use crate::client::FileEdit;
+use crate::client::{FileEdit, SmallFile};
 use crate::config::MAX_EDITED_EXTENTS;
 use crate::id::{ChunkId, FileId};
 use crate::message::{Edit, Piece};
@@ -89,6 +89,11 @@ pub(super) fn parts_of(file: FileId, change: &FileEdit, record_bytes: u64) -> Ve
                 edit: Edit::Make { path, replace, mode, modified, piece },
                 bytes: data.clone(),
             }])
+        }
+        FileEdit::Publish(file) => {
+            let SmallFile { path, replaces, mode, notes, data } = file.clone();
+            let piece = Some(piece(&data)).filter(|_| !data.is_empty());
+            Vec::from([Part { edit: Edit::Publish { path, replaces, mode, notes, piece }, bytes: data }])
         }
         FileEdit::Guard { holder } => bare(Edit::Guard { file, holder: *holder }),
         FileEdit::Stamp { modified } => bare(Edit::Stamp { file, modified: *modified }),

@@ -13,7 +13,7 @@ use super::Packs;
 use crate::client::action::Origin;
 use crate::client::joined;
 use crate::client::machine::{Client, Fx, unexpected};
-use crate::client::{ClientResponse, FileEdit};
+use crate::client::{ClientResponse, FileEdit, SmallFile};
 use crate::error::{ClientError, MasterError};
 use crate::id::{CallId, Durability, FileId, HandleId, UploadId};
 use crate::message::{Identity, MasterReply, MasterRequest, PackKey, StorageOptions};
@@ -82,6 +82,34 @@ impl Client {
         let body = MasterRequest::CheckCreate { path: draft.path.clone(), replace, mode };
         self.ask(now, identity.clone(), body, Origin::Draft { call, draft: Box::new(draft) }, fx);
         true
+    }
+
+    /// Handles [`crate::client::ClientRequest::PublishSmall`]. It opens no pack: the caller falls back to
+    /// `Create`, which does.
+    pub(in crate::client) fn on_publish_small(
+        &mut self,
+        now: Time,
+        call: CallId,
+        identity: Arc<Identity>,
+        (file, key): (SmallFile, PackKey),
+        options: StorageOptions,
+        fx: &mut Fx,
+    ) {
+        let options = self.options(options);
+        let pack = self.find_pack(&identity, options, None, (None, false));
+        let open = pack.and_then(|number| self.packs.packs.get(&number)?.open);
+        let fits = open.is_some_and(|open| (file.data.len() as u64) < open.record_bytes.min(SMALL));
+        if !fits || now < self.packs.separate_packs_until {
+            return fx.reply(call, Ok(ClientResponse::Done));
+        }
+        self.on_edit(
+            now,
+            call,
+            identity,
+            (FileId(0), options, key),
+            Vec::from([FileEdit::Publish(file)]),
+            fx,
+        );
     }
 
     /// Handles the response to [`MasterRequest::CheckCreate`].

@@ -286,6 +286,7 @@ variants! {
     Hole(proto::edit::Hole) { file, offset, length, piece }
     Move(proto::edit::Move) { file, offset, chunk, from, piece, keep }
     Make(proto::edit::Make) { path, replace, mode, modified, piece }
+    Publish(proto::edit::Publish) { path, replaces, mode, notes, piece }
 }
 
 variants! {

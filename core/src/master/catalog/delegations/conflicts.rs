@@ -97,7 +97,7 @@ impl ConflictCheck<'_> {
         changes.filter_map(Edit::file).for_each(|file| self.file(file));
         self.ignore_own_delegations();
         for edit in edits {
-            if let Edit::Make { path, .. } = edit {
+            if let Some(path) = edit.created_path() {
                 self.path(path);
             }
         }

@@ -149,7 +149,7 @@ impl Catalog {
             | Change::GrantTail { file, .. }
             | Change::TakeTail { file, .. } => is_newer(*file),
             Change::Edit { edits, .. } => edits.iter().all(|edit| match edit {
-                Edit::Make { path, .. } => is_newer_or_free(path),
+                Edit::Make { path, .. } | Edit::Publish { path, .. } => is_newer_or_free(path),
                 edit => edit.file().is_none_or(is_newer),
             }),
             _ => false,

@@ -218,6 +218,7 @@ impl Catalog {
             }
             let done = match edit {
                 Edit::Make { .. } => self.make_file(plan, edit, at),
+                Edit::Publish { .. } => self.publish_file(plan, edit, at, events),
                 Edit::Move { file, .. } if file.of_present() != *file => {
                     self.plan_snapshot_move(plan, edit, &mut past, &mut moved)
                 }
@@ -396,7 +397,11 @@ impl Catalog {
                 let path = format!("a lock of {}", self.name_for(plan.identity, id));
                 return Err(MasterError::Taken { path, term: 0 });
             }
-            Edit::Make { .. } | Edit::Move { .. } | Edit::Stamp { .. } | Edit::StampNs { .. } => {
+            Edit::Make { .. }
+            | Edit::Publish { .. }
+            | Edit::Move { .. }
+            | Edit::Stamp { .. }
+            | Edit::StampNs { .. } => {
                 return Err(MasterError::Protocol("the edit does not modify file data".into()));
             }
         };
@@ -502,7 +507,12 @@ impl Catalog {
     }
 
     /// Creates a file whose data is entirely in the pack.
-    fn make_file(&mut self, plan: &EditFiles<'_>, edit: &Edit, at: UnixMs) -> Result<Edited, MasterError> {
+    pub(in crate::master::catalog) fn make_file(
+        &mut self,
+        plan: &EditFiles<'_>,
+        edit: &Edit,
+        at: UnixMs,
+    ) -> Result<Edited, MasterError> {
         let Edit::Make { path, replace, mode, modified, piece } = edit else {
             return Err(MasterError::Protocol("the edit does not create a file".into()));
         };

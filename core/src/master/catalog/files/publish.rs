@@ -4,19 +4,21 @@
 
 use alloc::boxed::Box;
 use alloc::format;
+use alloc::vec::Vec;
 
 use crate::config::MAX_OBJECT_METADATA_BYTES;
 use crate::error::MasterError;
 use crate::id::FileId;
-use crate::master::catalog::Catalog;
 use crate::master::catalog::apply::Plan;
 use crate::master::catalog::changes::Rename;
+use crate::master::catalog::files::packs::EditFiles;
 use crate::master::catalog::names::namespace::{Attributes, NOWHERE};
 use crate::master::catalog::names::node::Node;
 use crate::master::catalog::names::path::Path;
 use crate::master::catalog::names::permission::WRITE;
 use crate::master::catalog::names::search_permission::conceal;
-use crate::message::{Identity, MasterReply, Replaces};
+use crate::master::catalog::{Catalog, Event};
+use crate::message::{Edit, Edited, Identity, MasterReply, Replaces};
 use crate::time::UnixMs;
 use crate::tree::number::key;
 
@@ -67,12 +69,7 @@ impl Catalog {
             true => Some(node),
             false => self.namespace.place(identity, &target)?.existing,
         };
-        match (replaces, there) {
-            (Replaces::Anything, _) | (Replaces::Nothing, None) => {}
-            (Replaces::File(expected), Some(there)) if self.namespace.content_of(there) == expected => {}
-            (Replaces::Nothing, Some(_)) => return Err(MasterError::AlreadyExists(to.into())),
-            (Replaces::File(_), _) => return Err(MasterError::Changed(to.into())),
-        }
+        self.check_replaces(replaces, there, to)?;
         let moved = match source.parts() == target.parts() {
             true => {
                 if !self.namespace.owns(identity, &found) {
@@ -83,6 +80,44 @@ impl Catalog {
             false => Some(Box::new(self.prepare_rename(identity, from, to, true, undelete_ms)?)),
         };
         Ok(Plan::Publish(Publish { node, moved, path: to, notes, by: identity, mode: None }))
+    }
+
+    /// Checks the precondition on the destination `to`, which currently holds `there`.
+    fn check_replaces(&self, replaces: Replaces, there: Option<FileId>, to: &str) -> Result<(), MasterError> {
+        match (replaces, there) {
+            (Replaces::Anything, _) | (Replaces::Nothing, None) => {}
+            (Replaces::File(expected), Some(there)) if self.namespace.content_of(there) == expected => {}
+            (Replaces::Nothing, Some(_)) => return Err(MasterError::AlreadyExists(to.into())),
+            (Replaces::File(_), _) => return Err(MasterError::Changed(to.into())),
+        }
+        Ok(())
+    }
+
+    /// Applies [`Edit::Publish`].
+    pub(in crate::master::catalog) fn publish_file(
+        &mut self,
+        plan: &EditFiles<'_>,
+        edit: &Edit,
+        at: UnixMs,
+        events: &mut Vec<Event>,
+    ) -> Result<Edited, MasterError> {
+        let &Edit::Publish { ref path, replaces, mode, ref notes, piece } = edit else {
+            return Err(MasterError::Protocol("the edit does not publish a file".into()));
+        };
+        let there = self.file_place(plan.identity, &Path::parse(path)?, true)?.existing;
+        self.check_replaces(replaces, there, "")?;
+        let extent = piece.map(|piece| self.extent_of(plan.pack, &piece)).transpose()?;
+        let make = Edit::Make { path: path.clone(), replace: true, mode, modified: None, piece };
+        let made = self.make_file(plan, &make, at)?;
+        if let Edited::Made(status) = &made {
+            // Stored after the status was taken, so that the deduplication table need not hold the metadata.
+            if !notes.is_empty() {
+                self.namespace.notes.insert(&key(status.node.0), notes.as_bytes());
+            }
+            // The writer chose the pack by a storage class that may have changed since.
+            self.raise_targets(status.node, extent.as_slice(), events);
+        }
+        Ok(made)
     }
 
     /// Turns the plan of a publish into one that also gives the file the attributes of a new one.

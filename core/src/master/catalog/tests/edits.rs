@@ -236,6 +236,47 @@ fn small_files_share_a_chunk_until_the_last_is_gone() {
 }
 
 #[test]
+fn publish_edit_stores_data_and_metadata_only_if_its_condition_holds() {
+    use crate::message::Replaces;
+    let mut fixture = Fixture::raised();
+    let (pack, _) = fixture.open_pack("ann");
+    let publish = |replaces, notes: &str, length| Edit::Publish {
+        path: "/a".into(),
+        replaces,
+        mode: 0o600,
+        notes: notes.into(),
+        piece: Some(piece(0, length)),
+    };
+    let stored = |fixture: &Fixture| {
+        let status = fixture.catalog.stat(&caller("ann"), "/a").unwrap();
+        (status.length, status.notes)
+    };
+    let edits = vec![publish(Replaces::Nothing, "one", 1), publish(Replaces::Nothing, "two", 2)];
+    let done = fixture.edit("ann", pack, edits);
+    let [Edited::Made(first), Edited::Refused(MasterError::AlreadyExists(_))] = &done[..] else {
+        panic!("{done:?}")
+    };
+    assert_eq!((&*first.notes, stored(&fixture)), ("", (1, "one".into())));
+
+    let only_first = Replaces::File(first.id);
+    let done =
+        fixture.edit("ann", pack, vec![publish(only_first, "three", 3), publish(only_first, "four", 4)]);
+    assert!(matches!(&done[..], [Edited::Made(_), Edited::Refused(MasterError::Changed(_))]), "{done:?}");
+    assert_eq!(stored(&fixture), (3, "three".into()));
+    fixture.edit("ann", pack, vec![publish(Replaces::Anything, "", 5)]);
+    assert_eq!(stored(&fixture), (5, String::new()));
+
+    let change = |edit| Change::Edit { identity: caller("ann"), pack, edits: vec![edit], undelete_ms: DAY };
+    let long = "x".repeat(crate::config::MAX_OBJECT_METADATA_BYTES + 1);
+    assert!(fixture.apply(change(publish(Replaces::Anything, &long, 6))).reply.is_err());
+    let valid = change(publish(Replaces::Anything, "", 6));
+    assert!(fixture.catalog.check_mount_change(&valid).is_ok());
+    assert!(Fixture::new().catalog.check_mount_change(&valid).is_err(), "an earlier release cannot read it");
+    fixture.empty_trash();
+    fixture.check_parts();
+}
+
+#[test]
 fn extent_beyond_the_sealed_length_stays_in_the_read_plan() {
     let mut fixture = Fixture::raised();
     let (pack, chunk) = fixture.open_pack("ann");
