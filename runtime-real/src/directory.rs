@@ -24,7 +24,7 @@ pub(crate) enum Kind {
 
 impl Kind {
     /// Returns the name of the identity file, which marks a directory as formatted for this kind.
-    fn identity(self) -> &'static str {
+    pub(crate) fn identity(self) -> &'static str {
         match self {
             Kind::Master => "cairn-master",
             Kind::Volume => VOLUME_IDENTITY,

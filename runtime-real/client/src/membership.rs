@@ -109,9 +109,24 @@ pub async fn invite(
 pub async fn join(invitation: &Invitation, server: Option<ServerId>) -> Result<Admission, ClientError> {
     let key =
         Key::generate().map_err(|error| ClientError::Master(MasterError::Protocol(error.to_string())))?;
+    let limit = Duration::from_millis(ClientOptions::default().tuning.operation_deadline_ms);
+    join_with(invitation, server, key, limit).await
+}
+
+/// Like [`join`], with a given key and time limit. A caller that stores the key first can repeat the call after a
+/// crash, although a user's invitation works only once.
+pub async fn join_with(
+    invitation: &Invitation,
+    server: Option<ServerId>,
+    key: Key,
+    limit: Duration,
+) -> Result<Admission, ClientError> {
     let options = ClientOptions { masters: invitation.masters.clone(), ..ClientOptions::default() };
-    let cluster =
-        Cluster::builder().options(options).known_as(Membership::Invited(invitation.authority)).connect();
+    let cluster = Cluster::builder()
+        .options(options)
+        .timeout(limit)
+        .known_as(Membership::Invited(invitation.authority))
+        .connect();
     let public_key = key.public();
     let request = MasterRequest::Join {
         secret: Secret(invitation.secret),

@@ -62,6 +62,11 @@ impl MasterDaemon {
         Box::pin(start(options)) as Boxed<_>
     }
 
+    /// Returns whether a master has formatted this directory.
+    pub fn is_formatted(data: &std::path::Path) -> bool {
+        data.join(Kind::Master.identity()).exists()
+    }
+
     /// Returns the credentials of a master with these settings, for a client in the same process.
     pub fn membership(options: &MasterOptions) -> Result<Membership, StartError> {
         credentials::of_master(options).map(|members| members.membership)

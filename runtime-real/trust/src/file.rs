@@ -54,23 +54,28 @@ pub(crate) fn read<T: DeserializeOwned>(path: &Path, cure: &'static str) -> Resu
     }
     let mut text = String::new();
     file.take(MAX_BYTES).read_to_string(&mut text).map_err(failed)?;
-    let content = |what: String| FileError::Content { path: path.to_owned(), what, cure };
-    let read: Versioned<T> = serde_json::from_str(&text).map_err(|error| content(error.to_string()))?;
+    decode(text.as_bytes()).map(Some).map_err(|what| FileError::Content { path: path.to_owned(), what, cure })
+}
+
+/// Parses a file's bytes, or describes what is wrong with them.
+pub(crate) fn decode<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, String> {
+    let read: Versioned<T> = serde_json::from_slice(bytes).map_err(|error| error.to_string())?;
     if read.version != VERSION {
-        return Err(content(format!(
-            "has format version {}, which this release does not know",
-            read.version
-        )));
+        return Err(format!("has format version {}, which this release does not know", read.version));
     }
-    Ok(Some(read.content))
+    Ok(read.content)
+}
+
+/// Returns a file's text.
+pub(crate) fn encode(content: &impl Serialize) -> serde_json::Result<String> {
+    serde_json::to_string_pretty(&Versioned { version: VERSION, content })
 }
 
 /// Replaces `path` atomically: a crash leaves the old file or the new one. When root writes it, the file gets
 /// the owner of its directory, because the daemon may run as another user.
 pub(crate) fn write(path: &Path, content: &impl Serialize) -> Result<(), FileError> {
     let failed = |error| FileError::Io { path: path.to_owned(), error };
-    let text = serde_json::to_string_pretty(&Versioned { version: VERSION, content });
-    let text = text.map_err(|error| failed(error.into()))?;
+    let text = encode(content).map_err(|error| failed(error.into()))?;
     let mut name = path.file_name().unwrap_or_default().to_owned();
     name.push(".new");
     let new = path.with_file_name(name);

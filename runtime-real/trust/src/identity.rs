@@ -94,6 +94,16 @@ impl Identity {
         file::write(path, self)
     }
 
+    /// Returns the contents of an identity file.
+    pub fn to_bytes(&self) -> Vec<u8> {
+        file::encode(self).unwrap_or_default().into_bytes()
+    }
+
+    /// Parses the contents of an identity file.
+    pub fn from_bytes(bytes: &[u8]) -> Option<Identity> {
+        file::decode(bytes).ok()
+    }
+
     /// Returns the principal that the certificate names.
     pub fn proof(&self) -> Option<Proof> {
         tls::proof_of(&self.certificate)

@@ -1,0 +1,92 @@
+//! Prepares a pod's disk before its daemon starts. A daemon whose disk is prepared starts without the API server.
+
+use std::fs::Permissions;
+use std::io::ErrorKind;
+use std::os::unix::fs::PermissionsExt;
+use std::path::Path;
+use std::time::Duration;
+
+use anyhow::{Context, Result, ensure};
+use cairn_trust::{Authority, Identity, RootInvitation};
+use runtime_real::config::ChunkserverOptions;
+use runtime_real::daemon::{CA_FILE, ChunkserverDaemon, IDENTITY, MasterDaemon, ROOT_INVITATION};
+
+use super::cluster::now;
+use super::records::{CLUSTER, INVITATION, Records, authority_in, root_secret_in};
+
+/// How long root's invitation is valid after a master has started.
+const ROOT_INVITATION_TTL: Duration = Duration::from_secs(24 * 60 * 60);
+
+/// Makes the key files private again. The kubelet opens all files to the pod's `fsGroup`, and the daemons refuse a
+/// key that others can read.
+pub(super) fn restrict_keys(data: &Path) -> Result<()> {
+    for file in [CA_FILE, ROOT_INVITATION, IDENTITY].map(|name| data.join(name)) {
+        match std::fs::set_permissions(&file, Permissions::from_mode(0o600)) {
+            Err(error) if error.kind() == ErrorKind::NotFound => {}
+            done => done.with_context(|| format!("can't make {} private", file.display()))?,
+        }
+    }
+    Ok(())
+}
+
+/// Prepares a master's directory. Returns whether this master may create the cluster.
+pub(super) async fn master(records: &Records, data: &Path, is_first: bool) -> Result<bool> {
+    let own = Authority::load(&data.join(CA_FILE))?;
+    match import(records, data, own.as_ref(), is_first).await {
+        // A master with a blank directory must not go on: it may be the one that has to create the cluster.
+        Err(error) if own.is_some() && MasterDaemon::is_formatted(data) => {
+            tracing::warn!("{error:#}; starting with the certificate authority on this disk");
+            Ok(false)
+        }
+        founds => founds,
+    }
+}
+
+async fn import(records: &Records, data: &Path, own: Option<&Authority>, is_first: bool) -> Result<bool> {
+    let secret = records.authority().await?;
+    ensure!(secret.exists(), "the {secret} does not exist; see the log of the setup pod");
+    let authority = authority_in(&secret)?;
+    ensure!(
+        own.is_none_or(|own| *own == authority),
+        "refusing the {secret}: this disk belongs to a cluster with another certificate authority"
+    );
+    let state = records.state().await?;
+    let invited = root_secret_in(&secret);
+    if let Some(invited) = &invited {
+        let until = u64::try_from((now() + ROOT_INVITATION_TTL).as_millis())?;
+        RootInvitation::new(invited, until).save(&data.join(ROOT_INVITATION))?;
+    }
+    let recorded = state.text(CLUSTER);
+    if own.is_none() {
+        authority.save(&data.join(CA_FILE))?;
+        if let Some(cluster) = recorded.filter(|_| is_first) {
+            tracing::warn!(
+                "this disk is blank, and waits for the other masters of {cluster}. If all their disks are gone, \
+                 uninstall, and delete the Secrets and the {state} to create a new cluster"
+            );
+        }
+    }
+    // Either object alone shows that a cluster exists, in case the other one was deleted.
+    Ok(is_first && recorded.is_none() && invited.is_some())
+}
+
+/// Joins a chunkserver's directory to the cluster, unless it has an identity.
+pub(super) async fn chunkserver(records: &Records, data: &Path) -> Result<()> {
+    if Identity::load(&data.join(IDENTITY))?.is_some() {
+        return Ok(());
+    }
+    let secret = records.invitation().await?;
+    let invitation = secret.text(INVITATION).map(str::to_owned);
+    ensure!(invitation.is_some(), "waiting for the {secret}; see the log of the setup pod");
+    let options = ChunkserverOptions { data: vec![data.to_owned()], invitation, ..Default::default() };
+    ChunkserverDaemon::join(options).await?;
+    Ok(())
+}
+
+/// Copies an identity out of a Secret's volume, whose files belong to root and are readable by a group.
+pub(super) fn client(from: &Path, to: &Path) -> Result<()> {
+    let bytes = std::fs::read(from).with_context(|| format!("--from: can't read {}", from.display()))?;
+    let identity = Identity::from_bytes(&bytes)
+        .with_context(|| format!("--from: {} is not an identity file from `cairn join`", from.display()))?;
+    Ok(identity.save(to)?)
+}
