@@ -9,7 +9,18 @@ from contextlib import contextmanager, suppress
 from pathlib import Path
 from typing import Any
 
-from kubernetes_node import BUSYBOX, CHART, NODE, REPOSITORY, get, home, run, spawn, until, write
+from kubernetes_node import (
+    BUSYBOX,
+    CHART,
+    NODE,
+    REPOSITORY,
+    get,
+    home,
+    run,
+    spawn,
+    until,
+    write,
+)
 
 MASTERS = ",".join(f"cairn-master-{number}.cairn-master.default.svc.cluster.local:7400" for number in range(3))
 SIDECARS = REPOSITORY / ".ci/kubernetes-sidecars"

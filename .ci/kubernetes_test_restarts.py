@@ -13,7 +13,17 @@ from contextlib import contextmanager, suppress
 from pathlib import Path
 
 from kubernetes_node import home, require, run, spawn, until
-from kubernetes_release import await_pods, claim, directory_of, pods, processes, remove, sidecars, start_pod, stopping
+from kubernetes_release import (
+    await_pods,
+    claim,
+    directory_of,
+    pods,
+    processes,
+    remove,
+    sidecars,
+    start_pod,
+    stopping,
+)
 from kubernetes_test_volumes import await_cleanup
 
 ROLLOUTS = 20

@@ -6,7 +6,18 @@ import stat
 from pathlib import Path
 
 from kubernetes_node import CHART, get, home, refusal, require, run, until
-from kubernetes_release import IMAGES, MASTERS, SIDECARS, apply, claim, directory_of, remove, shell, sidecars, start_pod
+from kubernetes_release import (
+    IMAGES,
+    MASTERS,
+    SIDECARS,
+    apply,
+    claim,
+    directory_of,
+    remove,
+    shell,
+    sidecars,
+    start_pod,
+)
 
 MIB = 1024 * 1024
 
@@ -43,7 +54,7 @@ def expansion_ends_edquot() -> None:
     with sidecars():
         claim("small", "8Mi")
         data = start_pod("filler", "small")
-        size = lambda: os.statvfs(data).f_blocks * os.statvfs(data).f_frsize  # noqa: E731
+        size = lambda: os.statvfs(data).f_blocks * os.statvfs(data).f_frsize
         require(size() == 8 * MIB, f"df shows {size()} bytes")
         fill = shell("filler", "dd if=/dev/zero of=/data/file bs=1M count=16 conv=fsync")
         require("quota exceeded" in refusal(*fill), "the write failed for another reason")

@@ -1,5 +1,6 @@
 """The acceptance tests of the chart, in three steps. Each test leaves the release as it found it."""
 
+import subprocess
 import sys
 import time
 import traceback
@@ -9,6 +10,7 @@ from pathlib import Path
 import kubernetes_test_cluster as cluster
 import kubernetes_test_restarts as restarts
 import kubernetes_test_volumes as volumes
+from kubernetes_node import Failed
 from kubernetes_release import describe, ensure_installed
 
 Test = Callable[[], None]
@@ -55,7 +57,7 @@ def run_all(tests: list[Test], programs: Path) -> int:
             began = time.monotonic()
             test()
             print(f"ok  {test.__name__} ({time.monotonic() - began:.0f} s)", flush=True)
-    except Exception:
+    except (Failed, OSError, subprocess.SubprocessError):
         print(describe(), traceback.format_exc(), "FAILED", sep="\n", flush=True)
         return 1
     return 0
