@@ -52,7 +52,8 @@ def install_needs_no_other_step() -> None:
 def writing(directory: str) -> Iterator[None]:
     """Stores files and appends records meanwhile. Afterwards, each must be there exactly once."""
     run("cairn", "mkdir", "--parents", directory)
-    stop, records = threading.Event(), []
+    stop = threading.Event()
+    records: list[str] = []
 
     def write() -> None:
         with subprocess.Popen(["cairn", "append", f"{directory}/log"], stdin=subprocess.PIPE, text=True) as appender:

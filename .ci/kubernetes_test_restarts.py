@@ -71,7 +71,8 @@ def rollouts_cause_no_error() -> None:
     with sidecars():
         claim("busy")
     data = start_pod("busy", "busy")
-    records, pauses = [], []
+    records: list[str] = []
+    pauses: list[float] = []
     artifacts = home() / "fsx"
     artifacts.mkdir(exist_ok=True)
     # Without -N it runs until it is stopped, on one open file.

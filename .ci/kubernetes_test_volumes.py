@@ -50,17 +50,21 @@ def two_pods_share_a_volume() -> None:
         refusal("cairn", "stat", inside)
 
 
+def capacity(mount: Path) -> int:
+    about = os.statvfs(mount)
+    return about.f_blocks * about.f_frsize
+
+
 def expansion_ends_edquot() -> None:
     with sidecars():
         claim("small", "8Mi")
         data = start_pod("filler", "small")
-        size = lambda: os.statvfs(data).f_blocks * os.statvfs(data).f_frsize
-        require(size() == 8 * MIB, f"df shows {size()} bytes")
+        require(capacity(data) == 8 * MIB, f"df shows {capacity(data)} bytes")
         fill = shell("filler", "dd if=/dev/zero of=/data/file bs=1M count=16 conv=fsync")
         require("quota exceeded" in refusal(*fill), "the write failed for another reason")
         run("kubectl", "patch", "pvc", "small", "--patch", '{"spec":{"resources":{"requests":{"storage":"64Mi"}}}}')
         until("the claim has grown", lambda: get("pvc", "small")["status"]["capacity"]["storage"] in ("64Mi", str(64 * MIB)))
-        until("df shows the new size", lambda: size() == 64 * MIB)
+        until("df shows the new size", lambda: capacity(data) == 64 * MIB)
         run(*fill)
         remove("pod/filler")
         await_cleanup("small")
