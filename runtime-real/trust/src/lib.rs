@@ -20,7 +20,7 @@ pub use identity::{Credentials, Identity, Key};
 pub use invitation::{Invitation, NotAnInvitation};
 pub use root::RootInvitation;
 pub use stream::Stream;
-pub use tls::{Authenticator, Visitor, dial_to_join};
+pub use tls::{Authenticator, Visitor, dial_to_join, provider};
 
 use sha2::{Digest, Sha256};
 

@@ -31,7 +31,7 @@ const HANDSHAKE: u8 = 0x16;
     deprecated,
     reason = "ring has no post-quantum key exchange; the provider that has it needs another C library"
 )]
-pub(crate) fn provider() -> Arc<CryptoProvider> {
+pub fn provider() -> Arc<CryptoProvider> {
     // All data is encrypted, so speed matters: AES-128 is a third faster than AES-256, and equally
     // unbreakable in practice.
     let cipher_suites = vec![TLS13_AES_128_GCM_SHA256, TLS13_CHACHA20_POLY1305_SHA256];

@@ -170,11 +170,10 @@ impl Api {
         for certificate in CertificateDer::pem_slice_iter(read(&self.account.join("ca.crt"))?.as_bytes()) {
             roots.add(certificate?)?;
         }
-        let config =
-            rustls::ClientConfig::builder_with_provider(rustls::crypto::ring::default_provider().into())
-                .with_safe_default_protocol_versions()?
-                .with_root_certificates(roots)
-                .with_no_client_auth();
+        let config = rustls::ClientConfig::builder_with_provider(cairn_trust::provider())
+            .with_safe_default_protocol_versions()?
+            .with_root_certificates(roots)
+            .with_no_client_auth();
         let stream = TcpStream::connect((self.host.as_str(), self.port)).await;
         let stream = stream.context("can't connect to the API server")?;
         let name = ServerName::try_from(self.host.clone())?;

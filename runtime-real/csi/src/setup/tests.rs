@@ -88,7 +88,8 @@ impl Rig {
             std::fs::write(home.path().join(file), text).unwrap();
         }
         let key = signed.signing_key.serialize_der().try_into().unwrap();
-        let config = rustls::ServerConfig::builder().with_no_client_auth();
+        let config = rustls::ServerConfig::builder_with_provider(cairn_trust::provider());
+        let config = config.with_safe_default_protocol_versions().unwrap().with_no_client_auth();
         let config = config.with_single_cert(vec![signed.cert.der().clone()], key).unwrap();
         let acceptor = tokio_rustls::TlsAcceptor::from(Arc::new(config));
         let listener = TcpListener::bind(ANY_PORT).await.unwrap();
