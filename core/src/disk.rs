@@ -117,6 +117,21 @@ impl DiskRequest {
     }
 }
 
+/// What a state machine expects to follow an operation. A runtime may use it to save work, but the semantics
+/// above hold whatever the hint is, so the simulated disk ignores it.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum DiskHint {
+    /// Nothing is known.
+    #[default]
+    None,
+    /// The bytes are not needed again soon, and a write is not acknowledged before a sync anyway.
+    Uncached,
+    /// A read for a client. The bytes are worth caching if clients keep asking for them.
+    CacheIfRepeated,
+    /// A [`DiskRequest::Sync`] of the file follows this write, and nothing else waits for the write.
+    SyncFollows,
+}
+
 /// An entry of a directory listing.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct Entry {

@@ -7,8 +7,8 @@ use super::orders::job::JobEvent;
 use super::out::Then;
 use super::stream::gate::BatchPart;
 use super::{Chunkserver, ChunkserverCall, ChunkserverCallReply, pipeline};
-use crate::disk::DiskResult;
-use crate::id::{CallId, ChunkId, OpId, Peer, WriterId};
+use crate::disk::{DiskHint, DiskResult};
+use crate::id::{CallId, ChunkId, Durability, OpId, Peer, WriterId};
 use crate::machine::{Effect, Effects, Input, Level, Machine, WakeReason};
 use crate::message::{AppendMessage, Grant, Message, ReadMessage};
 use crate::time::{Span, Time};
@@ -70,6 +70,24 @@ impl Machine for Chunkserver {
 }
 
 impl Chunkserver {
+    /// Returns what this chunkserver expects to follow a disk operation that it has just started.
+    pub fn disk_hint(&self, op: OpId) -> DiskHint {
+        let is_sync = |chunk| {
+            let unsealed = self.store.replicas.get(chunk).and_then(|replica| replica.unsealed.as_ref());
+            unsealed.is_some_and(|unsealed| unsealed.grant.durability == Durability::Sync)
+        };
+        match self.cx.out.continuation(op) {
+            // An `async` writer has chosen not to wait for the disk.
+            Some(Then::Appended { chunk, .. }) if is_sync(chunk) => DiskHint::Uncached,
+            Some(Then::Job { .. } | Then::ScrubData { .. }) => DiskHint::Uncached,
+            Some(Then::ReadPart { .. }) => DiskHint::CacheIfRepeated,
+            Some(Then::JournalWritten { volume }) if self.store.journals[*volume].only_awaits_sync() => {
+                DiskHint::SyncFollows
+            }
+            _ => DiskHint::None,
+        }
+    }
+
     fn on_wake(&mut self) {
         self.session.session_due(&mut self.cx, &self.store, &mut self.guard);
         self.route_events();

@@ -114,6 +114,8 @@ pub(super) struct Out {
     in_flight: BTreeMap<OpId, Then>,
     /// The volume and start time of each in-flight journal sync.
     syncs: BTreeMap<OpId, (u16, Time)>,
+    /// When the last write to each volume's journal started.
+    journal_writes: BTreeMap<u16, Time>,
 }
 
 impl Out {
@@ -121,10 +123,18 @@ impl Out {
         self.effects.push(Effect::Send { to, message: message.into() });
     }
 
-    /// Starts a timed sync of a volume's journal.
+    /// Starts a write to a volume's journal.
+    pub(super) fn write_journal(&mut self, request: DiskRequest, volume: u16, now: Time) {
+        self.disk(request, Then::JournalWritten { volume });
+        self.journal_writes.insert(volume, now);
+    }
+
+    /// Starts a timed sync of a volume's journal. The time includes the preceding write, because a runtime may
+    /// sync the file before it reports that write.
     pub(super) fn sync_journal(&mut self, path: DiskPath, volume: u16, now: Time) {
         self.disk(DiskRequest::Sync(path), Then::JournalSynced { volume });
-        self.syncs.insert(OpId(self.next_op), (volume, now));
+        let began = self.journal_writes.remove(&volume).unwrap_or(now);
+        self.syncs.insert(OpId(self.next_op), (volume, began));
     }
 
     /// Returns the volume and the duration if `op` was a journal sync.
@@ -154,6 +164,11 @@ impl Out {
     /// Returns the continuations of the in-flight operations, oldest first.
     pub(super) fn in_flight(&self) -> impl Iterator<Item = &Then> {
         self.in_flight.values()
+    }
+
+    /// Returns the continuation of an in-flight operation.
+    pub(super) fn continuation(&self, op: OpId) -> Option<&Then> {
+        self.in_flight.get(&op)
     }
 
     /// Removes and returns the continuation of a completed operation.

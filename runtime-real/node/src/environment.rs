@@ -48,7 +48,7 @@ impl Clock {
 }
 
 /// Executes disk operations, and posts each result to the node's mailbox.
-type Disk = Box<dyn FnMut(&mut Vec<(OpId, DiskRequest)>) + Send>;
+type Disk<M> = Box<dyn FnMut(&mut Vec<(OpId, DiskRequest)>, &M) + Send>;
 
 /// Notifies the state machine of a wall-clock adjustment, before any later input.
 struct WallWatch<M: Machine> {
@@ -80,7 +80,7 @@ pub struct Node<M: Machine> {
     next_link: u64,
     calls: HashMap<CallId, oneshot::Sender<M::Response>>,
     next_call: u64,
-    disk: Option<Disk>,
+    disk: Option<Disk<M>>,
     batch: Vec<(OpId, DiskRequest)>,
     dialer: Dialer,
     control: Outgoing<Mailbox<M>>,
@@ -126,7 +126,7 @@ impl<M: Machine<Request: Send, Response: Send> + 'static> Node<M> {
     }
 
     /// Sets the executor that drains each batch of disk operations.
-    pub fn with_disk(mut self, disk: Disk) -> Node<M> {
+    pub fn with_disk(mut self, disk: Disk<M>) -> Node<M> {
         self.disk = Some(disk);
         self
     }
@@ -369,12 +369,12 @@ impl<M: Machine<Request: Send, Response: Send> + 'static> Environment<M> for Nod
         }
     }
 
-    fn perform(&mut self, effects: &mut Effects<M::Response>, _machine: &M) {
+    fn perform(&mut self, effects: &mut Effects<M::Response>, machine: &M) {
         effects.drain().for_each(|effect| self.carry_out(effect));
         if !self.batch.is_empty()
             && let Some(disk) = &mut self.disk
         {
-            disk(&mut self.batch);
+            disk(&mut self.batch, machine);
         }
     }
 }

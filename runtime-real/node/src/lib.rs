@@ -10,6 +10,7 @@ pub mod dialer;
 pub mod entropy;
 pub mod environment;
 pub mod gf_simd;
+mod huge_page;
 pub mod log_limit;
 pub mod mailbox;
 pub mod membership;

@@ -123,7 +123,10 @@ async fn start(mut options: ChunkserverOptions) -> Result<Handle, StartError> {
     let readiness =
         Readiness::new(Subject::Chunkserver, &setup.address.0, masters, members.membership.clone());
     let environment = Node::new(node.clone(), budget.clone(), members.membership);
-    let environment = with_disks(environment, directories, options.disk_threads)?;
+    let environment =
+        with_disks(environment, directories, options.disk_threads, |server: &Chunkserver, op, _| {
+            server.disk_hint(op)
+        })?;
     let mailbox = environment.mailbox.clone();
     let machine = environment::run(
         Chunkserver::new(setup).with_gf_kernel(cairn_node::gf_simd::quickest()),

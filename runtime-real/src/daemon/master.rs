@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use cairn_consensus::Member;
+use cairn_core::disk::{DiskHint, DiskRequest};
 use cairn_core::id::Address;
 use cairn_core::master::{Master, MasterCall, MasterCallReply, MasterSetup};
 
@@ -115,7 +116,9 @@ async fn start(options: MasterOptions) -> Result<Handle, StartError> {
         masters: options.masters.iter().map(|master| Address::new(master)).collect(),
         access: members.access,
     };
-    let node = with_disks(node, vec![Ok(directory.clone())], options.disk_threads)?;
+    let node = with_disks(node, vec![Ok(directory.clone())], options.disk_threads, |_, _, request| {
+        disk_hint(request)
+    })?;
     let auditor = audit::keep(directory.path())
         .map_err(|error| StartError::System { what: "starting the audit log", error })?;
     let machine =
@@ -243,4 +246,14 @@ async fn watch_readiness(hosted: Arc<dyn Hosted>, ready: watch::Sender<bool>) {
         tokio::time::sleep(READINESS_INTERVAL).await;
     }
     ready.send_replace(false);
+}
+
+/// The master syncs every batch that it appends to its operation log.
+fn disk_hint(request: &DiskRequest) -> DiskHint {
+    match request {
+        DiskRequest::Write { path, create: false, .. } if path.name.ends_with(".log") => {
+            DiskHint::SyncFollows
+        }
+        _ => DiskHint::None,
+    }
 }

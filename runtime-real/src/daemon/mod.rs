@@ -14,7 +14,8 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use cairn_core::disk::DiskError;
+use cairn_core::disk::{DiskError, DiskHint, DiskRequest};
+use cairn_core::id::OpId;
 use cairn_core::limits::SIMULATED;
 use cairn_core::machine::Machine;
 use cairn_core::stats::Metrics;
@@ -109,12 +110,17 @@ fn with_disks<M: Machine<Request: Send, Response: Send> + 'static>(
     node: Node<M>,
     directories: Vec<Result<Arc<DataDir>, DiskError>>,
     threads: u16,
+    hint: fn(&M, OpId, &DiskRequest) -> DiskHint,
 ) -> Result<Node<M>, StartError> {
     let mailbox = node.mailbox.clone();
-    let mut disks =
-        Disks::start(directories, threads, Arc::new(move |op, result| mailbox.disk_done(op, result)))
-            .map_err(|error| StartError::System { what: "starting disk threads", error })?;
-    Ok(node.with_disk(Box::new(move |batch| disks.submit(batch))))
+    let disks = Disks::start(directories, threads, Arc::new(move |op, result| mailbox.disk_done(op, result)))
+        .map_err(|error| StartError::System { what: "starting disk threads", error })?;
+    Ok(node.with_disk(Box::new(move |batch, machine| {
+        for (op, request) in batch.drain(..) {
+            let hint = hint(machine, op, &request);
+            disks.submit(op, request, hint);
+        }
+    })))
 }
 
 /// Describes where `/health` and `/metrics` are served, for the log.

@@ -9,6 +9,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 use rustix::fs::{Mode, OFlags, openat};
 use rustix::io::Errno;
 
+use super::direct::Direct;
 use crate::descriptors::Share;
 use crate::directory::DataDir;
 
@@ -20,6 +21,7 @@ pub(crate) struct Files {
     directory: Arc<DataDir>,
     cache: Mutex<Cache>,
     share: Share,
+    direct: Direct,
 }
 
 #[derive(Default)]
@@ -37,7 +39,13 @@ struct OpenFile {
 
 impl Files {
     pub(crate) fn new(directory: Arc<DataDir>) -> Files {
-        Files { directory, cache: Mutex::default(), share: Share::of_directory() }
+        let direct = Direct::new(directory.clone());
+        Files { directory, cache: Mutex::default(), share: Share::of_directory(), direct }
+    }
+
+    /// Returns the access to these files that bypasses the page cache.
+    pub(super) fn direct(&self) -> &Direct {
+        &self.direct
     }
 
     /// Returns the directory that all names are relative to.

@@ -3,19 +3,25 @@
 //! A blocking pool is not used, because handing an operation to it costs more than an operation on cached
 //! pages. Checksums of read data are also computed here, on the thread that has the bytes in its CPU cache.
 
+mod buffered;
+mod direct;
+mod early_sync;
 mod files;
 mod operation;
+mod queue;
+mod residency;
 
-use std::collections::VecDeque;
-use std::sync::{Arc, Condvar, Mutex, PoisonError};
+use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
 use std::thread::JoinHandle;
 
-use cairn_core::disk::{DiskError, DiskPath, DiskRequest, DiskResult};
+use cairn_core::disk::{DiskError, DiskHint, DiskPath, DiskRequest, DiskResult};
 use cairn_core::id::OpId;
 
 use crate::directory::DataDir;
 use cairn_node::buffer::Pool;
+use early_sync::EarlySyncs;
 use files::Files;
+use queue::{Queue, Task};
 
 /// The callback for each completed operation.
 pub(crate) type Done = Arc<dyn Fn(OpId, DiskResult) + Send + Sync>;
@@ -31,15 +37,14 @@ struct Volume {
     /// The volume's files, or the reason why it is unavailable.
     files: Result<Files, DiskError>,
     pool: Arc<Pool>,
-    queue: Mutex<Queue>,
+    state: Mutex<State>,
     arrived: Condvar,
 }
 
 #[derive(Default)]
-struct Queue {
-    waiting: VecDeque<(OpId, DiskRequest)>,
-    /// Files being written to. A second writer would only spin on the kernel's lock of the file.
-    writing: Vec<DiskPath>,
+struct State {
+    queue: Queue,
+    early: EarlySyncs,
     idle: usize,
     closed: bool,
 }
@@ -58,7 +63,7 @@ impl Disks {
             let volume = Arc::new(Volume {
                 files: directory.map(Files::new),
                 pool: pool.clone(),
-                queue: Mutex::default(),
+                state: Mutex::default(),
                 arrived: Condvar::new(),
             });
             disks.volumes.push(volume.clone());
@@ -73,13 +78,11 @@ impl Disks {
         Ok(disks)
     }
 
-    /// Queues all operations in `batch`, and leaves it empty.
-    pub(crate) fn submit(&mut self, batch: &mut Vec<(OpId, DiskRequest)>) {
-        for (op, request) in batch.drain(..) {
-            match self.volumes.get(usize::from(volume_of(&request))) {
-                Some(volume) => volume.put(op, request),
-                None => (self.done)(op, Err(DiskError::Io("no such data directory".into()))),
-            }
+    /// Starts an operation.
+    pub(crate) fn submit(&self, op: OpId, request: DiskRequest, hint: DiskHint) {
+        match self.volumes.get(usize::from(volume_of(&request))) {
+            Some(volume) => volume.put(op, request, hint, &self.done),
+            None => (self.done)(op, Err(DiskError::Io("no such data directory".into()))),
         }
     }
 }
@@ -87,10 +90,10 @@ impl Disks {
 impl Drop for Disks {
     fn drop(&mut self) {
         for volume in &self.volumes {
-            let mut queue = volume.queue.lock().unwrap_or_else(PoisonError::into_inner);
+            let mut state = volume.lock();
             // As in a crash, operations that have not started are dropped.
-            queue.closed = true;
-            queue.waiting.clear();
+            state.closed = true;
+            state.queue = Queue::default();
             volume.arrived.notify_all();
         }
         for thread in self.threads.drain(..) {
@@ -100,95 +103,73 @@ impl Drop for Disks {
     }
 }
 
-impl Queue {
-    /// Dequeues the first operation that is not blocked by a write to the same file.
-    fn next(&mut self) -> Option<(OpId, DiskRequest)> {
-        let writing = &self.writing;
-        let free = |request: &DiskRequest| match request {
-            DiskRequest::Write { path, .. } => !writing.contains(path),
-            _ => true,
-        };
-        let at = self.waiting.iter().position(|(_, request)| free(request))?;
-        let next = self.waiting.remove(at)?;
-        if let DiskRequest::Write { path, .. } = &next.1 {
-            self.writing.push(path.clone());
-        }
-        Some(next)
-    }
-}
-
 impl Volume {
-    fn put(&self, op: OpId, request: DiskRequest) {
-        let mut queue = self.queue.lock().unwrap_or_else(PoisonError::into_inner);
-        queue.waiting.push_back((op, request));
-        if queue.idle > 0 {
+    fn lock(&self) -> MutexGuard<'_, State> {
+        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Releases the lock, and then wakes a thread if there is work for one. A thread that is woken earlier
+    /// only blocks again, on the lock.
+    fn wake(&self, state: MutexGuard<'_, State>) {
+        let is_needed = state.idle > 0 && state.queue.has_next();
+        drop(state);
+        if is_needed {
             self.arrived.notify_one();
         }
     }
 
-    /// Waits for the next operation. Also returns the ids of the queued syncs that it completes.
-    fn take(&self) -> Option<(OpId, DiskRequest, Vec<OpId>)> {
-        let mut queue = self.queue.lock().unwrap_or_else(PoisonError::into_inner);
-        loop {
-            if queue.closed {
-                return None;
-            }
-            if let Some((op, request)) = queue.next() {
-                let also = same_sync(&mut queue.waiting, &request);
-                return Some((op, request, also));
-            }
-            queue.idle += 1;
-            queue = self.arrived.wait(queue).unwrap_or_else(PoisonError::into_inner);
-            queue.idle -= 1;
+    fn put(&self, op: OpId, request: DiskRequest, hint: DiskHint, done: &Done) {
+        let mut state = self.lock();
+        if let Some(result) = state.early.answer(&request) {
+            drop(state);
+            return done(op, result);
         }
+        state.queue.push(op, request, hint);
+        self.wake(state);
     }
 
-    fn is_closed(&self) -> bool {
-        self.queue.lock().unwrap_or_else(PoisonError::into_inner).closed
+    /// Waits for the next task.
+    fn take(&self) -> Option<Task> {
+        let mut state = self.lock();
+        while !state.closed {
+            if let Some(task) = state.queue.next() {
+                self.wake(state);
+                return Some(task);
+            }
+            state.idle += 1;
+            state = self.arrived.wait(state).unwrap_or_else(PoisonError::into_inner);
+            state.idle -= 1;
+        }
+        None
     }
 
-    /// Lets the next write to the same file go ahead.
-    fn written(&self, request: &DiskRequest) {
-        if let DiskRequest::Write { path, .. } = request {
-            let mut queue = self.queue.lock().unwrap_or_else(PoisonError::into_inner);
-            queue.writing.retain(|other| other != path);
-            if queue.idle > 0 && !queue.waiting.is_empty() {
-                self.arrived.notify_one();
-            }
-        }
+    fn execute(&self, request: &DiskRequest, hint: DiskHint) -> DiskResult {
+        let files = self.files.as_ref().map_err(DiskError::clone)?;
+        operation::execute(files, &self.pool, request, hint, || self.lock().closed)
     }
 
     fn work(&self, done: &Done) {
-        while let Some((op, request, also)) = self.take() {
-            let result = match &self.files {
-                Ok(files) => operation::execute(files, &self.pool, &request, || self.is_closed()),
-                Err(error) => Err(error.clone()),
-            };
-            self.written(&request);
-            drop(request);
-            for other in also {
-                done(other, result.clone());
+        while let Some(Task { ops, request, hint }) = self.take() {
+            let result = self.execute(&request, hint);
+            let mut state = self.lock();
+            state.early.ended(&request, result.is_ok());
+            if let (DiskRequest::Write { path, .. }, DiskHint::SyncFollows, Ok(_)) = (&request, hint, &result)
+                && state.early.begin(path)
+            {
+                drop(state);
+                let synced = self.execute(&DiskRequest::Sync(path.clone()), DiskHint::None);
+                state = self.lock();
+                state.early.finish(path, synced);
             }
-            done(op, result);
+            // This thread looks at the queue next, so the write that may go ahead now needs no other.
+            state.queue.ended(&request);
+            drop(state);
+            drop(request);
+            for (op, result) in ops.iter().zip(std::iter::repeat_n(result, ops.len())) {
+                done(*op, result);
+            }
         }
     }
-}
-
-/// Removes the queued syncs that are identical to `request`, and returns their ids. They were requested
-/// before this sync starts, so it covers all the writes that they must cover.
-fn same_sync(waiting: &mut VecDeque<(OpId, DiskRequest)>, request: &DiskRequest) -> Vec<OpId> {
-    if !matches!(request, DiskRequest::Sync(_) | DiskRequest::SyncDir(_)) {
-        return Vec::new();
-    }
-    let mut also = Vec::new();
-    waiting.retain(|(op, other)| {
-        let same = other == request;
-        if same {
-            also.push(*op);
-        }
-        !same
-    });
-    also
 }
 
 fn volume_of(request: &DiskRequest) -> u16 {

@@ -1,24 +1,21 @@
 //! Executes one disk operation with system calls on the calling thread.
 
-use std::io::{self, IoSlice};
+use std::io;
 use std::ops::RangeInclusive;
-use std::os::unix::fs::{FileExt, MetadataExt};
+use std::os::unix::fs::MetadataExt;
 use std::sync::Arc;
 use std::time::{Duration, UNIX_EPOCH};
 
-use bytes::Bytes;
-use cairn_core::disk::{DiskError, DiskOk, DiskPath, DiskRequest, DiskResult, Entry};
+use cairn_core::disk::{DiskError, DiskHint, DiskOk, DiskPath, DiskRequest, DiskResult, Entry};
 use cairn_core::payload::Payload;
 use rustix::fs::{
     AtFlags, Dir, FileType, Mode, StatVfsMountFlags, fstatvfs, mkdirat, renameat, statat, unlinkat,
 };
 use rustix::io::{Errno, retry_on_intr};
 
+use super::buffered;
 use super::files::{Files, within};
 use cairn_node::buffer::Pool;
-
-/// The maximum number of buffers in one vectored write. The kernel allows 1,024.
-const VECTORS: usize = 256;
 
 /// The range of the backoff between retries when descriptors or memory run out.
 const PAUSES: RangeInclusive<Duration> = Duration::from_millis(5)..=Duration::from_secs(1);
@@ -30,11 +27,12 @@ pub(crate) fn execute(
     files: &Files,
     pool: &Arc<Pool>,
     request: &DiskRequest,
+    hint: DiskHint,
     is_over: impl Fn() -> bool,
 ) -> DiskResult {
     let mut pause = *PAUSES.start();
     loop {
-        match attempt(files, pool, request) {
+        match attempt(files, pool, request, hint) {
             Err(error) if is_shortage(&error) && !is_over() => {
                 files.close_cached();
                 if pause == *PAUSES.end() {
@@ -69,13 +67,20 @@ fn non_retryable(error: io::Error) -> io::Error {
     if is_shortage(&error) { io::Error::other(error.to_string()) } else { error }
 }
 
-fn attempt(files: &Files, pool: &Arc<Pool>, request: &DiskRequest) -> io::Result<DiskOk> {
+fn attempt(files: &Files, pool: &Arc<Pool>, request: &DiskRequest, hint: DiskHint) -> io::Result<DiskOk> {
     match request {
         DiskRequest::MakeDir(path) => make_dir(files, &path.name).map(done),
         DiskRequest::List(path) => list(files, path),
         DiskRequest::Stamp(path) => stamp(files, path),
-        DiskRequest::Read { path, offset, length } => read(files, pool, path, *offset, *length),
-        DiskRequest::Write { path, offset, data, create } => write(files, path, *offset, data, *create),
+        DiskRequest::Read { path, offset, length } => read(files, pool, (path, *offset, *length), hint),
+        DiskRequest::Write { path, offset, data, create } => {
+            let file = files.open(&path.name, *create)?;
+            if hint == DiskHint::Uncached {
+                files.direct().write((&path.name, &file), *offset, data, pool).map(done)
+            } else {
+                buffered::write(&file, *offset, data).map(done)
+            }
+        }
         DiskRequest::Sync(path) => {
             let file = files.open(&path.name, false)?;
             file.sync_data().map_err(non_retryable).map(done)
@@ -157,40 +162,18 @@ fn stamp(files: &Files, path: &DiskPath) -> io::Result<DiskOk> {
     Ok(DiskOk::Stamp(is_settled.then_some(changed.as_nanos() as u64)))
 }
 
-fn read(files: &Files, pool: &Arc<Pool>, path: &DiskPath, offset: u64, length: u32) -> io::Result<DiskOk> {
+fn read(
+    files: &Files,
+    pool: &Arc<Pool>,
+    (path, offset, length): (&DiskPath, u64, u32),
+    hint: DiskHint,
+) -> io::Result<DiskOk> {
     let file = files.open(&path.name, false)?;
     let mut buffer = pool.take(length as usize);
-    let mut filled = 0;
-    while filled < buffer.space().len() {
-        match file.read_at(&mut buffer.space()[filled..], offset + filled as u64) {
-            Ok(0) => break,
-            Ok(got) => filled += got,
-            Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
-            Err(error) => return Err(error),
-        }
-    }
-    buffer.truncate(filled);
+    let direct = files.direct().read((&path.name, &file), offset, buffer.space(), hint)?;
+    let rest = buffered::read(&file, offset + direct as u64, &mut buffer.space()[direct..])?;
+    buffer.truncate(direct + rest);
     Ok(DiskOk::Data(Payload::new(offset, buffer.freeze(()))))
-}
-
-fn write(files: &Files, path: &DiskPath, offset: u64, data: &[Bytes], create: bool) -> io::Result<DiskOk> {
-    let file = files.open(&path.name, create)?;
-    if let [single] = data {
-        file.write_all_at(single, offset)?;
-        return Ok(DiskOk::Done);
-    }
-    let mut slices: Vec<_> =
-        data.iter().filter(|bytes| !bytes.is_empty()).map(|bytes| IoSlice::new(bytes)).collect();
-    let (mut at, mut left) = (offset, &mut slices[..]);
-    while !left.is_empty() {
-        let written = retry_on_intr(|| rustix::io::pwritev(&*file, &left[..left.len().min(VECTORS)], at))?;
-        if written == 0 {
-            return Err(io::ErrorKind::WriteZero.into());
-        }
-        at += written as u64;
-        IoSlice::advance_slices(&mut left, written);
-    }
-    Ok(DiskOk::Done)
 }
 
 fn space(files: &Files) -> io::Result<DiskOk> {

@@ -24,9 +24,13 @@ impl Bench {
     }
 
     fn run(&mut self, request: DiskRequest) -> DiskResult {
+        self.run_with(request, DiskHint::None)
+    }
+
+    fn run_with(&mut self, request: DiskRequest, hint: DiskHint) -> DiskResult {
         self.next += 1;
         let op = OpId(self.next);
-        self.disks.submit(&mut vec![(op, request)]);
+        self.disks.submit(op, request, hint);
         let (ended, result) = self.ended.recv_timeout(Duration::from_secs(10)).expect("answered");
         assert_eq!(ended, op);
         result
@@ -134,42 +138,57 @@ fn escaping_paths_and_unknown_volumes_are_rejected() {
 }
 
 #[test]
-fn only_identical_queued_syncs_are_coalesced() {
-    let sync = |name| DiskRequest::Sync(at(name));
-    let mut waiting: VecDeque<_> = [
-        (OpId(2), sync("a")),
-        (OpId(3), sync("b")),
-        (OpId(4), DiskRequest::SyncDir(at("a"))),
-        (OpId(5), sync("a")),
-    ]
-    .into();
-    assert_eq!(same_sync(&mut waiting, &sync("a")), [OpId(2), OpId(5)]);
-    assert_eq!(waiting.len(), 2);
-    assert!(same_sync(&mut waiting, &DiskRequest::List(at("b"))).is_empty());
+fn a_log_write_and_its_sync_have_separate_results() {
+    let mut bench = Bench::new();
+    let write = |create| DiskRequest::Write { path: at("log"), offset: 0, data: vec!["x".into()], create };
+    assert_eq!(bench.run_with(write(false), DiskHint::SyncFollows), Err(DiskError::NotFound));
+    assert_eq!(bench.run(DiskRequest::Sync(at("log"))), Err(DiskError::NotFound));
+    assert_eq!(bench.run_with(write(true), DiskHint::SyncFollows), Ok(DiskOk::Done));
+    bench.disks.submit(OpId(0), DiskRequest::Sync(at("log")), DiskHint::None);
+    assert_eq!(bench.ended.try_recv(), Ok((OpId(0), Ok(DiskOk::Done))), "answered without a disk thread");
+
+    assert_eq!(bench.run_with(write(false), DiskHint::SyncFollows), Ok(DiskOk::Done));
+    assert_eq!(bench.run(DiskRequest::Remove(at("log"))), Ok(DiskOk::Done));
+    assert_eq!(bench.run(DiskRequest::Sync(at("log"))), Err(DiskError::NotFound));
 }
 
+/// Linux accepts writes to `/dev/null`, but rejects a sync of it.
 #[test]
-fn a_file_has_one_writer_at_a_time_and_others_go_ahead() {
-    let write = |name| DiskRequest::Write { path: at(name), offset: 0, data: Vec::new(), create: true };
-    let mut queue = Queue::default();
-    queue.waiting.extend([(OpId(1), write("a")), (OpId(2), write("a")), (OpId(3), write("b"))]);
-    assert_eq!(queue.next().map(|(op, _)| op), Some(OpId(1)));
-    assert_eq!(queue.next().map(|(op, _)| op), Some(OpId(3)));
-    assert_eq!(queue.next(), None);
-    queue.writing.clear();
-    assert_eq!(queue.next().map(|(op, _)| op), Some(OpId(2)));
+fn the_failure_of_an_early_sync_reaches_the_sync_request() {
+    let mut bench = Bench::new();
+    std::os::unix::fs::symlink("/dev/null", bench.directory.path().join("log")).unwrap();
+    let write = DiskRequest::Write { path: at("log"), offset: 0, data: vec!["x".into()], create: false };
+    assert_eq!(bench.run_with(write, DiskHint::SyncFollows), Ok(DiskOk::Done));
+    bench.disks.submit(OpId(0), DiskRequest::Sync(at("log")), DiskHint::None);
+    assert!(matches!(bench.ended.try_recv(), Ok((OpId(0), Err(DiskError::Io(_))))));
+}
+
+/// `/dev/full` rejects `O_DIRECT`, and has no space for the buffered write that takes over.
+#[test]
+fn every_bulk_write_to_a_full_disk_fails_with_no_space() {
+    let mut bench = Bench::new();
+    std::os::unix::fs::symlink("/dev/full", bench.directory.path().join("full")).unwrap();
+    for mib in 0..6 {
+        let data = vec![vec![1; 1 << 20].into()];
+        let write = DiskRequest::Write { path: at("full"), offset: mib << 20, data, create: false };
+        bench.disks.submit(OpId(mib), write, DiskHint::Uncached);
+    }
+    for _ in 0..6 {
+        let (_, result) = bench.ended.recv_timeout(Duration::from_secs(60)).expect("answered");
+        assert_eq!(result, Err(DiskError::NoSpace));
+    }
+    assert_eq!(bench.write("other", 0, &[b"x"], true), Ok(DiskOk::Done));
 }
 
 #[test]
 fn concurrent_writes_to_one_file_all_complete() {
     let mut bench = Bench::new();
-    let mut batch: Vec<_> = (0..200)
-        .map(|i| {
-            let data = vec![Bytes::from(vec![i as u8; 100])];
-            (OpId(i), DiskRequest::Write { path: at("f"), offset: i * 100, data, create: true })
-        })
-        .collect();
-    bench.disks.submit(&mut batch);
+    assert_eq!(bench.write("f", 0, &[], true), Ok(DiskOk::Done));
+    for i in 0..200 {
+        let data = vec![Bytes::from(vec![i as u8; 100])];
+        let write = DiskRequest::Write { path: at("f"), offset: i * 100, data, create: false };
+        bench.disks.submit(OpId(i), write, if i < 150 { DiskHint::Uncached } else { DiskHint::None });
+    }
     for _ in 0..200 {
         let (_, result) = bench.ended.recv_timeout(Duration::from_secs(10)).expect("answered");
         assert_eq!(result, Ok(DiskOk::Done));

@@ -218,6 +218,11 @@ impl Journal {
         self.in_flight.is_some() && !self.blocked
     }
 
+    /// Returns whether the batch in flight will be synced, and none of its waiters resumes before that.
+    pub(super) fn only_awaits_sync(&self) -> bool {
+        self.in_flight.as_ref().is_some_and(|batch| batch.sync && batch.waiters.iter().all(|(_, sync)| *sync))
+    }
+
     /// Returns whether no record is queued or in flight.
     pub(super) fn is_quiet(&self) -> bool {
         self.in_flight.is_none() && self.pending.is_empty()

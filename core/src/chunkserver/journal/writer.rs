@@ -47,7 +47,7 @@ impl Journals {
         let path = names::journal(index, self[index].number);
         let data = alloc::vec![bytes];
         let request = DiskRequest::Write { path, offset, data, create: false };
-        cx.out.disk(request, Then::JournalWritten { volume: index });
+        cx.out.write_journal(request, index, cx.now);
     }
 
     pub(in crate::chunkserver) fn on_journal_written(

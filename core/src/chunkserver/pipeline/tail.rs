@@ -13,7 +13,7 @@ use crate::config::ms;
 use crate::error::ChunkError;
 use crate::id::{ChunkId, ChunkVersion, Peer, WriterId};
 use crate::message::{FromServer, ReadMessage};
-use crate::payload::{MAX_PAYLOAD, Payload};
+use crate::payload::{BLOCK_BYTES, MAX_PAYLOAD, Payload};
 use crate::reached;
 
 /// The number of uncommitted merged records at which further batches wait.
@@ -60,15 +60,12 @@ pub(super) fn admit(
         }
         let (start, mut record) = (stream.staged_end, stream.next_record);
         let Some(gate) = stream.gate.as_deref_mut() else { return };
-        let Merged { mut marks, parts, end } = gate.place(cx, (chunk, version), start, capacity);
+        let Merged { mut marks, parts } = gate.place(cx, (chunk, version), start, capacity);
         if marks.is_empty() {
             return notify_gate_clients(cx, store, reads, chunk, version);
         }
-        let mut at = start;
-        let mut pieces = pieces_of(parts, end - start).into_iter().peekable();
-        while let Some(bytes) = pieces.next() {
-            let payload = Payload::new(at, bytes);
-            at = payload.end();
+        let mut pieces = payloads_of(parts, start).into_iter().peekable();
+        while let Some(payload) = pieces.next() {
             let marks = if pieces.peek().is_none() { core::mem::take(&mut marks) } else { Vec::new() };
             let incoming = Incoming { writer: WriterId::MANY, record, marks: Some(marks), payload };
             take_record(cx, store, chunk, incoming);
@@ -167,16 +164,71 @@ pub(in crate::chunkserver) fn gate_housekeeping(cx: &mut Context, store: &mut St
     }
 }
 
-/// Splits the data of merged batches into payloads.
-fn pieces_of(parts: Vec<Bytes>, length: u64) -> Vec<Bytes> {
+/// Cuts the data of merged batches into payloads that follow each other from the chunk offset `start`.
+fn payloads_of(parts: Vec<Payload>, start: u64) -> Vec<Payload> {
     let max = MAX_PAYLOAD as usize;
-    if parts.len() == 1 && length as usize <= max {
-        return parts;
+    let mut at = start;
+    let mut place = |bytes: Bytes, known: Option<(u64, Vec<u32>)>| {
+        let payload = match known {
+            // The writer's checksums stay valid if the block boundaries fall on the same bytes.
+            Some((offset, crcs)) if offset % BLOCK_BYTES == at % BLOCK_BYTES => {
+                Payload { offset: at, bytes, crcs }
+            }
+            _ => Payload::new(at, bytes),
+        };
+        at = payload.end();
+        payload
+    };
+    // A large batch arrives in full frames, which need no copy.
+    let is_cut = |(last, others): (&Payload, &[Payload])| {
+        (1..=max).contains(&last.bytes.len()) && others.iter().all(|part| part.bytes.len() == max)
+    };
+    if parts.split_last().is_some_and(is_cut) {
+        return parts.into_iter().map(|part| place(part.bytes, Some((part.offset, part.crcs)))).collect();
     }
-    let mut whole = Bytes::from(parts.concat());
-    let mut pieces = Vec::with_capacity(whole.len().div_ceil(max));
-    while !whole.is_empty() {
-        pieces.push(whole.split_to(whole.len().min(max)));
+    let whole = Bytes::from(parts.iter().map(|part| &part.bytes[..]).collect::<Vec<_>>().concat());
+    (0..whole.len())
+        .step_by(max)
+        .map(|from| place(whole.slice(from..whole.len().min(from + max)), None))
+        .collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Returns a batch as its writer sends it, in frames of the given lengths.
+    fn frames(lengths: &[usize]) -> Vec<Payload> {
+        let mut at = 0;
+        let frame = |length: &usize| {
+            let bytes: Vec<u8> = (at..at + length).map(|i| (i % 251) as u8).collect();
+            at += length;
+            Payload::new((at - length) as u64, bytes.into())
+        };
+        lengths.iter().map(frame).collect()
     }
-    pieces
+
+    #[test]
+    fn payloads_have_the_bytes_and_the_checksums_of_their_place_in_the_chunk() {
+        let max = MAX_PAYLOAD as usize;
+        for lengths in [&[5][..], &[max], &[max, max, 70_000], &[max, 0], &[7, max, 9], &[100, 200]] {
+            for start in [0, 3, BLOCK_BYTES, BLOCK_BYTES + 4096] {
+                let parts = frames(lengths);
+                let sent: Vec<u8> = parts.iter().flat_map(|part| part.bytes.to_vec()).collect();
+                let payloads = payloads_of(parts, start);
+                assert_eq!(payloads.len(), sent.len().div_ceil(max));
+                for (i, (payload, bytes)) in payloads.iter().zip(sent.chunks(max)).enumerate() {
+                    assert_eq!(payload.offset, start + (i * max) as u64);
+                    assert!(payload.bytes == bytes && payload.is_intact(), "{lengths:?} at {start}");
+                }
+            }
+        }
+    }
+
+    #[test]
+    fn full_frames_are_not_copied() {
+        let parts = frames(&[MAX_PAYLOAD as usize, 9]);
+        let addresses = |all: &[Payload]| all.iter().map(|part| part.bytes.as_ptr()).collect::<Vec<_>>();
+        assert_eq!(addresses(&payloads_of(parts.clone(), 3)), addresses(&parts));
+    }
 }

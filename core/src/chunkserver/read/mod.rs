@@ -241,7 +241,7 @@ fn join(mut parts: Vec<Payload>) -> Payload {
         return parts.swap_remove(0);
     }
     let offset = parts.first().map_or(0, |p| p.offset);
-    let mut bytes = BytesMut::new();
+    let mut bytes = BytesMut::with_capacity(parts.iter().map(|part| part.bytes.len()).sum());
     let mut crcs = Vec::new();
     for part in parts {
         bytes.extend_from_slice(&part.bytes);

@@ -9,7 +9,6 @@
 use alloc::collections::{BTreeMap, VecDeque};
 use alloc::format;
 use alloc::vec::Vec;
-use bytes::Bytes;
 
 use crate::chunkserver::context::Context;
 use crate::error::ChunkError;
@@ -61,9 +60,7 @@ pub(in crate::chunkserver) struct BatchPart {
 #[derive(Debug)]
 pub(in crate::chunkserver) struct Merged {
     pub(in crate::chunkserver) marks: Vec<WriterMark>,
-    pub(in crate::chunkserver) parts: Vec<Bytes>,
-    /// The offset at which the last batch ends.
-    pub(in crate::chunkserver) end: u64,
+    pub(in crate::chunkserver) parts: Vec<Payload>,
 }
 
 /// A batch that has arrived only in part.
@@ -71,7 +68,7 @@ pub(in crate::chunkserver) struct Merged {
 struct Arriving {
     number: u64,
     length: u64,
-    parts: Vec<Bytes>,
+    parts: Vec<Payload>,
     have: u64,
 }
 
@@ -80,7 +77,7 @@ struct Batch {
     writer: WriterId,
     number: u64,
     expected: Option<u64>,
-    parts: Vec<Bytes>,
+    parts: Vec<Payload>,
     length: u64,
 }
 
@@ -207,7 +204,7 @@ impl Gate {
         for (peer, answer) in answers {
             cx.out.send(peer, answer);
         }
-        Merged { marks, parts, end }
+        Merged { marks, parts }
     }
 
     /// Responds to the writers whose batches are decided. Returns the waiting reads that can be served now, cut to the readable length.
@@ -281,7 +278,7 @@ impl Gate {
             return None;
         }
         arriving.have = part.end();
-        arriving.parts.push(part.bytes.clone());
+        arriving.parts.push(part.clone());
         self.held += part.len();
         if arriving.have < length {
             return None;

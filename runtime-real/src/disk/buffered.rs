@@ -1,0 +1,44 @@
+//! Reads and writes through the page cache.
+
+use std::fs::File;
+use std::io::{self, IoSlice};
+use std::os::unix::fs::FileExt;
+
+use bytes::Bytes;
+use rustix::io::retry_on_intr;
+
+/// The maximum number of buffers in one vectored write. The kernel allows 1,024.
+const VECTORS: usize = 256;
+
+/// Fills `buffer`, or as much of it as the file has, and returns the number of bytes.
+pub(super) fn read(file: &File, offset: u64, buffer: &mut [u8]) -> io::Result<usize> {
+    let mut filled = 0;
+    while filled < buffer.len() {
+        match file.read_at(&mut buffer[filled..], offset + filled as u64) {
+            Ok(0) => break,
+            Ok(got) => filled += got,
+            Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
+            Err(error) => return Err(error),
+        }
+    }
+    Ok(filled)
+}
+
+/// Writes all of `data`.
+pub(super) fn write(file: &File, offset: u64, data: &[Bytes]) -> io::Result<()> {
+    if let [single] = data {
+        return file.write_all_at(single, offset);
+    }
+    let mut slices: Vec<_> =
+        data.iter().filter(|bytes| !bytes.is_empty()).map(|bytes| IoSlice::new(bytes)).collect();
+    let (mut at, mut left) = (offset, &mut slices[..]);
+    while !left.is_empty() {
+        let written = retry_on_intr(|| rustix::io::pwritev(file, &left[..left.len().min(VECTORS)], at))?;
+        if written == 0 {
+            return Err(io::ErrorKind::WriteZero.into());
+        }
+        at += written as u64;
+        IoSlice::advance_slices(&mut left, written);
+    }
+    Ok(())
+}

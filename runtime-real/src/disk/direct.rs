@@ -1,0 +1,210 @@
+//! Moves bulk data past the page cache with `O_DIRECT`. Allocating and filling new pages costs more than
+//! everything else that a chunkserver does with a byte, and evicts data that is in demand.
+//!
+//! open(2) warns against mixing direct and buffered I/O on the same part of a file. The rules here keep them
+//! apart:
+//!
+//! - A direct write covers only whole blocks beyond the end of the file, which the cache cannot hold. The
+//!   partial blocks at both ends are buffered, and so is every overwrite. The queue allows one write to a file
+//!   at a time.
+//! - A direct read gives way to the cache for every page that the cache holds.
+//!
+//! A direct write is not durable: the device may cache it, and the file's new length is not on disk yet. It
+//! needs the same `fdatasync` as a buffered one.
+
+use std::fs::File;
+use std::hash::{BuildHasher, RandomState};
+use std::io::{self, IoSlice};
+use std::ops::Range;
+use std::os::unix::fs::{FileExt, MetadataExt};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
+
+use bytes::Bytes;
+use cairn_core::disk::DiskHint;
+use cairn_core::message::Medium;
+use cairn_core::payload::MAX_PAYLOAD;
+use cairn_node::buffer::Pool;
+use rustix::fs::{Mode, OFlags, openat};
+use rustix::io::{Errno, retry_on_intr};
+
+use super::files::within;
+use super::{buffered, residency};
+use crate::directory::{self, DataDir};
+
+/// Smaller writes are cheap to cache, and the kernel combines them.
+const MIN_WRITE_BYTES: usize = 256 * 1024;
+/// Smaller reads depend on the kernel's read-ahead. A client that asks for more keeps several reads in flight.
+const MIN_READ_BYTES: usize = 512 * 1024;
+/// The alignment of addresses and lengths in memory that suits disks with sectors of up to 4 KiB.
+const ALIGNMENT: usize = 4096;
+/// The number of direct reads that a volume remembers: up to 16 GiB of data.
+const REMEMBERED_READS: usize = 16 * 1024;
+
+/// A file's name, and its buffered descriptor.
+type Named<'a> = (&'a str, &'a File);
+
+/// Direct I/O on the files of one data directory.
+pub(super) struct Direct {
+    directory: Arc<DataDir>,
+    is_supported: AtomicBool,
+    /// Fingerprints of recent reads. A new one replaces the one in its slot.
+    reads: Box<[AtomicU32]>,
+    hasher: RandomState,
+}
+
+impl Direct {
+    pub(super) fn new(directory: Arc<DataDir>) -> Direct {
+        // tmpfs may accept the flag, but its files are the page cache.
+        let is_supported = AtomicBool::new(directory::medium(directory.path()) != Some(Medium::Ram));
+        let reads = (0..REMEMBERED_READS).map(|_| AtomicU32::new(0)).collect();
+        Direct { directory, is_supported, reads, hasher: RandomState::new() }
+    }
+
+    /// Writes all of `data`, and as much of it directly as the rules allow.
+    pub(super) fn write(
+        &self,
+        named: Named<'_>,
+        offset: u64,
+        data: &[Bytes],
+        pool: &Arc<Pool>,
+    ) -> io::Result<()> {
+        let (file, length) = (named.1, data.iter().map(Bytes::len).sum::<usize>());
+        let opened = (length >= MIN_WRITE_BYTES).then(|| self.open(named, OFlags::WRONLY)).flatten();
+        let Some(direct) = opened.filter(|direct| direct.length <= offset && direct.block <= length) else {
+            return buffered::write(file, offset, data);
+        };
+        let head = (offset.next_multiple_of(direct.block as u64) - offset) as usize;
+        let body = (length - head) / direct.block * direct.block;
+        buffered::write(file, offset, &slice(data, 0..head))?;
+        let blocks = aligned(slice(data, head..head + body), pool);
+        let slices: Vec<_> = blocks.iter().map(|bytes| IoSlice::new(bytes)).collect();
+        let written = match retry_on_intr(|| rustix::io::pwritev(&direct.file, &slices, offset + head as u64))
+        {
+            Ok(written) => written,
+            Err(error) => self.fall_back(error.into())?,
+        };
+        // After a short write, this also finds out what the error is.
+        let rest = head + written;
+        buffered::write(file, offset + rest as u64, &slice(data, rest..length))
+    }
+
+    /// Fills the start of `buffer` if the range is better read directly. Returns the number of bytes, which may
+    /// be 0. The caller reads the rest through the cache.
+    pub(super) fn read(
+        &self,
+        named: Named<'_>,
+        offset: u64,
+        buffer: &mut [u8],
+        hint: DiskHint,
+    ) -> io::Result<usize> {
+        let (file, page) = (named.1, residency::page_bytes());
+        if !matches!(hint, DiskHint::Uncached | DiskHint::CacheIfRepeated)
+            || buffer.len() < MIN_READ_BYTES
+            || !buffer.as_ptr().addr().is_multiple_of(ALIGNMENT)
+            || !offset.is_multiple_of(page as u64)
+            || !self.is_supported.load(Ordering::Relaxed)
+        {
+            return Ok(0);
+        }
+        let Ok(cached) = residency::cached_pages(file, offset, buffer.len()) else { return Ok(0) };
+        // A few cached pages are the ends of unaligned writes, and do not mean that the range is in demand.
+        if cached.iter().filter(|is_cached| **is_cached).count() > cached.len() / 8
+            || hint == DiskHint::CacheIfRepeated && self.is_repeated(named.0, offset)
+        {
+            return Ok(0);
+        }
+        let Some(direct) = self.open(named, OFlags::RDONLY) else { return Ok(0) };
+        let length = direct.length.saturating_sub(offset).min(buffer.len() as u64) as usize / page * page;
+        let filled = match direct.file.read_at(&mut buffer[..length], offset) {
+            Ok(filled) => filled,
+            Err(error) => self.fall_back(error)?,
+        };
+        // After a failed writeback, only the cache has what was written.
+        for (number, bytes) in buffer[..filled].chunks_mut(page).enumerate().filter(|(at, _)| cached[*at]) {
+            buffered::read(file, offset + (number * page) as u64, bytes)?;
+        }
+        Ok(filled)
+    }
+
+    /// Records a read, and returns whether the same one was recorded recently.
+    fn is_repeated(&self, name: &str, offset: u64) -> bool {
+        let hash = self.hasher.hash_one((name, offset));
+        let fingerprint = (hash >> 32) as u32 | 1;
+        self.reads[hash as usize % REMEMBERED_READS].swap(fingerprint, Ordering::Relaxed) == fingerprint
+    }
+
+    /// Opens a file a second time, because the flag applies to all users of a descriptor. Returns `None` on any
+    /// failure: the buffered descriptor still works, or reports the error.
+    fn open(&self, (name, file): Named<'_>, access: OFlags) -> Option<DirectFile> {
+        if !self.is_supported.load(Ordering::Relaxed) {
+            return None;
+        }
+        let flags = access | OFlags::DIRECT | OFlags::CLOEXEC;
+        let direct = match openat(self.directory.fd(), within(name).ok()?, flags, Mode::empty()) {
+            Ok(direct) => File::from(direct),
+            Err(error) => return self.fall_back(error.into()).ok().and(None),
+        };
+        let (about, other) = (file.metadata().ok()?, direct.metadata().ok()?);
+        let block = (about.blksize() as usize).next_multiple_of(residency::page_bytes()).max(ALIGNMENT);
+        // The name may refer to another file by now, and the sync goes to the first one.
+        let is_same = (about.dev(), about.ino()) == (other.dev(), other.ino());
+        is_same.then_some(DirectFile { file: direct, length: about.len(), block })
+    }
+
+    /// Returns 0, the number of bytes transferred, if buffered I/O can take over after `error`.
+    fn fall_back(&self, error: io::Error) -> io::Result<usize> {
+        match Errno::from_io_error(&error) {
+            Some(Errno::INVAL | Errno::OPNOTSUPP) => {
+                if self.is_supported.swap(false, Ordering::Relaxed) {
+                    let path = self.directory.path().display();
+                    tracing::info!("{path}: the file system rejects direct I/O; using the page cache");
+                }
+                Ok(0)
+            }
+            Some(Errno::INTR) => Ok(0),
+            _ => Err(error),
+        }
+    }
+}
+
+/// A file that is open with `O_DIRECT`.
+struct DirectFile {
+    file: File,
+    length: u64,
+    /// The unit that direct and buffered writes must not share: a page, or a larger block of the file system.
+    block: usize,
+}
+
+/// Returns a range of the concatenation of `data`, without copying.
+fn slice(data: &[Bytes], range: Range<usize>) -> Vec<Bytes> {
+    let mut start = 0;
+    let overlap = |bytes: &Bytes| {
+        let within = |at: usize| at.saturating_sub(start).min(bytes.len());
+        let (from, to) = (within(range.start), within(range.end));
+        start += bytes.len();
+        (from < to).then(|| bytes.slice(from..to))
+    };
+    data.iter().filter_map(overlap).collect()
+}
+
+/// Returns the same bytes in aligned buffers. Full frames at aligned offsets are in such buffers already.
+fn aligned(data: Vec<Bytes>, pool: &Arc<Pool>) -> Vec<Bytes> {
+    if data.iter().all(|bytes| (bytes.as_ptr().addr() | bytes.len()).is_multiple_of(ALIGNMENT)) {
+        return data;
+    }
+    let (length, step) = (data.iter().map(Bytes::len).sum::<usize>(), MAX_PAYLOAD as usize);
+    let copy = |start: usize| {
+        let (mut buffer, mut filled) = (pool.take(step), 0);
+        for bytes in slice(&data, start..start + step) {
+            buffer.space()[filled..filled + bytes.len()].copy_from_slice(&bytes);
+            filled += bytes.len();
+        }
+        buffer.truncate(filled);
+        buffer.freeze(())
+    };
+    (0..length).step_by(step).map(copy).collect()
+}
+
+#[cfg(test)]
+mod tests;
