@@ -28,6 +28,9 @@ pub struct WriteBuffer {
     /// The first part of a write whose remainder may follow. It is not added to a batch.
     begun: Option<(Place, BytesMut)>,
     bytes: usize,
+    /// The memory of a stored batch, kept while more writes wait. Faulting in new pages for each batch costs
+    /// more than copying the data.
+    spare: Option<Bytes>,
 }
 
 fn follows((at, before): &(Place, BytesMut), place: Place) -> bool {
@@ -75,7 +78,13 @@ impl WriteBuffer {
             Some(last) if follows(last, place) && last.1.len() + bytes.len() <= BATCH_BYTES => {
                 last.1.extend_from_slice(bytes);
             }
-            _ => self.waiting.push_back((place, BytesMut::from(bytes))),
+            _ => {
+                let spare = self.spare.take().and_then(|spare| spare.try_into_mut().ok());
+                let mut buffer = spare.unwrap_or_else(|| BytesMut::with_capacity(bytes.len()));
+                buffer.clear();
+                buffer.extend_from_slice(bytes);
+                self.waiting.push_back((place, buffer));
+            }
         }
     }
 
@@ -167,7 +176,10 @@ impl WriteBuffer {
     /// Removes the batch once it is stored. Returns its number of writes.
     pub fn stored(&mut self) -> usize {
         self.bytes -= self.sent().map(|(_, bytes)| bytes.len()).sum::<usize>();
-        core::mem::take(&mut self.batch).len()
+        let (batch, spare) = (core::mem::take(&mut self.batch), self.spare.take());
+        let large = batch.iter().map(|(_, bytes)| bytes).find(|bytes| bytes.len() > BATCH_BYTES / 2);
+        self.spare = large.cloned().or(spare).filter(|_| self.bytes > 0);
+        batch.len()
     }
 
     /// Discards all buffered appends. Returns whether there were any.
@@ -225,6 +237,24 @@ mod tests {
         held.begin(None, b"added");
         assert_eq!([held.drop_appends(), held.drop_appends()], [true, false]);
         assert_eq!(held.end(0), 7);
+    }
+
+    #[test]
+    fn a_stream_reuses_the_memory_of_stored_batches_until_it_ends() {
+        let (mut held, mut file) = (WriteBuffer::default(), Vec::new());
+        let mut send = |held: &mut WriteBuffer| {
+            apply(&mut file, held.batch(0));
+            held.stored();
+        };
+        held.write(None, &vec![1; BATCH_BYTES]);
+        held.write(None, &vec![2; BATCH_BYTES]);
+        send(&mut held);
+        held.write(None, b"end");
+        assert_eq!(held.waiting[1].1.capacity(), BATCH_BYTES);
+        send(&mut held);
+        send(&mut held);
+        assert!(held.is_empty() && held.spare.is_none());
+        assert!(file == [vec![1; BATCH_BYTES], vec![2; BATCH_BYTES], b"end".to_vec()].concat());
     }
 
     proptest! {

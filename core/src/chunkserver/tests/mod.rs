@@ -25,7 +25,7 @@ use alloc::vec::Vec;
 use self::steps::*;
 use self::world::*;
 use crate::config::ChunkserverConfig;
-use crate::disk::{DiskError, DiskPath, DiskRequest};
+use crate::disk::{DiskError, DiskHint, DiskPath, DiskRequest};
 use crate::error::ChunkError;
 use crate::id::*;
 use crate::machine::{Effect, Input, Level};

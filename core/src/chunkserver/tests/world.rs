@@ -34,6 +34,8 @@ pub(super) struct Node {
     /// says so.
     pub(super) late: &'static [&'static str],
     answers: VecDeque<Input<ChunkserverCall>>,
+    /// The disk operations that came with a hint.
+    pub(super) hinted: Vec<(DiskHint, DiskRequest)>,
 }
 
 pub(super) struct World {
@@ -131,6 +133,7 @@ impl World {
                 stuck: None,
                 late: &[],
                 answers: VecDeque::new(),
+                hinted: Vec::new(),
             })
             .collect();
         let mut world = World {
@@ -182,6 +185,8 @@ impl World {
     fn perform(&mut self, node: usize, effect: Effect<ChunkserverCallReply>) {
         match effect {
             Effect::Disk { op, request } => {
+                let hint = self.nodes[node].machine.disk_hint(op);
+                self.nodes[node].hinted.extend((hint != DiskHint::None).then(|| (hint, request.clone())));
                 let Node { stuck, late, .. } = self.nodes[node];
                 let is = |part: &&str| alloc::format!("{request:?}").contains(*part);
                 if stuck.iter().any(is) {

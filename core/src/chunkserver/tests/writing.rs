@@ -21,6 +21,24 @@ fn a_record_is_committed_once_two_of_three_hold_it_durably() {
 }
 
 #[test]
+fn only_writes_that_wait_for_a_sync_get_disk_hints() {
+    let hints = |durability| {
+        let mut world = World::new();
+        world.begin(5, durability);
+        world.nodes[0].hinted.clear();
+        world.append(5, 1, 0, &pattern(100_000));
+        world.read(0, 5, V1, 0, 10).unwrap();
+        let named =
+            |(hint, request): &(DiskHint, DiskRequest)| (*hint, request.path().unwrap().name[..7].into());
+        world.nodes[0].hinted.iter().map(named).collect::<Vec<(DiskHint, String)>>()
+    };
+    let read = (DiskHint::CacheIfRepeated, "chunks/".into());
+    let (data, journal) = ((DiskHint::Uncached, "chunks/".into()), (DiskHint::SyncFollows, "journal".into()));
+    assert_eq!(hints(Durability::Sync), [data, journal, read.clone()]);
+    assert_eq!(hints(Durability::Async), [read]);
+}
+
+#[test]
 fn ready_waits_for_the_journal() {
     let mut world = World::new();
     for node in 0..2 {
