@@ -16,7 +16,7 @@ use crate::wire::{control, frame};
 pub type Target = (&'static str, fn(&[u8]));
 
 /// Every decoder of bytes that come from a network or a disk.
-pub const TARGETS: [Target; 14] = [
+pub const TARGETS: [Target; 15] = [
     ("frame", frame),
     ("control", control),
     ("log_scan", log_scan),
@@ -31,6 +31,7 @@ pub const TARGETS: [Target; 14] = [
     ("acl_text", acl_text),
     ("acl_xattr", acl_xattr),
     ("name", crate::name::fuzz),
+    ("saved_mount", crate::mount::fuzz_saved_mount),
 ];
 
 pub use crate::access::acl::fuzz::{acl_text, acl_xattr};

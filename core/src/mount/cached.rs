@@ -4,10 +4,12 @@
 //! length first and invalidates its pages afterwards, so a read in between returns those zeros. The mount
 //! therefore invalidates stale pages before it reports the new length.
 
+use serde::{Deserialize, Serialize};
+
 use crate::id::FileId;
 
 /// The state of one file in the kernel's page cache.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Cached {
     content: FileId,
     length: u64,

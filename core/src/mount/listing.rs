@@ -8,6 +8,7 @@
 use alloc::collections::BTreeMap;
 use alloc::string::String;
 use alloc::vec::Vec;
+use serde::{Deserialize, Serialize};
 
 use crate::message::FileStatus;
 
@@ -21,7 +22,7 @@ const START: u64 = 0;
 type Entry = (u64, FileStatus);
 
 /// A page whose positions were handed out.
-#[derive(Clone, Debug, PartialEq)]
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 struct Page {
     /// The name after which it was requested.
     after: Option<String>,
@@ -64,15 +65,17 @@ impl Default for Request {
     }
 }
 
-/// The state of one open directory.
-#[derive(Clone, Debug, Default)]
+/// The state of one open directory. Its encoding has the positions, but no entries.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub struct Listing {
     /// By base: the entries of a page have the positions from `base + 1` on.
     pages: BTreeMap<u64, Page>,
     history_bytes: usize,
     /// The highest position handed out so far.
     highest: u64,
+    #[serde(skip)]
     loaded: Option<Loaded>,
+    #[serde(skip)]
     request: Request,
 }
 

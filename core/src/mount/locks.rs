@@ -5,6 +5,7 @@
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::vec::Vec;
 use core::ops::RangeInclusive;
+use serde::{Deserialize, Serialize};
 
 use crate::id::FileId;
 use crate::message::{Lock, LockKind, LockPlace, MasterRequest};
@@ -14,7 +15,7 @@ use crate::time::{Span, Time};
 const HOLDER_TIMEOUT: Span = Span::from_ms(25_000);
 
 /// An owner of whole-file or byte-range locks on one file.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct Owner {
     /// The locked file.
     pub file: FileId,
@@ -50,7 +51,26 @@ pub struct Locks {
     locks: BTreeMap<Owner, BTreeSet<u64>>,
 }
 
+/// The locks of a mount in the form in which a successor receives them.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub struct SavedLocks {
+    /// The pack whose end releases the locks.
+    pub holder: Option<FileId>,
+    locks: BTreeMap<Owner, BTreeSet<u64>>,
+}
+
 impl Locks {
+    /// Returns the state for a successor.
+    pub fn save(&self) -> SavedLocks {
+        SavedLocks { holder: self.holder(), locks: self.locks.clone() }
+    }
+
+    /// Takes over a predecessor's locks. The master must confirm the holder in response to a request sent at
+    /// `asked`, or else the caller must [end](Locks::end) them.
+    pub fn restore(saved: SavedLocks, asked: Time) -> Locks {
+        Locks { holder: saved.holder.map(|holder| (holder, asked)), locks: saved.locks }
+    }
+
     /// Returns the pack whose end releases the locks, if one is open.
     pub fn holder(&self) -> Option<FileId> {
         self.holder.map(|(holder, _)| holder)

@@ -4,6 +4,7 @@ mod addressing;
 mod attribute_view;
 mod cached;
 mod delegation;
+mod handover;
 mod links;
 mod listing;
 mod locks;
@@ -16,10 +17,14 @@ pub use attribute_view::Sight;
 pub use cached::Cached;
 pub(crate) use delegation::Out;
 pub use delegation::{Delegated, DelegationCall, Location, Loss, Operation, QueueReport, Unsent, UnsentFile};
+pub use handover::{
+    LockWait, MAX_SAVED_BYTES, Negotiated, SavedFile, SavedHandle, SavedHolder, SavedMount, SavedMountError,
+    fuzz_saved_mount,
+};
 pub use links::{MAX_LINKS, target_of};
 pub use listing::{Listing, Step};
-pub use locks::{Locks, Owner};
-pub use nodes::{Known, Nodes, ROOT, Route};
+pub use locks::{Locks, Owner, SavedLocks};
+pub use nodes::{Known, Nodes, ROOT, Route, SavedNodes};
 pub use numbered::{numbered, split_numbered};
 pub use write_buffer::WriteBuffer;
 

@@ -6,17 +6,20 @@
 
 mod dentries;
 mod routes;
+mod saved;
 
 use alloc::boxed::Box;
 use alloc::collections::BTreeMap;
 use alloc::string::String;
 use alloc::sync::Arc;
 use alloc::vec::Vec;
+use serde::{Deserialize, Serialize};
 use sha2::{Digest, Sha256};
 
 use self::dentries::{Dentries, Place};
 use self::routes::FormerName;
 pub use self::routes::Route;
+pub use self::saved::SavedNodes;
 use super::Cached;
 use crate::config::MAX_PATH_BYTES;
 use crate::id::FileId;
@@ -30,7 +33,7 @@ pub const ROOT: u64 = 1;
 const MAX_DEPTH: usize = MAX_PATH_BYTES;
 
 /// A file's attributes as last seen.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Known {
     /// Whether it is a directory.
     pub directory: bool,
@@ -127,8 +130,13 @@ struct Node {
 }
 
 impl Node {
-    fn new(known: Known) -> Node {
-        Node { known, lookups: 0, open: 0, cached: Cached::new(known.version()), former: None }
+    /// `may_be_cached` is set if the kernel may already have pages of unknown age.
+    fn new(known: Known, may_be_cached: bool) -> Node {
+        let mut cached = Cached::new(known.version());
+        if may_be_cached {
+            cached.spoil();
+        }
+        Node { known, lookups: 0, open: 0, cached, former: None }
     }
 }
 
@@ -147,15 +155,17 @@ pub struct Nodes {
     now: Time,
     /// The name of each snapshot, and the bits that its generation flips in file ids. The keys are snapshot numbers, so there are at most 4,096.
     snapshots: BTreeMap<u64, (Arc<str>, u64)>,
+    /// An earlier process of this mount crashed, so the kernel may hold inodes that are not in the table.
+    is_incomplete: bool,
 }
 
 impl Nodes {
     /// Creates the table for a mount of the directory `root`.
     pub fn new(root: &str, known: Known) -> Nodes {
         let root: Arc<str> = root.trim_end_matches('/').into();
-        let nodes = BTreeMap::from([(ROOT, Node::new(known))]);
-        let (dentries, now, snapshots) = Default::default();
-        Nodes { root, nodes, dentries, entry_timeout: Span::from_ms(1_000), now, snapshots }
+        let nodes = BTreeMap::from([(ROOT, Node::new(known, false))]);
+        let (dentries, now, snapshots, is_incomplete) = Default::default();
+        Nodes { root, nodes, dentries, entry_timeout: Span::from_ms(1_000), now, snapshots, is_incomplete }
     }
 
     /// Returns the number of inodes.
@@ -244,7 +254,7 @@ impl Nodes {
             let mask = FileId(number ^ directory).of_present().0;
             self.snapshots.insert(snapshot_of(number), (name.into(), mask));
         }
-        let node = self.nodes.entry(number).or_insert_with(|| Node::new(seen));
+        let node = self.nodes.entry(number).or_insert_with(|| Node::new(seen, self.is_incomplete));
         node.known = seen.newest(node.known);
         node.lookups += 1;
         let known = node.known;
@@ -258,7 +268,7 @@ impl Nodes {
             self.found(number, directory, name, seen);
             return;
         }
-        self.nodes.entry(number).or_insert_with(|| Node::new(seen)).lookups += 1;
+        self.nodes.entry(number).or_insert_with(|| Node::new(seen, self.is_incomplete)).lookups += 1;
     }
 
     /// Returns the state of a file in the kernel's page cache.
@@ -321,6 +331,7 @@ impl Nodes {
 
     /// Updates a file's attributes and returns the merged result.
     pub fn seen(&mut self, number: u64, seen: Known) -> Known {
+        self.adopt(number, seen);
         let Some(node) = self.nodes.get_mut(&number) else { return seen };
         node.known = seen.newest(node.known);
         node.known

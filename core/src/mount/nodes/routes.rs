@@ -18,8 +18,8 @@ const WALK_TIME: Span = Span::from_ms(1_000);
 /// A name that another client has removed, but through which a path walk may still arrive.
 #[derive(Clone, Debug)]
 pub(super) struct FormerName {
-    place: Place,
-    until: Time,
+    pub(super) place: Place,
+    pub(super) until: Time,
 }
 
 /// A chain of cached names.
