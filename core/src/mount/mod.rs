@@ -17,9 +17,10 @@ pub use attribute_view::Sight;
 pub use cached::Cached;
 pub(crate) use delegation::Out;
 pub use delegation::{Delegated, DelegationCall, Location, Loss, Operation, QueueReport, Unsent, UnsentFile};
+#[cfg(any(test, feature = "fuzz"))]
+pub use handover::fuzz_saved_mount;
 pub use handover::{
     LockWait, MAX_SAVED_BYTES, Negotiated, SavedFile, SavedHandle, SavedHolder, SavedMount, SavedMountError,
-    fuzz_saved_mount,
 };
 pub use links::{MAX_LINKS, target_of};
 pub use listing::{Listing, Step};

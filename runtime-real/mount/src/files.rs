@@ -1,6 +1,8 @@
 //! The files that applications have open. All handles that one user has to a file share one [`File`], so each
 //! sees the others' writes immediately.
 
+mod saved;
+
 use std::collections::HashMap;
 use std::ops::Deref;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -31,7 +33,7 @@ static PAGE: LazyLock<u64> = LazyLock::new(|| unsafe { libc::sysconf(libc::_SC_P
 /// of at least this many pages may have a remainder; the margin allows for the unaligned ends of eight buffers.
 const SPLIT_WRITE_PAGES: u64 = 256 - 16;
 /// How long to wait for such a remainder, which normally follows immediately.
-const REMAINDER_TIMEOUT: Duration = Duration::from_secs(1);
+pub(crate) const REMAINDER_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// A file with at least one open handle.
 #[derive(Debug)]

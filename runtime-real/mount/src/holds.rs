@@ -10,6 +10,7 @@ use std::time::{Duration, Instant};
 
 use cairn_client::{ClientError, Cluster, FileId, Identity, MasterError, MasterRequest, Result};
 use cairn_core::message::{Hold, Lock, MasterReply};
+use cairn_core::mount::SavedHolder;
 
 use crate::files::Files;
 use crate::locks::{KEEPALIVE_INTERVAL, begin_holder};
@@ -64,6 +65,30 @@ impl Holds {
     /// Holds all open files now, before a change that could take away the right to do so.
     pub(crate) async fn hold_all(&self) -> Result<()> {
         self.update(Duration::ZERO).await
+    }
+
+    /// Passes the holds on to a successor. With `holds_rest`, first holds the files that were just opened.
+    pub(crate) async fn save(&self, holds_rest: bool) -> Vec<SavedHolder> {
+        if holds_rest && let Err(error) = self.hold_all().await {
+            tracing::warn!("cannot tell the master which files are open: {error}");
+        }
+        let saved = |holder: &Holder| {
+            let requested = holder.requested.iter().map(|(file, how)| (*file, *how)).collect();
+            Some(SavedHolder { identity: holder.cluster.identity(), pack: holder.pack?.0, requested })
+        };
+        self.holders.lock().await.iter().filter_map(saved).collect()
+    }
+
+    /// Takes over a predecessor's holds. The next update renews them, or takes them again if they have expired.
+    pub(crate) async fn restore(&self, cluster: &Cluster, saved: Vec<SavedHolder>) {
+        let due = Instant::now().checked_sub(KEEPALIVE_INTERVAL).unwrap_or_else(Instant::now);
+        self.holders.lock().await.extend(saved.into_iter().map(
+            |SavedHolder { identity, pack, requested }| Holder {
+                cluster: cluster.with_identity(identity),
+                pack: Some((pack, due)),
+                requested: requested.into_iter().collect(),
+            },
+        ));
     }
 
     async fn update(&self, delay: Duration) -> Result<()> {

@@ -8,14 +8,19 @@ mod delegations;
 mod file_mutex;
 mod files;
 mod fuse;
+mod handover;
 mod holds;
 mod locks;
 mod namespace;
 mod owners;
 mod process;
 mod rescue;
+pub mod table;
 mod write_back;
 
+pub use handover::{
+    Connection, MAX_SAVED_BYTES, Negotiated, Predecessor, SavedMount, SavedMountError, Takeover, take_over,
+};
 pub use namespace::{MountNamespace, mount_table};
 pub use rescue::open_default_log;
 
@@ -24,9 +29,10 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-use cairn_client::{ClientError, Cluster, FileId, MasterError};
+use cairn_client::{ClientError, Cluster, FileId, FileStatus, MasterError};
 use cairn_core::master::levels;
 use cairn_core::mount::{Naming, numbered};
+use tokio::runtime::Handle;
 use tokio::sync::watch;
 
 use files::Files;
@@ -128,13 +134,19 @@ pub enum MountError {
 /// Receives the mount's final result once it has ended.
 type Ended = watch::Receiver<Option<Result<(), String>>>;
 
+/// Reports that result.
+type Tell = Box<dyn FnOnce(Result<(), String>) + Send>;
+
 /// A mount, which is served for as long as this value exists.
 #[derive(Debug)]
 pub struct Mounted {
     unmounter: Unmounter,
+    kernel: Arc<Kernel>,
+    at: PathBuf,
     files: Arc<Files>,
     write_back: Option<Arc<WriteBack>>,
     cluster: Cluster,
+    tending: tokio::task::JoinHandle<()>,
     ended: Ended,
 }
 
@@ -143,43 +155,78 @@ const UNMOUNT_GRACE: Duration = Duration::from_secs(3);
 
 /// Mounts a directory of the cluster at `at`, a directory that exists.
 pub async fn mount(cluster: Cluster, at: &Path, options: MountOptions) -> Result<Mounted, MountError> {
+    let root = mounted_directory(&cluster, &options.path).await?;
+    let (starting, place) = (Starting::new(cluster, (&root, at), &options, Vec::new()).await?, at.to_owned());
+    let attach =
+        move |kernel: Arc<Kernel>, runtime, tell| Ok((kernel.mount(&place, &options, runtime, tell)?, ()));
+    Ok(starting.serve(at, attach).await?.0)
+}
+
+async fn mounted_directory(cluster: &Cluster, path: &str) -> Result<FileStatus, MountError> {
     cluster.enable_precise_times();
-    let path = if options.path.is_empty() { "/" } else { &options.path };
-    let root = cluster.stat(path).await?;
-    if !root.directory {
-        return Err(MountError::NotADirectory(path.to_owned()));
+    let path = if path.is_empty() { "/" } else { path };
+    match cluster.stat(path).await? {
+        root if !root.directory => Err(MountError::NotADirectory(path.to_owned())),
+        root if root.node.0 == 0 => Err(MountError::Outdated),
+        root => Ok(root),
     }
-    if root.node.0 == 0 {
-        return Err(MountError::Outdated);
+}
+
+/// A file system that is ready for the kernel's requests.
+struct Starting {
+    kernel: Arc<Kernel>,
+    masters: Arc<Masters>,
+    files: Arc<Files>,
+    locks: Arc<Locks>,
+}
+
+impl Starting {
+    async fn new(
+        cluster: Cluster,
+        (root, at): (&FileStatus, &Path),
+        options: &MountOptions,
+        extra_groups: Vec<String>,
+    ) -> Result<Starting, MountError> {
+        let masters = Arc::new(Masters {
+            cluster: cluster.clone(),
+            root: root.node,
+            are_current: false.into(),
+            are_latest: false.into(),
+        });
+        masters.ask().await?;
+        let (files, locks) = (Arc::new(Files::default()), Arc::new(Locks::new(cluster.clone())));
+        let open = (files.clone(), locks.clone());
+        let kernel = Arc::new(Kernel::new(masters.clone(), open, (root, at), options, extra_groups).await);
+        if kernel.write_back().is_some() {
+            delegations::begin(&cluster).await?;
+        }
+        Ok(Starting { kernel, masters, files, locks })
     }
-    let masters = Arc::new(Masters {
-        cluster: cluster.clone(),
-        root: root.node,
-        are_current: false.into(),
-        are_latest: false.into(),
-    });
-    masters.ask().await?;
-    let (files, locks) = (Arc::new(Files::default()), Arc::new(Locks::new(cluster.clone())));
-    let kernel = Kernel::new(masters.clone(), (files.clone(), locks.clone()), (&root, at), &options).await;
-    let (write_back, (tell, ended)) = (kernel.write_back(), watch::channel(None));
-    let holds = kernel.holds();
-    if write_back.is_some() {
-        delegations::begin(&cluster).await?;
+
+    /// Connects the file system to the kernel with `attach`, and starts the background work.
+    async fn serve<T: Send + 'static>(
+        self,
+        at: &Path,
+        attach: impl FnOnce(Arc<Kernel>, Handle, Tell) -> std::io::Result<(Unmounter, T)> + Send + 'static,
+    ) -> Result<(Mounted, T), MountError> {
+        let Starting { kernel, masters, files, locks } = self;
+        let (write_back, (tell, ended)) = (kernel.write_back(), watch::channel(None));
+        let (served, runtime) = (kernel.clone(), Handle::current());
+        // Mounting waits for the runtime, so it must not block one of its worker threads.
+        let mounting = move || attach(served, runtime, Box::new(move |end| drop(tell.send(Some(end)))));
+        let mounted =
+            tokio::task::spawn_blocking(mounting).await.unwrap_or_else(|end| Err(std::io::Error::other(end)));
+        let (unmounter, result) =
+            mounted.map_err(|error| MountError::Kernel { at: at.to_owned(), hint: hint(&error), error })?;
+        let tending = tokio::spawn(tend(files.clone(), locks, ended.clone()));
+        if let Some(write_back) = &write_back {
+            tokio::spawn(write_back.clone().watch(ended.clone()));
+        }
+        let (cluster, at) = (masters.cluster.clone(), at.to_owned());
+        tokio::spawn(kernel.holds().maintain(masters.clone(), ended.clone()));
+        tokio::spawn(masters.await_upgrade(ended.clone()));
+        Ok((Mounted { unmounter, kernel, at, files, write_back, cluster, tending, ended }, result))
     }
-    let (place, runtime) = (at.to_owned(), tokio::runtime::Handle::current());
-    // Mounting waits for the runtime, so it must not block one of its worker threads.
-    let mounting = move || kernel.mount(&place, &options, runtime, move |end| drop(tell.send(Some(end))));
-    let mounted =
-        tokio::task::spawn_blocking(mounting).await.unwrap_or_else(|end| Err(std::io::Error::other(end)));
-    let unmounter =
-        mounted.map_err(|error| MountError::Kernel { at: at.to_owned(), hint: hint(&error), error })?;
-    tokio::spawn(tend(files.clone(), locks, ended.clone()));
-    if let Some(write_back) = &write_back {
-        tokio::spawn(write_back.clone().watch(ended.clone()));
-    }
-    tokio::spawn(holds.maintain(masters.clone(), ended.clone()));
-    tokio::spawn(masters.await_upgrade(ended.clone()));
-    Ok(Mounted { unmounter, files, write_back, cluster, ended })
 }
 
 /// The cluster, and the features that its masters support.

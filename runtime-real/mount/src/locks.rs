@@ -1,10 +1,11 @@
 //! Cluster-wide file locks: sends the requests for the state that [`cairn_core::mount::Locks`] tracks.
 
 mod close_notices;
+mod saved;
 
 use std::collections::BTreeMap;
-use std::sync::Mutex;
 use std::sync::atomic::AtomicU64;
+use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
 use cairn_client::{ClientError, Cluster, FileId, MasterError, MasterReply, MasterRequest, Result};
@@ -33,6 +34,8 @@ pub(crate) struct Locks {
     handles: Mutex<BTreeMap<(FileId, u64), HandleLocks>>,
     /// The number of close notices so far.
     notices: AtomicU64,
+    /// Held for reading until a close notice is removed from the master.
+    open_notices: Arc<tokio::sync::RwLock<()>>,
 }
 
 /// Begins a pack that serves as a session: the master releases its locks or holds when it ends.
@@ -46,8 +49,8 @@ pub(crate) async fn begin_holder(cluster: &Cluster) -> Result<FileId> {
 
 impl Locks {
     pub(crate) fn new(cluster: Cluster) -> Locks {
-        let (held, beginning, turns, handles, notices) = Default::default();
-        Locks { cluster, held, began: Instant::now(), beginning, turns, handles, notices }
+        let (held, beginning, turns, handles, notices, open_notices) = Default::default();
+        Locks { cluster, held, began: Instant::now(), beginning, turns, handles, notices, open_notices }
     }
 
     fn now(&self) -> Time {

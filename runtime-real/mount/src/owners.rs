@@ -25,6 +25,8 @@ pub(crate) struct Owners {
     groups: LookupCache<String, Option<u32>>,
     group_names: LookupCache<u32, String>,
     identities: LookupCache<(u32, u32), Identity>,
+    /// Groups that every caller gets.
+    extra_groups: Vec<String>,
 }
 
 #[derive(Debug)]
@@ -67,6 +69,10 @@ fn number(account: Option<u32>, name: &str) -> Option<u32> {
 }
 
 impl Owners {
+    pub(crate) fn new(extra_groups: Vec<String>) -> Owners {
+        Owners { extra_groups, ..Owners::default() }
+    }
+
     /// Returns the uid and gid of a file's owner and group.
     pub(crate) async fn of(&self, status: &FileStatus) -> (u32, u32) {
         (
@@ -105,12 +111,14 @@ impl Owners {
             }
         }
         identity.groups.extend_from_slice(besides);
+        identity.groups.extend_from_slice(&self.extra_groups);
         let mut met = HashSet::new();
         identity.groups.retain(|name| met.insert(name.clone()));
         if identity.groups.len() > MAX_GROUPS {
             // Prefer the groups that were seen on files.
             let seen = locked(&self.groups.0);
-            identity.groups[1..].sort_by_key(|name| !seen.contains_key(name));
+            identity.groups[1..]
+                .sort_by_key(|name| (!self.extra_groups.contains(name), !seen.contains_key(name)));
             identity.groups.truncate(MAX_GROUPS);
         }
         identity

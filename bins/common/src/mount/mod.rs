@@ -1,6 +1,5 @@
 //! Mounting and unmounting, for `cairn mount`, `cairn umount` and `cairn dev --mount`.
 
-pub mod table;
 pub mod watchdog;
 
 use std::path::{Path, PathBuf};
@@ -8,6 +7,7 @@ use std::process::Command;
 
 use anyhow::{Context, Result};
 use cairn_client::Cluster;
+pub use cairn_mount::table;
 use cairn_mount::{MountError, MountOptions, Mounted};
 use rustix::io::Errno;
 use rustix::mount::UnmountFlags;

@@ -19,14 +19,15 @@ use fuser::{
 
 use super::acls::AclKind;
 use super::directories::Listed;
+use super::dispatch::Served;
+use super::errno;
 use super::locking::kind_of;
 use super::loss::is_loss_attribute;
 use super::names::{creation_mode, escaped};
 use super::requests::FAST_FAIL_TIMEOUT;
-use super::{Kernel, errno};
 use crate::locked;
 
-impl AsyncFilesystem for Kernel {
+impl AsyncFilesystem for Served {
     async fn init(&self, config: &mut KernelConfig) -> std::io::Result<()> {
         // Request each capability separately, because older kernels lack some.
         for wanted in [
@@ -73,6 +74,7 @@ impl AsyncFilesystem for Kernel {
         number: INodeNo,
         handle: Option<FileHandle>,
     ) -> Result<AttrResponse> {
+        self.check_handle(handle)?;
         self.attributes(context, number, handle).await
     }
 
@@ -88,6 +90,8 @@ impl AsyncFilesystem for Kernel {
         handle: Option<FileHandle>,
         kill_suid_gid: bool,
     ) -> Result<AttrResponse> {
+        self.check_handle(handle)?;
+        self.adopt(context, number).await?;
         // The kernel sends an empty change for `fallocate` and for `chown(-1, -1)`, which must still clear
         // the set-ID bits.
         let SetAttr { mode, uid, gid, size, atime, mtime, .. } = &changes;
@@ -344,6 +348,7 @@ impl AsyncFilesystem for Kernel {
         value: &[u8],
         flags: XattrFlags,
     ) -> Result<()> {
+        self.adopt(context, number).await?;
         if let Some(kind) = AclKind::of(name) {
             return self.set_acl(context, number, kind, value).await;
         }
@@ -359,6 +364,7 @@ impl AsyncFilesystem for Kernel {
         if is_loss_attribute(number, name) {
             return self.describe_loss(context).await;
         }
+        self.adopt(context, number).await?;
         match AclKind::of(name) {
             Some(kind) => self.get_acl(context, number, kind).await,
             None => self.get_xattr(context, number, name).await,
@@ -366,6 +372,7 @@ impl AsyncFilesystem for Kernel {
     }
 
     async fn listxattr(&self, context: &RequestContext, number: INodeNo) -> Result<Vec<OsString>> {
+        self.adopt(context, number).await?;
         self.list_xattrs(context, number).await
     }
 
@@ -373,6 +380,7 @@ impl AsyncFilesystem for Kernel {
         if is_loss_attribute(number, name) {
             return self.acknowledge_loss(context).await;
         }
+        self.adopt(context, number).await?;
         if let Some(kind) = AclKind::of(name) {
             return self.set_acl(context, number, kind, &[]).await;
         }
@@ -383,7 +391,7 @@ impl AsyncFilesystem for Kernel {
         &self,
         context: &RequestContext,
         number: INodeNo,
-        _handle: FileHandle,
+        handle: FileHandle,
         lock_owner: LockOwner,
         start: u64,
         end: u64,
@@ -391,6 +399,7 @@ impl AsyncFilesystem for Kernel {
     ) -> Result<Option<LockResponse>> {
         let place = LockPlace { whole: false, from: start, to: end };
         let lock = Lock { owner: lock_owner.0, process: 0, kind: kind_of(lock_type), place };
+        self.check_handle(Some(handle))?;
         self.test_lock(context, number, lock).await
     }
 
@@ -434,6 +443,7 @@ impl AsyncFilesystem for Kernel {
         number: INodeNo,
         _flags: OpenFlags,
     ) -> Result<OpenResponse> {
+        self.adopt(context, number).await?;
         self.open_directory(context, number).await
     }
 
@@ -469,8 +479,9 @@ impl AsyncFilesystem for Kernel {
     }
 
     async fn releasedir(&self, number: INodeNo, handle: FileHandle, _flags: OpenFlags) -> Result<()> {
-        locked(&self.directories).remove(&handle.0);
-        locked(&self.nodes).closed(number.0);
+        if locked(&self.directories).remove(&handle.0).is_some() {
+            locked(&self.nodes).closed(number.0);
+        }
         Ok(())
     }
 

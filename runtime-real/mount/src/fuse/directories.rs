@@ -26,10 +26,17 @@ pub(super) type Directory = Arc<tokio::sync::Mutex<OpenDirectory>>;
 
 #[derive(Default)]
 pub(super) struct OpenDirectory {
-    listing: Listing,
+    pub(super) listing: Listing,
     /// The first page was fetched on open and has not been read yet.
     unread: bool,
     as_of: Option<AsOf>,
+}
+
+impl OpenDirectory {
+    /// Continues a predecessor's listing.
+    pub(super) fn resumed(listing: Listing) -> OpenDirectory {
+        OpenDirectory { listing, ..OpenDirectory::default() }
+    }
 }
 
 /// When a page was requested.
@@ -138,7 +145,7 @@ impl Kernel {
         is_plus: bool,
         mut add: impl FnMut(Listed<'_>) -> bool,
     ) -> Result<()> {
-        let directory = locked(&self.directories).get(&handle.0).cloned().ok_or(Errno::EBADF)?;
+        let directory = locked(&self.directories).get(&handle.0).cloned().ok_or(Errno::ESTALE)?;
         let (known, above) = {
             let nodes = locked(&self.nodes);
             (

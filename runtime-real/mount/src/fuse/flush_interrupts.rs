@@ -7,7 +7,7 @@ use std::path::Path;
 use std::sync::{Arc, Mutex};
 use std::time::SystemTime;
 
-use fuser::asynchronous::AsyncAdapter;
+use cairn_core::mount::LockWait;
 use fuser::{
     AccessFlags, BsdFileFlags, Errno, FileHandle, Filesystem, Forget, INodeNo, KernelConfig, LockOwner,
     OpenFlags, Owner, RenameFlags, ReplyAttr, ReplyCreate, ReplyData, ReplyDirectory, ReplyDirectoryPlus,
@@ -16,7 +16,7 @@ use fuser::{
 };
 use tokio::sync::Notify;
 
-use super::Kernel;
+use super::dispatch::Dispatcher;
 use crate::{locked, process};
 
 /// The running flushes of threads that this process cannot see.
@@ -34,39 +34,94 @@ impl Flushes {
 }
 
 pub(super) struct WithFlushInterrupts {
-    pub(super) adapter: AsyncAdapter<Kernel>,
+    pub(super) dispatcher: Dispatcher,
     pub(super) flushes: Flushes,
 }
 
 macro_rules! forward {
     ($($method:ident($($name:ident: $kind:ty),*);)*) => {$(
         fn $method(&self, request: &Request, $($name: $kind),*) {
-            self.adapter.$method(request, $($name),*)
+            self.dispatcher.dispatch(|adapter| adapter.$method(request, $($name),*))
         }
     )*};
 }
 
+/// Describes a request for a lock on a whole file.
+fn lock_wait(
+    request: &Request,
+    (ino, fh, owner): (INodeNo, FileHandle, LockOwner),
+    kind: i32,
+    process: u32,
+) -> LockWait {
+    LockWait {
+        request: request.request_id().0,
+        caller: (request.uid().unwrap_or(u32::MAX), request.gid().unwrap_or(u32::MAX), request.pid()),
+        number: ino.0,
+        handle: fh.0,
+        owner: owner.0,
+        range: None,
+        kind,
+        process,
+    }
+}
+
 impl Filesystem for WithFlushInterrupts {
     fn init(&mut self, request: &Request, config: &mut KernelConfig) -> std::io::Result<()> {
-        self.adapter.init(request, config)
+        self.dispatcher.init(request, config)
     }
 
     fn destroy(&self) {
-        self.adapter.destroy();
+        self.dispatcher.destroy();
     }
 
     fn interrupt(&self, request: &Request, interrupted: RequestId) -> Result<(), Errno> {
         if let Some(interrupt) = self.flushes.interrupt_of(interrupted) {
             interrupt.notify_one();
         }
-        self.adapter.interrupt(request, interrupted)
+        self.dispatcher.interrupt(request, interrupted)
     }
 
     fn flush(&self, request: &Request, ino: INodeNo, fh: FileHandle, owner: LockOwner, reply: ReplyEmpty) {
         if !process::is_visible(request.pid()) {
             locked(&self.flushes.0).insert(request.request_id().0, Arc::default());
         }
-        self.adapter.flush(request, ino, fh, owner, reply);
+        self.dispatcher.dispatch(|adapter| adapter.flush(request, ino, fh, owner, reply));
+    }
+
+    fn setlk(
+        &self,
+        request: &Request,
+        ino: INodeNo,
+        fh: FileHandle,
+        owner: LockOwner,
+        start: u64,
+        end: u64,
+        kind: i32,
+        pid: u32,
+        sleep: bool,
+        reply: ReplyEmpty,
+    ) {
+        let wait = LockWait { range: Some((start, end)), ..lock_wait(request, (ino, fh, owner), kind, pid) };
+        self.dispatcher.dispatch_lock(sleep.then_some(wait), |adapter| {
+            adapter.setlk(request, ino, fh, owner, start, end, kind, pid, sleep, reply);
+        });
+    }
+
+    fn flock(
+        &self,
+        request: &Request,
+        ino: INodeNo,
+        fh: FileHandle,
+        owner: LockOwner,
+        kind: i32,
+        pid: u32,
+        sleep: bool,
+        reply: ReplyEmpty,
+    ) {
+        let wait = lock_wait(request, (ino, fh, owner), kind, pid);
+        self.dispatcher.dispatch_lock(sleep.then_some(wait), |adapter| {
+            adapter.flock(request, ino, fh, owner, kind, pid, sleep, reply);
+        });
     }
 
     // Every other operation that `calls` implements must be listed here.
@@ -117,9 +172,5 @@ impl Filesystem for WithFlushInterrupts {
         access(ino: INodeNo, mask: AccessFlags, reply: ReplyEmpty);
         getlk(ino: INodeNo, fh: FileHandle, owner: LockOwner, start: u64, end: u64, kind: i32, pid: u32,
             reply: ReplyLock);
-        setlk(ino: INodeNo, fh: FileHandle, owner: LockOwner, start: u64, end: u64, kind: i32, pid: u32,
-            sleep: bool, reply: ReplyEmpty);
-        flock(ino: INodeNo, fh: FileHandle, owner: LockOwner, kind: i32, pid: u32, sleep: bool,
-            reply: ReplyEmpty);
     }
 }

@@ -141,7 +141,7 @@ impl Kernel {
                 }
                 // Any signal interrupts this wait, as on a local disk. No request is in flight that could
                 // still grant the lock.
-                false => context.interruptible(tokio::time::sleep(pause)).await?,
+                false => self.pause_lock_wait(context, pause).await?,
             }
             pause = (pause * 2).min(MAX_RETRY_INTERVAL);
         }

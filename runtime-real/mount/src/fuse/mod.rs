@@ -6,6 +6,7 @@ mod attributes;
 mod bytes;
 mod calls;
 mod directories;
+mod dispatch;
 mod errno;
 mod flush_interrupts;
 mod locking;
@@ -15,7 +16,9 @@ mod opening;
 mod pages;
 mod paths;
 mod permissions;
+mod replay;
 mod requests;
+mod saved_state;
 mod session;
 mod space;
 mod stale;
@@ -41,10 +44,11 @@ use crate::write_back::WriteBack;
 use crate::{CacheTimeouts, CommitMode, Masters, MountOptions, rescue};
 use acls::AclCache;
 use directories::Directory;
+use dispatch::Calls;
 use flush_interrupts::Flushes;
 use pages::Pages;
 use requests::Serves;
-pub(crate) use session::Unmounter;
+pub(crate) use session::{Unmounter, mount_in_namespace};
 use stale::Stale;
 use waiting::Waiting;
 
@@ -74,6 +78,13 @@ pub(crate) struct Kernel {
     timeouts: CacheTimeouts,
     waiting: Waiting,
     flushes: Flushes,
+    calls: Arc<Calls>,
+}
+
+impl std::fmt::Debug for Kernel {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.write_str("Kernel")
+    }
 }
 
 impl Kernel {
@@ -82,8 +93,9 @@ impl Kernel {
         (files, locks): (Arc<Files>, Arc<Locks>),
         (root, at): (&FileStatus, &Path),
         options: &MountOptions,
+        extra_groups: Vec<String>,
     ) -> Kernel {
-        let owners = Owners::default();
+        let owners = Owners::new(extra_groups);
         let known = Known::of(root, owners.of(root).await);
         let serves = match masters.cluster.identity() {
             _ if options.everybody => Serves::AllUsers,
@@ -120,6 +132,7 @@ impl Kernel {
             timeouts: options.timeouts,
             waiting: Waiting::default(),
             flushes: Flushes::default(),
+            calls: Arc::default(),
         }
     }
 

@@ -46,7 +46,8 @@ fn opened(id: u64, how: OpenMode) -> OpenResponse {
 
 impl Kernel {
     pub(super) fn handle(&self, handle: FileHandle) -> Result<Arc<Handle>> {
-        self.files.at(handle.0).ok_or(Errno::EBADF)
+        // The kernel passes only handles that were open, so a crashed predecessor had this one.
+        self.files.at(handle.0).ok_or(Errno::ESTALE)
     }
 
     /// Creates a handle from a fresh status.

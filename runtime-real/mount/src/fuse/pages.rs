@@ -174,8 +174,17 @@ impl Kernel {
     }
 
     pub(super) async fn notify(&self, news: Notification) {
-        let notifier = self.notifier.clone();
+        let (notifier, isolation) = (self.notifier.clone(), self.calls.isolation.get().cloned());
+        let running = self.calls.notifying();
         // It fails if the kernel has forgotten the file.
-        let _ = tokio::task::spawn_blocking(move || notifier.get().map(news)).await;
+        let send = move || drop(notifier.get().map(news));
+        let sending = tokio::task::spawn_blocking(move || {
+            match isolation {
+                Some(isolation) => isolation.run(send),
+                None => send(),
+            }
+            drop(running);
+        });
+        let _ = sending.await;
     }
 }

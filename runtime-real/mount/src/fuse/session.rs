@@ -6,14 +6,14 @@ use std::os::fd::{AsRawFd, OwnedFd};
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex};
 
-use fuser::asynchronous::AsyncAdapter;
 use fuser::{Config, MountOption, Session, SessionACL, SessionUnmounter};
 use rustix::mount::{MountFlags, UnmountFlags};
 use tokio::runtime::Handle;
 
 use super::Kernel;
+use super::dispatch::Dispatcher;
 use super::flush_interrupts::WithFlushInterrupts;
-use crate::{CommitMode, MountNamespace, MountOptions, SCHEME, locked, mount_table};
+use crate::{CommitMode, MountNamespace, MountOptions, SCHEME, Tell, locked, mount_table};
 
 /// The kernel's read-ahead size for sequential reads.
 const READ_AHEAD_KIB: &str = "4096";
@@ -42,7 +42,7 @@ impl Unmounter {
     }
 }
 
-fn config(options: &MountOptions) -> Config {
+pub(super) fn config(options: &MountOptions) -> Config {
     let mut config = Config::default();
     config.mount_options = vec![
         if options.read_only { MountOption::RO } else { MountOption::RW },
@@ -67,7 +67,7 @@ fn config(options: &MountOptions) -> Config {
 
 /// Mounts with the settings of [`config`] in another namespace, which need not have `/dev/fuse`. Returns the
 /// connection.
-fn mount_in_namespace(at: &Path, options: &MountOptions) -> io::Result<OwnedFd> {
+pub(crate) fn mount_in_namespace(at: &Path, options: &MountOptions) -> io::Result<OwnedFd> {
     let device = std::fs::File::options().read(true).write(true).open("/dev/fuse")?;
     let mut flags = MountFlags::NOSUID | MountFlags::NODEV;
     flags.set(MountFlags::RDONLY, options.read_only);
@@ -88,15 +88,15 @@ fn mount_in_namespace(at: &Path, options: &MountOptions) -> io::Result<OwnedFd> 
 impl Kernel {
     /// Mounts the file system and serves it on its own thread, which passes the final result to `tell`.
     pub(crate) fn mount(
-        self,
+        self: Arc<Self>,
         at: &Path,
         options: &MountOptions,
         runtime: Handle,
-        tell: impl FnOnce(Result<(), String>) + Send + 'static,
+        tell: Tell,
     ) -> io::Result<Unmounter> {
         let (config, namespace) = (config(options), &options.namespace);
-        let (notifier, flushes) = (self.notifier.clone(), self.flushes.clone());
-        let served = WithFlushInterrupts { adapter: AsyncAdapter::with_runtime(self, runtime), flushes };
+        let dispatcher = Dispatcher::new(self.clone(), runtime);
+        let served = WithFlushInterrupts { dispatcher, flushes: self.flushes.clone() };
         // Resolve the path first: between mounting and serving, any access to it blocks.
         let place = namespace.enter(|| at.canonicalize())??;
         let (session, unmounter) = if namespace.is_own() {
@@ -112,16 +112,21 @@ impl Kernel {
         if let Ok(Ok(table)) = namespace.enter(mount_table) {
             read_ahead(&table, &place);
         }
-        let _ = notifier.set(session.notifier());
+        self.run_session(session, tell)?;
+        Ok(unmounter)
+    }
+
+    pub(super) fn run_session(&self, session: Session<WithFlushInterrupts>, tell: Tell) -> io::Result<()> {
+        let _ = self.notifier.set(session.notifier());
         std::thread::Builder::new()
             .name("mount".to_owned())
             .spawn(move || tell(session.run().map_err(|error| error.to_string())))?;
-        Ok(unmounter)
+        Ok(())
     }
 }
 
 /// Raises the read-ahead of a new mount above the default of 128 KiB, if this process is permitted to.
-fn read_ahead(table: &[u8], place: &Path) {
+pub(super) fn read_ahead(table: &[u8], place: &Path) {
     let escaped = |c: char| if " \t\n\\".contains(c) { format!("\\{:03o}", c as u8) } else { c.to_string() };
     let place: String = place.to_string_lossy().chars().map(escaped).collect();
     let is_here = |line: &&str| line.split(' ').nth(4) == Some(&place) && line.contains(SCHEME);

@@ -2,7 +2,6 @@
 //! have been silent for the timeout.
 
 use std::collections::HashMap;
-use std::future::pending;
 use std::pin::Pin;
 use std::sync::Mutex;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -73,7 +72,7 @@ impl Kernel {
     /// Returns when the calling thread has a fatal signal pending. Other signals do not interrupt a call:
     /// they do not on a local disk, so few programs retry.
     async fn until_killed(&self, context: &RequestContext) {
-        let _ = context.interruptible(pending::<()>()).await;
+        self.until_interrupted(context).await;
         if !process::is_visible(context.pid()) {
             return self.until_masters_are_silent().await;
         }

@@ -34,6 +34,13 @@ pub(super) struct HandleLocks {
     notice: Option<(Instant, oneshot::Sender<()>)>,
 }
 
+impl HandleLocks {
+    /// Withdraws the notice.
+    pub(super) fn into_owners(self) -> Vec<Owner> {
+        self.owners.into_iter().collect()
+    }
+}
+
 impl Locks {
     /// Records that an owner is about to lock through a handle. The caller must hold the file's turn.
     pub(crate) fn note_use(&self, handle: u64, owner: Owner) {
@@ -64,6 +71,7 @@ impl Locks {
             file,
             lock: Lock { owner, process: 0, kind, place: PLACE },
         };
+        let open = self.open_notices.clone().read_owned().await;
         // Without the notice, the locks still end a moment later.
         let _ = self.cluster.master(request(LockKind::Shared)).await;
         let (keep, withdrawn) = oneshot::channel();
@@ -80,6 +88,7 @@ impl Locks {
             {
                 tokio::time::sleep(KEEPALIVE_INTERVAL).await;
             }
+            drop(open);
         });
     }
 

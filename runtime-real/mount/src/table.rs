@@ -5,7 +5,7 @@ use std::io;
 use std::os::unix::ffi::{OsStrExt, OsStringExt};
 use std::path::{Path, PathBuf};
 
-use cairn_mount::{MountNamespace, SCHEME, mount_table};
+use crate::{MountNamespace, SCHEME, mount_table};
 
 /// A mount of a cluster.
 #[derive(Debug, PartialEq)]
@@ -55,7 +55,7 @@ fn unescaped(field: &[u8]) -> OsString {
 }
 
 /// Resolves a mount point without accessing its last component, because a dead mount fails every call.
-pub(super) fn place(path: &Path) -> io::Result<PathBuf> {
+pub fn place(path: &Path) -> io::Result<PathBuf> {
     let path = std::path::absolute(path)?;
     match (path.parent(), path.file_name()) {
         (Some(parent), Some(name)) if name.as_bytes() != b".." => Ok(parent.canonicalize()?.join(name)),

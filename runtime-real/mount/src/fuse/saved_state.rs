@@ -1,0 +1,159 @@
+//! Saves what the kernel expects the mount to remember, and restores it in the next process.
+
+use std::collections::{BTreeMap, HashSet};
+use std::sync::Arc;
+use std::time::SystemTime;
+
+use cairn_client::{ClientError, FileId, MasterError, MasterRequest};
+use cairn_core::mount::{LockWait, SavedFile, SavedMount};
+use cairn_core::time::UnixNs;
+use fuser::asynchronous::{RequestContext, Result};
+use fuser::{FileHandle, INodeNo};
+use tokio::task::JoinSet;
+
+use super::Kernel;
+use super::directories::OpenDirectory;
+use super::requests::Answer;
+use crate::files::{OpenMode, is_missing};
+use crate::locked;
+
+/// How many files are reopened at a time.
+const CONCURRENT_OPENS: usize = 64;
+
+impl Kernel {
+    /// Fails for a handle of a predecessor that crashed, or that could not be reopened.
+    pub(super) fn check_handle(&self, handle: Option<FileHandle>) -> Result<()> {
+        handle.map_or(Ok(()), |handle| self.handle(handle).map(drop))
+    }
+
+    /// Looks up an inode that only a crashed predecessor knew, for calls that rely on cached attributes.
+    pub(super) async fn adopt(&self, context: &RequestContext, number: INodeNo) -> Result<()> {
+        let is_unknown = locked(&self.nodes).lacks(number.0);
+        if is_unknown { self.look(context, number, None).await.map(drop) } else { Ok(()) }
+    }
+
+    /// Stores the buffered changes of all open files. A file that keeps some is saved as lost.
+    pub(crate) async fn flush_open_files(&self) {
+        let mut flushes = JoinSet::new();
+        for file in self.files.writable() {
+            flushes.spawn(async move {
+                if let Err(error) = file.send(0).await {
+                    tracing::warn!("cannot flush {} for the handover: {error}", file.node());
+                }
+            });
+        }
+        flushes.join_all().await;
+    }
+
+    /// Returns the state for a successor. No call may be running.
+    pub(crate) async fn save(&self, lock_waits: Vec<LockWait>) -> SavedMount {
+        let holders = self.holds.save(self.masters.are_latest()).await;
+        let (locks, locking_handles) = self.locks.save().await;
+        let files = self.files.save();
+        for file in &files {
+            // This records the versions that the last flush has stored.
+            self.known(file.number);
+        }
+        let open: Vec<_> = locked(&self.directories).iter().map(|(id, open)| (*id, open.clone())).collect();
+        let mut directories = Vec::new();
+        for (handle, directory) in open {
+            directories.push((handle, std::mem::take(&mut directory.lock().await.listing)));
+        }
+        let access_times =
+            locked(&self.access_times).iter().map(|(number, at)| (*number, UnixNs::from(*at))).collect();
+        let nodes = self.names().save();
+        SavedMount { nodes, files, directories, access_times, locks, locking_handles, holders, lock_waits }
+    }
+
+    /// Prepares to serve a connection that other processes serve before or after this one. Returns the calls
+    /// to replay. A failure changes nothing that a later attempt with the same state depends on.
+    pub(crate) async fn resume(
+        self: &Arc<Self>,
+        saved: Option<SavedMount>,
+        has_predecessor: bool,
+    ) -> Answer<Vec<LockWait>> {
+        // No process uses a number per nanosecond, so no handle of a predecessor can be taken for a new one.
+        let since_boot = rustix::time::clock_gettime(rustix::time::ClockId::Boottime);
+        self.files.start_handles_after(since_boot.tv_sec as u64 * 1_000_000_000 + since_boot.tv_nsec as u64);
+        let Some(saved) = saved else {
+            if has_predecessor {
+                locked(&self.nodes).mark_incomplete();
+            }
+            return Ok(Vec::new());
+        };
+        self.names().restore(saved.nodes);
+        locked(&self.access_times)
+            .extend(saved.access_times.into_iter().map(|(number, at)| (number, SystemTime::from(at))));
+        locked(&self.directories).extend(saved.directories.into_iter().map(|(handle, listing)| {
+            (handle, Arc::new(tokio::sync::Mutex::new(OpenDirectory::resumed(listing))))
+        }));
+        self.holds.restore(&self.masters.cluster, saved.holders).await;
+        let unlocked: HashSet<FileId> = self.locks.restore(saved.locks, saved.locking_handles).await?;
+
+        let mut by_inode: BTreeMap<u64, Vec<SavedFile>> = BTreeMap::new();
+        for mut file in saved.files {
+            file.is_lost |= unlocked.contains(&FileId(file.number));
+            by_inode.entry(file.number).or_default().push(file);
+        }
+        let (mut waiting, mut opens, mut dropped) = (by_inode.into_iter(), JoinSet::new(), Vec::new());
+        loop {
+            for (number, files) in waiting.by_ref().take(CONCURRENT_OPENS - opens.len()) {
+                opens.spawn(self.clone().reopen(number, files));
+            }
+            let Some(opened) = opens.join_next().await else { break };
+            dropped.extend(opened.unwrap_or(Err(ClientError::Closed))?);
+        }
+        // These handles fail from now on, and their `release` finds nothing to clean up.
+        for (file, handle) in dropped {
+            locked(&self.nodes).closed(file.0);
+            self.locks.forget_handle(file, handle);
+            for owner in self.locks.orphans(file, handle) {
+                self.locks
+                    .free(owner)
+                    .await
+                    .unwrap_or_else(|error| tracing::warn!("cannot unlock {file}: {error}"));
+            }
+        }
+        Ok(saved.lock_waits)
+    }
+
+    /// Reopens the handles of one inode. Returns those whose file is gone.
+    async fn reopen(self: Arc<Self>, number: u64, mut files: Vec<SavedFile>) -> Answer<Vec<(FileId, u64)>> {
+        let (id, mut dropped) = (FileId(number), Vec::new());
+        // A handle joins any usable file of the same identity, so the lost ones must come first.
+        files.sort_by_key(|file| !file.is_lost);
+        for SavedFile { identity, is_lost, handles, .. } in files {
+            let cluster = self.masters.cluster.with_identity(identity);
+            let status = match cluster.file_status(MasterRequest::StatFile { file: id }).await {
+                Ok(status) => status,
+                Err(error)
+                    if is_missing(&error)
+                        || matches!(error, ClientError::Master(MasterError::PermissionDenied { .. })) =>
+                {
+                    tracing::warn!("cannot reopen {id}, so its descriptors fail: {error}");
+                    dropped.extend(handles.iter().map(|handle| (id, handle.id)));
+                    continue;
+                }
+                Err(error) => return Err(error),
+            };
+            let mut file = None;
+            for saved in handles {
+                let how = OpenMode { reads: saved.reads, writes: saved.writes, is_direct: saved.is_direct };
+                let (clusters, stamps) = ((saved.opener, cluster.clone()), self.masters.are_current());
+                let (temporary, handle) = self.files.open(clusters, status.clone(), how, stamps).await?;
+                self.files.renumber(temporary, saved.id);
+                file = Some(handle.file.clone());
+            }
+            match file {
+                Some(file) if is_lost => {
+                    tracing::warn!("{id} has lost writes or locks, so its descriptors fail");
+                    file.lose();
+                    locked(&self.nodes).lost(number);
+                }
+                Some(file) => file.guard(self.locks.guard(id)).await,
+                None => {}
+            }
+        }
+        Ok(dropped)
+    }
+}

@@ -1,0 +1,91 @@
+//! Mounts that outlive the process that serves them. A supervisor owns the [`Connection`], and starts one
+//! process after another on it. See `docs/internals/mount-handover.md`.
+
+mod connection;
+pub(crate) mod isolation;
+
+use std::io;
+use std::path::Path;
+
+use cairn_client::{Cluster, FileId};
+use cairn_core::mount::numbered;
+pub use cairn_core::mount::{MAX_SAVED_BYTES, Negotiated, SavedMount, SavedMountError};
+pub use connection::Connection;
+
+use crate::{MountError, MountOptions, Mounted, Starting, mounted_directory};
+
+/// What the earlier processes of a connection have left.
+#[derive(Debug)]
+pub enum Predecessor {
+    /// There was none: the kernel still waits for the reply to `FUSE_INIT`.
+    None,
+    /// It stopped in order. The descriptor must be the one that it read from, because the calls that it has
+    /// left unanswered belong to that one.
+    HandedOver(Negotiated, Box<SavedMount>),
+    /// It left no state, so the files that were open fail with `ESTALE`.
+    Crashed(Negotiated),
+}
+
+/// The arguments of [`take_over`].
+pub struct Takeover {
+    /// The descriptor from which to read requests.
+    pub connection: Connection,
+    /// What to resume from.
+    pub predecessor: Predecessor,
+    /// Groups to add to the identity of every caller.
+    pub extra_groups: Vec<String>,
+    /// Runs before the first request is served. From then on the saved state is outdated, so this must make
+    /// sure that no later process uses it.
+    pub before_serving: Box<dyn FnOnce() -> io::Result<()> + Send>,
+}
+
+/// Serves a connection that is already mounted at `at` with the same options. Returns what later processes
+/// need to know about the connection.
+pub async fn take_over(
+    cluster: Cluster,
+    at: &Path,
+    options: MountOptions,
+    takeover: Takeover,
+) -> Result<(Mounted, Negotiated), MountError> {
+    let Takeover { connection, predecessor, extra_groups, before_serving } = takeover;
+    let (negotiated, saved) = match predecessor {
+        Predecessor::None => (None, None),
+        Predecessor::HandedOver(negotiated, saved) => (Some(negotiated), Some(*saved)),
+        Predecessor::Crashed(negotiated) => (Some(negotiated), None),
+    };
+    // The mount stays with its directory, even if that was renamed.
+    let path = negotiated.map_or_else(|| options.path.clone(), |known| numbered(FileId(known.root)));
+    let mut root = mounted_directory(&cluster, &path).await?;
+    root.path = options.path.clone();
+    let starting = Starting::new(cluster, (&root, at), &options, extra_groups).await?;
+    let lock_waits = starting.kernel.resume(saved, negotiated.is_some()).await?;
+    before_serving().map_err(|error| MountError::Kernel { at: at.to_owned(), error, hint: "" })?;
+    let place = at.to_owned();
+    let attach = move |kernel: std::sync::Arc<crate::Kernel>, runtime, tell| {
+        kernel.serve_connection((&place, &options), (connection, negotiated), &lock_waits, runtime, tell)
+    };
+    starting.serve(at, attach).await
+}
+
+impl Mounted {
+    /// Stops reading requests, completes the calls in flight, stores all changes, and returns the state for
+    /// [`Predecessor::HandedOver`]. Only for a mount from [`take_over`]. The process must exit afterwards,
+    /// before its successor starts; the mount stays, and calls wait for the successor.
+    ///
+    /// This waits for the cluster, so the caller needs a timeout. Giving up amounts to a crash.
+    pub async fn hand_over(mut self) -> Result<SavedMount, String> {
+        let lock_waits = tokio::select! {
+            stopped = self.kernel.stop_reading(&self.at) => stopped.map_err(|error| error.to_string())?,
+            _ = self.unmounted() => return self.finish().await.and(Err("the mount has ended".to_owned())),
+        };
+        self.kernel.flush_open_files().await;
+        // Without write-back, a failure concerns only single files, and the state marks those as lost.
+        if self.write_back.is_some() {
+            self.stop(self.flush()).await?;
+        }
+        // A keep-alive that ends the locks must not run between saving them and saving their files.
+        self.tending.abort();
+        let _ = (&mut self.tending).await;
+        Ok(self.kernel.save(lock_waits).await)
+    }
+}
