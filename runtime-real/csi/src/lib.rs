@@ -2,6 +2,7 @@
 
 pub mod connect;
 pub mod keeper;
+pub mod mounts;
 pub mod setup;
 
 /// The default name of the driver, by which storage classes and volumes refer to it.

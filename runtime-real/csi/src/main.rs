@@ -3,7 +3,7 @@
 use std::io::IsTerminal;
 use std::process::ExitCode;
 
-use cairn_csi::{keeper, setup};
+use cairn_csi::{keeper, mounts, setup};
 use clap::Parser;
 use tracing_subscriber::EnvFilter;
 
@@ -13,6 +13,9 @@ use tracing_subscriber::EnvFilter;
 enum Command {
     /// Hold the node's FUSE connections while the node plugin restarts.
     Keep(keeper::Args),
+    /// Serve one volume for the node plugin.
+    #[command(name = mounts::SERVE_COMMAND, hide = true)]
+    ServeMount,
     /// Create the cluster's secrets, add its masters and invite its chunkservers.
     Setup(setup::Args),
 }
@@ -20,11 +23,12 @@ enum Command {
 #[tokio::main]
 async fn main() -> ExitCode {
     let command = Command::parse();
-    let filter = EnvFilter::try_from_env("CAIRN_LOG").unwrap_or_else(|_| EnvFilter::new("info"));
+    let filter = EnvFilter::try_from_env("CAIRN_LOG").unwrap_or_else(|_| EnvFilter::new("info,fuser=error"));
     let log = tracing_subscriber::fmt().with_env_filter(filter).with_target(false);
     log.with_writer(std::io::stderr).with_ansi(std::io::stderr().is_terminal()).init();
     let result = match command {
         Command::Keep(args) => keeper::run(args).await,
+        Command::ServeMount => mounts::serve().await,
         Command::Setup(args) => setup::run(args).await,
     };
     match result {

@@ -15,11 +15,18 @@ pub struct Entry {
     pub source: String,
     /// The device number, which distinguishes this mount from any other, including at the same mount point.
     pub device: String,
+    /// Whether this mount is read-only. Another one of the same file system need not be.
+    pub read_only: bool,
+}
+
+/// Returns all Cairn mounts, most recent last.
+pub fn all() -> io::Result<Vec<Entry>> {
+    Ok(parse(&mount_table()?))
 }
 
 /// Returns the most recent Cairn mount at `place`.
 pub fn at(place: &Path) -> io::Result<Option<Entry>> {
-    Ok(parse(&mount_table()?).into_iter().rfind(|entry| entry.at == place))
+    Ok(all()?.into_iter().rfind(|entry| entry.at == place))
 }
 
 /// Like [`at`], in the given namespace.
@@ -36,7 +43,12 @@ fn parse(table: &[u8]) -> Vec<Entry> {
         let source = unescaped(fields.get(dash + 2)?).to_string_lossy().strip_prefix(SCHEME)?.to_owned();
         fields.get(dash + 1)?.starts_with(b"fuse").then(|| unescaped(fields[4]).into()).map(|at| {
             let device = String::from_utf8_lossy(fields[2]).into_owned();
-            Entry { at, source, device }
+            Entry {
+                at,
+                source,
+                device,
+                read_only: fields[5].split(|byte| *byte == b',').any(|flag| flag == b"ro"),
+            }
         })
     };
     table.split(|byte| *byte == b'\n').filter_map(line).collect()
@@ -74,8 +86,12 @@ mod tests {
                      41 22 0:52 / /mnt/x ro - fuse.sshfs host: ro\n\
                      42 22 0:53 / /mnt/y ro - ext4 cairn://m1/ ro\n\
                      torn - fuse\n";
-        let entry =
-            Entry { at: "/mnt/my files".into(), source: "m1:7400,m2:7400/".into(), device: "0:51".into() };
+        let entry = Entry {
+            at: "/mnt/my files".into(),
+            source: "m1:7400,m2:7400/".into(),
+            device: "0:51".into(),
+            read_only: true,
+        };
         assert_eq!(parse(table.as_bytes()), [entry]);
         assert_eq!(unescaped(br"a\134b\09\"), r"a\b\09\");
     }

@@ -112,10 +112,13 @@ impl Kernel {
         match earlier {
             Some(earlier) if earlier == negotiated => {}
             Some(earlier) => {
-                return Err(io::Error::other(format!(
-                    "the mount uses FUSE capabilities that this release does not ({:#x}); unmount it and mount it again",
-                    earlier.flags & !negotiated.flags
-                )));
+                return Err(io::Error::new(
+                    io::ErrorKind::Unsupported,
+                    format!(
+                        "the mount uses FUSE capabilities that this release does not ({:#x}); unmount it and mount it again",
+                        earlier.flags & !negotiated.flags
+                    ),
+                ));
             }
             None => {
                 write(&*connection, &reply)?;
