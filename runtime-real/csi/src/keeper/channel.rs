@@ -20,6 +20,11 @@ fn socket() -> io::Result<OwnedFd> {
     Ok(rustix::net::socket_with(AddressFamily::UNIX, SocketType::SEQPACKET, FLAGS, None)?)
 }
 
+fn registered(socket: OwnedFd) -> io::Result<AsyncFd<OwnedFd>> {
+    // SAFETY: the result owns the descriptor, and nothing here replaces it.
+    unsafe { AsyncFd::register(socket) }.map_err(|failed| failed.into_parts().1)
+}
+
 #[derive(Debug)]
 pub(crate) struct Channel(AsyncFd<OwnedFd>);
 
@@ -27,18 +32,18 @@ impl Channel {
     /// Returns a channel, and its other end for [`Channel::inherited`].
     pub(crate) fn pair() -> io::Result<(Channel, OwnedFd)> {
         let (own, other) = rustix::net::socketpair(AddressFamily::UNIX, SocketType::SEQPACKET, FLAGS, None)?;
-        Ok((Channel(AsyncFd::new(own)?), other))
+        Ok((Channel(registered(own)?), other))
     }
 
     pub(crate) fn inherited(socket: BorrowedFd<'_>) -> io::Result<Channel> {
         rustix::net::sockopt::socket_type(socket)?;
-        Ok(Channel(AsyncFd::new(socket.try_clone_to_owned()?)?))
+        Ok(Channel(registered(socket.try_clone_to_owned()?)?))
     }
 
     pub(crate) fn connect(path: &Path) -> io::Result<Channel> {
         let socket = socket()?;
         rustix::net::connect(&socket, &SocketAddrUnix::new(path)?)?;
-        Ok(Channel(AsyncFd::new(socket)?))
+        Ok(Channel(registered(socket)?))
     }
 
     /// Sends a message that is not empty, with at most two descriptors.
@@ -88,7 +93,7 @@ impl Listener {
         let (socket, _) = (socket()?, std::fs::remove_file(path));
         rustix::net::bind(&socket, &SocketAddrUnix::new(path)?)?;
         rustix::net::listen(&socket, 8)?;
-        Ok(Listener(AsyncFd::new(socket)?))
+        Ok(Listener(registered(socket)?))
     }
 
     /// Accepts only processes of this user, because a FUSE descriptor gives control over a mount.
@@ -99,7 +104,7 @@ impl Listener {
             if rustix::net::sockopt::socket_peercred(&socket)
                 .is_ok_and(|peer| peer.uid == rustix::process::geteuid())
             {
-                return Ok(Channel(AsyncFd::new(socket)?));
+                return Ok(Channel(registered(socket)?));
             }
         }
     }

@@ -61,6 +61,8 @@ pub async fn serve() -> ! {
 
 async fn run() -> anyhow::Result<()> {
     let mut terminate = signal(SignalKind::terminate())?;
+    // Ctrl-C reaches the plugin too, which decides what happens to the mount.
+    let _ignored = signal(SignalKind::interrupt())?;
     let supervisor =
         Channel::inherited(io::stdin().as_fd()).context("only the node plugin runs this command")?;
     let (message, descriptors) = supervisor.receive().await?.context("the node plugin has gone")?;

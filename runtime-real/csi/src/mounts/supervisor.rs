@@ -164,13 +164,8 @@ impl Supervisor {
         }
         let has_state = assignment.saved_state.exists();
         channel.send(&serde_json::to_vec(&assignment)?, &[self.connection.as_fd(), lock.as_fd()]).await?;
-        // In a group of its own, so that Ctrl-C reaches only the plugin.
-        let mut process = Command::new(&node.program)
-            .arg(SERVE_COMMAND)
-            .stdin(other_end)
-            .stdout(Stdio::null())
-            .process_group(0)
-            .spawn()?;
+        let mut process =
+            Command::new(&node.program).arg(SERVE_COMMAND).stdin(other_end).stdout(Stdio::null()).spawn()?;
         let mut exit = Exit::Failed(Error::Failed("the mount process has ended before serving".to_owned()));
         let (mut is_stopping, mut is_killed) = (false, false);
         let mut deadline = std::pin::pin!(sleep(Duration::ZERO));

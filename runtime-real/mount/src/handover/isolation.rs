@@ -60,7 +60,8 @@ impl Isolation {
 /// The calling thread must have its own descriptor table, and must not use the closed descriptors again.
 unsafe fn close_all_but(kept: RawFd) {
     // SAFETY: see above.
-    let close_range = |first, last| unsafe { libc::syscall(libc::SYS_close_range, first, last, 0) } == 0;
+    let close_range =
+        |first: RawFd, last: RawFd| unsafe { libc::syscall(libc::SYS_close_range, first, last, 0) } == 0;
     if (kept == 0 || close_range(0, kept - 1)) && close_range(kept + 1, RawFd::MAX) {
         return;
     }
