@@ -900,6 +900,46 @@ pub mod hold_files_reply {
         Error(super::MasterError),
     }
 }
+/// Locates the small files that the caller may read among the next 256 entries of a directory.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct LocateSmallFilesRequest {
+    #[prost(message, optional, tag = "1")]
+    pub header: ::core::option::Option<RequestHeader>,
+    #[prost(string, tag = "2")]
+    pub path: ::prost::alloc::string::String,
+    #[prost(string, optional, tag = "3")]
+    pub after: ::core::option::Option<::prost::alloc::string::String>,
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct LocateSmallFilesReply {
+    #[prost(oneof = "locate_small_files_reply::Outcome", tags = "1, 15")]
+    pub outcome: ::core::option::Option<locate_small_files_reply::Outcome>,
+}
+/// Nested message and enum types in `LocateSmallFilesReply`.
+pub mod locate_small_files_reply {
+    #[derive(Clone, PartialEq, ::prost::Oneof)]
+    pub enum Outcome {
+        #[prost(message, tag = "1")]
+        SmallFiles(super::SmallFiles),
+        #[prost(message, tag = "15")]
+        Error(super::MasterError),
+    }
+}
+/// `plan` locates the bytes of `files`, laid end to end.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct SmallFiles {
+    #[prost(message, repeated, tag = "1")]
+    pub files: ::prost::alloc::vec::Vec<FileVersion>,
+    #[prost(message, optional, tag = "2")]
+    pub plan: ::core::option::Option<FilePlan>,
+}
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct FileVersion {
+    #[prost(uint64, tag = "1")]
+    pub content: u64,
+    #[prost(uint64, tag = "2")]
+    pub length: u64,
+}
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Held {
     #[prost(uint64, repeated, tag = "1")]
@@ -4233,7 +4273,7 @@ pub struct TokenKey {
 pub struct MasterRequest {
     #[prost(
         oneof = "master_request::Body",
-        tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16, 17, 18, 19, 20, 21, 22, 23, 24, 25, 26, 27, 28, 29, 30, 31, 32, 33, 34, 35, 36, 37, 38, 39, 40, 41, 42, 43, 80, 81, 67, 44, 45, 46, 47, 48, 49, 50, 64, 65, 200, 201, 202, 203, 204, 51, 52, 53, 55, 56, 54, 61, 62, 63, 60, 66, 70, 71, 72, 73, 74, 75, 76, 180, 181, 182, 183, 184, 185"
+        tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16, 17, 18, 19, 20, 21, 22, 23, 24, 25, 26, 27, 28, 29, 30, 31, 32, 33, 34, 35, 36, 37, 38, 39, 40, 41, 42, 43, 80, 81, 67, 44, 45, 46, 47, 48, 49, 50, 64, 65, 200, 201, 202, 203, 204, 220, 51, 52, 53, 55, 56, 54, 61, 62, 63, 60, 66, 70, 71, 72, 73, 74, 75, 76, 180, 181, 182, 183, 184, 185"
     )]
     pub body: ::core::option::Option<master_request::Body>,
 }
@@ -4361,6 +4401,8 @@ pub mod master_request {
         MakeUnnamed(super::MakeUnnamedRequest),
         #[prost(message, tag = "204")]
         HoldFiles(super::HoldFilesRequest),
+        #[prost(message, tag = "220")]
+        LocateSmallFiles(super::LocateSmallFilesRequest),
         #[prost(message, tag = "51")]
         Link(super::LinkRequest),
         #[prost(message, tag = "52")]
@@ -4416,7 +4458,7 @@ pub mod master_request {
 pub struct MasterReply {
     #[prost(
         oneof = "master_reply::Body",
-        tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16, 17, 18, 19, 20, 21, 22, 23, 24, 25, 26, 27, 28, 29, 200, 201, 30, 32, 33, 34, 180, 181, 182"
+        tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16, 17, 18, 19, 20, 21, 22, 23, 24, 25, 26, 27, 28, 29, 200, 201, 220, 30, 32, 33, 34, 180, 181, 182"
     )]
     pub body: ::core::option::Option<master_reply::Body>,
 }
@@ -4486,6 +4528,8 @@ pub mod master_reply {
         FeatureLevel(super::LogLevel),
         #[prost(message, tag = "201")]
         Held(super::Held),
+        #[prost(message, tag = "220")]
+        SmallFiles(super::SmallFiles),
         #[prost(message, tag = "30")]
         Users(super::Users),
         #[prost(message, tag = "32")]

@@ -342,8 +342,12 @@ impl Client {
                 };
                 let (path, range) =
                     (format!("{}", plan.file), first.file_offset..last.file_offset + last.length);
-                self.reads.insert(call, ReadCall::new(call, identity, path.into(), plan.file, range, now));
-                self.sources.cache.insert(plan);
+                let mut read = ReadCall::new(call, identity, path.into(), plan.file, range, now);
+                match plan.file {
+                    FileId(0) => read.fixed = Some(plan.extents.into_iter().map(Arc::new).collect()),
+                    _ => self.sources.cache.insert(plan),
+                }
+                self.reads.insert(call, read);
                 return self.with_read(now, call, fx, |read, cx, sources| read.pump(cx, sources));
             }
             ClientRequest::Delegations(asked) => return self.on_delegation_call(call, asked, fx),

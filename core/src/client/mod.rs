@@ -164,7 +164,8 @@ pub enum ClientRequest {
         /// From `Opened`.
         handle: HandleId,
     },
-    /// Reads all extents of a plan, even if the file has changed since. → [`ClientResponse::Data`]
+    /// Reads all extents of a plan, even if the file has changed since. A plan with the file id 0 cannot be refreshed, so reading it fails as soon
+    /// as it is outdated. → [`ClientResponse::Data`]
     Fetch(FilePlan),
     /// Reports whether the client accepted stale responses while there was no leader, which may exceed
     /// `stale_ms`. → [`ClientResponse::Age`]

@@ -58,6 +58,8 @@ pub(super) struct ReadCall {
     last_failure: Option<ClientError>,
     /// The master runs an older release that locates files only by path.
     by_path: bool,
+    /// The extents to read, if they belong to no single file. They are neither cached nor located again.
+    pub(super) fixed: Option<Vec<Arc<ExtentPlan>>>,
     /// The call has completed and can be removed.
     pub(super) gone: bool,
 }
@@ -97,8 +99,14 @@ impl ReadCall {
         }
         let limit = cx.config.parallel_reads.max(1) as usize;
         while self.cursor < self.end && self.pieces.len() < limit {
-            let Some(extent) = sources.cache.lookup(self.file, self.cursor) else {
-                return self.locate(cx);
+            let covers =
+                |e: &&Arc<ExtentPlan>| (e.file_offset..e.file_offset + e.length).contains(&self.cursor);
+            let extent = match &self.fixed {
+                Some(extents) => extents.iter().find(covers).cloned(),
+                None => sources.cache.lookup(self.file, self.cursor),
+            };
+            let Some(extent) = extent else {
+                return if self.fixed.is_some() { self.fail_stale(cx, sources) } else { self.locate(cx) };
             };
             self.cut(cx, extent);
             let index = self.pieces.len() - 1;
@@ -506,6 +514,9 @@ impl ReadCall {
     /// Handles a piece with no replica left to try: requests fresh locations after a pause, or fails at the
     /// deadline.
     fn start_over(&mut self, cx: &mut Context<'_>, sources: &mut Sources, index: usize) {
+        if self.fixed.is_some() {
+            return self.fail_stale(cx, sources);
+        }
         reached!("client.read_located_anew");
         let piece = &self.pieces[index];
         sources.cache.forget(self.file, piece.extent.file_offset);

@@ -333,6 +333,8 @@ pub enum MasterReply {
         /// The files that could not be held, because they are gone or the caller lacks the permission.
         refused: Vec<FileId>,
     },
+    /// The locations of the small files of a directory.
+    SmallFiles(super::SmallFiles),
 }
 
 /// Attributes of a file or directory.

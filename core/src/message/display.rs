@@ -134,6 +134,9 @@ impl Display for MasterReply {
             }
             MasterReply::FileSystem(status) => write!(f, "FileSystem available={}", status.available_bytes),
             MasterReply::FeatureLevel { level } => write!(f, "FeatureLevel {level}"),
+            MasterReply::SmallFiles(found) => {
+                write!(f, "SmallFiles count={} extents={}", found.files.len(), found.plan.extents.len())
+            }
             MasterReply::Held { refused } => write!(f, "Held refused={}", refused.len()),
             MasterReply::Renewed { back, .. } => write!(f, "Renewed back={back}"),
             MasterReply::ClassProgress(progress) => {

@@ -1177,6 +1177,19 @@ requests! { $
         rules: Rules { pack: Some(*holder), ..CHANGE },
         paths: [],
     }
+    /// Locates the small files that the caller may read among the next entries of a directory. It recalls no delegation, so the response may lack
+    /// the latest changes: use a file's bytes only after another request has returned its content id and length. → [`MasterReply::SmallFiles`]
+    LocateSmallFiles {
+        /// The path of the directory.
+        path: String,
+        /// Only names after this one.
+        after: Option<String>,
+    } => {
+        rpc: LocateSmallFiles(LocateSmallFilesRequest) -> LocateSmallFilesReply, locate_small_files_reply { SmallFiles },
+        line: ("LocateSmallFiles path={path:?} after={after:?}"),
+        rules: READ,
+        paths: [path],
+    }
 }
 
 fn collect_paths<'a>(paths: impl IntoIterator<Item = &'a String>) -> Vec<&'a str> {

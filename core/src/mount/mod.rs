@@ -10,6 +10,7 @@ mod listing;
 mod locks;
 mod nodes;
 mod numbered;
+mod prefetch;
 mod write_buffer;
 
 pub use addressing::Naming;
@@ -27,6 +28,7 @@ pub use listing::{Listing, Step};
 pub use locks::{Locks, Owner, SavedLocks};
 pub use nodes::{Known, Nodes, ROOT, Route, SavedNodes};
 pub use numbered::{numbered, split_numbered};
+pub use prefetch::{Miss, Prefetch, Prefetcher, locate_batch, read_batch};
 pub use write_buffer::WriteBuffer;
 
 use crate::time::UnixMs;

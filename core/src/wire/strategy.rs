@@ -111,7 +111,7 @@ impl RandomDeserializer {
                         .for_each(|status| self.fit_status(status));
                 }
             }
-            MasterReply::Located(plan) => {
+            MasterReply::Located(plan) | MasterReply::SmallFiles(crate::message::SmallFiles { plan, .. }) => {
                 plan.extents.iter_mut().chain(&mut plan.tail).for_each(|extent| self.fit_extent(extent));
             }
             MasterReply::Users(users) => users.group.iter_mut().for_each(|group| self.fit_stripe(group)),

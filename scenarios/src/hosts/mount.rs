@@ -10,7 +10,7 @@ use cairn_core::client::ClientRequest;
 use cairn_core::error::{ClientError, MasterError};
 use cairn_core::master::levels;
 use cairn_core::message::{FileKind, FileStatus, MasterReply, MasterRequest, StorageOptions};
-use cairn_core::mount::{Known, Listing, Locks, Naming, Nodes, Route, Step, split_numbered};
+use cairn_core::mount::{Known, Listing, Locks, Naming, Nodes, Prefetcher, Route, Step, split_numbered};
 use cairn_core::time::UnixNs;
 use runtime_sim::{ClientHandle, World};
 
@@ -37,6 +37,7 @@ pub(super) struct Mount {
     pub(super) is_upgraded: bool,
     nodes: Nodes,
     locks: Locks,
+    prefetcher: Prefetcher,
     open: BTreeMap<u64, OpenFile>,
     /// The number of delegation losses that the mount has processed.
     pub(super) losses: u64,
@@ -73,6 +74,7 @@ impl Mount {
             is_upgraded: false,
             nodes,
             locks,
+            prefetcher: Prefetcher::default(),
             open,
             losses: 0,
             pages,

@@ -17,7 +17,7 @@ use crate::master::reads::{self};
 use crate::master::tails::{restrict_to_sealed, tails_in};
 use crate::master::{Fx, Master};
 use crate::message::{
-    ClassStatus, Identity, Keeping, Lock, LockKind, MasterReply, MasterRequest, StorageClass,
+    ClassStatus, Identity, Keeping, Lock, LockKind, MasterReply, MasterRequest, SmallFiles, StorageClass,
     UNBOUNDED_STALENESS,
 };
 use crate::time::Time;
@@ -72,6 +72,7 @@ impl Master {
                     plan,
                     offset,
                 )
+                .map(MasterReply::Located)
             }
             MasterRequest::LocateFile { file, offset, length } => {
                 let plan = self.cx.catalog.plan_by_content_id(identity, file, offset, length, MAX_EXTENTS)?;
@@ -84,6 +85,13 @@ impl Master {
                     plan,
                     offset,
                 )
+                .map(MasterReply::Located)
+            }
+            MasterRequest::LocateSmallFiles { path, after } => {
+                let found = reads::small_files::find(&self.cx.catalog, identity, (&path, after.as_deref()))?;
+                let (cluster, stripes) = (&mut self.cluster, &mut self.stripes);
+                let plan = reads::located(&self.cx, cluster, stripes, &self.tails, identity, found.plan, 0)?;
+                Ok(MasterReply::SmallFiles(SmallFiles { files: found.files, plan }))
             }
             MasterRequest::CheckCreate { path, replace, mode } => {
                 self.cx.catalog.check_create(identity, &path, replace, mode)?;

@@ -1,6 +1,7 @@
 //! Read plans: which chunkservers a client asks for each extent of a file.
 
 mod degraded;
+pub(super) mod small_files;
 pub(super) mod stale;
 
 use crate::error::MasterError;
@@ -9,7 +10,7 @@ use crate::master::cluster::replicas::lost;
 use crate::master::context::Context;
 use crate::master::stripes::{Stripes, shards};
 use crate::master::tails::OpenTails;
-use crate::message::{ExtentPlan, FilePlan, Identity, MasterReply};
+use crate::message::{ExtentPlan, FilePlan, Identity};
 use crate::reached;
 
 /// Completes a file's read plan, for a read from `offset`, with the servers that can serve each extent.
@@ -21,7 +22,7 @@ pub(super) fn located(
     identity: &Identity,
     mut plan: FilePlan,
     offset: u64,
-) -> Result<MasterReply, MasterError> {
+) -> Result<FilePlan, MasterError> {
     for extent in &mut plan.extents {
         // The servers of an open chunk may not have reported it yet.
         extent.replicas = match cx.catalog.open_chunk(extent.chunk.chunk) {
@@ -59,5 +60,5 @@ pub(super) fn located(
     }
     tails.fill_plan(cx, cluster, &mut plan, offset);
     cx.access.sign_plan(&mut plan, cx.catalog.has_range_tokens());
-    Ok(MasterReply::Located(plan))
+    Ok(plan)
 }

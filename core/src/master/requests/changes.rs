@@ -172,6 +172,7 @@ pub(in crate::master) fn to_change(
         | MasterRequest::Xattrs { .. }
         | MasterRequest::Locate { .. }
         | MasterRequest::LocateFile { .. }
+        | MasterRequest::LocateSmallFiles { .. }
         | MasterRequest::CheckCreate { .. }
         | MasterRequest::TestLock { .. }
         | MasterRequest::KeepUpload { .. }

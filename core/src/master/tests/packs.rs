@@ -82,3 +82,24 @@ fn fsck_names_each_file_of_a_missing_shared_chunk() {
     let paths: Vec<_> = found.iter().map(|(_, path, _)| path.as_str()).collect();
     assert_eq!(paths, ["shared by files", "/a", "/b"]);
 }
+
+#[test]
+fn small_files_are_located_together_but_only_those_that_the_caller_may_read() {
+    let mut rig = Rig::with_servers(3);
+    let (pack, _) = begin_pack(&mut rig);
+    make(&mut rig, pack, &["/d", "/c", "/private", "/b", "/a"]);
+    rig.call(MasterRequest::Chmod { path: "/private".into(), mode: 0o600 }).unwrap();
+    let ranges = |found: crate::message::SmallFiles| {
+        assert_eq!(found.files.iter().map(|file| file.length).sum::<u64>(), found.plan.length);
+        found.plan.extents.iter().map(|extent| (extent.chunk_offset, extent.length)).collect::<Vec<_>>()
+    };
+    let request = MasterRequest::LocateSmallFiles { path: "/".into(), after: None };
+    let Ok(MasterReply::SmallFiles(all)) = rig.call(request) else { panic!("no locations") };
+    assert_eq!((all.files.len(), all.plan.extents[0].replicas.len()), (5, 3));
+    assert_eq!(ranges(all), [(0, 50)]);
+    let ann = Identity { user: "ann".into(), groups: Vec::new() };
+    let find =
+        |after| crate::master::reads::small_files::find(rig.master.catalog(), &ann, ("/", after)).unwrap();
+    assert_eq!(ranges(find(None)), [(0, 20), (30, 20)]);
+    assert_eq!(ranges(find(Some("b"))), [(0, 20)]);
+}

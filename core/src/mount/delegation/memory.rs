@@ -369,6 +369,10 @@ impl Memory {
             ClientRequest::Master(MasterRequest::HoldFiles { hold, .. }) => {
                 unless_apart(hold.iter().any(|hold| self.may_have(hold.file)))
             }
+            // Prefetched bytes are used only if their content id turns out to be current.
+            ClientRequest::Master(MasterRequest::LocateSmallFiles { .. }) | ClientRequest::Fetch(_) => {
+                Reach::Apart
+            }
             // Keep-alives must not wait.
             ClientRequest::Master(
                 MasterRequest::TestLock { .. }

@@ -15,7 +15,7 @@ use crate::message::{
     StripeRisk, Term, Traffic, TrashEntry, UnauthenticatedPeer, UserKind, VolumeCondition, VolumeStatus,
     Vote, WriterMark, Xattr,
 };
-use crate::message::{DecodePlan, Decoder, Hold, StepTimes};
+use crate::message::{DecodePlan, Decoder, FileVersion, Hold, SmallFiles, StepTimes};
 use crate::time::UnixNs;
 use crate::wire::{proto, shape};
 
@@ -171,6 +171,8 @@ record!(ChunkUser = proto::ChunkUser { kind, path, bytes } max 1_000);
 record!(ChunkUsers = proto::Users { length, replicas, needed, users, count, group });
 record!(Stray = proto::Stray { chunk, server, volume, length } max 100_000);
 record!(FilePlan = proto::FilePlan { file, length, extents, tail });
+record!(SmallFiles = proto::SmallFiles { files, plan });
+record!(FileVersion = proto::FileVersion { content, length } max 10_000);
 record!(WriterMark = proto::WriterMark { writer, number, end } max 10_000);
 record!(ExtentPlan = proto::ExtentPlan { index, is_hole, file_offset, chunk_offset, length, chunk, replicas, group, corrupt, decode }
     max 10_000 if shape::extent);

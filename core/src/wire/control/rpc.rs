@@ -140,7 +140,7 @@ variants! {
     MasterReply = proto::MasterReply, proto::master_reply::Body;
     unit Done;
     value Status, Trashed, Restored, Grant, Sealed, Located, Taken, Cluster, Pack, Lock, Users, ClassProgress, Changed,
-        Usage, FileSystem;
+        Usage, FileSystem, SmallFiles;
     Quotas(proto::Quotas) { quotas, next }
     Renewed(proto::Renewed) { back, clock }
     FeatureLevel(proto::LogLevel) { level }

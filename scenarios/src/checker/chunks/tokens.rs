@@ -14,7 +14,8 @@ use cairn_core::access::{Ticket, Token, Tokens};
 use cairn_core::error::ChunkError;
 use cairn_core::id::{Address, ChunkId, ChunkVersion, Peer, ProcessId, RequestId, ServerId};
 use cairn_core::message::{
-    AppendMessage, FilePlan, FromServer, Grant, MasterReply, MasterRequest, Message, ReadMessage, ToServer,
+    AppendMessage, FilePlan, FromServer, Grant, MasterReply, MasterRequest, Message, ReadMessage, SmallFiles,
+    ToServer,
 };
 use cairn_core::time::{Span, Time};
 
@@ -131,14 +132,20 @@ pub fn watch(cluster: &Cluster, violations: &Violations) {
             message => {
                 // Once the first token with a byte range has been issued, files of different users may share
                 // chunks.
-                if let Message::MasterReply { result: Ok(MasterReply::Located(plan)), .. } = message {
+                if let Message::MasterReply {
+                    result: Ok(MasterReply::Located(plan) | MasterReply::SmallFiles(SmallFiles { plan, .. })),
+                    ..
+                } = message
+                {
                     let mut places = plan.extents.iter().flat_map(|extent| &extent.replicas);
                     memory.windows |=
                         places.any(|place| place.token.is_some_and(|token| token.window().is_some()));
                 }
                 if let Message::MasterReply { request, result } = message {
                     let is_user = memory.of_users.remove(&(from.to_owned(), to.clone(), *request));
-                    if let Ok(MasterReply::Located(plan)) = result {
+                    if let Ok(MasterReply::Located(plan) | MasterReply::SmallFiles(SmallFiles { plan, .. })) =
+                        result
+                    {
                         found.add_err(NAME, memory.on_located(from, plan, is_user));
                     }
                 }
@@ -166,7 +173,12 @@ pub fn watch(cluster: &Cluster, violations: &Violations) {
         }
         if let Message::MasterRequest { request, identity, body, .. } = message {
             let asked = (to.to_owned(), peer.clone(), *request);
-            let is_locate = matches!(body, MasterRequest::Locate { .. } | MasterRequest::LocateFile { .. });
+            let is_locate = matches!(
+                body,
+                MasterRequest::Locate { .. }
+                    | MasterRequest::LocateFile { .. }
+                    | MasterRequest::LocateSmallFiles { .. }
+            );
             // A restarted master numbers its connections from the beginning.
             memory.of_users.remove(&asked);
             memory.of_users.extend((is_locate && identity.user != "root").then_some(asked));
@@ -257,7 +269,10 @@ fn issued_tokens(message: &Message, windows: bool) -> Vec<(Token, Right, Address
             result: Ok(MasterReply::Grant(grant) | MasterReply::Tail { grant, .. }),
             ..
         } => each(&grant.tokens, write(grant), &grant.addresses),
-        Message::MasterReply { result: Ok(MasterReply::Located(plan)), .. } => {
+        Message::MasterReply {
+            result: Ok(MasterReply::Located(plan) | MasterReply::SmallFiles(SmallFiles { plan, .. })),
+            ..
+        } => {
             let mut issued_tokens = Vec::new();
             for extent in plan.extents.iter().chain(&plan.tail) {
                 let (chunk, bytes) =

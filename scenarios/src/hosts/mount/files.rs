@@ -5,8 +5,11 @@ use std::cell::Cell;
 use cairn_core::client::{ClientRequest, ClientResponse, FileEdit};
 use cairn_core::error::{ClientError, MasterError};
 use cairn_core::id::FileId;
-use cairn_core::message::{FileStatus, Lock, LockKind, MasterReply, MasterRequest, StorageOptions};
-use cairn_core::mount::{DelegationCall, Known, Owner, QueueReport, Sight, WriteBuffer};
+use cairn_core::message::{FileStatus, Identity, Lock, LockKind, MasterReply, MasterRequest, StorageOptions};
+use cairn_core::mount::{
+    DelegationCall, Known, Miss, Owner, Prefetch, Prefetcher, QueueReport, Sight, WriteBuffer, locate_batch,
+    read_batch,
+};
 use cairn_core::time::UnixNs;
 
 use super::{Answer, Mount, known, unexpected};
@@ -160,7 +163,35 @@ impl Mount {
         Ok(self.pages.entry(number).or_default().fill(&bytes))
     }
 
+    /// Returns the bytes from the prefetched files, after fetching the file's neighbours if that is due.
+    async fn read_prefetched(&mut self, number: u64, range: (u64, usize)) -> Option<Vec<u8>> {
+        let (version, reader) = (self.file(number).stored.0, Identity::default());
+        let mut now = self.world.clock(self.client.name());
+        if let Some(bytes) = self.prefetcher.read(now, &reader, version, range) {
+            return Some(bytes.into());
+        }
+        let (directory, name) = self.nodes.place(number).filter(|_| Prefetcher::is_small(version.1))?;
+        let (entries, path) =
+            (self.nodes.known(directory)?.length, self.naming.directory(&self.nodes, directory)?);
+        if let Prefetch::Start { after } =
+            self.prefetcher.on_miss(now, Miss { directory, entries, name: &name })
+        {
+            let fetched = match locate_batch(&self.client, path, after).await {
+                Ok(located) => read_batch(&self.client, self.prefetcher.select(located)).await,
+                Err(error) => Err(error),
+            };
+            now = self.world.clock(self.client.name());
+            self.prefetcher.finish(now, (directory, reader.clone()), fetched);
+        }
+        let bytes = self.prefetcher.read(now, &reader, version, range);
+        self.prefetcher.bypassed(now, version.0);
+        bytes.map(Vec::from)
+    }
+
     async fn read_stored(&mut self, number: u64, offset: u64, length: u32) -> Answer<Vec<u8>> {
+        if let Some(bytes) = self.read_prefetched(number, (offset, length as usize)).await {
+            return Ok(bytes);
+        }
         let file = self.file(number).stored.0.0;
         let handle = match self.client.call(ClientRequest::OpenFile { file }).await? {
             ClientResponse::Opened { handle, .. } => handle,
