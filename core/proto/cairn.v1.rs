@@ -185,7 +185,7 @@ pub struct Piece {
 /// One change to a file.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Edit {
-    #[prost(oneof = "edit::Body", tags = "1, 2, 3, 4, 5, 6, 7, 8, 200, 201, 202")]
+    #[prost(oneof = "edit::Body", tags = "1, 2, 3, 4, 5, 6, 7, 8, 200, 201, 202, 203")]
     pub body: ::core::option::Option<edit::Body>,
 }
 /// Nested message and enum types in `Edit`.
@@ -273,6 +273,19 @@ pub mod edit {
         #[prost(message, optional, tag = "2")]
         pub modified: ::core::option::Option<super::UnixNs>,
     }
+    #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+    pub struct SetAttributes {
+        #[prost(uint64, tag = "1")]
+        pub file: u64,
+        #[prost(uint32, optional, tag = "2")]
+        pub mode: ::core::option::Option<u32>,
+        #[prost(string, optional, tag = "3")]
+        pub owner: ::core::option::Option<::prost::alloc::string::String>,
+        #[prost(string, optional, tag = "4")]
+        pub group: ::core::option::Option<::prost::alloc::string::String>,
+        #[prost(message, optional, tag = "5")]
+        pub modified: ::core::option::Option<super::UnixNs>,
+    }
     #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
     pub struct Hole {
         #[prost(uint64, tag = "1")]
@@ -322,6 +335,8 @@ pub mod edit {
         Hole(Hole),
         #[prost(message, tag = "202")]
         Publish(Publish),
+        #[prost(message, tag = "203")]
+        SetAttributes(SetAttributes),
     }
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]

@@ -265,6 +265,17 @@ pub enum FileEdit {
     },
     /// Creates a file with object metadata. It must be the only edit in its call.
     Publish(SmallFile),
+    /// See [`Edit::SetAttributes`](crate::message::Edit::SetAttributes).
+    SetAttributes {
+        /// New permission bits.
+        mode: Option<u16>,
+        /// The new owner.
+        owner: Option<String>,
+        /// The new group.
+        group: Option<String>,
+        /// The new modification time.
+        modified: Option<UnixNs>,
+    },
 }
 
 /// A whole file with its object metadata: see [`Edit::Publish`](crate::message::Edit::Publish).

@@ -143,6 +143,20 @@ pub enum Edit {
         /// The whole contents, or `None` for an empty file.
         piece: Option<Piece>,
     },
+    /// Like [`MasterRequest::SetAttributes`](crate::message::MasterRequest::SetAttributes), for a file that the caller may edit. A new file's data and
+    /// attributes can then share a log record. Requires the same level.
+    SetAttributes {
+        /// The file to change.
+        file: FileId,
+        /// New permission bits.
+        mode: Option<u16>,
+        /// The new owner.
+        owner: Option<String>,
+        /// The new group.
+        group: Option<String>,
+        /// The new modification time.
+        modified: Option<UnixNs>,
+    },
 }
 
 impl Edit {
@@ -159,6 +173,14 @@ impl Edit {
         if let Edit::Publish { notes, .. } = self { notes.len() } else { 0 }
     }
 
+    /// The names of the owner and the group that this edit assigns.
+    pub(crate) fn principals(&self) -> [Option<&String>; 2] {
+        match self {
+            Edit::SetAttributes { owner, group, .. } => [owner.as_ref(), group.as_ref()],
+            _ => [None, None],
+        }
+    }
+
     /// Returns the file that the edit changes, or `None` if it creates one.
     pub fn file(&self) -> Option<FileId> {
         match self {
@@ -170,6 +192,7 @@ impl Edit {
             | Edit::Stamp { file, .. }
             | Edit::StampNs { file, .. }
             | Edit::Hole { file, .. }
+            | Edit::SetAttributes { file, .. }
             | Edit::Cut { file, .. } => Some(*file),
             Edit::Make { .. } | Edit::Publish { .. } => None,
         }
@@ -193,7 +216,11 @@ impl Edit {
             | Edit::Hole { piece, .. }
             | Edit::Move { piece, .. } => Some(piece),
             Edit::Make { piece, .. } | Edit::Publish { piece, .. } => piece.as_ref(),
-            Edit::Guard { .. } | Edit::Cut { .. } | Edit::Stamp { .. } | Edit::StampNs { .. } => None,
+            Edit::Guard { .. }
+            | Edit::Cut { .. }
+            | Edit::Stamp { .. }
+            | Edit::StampNs { .. }
+            | Edit::SetAttributes { .. } => None,
         }
     }
 
@@ -206,7 +233,11 @@ impl Edit {
             | Edit::Hole { piece, .. }
             | Edit::Move { piece, .. } => Some(piece),
             Edit::Make { piece, .. } | Edit::Publish { piece, .. } => piece.as_mut(),
-            Edit::Guard { .. } | Edit::Cut { .. } | Edit::Stamp { .. } | Edit::StampNs { .. } => None,
+            Edit::Guard { .. }
+            | Edit::Cut { .. }
+            | Edit::Stamp { .. }
+            | Edit::StampNs { .. }
+            | Edit::SetAttributes { .. } => None,
         }
     }
 }

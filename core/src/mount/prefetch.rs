@@ -151,6 +151,11 @@ impl Prefetcher {
         self.insert(now, content, None);
     }
 
+    /// Returns whether any prefetched file is waiting to be read.
+    pub fn has_unread(&self) -> bool {
+        self.unread_bytes > 0
+    }
+
     /// Returns whether a batch of this directory is in flight.
     pub fn is_fetching(&self, directory: u64) -> bool {
         self.in_flight.contains_key(&directory)

@@ -95,6 +95,10 @@ pub(super) fn parts_of(file: FileId, change: &FileEdit, record_bytes: u64) -> Ve
             let piece = Some(piece(&data)).filter(|_| !data.is_empty());
             Vec::from([Part { edit: Edit::Publish { path, replaces, mode, notes, piece }, bytes: data }])
         }
+        FileEdit::SetAttributes { mode, owner, group, modified } => {
+            let (mode, owner, group, modified) = (*mode, owner.clone(), group.clone(), *modified);
+            bare(Edit::SetAttributes { file, mode, owner, group, modified })
+        }
         FileEdit::Guard { holder } => bare(Edit::Guard { file, holder: *holder }),
         FileEdit::Stamp { modified } => bare(Edit::Stamp { file, modified: *modified }),
         FileEdit::StampNs { modified } => bare(Edit::StampNs { file, modified: *modified }),

@@ -146,9 +146,10 @@ impl Catalog {
             let why = "holes cannot be punched, nor precise timestamps set, until all masters are upgraded";
             return Err(MasterError::InvalidArgument(why.into()));
         }
-        if self.rules.level < levels::SAFETY && edits.iter().any(|edit| matches!(edit, Edit::Publish { .. }))
+        if self.rules.level < levels::SAFETY
+            && edits.iter().any(|edit| matches!(edit, Edit::Publish { .. } | Edit::SetAttributes { .. }))
         {
-            let why = "an edit cannot store object metadata until all masters are upgraded";
+            let why = "an edit cannot store object metadata or attributes until all masters are upgraded";
             return Err(MasterError::InvalidArgument(why.into()));
         }
         Ok(())

@@ -448,6 +448,7 @@ changes! {
         limits: [
             Limit::Count(edits.len(), MAX_EDITS, format_args!("{} file edits in one request", edits.len())),
             Limit::Texts(&mut edits.iter().filter_map(Edit::created_path)),
+            Limit::Principals(&mut edits.iter().flat_map(Edit::principals).flatten()),
             Limit::Holds(
                 edits.iter().all(|edit| edit.metadata_bytes() <= crate::config::MAX_OBJECT_METADATA_BYTES),
                 format_args!("at most {} bytes of object metadata are allowed per file", crate::config::MAX_OBJECT_METADATA_BYTES),

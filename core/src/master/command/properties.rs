@@ -21,6 +21,8 @@ pub(in crate::master) enum Limit<'a, 'change> {
     Texts(&'a mut dyn Iterator<Item = &'change String>),
     /// The name of a user or group, if one is given.
     Principal(&'change Option<String>),
+    /// The names of any number of users or groups.
+    Principals(&'a mut dyn Iterator<Item = &'change String>),
     /// The name and the groups of a new user.
     Account(&'change str, &'change [String]),
     /// A batch of changes that a mount made under its delegations.

@@ -285,6 +285,7 @@ variants! {
     Guard(proto::edit::Guard) { file, holder }
     Stamp(proto::edit::Stamp) { file, modified }
     StampNs(proto::edit::StampNs) { file, modified }
+    SetAttributes(proto::edit::SetAttributes) { file, mode, owner, group, modified }
     Hole(proto::edit::Hole) { file, offset, length, piece }
     Move(proto::edit::Move) { file, offset, chunk, from, piece, keep }
     Make(proto::edit::Make) { path, replace, mode, modified, piece }

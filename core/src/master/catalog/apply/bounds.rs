@@ -46,6 +46,9 @@ fn check_limit(limit: Limit<'_, '_>) -> Result<(), MasterError> {
         Limit::Text(text) => check_length(text),
         Limit::Texts(texts) => texts.map(String::as_str).try_for_each(check_length),
         Limit::Principal(name) => name.as_deref().map_or(Ok(()), permission::check_principal),
+        Limit::Principals(mut names) => {
+            Iterator::try_for_each(&mut names, |name| permission::check_principal(name))
+        }
         Limit::Account(user, groups) => {
             permission::check_identity(&Identity { user: user.into(), groups: groups.to_vec() })
         }

@@ -227,6 +227,10 @@ impl Catalog {
                     let modified = edit.stamp().filter(|time| is_plausible(*time, at)).unwrap_or(at.into());
                     self.set_written(plan.identity, *file, modified, changed.get(file).copied())
                 }
+                Edit::SetAttributes { file, mode, owner, group, modified } => {
+                    let names = (owner.as_deref(), group.as_deref());
+                    self.edit_attributes(plan.identity, *file, (*mode, *modified), names, at)
+                }
                 _ => self.edit_file(plan, edit, at, &mut room, events),
             };
             done.unwrap_or_else(|error| {
@@ -400,6 +404,7 @@ impl Catalog {
             Edit::Make { .. }
             | Edit::Publish { .. }
             | Edit::Move { .. }
+            | Edit::SetAttributes { .. }
             | Edit::Stamp { .. }
             | Edit::StampNs { .. } => {
                 return Err(MasterError::Protocol("the edit does not modify file data".into()));
@@ -484,6 +489,27 @@ impl Catalog {
             Edited::Done { offset: file.length, length: file.length, content: file.content.unwrap_or(id) };
         let changed = changed.filter(|changed| *changed > modified);
         self.namespace.put(id, &Node { modified, changed, ..node });
+        Ok(done)
+    }
+
+    /// Applies [`Edit::SetAttributes`]. A file with an open tail is not changeable, so no appender can lose a permission here.
+    fn edit_attributes(
+        &mut self,
+        identity: &Identity,
+        id: FileId,
+        (mode, modified): (Option<u16>, Option<UnixNs>),
+        names: (Option<&str>, Option<&str>),
+        at: UnixMs,
+    ) -> Result<Edited, MasterError> {
+        let node = self.changeable(identity, id)?;
+        let file = node.regular_file(|| id.to_string())?;
+        let done =
+            Edited::Done { offset: file.length, length: file.length, content: file.content.unwrap_or(id) };
+        if let Plan::SetAttributes(_, new) =
+            self.prepare_set_attributes(identity, id, mode, names, modified)?
+        {
+            self.commit_set_attributes(identity, &new, at);
+        }
         Ok(done)
     }
 

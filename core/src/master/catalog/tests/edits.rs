@@ -277,6 +277,42 @@ fn publish_edit_stores_data_and_metadata_only_if_its_condition_holds() {
 }
 
 #[test]
+fn attributes_in_an_edit_follow_the_data_and_need_the_usual_permissions() {
+    use crate::time::UnixNs;
+    let mut fixture = Fixture::raised();
+    let (pack, _) = fixture.open_pack("ann");
+    let (file, modified) = (fixture.make("ann", "/a"), UnixNs::from_nanos(-5));
+    let set = |mode, owner: Option<&str>| Edit::SetAttributes {
+        file,
+        mode: Some(mode),
+        owner: owner.map(Into::into),
+        group: None,
+        modified: Some(modified),
+    };
+    let stored = |fixture: &Fixture| {
+        let status = fixture.catalog.stat(&caller("ann"), "/a").unwrap();
+        (status.length, status.mode, status.modified_at(), status.owner)
+    };
+    let write = |offset| Edit::Write { file, offset, piece: piece(0, 5) };
+    let done = fixture.edit("ann", pack, vec![write(0), set(0o666, None)]);
+    assert!(matches!(done[1], Edited::Done { length: 5, .. }), "{done:?}");
+    let expected = (5, 0o666, modified, String::from("ann"));
+    assert_eq!(stored(&fixture), expected);
+
+    let (other, _) = fixture.open_pack("bob");
+    assert!(refusal(&fixture.edit("bob", other, vec![set(0o600, None)])[0]).contains("ownership"));
+    assert!(refusal(&fixture.edit("ann", pack, vec![set(0o600, Some("bob"))])[0]).contains("root"));
+    assert!(
+        refusal(&fixture.edit("ann", pack, vec![write(9), set(0o600, None)])[1]).contains("earlier change")
+    );
+    let change = |edit| Change::Edit { identity: caller("ann"), pack, edits: vec![edit], undelete_ms: DAY };
+    assert!(fixture.apply(change(set(0o600, Some("")))).reply.is_err());
+    assert!(Fixture::new().catalog.check_mount_change(&change(set(0o600, None))).is_err());
+    assert_eq!(stored(&fixture), expected);
+    fixture.check_parts();
+}
+
+#[test]
 fn extent_beyond_the_sealed_length_stays_in_the_read_plan() {
     let mut fixture = Fixture::raised();
     let (pack, chunk) = fixture.open_pack("ann");
