@@ -1,9 +1,10 @@
 //! Defers attribute changes on a new file until `close`. Programs that unpack or copy files set the time,
-//! owner and mode in three calls, which then take one log record.
+//! owner and mode in three calls, which then share the log record of the data.
 
 use std::time::{Duration, Instant};
 
 use cairn_client::{Cluster, FileId, MasterRequest};
+use cairn_core::client::FileEdit;
 use cairn_core::mount::{Known, NOW};
 use cairn_core::time::UnixNs;
 
@@ -37,6 +38,12 @@ impl Changes {
         }
     }
 
+    pub(crate) fn edit(&self) -> FileEdit {
+        let [owner, group] =
+            [&self.owner, &self.group].map(|caller| caller.as_ref().map(|(_, name)| name.clone()));
+        FileEdit::SetAttributes { mode: self.mode, owner, group, modified: self.modified }
+    }
+
     /// Returns whether the changes can be deferred: the master cannot reject them for the file's creator, and
     /// the delay prolongs no user's access.
     pub(crate) fn may_wait(&self, known: &Known, is_root: bool) -> bool {
@@ -59,6 +66,8 @@ pub(crate) struct DeferredAttributes {
     pub(crate) is_allowed: bool,
     /// The cluster handle with the identity of the file's creator, under which the changes are sent.
     pub(crate) creator: Option<Cluster>,
+    /// Whether the changes may be sent as an edit.
+    pub(crate) are_edits: bool,
     changes: Changes,
     /// The times of the first and the last deferred change.
     set: Option<(Instant, UnixNs)>,
@@ -89,6 +98,11 @@ impl DeferredAttributes {
 
     pub(crate) fn is_waiting(&self) -> bool {
         self.set.is_some()
+    }
+
+    /// Returns whether changes are waiting that may be sent with the data.
+    pub(crate) fn joins_data(&self) -> bool {
+        self.are_edits && self.is_waiting()
     }
 
     pub(crate) fn is_due(&self) -> bool {

@@ -108,6 +108,15 @@ impl Deref for OpenFile {
     }
 }
 
+/// Returns whether a request may be the first part of a write that the kernel has split.
+fn may_have_rest(offset: Option<u64>, bytes: &[u8]) -> bool {
+    match offset {
+        // If the first page is not cached, the kernel sends the part in that page as a separate request.
+        Some(offset) => !offset.is_multiple_of(*PAGE) && (offset + bytes.len() as u64).is_multiple_of(*PAGE),
+        None => bytes.len() as u64 >= SPLIT_WRITE_PAGES * *PAGE,
+    }
+}
+
 impl OpenFile {
     /// Fails if the file has lost its locks or its delegated changes.
     pub(crate) fn check(&self) -> Result<()> {
@@ -124,24 +133,27 @@ impl OpenFile {
 
     /// Buffers a thread's write at `offset`, or an append. On error, none of it is written.
     async fn write(self: &Arc<Self>, thread: u32, offset: Option<u64>, bytes: &[u8]) -> Result<()> {
-        let may_have_rest = match offset {
-            // If the first page is not cached, the kernel sends the part in that page as a separate request.
-            Some(offset) => {
-                !offset.is_multiple_of(*PAGE) && (offset + bytes.len() as u64).is_multiple_of(*PAGE)
-            }
-            None => bytes.len() as u64 >= SPLIT_WRITE_PAGES * *PAGE,
-        };
-        let is_rest = !may_have_rest && locked(&self.begun).is_some();
-        if !is_rest && (self.file.is_stuck() || self.file.weight() >= MAX_BATCHES) {
+        let is_rest = !may_have_rest(offset, bytes) && locked(&self.begun).is_some();
+        if !is_rest && self.is_full() {
             self.file.sync().await?;
         }
+        self.buffer(thread, offset, bytes);
+        Ok(())
+    }
+
+    /// Returns whether a write has to wait until the buffer is sent.
+    fn is_full(&self) -> bool {
+        self.file.is_stuck() || self.file.weight() >= MAX_BATCHES
+    }
+
+    fn buffer(self: &Arc<Self>, thread: u32, offset: Option<u64>, bytes: &[u8]) {
+        let may_have_rest = may_have_rest(offset, bytes);
         let mut begun = locked(&self.begun);
         self.file.hold(offset, bytes, may_have_rest);
         *begun = may_have_rest.then(|| Begun { thread, since: Instant::now(), is_append: offset.is_none() });
         if self.file.weight() > 0 {
             self.flush_in_background();
         }
-        Ok(())
     }
 
     /// Writes and waits until the data is committed.
@@ -184,8 +196,27 @@ impl OpenFile {
     pub(crate) async fn send(&self, thread: u32) -> Result<()> {
         self.check()?;
         self.finish(thread).await;
+        self.send_with_attributes().await?;
         self.file.sync().await?;
         self.send_attributes().await
+    }
+
+    /// Sends the data and the deferred attributes in one log record, if both are waiting and the masters support that.
+    async fn send_with_attributes(&self) -> Result<()> {
+        if !locked(&self.later).joins_data() {
+            return Ok(());
+        }
+        let _once = self.setting.lock().await;
+        let edit = {
+            let mut later = locked(&self.later);
+            let is_same_user = |creator: &Cluster| creator.identity().user == self.cluster.identity().user;
+            (later.creator.as_ref().is_some_and(is_same_user) && later.close())
+                .then(|| later.changes().edit())
+        };
+        if self.file.sync_with(edit).await? {
+            locked(&self.later).sent();
+        }
+        Ok(())
     }
 
     /// Sends the deferred attributes after the data, which would otherwise reset the modification time.
@@ -396,6 +427,22 @@ impl Files {
             false => file.write(thread, offset, bytes).await,
         };
         written.or_else(|error| handle.tell(Err(error)))
+    }
+
+    /// Like `write`, but returns `None` instead of waiting or failing.
+    pub(crate) fn write_now(
+        &self,
+        (thread, handle): (u32, &Handle),
+        offset: u64,
+        bytes: &[u8],
+    ) -> Option<()> {
+        let file = &handle.file;
+        let is_ready = file.check().is_ok()
+            && handle.told.load(Ordering::Relaxed) >= file.losses().0
+            && self.others(file).is_empty()
+            && locked(&file.later).changes().modified.is_none()
+            && !file.is_full();
+        is_ready.then(|| file.buffer(thread, Some(offset), bytes))
     }
 
     /// Reads a range, including the buffered writes of all local users.

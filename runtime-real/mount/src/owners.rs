@@ -24,6 +24,8 @@ pub(crate) struct Owners {
     users: LookupCache<String, Option<u32>>,
     groups: LookupCache<String, Option<u32>>,
     group_names: LookupCache<u32, String>,
+    /// The names of the users and groups that were assigned to files.
+    assigned: [LookupCache<u32, Option<String>>; 2],
     identities: LookupCache<(u32, u32), Identity>,
     /// Groups that every caller gets.
     extra_groups: Vec<String>,
@@ -60,6 +62,16 @@ where
         }
         all.insert(about.clone(), (Instant::now(), answer.clone()));
         answer
+    }
+}
+
+impl LookupCache<u32, Option<String>> {
+    /// Returns an id's name, or else its number. A missing account is not cached: it may be created at any moment, and a file would keep the number.
+    async fn name(&self, id: u32, ask: fn(&u32) -> Option<String>) -> String {
+        self.get(&id, ask, None).await.unwrap_or_else(|| {
+            locked(&self.0).remove(&id);
+            id.to_string()
+        })
     }
 }
 
@@ -124,10 +136,14 @@ impl Owners {
         identity
     }
 
+    /// Returns the name of a user that is being assigned to a file.
+    pub(crate) async fn assigned_user_name(&self, id: u32) -> String {
+        self.assigned[0].name(id, |id| account::user_name(*id)).await
+    }
+
     /// Returns the name of a group that is being assigned to a file.
     pub(crate) async fn assigned_group_name(&self, id: u32) -> String {
-        let name = tokio::task::spawn_blocking(move || account::group_name(id)).await;
-        let name = name.ok().flatten().unwrap_or_else(|| id.to_string());
+        let name = self.assigned[1].name(id, |id| account::group_name(*id)).await;
         locked(&self.groups.0).insert(name.clone(), (Instant::now(), Some(id)));
         name
     }

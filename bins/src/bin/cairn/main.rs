@@ -98,7 +98,13 @@ fn tell(said: &clap::Error) -> ExitCode {
 }
 
 fn run(global: Global, command: Command) -> Result<()> {
-    let runtime = tokio::runtime::Runtime::new()?;
+    let mut runtime = tokio::runtime::Builder::new_multi_thread();
+    if matches!(command, Command::Mount(_)) && std::env::var_os("TOKIO_WORKER_THREADS").is_none() {
+        // Each request wakes one more worker than it needs. The programs and the thread that reads their requests need cores too.
+        runtime
+            .worker_threads(std::thread::available_parallelism().map_or(1, |cores| cores.get().div_ceil(2)));
+    }
+    let runtime = runtime.enable_all().build()?;
     let result = runtime.block_on(perform(global, command));
     // A read of standard input cannot be cancelled, so do not wait for it on exit.
     runtime.shutdown_background();

@@ -108,6 +108,12 @@ impl File {
         state.update_unsent(true);
     }
 
+    /// Like [`File::sync`], but adds `last` to the log record of the last writes. Returns whether it was applied, which it is not if there are no
+    /// positioned writes to send, or if the master rejects it.
+    pub async fn sync_with(&self, last: Option<FileEdit>) -> Result<bool> {
+        Ok(Box::pin(self.send_due(last)).await?.1)
+    }
+
     /// Marks the partial write as complete.
     pub fn finish_write(&self) {
         self.state().held.finish();
@@ -170,7 +176,7 @@ impl File {
     }
 
     /// Returns the stored bytes from the cache, if this mount wrote them recently.
-    fn recall(&self, offset: u64, length: usize) -> Option<Bytes> {
+    pub fn recall(&self, offset: u64, length: usize) -> Option<Bytes> {
         let (content, end) = Some(self.state()).filter(|state| state.looked.elapsed() < STATUS_TTL)?.stored;
         let range = (offset, end.min(offset.saturating_add(length as u64)));
         self.cluster.recent().read(&self.cluster.identity().user, content, range)

@@ -34,10 +34,11 @@ impl Drop for AppendGuard<'_> {
 impl File {
     /// Sends all writes buffered so far. Returns the lock that allows the next change.
     pub(super) fn sent(&self) -> Boxed<'_, MutexGuard<'_, ()>> {
-        Box::pin(self.send_due())
+        Box::pin(async { Ok(self.send_due(None).await?.0) })
     }
 
-    async fn send_due(&self) -> Result<MutexGuard<'_, ()>> {
+    /// Also returns whether `last` was applied: see [`File::sync_with`].
+    pub(super) async fn send_due(&self, mut last: Option<FileEdit>) -> Result<(MutexGuard<'_, ()>, bool)> {
         let failures = self.state().failures;
         let turn = self.turn.lock().await;
         let mut due = {
@@ -46,20 +47,35 @@ impl File {
             // If an attempt failed while this call waited for the lock, it covered these writes too.
             state.failed.clone().filter(|_| state.failures > failures).map_or(Ok(state.held.due()), Err)?
         };
-        let mut is_again = false;
+        let (mut is_again, mut is_applied) = (false, false);
         while due > 0 {
-            let (edits, written) = {
+            let (mut edits, written) = {
                 let mut state = self.state();
                 let (length, written) = (state.stored.1, state.unsent.map_or_else(|| self.now(), |at| at.1));
                 (state.held.batch(length), written)
             };
             let is_placed = !has_appends(&edits);
+            let writes = edits.iter().filter(|edit| matches!(edit, FileEdit::Write { .. })).count();
+            let extra = last.take_if(|_| is_placed && writes >= due);
+            let has_extra = extra.is_some();
+            edits.extend(extra);
             let stored = |state: &mut State| {
                 due = due.saturating_sub(state.held.stored());
                 state.failed = None;
                 state.update_unsent(false);
             };
             let mut sent = self.change(edits, written, stored).await.map(drop);
+            is_applied |= has_extra && sent.is_ok();
+            // The extra edit must not make the data fail. Positioned writes can be resent.
+            use MasterError::{InvalidArgument, PermissionDenied, Protocol};
+            if has_extra
+                && matches!(
+                    sent,
+                    Err(ClientError::Master(InvalidArgument(_) | PermissionDenied { .. } | Protocol(_)))
+                )
+            {
+                continue;
+            }
             // Another client has truncated the file. A rejected batch can be resent, unless it has appends,
             // which could be duplicated.
             let is_cut = matches!(&sent, Err(ClientError::Master(error @ MasterError::InvalidArgument(_))) if error.quota_violation().is_none());
@@ -68,7 +84,7 @@ impl File {
             }
             sent.inspect_err(|error| self.state().fail(error))?;
         }
-        Ok(turn)
+        Ok((turn, is_applied))
     }
 
     /// Applies edits. The caller must hold `turn`. `done` runs atomically with the update of the length.
@@ -82,10 +98,16 @@ impl File {
         let stamps = self.state().stamps();
         if stamps {
             let modified = unix_time(written);
-            edits.push(match self.cluster.last_feature_level().await? >= levels::SAFETY {
-                true => FileEdit::StampNs { modified },
-                false => FileEdit::Stamp { modified: modified.to_ms() },
-            });
+            // A time that is set explicitly takes precedence.
+            let place =
+                edits.iter().take_while(|edit| !matches!(edit, FileEdit::SetAttributes { .. })).count();
+            edits.insert(
+                place,
+                match self.cluster.last_feature_level().await? >= levels::SAFETY {
+                    true => FileEdit::StampNs { modified },
+                    false => FileEdit::Stamp { modified: modified.to_ms() },
+                },
+            );
         }
         let (before, pack_key) = {
             let state = self.state();

@@ -143,6 +143,7 @@ impl Kernel {
             }
             _ => self.store_acl(context, number, kind, acl).await?,
         }
+        self.just_opened.forget(number.0);
         // The mode has changed, which the kernel expects only with `FUSE_POSIX_ACL`.
         if kind == AclKind::Access && !self.is_shared() {
             self.notify(Box::new(move |kernel| kernel.inval_inode(number, -1, 0))).await;

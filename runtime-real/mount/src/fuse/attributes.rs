@@ -1,8 +1,9 @@
 //! Reads and changes file attributes.
 
+use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
-use cairn_client::{ClientError, FileStatus, MasterError, MasterRequest, UnixMs, account};
+use cairn_client::{ClientError, Cluster, FileStatus, MasterError, MasterRequest, UnixMs};
 use cairn_core::mount::{Known, NOW, ROOT};
 use cairn_core::time::UnixNs;
 use fuser::asynchronous::{AttrResponse, RequestContext, Result, SetAttr};
@@ -13,7 +14,7 @@ use super::errno::{errno, is_in_snapshot};
 use super::permissions::is_root;
 use super::requests::FAST_FAIL_TIMEOUT;
 use crate::deferred_attributes::Changes;
-use crate::files::is_missing;
+use crate::files::{OpenFile, is_missing};
 use crate::{locked, process};
 
 /// Returns the file's mode without its set-user-ID and set-group-ID bits, if the caller's change clears any.
@@ -133,7 +134,7 @@ impl Kernel {
 
     /// The cluster stores no access times, and files show their modification time instead. One that a program
     /// has set, or has asked to leave alone, is kept while the kernel caches the inode.
-    fn keep_access_time(&self, number: INodeNo, changes: &SetAttr, before: Option<Known>) {
+    pub(super) fn keep_access_time(&self, number: INodeNo, changes: &SetAttr, before: Option<Known>) {
         let mut kept = locked(&self.access_times);
         let accessed = match (changes.atime, before) {
             (Some(TimeOrNow::Now), _) if changes.mtime == changes.atime => None,
@@ -159,8 +160,11 @@ impl Kernel {
     }
 
     /// Converts all changes except the size to the form that the masters accept.
-    async fn in_names(&self, changes: &SetAttr) -> Changes {
-        let owner = changes.uid.map(|id| (id, account::user_name(id).unwrap_or_else(|| id.to_string())));
+    pub(super) async fn in_names(&self, changes: &SetAttr) -> Changes {
+        let owner = match changes.uid {
+            Some(id) => Some((id, self.owners.assigned_user_name(id).await)),
+            None => None,
+        };
         let group = match changes.gid {
             Some(id) => Some((id, self.owners.assigned_group_name(id).await)),
             None => None,
@@ -182,16 +186,25 @@ impl Kernel {
         number: INodeNo,
         wanted: &Changes,
     ) -> Option<Known> {
-        let made = self.files.usable(number.0).into_iter().find(|file| locked(&file.later).is_allowed)?;
-        let caller = self.cluster(context).await;
-        let may_wait = wanted.may_wait(&self.known(number.0)?, is_root(&caller));
+        let made = self.deferring(number)?;
+        self.defer(&made, &self.cluster(context).await, wanted)
+    }
+
+    /// Returns the open file, if it is new and changes of its attributes may still be deferred.
+    pub(super) fn deferring(&self, number: INodeNo) -> Option<Arc<OpenFile>> {
+        self.files.usable(number.0).into_iter().find(|file| locked(&file.later).is_allowed)
+    }
+
+    /// Like `set_later`, for the file that `deferring` returned.
+    pub(super) fn defer(&self, made: &OpenFile, caller: &Cluster, wanted: &Changes) -> Option<Known> {
+        let may_wait = wanted.may_wait(&self.known(made.number)?, is_root(caller));
         let mut later = locked(&made.later);
         let is_creator =
             later.creator.as_ref().is_some_and(|creator| creator.identity() == caller.identity());
         later.is_allowed &= may_wait && is_creator && *wanted != Changes::default();
         later.is_allowed.then(|| later.add(wanted.clone(), caller.now()))?;
         drop(later);
-        self.known(number.0)
+        self.known(made.number)
     }
 
     /// Stops deferring changes to a file, because more than its mode decides who may access it.

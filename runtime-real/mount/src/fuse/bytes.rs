@@ -22,6 +22,9 @@ impl Kernel {
         let (handle, files, thread) = (self.handle(handle)?, self.files.clone(), context.pid());
         let _busy =
             (!handle.how.is_direct).then(|| self.pages.busy(handle.file.number, context.request_id().0));
+        if let Some(bytes) = self.prefetch(&handle, offset, size).await {
+            return Ok(ReadResponse::new(bytes));
+        }
         // Update the length first: the kernel treats a short read as the end of the file, or pads it with
         // zeros.
         self.known(handle.file.number);

@@ -13,8 +13,8 @@ use fuser::asynchronous::{
     WriteData,
 };
 use fuser::{
-    AccessFlags, Errno, FallocateFlags, FileHandle, FileType, Forget, INodeNo, InitFlags, KernelConfig,
-    LockOwner, LockType, Mode, OpenFlags, Owner, RenameFlags, Whence, WriteFlags, XattrFlags,
+    AccessFlags, Errno, FallocateFlags, FileHandle, FileType, INodeNo, InitFlags, KernelConfig, LockOwner,
+    LockType, Mode, OpenFlags, Owner, RenameFlags, Whence, WriteFlags, XattrFlags,
 };
 
 use super::acls::AclKind;
@@ -58,16 +58,6 @@ impl AsyncFilesystem for Served {
         self.find(context, (parent, &escaped(name))).await
     }
 
-    async fn forget(&self, forgets: &[Forget]) {
-        let mut nodes = locked(&self.nodes);
-        for forget in forgets {
-            nodes.forget(forget.ino().0, forget.nlookup());
-            if nodes.known(forget.ino().0).is_none() {
-                locked(&self.access_times).remove(&forget.ino().0);
-            }
-        }
-    }
-
     async fn getattr(
         &self,
         context: &RequestContext,
@@ -97,7 +87,10 @@ impl AsyncFilesystem for Served {
         let SetAttr { mode, uid, gid, size, atime, mtime, .. } = &changes;
         let is_empty =
             mode.is_none() && uid.or(*gid).is_none() && size.is_none() && atime.or(*mtime).is_none();
-        self.change_attributes(context, number, (&changes, kill_suid_gid || is_empty), handle).await
+        let changed =
+            self.change_attributes(context, number, (&changes, kill_suid_gid || is_empty), handle).await;
+        self.just_opened.forget(number.0);
+        changed
     }
 
     async fn readlink(&self, context: &RequestContext, number: INodeNo) -> Result<PathBuf> {

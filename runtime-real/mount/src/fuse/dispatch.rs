@@ -155,6 +155,16 @@ impl Dispatcher {
         self.with_shared(|shared| shared.map_or(Ok(()), |adapter| adapter.interrupt(request, interrupted)))
     }
 
+    pub(super) fn kernel(&self) -> &Kernel {
+        &self.kernel
+    }
+
+    /// Runs work that does not block on the reading thread. It may spawn tasks.
+    pub(super) fn at_once<T>(&self, work: impl FnOnce(&Kernel) -> T) -> T {
+        let _runtime = self.runtime.enter();
+        work(&self.kernel)
+    }
+
     /// Starts a call. During a handover this may never return.
     pub(super) fn dispatch(&self, start: impl FnOnce(&Adapter)) {
         self.with_shared(|shared| match shared {

@@ -1,5 +1,7 @@
 //! Reports the kernel's interrupts of `flush` requests, which `fuser`'s asynchronous adapter discards. For a
 //! caller in another PID namespace they are the only sign that it was killed.
+//!
+//! Every request passes through here, so this is also where those that need no waiting are [answered at once](super::immediate).
 
 use std::collections::HashMap;
 use std::ffi::OsStr;
@@ -8,8 +10,9 @@ use std::sync::{Arc, Mutex};
 use std::time::SystemTime;
 
 use cairn_core::mount::LockWait;
+use fuser::asynchronous::SetAttr;
 use fuser::{
-    AccessFlags, BsdFileFlags, Errno, FileHandle, Filesystem, Forget, INodeNo, KernelConfig, LockOwner,
+    AccessFlags, BsdFileFlags, Errno, FileHandle, Filesystem, Forget, INodeNo, KernelConfig, LockOwner, Mode,
     OpenFlags, Owner, RenameFlags, ReplyAttr, ReplyCreate, ReplyData, ReplyDirectory, ReplyDirectoryPlus,
     ReplyEmpty, ReplyEntry, ReplyLock, ReplyLseek, ReplyOpen, ReplyStatfs, ReplyWrite, ReplyXattr, Request,
     RequestId, TimeOrNow, WriteFlags,
@@ -17,6 +20,7 @@ use fuser::{
 use tokio::sync::Notify;
 
 use super::dispatch::Dispatcher;
+use super::immediate::is_never_stored;
 use crate::{locked, process};
 
 /// The running flushes of threads that this process cannot see.
@@ -82,6 +86,9 @@ impl Filesystem for WithFlushInterrupts {
     }
 
     fn flush(&self, request: &Request, ino: INodeNo, fh: FileHandle, owner: LockOwner, reply: ReplyEmpty) {
+        if self.dispatcher.kernel().needs_no_flush(fh) {
+            return self.dispatcher.dispatch(|_| reply.ok());
+        }
         if !process::is_visible(request.pid()) {
             locked(&self.flushes.0).insert(request.request_id().0, Arc::default());
         }
@@ -124,16 +131,122 @@ impl Filesystem for WithFlushInterrupts {
         });
     }
 
+    fn forget(&self, _: &Request, ino: INodeNo, lookups: u64) {
+        self.dispatcher.dispatch(|_| self.dispatcher.kernel().forget_now(ino, lookups));
+    }
+
+    fn batch_forget(&self, _: &Request, nodes: &[Forget]) {
+        let forget = |node: &Forget| self.dispatcher.kernel().forget_now(node.ino(), node.nlookup());
+        self.dispatcher.dispatch(|_| nodes.iter().for_each(forget));
+    }
+
+    fn getattr(&self, request: &Request, ino: INodeNo, fh: Option<FileHandle>, reply: ReplyAttr) {
+        // A request with a handle comes from a read at the end of the file, which is looking for new data.
+        let now = self.dispatcher.at_once(|kernel| fh.is_none().then(|| kernel.getattr_now(request, ino))?);
+        self.dispatcher.dispatch(|adapter| match now {
+            Some((ttl, attributes)) => reply.attr(&ttl, &attributes),
+            None => adapter.getattr(request, ino, fh, reply),
+        });
+    }
+
+    fn setattr(
+        &self,
+        request: &Request,
+        ino: INodeNo,
+        mode: Option<u32>,
+        uid: Option<u32>,
+        gid: Option<u32>,
+        size: Option<u64>,
+        atime: Option<TimeOrNow>,
+        mtime: Option<TimeOrNow>,
+        ctime: Option<SystemTime>,
+        fh: Option<FileHandle>,
+        crtime: Option<SystemTime>,
+        chgtime: Option<SystemTime>,
+        bkuptime: Option<SystemTime>,
+        flags: Option<BsdFileFlags>,
+        kill_suid_gid: bool,
+        reply: ReplyAttr,
+    ) {
+        let bits = mode.map(|mode| Mode::from_bits_truncate(mode as u16));
+        let mut changes = SetAttr::default();
+        (changes.mode, changes.uid, changes.gid) = (bits, uid, gid);
+        (changes.size, changes.atime, changes.mtime) = (size, atime, mtime);
+        let now = self.dispatcher.at_once(|kernel| {
+            kernel.check_handle(fh).ok().and_then(|()| kernel.setattr_now(request, ino, &changes))
+        });
+        self.dispatcher.dispatch(|adapter| match now {
+            Some((ttl, attributes)) => reply.attr(&ttl, &attributes),
+            None => adapter.setattr(
+                request,
+                ino,
+                mode,
+                uid,
+                gid,
+                size,
+                atime,
+                mtime,
+                ctime,
+                fh,
+                crtime,
+                chgtime,
+                bkuptime,
+                flags,
+                kill_suid_gid,
+                reply,
+            ),
+        });
+    }
+
+    fn read(
+        &self,
+        request: &Request,
+        ino: INodeNo,
+        fh: FileHandle,
+        offset: u64,
+        size: u32,
+        flags: OpenFlags,
+        owner: Option<LockOwner>,
+        reply: ReplyData,
+    ) {
+        let now = self.dispatcher.at_once(|kernel| kernel.read_now(fh, offset, size));
+        self.dispatcher.dispatch(|adapter| match now {
+            Some(bytes) => reply.data(&bytes),
+            None => adapter.read(request, ino, fh, offset, size, flags, owner, reply),
+        });
+    }
+
+    fn write(
+        &self,
+        request: &Request,
+        ino: INodeNo,
+        fh: FileHandle,
+        offset: u64,
+        data: &[u8],
+        write_flags: WriteFlags,
+        flags: OpenFlags,
+        owner: Option<LockOwner>,
+        reply: ReplyWrite,
+    ) {
+        let now = self
+            .dispatcher
+            .at_once(|kernel| kernel.write_now(request, fh, (offset, data), (write_flags, flags)));
+        self.dispatcher.dispatch(|adapter| match now {
+            Some(()) => reply.written(data.len() as u32),
+            None => adapter.write(request, ino, fh, offset, data, write_flags, flags, owner, reply),
+        });
+    }
+
+    fn getxattr(&self, request: &Request, ino: INodeNo, name: &OsStr, size: u32, reply: ReplyXattr) {
+        self.dispatcher.dispatch(|adapter| match is_never_stored(name) {
+            true => reply.error(Errno::ENODATA),
+            false => adapter.getxattr(request, ino, name, size, reply),
+        });
+    }
+
     // Every other operation that `calls` implements must be listed here.
     forward! {
         lookup(parent: INodeNo, name: &OsStr, reply: ReplyEntry);
-        forget(ino: INodeNo, lookups: u64);
-        batch_forget(nodes: &[Forget]);
-        getattr(ino: INodeNo, fh: Option<FileHandle>, reply: ReplyAttr);
-        setattr(ino: INodeNo, mode: Option<u32>, uid: Option<u32>, gid: Option<u32>, size: Option<u64>,
-            atime: Option<TimeOrNow>, mtime: Option<TimeOrNow>, ctime: Option<SystemTime>,
-            fh: Option<FileHandle>, crtime: Option<SystemTime>, chgtime: Option<SystemTime>,
-            bkuptime: Option<SystemTime>, flags: Option<BsdFileFlags>, kill_suid_gid: bool, reply: ReplyAttr);
         readlink(ino: INodeNo, reply: ReplyData);
         mknod(parent: INodeNo, name: &OsStr, mode: u32, umask: u32, rdev: u32, owner: Owner,
             reply: ReplyEntry);
@@ -149,10 +262,6 @@ impl Filesystem for WithFlushInterrupts {
             owner: Owner, reply: ReplyCreate);
         tmpfile(parent: INodeNo, mode: u32, umask: u32, flags: i32, kill_suid_gid: bool, owner: Owner,
             reply: ReplyCreate);
-        read(ino: INodeNo, fh: FileHandle, offset: u64, size: u32, flags: OpenFlags, owner: Option<LockOwner>,
-            reply: ReplyData);
-        write(ino: INodeNo, fh: FileHandle, offset: u64, data: &[u8], write_flags: WriteFlags,
-            flags: OpenFlags, owner: Option<LockOwner>, reply: ReplyWrite);
         release(ino: INodeNo, fh: FileHandle, flags: OpenFlags, owner: Option<LockOwner>, flush: bool,
             reply: ReplyEmpty);
         fsync(ino: INodeNo, fh: FileHandle, datasync: bool, reply: ReplyEmpty);
@@ -166,7 +275,6 @@ impl Filesystem for WithFlushInterrupts {
         statfs(ino: INodeNo, reply: ReplyStatfs);
         syncfs(ino: INodeNo, reply: ReplyEmpty);
         setxattr(ino: INodeNo, name: &OsStr, value: &[u8], flags: i32, position: u32, reply: ReplyEmpty);
-        getxattr(ino: INodeNo, name: &OsStr, size: u32, reply: ReplyXattr);
         listxattr(ino: INodeNo, size: u32, reply: ReplyXattr);
         removexattr(ino: INodeNo, name: &OsStr, reply: ReplyEmpty);
         access(ino: INodeNo, mask: AccessFlags, reply: ReplyEmpty);

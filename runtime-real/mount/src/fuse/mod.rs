@@ -9,6 +9,8 @@ mod directories;
 mod dispatch;
 mod errno;
 mod flush_interrupts;
+mod immediate;
+mod just_opened;
 mod locking;
 mod loss;
 mod names;
@@ -16,6 +18,7 @@ mod opening;
 mod pages;
 mod paths;
 mod permissions;
+mod prefetch;
 mod replay;
 mod requests;
 mod saved_state;
@@ -46,7 +49,9 @@ use acls::AclCache;
 use directories::Directory;
 use dispatch::Calls;
 use flush_interrupts::Flushes;
+use just_opened::JustOpened;
 use pages::Pages;
+use prefetch::Prefetching;
 use requests::Serves;
 pub(crate) use session::{Unmounter, mount_in_namespace};
 use stale::Stale;
@@ -73,6 +78,8 @@ pub(crate) struct Kernel {
     /// The start of the clock by which cached names expire.
     started: std::time::Instant,
     pages: Pages,
+    prefetching: Arc<Prefetching>,
+    just_opened: JustOpened,
     owners: Owners,
     notifier: Arc<OnceLock<Notifier>>,
     timeouts: CacheTimeouts,
@@ -127,6 +134,8 @@ impl Kernel {
             stale: Stale::default(),
             started: std::time::Instant::now(),
             pages: Pages::default(),
+            prefetching: Arc::default(),
+            just_opened: JustOpened::default(),
             owners,
             notifier: Arc::default(),
             timeouts: options.timeouts,

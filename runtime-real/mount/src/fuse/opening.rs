@@ -73,6 +73,7 @@ impl Kernel {
         number: INodeNo,
         flags: OpenFlags,
     ) -> Result<OpenResponse> {
+        let since = self.begin_open(number.0, context.pid(), how(flags).writes);
         self.settle_attributes(context, number).await?;
         let status = match self.still_named(context, number).await? {
             Some(status) => status,
@@ -89,7 +90,8 @@ impl Kernel {
         let (id, handle) = self.handle_for(context, status, how(flags)).await?;
         locked(&self.nodes).opened(number.0);
         // Close-to-open consistency: an open sees what other clients have written.
-        self.tell(number.0, seen, true).await;
+        let known = self.tell(number.0, seen, true).await;
+        self.just_opened.opened(number.0, since, known);
         Ok(opened(id, handle.how))
     }
 
@@ -113,6 +115,8 @@ impl Kernel {
         let may_defer = is_new && handle.how.writes && self.mode != CommitMode::Sync;
         let creator = if may_defer { Some(self.cluster(context).await) } else { None };
         locked(&handle.file.later).allow_for(creator);
+        // A delegation batches its steps anyway, and cannot serve that edit from memory.
+        locked(&handle.file.later).are_edits = self.mode == CommitMode::OnClose && self.masters.are_latest();
         self.found(name, &status).await;
         locked(&self.nodes).opened(number);
         let known = self.tell(number, self.seen(number, &status).await, true).await;
@@ -250,6 +254,7 @@ impl Kernel {
             self.cached(number.0, |cached| cached.spoil());
         }
         if handle.how.writes {
+            self.just_opened.forget(number.0);
             locked(&handle.file.later).is_allowed = false;
         }
         sent.unwrap_or_else(|error| tracing::warn!("cannot close a file cleanly: {error}"));

@@ -32,13 +32,18 @@ pub(super) enum Serves {
 impl Kernel {
     /// Returns a cluster handle with the identity of the calling process.
     pub(super) async fn cluster(&self, context: &RequestContext) -> Cluster {
+        self.cluster_of(context.uid().zip(context.gid()), context.pid()).await
+    }
+
+    /// Like `cluster`, given the caller's uid and gid, and its thread.
+    pub(super) async fn cluster_of(&self, ids: Option<(u32, u32)>, thread: u32) -> Cluster {
         let cluster = &self.masters.cluster;
-        let (ids, besides) = match (&self.serves, context.uid().zip(context.gid())) {
+        let (ids, besides) = match (&self.serves, ids) {
             (Serves::AllUsers, Some(ids)) => (ids, &[][..]),
             (Serves::Account(groups), Some(ids @ (1.., _))) => (ids, &groups[..]),
             _ => return cluster.clone(),
         };
-        let mut identity = self.owners.identity(ids, context.pid(), besides).await;
+        let mut identity = self.owners.identity(ids, thread, besides).await;
         if !besides.is_empty() {
             identity.user = cluster.identity().user;
         }

@@ -80,7 +80,9 @@ impl Kernel {
         if value.as_ref().is_some_and(|value| value.len() > Xattr::MAX_VALUE) {
             return Err(Errno::ENOSPC);
         }
-        match self.ask(context, MasterRequest::SetXattr { file, name, value, exists }).await? {
+        let set = self.ask(context, MasterRequest::SetXattr { file, name, value, exists }).await;
+        self.just_opened.forget(number.0);
+        match set? {
             Ok(_) => Ok(()),
             Err(error) if is_missing(&error) && !is_gone(&error, file) => Err(Errno::ENODATA),
             Err(ClientError::Master(MasterError::InvalidArgument(_))) => Err(Errno::ENOSPC),

@@ -1,0 +1,100 @@
+//! Answers the requests that need no waiting on the thread that reads them. Waking the runtime costs more than they do.
+//!
+//! Each function either does all that the general handler would do, or returns `None` and leaves the request to it. None of them may block.
+
+use std::ffi::OsStr;
+use std::os::unix::ffi::OsStrExt;
+use std::pin::pin;
+use std::task::{Context, Poll, Waker};
+use std::time::Duration;
+
+use bytes::Bytes;
+use fuser::asynchronous::SetAttr;
+use fuser::{FileAttr, FileHandle, INodeNo, OpenFlags, Request, WriteFlags};
+
+use super::Kernel;
+use super::errno::is_in_snapshot;
+use crate::locked;
+
+/// Returns a future's result if it needs no waiting, and cancels it otherwise.
+pub(super) fn if_ready<T>(future: impl Future<Output = T>) -> Option<T> {
+    match pin!(future).poll(&mut Context::from_waker(Waker::noop())) {
+        Poll::Ready(result) => Some(result),
+        Poll::Pending => None,
+    }
+}
+
+/// Returns whether no file has this extended attribute. The kernel asks for `security.capability` before writes and `chown`.
+pub(super) fn is_never_stored(name: &OsStr) -> bool {
+    name.as_bytes().starts_with(b"security.")
+}
+
+impl Kernel {
+    /// Decreases the kernel's lookup count of an inode.
+    pub(super) fn forget_now(&self, number: INodeNo, lookups: u64) {
+        let mut nodes = locked(&self.nodes);
+        nodes.forget(number.0, lookups);
+        if nodes.known(number.0).is_none() {
+            locked(&self.access_times).remove(&number.0);
+        }
+    }
+
+    /// Returns whether closing this handle has no effect.
+    pub(super) fn needs_no_flush(&self, handle: FileHandle) -> bool {
+        let handle = self.files.at(handle.0);
+        handle.is_some_and(|it| !it.how.writes && !self.locks.is_used(self.file(INodeNo(it.file.number))))
+    }
+
+    pub(super) fn read_now(&self, handle: FileHandle, offset: u64, size: u32) -> Option<Bytes> {
+        let handle = self.files.at(handle.0)?;
+        self.just_opened.read(handle.file.number);
+        self.read_cached(&handle, offset, size as usize)
+    }
+
+    pub(super) fn getattr_now(&self, request: &Request, number: INodeNo) -> Option<(Duration, FileAttr)> {
+        // In a shared mount, the kernel also asks before it denies an access, and needs the current permissions then.
+        let is_exempt = !self.is_shared() || request.uid() == Some(0);
+        is_exempt.then(|| self.attributes_after_read(number, request.pid()))?
+    }
+
+    /// Buffers an ordinary write through the page cache.
+    pub(super) fn write_now(
+        &self,
+        request: &Request,
+        handle: FileHandle,
+        (offset, data): (u64, &[u8]),
+        (write_flags, flags): (WriteFlags, OpenFlags),
+    ) -> Option<()> {
+        let handle = self.files.at(handle.0)?;
+        let (number, end) = (handle.file.number, offset.checked_add(data.len() as u64)?);
+        let is_ordinary = !handle.how.is_direct
+            && flags.0 & libc::O_APPEND == 0
+            && !write_flags.contains(WriteFlags::FUSE_WRITE_CACHE)
+            && end <= handle.file.longest
+            && locked(&self.nodes).known(number).is_some_and(|known| known.mode & 0o6000 == 0)
+            && self.check_fence().is_ok();
+        let _busy = is_ordinary.then(|| self.pages.busy(number, request.request_id().0))?;
+        self.files.write_now((request.pid(), &handle), offset, data)?;
+        self.cached(number, |cached| cached.written(offset..end));
+        Some(())
+    }
+
+    /// Defers a change of a new file's attributes.
+    pub(super) fn setattr_now(
+        &self,
+        request: &Request,
+        number: INodeNo,
+        changes: &SetAttr,
+    ) -> Option<(Duration, FileAttr)> {
+        if changes.size.is_some() || is_in_snapshot(self.file(number)) {
+            return None;
+        }
+        let made = self.deferring(number)?;
+        // These wait only for an account that is not cached.
+        let caller = if_ready(self.cluster_of(request.uid().zip(request.gid()), request.pid()))?;
+        let (wanted, before) = (if_ready(self.in_names(changes))?, self.known(number.0));
+        let known = self.defer(&made, &caller, &wanted)?;
+        self.keep_access_time(number, changes, before);
+        Some((self.timeouts.attributes, self.file_attr(number.0, &known)))
+    }
+}

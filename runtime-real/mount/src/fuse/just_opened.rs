@@ -1,0 +1,87 @@
+//! Saves the request for the attributes of a file that a program has opened and read.
+//!
+//! A read makes the kernel discard the access time, so the next `fstat` asks for all attributes, however new they are. Archivers and
+//! `cp` make that call for every file. It is answered once with what `open` got, for the rest of the time that the kernel could have cached that.
+
+use std::collections::VecDeque;
+use std::sync::Mutex;
+use std::sync::atomic::Ordering;
+use std::time::{Duration, Instant};
+
+use cairn_core::mount::Known;
+use fuser::{FileAttr, INodeNo};
+
+use super::Kernel;
+use crate::locked;
+
+/// The number of opens remembered.
+const MAX_OPENS: usize = 64;
+
+#[derive(Default)]
+pub(super) struct JustOpened(Mutex<VecDeque<Open>>);
+
+struct Open {
+    number: u64,
+    thread: u32,
+    /// When the open began, and the mount's count of namespace changes at that time.
+    since: Instant,
+    changes: u64,
+    /// What the open reported; `None` until it has succeeded.
+    known: Option<Known>,
+    is_read: bool,
+}
+
+impl JustOpened {
+    /// Records the result of the open that began at `since`.
+    pub(super) fn opened(&self, number: u64, since: Instant, known: Known) {
+        self.update(number, |open| open.known = open.known.or((open.since == since).then_some(known)));
+    }
+
+    pub(super) fn read(&self, number: u64) {
+        self.update(number, |open| open.is_read = open.known.is_some());
+    }
+
+    /// Forgets a file that this mount has changed, or may be about to change.
+    pub(super) fn forget(&self, number: u64) {
+        locked(&self.0).retain(|open| open.number != number);
+    }
+
+    fn update(&self, number: u64, change: impl FnOnce(&mut Open)) {
+        locked(&self.0).iter_mut().rfind(|open| open.number == number).map(change);
+    }
+}
+
+impl Kernel {
+    /// Records the start of an open, before its request to the master. Returns that time.
+    pub(super) fn begin_open(&self, number: u64, thread: u32, writes: bool) -> Instant {
+        let (since, changes) = (Instant::now(), self.changes.load(Ordering::Relaxed));
+        self.just_opened.forget(number);
+        if !writes && self.files.of(number).is_empty() {
+            let mut opens = locked(&self.just_opened.0);
+            opens.push_back(Open { number, thread, since, changes, known: None, is_read: false });
+            if opens.len() > MAX_OPENS {
+                opens.pop_front();
+            }
+        }
+        since
+    }
+
+    /// Returns a file's attributes and their remaining lifetime, if `thread` has just opened and read it.
+    pub(super) fn attributes_after_read(&self, number: INodeNo, thread: u32) -> Option<(Duration, FileAttr)> {
+        let open = {
+            let mut opens = locked(&self.just_opened.0);
+            let index = opens.iter().rposition(|open| open.number == number.0)?;
+            opens.remove(index)?
+        };
+        let ttl = self.timeouts.attributes.checked_sub(open.since.elapsed())?;
+        let is_current = open.is_read
+            && open.thread == thread
+            && open.changes == self.changes.load(Ordering::Relaxed)
+            && locked(&self.nodes).handles(number.0) == 1
+            && !self.locks.is_used(self.file(number));
+        let known = open.known.filter(|known| is_current && self.known(number.0) == Some(*known))?;
+        let mut attributes = self.file_attr(number.0, &known);
+        attributes.ino = INodeNo(locked(&self.nodes).shown(number.0, &known));
+        Some((ttl, attributes))
+    }
+}
