@@ -4,6 +4,7 @@ mod acls;
 mod attributes;
 mod bytes;
 mod classes;
+mod data_sets;
 mod directories;
 mod durability;
 mod open_files;
