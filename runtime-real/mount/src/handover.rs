@@ -89,3 +89,18 @@ impl Mounted {
         Ok(self.kernel.save(lock_waits).await)
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// An upgrade resumes from the previous release's state, so this file must never change.
+    #[test]
+    fn state_of_version_1_is_read_in_full() {
+        let bytes = include_bytes!("handover/version-1.state");
+        let saved = SavedMount::decode(bytes).unwrap();
+        assert_eq!((saved.files[0].handles[0].id, saved.locks.holder), (11, Some(FileId(40))));
+        assert_eq!((saved.lock_waits[0].range, saved.lock_waits[0].process), (Some((1, 2)), 42));
+        assert_eq!(saved.encode(), bytes);
+    }
+}
