@@ -4,6 +4,7 @@ use std::io::IsTerminal;
 use std::process::ExitCode;
 
 use cairn_csi::{keeper, mounts, setup};
+use cairn_csi::{controller, identity, keeper, setup};
 use clap::Parser;
 use tracing_subscriber::EnvFilter;
 
@@ -11,6 +12,8 @@ use tracing_subscriber::EnvFilter;
 #[derive(Debug, Parser)]
 #[command(name = "cairn-csi", version)]
 enum Command {
+    /// Create, expand, snapshot and delete volumes.
+    Controller(controller::Args),
     /// Hold the node's FUSE connections while the node plugin restarts.
     Keep(keeper::Args),
     /// Serve one volume for the node plugin.
@@ -18,6 +21,8 @@ enum Command {
     ServeMount,
     /// Create the cluster's secrets, add its masters and invite its chunkservers.
     Setup(setup::Args),
+    /// Check that the controller or the node plugin answers.
+    Probe(identity::ProbeArgs),
 }
 
 #[tokio::main]
@@ -27,9 +32,11 @@ async fn main() -> ExitCode {
     let log = tracing_subscriber::fmt().with_env_filter(filter).with_target(false);
     log.with_writer(std::io::stderr).with_ansi(std::io::stderr().is_terminal()).init();
     let result = match command {
+        Command::Controller(args) => controller::run(args).await,
         Command::Keep(args) => keeper::run(args).await,
         Command::ServeMount => mounts::serve().await,
         Command::Setup(args) => setup::run(args).await,
+        Command::Probe(args) => identity::probe(args).await,
     };
     match result {
         Ok(()) => ExitCode::SUCCESS,
