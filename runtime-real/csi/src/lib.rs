@@ -6,6 +6,7 @@ pub mod grpc;
 pub mod identity;
 pub mod keeper;
 pub mod mounts;
+pub mod node;
 mod parameters;
 mod pending;
 pub mod schema;

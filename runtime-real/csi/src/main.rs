@@ -3,8 +3,7 @@
 use std::io::IsTerminal;
 use std::process::ExitCode;
 
-use cairn_csi::{keeper, mounts, setup};
-use cairn_csi::{controller, identity, keeper, setup};
+use cairn_csi::{controller, identity, keeper, mounts, node, setup};
 use clap::Parser;
 use tracing_subscriber::EnvFilter;
 
@@ -14,6 +13,8 @@ use tracing_subscriber::EnvFilter;
 enum Command {
     /// Create, expand, snapshot and delete volumes.
     Controller(controller::Args),
+    /// Mount volumes for the pods of this node.
+    Node(node::Args),
     /// Hold the node's FUSE connections while the node plugin restarts.
     Keep(keeper::Args),
     /// Serve one volume for the node plugin.
@@ -33,6 +34,7 @@ async fn main() -> ExitCode {
     log.with_writer(std::io::stderr).with_ansi(std::io::stderr().is_terminal()).init();
     let result = match command {
         Command::Controller(args) => controller::run(args).await,
+        Command::Node(args) => node::run(args).await,
         Command::Keep(args) => keeper::run(args).await,
         Command::ServeMount => mounts::serve().await,
         Command::Setup(args) => setup::run(args).await,

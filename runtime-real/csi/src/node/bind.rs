@@ -73,7 +73,8 @@ impl Binder {
         let scratch = self.scratch.lock().unwrap_or_else(PoisonError::into_inner);
         let all = table::all().map_err(unreadable_table)?;
         let top = |path: &Path| all.iter().rfind(|entry| entry.at == path);
-        let unmounted = || Status::failed_precondition(format!("the volume is not mounted at {:?}", staged.path));
+        let unmounted =
+            || Status::failed_precondition(format!("the volume is not mounted at {:?}", staged.path));
         let source = top(&staged.path).filter(|entry| entry.device == staged.device).ok_or_else(unmounted)?;
         let conflict = |what| Err(Status::already_exists(format!("{target:?} is already published {what}")));
         match top(target) {
@@ -86,11 +87,14 @@ impl Binder {
         }
         let other = all.iter().find(|entry| entry.device == source.device && entry.at != source.at);
         if let Some(other) = other.filter(|_| access.is_exclusive) {
-            let text = format!("the access mode allows one pod, and the volume is published at {:?}", other.at);
+            let text =
+                format!("the access mode allows one pod, and the volume is published at {:?}", other.at);
             return Err(Status::failed_precondition(text));
         }
         match std::fs::DirBuilder::new().mode(0o750).create(target) {
-            Err(error) if error.kind() != ErrorKind::AlreadyExists => return Err(failed("create", target, error)),
+            Err(error) if error.kind() != ErrorKind::AlreadyExists => {
+                return Err(failed("create", target, error));
+            }
             _ => {}
         }
         if access.read_only && !source.read_only {

@@ -195,7 +195,9 @@ impl Node {
         let access = Access::parse(request.volume_capability.as_ref(), false);
         let mut access = access.map_err(|why| why.into_status(Code::FailedPrecondition))?;
         if request.staging_target_path.is_empty() {
-            return Err(Status::failed_precondition("staging_target_path is required; stage the volume first"));
+            return Err(Status::failed_precondition(
+                "staging_target_path is required; stage the volume first",
+            ));
         }
         let staging_path = local_path("staging_target_path", &request.staging_target_path)?;
         if target == staging_path {
@@ -209,8 +211,15 @@ impl Node {
             Status::failed_precondition(format!("volume {} is not staged at {staging_path:?}", quoted(id)))
         })?;
         if access.read_only != volume.read_only || access.no_exec != volume.no_exec {
-            let code = if bind::mount_at(&target)?.is_some() { Code::AlreadyExists } else { Code::FailedPrecondition };
-            return Err(Status::new(code, format!("volume {} is staged with another capability", quoted(id))));
+            let code = if bind::mount_at(&target)?.is_some() {
+                Code::AlreadyExists
+            } else {
+                Code::FailedPrecondition
+            };
+            return Err(Status::new(
+                code,
+                format!("volume {} is staged with another capability", quoted(id)),
+            ));
         }
         access.read_only |= request.readonly;
         let staged = self.mounts.staged(id).await.map_err(from_mounts)?;

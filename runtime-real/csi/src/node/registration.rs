@@ -51,7 +51,9 @@ impl Services for Registration {
                         tracing::info!("the kubelet has registered the driver {}", self.driver);
                     }
                     // The kubelet tries again for as long as the socket exists.
-                    RegistrationStatus { error, .. } => tracing::error!(?error, "the kubelet rejects the driver"),
+                    RegistrationStatus { error, .. } => {
+                        tracing::error!(?error, "the kubelet rejects the driver")
+                    }
                 }
                 encode(Empty {})
             }

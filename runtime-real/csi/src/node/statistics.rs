@@ -47,7 +47,8 @@ impl Node {
             used: signed(used),
             available: signed(available),
         };
-        let total = limits.bytes.map_or(usage.bytes.saturating_add(limits.available_bytes), |bytes| bytes.limit);
+        let total =
+            limits.bytes.map_or(usage.bytes.saturating_add(limits.available_bytes), |bytes| bytes.limit);
         let available = limits.available_bytes.min(total.saturating_sub(usage.bytes));
         let inodes = limits.inodes.map(|inodes| {
             entry(unit::INODES, inodes.limit, inodes.used, inodes.limit.saturating_sub(inodes.used))

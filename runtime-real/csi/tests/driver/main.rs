@@ -2,6 +2,7 @@
 
 mod controller;
 mod interruptions;
+mod node;
 #[path = "../../../tests/rig/mod.rs"]
 mod rig;
 

@@ -21,7 +21,8 @@ struct Plugin {
 }
 
 async fn world() -> Option<World> {
-    let is_admin = rustix::thread::capabilities(None).is_ok_and(|own| own.effective.contains(CapabilitySet::SYS_ADMIN));
+    let is_admin =
+        rustix::thread::capabilities(None).is_ok_and(|own| own.effective.contains(CapabilitySet::SYS_ADMIN));
     if !is_admin || fs::File::options().read(true).write(true).open("/dev/fuse").is_err() {
         let _ = writeln!(std::io::stderr(), "skipped: this user is not permitted to mount on this machine");
         return None;
@@ -100,7 +101,8 @@ impl Plugin {
 
     async fn statistics(&self, volume: &str, pod: &str) -> (Vec<VolumeUsage>, VolumeCondition) {
         let request = self.at(volume, pod);
-        let response: NodeGetVolumeStatsResponse = self.calls.once("NodeGetVolumeStats", &request).await.unwrap();
+        let response: NodeGetVolumeStatsResponse =
+            self.calls.once("NodeGetVolumeStats", &request).await.unwrap();
         (response.usage, response.volume_condition.unwrap())
     }
 
@@ -176,7 +178,11 @@ async fn conflicting_and_invalid_calls_get_the_codes_of_the_specification() {
     let calls = &node.calls;
     world.cluster.create_dir_all("/static/one").await.unwrap();
     world.cluster.symlink("/static", "/link").await.unwrap();
-    let volume = |id: &str, context: &[_]| Volume { volume_id: id.into(), volume_context: map(context), ..Default::default() };
+    let volume = |id: &str, context: &[_]| Volume {
+        volume_id: id.into(),
+        volume_context: map(context),
+        ..Default::default()
+    };
     for (context, capability, code, text) in [
         (&[][..], shared(), Code::InvalidArgument, "path"),
         (&[("path", "/static/../x")], shared(), Code::InvalidArgument, "path"),
@@ -202,12 +208,21 @@ async fn conflicting_and_invalid_calls_get_the_codes_of_the_specification() {
     calls.fails("NodePublishVolume", &unstaged, Code::FailedPrecondition, "staging_target_path").await;
     let read_only = NodePublishVolumeRequest { readonly: true, ..first.clone() };
     calls.fails("NodePublishVolume", &read_only, Code::AlreadyExists, "readonly").await;
-    calls.fails("NodePublishVolume", &node.publication(&staged, "second"), Code::FailedPrecondition, "one pod").await;
+    calls
+        .fails("NodePublishVolume", &node.publication(&staged, "second"), Code::FailedPrecondition, "one pod")
+        .await;
 
     let readers = capability(access::MULTI_NODE_READER_ONLY, MountVolume::default());
     let second = node.staging(&volume("b", &[("path", "/static/one")]), readers);
     node.done("NodeStageVolume", &second).await;
-    calls.fails("NodePublishVolume", &node.publication(&second, "first"), Code::AlreadyExists, "another volume").await;
+    calls
+        .fails(
+            "NodePublishVolume",
+            &node.publication(&second, "first"),
+            Code::AlreadyExists,
+            "another volume",
+        )
+        .await;
     node.done("NodePublishVolume", &node.publication(&second, "second")).await;
     assert_eq!(fs::write(node.path("second/f"), "").unwrap_err().kind(), ErrorKind::ReadOnlyFilesystem);
     for request in [node.at("c", "first"), node.at("a", "nowhere")] {
