@@ -20,7 +20,7 @@ struct Plugin {
     kubelet: PathBuf,
 }
 
-async fn world() -> Option<World> {
+pub(super) async fn world() -> Option<World> {
     let is_admin =
         rustix::thread::capabilities(None).is_ok_and(|own| own.effective.contains(CapabilitySet::SYS_ADMIN));
     if !is_admin || fs::File::options().read(true).write(true).open("/dev/fuse").is_err() {
