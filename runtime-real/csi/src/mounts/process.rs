@@ -133,7 +133,7 @@ async fn start(
     let Assignment { volume, saved_state, .. } = assignment;
     let failed = |error: anyhow::Error| Report::Failed(Error::Failed(format!("{error:#}")));
     let cluster = ClusterArgs { master: assignment.masters.clone(), identity: assignment.identity.clone() };
-    let cluster = cluster.connect().map_err(failed)?;
+    let cluster = crate::as_root(&cluster.connect().map_err(failed)?);
     let predecessor = match assignment.negotiated {
         None => Predecessor::None,
         Some(negotiated) if !saved_state.exists() => Predecessor::Crashed(negotiated),
