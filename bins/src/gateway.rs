@@ -83,6 +83,8 @@ fn bucket_mode(text: &str) -> Result<u16, String> {
 
 /// Memory limit per upload. Dozens run concurrently, and each waits for its slowest chunkserver.
 const WINDOW_BYTES: u64 = 2 * 1024 * 1024;
+/// The same for the few uploads that use the bulk client.
+const BULK_WINDOW_BYTES: u64 = 8 * 1024 * 1024;
 
 /// Runs a gateway until SIGINT or SIGTERM.
 ///
@@ -97,7 +99,6 @@ pub fn run_gateway(args: GatewayArgs) -> Result<()> {
     let mut options = runtime_real::client::membership::options(identity.as_deref()).map_err(usage)?;
     options.name_masters(&args.master);
     options.tuning.stale_ms = 0;
-    options.tuning.write_window_bytes = options.tuning.write_window_bytes.min(WINDOW_BYTES);
     options.validate().map_err(usage)?;
     if !args.root.starts_with('/') {
         return Err(usage(format!("--root {}: must be an absolute path in the cluster", args.root)));
@@ -118,7 +119,12 @@ async fn serve(args: GatewayArgs, options: ClientOptions) -> Result<()> {
     } else {
         Some(bind("--http-listen", &args.http_listen).await?)
     };
-    let client = || Cluster::builder().options(options.clone()).identity(root());
+    let with_window = |limit: u64| {
+        let mut options = options.clone();
+        options.tuning.write_window_bytes = options.tuning.write_window_bytes.min(limit);
+        Cluster::builder().options(options).identity(root())
+    };
+    let client = || with_window(WINDOW_BYTES);
     let cluster = client().connect();
     let lagging =
         args.stale.filter(|ms| *ms > 0).map(|ms| client().stale(Duration::from_millis(ms)).connect());
@@ -126,6 +132,7 @@ async fn serve(args: GatewayArgs, options: ClientOptions) -> Result<()> {
         GatewayOptions { cluster: cluster.clone(), root: args.root, origins: args.allow_origin };
     let serving = Serving { domains: args.domain, bucket_mode: args.bucket_mode };
     let mut controls = Controls::default();
+    controls.bulk_client = Some(with_window(BULK_WINDOW_BYTES).connect());
     controls.is_public = !args.no_public;
     controls.trusted_proxies = args.trusted_proxy;
     controls.staging_bytes = args.staging_bytes.0;

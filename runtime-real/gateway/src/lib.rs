@@ -7,6 +7,7 @@
 
 mod absent_configs;
 mod access;
+mod body;
 mod buckets;
 mod checks;
 mod checksums;

@@ -79,6 +79,9 @@ pub struct Controls {
     pub trusted_proxies: Vec<Network>,
     /// The maximum total size of one user's unfinished uploads.
     pub staging_bytes: u64,
+    /// A second client that acts as root, with a larger write window. It carries up to eight large uploads at
+    /// once, so that they wait less for the disks, and small requests do not queue behind their data.
+    pub bulk_client: Option<Cluster>,
     /// The length of a day for lifecycle passes, which tests shorten.
     #[doc(hidden)]
     pub day_ms: u64,
@@ -91,6 +94,7 @@ impl Default for Controls {
             is_public: true,
             trusted_proxies: Vec::new(),
             staging_bytes: 1 << 40,
+            bulk_client: None,
             day_ms: lifecycle::DAY_MS,
         }
     }

@@ -3,30 +3,36 @@
 
 use std::future::{Future, IntoFuture as _};
 use std::sync::Arc;
-use std::time::Duration;
 
-use cairn_client::{ClientError, Cluster, FileKind, FileStatus, MasterError, MasterRequest, Replaces};
+use cairn_client::{
+    ClientError, Cluster, FileKind, FileStatus, FileWriter, MasterError, MasterRequest, Replaces,
+};
 use cairn_core::access::acl::Acl;
 use cairn_core::message::PackKey;
-use futures_util::StreamExt as _;
-use s3s::dto::StreamingBlob;
-use s3s::{S3Error, S3ErrorCode, S3Result, TrailingHeaders, s3_error};
+use s3s::{S3Error, S3ErrorCode, S3Result, s3_error};
+use tokio::io::AsyncWriteExt as _;
+use tokio::sync::Semaphore;
 
 use crate::access::User;
+use crate::body::{Blocks, Content, Verified};
 use crate::buckets::Buckets;
-use crate::checksums::{DeclaredChecksums, Hashing, StoredChecksum};
+use crate::checksums::StoredChecksum;
 use crate::conditions::Conditions;
-use crate::errors::{broken_body, if_there, is_denied, is_missing, refused};
+use crate::errors::{if_there, is_denied, is_missing, refused};
 use crate::ids;
 use crate::keys::Keys;
 use crate::metadata::Notes;
 use crate::names::{Place, Root};
+use crate::objects::delete_batches::DeleteBatches;
+use crate::objects::small::RecentDirectories;
 use crate::permissions::{NewMode, READ, SEARCH, STICKY, WRITE};
 use crate::server::Controls;
-use crate::space::{Room, Staging};
+use crate::space::Staging;
 
-/// An upload fails if no bytes of its body arrive for this long.
-const BODY_TIMEOUT: Duration = Duration::from_secs(60);
+/// The number of uploads that may use the bulk client at once.
+const BULK_UPLOADS: usize = 8;
+/// A shorter body fits into the write window of the ordinary client.
+const BULK_BYTES: i64 = 2 * 1024 * 1024;
 /// The maximum number of attempts when concurrent requests change an object or remove its directory.
 pub(crate) const ATTEMPTS: usize = 8;
 
@@ -39,20 +45,27 @@ pub(crate) struct Store {
     pub(crate) keys: Arc<Keys>,
     pub(crate) buckets: Arc<Buckets>,
     pub(crate) staging: Arc<Staging>,
+    pub(crate) bulk: Option<Arc<BulkClient>>,
+    pub(crate) directories: Arc<RecentDirectories>,
+    pub(crate) deletes: Arc<DeleteBatches>,
     /// The permission bits of new buckets.
     pub(crate) bucket_mode: u16,
     /// Whether requests without an access key may be served.
     pub(crate) is_public: bool,
 }
 
-/// A body to store, with the length and checksums that the client declared.
-#[derive(Default)]
-pub(crate) struct Content {
-    pub(crate) body: Option<StreamingBlob>,
-    pub(crate) length: Option<i64>,
-    pub(crate) claim: DeclaredChecksums,
-    pub(crate) trailers: Option<TrailingHeaders>,
-    pub(crate) room: Option<Room>,
+/// See [`Controls::bulk_client`].
+#[derive(Debug)]
+pub(crate) struct BulkClient {
+    pub(crate) cluster: Cluster,
+    slots: Semaphore,
+}
+
+/// The directory in which an object is to be published.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct Destination {
+    pub(crate) pack_key: PackKey,
+    pub(crate) exists: bool,
 }
 
 /// A temporary file that has been written but not yet published.
@@ -69,6 +82,12 @@ impl Store {
             keys: Arc::new(Keys::new(cluster.clone(), root)),
             buckets: Arc::new(Buckets::new(cluster.clone(), Root::new(root))),
             staging: Arc::new(Staging::new(controls.staging_bytes)),
+            bulk: controls
+                .bulk_client
+                .clone()
+                .map(|cluster| Arc::new(BulkClient { cluster, slots: Semaphore::new(BULK_UPLOADS) })),
+            directories: Arc::default(),
+            deletes: Arc::default(),
             cluster,
             root: Root::new(root),
             bucket_mode,
@@ -157,11 +176,12 @@ impl User {
         }
     }
 
-    /// Checks that an object can be published at `place`, before the client sends its body. Returns the pack
-    /// key for that location.
-    pub(crate) async fn check_place(&self, place: &Place, conditions: &Conditions) -> S3Result<PackKey> {
+    /// Checks that an object can be published at `place`, before the client sends its body.
+    pub(crate) async fn check_place(&self, place: &Place, conditions: &Conditions) -> S3Result<Destination> {
         let to_s3_error = |error| refused(error, &place.bucket);
-        let above = match self.cluster.stat(parent(&place.path)).await {
+        let above = self.cluster.stat(parent(&place.path)).await;
+        let exists = above.is_ok();
+        let above = match above {
             // The missing directories will be created in the deepest existing ancestor.
             Err(ClientError::Master(MasterError::NotFound(missing)))
                 if missing.len() > place.bucket.len() =>
@@ -173,7 +193,7 @@ impl User {
         let above = match above {
             // Other clients are creating and removing directories concurrently.
             Err(ClientError::Master(MasterError::NotFound(missing))) if missing != place.bucket => {
-                return Ok(PackKey::default());
+                return Ok(Destination::default());
             }
             above => above.map_err(to_s3_error)?,
         };
@@ -188,44 +208,49 @@ impl User {
         if keeps_others && self.cluster.stat(&place.path).await.is_ok_and(|there| there.owner != self.name) {
             return Err(denied());
         }
-        self.replaces(place, conditions).await.map(|_| above.pack_key)
+        self.replaces(place, conditions).await.map(|_| Destination { pack_key: above.pack_key, exists })
     }
 
     /// Streams a body into a temporary file in the user's private directory, with backpressure on the client.
     /// `pack_key` is that of the final location.
     pub(crate) async fn store(&self, content: Content, mode: u16, pack_key: PackKey) -> S3Result<Stored> {
-        let Content { body, length, claim, trailers, mut room } = content;
         let to_s3_error = |error| refused(error, "");
-        let (path, mut hashing) = (self.own_path()?, Hashing::new(claim)?);
-        let create = || self.cluster.create(&path).mode(mode).into_future();
-        let mut file = self.in_private_dir(create).await.map_err(to_s3_error)?;
-        file.set_pack_key(pack_key).await.map_err(to_s3_error)?;
-        let mut stored = 0;
-        if let Some(mut body) = body {
-            let stalled =
-                |_| s3_error!(RequestTimeout, "no request data received for {} s", BODY_TIMEOUT.as_secs());
-            while let Some(bytes) = tokio::time::timeout(BODY_TIMEOUT, body.next()).await.map_err(stalled)? {
-                // On an error, dropping the writer abandons the file.
-                let bytes = bytes.map_err(broken_body)?;
-                hashing.update(&bytes);
-                stored += bytes.len() as u64;
-                room.iter_mut().try_for_each(|room| room.reserve(stored))?;
-                file.write_bytes(bytes).await.map_err(to_s3_error)?;
+        let bulk = self.bulk.as_ref().filter(|_| content.length.is_some_and(|length| length >= BULK_BYTES));
+        let bulk = bulk.and_then(|bulk| {
+            Some((bulk.slots.try_acquire().ok()?, bulk.cluster.with_identity(self.cluster.identity())))
+        });
+        let cluster = bulk.as_ref().map_or(&self.cluster, |(_, cluster)| cluster);
+        let mut blocks = Blocks::new(content)?;
+        let (path, mut file) = self.create_temporary(cluster, mode, pack_key).await?;
+        // On an error, dropping the writer abandons the file.
+        while let Some(block) = blocks.next().await? {
+            file.write_bytes(block).await.map_err(to_s3_error)?;
+            if bulk.is_none() {
+                // Hold no blocks besides the write window. The next call on the writer reports an error.
+                let _ = file.flush().await;
             }
         }
-        if length.is_some_and(|length| length as u64 != stored) {
-            return Err(s3_error!(
-                IncompleteBody,
-                "the body has {stored} bytes, which is not the declared length"
-            ));
-        }
-        let (etag, sums) = hashing.finish(trailers.as_ref())?;
+        let Verified { length, etag, sums } = blocks.verify().await?;
         file.close().await.map_err(to_s3_error)?;
-        Ok(Stored { path, length: stored, etag, sums })
+        Ok(Stored { path, length, etag, sums })
+    }
+
+    /// Creates a file in the user's private directory, and returns its path and writer.
+    pub(crate) async fn create_temporary(
+        &self,
+        cluster: &Cluster,
+        mode: u16,
+        pack_key: PackKey,
+    ) -> S3Result<(String, FileWriter)> {
+        let (path, to_s3_error) = (self.own_path()?, |error| refused(error, ""));
+        let create = || cluster.create(&path).mode(mode).into_future();
+        let mut file = self.in_private_dir(create).await.map_err(to_s3_error)?;
+        file.set_pack_key(pack_key).await.map_err(to_s3_error)?;
+        Ok((path, file))
     }
 
     /// Checks the preconditions, and returns what the publish step may replace for them to still hold.
-    async fn replaces(&self, place: &Place, conditions: &Conditions) -> S3Result<Replaces> {
+    pub(crate) async fn replaces(&self, place: &Place, conditions: &Conditions) -> S3Result<Replaces> {
         if conditions.are_none() {
             return Ok(Replaces::Anything);
         }
@@ -277,10 +302,7 @@ impl User {
                     published => published,
                 };
             match published {
-                Ok(status) => {
-                    let Some(mode) = mode.correction(&status) else { return Ok(status) };
-                    return set_mode(&self.cluster, &status, mode).await.map_err(to_s3_error);
-                }
+                Ok(status) => return self.correct_mode(status, mode, place).await,
                 // Directories are created on demand, and removed when they become empty.
                 Err(error) if is_missing(&error) => self.make_parents(place).await?,
                 // Retry: the new object may also satisfy the preconditions.
@@ -297,6 +319,17 @@ impl User {
             SlowDown,
             "other clients keep changing this object or removing its directories; retry later"
         ))
+    }
+
+    /// Gives a new object the access that was requested, if a default ACL has withheld it.
+    pub(crate) async fn correct_mode(
+        &self,
+        status: FileStatus,
+        mode: NewMode,
+        place: &Place,
+    ) -> S3Result<FileStatus> {
+        let Some(mode) = mode.correction(&status) else { return Ok(status) };
+        set_mode(&self.cluster, &status, mode).await.map_err(|error| refused(error, &place.bucket))
     }
 
     /// Permanently deletes one of the gateway's temporary files. If that fails, a later sweep removes it.

@@ -11,8 +11,10 @@ use super::actions::{Action, Effect, LIST_OBJECTS, PUT_OBJECT_ACL, PUT_OBJECT_TA
 use super::decision::{Refusal, Requester, Target, Verdict, decide};
 use crate::buckets::Bucket;
 use crate::names::Root;
+use crate::objects::delete_batches::DeleteBatches;
+use crate::objects::small::RecentDirectories;
 use crate::space::Staging;
-use crate::store::Store;
+use crate::store::{BulkClient, Store};
 
 /// What a request was permitted to do. It is kept to decide on what the request reaches indirectly.
 #[derive(Debug)]
@@ -48,6 +50,9 @@ pub(crate) struct User {
     pub(crate) gateway: Cluster,
     pub(crate) root: Root,
     pub(crate) staging: Arc<Staging>,
+    pub(crate) bulk: Option<Arc<BulkClient>>,
+    pub(crate) directories: Arc<RecentDirectories>,
+    pub(crate) deletes: Arc<DeleteBatches>,
     pub(crate) name: String,
     pub(crate) groups: Vec<String>,
     /// `None` if there is no bucket yet, or no request.
@@ -62,6 +67,9 @@ impl User {
             gateway: store.cluster.clone(),
             root: store.root.clone(),
             staging: store.staging.clone(),
+            bulk: store.bulk.clone(),
+            directories: store.directories.clone(),
+            deletes: store.deletes.clone(),
             name,
             groups,
             grant: grant.map(Arc::new),

@@ -247,7 +247,8 @@ impl Frontend {
     async fn no_master(&self, logged: &LoggedRequest) -> S3Error {
         tokio::time::sleep(MASTER_TIMEOUT).await;
         loop {
-            let silent = self.store.cluster.silent_for(MASTER_TIMEOUT);
+            let bulk = || self.store.bulk.as_ref()?.cluster.silent_for(MASTER_TIMEOUT);
+            let silent = self.store.cluster.silent_for(MASTER_TIMEOUT).or_else(bulk);
             if let Some((master, why)) = silent.filter(|_| logged.idle_for() >= MASTER_TIMEOUT) {
                 tracing::warn!("S3: the master at {master} does not respond: {why}");
                 return s3_error!(ServiceUnavailable, "no master is responding; retry later");

@@ -9,6 +9,7 @@ use s3s::{S3Request, S3Result, s3_error};
 use crate::access::actions::{GET_OBJECT, GET_OBJECT_TAGS, GET_VERSION, PUT_OBJECT_TAGS};
 use crate::access::decision::Target;
 use crate::access::{Caller, User};
+use crate::body::Content;
 use crate::checks::{check_version, metadata, reject_unsupported, tags_of};
 use crate::checksums::set_checksum;
 use crate::conditions::Conditions;
@@ -18,7 +19,7 @@ use crate::names::Place;
 use crate::objects::directories::USUAL_MODE;
 use crate::permissions::{NewMode, of_marker};
 use crate::responses::{Answer, answer, bytes, headers};
-use crate::store::{ATTEMPTS, Content, Store, set_mode, touch};
+use crate::store::{ATTEMPTS, Store, set_mode, touch};
 
 impl Store {
     /// Has reading the source of a copy decided. Returns its location, and the user as whom it is read.

@@ -163,15 +163,13 @@ impl User {
                 Err(error) => Err(error),
             };
         }
-        let answers = self.cluster.delete_files([(place.path.clone(), None)]).await;
-        match answers.map_err(|error| refused(error, &place.bucket))?.pop() {
-            Some(Ok(_)) => self.prune(&place.bucket, parent(&place.path)).await,
-            Some(Err(MasterError::NotFound(_))) => {
+        match self.delete_in_batch(place).await.map_err(|error| refused(error, &place.bucket))? {
+            Ok(()) | Err(MasterError::IsADirectory(_) | MasterError::NotADirectory(_)) => {}
+            Err(MasterError::NotFound(_)) => {
                 let absent = self.absent(place).await;
                 return if *absent.code() == S3ErrorCode::NoSuchKey { Ok(()) } else { Err(absent) };
             }
-            Some(Err(MasterError::IsADirectory(_) | MasterError::NotADirectory(_))) | None => {}
-            Some(Err(error)) => return Err(refused(ClientError::Master(error), &place.bucket)),
+            Err(error) => return Err(refused(ClientError::Master(error), &place.bucket)),
         }
         Ok(())
     }

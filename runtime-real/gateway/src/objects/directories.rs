@@ -4,6 +4,7 @@
 use std::collections::BTreeSet;
 
 use cairn_client::{ClientError, FileStatus, MasterError, MasterReply, MasterRequest, Replaces};
+use cairn_core::master::levels;
 use cairn_core::message::CreationMode;
 use futures_util::{StreamExt as _, stream};
 use s3s::{S3Result, s3_error};
@@ -139,15 +140,28 @@ impl User {
             let is_unused = directory.directory && directory.length == 0 && !notes.marker;
             if !is_unused
                 || !is_as_created(path, &directory, &notes)
-                || self.is_configured(path, &directory).await != Ok(false)
+                || Box::pin(self.is_configured(path, &directory)).await != Ok(false)
             {
                 break;
             }
             // This fails, as it should, if another client has just stored an object there.
-            let Ok(entry) = self.cluster.delete(path, false).await else { break };
-            let _ = self.cluster.purge_trash(&[entry]).await;
+            if self.remove_directory(path).await.is_err() {
+                break;
+            }
+            self.directories.forget(path);
             path = parent(path);
         }
+    }
+
+    /// Removes an empty directory without putting it in the trash.
+    async fn remove_directory(&self, path: &str) -> cairn_client::Result<()> {
+        if self.cluster.feature_level().await? >= levels::SAFETY {
+            let request = MasterRequest::Unlink { path: path.to_owned(), directory: true, keep_ms: Some(0) };
+            return self.cluster.master(request).await.map(drop);
+        }
+        let entry = self.cluster.delete(path, false).await?;
+        let _ = self.cluster.purge_trash(&[entry]).await;
+        Ok(())
     }
 
     pub(crate) async fn prune_all(&self, bucket: &str, paths: BTreeSet<String>) {

@@ -1,8 +1,10 @@
 //! The S3 operations on objects.
 
 pub(crate) mod copying;
+pub(crate) mod delete_batches;
 pub(crate) mod deleting;
 pub(crate) mod directories;
 pub(crate) mod listing;
 pub(crate) mod reading;
+pub(crate) mod small;
 pub(crate) mod writing;

@@ -31,6 +31,21 @@ impl User {
     /// Opens an object. Returns its status, its metadata and, unless it is a directory, a reader. If the
     /// object is replaced concurrently, all three belong to the same version.
     pub(crate) async fn open(&self, place: &Place) -> S3Result<(FileStatus, Notes, Option<FileReader>)> {
+        // Both requests at once, because they nearly always find the same version.
+        let (found, early) = tokio::join!(self.readable(place), async {
+            if place.is_directory { None } else { self.cluster.open(&place.path).await.ok() }
+        });
+        let (status, notes) = found?;
+        if status.directory
+            || early.as_ref().is_some_and(|it| it.id() == status.id && it.len() >= status.length)
+        {
+            let reader = early.filter(|_| !status.directory);
+            return Ok((status, notes, reader));
+        }
+        Box::pin(self.open_in_order(place)).await
+    }
+
+    async fn open_in_order(&self, place: &Place) -> S3Result<(FileStatus, Notes, Option<FileReader>)> {
         for _ in 0..ATTEMPTS {
             let (status, notes) = self.readable(place).await?;
             if status.directory {

@@ -1,21 +1,26 @@
 //! `PutObject`, and form uploads, which `s3s` passes to the same handler.
 
+use axum::http::header::EXPECT;
+use cairn_client::FileStatus;
 use cairn_core::message::PackKey;
 use s3s::dto::*;
-use s3s::{S3Request, S3Response, s3_error};
+use s3s::{S3Request, S3Response, S3Result, s3_error};
 
+use super::small::{SmallPut, is_small};
 use crate::access::actions::PUT_OBJECT;
 use crate::access::decision::Target;
 use crate::access::{Caller, User};
+use crate::body::Content;
 use crate::checks::{metadata, reject_unsupported, tags_of};
 use crate::checksums::{DeclaredChecksums, fields, set_checksum};
 use crate::conditions::Conditions;
 use crate::http::access_log::Location;
 use crate::http::forms::{Form, Posted};
 use crate::metadata::{self, Headers, Notes, etag};
+use crate::names::Place;
 use crate::permissions::NewMode;
 use crate::responses::{Answer, Encoding, headers};
-use crate::store::{Content, Store};
+use crate::store::Store;
 use crate::uploads;
 
 pub(crate) async fn put(store: &Store, req: S3Request<PutObjectInput>) -> Answer<PutObjectOutput> {
@@ -67,22 +72,13 @@ pub(crate) async fn put(store: &Store, req: S3Request<PutObjectInput>) -> Answer
     };
     notes.checked_text()?;
     let claim = claim.or(input.checksum_algorithm.as_ref().map(ChecksumAlgorithm::as_str));
-    let pack_key = match place.is_directory {
-        true => PackKey::default(),
-        false => user.check_place(&place, &conditions).await?,
-    };
-    let room = Some(user.room(&place, None, input.content_length).await?);
-    let content = Content { body: input.body, length: input.content_length, claim, trailers, room };
-    let stored = user.store(content, NewMode::of(mode).bits(), pack_key).await?;
-    (notes.length, notes.etag, notes.sums) = (stored.length, stored.etag, stored.sums);
-    let status = if place.is_directory {
-        user.discard(&stored.path, false).await;
-        if stored.length > 0 {
-            return Err(s3_error!(InvalidArgument, "an object whose key ends with a slash must be empty"));
-        }
-        user.mark(&place, notes.clone(), mode).await?
+    let content = Content { body: input.body, length: input.content_length, claim, trailers, room: None };
+    let status = if !place.is_directory && is_small(content.length) {
+        let (mode, expects_continue) = (NewMode::of(mode), req.headers.contains_key(EXPECT));
+        let put = SmallPut { place: &place, conditions: &conditions, mode, expects_continue };
+        user.put_small(put, content, &mut notes).await?
     } else {
-        user.publish(&stored.path, &place, &conditions, &notes, NewMode::of(mode)).await?
+        Box::pin(user.put_streamed(&place, &conditions, mode, content, &mut notes)).await?
     };
     let expiration = user.expiration(&input.key, &status);
     let mut output =
@@ -96,4 +92,32 @@ pub(crate) async fn put(store: &Store, req: S3Request<PutObjectInput>) -> Answer
         answer.extensions.insert(location);
     }
     Ok(answer)
+}
+
+impl User {
+    /// Stores an object or a directory marker through a temporary file, and adds its hashes to `notes`.
+    async fn put_streamed(
+        &self,
+        place: &Place,
+        conditions: &Conditions,
+        mode: Option<u16>,
+        content: Content,
+        notes: &mut Notes,
+    ) -> S3Result<FileStatus> {
+        let pack_key = match place.is_directory {
+            true => PackKey::default(),
+            false => self.check_place(place, conditions).await?.pack_key,
+        };
+        let room = Some(self.room(place, None, content.length).await?);
+        let stored = self.store(Content { room, ..content }, NewMode::of(mode).bits(), pack_key).await?;
+        (notes.length, notes.etag, notes.sums) = (stored.length, stored.etag, stored.sums);
+        if !place.is_directory {
+            return self.publish(&stored.path, place, conditions, notes, NewMode::of(mode)).await;
+        }
+        self.discard(&stored.path, false).await;
+        if stored.length > 0 {
+            return Err(s3_error!(InvalidArgument, "an object whose key ends with a slash must be empty"));
+        }
+        self.mark(place, notes.clone(), mode).await
+    }
 }

@@ -9,6 +9,7 @@ use s3s::dto::*;
 use s3s::{S3Request, S3Result, s3_error};
 
 use crate::access::User;
+use crate::body::Content;
 use crate::checks::{limit, metadata, reject_unsupported, tags_of};
 use crate::checksums::{DeclaredChecksums, check_joinable, fields, set_checksum};
 use crate::conditions::Conditions;
@@ -17,7 +18,7 @@ use crate::metadata::{self, Headers, Notes, Upload, modified};
 use crate::objects::listing::ListQuery;
 use crate::objects::reading::Body;
 use crate::responses::{Answer, Encoding, answer, bytes, headers, owner};
-use crate::store::{Content, Store};
+use crate::store::Store;
 use claims::DeclaredObject;
 
 /// Returns the scheme and host that the client used. A proxy reports HTTPS in `x-forwarded-proto`.

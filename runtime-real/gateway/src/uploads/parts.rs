@@ -15,13 +15,14 @@ use s3s::{S3Error, S3Result, s3_error};
 
 use super::claims::DeclaredObject;
 use crate::access::User;
+use crate::body::Content;
 use crate::checksums::{Part, multipart_checksum, multipart_etag};
 use crate::conditions::Conditions;
 use crate::errors::{if_there, is_missing, refused};
 use crate::ids::{self, LENGTH, is_name};
 use crate::metadata::{Joined, Notes, Upload};
 use crate::permissions::NewMode;
-use crate::store::{ATTEMPTS, Content, Stored, purge};
+use crate::store::{ATTEMPTS, Stored, purge};
 
 /// The highest valid part number.
 const MAX_PARTS: i32 = 10_000;
@@ -229,10 +230,12 @@ impl User {
         key: &str,
         number: i32,
     ) -> S3Result<UploadState> {
-        let under = self.upload(id, bucket, key).await?;
+        let destination =
+            async { self.check_place(&self.root.place(bucket, key)?, &Conditions::default()).await };
+        let (under, destination) = tokio::join!(self.upload(id, bucket, key), destination);
+        let under = under?;
         check_number(number)?;
-        let pack_key = self.check_place(&self.root.place(bucket, key)?, &Conditions::default()).await?;
-        Ok(UploadState { pack_key, ..under })
+        Ok(UploadState { pack_key: destination?.pack_key, ..under })
     }
 
     /// Stores a part and returns its metadata. It replaces any earlier part with the same number.

@@ -1,0 +1,170 @@
+//! Receives the body of an object or a part in blocks. Another thread hashes each block while the next one
+//! arrives and the client sends it to the chunkservers.
+
+use std::time::Duration;
+
+use bytes::{Bytes, BytesMut};
+use futures_util::StreamExt as _;
+use s3s::dto::StreamingBlob;
+use s3s::{S3Result, TrailingHeaders, s3_error};
+use tokio::task::JoinHandle;
+
+use crate::checksums::{DeclaredChecksums, Hashing, StoredChecksum};
+use crate::errors::broken_body;
+use crate::space::Room;
+
+/// An upload fails if no bytes of its body arrive for this long.
+const BODY_TIMEOUT: Duration = Duration::from_secs(60);
+/// The size of every block but the last: one frame, which the client sends without copying it.
+pub(crate) const BLOCK_BYTES: usize = 1024 * 1024;
+/// Hashing less than this is cheaper than handing it to another thread.
+const INLINE_HASH_BYTES: usize = 64 * 1024;
+
+/// A body to store, with the length and checksums that the client declared.
+#[derive(Default)]
+pub(crate) struct Content {
+    pub(crate) body: Option<StreamingBlob>,
+    pub(crate) length: Option<i64>,
+    pub(crate) claim: DeclaredChecksums,
+    pub(crate) trailers: Option<TrailingHeaders>,
+    pub(crate) room: Option<Room>,
+}
+
+/// The length and hashes of a body that matches its declarations.
+pub(crate) struct Verified {
+    pub(crate) length: u64,
+    pub(crate) etag: String,
+    pub(crate) sums: StoredChecksum,
+}
+
+enum Hasher {
+    Idle(Box<Hashing>),
+    Busy(JoinHandle<Box<Hashing>>),
+}
+
+/// A body that is being received. It holds its reservation of space until it is dropped.
+pub(crate) struct Blocks {
+    content: Content,
+    /// `None` once hashing has failed or finished.
+    hasher: Option<Hasher>,
+    /// Received bytes that are in no block yet.
+    rest: Bytes,
+    received: u64,
+}
+
+impl Blocks {
+    pub(crate) fn new(mut content: Content) -> S3Result<Blocks> {
+        let hashing = Box::new(Hashing::new(std::mem::take(&mut content.claim))?);
+        Ok(Blocks { content, hasher: Some(Hasher::Idle(hashing)), rest: Bytes::new(), received: 0 })
+    }
+
+    /// Returns the next block, or `None` at the end of the body. Nothing is verified before [`Blocks::verify`].
+    pub(crate) async fn next(&mut self) -> S3Result<Option<Bytes>> {
+        let mut block = BytesMut::new();
+        while block.len() < BLOCK_BYTES && self.receive().await? {
+            if block.capacity() == 0 {
+                let coming = self.content.length.map(|length| (length as u64).saturating_sub(self.received));
+                let expected = coming.unwrap_or(u64::MAX).saturating_add(self.rest.len() as u64);
+                block.reserve(expected.min(BLOCK_BYTES as u64) as usize);
+            }
+            let piece = self.rest.split_to(self.rest.len().min(BLOCK_BYTES - block.len()));
+            block.extend_from_slice(&piece);
+        }
+        if block.is_empty() {
+            return Ok(None);
+        }
+        let (block, mut hashing) = (block.freeze(), self.take_hashing().await?);
+        self.hasher = Some(if block.len() < INLINE_HASH_BYTES {
+            hashing.update(&block);
+            Hasher::Idle(hashing)
+        } else {
+            let block = block.clone();
+            Hasher::Busy(tokio::task::spawn_blocking(move || {
+                hashing.update(&block);
+                hashing
+            }))
+        });
+        Ok(Some(block))
+    }
+
+    /// Waits until `rest` has bytes. Returns false at the end of the body.
+    async fn receive(&mut self) -> S3Result<bool> {
+        while self.rest.is_empty() {
+            // Even an empty slice would keep the connection from reusing its read buffer.
+            self.rest = Bytes::new();
+            let Some(body) = &mut self.content.body else { return Ok(false) };
+            let stalled =
+                |_| s3_error!(RequestTimeout, "no request data received for {} s", BODY_TIMEOUT.as_secs());
+            match tokio::time::timeout(BODY_TIMEOUT, body.next()).await.map_err(stalled)? {
+                Some(bytes) => self.rest = bytes.map_err(broken_body)?,
+                None => self.content.body = None,
+            }
+            self.received += self.rest.len() as u64;
+            self.content.room.iter_mut().try_for_each(|room| room.reserve(self.received))?;
+        }
+        Ok(true)
+    }
+
+    /// Waits until all blocks so far are hashed.
+    async fn take_hashing(&mut self) -> S3Result<Box<Hashing>> {
+        let hashing = match self.hasher.take() {
+            Some(Hasher::Idle(hashing)) => Some(hashing),
+            Some(Hasher::Busy(task)) => task.await.ok(),
+            None => None,
+        };
+        hashing.ok_or_else(|| s3_error!(InternalError, "the body could not be hashed"))
+    }
+
+    /// Consumes the rest of the body, and checks the whole against its declared length and checksums.
+    pub(crate) async fn verify(&mut self) -> S3Result<Verified> {
+        while self.next().await?.is_some() {}
+        let length = self.received;
+        if self.content.length.is_some_and(|declared| declared as u64 != length) {
+            return Err(s3_error!(
+                IncompleteBody,
+                "the body has {length} bytes, which is not the declared length"
+            ));
+        }
+        let (etag, sums) = self.take_hashing().await?.finish(self.content.trailers.as_ref())?;
+        Ok(Verified { length, etag, sums })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use md5::{Digest as _, Md5};
+
+    use super::*;
+    use crate::checksums::hex;
+
+    fn blocks(data: &Bytes, piece: usize, length: Option<i64>) -> Blocks {
+        let pieces: Vec<_> =
+            data.chunks(piece).flat_map(|piece| [data.slice_ref(piece), Bytes::new()]).collect();
+        let body = StreamingBlob::wrap(futures_util::stream::iter(pieces).map(Ok::<_, std::io::Error>));
+        Blocks::new(Content { body: Some(body), length, ..Content::default() }).unwrap()
+    }
+
+    #[tokio::test]
+    async fn blocks_and_hash_do_not_depend_on_how_the_body_arrives() {
+        let all: Bytes = (0..2 * BLOCK_BYTES + 70_000).map(|at| (at % 251) as u8).collect();
+        for length in [0, 1, BLOCK_BYTES, BLOCK_BYTES + 1, all.len()] {
+            let data = all.slice(..length);
+            for (piece, declared) in [(100_003, Some(length as i64)), (3 * BLOCK_BYTES, None)] {
+                let (mut body, mut seen) = (blocks(&data, piece, declared), Vec::new());
+                while let Some(block) = body.next().await.unwrap() {
+                    seen.push(block);
+                }
+                assert!(seen.iter().eq(data.chunks(BLOCK_BYTES)), "{length} in pieces of {piece}");
+                assert_eq!(body.verify().await.unwrap().etag, hex(&Md5::digest(&data)));
+            }
+        }
+    }
+
+    #[tokio::test]
+    async fn body_of_another_length_than_declared_is_rejected() {
+        for declared in [0, 4, 6, -1] {
+            let verified = blocks(&Bytes::from_static(b"hello"), 2, Some(declared)).verify().await;
+            assert_eq!(verified.err().unwrap().code().as_str(), "IncompleteBody");
+        }
+    }
+}

@@ -1,0 +1,133 @@
+//! Combines one user's concurrent `DeleteObject` calls in one directory into one request to the master, and one
+//! check whether the directory has become empty. A call never waits for others to arrive.
+
+use std::collections::HashMap;
+use std::collections::hash_map::Entry;
+use std::sync::{Mutex, MutexGuard, PoisonError};
+
+use cairn_client::{ClientError, MasterError};
+use tokio::sync::oneshot;
+
+use crate::access::User;
+use crate::names::Place;
+use crate::store::parent;
+
+/// The result of the request, and within it that of one file.
+type Deleted = cairn_client::Result<Result<(), MasterError>>;
+
+/// A directory, a user and the user's groups. A directory that is delegated or denied delays no other.
+type Key = (String, String, Vec<String>);
+
+#[derive(Debug)]
+struct Waiting {
+    path: String,
+    reply: oneshot::Sender<Deleted>,
+}
+
+/// For each key with a request in flight, the calls that the next request will carry.
+#[derive(Debug, Default)]
+pub(crate) struct DeleteBatches(Mutex<HashMap<Key, Vec<Waiting>>>);
+
+impl DeleteBatches {
+    fn lock(&self) -> MutexGuard<'_, HashMap<Key, Vec<Waiting>>> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Queues a call. Returns true if no task serves its key yet.
+    fn push(&self, key: Key, waiting: Waiting) -> bool {
+        let mut all = self.lock();
+        let entry = all.entry(key);
+        let is_first = matches!(entry, Entry::Vacant(_));
+        entry.or_default().push(waiting);
+        is_first
+    }
+
+    /// Takes the calls whose clients are still waiting. If there are none, the task for the key must end.
+    fn take(&self, key: &Key) -> Option<Vec<Waiting>> {
+        let mut all = self.lock();
+        let mut batch = std::mem::take(all.get_mut(key)?);
+        batch.retain(|waiting| !waiting.reply.is_closed());
+        if batch.is_empty() {
+            all.remove(key);
+            return None;
+        }
+        Some(batch)
+    }
+}
+
+impl User {
+    /// Deletes a file, and then the directories that this leaves empty.
+    pub(super) async fn delete_in_batch(&self, place: &Place) -> Deleted {
+        let key = (parent(&place.path).to_owned(), self.name.clone(), self.groups.clone());
+        let (reply, deleted) = oneshot::channel();
+        if self.deletes.push(key.clone(), Waiting { path: place.path.clone(), reply }) {
+            // Its own task, because the other calls must not depend on this client's connection.
+            tokio::spawn(self.clone().send_batches(place.bucket.clone(), key));
+        }
+        deleted.await.unwrap_or(Err(ClientError::Closed))
+    }
+
+    async fn send_batches(self, bucket: String, key: Key) {
+        while let Some(batch) = self.deletes.take(&key) {
+            let results = self.delete_together(&batch).await;
+            let (user, bucket, directory) = (self.clone(), bucket.clone(), key.0.clone());
+            tokio::spawn(async move {
+                if results.iter().any(|result| matches!(result, Ok(Ok(())))) {
+                    user.prune(&bucket, &directory).await;
+                }
+                batch.into_iter().zip(results).for_each(|(waiting, result)| drop(waiting.reply.send(result)));
+            });
+        }
+    }
+
+    async fn delete_together(&self, batch: &[Waiting]) -> Vec<Deleted> {
+        let results = self.delete_paths(batch).await;
+        let is_invalid = |result: &Deleted| {
+            matches!(
+                result,
+                Err(ClientError::Master(MasterError::InvalidPath { .. } | MasterError::InvalidArgument(_)))
+            )
+        };
+        if batch.len() == 1 || !results.iter().any(is_invalid) {
+            return results;
+        }
+        // One invalid name has caused the whole request to be rejected.
+        let mut results = Vec::new();
+        for one in batch.chunks(1) {
+            results.extend(self.delete_paths(one).await);
+        }
+        results
+    }
+
+    async fn delete_paths(&self, batch: &[Waiting]) -> Vec<Deleted> {
+        let files: Vec<_> = batch.iter().map(|waiting| (waiting.path.clone(), None)).collect();
+        match self.cluster.delete_files(files).await {
+            Ok(results) => results.into_iter().map(|result| Ok(result.map(drop))).collect(),
+            Err(error) => vec![Err(error); batch.len()],
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn batch_holds_the_calls_that_arrived_during_a_request_and_still_wait() {
+        let (batches, key) = (DeleteBatches::default(), |user: &str| ("/b".into(), user.into(), Vec::new()));
+        let push = |user, path: &str| {
+            let (reply, deleted) = oneshot::channel();
+            (batches.push(key(user), Waiting { path: path.into(), reply }), deleted)
+        };
+        let take =
+            |user| Some(Vec::from_iter(batches.take(&key(user))?.into_iter().map(|waiting| waiting.path)));
+        let first = push("ann", "1");
+        assert_eq!((first.0, take("ann").unwrap()), (true, vec!["1".into()]));
+        let later = [push("ann", "2"), push("bob", "3"), push("ann", "4")];
+        drop(push("ann", "cancelled"));
+        assert_eq!(later.each_ref().map(|(is_first, _)| *is_first), [false, true, false]);
+        assert_eq!([take("ann"), take("bob")].map(Option::unwrap), [vec!["2", "4"], vec!["3"]]);
+        assert_eq!([take("ann"), take("bob")], [None, None]);
+        assert!(batches.lock().is_empty());
+    }
+}
