@@ -70,6 +70,9 @@ pub(crate) enum BenchOf {
     /// Run a workload in a directory; used by `--mount`.
     #[command(hide = true)]
     Calls { call: Call, dir: PathBuf, amount: u64 },
+    /// Read the data set in a directory; used for the rows that need a mount.
+    #[command(hide = true)]
+    ReadTree { dir: PathBuf, readers: u32, limit_ms: u64 },
 }
 
 #[derive(Debug, Args)]
@@ -80,7 +83,7 @@ pub struct BenchArgs {
     /// Size of the large file.
     #[arg(long, default_value = "1GiB")]
     pub(crate) size: ByteSize,
-    /// Number of small files to create.
+    /// Number of small files to create, and of files in the data set.
     #[arg(long, default_value_t = 500)]
     pub(crate) files: u32,
     /// Number of directory entries to list.
@@ -92,6 +95,13 @@ pub struct BenchArgs {
     /// Number of 4 KiB writes at random offsets in a file of up to 64 MiB.
     #[arg(long, default_value_t = 5_000)]
     pub(crate) writes: u32,
+    /// Number of 4 KiB reads at random offsets in a file of up to 256 MiB.
+    #[arg(long, default_value_t = 20_000, conflicts_with_all = ["s3", "tls", "mount"])]
+    pub(crate) reads: u32,
+    /// End each measurement after about this time, even if it has not reached its size or count. 0 means no limit.
+    #[arg(long = "row-seconds", value_name = "SECONDS", default_value = "2", value_parser = milliseconds)]
+    #[arg(conflicts_with_all = ["s3", "tls", "mount"])]
+    pub(crate) row_ms: u64,
     /// Compare the S3 gateway with the native client instead, using the same large and small files.
     #[arg(long, conflicts_with_all = ["entries", "records", "writes"])]
     pub(crate) s3: bool,
@@ -113,6 +123,11 @@ pub struct BenchArgs {
     pub(crate) dir: Option<PathBuf>,
     #[command(flatten)]
     pub(crate) storage: StorageArgs,
+}
+
+fn milliseconds(seconds: &str) -> Result<u64, &'static str> {
+    let seconds = seconds.parse::<f64>().ok().filter(|seconds| (0.0..=86_400.0).contains(seconds));
+    seconds.map(|seconds| (seconds * 1e3).ceil() as u64).ok_or("use a number of seconds between 0 and 86400")
 }
 
 #[derive(Debug, Args)]

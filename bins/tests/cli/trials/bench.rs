@@ -30,8 +30,10 @@ fn bench_compares_the_gateway_with_the_client() {
 
 #[test]
 fn bench_compares_results_with_baselines_and_leaves_no_files() {
-    let figures =
-        measured("1MiB", &["--files", "2", "--entries", "10", "--records", "200", "--writes", "40"]);
+    let figures = measured(
+        "1MiB",
+        &["--files", "2", "--entries", "10", "--records", "200", "--writes", "40", "--reads", "50"],
+    );
     for figure in &figures {
         assert!(figure["value"].as_f64() > Some(0.0), "{figure}");
         assert!(figure["ceiling"].is_null() || figure["ratio"].as_f64() > Some(0.0), "{figure}");
@@ -40,6 +42,48 @@ fn bench_compares_results_with_baselines_and_leaves_no_files() {
         .iter()
         .filter(|figure| ["writes/s", "records/s", "µs"].contains(&figure["unit"].as_str().unwrap()));
     assert_eq!(small.filter(|figure| figure["ceiling"].as_f64() > Some(0.0)).count(), 5, "{figures:?}");
+    let row = |name: &str| {
+        figures.iter().find(|figure| figure["name"].as_str().unwrap().starts_with(name)).unwrap()
+    };
+    let disk = row("the disk alone")["value"].as_f64().unwrap();
+    assert!((row("upload, RF 3, sync")["ceiling"].as_f64().unwrap() * 3.0 / disk - 1.0).abs() < 1e-9);
+    let count =
+        |part: &str| figures.iter().filter(|figure| figure["name"].as_str().unwrap().contains(part)).count();
+    assert_eq!(
+        (count("data set"), count("read 4 KiB at random")),
+        (if may_mount() { 4 } else { 2 }, 2),
+        "{figures:?}"
+    );
+}
+
+#[test]
+fn bench_ends_each_row_at_its_time_limit() {
+    // Without the limit, each of these amounts would take hours.
+    let all = "4000000000";
+    let amounts = ["--files", all, "--entries", all, "--reads", all, "--writes", all, "--records", "0"];
+    let figures = measured("100TiB", &[&amounts[..], &["--row-seconds", "0.05"]].concat());
+    assert!(
+        figures.len() >= 15 && figures.iter().all(|row| row["value"].as_f64() > Some(0.0)),
+        "{figures:?}"
+    );
+}
+
+#[test]
+fn bench_prints_a_row_and_its_progress_before_it_ends() {
+    let home = tempdir().unwrap();
+    let mut bench = command(CAIRN, home.path());
+    // The row after the large files never ends.
+    bench
+        .args(["bench", "--size", "1MiB", "--row-seconds", "0", "--reads", "4000000000", "--dir"])
+        .arg(home.path());
+    let mut bench = KillOnDrop(bench.stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().unwrap());
+    let (mut rows, mut steps) = (lines(bench.0.stdout.take()), lines(bench.0.stderr.take()));
+    assert!(rows.any(|line| line.starts_with("hot read, sync")));
+    assert!(steps.any(|line| line.contains("read 4 KiB at random places")));
+    // Unlike a kill, this lets it stop its daemons.
+    rustix::process::kill_process(rustix::process::Pid::from_child(&bench.0), rustix::process::Signal::TERM)
+        .unwrap();
+    bench.0.wait().unwrap();
 }
 
 #[test]

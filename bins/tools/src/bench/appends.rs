@@ -9,6 +9,7 @@ use cairn_common::storage::StorageArgs;
 use cairn_core::id::Durability;
 use runtime_real::client::{Cluster, FileAppender};
 
+use super::run::{Limit, Run};
 use super::{Measurement, blocking, log_baseline, median};
 
 const LOG: &str = "/log";
@@ -25,29 +26,34 @@ const TURNS: u32 = 20;
 const SEQUENTIAL_DIVISOR: u32 = 20;
 
 pub(super) async fn measure(
+    run: &mut Run<'_>,
     cluster: &Cluster,
     dir: &Path,
     records: u32,
     storage: StorageArgs,
-) -> Result<Vec<Measurement>> {
+) -> Result<()> {
     let dir = &dir.join("ceiling");
-    let mut figures = vec![concurrent_appends(cluster, storage, dir, records.div_ceil(ROUNDS)).await?];
+    run.step("appending records from many writers");
+    let limit = run.limit.part(ROUNDS);
+    run.add(concurrent_appends(cluster, storage, dir, records.div_ceil(ROUNDS), limit).await?)?;
+    run.step("appending one record at a time");
+    let limit = run.limit.part(TURNS);
     let appender = open(cluster, storage).await?;
     let count = records.div_ceil(SEQUENTIAL_DIVISOR);
     let (mut ours, mut bare) = (Vec::new(), Vec::new());
     // Alternate with the baseline, so that both see the same noise.
     for _ in 0..TURNS {
         let (dir, count) = (dir.clone(), count.div_ceil(TURNS) as usize);
-        bare.extend(blocking(move || log_baseline::alone(&dir, count, RECORD)).await?);
-        ours.extend(one_by_one(&appender, count).await?);
+        bare.extend(blocking(move || log_baseline::alone(&dir, count, RECORD, limit)).await?);
+        ours.extend(one_by_one(&appender, count, limit).await?);
     }
     for (name, of_100) in [("append one record at a time, median", 50), ("the same, 99th percentile", 99)] {
         let (ours, bare) = (percentile(&mut ours, of_100), percentile(&mut bare, of_100));
-        figures.push(Measurement::new(name, ours, "µs").beside(bare));
+        run.add(Measurement::new(name, ours, "µs").beside(bare))?;
     }
     appender.close().await?;
     cluster.delete(LOG, false).await?;
-    Ok(figures)
+    Ok(())
 }
 
 /// Opens the file for a new writer, and appends one record to warm up its connections.
@@ -67,42 +73,43 @@ async fn concurrent_appends(
     storage: StorageArgs,
     dir: &Path,
     records: u32,
+    limit: Limit,
 ) -> Result<Measurement> {
-    let each = records.div_ceil(WRITERS);
-    let records = each * WRITERS;
+    let each = u64::from(records.div_ceil(WRITERS));
     let (mut ours, mut bare) = (Vec::new(), Vec::new());
     for _ in 0..ROUNDS {
-        let dir = dir.to_path_buf();
-        let grouped = move || log_baseline::grouped(&dir, records.into(), RECORD, WRITERS.into());
-        bare.push(blocking(grouped).await?);
-        let mut writers = Vec::new();
-        for _ in 0..WRITERS {
-            writers.push(open(cluster, storage).await?);
-        }
-        let started = Instant::now();
+        let opening: Vec<_> = (0..WRITERS).map(|_| open(cluster, storage)).collect();
+        let writers =
+            futures_util::future::join_all(opening).await.into_iter().collect::<Result<Vec<_>>>()?;
+        let timer = limit.start();
         let mut tasks = tokio::task::JoinSet::new();
         for writer in writers {
             tasks.spawn(async move {
-                for _ in 0..each {
+                let mut appended = 0;
+                while appended < each && timer.allows(appended) {
                     writer.append(record()).await?;
+                    appended += 1;
                 }
-                Ok::<_, anyhow::Error>(writer)
+                anyhow::Ok((writer, appended))
             });
         }
-        let writers = tasks.join_all().await;
-        ours.push(f64::from(records) / started.elapsed().as_secs_f64());
-        for writer in writers {
-            writer?.close().await?;
+        let writers = tasks.join_all().await.into_iter().collect::<Result<Vec<_>>>()?;
+        let records = writers.iter().map(|(_, appended)| appended).sum();
+        ours.push(timer.rate(records));
+        for (writer, _) in writers {
+            writer.close().await?;
         }
+        let dir = dir.to_path_buf();
+        bare.push(blocking(move || log_baseline::grouped(&dir, records, RECORD, WRITERS.into())).await?);
     }
     let name = format!("append {RECORD}-byte records, {WRITERS} writers at once");
     Ok(Measurement::new(name, median(ours), "records/s").beside(median(bare)))
 }
 
-/// Appends `count` records sequentially and returns the latency of each.
-async fn one_by_one(appender: &FileAppender, count: usize) -> Result<Vec<Duration>> {
-    let mut times = Vec::with_capacity(count);
-    while times.len() < count {
+/// Appends up to `count` records sequentially and returns the latency of each.
+async fn one_by_one(appender: &FileAppender, count: usize, limit: Limit) -> Result<Vec<Duration>> {
+    let (timer, mut times) = (limit.start(), Vec::new());
+    while times.len() < count && timer.allows(times.len() as u64) {
         let started = Instant::now();
         appender.append(record()).await?;
         times.push(started.elapsed());

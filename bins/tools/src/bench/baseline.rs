@@ -1,72 +1,115 @@
 //! Baselines for `cairn bench`: minimal programs that move the same bytes on this machine without Cairn.
 
 use std::fs::File;
-use std::io::{Read, Write};
+use std::io::{ErrorKind, Read, Write};
 use std::net::{Ipv4Addr, TcpListener, TcpStream};
-use std::os::unix::fs::FileExt;
+use std::os::unix::fs::{FileExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::thread;
 use std::time::Instant;
 
-use anyhow::{Context, Result, anyhow};
+use anyhow::{Result, anyhow};
+use cairn_core::rng::Rng;
+use rustix::fs::OFlags;
 
-use super::work::pieces;
+use super::SMALL;
+use super::run::Limit;
+use super::work::{PATTERN, pieces};
 
 const BUFFER: usize = 1024 * 1024;
+/// The size of one direct write.
+const DIRECT_BYTES: usize = 8 * BUFFER;
+/// The alignment of the buffers and lengths of direct writes.
+const ALIGNMENT: usize = 4096;
+/// The length of the file that [`small_reads`] reads.
+const SMALL_READS_BYTES: u64 = 16 << 20;
 
-/// Returns the bytes per second of a plain TCP relay, client → A → B → C on loopback, in which each hop
-/// writes a file. With `sync`, each file is fdatasynced at the end.
-pub(super) fn relay(dir: &Path, bytes: u64, sync: bool) -> Result<f64> {
+/// Returns the total bytes per second with which the disk stores `files` new files of up to `bytes` each, written
+/// concurrently and fdatasynced at the end. Also returns whether the file system supports direct I/O; if not, the
+/// writes go through the page cache.
+pub(super) fn disk(dir: &Path, bytes: u64, files: u32, limit: Limit) -> Result<(f64, bool)> {
     std::fs::create_dir_all(dir)?;
-    let mut hops = Vec::new();
-    let mut next: Option<u16> = None;
-    for name in ["relay-c", "relay-b", "relay-a"] {
-        let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0))?;
-        let port = listener.local_addr()?.port();
-        let file = File::create(dir.join(name))?;
-        let onward = next.replace(port);
-        hops.push(thread::spawn(move || hop(&listener, file, onward, sync)));
-    }
-    let started = Instant::now();
-    let port = next.context("the relay has no hops")?;
-    let mut first = connect(port)?;
-    write_pattern(&mut first, bytes)?;
-    first.shutdown(std::net::Shutdown::Write)?;
-    let mut done = [0];
-    first.read_exact(&mut done)?;
-    let seconds = started.elapsed().as_secs_f64();
-    for hop in hops {
-        hop.join().map_err(|_| anyhow!("relay thread panicked"))??;
-    }
-    for name in ["relay-a", "relay-b", "relay-c"] {
-        std::fs::remove_file(dir.join(name))?;
-    }
-    Ok(bytes as f64 / seconds)
+    let memory: Vec<u8> = PATTERN.iter().copied().cycle().take(DIRECT_BYTES + ALIGNMENT).collect();
+    let buffer = &memory[memory.as_ptr().addr().wrapping_neg() % ALIGNMENT..][..DIRECT_BYTES];
+    let path = |number: u32| dir.join(format!("direct-{number}"));
+    let measure = |flags: OFlags| {
+        let (timer, total) = (limit.start(), AtomicU64::new(0));
+        in_threads(files, |number| {
+            let mut options = File::options();
+            options.write(true).create(true).truncate(true).custom_flags(flags.bits() as i32);
+            let (mut file, mut written) = (options.open(path(number))?, 0);
+            while written < bytes && timer.allows(written) {
+                let length =
+                    ((bytes - written).min(DIRECT_BYTES as u64) as usize).next_multiple_of(ALIGNMENT);
+                file.write_all(&buffer[..length])?;
+                written += length as u64;
+            }
+            total.fetch_add(written, Ordering::Relaxed);
+            Ok(file.sync_data()?)
+        })?;
+        anyhow::Ok(timer.rate(total.into_inner()))
+    };
+    let is_unsupported = |error: &anyhow::Error| {
+        error.downcast_ref::<std::io::Error>().is_some_and(|error| error.kind() == ErrorKind::InvalidInput)
+    };
+    let measured = match measure(OFlags::DIRECT) {
+        Err(error) if is_unsupported(&error) => (measure(OFlags::empty())?, false),
+        rate => (rate?, true),
+    };
+    (0..files).try_for_each(|number| std::fs::remove_file(path(number)))?;
+    Ok(measured)
 }
 
-fn hop(listener: &TcpListener, mut file: File, onward: Option<u16>, sync: bool) -> Result<()> {
-    let (mut from, _) = listener.accept()?;
-    let mut to = onward.map(connect).transpose()?;
-    let mut buffer = vec![0; BUFFER];
-    loop {
-        let read = from.read(&mut buffer)?;
-        if read == 0 {
-            break;
+/// Returns the reads per second when `readers` connections on loopback each request 4 KiB at a time from random
+/// places of a file in the page cache.
+pub(super) fn small_reads(dir: &Path, count: u32, readers: u32, limit: Limit) -> Result<f64> {
+    let path = stream_file(dir, SMALL_READS_BYTES)?;
+    let file = File::open(&path)?;
+    std::fs::remove_file(path)?;
+    let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0))?;
+    let mut pairs = Vec::new();
+    for _ in 0..readers {
+        let (client, (server, _)) = (connect(listener.local_addr()?.port())?, listener.accept()?);
+        server.set_nodelay(true)?;
+        pairs.push([client, server]);
+    }
+    let serve = |mut stream: &TcpStream| {
+        let (mut offset, mut block) = ([0; 8], [0; SMALL]);
+        while stream.read_exact(&mut offset).is_ok() {
+            file.read_exact_at(&mut block, u64::from_le_bytes(offset))?;
+            stream.write_all(&block)?;
         }
-        if let Some(to) = &mut to {
-            to.write_all(&buffer[..read])?;
+        Ok(())
+    };
+    let (timer, next, done) = (limit.start(), AtomicU64::new(0), AtomicU64::new(0));
+    let request = |mut stream: &TcpStream| loop {
+        let number = next.fetch_add(1, Ordering::Relaxed);
+        if number >= count.into() || !timer.allows(number) {
+            return Ok(());
         }
-        file.write_all(&buffer[..read])?;
-    }
-    if sync {
-        file.sync_data()?;
-    }
-    if let Some(to) = &mut to {
-        to.shutdown(std::net::Shutdown::Write)?;
-        to.read_exact(&mut [0])?;
-    }
-    from.write_all(&[1])?;
-    Ok(())
+        let offset = Rng::new(number).below(SMALL_READS_BYTES / SMALL as u64) * SMALL as u64;
+        stream.write_all(&offset.to_le_bytes())?;
+        stream.read_exact(&mut [0; SMALL])?;
+        done.fetch_add(1, Ordering::Relaxed);
+    };
+    in_threads(2 * readers, |number| {
+        let stream = &pairs[number as usize / 2][number as usize % 2];
+        let result: Result<()> = if number.is_multiple_of(2) { request(stream) } else { serve(stream) };
+        // Ends the thread at the other end.
+        let _ = stream.shutdown(std::net::Shutdown::Both);
+        result
+    })?;
+    Ok(timer.rate(done.into_inner()))
+}
+
+/// Runs `work` once in each of `count` threads, and returns the first error.
+pub(super) fn in_threads(count: u32, work: impl Fn(u32) -> Result<()> + Sync) -> Result<()> {
+    thread::scope(|scope| {
+        let work = &work;
+        let threads: Vec<_> = (0..count).map(|number| scope.spawn(move || work(number))).collect();
+        threads.into_iter().try_for_each(|thread| thread.join().map_err(|_| anyhow!("a thread panicked"))?)
+    })
 }
 
 /// Returns the bytes per second of a plain TCP stream on loopback that sends a file from the page cache with
@@ -115,28 +158,29 @@ pub(super) fn stream_file(dir: &Path, bytes: u64) -> Result<PathBuf> {
 
 /// Returns the small files created per second. Each is written under a temporary name, synced and renamed,
 /// and its directory is synced, once for each of three replicas.
-pub(super) fn small_files(dir: &Path, count: u32, bytes: usize) -> Result<f64> {
+pub(super) fn small_files(dir: &Path, count: u32, bytes: usize, limit: Limit) -> Result<f64> {
     let dirs: Vec<_> = (0..3).map(|i| dir.join(format!("small-{i}"))).collect();
     for dir in &dirs {
         std::fs::create_dir_all(dir)?;
     }
     let data = vec![7; bytes];
-    let started = Instant::now();
-    for i in 0..count {
+    let (timer, mut made) = (limit.start(), 0);
+    while made < count.into() && timer.allows(made) {
+        made += 1;
         for dir in &dirs {
             let temporary = dir.join("temporary");
             let mut file = File::create(&temporary)?;
             file.write_all(&data)?;
             file.sync_data()?;
-            std::fs::rename(&temporary, dir.join(format!("{i}")))?;
+            std::fs::rename(&temporary, dir.join(made.to_string()))?;
             File::open(dir)?.sync_all()?;
         }
     }
-    let seconds = started.elapsed().as_secs_f64();
+    let rate = timer.rate(made);
     for dir in &dirs {
         std::fs::remove_dir_all(dir)?;
     }
-    Ok(f64::from(count) / seconds)
+    Ok(rate)
 }
 
 /// Returns the writes per second when `bytes` are written at each of `offsets` in three files of `length`
@@ -179,11 +223,13 @@ mod tests {
     #[test]
     fn baselines_return_positive_results_and_leave_no_files() {
         let dir = tempfile::tempdir().unwrap();
-        assert!(super::relay(dir.path(), 3_000_000, true).unwrap() > 0.0);
+        let limit = super::Limit::NONE;
+        assert!(super::disk(dir.path(), 3_000_001, 3, limit).unwrap().0 > 0.0);
+        assert!(super::small_reads(dir.path(), 10, 3, limit).unwrap() > 0.0);
         let file = super::stream_file(dir.path(), 3_000_000).unwrap();
         assert!(super::stream(&file, 3_000_000).unwrap() > 0.0);
         std::fs::remove_file(file).unwrap();
-        assert!(super::small_files(dir.path(), 3, 100).unwrap() > 0.0);
+        assert!(super::small_files(dir.path(), 3, 100, limit).unwrap() > 0.0);
         assert!(super::scattered(dir.path(), 300, &[200, 0], 100).unwrap() > 0.0);
         assert_eq!(std::fs::read_dir(dir.path()).unwrap().count(), 0);
     }

@@ -11,6 +11,7 @@ use std::time::{Duration, Instant};
 use anyhow::{Result, anyhow};
 
 use super::baseline::connect;
+use super::run::Limit;
 
 /// Number of log files. Every record is written to each.
 const LOGS: usize = 3;
@@ -83,9 +84,9 @@ impl Shared {
     }
 }
 
-/// Returns the latencies of `count` records, each of which makes two TCP round trips on loopback and is then
+/// Returns the latencies of up to `count` records, each of which makes two TCP round trips on loopback and is then
 /// written and fdatasynced once.
-pub(super) fn alone(dir: &Path, count: usize, bytes: usize) -> Result<Vec<Duration>> {
+pub(super) fn alone(dir: &Path, count: usize, bytes: usize, limit: Limit) -> Result<Vec<Duration>> {
     std::fs::create_dir_all(dir)?;
     let path = dir.join("alone");
     let mut file = File::create(&path)?;
@@ -102,8 +103,8 @@ pub(super) fn alone(dir: &Path, count: usize, bytes: usize) -> Result<Vec<Durati
     });
     let mut stream = connect(port)?;
     let mut record = vec![7; bytes];
-    let mut times = Vec::with_capacity(count);
-    for _ in 0..count {
+    let (timer, mut times) = (limit.start(), Vec::new());
+    while times.len() < count && timer.allows(times.len() as u64) {
         let started = Instant::now();
         for _ in 0..2 {
             stream.write_all(&record)?;
@@ -125,7 +126,7 @@ mod tests {
     fn baselines_return_positive_results_and_leave_no_files() {
         let dir = tempfile::tempdir().unwrap();
         assert!(super::grouped(dir.path(), 1_001, 10, 64).unwrap() > 0.0);
-        let times = super::alone(dir.path(), 3, 10).unwrap();
+        let times = super::alone(dir.path(), 3, 10, super::Limit::NONE).unwrap();
         assert!(times.len() == 3 && times.iter().all(|time| !time.is_zero()));
         assert_eq!(std::fs::read_dir(dir.path()).unwrap().count(), 0);
     }

@@ -9,6 +9,8 @@ mod edits;
 mod log_baseline;
 mod metadata;
 mod mount;
+mod reads;
+mod run;
 mod s3;
 mod slow;
 mod tls;
@@ -29,7 +31,8 @@ use cairn_core::message::Identity;
 use runtime_real::client::Cluster;
 use serde_json::{Value, json};
 
-use self::work::{read_all, store};
+use self::run::{Limit, Progress, Run, Timer};
+use self::work::{read_all, store, store_within};
 use crate::args::{BenchArgs, BenchOf};
 use crate::processes::{Daemon, peak_memory};
 use crate::secure::{self, Entry, SecureBootstrap};
@@ -62,12 +65,31 @@ impl Measurement {
     fn ratio(&self) -> Option<f64> {
         self.ceiling.map(|ceiling| self.value / ceiling)
     }
+
+    /// Returns the name, the value, the baseline and the ratio as text.
+    fn cells(&self) -> [String; 4] {
+        let show = |value: f64| match self.unit {
+            "B/s" => format!("{}/s", output::size(value as u64)),
+            unit => format!("{value:.0} {unit}"),
+        };
+        [
+            self.name.clone(),
+            show(self.value),
+            self.ceiling.map_or_else(|| "-".into(), show),
+            self.ratio().map_or_else(|| "-".into(), |ratio| format!("{:.0} %", ratio * 100.0)),
+        ]
+    }
 }
 
 pub(crate) async fn run(out: Output, args: BenchArgs) -> Result<()> {
     if let Some(BenchOf::Calls { call, dir, amount }) = args.of {
         let seconds = blocking(move || call.make(&dir, amount)).await?.as_secs_f64();
         return out.result(&seconds.to_string(), &json!(seconds));
+    }
+    if let Some(BenchOf::ReadTree { dir, readers, limit_ms }) = args.of {
+        let rate =
+            blocking(move || reads::read_tree(&dir, readers.min(PARALLEL), Limit::from_ms(limit_ms))).await?;
+        return out.result(&rate.to_string(), &json!(rate));
     }
     let temporary = match &args.dir {
         Some(dir) => {
@@ -87,53 +109,55 @@ pub(crate) async fn run(out: Output, args: BenchArgs) -> Result<()> {
         let spec = metadata::CatalogSpec { files, packed, snapshots, copies };
         return metadata::measure(out, dir, spec).await;
     }
+    let progress = Progress::new(out);
+    progress.step("starting a cluster");
     if args.tls {
-        let (figures, daemons) = tls::measure(out, dir, &args).await?;
-        let memory = finish(daemons).await?;
-        return report(out, "INSECURE CLUSTER", &figures, &memory);
+        let (figures, daemons) = tls::measure(&progress, dir, &args).await?;
+        drop(progress);
+        return report(out, "INSECURE CLUSTER", &figures, &finish(daemons).await?);
     }
     let (mut daemons, entry) = start(dir, false).await?;
     let cluster = connect(&entry).await?;
     if args.mount {
-        let figures = mount::measure(&cluster, dir, &entry, &args).await?;
+        let figures = mount::measure(&progress, &cluster, dir, &entry, &args).await?;
+        drop(progress);
         let beside = args.beside.map_or_else(|| "CLIENT LIBRARY".into(), |dir| dir.display().to_string());
         return report(out, &beside, &figures, &finish(daemons).await?);
     }
     if args.s3 {
         let (figures, gateway) =
-            s3::measure(&cluster, dir, &entry, (args.size.0, args.files), args.storage).await?;
+            s3::measure(&progress, &cluster, dir, &entry, (args.size.0, args.files), args.storage).await?;
+        drop(progress);
         daemons.push(gateway);
-        let memory = finish(daemons).await?;
-        return report(out, "NATIVE CLIENT", &figures, &memory);
+        return report(out, "NATIVE CLIENT", &figures, &finish(daemons).await?);
     }
-    let mut figures = Vec::new();
-    for durability in [Durability::Async, Durability::Sync] {
-        if args.storage.durability.is_none_or(|only| Durability::from(only) == durability) {
-            transfers(&cluster, dir, args.size.0, args.storage, durability, &mut figures)
-                .await
-                .context("large files")?;
-        }
+    let mut run = Run::printing(&progress, Limit::from_ms(args.row_ms));
+    let (size, storage) = (args.size.0, args.storage);
+    large_files(&mut run, &cluster, dir, size, storage).await.context("large files")?;
+    if args.reads > 0 && size > 0 {
+        reads::random(&mut run, &cluster, dir, (size, args.reads), storage).await.context("random reads")?;
     }
-    small_files(&cluster, dir, args.files, args.storage, &mut figures).await.context("small files")?;
-    listing(&cluster, args.entries, &mut figures).await.context("listing")?;
+    small_files(&mut run, &cluster, dir, args.files, storage).await.context("small files")?;
+    if args.files > 0 {
+        reads::data_set(&mut run, (&cluster, &entry), dir, args.files, storage).await.context("data set")?;
+    }
+    listing(&mut run, &cluster, args.entries).await.context("listing")?;
     // The baselines of these benchmarks sync, so they are comparable only in `sync` mode.
-    let is_synced = args.storage.durability.is_none_or(|only| Durability::from(only) == Durability::Sync);
+    let is_synced = storage.durability.is_none_or(|only| Durability::from(only) == Durability::Sync);
     if args.writes > 0 && is_synced {
-        let edits = edits::measure(&cluster, dir, (args.size.0, args.writes), args.storage).await;
-        figures.extend(edits.context("overwrites")?);
+        edits::measure(&mut run, &cluster, dir, (size, args.writes), storage).await.context("overwrites")?;
     }
     if args.records > 0 && is_synced {
-        let appends = appends::measure(&cluster, dir, args.records, args.storage).await;
-        figures.extend(appends.context("appends")?);
-        // Fewer calls give no meaningful 99th percentile.
-        if args.records >= slow::MIN_RECORDS {
-            let beside_slow =
-                slow::measure(&cluster, &daemons, args.records.div_ceil(20), args.storage).await;
-            figures.extend(beside_slow.context("slow chunkserver")?);
-        }
+        appends::measure(&mut run, &cluster, dir, args.records, storage).await.context("appends")?;
     }
     let memory = finish(daemons).await?;
-    report(out, "BASELINE", &figures, &memory)
+    // Fewer calls give no meaningful 99th percentile.
+    if args.records >= slow::MIN_RECORDS && is_synced {
+        slow::measure(&mut run, dir, args.records.div_ceil(20), storage).await.context("slow chunkserver")?;
+    }
+    let figures = run.figures;
+    drop(progress);
+    summary(out, "", &figures, &memory)
 }
 
 /// Stops the cluster, and returns the peak memory of each process.
@@ -198,35 +222,62 @@ async fn connect(entry: &Entry) -> Result<Cluster> {
     Ok(cluster)
 }
 
-async fn transfers(
+async fn large_files(
+    run: &mut Run<'_>,
     cluster: &Cluster,
     dir: &Path,
     bytes: u64,
     storage: StorageArgs,
-    durability: Durability,
-    figures: &mut Vec<Measurement>,
 ) -> Result<()> {
-    let sync = durability == Durability::Sync;
-    let ceilings = dir.join("ceiling");
-    let into = ceilings.clone();
-    let relay = blocking(move || baseline::relay(&into, bytes, sync)).await?;
-    let path = format!("/bench-{}", durability);
-    let ours = store(storage.apply(cluster.create(&path)).durability(durability), bytes).await?;
-    figures.push(Measurement::new(format!("upload, RF {SERVERS}, {durability}"), ours, "B/s").beside(relay));
-
-    // Alternate with the baseline, so that both see the same noise, including the writeback of the upload.
-    let file = blocking(move || baseline::stream_file(&ceilings, bytes)).await?;
-    let (mut ours, mut bare) = (Vec::new(), Vec::new());
-    for _ in 0..READ_ROUNDS {
-        let source = file.clone();
-        bare.push(blocking(move || baseline::stream(&source, bytes)).await?);
-        ours.push(read_all(cluster, &path, bytes).await?);
+    if bytes == 0 {
+        return Ok(());
     }
-    std::fs::remove_file(file)?;
-    figures
-        .push(Measurement::new(format!("hot read, {durability}"), median(ours), "B/s").beside(median(bare)));
-    cluster.delete(&path, false).await?;
+    run.step("measuring the disk");
+    let (ceilings, limit) = (dir.join("ceiling"), run.limit);
+    let replicas = storage.replication.map_or(SERVERS.into(), u32::from).min(SERVERS.into());
+    let into = ceilings.clone();
+    let (disk, is_direct) = blocking(move || baseline::disk(&into, bytes, replicas, limit)).await?;
+    let name = if is_direct {
+        "the disk alone, direct writes"
+    } else {
+        "the disk alone, buffered writes (no direct I/O here)"
+    };
+    run.add(Measurement::new(name, disk, "B/s"))?;
+    for durability in [Durability::Async, Durability::Sync] {
+        if storage.durability.is_some_and(|only| Durability::from(only) != durability) {
+            continue;
+        }
+        run.step(&format!("writing and reading a large file, {durability}"));
+        let path = format!("/bench-{durability}");
+        let create = storage.apply(cluster.create(&path)).durability(durability);
+        let (bytes, ours) = store_within(create, bytes, limit).await?;
+        // All replicas are on this one disk.
+        let ceiling = disk / f64::from(replicas);
+        run.add(
+            Measurement::new(format!("upload, RF {replicas}, {durability}"), ours, "B/s").beside(ceiling),
+        )?;
+
+        // Alternate with the baseline, so that both see the same noise, including the writeback of the upload.
+        let into = ceilings.clone();
+        let file = blocking(move || baseline::stream_file(&into, bytes)).await?;
+        let (timer, mut ours, mut bare) = (limit.start(), Vec::new(), Vec::new());
+        while reads_again(timer, ours.len()) {
+            let source = file.clone();
+            bare.push(blocking(move || baseline::stream(&source, bytes)).await?);
+            ours.push(read_all(cluster, &path, bytes).await?);
+        }
+        std::fs::remove_file(file)?;
+        run.add(
+            Measurement::new(format!("hot read, {durability}"), median(ours), "B/s").beside(median(bare)),
+        )?;
+        cluster.delete(&path, false).await?;
+    }
     Ok(())
+}
+
+/// Whether a hot read gets another round. It gets at least two, because the first may come from the disk.
+fn reads_again(timer: Timer, rounds: usize) -> bool {
+    rounds < READ_ROUNDS && timer.allows(rounds.saturating_sub(1) as u64)
 }
 
 fn median(mut values: Vec<f64>) -> f64 {
@@ -248,20 +299,21 @@ fn compare(ours: &[Vec<Measurement>], others: &[Vec<Measurement>]) -> Vec<Measur
 }
 
 async fn small_files(
+    run: &mut Run<'_>,
     cluster: &Cluster,
     dir: &Path,
     count: u32,
     storage: StorageArgs,
-    figures: &mut Vec<Measurement>,
 ) -> Result<()> {
     if count == 0 {
         return Ok(());
     }
-    let dir = dir.join("ceiling");
-    let best = blocking(move || baseline::small_files(&dir, count, SMALL)).await?;
+    run.step("creating small files");
+    let (dir, limit) = (dir.join("ceiling"), run.limit);
+    let best = blocking(move || baseline::small_files(&dir, count, SMALL, limit.part(2))).await?;
     cluster.mkdir("/small", true, 0o755).await?;
-    let started = Instant::now();
-    parallel(count, |number| {
+    let timer = limit.start();
+    let made = parallel(count, PARALLEL, timer, |number| {
         let cluster = cluster.clone();
         async move {
             let mut writer = storage.apply(cluster.create(format!("/small/{number:08}"))).await?;
@@ -271,19 +323,18 @@ async fn small_files(
         }
     })
     .await?;
-    let made = f64::from(count) / started.elapsed().as_secs_f64();
     let name = format!("create 4 KiB files, {PARALLEL} at once");
-    figures.push(Measurement::new(name, made, "files/s").beside(best));
-    Ok(())
+    run.add(Measurement::new(name, timer.rate(made.into()), "files/s").beside(best))
 }
 
-async fn listing(cluster: &Cluster, entries: u32, figures: &mut Vec<Measurement>) -> Result<()> {
+async fn listing(run: &mut Run<'_>, cluster: &Cluster, entries: u32) -> Result<()> {
     if entries == 0 {
         return Ok(());
     }
+    run.step("creating and listing directories");
     cluster.mkdir("/names", true, 0o755).await?;
-    let started = Instant::now();
-    parallel(entries, |number| {
+    let timer = run.limit.start();
+    let entries = parallel(entries, PARALLEL, timer, |number| {
         let cluster = cluster.clone();
         async move {
             cluster.mkdir(format!("/names/{number:08}"), false, 0o755).await?;
@@ -291,62 +342,59 @@ async fn listing(cluster: &Cluster, entries: u32, figures: &mut Vec<Measurement>
         }
     })
     .await?;
-    let made = f64::from(entries) / started.elapsed().as_secs_f64();
-    figures.push(Measurement::new(format!("make directories, {PARALLEL} at once"), made, "dirs/s"));
-    let started = Instant::now();
-    let mut listed = 0;
+    run.add(Measurement::new(
+        format!("make directories, {PARALLEL} at once"),
+        timer.rate(entries.into()),
+        "dirs/s",
+    ))?;
+    let (timer, mut listed) = (Limit::NONE.start(), 0);
     cairn_common::query::pages(cluster, "/names", |page| {
         listed += page.len();
         Ok(())
     })
     .await?;
     anyhow::ensure!(listed == entries as usize, "listed {listed} of {entries}");
-    let rate = f64::from(entries) / started.elapsed().as_secs_f64();
-    figures.push(Measurement::new(format!("list {entries} entries"), rate, "entries/s"));
-    Ok(())
+    run.add(Measurement::new(format!("list {entries} entries"), timer.rate(entries.into()), "entries/s"))
 }
 
-async fn parallel<F, T>(count: u32, work: F) -> Result<()>
+/// Runs `work` for the numbers below `count`, `width` at a time, while the timer allows. Returns how many ran.
+async fn parallel<F, T>(count: u32, width: u32, timer: Timer, mut work: F) -> Result<u32>
 where
-    F: Fn(u32) -> T,
+    F: FnMut(u32) -> T,
     T: Future<Output = Result<()>> + Send + 'static,
 {
-    let mut tasks = tokio::task::JoinSet::new();
-    for number in 0..count {
-        if number >= PARALLEL
+    let (mut tasks, mut started) = (tokio::task::JoinSet::new(), 0);
+    while started < count && timer.allows(started.into()) {
+        if started >= width
             && let Some(done) = tasks.join_next().await
         {
             done??;
         }
-        tasks.spawn(work(number));
+        tasks.spawn(work(started));
+        started += 1;
     }
     while let Some(done) = tasks.join_next().await {
         done??;
     }
-    Ok(())
+    Ok(started)
 }
 
 async fn blocking<T: Send + 'static>(work: impl FnOnce() -> Result<T> + Send + 'static) -> Result<T> {
     tokio::task::spawn_blocking(work).await?
 }
 
+/// Prints the rows of a benchmark that knows them only at its end.
 fn report(out: Output, beside: &str, figures: &[Measurement], memory: &[(String, u64)]) -> Result<()> {
-    let show = |value: f64, unit: &str| match unit {
-        "B/s" => format!("{}/s", output::size(value as u64)),
-        _ => format!("{value:.0} {unit}"),
-    };
-    let rows = figures.iter().map(|figure| {
-        vec![
-            figure.name.clone(),
-            show(figure.value, figure.unit),
-            figure.ceiling.map_or_else(|| "-".into(), |ceiling| show(ceiling, figure.unit)),
-            figure.ratio().map_or_else(|| "-".into(), |ratio| format!("{:.0} %", ratio * 100.0)),
-        ]
-    });
-    let mut text = output::table(&["", "CAIRN", beside, "RATIO"], rows.collect(), &[1, 2, 3]);
+    let rows = figures.iter().map(|figure| figure.cells().into()).collect();
+    let table = output::table(&["", "CAIRN", beside, "RATIO"], rows, &[1, 2, 3]);
+    summary(out, &format!("{table}\n"), figures, memory)
+}
+
+/// Prints `table` and the peak memory, or with `--json` all results.
+fn summary(out: Output, table: &str, figures: &[Measurement], memory: &[(String, u64)]) -> Result<()> {
     let peaks: Vec<String> =
         memory.iter().map(|(name, bytes)| format!("{name} {}", output::size(*bytes))).collect();
-    text.push_str(&format!("\npeak memory: {}", peaks.join(", ")));
+    let text = format!("{table}peak memory: {}", peaks.join(", "));
     let values: Vec<Value> = figures
         .iter()
         .map(|figure| {

@@ -18,6 +18,7 @@ use rusty_s3::actions::S3Action;
 use rusty_s3::{Bucket, Credentials, UrlStyle};
 use tokio::net::TcpStream;
 
+use super::run::Progress;
 use super::work::{Times, get, pieces, store};
 use super::{Measurement, SMALL};
 use crate::processes::Daemon;
@@ -71,6 +72,7 @@ impl Client {
 }
 
 pub(super) async fn measure(
+    progress: &Progress,
     cluster: &Cluster,
     dir: &Path,
     entry: &Entry,
@@ -88,7 +90,8 @@ pub(super) async fn measure(
 
     let put = |path: &str, length| store(storage.apply(cluster.create(path)), length);
     let mut times = Times::default();
-    for _ in 0..ROUNDS {
+    for round in 1..=ROUNDS {
+        progress.step(&format!("round {round} of {ROUNDS}: a large object"));
         times.of("put", put("/bench/native", bytes)).await?;
         times.of("s3 put", client.request(Method::PUT, "s3", bytes)).await?;
         let read = times.of("get", get(cluster, "/bench/native")).await?;
@@ -98,6 +101,7 @@ pub(super) async fn measure(
         let old = [cluster.delete("/bench/native", false).await?, cluster.delete("/bench/s3", false).await?];
         cluster.purge_trash(&old).await?;
     }
+    progress.step("small objects");
     for number in 0..files {
         times.of("round trip", cluster.stat("/bench")).await?;
         times.of("small put", put(&format!("/bench/native-{number}"), SMALL as u64)).await?;

@@ -2,6 +2,7 @@
 //! process is stopped 99 % of the time.
 
 use std::convert::Infallible;
+use std::path::Path;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result};
@@ -13,8 +14,9 @@ use runtime_real::client::{Cluster, FileAppender};
 use rustix::process::Signal;
 
 use super::appends::{RECORD, percentile, record};
+use super::run::{Limit, Run};
 use super::work::get;
-use super::{Measurement, SERVERS, SMALL};
+use super::{Measurement, SERVERS, SMALL, connect, finish, start};
 use crate::processes::Daemon;
 
 /// The benchmark is skipped with fewer records.
@@ -22,12 +24,12 @@ pub(super) const MIN_RECORDS: u32 = 2_000;
 /// The slow chunkserver is alternately stopped for this long and run for `RUNNING`.
 const STOPPED: Duration = Duration::from_millis(198);
 const RUNNING: Duration = Duration::from_millis(2);
-/// Time allowed for the cluster to detect the slow server.
-const DETECTION_TIME: Duration = Duration::from_secs(10);
-/// Time limit of each measurement, however few samples it has collected.
-const TIMEOUT: Duration = Duration::from_secs(10);
-/// Time allowed for the slow flag to clear. It persists for a while after the server recovers.
-const RECOVERY_TIMEOUT: Duration = Duration::from_secs(120);
+/// Time allowed for the cluster to detect the slow server. A replica that delays no client may never be flagged.
+const DETECTION_TIME: Duration = Duration::from_secs(6);
+/// How long each workload runs between two checks for the slow flag.
+const WARM_UP_MS: u64 = 200;
+/// The time limit of each measurement in a run that has none.
+const TIMEOUT_MS: u64 = 10_000;
 /// The replicas of a file's tail, in pipeline order.
 const REPLICA_ROLES: [&str; SERVERS as usize] = ["primary", "second replica", "third replica"];
 /// The workloads, in the order in which they run.
@@ -35,7 +37,7 @@ const WORK: [Work; 3] = [Work::Append, Work::Put, Work::Get];
 const LOG: &str = "/slow-log";
 const FILES: &str = "/slow-files";
 /// Number of small files that are created in advance for the read workload.
-const PRECREATED_FILES: u32 = 64;
+const PRECREATED_FILES: u32 = 32;
 
 #[derive(Clone, Copy)]
 enum Work {
@@ -44,61 +46,79 @@ enum Work {
     Get,
 }
 
-pub(super) async fn measure(
+/// Uses a new cluster for each position in the pipeline, because a slow flag takes a minute to clear.
+pub(super) async fn measure(run: &mut Run<'_>, dir: &Path, count: u32, storage: StorageArgs) -> Result<()> {
+    for (place, role) in
+        REPLICA_ROLES.iter().enumerate().take(storage.replication.map_or(usize::MAX, usize::from))
+    {
+        run.step(&format!("slowing down the {role}"));
+        let dir = dir.join(format!("slow-{place}"));
+        let (daemons, entry) = start(&dir, false).await?;
+        measure_at(run, &connect(&entry).await?, &daemons, place, count, storage).await?;
+        finish(daemons).await?;
+    }
+    Ok(())
+}
+
+async fn measure_at(
+    run: &mut Run<'_>,
     cluster: &Cluster,
     daemons: &[Daemon],
+    place: usize,
     count: u32,
     storage: StorageArgs,
-) -> Result<Vec<Measurement>> {
+) -> Result<()> {
     let open = storage.apply_to_log(cluster.append(LOG)).durability(Durability::Sync);
-    let user = User { cluster, appender: open.await?, storage, count };
+    let user = User { cluster, appender: open.await?, storage };
     cluster.mkdir(FILES, true, 0o755).await?;
     for number in 0..PRECREATED_FILES {
         user.put(&format!("{FILES}/{number}")).await?;
     }
-    let healthy = user.all(TIMEOUT).await?;
-    let mut figures = Vec::new();
-    for (place, member) in REPLICA_ROLES.iter().enumerate() {
-        let Some(daemon) = user.member(place, daemons).await? else { break };
-        let slow = tokio::select! {
-            failed = slow_down(daemon) => failed.map(|never| match never {}),
-            times = async { user.all(DETECTION_TIME / 3).await?; user.all(TIMEOUT).await } => times,
+    let Some(daemon) = user.member(place, daemons).await? else { return Ok(()) };
+    let limit =
+        if run.limit.ms() == 0 { Limit::from_ms(TIMEOUT_MS) } else { run.limit.part(WORK.len() as u32) };
+    let healthy = user.all(count, limit).await?;
+    let slow = tokio::select! {
+        failed = slow_down(daemon) => failed.map(|never| match never {}),
+        times = async { user.warm_up().await?; user.all(count, limit).await } => times,
+    };
+    daemon.signal(Signal::CONT)?;
+    for ((work, slow), healthy) in WORK.iter().zip(slow?).zip(healthy) {
+        let what = match work {
+            Work::Append => format!("append {RECORD} bytes"),
+            Work::Put => "create a 4 KiB file".to_owned(),
+            Work::Get => "read a 4 KiB file".to_owned(),
         };
-        daemon.signal(Signal::CONT)?;
-        for ((work, slow), healthy) in WORK.iter().zip(slow?).zip(&healthy) {
-            let what = match work {
-                Work::Append => format!("append {RECORD} bytes"),
-                Work::Put => "create a 4 KiB file".to_owned(),
-                Work::Get => "read a 4 KiB file".to_owned(),
-            };
-            let name = format!("{what}, 99th percentile, {member} slow (baseline: none slow)");
-            figures.push(Measurement::new(name, slow, "µs").beside(*healthy));
-        }
-        user.wait_until_none_slow().await?;
+        let name = format!("{what}, 99th percentile, {} slow (baseline: none slow)", REPLICA_ROLES[place]);
+        run.add(Measurement::new(name, slow, "µs").beside(healthy))?;
     }
-    user.appender.close().await?;
-    cluster.delete(LOG, false).await?;
-    cluster.delete(FILES, true).await?;
-    Ok(figures)
+    Ok(())
 }
 
 struct User<'a> {
     cluster: &'a Cluster,
     appender: FileAppender,
     storage: StorageArgs,
-    /// Number of operations per workload.
-    count: u32,
 }
 
 impl User<'_> {
-    /// Returns the 99th percentile latency of each workload in microseconds. Each runs for at most
-    /// `timeout`. A value below `TIMEOUT` marks a warm-up, which runs for that whole time.
-    async fn all(&self, timeout: Duration) -> Result<Vec<f64>> {
+    /// Runs the workloads until the master has flagged a slow server, and once more for the client to avoid it.
+    async fn warm_up(&self) -> Result<()> {
+        let (started, mut is_detected) = (Instant::now(), false);
+        while !is_detected {
+            is_detected = started.elapsed() >= DETECTION_TIME
+                || self.cluster.status().await?.servers.iter().any(|server| server.slow);
+            self.all(u32::MAX, Limit::from_ms(WARM_UP_MS)).await?;
+        }
+        Ok(())
+    }
+
+    /// Returns the 99th percentile latency in microseconds of up to `count` operations of each workload.
+    async fn all(&self, count: u32, limit: Limit) -> Result<Vec<f64>> {
         let mut all = Vec::new();
         for work in WORK {
-            let (start, mut times) = (Instant::now(), Vec::new());
-            let is_warming = timeout < TIMEOUT;
-            while start.elapsed() < timeout && (is_warming || times.len() < self.count as usize) {
+            let (timer, mut times) = (limit.start(), Vec::new());
+            while times.len() < count as usize && timer.allows(times.len() as u64) {
                 let number = times.len() as u32;
                 let started = Instant::now();
                 match work {
@@ -144,18 +164,6 @@ impl User<'_> {
             );
             tokio::time::sleep(Duration::from_millis(100)).await;
         }
-    }
-
-    async fn wait_until_none_slow(&self) -> Result<()> {
-        let deadline = Instant::now() + RECOVERY_TIMEOUT;
-        while self.cluster.status().await?.servers.iter().any(|server| server.slow) {
-            anyhow::ensure!(
-                Instant::now() < deadline,
-                "a chunkserver is still marked slow after {RECOVERY_TIMEOUT:?}"
-            );
-            tokio::time::sleep(Duration::from_millis(500)).await;
-        }
-        Ok(())
     }
 }
 

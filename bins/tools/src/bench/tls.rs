@@ -3,10 +3,10 @@
 use std::path::Path;
 
 use anyhow::Result;
-use cairn_common::output::Output;
 use runtime_real::client::Cluster;
 
 use super::mount::{Mount, Tree};
+use super::run::{Progress, Run};
 use super::work::{Times, get, store};
 use super::{Measurement, SMALL, appends, compare, connect, edits, small_files, start};
 use crate::args::BenchArgs;
@@ -18,7 +18,7 @@ const ROUNDS: usize = 5;
 const SHARED_ROUNDS: usize = 3;
 
 pub(super) async fn measure(
-    out: Output,
+    progress: &Progress,
     dir: &Path,
     args: &BenchArgs,
 ) -> Result<(Vec<Measurement>, Vec<Daemon>)> {
@@ -28,7 +28,8 @@ pub(super) async fn measure(
     daemons.extend(closed_daemons);
     let both = [connect(&open).await?, connect(&closed).await?];
     let mut times: [Times; 2] = Default::default();
-    for _ in 0..ROUNDS {
+    for round in 1..=ROUNDS {
+        progress.step(&format!("round {round} of {ROUNDS}: a large file"));
         for (cluster, times) in both.iter().zip(&mut times) {
             times.of("put", store(storage.apply(cluster.create("/bench")), bytes)).await?;
             let read = times.of("get", get(cluster, "/bench")).await?;
@@ -37,6 +38,7 @@ pub(super) async fn measure(
             cluster.purge_trash(&[old]).await?;
         }
     }
+    progress.step("small files, one at a time");
     for number in 0..files {
         for (cluster, times) in both.iter().zip(&mut times) {
             let path = format!("/bench-{number}");
@@ -54,16 +56,18 @@ pub(super) async fn measure(
         figures.push(Measurement::new(what, amount / closed, unit).beside(amount / open));
     }
     let mut rates: [Vec<Vec<Measurement>>; 2] = Default::default();
-    for _ in 0..SHARED_ROUNDS {
+    for round in 1..=SHARED_ROUNDS {
+        progress.step(&format!("round {round} of {SHARED_ROUNDS}: small files, appends and overwrites"));
         for (cluster, rates) in both.iter().zip(&mut rates) {
             rates.push(shared(cluster, dir, args).await?);
         }
     }
     figures.extend(compare(&rates[1], &rates[0]));
     if files > 0 {
+        progress.step("programs in a mount");
         match mount_both([&open, &closed]).await {
             Ok(mounts) => figures.extend(mounted(mounts, &Tree::make(dir, files).await?).await?),
-            Err(error) => out.note(&format!("skipping the mount benchmarks: {error:#}"))?,
+            Err(error) => progress.note(&format!("skipping the mount benchmarks: {error:#}"))?,
         }
     }
     Ok((figures, daemons))
@@ -91,18 +95,18 @@ async fn mounted(mounts: [Mount; 2], tree: &Tree) -> Result<Vec<Measurement>> {
 
 /// Measures the workloads that share chunks: small files, record appends and overwrites.
 async fn shared(cluster: &Cluster, dir: &Path, args: &BenchArgs) -> Result<Vec<Measurement>> {
-    let mut figures = Vec::new();
+    let mut runs = [Run::round(), Run::round(), Run::round()];
     if args.files > 0 {
-        small_files(cluster, dir, args.files, args.storage, &mut figures).await?;
+        small_files(&mut runs[0], cluster, dir, args.files, args.storage).await?;
         cluster.delete("/small", true).await?;
     }
     if args.records > 0 {
-        figures.extend(appends::measure(cluster, dir, args.records, args.storage).await?.into_iter().take(1));
+        appends::measure(&mut runs[1], cluster, dir, args.records, args.storage).await?;
     }
     if args.writes > 0 {
-        figures.extend(
-            edits::measure(cluster, dir, (args.size.0, args.writes), args.storage).await?.into_iter().take(1),
-        );
+        edits::measure(&mut runs[2], cluster, dir, (args.size.0, args.writes), args.storage).await?;
     }
+    // The first row of each is a rate.
+    let figures = runs.into_iter().filter_map(|run| run.figures.into_iter().next()).collect();
     Ok(figures)
 }

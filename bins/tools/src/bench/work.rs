@@ -9,6 +9,7 @@ use bytes::Bytes;
 use runtime_real::client::{Cluster, CreateFile, FileReader};
 
 use super::median;
+use super::run::Limit;
 
 /// The repeating content of large files.
 pub(super) static PATTERN: LazyLock<Bytes> =
@@ -24,14 +25,23 @@ pub(super) fn pieces(length: u64) -> impl Iterator<Item = Bytes> + Send + 'stati
 
 /// Writes a file and returns the bytes per second.
 pub(super) async fn store(create: CreateFile, bytes: u64) -> Result<f64> {
-    let pieces = pieces(bytes);
-    let started = Instant::now();
+    Ok(store_within(create, bytes, Limit::NONE).await?.1)
+}
+
+/// Writes up to `bytes`, and returns the file's length and the bytes per second, including the time to close it.
+pub(super) async fn store_within(create: CreateFile, bytes: u64, limit: Limit) -> Result<(u64, f64)> {
+    let (pieces, mut written) = (pieces(bytes), 0);
+    let timer = limit.start();
     let mut writer = create.await?;
     for piece in pieces {
+        if !timer.allows(written) {
+            break;
+        }
+        written += piece.len() as u64;
         writer.write_bytes(piece).await?;
     }
     writer.close().await?;
-    Ok(bytes as f64 / started.elapsed().as_secs_f64())
+    Ok((written, timer.rate(written)))
 }
 
 /// Reads a file sequentially and returns the bytes per second, excluding the time to open it.

@@ -8,7 +8,7 @@ mod calls;
 mod programs;
 
 pub(crate) use calls::Call;
-pub(super) use programs::Tree;
+pub(super) use programs::{Tree, run as run_program};
 
 use std::path::{Path, PathBuf};
 
@@ -20,6 +20,7 @@ use runtime_real::client::Cluster;
 use rustix::mount::UnmountFlags;
 use tokio::process::Command;
 
+use super::run::{Progress, Run};
 use super::{Measurement, compare, listing, read_all, small_files, store};
 use crate::args::BenchArgs;
 use crate::secure::Entry;
@@ -62,6 +63,7 @@ impl Mount {
 }
 
 pub(super) async fn measure(
+    progress: &Progress,
     cluster: &Cluster,
     dir: &Path,
     entry: &Entry,
@@ -75,9 +77,11 @@ pub(super) async fn measure(
     let for_all = if is_root { Some(Mount::new(entry, true, mode).await?) } else { None };
     let tree = if args.files > 0 { Some(Tree::make(dir, args.files).await?) } else { None };
     let (mut ours, mut others) = (Vec::new(), Vec::new());
-    for _ in 0..ROUNDS {
+    for round in 1..=ROUNDS {
+        progress.step(&format!("round {round} of {ROUNDS}: the mount"));
         let places = (mount.path(), for_all.as_ref().unwrap_or(&mount).path());
         ours.push(in_directory(places, tree.as_ref(), args).await?);
+        progress.step(&format!("round {round} of {ROUNDS}: the baseline"));
         others.push(match &beside {
             Some(beside) => in_directory((beside.path(), beside.path()), tree.as_ref(), args).await?,
             None => by_library(cluster, dir, args).await?,
@@ -119,20 +123,20 @@ async fn in_directory(
 
 /// Runs one round through the client library, which syncs everything it stores.
 async fn by_library(cluster: &Cluster, dir: &Path, args: &BenchArgs) -> Result<Vec<Measurement>> {
-    let (mut figures, mut made, mut old) = (Vec::new(), Vec::new(), Vec::new());
+    let (mut figures, mut made, mut old) = (Vec::new(), Run::round(), Vec::new());
     if args.size.0 > 0 {
         let create = cluster.create("/large").durability(Durability::Sync);
         figures.push(Call::Write.figure(store(create, args.size.0).await?));
         figures.push(Call::Read.figure(read_all(cluster, "/large", args.size.0).await?));
         old.push(cluster.delete("/large", false).await?);
     }
-    small_files(cluster, dir, args.files, args.storage, &mut made).await?;
-    if let Some(small) = made.pop() {
+    small_files(&mut made, cluster, dir, args.files, args.storage).await?;
+    if let Some(small) = made.figures.pop() {
         figures.extend([Call::Create, Call::CreateSynced].map(|call| call.figure(small.value)));
         old.push(cluster.delete("/small", true).await?);
     }
-    listing(cluster, args.entries, &mut made).await?;
-    if let Some(directories) = made.first() {
+    listing(&mut made, cluster, args.entries).await?;
+    if let Some(directories) = made.figures.first() {
         figures.push(Call::Mkdir.figure(directories.value));
         old.push(cluster.delete("/names", true).await?);
     }

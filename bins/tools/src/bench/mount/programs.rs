@@ -148,7 +148,7 @@ async fn seconds(command: &mut Command) -> Result<f64> {
 }
 
 /// Runs a program that must succeed, and returns its standard output.
-pub(super) async fn run(command: &mut Command) -> Result<String> {
+pub(in crate::bench) async fn run(command: &mut Command) -> Result<String> {
     let name = command.as_std().get_program().display().to_string();
     let done = command.stdin(Stdio::null()).kill_on_drop(true).output().await.context(name.clone())?;
     anyhow::ensure!(done.status.success(), "{name}: {}", String::from_utf8_lossy(&done.stderr).trim());

@@ -1,0 +1,163 @@
+//! Benchmarks of small reads: a data set of small files that another client wrote, and random places of one file.
+
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+
+use anyhow::{Result, ensure};
+use cairn_common::storage::StorageArgs;
+use cairn_core::rng::Rng;
+use cairn_mount::CommitMode;
+use runtime_real::client::Cluster;
+use tokio::process::Command;
+
+use super::mount::{Mount, run_program};
+use super::run::{Limit, Run};
+use super::work::{PATTERN, get, store, store_within};
+use super::{Measurement, PARALLEL, SMALL, baseline, blocking, connect, parallel, read_all};
+use crate::secure::Entry;
+
+const DATA_SET: &str = "/data-set";
+const FILES_PER_DIRECTORY: u32 = 20;
+/// Number of readers that read the data set in random order.
+const READERS: u32 = 8;
+const LARGE: &str = "/random-reads";
+const MAX_FILE_BYTES: u64 = 256 << 20;
+
+fn directory_of(number: u32) -> String {
+    format!("{DATA_SET}/{:06}", number / FILES_PER_DIRECTORY)
+}
+
+/// Returns the length of a file of the data set: up to 8 KiB, and 4 KiB on average.
+fn length_of(number: u32) -> u64 {
+    Rng::new(number.into()).between(1, 2 * SMALL as u64)
+}
+
+/// Orders the files for this number of readers: one reader takes them by name, and several at random.
+fn arrange<T: Ord>(files: &mut [T], readers: u32) {
+    files.sort();
+    if readers > 1 {
+        Rng::new(1).shuffle(files);
+    }
+}
+
+pub(super) async fn data_set(
+    run: &mut Run<'_>,
+    (cluster, entry): (&Cluster, &Entry),
+    dir: &Path,
+    files: u32,
+    storage: StorageArgs,
+) -> Result<()> {
+    run.step("writing a data set");
+    let files = parallel(files, PARALLEL, run.limit.start(), |number| {
+        let cluster = cluster.clone();
+        async move {
+            let path = format!("{}/{number:08}", directory_of(number));
+            cluster.create_parents(&path).await?;
+            store(storage.apply(cluster.create(path)), length_of(number)).await.map(drop)
+        }
+    });
+    let files = files.await?;
+    let mut may_mount = true;
+    for (readers, order) in
+        [(1, "in order".to_owned()), (READERS, format!("in random order, {READERS} readers"))]
+    {
+        let name = format!("read a data set of small files {order}");
+        run.step(&name);
+        let (dir, limit) = (dir.join("ceiling"), run.limit);
+        let bare = blocking(move || baseline::small_reads(&dir, files, readers, limit.part(2))).await?;
+        // A new client and a new mount have nothing cached, like those of another host.
+        let ours = read_by_library(&connect(entry).await?, files, readers, limit).await?;
+        run.add(Measurement::new(&name, ours, "files/s").beside(bare))?;
+        if !may_mount {
+            continue;
+        }
+        match Mount::new(entry, false, CommitMode::OnClose).await {
+            Ok(mount) => {
+                let mut reader = Command::new(std::env::current_exe()?);
+                reader.args(["bench", "read-tree"]).arg(mount.path().join(&DATA_SET[1..]));
+                reader.args([readers.to_string(), limit.ms().to_string()]);
+                let ours = run_program(&mut reader).await?.trim().parse()?;
+                run.add(Measurement::new(format!("{name}, through a mount"), ours, "files/s").beside(bare))?;
+            }
+            Err(error) => {
+                may_mount = false;
+                run.note(&format!("skipping the rows that need a mount: {error:#}"))?;
+            }
+        }
+    }
+    cluster.delete(DATA_SET, true).await?;
+    Ok(())
+}
+
+/// Reads the data set, and returns the files per second.
+async fn read_by_library(cluster: &Cluster, files: u32, readers: u32, limit: Limit) -> Result<f64> {
+    let mut numbers: Vec<u32> = (0..files).collect();
+    arrange(&mut numbers, readers);
+    let timer = limit.start();
+    let read = parallel(files, readers, timer, |at| {
+        let (cluster, number) = (cluster.clone(), numbers[at as usize]);
+        async move {
+            let length = get(&cluster, &format!("{}/{number:08}", directory_of(number))).await?;
+            ensure!(length == length_of(number), "read {length} of {} bytes", length_of(number));
+            Ok(())
+        }
+    });
+    Ok(timer.rate(read.await?.into()))
+}
+
+/// Lists the subdirectories of `top`, reads their files, and returns the files per second.
+pub(super) fn read_tree(top: &Path, readers: u32, limit: Limit) -> Result<f64> {
+    let (timer, mut files) = (limit.start(), Vec::<PathBuf>::new());
+    for directory in std::fs::read_dir(top)? {
+        for file in std::fs::read_dir(directory?.path())? {
+            files.push(file?.path());
+        }
+    }
+    arrange(&mut files, readers);
+    let (next, read) = (AtomicU64::new(0), AtomicU64::new(0));
+    baseline::in_threads(readers, |_| {
+        loop {
+            let at = next.fetch_add(1, Ordering::Relaxed);
+            let Some(file) = files.get(at as usize).filter(|_| timer.allows(at)) else { return Ok(()) };
+            let bytes = std::fs::read(file)?;
+            ensure!(!bytes.is_empty() && PATTERN.starts_with(&bytes), "{} has wrong bytes", file.display());
+            read.fetch_add(1, Ordering::Relaxed);
+        }
+    })?;
+    Ok(timer.rate(read.into_inner()))
+}
+
+pub(super) async fn random(
+    run: &mut Run<'_>,
+    cluster: &Cluster,
+    dir: &Path,
+    (bytes, reads): (u64, u32),
+    storage: StorageArgs,
+) -> Result<()> {
+    run.step("writing a file for random reads");
+    let bytes = bytes.clamp(SMALL as u64, MAX_FILE_BYTES);
+    let (length, _) = store_within(storage.apply(cluster.create(LARGE)), bytes, run.limit.part(2)).await?;
+    // Brings the file into the chunkservers' page cache, where the baseline's file is too.
+    read_all(cluster, LARGE, length).await?;
+    let (file, mut rng) = (Arc::new(cluster.open(LARGE).await?), Rng::new(1));
+    for (readers, how) in [(1, "one at a time".to_owned()), (PARALLEL, format!("{PARALLEL} at once"))] {
+        let name = format!("read 4 KiB at random places of a file, {how}");
+        run.step(&name);
+        let (dir, limit) = (dir.join("ceiling"), run.limit);
+        let bare = blocking(move || baseline::small_reads(&dir, reads, readers, limit.part(2))).await?;
+        let timer = limit.start();
+        let done = parallel(reads, readers, timer, |_| {
+            let (file, offset) = (file.clone(), rng.below(length / SMALL as u64) * SMALL as u64);
+            async move {
+                let expected = &PATTERN[(offset % PATTERN.len() as u64) as usize..][..SMALL];
+                ensure!(file.read_at(offset, SMALL).await? == expected, "wrong bytes at offset {offset}");
+                Ok(())
+            }
+        });
+        let ours = timer.rate(done.await?.into());
+        run.add(Measurement::new(name, ours, "reads/s").beside(bare))?;
+    }
+    cluster.delete(LARGE, false).await?;
+    Ok(())
+}
