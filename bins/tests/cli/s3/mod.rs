@@ -13,6 +13,7 @@ mod policies;
 mod privacy;
 mod replacing;
 mod settings;
+mod small;
 mod teams;
 
 use rusty_s3::actions::{CreateMultipartUpload, ListParts, S3Action};
