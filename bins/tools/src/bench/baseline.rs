@@ -85,7 +85,7 @@ pub(super) fn small_reads(dir: &Path, count: u32, readers: u32, limit: Limit) ->
     let (timer, next, done) = (limit.start(), AtomicU64::new(0), AtomicU64::new(0));
     let request = |mut stream: &TcpStream| loop {
         let number = next.fetch_add(1, Ordering::Relaxed);
-        if number >= count.into() || !timer.allows(number) {
+        if number >= u64::from(count) || !timer.allows(number) {
             return Ok(());
         }
         let offset = Rng::new(number).below(SMALL_READS_BYTES / SMALL as u64) * SMALL as u64;
@@ -165,7 +165,7 @@ pub(super) fn small_files(dir: &Path, count: u32, bytes: usize, limit: Limit) ->
     }
     let data = vec![7; bytes];
     let (timer, mut made) = (limit.start(), 0);
-    while made < count.into() && timer.allows(made) {
+    while made < u64::from(count) && timer.allows(made) {
         made += 1;
         for dir in &dirs {
             let temporary = dir.join("temporary");

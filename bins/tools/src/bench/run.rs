@@ -115,7 +115,9 @@ impl<'a> Run<'a> {
     }
 
     pub(super) fn step(&self, what: &str) {
-        self.progress.inspect(|progress| progress.step(what));
+        if let Some(progress) = self.progress {
+            progress.step(what);
+        }
     }
 
     pub(super) fn note(&self, text: &str) -> Result<()> {

@@ -12,7 +12,7 @@ use bytes::Bytes;
 use cairn_client::{ClientError, FileStatus, Identity, MasterError, MasterReply, MasterRequest};
 use cairn_core::client::SmallFile;
 use cairn_core::message::PackKey;
-use s3s::S3Result;
+use s3s::{S3Error, S3Result};
 use tokio::sync::OnceCell;
 
 use crate::access::User;
@@ -113,7 +113,7 @@ impl User {
                 Some(destination) => destination,
                 None => self.check_place(place, put.conditions).await?,
             };
-            S3Result::Ok((destination, self.allows_packs(place, destination).await))
+            Ok::<_, S3Error>((destination, self.allows_packs(place, destination).await))
         };
         let (cached, allows_packs) = *directory.checked.get_or_try_init(check).await?;
         let destination = fresh.unwrap_or(cached);
@@ -122,7 +122,7 @@ impl User {
             let room = Some(self.room(place, None, content.length).await?);
             let mut blocks = Blocks::new(Content { room, ..content })?;
             let data = blocks.next().await?.unwrap_or_default();
-            S3Result::Ok((data, blocks.verify().await?, blocks))
+            Ok::<_, S3Error>((data, blocks.verify().await?, blocks))
         };
         let (data, verified, _reservation) = match received.await {
             Ok(received) => received,
