@@ -1,16 +1,18 @@
 //! Baselines for `cairn bench`: minimal programs that move the same bytes on this machine without Cairn.
 
 use std::fs::File;
-use std::io::{ErrorKind, Read, Write};
+use std::io::{ErrorKind, IoSlice, Read, Write};
 use std::net::{Ipv4Addr, TcpListener, TcpStream};
 use std::os::unix::fs::{FileExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::thread;
 use std::time::Instant;
 
 use anyhow::{Result, anyhow};
 use cairn_core::rng::Rng;
+use cairn_node::buffer::Pool;
 use rustix::fs::OFlags;
 
 use super::SMALL;
@@ -20,7 +22,7 @@ use super::work::{PATTERN, pieces};
 const BUFFER: usize = 1024 * 1024;
 /// The size of one direct write.
 const DIRECT_BYTES: usize = 8 * BUFFER;
-/// The alignment of the buffers and lengths of direct writes.
+/// The alignment of the lengths of direct writes.
 const ALIGNMENT: usize = 4096;
 /// The length of the file that [`small_reads`] reads.
 const SMALL_READS_BYTES: u64 = 16 << 20;
@@ -30,8 +32,14 @@ const SMALL_READS_BYTES: u64 = 16 << 20;
 /// writes go through the page cache.
 pub(super) fn disk(dir: &Path, bytes: u64, files: u32, limit: Limit) -> Result<(f64, bool)> {
     std::fs::create_dir_all(dir)?;
-    let memory: Vec<u8> = PATTERN.iter().copied().cycle().take(DIRECT_BYTES + ALIGNMENT).collect();
-    let buffer = &memory[memory.as_ptr().addr().wrapping_neg() % ALIGNMENT..][..DIRECT_BYTES];
+    // The chunkservers' buffers: aligned, and in huge pages, which some disks write twice as fast.
+    let pool = Arc::new(Pool::default());
+    let filled = |_| {
+        let mut buffer = pool.take(BUFFER);
+        buffer.space().copy_from_slice(&PATTERN);
+        buffer.freeze(())
+    };
+    let buffers: Vec<bytes::Bytes> = (0..DIRECT_BYTES / BUFFER).map(filled).collect();
     let path = |number: u32| dir.join(format!("direct-{number}"));
     let measure = |flags: OFlags| {
         let (timer, total) = (limit.start(), AtomicU64::new(0));
@@ -42,8 +50,13 @@ pub(super) fn disk(dir: &Path, bytes: u64, files: u32, limit: Limit) -> Result<(
             while written < bytes && timer.allows(written) {
                 let length =
                     ((bytes - written).min(DIRECT_BYTES as u64) as usize).next_multiple_of(ALIGNMENT);
-                file.write_all(&buffer[..length])?;
-                written += length as u64;
+                let mut slices = Vec::new();
+                for (buffer, at) in buffers.iter().zip((0..length).step_by(BUFFER)) {
+                    slices.push(IoSlice::new(&buffer[..BUFFER.min(length - at)]));
+                }
+                let accepted = file.write_vectored(&slices)?;
+                anyhow::ensure!(accepted > 0, "the disk accepts no data");
+                written += accepted as u64;
             }
             total.fetch_add(written, Ordering::Relaxed);
             Ok(file.sync_data()?)

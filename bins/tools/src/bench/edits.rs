@@ -12,7 +12,7 @@ use runtime_real::client::{Cluster, File};
 
 use super::appends::percentile;
 use super::run::{Limit, Run};
-use super::work::store_within;
+use super::work::{store_within, warm};
 use super::{Measurement, SMALL, baseline, blocking, log_baseline, median, read_all, reads_again, store};
 
 /// Maximum file length. The number of extents matters here, not the size.
@@ -59,6 +59,8 @@ pub(super) async fn measure(
     let (ours, bare) = (percentile(&mut ours, 50), percentile(&mut bare, 50));
     run.add(Measurement::new("the same, a sync after each, median", ours, "µs").beside(bare))?;
 
+    warm(cluster, WHOLE).await?;
+    warm(cluster, CHANGED).await?;
     let (timer, mut changed, mut whole) = (limit.start(), Vec::new(), Vec::new());
     // Alternate with the baseline, so that both see the same noise.
     while reads_again(timer, changed.len()) {

@@ -32,7 +32,7 @@ use runtime_real::client::Cluster;
 use serde_json::{Value, json};
 
 use self::run::{Limit, Progress, Run, Timer};
-use self::work::{read_all, store, store_within};
+use self::work::{read_all, store, store_within, warm};
 use crate::args::{BenchArgs, BenchOf};
 use crate::processes::{Daemon, peak_memory};
 use crate::secure::{self, Entry, SecureBootstrap};
@@ -257,6 +257,7 @@ async fn large_files(
             Measurement::new(format!("upload, RF {replicas}, {durability}"), ours, "B/s").beside(ceiling),
         )?;
 
+        warm(cluster, &path).await?;
         // Alternate with the baseline, so that both see the same noise, including the writeback of the upload.
         let into = ceilings.clone();
         let file = blocking(move || baseline::stream_file(&into, bytes)).await?;
@@ -275,7 +276,7 @@ async fn large_files(
     Ok(())
 }
 
-/// Whether a hot read gets another round. It gets at least two, because the first may come from the disk.
+/// Whether a hot read gets another round. It gets at least two, because one may still come from the disk.
 fn reads_again(timer: Timer, rounds: usize) -> bool {
     rounds < READ_ROUNDS && timer.allows(rounds.saturating_sub(1) as u64)
 }

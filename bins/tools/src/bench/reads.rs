@@ -13,8 +13,8 @@ use tokio::process::Command;
 
 use super::mount::{Mount, run_program};
 use super::run::{Limit, Run};
-use super::work::{PATTERN, get, store, store_within};
-use super::{Measurement, PARALLEL, SMALL, baseline, blocking, connect, parallel, read_all};
+use super::work::{PATTERN, get, store, store_within, warm};
+use super::{Measurement, PARALLEL, SMALL, baseline, blocking, connect, parallel};
 use crate::secure::Entry;
 
 const DATA_SET: &str = "/data-set";
@@ -138,8 +138,7 @@ pub(super) async fn random(
     run.step("writing a file for random reads");
     let bytes = bytes.clamp(SMALL as u64, MAX_FILE_BYTES);
     let (length, _) = store_within(storage.apply(cluster.create(LARGE)), bytes, run.limit.part(2)).await?;
-    // Brings the file into the chunkservers' page cache, where the baseline's file is too.
-    read_all(cluster, LARGE, length).await?;
+    warm(cluster, LARGE).await?;
     let (file, mut rng) = (Arc::new(cluster.open(LARGE).await?), Rng::new(1));
     for (readers, how) in [(1, "one at a time".to_owned()), (PARALLEL, format!("{PARALLEL} at once"))] {
         let name = format!("read 4 KiB at random places of a file, {how}");

@@ -53,6 +53,14 @@ pub(super) async fn read_all(cluster: &Cluster, path: &str, bytes: u64) -> Resul
     Ok(bytes as f64 / started.elapsed().as_secs_f64())
 }
 
+/// Brings a file into the chunkservers' page cache, which they bypass when a replica is read for the first time.
+pub(super) async fn warm(cluster: &Cluster, path: &str) -> Result<()> {
+    for _ in 0..2 {
+        get(cluster, path).await?;
+    }
+    Ok(())
+}
+
 /// Opens and reads a file, and returns its length.
 pub(super) async fn get(cluster: &Cluster, path: &str) -> Result<u64> {
     drain(&mut cluster.open(path).await?).await
