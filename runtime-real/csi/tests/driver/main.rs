@@ -1,6 +1,7 @@
 //! Calls the driver over its sockets, as the sidecars and the kubelet do, with a real master and chunkserver.
 
 mod controller;
+mod handover;
 mod interruptions;
 mod node;
 #[path = "../../../tests/rig/mod.rs"]
