@@ -197,11 +197,15 @@ def start_runtime() -> None:
 
 
 def start_kubernetes() -> None:
-    # One self-signed key serves as every party's certificate and as their authority.
+    # All parties share one certificate.
     key, certificate = home() / "tls.key", home() / "tls.crt"
+    authority, authority_key = home() / "ca.crt", home() / "ca.key"
+    create = ["openssl", "req", "-x509", "-nodes", "-newkey", "rsa:2048"]
+    run(*create, "-keyout", authority_key, "-out", authority, "-subj", "/CN=authority")
+    signed = ["-CA", authority, "-CAkey", authority_key, "-addext", "basicConstraints=CA:FALSE"]
     names = ["-subj", "/O=system:masters/CN=test", "-addext", f"subjectAltName=IP:{NODE_ADDRESS},IP:{API_ADDRESS}"]
-    run("openssl", "req", "-x509", "-nodes", "-newkey", "rsa:2048", "-keyout", key, "-out", certificate, *names)
-    run("kubectl", "config", "set-cluster", "test", f"--server=https://{NODE_ADDRESS}", f"--certificate-authority={certificate}")
+    run(*create, "-keyout", key, "-out", certificate, *signed, *names)
+    run("kubectl", "config", "set-cluster", "test", f"--server=https://{NODE_ADDRESS}", f"--certificate-authority={authority}")
     run("kubectl", "config", "set-credentials", "test", f"--client-certificate={certificate}", f"--client-key={key}")
     run("kubectl", "config", "set-context", "test", "--cluster=test", "--user=test")
     run("kubectl", "config", "use-context", "test")
@@ -209,7 +213,8 @@ def start_kubernetes() -> None:
     spawn("etcd", "--data-dir=etcd", "--unsafe-no-fsync", f"--listen-client-urls={etcd}", f"--advertise-client-urls={etcd}")
     spawn(
         "kube-apiserver",
-        *(f"--{flag}={certificate}" for flag in ("tls-cert-file", "client-ca-file", "kubelet-client-certificate")),
+        *(f"--{flag}={certificate}" for flag in ("tls-cert-file", "kubelet-client-certificate")),
+        f"--client-ca-file={authority}",
         *(f"--{flag}={key}" for flag in ("tls-private-key-file", "kubelet-client-key")),
         *(f"--service-account-{flag}={key}" for flag in ("key-file", "signing-key-file")),
         f"--service-account-issuer=https://{NODE_ADDRESS}",
@@ -224,13 +229,13 @@ def start_kubernetes() -> None:
     until("the API server responds", lambda: run("kubectl", "get", "--raw=/readyz"))
     access = f"--kubeconfig={os.environ['KUBECONFIG']}"
     alone = [access, "--leader-elect=false", "--secure-port=0"]
-    accounts = [f"--service-account-private-key-file={key}", f"--root-ca-file={certificate}"]
+    accounts = [f"--service-account-private-key-file={key}", f"--root-ca-file={authority}"]
     spawn("kube-controller-manager", *alone, *accounts, "--flex-volume-plugin-dir=flex", "--node-monitor-grace-period=10m")
     spawn("kube-scheduler", *alone)
     kubelet = {
         "apiVersion": "kubelet.config.k8s.io/v1beta1",
         "kind": "KubeletConfiguration",
-        "authentication": {"x509": {"clientCAFile": str(certificate)}},
+        "authentication": {"x509": {"clientCAFile": str(authority)}},
         "clusterDNS": [NODE_ADDRESS],
         "clusterDomain": "cluster.local",
         "resolvConf": "",

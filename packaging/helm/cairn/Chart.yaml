@@ -4,6 +4,6 @@ description: A secure Cairn cluster, and shared volumes for pods (experimental)
 type: application
 version: 0.1.0
 appVersion: "0.1.0"
-# The first release in which the kubelet leaves fsGroup to the driver.
-kubeVersion: ">=1.26.0-0"
+# Earlier kubelets cannot call the registration socket of the node plugin.
+kubeVersion: ">=1.30.0-0"
 keywords: [storage, filesystem, csi, s3]

@@ -10,6 +10,7 @@ mod records;
 mod start;
 #[cfg(test)]
 mod tests;
+mod tls;
 
 use std::ffi::OsString;
 use std::net::SocketAddr;

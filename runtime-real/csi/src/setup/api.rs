@@ -12,8 +12,7 @@ use http_body_util::{BodyExt, Full, Limited};
 use hyper::body::Bytes;
 use hyper::{Method, Request, StatusCode, header};
 use hyper_util::rt::TokioIo;
-use rustls::pki_types::pem::PemObject;
-use rustls::pki_types::{CertificateDer, ServerName};
+use rustls::pki_types::ServerName;
 use serde_json::{Value, json};
 use tokio::net::TcpStream;
 use tokio_rustls::TlsConnector;
@@ -166,14 +165,7 @@ impl Api {
     }
 
     async fn exchange(&self, request: Request<Full<Bytes>>) -> Result<(StatusCode, Bytes)> {
-        let mut roots = rustls::RootCertStore::empty();
-        for certificate in CertificateDer::pem_slice_iter(read(&self.account.join("ca.crt"))?.as_bytes()) {
-            roots.add(certificate?)?;
-        }
-        let config = rustls::ClientConfig::builder_with_provider(cairn_trust::provider())
-            .with_safe_default_protocol_versions()?
-            .with_root_certificates(roots)
-            .with_no_client_auth();
+        let config = super::tls::client_config(&read(&self.account.join("ca.crt"))?)?;
         let stream = TcpStream::connect((self.host.as_str(), self.port)).await;
         let stream = stream.context("can't connect to the API server")?;
         let name = ServerName::try_from(self.host.clone())?;

@@ -70,6 +70,17 @@ async fn respond(
     (if store.is_flaky { StatusCode::INTERNAL_SERVER_ERROR } else { StatusCode::OK }, object.to_string())
 }
 
+/// Returns a certificate that is its own authority, with its PEM text.
+fn self_signed() -> (rcgen::CertifiedKey<rcgen::KeyPair>, String) {
+    let mut parameters = rcgen::CertificateParams::new(["127.0.0.1".to_owned()]).unwrap();
+    parameters.is_ca = rcgen::IsCa::Ca(rcgen::BasicConstraints::Unconstrained);
+    let signing_key = rcgen::KeyPair::generate().unwrap();
+    let cert = parameters.self_signed(&signing_key).unwrap();
+    let text = BASE64_STANDARD.encode(cert.der());
+    let pem = format!("-----BEGIN CERTIFICATE-----\n{text}\n-----END CERTIFICATE-----\n");
+    (rcgen::CertifiedKey { cert, signing_key }, pem)
+}
+
 struct Rig {
     store: Shared,
     records: Records,
@@ -81,9 +92,7 @@ struct Rig {
 impl Rig {
     async fn new() -> Rig {
         let (home, store) = (TempDir::new().unwrap(), Shared::default());
-        let signed = rcgen::generate_simple_self_signed(["127.0.0.1".to_owned()]).unwrap();
-        let certificate = BASE64_STANDARD.encode(signed.cert.der());
-        let pem = format!("-----BEGIN CERTIFICATE-----\n{certificate}\n-----END CERTIFICATE-----\n");
+        let (signed, pem) = self_signed();
         for (file, text) in [("ca.crt", pem.as_str()), ("token", "token\n"), ("namespace", "storage")] {
             std::fs::write(home.path().join(file), text).unwrap();
         }
@@ -263,6 +272,15 @@ async fn invitation_is_renewed_and_root_joins_again() {
     rig.delete("c-invitation");
     start::restrict_keys(&disk).unwrap();
     start::chunkserver(&rig.records, &disk).await.unwrap();
+}
+
+#[tokio::test]
+async fn api_server_with_another_certificate_is_rejected() {
+    let rig = Rig::new().await;
+    rig.records.state().await.unwrap();
+    std::fs::write(rig.home.path().join("ca.crt"), self_signed().1).unwrap();
+    let refused = format!("{:#}", rig.records.state().await.unwrap_err());
+    assert!(refused.contains("invalid peer certificate"), "{refused}");
 }
 
 proptest! {
