@@ -29,7 +29,7 @@ def install_needs_no_other_step() -> None:
     report = json.loads(run("kubectl", "exec", "deploy/cairn-setup", "--", "cairn", "--json", "status"))
     require([master["votes"] for master in report["masters"]] == [True] * 3, "there are not three voters")
     require([(server["live"], server["rack"]) for server in report["servers"]] == [(True, NODE)] * 3, "not three chunkservers")
-    require(get("configmap", "cairn-state")["data"]["cluster"] == report["cluster"], "another cluster is recorded")
+    require(get("configmap", "cairn-state")["data"]["cluster"] == f"cluster-{report['cluster']}", "another cluster is recorded")
     require("cairn join" in refusal("cairn", "--identity=none", "ls", "/"), "the cluster is not secure")
     before = get("pods")["items"]
     restarts = [state["name"] for pod in before for state in pod["status"]["containerStatuses"] if state["restartCount"]]
