@@ -29,7 +29,9 @@ use serde::{Deserialize, Serialize};
 use crate::config::ClientConfig;
 use crate::error::ClientError;
 use crate::id::{Address, ChunkId, FileId, HandleId, UploadId};
-use crate::message::{FilePlan, FileStatus, Identity, MasterReply, MasterRequest, PackKey, StorageOptions};
+use crate::message::{
+    FilePlan, FileStatus, Identity, MasterReply, MasterRequest, PackKey, Replaces, StorageOptions,
+};
 use crate::time::{UnixMs, UnixNs};
 
 /// The parameters of a new client.
@@ -162,7 +164,8 @@ pub enum ClientRequest {
         /// From `Opened`.
         handle: HandleId,
     },
-    /// Reads all extents of a plan, even if the file has changed since. → [`ClientResponse::Data`]
+    /// Reads all extents of a plan, even if the file has changed since. A plan with the file id 0 cannot be refreshed, so reading it fails as soon
+    /// as it is outdated. → [`ClientResponse::Data`]
     Fetch(FilePlan),
     /// Reports whether the client accepted stale responses while there was no leader, which may exceed
     /// `stale_ms`. → [`ClientResponse::Age`]
@@ -176,6 +179,16 @@ pub enum ClientRequest {
         at_zero: UnixNs,
         /// Whether to keep fractions of a millisecond, which cost the master memory.
         is_precise: bool,
+    },
+    /// Stores a small file and its object metadata with one log record, if the file fits into a pack that is already open.
+    /// → [`ClientResponse::Status`], or [`ClientResponse::Done`] if nothing was stored
+    PublishSmall {
+        /// The file to store.
+        file: SmallFile,
+        /// The [`FileStatus::pack_key`] of its directory.
+        pack_key: PackKey,
+        /// Storage options, as in `Create`.
+        options: StorageOptions,
     },
 }
 
@@ -250,12 +263,49 @@ pub enum FileEdit {
         /// The length of the hole in bytes.
         length: u64,
     },
+    /// Creates a file with object metadata. It must be the only edit in its call.
+    Publish(SmallFile),
+    /// See [`Edit::SetAttributes`](crate::message::Edit::SetAttributes).
+    SetAttributes {
+        /// New permission bits.
+        mode: Option<u16>,
+        /// The new owner.
+        owner: Option<String>,
+        /// The new group.
+        group: Option<String>,
+        /// The new modification time.
+        modified: Option<UnixNs>,
+    },
+}
+
+/// A whole file with its object metadata: see [`Edit::Publish`](crate::message::Edit::Publish).
+#[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
+pub struct SmallFile {
+    /// The path of the new file.
+    pub path: String,
+    /// The precondition on the destination.
+    pub replaces: Replaces,
+    /// Permission bits, or a creation mode.
+    pub mode: u16,
+    /// The object metadata.
+    pub notes: String,
+    /// The complete contents.
+    pub data: Bytes,
 }
 
 impl FileEdit {
-    /// Returns the length of the path in this edit, if it has one.
+    /// Returns the path of the file that this edit creates, if it creates one.
+    fn created_path(&self) -> Option<&String> {
+        match self {
+            FileEdit::Make { path, .. } | FileEdit::Publish(SmallFile { path, .. }) => Some(path),
+            _ => None,
+        }
+    }
+
+    /// Returns the length of the path and the object metadata in this edit.
     fn name_bytes(&self) -> usize {
-        if let FileEdit::Make { path, .. } = self { path.len() } else { 0 }
+        let notes = if let FileEdit::Publish(file) = self { file.notes.len() } else { 0 };
+        self.created_path().map_or(0, String::len) + notes
     }
 }
 

@@ -7,7 +7,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::error::MasterError;
 use crate::id::{ChunkId, FileId};
-use crate::message::FileStatus;
+use crate::message::{FileStatus, Replaces};
 use crate::time::{Span, UnixMs, UnixNs};
 
 /// The master closes a pack after this time without a request from its writer.
@@ -129,14 +129,55 @@ pub enum Edit {
         /// The zeros to repeat.
         piece: Piece,
     },
+    /// Creates a file with its contents and object metadata, provided that the destination is in the expected state. The
+    /// result omits the metadata. Requires the same level.
+    Publish {
+        /// The path of the new file.
+        path: String,
+        /// The precondition on the destination.
+        replaces: Replaces,
+        /// The POSIX permission bits, or a [`CreationMode`](crate::message::CreationMode).
+        mode: u16,
+        /// The object metadata, at most 8 KiB.
+        notes: String,
+        /// The whole contents, or `None` for an empty file.
+        piece: Option<Piece>,
+    },
+    /// Like [`MasterRequest::SetAttributes`](crate::message::MasterRequest::SetAttributes), for a file that the caller may edit. A new file's data and
+    /// attributes can then share a log record. Requires the same level.
+    SetAttributes {
+        /// The file to change.
+        file: FileId,
+        /// New permission bits.
+        mode: Option<u16>,
+        /// The new owner.
+        owner: Option<String>,
+        /// The new group.
+        group: Option<String>,
+        /// The new modification time.
+        modified: Option<UnixNs>,
+    },
 }
 
 impl Edit {
     /// The path of the file that this edit creates, if it creates one.
     pub(crate) fn created_path(&self) -> Option<&String> {
         match self {
-            Edit::Make { path, .. } => Some(path),
+            Edit::Make { path, .. } | Edit::Publish { path, .. } => Some(path),
             _ => None,
+        }
+    }
+
+    /// The size of the object metadata that this edit stores.
+    pub(crate) fn metadata_bytes(&self) -> usize {
+        if let Edit::Publish { notes, .. } = self { notes.len() } else { 0 }
+    }
+
+    /// The names of the owner and the group that this edit assigns.
+    pub(crate) fn principals(&self) -> [Option<&String>; 2] {
+        match self {
+            Edit::SetAttributes { owner, group, .. } => [owner.as_ref(), group.as_ref()],
+            _ => [None, None],
         }
     }
 
@@ -151,8 +192,9 @@ impl Edit {
             | Edit::Stamp { file, .. }
             | Edit::StampNs { file, .. }
             | Edit::Hole { file, .. }
+            | Edit::SetAttributes { file, .. }
             | Edit::Cut { file, .. } => Some(*file),
-            Edit::Make { .. } => None,
+            Edit::Make { .. } | Edit::Publish { .. } => None,
         }
     }
 
@@ -173,8 +215,12 @@ impl Edit {
             | Edit::Fill { piece, .. }
             | Edit::Hole { piece, .. }
             | Edit::Move { piece, .. } => Some(piece),
-            Edit::Make { piece, .. } => piece.as_ref(),
-            Edit::Guard { .. } | Edit::Cut { .. } | Edit::Stamp { .. } | Edit::StampNs { .. } => None,
+            Edit::Make { piece, .. } | Edit::Publish { piece, .. } => piece.as_ref(),
+            Edit::Guard { .. }
+            | Edit::Cut { .. }
+            | Edit::Stamp { .. }
+            | Edit::StampNs { .. }
+            | Edit::SetAttributes { .. } => None,
         }
     }
 
@@ -186,8 +232,12 @@ impl Edit {
             | Edit::Fill { piece, .. }
             | Edit::Hole { piece, .. }
             | Edit::Move { piece, .. } => Some(piece),
-            Edit::Make { piece, .. } => piece.as_mut(),
-            Edit::Guard { .. } | Edit::Cut { .. } | Edit::Stamp { .. } | Edit::StampNs { .. } => None,
+            Edit::Make { piece, .. } | Edit::Publish { piece, .. } => piece.as_mut(),
+            Edit::Guard { .. }
+            | Edit::Cut { .. }
+            | Edit::Stamp { .. }
+            | Edit::StampNs { .. }
+            | Edit::SetAttributes { .. } => None,
         }
     }
 }

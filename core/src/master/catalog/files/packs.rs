@@ -218,6 +218,7 @@ impl Catalog {
             }
             let done = match edit {
                 Edit::Make { .. } => self.make_file(plan, edit, at),
+                Edit::Publish { .. } => self.publish_file(plan, edit, at, events),
                 Edit::Move { file, .. } if file.of_present() != *file => {
                     self.plan_snapshot_move(plan, edit, &mut past, &mut moved)
                 }
@@ -225,6 +226,10 @@ impl Catalog {
                 Edit::Stamp { file, .. } | Edit::StampNs { file, .. } => {
                     let modified = edit.stamp().filter(|time| is_plausible(*time, at)).unwrap_or(at.into());
                     self.set_written(plan.identity, *file, modified, changed.get(file).copied())
+                }
+                Edit::SetAttributes { file, mode, owner, group, modified } => {
+                    let names = (owner.as_deref(), group.as_deref());
+                    self.edit_attributes(plan.identity, *file, (*mode, *modified), names, at)
                 }
                 _ => self.edit_file(plan, edit, at, &mut room, events),
             };
@@ -396,7 +401,12 @@ impl Catalog {
                 let path = format!("a lock of {}", self.name_for(plan.identity, id));
                 return Err(MasterError::Taken { path, term: 0 });
             }
-            Edit::Make { .. } | Edit::Move { .. } | Edit::Stamp { .. } | Edit::StampNs { .. } => {
+            Edit::Make { .. }
+            | Edit::Publish { .. }
+            | Edit::Move { .. }
+            | Edit::SetAttributes { .. }
+            | Edit::Stamp { .. }
+            | Edit::StampNs { .. } => {
                 return Err(MasterError::Protocol("the edit does not modify file data".into()));
             }
         };
@@ -482,6 +492,27 @@ impl Catalog {
         Ok(done)
     }
 
+    /// Applies [`Edit::SetAttributes`]. A file with an open tail is not changeable, so no appender can lose a permission here.
+    fn edit_attributes(
+        &mut self,
+        identity: &Identity,
+        id: FileId,
+        (mode, modified): (Option<u16>, Option<UnixNs>),
+        names: (Option<&str>, Option<&str>),
+        at: UnixMs,
+    ) -> Result<Edited, MasterError> {
+        let node = self.changeable(identity, id)?;
+        let file = node.regular_file(|| id.to_string())?;
+        let done =
+            Edited::Done { offset: file.length, length: file.length, content: file.content.unwrap_or(id) };
+        if let Plan::SetAttributes(_, new) =
+            self.prepare_set_attributes(identity, id, mode, names, modified)?
+        {
+            self.commit_set_attributes(identity, &new, at);
+        }
+        Ok(done)
+    }
+
     fn check_fragments(
         &self,
         identity: &Identity,
@@ -502,7 +533,12 @@ impl Catalog {
     }
 
     /// Creates a file whose data is entirely in the pack.
-    fn make_file(&mut self, plan: &EditFiles<'_>, edit: &Edit, at: UnixMs) -> Result<Edited, MasterError> {
+    pub(in crate::master::catalog) fn make_file(
+        &mut self,
+        plan: &EditFiles<'_>,
+        edit: &Edit,
+        at: UnixMs,
+    ) -> Result<Edited, MasterError> {
         let Edit::Make { path, replace, mode, modified, piece } = edit else {
             return Err(MasterError::Protocol("the edit does not create a file".into()));
         };
